@@ -34,7 +34,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 	return func() spec.NodeInfo {
 		info, at := fixed, a.advertised()
 		info.Address, info.GuardAddress, info.GossipAddress, info.HTTPAddress = a.address.String(), at.Guard, at.Gossip, at.HTTP
-		info.CannotStart, info.ServiceProxy = a.disk.Problem(), *a.services.status.Load()
+		info.CannotStart, info.ServiceProxyUnavailable = a.disk.Problem(), *a.services.status.Load()
 		info.ReservedPorts = a.ports.report()
 		info.StoredImages, info.NoSpaceFor = a.inventory.report()
 		if info.ShuttingDown = a.shuttingDown.Load(); a.podNet != nil {

@@ -28,7 +28,7 @@ type services struct {
 	names    *dns.Names
 	proxy    *proxy.Proxy // nil if the node cannot run the proxy
 	loopback bool
-	status   atomic.Pointer[string] // reported as NodeInfo.ServiceProxy
+	status   atomic.Pointer[string] // reported as NodeInfo.ServiceProxyUnavailable
 }
 
 // newServices fills in the remaining fields of cfg and builds the Service proxy. The channel changed is notified whenever the
@@ -37,10 +37,10 @@ func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, cha
 	s := &services{names: names, loopback: cfg.Address().IsLoopback()}
 	set := func(status string) {
 		s.status.Store(&status)
-		names.SetVirtual(status == spec.ServiceProxyReady)
+		names.SetVirtual(status == "")
 	}
 	cfg.Report = func(status string) {
-		log.Warn("the status of the Service proxy changed", "status", status)
+		log.Warn("the status of the Service proxy changed", "status", cmp.Or(status, "ready"))
 		set(status)
 		wake.Notify(changed)
 	}
@@ -53,7 +53,7 @@ func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, cha
 	case !cfg.Address().Is4():
 		set("the node has no IPv4 address")
 	default:
-		set(spec.ServiceProxyReady)
+		set("")
 		s.proxy = proxy.New(cfg, log)
 	}
 	return s

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // issueCertificate loads or creates the cluster's CA and issues the coordinator's server certificate.
@@ -70,13 +71,8 @@ func (r *run) writeClientFiles() error {
 // tokenAdapter implements api.Tokens by converting between the types of package trust and proto messages.
 type tokenAdapter struct{ *trust.Authority }
 
-var roles = map[musterv1.Role]identity.Role{
-	musterv1.Role_ROLE_NODE: identity.RoleNode, musterv1.Role_ROLE_VIEWER: identity.RoleViewer,
-	musterv1.Role_ROLE_EDITOR: identity.RoleEditor, musterv1.Role_ROLE_ADMIN: identity.RoleAdmin,
-}
-
 func (t tokenAdapter) Create(ctx context.Context, role musterv1.Role, ttl time.Duration, uses int) (string, error) {
-	return t.Authority.Create(ctx, roles[role], ttl, uses)
+	return t.Authority.Create(ctx, identity.Role(wire.Text(role)), ttl, uses)
 }
 
 func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {
@@ -86,15 +82,10 @@ func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {
 	}
 	var out []*musterv1.Token
 	for _, k := range all {
-		pb := &musterv1.Token{
+		out = append(out, &musterv1.Token{
 			Id: k.ID, ExpireTime: timestamppb.New(k.ExpireTime), CreateTime: timestamppb.New(k.CreateTime), UsesLeft: int32(k.UsesLeft),
-		}
-		for r, role := range roles {
-			if role == k.Role {
-				pb.Role = r
-			}
-		}
-		out = append(out, pb)
+			Role: wire.Enum[musterv1.Role](k.Role),
+		})
 	}
 	return out, nil
 }

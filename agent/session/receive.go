@@ -114,7 +114,7 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) er
 			return fmt.Errorf("assignment of pod %s: %w", pod.Key(), err)
 		}
 		set.Assigned = append(set.Assigned, runner.Assignment{
-			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: a.GetStopReason(), Restarts: a.GetRestarts(),
+			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: wire.Text(a.GetStopReason()), Restarts: a.GetRestarts(),
 			LimitRestarts: a.GetLimitRestarts(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
 			Restored: a.GetRestored(),
 		})

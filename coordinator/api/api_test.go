@@ -1147,7 +1147,7 @@ func TestClusterStatusResumeMembersAndTokens(t *testing.T) {
 	_, err = w.cluster.Resume(ctx, &musterv1.ResumeRequest{})
 	wantStatus(t, "resume while failover is not frozen", err, codes.FailedPrecondition, "NOT_FROZEN")
 	if m, err := w.cluster.ListMembers(ctx, &musterv1.ListMembersRequest{}); err != nil ||
-		len(m.GetMembers()) != 1 || m.GetMembers()[0].GetState() != "alive" {
+		len(m.GetMembers()) != 1 || m.GetMembers()[0].GetState() != musterv1.MemberState_MEMBER_STATE_ALIVE {
 		t.Errorf("%v, %v", m, err)
 	}
 	for _, req := range []*musterv1.CreateTokenRequest{{}, {Role: musterv1.Role_ROLE_ADMIN, Ttl: durationpb.New(time.Minute), Uses: 7}} {

@@ -89,8 +89,8 @@ func (s *clusterService) ListMembers(context.Context, *musterv1.ListMembersReque
 	resp := &musterv1.ListMembersResponse{}
 	for _, m := range s.deps.Members() {
 		resp.Members = append(resp.Members, &musterv1.Member{
-			Name: m.Name, State: string(m.State), Address: m.Address, Role: string(m.Meta.Role), BootId: m.Meta.BootID,
-			Since: timestamppb.New(m.Since),
+			Name: m.Name, State: wire.Enum[musterv1.MemberState](m.State), Address: m.Address, Role: wire.Enum[musterv1.MemberRole](m.Meta.Role),
+			BootId: m.Meta.BootID, Since: timestamppb.New(m.Since),
 		})
 	}
 	return resp, nil

@@ -36,7 +36,7 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	if n.Status != nil {
 		pb.Status = wire.NodeStatusToProto(n.Status)
 		// Prefer the live gossip state, because the stored one is updated only when the verdict changes.
-		pb.Status.Member = cmp.Or(string(s.deps.MemberState(n.Name)), n.Status.Member)
+		pb.Status.Member = cmp.Or(wire.Enum[musterv1.MemberState](s.deps.MemberState(n.Name)), pb.GetStatus().GetMember())
 	}
 	if n.Lease != nil {
 		pb.Lease = wire.NodeLeaseToProto(n.Lease)

@@ -38,7 +38,7 @@ func (a *API) reserveAddresses(object spec.Object) (done func(error), err error)
 func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
 	v, count, example := a.deps.Cache.View(), 0, ""
 	for rec := range v.All(store.NodeInfo) {
-		if why := rec.Value.(*spec.NodeInfo).ServiceProxy; why != spec.ServiceProxyReady {
+		if why := rec.Value.(*spec.NodeInfo).ServiceProxyUnavailable; why != "" {
 			this := rec.Key.Name + ": " + why
 			count, example = count+1, min(cmp.Or(example, this), this)
 		}

@@ -13,6 +13,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // restartWith simulates a coordinator restart with the given Service CIDR. It returns the new API's handler for Services.
@@ -24,7 +25,7 @@ func (w *fixture) restartWith(cidr string) *resource {
 func applyService(t *testing.T, s *resource, name, typ, ip string, nodePort int32) (*musterv1.UpdateServiceResponse, error) {
 	t.Helper()
 	pb := service(name)
-	pb.Spec.Type, pb.Spec.ClusterIp, pb.Spec.Ports[0].NodePort = typ, ip, nodePort
+	pb.Spec.Type, pb.Spec.ClusterIp, pb.Spec.Ports[0].NodePort = wire.Enum[musterv1.ServiceType](typ), ip, nodePort
 	r, err := s.update(t.Context(), kind.Request{Object: pb, AllowMissing: true})
 	stored, _ := r.Object.(*musterv1.Service)
 	return &musterv1.UpdateServiceResponse{Service: stored, Result: r.Result, Warnings: r.Warnings}, err
@@ -104,8 +105,8 @@ func TestRequestedValuesAreHonouredKeptAndFreed(t *testing.T) {
 
 func TestNodesWithoutServiceProxyCauseAWarning(t *testing.T) {
 	w := serve(t)
-	w.put(store.Key{Family: store.NodeInfo, Name: "a"}, &spec.NodeInfo{ServiceProxy: "needs root"})
-	w.put(store.Key{Family: store.NodeInfo, Name: "b"}, &spec.NodeInfo{ServiceProxy: spec.ServiceProxyReady})
+	w.put(store.Key{Family: store.NodeInfo, Name: "a"}, &spec.NodeInfo{ServiceProxyUnavailable: "needs root"})
+	w.put(store.Key{Family: store.NodeInfo, Name: "b"}, &spec.NodeInfo{})
 	s := w.restartWith("10.96.0.0/24")
 	if r, err := applyService(t, s, "web", "", "", 0); !strings.Contains(fmt.Sprint(r.GetWarnings()), "1 of 2 nodes (a: needs root)") {
 		t.Errorf("warnings %q, %v", r.GetWarnings(), err)

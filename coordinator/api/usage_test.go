@@ -160,7 +160,7 @@ func TestAProbesCostIsMeasuredAgainstTheLimitOfItsContainer(t *testing.T) {
 	// The probe uses 20 ms of CPU time per second, or 20 millicores. That is 20% of the container's limit.
 	if p := all[1]; p.GetCpuPerAttempt().AsDuration() != 20*time.Millisecond || p.GetCpuPerMinute().AsDuration() != 1200*time.Millisecond ||
 		p.GetLimitMilliCpu() != 100 || p.GetLimitShare() < 0.1999 || p.GetLimitShare() > 0.2001 ||
-		p.GetHandler() != "exec" || p.GetNode() != "n1" {
+		p.GetHandler() != musterv1.ProbeHandler_PROBE_HANDLER_EXEC || p.GetNode() != "n1" {
 		t.Errorf("probe of a container with a limit: %v", p)
 	}
 	w.connected["n1"] = false

@@ -8,6 +8,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -116,7 +117,7 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 		Failover: p.Binding.Cause != spec.CauseScheduled, Restored: p.Binding.Cause == spec.CauseRestored,
 	}
 	if p.Stop != nil {
-		a.Stop, a.StopReason = true, p.Stop.Reason
+		a.Stop, a.StopReason = true, wire.Enum[musterv1.StopReason](p.Stop.Reason)
 	}
 	switch now := p.Current(); {
 	case now != nil:

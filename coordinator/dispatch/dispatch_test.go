@@ -349,7 +349,7 @@ func TestChangesComeAsDeltas(t *testing.T) {
 	name := spec.ObjectName{Namespace: "default", Name: "web"}
 	w.put(store.StopKey(name), &spec.Stop{Epoch: epoch, Reason: "drain"})
 	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || !d.GetAssignments()[0].GetStop() ||
-		d.GetAssignments()[0].GetStopReason() != "drain" {
+		d.GetAssignments()[0].GetStopReason() != musterv1.StopReason_STOP_REASON_DRAIN {
 		t.Fatalf("delta %v, want a stop", d)
 	}
 	w.put(store.BindingKey(name), &spec.Binding{UID: "uid-web", Node: "node-2", Class: spec.Fast})

@@ -28,7 +28,7 @@ func (w *world) connectInNetwork(number int64) *agent {
 	a := &agent{w, number, stream}
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: &agentv1.Hello{
 		Node: "node-1", DataDirId: "i", BootId: "b", Session: number, Version: "0.1.0",
-		Info: &musterv1.NodeInfo{Address: "192.0.2.1", Network: spec.NetworkHostGW},
+		Info: &musterv1.NodeInfo{Address: "192.0.2.1", Network: musterv1.NetworkMode_NETWORK_MODE_HOST_GW},
 	}}})
 	if a.recv().GetWelcome() == nil {
 		w.t.Fatal("the first message is not Welcome")

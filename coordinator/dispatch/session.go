@@ -152,7 +152,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		node: hello.GetNode(), number: hello.GetSession(), dataDirID: hello.GetDataDirId(), remote: remote(ctx),
 		ctx: ctx, cancel: cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
-		inNetwork: hello.GetInfo().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{},
+		inNetwork: wire.Text(hello.GetInfo().GetNetwork()) == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{},
 		sentServices: map[spec.ObjectName]*spec.ServiceRoute{}, sentConfigs: map[spec.ConfigKey]int64{},
 		sent: map[string]sentPod{}, changedRoutes: map[string]bool{},
 	}

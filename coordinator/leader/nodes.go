@@ -63,7 +63,7 @@ func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 			Member: members[n.Name], Local: n.Info != nil && t.deps.IsLocal(n.Info.GuardAddress), Stored: n.Verdict(),
 		}
 		if st := n.Status; st != nil {
-			s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Cause, st.PodsNotReady, st.Frozen
+			s.StoredCause, s.StoredReason, s.StoredNotReady, s.StoredFrozen = st.Cause, st.UnreachableReason, st.PodsNotReady, st.Frozen
 		}
 		if activity.Seen {
 			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because activity.Ago is relative to the current time

@@ -10,10 +10,9 @@ import (
 
 // The reasons in a stop request.
 const (
-	stopDelete = "delete"
-	stopMove   = "move"
-	stopTaint  = "taint"
-	stopDrain  = "drain"
+	stopMove  = "move"
+	stopTaint = "taint"
+	stopDrain = "drain"
 	// stopShutdown is the reason for moving a pod whose node shuts down.
 	stopShutdown = "shutdown"
 	// stopStuck is the reason for stopping a pod that cannot start on its node.

@@ -24,13 +24,15 @@ var Event = declare(declaration[*spec.Event, *musterv1.Event]{
 	encode:    encodeEvent,
 	columns: []column[*musterv1.Event]{
 		{"LAST SEEN", always, func(e *musterv1.Event) string { return display.Age(e.GetLastTime()) }},
-		{"TYPE", always, func(e *musterv1.Event) string { return e.GetType() }},
+		{"TYPE", always, func(e *musterv1.Event) string { return wire.Text(e.GetType()) }},
 		{"REASON", always, func(e *musterv1.Event) string { return e.GetReason() }},
 		{"OBJECT", always, func(e *musterv1.Event) string {
 			return strings.ToLower(e.GetInvolved().GetKind()) + "/" + e.GetInvolved().GetName()
 		}},
 		{"COUNT", wide, func(e *musterv1.Event) string { return fmt.Sprint(e.GetCount()) }},
-		{"SOURCE", wide, func(e *musterv1.Event) string { return strings.TrimSuffix(e.GetSource()+", "+e.GetNode(), ", ") }},
+		{"SOURCE", wide, func(e *musterv1.Event) string {
+			return strings.TrimSuffix(wire.Text(e.GetSource())+", "+e.GetNode(), ", ")
+		}},
 		{"MESSAGE", always, func(e *musterv1.Event) string { return e.GetMessage() }},
 	},
 })

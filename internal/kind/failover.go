@@ -9,6 +9,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 type failoverProto = musterv1.Failover
@@ -24,7 +25,7 @@ var Failover = declareReadOnly(readOnly[*failoverProto]{
 		{"CLASS", always, func(f *failoverProto) string { return display.FailoverClass(f.GetClass()) }},
 		{"FROM", always, func(f *failoverProto) string { return display.OrNone(f.GetFrom()) }},
 		{"TO", always, func(f *failoverProto) string { return display.OrNone(f.GetTo()) }},
-		{"CAUSE", always, (*failoverProto).GetCause},
+		{"CAUSE", always, func(f *failoverProto) string { return wire.Text(f.GetCause()) }},
 	}, phaseColumns(), []column[*failoverProto]{
 		{"TOTAL", always, totalCell},
 		{"AGE", always, func(f *failoverProto) string { return display.Age(f.GetTime()) }},
@@ -95,7 +96,7 @@ type failoverJSON struct {
 
 func failoverValue(f *failoverProto) any {
 	v := failoverJSON{
-		ID: f.GetId(), Node: f.GetFrom(), Cause: f.GetCause(), Class: display.EnumWord(f.GetClass().String(), "FAILOVER_CLASS_"),
+		ID: f.GetId(), Node: f.GetFrom(), Cause: wire.Text(f.GetCause()), Class: wire.Text(f.GetClass()),
 		Namespace: f.GetNamespace(), Pod: f.GetPod(), UID: f.GetUid(), From: f.GetFrom(), To: f.GetTo(), Time: display.Timestamp(f.GetTime()),
 		PhasesMS: map[string]*float64{}, TotalMS: display.Millis(totalOf(f)),
 	}

@@ -3,6 +3,7 @@ package kind
 import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // Member is an agent or a coordinator as the gossip protocol sees it.
@@ -13,8 +14,8 @@ var Member = declareReadOnly(readOnly[*musterv1.Member]{
 	encode:  memberValue,
 	columns: []column[*musterv1.Member]{
 		{"NAME", always, (*musterv1.Member).GetName},
-		{"STATE", always, (*musterv1.Member).GetState},
-		{"ROLE", always, (*musterv1.Member).GetRole},
+		{"STATE", always, func(m *musterv1.Member) string { return wire.Text(m.GetState()) }},
+		{"ROLE", always, func(m *musterv1.Member) string { return wire.Text(m.GetRole()) }},
 		{"ADDRESS", always, func(m *musterv1.Member) string { return display.OrNone(m.GetAddress()) }},
 		{"SINCE", always, func(m *musterv1.Member) string { return display.Age(m.GetSince()) }},
 		{"BOOT ID", wide, func(m *musterv1.Member) string { return display.OrNone(m.GetBootId()) }},
@@ -31,5 +32,6 @@ type memberJSON struct {
 }
 
 func memberValue(m *musterv1.Member) any {
-	return memberJSON{m.GetName(), m.GetState(), m.GetAddress(), m.GetRole(), m.GetBootId(), display.Timestamp(m.GetSince())}
+	state, role := wire.Text(m.GetState()), wire.Text(m.GetRole())
+	return memberJSON{m.GetName(), state, m.GetAddress(), role, m.GetBootId(), display.Timestamp(m.GetSince())}
 }

@@ -38,6 +38,6 @@ func encodePod(pb *musterv1.Pod) (manifest.JSON, error) {
 	if err := errors.Join(podErr, statusErr); err != nil {
 		return nil, err
 	}
-	class := spec.FailoverClass(display.EnumWord(pb.GetFailoverClass().String(), "FAILOVER_CLASS_"))
+	class := spec.FailoverClass(wire.Text(pb.GetFailoverClass()))
 	return manifest.EncodePod(pod, &manifest.PodState{Status: status, Node: pb.GetNode(), Epoch: pb.GetEpoch(), Class: class}), nil
 }

@@ -5,6 +5,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 type probeProto = musterv1.ProbeState
@@ -21,7 +22,7 @@ var Probe = declareReadOnly(readOnly[*probeProto]{
 		{"POD", always, func(p *probeProto) string { return p.GetPod().GetName() }},
 		{"CONTAINER", always, (*probeProto).GetContainer},
 		{"KIND", always, func(p *probeProto) string { return display.ProbeKind(p.GetKind()) }},
-		{"HANDLER", always, (*probeProto).GetHandler},
+		{"HANDLER", always, func(p *probeProto) string { return wire.Text(p.GetHandler()) }},
 		{"VERDICT", always, display.ProbeVerdict},
 		{"SINCE", always, func(p *probeProto) string { return display.Age(p.GetSince()) }},
 		{"RUN", wide, func(p *probeProto) string { return fmt.Sprint(p.GetRunLength()) }},
@@ -50,7 +51,7 @@ type probeJSON struct {
 func probeValue(p *probeProto) any {
 	return probeJSON{
 		Pod:  display.PodRefValue(p.GetPod()),
-		Node: p.GetNode(), Container: p.GetContainer(), Kind: display.ProbeKind(p.GetKind()), Handler: p.GetHandler(),
+		Node: p.GetNode(), Container: p.GetContainer(), Kind: display.ProbeKind(p.GetKind()), Handler: wire.Text(p.GetHandler()),
 		Verdict: display.ProbeResult(p.GetVerdict()), Since: display.Timestamp(p.GetSince()), RunLength: p.GetRunLength(),
 		Last: display.AttemptValue(p.GetLast()), PeriodMS: display.Millis(p.GetPeriod()), ErroredReason: p.GetErroredReason(),
 		Stale: p.GetStale(), Cause: display.CauseValue(p.GetCause()),

@@ -22,7 +22,7 @@ var Service = declare(declaration[*spec.Service, *musterv1.Service]{
 	admitUpdate: spec.InheritAllocations,
 	columns: []column[*musterv1.Service]{
 		nameColumn[*musterv1.Service](),
-		{"TYPE", always, func(s *musterv1.Service) string { return s.GetSpec().GetType() }},
+		{"TYPE", always, func(s *musterv1.Service) string { return wire.Text(s.GetSpec().GetType()) }},
 		{"CLUSTER-IP", always, func(s *musterv1.Service) string { return display.OrNone(s.GetSpec().GetClusterIp()) }},
 		{"EXTERNAL-IP", always, externalAddress},
 		{"PORT(S)", always, servicePorts},
@@ -35,15 +35,15 @@ var Service = declare(declaration[*spec.Service, *musterv1.Service]{
 
 func externalAddress(s *musterv1.Service) string {
 	byType := map[string]string{spec.ServiceExternalName: s.GetSpec().GetExternalName(), spec.ServiceLoadBalancer: "<pending>"}
-	return display.OrNone(byType[s.GetSpec().GetType()])
+	return display.OrNone(byType[wire.Text(s.GetSpec().GetType())])
 }
 
 func servicePorts(s *musterv1.Service) string {
 	var ports []string
 	for _, p := range s.GetSpec().GetPorts() {
-		text := fmt.Sprintf("%d/%s", p.GetPort(), p.GetProtocol())
+		text := fmt.Sprintf("%d/%s", p.GetPort(), wire.Text(p.GetProtocol()))
 		if p.GetNodePort() != 0 {
-			text = fmt.Sprintf("%d:%d/%s", p.GetPort(), p.GetNodePort(), p.GetProtocol())
+			text = fmt.Sprintf("%d:%d/%s", p.GetPort(), p.GetNodePort(), wire.Text(p.GetProtocol()))
 		}
 		ports = append(ports, text)
 	}

@@ -60,9 +60,9 @@ type NodeInfo struct {
 	PodNet string
 	// Network is NetworkHostGW if the node is part of the cluster-wide pod network. Otherwise it is NetworkNone or empty.
 	Network string
-	// ServiceProxy is ServiceProxyReady, or the reason why the cluster IPs of Services do not work on the node.
-	ServiceProxy string
-	BootID       string
+	// ServiceProxyUnavailable is the reason why the cluster IPs of Services do not work on the node. It is empty if they work.
+	ServiceProxyUnavailable string
+	BootID                  string
 	// DataDirID is an ID that is generated when the agent's data directory is created.
 	DataDirID string
 	Version   string
@@ -121,13 +121,27 @@ const (
 	VerdictLost        Verdict = "Lost"
 )
 
+// UnreachableReason is the reason why a node has the verdict Unreachable.
+type UnreachableReason string
+
+const (
+	// SessionDown means that the agent's session is closed.
+	SessionDown UnreachableReason = "SessionDown"
+	// RenewalsLate means that the session is open, but the node's lease renewals are late.
+	RenewalsLate UnreachableReason = "RenewalsLate"
+	// CutOff means that a check has reached the node, but its lease renewals do not reach the coordinator.
+	CutOff UnreachableReason = "CutOff"
+)
+
 // NodeStatus is the leader's record of a node's health. It is written only when it changes.
 type NodeStatus struct {
 	Verdict Verdict
 	// Since is when the verdict was reached.
 	Since time.Time
-	// Cause briefly explains the verdict.
+	// Cause briefly explains the verdict to people. Code must not depend on its text.
 	Cause string
+	// UnreachableReason is empty unless Verdict is VerdictUnreachable.
+	UnreachableReason UnreachableReason
 	// PodsNotReady means that the node's pods must be shown as Ready=False with the reason NodeUnreachable.
 	PodsNotReady bool
 	// Member is the node's state in the gossip: alive, dead or left.
@@ -161,7 +175,7 @@ const (
 // Stop is a stored request to stop a pod. The pod's agent confirms the stop by setting ReportedStatus.Stopped.
 type Stop struct {
 	Epoch int64
-	// Reason appears in events. It is drain, delete, move, taint, shutdown or cannot-start.
+	// Reason appears in events. It is drain, move, taint, shutdown or cannot-start.
 	Reason string
 }
 
@@ -223,7 +237,7 @@ type NodeLease struct {
 // Failover records the move of a pod to another node.
 type Failover struct {
 	ID string
-	// Cause is what triggered the move: Lost, AgentDown (for longer than --agent-grace), drain, move, taint or shutdown.
+	// Cause is what triggered the move: Lost, AgentDown (for longer than --agent-grace), or a Stop.Reason.
 	Cause    string
 	Class    FailoverClass
 	Pod      ObjectName

@@ -1,7 +1,6 @@
 package spec
 
 import (
-	"strconv"
 	"strings"
 	"time"
 )
@@ -208,6 +207,8 @@ type Attempt struct {
 	Outcome Outcome
 	// Result is how the attempt counts toward the thresholds. It is ResultUnknown if the attempt was discarded.
 	Result Result
+	// HTTPStatus is the status that failed an httpGet attempt. It is 0 for all other attempts.
+	HTTPStatus int32
 	// Duration is the wall time of the attempt.
 	Duration time.Duration
 	// CPU is the CPU time used, including child processes. It is negative if not measured.
@@ -297,10 +298,4 @@ func (a *Attempt) AsCause() *Attempt {
 	cause := *a
 	cause.Instance, cause.Output = "", strings.Clone(strings.ToValidUTF8(a.Output[:min(len(a.Output), MaxCauseOutput)], ""))
 	return &cause
-}
-
-// HTTPFailureOutput returns the output of an httpGet attempt that failed with the given HTTP status. The text is the kubelet's.
-// An attempt has no field for the status, so a reader finds it by comparing the output with this function's result.
-func HTTPFailureOutput(status int) string {
-	return "HTTP probe failed with statuscode: " + strconv.Itoa(status)
 }

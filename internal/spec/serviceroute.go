@@ -5,9 +5,6 @@ import (
 	"time"
 )
 
-// ServiceProxyReady is the value of NodeInfo.ServiceProxy on a node where virtual addresses work.
-const ServiceProxyReady = "ready"
-
 // ServiceUpdate notifies a node of changes to the cluster's Services. A receiver may keep references to the data, but must not modify it.
 type ServiceUpdate struct {
 	// Full means that the update lists every Service. The first update of a session is full.

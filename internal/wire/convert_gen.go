@@ -20,6 +20,7 @@ func (c *decoding) attempt(context *parser, source *v1.ProbeAttempt) spec.Attemp
 		specAttempt.Start = decodeTime(context, (*source).Time)
 		specAttempt.Outcome = decodeOutcome(context, (*source).Outcome)
 		specAttempt.Result = decodeResult(context, (*source).Result)
+		specAttempt.HTTPStatus = (*source).HttpStatus
 		specAttempt.Duration = decodeDuration(context, (*source).Duration)
 		specAttempt.CPU = negativeIfUnset(context, (*source).Cpu)
 		specAttempt.Lag = negativeIfUnset(context, (*source).Lag)
@@ -98,26 +99,26 @@ func (c *decoding) container(context *parser, source *v1.Container) spec.Contain
 	if source != nil {
 		specContainer.Name = (*source).Name
 		specContainer.Image = (*source).Image
-		specContainer.ImagePullPolicy = spec.PullPolicy((*source).ImagePullPolicy)
+		specContainer.ImagePullPolicy = decodePullPolicy(context, (*source).ImagePullPolicy)
 		specContainer.Command = (*source).Command
 		specContainer.Args = (*source).Args
 		specContainer.WorkingDir = (*source).WorkingDir
 		if (*source).EnvFrom != nil {
 			specContainer.EnvFrom = make([]spec.EnvFrom, len((*source).EnvFrom))
 			for i := 0; i < len((*source).EnvFrom); i++ {
-				specContainer.EnvFrom[i] = c.pMusterv1EnvFromToSpecEnvFrom((*source).EnvFrom[i])
+				specContainer.EnvFrom[i] = c.pMusterv1EnvFromToSpecEnvFrom((*source).EnvFrom[i], context)
 			}
 		}
 		if (*source).Env != nil {
 			specContainer.Env = make([]spec.EnvVar, len((*source).Env))
 			for j := 0; j < len((*source).Env); j++ {
-				specContainer.Env[j] = c.pMusterv1EnvVarToSpecEnvVar((*source).Env[j])
+				specContainer.Env[j] = c.pMusterv1EnvVarToSpecEnvVar((*source).Env[j], context)
 			}
 		}
 		if (*source).Ports != nil {
 			specContainer.Ports = make([]spec.Port, len((*source).Ports))
 			for k := 0; k < len((*source).Ports); k++ {
-				specContainer.Ports[k] = c.pMusterv1ContainerPortToSpecPort((*source).Ports[k])
+				specContainer.Ports[k] = c.pMusterv1ContainerPortToSpecPort((*source).Ports[k], context)
 			}
 		}
 		specContainer.Resources = containerResources(source)
@@ -144,10 +145,10 @@ func (c *decoding) container(context *parser, source *v1.Container) spec.Contain
 		if (*source).RestartRules != nil {
 			specContainer.RestartRules = make([]spec.RestartRule, len((*source).RestartRules))
 			for m := 0; m < len((*source).RestartRules); m++ {
-				specContainer.RestartRules[m] = c.pMusterv1RestartRuleToSpecRestartRule((*source).RestartRules[m])
+				specContainer.RestartRules[m] = c.pMusterv1RestartRuleToSpecRestartRule((*source).RestartRules[m], context)
 			}
 		}
-		specContainer.Security = c.pMusterv1ContainerSecurityToSpecContainerSecurity((*source).Security)
+		specContainer.Security = c.pMusterv1ContainerSecurityToSpecContainerSecurity((*source).Security, context)
 		var pString *string
 		if (*source).Lifecycle != nil {
 			pString = &(*source).Lifecycle.StopSignal
@@ -156,7 +157,7 @@ func (c *decoding) container(context *parser, source *v1.Container) spec.Contain
 			specContainer.StopSignal = *pString
 		}
 		specContainer.TerminationMessagePath = (*source).TerminationMessagePath
-		specContainer.TerminationMessagePolicy = (*source).TerminationMessagePolicy
+		specContainer.TerminationMessagePolicy = decodeMessagePolicy(context, (*source).TerminationMessagePolicy)
 	}
 	return specContainer
 }
@@ -257,12 +258,12 @@ func (c *decoding) emptyDir(source *v1.EmptyDir) *spec.EmptyDir {
 	}
 	return pSpecEmptyDir
 }
-func (c *decoding) endpointList(source []*v1.Endpoint) []spec.Endpoint {
+func (c *decoding) endpointList(context *parser, source []*v1.Endpoint) []spec.Endpoint {
 	var specEndpointList []spec.Endpoint
 	if source != nil {
 		specEndpointList = make([]spec.Endpoint, len(source))
 		for i := 0; i < len(source); i++ {
-			specEndpointList[i] = c.pMusterv1EndpointToSpecEndpoint(source[i])
+			specEndpointList[i] = c.pMusterv1EndpointToSpecEndpoint(source[i], context)
 		}
 	}
 	return specEndpointList
@@ -272,7 +273,7 @@ func (c *decoding) endpoints(context *parser, source *v1.Endpoints) *spec.Endpoi
 	if source != nil {
 		var specEndpoints spec.Endpoints
 		specEndpoints.Meta = c.meta(context, (*source).Meta)
-		specEndpoints.Endpoints = c.endpointList((*source).Endpoints)
+		specEndpoints.Endpoints = c.endpointList(context, (*source).Endpoints)
 		pSpecEndpoints = &specEndpoints
 	}
 	return pSpecEndpoints
@@ -282,14 +283,14 @@ func (c *decoding) event(context *parser, source *v1.Event) *spec.Event {
 	if source != nil {
 		var specEvent spec.Event
 		specEvent.Meta = c.meta(context, (*source).Meta)
-		specEvent.Type = (*source).Type
+		specEvent.Type = decodeEventType(context, (*source).Type)
 		specEvent.Reason = (*source).Reason
 		specEvent.Message = (*source).Message
 		specEvent.Involved = c.pMusterv1ObjectReferenceToSpecObjectRef((*source).Involved)
 		specEvent.Count = (*source).Count
 		specEvent.FirstTime = decodeTime(context, (*source).FirstTime)
 		specEvent.LastTime = decodeTime(context, (*source).LastTime)
-		specEvent.Source = (*source).Source
+		specEvent.Source = decodeEventSource(context, (*source).Source)
 		specEvent.Node = (*source).Node
 		pSpecEvent = &specEvent
 	}
@@ -300,7 +301,7 @@ func (c *decoding) failover(context *parser, source *v1.Failover) *spec.Failover
 	if source != nil {
 		var specFailover spec.Failover
 		specFailover.ID = (*source).Id
-		specFailover.Cause = (*source).Cause
+		specFailover.Cause = decodeFailoverCause(context, (*source).Cause)
 		specFailover.Class = decodeFailoverClass(context, (*source).Class)
 		specFailover.Pod = failoverPod(source)
 		specFailover.PodUID = (*source).Uid
@@ -313,13 +314,13 @@ func (c *decoding) failover(context *parser, source *v1.Failover) *spec.Failover
 	}
 	return pSpecFailover
 }
-func (c *decoding) handler(source *v1.Probe) spec.Handler {
+func (c *decoding) handler(context *parser, source *v1.Probe) spec.Handler {
 	var specHandler spec.Handler
 	if source != nil {
 		specHandler.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).GetExec())
-		specHandler.HTTP = c.pMusterv1HttpGetActionToPSpecHTTPAction((*source).GetHttpGet())
+		specHandler.HTTP = c.pMusterv1HttpGetActionToPSpecHTTPAction((*source).GetHttpGet(), context)
 		specHandler.TCP = c.pMusterv1TcpSocketActionToPSpecTCPAction((*source).GetTcpSocket())
-		specHandler.GRPC = c.pMusterv1GrpcActionToPSpecGRPCAction((*source).GetGrpc())
+		specHandler.GRPC = c.pMusterv1GrpcActionToPSpecGRPCAction((*source).GetGrpc(), context)
 	}
 	return specHandler
 }
@@ -328,7 +329,7 @@ func (c *decoding) hook(context *parser, source *v1.Hook) *spec.Hook {
 	if source != nil {
 		var specHook spec.Hook
 		specHook.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).GetExec())
-		specHook.HTTP = c.pMusterv1HttpGetActionToPSpecHTTPAction((*source).GetHttpGet())
+		specHook.HTTP = c.pMusterv1HttpGetActionToPSpecHTTPAction((*source).GetHttpGet(), context)
 		specHook.Sleep = c.pMusterv1SleepActionToPSpecSleepAction((*source).GetSleep(), context)
 		pSpecHook = &specHook
 	}
@@ -389,8 +390,8 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeInfo) *spec.NodeInfo
 		specNodeInfo.Capacity = c.pMusterv1ResourceListToSpecResourceList((*source).Capacity)
 		specNodeInfo.MaxPods = (*source).MaxPods
 		specNodeInfo.Runtimes = (*source).Runtimes
-		specNodeInfo.Isolation = (*source).Isolation
-		specNodeInfo.Images = (*source).Images
+		specNodeInfo.Isolation = decodeIsolation(context, (*source).Isolation)
+		specNodeInfo.Images = decodeImageMode(context, (*source).Images)
 		specNodeInfo.NoImages = (*source).NoImages
 		if (*source).StoredImages != nil {
 			specNodeInfo.StoredImages = make([]spec.NodeImage, len((*source).StoredImages))
@@ -407,8 +408,8 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeInfo) *spec.NodeInfo
 		specNodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
 		specNodeInfo.ShuttingDown = (*source).ShuttingDown
 		specNodeInfo.PodNet = (*source).PodNet
-		specNodeInfo.Network = (*source).Network
-		specNodeInfo.ServiceProxy = (*source).ServiceProxy
+		specNodeInfo.Network = decodeNetworkMode(context, (*source).Network)
+		specNodeInfo.ServiceProxyUnavailable = (*source).ServiceProxyUnavailable
 		specNodeInfo.BootID = (*source).BootId
 		specNodeInfo.DataDirID = (*source).DataDirId
 		specNodeInfo.Version = (*source).Version
@@ -445,8 +446,9 @@ func (c *decoding) nodeStatus(context *parser, source *v1.NodeStatus) *spec.Node
 		specNodeStatus.Verdict = decodeVerdict(context, (*source).Verdict)
 		specNodeStatus.Since = decodeTime(context, (*source).Since)
 		specNodeStatus.Cause = (*source).Cause
+		specNodeStatus.UnreachableReason = decodeUnreachableReason(context, (*source).UnreachableReason)
 		specNodeStatus.PodsNotReady = (*source).PodsNotReady
-		specNodeStatus.Member = (*source).Member
+		specNodeStatus.Member = decodeMemberState(context, (*source).Member)
 		specNodeStatus.Frozen = (*source).Frozen
 		pSpecNodeStatus = &specNodeStatus
 	}
@@ -483,19 +485,19 @@ func (c *decoding) pMusterv1ConditionToSpecCondition(source *v1.Condition, conte
 	var specCondition spec.Condition
 	if source != nil {
 		specCondition.Type = (*source).Type
-		specCondition.Status = spec.ConditionStatus((*source).Status)
+		specCondition.Status = decodeConditionStatus(context, (*source).Status)
 		specCondition.Reason = (*source).Reason
 		specCondition.Message = (*source).Message
 		specCondition.TransitionTime = decodeTime(context, (*source).TransitionTime)
 	}
 	return specCondition
 }
-func (c *decoding) pMusterv1ContainerPortToSpecPort(source *v1.ContainerPort) spec.Port {
+func (c *decoding) pMusterv1ContainerPortToSpecPort(source *v1.ContainerPort, context *parser) spec.Port {
 	var specPort spec.Port
 	if source != nil {
 		specPort.Name = (*source).Name
 		specPort.Number = (*source).Number
-		specPort.Protocol = (*source).Protocol
+		specPort.Protocol = decodeProtocol(context, (*source).Protocol)
 		specPort.HostPort = (*source).HostPort
 	}
 	return specPort
@@ -509,7 +511,7 @@ func (c *decoding) pMusterv1ContainerRunningToPSpecRunning(source *v1.ContainerR
 	}
 	return pSpecRunning
 }
-func (c *decoding) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1.ContainerSecurity) spec.ContainerSecurity {
+func (c *decoding) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1.ContainerSecurity, context *parser) spec.ContainerSecurity {
 	var specContainerSecurity spec.ContainerSecurity
 	if source != nil {
 		specContainerSecurity.RunAsUser = (*source).RunAsUser
@@ -519,7 +521,7 @@ func (c *decoding) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1.
 		specContainerSecurity.DropCapabilities = (*source).DropCapabilities
 		specContainerSecurity.ReadOnlyRootFilesystem = (*source).ReadOnlyRootFilesystem
 		specContainerSecurity.AllowPrivilegeEscalation = (*source).AllowPrivilegeEscalation
-		specContainerSecurity.Seccomp = (*source).Seccomp
+		specContainerSecurity.Seccomp = decodeSeccompProfile(context, (*source).Seccomp)
 	}
 	return specContainerSecurity
 }
@@ -609,16 +611,16 @@ func (c *decoding) pMusterv1DnsOptionToSpecDNSOption(source *v1.DnsOption) spec.
 	}
 	return specDNSOption
 }
-func (c *decoding) pMusterv1EndpointPortToSpecEndpointPort(source *v1.EndpointPort) spec.EndpointPort {
+func (c *decoding) pMusterv1EndpointPortToSpecEndpointPort(source *v1.EndpointPort, context *parser) spec.EndpointPort {
 	var specEndpointPort spec.EndpointPort
 	if source != nil {
 		specEndpointPort.Name = (*source).Name
-		specEndpointPort.Protocol = (*source).Protocol
+		specEndpointPort.Protocol = decodeProtocol(context, (*source).Protocol)
 		specEndpointPort.Port = (*source).Port
 	}
 	return specEndpointPort
 }
-func (c *decoding) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint) spec.Endpoint {
+func (c *decoding) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint, context *parser) spec.Endpoint {
 	var specEndpoint spec.Endpoint
 	if source != nil {
 		specEndpoint.IP = (*source).Ip
@@ -630,30 +632,30 @@ func (c *decoding) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint) spec.End
 		if (*source).Ports != nil {
 			specEndpoint.Ports = make([]spec.EndpointPort, len((*source).Ports))
 			for i := 0; i < len((*source).Ports); i++ {
-				specEndpoint.Ports[i] = c.pMusterv1EndpointPortToSpecEndpointPort((*source).Ports[i])
+				specEndpoint.Ports[i] = c.pMusterv1EndpointPortToSpecEndpointPort((*source).Ports[i], context)
 			}
 		}
 	}
 	return specEndpoint
 }
-func (c *decoding) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom) spec.EnvFrom {
+func (c *decoding) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom, context *parser) spec.EnvFrom {
 	var specEnvFrom spec.EnvFrom
 	if source != nil {
 		specEnvFrom.Prefix = (*source).Prefix
-		specEnvFrom.Kind = (*source).Kind
+		specEnvFrom.Kind = decodeConfigKind(context, (*source).Kind)
 		specEnvFrom.Name = (*source).Name
 		specEnvFrom.Optional = (*source).Optional
 	}
 	return specEnvFrom
 }
-func (c *decoding) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar) spec.EnvVar {
+func (c *decoding) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar, context *parser) spec.EnvVar {
 	var specEnvVar spec.EnvVar
 	if source != nil {
 		specEnvVar.Name = (*source).Name
 		specEnvVar.Value = (*source).Value
 		specEnvVar.FieldPath = (*source).FieldPath
-		specEnvVar.Key = c.pMusterv1KeyReferenceToPSpecKeyRef((*source).Key)
-		specEnvVar.Resource = c.pMusterv1ResourceReferenceToPSpecResourceRef((*source).Resource)
+		specEnvVar.Key = c.pMusterv1KeyReferenceToPSpecKeyRef((*source).Key, context)
+		specEnvVar.Resource = c.pMusterv1ResourceReferenceToPSpecResourceRef((*source).Resource, context)
 	}
 	return specEnvVar
 }
@@ -666,55 +668,55 @@ func (c *decoding) pMusterv1ExecActionToPSpecExecAction(source *v1.ExecAction) *
 	}
 	return pSpecExecAction
 }
-func (c *decoding) pMusterv1FileItemToSpecFileItem(source *v1.FileItem) spec.FileItem {
+func (c *decoding) pMusterv1FileItemToSpecFileItem(source *v1.FileItem, context *parser) spec.FileItem {
 	var specFileItem spec.FileItem
 	if source != nil {
 		specFileItem.Key = (*source).Key
 		specFileItem.Path = (*source).Path
 		specFileItem.Mode = (*source).Mode
 		specFileItem.FieldPath = (*source).FieldPath
-		specFileItem.Resource = c.pMusterv1ResourceReferenceToPSpecResourceRef((*source).Resource)
+		specFileItem.Resource = c.pMusterv1ResourceReferenceToPSpecResourceRef((*source).Resource, context)
 	}
 	return specFileItem
 }
-func (c *decoding) pMusterv1FileSourceToSpecFileSource(source *v1.FileSource) spec.FileSource {
+func (c *decoding) pMusterv1FileSourceToSpecFileSource(source *v1.FileSource, context *parser) spec.FileSource {
 	var specFileSource spec.FileSource
 	if source != nil {
-		specFileSource.Kind = (*source).Kind
+		specFileSource.Kind = decodeFilesKind(context, (*source).Kind)
 		specFileSource.Name = (*source).Name
 		specFileSource.Optional = (*source).Optional
 		if (*source).Items != nil {
 			specFileSource.Items = make([]spec.FileItem, len((*source).Items))
 			for i := 0; i < len((*source).Items); i++ {
-				specFileSource.Items[i] = c.pMusterv1FileItemToSpecFileItem((*source).Items[i])
+				specFileSource.Items[i] = c.pMusterv1FileItemToSpecFileItem((*source).Items[i], context)
 			}
 		}
 	}
 	return specFileSource
 }
-func (c *decoding) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume) *spec.Files {
+func (c *decoding) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume, context *parser) *spec.Files {
 	var pSpecFiles *spec.Files
 	if source != nil {
 		var specFiles spec.Files
-		specFiles.Kind = (*source).Kind
+		specFiles.Kind = decodeFilesKind(context, (*source).Kind)
 		specFiles.DefaultMode = (*source).DefaultMode
 		if (*source).Sources != nil {
 			specFiles.Sources = make([]spec.FileSource, len((*source).Sources))
 			for i := 0; i < len((*source).Sources); i++ {
-				specFiles.Sources[i] = c.pMusterv1FileSourceToSpecFileSource((*source).Sources[i])
+				specFiles.Sources[i] = c.pMusterv1FileSourceToSpecFileSource((*source).Sources[i], context)
 			}
 		}
 		pSpecFiles = &specFiles
 	}
 	return pSpecFiles
 }
-func (c *decoding) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction) *spec.GRPCAction {
+func (c *decoding) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction, context *parser) *spec.GRPCAction {
 	var pSpecGRPCAction *spec.GRPCAction
 	if source != nil {
 		var specGRPCAction spec.GRPCAction
 		specGRPCAction.Port = (*source).Port
 		specGRPCAction.Service = (*source).Service
-		specGRPCAction.Mode = (*source).Mode
+		specGRPCAction.Mode = decodeGRPCMode(context, (*source).Mode)
 		pSpecGRPCAction = &specGRPCAction
 	}
 	return pSpecGRPCAction
@@ -728,11 +730,11 @@ func (c *decoding) pMusterv1HostPolicyToSpecHostPolicy(source *v1.HostPolicy) sp
 	}
 	return specHostPolicy
 }
-func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAction) *spec.HTTPAction {
+func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAction, context *parser) *spec.HTTPAction {
 	var pSpecHTTPAction *spec.HTTPAction
 	if source != nil {
 		var specHTTPAction spec.HTTPAction
-		specHTTPAction.Scheme = (*source).Scheme
+		specHTTPAction.Scheme = decodeHTTPScheme(context, (*source).Scheme)
 		specHTTPAction.Host = (*source).Host
 		specHTTPAction.Port = c.portRef((*source).Port)
 		specHTTPAction.Path = (*source).Path
@@ -742,7 +744,7 @@ func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAct
 				specHTTPAction.Headers[i] = c.pMusterv1HttpHeaderToSpecHeader((*source).Headers[i])
 			}
 		}
-		specHTTPAction.Protocol = (*source).Protocol
+		specHTTPAction.Protocol = decodeHTTPProtocol(context, (*source).Protocol)
 		pSpecHTTPAction = &specHTTPAction
 	}
 	return pSpecHTTPAction
@@ -755,11 +757,11 @@ func (c *decoding) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader) spec.H
 	}
 	return specHeader
 }
-func (c *decoding) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference) *spec.KeyRef {
+func (c *decoding) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference, context *parser) *spec.KeyRef {
 	var pSpecKeyRef *spec.KeyRef
 	if source != nil {
 		var specKeyRef spec.KeyRef
-		specKeyRef.Kind = (*source).Kind
+		specKeyRef.Kind = decodeConfigKind(context, (*source).Kind)
 		specKeyRef.Name = (*source).Name
 		specKeyRef.Key = (*source).Key
 		specKeyRef.Optional = (*source).Optional
@@ -860,7 +862,7 @@ func (c *decoding) pMusterv1PodAffinityToSpecPodAffinity(source *v1.PodAffinity,
 	}
 	return specPodAffinity
 }
-func (c *decoding) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity) spec.PodSecurity {
+func (c *decoding) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity, context *parser) spec.PodSecurity {
 	var specPodSecurity spec.PodSecurity
 	if source != nil {
 		specPodSecurity.RunAsUser = (*source).RunAsUser
@@ -868,7 +870,7 @@ func (c *decoding) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity)
 		specPodSecurity.RunAsNonRoot = (*source).RunAsNonRoot
 		specPodSecurity.SupplementalGroups = (*source).SupplementalGroups
 		specPodSecurity.FSGroup = (*source).FsGroup
-		specPodSecurity.Seccomp = (*source).Seccomp
+		specPodSecurity.Seccomp = decodeSeccompProfile(context, (*source).Seccomp)
 	}
 	return specPodSecurity
 }
@@ -899,7 +901,7 @@ func (c *decoding) pMusterv1PodStatusToSpecPodStatus(source *v1.PodStatus, conte
 				specPodStatus.InitContainers[k] = c.pMusterv1ContainerStatusToSpecContainerStatus((*source).InitContainers[k], context)
 			}
 		}
-		specPodStatus.Fence = (*source).Fence
+		specPodStatus.Fence = decodeFenceMode(context, (*source).Fence)
 	}
 	return specPodStatus
 }
@@ -928,21 +930,21 @@ func (c *decoding) pMusterv1ResourceListToSpecResourceList(source *v1.ResourceLi
 	}
 	return specResourceList
 }
-func (c *decoding) pMusterv1ResourceReferenceToPSpecResourceRef(source *v1.ResourceReference) *spec.ResourceRef {
+func (c *decoding) pMusterv1ResourceReferenceToPSpecResourceRef(source *v1.ResourceReference, context *parser) *spec.ResourceRef {
 	var pSpecResourceRef *spec.ResourceRef
 	if source != nil {
 		var specResourceRef spec.ResourceRef
 		specResourceRef.Container = (*source).Container
-		specResourceRef.Resource = (*source).Resource
+		specResourceRef.Resource = decodeContainerResource(context, (*source).Resource)
 		specResourceRef.DivisorMilli = (*source).DivisorMilli
 		pSpecResourceRef = &specResourceRef
 	}
 	return pSpecResourceRef
 }
-func (c *decoding) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule) spec.RestartRule {
+func (c *decoding) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule, context *parser) spec.RestartRule {
 	var specRestartRule spec.RestartRule
 	if source != nil {
-		specRestartRule.Action = (*source).Action
+		specRestartRule.Action = decodeRestartAction(context, (*source).Action)
 		specRestartRule.In = (*source).In
 		specRestartRule.ExitCodes = (*source).ExitCodes
 	}
@@ -1000,14 +1002,14 @@ func (c *decoding) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMount) spec.
 	}
 	return specMount
 }
-func (c *decoding) pMusterv1VolumeToSpecVolume(source *v1.Volume) spec.Volume {
+func (c *decoding) pMusterv1VolumeToSpecVolume(source *v1.Volume, context *parser) spec.Volume {
 	var specVolume spec.Volume
 	if source != nil {
 		specVolume.Name = (*source).Name
 		specVolume.HostPath = (*source).HostPath
-		specVolume.HostPathType = (*source).HostPathType
+		specVolume.HostPathType = decodeHostPathType(context, (*source).HostPathType)
 		specVolume.EmptyDir = c.emptyDir((*source).EmptyDir)
-		specVolume.Files = c.pMusterv1FilesVolumeToPSpecFiles((*source).Files)
+		specVolume.Files = c.pMusterv1FilesVolumeToPSpecFiles((*source).Files, context)
 	}
 	return specVolume
 }
@@ -1047,7 +1049,7 @@ func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 		if (*source).Volumes != nil {
 			specPodSpec.Volumes = make([]spec.Volume, len((*source).Volumes))
 			for k := 0; k < len((*source).Volumes); k++ {
-				specPodSpec.Volumes[k] = c.pMusterv1VolumeToSpecVolume((*source).Volumes[k])
+				specPodSpec.Volumes[k] = c.pMusterv1VolumeToSpecVolume((*source).Volumes[k], context)
 			}
 		}
 		specPodSpec.RestartPolicy = decodeRestartPolicy(context, (*source).RestartPolicy)
@@ -1060,8 +1062,8 @@ func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 		specPodSpec.HostNetwork = (*source).HostNetwork
 		specPodSpec.HostPID = (*source).HostPid
 		specPodSpec.HostIPC = (*source).HostIpc
-		specPodSpec.Security = c.pMusterv1PodSecurityToSpecPodSecurity((*source).Security)
-		specPodSpec.DNSPolicy = (*source).DnsPolicy
+		specPodSpec.Security = c.pMusterv1PodSecurityToSpecPodSecurity((*source).Security, context)
+		specPodSpec.DNSPolicy = decodeDNSPolicy(context, (*source).DnsPolicy)
 		specPodSpec.DNS = c.pMusterv1DnsConfigToPSpecDNSConfig((*source).DnsConfig)
 		specPodSpec.Affinity = c.pMusterv1AffinityToSpecAffinity((*source).Affinity, context)
 		if (*source).Tolerations != nil {
@@ -1103,7 +1105,7 @@ func (c *decoding) probe(context *parser, source *v1.Probe) *spec.Probe {
 	var pSpecProbe *spec.Probe
 	if source != nil {
 		var specProbe spec.Probe
-		specProbe.Handler = probeHandler(source)
+		specProbe.Handler = probeHandler(context, source)
 		specProbe.InitialDelay = decodeDuration(context, (*source).InitialDelay)
 		specProbe.Period = decodeDuration(context, (*source).Period)
 		specProbe.Timeout = decodeDuration(context, (*source).Timeout)
@@ -1193,40 +1195,40 @@ func (c *decoding) service(context *parser, source *v1.Service) *spec.Service {
 	if source != nil {
 		var specService spec.Service
 		specService.Meta = c.meta(context, (*source).Meta)
-		specService.Spec = c.serviceSpec((*source).Spec)
+		specService.Spec = c.serviceSpec(context, (*source).Spec)
 		pSpecService = &specService
 	}
 	return pSpecService
 }
-func (c *decoding) servicePort(source *v1.ServicePort) spec.ServicePort {
+func (c *decoding) servicePort(context *parser, source *v1.ServicePort) spec.ServicePort {
 	var specServicePort spec.ServicePort
 	if source != nil {
 		specServicePort.Name = (*source).Name
-		specServicePort.Protocol = (*source).Protocol
+		specServicePort.Protocol = decodeProtocol(context, (*source).Protocol)
 		specServicePort.Port = (*source).Port
 		specServicePort.Target = c.portRef((*source).TargetPort)
 		specServicePort.NodePort = (*source).NodePort
 	}
 	return specServicePort
 }
-func (c *decoding) serviceSpec(source *v1.ServiceSpec) spec.ServiceSpec {
+func (c *decoding) serviceSpec(context *parser, source *v1.ServiceSpec) spec.ServiceSpec {
 	var specServiceSpec spec.ServiceSpec
 	if source != nil {
 		specServiceSpec.Selector = (*source).Selector
 		if (*source).Ports != nil {
 			specServiceSpec.Ports = make([]spec.ServicePort, len((*source).Ports))
 			for i := 0; i < len((*source).Ports); i++ {
-				specServiceSpec.Ports[i] = c.servicePort((*source).Ports[i])
+				specServiceSpec.Ports[i] = c.servicePort(context, (*source).Ports[i])
 			}
 		}
 		specServiceSpec.ClusterIP = (*source).ClusterIp
 		specServiceSpec.PublishNotReady = (*source).PublishNotReadyAddresses
-		specServiceSpec.Type = (*source).Type
+		specServiceSpec.Type = decodeServiceType(context, (*source).Type)
 		specServiceSpec.ExternalName = (*source).ExternalName
-		specServiceSpec.Affinity = (*source).SessionAffinity
+		specServiceSpec.Affinity = decodeSessionAffinity(context, (*source).SessionAffinity)
 		specServiceSpec.AffinitySeconds = (*source).SessionAffinitySeconds
-		specServiceSpec.InternalPolicy = (*source).InternalTrafficPolicy
-		specServiceSpec.ExternalPolicy = (*source).ExternalTrafficPolicy
+		specServiceSpec.InternalPolicy = decodeTrafficPolicy(context, (*source).InternalTrafficPolicy)
+		specServiceSpec.ExternalPolicy = decodeTrafficPolicy(context, (*source).ExternalTrafficPolicy)
 	}
 	return specServiceSpec
 }
@@ -1235,7 +1237,7 @@ func (c *decoding) spreadConstraint(context *parser, source *v1.TopologySpreadCo
 	if source != nil {
 		specSpreadConstraint.MaxSkew = (*source).MaxSkew
 		specSpreadConstraint.TopologyKey = (*source).TopologyKey
-		specSpreadConstraint.WhenUnsatisfiable = decodeWhenUnsatisfiable(context, (*source).WhenUnsatisfiable)
+		specSpreadConstraint.WhenUnsatisfiable = decodeUnsatisfiable(context, (*source).WhenUnsatisfiable)
 		specSpreadConstraint.Selector = decodeOptionalSelector(context, (*source).LabelSelector)
 		specSpreadConstraint.MinDomains = (*source).MinDomains
 		specSpreadConstraint.NodeAffinityPolicy = decodeNodePolicy(context, (*source).NodeAffinityPolicy)
@@ -1249,7 +1251,7 @@ func (c *decoding) stop(context *parser, source *v1.Stop) *spec.Stop {
 	if source != nil {
 		var specStop spec.Stop
 		specStop.Epoch = (*source).Epoch
-		specStop.Reason = (*source).Reason
+		specStop.Reason = decodeStopReason(context, (*source).Reason)
 		pSpecStop = &specStop
 	}
 	return pSpecStop
@@ -1432,9 +1434,9 @@ func (c *encoding) container(source spec.Container) *v1.Container {
 		}
 	}
 	musterv1Container.Lifecycle = lifecycle(source)
-	musterv1Container.ImagePullPolicy = string(source.ImagePullPolicy)
+	musterv1Container.ImagePullPolicy = encodePullPolicy(source.ImagePullPolicy)
 	musterv1Container.TerminationMessagePath = source.TerminationMessagePath
-	musterv1Container.TerminationMessagePolicy = source.TerminationMessagePolicy
+	musterv1Container.TerminationMessagePolicy = encodeMessagePolicy(source.TerminationMessagePolicy)
 	musterv1Container.EphemeralStorageLimitBytes = source.Resources.EphemeralStorageLimit
 	return &musterv1Container
 }
@@ -1473,7 +1475,7 @@ func (c *encoding) containerSecurity(source *spec.ContainerSecurity) *v1.Contain
 		musterv1ContainerSecurity.DropCapabilities = (*source).DropCapabilities
 		musterv1ContainerSecurity.ReadOnlyRootFilesystem = (*source).ReadOnlyRootFilesystem
 		musterv1ContainerSecurity.AllowPrivilegeEscalation = (*source).AllowPrivilegeEscalation
-		musterv1ContainerSecurity.Seccomp = (*source).Seccomp
+		musterv1ContainerSecurity.Seccomp = encodeSeccompProfile((*source).Seccomp)
 		pMusterv1ContainerSecurity = &musterv1ContainerSecurity
 	}
 	return pMusterv1ContainerSecurity
@@ -1568,14 +1570,14 @@ func (c *encoding) event(source *spec.Event) *v1.Event {
 	if source != nil {
 		var musterv1Event v1.Event
 		musterv1Event.Meta = c.meta((*source).Meta)
-		musterv1Event.Type = (*source).Type
+		musterv1Event.Type = encodeEventType((*source).Type)
 		musterv1Event.Reason = (*source).Reason
 		musterv1Event.Message = (*source).Message
 		musterv1Event.Involved = c.specObjectRefToPMusterv1ObjectReference((*source).Involved)
 		musterv1Event.Count = (*source).Count
 		musterv1Event.FirstTime = encodeTime((*source).FirstTime)
 		musterv1Event.LastTime = encodeTime((*source).LastTime)
-		musterv1Event.Source = (*source).Source
+		musterv1Event.Source = encodeEventSource((*source).Source)
 		musterv1Event.Node = (*source).Node
 		pMusterv1Event = &musterv1Event
 	}
@@ -1595,7 +1597,7 @@ func (c *encoding) failover(source *spec.Failover) *v1.Failover {
 	if source != nil {
 		var musterv1Failover v1.Failover
 		musterv1Failover.Id = (*source).ID
-		musterv1Failover.Cause = (*source).Cause
+		musterv1Failover.Cause = encodeFailoverCause((*source).Cause)
 		musterv1Failover.Class = encodeFailoverClass((*source).Class)
 		musterv1Failover.Namespace = (*source).Pod.Namespace
 		musterv1Failover.Pod = (*source).Pod.Name
@@ -1626,7 +1628,7 @@ func (c *encoding) grpc(source *spec.GRPCAction) *v1.GrpcAction {
 		var musterv1GrpcAction v1.GrpcAction
 		musterv1GrpcAction.Port = (*source).Port
 		musterv1GrpcAction.Service = (*source).Service
-		musterv1GrpcAction.Mode = (*source).Mode
+		musterv1GrpcAction.Mode = encodeGRPCMode((*source).Mode)
 		pMusterv1GrpcAction = &musterv1GrpcAction
 	}
 	return pMusterv1GrpcAction
@@ -1635,7 +1637,7 @@ func (c *encoding) http(source *spec.HTTPAction) *v1.HttpGetAction {
 	var pMusterv1HttpGetAction *v1.HttpGetAction
 	if source != nil {
 		var musterv1HttpGetAction v1.HttpGetAction
-		musterv1HttpGetAction.Scheme = (*source).Scheme
+		musterv1HttpGetAction.Scheme = encodeHTTPScheme((*source).Scheme)
 		musterv1HttpGetAction.Host = (*source).Host
 		musterv1HttpGetAction.Port = encodePortRef((*source).Port)
 		musterv1HttpGetAction.Path = (*source).Path
@@ -1645,7 +1647,7 @@ func (c *encoding) http(source *spec.HTTPAction) *v1.HttpGetAction {
 				musterv1HttpGetAction.Headers[i] = c.specHeaderToPMusterv1HttpHeader((*source).Headers[i])
 			}
 		}
-		musterv1HttpGetAction.Protocol = (*source).Protocol
+		musterv1HttpGetAction.Protocol = encodeHTTPProtocol((*source).Protocol)
 		pMusterv1HttpGetAction = &musterv1HttpGetAction
 	}
 	return pMusterv1HttpGetAction
@@ -1724,8 +1726,8 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
 		musterv1NodeInfo.Capacity = encodeResourceList((*source).Capacity)
 		musterv1NodeInfo.MaxPods = (*source).MaxPods
 		musterv1NodeInfo.Runtimes = (*source).Runtimes
-		musterv1NodeInfo.Isolation = (*source).Isolation
-		musterv1NodeInfo.Images = (*source).Images
+		musterv1NodeInfo.Isolation = encodeIsolation((*source).Isolation)
+		musterv1NodeInfo.Images = encodeImageMode((*source).Images)
 		musterv1NodeInfo.PodNet = (*source).PodNet
 		musterv1NodeInfo.BootId = (*source).BootID
 		musterv1NodeInfo.DataDirId = (*source).DataDirID
@@ -1733,7 +1735,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
 		musterv1NodeInfo.Os = (*source).OS
 		musterv1NodeInfo.Arch = (*source).Arch
 		musterv1NodeInfo.Kernel = (*source).Kernel
-		musterv1NodeInfo.Network = (*source).Network
+		musterv1NodeInfo.Network = encodeNetworkMode((*source).Network)
 		musterv1NodeInfo.PrivilegedPods = (*source).PrivilegedPods
 		musterv1NodeInfo.HostPathAllow = (*source).HostPathAllow
 		musterv1NodeInfo.CannotStart = (*source).CannotStart
@@ -1745,7 +1747,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
 			}
 		}
 		musterv1NodeInfo.NoSpaceFor = (*source).NoSpaceFor
-		musterv1NodeInfo.ServiceProxy = (*source).ServiceProxy
+		musterv1NodeInfo.ServiceProxyUnavailable = (*source).ServiceProxyUnavailable
 		musterv1NodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
 		musterv1NodeInfo.ShuttingDown = (*source).ShuttingDown
 		musterv1NodeInfo.ReservedPorts = c.specReservedPortsToPMusterv1ReservedPorts((*source).ReservedPorts)
@@ -1780,8 +1782,9 @@ func (c *encoding) nodeStatus(source *spec.NodeStatus) *v1.NodeStatus {
 		musterv1NodeStatus.Verdict = encodeVerdict((*source).Verdict)
 		musterv1NodeStatus.Since = encodeTime((*source).Since)
 		musterv1NodeStatus.Cause = (*source).Cause
+		musterv1NodeStatus.UnreachableReason = encodeUnreachableReason((*source).UnreachableReason)
 		musterv1NodeStatus.PodsNotReady = (*source).PodsNotReady
-		musterv1NodeStatus.Member = (*source).Member
+		musterv1NodeStatus.Member = encodeMemberState((*source).Member)
 		musterv1NodeStatus.Frozen = (*source).Frozen
 		pMusterv1NodeStatus = &musterv1NodeStatus
 	}
@@ -1823,7 +1826,7 @@ func (c *encoding) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.File
 	var pMusterv1FilesVolume *v1.FilesVolume
 	if source != nil {
 		var musterv1FilesVolume v1.FilesVolume
-		musterv1FilesVolume.Kind = (*source).Kind
+		musterv1FilesVolume.Kind = encodeFilesKind((*source).Kind)
 		musterv1FilesVolume.DefaultMode = (*source).DefaultMode
 		if (*source).Sources != nil {
 			musterv1FilesVolume.Sources = make([]*v1.FileSource, len((*source).Sources))
@@ -1839,7 +1842,7 @@ func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v1.K
 	var pMusterv1KeyReference *v1.KeyReference
 	if source != nil {
 		var musterv1KeyReference v1.KeyReference
-		musterv1KeyReference.Kind = (*source).Kind
+		musterv1KeyReference.Kind = encodeConfigKind((*source).Kind)
 		musterv1KeyReference.Name = (*source).Name
 		musterv1KeyReference.Key = (*source).Key
 		musterv1KeyReference.Optional = (*source).Optional
@@ -1877,7 +1880,7 @@ func (c *encoding) pSpecResourceRefToPMusterv1ResourceReference(source *spec.Res
 	if source != nil {
 		var musterv1ResourceReference v1.ResourceReference
 		musterv1ResourceReference.Container = (*source).Container
-		musterv1ResourceReference.Resource = (*source).Resource
+		musterv1ResourceReference.Resource = encodeContainerResource((*source).Resource)
 		musterv1ResourceReference.DivisorMilli = (*source).DivisorMilli
 		pMusterv1ResourceReference = &musterv1ResourceReference
 	}
@@ -1922,7 +1925,7 @@ func (c *encoding) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
 		musterv1PodSecurity.RunAsNonRoot = (*source).RunAsNonRoot
 		musterv1PodSecurity.SupplementalGroups = (*source).SupplementalGroups
 		musterv1PodSecurity.FsGroup = (*source).FSGroup
-		musterv1PodSecurity.Seccomp = (*source).Seccomp
+		musterv1PodSecurity.Seccomp = encodeSeccompProfile((*source).Seccomp)
 		pMusterv1PodSecurity = &musterv1PodSecurity
 	}
 	return pMusterv1PodSecurity
@@ -1957,7 +1960,7 @@ func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.HostPid = source.HostPID
 	musterv1PodSpec.HostIpc = source.HostIPC
 	musterv1PodSpec.Security = encodePodSecurity(source.Security)
-	musterv1PodSpec.DnsPolicy = source.DNSPolicy
+	musterv1PodSpec.DnsPolicy = encodeDNSPolicy(source.DNSPolicy)
 	musterv1PodSpec.DnsConfig = c.pSpecDNSConfigToPMusterv1DnsConfig(source.DNS)
 	musterv1PodSpec.Affinity = encodeAffinity(source.Affinity)
 	if source.Tolerations != nil {
@@ -1997,7 +2000,7 @@ func (c *encoding) podStatus(source spec.PodStatus) *v1.PodStatus {
 			musterv1PodStatus.Containers[j] = c.specContainerStatusToPMusterv1ContainerStatus(source.Containers[j])
 		}
 	}
-	musterv1PodStatus.Fence = source.Fence
+	musterv1PodStatus.Fence = encodeFenceMode(source.Fence)
 	if source.InitContainers != nil {
 		musterv1PodStatus.InitContainers = make([]*v1.ContainerStatus, len(source.InitContainers))
 		for k := 0; k < len(source.InitContainers); k++ {
@@ -2036,6 +2039,7 @@ func (c *encoding) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttempt {
 	musterv1ProbeAttempt.Cpu = unsetIfNegative(source.Attempt.CPU)
 	musterv1ProbeAttempt.Lag = unsetIfNegative(source.Attempt.Lag)
 	musterv1ProbeAttempt.Output = source.Attempt.Output
+	musterv1ProbeAttempt.HttpStatus = source.Attempt.HTTPStatus
 	return &musterv1ProbeAttempt
 }
 func (c *encoding) probeRecord(source *spec.ProbeRecord) *v1.ProbeRecord {
@@ -2144,7 +2148,7 @@ func (c *encoding) service(source *spec.Service) *v1.Service {
 func (c *encoding) servicePort(source spec.ServicePort) *v1.ServicePort {
 	var musterv1ServicePort v1.ServicePort
 	musterv1ServicePort.Name = source.Name
-	musterv1ServicePort.Protocol = source.Protocol
+	musterv1ServicePort.Protocol = encodeProtocol(source.Protocol)
 	musterv1ServicePort.Port = source.Port
 	musterv1ServicePort.TargetPort = targetPort(source.Target)
 	musterv1ServicePort.NodePort = source.NodePort
@@ -2161,12 +2165,12 @@ func (c *encoding) serviceSpec(source spec.ServiceSpec) *v1.ServiceSpec {
 	}
 	musterv1ServiceSpec.ClusterIp = source.ClusterIP
 	musterv1ServiceSpec.PublishNotReadyAddresses = source.PublishNotReady
-	musterv1ServiceSpec.Type = source.Type
+	musterv1ServiceSpec.Type = encodeServiceType(source.Type)
 	musterv1ServiceSpec.ExternalName = source.ExternalName
-	musterv1ServiceSpec.SessionAffinity = source.Affinity
+	musterv1ServiceSpec.SessionAffinity = encodeSessionAffinity(source.Affinity)
 	musterv1ServiceSpec.SessionAffinitySeconds = source.AffinitySeconds
-	musterv1ServiceSpec.InternalTrafficPolicy = source.InternalPolicy
-	musterv1ServiceSpec.ExternalTrafficPolicy = source.ExternalPolicy
+	musterv1ServiceSpec.InternalTrafficPolicy = encodeTrafficPolicy(source.InternalPolicy)
+	musterv1ServiceSpec.ExternalTrafficPolicy = encodeTrafficPolicy(source.ExternalPolicy)
 	return &musterv1ServiceSpec
 }
 func (c *encoding) sleep(source *spec.SleepAction) *v1.SleepAction {
@@ -2181,7 +2185,7 @@ func (c *encoding) sleep(source *spec.SleepAction) *v1.SleepAction {
 func (c *encoding) specConditionToPMusterv1Condition(source spec.Condition) *v1.Condition {
 	var musterv1Condition v1.Condition
 	musterv1Condition.Type = source.Type
-	musterv1Condition.Status = string(source.Status)
+	musterv1Condition.Status = encodeConditionStatus(source.Status)
 	musterv1Condition.Reason = source.Reason
 	musterv1Condition.Message = source.Message
 	musterv1Condition.TransitionTime = encodeTime(source.TransitionTime)
@@ -2209,7 +2213,7 @@ func (c *encoding) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v1.
 func (c *encoding) specEndpointPortToPMusterv1EndpointPort(source spec.EndpointPort) *v1.EndpointPort {
 	var musterv1EndpointPort v1.EndpointPort
 	musterv1EndpointPort.Name = source.Name
-	musterv1EndpointPort.Protocol = source.Protocol
+	musterv1EndpointPort.Protocol = encodeProtocol(source.Protocol)
 	musterv1EndpointPort.Port = source.Port
 	return &musterv1EndpointPort
 }
@@ -2232,7 +2236,7 @@ func (c *encoding) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v1.End
 func (c *encoding) specEnvFromToPMusterv1EnvFrom(source spec.EnvFrom) *v1.EnvFrom {
 	var musterv1EnvFrom v1.EnvFrom
 	musterv1EnvFrom.Prefix = source.Prefix
-	musterv1EnvFrom.Kind = source.Kind
+	musterv1EnvFrom.Kind = encodeConfigKind(source.Kind)
 	musterv1EnvFrom.Name = source.Name
 	musterv1EnvFrom.Optional = source.Optional
 	return &musterv1EnvFrom
@@ -2257,7 +2261,7 @@ func (c *encoding) specFileItemToPMusterv1FileItem(source spec.FileItem) *v1.Fil
 }
 func (c *encoding) specFileSourceToPMusterv1FileSource(source spec.FileSource) *v1.FileSource {
 	var musterv1FileSource v1.FileSource
-	musterv1FileSource.Kind = source.Kind
+	musterv1FileSource.Kind = encodeFilesKind(source.Kind)
 	musterv1FileSource.Name = source.Name
 	musterv1FileSource.Optional = source.Optional
 	if source.Items != nil {
@@ -2322,7 +2326,7 @@ func (c *encoding) specPortToPMusterv1ContainerPort(source spec.Port) *v1.Contai
 	var musterv1ContainerPort v1.ContainerPort
 	musterv1ContainerPort.Name = source.Name
 	musterv1ContainerPort.Number = source.Number
-	musterv1ContainerPort.Protocol = source.Protocol
+	musterv1ContainerPort.Protocol = encodeProtocol(source.Protocol)
 	musterv1ContainerPort.HostPort = source.HostPort
 	return &musterv1ContainerPort
 }
@@ -2341,7 +2345,7 @@ func (c *encoding) specReservedPortsToPMusterv1ReservedPorts(source spec.Reserve
 }
 func (c *encoding) specRestartRuleToPMusterv1RestartRule(source spec.RestartRule) *v1.RestartRule {
 	var musterv1RestartRule v1.RestartRule
-	musterv1RestartRule.Action = source.Action
+	musterv1RestartRule.Action = encodeRestartAction(source.Action)
 	musterv1RestartRule.In = source.In
 	musterv1RestartRule.ExitCodes = source.ExitCodes
 	return &musterv1RestartRule
@@ -2382,7 +2386,7 @@ func (c *encoding) specVolumeToPMusterv1Volume(source spec.Volume) *v1.Volume {
 	var musterv1Volume v1.Volume
 	musterv1Volume.Name = source.Name
 	musterv1Volume.HostPath = source.HostPath
-	musterv1Volume.HostPathType = source.HostPathType
+	musterv1Volume.HostPathType = encodeHostPathType(source.HostPathType)
 	musterv1Volume.EmptyDir = c.emptyDir(source.EmptyDir)
 	musterv1Volume.Files = c.pSpecFilesToPMusterv1FilesVolume(source.Files)
 	return &musterv1Volume
@@ -2397,7 +2401,7 @@ func (c *encoding) spreadConstraint(source spec.SpreadConstraint) *v1.TopologySp
 	var musterv1TopologySpreadConstraint v1.TopologySpreadConstraint
 	musterv1TopologySpreadConstraint.MaxSkew = source.MaxSkew
 	musterv1TopologySpreadConstraint.TopologyKey = source.TopologyKey
-	musterv1TopologySpreadConstraint.WhenUnsatisfiable = encodeWhenUnsatisfiable(source.WhenUnsatisfiable)
+	musterv1TopologySpreadConstraint.WhenUnsatisfiable = encodeUnsatisfiable(source.WhenUnsatisfiable)
 	musterv1TopologySpreadConstraint.LabelSelector = c.selector(source.Selector)
 	musterv1TopologySpreadConstraint.MinDomains = source.MinDomains
 	musterv1TopologySpreadConstraint.NodeAffinityPolicy = encodeNodePolicy(source.NodeAffinityPolicy)
@@ -2410,7 +2414,7 @@ func (c *encoding) stop(source *spec.Stop) *v1.Stop {
 	if source != nil {
 		var musterv1Stop v1.Stop
 		musterv1Stop.Epoch = (*source).Epoch
-		musterv1Stop.Reason = (*source).Reason
+		musterv1Stop.Reason = encodeStopReason((*source).Reason)
 		pMusterv1Stop = &musterv1Stop
 	}
 	return pMusterv1Stop

@@ -53,7 +53,7 @@ type decoder interface {
 	// goverter:map GetHttpGet HTTP
 	// goverter:map GetTcpSocket TCP
 	// goverter:map GetGrpc GRPC
-	handler(*musterv1.Probe) spec.Handler
+	handler(p *parser, pb *musterv1.Probe) spec.Handler
 	// goverter:map GetExec Exec
 	// goverter:map GetHttpGet HTTP
 	// goverter:map GetSleep Sleep
@@ -114,11 +114,11 @@ type decoder interface {
 	// goverter:map SessionAffinitySeconds AffinitySeconds
 	// goverter:map InternalTrafficPolicy InternalPolicy
 	// goverter:map ExternalTrafficPolicy ExternalPolicy
-	serviceSpec(*musterv1.ServiceSpec) spec.ServiceSpec
+	serviceSpec(p *parser, pb *musterv1.ServiceSpec) spec.ServiceSpec
 	// goverter:map TargetPort Target
-	servicePort(*musterv1.ServicePort) spec.ServicePort
+	servicePort(p *parser, pb *musterv1.ServicePort) spec.ServicePort
 	endpoints(p *parser, pb *musterv1.Endpoints) *spec.Endpoints
-	endpointList([]*musterv1.Endpoint) []spec.Endpoint
+	endpointList(p *parser, pb []*musterv1.Endpoint) []spec.Endpoint
 
 	// goverter:map BinaryData Binary
 	configMap(p *parser, pb *musterv1.ConfigMap) *spec.ConfigMap
@@ -150,7 +150,7 @@ func unsetDeploymentSpec() spec.DeploymentSpec {
 
 func containerResources(pb *musterv1.Container) spec.Resources { return dec.resources(pb) }
 
-func probeHandler(pb *musterv1.Probe) spec.Handler { return dec.handler(pb) }
+func probeHandler(p *parser, pb *musterv1.Probe) spec.Handler { return dec.handler(p, pb) }
 
 func failoverPod(pb *musterv1.Failover) spec.ObjectName {
 	return spec.ObjectName{Namespace: pb.GetNamespace(), Name: pb.GetPod()}

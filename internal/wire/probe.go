@@ -22,9 +22,9 @@ const MaxResults = 20000
 func ProbeStateToProto(s *spec.ProbeState) *musterv1.ProbeState {
 	pb := &musterv1.ProbeState{
 		Pod:       &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.ID.PodUID},
-		Container: s.ID.Container, Kind: encodeProbeKind(s.ID.Kind), Handler: s.Handler, Verdict: encodeResult(s.Verdict),
+		Container: s.ID.Container, Kind: encodeProbeKind(s.ID.Kind), Handler: Enum[musterv1.ProbeHandler](s.Handler),
 		Since: encodeTime(s.Since), RunLength: s.RunLength, Period: durationpb.New(s.Period), ErroredReason: s.ErroredReason,
-		Cause: optionalAttempt(s.Cause),
+		Verdict: encodeResult(s.Verdict), Cause: optionalAttempt(s.Cause),
 	}
 	if s.Last != nil {
 		pb.Last = ProbeAttemptToProto(s.ID, s.Last)
@@ -84,8 +84,8 @@ func minusOne(v uint32) time.Duration {
 	return time.Duration(v-1) * time.Microsecond
 }
 
-// ResultsToProto encodes a batch of probe results. The attempts are encoded in columns, with one list per field. Their Output and
-// Instance fields are not sent.
+// ResultsToProto encodes a batch of probe results. The attempts are encoded in columns, with one list per field. Their Output,
+// HTTPStatus and Instance fields are not sent.
 //
 // An attempt may appear in both r.Results and r.Changes. The receiver detects the duplicate by its start time, so start times are
 // truncated to microseconds in both lists.

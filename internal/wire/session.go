@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"time"
@@ -30,7 +31,7 @@ func NetworkNodeFromProto(pb *agentv1.NetworkNode) (spec.NetworkNode, error) {
 
 // NamedServiceToProto converts the route of a Service to a message for agents.
 func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.NamedService {
-	policy := map[bool]string{true: spec.TrafficLocal}
+	policy := map[bool]musterv1.TrafficPolicy{true: musterv1.TrafficPolicy_TRAFFIC_POLICY_LOCAL}
 	pb := &agentv1.NamedService{
 		Key: &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name}, Endpoints: enc.endpointList(r.Endpoints),
 		Unreachable: r.Unreachable,
@@ -43,8 +44,9 @@ func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.Na
 		pb.Spec.ClusterIp = r.ClusterIP.String()
 	}
 	for _, p := range r.Ports {
-		pb.Ports = append(pb.Ports, &musterv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.DirectPort})
-		pb.Spec.Ports = append(pb.Spec.Ports, &musterv1.ServicePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port, NodePort: p.NodePort})
+		protocol := encodeProtocol(p.Protocol)
+		pb.Ports = append(pb.Ports, &musterv1.EndpointPort{Name: p.Name, Protocol: protocol, Port: p.DirectPort})
+		pb.Spec.Ports = append(pb.Spec.Ports, &musterv1.ServicePort{Name: p.Name, Protocol: protocol, Port: p.Port, NodePort: p.NodePort})
 	}
 	return pb
 }
@@ -52,14 +54,19 @@ func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.Na
 // NamedServiceFromProto is the inverse of NamedServiceToProto.
 func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.ServiceRoute) {
 	s := pb.GetSpec()
+	// The parser's error is ignored, so that one Service cannot end the session. An unknown protocol in an endpoint matches no port.
 	r := &spec.ServiceRoute{
-		ExternalName: s.GetExternalName(), Endpoints: dec.endpointList(pb.GetEndpoints()), Unreachable: pb.GetUnreachable(),
+		ExternalName: s.GetExternalName(), Endpoints: dec.endpointList(&parser{}, pb.GetEndpoints()), Unreachable: pb.GetUnreachable(),
 		Affinity:      time.Duration(s.GetSessionAffinitySeconds()) * time.Second,
-		InternalLocal: s.GetInternalTrafficPolicy() == spec.TrafficLocal, ExternalLocal: s.GetExternalTrafficPolicy() == spec.TrafficLocal,
+		InternalLocal: localOnly(s.GetInternalTrafficPolicy()), ExternalLocal: localOnly(s.GetExternalTrafficPolicy()),
 	}
 	r.ClusterIP, _ = netip.ParseAddr(s.GetClusterIp())
 	for i, p := range pb.GetPorts() {
-		port := spec.RoutePort{Name: p.GetName(), Protocol: p.GetProtocol(), DirectPort: p.GetPort()}
+		protocol, err := parseEnum(p.GetProtocol(), decodeProtocol)
+		if err != nil {
+			continue // a port with an unknown protocol stays closed
+		}
+		port := spec.RoutePort{Name: p.GetName(), Protocol: protocol, DirectPort: p.GetPort()}
 		if own := s.GetPorts(); i < len(own) {
 			port.Port, port.NodePort = own[i].GetPort(), own[i].GetNodePort()
 		}
@@ -68,14 +75,19 @@ func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.Ser
 	return spec.ObjectName{Namespace: pb.GetKey().GetNamespace(), Name: pb.GetKey().GetName()}, r
 }
 
+// localOnly reports whether traffic must stay on the node. An unknown policy counts as LOCAL, which allows the fewest endpoints.
+func localOnly(p musterv1.TrafficPolicy) bool {
+	return cmp.Or(Text(p), spec.TrafficCluster) != spec.TrafficCluster
+}
+
 // ConfigKeyToProto converts the name of a ConfigMap or Secret.
 func ConfigKeyToProto(k spec.ConfigKey) *agentv1.ConfigKey {
-	return &agentv1.ConfigKey{Kind: k.Kind, Namespace: k.Namespace, Name: k.Name}
+	return &agentv1.ConfigKey{Kind: encodeConfigKind(k.Kind), Namespace: k.Namespace, Name: k.Name}
 }
 
 // ConfigKeyFromProto is the inverse of ConfigKeyToProto.
 func ConfigKeyFromProto(pb *agentv1.ConfigKey) spec.ConfigKey {
-	return spec.ConfigKey{Kind: pb.GetKind(), Namespace: pb.GetNamespace(), Name: pb.GetName()}
+	return spec.ConfigKey{Kind: Text(pb.GetKind()), Namespace: pb.GetNamespace(), Name: pb.GetName()}
 }
 
 // ContainerHistoryToProto converts a container's recent terminations and probe attempts.

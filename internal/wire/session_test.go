@@ -15,6 +15,7 @@ func TestContainerHistoryRoundTrips(t *testing.T) {
 	at := time.Unix(100, 5).UTC()
 	attempt := spec.Attempt{
 		Start: at, Outcome: spec.OutcomeFailure, Result: spec.ResultFailure, Duration: time.Second, CPU: -1, Lag: 3, Instance: "i", Output: "no",
+		HTTPStatus: 503,
 	}
 	e := &spec.ContainerHistory{Container: "c", RestartTime: at, Backoff: time.Minute, Log: []byte("x"),
 		Terminations: []spec.TerminationRecord{

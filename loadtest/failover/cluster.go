@@ -317,7 +317,7 @@ func (f *failover) updatePod(p *musterv1.Pod, deleted bool, at time.Duration) {
 		w.epoch, w.node, w.boundAt, w.readyAt = p.GetEpoch(), p.GetNode(), at, 0
 	}
 	w.ready = slices.ContainsFunc(p.GetStatus().GetConditions(), func(c *musterv1.Condition) bool {
-		return c.GetType() == "Ready" && c.GetStatus() == "True"
+		return c.GetType() == "Ready" && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE
 	})
 	if w.ready && w.readyAt == 0 {
 		w.readyAt = at

@@ -55,7 +55,7 @@ type Config struct {
 	Exempt *nft.Exempt
 	// NetNS is the path of the network namespace; empty means the process's own.
 	NetNS string
-	// Report is called with an error message when the nftables rules can't be written, and with spec.ServiceProxyReady after recovery.
+	// Report is called with an error message when the nftables rules can't be written, and with "" after recovery.
 	Report func(status string)
 	// Conflict is called with the reason when a node port of a Service stays closed. It is required if Reserve is called.
 	Conflict func(service spec.ObjectName, why string)
@@ -92,7 +92,7 @@ type Proxy struct {
 // New returns a proxy. The proxy does not change the kernel until Run is called and Update has delivered the complete list of Services.
 func New(cfg Config, log *slog.Logger) *Proxy {
 	return &Proxy{
-		cfg: cfg, log: log, wake: make(chan struct{}, 1), status: spec.ServiceProxyReady, applied: &spec.ReservedPorts{},
+		cfg: cfg, log: log, wake: make(chan struct{}, 1), applied: &spec.ReservedPorts{},
 		services: map[spec.ObjectName]*spec.ServiceRoute{}, frontends: map[frontend]backend{}, unswept: map[frontend]bool{},
 	}
 }
@@ -293,7 +293,7 @@ func (p *Proxy) repair() error {
 
 // finish records the result of Proxy.audit and returns the time until audit should run again.
 func (p *Proxy) finish(err error) time.Duration {
-	status := spec.ServiceProxyReady
+	status := ""
 	if err == nil {
 		p.dirty, p.failures = false, 0
 		clear(p.unswept)

@@ -414,7 +414,7 @@ func (h *head) evaluate(read []byte, full bool) (stage, Result) {
 	case h.status >= 200 && h.status < 300:
 		return finished, Result{Outcome: spec.OutcomeSuccess, Output: string(read[h.size : h.size+want]), CPU: -1}
 	}
-	return finished, failed(spec.HTTPFailureOutput(h.status))
+	return finished, failedWithStatus(h.status)
 }
 
 // expire fails an attempt that has timed out or was canceled.

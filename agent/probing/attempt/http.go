@@ -138,7 +138,7 @@ func do(client *http.Client, req *http.Request) Result {
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusSwitchingProtocols {
 		// Do not read the body. After status 101, the body is the raw connection, and reading from it would ignore the deadline.
-		return failed(spec.HTTPFailureOutput(resp.StatusCode))
+		return failedWithStatus(resp.StatusCode)
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, MaxOutput))
 	if err == nil { // the timeout sends FIN, and the server's reply to that looks like the end of a body without a length
@@ -154,7 +154,7 @@ func do(client *http.Client, req *http.Request) Result {
 	case resp.StatusCode >= 300 && resp.StatusCode < 400:
 		return Result{Outcome: spec.OutcomeWarning, Output: clip("Probe terminated redirects, Response body: " + string(body)), CPU: -1}
 	}
-	return failed(spec.HTTPFailureOutput(resp.StatusCode))
+	return failedWithStatus(resp.StatusCode)
 }
 
 // HTTPHook sends the request of an httpGet lifecycle hook to a pod. Any response counts as success, regardless of its status. The

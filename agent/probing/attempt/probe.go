@@ -73,6 +73,8 @@ func (q *Request) withDial(ctx context.Context) context.Context {
 type Result struct {
 	// Outcome is never OutcomeInconclusive here. Package prober decides later whether a timeout was inconclusive.
 	Outcome spec.Outcome
+	// HTTPStatus is the status that failed an httpGet attempt. It is 0 for all other attempts.
+	HTTPStatus int32
 	// Output has up to MaxOutput bytes of output, or the error message.
 	Output string
 	// CPU is the CPU time of an exec probe, including child processes. It is negative if it was not measured.
@@ -106,6 +108,12 @@ func errored(err error) Result {
 
 func failed(output string) Result {
 	return Result{Outcome: spec.OutcomeFailure, Output: clip(output), CPU: -1}
+}
+
+// failedWithStatus returns the result of an httpGet attempt that failed because of the response's status. The output is the kubelet's.
+func failedWithStatus(code int) Result {
+	output := "HTTP probe failed with statuscode: " + strconv.Itoa(code)
+	return Result{Outcome: spec.OutcomeFailure, HTTPStatus: int32(code), Output: output, CPU: -1}
 }
 
 func clip(s string) string { return s[:min(len(s), MaxOutput)] }

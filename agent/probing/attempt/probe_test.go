@@ -141,6 +141,19 @@ func TestHTTPResponsesAreJudgedByStatus(t *testing.T) {
 	}
 }
 
+func TestOnlyAFailingResponseSetsTheHTTPStatus(t *testing.T) {
+	for code, want := range map[int]int32{200: 0, 304: 0, 401: 401, 503: 503} {
+		port := serve(t, func(c net.Conn, _ string) { fmt.Fprintf(c, "HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n", code) })
+		for _, noFastPath := range []bool{false, true} {
+			a := New(nil)
+			a.noFastPath = noFastPath
+			if got := a.Attempt(t.Context(), get(port, nil)); got.HTTPStatus != want {
+				t.Errorf("status %d, noFastPath %v: got %+v, want the status %d", code, noFastPath, got, want)
+			}
+		}
+	}
+}
+
 // Rules 3.1.1, 3.3.10 and 3.3.11 of docs/probes.md.
 func TestAServerThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	for name, result := range map[string]string{

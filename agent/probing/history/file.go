@@ -30,7 +30,7 @@ import (
 // and checksum. A killed process therefore loses at most one attempt. The checksum detects blocks that were only partly written
 // when the machine crashed.
 const (
-	fileVersion = 1
+	fileVersion = 2
 	pageBytes   = 4 << 10
 	blockBytes  = 256 << 10
 	// blockHead is the size in bytes of a block's header, which contains its sequence number, length and checksum.
@@ -56,8 +56,8 @@ const (
 	recordProbe   = 2
 	recordAttempt = 3
 	// attemptBytes is the size of an attempt record: type, three references (probe, instance, output), start time, three
-	// durations (elapsed, CPU, lag), and one byte for outcome and result.
-	attemptBytes = 1 + 3*4 + 8 + 3*4 + 1
+	// durations (elapsed, CPU, lag), one byte for outcome and result, and the HTTP status.
+	attemptBytes = 1 + 3*4 + 8 + 3*4 + 1 + 2
 	probeBytes   = 1 + 2*4 + 1
 	// firstText is the number of the first text record in a block. The numbers 0 and 1 are reserved for noOutput and
 	// lostOutput.
@@ -366,6 +366,7 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 	binary.LittleEndian.PutUint32(p[25:], micros(a.CPU))
 	binary.LittleEndian.PutUint32(p[29:], micros(a.Lag))
 	p[33] = byte(a.Outcome) | byte(a.Result)<<4
+	binary.LittleEndian.PutUint16(p[34:], uint16(a.HTTPStatus))
 	h.put(b, p[:])
 	h.publish(b)
 }
@@ -486,6 +487,7 @@ func read(p []byte, f func(probe *blockProbe, attempt func() spec.Attempt)) {
 					Instance: string(text(r[5:])), Output: string(text(r[9:])), Start: time.Unix(0, int64(binary.LittleEndian.Uint64(r[13:]))),
 					Duration: duration(binary.LittleEndian.Uint32(r[21:])), CPU: duration(binary.LittleEndian.Uint32(r[25:])),
 					Lag: duration(binary.LittleEndian.Uint32(r[29:])), Outcome: spec.Outcome(r[33] & 15), Result: spec.Result(r[33] >> 4),
+					HTTPStatus: int32(binary.LittleEndian.Uint16(r[34:])),
 				}
 			})
 			p = p[attemptBytes:]

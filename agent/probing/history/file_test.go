@@ -122,9 +122,10 @@ func TestFileReturnsAddedAttempts(t *testing.T) {
 			}
 			id := rapid.SampledFrom(ids).Draw(rt, "probe")
 			a := spec.Attempt{Start: time.Unix(int64(i), int64(i)), Outcome: spec.OutcomeWarning, Result: spec.ResultSuccess, Lag: -1,
-				CPU:      time.Duration(rapid.IntRange(0, 1<<20).Draw(rt, "cpu")) * time.Microsecond,
-				Instance: rapid.SampledFrom([]string{"", "i", "j"}).Draw(rt, "instance"),
-				Output:   rapid.SampledFrom([]string{"", "x", strings.Repeat("y", MaxOutput)}).Draw(rt, "output")}
+				CPU:        time.Duration(rapid.IntRange(0, 1<<20).Draw(rt, "cpu")) * time.Microsecond,
+				HTTPStatus: rapid.Int32Range(0, 999).Draw(rt, "status"),
+				Instance:   rapid.SampledFrom([]string{"", "i", "j"}).Draw(rt, "instance"),
+				Output:     rapid.SampledFrom([]string{"", "x", strings.Repeat("y", MaxOutput)}).Draw(rt, "output")}
 			f.Add(id, &a)
 			added[id] = append(added[id], a)
 		}
@@ -170,6 +171,7 @@ func TestUnusableFileIsRenamed(t *testing.T) {
 		aside  string
 	}{
 		"newer":        {func(p []byte) { binary.LittleEndian.PutUint32(p[8:], fileVersion+1) }, "newer"},
+		"older":        {func(p []byte) { binary.LittleEndian.PutUint32(p[8:], fileVersion-1) }, "damaged"},
 		"not a header": {func(p []byte) { p[0] = 'x' }, "damaged"},
 		"torn header":  {func(p []byte) { p[16]++ }, "damaged"},
 	} {

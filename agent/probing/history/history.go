@@ -48,7 +48,7 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 		h.rings[id] = r
 	}
 	e := entry{start: a.Start.UnixNano(), took: micros(a.Duration), cpu: micros(a.CPU), lag: micros(a.Lag)}
-	e.outcome, e.result = a.Outcome, a.Result
+	e.outcome, e.result, e.httpStatus = a.Outcome, a.Result, uint16(a.HTTPStatus)
 	if last := r.newest(); last != nil && h.outputs.text(last.output) == a.Output { // the output usually repeats; skip the map lookup
 		e.output = last.output
 		h.outputs.retain(e.output)
@@ -111,7 +111,7 @@ func (h *History) recent(id spec.ProbeID, n int) []spec.Attempt {
 		e := r.at(i)
 		out = append(out, spec.Attempt{
 			Start: time.Unix(0, e.start), Outcome: e.outcome, Result: e.result, Duration: duration(e.took), CPU: duration(e.cpu),
-			Lag: duration(e.lag), Instance: r.instances[e.instance], Output: h.outputs.text(e.output),
+			Lag: duration(e.lag), Instance: r.instances[e.instance], Output: h.outputs.text(e.output), HTTPStatus: int32(e.httpStatus),
 		})
 	}
 	return out

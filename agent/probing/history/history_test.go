@@ -115,6 +115,7 @@ func TestHistoryReturnsAddedAttempts(t *testing.T) {
 				Start: time.Unix(second, second), Outcome: spec.OutcomeFailure, Result: spec.ResultFailure,
 				Duration: time.Duration(rapid.IntRange(0, 1<<20).Draw(t, "took")) * time.Microsecond, CPU: -1, Lag: -1,
 				Instance: fmt.Sprint(instances[id]), Output: rapid.SampledFrom([]string{"", "a", "b", "c"}).Draw(t, "output"),
+				HTTPStatus: rapid.Int32Range(0, 999).Draw(t, "status"),
 			}
 			if rapid.Bool().Draw(t, "measured") {
 				a.CPU, a.Lag = 3*time.Microsecond, 0

@@ -13,6 +13,7 @@ type entry struct {
 	start          int64 // nanoseconds since 1970
 	took, cpu, lag uint32
 	output         uint32
+	httpStatus     uint16
 	outcome        spec.Outcome
 	result         spec.Result
 	instance       uint8 // index into ring.instances

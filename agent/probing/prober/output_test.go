@@ -13,6 +13,16 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
+func TestRecordedAttemptHasTheHTTPStatus(t *testing.T) {
+	attempt := func(context.Context, *attempt.Request) attempt.Result {
+		return attempt.Result{Outcome: spec.OutcomeFailure, HTTPStatus: 401, CPU: -1}
+	}
+	r := probing(t, 5*time.Second, attempt, func(r *recorder) { r.Set(livenessRow("p", time.Second)) })
+	if last := r.states[len(r.states)-1].Last; last == nil || last.HTTPStatus != 401 {
+		t.Errorf("got %+v, want the status 401", last)
+	}
+}
+
 // Protobuf rejects strings with invalid UTF-8. A probe output with such bytes would break the agent's session with the coordinator.
 func TestTruncatedOutputIsValidUTF8(t *testing.T) {
 	for name, output := range map[string]string{

@@ -562,7 +562,7 @@ func (p *Prober) record(w *entry, res *attempt.Result, start time.Time, took, la
 	result := resultOf(res.Outcome)
 	a := spec.Attempt{
 		Start: start, Outcome: res.Outcome, Result: result, Duration: took, CPU: res.CPU, Lag: lag,
-		Instance: string(w.request.Instance), Output: sanitizeOutput(res.Output),
+		Instance: string(w.request.Instance), Output: sanitizeOutput(res.Output), HTTPStatus: res.HTTPStatus,
 	}
 	w.last = a.Outcome
 	p.cfg.Result(w.id, a)

@@ -16,10 +16,10 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 type applyFlags struct {
@@ -332,7 +332,7 @@ func (e *unschedulableError) Error() string {
 // update creates or updates the object, and returns the stored version. If validateOnly is true, nothing is stored.
 func (x object) update(ctx context.Context, c *client, validateOnly bool) (outcome, item) {
 	r, err := x.kind.Call(ctx, c, kind.Update, kind.Request{Object: x.value, AllowMissing: true, ValidateOnly: validateOnly})
-	return outcome{done: display.EnumWord(r.Result.String(), "WRITE_RESULT_"), warnings: r.Warnings, err: err}, x.kind.item(r.Object)
+	return outcome{done: wire.Text(r.Result), warnings: r.Warnings, err: err}, x.kind.item(r.Object)
 }
 
 // clientDryRun returns the outcome that a write would have. It sends the object to the coordinator only if the object already

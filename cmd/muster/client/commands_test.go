@@ -55,26 +55,30 @@ func aCluster() *fake {
 			}},
 		},
 		Status: &musterv1.DeploymentStatus{Replicas: 3, ReadyReplicas: 2, UpdatedReplicas: 3, AvailableReplicas: 2,
-			Conditions: []*musterv1.Condition{{Type: "Available", Status: "False"}}},
+			Conditions: []*musterv1.Condition{{Type: "Available", Status: musterv1.ConditionStatus_CONDITION_STATUS_FALSE}}},
 	}
 	f.nodes = []*musterv1.Node{
 		{Meta: &musterv1.ObjectMeta{Name: "n1", CreateTime: ago(time.Hour)}, Pods: 2, SessionUp: true,
-			Info:   &musterv1.NodeInfo{Isolation: "full", Address: "10.0.0.1", Version: "0.1.0"},
-			Status: &musterv1.NodeStatus{Verdict: musterv1.NodeVerdict_NODE_VERDICT_READY, Member: "alive", Since: ago(time.Minute)},
-			Lease:  &musterv1.NodeLease{State: musterv1.LeaseState_LEASE_STATE_OPEN}},
+			Info: &musterv1.NodeInfo{Isolation: musterv1.Isolation_ISOLATION_FULL, Address: "10.0.0.1", Version: "0.1.0"},
+			Status: &musterv1.NodeStatus{
+				Verdict: musterv1.NodeVerdict_NODE_VERDICT_READY, Member: musterv1.MemberState_MEMBER_STATE_ALIVE, Since: ago(time.Minute),
+			},
+			Lease: &musterv1.NodeLease{State: musterv1.LeaseState_LEASE_STATE_OPEN}},
 		{Meta: &musterv1.ObjectMeta{Name: "n2", CreateTime: ago(time.Hour)}, Unschedulable: true,
 			Status: &musterv1.NodeStatus{
-				Verdict: musterv1.NodeVerdict_NODE_VERDICT_LOST, Member: "dead", Cause: "dead in gossip, no renewals", Since: ago(time.Minute),
+				Verdict: musterv1.NodeVerdict_NODE_VERDICT_LOST, Member: musterv1.MemberState_MEMBER_STATE_DEAD,
+				Cause: "dead in gossip, no renewals", Since: ago(time.Minute),
 			},
 			Lease: &musterv1.NodeLease{State: musterv1.LeaseState_LEASE_STATE_SEALED}},
 	}
 	f.events = []*musterv1.Event{{
-		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "web.1"}, Type: "Warning",
+		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "web.1"}, Type: musterv1.EventType_EVENT_TYPE_WARNING,
 		Reason: "Unhealthy", Message: "Liveness probe failed:\nno",
 		Involved: &musterv1.ObjectReference{Kind: "Pod", Namespace: "default", Name: "web"}, Count: 3,
-		FirstTime: minutesAgo(14), LastTime: minutesAgo(11), Source: "agent", Node: "n1",
+		FirstTime: minutesAgo(14), LastTime: minutesAgo(11), Source: musterv1.EventSource_EVENT_SOURCE_AGENT, Node: "n1",
 	}, {
-		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "n2.1"}, Type: "Normal", Reason: "Lost", Message: "lost",
+		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "n2.1"},
+		Type: musterv1.EventType_EVENT_TYPE_NORMAL, Reason: "Lost", Message: "lost",
 		Involved: &musterv1.ObjectReference{Kind: "Node", Name: "n2"}, Count: 1, LastTime: minutesAgo(11),
 	}}
 	attempt := &musterv1.ProbeAttempt{
@@ -86,14 +90,14 @@ func aCluster() *fake {
 	f.results = []*musterv1.ProbeAttempt{attempt}
 	f.probes = []*musterv1.ProbeState{
 		{Pod: &musterv1.ObjectReference{Namespace: "default", Name: "web", Uid: "uid-web"}, Container: "main",
-			Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS, Handler: "httpGet", Node: "n1",
+			Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS, Handler: musterv1.ProbeHandler_PROBE_HANDLER_HTTP_GET, Node: "n1",
 			Verdict: musterv1.ProbeResult_PROBE_RESULT_FAILURE, Since: minutesAgo(13), RunLength: 4, Last: attempt, Period: seconds(1)},
 		{Pod: &musterv1.ObjectReference{Namespace: "default", Name: "web", Uid: "uid-web"}, Container: "main",
-			Kind: musterv1.ProbeKind_PROBE_KIND_READINESS, Handler: "exec",
+			Kind: musterv1.ProbeKind_PROBE_KIND_READINESS, Handler: musterv1.ProbeHandler_PROBE_HANDLER_EXEC,
 			Verdict: musterv1.ProbeResult_PROBE_RESULT_UNKNOWN, Since: minutesAgo(13), Period: seconds(0.2), ErroredReason: "no such file"},
 	}
 	f.failovers = []*musterv1.Failover{{
-		Id: "f1", Cause: "Lost", Class: musterv1.FailoverClass_FAILOVER_CLASS_FENCED, Namespace: "default",
+		Id: "f1", Cause: musterv1.FailoverCause_FAILOVER_CAUSE_LOST, Class: musterv1.FailoverClass_FAILOVER_CLASS_FENCED, Namespace: "default",
 		Pod: "web", Uid: "uid-web", From: "n2", To: "n1", Time: minutesAgo(12),
 		Phases: &musterv1.FailoverPhases{Detect: seconds(1.5), Confirm: seconds(0.25), Fence: seconds(4), Place: seconds(0.001)},
 	}}
@@ -480,7 +484,7 @@ func TestObjectsHaveKubernetesShape(t *testing.T) {
 	p := webPod("full", "n1", true)
 	p.Meta.DeleteTime, p.Meta.DeleteGrace = timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 600e6, time.UTC)), seconds(2)
 	p.Meta.Owner = &musterv1.OwnerReference{Kind: "Deployment", Name: "site", Uid: "u"}
-	p.Status.Fence = "kernel"
+	p.Status.Fence = musterv1.FenceMode_FENCE_MODE_KERNEL
 	c := p.Spec.Containers[0]
 	c.Env = []*musterv1.EnvVar{{Name: "IP", FieldPath: "status.podIP"}, {Name: "A", Value: "b"}}
 	c.Requests = &musterv1.ResourceList{MilliCpu: 100, MemoryBytes: 1 << 20}
@@ -567,9 +571,11 @@ func TestDeferredRestartsAreShownAndResumed(t *testing.T) {
 	}
 	d := f.deployments["default/site"]
 	for want, change := range map[string]func(){
-		"on":        func() {},
-		"off":       func() { d.Meta.Annotations = map[string]string{spec.AnnotationRestartLimit: "off"} },
-		"deferring": func() { d.Status.Conditions = []*musterv1.Condition{{Type: "RestartsDeferred", Status: "True"}} },
+		"on":  func() {},
+		"off": func() { d.Meta.Annotations = map[string]string{spec.AnnotationRestartLimit: "off"} },
+		"deferring": func() {
+			d.Status.Conditions = []*musterv1.Condition{{Type: "RestartsDeferred", Status: musterv1.ConditionStatus_CONDITION_STATUS_TRUE}}
+		},
 	} {
 		d.Meta.Annotations, d.Status.Conditions = nil, nil
 		change()

@@ -19,6 +19,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 func configCommand(o *options) *cobra.Command {
@@ -113,8 +114,8 @@ func (o *options) loadConfig() (*clientconfig.Config, string, error) {
 
 // issue returns a copy of the client context, with a new key and a certificate for the given role. The user must have the admin role.
 func (o *options) issue(ctx context.Context, target clientconfig.Context, role string) (clientconfig.Context, error) {
-	n := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
-	if n == 0 || n == int32(musterv1.Role_ROLE_NODE) {
+	n := wire.Enum[musterv1.Role](strings.ToLower(role))
+	if n <= 0 || n == musterv1.Role_ROLE_NODE {
 		return target, cli.Usagef("--role %s: want viewer, editor or admin", role)
 	}
 	key, err := identity.NewKey()
@@ -126,7 +127,7 @@ func (o *options) issue(ctx context.Context, target clientconfig.Context, role s
 		return target, err
 	}
 	err = o.withClient(ctx, func(ctx context.Context, c *client) error {
-		r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(time.Minute), Uses: 1})
+		r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: n, Ttl: durationpb.New(time.Minute), Uses: 1})
 		if err != nil {
 			return err
 		}

@@ -206,7 +206,8 @@ func (d *description) conditions(conditions []*musterv1.Condition) {
 		return
 	}
 	d.table("Conditions", []string{"TYPE", "STATUS", "SINCE", "REASON", "MESSAGE"}, each(conditions, func(c *musterv1.Condition) []string {
-		return []string{c.GetType(), c.GetStatus(), display.Age(c.GetTransitionTime()), c.GetReason(), display.OneLine(c.GetMessage())}
+		age := display.Age(c.GetTransitionTime())
+		return []string{c.GetType(), wire.Text(c.GetStatus()), age, c.GetReason(), display.OneLine(c.GetMessage())}
 	}))
 }
 
@@ -216,7 +217,7 @@ func (d *description) events(events []*musterv1.Event) {
 		if e.GetCount() > 1 {
 			seen += fmt.Sprintf(" (x%d over %s)", e.GetCount(), display.Age(e.GetFirstTime()))
 		}
-		return []string{e.GetType(), e.GetReason(), seen, e.GetSource(), display.OneLine(e.GetMessage())}
+		return []string{wire.Text(e.GetType()), e.GetReason(), seen, wire.Text(e.GetSource()), display.OneLine(e.GetMessage())}
 	}))
 }
 

@@ -10,6 +10,8 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv1.ProbeLateness) {
@@ -31,7 +33,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 		session = "up"
 	}
 	d.line(0, "Session", session)
-	d.line(0, "Member", display.OrNone(s.GetMember()))
+	d.line(0, "Member", display.OrNone(wire.Text(s.GetMember())))
 	d.line(0, "Lease", fmt.Sprintf("%s, %v, session %d", display.LeaseState(l.GetState()), l.GetTtl().AsDuration(), l.GetSession()))
 	probes := lateProbes(late)
 	if late.GetStarted() > 0 {
@@ -44,14 +46,14 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.line(0, "HTTP", display.OrNone(f.GetHttpAddress()))
 	d.line(0, "Pod Network", display.OrNone(cmp.Or(n.GetPodCidr(), f.GetPodNet())))
 	d.line(0, "Runtimes", display.OrNone(strings.Join(f.GetRuntimes(), ",")))
-	d.line(0, "Isolation", display.OrNone(f.GetIsolation()))
+	d.line(0, "Isolation", display.OrNone(wire.Text(f.GetIsolation())))
 	switch {
 	case f.GetNoImages() != "":
-		d.line(0, "Images", f.GetImages()+": "+f.GetNoImages())
+		d.line(0, "Images", wire.Text(f.GetImages())+": "+f.GetNoImages())
 	case len(f.GetNoSpaceFor()) > 0:
-		d.line(0, "Images", f.GetImages()+"; no space left for "+strings.Join(f.GetNoSpaceFor(), ", "))
+		d.line(0, "Images", wire.Text(f.GetImages())+"; no space left for "+strings.Join(f.GetNoSpaceFor(), ", "))
 	default:
-		d.line(0, "Images", display.OrNone(f.GetImages()))
+		d.line(0, "Images", display.OrNone(wire.Text(f.GetImages())))
 	}
 	d.line(0, "Allocatable", fmt.Sprintf("%s, %d pods", resources(f.GetAllocatable()), f.GetMaxPods()))
 	d.line(0, "Requested", requestedText(pods))
@@ -77,7 +79,7 @@ func (d *description) deployment(x *musterv1.Deployment) {
 // rollout writes a Deployment's update strategy, revision and restart limit.
 func (d *description) rollout(x *musterv1.Deployment) {
 	s := x.GetSpec()
-	strategy := strategyType(s.GetStrategy().GetType())
+	strategy := cmp.Or(wire.Text(s.GetStrategy().GetType()), string(spec.RollingUpdate))
 	if s.GetStrategy().GetType() != musterv1.DeploymentStrategy_TYPE_RECREATE {
 		strategy += fmt.Sprintf(", %s max unavailable, %s max surge", display.IntOrPercent(s.GetStrategy().GetMaxUnavailable()),
 			display.IntOrPercent(s.GetStrategy().GetMaxSurge()))
@@ -127,21 +129,21 @@ func (d *description) service(s *musterv1.Service, e *musterv1.Endpoints) {
 	m := s.GetMeta()
 	d.line(0, "DNS Name", fmt.Sprintf("%s.%s.svc.cluster.local", m.GetName(), m.GetNamespace()))
 	in := s.GetSpec()
-	d.optional(0, "Type", in.GetType())
+	d.optional(0, "Type", wire.Text(in.GetType()))
 	d.optional(0, "IP", in.GetClusterIp())
 	d.optional(0, "External Name", in.GetExternalName())
 	for _, p := range in.GetPorts() {
 		name := cmp.Or(p.GetName(), "<unset>")
-		d.line(0, "Port", fmt.Sprintf("%s  %d/%s", name, p.GetPort(), p.GetProtocol()))
-		d.line(0, "TargetPort", fmt.Sprintf("%v/%s", portValue(p.GetTargetPort()), p.GetProtocol()))
+		d.line(0, "Port", fmt.Sprintf("%s  %d/%s", name, p.GetPort(), wire.Text(p.GetProtocol())))
+		d.line(0, "TargetPort", fmt.Sprintf("%v/%s", portValue(p.GetTargetPort()), wire.Text(p.GetProtocol())))
 		if p.GetNodePort() != 0 {
-			d.line(0, "NodePort", fmt.Sprintf("%s  %d/%s", name, p.GetNodePort(), p.GetProtocol()))
+			d.line(0, "NodePort", fmt.Sprintf("%s  %d/%s", name, p.GetNodePort(), wire.Text(p.GetProtocol())))
 		}
 	}
 	d.endpoints(e)
-	d.optional(0, "Session Affinity", in.GetSessionAffinity())
-	d.optional(0, "External Traffic Policy", in.GetExternalTrafficPolicy())
-	d.optional(0, "Internal Traffic Policy", in.GetInternalTrafficPolicy())
+	d.optional(0, "Session Affinity", wire.Text(in.GetSessionAffinity()))
+	d.optional(0, "External Traffic Policy", wire.Text(in.GetExternalTrafficPolicy()))
+	d.optional(0, "Internal Traffic Policy", wire.Text(in.GetInternalTrafficPolicy()))
 }
 
 func (d *description) endpoints(e *musterv1.Endpoints) {
@@ -199,29 +201,12 @@ func (d *description) budget(b *musterv1.PodDisruptionBudget) {
 		}
 	}
 	d.line(0, "Selector", selector)
-	d.line(0, "Unhealthy Pods", unhealthyPolicy(s.GetUnhealthyPodEvictionPolicy()))
+	d.line(0, "Unhealthy Pods", wire.Text(s.GetUnhealthyPodEvictionPolicy()))
 	d.head(0, "Status")
 	d.line(1, "Allowed disruptions", fmt.Sprint(st.GetDisruptionsAllowed()))
 	d.line(1, "Current", fmt.Sprint(st.GetCurrentHealthy()))
 	d.line(1, "Desired", fmt.Sprint(st.GetDesiredHealthy()))
 	d.line(1, "Total", fmt.Sprint(st.GetExpectedPods()))
-}
-
-func unhealthyPolicy(p musterv1.UnhealthyPodEvictionPolicy) string {
-	switch p {
-	case musterv1.UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_ALWAYS_ALLOW:
-		return "AlwaysAllow"
-	case musterv1.UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_IF_HEALTHY_BUDGET:
-		return "IfHealthyBudget"
-	}
-	return ""
-}
-
-func strategyType(t musterv1.DeploymentStrategy_Type) string {
-	if t == musterv1.DeploymentStrategy_TYPE_RECREATE {
-		return "Recreate"
-	}
-	return "RollingUpdate"
 }
 
 // diskPressure is the name of a Kubernetes node condition. It means that pods cannot start because of a problem with the node's disk.

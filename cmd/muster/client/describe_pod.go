@@ -21,8 +21,8 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 	d.line(0, "Pod IP", display.OrNone(s.GetPodIp()))
 	d.line(0, "Started", timeAndAge(s.GetStartTime()))
 	failover := display.FailoverClass(p.GetFailoverClass())
-	if s.GetFence() != "" {
-		failover += " (fence: " + s.GetFence() + ")"
+	if fence := wire.Text(s.GetFence()); fence != "" {
+		failover += " (fence: " + fence + ")"
 	}
 	if next := p.GetMeta().GetAnnotations()[spec.AnnotationFailover]; next != "" && next != display.FailoverClass(p.GetFailoverClass()) {
 		failover += ", started before the class was changed to " + next
@@ -31,7 +31,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 	if p.GetEpoch() != 0 {
 		d.line(0, "Epoch", fmt.Sprint(p.GetEpoch()))
 	}
-	d.line(0, "Restart Policy", restartPolicy(p.GetSpec().GetRestartPolicy()))
+	d.line(0, "Restart Policy", cmp.Or(wire.Text(p.GetSpec().GetRestartPolicy()), string(spec.RestartAlways)))
 	d.optional(0, "Pull Secrets", p.GetSpec().GetImagePullSecrets()...)
 	seen := map[string]*musterv1.ContainerStatus{}
 	for _, cs := range slices.Concat(s.GetInitContainers(), s.GetContainers()) {
@@ -79,13 +79,13 @@ func volumeText(v *musterv1.Volume) string {
 	if f := v.GetFiles(); f != nil {
 		var from []string
 		for _, s := range f.GetSources() {
-			from = append(from, strings.TrimSpace(s.GetKind()+" "+s.GetName()))
+			from = append(from, strings.TrimSpace(wire.Text(s.GetKind())+" "+s.GetName()))
 		}
 		return "files of " + strings.Join(from, ", ")
 	}
 	e := v.GetEmptyDir()
 	if e == nil {
-		return strings.TrimSpace("hostPath " + v.GetHostPath() + " " + v.GetHostPathType())
+		return strings.TrimSpace("hostPath " + v.GetHostPath() + " " + wire.Text(v.GetHostPathType()))
 	}
 	text := "emptyDir"
 	if e.GetMemory() {
@@ -101,7 +101,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 	d.head(1, c.GetName())
 	if c.GetImage() != "" {
 		d.line(2, "Image", c.GetImage())
-		d.line(2, "Pull Policy", cmp.Or(c.GetImagePullPolicy(), string(spec.DefaultPullPolicy(c.GetImage()))))
+		d.line(2, "Pull Policy", cmp.Or(wire.Text(c.GetImagePullPolicy()), string(spec.DefaultPullPolicy(c.GetImage()))))
 	}
 	d.optional(2, "Image ID", cs.GetImageId())
 	d.command(c)
@@ -114,7 +114,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 	d.line(2, "Ready", fmt.Sprint(cs.GetReady()))
 	d.line(2, "Restarts", fmt.Sprint(cs.GetRestarts()))
 	for _, port := range c.GetPorts() {
-		d.line(2, "Port", strings.TrimSpace(fmt.Sprintf("%d/%s %s", port.GetNumber(), port.GetProtocol(), port.GetName())))
+		d.line(2, "Port", strings.TrimSpace(fmt.Sprintf("%d/%s %s", port.GetNumber(), wire.Text(port.GetProtocol()), port.GetName())))
 	}
 	if r := c.GetRequests(); r.GetMilliCpu() != 0 || r.GetMemoryBytes() != 0 {
 		d.line(2, "Requests", resources(r))
@@ -178,7 +178,7 @@ func probeText(p *musterv1.Probe) string {
 	case *musterv1.Probe_Exec:
 		handler = "exec " + quoteArgs(h.Exec.GetCommand())
 	case *musterv1.Probe_HttpGet:
-		scheme := cmp.Or(h.HttpGet.GetScheme(), "HTTP")
+		scheme := cmp.Or(wire.Text(h.HttpGet.GetScheme()), "HTTP")
 		handler = fmt.Sprintf("%s GET %s:%v%s", scheme, h.HttpGet.GetHost(), portValue(h.HttpGet.GetPort()), h.HttpGet.GetPath())
 	case *musterv1.Probe_TcpSocket:
 		handler = fmt.Sprintf("TCP %s:%v", h.TcpSocket.GetHost(), portValue(h.TcpSocket.GetPort()))
@@ -271,14 +271,4 @@ func (d *description) command(c *musterv1.Container) {
 	} else if len(c.GetArgs()) > 0 {
 		d.line(2, "Args", quoteArgs(c.GetArgs()))
 	}
-}
-
-func restartPolicy(p musterv1.RestartPolicy) string {
-	switch p {
-	case musterv1.RestartPolicy_RESTART_POLICY_ON_FAILURE:
-		return "OnFailure"
-	case musterv1.RestartPolicy_RESTART_POLICY_NEVER:
-		return "Never"
-	}
-	return "Always"
 }

@@ -896,7 +896,7 @@ func webPod(name, node string, ready bool) *musterv1.Pod {
 		Node: node, Epoch: 5, FailoverClass: musterv1.FailoverClass_FAILOVER_CLASS_FENCED,
 		Status: &musterv1.PodStatus{
 			Phase: musterv1.PodPhase_POD_PHASE_RUNNING, PodIp: "127.77.1.1", HostIp: "127.0.0.1", StartTime: minutesAgo(14),
-			Conditions: []*musterv1.Condition{{Type: "Ready", Status: truth, TransitionTime: minutesAgo(11)}},
+			Conditions: []*musterv1.Condition{{Type: "Ready", Status: wire.Enum[musterv1.ConditionStatus](truth), TransitionTime: minutesAgo(11)}},
 			Containers: []*musterv1.ContainerStatus{{
 				Name: "main", Id: "process://1", Started: true, Ready: ready, Restarts: 2,
 				State: &musterv1.ContainerState{

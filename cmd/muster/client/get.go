@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 func getCommand(o *options) *cobra.Command {
@@ -95,11 +96,8 @@ func (o *options) query(k *objectType, g getFlags) (query, error) {
 
 // parseProbeKind parses --kind. An empty value matches all kinds.
 func parseProbeKind(word string) (musterv1.ProbeKind, error) {
-	if word == "" {
-		return musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED, nil
-	}
-	if n, ok := musterv1.ProbeKind_value["PROBE_KIND_"+strings.ToUpper(word)]; ok && n != 0 {
-		return musterv1.ProbeKind(n), nil
+	if k := wire.Enum[musterv1.ProbeKind](strings.ToLower(word)); k >= 0 {
+		return k, nil
 	}
 	return 0, cli.Usagef("--kind %s: want liveness, readiness or startup", word)
 }

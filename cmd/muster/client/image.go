@@ -135,7 +135,7 @@ func (r *imageRun) findNodes(ctx context.Context, c *client) error {
 	}
 	for _, n := range nodes {
 		switch name := n.GetMeta().GetName(); {
-		case n.GetInfo().GetImages() != spec.ImagesRun:
+		case n.GetInfo().GetImages() != musterv1.ImageMode_IMAGE_MODE_RUN:
 		case n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY:
 			r.nodes = append(r.nodes, name)
 		default:

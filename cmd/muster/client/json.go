@@ -4,6 +4,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // This file defines the JSON output for data that has no Kubernetes equivalent.
@@ -17,7 +18,7 @@ func changeValue(c *musterv1.VerdictChange) manifest.JSON {
 }
 
 func changeReason(c *musterv1.VerdictChange) string {
-	return display.EnumWord(c.GetReason().String(), "REASON_")
+	return wire.Text(c.GetReason())
 }
 
 type tokenJSON struct {
@@ -29,7 +30,7 @@ type tokenJSON struct {
 }
 
 func tokenValue(t *musterv1.Token) tokenJSON {
-	return tokenJSON{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), display.Timestamp(t.GetExpireTime()),
+	return tokenJSON{t.GetId(), wire.Text(t.GetRole()), display.Timestamp(t.GetExpireTime()),
 		display.Timestamp(t.GetCreateTime()), t.GetUsesLeft()}
 }
 

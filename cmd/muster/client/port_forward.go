@@ -182,7 +182,7 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 			if have = append(have, number); number != p.remote && (port.GetName() == "" || port.GetName() != p.remote) {
 				continue
 			}
-			if port.GetProtocol() == "UDP" {
+			if port.GetProtocol() == musterv1.Protocol_PROTOCOL_UDP {
 				udp = true
 				continue // keep looking: the Service may have a TCP port with the same number
 			}
@@ -206,7 +206,7 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 
 func isReady(p *musterv1.Pod) bool {
 	return slices.ContainsFunc(p.GetStatus().GetConditions(), func(c *musterv1.Condition) bool {
-		return c.GetType() == "Ready" && c.GetStatus() == "True"
+		return c.GetType() == "Ready" && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE
 	})
 }
 
@@ -228,7 +228,7 @@ func remotePort(p *musterv1.Pod, remote string) (int, error) {
 	for _, c := range slices.Concat(p.GetSpec().GetInitContainers(), p.GetSpec().GetContainers()) {
 		for _, port := range c.GetPorts() {
 			switch {
-			case port.GetName() == remote && port.GetProtocol() == "UDP":
+			case port.GetName() == remote && port.GetProtocol() == musterv1.Protocol_PROTOCOL_UDP:
 				return 0, fmt.Errorf("port %q of pod/%s is UDP: only TCP is forwarded", remote, p.GetMeta().GetName())
 			case port.GetName() == remote:
 				return int(port.GetNumber()), nil

@@ -125,7 +125,9 @@ func roundTrip(address, text string) (string, error) {
 func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 	f := aCluster()
 	p := webPod("web", "n1", true)
-	p.Spec.Containers[0].Ports = []*musterv1.ContainerPort{{Name: "http", Number: 80}, {Name: "dns", Number: 53, Protocol: "UDP"}}
+	p.Spec.Containers[0].Ports = []*musterv1.ContainerPort{
+		{Name: "http", Number: 80}, {Name: "dns", Number: 53, Protocol: musterv1.Protocol_PROTOCOL_UDP},
+	}
 	f.setPod(p)
 	s := newShell(t, f)
 	stdout, stderr, stop := s.background("port-forward", "web", ":http", "0:81", "--address", "127.0.0.1")
@@ -208,8 +210,9 @@ func TestPortForwardToServicePicksReadyPod(t *testing.T) {
 	f.services = []*musterv1.Service{{
 		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "site"},
 		Spec: &musterv1.ServiceSpec{Selector: map[string]string{"app": "web"}, Ports: []*musterv1.ServicePort{
-			{Name: "web", Port: 8000, Protocol: "TCP", TargetPort: &musterv1.PortReference{Port: &musterv1.PortReference_Name{Name: "http"}}},
-			{Port: 53, Protocol: "UDP"},
+			{Name: "web", Port: 8000, Protocol: musterv1.Protocol_PROTOCOL_TCP,
+				TargetPort: &musterv1.PortReference{Port: &musterv1.PortReference_Name{Name: "http"}}},
+			{Port: 53, Protocol: musterv1.Protocol_PROTOCOL_UDP},
 		}},
 	}}
 	s := newShell(t, f)
@@ -231,7 +234,7 @@ func TestPortForwardToServicePicksReadyPod(t *testing.T) {
 func TestPortForwardPicksTheTCPPortOfAService(t *testing.T) {
 	target := &musterv1.PortReference{Port: &musterv1.PortReference_Number{Number: 5353}}
 	dns := &musterv1.Service{Spec: &musterv1.ServiceSpec{Ports: []*musterv1.ServicePort{
-		{Port: 53, Protocol: "UDP"}, {Port: 53, Protocol: "TCP", TargetPort: target},
+		{Port: 53, Protocol: musterv1.Protocol_PROTOCOL_UDP}, {Port: 53, Protocol: musterv1.Protocol_PROTOCOL_TCP, TargetPort: target},
 	}}}
 	if got, err := targetPorts(dns, []portPair{{remote: "53"}}); err != nil || got[0].remote != "5353" {
 		t.Errorf("%+v, %v; want the target port 5353", got, err)
@@ -244,7 +247,7 @@ func TestPortForwardValidatesBeforeListening(t *testing.T) {
 	pending.Status.Phase = musterv1.PodPhase_POD_PHASE_PENDING
 	f.setPod(pending)
 	udp := webPod("dns", "n1", true)
-	udp.Spec.Containers[0].Ports = []*musterv1.ContainerPort{{Name: "dns", Number: 53, Protocol: "UDP"}}
+	udp.Spec.Containers[0].Ports = []*musterv1.ContainerPort{{Name: "dns", Number: 53, Protocol: musterv1.Protocol_PROTOCOL_UDP}}
 	f.setPod(udp)
 	s := newShell(t, f)
 	for line, want := range map[string]struct {

@@ -127,7 +127,7 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 			return err
 		}
 		warnings := probelint.Pod("spec", &p.Spec, func(container string, kind spec.ProbeKind) (probelint.Measured, bool) {
-			m := probelint.Measured{LimitShare: -1, Output: states[container+"/"+kind.String()].GetLast().GetOutput()}
+			m := probelint.Measured{LimitShare: -1, HTTPStatus: states[container+"/"+kind.String()].GetLast().GetHttpStatus()}
 			for _, u := range usages {
 				if u.GetContainer() == container && display.ProbeKind(u.GetKind()) == kind.String() && u.LimitShare != nil {
 					m.LimitShare = u.GetLimitShare()
@@ -174,8 +174,8 @@ func (o *options) warnOfProbes(x *object) {
 	}
 }
 
-// fetchOutputs adds the missing output to the last attempt of each liveness probe. The coordinator receives an output only when
-// a verdict changes, but the agent's history has all outputs.
+// fetchOutputs adds the missing output and HTTP status to the last attempt of each liveness probe. The coordinator receives them
+// only when a verdict changes, but the agent's history has them for all attempts.
 func fetchOutputs(ctx context.Context, c *client, pod objectRef, states map[string]*musterv1.ProbeState) error {
 	for _, s := range states {
 		if s.GetKind() != musterv1.ProbeKind_PROBE_KIND_LIVENESS || s.GetLast() == nil || s.GetLast().GetOutput() != "" {

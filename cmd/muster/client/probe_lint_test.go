@@ -105,7 +105,7 @@ func TestLintOfRunningPodUsesMeasurements(t *testing.T) {
 		Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
 		Last: &musterv1.ProbeAttempt{}, // only the agent's history has the output
 	}}
-	f.results = []*musterv1.ProbeAttempt{{Output: "HTTP probe failed with statuscode: 401"}}
+	f.results = []*musterv1.ProbeAttempt{{HttpStatus: 401}}
 	f.probeUsages = []*musterv1.ProbeUsage{{
 		Pod:       &musterv1.ObjectReference{Namespace: "default", Name: "needs-credentials"},
 		Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,

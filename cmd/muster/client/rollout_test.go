@@ -76,7 +76,9 @@ func TestRolloutStatusMatchesKubectl(t *testing.T) {
 		t.Errorf("--revision: %d %q", a.status, a.stderr)
 	}
 	f.site(func(d *musterv1.Deployment) {
-		d.Status.Conditions = []*musterv1.Condition{{Type: "Progressing", Status: "False", Reason: "ProgressDeadlineExceeded"}}
+		d.Status.Conditions = []*musterv1.Condition{
+			{Type: "Progressing", Status: musterv1.ConditionStatus_CONDITION_STATUS_FALSE, Reason: "ProgressDeadlineExceeded"},
+		}
 	})
 	if a := s.run("rollout", "status", "deployment/site"); a.status != 1 ||
 		!strings.Contains(a.stderr, `deployment "site" exceeded its progress deadline`) {

@@ -13,6 +13,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 func tokenCommand(o *options) *cobra.Command {
@@ -22,15 +23,15 @@ func tokenCommand(o *options) *cobra.Command {
 		Example: `  muster token create   # lets one agent join within an hour
   muster token create --role viewer --ttl 24h`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			n, ok := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
-			if !ok || n == 0 {
+			n := wire.Enum[musterv1.Role](strings.ToLower(role))
+			if n <= 0 {
 				return cli.Usagef("--role %s: want node, viewer, editor or admin", role)
 			}
 			if uses < 1 || uses > 1000 {
 				return cli.Usagef("--uses %d: want 1 to 1000", uses)
 			}
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(ttl), Uses: uses})
+				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: n, Ttl: durationpb.New(ttl), Uses: uses})
 				if err != nil {
 					return err
 				}
@@ -83,7 +84,7 @@ func (o *options) listTokens(ctx context.Context, c *client, _ []string) error {
 			left = display.Duration(d)
 		}
 		rows = append(rows,
-			[]string{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
+			[]string{t.GetId(), wire.Text(t.GetRole()), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
 	}
 	return table(o.printer.out, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 func topCommand(o *options) *cobra.Command {
@@ -272,8 +273,8 @@ func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name str
 		case p.LimitShare != nil:
 			share = fmt.Sprintf("%.1f%%", p.GetLimitShare()*100)
 		}
-		row := o.namespacedRow(p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetContainer(), display.ProbeKind(p.GetKind()), p.GetHandler(),
-			attempts, attempt, minute, share)
+		row := o.namespacedRow(p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetContainer(), display.ProbeKind(p.GetKind()),
+			wire.Text(p.GetHandler()), attempts, attempt, minute, share)
 		rows = append(rows, row)
 	}
 	return table(o.env.Stdout, header, rows)
@@ -408,7 +409,7 @@ type probeUsageJSON struct {
 func probeUsageValue(p *musterv1.ProbeUsage) probeUsageJSON {
 	v := probeUsageJSON{
 		Pod:  display.PodRefValue(p.GetPod()),
-		Node: p.GetNode(), Container: p.GetContainer(), Kind: display.ProbeKind(p.GetKind()), Handler: p.GetHandler(),
+		Node: p.GetNode(), Container: p.GetContainer(), Kind: display.ProbeKind(p.GetKind()), Handler: wire.Text(p.GetHandler()),
 		AttemptsPerMinute: p.AttemptsPerMinute, CPUPerAttemptUS: display.Micros(p.GetCpuPerAttempt()),
 		CPUPerMinuteMS: display.Millis(p.GetCpuPerMinute()),
 		LimitShare:     p.LimitShare,

@@ -77,14 +77,15 @@ func aBusyCluster() *fake {
 	f.probeUsages = []*musterv1.ProbeUsage{
 		{
 			Pod: ref("default", "web"), Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
-			Handler: "httpGet", Node: "n1", AttemptsPerMinute: &often, LimitMilliCpu: 100,
+			Handler: musterv1.ProbeHandler_PROBE_HANDLER_HTTP_GET, Node: "n1", AttemptsPerMinute: &often, LimitMilliCpu: 100,
 		},
 		{
-			Pod: ref("default", "web"), Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_READINESS, Handler: "exec", Node: "n1",
+			Pod: ref("default", "web"), Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_READINESS,
+			Handler: musterv1.ProbeHandler_PROBE_HANDLER_EXEC, Node: "n1",
 			AttemptsPerMinute: &rest, CpuPerAttempt: seconds(0.00085), CpuPerMinute: seconds(0),
 		},
 		{Pod: ref("default", "web"), Container: "side", Kind: musterv1.ProbeKind_PROBE_KIND_STARTUP,
-			Handler: "exec", Node: "n1", AttemptsPerMinute: &often,
+			Handler: musterv1.ProbeHandler_PROBE_HANDLER_EXEC, Node: "n1", AttemptsPerMinute: &often,
 			CpuPerAttempt: seconds(0.0425), CpuPerMinute: seconds(2.5483), LimitMilliCpu: 100, LimitShare: &share},
 	}
 	return f

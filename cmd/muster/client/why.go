@@ -15,6 +15,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 func whyCommand(o *options) *cobra.Command {
@@ -93,9 +94,9 @@ func diagnosisValue(s *musterv1.PodDiagnosis) any {
 	steps := []manifest.JSON{}
 	for _, step := range s.GetSteps() {
 		f := manifest.WithOptional(
-			manifest.JSON{"time": display.Timestamp(step.GetTime()), "kind": display.EnumWord(step.GetKind().String(), "DIAGNOSIS_STEP_KIND_"),
-				"text": step.GetText()},
-			manifest.JSON{"container": step.GetContainer(), "phase": step.GetPhase(), "attempt": display.AttemptValue(step.GetAttempt())})
+			manifest.JSON{"time": display.Timestamp(step.GetTime()), "kind": wire.Text(step.GetKind()), "text": step.GetText()},
+			manifest.JSON{"container": step.GetContainer(), "phase": wire.Text(step.GetPhase()),
+				"attempt": display.AttemptValue(step.GetAttempt())})
 		if t := step.GetTerminated(); t != nil {
 			f["terminated"] = terminatedValue(t)
 		}
@@ -106,7 +107,7 @@ func diagnosisValue(s *musterv1.PodDiagnosis) any {
 	}
 	return manifest.JSON{
 		"pod":  display.PodRefValue(s.GetPod()),
-		"node": s.GetNode(), "kind": display.EnumWord(s.GetKind().String(), "DIAGNOSIS_KIND_"), "summary": s.GetSummary(),
+		"node": s.GetNode(), "kind": wire.Text(s.GetKind()), "summary": s.GetSummary(),
 		"since": display.Timestamp(s.GetSince()),
 		"time":  display.Timestamp(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
 	}

@@ -166,7 +166,7 @@ func (t *Tracker) Decide(in Input) Plan {
 		changed := n.setVerdict(verdict, cause, s, &in)
 		n.notReady = n.notReadyNow(in.Now)
 		// Also compare with the stored status, because an earlier write may have failed.
-		if changed || s.Stored != verdict || s.StoredNotReady != n.notReady || causeNeedsWrite(verdict, s.StoredCause, cause) {
+		if changed || s.Stored != verdict || s.StoredNotReady != n.notReady || n.causeNeedsWrite(s) {
 			p.Status[s.Node] = n.status()
 		}
 		if verdict != spec.VerdictReady || !n.reconnected {

@@ -73,7 +73,8 @@ func (f *fleet) tick(d time.Duration) Plan {
 	})
 	for name, st := range f.plan.Status {
 		s := f.node(name)
-		s.Stored, s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Verdict, st.Cause, st.PodsNotReady, st.Frozen
+		s.Stored, s.StoredNotReady, s.StoredFrozen = st.Verdict, st.PodsNotReady, st.Frozen
+		s.StoredCause, s.StoredReason = st.Cause, st.UnreachableReason
 		f.writes++
 	}
 	return f.plan
@@ -268,13 +269,39 @@ func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 	s.Connected, s.Guard = false, GuardAgentRuns
 	f.silent["n1"] = true
 	f.runFor(MaxRenewalAge + 500*ms)
-	s.StoredCause = "session down" // pretend that the node's status was stored before the guard responded
-	if f.tick(100 * ms); !strings.Contains(s.StoredCause, "cut off") {
+	s.StoredCause, s.StoredReason = "session down", spec.SessionDown // pretend that the node's status was stored before the guard responded
+	if f.tick(100 * ms); s.StoredReason != spec.CutOff || !strings.Contains(s.StoredCause, "cut off") {
 		t.Errorf("%s: %q, want it cut off", s.Stored, s.StoredCause)
 	}
 	f.Tracker, f.writes = Tracker{}, 0
 	if f.tick(100 * ms); f.writes != 0 {
 		t.Errorf("%d writes after another restart: %q", f.writes, s.StoredCause)
+	}
+}
+
+func TestUnreachableNodeHasAReasonUntilItsVerdictChanges(t *testing.T) {
+	for _, c := range []struct {
+		connected bool
+		guard     GuardResult
+		want      spec.UnreachableReason
+	}{
+		{false, GuardUnknown, spec.SessionDown},
+		{true, GuardUnknown, spec.RenewalsLate},
+		{false, GuardAgentRuns, spec.CutOff},
+		{true, GuardAgentRuns, spec.CutOff},
+	} {
+		f := newFleet(3, 1)
+		s := f.node("n1")
+		s.Connected, s.Guard, f.silent["n1"] = c.connected, c.guard, true
+		f.runFor(MaxRenewalAge + 500*ms)
+		silent := Silent(&spec.NodeStatus{Verdict: s.Stored, UnreachableReason: s.StoredReason})
+		if s.Stored != spec.VerdictUnreachable || s.StoredReason != c.want || silent != (c.want == spec.RenewalsLate) {
+			t.Errorf("%+v: got %s with the reason %q, silent %v", c, s.Stored, s.StoredReason, silent)
+		}
+		s.Guard = GuardRefused
+		if f.tick(100 * ms); s.Stored != spec.VerdictLost || s.StoredReason != "" {
+			t.Errorf("%+v: got %s with the reason %q, want Lost without a reason", c, s.Stored, s.StoredReason)
+		}
 	}
 }
 

@@ -51,7 +51,7 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	if n == nil {
 		// The node is new to this leader. Start with the stored verdict, and measure the node's silence from now.
 		n = &node{
-			verdict: s.Stored, cause: s.StoredCause, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall,
+			verdict: s.Stored, cause: s.StoredCause, reason: s.StoredReason, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall,
 			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, staleVerdict: true,
 		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {

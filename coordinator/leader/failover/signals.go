@@ -79,6 +79,8 @@ type Signals struct {
 	Stored spec.Verdict
 	// StoredCause is NodeStatus.Cause in the store.
 	StoredCause string
+	// StoredReason is NodeStatus.UnreachableReason in the store.
+	StoredReason spec.UnreachableReason
 	// StoredNotReady is the stored value of NodeStatus.PodsNotReady.
 	StoredNotReady bool
 	// StoredFrozen is NodeStatus.Frozen in the store.

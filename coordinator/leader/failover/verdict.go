@@ -8,22 +8,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// These are the reasons why a node can be Unreachable. Do not change the strings, because they are compared with values in the store.
-const (
-	causeDown = "session down"
-	causeLate = "renewals late"
-	// "Cut off" means that a check has reached the node, but its lease renewals do not reach the coordinator.
-	causeDownCutOff = "session down, cut off from us"
-	causeLateCutOff = "renewals late, cut off from us"
-)
-
-func isCutOff(cause string) bool { return cause == causeDownCutOff || cause == causeLateCutOff }
-
 // Silent reports whether a node has stopped responding without closing its session. This suggests a power or network failure,
 // because an agent that merely restarts would close its session. It is false if a check has reached the node's guard or agent.
-func Silent(s *spec.NodeStatus) bool {
-	return s.Verdict == spec.VerdictUnreachable && s.Cause == causeLate
-}
+func Silent(s *spec.NodeStatus) bool { return s.UnreachableReason == spec.RenewalsLate }
 
 // node is the Tracker's state for one node.
 type node struct {
@@ -37,6 +24,7 @@ type node struct {
 	// renewed is like lastSeen, but is never adjusted. It is zero if this leader has seen no renewal.
 	renewed  time.Duration
 	cause    string
+	reason   spec.UnreachableReason // set by judgeAbsent, and cleared by setVerdict for other verdicts
 	notReady bool
 	member   string
 	// staleVerdict is true if the verdict is from a previous leader, or from before the coordinator's network recovered. Pods are
@@ -101,9 +89,9 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 // witnesses and the lease. The result known is false if judgeAbsent has no new information and just repeats an earlier Lost or
 // AgentDown verdict.
 func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
-	why, whyCutOff := causeDown, causeDownCutOff
+	reason, why := spec.SessionDown, "session down"
 	if s.Connected {
-		why, whyCutOff = causeLate, causeLateCutOff
+		reason, why = spec.RenewalsLate, "renewals late"
 	}
 	silent, domains := 0, map[string]bool{}
 	for i := range s.Witnesses {
@@ -131,8 +119,8 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	case s.LeaseExpired && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+reconnectWait:
 		return spec.VerdictLost, why + ", its lease has expired", true
 	case cutOff:
-		n.lastSeenRunning = in.Now
-		return spec.VerdictUnreachable, whyCutOff, true
+		n.lastSeenRunning, n.reason = in.Now, spec.CutOff
+		return spec.VerdictUnreachable, why + ", cut off from us", true
 	}
 	switch { // without new information, a node that is Lost or AgentDown does not recover
 	case n.graceExpired:
@@ -140,13 +128,14 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	case n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown:
 		return n.verdict, n.cause, false
 	}
+	n.reason = reason
 	return spec.VerdictUnreachable, why, true
 }
 
 // causeNeedsWrite reports whether a new NodeStatus.Cause must be stored although the verdict is unchanged. For a Ready node,
-// every change is stored. For other nodes, only a change to or from "cut off from us" is stored, to save writes.
-func causeNeedsWrite(v spec.Verdict, stored, current string) bool {
-	return v == spec.VerdictReady && stored != current || isCutOff(stored) != isCutOff(current)
+// every change is stored. For other nodes, only a change to or from CutOff is stored, to save writes.
+func (n *node) causeNeedsWrite(s *Signals) bool {
+	return n.verdict == spec.VerdictReady && s.StoredCause != n.cause || (s.StoredReason == spec.CutOff) != (n.reason == spec.CutOff)
 }
 
 // setVerdict records a verdict and reports whether it has changed. It also counts how often the node was lost, to detect flapping.
@@ -157,6 +146,9 @@ func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) b
 			n.flapUntil = in.Now + n.flapPenalty
 		}
 		n.counted = false
+	}
+	if v != spec.VerdictUnreachable {
+		n.reason = ""
 	}
 	if v != spec.VerdictLost {
 		n.confirmed, n.lostInOutage = false, false
@@ -193,7 +185,9 @@ func (n *node) notReadyNow(now time.Duration) bool {
 }
 
 func (n *node) status() spec.NodeStatus {
-	return spec.NodeStatus{Verdict: n.verdict, Since: n.wall, Cause: n.cause, PodsNotReady: n.notReady, Member: n.member}
+	return spec.NodeStatus{
+		Verdict: n.verdict, Since: n.wall, Cause: n.cause, UnreachableReason: n.reason, PodsNotReady: n.notReady, Member: n.member,
+	}
 }
 
 // evacuationCause returns why pods may move off the node, or "" if they must stay.

@@ -288,16 +288,16 @@ func TestPodsOfUnreachableNodesAreTheLastResort(t *testing.T) {
 		w.pod(n, labels)
 		w.report(n, w.bind(n, n), "10.0.0."+n, true, spec.PhaseRunning)
 	}
-	judge := func(node string, v spec.Verdict, cause string) int64 {
-		status := &spec.NodeStatus{Verdict: v, Cause: cause, PodsNotReady: v == spec.VerdictLost}
+	judge := func(node string, v spec.Verdict, reason spec.UnreachableReason) int64 {
+		status := &spec.NodeStatus{Verdict: v, UnreachableReason: reason, PodsNotReady: v == spec.VerdictLost}
 		return w.put(store.Key{Family: store.NodeStatus, Name: node}, status)
 	}
-	w.checkRoutes(judge("1", spec.VerdictUnreachable, "session down"), "10.0.0.1", "10.0.0.2")
-	w.checkRoutes(judge("1", spec.VerdictUnreachable, "renewals late"), "10.0.0.2")
+	w.checkRoutes(judge("1", spec.VerdictUnreachable, spec.SessionDown), "10.0.0.1", "10.0.0.2")
+	w.checkRoutes(judge("1", spec.VerdictUnreachable, spec.RenewalsLate), "10.0.0.2")
 	if n := w.table.Route(name("web")).Unreachable; n != 1 {
 		t.Errorf("%d unreachable, want 1", n)
 	}
-	w.checkRoutes(judge("2", spec.VerdictUnreachable, "renewals late"), "10.0.0.1", "10.0.0.2")
+	w.checkRoutes(judge("2", spec.VerdictUnreachable, spec.RenewalsLate), "10.0.0.1", "10.0.0.2")
 	w.checkRoutes(judge("2", spec.VerdictLost, ""), "10.0.0.1")
 }
 

@@ -104,9 +104,12 @@ func TestLongTextsFromAnAgentAreCutOff(t *testing.T) {
 	table, id := New(), spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Liveness}
 	table.Declare("u", spec.ObjectName{Name: "p"}, "n", 1, []spec.ProbeState{{ID: id}})
 	long := strings.Repeat("x", 1<<20)
-	a := &spec.Attempt{Start: time.Now(), Instance: long, Output: long}
+	a := &spec.Attempt{Start: time.Now(), Instance: long, Output: long, HTTPStatus: 401}
 	table.SetVerdict(table.Handle(Key{id, 1}), &spec.ProbeState{Since: a.Start, ErroredReason: long, Last: a, Cause: a})
 	r := table.List(Filter{})[0]
+	if r.Last.HTTPStatus != 401 {
+		t.Errorf("the last attempt has the HTTP status %d, want 401", r.Last.HTTPStatus)
+	}
 	for _, text := range []string{r.ErroredReason, r.Last.Instance, r.Last.Output, r.Cause.Output} {
 		if text == "" || len(text) > maxText {
 			t.Errorf("a text has %d bytes, want 1 to %d", len(text), maxText)

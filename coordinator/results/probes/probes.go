@@ -142,6 +142,7 @@ type sample struct {
 	start              int64 // ns since 1970
 	duration, cpu, lag uint32
 	outcome, result    uint8
+	httpStatus         uint16
 }
 
 type text struct{ instance, output string }
@@ -175,7 +176,7 @@ func (e *entry) put(i int, a *spec.Attempt) {
 	i %= RingSize
 	e.ring[i] = sample{
 		start: a.Start.UnixNano(), duration: micros(a.Duration), cpu: microsOrNone(a.CPU), lag: microsOrNone(a.Lag), outcome: uint8(a.Outcome),
-		result: uint8(a.Result),
+		result: uint8(a.Result), httpStatus: uint16(a.HTTPStatus),
 	}
 	t := text{clip(a.Instance), clip(a.Output)}
 	if e.texts == nil && t != (text{}) {
@@ -192,7 +193,7 @@ func (e *entry) at(i int) spec.Attempt {
 	s := &e.ring[i]
 	a := spec.Attempt{
 		Start: time.Unix(0, s.start), Duration: time.Duration(s.duration) * time.Microsecond, CPU: orNone(s.cpu), Lag: orNone(s.lag),
-		Outcome: spec.Outcome(s.outcome), Result: spec.Result(s.result),
+		Outcome: spec.Outcome(s.outcome), Result: spec.Result(s.result), HTTPStatus: int32(s.httpStatus),
 	}
 	if e.texts != nil {
 		a.Instance, a.Output = e.texts[i].instance, e.texts[i].output

@@ -23,6 +23,59 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// MemberRole is the kind of process that a gossip member is.
+type MemberRole int32
+
+const (
+	// Not set.
+	MemberRole_MEMBER_ROLE_UNSPECIFIED MemberRole = 0
+	// An agent.
+	MemberRole_MEMBER_ROLE_AGENT MemberRole = 1
+	// A coordinator.
+	MemberRole_MEMBER_ROLE_COORDINATOR MemberRole = 2
+)
+
+// Enum value maps for MemberRole.
+var (
+	MemberRole_name = map[int32]string{
+		0: "MEMBER_ROLE_UNSPECIFIED",
+		1: "MEMBER_ROLE_AGENT",
+		2: "MEMBER_ROLE_COORDINATOR",
+	}
+	MemberRole_value = map[string]int32{
+		"MEMBER_ROLE_UNSPECIFIED": 0,
+		"MEMBER_ROLE_AGENT":       1,
+		"MEMBER_ROLE_COORDINATOR": 2,
+	}
+)
+
+func (x MemberRole) Enum() *MemberRole {
+	p := new(MemberRole)
+	*p = x
+	return p
+}
+
+func (x MemberRole) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MemberRole) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_cluster_proto_enumTypes[0].Descriptor()
+}
+
+func (MemberRole) Type() protoreflect.EnumType {
+	return &file_muster_v1_cluster_proto_enumTypes[0]
+}
+
+func (x MemberRole) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MemberRole.Descriptor instead.
+func (MemberRole) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{0}
+}
+
 // Role defines the permissions of a certificate.
 type Role int32
 
@@ -69,11 +122,11 @@ func (x Role) String() string {
 }
 
 func (Role) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_cluster_proto_enumTypes[0].Descriptor()
+	return file_muster_v1_cluster_proto_enumTypes[1].Descriptor()
 }
 
 func (Role) Type() protoreflect.EnumType {
-	return &file_muster_v1_cluster_proto_enumTypes[0]
+	return &file_muster_v1_cluster_proto_enumTypes[1]
 }
 
 func (x Role) Number() protoreflect.EnumNumber {
@@ -82,7 +135,7 @@ func (x Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Role.Descriptor instead.
 func (Role) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{0}
+	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{1}
 }
 
 // GetStatusRequest is empty.
@@ -300,12 +353,12 @@ type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The member's name. An agent uses the name of its node.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// "alive", "dead" or "left".
-	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// The member's state.
+	State MemberState `protobuf:"varint,7,opt,name=state,proto3,enum=muster.v1.MemberState" json:"state,omitempty"`
 	// The gossip address, as HOST:PORT.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
-	// "agent" or "coordinator".
-	Role string `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
+	// Whether the member is an agent or a coordinator.
+	Role MemberRole `protobuf:"varint,8,opt,name=role,proto3,enum=muster.v1.MemberRole" json:"role,omitempty"`
 	// The boot ID of the member's machine.
 	BootId string `protobuf:"bytes,5,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
 	// When the member entered its current state.
@@ -351,11 +404,11 @@ func (x *Member) GetName() string {
 	return ""
 }
 
-func (x *Member) GetState() string {
+func (x *Member) GetState() MemberState {
 	if x != nil {
 		return x.State
 	}
-	return ""
+	return MemberState_MEMBER_STATE_UNSPECIFIED
 }
 
 func (x *Member) GetAddress() string {
@@ -365,11 +418,11 @@ func (x *Member) GetAddress() string {
 	return ""
 }
 
-func (x *Member) GetRole() string {
+func (x *Member) GetRole() MemberRole {
 	if x != nil {
 		return x.Role
 	}
-	return ""
+	return MemberRole_MEMBER_ROLE_UNSPECIFIED
 }
 
 func (x *Member) GetBootId() string {
@@ -1228,7 +1281,7 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
+	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
 	"\x10GetStatusRequest\"\xd0\a\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
@@ -1264,12 +1317,12 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\x1a<\n" +
 	"\x0ePodStatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xab\x01\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xda\x01\n" +
 	"\x06Member\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
-	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04role\x18\x04 \x01(\tR\x04role\x12\x17\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
+	"\x05state\x18\a \x01(\x0e2\x16.muster.v1.MemberStateR\x05state\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12)\n" +
+	"\x04role\x18\b \x01(\x0e2\x15.muster.v1.MemberRoleR\x04role\x12\x17\n" +
 	"\aboot_id\x18\x05 \x01(\tR\x06bootId\x120\n" +
 	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x14\n" +
 	"\x12ListMembersRequest\"B\n" +
@@ -1314,6 +1367,11 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x13SaveSnapshotRequest\"*\n" +
 	"\x14SaveSnapshotResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data*]\n" +
+	"\n" +
+	"MemberRole\x12\x1b\n" +
+	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11MEMBER_ROLE_AGENT\x10\x01\x12\x1b\n" +
+	"\x17MEMBER_ROLE_COORDINATOR\x10\x02*]\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tROLE_NODE\x10\x01\x12\x0f\n" +
@@ -1345,78 +1403,82 @@ func file_muster_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_muster_v1_cluster_proto_rawDescData
 }
 
-var file_muster_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_muster_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_muster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_muster_v1_cluster_proto_goTypes = []any{
-	(Role)(0),                     // 0: muster.v1.Role
-	(*GetStatusRequest)(nil),      // 1: muster.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),     // 2: muster.v1.GetStatusResponse
-	(*Member)(nil),                // 3: muster.v1.Member
-	(*ListMembersRequest)(nil),    // 4: muster.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),   // 5: muster.v1.ListMembersResponse
-	(*ListFailoversRequest)(nil),  // 6: muster.v1.ListFailoversRequest
-	(*ListFailoversResponse)(nil), // 7: muster.v1.ListFailoversResponse
-	(*ResumeRequest)(nil),         // 8: muster.v1.ResumeRequest
-	(*ResumeResponse)(nil),        // 9: muster.v1.ResumeResponse
-	(*Token)(nil),                 // 10: muster.v1.Token
-	(*CreateTokenRequest)(nil),    // 11: muster.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),   // 12: muster.v1.CreateTokenResponse
-	(*ListTokensRequest)(nil),     // 13: muster.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),    // 14: muster.v1.ListTokensResponse
-	(*RevokeTokenRequest)(nil),    // 15: muster.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),   // 16: muster.v1.RevokeTokenResponse
-	(*LoginRequest)(nil),          // 17: muster.v1.LoginRequest
-	(*LoginResponse)(nil),         // 18: muster.v1.LoginResponse
-	(*SaveSnapshotRequest)(nil),   // 19: muster.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),  // 20: muster.v1.SaveSnapshotResponse
-	nil,                           // 21: muster.v1.GetStatusResponse.NodesEntry
-	nil,                           // 22: muster.v1.GetStatusResponse.PodsEntry
-	nil,                           // 23: muster.v1.GetStatusResponse.AddressesEntry
-	nil,                           // 24: muster.v1.GetStatusResponse.ProbesEntry
-	nil,                           // 25: muster.v1.GetStatusResponse.PodStatesEntry
-	(*durationpb.Duration)(nil),   // 26: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
-	(*Failover)(nil),              // 28: muster.v1.Failover
+	(MemberRole)(0),               // 0: muster.v1.MemberRole
+	(Role)(0),                     // 1: muster.v1.Role
+	(*GetStatusRequest)(nil),      // 2: muster.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),     // 3: muster.v1.GetStatusResponse
+	(*Member)(nil),                // 4: muster.v1.Member
+	(*ListMembersRequest)(nil),    // 5: muster.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),   // 6: muster.v1.ListMembersResponse
+	(*ListFailoversRequest)(nil),  // 7: muster.v1.ListFailoversRequest
+	(*ListFailoversResponse)(nil), // 8: muster.v1.ListFailoversResponse
+	(*ResumeRequest)(nil),         // 9: muster.v1.ResumeRequest
+	(*ResumeResponse)(nil),        // 10: muster.v1.ResumeResponse
+	(*Token)(nil),                 // 11: muster.v1.Token
+	(*CreateTokenRequest)(nil),    // 12: muster.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),   // 13: muster.v1.CreateTokenResponse
+	(*ListTokensRequest)(nil),     // 14: muster.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),    // 15: muster.v1.ListTokensResponse
+	(*RevokeTokenRequest)(nil),    // 16: muster.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),   // 17: muster.v1.RevokeTokenResponse
+	(*LoginRequest)(nil),          // 18: muster.v1.LoginRequest
+	(*LoginResponse)(nil),         // 19: muster.v1.LoginResponse
+	(*SaveSnapshotRequest)(nil),   // 20: muster.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),  // 21: muster.v1.SaveSnapshotResponse
+	nil,                           // 22: muster.v1.GetStatusResponse.NodesEntry
+	nil,                           // 23: muster.v1.GetStatusResponse.PodsEntry
+	nil,                           // 24: muster.v1.GetStatusResponse.AddressesEntry
+	nil,                           // 25: muster.v1.GetStatusResponse.ProbesEntry
+	nil,                           // 26: muster.v1.GetStatusResponse.PodStatesEntry
+	(*durationpb.Duration)(nil),   // 27: google.protobuf.Duration
+	(MemberState)(0),              // 28: muster.v1.MemberState
+	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
+	(*Failover)(nil),              // 30: muster.v1.Failover
 }
 var file_muster_v1_cluster_proto_depIdxs = []int32{
-	21, // 0: muster.v1.GetStatusResponse.nodes:type_name -> muster.v1.GetStatusResponse.NodesEntry
-	22, // 1: muster.v1.GetStatusResponse.pods:type_name -> muster.v1.GetStatusResponse.PodsEntry
-	26, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
-	23, // 3: muster.v1.GetStatusResponse.addresses:type_name -> muster.v1.GetStatusResponse.AddressesEntry
-	24, // 4: muster.v1.GetStatusResponse.probes:type_name -> muster.v1.GetStatusResponse.ProbesEntry
-	25, // 5: muster.v1.GetStatusResponse.pod_states:type_name -> muster.v1.GetStatusResponse.PodStatesEntry
-	27, // 6: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
-	3,  // 7: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
-	28, // 8: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
-	0,  // 9: muster.v1.Token.role:type_name -> muster.v1.Role
-	27, // 10: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	27, // 11: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 12: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
-	26, // 13: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	10, // 14: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
-	1,  // 15: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
-	4,  // 16: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
-	6,  // 17: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
-	8,  // 18: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
-	11, // 19: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
-	13, // 20: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
-	15, // 21: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
-	17, // 22: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
-	19, // 23: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
-	2,  // 24: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
-	5,  // 25: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
-	7,  // 26: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
-	9,  // 27: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
-	12, // 28: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
-	14, // 29: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
-	16, // 30: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
-	18, // 31: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
-	20, // 32: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
-	24, // [24:33] is the sub-list for method output_type
-	15, // [15:24] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	22, // 0: muster.v1.GetStatusResponse.nodes:type_name -> muster.v1.GetStatusResponse.NodesEntry
+	23, // 1: muster.v1.GetStatusResponse.pods:type_name -> muster.v1.GetStatusResponse.PodsEntry
+	27, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
+	24, // 3: muster.v1.GetStatusResponse.addresses:type_name -> muster.v1.GetStatusResponse.AddressesEntry
+	25, // 4: muster.v1.GetStatusResponse.probes:type_name -> muster.v1.GetStatusResponse.ProbesEntry
+	26, // 5: muster.v1.GetStatusResponse.pod_states:type_name -> muster.v1.GetStatusResponse.PodStatesEntry
+	28, // 6: muster.v1.Member.state:type_name -> muster.v1.MemberState
+	0,  // 7: muster.v1.Member.role:type_name -> muster.v1.MemberRole
+	29, // 8: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
+	4,  // 9: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
+	30, // 10: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
+	1,  // 11: muster.v1.Token.role:type_name -> muster.v1.Role
+	29, // 12: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	29, // 13: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
+	1,  // 14: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
+	27, // 15: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	11, // 16: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
+	2,  // 17: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
+	5,  // 18: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
+	7,  // 19: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
+	9,  // 20: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
+	12, // 21: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
+	14, // 22: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
+	16, // 23: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
+	18, // 24: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
+	20, // 25: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
+	3,  // 26: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
+	6,  // 27: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
+	8,  // 28: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
+	10, // 29: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
+	13, // 30: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
+	15, // 31: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
+	17, // 32: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
+	19, // 33: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
+	21, // 34: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
+	26, // [26:35] is the sub-list for method output_type
+	17, // [17:26] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_cluster_proto_init() }
@@ -1424,13 +1486,14 @@ func file_muster_v1_cluster_proto_init() {
 	if File_muster_v1_cluster_proto != nil {
 		return
 	}
+	file_muster_v1_node_proto_init()
 	file_muster_v1_records_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_cluster_proto_rawDesc), len(file_muster_v1_cluster_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -104,7 +104,7 @@ type Secret struct {
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// The confidential values. The total size of all keys and values is limited to 512 KiB.
 	Data map[string][]byte `protobuf:"bytes,2,rep,name=data,proto3" json:"data,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The Kubernetes type of the Secret, by default "Opaque". It can't be updated.
+	// The Kubernetes type of the Secret, by default "Opaque". The set of types is open. It can't be updated.
 	Type string `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`
 	// If true, neither the data nor this field can be updated.
 	Immutable     bool `protobuf:"varint,4,opt,name=immutable,proto3" json:"immutable,omitempty"`

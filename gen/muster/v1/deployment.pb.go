@@ -1579,15 +1579,15 @@ const file_muster_v1_deployment_proto_rawDesc = "" +
 	"\x11progress_deadline\x18\r \x01(\v2\x19.google.protobuf.DurationR\x10progressDeadline\x12\x16\n" +
 	"\x06paused\x18\x0e \x01(\bR\x06pausedB\v\n" +
 	"\t_replicasB\x19\n" +
-	"\x17_revision_history_limit\"\x8e\x02\n" +
+	"\x17_revision_history_limit\"\xaf\x02\n" +
 	"\x12DeploymentStrategy\x126\n" +
 	"\x04type\x18\x01 \x01(\x0e2\".muster.v1.DeploymentStrategy.TypeR\x04type\x124\n" +
 	"\tmax_surge\x18\x02 \x01(\v2\x17.muster.v1.IntOrPercentR\bmaxSurge\x12@\n" +
-	"\x0fmax_unavailable\x18\x03 \x01(\v2\x17.muster.v1.IntOrPercentR\x0emaxUnavailable\"H\n" +
+	"\x0fmax_unavailable\x18\x03 \x01(\v2\x17.muster.v1.IntOrPercentR\x0emaxUnavailable\"i\n" +
 	"\x04Type\x12\x14\n" +
-	"\x10TYPE_UNSPECIFIED\x10\x00\x12\x17\n" +
-	"\x13TYPE_ROLLING_UPDATE\x10\x01\x12\x11\n" +
-	"\rTYPE_RECREATE\x10\x02\"J\n" +
+	"\x10TYPE_UNSPECIFIED\x10\x00\x12*\n" +
+	"\x13TYPE_ROLLING_UPDATE\x10\x01\x1a\x11\x82\xb5\x18\rRollingUpdate\x12\x1f\n" +
+	"\rTYPE_RECREATE\x10\x02\x1a\f\x82\xb5\x18\bRecreate\"J\n" +
 	"\fIntOrPercent\x12\x16\n" +
 	"\x05value\x18\x01 \x01(\x05H\x00R\x05value\x12\x1a\n" +
 	"\apercent\x18\x02 \x01(\x05H\x00R\apercentB\x06\n" +

@@ -1169,11 +1169,11 @@ const file_muster_v1_disruption_proto_rawDesc = "" +
 	"\x19PodDisruptionBudgetFilter\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
 	"\x0elabel_selector\x18\x02 \x01(\tR\rlabelSelector\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name*\xb0\x01\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name*\xd6\x01\n" +
 	"\x1aUnhealthyPodEvictionPolicy\x12-\n" +
-	")UNHEALTHY_POD_EVICTION_POLICY_UNSPECIFIED\x10\x00\x123\n" +
-	"/UNHEALTHY_POD_EVICTION_POLICY_IF_HEALTHY_BUDGET\x10\x01\x12.\n" +
-	"*UNHEALTHY_POD_EVICTION_POLICY_ALWAYS_ALLOW\x10\x022\xe2\x05\n" +
+	")UNHEALTHY_POD_EVICTION_POLICY_UNSPECIFIED\x10\x00\x12H\n" +
+	"/UNHEALTHY_POD_EVICTION_POLICY_IF_HEALTHY_BUDGET\x10\x01\x1a\x13\x82\xb5\x18\x0fIfHealthyBudget\x12?\n" +
+	"*UNHEALTHY_POD_EVICTION_POLICY_ALWAYS_ALLOW\x10\x02\x1a\x0f\x82\xb5\x18\vAlwaysAllow2\xe2\x05\n" +
 	"\x1aPodDisruptionBudgetService\x12m\n" +
 	"\x16GetPodDisruptionBudget\x12(.muster.v1.GetPodDisruptionBudgetRequest\x1a).muster.v1.GetPodDisruptionBudgetResponse\x12s\n" +
 	"\x18ListPodDisruptionBudgets\x12*.muster.v1.ListPodDisruptionBudgetsRequest\x1a+.muster.v1.ListPodDisruptionBudgetsResponse\x12x\n" +

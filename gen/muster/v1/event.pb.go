@@ -22,14 +22,120 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// EventType is the severity of an event.
+type EventType int32
+
+const (
+	// Not set.
+	EventType_EVENT_TYPE_UNSPECIFIED EventType = 0
+	// The event is part of normal operation.
+	EventType_EVENT_TYPE_NORMAL EventType = 1
+	// The event may need attention.
+	EventType_EVENT_TYPE_WARNING EventType = 2
+)
+
+// Enum value maps for EventType.
+var (
+	EventType_name = map[int32]string{
+		0: "EVENT_TYPE_UNSPECIFIED",
+		1: "EVENT_TYPE_NORMAL",
+		2: "EVENT_TYPE_WARNING",
+	}
+	EventType_value = map[string]int32{
+		"EVENT_TYPE_UNSPECIFIED": 0,
+		"EVENT_TYPE_NORMAL":      1,
+		"EVENT_TYPE_WARNING":     2,
+	}
+)
+
+func (x EventType) Enum() *EventType {
+	p := new(EventType)
+	*p = x
+	return p
+}
+
+func (x EventType) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (EventType) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_event_proto_enumTypes[0].Descriptor()
+}
+
+func (EventType) Type() protoreflect.EnumType {
+	return &file_muster_v1_event_proto_enumTypes[0]
+}
+
+func (x EventType) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use EventType.Descriptor instead.
+func (EventType) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_event_proto_rawDescGZIP(), []int{0}
+}
+
+// EventSource is the component that recorded an event.
+type EventSource int32
+
+const (
+	// Not set.
+	EventSource_EVENT_SOURCE_UNSPECIFIED EventSource = 0
+	// The agent of a node.
+	EventSource_EVENT_SOURCE_AGENT EventSource = 1
+	// A coordinator.
+	EventSource_EVENT_SOURCE_COORDINATOR EventSource = 2
+)
+
+// Enum value maps for EventSource.
+var (
+	EventSource_name = map[int32]string{
+		0: "EVENT_SOURCE_UNSPECIFIED",
+		1: "EVENT_SOURCE_AGENT",
+		2: "EVENT_SOURCE_COORDINATOR",
+	}
+	EventSource_value = map[string]int32{
+		"EVENT_SOURCE_UNSPECIFIED": 0,
+		"EVENT_SOURCE_AGENT":       1,
+		"EVENT_SOURCE_COORDINATOR": 2,
+	}
+)
+
+func (x EventSource) Enum() *EventSource {
+	p := new(EventSource)
+	*p = x
+	return p
+}
+
+func (x EventSource) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (EventSource) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_event_proto_enumTypes[1].Descriptor()
+}
+
+func (EventSource) Type() protoreflect.EnumType {
+	return &file_muster_v1_event_proto_enumTypes[1]
+}
+
+func (x EventSource) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use EventSource.Descriptor instead.
+func (EventSource) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_event_proto_rawDescGZIP(), []int{1}
+}
+
 // Event records something that happened to an object. It expires an hour after its last update.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The event's name and the namespace of the involved object. Node events use the namespace "default".
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// "Normal" or "Warning".
-	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
-	// A machine-readable reason. If Kubernetes has an equivalent event, muster uses the same reason.
+	// The severity.
+	Type EventType `protobuf:"varint,11,opt,name=type,proto3,enum=muster.v1.EventType" json:"type,omitempty"`
+	// A machine-readable reason, from an open set. If Kubernetes has an equivalent event, muster uses the same reason.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// A human-readable description of at most 1 KiB.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
@@ -41,8 +147,8 @@ type Event struct {
 	FirstTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=first_time,json=firstTime,proto3" json:"first_time,omitempty"`
 	// The latest recorded occurrence.
 	LastTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=last_time,json=lastTime,proto3" json:"last_time,omitempty"`
-	// "agent" or "coordinator".
-	Source string `protobuf:"bytes,9,opt,name=source,proto3" json:"source,omitempty"`
+	// The component that recorded the event.
+	Source EventSource `protobuf:"varint,12,opt,name=source,proto3,enum=muster.v1.EventSource" json:"source,omitempty"`
 	// The node on which the event occurred. It may be empty.
 	Node          string `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -86,11 +192,11 @@ func (x *Event) GetMeta() *ObjectMeta {
 	return nil
 }
 
-func (x *Event) GetType() string {
+func (x *Event) GetType() EventType {
 	if x != nil {
 		return x.Type
 	}
-	return ""
+	return EventType_EVENT_TYPE_UNSPECIFIED
 }
 
 func (x *Event) GetReason() string {
@@ -135,11 +241,11 @@ func (x *Event) GetLastTime() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *Event) GetSource() string {
+func (x *Event) GetSource() EventSource {
 	if x != nil {
 		return x.Source
 	}
-	return ""
+	return EventSource_EVENT_SOURCE_UNSPECIFIED
 }
 
 func (x *Event) GetNode() string {
@@ -574,18 +680,18 @@ var File_muster_v1_event_proto protoreflect.FileDescriptor
 
 const file_muster_v1_event_proto_rawDesc = "" +
 	"\n" +
-	"\x15muster/v1/event.proto\x12\tmuster.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\"\xe6\x02\n" +
+	"\x15muster/v1/event.proto\x12\tmuster.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\"\x94\x03\n" +
 	"\x05Event\x12)\n" +
-	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12\x12\n" +
-	"\x04type\x18\x02 \x01(\tR\x04type\x12\x16\n" +
+	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12(\n" +
+	"\x04type\x18\v \x01(\x0e2\x14.muster.v1.EventTypeR\x04type\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x126\n" +
 	"\binvolved\x18\x05 \x01(\v2\x1a.muster.v1.ObjectReferenceR\binvolved\x12\x14\n" +
 	"\x05count\x18\x06 \x01(\x05R\x05count\x129\n" +
 	"\n" +
 	"first_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tfirstTime\x127\n" +
-	"\tlast_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\blastTime\x12\x16\n" +
-	"\x06source\x18\t \x01(\tR\x06source\x12\x12\n" +
+	"\tlast_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\blastTime\x12.\n" +
+	"\x06source\x18\f \x01(\x0e2\x16.muster.v1.EventSourceR\x06source\x12\x12\n" +
 	"\x04node\x18\n" +
 	" \x01(\tR\x04node\"g\n" +
 	"\vEventFilter\x12\x1c\n" +
@@ -613,7 +719,16 @@ const file_muster_v1_event_proto_rawDesc = "" +
 	"\x13WatchEventsResponse\x12)\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x15.muster.v1.ChangeTypeR\x04type\x12&\n" +
 	"\x05event\x18\x02 \x01(\v2\x10.muster.v1.EventR\x05event\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision2\xee\x01\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision*o\n" +
+	"\tEventType\x12\x1a\n" +
+	"\x16EVENT_TYPE_UNSPECIFIED\x10\x00\x12!\n" +
+	"\x11EVENT_TYPE_NORMAL\x10\x01\x1a\n" +
+	"\x82\xb5\x18\x06Normal\x12#\n" +
+	"\x12EVENT_TYPE_WARNING\x10\x02\x1a\v\x82\xb5\x18\aWarning*a\n" +
+	"\vEventSource\x12\x1c\n" +
+	"\x18EVENT_SOURCE_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12EVENT_SOURCE_AGENT\x10\x01\x12\x1c\n" +
+	"\x18EVENT_SOURCE_COORDINATOR\x10\x022\xee\x01\n" +
 	"\fEventService\x12C\n" +
 	"\bGetEvent\x12\x1a.muster.v1.GetEventRequest\x1a\x1b.muster.v1.GetEventResponse\x12I\n" +
 	"\n" +
@@ -632,43 +747,48 @@ func file_muster_v1_event_proto_rawDescGZIP() []byte {
 	return file_muster_v1_event_proto_rawDescData
 }
 
+var file_muster_v1_event_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_muster_v1_event_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_muster_v1_event_proto_goTypes = []any{
-	(*Event)(nil),                 // 0: muster.v1.Event
-	(*EventFilter)(nil),           // 1: muster.v1.EventFilter
-	(*GetEventRequest)(nil),       // 2: muster.v1.GetEventRequest
-	(*GetEventResponse)(nil),      // 3: muster.v1.GetEventResponse
-	(*ListEventsRequest)(nil),     // 4: muster.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),    // 5: muster.v1.ListEventsResponse
-	(*WatchEventsRequest)(nil),    // 6: muster.v1.WatchEventsRequest
-	(*WatchEventsResponse)(nil),   // 7: muster.v1.WatchEventsResponse
-	(*ObjectMeta)(nil),            // 8: muster.v1.ObjectMeta
-	(*ObjectReference)(nil),       // 9: muster.v1.ObjectReference
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-	(ChangeType)(0),               // 11: muster.v1.ChangeType
+	(EventType)(0),                // 0: muster.v1.EventType
+	(EventSource)(0),              // 1: muster.v1.EventSource
+	(*Event)(nil),                 // 2: muster.v1.Event
+	(*EventFilter)(nil),           // 3: muster.v1.EventFilter
+	(*GetEventRequest)(nil),       // 4: muster.v1.GetEventRequest
+	(*GetEventResponse)(nil),      // 5: muster.v1.GetEventResponse
+	(*ListEventsRequest)(nil),     // 6: muster.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),    // 7: muster.v1.ListEventsResponse
+	(*WatchEventsRequest)(nil),    // 8: muster.v1.WatchEventsRequest
+	(*WatchEventsResponse)(nil),   // 9: muster.v1.WatchEventsResponse
+	(*ObjectMeta)(nil),            // 10: muster.v1.ObjectMeta
+	(*ObjectReference)(nil),       // 11: muster.v1.ObjectReference
+	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
+	(ChangeType)(0),               // 13: muster.v1.ChangeType
 }
 var file_muster_v1_event_proto_depIdxs = []int32{
-	8,  // 0: muster.v1.Event.meta:type_name -> muster.v1.ObjectMeta
-	9,  // 1: muster.v1.Event.involved:type_name -> muster.v1.ObjectReference
-	10, // 2: muster.v1.Event.first_time:type_name -> google.protobuf.Timestamp
-	10, // 3: muster.v1.Event.last_time:type_name -> google.protobuf.Timestamp
-	0,  // 4: muster.v1.GetEventResponse.event:type_name -> muster.v1.Event
-	1,  // 5: muster.v1.ListEventsRequest.filter:type_name -> muster.v1.EventFilter
-	0,  // 6: muster.v1.ListEventsResponse.events:type_name -> muster.v1.Event
-	1,  // 7: muster.v1.WatchEventsRequest.filter:type_name -> muster.v1.EventFilter
-	11, // 8: muster.v1.WatchEventsResponse.type:type_name -> muster.v1.ChangeType
-	0,  // 9: muster.v1.WatchEventsResponse.event:type_name -> muster.v1.Event
-	2,  // 10: muster.v1.EventService.GetEvent:input_type -> muster.v1.GetEventRequest
-	4,  // 11: muster.v1.EventService.ListEvents:input_type -> muster.v1.ListEventsRequest
-	6,  // 12: muster.v1.EventService.WatchEvents:input_type -> muster.v1.WatchEventsRequest
-	3,  // 13: muster.v1.EventService.GetEvent:output_type -> muster.v1.GetEventResponse
-	5,  // 14: muster.v1.EventService.ListEvents:output_type -> muster.v1.ListEventsResponse
-	7,  // 15: muster.v1.EventService.WatchEvents:output_type -> muster.v1.WatchEventsResponse
-	13, // [13:16] is the sub-list for method output_type
-	10, // [10:13] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	10, // 0: muster.v1.Event.meta:type_name -> muster.v1.ObjectMeta
+	0,  // 1: muster.v1.Event.type:type_name -> muster.v1.EventType
+	11, // 2: muster.v1.Event.involved:type_name -> muster.v1.ObjectReference
+	12, // 3: muster.v1.Event.first_time:type_name -> google.protobuf.Timestamp
+	12, // 4: muster.v1.Event.last_time:type_name -> google.protobuf.Timestamp
+	1,  // 5: muster.v1.Event.source:type_name -> muster.v1.EventSource
+	2,  // 6: muster.v1.GetEventResponse.event:type_name -> muster.v1.Event
+	3,  // 7: muster.v1.ListEventsRequest.filter:type_name -> muster.v1.EventFilter
+	2,  // 8: muster.v1.ListEventsResponse.events:type_name -> muster.v1.Event
+	3,  // 9: muster.v1.WatchEventsRequest.filter:type_name -> muster.v1.EventFilter
+	13, // 10: muster.v1.WatchEventsResponse.type:type_name -> muster.v1.ChangeType
+	2,  // 11: muster.v1.WatchEventsResponse.event:type_name -> muster.v1.Event
+	4,  // 12: muster.v1.EventService.GetEvent:input_type -> muster.v1.GetEventRequest
+	6,  // 13: muster.v1.EventService.ListEvents:input_type -> muster.v1.ListEventsRequest
+	8,  // 14: muster.v1.EventService.WatchEvents:input_type -> muster.v1.WatchEventsRequest
+	5,  // 15: muster.v1.EventService.GetEvent:output_type -> muster.v1.GetEventResponse
+	7,  // 16: muster.v1.EventService.ListEvents:output_type -> muster.v1.ListEventsResponse
+	9,  // 17: muster.v1.EventService.WatchEvents:output_type -> muster.v1.WatchEventsResponse
+	15, // [15:18] is the sub-list for method output_type
+	12, // [12:15] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_event_proto_init() }
@@ -682,13 +802,14 @@ func file_muster_v1_event_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_event_proto_rawDesc), len(file_muster_v1_event_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      2,
 			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_muster_v1_event_proto_goTypes,
 		DependencyIndexes: file_muster_v1_event_proto_depIdxs,
+		EnumInfos:         file_muster_v1_event_proto_enumTypes,
 		MessageInfos:      file_muster_v1_event_proto_msgTypes,
 	}.Build()
 	File_muster_v1_event_proto = out.File

@@ -9,6 +9,7 @@ package musterv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
@@ -22,6 +23,63 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
+
+// ConditionStatus states whether a condition holds.
+type ConditionStatus int32
+
+const (
+	// Not set.
+	ConditionStatus_CONDITION_STATUS_UNSPECIFIED ConditionStatus = 0
+	// The condition holds.
+	ConditionStatus_CONDITION_STATUS_TRUE ConditionStatus = 1
+	// The condition does not hold.
+	ConditionStatus_CONDITION_STATUS_FALSE ConditionStatus = 2
+	// It is not known whether the condition holds.
+	ConditionStatus_CONDITION_STATUS_UNKNOWN ConditionStatus = 3
+)
+
+// Enum value maps for ConditionStatus.
+var (
+	ConditionStatus_name = map[int32]string{
+		0: "CONDITION_STATUS_UNSPECIFIED",
+		1: "CONDITION_STATUS_TRUE",
+		2: "CONDITION_STATUS_FALSE",
+		3: "CONDITION_STATUS_UNKNOWN",
+	}
+	ConditionStatus_value = map[string]int32{
+		"CONDITION_STATUS_UNSPECIFIED": 0,
+		"CONDITION_STATUS_TRUE":        1,
+		"CONDITION_STATUS_FALSE":       2,
+		"CONDITION_STATUS_UNKNOWN":     3,
+	}
+)
+
+func (x ConditionStatus) Enum() *ConditionStatus {
+	p := new(ConditionStatus)
+	*p = x
+	return p
+}
+
+func (x ConditionStatus) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ConditionStatus) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_meta_proto_enumTypes[0].Descriptor()
+}
+
+func (ConditionStatus) Type() protoreflect.EnumType {
+	return &file_muster_v1_meta_proto_enumTypes[0]
+}
+
+func (x ConditionStatus) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ConditionStatus.Descriptor instead.
+func (ConditionStatus) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_meta_proto_rawDescGZIP(), []int{0}
+}
 
 // ChangeType is the type of a watch event.
 //
@@ -74,11 +132,11 @@ func (x ChangeType) String() string {
 }
 
 func (ChangeType) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_meta_proto_enumTypes[0].Descriptor()
+	return file_muster_v1_meta_proto_enumTypes[1].Descriptor()
 }
 
 func (ChangeType) Type() protoreflect.EnumType {
-	return &file_muster_v1_meta_proto_enumTypes[0]
+	return &file_muster_v1_meta_proto_enumTypes[1]
 }
 
 func (x ChangeType) Number() protoreflect.EnumNumber {
@@ -87,7 +145,7 @@ func (x ChangeType) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeType.Descriptor instead.
 func (ChangeType) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_meta_proto_rawDescGZIP(), []int{0}
+	return file_muster_v1_meta_proto_rawDescGZIP(), []int{1}
 }
 
 // WriteResult is the effect of a write.
@@ -131,11 +189,11 @@ func (x WriteResult) String() string {
 }
 
 func (WriteResult) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_meta_proto_enumTypes[1].Descriptor()
+	return file_muster_v1_meta_proto_enumTypes[2].Descriptor()
 }
 
 func (WriteResult) Type() protoreflect.EnumType {
-	return &file_muster_v1_meta_proto_enumTypes[1]
+	return &file_muster_v1_meta_proto_enumTypes[2]
 }
 
 func (x WriteResult) Number() protoreflect.EnumNumber {
@@ -144,7 +202,7 @@ func (x WriteResult) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WriteResult.Descriptor instead.
 func (WriteResult) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_meta_proto_rawDescGZIP(), []int{1}
+	return file_muster_v1_meta_proto_rawDescGZIP(), []int{2}
 }
 
 // Operator is the comparison to perform.
@@ -192,11 +250,11 @@ func (x LabelExpression_Operator) String() string {
 }
 
 func (LabelExpression_Operator) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_meta_proto_enumTypes[2].Descriptor()
+	return file_muster_v1_meta_proto_enumTypes[3].Descriptor()
 }
 
 func (LabelExpression_Operator) Type() protoreflect.EnumType {
-	return &file_muster_v1_meta_proto_enumTypes[2]
+	return &file_muster_v1_meta_proto_enumTypes[3]
 }
 
 func (x LabelExpression_Operator) Number() protoreflect.EnumNumber {
@@ -615,11 +673,11 @@ func (x *LabelExpression) GetValues() []string {
 // Condition describes one aspect of an object's state, such as readiness.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The type, for example "Ready".
+	// The type, for example "Ready". The set is open, because a readiness gate may name any type.
 	Type string `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
-	// "True", "False" or "Unknown".
-	Status string `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
-	// An optional machine-readable reason for the status.
+	// Whether the condition holds.
+	Status ConditionStatus `protobuf:"varint,6,opt,name=status,proto3,enum=muster.v1.ConditionStatus" json:"status,omitempty"`
+	// An optional machine-readable reason for the status. As in Kubernetes, the set of reasons is open.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// An optional human-readable explanation.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
@@ -666,11 +724,11 @@ func (x *Condition) GetType() string {
 	return ""
 }
 
-func (x *Condition) GetStatus() string {
+func (x *Condition) GetStatus() ConditionStatus {
 	if x != nil {
 		return x.Status
 	}
-	return ""
+	return ConditionStatus_CONDITION_STATUS_UNSPECIFIED
 }
 
 func (x *Condition) GetReason() string {
@@ -694,11 +752,31 @@ func (x *Condition) GetTransitionTime() *timestamppb.Timestamp {
 	return nil
 }
 
+var file_muster_v1_meta_proto_extTypes = []protoimpl.ExtensionInfo{
+	{
+		ExtendedType:  (*descriptorpb.EnumValueOptions)(nil),
+		ExtensionType: (*string)(nil),
+		Field:         50000,
+		Name:          "muster.v1.text",
+		Tag:           "bytes,50000,opt,name=text",
+		Filename:      "muster/v1/meta.proto",
+	},
+}
+
+// Extension fields to descriptorpb.EnumValueOptions.
+var (
+	// The spelling of an enum value in manifests and in the output of the command line, such as "ClusterIP". The default is the value's
+	// name in lower case, without the prefix of its enum.
+	//
+	// optional string text = 50000;
+	E_Text = &file_muster_v1_meta_proto_extTypes[0]
+)
+
 var File_muster_v1_meta_proto protoreflect.FileDescriptor
 
 const file_muster_v1_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x14muster/v1/meta.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf5\x04\n" +
+	"\x14muster/v1/meta.proto\x12\tmuster.v1\x1a google/protobuf/descriptor.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf5\x04\n" +
 	"\n" +
 	"ObjectMeta\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
@@ -739,23 +817,29 @@ const file_muster_v1_meta_proto_rawDesc = "" +
 	"\x11match_expressions\x18\x02 \x03(\v2\x1a.muster.v1.LabelExpressionR\x10matchExpressions\x1a>\n" +
 	"\x10MatchLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfa\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x02\n" +
 	"\x0fLabelExpression\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12?\n" +
 	"\boperator\x18\x02 \x01(\x0e2#.muster.v1.LabelExpression.OperatorR\boperator\x12\x16\n" +
-	"\x06values\x18\x03 \x03(\tR\x06values\"|\n" +
+	"\x06values\x18\x03 \x03(\tR\x06values\"\xad\x01\n" +
 	"\bOperator\x12\x18\n" +
-	"\x14OPERATOR_UNSPECIFIED\x10\x00\x12\x0f\n" +
-	"\vOPERATOR_IN\x10\x01\x12\x13\n" +
-	"\x0fOPERATOR_NOT_IN\x10\x02\x12\x13\n" +
-	"\x0fOPERATOR_EXISTS\x10\x03\x12\x1b\n" +
-	"\x17OPERATOR_DOES_NOT_EXIST\x10\x04\"\xae\x01\n" +
+	"\x14OPERATOR_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\vOPERATOR_IN\x10\x01\x1a\x06\x82\xb5\x18\x02In\x12\x1e\n" +
+	"\x0fOPERATOR_NOT_IN\x10\x02\x1a\t\x82\xb5\x18\x05NotIn\x12\x1f\n" +
+	"\x0fOPERATOR_EXISTS\x10\x03\x1a\n" +
+	"\x82\xb5\x18\x06Exists\x12-\n" +
+	"\x17OPERATOR_DOES_NOT_EXIST\x10\x04\x1a\x10\x82\xb5\x18\fDoesNotExist\"\xca\x01\n" +
 	"\tCondition\x12\x12\n" +
-	"\x04type\x18\x01 \x01(\tR\x04type\x12\x16\n" +
-	"\x06status\x18\x02 \x01(\tR\x06status\x12\x16\n" +
+	"\x04type\x18\x01 \x01(\tR\x04type\x122\n" +
+	"\x06status\x18\x06 \x01(\x0e2\x1a.muster.v1.ConditionStatusR\x06status\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12C\n" +
-	"\x0ftransition_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0etransitionTime*\x8b\x01\n" +
+	"\x0ftransition_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0etransitionTime*\xaa\x01\n" +
+	"\x0fConditionStatus\x12 \n" +
+	"\x1cCONDITION_STATUS_UNSPECIFIED\x10\x00\x12#\n" +
+	"\x15CONDITION_STATUS_TRUE\x10\x01\x1a\b\x82\xb5\x18\x04True\x12%\n" +
+	"\x16CONDITION_STATUS_FALSE\x10\x02\x1a\t\x82\xb5\x18\x05False\x12)\n" +
+	"\x18CONDITION_STATUS_UNKNOWN\x10\x03\x1a\v\x82\xb5\x18\aUnknown*\x8b\x01\n" +
 	"\n" +
 	"ChangeType\x12\x1b\n" +
 	"\x17CHANGE_TYPE_UNSPECIFIED\x10\x00\x12\x15\n" +
@@ -767,7 +851,8 @@ const file_muster_v1_meta_proto_rawDesc = "" +
 	"\x18WRITE_RESULT_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14WRITE_RESULT_CREATED\x10\x01\x12\x1b\n" +
 	"\x17WRITE_RESULT_CONFIGURED\x10\x02\x12\x1a\n" +
-	"\x16WRITE_RESULT_UNCHANGED\x10\x03B3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
+	"\x16WRITE_RESULT_UNCHANGED\x10\x03:7\n" +
+	"\x04text\x12!.google.protobuf.EnumValueOptions\x18І\x03 \x01(\tR\x04textB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
 	file_muster_v1_meta_proto_rawDescOnce sync.Once
@@ -781,40 +866,44 @@ func file_muster_v1_meta_proto_rawDescGZIP() []byte {
 	return file_muster_v1_meta_proto_rawDescData
 }
 
-var file_muster_v1_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_muster_v1_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_muster_v1_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_muster_v1_meta_proto_goTypes = []any{
-	(ChangeType)(0),               // 0: muster.v1.ChangeType
-	(WriteResult)(0),              // 1: muster.v1.WriteResult
-	(LabelExpression_Operator)(0), // 2: muster.v1.LabelExpression.Operator
-	(*ObjectMeta)(nil),            // 3: muster.v1.ObjectMeta
-	(*OwnerReference)(nil),        // 4: muster.v1.OwnerReference
-	(*ObjectReference)(nil),       // 5: muster.v1.ObjectReference
-	(*LabelSelector)(nil),         // 6: muster.v1.LabelSelector
-	(*LabelExpression)(nil),       // 7: muster.v1.LabelExpression
-	(*Condition)(nil),             // 8: muster.v1.Condition
-	nil,                           // 9: muster.v1.ObjectMeta.LabelsEntry
-	nil,                           // 10: muster.v1.ObjectMeta.AnnotationsEntry
-	nil,                           // 11: muster.v1.LabelSelector.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 13: google.protobuf.Duration
+	(ConditionStatus)(0),                  // 0: muster.v1.ConditionStatus
+	(ChangeType)(0),                       // 1: muster.v1.ChangeType
+	(WriteResult)(0),                      // 2: muster.v1.WriteResult
+	(LabelExpression_Operator)(0),         // 3: muster.v1.LabelExpression.Operator
+	(*ObjectMeta)(nil),                    // 4: muster.v1.ObjectMeta
+	(*OwnerReference)(nil),                // 5: muster.v1.OwnerReference
+	(*ObjectReference)(nil),               // 6: muster.v1.ObjectReference
+	(*LabelSelector)(nil),                 // 7: muster.v1.LabelSelector
+	(*LabelExpression)(nil),               // 8: muster.v1.LabelExpression
+	(*Condition)(nil),                     // 9: muster.v1.Condition
+	nil,                                   // 10: muster.v1.ObjectMeta.LabelsEntry
+	nil,                                   // 11: muster.v1.ObjectMeta.AnnotationsEntry
+	nil,                                   // 12: muster.v1.LabelSelector.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil),         // 13: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),           // 14: google.protobuf.Duration
+	(*descriptorpb.EnumValueOptions)(nil), // 15: google.protobuf.EnumValueOptions
 }
 var file_muster_v1_meta_proto_depIdxs = []int32{
-	9,  // 0: muster.v1.ObjectMeta.labels:type_name -> muster.v1.ObjectMeta.LabelsEntry
-	10, // 1: muster.v1.ObjectMeta.annotations:type_name -> muster.v1.ObjectMeta.AnnotationsEntry
-	12, // 2: muster.v1.ObjectMeta.create_time:type_name -> google.protobuf.Timestamp
-	12, // 3: muster.v1.ObjectMeta.delete_time:type_name -> google.protobuf.Timestamp
-	13, // 4: muster.v1.ObjectMeta.delete_grace:type_name -> google.protobuf.Duration
-	4,  // 5: muster.v1.ObjectMeta.owner:type_name -> muster.v1.OwnerReference
-	11, // 6: muster.v1.LabelSelector.match_labels:type_name -> muster.v1.LabelSelector.MatchLabelsEntry
-	7,  // 7: muster.v1.LabelSelector.match_expressions:type_name -> muster.v1.LabelExpression
-	2,  // 8: muster.v1.LabelExpression.operator:type_name -> muster.v1.LabelExpression.Operator
-	12, // 9: muster.v1.Condition.transition_time:type_name -> google.protobuf.Timestamp
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	10, // 0: muster.v1.ObjectMeta.labels:type_name -> muster.v1.ObjectMeta.LabelsEntry
+	11, // 1: muster.v1.ObjectMeta.annotations:type_name -> muster.v1.ObjectMeta.AnnotationsEntry
+	13, // 2: muster.v1.ObjectMeta.create_time:type_name -> google.protobuf.Timestamp
+	13, // 3: muster.v1.ObjectMeta.delete_time:type_name -> google.protobuf.Timestamp
+	14, // 4: muster.v1.ObjectMeta.delete_grace:type_name -> google.protobuf.Duration
+	5,  // 5: muster.v1.ObjectMeta.owner:type_name -> muster.v1.OwnerReference
+	12, // 6: muster.v1.LabelSelector.match_labels:type_name -> muster.v1.LabelSelector.MatchLabelsEntry
+	8,  // 7: muster.v1.LabelSelector.match_expressions:type_name -> muster.v1.LabelExpression
+	3,  // 8: muster.v1.LabelExpression.operator:type_name -> muster.v1.LabelExpression.Operator
+	0,  // 9: muster.v1.Condition.status:type_name -> muster.v1.ConditionStatus
+	13, // 10: muster.v1.Condition.transition_time:type_name -> google.protobuf.Timestamp
+	15, // 11: muster.v1.text:extendee -> google.protobuf.EnumValueOptions
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	11, // [11:12] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_meta_proto_init() }
@@ -827,15 +916,16 @@ func file_muster_v1_meta_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_meta_proto_rawDesc), len(file_muster_v1_meta_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   9,
-			NumExtensions: 0,
+			NumExtensions: 1,
 			NumServices:   0,
 		},
 		GoTypes:           file_muster_v1_meta_proto_goTypes,
 		DependencyIndexes: file_muster_v1_meta_proto_depIdxs,
 		EnumInfos:         file_muster_v1_meta_proto_enumTypes,
 		MessageInfos:      file_muster_v1_meta_proto_msgTypes,
+		ExtensionInfos:    file_muster_v1_meta_proto_extTypes,
 	}.Build()
 	File_muster_v1_meta_proto = out.File
 	file_muster_v1_meta_proto_goTypes = nil

@@ -23,6 +23,173 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Isolation defines how a node separates pods.
+type Isolation int32
+
+const (
+	// Not reported.
+	Isolation_ISOLATION_UNSPECIFIED Isolation = 0
+	// Each pod has its own namespaces. The agent runs as root.
+	Isolation_ISOLATION_FULL Isolation = 1
+	// Pods run in user namespaces. The agent does not run as root.
+	Isolation_ISOLATION_USER Isolation = 2
+	// Containers are plain processes without namespaces.
+	Isolation_ISOLATION_NONE Isolation = 3
+)
+
+// Enum value maps for Isolation.
+var (
+	Isolation_name = map[int32]string{
+		0: "ISOLATION_UNSPECIFIED",
+		1: "ISOLATION_FULL",
+		2: "ISOLATION_USER",
+		3: "ISOLATION_NONE",
+	}
+	Isolation_value = map[string]int32{
+		"ISOLATION_UNSPECIFIED": 0,
+		"ISOLATION_FULL":        1,
+		"ISOLATION_USER":        2,
+		"ISOLATION_NONE":        3,
+	}
+)
+
+func (x Isolation) Enum() *Isolation {
+	p := new(Isolation)
+	*p = x
+	return p
+}
+
+func (x Isolation) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Isolation) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_node_proto_enumTypes[0].Descriptor()
+}
+
+func (Isolation) Type() protoreflect.EnumType {
+	return &file_muster_v1_node_proto_enumTypes[0]
+}
+
+func (x Isolation) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Isolation.Descriptor instead.
+func (Isolation) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{0}
+}
+
+// ImageMode defines what a node does with a container's image.
+type ImageMode int32
+
+const (
+	// Not reported.
+	ImageMode_IMAGE_MODE_UNSPECIFIED ImageMode = 0
+	// The node pulls the image and runs the container from it.
+	ImageMode_IMAGE_MODE_RUN ImageMode = 1
+	// The node ignores the image and runs the command on the host.
+	ImageMode_IMAGE_MODE_IGNORE ImageMode = 2
+	// The node refuses the pod.
+	ImageMode_IMAGE_MODE_REFUSE ImageMode = 3
+)
+
+// Enum value maps for ImageMode.
+var (
+	ImageMode_name = map[int32]string{
+		0: "IMAGE_MODE_UNSPECIFIED",
+		1: "IMAGE_MODE_RUN",
+		2: "IMAGE_MODE_IGNORE",
+		3: "IMAGE_MODE_REFUSE",
+	}
+	ImageMode_value = map[string]int32{
+		"IMAGE_MODE_UNSPECIFIED": 0,
+		"IMAGE_MODE_RUN":         1,
+		"IMAGE_MODE_IGNORE":      2,
+		"IMAGE_MODE_REFUSE":      3,
+	}
+)
+
+func (x ImageMode) Enum() *ImageMode {
+	p := new(ImageMode)
+	*p = x
+	return p
+}
+
+func (x ImageMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ImageMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_node_proto_enumTypes[1].Descriptor()
+}
+
+func (ImageMode) Type() protoreflect.EnumType {
+	return &file_muster_v1_node_proto_enumTypes[1]
+}
+
+func (x ImageMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ImageMode.Descriptor instead.
+func (ImageMode) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{1}
+}
+
+// NetworkMode defines whether a node is part of the cluster's flat pod network.
+type NetworkMode int32
+
+const (
+	// Not reported. It has the effect of NONE.
+	NetworkMode_NETWORK_MODE_UNSPECIFIED NetworkMode = 0
+	// The node is not part of the pod network.
+	NetworkMode_NETWORK_MODE_NONE NetworkMode = 1
+	// The node is part of the pod network, and has a route to each other node's pods.
+	NetworkMode_NETWORK_MODE_HOST_GW NetworkMode = 2
+)
+
+// Enum value maps for NetworkMode.
+var (
+	NetworkMode_name = map[int32]string{
+		0: "NETWORK_MODE_UNSPECIFIED",
+		1: "NETWORK_MODE_NONE",
+		2: "NETWORK_MODE_HOST_GW",
+	}
+	NetworkMode_value = map[string]int32{
+		"NETWORK_MODE_UNSPECIFIED": 0,
+		"NETWORK_MODE_NONE":        1,
+		"NETWORK_MODE_HOST_GW":     2,
+	}
+)
+
+func (x NetworkMode) Enum() *NetworkMode {
+	p := new(NetworkMode)
+	*p = x
+	return p
+}
+
+func (x NetworkMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (NetworkMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_node_proto_enumTypes[2].Descriptor()
+}
+
+func (NetworkMode) Type() protoreflect.EnumType {
+	return &file_muster_v1_node_proto_enumTypes[2]
+}
+
+func (x NetworkMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use NetworkMode.Descriptor instead.
+func (NetworkMode) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{2}
+}
+
 // NodeVerdict is the leader's assessment of a node's health.
 type NodeVerdict int32
 
@@ -68,11 +235,11 @@ func (x NodeVerdict) String() string {
 }
 
 func (NodeVerdict) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_node_proto_enumTypes[0].Descriptor()
+	return file_muster_v1_node_proto_enumTypes[3].Descriptor()
 }
 
 func (NodeVerdict) Type() protoreflect.EnumType {
-	return &file_muster_v1_node_proto_enumTypes[0]
+	return &file_muster_v1_node_proto_enumTypes[3]
 }
 
 func (x NodeVerdict) Number() protoreflect.EnumNumber {
@@ -81,7 +248,121 @@ func (x NodeVerdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeVerdict.Descriptor instead.
 func (NodeVerdict) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{0}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{3}
+}
+
+// MemberState is the state of an agent or a coordinator according to the gossip protocol.
+type MemberState int32
+
+const (
+	// The state is unknown.
+	MemberState_MEMBER_STATE_UNSPECIFIED MemberState = 0
+	// The member responds.
+	MemberState_MEMBER_STATE_ALIVE MemberState = 1
+	// The member has stopped responding.
+	MemberState_MEMBER_STATE_DEAD MemberState = 2
+	// The member shut down gracefully.
+	MemberState_MEMBER_STATE_LEFT MemberState = 3
+)
+
+// Enum value maps for MemberState.
+var (
+	MemberState_name = map[int32]string{
+		0: "MEMBER_STATE_UNSPECIFIED",
+		1: "MEMBER_STATE_ALIVE",
+		2: "MEMBER_STATE_DEAD",
+		3: "MEMBER_STATE_LEFT",
+	}
+	MemberState_value = map[string]int32{
+		"MEMBER_STATE_UNSPECIFIED": 0,
+		"MEMBER_STATE_ALIVE":       1,
+		"MEMBER_STATE_DEAD":        2,
+		"MEMBER_STATE_LEFT":        3,
+	}
+)
+
+func (x MemberState) Enum() *MemberState {
+	p := new(MemberState)
+	*p = x
+	return p
+}
+
+func (x MemberState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MemberState) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_node_proto_enumTypes[4].Descriptor()
+}
+
+func (MemberState) Type() protoreflect.EnumType {
+	return &file_muster_v1_node_proto_enumTypes[4]
+}
+
+func (x MemberState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MemberState.Descriptor instead.
+func (MemberState) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{4}
+}
+
+// UnreachableReason is the reason why a node has the verdict UNREACHABLE.
+type UnreachableReason int32
+
+const (
+	// The node has another verdict.
+	UnreachableReason_UNREACHABLE_REASON_UNSPECIFIED UnreachableReason = 0
+	// The agent's session is closed, as during a restart of the agent.
+	UnreachableReason_UNREACHABLE_REASON_SESSION_DOWN UnreachableReason = 1
+	// The session is open, but lease renewals are late. This suggests a power or network failure.
+	UnreachableReason_UNREACHABLE_REASON_RENEWALS_LATE UnreachableReason = 2
+	// A check has reached the node, but its lease renewals do not reach the coordinator.
+	UnreachableReason_UNREACHABLE_REASON_CUT_OFF UnreachableReason = 3
+)
+
+// Enum value maps for UnreachableReason.
+var (
+	UnreachableReason_name = map[int32]string{
+		0: "UNREACHABLE_REASON_UNSPECIFIED",
+		1: "UNREACHABLE_REASON_SESSION_DOWN",
+		2: "UNREACHABLE_REASON_RENEWALS_LATE",
+		3: "UNREACHABLE_REASON_CUT_OFF",
+	}
+	UnreachableReason_value = map[string]int32{
+		"UNREACHABLE_REASON_UNSPECIFIED":   0,
+		"UNREACHABLE_REASON_SESSION_DOWN":  1,
+		"UNREACHABLE_REASON_RENEWALS_LATE": 2,
+		"UNREACHABLE_REASON_CUT_OFF":       3,
+	}
+)
+
+func (x UnreachableReason) Enum() *UnreachableReason {
+	p := new(UnreachableReason)
+	*p = x
+	return p
+}
+
+func (x UnreachableReason) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (UnreachableReason) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_node_proto_enumTypes[5].Descriptor()
+}
+
+func (UnreachableReason) Type() protoreflect.EnumType {
+	return &file_muster_v1_node_proto_enumTypes[5]
+}
+
+func (x UnreachableReason) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use UnreachableReason.Descriptor instead.
+func (UnreachableReason) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 // LeaseState shows whether a node's lease can still be renewed.
@@ -125,11 +406,11 @@ func (x LeaseState) String() string {
 }
 
 func (LeaseState) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_node_proto_enumTypes[1].Descriptor()
+	return file_muster_v1_node_proto_enumTypes[6].Descriptor()
 }
 
 func (LeaseState) Type() protoreflect.EnumType {
-	return &file_muster_v1_node_proto_enumTypes[1]
+	return &file_muster_v1_node_proto_enumTypes[6]
 }
 
 func (x LeaseState) Number() protoreflect.EnumNumber {
@@ -138,7 +419,7 @@ func (x LeaseState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LeaseState.Descriptor instead.
 func (LeaseState) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{1}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 // Node is a machine with an agent.
@@ -278,12 +559,12 @@ type NodeInfo struct {
 	Capacity *ResourceList `protobuf:"bytes,35,opt,name=capacity,proto3" json:"capacity,omitempty"`
 	// The node's pod capacity, at most 1,000.
 	MaxPods int32 `protobuf:"varint,7,opt,name=max_pods,json=maxPods,proto3" json:"max_pods,omitempty"`
-	// The node's container runtimes. Only "process" exists.
+	// The node's container runtimes, by name. The set is open, but only "process" exists.
 	Runtimes []string `protobuf:"bytes,8,rep,name=runtimes,proto3" json:"runtimes,omitempty"`
-	// How the node isolates pods: "full", "user" or "none".
-	Isolation string `protobuf:"bytes,9,opt,name=isolation,proto3" json:"isolation,omitempty"`
-	// What the node does with a container's image: "run" it, "ignore" it and run the command on the host, or "refuse" the pod.
-	Images string `protobuf:"bytes,10,opt,name=images,proto3" json:"images,omitempty"`
+	// How the node isolates pods.
+	Isolation Isolation `protobuf:"varint,36,opt,name=isolation,proto3,enum=muster.v1.Isolation" json:"isolation,omitempty"`
+	// What the node does with a container's image.
+	Images ImageMode `protobuf:"varint,37,opt,name=images,proto3,enum=muster.v1.ImageMode" json:"images,omitempty"`
 	// The first loopback /24 subnet from which the node's pods get their addresses, such as 127.77.1.0. A node with over
 	// 250 pods uses further subnets. It is empty if the node has no such subnet.
 	PodNet string `protobuf:"bytes,11,opt,name=pod_net,json=podNet,proto3" json:"pod_net,omitempty"`
@@ -299,8 +580,8 @@ type NodeInfo struct {
 	Arch string `protobuf:"bytes,16,opt,name=arch,proto3" json:"arch,omitempty"`
 	// The kernel's release.
 	Kernel string `protobuf:"bytes,17,opt,name=kernel,proto3" json:"kernel,omitempty"`
-	// "host-gw" if the node is part of the cluster's flat pod network. Otherwise "none" or empty.
-	Network string `protobuf:"bytes,18,opt,name=network,proto3" json:"network,omitempty"`
+	// Whether the node is part of the cluster's flat pod network.
+	Network NetworkMode `protobuf:"varint,38,opt,name=network,proto3,enum=muster.v1.NetworkMode" json:"network,omitempty"`
 	// Whether the node allows privileged pods. Such pods may use UID or GID 0, use host namespaces, have capabilities
 	// other than NET_BIND_SERVICE, and mount any host path. A container that runs from an image needs no privilege for
 	// UID 0, GID 0 or the default capabilities.
@@ -317,9 +598,8 @@ type NodeInfo struct {
 	StoredImages []*NodeImage `protobuf:"bytes,23,rep,name=stored_images,json=storedImages,proto3" json:"stored_images,omitempty"`
 	// The full references of up to 16 images whose pull failed recently because the disk was full.
 	NoSpaceFor []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
-	// The value is "ready" if the virtual addresses and node ports of Services work on the node. Otherwise it explains
-	// why they do not work.
-	ServiceProxy string `protobuf:"bytes,30,opt,name=service_proxy,json=serviceProxy,proto3" json:"service_proxy,omitempty"`
+	// Why the virtual addresses and node ports of Services do not work on the node. It is empty if they work.
+	ServiceProxyUnavailable string `protobuf:"bytes,39,opt,name=service_proxy_unavailable,json=serviceProxyUnavailable,proto3" json:"service_proxy_unavailable,omitempty"`
 	// Why the pod network does not work on the node, and how to fix that. It is normally empty. Such a node gets only pods
 	// with hostNetwork. Running pods are not moved.
 	NetworkUnavailable string `protobuf:"bytes,31,opt,name=network_unavailable,json=networkUnavailable,proto3" json:"network_unavailable,omitempty"`
@@ -426,18 +706,18 @@ func (x *NodeInfo) GetRuntimes() []string {
 	return nil
 }
 
-func (x *NodeInfo) GetIsolation() string {
+func (x *NodeInfo) GetIsolation() Isolation {
 	if x != nil {
 		return x.Isolation
 	}
-	return ""
+	return Isolation_ISOLATION_UNSPECIFIED
 }
 
-func (x *NodeInfo) GetImages() string {
+func (x *NodeInfo) GetImages() ImageMode {
 	if x != nil {
 		return x.Images
 	}
-	return ""
+	return ImageMode_IMAGE_MODE_UNSPECIFIED
 }
 
 func (x *NodeInfo) GetPodNet() string {
@@ -489,11 +769,11 @@ func (x *NodeInfo) GetKernel() string {
 	return ""
 }
 
-func (x *NodeInfo) GetNetwork() string {
+func (x *NodeInfo) GetNetwork() NetworkMode {
 	if x != nil {
 		return x.Network
 	}
-	return ""
+	return NetworkMode_NETWORK_MODE_UNSPECIFIED
 }
 
 func (x *NodeInfo) GetPrivilegedPods() bool {
@@ -538,9 +818,9 @@ func (x *NodeInfo) GetNoSpaceFor() []string {
 	return nil
 }
 
-func (x *NodeInfo) GetServiceProxy() string {
+func (x *NodeInfo) GetServiceProxyUnavailable() string {
 	if x != nil {
-		return x.ServiceProxy
+		return x.ServiceProxyUnavailable
 	}
 	return ""
 }
@@ -763,12 +1043,15 @@ type NodeStatus struct {
 	Verdict NodeVerdict `protobuf:"varint,1,opt,name=verdict,proto3,enum=muster.v1.NodeVerdict" json:"verdict,omitempty"`
 	// When the verdict was reached.
 	Since *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
-	// A brief explanation of the verdict.
+	// A brief explanation of the verdict, for people. The wording may change.
 	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	// Why the node is unreachable. It is set if the verdict is UNREACHABLE. To save writes, a change between SESSION_DOWN and RENEWALS_LATE
+	// is stored only together with another change.
+	UnreachableReason UnreachableReason `protobuf:"varint,8,opt,name=unreachable_reason,json=unreachableReason,proto3,enum=muster.v1.UnreachableReason" json:"unreachable_reason,omitempty"`
 	// If true, the node's pods are shown as Ready=False with the reason NodeUnreachable.
 	PodsNotReady bool `protobuf:"varint,4,opt,name=pods_not_ready,json=podsNotReady,proto3" json:"pods_not_ready,omitempty"`
-	// The node's state according to the gossip protocol: "alive", "dead" or "left". It is empty if unknown.
-	Member string `protobuf:"bytes,5,opt,name=member,proto3" json:"member,omitempty"`
+	// The node's state according to the gossip protocol.
+	Member MemberState `protobuf:"varint,7,opt,name=member,proto3,enum=muster.v1.MemberState" json:"member,omitempty"`
 	// Whether the node is one of the lost nodes that caused failover to be frozen.
 	Frozen        bool `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -826,6 +1109,13 @@ func (x *NodeStatus) GetCause() string {
 	return ""
 }
 
+func (x *NodeStatus) GetUnreachableReason() UnreachableReason {
+	if x != nil {
+		return x.UnreachableReason
+	}
+	return UnreachableReason_UNREACHABLE_REASON_UNSPECIFIED
+}
+
 func (x *NodeStatus) GetPodsNotReady() bool {
 	if x != nil {
 		return x.PodsNotReady
@@ -833,11 +1123,11 @@ func (x *NodeStatus) GetPodsNotReady() bool {
 	return false
 }
 
-func (x *NodeStatus) GetMember() string {
+func (x *NodeStatus) GetMember() MemberState {
 	if x != nil {
 		return x.Member
 	}
-	return ""
+	return MemberState_MEMBER_STATE_UNSPECIFIED
 }
 
 func (x *NodeStatus) GetFrozen() bool {
@@ -1545,7 +1835,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x88\t\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xe3\t\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1555,26 +1845,25 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\vallocatable\x18\x06 \x01(\v2\x17.muster.v1.ResourceListR\vallocatable\x123\n" +
 	"\bcapacity\x18# \x01(\v2\x17.muster.v1.ResourceListR\bcapacity\x12\x19\n" +
 	"\bmax_pods\x18\a \x01(\x05R\amaxPods\x12\x1a\n" +
-	"\bruntimes\x18\b \x03(\tR\bruntimes\x12\x1c\n" +
-	"\tisolation\x18\t \x01(\tR\tisolation\x12\x16\n" +
-	"\x06images\x18\n" +
-	" \x01(\tR\x06images\x12\x17\n" +
+	"\bruntimes\x18\b \x03(\tR\bruntimes\x122\n" +
+	"\tisolation\x18$ \x01(\x0e2\x14.muster.v1.IsolationR\tisolation\x12,\n" +
+	"\x06images\x18% \x01(\x0e2\x14.muster.v1.ImageModeR\x06images\x12\x17\n" +
 	"\apod_net\x18\v \x01(\tR\x06podNet\x12\x17\n" +
 	"\aboot_id\x18\f \x01(\tR\x06bootId\x12\x1e\n" +
 	"\vdata_dir_id\x18\r \x01(\tR\tdataDirId\x12\x18\n" +
 	"\aversion\x18\x0e \x01(\tR\aversion\x12\x0e\n" +
 	"\x02os\x18\x0f \x01(\tR\x02os\x12\x12\n" +
 	"\x04arch\x18\x10 \x01(\tR\x04arch\x12\x16\n" +
-	"\x06kernel\x18\x11 \x01(\tR\x06kernel\x12\x18\n" +
-	"\anetwork\x18\x12 \x01(\tR\anetwork\x12'\n" +
+	"\x06kernel\x18\x11 \x01(\tR\x06kernel\x120\n" +
+	"\anetwork\x18& \x01(\x0e2\x16.muster.v1.NetworkModeR\anetwork\x12'\n" +
 	"\x0fprivileged_pods\x18\x13 \x01(\bR\x0eprivilegedPods\x12&\n" +
 	"\x0fhost_path_allow\x18\x14 \x03(\tR\rhostPathAllow\x12!\n" +
 	"\fcannot_start\x18\x15 \x01(\tR\vcannotStart\x12\x1b\n" +
 	"\tno_images\x18\x16 \x01(\tR\bnoImages\x129\n" +
 	"\rstored_images\x18\x17 \x03(\v2\x14.muster.v1.NodeImageR\fstoredImages\x12 \n" +
 	"\fno_space_for\x18\x18 \x03(\tR\n" +
-	"noSpaceFor\x12#\n" +
-	"\rservice_proxy\x18\x1e \x01(\tR\fserviceProxy\x12/\n" +
+	"noSpaceFor\x12:\n" +
+	"\x19service_proxy_unavailable\x18' \x01(\tR\x17serviceProxyUnavailable\x12/\n" +
 	"\x13network_unavailable\x18\x1f \x01(\tR\x12networkUnavailable\x12#\n" +
 	"\rshutting_down\x18  \x01(\bR\fshuttingDown\x12?\n" +
 	"\x0ereserved_ports\x18! \x01(\v2\x18.muster.v1.ReservedPortsR\rreservedPorts\x126\n" +
@@ -1595,14 +1884,15 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\tNodeImage\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\"\xdc\x01\n" +
+	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\"\xc1\x02\n" +
 	"\n" +
 	"NodeStatus\x120\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x16.muster.v1.NodeVerdictR\averdict\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
-	"\x05cause\x18\x03 \x01(\tR\x05cause\x12$\n" +
-	"\x0epods_not_ready\x18\x04 \x01(\bR\fpodsNotReady\x12\x16\n" +
-	"\x06member\x18\x05 \x01(\tR\x06member\x12\x16\n" +
+	"\x05cause\x18\x03 \x01(\tR\x05cause\x12K\n" +
+	"\x12unreachable_reason\x18\b \x01(\x0e2\x1c.muster.v1.UnreachableReasonR\x11unreachableReason\x12$\n" +
+	"\x0epods_not_ready\x18\x04 \x01(\bR\fpodsNotReady\x12.\n" +
+	"\x06member\x18\a \x01(\x0e2\x16.muster.v1.MemberStateR\x06member\x12\x16\n" +
 	"\x06frozen\x18\x06 \x01(\bR\x06frozen\"$\n" +
 	"\x0eGetNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"6\n" +
@@ -1646,13 +1936,38 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\vquarantined\x18\t \x01(\bR\vquarantined\x12\x1c\n" +
 	"\tdirectory\x18\n" +
 	" \x01(\tR\tdirectory\x12\x18\n" +
-	"\amachine\x18\v \x01(\tR\amachine*\x95\x01\n" +
+	"\amachine\x18\v \x01(\tR\amachine*b\n" +
+	"\tIsolation\x12\x19\n" +
+	"\x15ISOLATION_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eISOLATION_FULL\x10\x01\x12\x12\n" +
+	"\x0eISOLATION_USER\x10\x02\x12\x12\n" +
+	"\x0eISOLATION_NONE\x10\x03*i\n" +
+	"\tImageMode\x12\x1a\n" +
+	"\x16IMAGE_MODE_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eIMAGE_MODE_RUN\x10\x01\x12\x15\n" +
+	"\x11IMAGE_MODE_IGNORE\x10\x02\x12\x15\n" +
+	"\x11IMAGE_MODE_REFUSE\x10\x03*i\n" +
+	"\vNetworkMode\x12\x1c\n" +
+	"\x18NETWORK_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11NETWORK_MODE_NONE\x10\x01\x12%\n" +
+	"\x14NETWORK_MODE_HOST_GW\x10\x02\x1a\v\x82\xb5\x18\ahost-gw*\xca\x01\n" +
 	"\vNodeVerdict\x12\x1c\n" +
-	"\x18NODE_VERDICT_UNSPECIFIED\x10\x00\x12\x16\n" +
-	"\x12NODE_VERDICT_READY\x10\x01\x12\x1c\n" +
-	"\x18NODE_VERDICT_UNREACHABLE\x10\x02\x12\x1b\n" +
-	"\x17NODE_VERDICT_AGENT_DOWN\x10\x03\x12\x15\n" +
-	"\x11NODE_VERDICT_LOST\x10\x04*p\n" +
+	"\x18NODE_VERDICT_UNSPECIFIED\x10\x00\x12!\n" +
+	"\x12NODE_VERDICT_READY\x10\x01\x1a\t\x82\xb5\x18\x05Ready\x12-\n" +
+	"\x18NODE_VERDICT_UNREACHABLE\x10\x02\x1a\x0f\x82\xb5\x18\vUnreachable\x12*\n" +
+	"\x17NODE_VERDICT_AGENT_DOWN\x10\x03\x1a\r\x82\xb5\x18\tAgentDown\x12\x1f\n" +
+	"\x11NODE_VERDICT_LOST\x10\x04\x1a\b\x82\xb5\x18\x04Lost*q\n" +
+	"\vMemberState\x12\x1c\n" +
+	"\x18MEMBER_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12MEMBER_STATE_ALIVE\x10\x01\x12\x15\n" +
+	"\x11MEMBER_STATE_DEAD\x10\x02\x12\x15\n" +
+	"\x11MEMBER_STATE_LEFT\x10\x03*\xd1\x01\n" +
+	"\x11UnreachableReason\x12\"\n" +
+	"\x1eUNREACHABLE_REASON_UNSPECIFIED\x10\x00\x124\n" +
+	"\x1fUNREACHABLE_REASON_SESSION_DOWN\x10\x01\x1a\x0f\x82\xb5\x18\vSessionDown\x126\n" +
+	" UNREACHABLE_REASON_RENEWALS_LATE\x10\x02\x1a\x10\x82\xb5\x18\fRenewalsLate\x12*\n" +
+	"\x1aUNREACHABLE_REASON_CUT_OFF\x10\x03\x1a\n" +
+	"\x82\xb5\x18\x06CutOff*p\n" +
 	"\n" +
 	"LeaseState\x12\x1b\n" +
 	"\x17LEASE_STATE_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -1681,77 +1996,87 @@ func file_muster_v1_node_proto_rawDescGZIP() []byte {
 	return file_muster_v1_node_proto_rawDescData
 }
 
-var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
 var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_muster_v1_node_proto_goTypes = []any{
-	(NodeVerdict)(0),              // 0: muster.v1.NodeVerdict
-	(LeaseState)(0),               // 1: muster.v1.LeaseState
-	(*Node)(nil),                  // 2: muster.v1.Node
-	(*NodeInfo)(nil),              // 3: muster.v1.NodeInfo
-	(*ReservedPorts)(nil),         // 4: muster.v1.ReservedPorts
-	(*HostPolicy)(nil),            // 5: muster.v1.HostPolicy
-	(*NodeImage)(nil),             // 6: muster.v1.NodeImage
-	(*NodeStatus)(nil),            // 7: muster.v1.NodeStatus
-	(*GetNodeRequest)(nil),        // 8: muster.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),       // 9: muster.v1.GetNodeResponse
-	(*ListNodesRequest)(nil),      // 10: muster.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 11: muster.v1.ListNodesResponse
-	(*WatchNodesRequest)(nil),     // 12: muster.v1.WatchNodesRequest
-	(*WatchNodesResponse)(nil),    // 13: muster.v1.WatchNodesResponse
-	(*UpdateNodeRequest)(nil),     // 14: muster.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),    // 15: muster.v1.UpdateNodeResponse
-	(*DeleteNodeRequest)(nil),     // 16: muster.v1.DeleteNodeRequest
-	(*DeleteNodeResponse)(nil),    // 17: muster.v1.DeleteNodeResponse
-	(*NodeLease)(nil),             // 18: muster.v1.NodeLease
-	nil,                           // 19: muster.v1.NodeInfo.LabelsEntry
-	(*ObjectMeta)(nil),            // 20: muster.v1.ObjectMeta
-	(*Taint)(nil),                 // 21: muster.v1.Taint
-	(*ResourceList)(nil),          // 22: muster.v1.ResourceList
-	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
-	(ChangeType)(0),               // 24: muster.v1.ChangeType
-	(WriteResult)(0),              // 25: muster.v1.WriteResult
-	(*durationpb.Duration)(nil),   // 26: google.protobuf.Duration
+	(Isolation)(0),                // 0: muster.v1.Isolation
+	(ImageMode)(0),                // 1: muster.v1.ImageMode
+	(NetworkMode)(0),              // 2: muster.v1.NetworkMode
+	(NodeVerdict)(0),              // 3: muster.v1.NodeVerdict
+	(MemberState)(0),              // 4: muster.v1.MemberState
+	(UnreachableReason)(0),        // 5: muster.v1.UnreachableReason
+	(LeaseState)(0),               // 6: muster.v1.LeaseState
+	(*Node)(nil),                  // 7: muster.v1.Node
+	(*NodeInfo)(nil),              // 8: muster.v1.NodeInfo
+	(*ReservedPorts)(nil),         // 9: muster.v1.ReservedPorts
+	(*HostPolicy)(nil),            // 10: muster.v1.HostPolicy
+	(*NodeImage)(nil),             // 11: muster.v1.NodeImage
+	(*NodeStatus)(nil),            // 12: muster.v1.NodeStatus
+	(*GetNodeRequest)(nil),        // 13: muster.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),       // 14: muster.v1.GetNodeResponse
+	(*ListNodesRequest)(nil),      // 15: muster.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),     // 16: muster.v1.ListNodesResponse
+	(*WatchNodesRequest)(nil),     // 17: muster.v1.WatchNodesRequest
+	(*WatchNodesResponse)(nil),    // 18: muster.v1.WatchNodesResponse
+	(*UpdateNodeRequest)(nil),     // 19: muster.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),    // 20: muster.v1.UpdateNodeResponse
+	(*DeleteNodeRequest)(nil),     // 21: muster.v1.DeleteNodeRequest
+	(*DeleteNodeResponse)(nil),    // 22: muster.v1.DeleteNodeResponse
+	(*NodeLease)(nil),             // 23: muster.v1.NodeLease
+	nil,                           // 24: muster.v1.NodeInfo.LabelsEntry
+	(*ObjectMeta)(nil),            // 25: muster.v1.ObjectMeta
+	(*Taint)(nil),                 // 26: muster.v1.Taint
+	(*ResourceList)(nil),          // 27: muster.v1.ResourceList
+	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
+	(ChangeType)(0),               // 29: muster.v1.ChangeType
+	(WriteResult)(0),              // 30: muster.v1.WriteResult
+	(*durationpb.Duration)(nil),   // 31: google.protobuf.Duration
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
-	20, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
-	3,  // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
-	7,  // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
-	18, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
-	21, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
-	19, // 5: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
-	22, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
-	22, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
-	6,  // 8: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
-	4,  // 9: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
-	5,  // 10: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
-	0,  // 11: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	23, // 12: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	2,  // 13: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	2,  // 14: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	24, // 15: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	2,  // 16: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	2,  // 17: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	2,  // 18: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	25, // 19: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 20: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	26, // 21: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	26, // 22: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	26, // 23: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	8,  // 24: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	10, // 25: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	12, // 26: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	14, // 27: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	16, // 28: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	9,  // 29: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	11, // 30: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	13, // 31: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	15, // 32: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	17, // 33: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	29, // [29:34] is the sub-list for method output_type
-	24, // [24:29] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	25, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
+	8,  // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
+	12, // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
+	23, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
+	26, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
+	24, // 5: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
+	27, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
+	27, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
+	0,  // 8: muster.v1.NodeInfo.isolation:type_name -> muster.v1.Isolation
+	1,  // 9: muster.v1.NodeInfo.images:type_name -> muster.v1.ImageMode
+	2,  // 10: muster.v1.NodeInfo.network:type_name -> muster.v1.NetworkMode
+	11, // 11: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
+	9,  // 12: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
+	10, // 13: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
+	3,  // 14: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
+	28, // 15: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	5,  // 16: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
+	4,  // 17: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
+	7,  // 18: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	7,  // 19: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	29, // 20: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	7,  // 21: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	7,  // 22: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	7,  // 23: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	30, // 24: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	6,  // 25: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	31, // 26: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	31, // 27: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	31, // 28: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	13, // 29: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	15, // 30: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	17, // 31: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	19, // 32: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	21, // 33: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	14, // 34: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	16, // 35: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	18, // 36: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	20, // 37: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	22, // 38: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	34, // [34:39] is the sub-list for method output_type
+	29, // [29:34] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
@@ -1767,7 +2092,7 @@ func file_muster_v1_node_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_node_proto_rawDesc), len(file_muster_v1_node_proto_rawDesc)),
-			NumEnums:      2,
+			NumEnums:      7,
 			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,

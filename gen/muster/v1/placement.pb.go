@@ -1252,18 +1252,19 @@ const file_muster_v1_placement_proto_rawDesc = "" +
 	"\x05Taint\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12.\n" +
-	"\x06effect\x18\x03 \x01(\x0e2\x16.muster.v1.TaintEffectR\x06effect\"\xba\x02\n" +
+	"\x06effect\x18\x03 \x01(\x0e2\x16.muster.v1.TaintEffectR\x06effect\"\xd1\x02\n" +
 	"\n" +
 	"Toleration\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12:\n" +
 	"\boperator\x18\x02 \x01(\x0e2\x1e.muster.v1.Toleration.OperatorR\boperator\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\tR\x05value\x12.\n" +
 	"\x06effect\x18\x04 \x01(\x0e2\x16.muster.v1.TaintEffectR\x06effect\x122\n" +
-	"\x12toleration_seconds\x18\x05 \x01(\x03H\x00R\x11tolerationSeconds\x88\x01\x01\"M\n" +
+	"\x12toleration_seconds\x18\x05 \x01(\x03H\x00R\x11tolerationSeconds\x88\x01\x01\"d\n" +
 	"\bOperator\x12\x18\n" +
-	"\x14OPERATOR_UNSPECIFIED\x10\x00\x12\x12\n" +
-	"\x0eOPERATOR_EQUAL\x10\x01\x12\x13\n" +
-	"\x0fOPERATOR_EXISTS\x10\x02B\x15\n" +
+	"\x14OPERATOR_UNSPECIFIED\x10\x00\x12\x1d\n" +
+	"\x0eOPERATOR_EQUAL\x10\x01\x1a\t\x82\xb5\x18\x05Equal\x12\x1f\n" +
+	"\x0fOPERATOR_EXISTS\x10\x02\x1a\n" +
+	"\x82\xb5\x18\x06ExistsB\x15\n" +
 	"\x13_toleration_seconds\"\x94\x01\n" +
 	"\bAffinity\x12+\n" +
 	"\x04node\x18\x01 \x01(\v2\x17.muster.v1.NodeAffinityR\x04node\x12(\n" +
@@ -1279,19 +1280,20 @@ const file_muster_v1_placement_proto_rawDesc = "" +
 	"\fmatch_fields\x18\x02 \x03(\v2\x1a.muster.v1.NodeRequirementR\vmatchFields\"T\n" +
 	"\x11PreferredNodeTerm\x12\x16\n" +
 	"\x06weight\x18\x01 \x01(\x05R\x06weight\x12'\n" +
-	"\x04term\x18\x02 \x01(\v2\x13.muster.v1.NodeTermR\x04term\"\x9d\x02\n" +
+	"\x04term\x18\x02 \x01(\v2\x13.muster.v1.NodeTermR\x04term\"\xde\x02\n" +
 	"\x0fNodeRequirement\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12?\n" +
 	"\boperator\x18\x02 \x01(\x0e2#.muster.v1.NodeRequirement.OperatorR\boperator\x12\x16\n" +
-	"\x06values\x18\x03 \x03(\tR\x06values\"\x9e\x01\n" +
+	"\x06values\x18\x03 \x03(\tR\x06values\"\xdf\x01\n" +
 	"\bOperator\x12\x18\n" +
-	"\x14OPERATOR_UNSPECIFIED\x10\x00\x12\x0f\n" +
-	"\vOPERATOR_IN\x10\x01\x12\x13\n" +
-	"\x0fOPERATOR_NOT_IN\x10\x02\x12\x13\n" +
-	"\x0fOPERATOR_EXISTS\x10\x03\x12\x1b\n" +
-	"\x17OPERATOR_DOES_NOT_EXIST\x10\x04\x12\x0f\n" +
-	"\vOPERATOR_GT\x10\x05\x12\x0f\n" +
-	"\vOPERATOR_LT\x10\x06\"w\n" +
+	"\x14OPERATOR_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\vOPERATOR_IN\x10\x01\x1a\x06\x82\xb5\x18\x02In\x12\x1e\n" +
+	"\x0fOPERATOR_NOT_IN\x10\x02\x1a\t\x82\xb5\x18\x05NotIn\x12\x1f\n" +
+	"\x0fOPERATOR_EXISTS\x10\x03\x1a\n" +
+	"\x82\xb5\x18\x06Exists\x12-\n" +
+	"\x17OPERATOR_DOES_NOT_EXIST\x10\x04\x1a\x10\x82\xb5\x18\fDoesNotExist\x12\x17\n" +
+	"\vOPERATOR_GT\x10\x05\x1a\x06\x82\xb5\x18\x02Gt\x12\x17\n" +
+	"\vOPERATOR_LT\x10\x06\x1a\x06\x82\xb5\x18\x02Lt\"w\n" +
 	"\vPodAffinity\x12.\n" +
 	"\brequired\x18\x01 \x03(\v2\x12.muster.v1.PodTermR\brequired\x128\n" +
 	"\tpreferred\x18\x02 \x03(\v2\x1a.muster.v1.WeightedPodTermR\tpreferred\"\xb4\x01\n" +
@@ -1304,7 +1306,7 @@ const file_muster_v1_placement_proto_rawDesc = "" +
 	"\ftopology_key\x18\x04 \x01(\tR\vtopologyKey\"Q\n" +
 	"\x0fWeightedPodTerm\x12\x16\n" +
 	"\x06weight\x18\x01 \x01(\x05R\x06weight\x12&\n" +
-	"\x04term\x18\x02 \x01(\v2\x12.muster.v1.PodTermR\x04term\"\xf7\x04\n" +
+	"\x04term\x18\x02 \x01(\v2\x12.muster.v1.PodTermR\x04term\"\x9e\x05\n" +
 	"\x18TopologySpreadConstraint\x12\x19\n" +
 	"\bmax_skew\x18\x01 \x01(\x05R\amaxSkew\x12!\n" +
 	"\ftopology_key\x18\x02 \x01(\tR\vtopologyKey\x12d\n" +
@@ -1314,11 +1316,11 @@ const file_muster_v1_placement_proto_rawDesc = "" +
 	"minDomains\x88\x01\x01\x12G\n" +
 	"\x14node_affinity_policy\x18\x06 \x01(\x0e2\x15.muster.v1.NodePolicyR\x12nodeAffinityPolicy\x12C\n" +
 	"\x12node_taints_policy\x18\a \x01(\x0e2\x15.muster.v1.NodePolicyR\x10nodeTaintsPolicy\x12(\n" +
-	"\x10match_label_keys\x18\b \x03(\tR\x0ematchLabelKeys\"\x87\x01\n" +
+	"\x10match_label_keys\x18\b \x03(\tR\x0ematchLabelKeys\"\xae\x01\n" +
 	"\x11WhenUnsatisfiable\x12\"\n" +
-	"\x1eWHEN_UNSATISFIABLE_UNSPECIFIED\x10\x00\x12&\n" +
-	"\"WHEN_UNSATISFIABLE_DO_NOT_SCHEDULE\x10\x01\x12&\n" +
-	"\"WHEN_UNSATISFIABLE_SCHEDULE_ANYWAY\x10\x02B\x0e\n" +
+	"\x1eWHEN_UNSATISFIABLE_UNSPECIFIED\x10\x00\x129\n" +
+	"\"WHEN_UNSATISFIABLE_DO_NOT_SCHEDULE\x10\x01\x1a\x11\x82\xb5\x18\rDoNotSchedule\x12:\n" +
+	"\"WHEN_UNSATISFIABLE_SCHEDULE_ANYWAY\x10\x02\x1a\x12\x82\xb5\x18\x0eScheduleAnywayB\x0e\n" +
 	"\f_min_domains\"E\n" +
 	"\x11ExplainPodRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
@@ -1327,17 +1329,19 @@ const file_muster_v1_placement_proto_rawDesc = "" +
 	"\x05nodes\x18\x01 \x03(\v2\x12.muster.v1.NodeFitR\x05nodes\"7\n" +
 	"\aNodeFit\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
-	"\arefusal\x18\x02 \x01(\tR\arefusal*\x8b\x01\n" +
+	"\arefusal\x18\x02 \x01(\tR\arefusal*\xc0\x01\n" +
 	"\vTaintEffect\x12\x1c\n" +
-	"\x18TAINT_EFFECT_UNSPECIFIED\x10\x00\x12\x1c\n" +
-	"\x18TAINT_EFFECT_NO_SCHEDULE\x10\x01\x12#\n" +
-	"\x1fTAINT_EFFECT_PREFER_NO_SCHEDULE\x10\x02\x12\x1b\n" +
-	"\x17TAINT_EFFECT_NO_EXECUTE\x10\x03*X\n" +
+	"\x18TAINT_EFFECT_UNSPECIFIED\x10\x00\x12,\n" +
+	"\x18TAINT_EFFECT_NO_SCHEDULE\x10\x01\x1a\x0e\x82\xb5\x18\n" +
+	"NoSchedule\x129\n" +
+	"\x1fTAINT_EFFECT_PREFER_NO_SCHEDULE\x10\x02\x1a\x14\x82\xb5\x18\x10PreferNoSchedule\x12*\n" +
+	"\x17TAINT_EFFECT_NO_EXECUTE\x10\x03\x1a\r\x82\xb5\x18\tNoExecute*o\n" +
 	"\n" +
 	"NodePolicy\x12\x1b\n" +
-	"\x17NODE_POLICY_UNSPECIFIED\x10\x00\x12\x15\n" +
-	"\x11NODE_POLICY_HONOR\x10\x01\x12\x16\n" +
-	"\x12NODE_POLICY_IGNORE\x10\x022]\n" +
+	"\x17NODE_POLICY_UNSPECIFIED\x10\x00\x12 \n" +
+	"\x11NODE_POLICY_HONOR\x10\x01\x1a\t\x82\xb5\x18\x05Honor\x12\"\n" +
+	"\x12NODE_POLICY_IGNORE\x10\x02\x1a\n" +
+	"\x82\xb5\x18\x06Ignore2]\n" +
 	"\x10PlacementService\x12I\n" +
 	"\n" +
 	"ExplainPod\x12\x1c.muster.v1.ExplainPodRequest\x1a\x1d.muster.v1.ExplainPodResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"

@@ -137,6 +137,584 @@ func (RestartPolicy) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{1}
 }
 
+// DnsPolicy selects a pod's DNS servers.
+type DnsPolicy int32
+
+const (
+	// Selects the default, CLUSTER_FIRST.
+	DnsPolicy_DNS_POLICY_UNSPECIFIED DnsPolicy = 0
+	// Cluster DNS, which forwards other names to the node's servers. With host_network, it acts like DEFAULT.
+	DnsPolicy_DNS_POLICY_CLUSTER_FIRST DnsPolicy = 1
+	// Cluster DNS, even with host_network.
+	DnsPolicy_DNS_POLICY_CLUSTER_FIRST_WITH_HOST_NET DnsPolicy = 2
+	// The node's servers.
+	DnsPolicy_DNS_POLICY_DEFAULT DnsPolicy = 3
+	// Only the servers in dns_config.
+	DnsPolicy_DNS_POLICY_NONE DnsPolicy = 4
+)
+
+// Enum value maps for DnsPolicy.
+var (
+	DnsPolicy_name = map[int32]string{
+		0: "DNS_POLICY_UNSPECIFIED",
+		1: "DNS_POLICY_CLUSTER_FIRST",
+		2: "DNS_POLICY_CLUSTER_FIRST_WITH_HOST_NET",
+		3: "DNS_POLICY_DEFAULT",
+		4: "DNS_POLICY_NONE",
+	}
+	DnsPolicy_value = map[string]int32{
+		"DNS_POLICY_UNSPECIFIED":                 0,
+		"DNS_POLICY_CLUSTER_FIRST":               1,
+		"DNS_POLICY_CLUSTER_FIRST_WITH_HOST_NET": 2,
+		"DNS_POLICY_DEFAULT":                     3,
+		"DNS_POLICY_NONE":                        4,
+	}
+)
+
+func (x DnsPolicy) Enum() *DnsPolicy {
+	p := new(DnsPolicy)
+	*p = x
+	return p
+}
+
+func (x DnsPolicy) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DnsPolicy) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[2].Descriptor()
+}
+
+func (DnsPolicy) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[2]
+}
+
+func (x DnsPolicy) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DnsPolicy.Descriptor instead.
+func (DnsPolicy) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{2}
+}
+
+// SeccompProfile selects the filter for system calls.
+type SeccompProfile int32
+
+const (
+	// Selects the default. A pod defaults to UNCONFINED, and a container inherits the pod's profile.
+	SeccompProfile_SECCOMP_PROFILE_UNSPECIFIED SeccompProfile = 0
+	// No filter.
+	SeccompProfile_SECCOMP_PROFILE_UNCONFINED SeccompProfile = 1
+	// The default filter of the runtime.
+	SeccompProfile_SECCOMP_PROFILE_RUNTIME_DEFAULT SeccompProfile = 2
+)
+
+// Enum value maps for SeccompProfile.
+var (
+	SeccompProfile_name = map[int32]string{
+		0: "SECCOMP_PROFILE_UNSPECIFIED",
+		1: "SECCOMP_PROFILE_UNCONFINED",
+		2: "SECCOMP_PROFILE_RUNTIME_DEFAULT",
+	}
+	SeccompProfile_value = map[string]int32{
+		"SECCOMP_PROFILE_UNSPECIFIED":     0,
+		"SECCOMP_PROFILE_UNCONFINED":      1,
+		"SECCOMP_PROFILE_RUNTIME_DEFAULT": 2,
+	}
+)
+
+func (x SeccompProfile) Enum() *SeccompProfile {
+	p := new(SeccompProfile)
+	*p = x
+	return p
+}
+
+func (x SeccompProfile) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SeccompProfile) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[3].Descriptor()
+}
+
+func (SeccompProfile) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[3]
+}
+
+func (x SeccompProfile) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SeccompProfile.Descriptor instead.
+func (SeccompProfile) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{3}
+}
+
+// PullPolicy defines when a node pulls an image.
+type PullPolicy int32
+
+const (
+	// Selects the default. It is ALWAYS if the image has the tag "latest" or has neither tag nor digest, and otherwise IF_NOT_PRESENT.
+	PullPolicy_PULL_POLICY_UNSPECIFIED PullPolicy = 0
+	// Check the registry before the container starts.
+	PullPolicy_PULL_POLICY_ALWAYS PullPolicy = 1
+	// Pull only if the node does not have the image.
+	PullPolicy_PULL_POLICY_IF_NOT_PRESENT PullPolicy = 2
+	// Never pull.
+	PullPolicy_PULL_POLICY_NEVER PullPolicy = 3
+)
+
+// Enum value maps for PullPolicy.
+var (
+	PullPolicy_name = map[int32]string{
+		0: "PULL_POLICY_UNSPECIFIED",
+		1: "PULL_POLICY_ALWAYS",
+		2: "PULL_POLICY_IF_NOT_PRESENT",
+		3: "PULL_POLICY_NEVER",
+	}
+	PullPolicy_value = map[string]int32{
+		"PULL_POLICY_UNSPECIFIED":    0,
+		"PULL_POLICY_ALWAYS":         1,
+		"PULL_POLICY_IF_NOT_PRESENT": 2,
+		"PULL_POLICY_NEVER":          3,
+	}
+)
+
+func (x PullPolicy) Enum() *PullPolicy {
+	p := new(PullPolicy)
+	*p = x
+	return p
+}
+
+func (x PullPolicy) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PullPolicy) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[4].Descriptor()
+}
+
+func (PullPolicy) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[4]
+}
+
+func (x PullPolicy) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PullPolicy.Descriptor instead.
+func (PullPolicy) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{4}
+}
+
+// TerminationMessagePolicy selects the source of a container's termination message.
+type TerminationMessagePolicy int32
+
+const (
+	// Selects the default, FILE.
+	TerminationMessagePolicy_TERMINATION_MESSAGE_POLICY_UNSPECIFIED TerminationMessagePolicy = 0
+	// The file at termination_message_path.
+	TerminationMessagePolicy_TERMINATION_MESSAGE_POLICY_FILE TerminationMessagePolicy = 1
+	// Like FILE, but the end of the log if the container failed and the file is empty.
+	TerminationMessagePolicy_TERMINATION_MESSAGE_POLICY_FALLBACK_TO_LOGS_ON_ERROR TerminationMessagePolicy = 2
+)
+
+// Enum value maps for TerminationMessagePolicy.
+var (
+	TerminationMessagePolicy_name = map[int32]string{
+		0: "TERMINATION_MESSAGE_POLICY_UNSPECIFIED",
+		1: "TERMINATION_MESSAGE_POLICY_FILE",
+		2: "TERMINATION_MESSAGE_POLICY_FALLBACK_TO_LOGS_ON_ERROR",
+	}
+	TerminationMessagePolicy_value = map[string]int32{
+		"TERMINATION_MESSAGE_POLICY_UNSPECIFIED":               0,
+		"TERMINATION_MESSAGE_POLICY_FILE":                      1,
+		"TERMINATION_MESSAGE_POLICY_FALLBACK_TO_LOGS_ON_ERROR": 2,
+	}
+)
+
+func (x TerminationMessagePolicy) Enum() *TerminationMessagePolicy {
+	p := new(TerminationMessagePolicy)
+	*p = x
+	return p
+}
+
+func (x TerminationMessagePolicy) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (TerminationMessagePolicy) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[5].Descriptor()
+}
+
+func (TerminationMessagePolicy) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[5]
+}
+
+func (x TerminationMessagePolicy) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use TerminationMessagePolicy.Descriptor instead.
+func (TerminationMessagePolicy) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{5}
+}
+
+// ConfigKind is the kind of an object that holds configuration.
+type ConfigKind int32
+
+const (
+	// Invalid.
+	ConfigKind_CONFIG_KIND_UNSPECIFIED ConfigKind = 0
+	// A ConfigMap.
+	ConfigKind_CONFIG_KIND_CONFIG_MAP ConfigKind = 1
+	// A Secret.
+	ConfigKind_CONFIG_KIND_SECRET ConfigKind = 2
+)
+
+// Enum value maps for ConfigKind.
+var (
+	ConfigKind_name = map[int32]string{
+		0: "CONFIG_KIND_UNSPECIFIED",
+		1: "CONFIG_KIND_CONFIG_MAP",
+		2: "CONFIG_KIND_SECRET",
+	}
+	ConfigKind_value = map[string]int32{
+		"CONFIG_KIND_UNSPECIFIED": 0,
+		"CONFIG_KIND_CONFIG_MAP":  1,
+		"CONFIG_KIND_SECRET":      2,
+	}
+)
+
+func (x ConfigKind) Enum() *ConfigKind {
+	p := new(ConfigKind)
+	*p = x
+	return p
+}
+
+func (x ConfigKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ConfigKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[6].Descriptor()
+}
+
+func (ConfigKind) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[6]
+}
+
+func (x ConfigKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ConfigKind.Descriptor instead.
+func (ConfigKind) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{6}
+}
+
+// ContainerResource is a request or a limit of a container.
+type ContainerResource int32
+
+const (
+	// Invalid.
+	ContainerResource_CONTAINER_RESOURCE_UNSPECIFIED ContainerResource = 0
+	// The CPU limit.
+	ContainerResource_CONTAINER_RESOURCE_LIMITS_CPU ContainerResource = 1
+	// The memory limit.
+	ContainerResource_CONTAINER_RESOURCE_LIMITS_MEMORY ContainerResource = 2
+	// The CPU request.
+	ContainerResource_CONTAINER_RESOURCE_REQUESTS_CPU ContainerResource = 3
+	// The memory request.
+	ContainerResource_CONTAINER_RESOURCE_REQUESTS_MEMORY ContainerResource = 4
+)
+
+// Enum value maps for ContainerResource.
+var (
+	ContainerResource_name = map[int32]string{
+		0: "CONTAINER_RESOURCE_UNSPECIFIED",
+		1: "CONTAINER_RESOURCE_LIMITS_CPU",
+		2: "CONTAINER_RESOURCE_LIMITS_MEMORY",
+		3: "CONTAINER_RESOURCE_REQUESTS_CPU",
+		4: "CONTAINER_RESOURCE_REQUESTS_MEMORY",
+	}
+	ContainerResource_value = map[string]int32{
+		"CONTAINER_RESOURCE_UNSPECIFIED":     0,
+		"CONTAINER_RESOURCE_LIMITS_CPU":      1,
+		"CONTAINER_RESOURCE_LIMITS_MEMORY":   2,
+		"CONTAINER_RESOURCE_REQUESTS_CPU":    3,
+		"CONTAINER_RESOURCE_REQUESTS_MEMORY": 4,
+	}
+)
+
+func (x ContainerResource) Enum() *ContainerResource {
+	p := new(ContainerResource)
+	*p = x
+	return p
+}
+
+func (x ContainerResource) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ContainerResource) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[7].Descriptor()
+}
+
+func (ContainerResource) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[7]
+}
+
+func (x ContainerResource) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ContainerResource.Descriptor instead.
+func (ContainerResource) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{7}
+}
+
+// RestartAction is the effect of a restart rule.
+type RestartAction int32
+
+const (
+	// Invalid.
+	RestartAction_RESTART_ACTION_UNSPECIFIED RestartAction = 0
+	// Restart the container.
+	RestartAction_RESTART_ACTION_RESTART RestartAction = 1
+	// Restart all containers of the pod.
+	RestartAction_RESTART_ACTION_RESTART_ALL_CONTAINERS RestartAction = 2
+)
+
+// Enum value maps for RestartAction.
+var (
+	RestartAction_name = map[int32]string{
+		0: "RESTART_ACTION_UNSPECIFIED",
+		1: "RESTART_ACTION_RESTART",
+		2: "RESTART_ACTION_RESTART_ALL_CONTAINERS",
+	}
+	RestartAction_value = map[string]int32{
+		"RESTART_ACTION_UNSPECIFIED":            0,
+		"RESTART_ACTION_RESTART":                1,
+		"RESTART_ACTION_RESTART_ALL_CONTAINERS": 2,
+	}
+)
+
+func (x RestartAction) Enum() *RestartAction {
+	p := new(RestartAction)
+	*p = x
+	return p
+}
+
+func (x RestartAction) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RestartAction) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[8].Descriptor()
+}
+
+func (RestartAction) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[8]
+}
+
+func (x RestartAction) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RestartAction.Descriptor instead.
+func (RestartAction) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{8}
+}
+
+// Protocol is the transport protocol of a port.
+type Protocol int32
+
+const (
+	// Selects the default, TCP.
+	Protocol_PROTOCOL_UNSPECIFIED Protocol = 0
+	// TCP.
+	Protocol_PROTOCOL_TCP Protocol = 1
+	// UDP.
+	Protocol_PROTOCOL_UDP Protocol = 2
+)
+
+// Enum value maps for Protocol.
+var (
+	Protocol_name = map[int32]string{
+		0: "PROTOCOL_UNSPECIFIED",
+		1: "PROTOCOL_TCP",
+		2: "PROTOCOL_UDP",
+	}
+	Protocol_value = map[string]int32{
+		"PROTOCOL_UNSPECIFIED": 0,
+		"PROTOCOL_TCP":         1,
+		"PROTOCOL_UDP":         2,
+	}
+)
+
+func (x Protocol) Enum() *Protocol {
+	p := new(Protocol)
+	*p = x
+	return p
+}
+
+func (x Protocol) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Protocol) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[9].Descriptor()
+}
+
+func (Protocol) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[9]
+}
+
+func (x Protocol) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Protocol.Descriptor instead.
+func (Protocol) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{9}
+}
+
+// HostPathType defines what must exist at the path of a hostPath volume.
+type HostPathType int32
+
+const (
+	// Nothing is checked.
+	HostPathType_HOST_PATH_TYPE_UNSPECIFIED HostPathType = 0
+	// A directory.
+	HostPathType_HOST_PATH_TYPE_DIRECTORY HostPathType = 1
+	// A directory. It is created if it is missing.
+	HostPathType_HOST_PATH_TYPE_DIRECTORY_OR_CREATE HostPathType = 2
+	// A regular file.
+	HostPathType_HOST_PATH_TYPE_FILE HostPathType = 3
+	// A regular file. It is created if it is missing.
+	HostPathType_HOST_PATH_TYPE_FILE_OR_CREATE HostPathType = 4
+	// A Unix socket.
+	HostPathType_HOST_PATH_TYPE_SOCKET HostPathType = 5
+	// A character device.
+	HostPathType_HOST_PATH_TYPE_CHAR_DEVICE HostPathType = 6
+	// A block device.
+	HostPathType_HOST_PATH_TYPE_BLOCK_DEVICE HostPathType = 7
+)
+
+// Enum value maps for HostPathType.
+var (
+	HostPathType_name = map[int32]string{
+		0: "HOST_PATH_TYPE_UNSPECIFIED",
+		1: "HOST_PATH_TYPE_DIRECTORY",
+		2: "HOST_PATH_TYPE_DIRECTORY_OR_CREATE",
+		3: "HOST_PATH_TYPE_FILE",
+		4: "HOST_PATH_TYPE_FILE_OR_CREATE",
+		5: "HOST_PATH_TYPE_SOCKET",
+		6: "HOST_PATH_TYPE_CHAR_DEVICE",
+		7: "HOST_PATH_TYPE_BLOCK_DEVICE",
+	}
+	HostPathType_value = map[string]int32{
+		"HOST_PATH_TYPE_UNSPECIFIED":         0,
+		"HOST_PATH_TYPE_DIRECTORY":           1,
+		"HOST_PATH_TYPE_DIRECTORY_OR_CREATE": 2,
+		"HOST_PATH_TYPE_FILE":                3,
+		"HOST_PATH_TYPE_FILE_OR_CREATE":      4,
+		"HOST_PATH_TYPE_SOCKET":              5,
+		"HOST_PATH_TYPE_CHAR_DEVICE":         6,
+		"HOST_PATH_TYPE_BLOCK_DEVICE":        7,
+	}
+)
+
+func (x HostPathType) Enum() *HostPathType {
+	p := new(HostPathType)
+	*p = x
+	return p
+}
+
+func (x HostPathType) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HostPathType) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[10].Descriptor()
+}
+
+func (HostPathType) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[10]
+}
+
+func (x HostPathType) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HostPathType.Descriptor instead.
+func (HostPathType) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{10}
+}
+
+// FilesKind is the origin of the files in a volume.
+type FilesKind int32
+
+const (
+	// Invalid.
+	FilesKind_FILES_KIND_UNSPECIFIED FilesKind = 0
+	// The keys of a ConfigMap.
+	FilesKind_FILES_KIND_CONFIG_MAP FilesKind = 1
+	// The keys of a Secret.
+	FilesKind_FILES_KIND_SECRET FilesKind = 2
+	// Fields of the pod.
+	FilesKind_FILES_KIND_DOWNWARD_API FilesKind = 3
+	// Several sources of the other kinds.
+	FilesKind_FILES_KIND_PROJECTED FilesKind = 4
+)
+
+// Enum value maps for FilesKind.
+var (
+	FilesKind_name = map[int32]string{
+		0: "FILES_KIND_UNSPECIFIED",
+		1: "FILES_KIND_CONFIG_MAP",
+		2: "FILES_KIND_SECRET",
+		3: "FILES_KIND_DOWNWARD_API",
+		4: "FILES_KIND_PROJECTED",
+	}
+	FilesKind_value = map[string]int32{
+		"FILES_KIND_UNSPECIFIED":  0,
+		"FILES_KIND_CONFIG_MAP":   1,
+		"FILES_KIND_SECRET":       2,
+		"FILES_KIND_DOWNWARD_API": 3,
+		"FILES_KIND_PROJECTED":    4,
+	}
+)
+
+func (x FilesKind) Enum() *FilesKind {
+	p := new(FilesKind)
+	*p = x
+	return p
+}
+
+func (x FilesKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FilesKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[11].Descriptor()
+}
+
+func (FilesKind) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[11]
+}
+
+func (x FilesKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FilesKind.Descriptor instead.
+func (FilesKind) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{11}
+}
+
 // PodPhase is the stage of a pod's lifecycle.
 type PodPhase int32
 
@@ -182,11 +760,11 @@ func (x PodPhase) String() string {
 }
 
 func (PodPhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_pod_proto_enumTypes[2].Descriptor()
+	return file_muster_v1_pod_proto_enumTypes[12].Descriptor()
 }
 
 func (PodPhase) Type() protoreflect.EnumType {
-	return &file_muster_v1_pod_proto_enumTypes[2]
+	return &file_muster_v1_pod_proto_enumTypes[12]
 }
 
 func (x PodPhase) Number() protoreflect.EnumNumber {
@@ -195,7 +773,60 @@ func (x PodPhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PodPhase.Descriptor instead.
 func (PodPhase) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{12}
+}
+
+// FenceMode defines how a pod is killed when its node's lease expires.
+type FenceMode int32
+
+const (
+	// The pod is not fenced.
+	FenceMode_FENCE_MODE_UNSPECIFIED FenceMode = 0
+	// The kernel enforces the deadline.
+	FenceMode_FENCE_MODE_KERNEL FenceMode = 1
+	// The guard finds and kills the pod's processes.
+	FenceMode_FENCE_MODE_BEST_EFFORT FenceMode = 2
+)
+
+// Enum value maps for FenceMode.
+var (
+	FenceMode_name = map[int32]string{
+		0: "FENCE_MODE_UNSPECIFIED",
+		1: "FENCE_MODE_KERNEL",
+		2: "FENCE_MODE_BEST_EFFORT",
+	}
+	FenceMode_value = map[string]int32{
+		"FENCE_MODE_UNSPECIFIED": 0,
+		"FENCE_MODE_KERNEL":      1,
+		"FENCE_MODE_BEST_EFFORT": 2,
+	}
+)
+
+func (x FenceMode) Enum() *FenceMode {
+	p := new(FenceMode)
+	*p = x
+	return p
+}
+
+func (x FenceMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FenceMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[13].Descriptor()
+}
+
+func (FenceMode) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[13]
+}
+
+func (x FenceMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FenceMode.Descriptor instead.
+func (FenceMode) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{13}
 }
 
 // Eviction is the action that EvictPod took.
@@ -240,11 +871,11 @@ func (x Eviction) String() string {
 }
 
 func (Eviction) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_pod_proto_enumTypes[3].Descriptor()
+	return file_muster_v1_pod_proto_enumTypes[14].Descriptor()
 }
 
 func (Eviction) Type() protoreflect.EnumType {
-	return &file_muster_v1_pod_proto_enumTypes[3]
+	return &file_muster_v1_pod_proto_enumTypes[14]
 }
 
 func (x Eviction) Number() protoreflect.EnumNumber {
@@ -253,7 +884,7 @@ func (x Eviction) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Eviction.Descriptor instead.
 func (Eviction) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{14}
 }
 
 // DiagnosisKind classifies a diagnosis.
@@ -341,11 +972,11 @@ func (x DiagnosisKind) String() string {
 }
 
 func (DiagnosisKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_pod_proto_enumTypes[4].Descriptor()
+	return file_muster_v1_pod_proto_enumTypes[15].Descriptor()
 }
 
 func (DiagnosisKind) Type() protoreflect.EnumType {
-	return &file_muster_v1_pod_proto_enumTypes[4]
+	return &file_muster_v1_pod_proto_enumTypes[15]
 }
 
 func (x DiagnosisKind) Number() protoreflect.EnumNumber {
@@ -354,7 +985,7 @@ func (x DiagnosisKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DiagnosisKind.Descriptor instead.
 func (DiagnosisKind) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{15}
 }
 
 // DiagnosisStepKind classifies a step of a diagnosis.
@@ -426,11 +1057,11 @@ func (x DiagnosisStepKind) String() string {
 }
 
 func (DiagnosisStepKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_pod_proto_enumTypes[5].Descriptor()
+	return file_muster_v1_pod_proto_enumTypes[16].Descriptor()
 }
 
 func (DiagnosisStepKind) Type() protoreflect.EnumType {
-	return &file_muster_v1_pod_proto_enumTypes[5]
+	return &file_muster_v1_pod_proto_enumTypes[16]
 }
 
 func (x DiagnosisStepKind) Number() protoreflect.EnumNumber {
@@ -439,7 +1070,80 @@ func (x DiagnosisStepKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DiagnosisStepKind.Descriptor instead.
 func (DiagnosisStepKind) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{16}
+}
+
+// FailoverPhase is a phase of a failover. FailoverPhases defines when each one ends.
+type FailoverPhase int32
+
+const (
+	// Not set.
+	FailoverPhase_FAILOVER_PHASE_UNSPECIFIED FailoverPhase = 0
+	// The coordinator detects that the node is not Ready.
+	FailoverPhase_FAILOVER_PHASE_DETECT FailoverPhase = 1
+	// The coordinator confirms that the pod must move.
+	FailoverPhase_FAILOVER_PHASE_CONFIRM FailoverPhase = 2
+	// The coordinator waits until the old instance is dead.
+	FailoverPhase_FAILOVER_PHASE_FENCE FailoverPhase = 3
+	// The pod is bound to a new node.
+	FailoverPhase_FAILOVER_PHASE_PLACE FailoverPhase = 4
+	// The new node's agent receives the pod.
+	FailoverPhase_FAILOVER_PHASE_DELIVER FailoverPhase = 5
+	// The containers start.
+	FailoverPhase_FAILOVER_PHASE_START FailoverPhase = 6
+	// The pod becomes ready.
+	FailoverPhase_FAILOVER_PHASE_READY FailoverPhase = 7
+)
+
+// Enum value maps for FailoverPhase.
+var (
+	FailoverPhase_name = map[int32]string{
+		0: "FAILOVER_PHASE_UNSPECIFIED",
+		1: "FAILOVER_PHASE_DETECT",
+		2: "FAILOVER_PHASE_CONFIRM",
+		3: "FAILOVER_PHASE_FENCE",
+		4: "FAILOVER_PHASE_PLACE",
+		5: "FAILOVER_PHASE_DELIVER",
+		6: "FAILOVER_PHASE_START",
+		7: "FAILOVER_PHASE_READY",
+	}
+	FailoverPhase_value = map[string]int32{
+		"FAILOVER_PHASE_UNSPECIFIED": 0,
+		"FAILOVER_PHASE_DETECT":      1,
+		"FAILOVER_PHASE_CONFIRM":     2,
+		"FAILOVER_PHASE_FENCE":       3,
+		"FAILOVER_PHASE_PLACE":       4,
+		"FAILOVER_PHASE_DELIVER":     5,
+		"FAILOVER_PHASE_START":       6,
+		"FAILOVER_PHASE_READY":       7,
+	}
+)
+
+func (x FailoverPhase) Enum() *FailoverPhase {
+	p := new(FailoverPhase)
+	*p = x
+	return p
+}
+
+func (x FailoverPhase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FailoverPhase) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_pod_proto_enumTypes[17].Descriptor()
+}
+
+func (FailoverPhase) Type() protoreflect.EnumType {
+	return &file_muster_v1_pod_proto_enumTypes[17]
+}
+
+func (x FailoverPhase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FailoverPhase.Descriptor instead.
+func (FailoverPhase) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{17}
 }
 
 // Pod is a group of containers that are placed, run and moved together.
@@ -565,12 +1269,8 @@ type PodSpec struct {
 	HostIpc bool `protobuf:"varint,12,opt,name=host_ipc,json=hostIpc,proto3" json:"host_ipc,omitempty"`
 	// The pod's security context, which containers may override.
 	Security *PodSecurity `protobuf:"bytes,13,opt,name=security,proto3" json:"security,omitempty"`
-	// Selects the pod's DNS servers:
-	//   - "ClusterFirst" or empty: cluster DNS, which forwards other names to the node's servers. With host_network, it acts like "Default".
-	//   - "ClusterFirstWithHostNet": cluster DNS, even with host_network.
-	//   - "Default": the node's servers.
-	//   - "None": only the servers in dns_config.
-	DnsPolicy string `protobuf:"bytes,14,opt,name=dns_policy,json=dnsPolicy,proto3" json:"dns_policy,omitempty"`
+	// Selects the pod's DNS servers.
+	DnsPolicy DnsPolicy `protobuf:"varint,26,opt,name=dns_policy,json=dnsPolicy,proto3,enum=muster.v1.DnsPolicy" json:"dns_policy,omitempty"`
 	// Optional resolver settings, added to those that dns_policy selects.
 	DnsConfig *DnsConfig `protobuf:"bytes,15,opt,name=dns_config,json=dnsConfig,proto3" json:"dns_config,omitempty"`
 	// Placement constraints based on node labels and on other pods.
@@ -712,11 +1412,11 @@ func (x *PodSpec) GetSecurity() *PodSecurity {
 	return nil
 }
 
-func (x *PodSpec) GetDnsPolicy() string {
+func (x *PodSpec) GetDnsPolicy() DnsPolicy {
 	if x != nil {
 		return x.DnsPolicy
 	}
-	return ""
+	return DnsPolicy_DNS_POLICY_UNSPECIFIED
 }
 
 func (x *PodSpec) GetDnsConfig() *DnsConfig {
@@ -900,8 +1600,8 @@ type PodSecurity struct {
 	SupplementalGroups []int64 `protobuf:"varint,4,rep,packed,name=supplemental_groups,json=supplementalGroups,proto3" json:"supplemental_groups,omitempty"`
 	// An optional group ID. This group owns the emptyDir volumes, and is added to the pod's supplemental groups.
 	FsGroup *int64 `protobuf:"varint,5,opt,name=fs_group,json=fsGroup,proto3,oneof" json:"fs_group,omitempty"`
-	// The seccomp profile: "Unconfined" (default) or "RuntimeDefault".
-	Seccomp       string `protobuf:"bytes,6,opt,name=seccomp,proto3" json:"seccomp,omitempty"`
+	// The seccomp profile.
+	Seccomp       SeccompProfile `protobuf:"varint,7,opt,name=seccomp,proto3,enum=muster.v1.SeccompProfile" json:"seccomp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -971,11 +1671,11 @@ func (x *PodSecurity) GetFsGroup() int64 {
 	return 0
 }
 
-func (x *PodSecurity) GetSeccomp() string {
+func (x *PodSecurity) GetSeccomp() SeccompProfile {
 	if x != nil {
 		return x.Seccomp
 	}
-	return ""
+	return SeccompProfile_SECCOMP_PROFILE_UNSPECIFIED
 }
 
 // ContainerSecurity is a container's security context.
@@ -997,8 +1697,8 @@ type ContainerSecurity struct {
 	// If false, set-user-ID programs cannot gain privileges. The default is true. A node that does not allow privileged
 	// pods always acts as if it were false.
 	AllowPrivilegeEscalation *bool `protobuf:"varint,7,opt,name=allow_privilege_escalation,json=allowPrivilegeEscalation,proto3,oneof" json:"allow_privilege_escalation,omitempty"`
-	// "RuntimeDefault" or "Unconfined". It defaults to the pod's setting.
-	Seccomp       string `protobuf:"bytes,8,opt,name=seccomp,proto3" json:"seccomp,omitempty"`
+	// The seccomp profile. It defaults to the pod's setting.
+	Seccomp       SeccompProfile `protobuf:"varint,9,opt,name=seccomp,proto3,enum=muster.v1.SeccompProfile" json:"seccomp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1082,11 +1782,11 @@ func (x *ContainerSecurity) GetAllowPrivilegeEscalation() bool {
 	return false
 }
 
-func (x *ContainerSecurity) GetSeccomp() string {
+func (x *ContainerSecurity) GetSeccomp() SeccompProfile {
 	if x != nil {
 		return x.Seccomp
 	}
-	return ""
+	return SeccompProfile_SECCOMP_PROFILE_UNSPECIFIED
 }
 
 // Container is one process of a pod.
@@ -1129,13 +1829,12 @@ type Container struct {
 	EnvFrom []*EnvFrom `protobuf:"bytes,17,rep,name=env_from,json=envFrom,proto3" json:"env_from,omitempty"`
 	// The optional lifecycle hooks and stop signal.
 	Lifecycle *Lifecycle `protobuf:"bytes,20,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
-	// "Always", "IfNotPresent" or "Never". The default is "Always" if the image has the tag "latest" or has neither tag
-	// nor digest. Otherwise it is "IfNotPresent".
-	ImagePullPolicy string `protobuf:"bytes,21,opt,name=image_pull_policy,json=imagePullPolicy,proto3" json:"image_pull_policy,omitempty"`
+	// When the node pulls the image.
+	ImagePullPolicy PullPolicy `protobuf:"varint,25,opt,name=image_pull_policy,json=imagePullPolicy,proto3,enum=muster.v1.PullPolicy" json:"image_pull_policy,omitempty"`
 	// The file in which the container may leave a termination message. Default "/dev/termination-log".
 	TerminationMessagePath string `protobuf:"bytes,22,opt,name=termination_message_path,json=terminationMessagePath,proto3" json:"termination_message_path,omitempty"`
-	// "File" (default) or "FallbackToLogsOnError".
-	TerminationMessagePolicy string `protobuf:"bytes,23,opt,name=termination_message_policy,json=terminationMessagePolicy,proto3" json:"termination_message_policy,omitempty"`
+	// The source of the termination message.
+	TerminationMessagePolicy TerminationMessagePolicy `protobuf:"varint,26,opt,name=termination_message_policy,json=terminationMessagePolicy,proto3,enum=muster.v1.TerminationMessagePolicy" json:"termination_message_policy,omitempty"`
 	// The limit for the total size of the container's logs and writable layer. The pod is evicted if the limit is
 	// exceeded. 0 means no limit.
 	EphemeralStorageLimitBytes int64 `protobuf:"varint,24,opt,name=ephemeral_storage_limit_bytes,json=ephemeralStorageLimitBytes,proto3" json:"ephemeral_storage_limit_bytes,omitempty"`
@@ -1299,11 +1998,11 @@ func (x *Container) GetLifecycle() *Lifecycle {
 	return nil
 }
 
-func (x *Container) GetImagePullPolicy() string {
+func (x *Container) GetImagePullPolicy() PullPolicy {
 	if x != nil {
 		return x.ImagePullPolicy
 	}
-	return ""
+	return PullPolicy_PULL_POLICY_UNSPECIFIED
 }
 
 func (x *Container) GetTerminationMessagePath() string {
@@ -1313,11 +2012,11 @@ func (x *Container) GetTerminationMessagePath() string {
 	return ""
 }
 
-func (x *Container) GetTerminationMessagePolicy() string {
+func (x *Container) GetTerminationMessagePolicy() TerminationMessagePolicy {
 	if x != nil {
 		return x.TerminationMessagePolicy
 	}
-	return ""
+	return TerminationMessagePolicy_TERMINATION_MESSAGE_POLICY_UNSPECIFIED
 }
 
 func (x *Container) GetEphemeralStorageLimitBytes() int64 {
@@ -1332,8 +2031,8 @@ type EnvFrom struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An optional prefix for the variable names.
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// "ConfigMap" or "Secret".
-	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The object's kind. Required.
+	Kind ConfigKind `protobuf:"varint,5,opt,name=kind,proto3,enum=muster.v1.ConfigKind" json:"kind,omitempty"`
 	// The object's name.
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	// If true, the object may be missing.
@@ -1379,11 +2078,11 @@ func (x *EnvFrom) GetPrefix() string {
 	return ""
 }
 
-func (x *EnvFrom) GetKind() string {
+func (x *EnvFrom) GetKind() ConfigKind {
 	if x != nil {
 		return x.Kind
 	}
-	return ""
+	return ConfigKind_CONFIG_KIND_UNSPECIFIED
 }
 
 func (x *EnvFrom) GetName() string {
@@ -1403,8 +2102,8 @@ func (x *EnvFrom) GetOptional() bool {
 // KeyReference names one value of a ConfigMap or Secret.
 type KeyReference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "ConfigMap" or "Secret".
-	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The object's kind. Required.
+	Kind ConfigKind `protobuf:"varint,5,opt,name=kind,proto3,enum=muster.v1.ConfigKind" json:"kind,omitempty"`
 	// The object's name.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The key in the data of the ConfigMap or Secret.
@@ -1445,11 +2144,11 @@ func (*KeyReference) Descriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *KeyReference) GetKind() string {
+func (x *KeyReference) GetKind() ConfigKind {
 	if x != nil {
 		return x.Kind
 	}
-	return ""
+	return ConfigKind_CONFIG_KIND_UNSPECIFIED
 }
 
 func (x *KeyReference) GetName() string {
@@ -1479,8 +2178,8 @@ type ResourceReference struct {
 	// The container's name. It defaults to the container that declares the environment variable. In a volume, it is
 	// required.
 	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
-	// "limits.cpu", "limits.memory", "requests.cpu" or "requests.memory".
-	Resource string `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"`
+	// The request or limit to read. Required.
+	Resource ContainerResource `protobuf:"varint,4,opt,name=resource,proto3,enum=muster.v1.ContainerResource" json:"resource,omitempty"`
 	// The divisor for the request or limit, in thousandths of a core or byte. The quotient is rounded up. The default is
 	// 1000, which gives the result in cores or bytes.
 	DivisorMilli  int64 `protobuf:"varint,3,opt,name=divisor_milli,json=divisorMilli,proto3" json:"divisor_milli,omitempty"`
@@ -1525,11 +2224,11 @@ func (x *ResourceReference) GetContainer() string {
 	return ""
 }
 
-func (x *ResourceReference) GetResource() string {
+func (x *ResourceReference) GetResource() ContainerResource {
 	if x != nil {
 		return x.Resource
 	}
-	return ""
+	return ContainerResource_CONTAINER_RESOURCE_UNSPECIFIED
 }
 
 func (x *ResourceReference) GetDivisorMilli() int64 {
@@ -1759,8 +2458,8 @@ func (x *SleepAction) GetDuration() *durationpb.Duration {
 // RestartRule restarts a container, or all containers of its pod, after certain exit codes.
 type RestartRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "Restart" or "RestartAllContainers".
-	Action string `protobuf:"bytes,1,opt,name=action,proto3" json:"action,omitempty"`
+	// What happens if the rule matches. Required.
+	Action RestartAction `protobuf:"varint,4,opt,name=action,proto3,enum=muster.v1.RestartAction" json:"action,omitempty"`
 	// If true, the rule matches the codes in exit_codes. If false, it matches all other codes.
 	In bool `protobuf:"varint,2,opt,name=in,proto3" json:"in,omitempty"`
 	// The exit codes to compare with, at most 255.
@@ -1799,11 +2498,11 @@ func (*RestartRule) Descriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *RestartRule) GetAction() string {
+func (x *RestartRule) GetAction() RestartAction {
 	if x != nil {
 		return x.Action
 	}
-	return ""
+	return RestartAction_RESTART_ACTION_UNSPECIFIED
 }
 
 func (x *RestartRule) GetIn() bool {
@@ -1910,8 +2609,8 @@ type ContainerPort struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The port number, from 1 to 65535.
 	Number int32 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// "TCP" (default) or "UDP".
-	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The transport protocol.
+	Protocol Protocol `protobuf:"varint,5,opt,name=protocol,proto3,enum=muster.v1.Protocol" json:"protocol,omitempty"`
 	// The node's port that is forwarded to this port, from 1 to 65535, or 0 for none. If the pod uses host_network, it
 	// defaults to the container's port number.
 	HostPort      int32 `protobuf:"varint,4,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
@@ -1963,11 +2662,11 @@ func (x *ContainerPort) GetNumber() int32 {
 	return 0
 }
 
-func (x *ContainerPort) GetProtocol() string {
+func (x *ContainerPort) GetProtocol() Protocol {
 	if x != nil {
 		return x.Protocol
 	}
-	return ""
+	return Protocol_PROTOCOL_UNSPECIFIED
 }
 
 func (x *ContainerPort) GetHostPort() int32 {
@@ -2039,9 +2738,8 @@ type Volume struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// An absolute path on the node.
 	HostPath string `protobuf:"bytes,2,opt,name=host_path,json=hostPath,proto3" json:"host_path,omitempty"`
-	// What must exist at host_path: "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice" or
-	// "BlockDevice". If it is empty, nothing is checked.
-	HostPathType string `protobuf:"bytes,3,opt,name=host_path_type,json=hostPathType,proto3" json:"host_path_type,omitempty"`
+	// What must exist at host_path.
+	HostPathType HostPathType `protobuf:"varint,6,opt,name=host_path_type,json=hostPathType,proto3,enum=muster.v1.HostPathType" json:"host_path_type,omitempty"`
 	// A scratch directory that is removed when the pod leaves its node.
 	EmptyDir *EmptyDir `protobuf:"bytes,4,opt,name=empty_dir,json=emptyDir,proto3" json:"empty_dir,omitempty"`
 	// Files from ConfigMaps, Secrets or the downward API.
@@ -2094,11 +2792,11 @@ func (x *Volume) GetHostPath() string {
 	return ""
 }
 
-func (x *Volume) GetHostPathType() string {
+func (x *Volume) GetHostPathType() HostPathType {
 	if x != nil {
 		return x.HostPathType
 	}
-	return ""
+	return HostPathType_HOST_PATH_TYPE_UNSPECIFIED
 }
 
 func (x *Volume) GetEmptyDir() *EmptyDir {
@@ -2119,9 +2817,8 @@ func (x *Volume) GetFiles() *FilesVolume {
 // when a source changes.
 type FilesVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "configMap", "secret", "downwardAPI" or "projected". Unless the volume is "projected", it must have exactly one
-	// source, and that source must have the same kind.
-	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The origin of the files. Unless it is PROJECTED, the volume must have exactly one source, and that source must have the same kind.
+	Kind FilesKind `protobuf:"varint,4,opt,name=kind,proto3,enum=muster.v1.FilesKind" json:"kind,omitempty"`
 	// The files' mode, at most 0777. The value 0 selects the default, 0644.
 	DefaultMode int32 `protobuf:"varint,2,opt,name=default_mode,json=defaultMode,proto3" json:"default_mode,omitempty"`
 	// Up to 64 sources.
@@ -2160,11 +2857,11 @@ func (*FilesVolume) Descriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{18}
 }
 
-func (x *FilesVolume) GetKind() string {
+func (x *FilesVolume) GetKind() FilesKind {
 	if x != nil {
 		return x.Kind
 	}
-	return ""
+	return FilesKind_FILES_KIND_UNSPECIFIED
 }
 
 func (x *FilesVolume) GetDefaultMode() int32 {
@@ -2184,8 +2881,8 @@ func (x *FilesVolume) GetSources() []*FileSource {
 // FileSource provides some of the files in a FilesVolume.
 type FileSource struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "configMap", "secret" or "downwardAPI".
-	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The origin of the files. Required. PROJECTED is invalid here.
+	Kind FilesKind `protobuf:"varint,5,opt,name=kind,proto3,enum=muster.v1.FilesKind" json:"kind,omitempty"`
 	// The ConfigMap's or Secret's name.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If true, the ConfigMap or Secret may be missing. Keys listed in items may be missing too.
@@ -2227,11 +2924,11 @@ func (*FileSource) Descriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *FileSource) GetKind() string {
+func (x *FileSource) GetKind() FilesKind {
 	if x != nil {
 		return x.Kind
 	}
-	return ""
+	return FilesKind_FILES_KIND_UNSPECIFIED
 }
 
 func (x *FileSource) GetName() string {
@@ -2470,7 +3167,7 @@ type PodStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's phase.
 	Phase PodPhase `protobuf:"varint,1,opt,name=phase,proto3,enum=muster.v1.PodPhase" json:"phase,omitempty"`
-	// A machine-readable reason for the phase. It is usually empty.
+	// A machine-readable reason for the phase, from an open set. It is usually empty.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	// A human-readable explanation of the phase. It is usually empty.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
@@ -2484,9 +3181,8 @@ type PodStatus struct {
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// The status of each regular container, in the order of the spec.
 	Containers []*ContainerStatus `protobuf:"bytes,8,rep,name=containers,proto3" json:"containers,omitempty"`
-	// How the pod is killed when its node's lease expires. With "kernel", the kernel enforces the deadline. With
-	// "best-effort", the guard finds and kills the pod's processes. It is empty for pods that are not fenced.
-	Fence string `protobuf:"bytes,9,opt,name=fence,proto3" json:"fence,omitempty"`
+	// How the pod is killed when its node's lease expires.
+	Fence FenceMode `protobuf:"varint,11,opt,name=fence,proto3,enum=muster.v1.FenceMode" json:"fence,omitempty"`
 	// The status of each init container, in the order of the spec.
 	InitContainers []*ContainerStatus `protobuf:"bytes,10,rep,name=init_containers,json=initContainers,proto3" json:"init_containers,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -2579,11 +3275,11 @@ func (x *PodStatus) GetContainers() []*ContainerStatus {
 	return nil
 }
 
-func (x *PodStatus) GetFence() string {
+func (x *PodStatus) GetFence() FenceMode {
 	if x != nil {
 		return x.Fence
 	}
-	return ""
+	return FenceMode_FENCE_MODE_UNSPECIFIED
 }
 
 func (x *PodStatus) GetInitContainers() []*ContainerStatus {
@@ -2819,7 +3515,7 @@ func (*ContainerState_Terminated) isContainerState_State() {}
 // ContainerWaiting is the state of a container that is waiting to start or restart.
 type ContainerWaiting struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The reason, for example "CrashLoopBackOff".
+	// The reason, from an open set, for example "CrashLoopBackOff".
 	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
 	// A human-readable explanation.
 	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
@@ -2924,7 +3620,7 @@ type ContainerTerminated struct {
 	ExitCode int32 `protobuf:"varint,1,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
 	// The signal that killed the process, or 0 if it exited normally.
 	Signal int32 `protobuf:"varint,2,opt,name=signal,proto3" json:"signal,omitempty"`
-	// The reason, for example "Completed", "Error", "LeaseExpired".
+	// The reason, from an open set, for example "Completed", "Error", "LeaseExpired".
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The container's termination message (at most 4096 bytes), or why it could not start.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
@@ -5143,8 +5839,8 @@ type DiagnosisStep struct {
 	Attempt *ProbeAttempt `protobuf:"bytes,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// How the container terminated. It is set if kind is ENDED.
 	Terminated *ContainerTerminated `protobuf:"bytes,6,opt,name=terminated,proto3" json:"terminated,omitempty"`
-	// The name of the failover phase, such as "fence". It is set if kind is PHASE.
-	Phase string `protobuf:"bytes,7,opt,name=phase,proto3" json:"phase,omitempty"`
+	// The phase of the failover. It is set if kind is PHASE.
+	Phase FailoverPhase `protobuf:"varint,9,opt,name=phase,proto3,enum=muster.v1.FailoverPhase" json:"phase,omitempty"`
 	// The meaning depends on the kind of step. For PHASE, it is the length of the phase. For BACKOFF, it is the restart
 	// delay. For KILL and for the deletion of the pod, it is the grace period.
 	Duration      *durationpb.Duration `protobuf:"bytes,8,opt,name=duration,proto3" json:"duration,omitempty"`
@@ -5224,11 +5920,11 @@ func (x *DiagnosisStep) GetTerminated() *ContainerTerminated {
 	return nil
 }
 
-func (x *DiagnosisStep) GetPhase() string {
+func (x *DiagnosisStep) GetPhase() FailoverPhase {
 	if x != nil {
 		return x.Phase
 	}
-	return ""
+	return FailoverPhase_FAILOVER_PHASE_UNSPECIFIED
 }
 
 func (x *DiagnosisStep) GetDuration() *durationpb.Duration {
@@ -5249,7 +5945,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x14.muster.v1.PodStatusR\x06status\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x03R\x05epoch\x12?\n" +
-	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xfc\b\n" +
+	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\x92\t\n" +
 	"\aPodSpec\x124\n" +
 	"\n" +
 	"containers\x18\x01 \x03(\v2\x14.muster.v1.ContainerR\n" +
@@ -5266,9 +5962,9 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	" \x01(\bR\vhostNetwork\x12\x19\n" +
 	"\bhost_pid\x18\v \x01(\bR\ahostPid\x12\x19\n" +
 	"\bhost_ipc\x18\f \x01(\bR\ahostIpc\x122\n" +
-	"\bsecurity\x18\r \x01(\v2\x16.muster.v1.PodSecurityR\bsecurity\x12\x1d\n" +
+	"\bsecurity\x18\r \x01(\v2\x16.muster.v1.PodSecurityR\bsecurity\x123\n" +
 	"\n" +
-	"dns_policy\x18\x0e \x01(\tR\tdnsPolicy\x123\n" +
+	"dns_policy\x18\x1a \x01(\x0e2\x14.muster.v1.DnsPolicyR\tdnsPolicy\x123\n" +
 	"\n" +
 	"dns_config\x18\x0f \x01(\v2\x14.muster.v1.DnsConfigR\tdnsConfig\x12/\n" +
 	"\baffinity\x18\x14 \x01(\v2\x13.muster.v1.AffinityR\baffinity\x127\n" +
@@ -5286,18 +5982,18 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\aoptions\x18\x03 \x03(\v2\x14.muster.v1.DnsOptionR\aoptions\"5\n" +
 	"\tDnsOption\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\x99\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xb4\x02\n" +
 	"\vPodSecurity\x12#\n" +
 	"\vrun_as_user\x18\x01 \x01(\x03H\x00R\trunAsUser\x88\x01\x01\x12%\n" +
 	"\frun_as_group\x18\x02 \x01(\x03H\x01R\n" +
 	"runAsGroup\x88\x01\x01\x12%\n" +
 	"\x0frun_as_non_root\x18\x03 \x01(\bR\frunAsNonRoot\x12/\n" +
 	"\x13supplemental_groups\x18\x04 \x03(\x03R\x12supplementalGroups\x12\x1e\n" +
-	"\bfs_group\x18\x05 \x01(\x03H\x02R\afsGroup\x88\x01\x01\x12\x18\n" +
-	"\aseccomp\x18\x06 \x01(\tR\aseccompB\x0e\n" +
+	"\bfs_group\x18\x05 \x01(\x03H\x02R\afsGroup\x88\x01\x01\x123\n" +
+	"\aseccomp\x18\a \x01(\x0e2\x19.muster.v1.SeccompProfileR\aseccompB\x0e\n" +
 	"\f_run_as_userB\x0f\n" +
 	"\r_run_as_groupB\v\n" +
-	"\t_fs_group\"\xcf\x03\n" +
+	"\t_fs_group\"\xea\x03\n" +
 	"\x11ContainerSecurity\x12#\n" +
 	"\vrun_as_user\x18\x01 \x01(\x03H\x00R\trunAsUser\x88\x01\x01\x12%\n" +
 	"\frun_as_group\x18\x02 \x01(\x03H\x01R\n" +
@@ -5306,12 +6002,12 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x10add_capabilities\x18\x04 \x03(\tR\x0faddCapabilities\x12+\n" +
 	"\x11drop_capabilities\x18\x05 \x03(\tR\x10dropCapabilities\x129\n" +
 	"\x19read_only_root_filesystem\x18\x06 \x01(\bR\x16readOnlyRootFilesystem\x12A\n" +
-	"\x1aallow_privilege_escalation\x18\a \x01(\bH\x03R\x18allowPrivilegeEscalation\x88\x01\x01\x12\x18\n" +
-	"\aseccomp\x18\b \x01(\tR\aseccompB\x0e\n" +
+	"\x1aallow_privilege_escalation\x18\a \x01(\bH\x03R\x18allowPrivilegeEscalation\x88\x01\x01\x123\n" +
+	"\aseccomp\x18\t \x01(\x0e2\x19.muster.v1.SeccompProfileR\aseccompB\x0e\n" +
 	"\f_run_as_userB\x0f\n" +
 	"\r_run_as_groupB\x12\n" +
 	"\x10_run_as_non_rootB\x1d\n" +
-	"\x1b_allow_privilege_escalation\"\xfb\a\n" +
+	"\x1b_allow_privilege_escalation\"\xb7\b\n" +
 	"\tContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05image\x18\x02 \x01(\tR\x05image\x12\x18\n" +
@@ -5332,24 +6028,24 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\rrestart_rules\x18\x0f \x03(\v2\x16.muster.v1.RestartRuleR\frestartRules\x128\n" +
 	"\bsecurity\x18\x10 \x01(\v2\x1c.muster.v1.ContainerSecurityR\bsecurity\x12-\n" +
 	"\benv_from\x18\x11 \x03(\v2\x12.muster.v1.EnvFromR\aenvFrom\x122\n" +
-	"\tlifecycle\x18\x14 \x01(\v2\x14.muster.v1.LifecycleR\tlifecycle\x12*\n" +
-	"\x11image_pull_policy\x18\x15 \x01(\tR\x0fimagePullPolicy\x128\n" +
-	"\x18termination_message_path\x18\x16 \x01(\tR\x16terminationMessagePath\x12<\n" +
-	"\x1atermination_message_policy\x18\x17 \x01(\tR\x18terminationMessagePolicy\x12A\n" +
-	"\x1dephemeral_storage_limit_bytes\x18\x18 \x01(\x03R\x1aephemeralStorageLimitBytes\"e\n" +
+	"\tlifecycle\x18\x14 \x01(\v2\x14.muster.v1.LifecycleR\tlifecycle\x12A\n" +
+	"\x11image_pull_policy\x18\x19 \x01(\x0e2\x15.muster.v1.PullPolicyR\x0fimagePullPolicy\x128\n" +
+	"\x18termination_message_path\x18\x16 \x01(\tR\x16terminationMessagePath\x12a\n" +
+	"\x1atermination_message_policy\x18\x1a \x01(\x0e2#.muster.v1.TerminationMessagePolicyR\x18terminationMessagePolicy\x12A\n" +
+	"\x1dephemeral_storage_limit_bytes\x18\x18 \x01(\x03R\x1aephemeralStorageLimitBytes\"|\n" +
 	"\aEnvFrom\x12\x16\n" +
-	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12)\n" +
+	"\x04kind\x18\x05 \x01(\x0e2\x15.muster.v1.ConfigKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
-	"\boptional\x18\x04 \x01(\bR\boptional\"d\n" +
-	"\fKeyReference\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\boptional\x18\x04 \x01(\bR\boptional\"{\n" +
+	"\fKeyReference\x12)\n" +
+	"\x04kind\x18\x05 \x01(\x0e2\x15.muster.v1.ConfigKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x1a\n" +
-	"\boptional\x18\x04 \x01(\bR\boptional\"r\n" +
+	"\boptional\x18\x04 \x01(\bR\boptional\"\x90\x01\n" +
 	"\x11ResourceReference\x12\x1c\n" +
-	"\tcontainer\x18\x01 \x01(\tR\tcontainer\x12\x1a\n" +
-	"\bresource\x18\x02 \x01(\tR\bresource\x12#\n" +
+	"\tcontainer\x18\x01 \x01(\tR\tcontainer\x128\n" +
+	"\bresource\x18\x04 \x01(\x0e2\x1c.muster.v1.ContainerResourceR\bresource\x12#\n" +
 	"\rdivisor_milli\x18\x03 \x01(\x03R\fdivisorMilli\"\x88\x01\n" +
 	"\tLifecycle\x12.\n" +
 	"\n" +
@@ -5363,9 +6059,9 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x05sleep\x18\x03 \x01(\v2\x16.muster.v1.SleepActionH\x00R\x05sleepB\t\n" +
 	"\ahandler\"D\n" +
 	"\vSleepAction\x125\n" +
-	"\bduration\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\bduration\"T\n" +
-	"\vRestartRule\x12\x16\n" +
-	"\x06action\x18\x01 \x01(\tR\x06action\x12\x0e\n" +
+	"\bduration\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\bduration\"n\n" +
+	"\vRestartRule\x120\n" +
+	"\x06action\x18\x04 \x01(\x0e2\x18.muster.v1.RestartActionR\x06action\x12\x0e\n" +
 	"\x02in\x18\x02 \x01(\bR\x02in\x12\x1d\n" +
 	"\n" +
 	"exit_codes\x18\x03 \x03(\x05R\texitCodes\"\xb6\x01\n" +
@@ -5375,28 +6071,28 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\n" +
 	"field_path\x18\x03 \x01(\tR\tfieldPath\x12)\n" +
 	"\x03key\x18\x04 \x01(\v2\x17.muster.v1.KeyReferenceR\x03key\x128\n" +
-	"\bresource\x18\x05 \x01(\v2\x1c.muster.v1.ResourceReferenceR\bresource\"t\n" +
+	"\bresource\x18\x05 \x01(\v2\x1c.muster.v1.ResourceReferenceR\bresource\"\x89\x01\n" +
 	"\rContainerPort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x05R\x06number\x12\x1a\n" +
-	"\bprotocol\x18\x03 \x01(\tR\bprotocol\x12\x1b\n" +
+	"\x06number\x18\x02 \x01(\x05R\x06number\x12/\n" +
+	"\bprotocol\x18\x05 \x01(\x0e2\x13.muster.v1.ProtocolR\bprotocol\x12\x1b\n" +
 	"\thost_port\x18\x04 \x01(\x05R\bhostPort\"N\n" +
 	"\fResourceList\x12\x1b\n" +
 	"\tmilli_cpu\x18\x01 \x01(\x03R\bmilliCpu\x12!\n" +
-	"\fmemory_bytes\x18\x02 \x01(\x03R\vmemoryBytes\"\xbf\x01\n" +
+	"\fmemory_bytes\x18\x02 \x01(\x03R\vmemoryBytes\"\xd8\x01\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
-	"\thost_path\x18\x02 \x01(\tR\bhostPath\x12$\n" +
-	"\x0ehost_path_type\x18\x03 \x01(\tR\fhostPathType\x120\n" +
+	"\thost_path\x18\x02 \x01(\tR\bhostPath\x12=\n" +
+	"\x0ehost_path_type\x18\x06 \x01(\x0e2\x17.muster.v1.HostPathTypeR\fhostPathType\x120\n" +
 	"\tempty_dir\x18\x04 \x01(\v2\x13.muster.v1.EmptyDirR\bemptyDir\x12,\n" +
-	"\x05files\x18\x05 \x01(\v2\x16.muster.v1.FilesVolumeR\x05files\"u\n" +
-	"\vFilesVolume\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12!\n" +
+	"\x05files\x18\x05 \x01(\v2\x16.muster.v1.FilesVolumeR\x05files\"\x8b\x01\n" +
+	"\vFilesVolume\x12(\n" +
+	"\x04kind\x18\x04 \x01(\x0e2\x14.muster.v1.FilesKindR\x04kind\x12!\n" +
 	"\fdefault_mode\x18\x02 \x01(\x05R\vdefaultMode\x12/\n" +
-	"\asources\x18\x03 \x03(\v2\x15.muster.v1.FileSourceR\asources\"{\n" +
+	"\asources\x18\x03 \x03(\v2\x15.muster.v1.FileSourceR\asources\"\x91\x01\n" +
 	"\n" +
-	"FileSource\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"FileSource\x12(\n" +
+	"\x04kind\x18\x05 \x01(\x0e2\x14.muster.v1.FilesKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
 	"\boptional\x18\x03 \x01(\bR\boptional\x12)\n" +
 	"\x05items\x18\x04 \x03(\v2\x13.muster.v1.FileItemR\x05items\"\xab\x01\n" +
@@ -5415,7 +6111,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x19\n" +
-	"\bsub_path\x18\x04 \x01(\tR\asubPath\"\xa0\x03\n" +
+	"\bsub_path\x18\x04 \x01(\tR\asubPath\"\xb6\x03\n" +
 	"\tPodStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.muster.v1.PodPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -5429,8 +6125,8 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"start_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12:\n" +
 	"\n" +
 	"containers\x18\b \x03(\v2\x1a.muster.v1.ContainerStatusR\n" +
-	"containers\x12\x14\n" +
-	"\x05fence\x18\t \x01(\tR\x05fence\x12C\n" +
+	"containers\x12*\n" +
+	"\x05fence\x18\v \x01(\x0e2\x14.muster.v1.FenceModeR\x05fence\x12C\n" +
 	"\x0finit_containers\x18\n" +
 	" \x03(\v2\x1a.muster.v1.ContainerStatusR\x0einitContainers\"\x92\x02\n" +
 	"\x0fContainerStatus\x12\x12\n" +
@@ -5601,7 +6297,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\n" +
 	"from_agent\x18\a \x01(\bR\tfromAgent\x12.\n" +
 	"\x04time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xe3\x02\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xfd\x02\n" +
 	"\rDiagnosisStep\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x120\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1c.muster.v1.DiagnosisStepKindR\x04kind\x12\x1c\n" +
@@ -5610,25 +6306,91 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\aattempt\x18\x05 \x01(\v2\x17.muster.v1.ProbeAttemptR\aattempt\x12>\n" +
 	"\n" +
 	"terminated\x18\x06 \x01(\v2\x1e.muster.v1.ContainerTerminatedR\n" +
-	"terminated\x12\x14\n" +
-	"\x05phase\x18\a \x01(\tR\x05phase\x125\n" +
+	"terminated\x12.\n" +
+	"\x05phase\x18\t \x01(\x0e2\x18.muster.v1.FailoverPhaseR\x05phase\x125\n" +
 	"\bduration\x18\b \x01(\v2\x19.google.protobuf.DurationR\bduration*|\n" +
 	"\rFailoverClass\x12\x1e\n" +
 	"\x1aFAILOVER_CLASS_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13FAILOVER_CLASS_FAST\x10\x01\x12\x19\n" +
 	"\x15FAILOVER_CLASS_FENCED\x10\x02\x12\x17\n" +
-	"\x13FAILOVER_CLASS_STAY\x10\x03*\x83\x01\n" +
+	"\x13FAILOVER_CLASS_STAY\x10\x03*\xa9\x01\n" +
 	"\rRestartPolicy\x12\x1e\n" +
-	"\x1aRESTART_POLICY_UNSPECIFIED\x10\x00\x12\x19\n" +
-	"\x15RESTART_POLICY_ALWAYS\x10\x01\x12\x1d\n" +
-	"\x19RESTART_POLICY_ON_FAILURE\x10\x02\x12\x18\n" +
-	"\x14RESTART_POLICY_NEVER\x10\x03*\x82\x01\n" +
+	"\x1aRESTART_POLICY_UNSPECIFIED\x10\x00\x12%\n" +
+	"\x15RESTART_POLICY_ALWAYS\x10\x01\x1a\n" +
+	"\x82\xb5\x18\x06Always\x12,\n" +
+	"\x19RESTART_POLICY_ON_FAILURE\x10\x02\x1a\r\x82\xb5\x18\tOnFailure\x12#\n" +
+	"\x14RESTART_POLICY_NEVER\x10\x03\x1a\t\x82\xb5\x18\x05Never*\xe4\x01\n" +
+	"\tDnsPolicy\x12\x1a\n" +
+	"\x16DNS_POLICY_UNSPECIFIED\x10\x00\x12.\n" +
+	"\x18DNS_POLICY_CLUSTER_FIRST\x10\x01\x1a\x10\x82\xb5\x18\fClusterFirst\x12G\n" +
+	"&DNS_POLICY_CLUSTER_FIRST_WITH_HOST_NET\x10\x02\x1a\x1b\x82\xb5\x18\x17ClusterFirstWithHostNet\x12#\n" +
+	"\x12DNS_POLICY_DEFAULT\x10\x03\x1a\v\x82\xb5\x18\aDefault\x12\x1d\n" +
+	"\x0fDNS_POLICY_NONE\x10\x04\x1a\b\x82\xb5\x18\x04None*\x9a\x01\n" +
+	"\x0eSeccompProfile\x12\x1f\n" +
+	"\x1bSECCOMP_PROFILE_UNSPECIFIED\x10\x00\x12.\n" +
+	"\x1aSECCOMP_PROFILE_UNCONFINED\x10\x01\x1a\x0e\x82\xb5\x18\n" +
+	"Unconfined\x127\n" +
+	"\x1fSECCOMP_PROFILE_RUNTIME_DEFAULT\x10\x02\x1a\x12\x82\xb5\x18\x0eRuntimeDefault*\xa1\x01\n" +
+	"\n" +
+	"PullPolicy\x12\x1b\n" +
+	"\x17PULL_POLICY_UNSPECIFIED\x10\x00\x12\"\n" +
+	"\x12PULL_POLICY_ALWAYS\x10\x01\x1a\n" +
+	"\x82\xb5\x18\x06Always\x120\n" +
+	"\x1aPULL_POLICY_IF_NOT_PRESENT\x10\x02\x1a\x10\x82\xb5\x18\fIfNotPresent\x12 \n" +
+	"\x11PULL_POLICY_NEVER\x10\x03\x1a\t\x82\xb5\x18\x05Never*\xca\x01\n" +
+	"\x18TerminationMessagePolicy\x12*\n" +
+	"&TERMINATION_MESSAGE_POLICY_UNSPECIFIED\x10\x00\x12-\n" +
+	"\x1fTERMINATION_MESSAGE_POLICY_FILE\x10\x01\x1a\b\x82\xb5\x18\x04File\x12S\n" +
+	"4TERMINATION_MESSAGE_POLICY_FALLBACK_TO_LOGS_ON_ERROR\x10\x02\x1a\x19\x82\xb5\x18\x15FallbackToLogsOnError*x\n" +
+	"\n" +
+	"ConfigKind\x12\x1b\n" +
+	"\x17CONFIG_KIND_UNSPECIFIED\x10\x00\x12)\n" +
+	"\x16CONFIG_KIND_CONFIG_MAP\x10\x01\x1a\r\x82\xb5\x18\tConfigMap\x12\"\n" +
+	"\x12CONFIG_KIND_SECRET\x10\x02\x1a\n" +
+	"\x82\xb5\x18\x06Secret*\x97\x02\n" +
+	"\x11ContainerResource\x12\"\n" +
+	"\x1eCONTAINER_RESOURCE_UNSPECIFIED\x10\x00\x121\n" +
+	"\x1dCONTAINER_RESOURCE_LIMITS_CPU\x10\x01\x1a\x0e\x82\xb5\x18\n" +
+	"limits.cpu\x127\n" +
+	" CONTAINER_RESOURCE_LIMITS_MEMORY\x10\x02\x1a\x11\x82\xb5\x18\rlimits.memory\x125\n" +
+	"\x1fCONTAINER_RESOURCE_REQUESTS_CPU\x10\x03\x1a\x10\x82\xb5\x18\frequests.cpu\x12;\n" +
+	"\"CONTAINER_RESOURCE_REQUESTS_MEMORY\x10\x04\x1a\x13\x82\xb5\x18\x0frequests.memory*\x9d\x01\n" +
+	"\rRestartAction\x12\x1e\n" +
+	"\x1aRESTART_ACTION_UNSPECIFIED\x10\x00\x12'\n" +
+	"\x16RESTART_ACTION_RESTART\x10\x01\x1a\v\x82\xb5\x18\aRestart\x12C\n" +
+	"%RESTART_ACTION_RESTART_ALL_CONTAINERS\x10\x02\x1a\x18\x82\xb5\x18\x14RestartAllContainers*Z\n" +
+	"\bProtocol\x12\x18\n" +
+	"\x14PROTOCOL_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\fPROTOCOL_TCP\x10\x01\x1a\a\x82\xb5\x18\x03TCP\x12\x19\n" +
+	"\fPROTOCOL_UDP\x10\x02\x1a\a\x82\xb5\x18\x03UDP*\xfb\x02\n" +
+	"\fHostPathType\x12\x1e\n" +
+	"\x1aHOST_PATH_TYPE_UNSPECIFIED\x10\x00\x12+\n" +
+	"\x18HOST_PATH_TYPE_DIRECTORY\x10\x01\x1a\r\x82\xb5\x18\tDirectory\x12=\n" +
+	"\"HOST_PATH_TYPE_DIRECTORY_OR_CREATE\x10\x02\x1a\x15\x82\xb5\x18\x11DirectoryOrCreate\x12!\n" +
+	"\x13HOST_PATH_TYPE_FILE\x10\x03\x1a\b\x82\xb5\x18\x04File\x123\n" +
+	"\x1dHOST_PATH_TYPE_FILE_OR_CREATE\x10\x04\x1a\x10\x82\xb5\x18\fFileOrCreate\x12%\n" +
+	"\x15HOST_PATH_TYPE_SOCKET\x10\x05\x1a\n" +
+	"\x82\xb5\x18\x06Socket\x12.\n" +
+	"\x1aHOST_PATH_TYPE_CHAR_DEVICE\x10\x06\x1a\x0e\x82\xb5\x18\n" +
+	"CharDevice\x120\n" +
+	"\x1bHOST_PATH_TYPE_BLOCK_DEVICE\x10\a\x1a\x0f\x82\xb5\x18\vBlockDevice*\xb0\x01\n" +
+	"\tFilesKind\x12\x1a\n" +
+	"\x16FILES_KIND_UNSPECIFIED\x10\x00\x12(\n" +
+	"\x15FILES_KIND_CONFIG_MAP\x10\x01\x1a\r\x82\xb5\x18\tconfigMap\x12\x15\n" +
+	"\x11FILES_KIND_SECRET\x10\x02\x12,\n" +
+	"\x17FILES_KIND_DOWNWARD_API\x10\x03\x1a\x0f\x82\xb5\x18\vdownwardAPI\x12\x18\n" +
+	"\x14FILES_KIND_PROJECTED\x10\x04*\xb7\x01\n" +
 	"\bPodPhase\x12\x19\n" +
-	"\x15POD_PHASE_UNSPECIFIED\x10\x00\x12\x15\n" +
-	"\x11POD_PHASE_PENDING\x10\x01\x12\x15\n" +
-	"\x11POD_PHASE_RUNNING\x10\x02\x12\x17\n" +
-	"\x13POD_PHASE_SUCCEEDED\x10\x03\x12\x14\n" +
-	"\x10POD_PHASE_FAILED\x10\x04*d\n" +
+	"\x15POD_PHASE_UNSPECIFIED\x10\x00\x12\"\n" +
+	"\x11POD_PHASE_PENDING\x10\x01\x1a\v\x82\xb5\x18\aPending\x12\"\n" +
+	"\x11POD_PHASE_RUNNING\x10\x02\x1a\v\x82\xb5\x18\aRunning\x12&\n" +
+	"\x13POD_PHASE_SUCCEEDED\x10\x03\x1a\r\x82\xb5\x18\tSucceeded\x12 \n" +
+	"\x10POD_PHASE_FAILED\x10\x04\x1a\n" +
+	"\x82\xb5\x18\x06Failed*k\n" +
+	"\tFenceMode\x12\x1a\n" +
+	"\x16FENCE_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11FENCE_MODE_KERNEL\x10\x01\x12+\n" +
+	"\x16FENCE_MODE_BEST_EFFORT\x10\x02\x1a\x0f\x82\xb5\x18\vbest-effort*d\n" +
 	"\bEviction\x12\x18\n" +
 	"\x14EVICTION_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fEVICTION_DELETE\x10\x01\x12\x11\n" +
@@ -5663,7 +6425,16 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x19DIAGNOSIS_STEP_KIND_STATE\x10\b\x12!\n" +
 	"\x1dDIAGNOSIS_STEP_KIND_REQUESTED\x10\t\x12\x1f\n" +
 	"\x1bDIAGNOSIS_STEP_KIND_VERDICT\x10\n" +
-	"2\x84\a\n" +
+	"*\xea\x01\n" +
+	"\rFailoverPhase\x12\x1e\n" +
+	"\x1aFAILOVER_PHASE_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15FAILOVER_PHASE_DETECT\x10\x01\x12\x1a\n" +
+	"\x16FAILOVER_PHASE_CONFIRM\x10\x02\x12\x18\n" +
+	"\x14FAILOVER_PHASE_FENCE\x10\x03\x12\x18\n" +
+	"\x14FAILOVER_PHASE_PLACE\x10\x04\x12\x1a\n" +
+	"\x16FAILOVER_PHASE_DELIVER\x10\x05\x12\x18\n" +
+	"\x14FAILOVER_PHASE_START\x10\x06\x12\x18\n" +
+	"\x14FAILOVER_PHASE_READY\x10\a2\x84\a\n" +
 	"\n" +
 	"PodService\x12=\n" +
 	"\x06GetPod\x12\x18.muster.v1.GetPodRequest\x1a\x19.muster.v1.GetPodResponse\x12C\n" +
@@ -5691,208 +6462,235 @@ func file_muster_v1_pod_proto_rawDescGZIP() []byte {
 	return file_muster_v1_pod_proto_rawDescData
 }
 
-var file_muster_v1_pod_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_muster_v1_pod_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
 var file_muster_v1_pod_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_muster_v1_pod_proto_goTypes = []any{
 	(FailoverClass)(0),               // 0: muster.v1.FailoverClass
 	(RestartPolicy)(0),               // 1: muster.v1.RestartPolicy
-	(PodPhase)(0),                    // 2: muster.v1.PodPhase
-	(Eviction)(0),                    // 3: muster.v1.Eviction
-	(DiagnosisKind)(0),               // 4: muster.v1.DiagnosisKind
-	(DiagnosisStepKind)(0),           // 5: muster.v1.DiagnosisStepKind
-	(*Pod)(nil),                      // 6: muster.v1.Pod
-	(*PodSpec)(nil),                  // 7: muster.v1.PodSpec
-	(*DnsConfig)(nil),                // 8: muster.v1.DnsConfig
-	(*DnsOption)(nil),                // 9: muster.v1.DnsOption
-	(*PodSecurity)(nil),              // 10: muster.v1.PodSecurity
-	(*ContainerSecurity)(nil),        // 11: muster.v1.ContainerSecurity
-	(*Container)(nil),                // 12: muster.v1.Container
-	(*EnvFrom)(nil),                  // 13: muster.v1.EnvFrom
-	(*KeyReference)(nil),             // 14: muster.v1.KeyReference
-	(*ResourceReference)(nil),        // 15: muster.v1.ResourceReference
-	(*Lifecycle)(nil),                // 16: muster.v1.Lifecycle
-	(*Hook)(nil),                     // 17: muster.v1.Hook
-	(*SleepAction)(nil),              // 18: muster.v1.SleepAction
-	(*RestartRule)(nil),              // 19: muster.v1.RestartRule
-	(*EnvVar)(nil),                   // 20: muster.v1.EnvVar
-	(*ContainerPort)(nil),            // 21: muster.v1.ContainerPort
-	(*ResourceList)(nil),             // 22: muster.v1.ResourceList
-	(*Volume)(nil),                   // 23: muster.v1.Volume
-	(*FilesVolume)(nil),              // 24: muster.v1.FilesVolume
-	(*FileSource)(nil),               // 25: muster.v1.FileSource
-	(*FileItem)(nil),                 // 26: muster.v1.FileItem
-	(*EmptyDir)(nil),                 // 27: muster.v1.EmptyDir
-	(*VolumeMount)(nil),              // 28: muster.v1.VolumeMount
-	(*PodStatus)(nil),                // 29: muster.v1.PodStatus
-	(*ContainerStatus)(nil),          // 30: muster.v1.ContainerStatus
-	(*ContainerState)(nil),           // 31: muster.v1.ContainerState
-	(*ContainerWaiting)(nil),         // 32: muster.v1.ContainerWaiting
-	(*ContainerRunning)(nil),         // 33: muster.v1.ContainerRunning
-	(*ContainerTerminated)(nil),      // 34: muster.v1.ContainerTerminated
-	(*GetPodRequest)(nil),            // 35: muster.v1.GetPodRequest
-	(*GetPodResponse)(nil),           // 36: muster.v1.GetPodResponse
-	(*PodFilter)(nil),                // 37: muster.v1.PodFilter
-	(*ListPodsRequest)(nil),          // 38: muster.v1.ListPodsRequest
-	(*ListPodsResponse)(nil),         // 39: muster.v1.ListPodsResponse
-	(*WatchPodsRequest)(nil),         // 40: muster.v1.WatchPodsRequest
-	(*WatchPodsResponse)(nil),        // 41: muster.v1.WatchPodsResponse
-	(*CreatePodRequest)(nil),         // 42: muster.v1.CreatePodRequest
-	(*CreatePodResponse)(nil),        // 43: muster.v1.CreatePodResponse
-	(*UpdatePodRequest)(nil),         // 44: muster.v1.UpdatePodRequest
-	(*UpdatePodResponse)(nil),        // 45: muster.v1.UpdatePodResponse
-	(*DeletePodRequest)(nil),         // 46: muster.v1.DeletePodRequest
-	(*DeletePodResponse)(nil),        // 47: muster.v1.DeletePodResponse
-	(*MovePodRequest)(nil),           // 48: muster.v1.MovePodRequest
-	(*MovePodResponse)(nil),          // 49: muster.v1.MovePodResponse
-	(*ReadPodLogsRequest)(nil),       // 50: muster.v1.ReadPodLogsRequest
-	(*ReadPodLogsResponse)(nil),      // 51: muster.v1.ReadPodLogsResponse
-	(*TerminalSize)(nil),             // 52: muster.v1.TerminalSize
-	(*ExecStart)(nil),                // 53: muster.v1.ExecStart
-	(*ExecPodRequest)(nil),           // 54: muster.v1.ExecPodRequest
-	(*ExecPodResponse)(nil),          // 55: muster.v1.ExecPodResponse
-	(*EvictPodRequest)(nil),          // 56: muster.v1.EvictPodRequest
-	(*EvictPodResponse)(nil),         // 57: muster.v1.EvictPodResponse
-	(*PortForwardStart)(nil),         // 58: muster.v1.PortForwardStart
-	(*PortForwardPodRequest)(nil),    // 59: muster.v1.PortForwardPodRequest
-	(*PortForwardPodResponse)(nil),   // 60: muster.v1.PortForwardPodResponse
-	(*GetPodDiagnosisRequest)(nil),   // 61: muster.v1.GetPodDiagnosisRequest
-	(*GetPodDiagnosisResponse)(nil),  // 62: muster.v1.GetPodDiagnosisResponse
-	(*PodDiagnosis)(nil),             // 63: muster.v1.PodDiagnosis
-	(*DiagnosisStep)(nil),            // 64: muster.v1.DiagnosisStep
-	nil,                              // 65: muster.v1.PodSpec.NodeSelectorEntry
-	(*ObjectMeta)(nil),               // 66: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),      // 67: google.protobuf.Duration
-	(*Affinity)(nil),                 // 68: muster.v1.Affinity
-	(*Toleration)(nil),               // 69: muster.v1.Toleration
-	(*TopologySpreadConstraint)(nil), // 70: muster.v1.TopologySpreadConstraint
-	(*Probe)(nil),                    // 71: muster.v1.Probe
-	(*ExecAction)(nil),               // 72: muster.v1.ExecAction
-	(*HttpGetAction)(nil),            // 73: muster.v1.HttpGetAction
-	(*Condition)(nil),                // 74: muster.v1.Condition
-	(*timestamppb.Timestamp)(nil),    // 75: google.protobuf.Timestamp
-	(ChangeType)(0),                  // 76: muster.v1.ChangeType
-	(WriteResult)(0),                 // 77: muster.v1.WriteResult
-	(*ObjectReference)(nil),          // 78: muster.v1.ObjectReference
-	(*ProbeAttempt)(nil),             // 79: muster.v1.ProbeAttempt
+	(DnsPolicy)(0),                   // 2: muster.v1.DnsPolicy
+	(SeccompProfile)(0),              // 3: muster.v1.SeccompProfile
+	(PullPolicy)(0),                  // 4: muster.v1.PullPolicy
+	(TerminationMessagePolicy)(0),    // 5: muster.v1.TerminationMessagePolicy
+	(ConfigKind)(0),                  // 6: muster.v1.ConfigKind
+	(ContainerResource)(0),           // 7: muster.v1.ContainerResource
+	(RestartAction)(0),               // 8: muster.v1.RestartAction
+	(Protocol)(0),                    // 9: muster.v1.Protocol
+	(HostPathType)(0),                // 10: muster.v1.HostPathType
+	(FilesKind)(0),                   // 11: muster.v1.FilesKind
+	(PodPhase)(0),                    // 12: muster.v1.PodPhase
+	(FenceMode)(0),                   // 13: muster.v1.FenceMode
+	(Eviction)(0),                    // 14: muster.v1.Eviction
+	(DiagnosisKind)(0),               // 15: muster.v1.DiagnosisKind
+	(DiagnosisStepKind)(0),           // 16: muster.v1.DiagnosisStepKind
+	(FailoverPhase)(0),               // 17: muster.v1.FailoverPhase
+	(*Pod)(nil),                      // 18: muster.v1.Pod
+	(*PodSpec)(nil),                  // 19: muster.v1.PodSpec
+	(*DnsConfig)(nil),                // 20: muster.v1.DnsConfig
+	(*DnsOption)(nil),                // 21: muster.v1.DnsOption
+	(*PodSecurity)(nil),              // 22: muster.v1.PodSecurity
+	(*ContainerSecurity)(nil),        // 23: muster.v1.ContainerSecurity
+	(*Container)(nil),                // 24: muster.v1.Container
+	(*EnvFrom)(nil),                  // 25: muster.v1.EnvFrom
+	(*KeyReference)(nil),             // 26: muster.v1.KeyReference
+	(*ResourceReference)(nil),        // 27: muster.v1.ResourceReference
+	(*Lifecycle)(nil),                // 28: muster.v1.Lifecycle
+	(*Hook)(nil),                     // 29: muster.v1.Hook
+	(*SleepAction)(nil),              // 30: muster.v1.SleepAction
+	(*RestartRule)(nil),              // 31: muster.v1.RestartRule
+	(*EnvVar)(nil),                   // 32: muster.v1.EnvVar
+	(*ContainerPort)(nil),            // 33: muster.v1.ContainerPort
+	(*ResourceList)(nil),             // 34: muster.v1.ResourceList
+	(*Volume)(nil),                   // 35: muster.v1.Volume
+	(*FilesVolume)(nil),              // 36: muster.v1.FilesVolume
+	(*FileSource)(nil),               // 37: muster.v1.FileSource
+	(*FileItem)(nil),                 // 38: muster.v1.FileItem
+	(*EmptyDir)(nil),                 // 39: muster.v1.EmptyDir
+	(*VolumeMount)(nil),              // 40: muster.v1.VolumeMount
+	(*PodStatus)(nil),                // 41: muster.v1.PodStatus
+	(*ContainerStatus)(nil),          // 42: muster.v1.ContainerStatus
+	(*ContainerState)(nil),           // 43: muster.v1.ContainerState
+	(*ContainerWaiting)(nil),         // 44: muster.v1.ContainerWaiting
+	(*ContainerRunning)(nil),         // 45: muster.v1.ContainerRunning
+	(*ContainerTerminated)(nil),      // 46: muster.v1.ContainerTerminated
+	(*GetPodRequest)(nil),            // 47: muster.v1.GetPodRequest
+	(*GetPodResponse)(nil),           // 48: muster.v1.GetPodResponse
+	(*PodFilter)(nil),                // 49: muster.v1.PodFilter
+	(*ListPodsRequest)(nil),          // 50: muster.v1.ListPodsRequest
+	(*ListPodsResponse)(nil),         // 51: muster.v1.ListPodsResponse
+	(*WatchPodsRequest)(nil),         // 52: muster.v1.WatchPodsRequest
+	(*WatchPodsResponse)(nil),        // 53: muster.v1.WatchPodsResponse
+	(*CreatePodRequest)(nil),         // 54: muster.v1.CreatePodRequest
+	(*CreatePodResponse)(nil),        // 55: muster.v1.CreatePodResponse
+	(*UpdatePodRequest)(nil),         // 56: muster.v1.UpdatePodRequest
+	(*UpdatePodResponse)(nil),        // 57: muster.v1.UpdatePodResponse
+	(*DeletePodRequest)(nil),         // 58: muster.v1.DeletePodRequest
+	(*DeletePodResponse)(nil),        // 59: muster.v1.DeletePodResponse
+	(*MovePodRequest)(nil),           // 60: muster.v1.MovePodRequest
+	(*MovePodResponse)(nil),          // 61: muster.v1.MovePodResponse
+	(*ReadPodLogsRequest)(nil),       // 62: muster.v1.ReadPodLogsRequest
+	(*ReadPodLogsResponse)(nil),      // 63: muster.v1.ReadPodLogsResponse
+	(*TerminalSize)(nil),             // 64: muster.v1.TerminalSize
+	(*ExecStart)(nil),                // 65: muster.v1.ExecStart
+	(*ExecPodRequest)(nil),           // 66: muster.v1.ExecPodRequest
+	(*ExecPodResponse)(nil),          // 67: muster.v1.ExecPodResponse
+	(*EvictPodRequest)(nil),          // 68: muster.v1.EvictPodRequest
+	(*EvictPodResponse)(nil),         // 69: muster.v1.EvictPodResponse
+	(*PortForwardStart)(nil),         // 70: muster.v1.PortForwardStart
+	(*PortForwardPodRequest)(nil),    // 71: muster.v1.PortForwardPodRequest
+	(*PortForwardPodResponse)(nil),   // 72: muster.v1.PortForwardPodResponse
+	(*GetPodDiagnosisRequest)(nil),   // 73: muster.v1.GetPodDiagnosisRequest
+	(*GetPodDiagnosisResponse)(nil),  // 74: muster.v1.GetPodDiagnosisResponse
+	(*PodDiagnosis)(nil),             // 75: muster.v1.PodDiagnosis
+	(*DiagnosisStep)(nil),            // 76: muster.v1.DiagnosisStep
+	nil,                              // 77: muster.v1.PodSpec.NodeSelectorEntry
+	(*ObjectMeta)(nil),               // 78: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),      // 79: google.protobuf.Duration
+	(*Affinity)(nil),                 // 80: muster.v1.Affinity
+	(*Toleration)(nil),               // 81: muster.v1.Toleration
+	(*TopologySpreadConstraint)(nil), // 82: muster.v1.TopologySpreadConstraint
+	(*Probe)(nil),                    // 83: muster.v1.Probe
+	(*ExecAction)(nil),               // 84: muster.v1.ExecAction
+	(*HttpGetAction)(nil),            // 85: muster.v1.HttpGetAction
+	(*Condition)(nil),                // 86: muster.v1.Condition
+	(*timestamppb.Timestamp)(nil),    // 87: google.protobuf.Timestamp
+	(ChangeType)(0),                  // 88: muster.v1.ChangeType
+	(WriteResult)(0),                 // 89: muster.v1.WriteResult
+	(*ObjectReference)(nil),          // 90: muster.v1.ObjectReference
+	(*ProbeAttempt)(nil),             // 91: muster.v1.ProbeAttempt
 }
 var file_muster_v1_pod_proto_depIdxs = []int32{
-	66,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
-	7,   // 1: muster.v1.Pod.spec:type_name -> muster.v1.PodSpec
-	29,  // 2: muster.v1.Pod.status:type_name -> muster.v1.PodStatus
+	78,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
+	19,  // 1: muster.v1.Pod.spec:type_name -> muster.v1.PodSpec
+	41,  // 2: muster.v1.Pod.status:type_name -> muster.v1.PodStatus
 	0,   // 3: muster.v1.Pod.failover_class:type_name -> muster.v1.FailoverClass
-	12,  // 4: muster.v1.PodSpec.containers:type_name -> muster.v1.Container
-	23,  // 5: muster.v1.PodSpec.volumes:type_name -> muster.v1.Volume
+	24,  // 4: muster.v1.PodSpec.containers:type_name -> muster.v1.Container
+	35,  // 5: muster.v1.PodSpec.volumes:type_name -> muster.v1.Volume
 	1,   // 6: muster.v1.PodSpec.restart_policy:type_name -> muster.v1.RestartPolicy
-	67,  // 7: muster.v1.PodSpec.termination_grace:type_name -> google.protobuf.Duration
-	65,  // 8: muster.v1.PodSpec.node_selector:type_name -> muster.v1.PodSpec.NodeSelectorEntry
-	12,  // 9: muster.v1.PodSpec.init_containers:type_name -> muster.v1.Container
-	10,  // 10: muster.v1.PodSpec.security:type_name -> muster.v1.PodSecurity
-	8,   // 11: muster.v1.PodSpec.dns_config:type_name -> muster.v1.DnsConfig
-	68,  // 12: muster.v1.PodSpec.affinity:type_name -> muster.v1.Affinity
-	69,  // 13: muster.v1.PodSpec.tolerations:type_name -> muster.v1.Toleration
-	70,  // 14: muster.v1.PodSpec.topology_spread_constraints:type_name -> muster.v1.TopologySpreadConstraint
-	9,   // 15: muster.v1.DnsConfig.options:type_name -> muster.v1.DnsOption
-	20,  // 16: muster.v1.Container.env:type_name -> muster.v1.EnvVar
-	21,  // 17: muster.v1.Container.ports:type_name -> muster.v1.ContainerPort
-	22,  // 18: muster.v1.Container.requests:type_name -> muster.v1.ResourceList
-	22,  // 19: muster.v1.Container.limits:type_name -> muster.v1.ResourceList
-	28,  // 20: muster.v1.Container.mounts:type_name -> muster.v1.VolumeMount
-	71,  // 21: muster.v1.Container.liveness:type_name -> muster.v1.Probe
-	71,  // 22: muster.v1.Container.readiness:type_name -> muster.v1.Probe
-	71,  // 23: muster.v1.Container.startup:type_name -> muster.v1.Probe
-	1,   // 24: muster.v1.Container.restart_policy:type_name -> muster.v1.RestartPolicy
-	19,  // 25: muster.v1.Container.restart_rules:type_name -> muster.v1.RestartRule
-	11,  // 26: muster.v1.Container.security:type_name -> muster.v1.ContainerSecurity
-	13,  // 27: muster.v1.Container.env_from:type_name -> muster.v1.EnvFrom
-	16,  // 28: muster.v1.Container.lifecycle:type_name -> muster.v1.Lifecycle
-	17,  // 29: muster.v1.Lifecycle.post_start:type_name -> muster.v1.Hook
-	17,  // 30: muster.v1.Lifecycle.pre_stop:type_name -> muster.v1.Hook
-	72,  // 31: muster.v1.Hook.exec:type_name -> muster.v1.ExecAction
-	73,  // 32: muster.v1.Hook.http_get:type_name -> muster.v1.HttpGetAction
-	18,  // 33: muster.v1.Hook.sleep:type_name -> muster.v1.SleepAction
-	67,  // 34: muster.v1.SleepAction.duration:type_name -> google.protobuf.Duration
-	14,  // 35: muster.v1.EnvVar.key:type_name -> muster.v1.KeyReference
-	15,  // 36: muster.v1.EnvVar.resource:type_name -> muster.v1.ResourceReference
-	27,  // 37: muster.v1.Volume.empty_dir:type_name -> muster.v1.EmptyDir
-	24,  // 38: muster.v1.Volume.files:type_name -> muster.v1.FilesVolume
-	25,  // 39: muster.v1.FilesVolume.sources:type_name -> muster.v1.FileSource
-	26,  // 40: muster.v1.FileSource.items:type_name -> muster.v1.FileItem
-	15,  // 41: muster.v1.FileItem.resource:type_name -> muster.v1.ResourceReference
-	2,   // 42: muster.v1.PodStatus.phase:type_name -> muster.v1.PodPhase
-	74,  // 43: muster.v1.PodStatus.conditions:type_name -> muster.v1.Condition
-	75,  // 44: muster.v1.PodStatus.start_time:type_name -> google.protobuf.Timestamp
-	30,  // 45: muster.v1.PodStatus.containers:type_name -> muster.v1.ContainerStatus
-	30,  // 46: muster.v1.PodStatus.init_containers:type_name -> muster.v1.ContainerStatus
-	31,  // 47: muster.v1.ContainerStatus.state:type_name -> muster.v1.ContainerState
-	31,  // 48: muster.v1.ContainerStatus.last:type_name -> muster.v1.ContainerState
-	32,  // 49: muster.v1.ContainerState.waiting:type_name -> muster.v1.ContainerWaiting
-	33,  // 50: muster.v1.ContainerState.running:type_name -> muster.v1.ContainerRunning
-	34,  // 51: muster.v1.ContainerState.terminated:type_name -> muster.v1.ContainerTerminated
-	75,  // 52: muster.v1.ContainerRunning.started_at:type_name -> google.protobuf.Timestamp
-	75,  // 53: muster.v1.ContainerTerminated.started_at:type_name -> google.protobuf.Timestamp
-	75,  // 54: muster.v1.ContainerTerminated.finished_at:type_name -> google.protobuf.Timestamp
-	6,   // 55: muster.v1.GetPodResponse.pod:type_name -> muster.v1.Pod
-	37,  // 56: muster.v1.ListPodsRequest.filter:type_name -> muster.v1.PodFilter
-	6,   // 57: muster.v1.ListPodsResponse.pods:type_name -> muster.v1.Pod
-	37,  // 58: muster.v1.WatchPodsRequest.filter:type_name -> muster.v1.PodFilter
-	76,  // 59: muster.v1.WatchPodsResponse.type:type_name -> muster.v1.ChangeType
-	6,   // 60: muster.v1.WatchPodsResponse.pod:type_name -> muster.v1.Pod
-	6,   // 61: muster.v1.CreatePodRequest.pod:type_name -> muster.v1.Pod
-	6,   // 62: muster.v1.CreatePodResponse.pod:type_name -> muster.v1.Pod
-	6,   // 63: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
-	6,   // 64: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
-	77,  // 65: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
-	67,  // 66: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
-	6,   // 67: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
-	6,   // 68: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
-	67,  // 69: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
-	52,  // 70: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
-	53,  // 71: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
-	52,  // 72: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
-	67,  // 73: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
-	6,   // 74: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
-	3,   // 75: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
-	58,  // 76: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
-	63,  // 77: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
-	78,  // 78: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
-	4,   // 79: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
-	64,  // 80: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
-	75,  // 81: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
-	75,  // 82: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
-	75,  // 83: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
-	5,   // 84: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
-	79,  // 85: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
-	34,  // 86: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
-	67,  // 87: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
-	35,  // 88: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
-	38,  // 89: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
-	40,  // 90: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
-	42,  // 91: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
-	44,  // 92: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
-	46,  // 93: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
-	48,  // 94: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
-	50,  // 95: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
-	54,  // 96: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
-	56,  // 97: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
-	59,  // 98: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
-	61,  // 99: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
-	36,  // 100: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
-	39,  // 101: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
-	41,  // 102: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
-	43,  // 103: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
-	45,  // 104: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
-	47,  // 105: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
-	49,  // 106: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
-	51,  // 107: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
-	55,  // 108: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
-	57,  // 109: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
-	60,  // 110: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
-	62,  // 111: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
-	100, // [100:112] is the sub-list for method output_type
-	88,  // [88:100] is the sub-list for method input_type
-	88,  // [88:88] is the sub-list for extension type_name
-	88,  // [88:88] is the sub-list for extension extendee
-	0,   // [0:88] is the sub-list for field type_name
+	79,  // 7: muster.v1.PodSpec.termination_grace:type_name -> google.protobuf.Duration
+	77,  // 8: muster.v1.PodSpec.node_selector:type_name -> muster.v1.PodSpec.NodeSelectorEntry
+	24,  // 9: muster.v1.PodSpec.init_containers:type_name -> muster.v1.Container
+	22,  // 10: muster.v1.PodSpec.security:type_name -> muster.v1.PodSecurity
+	2,   // 11: muster.v1.PodSpec.dns_policy:type_name -> muster.v1.DnsPolicy
+	20,  // 12: muster.v1.PodSpec.dns_config:type_name -> muster.v1.DnsConfig
+	80,  // 13: muster.v1.PodSpec.affinity:type_name -> muster.v1.Affinity
+	81,  // 14: muster.v1.PodSpec.tolerations:type_name -> muster.v1.Toleration
+	82,  // 15: muster.v1.PodSpec.topology_spread_constraints:type_name -> muster.v1.TopologySpreadConstraint
+	21,  // 16: muster.v1.DnsConfig.options:type_name -> muster.v1.DnsOption
+	3,   // 17: muster.v1.PodSecurity.seccomp:type_name -> muster.v1.SeccompProfile
+	3,   // 18: muster.v1.ContainerSecurity.seccomp:type_name -> muster.v1.SeccompProfile
+	32,  // 19: muster.v1.Container.env:type_name -> muster.v1.EnvVar
+	33,  // 20: muster.v1.Container.ports:type_name -> muster.v1.ContainerPort
+	34,  // 21: muster.v1.Container.requests:type_name -> muster.v1.ResourceList
+	34,  // 22: muster.v1.Container.limits:type_name -> muster.v1.ResourceList
+	40,  // 23: muster.v1.Container.mounts:type_name -> muster.v1.VolumeMount
+	83,  // 24: muster.v1.Container.liveness:type_name -> muster.v1.Probe
+	83,  // 25: muster.v1.Container.readiness:type_name -> muster.v1.Probe
+	83,  // 26: muster.v1.Container.startup:type_name -> muster.v1.Probe
+	1,   // 27: muster.v1.Container.restart_policy:type_name -> muster.v1.RestartPolicy
+	31,  // 28: muster.v1.Container.restart_rules:type_name -> muster.v1.RestartRule
+	23,  // 29: muster.v1.Container.security:type_name -> muster.v1.ContainerSecurity
+	25,  // 30: muster.v1.Container.env_from:type_name -> muster.v1.EnvFrom
+	28,  // 31: muster.v1.Container.lifecycle:type_name -> muster.v1.Lifecycle
+	4,   // 32: muster.v1.Container.image_pull_policy:type_name -> muster.v1.PullPolicy
+	5,   // 33: muster.v1.Container.termination_message_policy:type_name -> muster.v1.TerminationMessagePolicy
+	6,   // 34: muster.v1.EnvFrom.kind:type_name -> muster.v1.ConfigKind
+	6,   // 35: muster.v1.KeyReference.kind:type_name -> muster.v1.ConfigKind
+	7,   // 36: muster.v1.ResourceReference.resource:type_name -> muster.v1.ContainerResource
+	29,  // 37: muster.v1.Lifecycle.post_start:type_name -> muster.v1.Hook
+	29,  // 38: muster.v1.Lifecycle.pre_stop:type_name -> muster.v1.Hook
+	84,  // 39: muster.v1.Hook.exec:type_name -> muster.v1.ExecAction
+	85,  // 40: muster.v1.Hook.http_get:type_name -> muster.v1.HttpGetAction
+	30,  // 41: muster.v1.Hook.sleep:type_name -> muster.v1.SleepAction
+	79,  // 42: muster.v1.SleepAction.duration:type_name -> google.protobuf.Duration
+	8,   // 43: muster.v1.RestartRule.action:type_name -> muster.v1.RestartAction
+	26,  // 44: muster.v1.EnvVar.key:type_name -> muster.v1.KeyReference
+	27,  // 45: muster.v1.EnvVar.resource:type_name -> muster.v1.ResourceReference
+	9,   // 46: muster.v1.ContainerPort.protocol:type_name -> muster.v1.Protocol
+	10,  // 47: muster.v1.Volume.host_path_type:type_name -> muster.v1.HostPathType
+	39,  // 48: muster.v1.Volume.empty_dir:type_name -> muster.v1.EmptyDir
+	36,  // 49: muster.v1.Volume.files:type_name -> muster.v1.FilesVolume
+	11,  // 50: muster.v1.FilesVolume.kind:type_name -> muster.v1.FilesKind
+	37,  // 51: muster.v1.FilesVolume.sources:type_name -> muster.v1.FileSource
+	11,  // 52: muster.v1.FileSource.kind:type_name -> muster.v1.FilesKind
+	38,  // 53: muster.v1.FileSource.items:type_name -> muster.v1.FileItem
+	27,  // 54: muster.v1.FileItem.resource:type_name -> muster.v1.ResourceReference
+	12,  // 55: muster.v1.PodStatus.phase:type_name -> muster.v1.PodPhase
+	86,  // 56: muster.v1.PodStatus.conditions:type_name -> muster.v1.Condition
+	87,  // 57: muster.v1.PodStatus.start_time:type_name -> google.protobuf.Timestamp
+	42,  // 58: muster.v1.PodStatus.containers:type_name -> muster.v1.ContainerStatus
+	13,  // 59: muster.v1.PodStatus.fence:type_name -> muster.v1.FenceMode
+	42,  // 60: muster.v1.PodStatus.init_containers:type_name -> muster.v1.ContainerStatus
+	43,  // 61: muster.v1.ContainerStatus.state:type_name -> muster.v1.ContainerState
+	43,  // 62: muster.v1.ContainerStatus.last:type_name -> muster.v1.ContainerState
+	44,  // 63: muster.v1.ContainerState.waiting:type_name -> muster.v1.ContainerWaiting
+	45,  // 64: muster.v1.ContainerState.running:type_name -> muster.v1.ContainerRunning
+	46,  // 65: muster.v1.ContainerState.terminated:type_name -> muster.v1.ContainerTerminated
+	87,  // 66: muster.v1.ContainerRunning.started_at:type_name -> google.protobuf.Timestamp
+	87,  // 67: muster.v1.ContainerTerminated.started_at:type_name -> google.protobuf.Timestamp
+	87,  // 68: muster.v1.ContainerTerminated.finished_at:type_name -> google.protobuf.Timestamp
+	18,  // 69: muster.v1.GetPodResponse.pod:type_name -> muster.v1.Pod
+	49,  // 70: muster.v1.ListPodsRequest.filter:type_name -> muster.v1.PodFilter
+	18,  // 71: muster.v1.ListPodsResponse.pods:type_name -> muster.v1.Pod
+	49,  // 72: muster.v1.WatchPodsRequest.filter:type_name -> muster.v1.PodFilter
+	88,  // 73: muster.v1.WatchPodsResponse.type:type_name -> muster.v1.ChangeType
+	18,  // 74: muster.v1.WatchPodsResponse.pod:type_name -> muster.v1.Pod
+	18,  // 75: muster.v1.CreatePodRequest.pod:type_name -> muster.v1.Pod
+	18,  // 76: muster.v1.CreatePodResponse.pod:type_name -> muster.v1.Pod
+	18,  // 77: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
+	18,  // 78: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
+	89,  // 79: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
+	79,  // 80: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 81: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
+	18,  // 82: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
+	79,  // 83: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
+	64,  // 84: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
+	65,  // 85: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
+	64,  // 86: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
+	79,  // 87: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 88: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
+	14,  // 89: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
+	70,  // 90: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
+	75,  // 91: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
+	90,  // 92: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
+	15,  // 93: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
+	76,  // 94: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
+	87,  // 95: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
+	87,  // 96: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
+	87,  // 97: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
+	16,  // 98: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
+	91,  // 99: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
+	46,  // 100: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
+	17,  // 101: muster.v1.DiagnosisStep.phase:type_name -> muster.v1.FailoverPhase
+	79,  // 102: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
+	47,  // 103: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
+	50,  // 104: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
+	52,  // 105: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
+	54,  // 106: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
+	56,  // 107: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
+	58,  // 108: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
+	60,  // 109: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
+	62,  // 110: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
+	66,  // 111: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
+	68,  // 112: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
+	71,  // 113: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
+	73,  // 114: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
+	48,  // 115: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
+	51,  // 116: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
+	53,  // 117: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
+	55,  // 118: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
+	57,  // 119: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
+	59,  // 120: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
+	61,  // 121: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
+	63,  // 122: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
+	67,  // 123: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
+	69,  // 124: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
+	72,  // 125: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
+	74,  // 126: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
+	115, // [115:127] is the sub-list for method output_type
+	103, // [103:115] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_pod_proto_init() }
@@ -5944,7 +6742,7 @@ func file_muster_v1_pod_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_pod_proto_rawDesc), len(file_muster_v1_pod_proto_rawDesc)),
-			NumEnums:      6,
+			NumEnums:      18,
 			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -23,6 +23,165 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// HttpScheme is the scheme of an HTTP request.
+type HttpScheme int32
+
+const (
+	// Selects the default, HTTP.
+	HttpScheme_HTTP_SCHEME_UNSPECIFIED HttpScheme = 0
+	// Unencrypted HTTP.
+	HttpScheme_HTTP_SCHEME_HTTP HttpScheme = 1
+	// HTTP over TLS. Certificates are not verified.
+	HttpScheme_HTTP_SCHEME_HTTPS HttpScheme = 2
+)
+
+// Enum value maps for HttpScheme.
+var (
+	HttpScheme_name = map[int32]string{
+		0: "HTTP_SCHEME_UNSPECIFIED",
+		1: "HTTP_SCHEME_HTTP",
+		2: "HTTP_SCHEME_HTTPS",
+	}
+	HttpScheme_value = map[string]int32{
+		"HTTP_SCHEME_UNSPECIFIED": 0,
+		"HTTP_SCHEME_HTTP":        1,
+		"HTTP_SCHEME_HTTPS":       2,
+	}
+)
+
+func (x HttpScheme) Enum() *HttpScheme {
+	p := new(HttpScheme)
+	*p = x
+	return p
+}
+
+func (x HttpScheme) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HttpScheme) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_probe_proto_enumTypes[0].Descriptor()
+}
+
+func (HttpScheme) Type() protoreflect.EnumType {
+	return &file_muster_v1_probe_proto_enumTypes[0]
+}
+
+func (x HttpScheme) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HttpScheme.Descriptor instead.
+func (HttpScheme) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{0}
+}
+
+// HttpProtocol is the HTTP version of a request.
+type HttpProtocol int32
+
+const (
+	// Selects the default, HTTP1.
+	HttpProtocol_HTTP_PROTOCOL_UNSPECIFIED HttpProtocol = 0
+	// HTTP/1.1.
+	HttpProtocol_HTTP_PROTOCOL_HTTP1 HttpProtocol = 1
+	// Unencrypted HTTP/2, without an upgrade from HTTP/1.
+	HttpProtocol_HTTP_PROTOCOL_HTTP2 HttpProtocol = 2
+)
+
+// Enum value maps for HttpProtocol.
+var (
+	HttpProtocol_name = map[int32]string{
+		0: "HTTP_PROTOCOL_UNSPECIFIED",
+		1: "HTTP_PROTOCOL_HTTP1",
+		2: "HTTP_PROTOCOL_HTTP2",
+	}
+	HttpProtocol_value = map[string]int32{
+		"HTTP_PROTOCOL_UNSPECIFIED": 0,
+		"HTTP_PROTOCOL_HTTP1":       1,
+		"HTTP_PROTOCOL_HTTP2":       2,
+	}
+)
+
+func (x HttpProtocol) Enum() *HttpProtocol {
+	p := new(HttpProtocol)
+	*p = x
+	return p
+}
+
+func (x HttpProtocol) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HttpProtocol) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_probe_proto_enumTypes[1].Descriptor()
+}
+
+func (HttpProtocol) Type() protoreflect.EnumType {
+	return &file_muster_v1_probe_proto_enumTypes[1]
+}
+
+func (x HttpProtocol) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HttpProtocol.Descriptor instead.
+func (HttpProtocol) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{1}
+}
+
+// GrpcMode defines whether a gRPC probe encrypts its connection.
+type GrpcMode int32
+
+const (
+	// Selects the default, PLAINTEXT.
+	GrpcMode_GRPC_MODE_UNSPECIFIED GrpcMode = 0
+	// No encryption.
+	GrpcMode_GRPC_MODE_PLAINTEXT GrpcMode = 1
+	// TLS. Certificates are not verified.
+	GrpcMode_GRPC_MODE_TLS GrpcMode = 2
+)
+
+// Enum value maps for GrpcMode.
+var (
+	GrpcMode_name = map[int32]string{
+		0: "GRPC_MODE_UNSPECIFIED",
+		1: "GRPC_MODE_PLAINTEXT",
+		2: "GRPC_MODE_TLS",
+	}
+	GrpcMode_value = map[string]int32{
+		"GRPC_MODE_UNSPECIFIED": 0,
+		"GRPC_MODE_PLAINTEXT":   1,
+		"GRPC_MODE_TLS":         2,
+	}
+)
+
+func (x GrpcMode) Enum() *GrpcMode {
+	p := new(GrpcMode)
+	*p = x
+	return p
+}
+
+func (x GrpcMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (GrpcMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_probe_proto_enumTypes[2].Descriptor()
+}
+
+func (GrpcMode) Type() protoreflect.EnumType {
+	return &file_muster_v1_probe_proto_enumTypes[2]
+}
+
+func (x GrpcMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use GrpcMode.Descriptor instead.
+func (GrpcMode) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{2}
+}
+
 // ProbeKind distinguishes liveness, readiness and startup probes.
 type ProbeKind int32
 
@@ -64,11 +223,11 @@ func (x ProbeKind) String() string {
 }
 
 func (ProbeKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[0].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[3].Descriptor()
 }
 
 func (ProbeKind) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[0]
+	return &file_muster_v1_probe_proto_enumTypes[3]
 }
 
 func (x ProbeKind) Number() protoreflect.EnumNumber {
@@ -77,7 +236,7 @@ func (x ProbeKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeKind.Descriptor instead.
 func (ProbeKind) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{0}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{3}
 }
 
 // ProbeOutcome classifies a single probe attempt.
@@ -129,11 +288,11 @@ func (x ProbeOutcome) String() string {
 }
 
 func (ProbeOutcome) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[1].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[4].Descriptor()
 }
 
 func (ProbeOutcome) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[1]
+	return &file_muster_v1_probe_proto_enumTypes[4]
 }
 
 func (x ProbeOutcome) Number() protoreflect.EnumNumber {
@@ -142,7 +301,7 @@ func (x ProbeOutcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeOutcome.Descriptor instead.
 func (ProbeOutcome) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{1}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{4}
 }
 
 // ProbeResult has two uses. For an attempt, it shows how the attempt counts toward the thresholds. For a probe, it is
@@ -187,11 +346,11 @@ func (x ProbeResult) String() string {
 }
 
 func (ProbeResult) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[2].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[5].Descriptor()
 }
 
 func (ProbeResult) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[2]
+	return &file_muster_v1_probe_proto_enumTypes[5]
 }
 
 func (x ProbeResult) Number() protoreflect.EnumNumber {
@@ -200,7 +359,68 @@ func (x ProbeResult) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeResult.Descriptor instead.
 func (ProbeResult) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_probe_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{5}
+}
+
+// ProbeHandler is the mechanism of a probe.
+type ProbeHandler int32
+
+const (
+	// Not set.
+	ProbeHandler_PROBE_HANDLER_UNSPECIFIED ProbeHandler = 0
+	// A command in the container.
+	ProbeHandler_PROBE_HANDLER_EXEC ProbeHandler = 1
+	// An HTTP GET request.
+	ProbeHandler_PROBE_HANDLER_HTTP_GET ProbeHandler = 2
+	// A TCP connection.
+	ProbeHandler_PROBE_HANDLER_TCP_SOCKET ProbeHandler = 3
+	// A call of the gRPC health service.
+	ProbeHandler_PROBE_HANDLER_GRPC ProbeHandler = 4
+)
+
+// Enum value maps for ProbeHandler.
+var (
+	ProbeHandler_name = map[int32]string{
+		0: "PROBE_HANDLER_UNSPECIFIED",
+		1: "PROBE_HANDLER_EXEC",
+		2: "PROBE_HANDLER_HTTP_GET",
+		3: "PROBE_HANDLER_TCP_SOCKET",
+		4: "PROBE_HANDLER_GRPC",
+	}
+	ProbeHandler_value = map[string]int32{
+		"PROBE_HANDLER_UNSPECIFIED": 0,
+		"PROBE_HANDLER_EXEC":        1,
+		"PROBE_HANDLER_HTTP_GET":    2,
+		"PROBE_HANDLER_TCP_SOCKET":  3,
+		"PROBE_HANDLER_GRPC":        4,
+	}
+)
+
+func (x ProbeHandler) Enum() *ProbeHandler {
+	p := new(ProbeHandler)
+	*p = x
+	return p
+}
+
+func (x ProbeHandler) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ProbeHandler) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_probe_proto_enumTypes[6].Descriptor()
+}
+
+func (ProbeHandler) Type() protoreflect.EnumType {
+	return &file_muster_v1_probe_proto_enumTypes[6]
+}
+
+func (x ProbeHandler) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ProbeHandler.Descriptor instead.
+func (ProbeHandler) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_probe_proto_rawDescGZIP(), []int{6}
 }
 
 // Reason is the event that set the verdict.
@@ -249,11 +469,11 @@ func (x VerdictChange_Reason) String() string {
 }
 
 func (VerdictChange_Reason) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_probe_proto_enumTypes[3].Descriptor()
+	return file_muster_v1_probe_proto_enumTypes[7].Descriptor()
 }
 
 func (VerdictChange_Reason) Type() protoreflect.EnumType {
-	return &file_muster_v1_probe_proto_enumTypes[3]
+	return &file_muster_v1_probe_proto_enumTypes[7]
 }
 
 func (x VerdictChange_Reason) Number() protoreflect.EnumNumber {
@@ -490,8 +710,8 @@ func (x *ExecAction) GetCommand() []string {
 // HttpGetAction sends an HTTP GET request.
 type HttpGetAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "HTTP" (default) or "HTTPS".
-	Scheme string `protobuf:"bytes,1,opt,name=scheme,proto3" json:"scheme,omitempty"`
+	// The scheme.
+	Scheme HttpScheme `protobuf:"varint,7,opt,name=scheme,proto3,enum=muster.v1.HttpScheme" json:"scheme,omitempty"`
 	// The host to connect to, by default the pod's address.
 	Host string `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
 	// The port. Required.
@@ -500,9 +720,8 @@ type HttpGetAction struct {
 	Path string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
 	// Up to 64 request headers, which are sent unchanged.
 	Headers []*HttpHeader `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
-	// "HTTP1" (default) or "HTTP2". "HTTP2" uses unencrypted HTTP/2 directly, without an upgrade from HTTP/1. It requires
-	// the scheme "HTTP" and an empty host.
-	Protocol      string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The HTTP version. HTTP2 requires the scheme HTTP and an empty host.
+	Protocol      HttpProtocol `protobuf:"varint,8,opt,name=protocol,proto3,enum=muster.v1.HttpProtocol" json:"protocol,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -537,11 +756,11 @@ func (*HttpGetAction) Descriptor() ([]byte, []int) {
 	return file_muster_v1_probe_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *HttpGetAction) GetScheme() string {
+func (x *HttpGetAction) GetScheme() HttpScheme {
 	if x != nil {
 		return x.Scheme
 	}
-	return ""
+	return HttpScheme_HTTP_SCHEME_UNSPECIFIED
 }
 
 func (x *HttpGetAction) GetHost() string {
@@ -572,11 +791,11 @@ func (x *HttpGetAction) GetHeaders() []*HttpHeader {
 	return nil
 }
 
-func (x *HttpGetAction) GetProtocol() string {
+func (x *HttpGetAction) GetProtocol() HttpProtocol {
 	if x != nil {
 		return x.Protocol
 	}
-	return ""
+	return HttpProtocol_HTTP_PROTOCOL_UNSPECIFIED
 }
 
 // HttpHeader is one header.
@@ -696,8 +915,8 @@ type GrpcAction struct {
 	Port int32 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
 	// The name of the service to check. Empty means the whole server.
 	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
-	// "Plaintext" (default) or "TLS". With TLS, certificates are not verified.
-	Mode          string `protobuf:"bytes,3,opt,name=mode,proto3" json:"mode,omitempty"`
+	// Whether the connection is encrypted.
+	Mode          GrpcMode `protobuf:"varint,4,opt,name=mode,proto3,enum=muster.v1.GrpcMode" json:"mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -746,11 +965,11 @@ func (x *GrpcAction) GetService() string {
 	return ""
 }
 
-func (x *GrpcAction) GetMode() string {
+func (x *GrpcAction) GetMode() GrpcMode {
 	if x != nil {
 		return x.Mode
 	}
-	return ""
+	return GrpcMode_GRPC_MODE_UNSPECIFIED
 }
 
 // PortReference is a port by number or name.
@@ -849,8 +1068,8 @@ type ProbeState struct {
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
 	// The kind of probe.
 	Kind ProbeKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
-	// "exec", "httpGet", "tcpSocket" or "grpc".
-	Handler string `protobuf:"bytes,4,opt,name=handler,proto3" json:"handler,omitempty"`
+	// The probe's mechanism.
+	Handler ProbeHandler `protobuf:"varint,15,opt,name=handler,proto3,enum=muster.v1.ProbeHandler" json:"handler,omitempty"`
 	// The node on which the pod runs.
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// The probe's verdict after applying its thresholds.
@@ -930,11 +1149,11 @@ func (x *ProbeState) GetKind() ProbeKind {
 	return ProbeKind_PROBE_KIND_UNSPECIFIED
 }
 
-func (x *ProbeState) GetHandler() string {
+func (x *ProbeState) GetHandler() ProbeHandler {
 	if x != nil {
 		return x.Handler
 	}
-	return ""
+	return ProbeHandler_PROBE_HANDLER_UNSPECIFIED
 }
 
 func (x *ProbeState) GetNode() string {
@@ -1140,7 +1359,9 @@ type ProbeAttempt struct {
 	// How late the attempt started. It is unset if not measured.
 	Lag *durationpb.Duration `protobuf:"bytes,9,opt,name=lag,proto3" json:"lag,omitempty"`
 	// Up to 1 KiB of the attempt's output.
-	Output        string `protobuf:"bytes,10,opt,name=output,proto3" json:"output,omitempty"`
+	Output string `protobuf:"bytes,10,opt,name=output,proto3" json:"output,omitempty"`
+	// The HTTP status that failed an httpGet attempt, such as 503. It is 0 for all other attempts, and where output is left out.
+	HttpStatus    int32 `protobuf:"varint,11,opt,name=http_status,json=httpStatus,proto3" json:"http_status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1243,6 +1464,13 @@ func (x *ProbeAttempt) GetOutput() string {
 		return x.Output
 	}
 	return ""
+}
+
+func (x *ProbeAttempt) GetHttpStatus() int32 {
+	if x != nil {
+		return x.HttpStatus
+	}
+	return 0
 }
 
 // ProbeFilter selects probes. All fields that are set must match.
@@ -1989,36 +2217,36 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\ahandler\"&\n" +
 	"\n" +
 	"ExecAction\x12\x18\n" +
-	"\acommand\x18\x01 \x03(\tR\acommand\"\xca\x01\n" +
-	"\rHttpGetAction\x12\x16\n" +
-	"\x06scheme\x18\x01 \x01(\tR\x06scheme\x12\x12\n" +
+	"\acommand\x18\x01 \x03(\tR\acommand\"\xfa\x01\n" +
+	"\rHttpGetAction\x12-\n" +
+	"\x06scheme\x18\a \x01(\x0e2\x15.muster.v1.HttpSchemeR\x06scheme\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12,\n" +
 	"\x04port\x18\x03 \x01(\v2\x18.muster.v1.PortReferenceR\x04port\x12\x12\n" +
 	"\x04path\x18\x04 \x01(\tR\x04path\x12/\n" +
-	"\aheaders\x18\x05 \x03(\v2\x15.muster.v1.HttpHeaderR\aheaders\x12\x1a\n" +
-	"\bprotocol\x18\x06 \x01(\tR\bprotocol\"6\n" +
+	"\aheaders\x18\x05 \x03(\v2\x15.muster.v1.HttpHeaderR\aheaders\x123\n" +
+	"\bprotocol\x18\b \x01(\x0e2\x17.muster.v1.HttpProtocolR\bprotocol\"6\n" +
 	"\n" +
 	"HttpHeader\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\"S\n" +
 	"\x0fTcpSocketAction\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12,\n" +
-	"\x04port\x18\x02 \x01(\v2\x18.muster.v1.PortReferenceR\x04port\"N\n" +
+	"\x04port\x18\x02 \x01(\v2\x18.muster.v1.PortReferenceR\x04port\"c\n" +
 	"\n" +
 	"GrpcAction\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\x05R\x04port\x12\x18\n" +
-	"\aservice\x18\x02 \x01(\tR\aservice\x12\x12\n" +
-	"\x04mode\x18\x03 \x01(\tR\x04mode\"G\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\x12'\n" +
+	"\x04mode\x18\x04 \x01(\x0e2\x13.muster.v1.GrpcModeR\x04mode\"G\n" +
 	"\rPortReference\x12\x18\n" +
 	"\x06number\x18\x01 \x01(\x05H\x00R\x06number\x12\x14\n" +
 	"\x04name\x18\x02 \x01(\tH\x00R\x04nameB\x06\n" +
-	"\x04port\"\xb0\x04\n" +
+	"\x04port\"\xc9\x04\n" +
 	"\n" +
 	"ProbeState\x12,\n" +
 	"\x03pod\x18\x01 \x01(\v2\x1a.muster.v1.ObjectReferenceR\x03pod\x12\x1c\n" +
 	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
-	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\x12\x18\n" +
-	"\ahandler\x18\x04 \x01(\tR\ahandler\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\x121\n" +
+	"\ahandler\x18\x0f \x01(\x0e2\x17.muster.v1.ProbeHandlerR\ahandler\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x120\n" +
 	"\averdict\x18\x06 \x01(\x0e2\x16.muster.v1.ProbeResultR\averdict\x120\n" +
 	"\x05since\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1d\n" +
@@ -2045,7 +2273,7 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x10REASON_THRESHOLD\x10\x01\x12\x1c\n" +
 	"\x18REASON_CONTAINER_STARTED\x10\x02\x12\x1b\n" +
 	"\x17REASON_CONTAINER_EXITED\x10\x03\x12\x1a\n" +
-	"\x16REASON_AGENT_RESTARTED\x10\x04\"\xae\x03\n" +
+	"\x16REASON_AGENT_RESTARTED\x10\x04\"\xcf\x03\n" +
 	"\fProbeAttempt\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1c\n" +
 	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
@@ -2057,7 +2285,9 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x03cpu\x18\b \x01(\v2\x19.google.protobuf.DurationR\x03cpu\x12+\n" +
 	"\x03lag\x18\t \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x16\n" +
 	"\x06output\x18\n" +
-	" \x01(\tR\x06output\"\xf2\x01\n" +
+	" \x01(\tR\x06output\x12\x1f\n" +
+	"\vhttp_status\x18\v \x01(\x05R\n" +
+	"httpStatus\"\xf2\x01\n" +
 	"\vProbeFilter\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
 	"\x03pod\x18\x02 \x01(\tR\x03pod\x12%\n" +
@@ -2104,7 +2334,20 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\adropped\x18\x02 \x01(\x04R\adropped\x12\x14\n" +
 	"\x05ended\x18\x03 \x01(\tR\x05ended\"M\n" +
 	"\x18ListProbeResultsResponse\x121\n" +
-	"\aresults\x18\x01 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults*r\n" +
+	"\aresults\x18\x01 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults*k\n" +
+	"\n" +
+	"HttpScheme\x12\x1b\n" +
+	"\x17HTTP_SCHEME_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x10HTTP_SCHEME_HTTP\x10\x01\x1a\b\x82\xb5\x18\x04HTTP\x12 \n" +
+	"\x11HTTP_SCHEME_HTTPS\x10\x02\x1a\t\x82\xb5\x18\x05HTTPS*u\n" +
+	"\fHttpProtocol\x12\x1d\n" +
+	"\x19HTTP_PROTOCOL_UNSPECIFIED\x10\x00\x12\"\n" +
+	"\x13HTTP_PROTOCOL_HTTP1\x10\x01\x1a\t\x82\xb5\x18\x05HTTP1\x12\"\n" +
+	"\x13HTTP_PROTOCOL_HTTP2\x10\x02\x1a\t\x82\xb5\x18\x05HTTP2*i\n" +
+	"\bGrpcMode\x12\x19\n" +
+	"\x15GRPC_MODE_UNSPECIFIED\x10\x00\x12&\n" +
+	"\x13GRPC_MODE_PLAINTEXT\x10\x01\x1a\r\x82\xb5\x18\tPlaintext\x12\x1a\n" +
+	"\rGRPC_MODE_TLS\x10\x02\x1a\a\x82\xb5\x18\x03TLS*r\n" +
 	"\tProbeKind\x12\x1a\n" +
 	"\x16PROBE_KIND_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13PROBE_KIND_LIVENESS\x10\x01\x12\x18\n" +
@@ -2121,7 +2364,13 @@ const file_muster_v1_probe_proto_rawDesc = "" +
 	"\x18PROBE_RESULT_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14PROBE_RESULT_UNKNOWN\x10\x01\x12\x18\n" +
 	"\x14PROBE_RESULT_SUCCESS\x10\x02\x12\x18\n" +
-	"\x14PROBE_RESULT_FAILURE\x10\x032\xcb\x03\n" +
+	"\x14PROBE_RESULT_FAILURE\x10\x03*\xb3\x01\n" +
+	"\fProbeHandler\x12\x1d\n" +
+	"\x19PROBE_HANDLER_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12PROBE_HANDLER_EXEC\x10\x01\x12'\n" +
+	"\x16PROBE_HANDLER_HTTP_GET\x10\x02\x1a\v\x82\xb5\x18\ahttpGet\x12+\n" +
+	"\x18PROBE_HANDLER_TCP_SOCKET\x10\x03\x1a\r\x82\xb5\x18\ttcpSocket\x12\x16\n" +
+	"\x12PROBE_HANDLER_GRPC\x10\x042\xcb\x03\n" +
 	"\fProbeService\x12I\n" +
 	"\n" +
 	"ListProbes\x12\x1c.muster.v1.ListProbesRequest\x1a\x1d.muster.v1.ListProbesResponse\x12N\n" +
@@ -2142,99 +2391,107 @@ func file_muster_v1_probe_proto_rawDescGZIP() []byte {
 	return file_muster_v1_probe_proto_rawDescData
 }
 
-var file_muster_v1_probe_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_muster_v1_probe_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
 var file_muster_v1_probe_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_muster_v1_probe_proto_goTypes = []any{
-	(ProbeKind)(0),                     // 0: muster.v1.ProbeKind
-	(ProbeOutcome)(0),                  // 1: muster.v1.ProbeOutcome
-	(ProbeResult)(0),                   // 2: muster.v1.ProbeResult
-	(VerdictChange_Reason)(0),          // 3: muster.v1.VerdictChange.Reason
-	(*Probe)(nil),                      // 4: muster.v1.Probe
-	(*ExecAction)(nil),                 // 5: muster.v1.ExecAction
-	(*HttpGetAction)(nil),              // 6: muster.v1.HttpGetAction
-	(*HttpHeader)(nil),                 // 7: muster.v1.HttpHeader
-	(*TcpSocketAction)(nil),            // 8: muster.v1.TcpSocketAction
-	(*GrpcAction)(nil),                 // 9: muster.v1.GrpcAction
-	(*PortReference)(nil),              // 10: muster.v1.PortReference
-	(*ProbeState)(nil),                 // 11: muster.v1.ProbeState
-	(*VerdictChange)(nil),              // 12: muster.v1.VerdictChange
-	(*ProbeAttempt)(nil),               // 13: muster.v1.ProbeAttempt
-	(*ProbeFilter)(nil),                // 14: muster.v1.ProbeFilter
-	(*ListProbesRequest)(nil),          // 15: muster.v1.ListProbesRequest
-	(*ListProbesResponse)(nil),         // 16: muster.v1.ListProbesResponse
-	(*WatchProbesRequest)(nil),         // 17: muster.v1.WatchProbesRequest
-	(*WatchProbesResponse)(nil),        // 18: muster.v1.WatchProbesResponse
-	(*ListVerdictChangesRequest)(nil),  // 19: muster.v1.ListVerdictChangesRequest
-	(*ListVerdictChangesResponse)(nil), // 20: muster.v1.ListVerdictChangesResponse
-	(*ListProbeResultsRequest)(nil),    // 21: muster.v1.ListProbeResultsRequest
-	(*WatchProbeResultsRequest)(nil),   // 22: muster.v1.WatchProbeResultsRequest
-	(*WatchProbeResultsResponse)(nil),  // 23: muster.v1.WatchProbeResultsResponse
-	(*ListProbeResultsResponse)(nil),   // 24: muster.v1.ListProbeResultsResponse
-	(*durationpb.Duration)(nil),        // 25: google.protobuf.Duration
-	(*ObjectReference)(nil),            // 26: muster.v1.ObjectReference
-	(*timestamppb.Timestamp)(nil),      // 27: google.protobuf.Timestamp
-	(ChangeType)(0),                    // 28: muster.v1.ChangeType
+	(HttpScheme)(0),                    // 0: muster.v1.HttpScheme
+	(HttpProtocol)(0),                  // 1: muster.v1.HttpProtocol
+	(GrpcMode)(0),                      // 2: muster.v1.GrpcMode
+	(ProbeKind)(0),                     // 3: muster.v1.ProbeKind
+	(ProbeOutcome)(0),                  // 4: muster.v1.ProbeOutcome
+	(ProbeResult)(0),                   // 5: muster.v1.ProbeResult
+	(ProbeHandler)(0),                  // 6: muster.v1.ProbeHandler
+	(VerdictChange_Reason)(0),          // 7: muster.v1.VerdictChange.Reason
+	(*Probe)(nil),                      // 8: muster.v1.Probe
+	(*ExecAction)(nil),                 // 9: muster.v1.ExecAction
+	(*HttpGetAction)(nil),              // 10: muster.v1.HttpGetAction
+	(*HttpHeader)(nil),                 // 11: muster.v1.HttpHeader
+	(*TcpSocketAction)(nil),            // 12: muster.v1.TcpSocketAction
+	(*GrpcAction)(nil),                 // 13: muster.v1.GrpcAction
+	(*PortReference)(nil),              // 14: muster.v1.PortReference
+	(*ProbeState)(nil),                 // 15: muster.v1.ProbeState
+	(*VerdictChange)(nil),              // 16: muster.v1.VerdictChange
+	(*ProbeAttempt)(nil),               // 17: muster.v1.ProbeAttempt
+	(*ProbeFilter)(nil),                // 18: muster.v1.ProbeFilter
+	(*ListProbesRequest)(nil),          // 19: muster.v1.ListProbesRequest
+	(*ListProbesResponse)(nil),         // 20: muster.v1.ListProbesResponse
+	(*WatchProbesRequest)(nil),         // 21: muster.v1.WatchProbesRequest
+	(*WatchProbesResponse)(nil),        // 22: muster.v1.WatchProbesResponse
+	(*ListVerdictChangesRequest)(nil),  // 23: muster.v1.ListVerdictChangesRequest
+	(*ListVerdictChangesResponse)(nil), // 24: muster.v1.ListVerdictChangesResponse
+	(*ListProbeResultsRequest)(nil),    // 25: muster.v1.ListProbeResultsRequest
+	(*WatchProbeResultsRequest)(nil),   // 26: muster.v1.WatchProbeResultsRequest
+	(*WatchProbeResultsResponse)(nil),  // 27: muster.v1.WatchProbeResultsResponse
+	(*ListProbeResultsResponse)(nil),   // 28: muster.v1.ListProbeResultsResponse
+	(*durationpb.Duration)(nil),        // 29: google.protobuf.Duration
+	(*ObjectReference)(nil),            // 30: muster.v1.ObjectReference
+	(*timestamppb.Timestamp)(nil),      // 31: google.protobuf.Timestamp
+	(ChangeType)(0),                    // 32: muster.v1.ChangeType
 }
 var file_muster_v1_probe_proto_depIdxs = []int32{
-	5,  // 0: muster.v1.Probe.exec:type_name -> muster.v1.ExecAction
-	6,  // 1: muster.v1.Probe.http_get:type_name -> muster.v1.HttpGetAction
-	8,  // 2: muster.v1.Probe.tcp_socket:type_name -> muster.v1.TcpSocketAction
-	9,  // 3: muster.v1.Probe.grpc:type_name -> muster.v1.GrpcAction
-	25, // 4: muster.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
-	25, // 5: muster.v1.Probe.period:type_name -> google.protobuf.Duration
-	25, // 6: muster.v1.Probe.timeout:type_name -> google.protobuf.Duration
-	25, // 7: muster.v1.Probe.termination_grace:type_name -> google.protobuf.Duration
-	10, // 8: muster.v1.HttpGetAction.port:type_name -> muster.v1.PortReference
-	7,  // 9: muster.v1.HttpGetAction.headers:type_name -> muster.v1.HttpHeader
-	10, // 10: muster.v1.TcpSocketAction.port:type_name -> muster.v1.PortReference
-	26, // 11: muster.v1.ProbeState.pod:type_name -> muster.v1.ObjectReference
-	0,  // 12: muster.v1.ProbeState.kind:type_name -> muster.v1.ProbeKind
-	2,  // 13: muster.v1.ProbeState.verdict:type_name -> muster.v1.ProbeResult
-	27, // 14: muster.v1.ProbeState.since:type_name -> google.protobuf.Timestamp
-	13, // 15: muster.v1.ProbeState.last:type_name -> muster.v1.ProbeAttempt
-	25, // 16: muster.v1.ProbeState.period:type_name -> google.protobuf.Duration
-	13, // 17: muster.v1.ProbeState.cause:type_name -> muster.v1.ProbeAttempt
-	13, // 18: muster.v1.ProbeState.recent:type_name -> muster.v1.ProbeAttempt
-	27, // 19: muster.v1.VerdictChange.time:type_name -> google.protobuf.Timestamp
-	0,  // 20: muster.v1.VerdictChange.kind:type_name -> muster.v1.ProbeKind
-	2,  // 21: muster.v1.VerdictChange.verdict:type_name -> muster.v1.ProbeResult
-	3,  // 22: muster.v1.VerdictChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	13, // 23: muster.v1.VerdictChange.cause:type_name -> muster.v1.ProbeAttempt
-	27, // 24: muster.v1.ProbeAttempt.time:type_name -> google.protobuf.Timestamp
-	0,  // 25: muster.v1.ProbeAttempt.kind:type_name -> muster.v1.ProbeKind
-	1,  // 26: muster.v1.ProbeAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	2,  // 27: muster.v1.ProbeAttempt.result:type_name -> muster.v1.ProbeResult
-	25, // 28: muster.v1.ProbeAttempt.duration:type_name -> google.protobuf.Duration
-	25, // 29: muster.v1.ProbeAttempt.cpu:type_name -> google.protobuf.Duration
-	25, // 30: muster.v1.ProbeAttempt.lag:type_name -> google.protobuf.Duration
-	0,  // 31: muster.v1.ProbeFilter.kind:type_name -> muster.v1.ProbeKind
-	2,  // 32: muster.v1.ProbeFilter.verdict:type_name -> muster.v1.ProbeResult
-	14, // 33: muster.v1.ListProbesRequest.filter:type_name -> muster.v1.ProbeFilter
-	11, // 34: muster.v1.ListProbesResponse.probes:type_name -> muster.v1.ProbeState
-	14, // 35: muster.v1.WatchProbesRequest.filter:type_name -> muster.v1.ProbeFilter
-	28, // 36: muster.v1.WatchProbesResponse.type:type_name -> muster.v1.ChangeType
-	11, // 37: muster.v1.WatchProbesResponse.probe:type_name -> muster.v1.ProbeState
-	0,  // 38: muster.v1.ListVerdictChangesRequest.kind:type_name -> muster.v1.ProbeKind
-	12, // 39: muster.v1.ListVerdictChangesResponse.changes:type_name -> muster.v1.VerdictChange
-	0,  // 40: muster.v1.ListProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
-	0,  // 41: muster.v1.WatchProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
-	13, // 42: muster.v1.WatchProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
-	13, // 43: muster.v1.ListProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
-	15, // 44: muster.v1.ProbeService.ListProbes:input_type -> muster.v1.ListProbesRequest
-	17, // 45: muster.v1.ProbeService.WatchProbes:input_type -> muster.v1.WatchProbesRequest
-	19, // 46: muster.v1.ProbeService.ListVerdictChanges:input_type -> muster.v1.ListVerdictChangesRequest
-	21, // 47: muster.v1.ProbeService.ListProbeResults:input_type -> muster.v1.ListProbeResultsRequest
-	22, // 48: muster.v1.ProbeService.WatchProbeResults:input_type -> muster.v1.WatchProbeResultsRequest
-	16, // 49: muster.v1.ProbeService.ListProbes:output_type -> muster.v1.ListProbesResponse
-	18, // 50: muster.v1.ProbeService.WatchProbes:output_type -> muster.v1.WatchProbesResponse
-	20, // 51: muster.v1.ProbeService.ListVerdictChanges:output_type -> muster.v1.ListVerdictChangesResponse
-	24, // 52: muster.v1.ProbeService.ListProbeResults:output_type -> muster.v1.ListProbeResultsResponse
-	23, // 53: muster.v1.ProbeService.WatchProbeResults:output_type -> muster.v1.WatchProbeResultsResponse
-	49, // [49:54] is the sub-list for method output_type
-	44, // [44:49] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	9,  // 0: muster.v1.Probe.exec:type_name -> muster.v1.ExecAction
+	10, // 1: muster.v1.Probe.http_get:type_name -> muster.v1.HttpGetAction
+	12, // 2: muster.v1.Probe.tcp_socket:type_name -> muster.v1.TcpSocketAction
+	13, // 3: muster.v1.Probe.grpc:type_name -> muster.v1.GrpcAction
+	29, // 4: muster.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
+	29, // 5: muster.v1.Probe.period:type_name -> google.protobuf.Duration
+	29, // 6: muster.v1.Probe.timeout:type_name -> google.protobuf.Duration
+	29, // 7: muster.v1.Probe.termination_grace:type_name -> google.protobuf.Duration
+	0,  // 8: muster.v1.HttpGetAction.scheme:type_name -> muster.v1.HttpScheme
+	14, // 9: muster.v1.HttpGetAction.port:type_name -> muster.v1.PortReference
+	11, // 10: muster.v1.HttpGetAction.headers:type_name -> muster.v1.HttpHeader
+	1,  // 11: muster.v1.HttpGetAction.protocol:type_name -> muster.v1.HttpProtocol
+	14, // 12: muster.v1.TcpSocketAction.port:type_name -> muster.v1.PortReference
+	2,  // 13: muster.v1.GrpcAction.mode:type_name -> muster.v1.GrpcMode
+	30, // 14: muster.v1.ProbeState.pod:type_name -> muster.v1.ObjectReference
+	3,  // 15: muster.v1.ProbeState.kind:type_name -> muster.v1.ProbeKind
+	6,  // 16: muster.v1.ProbeState.handler:type_name -> muster.v1.ProbeHandler
+	5,  // 17: muster.v1.ProbeState.verdict:type_name -> muster.v1.ProbeResult
+	31, // 18: muster.v1.ProbeState.since:type_name -> google.protobuf.Timestamp
+	17, // 19: muster.v1.ProbeState.last:type_name -> muster.v1.ProbeAttempt
+	29, // 20: muster.v1.ProbeState.period:type_name -> google.protobuf.Duration
+	17, // 21: muster.v1.ProbeState.cause:type_name -> muster.v1.ProbeAttempt
+	17, // 22: muster.v1.ProbeState.recent:type_name -> muster.v1.ProbeAttempt
+	31, // 23: muster.v1.VerdictChange.time:type_name -> google.protobuf.Timestamp
+	3,  // 24: muster.v1.VerdictChange.kind:type_name -> muster.v1.ProbeKind
+	5,  // 25: muster.v1.VerdictChange.verdict:type_name -> muster.v1.ProbeResult
+	7,  // 26: muster.v1.VerdictChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	17, // 27: muster.v1.VerdictChange.cause:type_name -> muster.v1.ProbeAttempt
+	31, // 28: muster.v1.ProbeAttempt.time:type_name -> google.protobuf.Timestamp
+	3,  // 29: muster.v1.ProbeAttempt.kind:type_name -> muster.v1.ProbeKind
+	4,  // 30: muster.v1.ProbeAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	5,  // 31: muster.v1.ProbeAttempt.result:type_name -> muster.v1.ProbeResult
+	29, // 32: muster.v1.ProbeAttempt.duration:type_name -> google.protobuf.Duration
+	29, // 33: muster.v1.ProbeAttempt.cpu:type_name -> google.protobuf.Duration
+	29, // 34: muster.v1.ProbeAttempt.lag:type_name -> google.protobuf.Duration
+	3,  // 35: muster.v1.ProbeFilter.kind:type_name -> muster.v1.ProbeKind
+	5,  // 36: muster.v1.ProbeFilter.verdict:type_name -> muster.v1.ProbeResult
+	18, // 37: muster.v1.ListProbesRequest.filter:type_name -> muster.v1.ProbeFilter
+	15, // 38: muster.v1.ListProbesResponse.probes:type_name -> muster.v1.ProbeState
+	18, // 39: muster.v1.WatchProbesRequest.filter:type_name -> muster.v1.ProbeFilter
+	32, // 40: muster.v1.WatchProbesResponse.type:type_name -> muster.v1.ChangeType
+	15, // 41: muster.v1.WatchProbesResponse.probe:type_name -> muster.v1.ProbeState
+	3,  // 42: muster.v1.ListVerdictChangesRequest.kind:type_name -> muster.v1.ProbeKind
+	16, // 43: muster.v1.ListVerdictChangesResponse.changes:type_name -> muster.v1.VerdictChange
+	3,  // 44: muster.v1.ListProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
+	3,  // 45: muster.v1.WatchProbeResultsRequest.kind:type_name -> muster.v1.ProbeKind
+	17, // 46: muster.v1.WatchProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
+	17, // 47: muster.v1.ListProbeResultsResponse.results:type_name -> muster.v1.ProbeAttempt
+	19, // 48: muster.v1.ProbeService.ListProbes:input_type -> muster.v1.ListProbesRequest
+	21, // 49: muster.v1.ProbeService.WatchProbes:input_type -> muster.v1.WatchProbesRequest
+	23, // 50: muster.v1.ProbeService.ListVerdictChanges:input_type -> muster.v1.ListVerdictChangesRequest
+	25, // 51: muster.v1.ProbeService.ListProbeResults:input_type -> muster.v1.ListProbeResultsRequest
+	26, // 52: muster.v1.ProbeService.WatchProbeResults:input_type -> muster.v1.WatchProbeResultsRequest
+	20, // 53: muster.v1.ProbeService.ListProbes:output_type -> muster.v1.ListProbesResponse
+	22, // 54: muster.v1.ProbeService.WatchProbes:output_type -> muster.v1.WatchProbesResponse
+	24, // 55: muster.v1.ProbeService.ListVerdictChanges:output_type -> muster.v1.ListVerdictChangesResponse
+	28, // 56: muster.v1.ProbeService.ListProbeResults:output_type -> muster.v1.ListProbeResultsResponse
+	27, // 57: muster.v1.ProbeService.WatchProbeResults:output_type -> muster.v1.WatchProbeResultsResponse
+	53, // [53:58] is the sub-list for method output_type
+	48, // [48:53] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_probe_proto_init() }
@@ -2258,7 +2515,7 @@ func file_muster_v1_probe_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_probe_proto_rawDesc), len(file_muster_v1_probe_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      8,
 			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -23,6 +23,144 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// StopReason is the reason why a pod must stop.
+type StopReason int32
+
+const (
+	// Not set.
+	StopReason_STOP_REASON_UNSPECIFIED StopReason = 0
+	// The pod was evicted, for example by a drain of its node.
+	StopReason_STOP_REASON_DRAIN StopReason = 1
+	// A user requested a move.
+	StopReason_STOP_REASON_MOVE StopReason = 2
+	// The pod does not tolerate a taint of its node.
+	StopReason_STOP_REASON_TAINT StopReason = 3
+	// The node shuts down.
+	StopReason_STOP_REASON_SHUTDOWN StopReason = 4
+	// The pod cannot start on its node.
+	StopReason_STOP_REASON_CANNOT_START StopReason = 5
+)
+
+// Enum value maps for StopReason.
+var (
+	StopReason_name = map[int32]string{
+		0: "STOP_REASON_UNSPECIFIED",
+		1: "STOP_REASON_DRAIN",
+		2: "STOP_REASON_MOVE",
+		3: "STOP_REASON_TAINT",
+		4: "STOP_REASON_SHUTDOWN",
+		5: "STOP_REASON_CANNOT_START",
+	}
+	StopReason_value = map[string]int32{
+		"STOP_REASON_UNSPECIFIED":  0,
+		"STOP_REASON_DRAIN":        1,
+		"STOP_REASON_MOVE":         2,
+		"STOP_REASON_TAINT":        3,
+		"STOP_REASON_SHUTDOWN":     4,
+		"STOP_REASON_CANNOT_START": 5,
+	}
+)
+
+func (x StopReason) Enum() *StopReason {
+	p := new(StopReason)
+	*p = x
+	return p
+}
+
+func (x StopReason) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (StopReason) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_records_proto_enumTypes[0].Descriptor()
+}
+
+func (StopReason) Type() protoreflect.EnumType {
+	return &file_muster_v1_records_proto_enumTypes[0]
+}
+
+func (x StopReason) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use StopReason.Descriptor instead.
+func (StopReason) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_records_proto_rawDescGZIP(), []int{0}
+}
+
+// FailoverCause is the node verdict or the action that triggered a move.
+type FailoverCause int32
+
+const (
+	// Not set.
+	FailoverCause_FAILOVER_CAUSE_UNSPECIFIED FailoverCause = 0
+	// The node was lost.
+	FailoverCause_FAILOVER_CAUSE_LOST FailoverCause = 1
+	// The agent was down for longer than --agent-grace.
+	FailoverCause_FAILOVER_CAUSE_AGENT_DOWN FailoverCause = 2
+	// The pod was evicted, for example by a drain of its node.
+	FailoverCause_FAILOVER_CAUSE_DRAIN FailoverCause = 3
+	// A user requested the move.
+	FailoverCause_FAILOVER_CAUSE_MOVE FailoverCause = 4
+	// The pod does not tolerate a taint of its node.
+	FailoverCause_FAILOVER_CAUSE_TAINT FailoverCause = 5
+	// The node shut down.
+	FailoverCause_FAILOVER_CAUSE_SHUTDOWN FailoverCause = 6
+	// The pod could not start on its node.
+	FailoverCause_FAILOVER_CAUSE_CANNOT_START FailoverCause = 7
+)
+
+// Enum value maps for FailoverCause.
+var (
+	FailoverCause_name = map[int32]string{
+		0: "FAILOVER_CAUSE_UNSPECIFIED",
+		1: "FAILOVER_CAUSE_LOST",
+		2: "FAILOVER_CAUSE_AGENT_DOWN",
+		3: "FAILOVER_CAUSE_DRAIN",
+		4: "FAILOVER_CAUSE_MOVE",
+		5: "FAILOVER_CAUSE_TAINT",
+		6: "FAILOVER_CAUSE_SHUTDOWN",
+		7: "FAILOVER_CAUSE_CANNOT_START",
+	}
+	FailoverCause_value = map[string]int32{
+		"FAILOVER_CAUSE_UNSPECIFIED":  0,
+		"FAILOVER_CAUSE_LOST":         1,
+		"FAILOVER_CAUSE_AGENT_DOWN":   2,
+		"FAILOVER_CAUSE_DRAIN":        3,
+		"FAILOVER_CAUSE_MOVE":         4,
+		"FAILOVER_CAUSE_TAINT":        5,
+		"FAILOVER_CAUSE_SHUTDOWN":     6,
+		"FAILOVER_CAUSE_CANNOT_START": 7,
+	}
+)
+
+func (x FailoverCause) Enum() *FailoverCause {
+	p := new(FailoverCause)
+	*p = x
+	return p
+}
+
+func (x FailoverCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FailoverCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_records_proto_enumTypes[1].Descriptor()
+}
+
+func (FailoverCause) Type() protoreflect.EnumType {
+	return &file_muster_v1_records_proto_enumTypes[1]
+}
+
+func (x FailoverCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FailoverCause.Descriptor instead.
+func (FailoverCause) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_records_proto_rawDescGZIP(), []int{1}
+}
+
 // Binding is the record that assigns a pod to a node. Its epoch is the store revision at which it was written.
 type Binding struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -119,8 +257,8 @@ type Stop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Why the pod must stop, such as "delete", "drain", "move", "taint", "shutdown" or "cannot-start".
-	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Why the pod must stop.
+	Reason        StopReason `protobuf:"varint,3,opt,name=reason,proto3,enum=muster.v1.StopReason" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -162,11 +300,11 @@ func (x *Stop) GetEpoch() int64 {
 	return 0
 }
 
-func (x *Stop) GetReason() string {
+func (x *Stop) GetReason() StopReason {
 	if x != nil {
 		return x.Reason
 	}
-	return ""
+	return StopReason_STOP_REASON_UNSPECIFIED
 }
 
 // ReportedStatus is the status that an agent reported for one binding of a pod.
@@ -440,8 +578,8 @@ type Failover struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The failover's unique ID.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The node verdict or action that triggered the move, such as "Lost", "AgentDown", "drain", "move", "taint" or "shutdown".
-	Cause string `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
+	// What triggered the move.
+	Cause FailoverCause `protobuf:"varint,12,opt,name=cause,proto3,enum=muster.v1.FailoverCause" json:"cause,omitempty"`
 	// The failover class of the old binding.
 	Class FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`
 	// The pod's namespace.
@@ -501,11 +639,11 @@ func (x *Failover) GetId() string {
 	return ""
 }
 
-func (x *Failover) GetCause() string {
+func (x *Failover) GetCause() FailoverCause {
 	if x != nil {
 		return x.Cause
 	}
-	return ""
+	return FailoverCause_FAILOVER_CAUSE_UNSPECIFIED
 }
 
 func (x *Failover) GetClass() FailoverClass {
@@ -676,17 +814,17 @@ var File_muster_v1_records_proto protoreflect.FileDescriptor
 
 const file_muster_v1_records_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"\xab\x01\n" +
+	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"\xab\x01\n" +
 	"\aBinding\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12.\n" +
 	"\x05class\x18\x03 \x01(\x0e2\x18.muster.v1.FailoverClassR\x05class\x12\x14\n" +
 	"\x05cause\x18\x04 \x01(\tR\x05cause\x12\x1e\n" +
 	"\vdata_dir_id\x18\x05 \x01(\tR\tdataDirId\x12\x14\n" +
-	"\x05owner\x18\x06 \x01(\tR\x05owner\"4\n" +
+	"\x05owner\x18\x06 \x01(\tR\x05owner\"K\n" +
 	"\x04Stop\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x03R\x05epoch\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x80\x01\n" +
+	"\x05epoch\x18\x01 \x01(\x03R\x05epoch\x12-\n" +
+	"\x06reason\x18\x03 \x01(\x0e2\x15.muster.v1.StopReasonR\x06reason\"\x80\x01\n" +
 	"\x0eReportedStatus\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12\x18\n" +
@@ -701,10 +839,10 @@ const file_muster_v1_records_proto_rawDesc = "" +
 	"\vNodeNetwork\x12\x19\n" +
 	"\bpod_cidr\x18\x01 \x01(\tR\apodCidr\"\x1a\n" +
 	"\x04Blob\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"\xbf\x02\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\xd9\x02\n" +
 	"\bFailover\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05cause\x18\x02 \x01(\tR\x05cause\x12.\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
+	"\x05cause\x18\f \x01(\x0e2\x18.muster.v1.FailoverCauseR\x05cause\x12.\n" +
 	"\x05class\x18\x03 \x01(\x0e2\x18.muster.v1.FailoverClassR\x05class\x12\x1c\n" +
 	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12\x10\n" +
 	"\x03pod\x18\x05 \x01(\tR\x03pod\x12\x10\n" +
@@ -722,7 +860,24 @@ const file_muster_v1_records_proto_rawDesc = "" +
 	"\x05place\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05place\x123\n" +
 	"\adeliver\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\adeliver\x12/\n" +
 	"\x05start\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x05start\x12/\n" +
-	"\x05ready\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05readyB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
+	"\x05ready\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05ready*\xb7\x01\n" +
+	"\n" +
+	"StopReason\x12\x1b\n" +
+	"\x17STOP_REASON_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11STOP_REASON_DRAIN\x10\x01\x12\x14\n" +
+	"\x10STOP_REASON_MOVE\x10\x02\x12\x15\n" +
+	"\x11STOP_REASON_TAINT\x10\x03\x12\x18\n" +
+	"\x14STOP_REASON_SHUTDOWN\x10\x04\x12.\n" +
+	"\x18STOP_REASON_CANNOT_START\x10\x05\x1a\x10\x82\xb5\x18\fcannot-start*\x9d\x02\n" +
+	"\rFailoverCause\x12\x1e\n" +
+	"\x1aFAILOVER_CAUSE_UNSPECIFIED\x10\x00\x12!\n" +
+	"\x13FAILOVER_CAUSE_LOST\x10\x01\x1a\b\x82\xb5\x18\x04Lost\x12,\n" +
+	"\x19FAILOVER_CAUSE_AGENT_DOWN\x10\x02\x1a\r\x82\xb5\x18\tAgentDown\x12\x18\n" +
+	"\x14FAILOVER_CAUSE_DRAIN\x10\x03\x12\x17\n" +
+	"\x13FAILOVER_CAUSE_MOVE\x10\x04\x12\x18\n" +
+	"\x14FAILOVER_CAUSE_TAINT\x10\x05\x12\x1b\n" +
+	"\x17FAILOVER_CAUSE_SHUTDOWN\x10\x06\x121\n" +
+	"\x1bFAILOVER_CAUSE_CANNOT_START\x10\a\x1a\x10\x82\xb5\x18\fcannot-startB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
 	file_muster_v1_records_proto_rawDescOnce sync.Once
@@ -736,42 +891,47 @@ func file_muster_v1_records_proto_rawDescGZIP() []byte {
 	return file_muster_v1_records_proto_rawDescData
 }
 
+var file_muster_v1_records_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_muster_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_muster_v1_records_proto_goTypes = []any{
-	(*Binding)(nil),               // 0: muster.v1.Binding
-	(*Stop)(nil),                  // 1: muster.v1.Stop
-	(*ReportedStatus)(nil),        // 2: muster.v1.ReportedStatus
-	(*ProbeRecord)(nil),           // 3: muster.v1.ProbeRecord
-	(*Leadership)(nil),            // 4: muster.v1.Leadership
-	(*NodeNetwork)(nil),           // 5: muster.v1.NodeNetwork
-	(*Blob)(nil),                  // 6: muster.v1.Blob
-	(*Failover)(nil),              // 7: muster.v1.Failover
-	(*FailoverPhases)(nil),        // 8: muster.v1.FailoverPhases
-	(FailoverClass)(0),            // 9: muster.v1.FailoverClass
-	(*PodStatus)(nil),             // 10: muster.v1.PodStatus
-	(*VerdictChange)(nil),         // 11: muster.v1.VerdictChange
-	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 13: google.protobuf.Duration
+	(StopReason)(0),               // 0: muster.v1.StopReason
+	(FailoverCause)(0),            // 1: muster.v1.FailoverCause
+	(*Binding)(nil),               // 2: muster.v1.Binding
+	(*Stop)(nil),                  // 3: muster.v1.Stop
+	(*ReportedStatus)(nil),        // 4: muster.v1.ReportedStatus
+	(*ProbeRecord)(nil),           // 5: muster.v1.ProbeRecord
+	(*Leadership)(nil),            // 6: muster.v1.Leadership
+	(*NodeNetwork)(nil),           // 7: muster.v1.NodeNetwork
+	(*Blob)(nil),                  // 8: muster.v1.Blob
+	(*Failover)(nil),              // 9: muster.v1.Failover
+	(*FailoverPhases)(nil),        // 10: muster.v1.FailoverPhases
+	(FailoverClass)(0),            // 11: muster.v1.FailoverClass
+	(*PodStatus)(nil),             // 12: muster.v1.PodStatus
+	(*VerdictChange)(nil),         // 13: muster.v1.VerdictChange
+	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
 }
 var file_muster_v1_records_proto_depIdxs = []int32{
-	9,  // 0: muster.v1.Binding.class:type_name -> muster.v1.FailoverClass
-	10, // 1: muster.v1.ReportedStatus.status:type_name -> muster.v1.PodStatus
-	11, // 2: muster.v1.ProbeRecord.changes:type_name -> muster.v1.VerdictChange
-	9,  // 3: muster.v1.Failover.class:type_name -> muster.v1.FailoverClass
-	12, // 4: muster.v1.Failover.time:type_name -> google.protobuf.Timestamp
-	8,  // 5: muster.v1.Failover.phases:type_name -> muster.v1.FailoverPhases
-	13, // 6: muster.v1.FailoverPhases.detect:type_name -> google.protobuf.Duration
-	13, // 7: muster.v1.FailoverPhases.confirm:type_name -> google.protobuf.Duration
-	13, // 8: muster.v1.FailoverPhases.fence:type_name -> google.protobuf.Duration
-	13, // 9: muster.v1.FailoverPhases.place:type_name -> google.protobuf.Duration
-	13, // 10: muster.v1.FailoverPhases.deliver:type_name -> google.protobuf.Duration
-	13, // 11: muster.v1.FailoverPhases.start:type_name -> google.protobuf.Duration
-	13, // 12: muster.v1.FailoverPhases.ready:type_name -> google.protobuf.Duration
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	11, // 0: muster.v1.Binding.class:type_name -> muster.v1.FailoverClass
+	0,  // 1: muster.v1.Stop.reason:type_name -> muster.v1.StopReason
+	12, // 2: muster.v1.ReportedStatus.status:type_name -> muster.v1.PodStatus
+	13, // 3: muster.v1.ProbeRecord.changes:type_name -> muster.v1.VerdictChange
+	1,  // 4: muster.v1.Failover.cause:type_name -> muster.v1.FailoverCause
+	11, // 5: muster.v1.Failover.class:type_name -> muster.v1.FailoverClass
+	14, // 6: muster.v1.Failover.time:type_name -> google.protobuf.Timestamp
+	10, // 7: muster.v1.Failover.phases:type_name -> muster.v1.FailoverPhases
+	15, // 8: muster.v1.FailoverPhases.detect:type_name -> google.protobuf.Duration
+	15, // 9: muster.v1.FailoverPhases.confirm:type_name -> google.protobuf.Duration
+	15, // 10: muster.v1.FailoverPhases.fence:type_name -> google.protobuf.Duration
+	15, // 11: muster.v1.FailoverPhases.place:type_name -> google.protobuf.Duration
+	15, // 12: muster.v1.FailoverPhases.deliver:type_name -> google.protobuf.Duration
+	15, // 13: muster.v1.FailoverPhases.start:type_name -> google.protobuf.Duration
+	15, // 14: muster.v1.FailoverPhases.ready:type_name -> google.protobuf.Duration
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_records_proto_init() }
@@ -779,6 +939,7 @@ func file_muster_v1_records_proto_init() {
 	if File_muster_v1_records_proto != nil {
 		return
 	}
+	file_muster_v1_meta_proto_init()
 	file_muster_v1_pod_proto_init()
 	file_muster_v1_probe_proto_init()
 	type x struct{}
@@ -786,13 +947,14 @@ func file_muster_v1_records_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_records_proto_rawDesc), len(file_muster_v1_records_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      2,
 			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_muster_v1_records_proto_goTypes,
 		DependencyIndexes: file_muster_v1_records_proto_depIdxs,
+		EnumInfos:         file_muster_v1_records_proto_enumTypes,
 		MessageInfos:      file_muster_v1_records_proto_msgTypes,
 	}.Build()
 	File_muster_v1_records_proto = out.File

@@ -21,6 +21,173 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// ServiceType defines how clients reach a Service.
+type ServiceType int32
+
+const (
+	// Selects the default, CLUSTER_IP.
+	ServiceType_SERVICE_TYPE_UNSPECIFIED ServiceType = 0
+	// The Service has a virtual address, unless it is headless.
+	ServiceType_SERVICE_TYPE_CLUSTER_IP ServiceType = 1
+	// Like CLUSTER_IP, and each port is also open on every node.
+	ServiceType_SERVICE_TYPE_NODE_PORT ServiceType = 2
+	// Works as NODE_PORT.
+	ServiceType_SERVICE_TYPE_LOAD_BALANCER ServiceType = 3
+	// The Service is a DNS alias for external_name.
+	ServiceType_SERVICE_TYPE_EXTERNAL_NAME ServiceType = 4
+)
+
+// Enum value maps for ServiceType.
+var (
+	ServiceType_name = map[int32]string{
+		0: "SERVICE_TYPE_UNSPECIFIED",
+		1: "SERVICE_TYPE_CLUSTER_IP",
+		2: "SERVICE_TYPE_NODE_PORT",
+		3: "SERVICE_TYPE_LOAD_BALANCER",
+		4: "SERVICE_TYPE_EXTERNAL_NAME",
+	}
+	ServiceType_value = map[string]int32{
+		"SERVICE_TYPE_UNSPECIFIED":   0,
+		"SERVICE_TYPE_CLUSTER_IP":    1,
+		"SERVICE_TYPE_NODE_PORT":     2,
+		"SERVICE_TYPE_LOAD_BALANCER": 3,
+		"SERVICE_TYPE_EXTERNAL_NAME": 4,
+	}
+)
+
+func (x ServiceType) Enum() *ServiceType {
+	p := new(ServiceType)
+	*p = x
+	return p
+}
+
+func (x ServiceType) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ServiceType) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_service_proto_enumTypes[0].Descriptor()
+}
+
+func (ServiceType) Type() protoreflect.EnumType {
+	return &file_muster_v1_service_proto_enumTypes[0]
+}
+
+func (x ServiceType) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ServiceType.Descriptor instead.
+func (ServiceType) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_service_proto_rawDescGZIP(), []int{0}
+}
+
+// SessionAffinity defines whether the connections of a client go to the same endpoint.
+type SessionAffinity int32
+
+const (
+	// Selects the default, NONE.
+	SessionAffinity_SESSION_AFFINITY_UNSPECIFIED SessionAffinity = 0
+	// Each connection may go to any endpoint.
+	SessionAffinity_SESSION_AFFINITY_NONE SessionAffinity = 1
+	// Connections from one address go to the same endpoint.
+	SessionAffinity_SESSION_AFFINITY_CLIENT_IP SessionAffinity = 2
+)
+
+// Enum value maps for SessionAffinity.
+var (
+	SessionAffinity_name = map[int32]string{
+		0: "SESSION_AFFINITY_UNSPECIFIED",
+		1: "SESSION_AFFINITY_NONE",
+		2: "SESSION_AFFINITY_CLIENT_IP",
+	}
+	SessionAffinity_value = map[string]int32{
+		"SESSION_AFFINITY_UNSPECIFIED": 0,
+		"SESSION_AFFINITY_NONE":        1,
+		"SESSION_AFFINITY_CLIENT_IP":   2,
+	}
+)
+
+func (x SessionAffinity) Enum() *SessionAffinity {
+	p := new(SessionAffinity)
+	*p = x
+	return p
+}
+
+func (x SessionAffinity) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SessionAffinity) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_service_proto_enumTypes[1].Descriptor()
+}
+
+func (SessionAffinity) Type() protoreflect.EnumType {
+	return &file_muster_v1_service_proto_enumTypes[1]
+}
+
+func (x SessionAffinity) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SessionAffinity.Descriptor instead.
+func (SessionAffinity) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_service_proto_rawDescGZIP(), []int{1}
+}
+
+// TrafficPolicy defines which endpoints receive the traffic of a Service.
+type TrafficPolicy int32
+
+const (
+	// Selects the default, CLUSTER.
+	TrafficPolicy_TRAFFIC_POLICY_UNSPECIFIED TrafficPolicy = 0
+	// Endpoints on all nodes.
+	TrafficPolicy_TRAFFIC_POLICY_CLUSTER TrafficPolicy = 1
+	// Only endpoints on the node that receives the traffic.
+	TrafficPolicy_TRAFFIC_POLICY_LOCAL TrafficPolicy = 2
+)
+
+// Enum value maps for TrafficPolicy.
+var (
+	TrafficPolicy_name = map[int32]string{
+		0: "TRAFFIC_POLICY_UNSPECIFIED",
+		1: "TRAFFIC_POLICY_CLUSTER",
+		2: "TRAFFIC_POLICY_LOCAL",
+	}
+	TrafficPolicy_value = map[string]int32{
+		"TRAFFIC_POLICY_UNSPECIFIED": 0,
+		"TRAFFIC_POLICY_CLUSTER":     1,
+		"TRAFFIC_POLICY_LOCAL":       2,
+	}
+)
+
+func (x TrafficPolicy) Enum() *TrafficPolicy {
+	p := new(TrafficPolicy)
+	*p = x
+	return p
+}
+
+func (x TrafficPolicy) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (TrafficPolicy) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_service_proto_enumTypes[2].Descriptor()
+}
+
+func (TrafficPolicy) Type() protoreflect.EnumType {
+	return &file_muster_v1_service_proto_enumTypes[2]
+}
+
+func (x TrafficPolicy) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use TrafficPolicy.Descriptor instead.
+func (TrafficPolicy) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_service_proto_rawDescGZIP(), []int{2}
+}
+
 // Service provides a DNS name and a virtual address for a set of ready pods.
 type Service struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -81,27 +248,27 @@ type ServiceSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects pods by label. If it is empty, users write the endpoints themselves.
 	Selector map[string]string `protobuf:"bytes,1,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Up to 100 ports. At least one is required unless cluster_ip is "None" or type is "ExternalName".
+	// Up to 100 ports. At least one is required unless cluster_ip is "None" or type is EXTERNAL_NAME.
 	Ports []*ServicePort `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The virtual IPv4 address, or "None" for a headless Service. If it is empty, a new Service is allocated an address
-	// and an existing Service keeps its address. It is immutable, unless the type changes to or from "ExternalName".
+	// and an existing Service keeps its address. It is immutable, unless the type changes to or from EXTERNAL_NAME.
 	ClusterIp string `protobuf:"bytes,3,opt,name=cluster_ip,json=clusterIp,proto3" json:"cluster_ip,omitempty"`
 	// If true, unready and terminating pods count as ready endpoints.
 	PublishNotReadyAddresses bool `protobuf:"varint,4,opt,name=publish_not_ready_addresses,json=publishNotReadyAddresses,proto3" json:"publish_not_ready_addresses,omitempty"`
-	// "ClusterIP" (default), "NodePort", "LoadBalancer" (works as NodePort) or "ExternalName".
-	Type string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
+	// How clients reach the Service.
+	Type ServiceType `protobuf:"varint,11,opt,name=type,proto3,enum=muster.v1.ServiceType" json:"type,omitempty"`
 	// The host name that an ExternalName Service is an alias for.
 	ExternalName string `protobuf:"bytes,6,opt,name=external_name,json=externalName,proto3" json:"external_name,omitempty"`
-	// "None" (default) or "ClientIP".
-	SessionAffinity string `protobuf:"bytes,7,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"`
+	// Whether the connections of a client go to the same endpoint.
+	SessionAffinity SessionAffinity `protobuf:"varint,12,opt,name=session_affinity,json=sessionAffinity,proto3,enum=muster.v1.SessionAffinity" json:"session_affinity,omitempty"`
 	// How long an idle client stays assigned to the same endpoint, in seconds. It applies if session_affinity is
-	// "ClientIP". The range is 1 to 86400, and the default is 10800.
+	// CLIENT_IP. The range is 1 to 86400, and the default is 10800.
 	SessionAffinitySeconds int32 `protobuf:"varint,8,opt,name=session_affinity_seconds,json=sessionAffinitySeconds,proto3" json:"session_affinity_seconds,omitempty"`
-	// "Cluster" (default) or "Local". With "Local", the cluster IP forwards only to endpoints on the client's node.
-	InternalTrafficPolicy string `protobuf:"bytes,9,opt,name=internal_traffic_policy,json=internalTrafficPolicy,proto3" json:"internal_traffic_policy,omitempty"`
-	// "Cluster" or "Local". The default is "Cluster" if the Service has node ports. With "Local", a node port forwards
-	// only to endpoints on the same node, and preserves the client's address.
-	ExternalTrafficPolicy string `protobuf:"bytes,10,opt,name=external_traffic_policy,json=externalTrafficPolicy,proto3" json:"external_traffic_policy,omitempty"`
+	// With LOCAL, the cluster IP forwards only to endpoints on the client's node.
+	InternalTrafficPolicy TrafficPolicy `protobuf:"varint,13,opt,name=internal_traffic_policy,json=internalTrafficPolicy,proto3,enum=muster.v1.TrafficPolicy" json:"internal_traffic_policy,omitempty"`
+	// With LOCAL, a node port forwards only to endpoints on the same node, and preserves the client's address. It may be set only if the
+	// Service has node ports.
+	ExternalTrafficPolicy TrafficPolicy `protobuf:"varint,14,opt,name=external_traffic_policy,json=externalTrafficPolicy,proto3,enum=muster.v1.TrafficPolicy" json:"external_traffic_policy,omitempty"`
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -164,11 +331,11 @@ func (x *ServiceSpec) GetPublishNotReadyAddresses() bool {
 	return false
 }
 
-func (x *ServiceSpec) GetType() string {
+func (x *ServiceSpec) GetType() ServiceType {
 	if x != nil {
 		return x.Type
 	}
-	return ""
+	return ServiceType_SERVICE_TYPE_UNSPECIFIED
 }
 
 func (x *ServiceSpec) GetExternalName() string {
@@ -178,11 +345,11 @@ func (x *ServiceSpec) GetExternalName() string {
 	return ""
 }
 
-func (x *ServiceSpec) GetSessionAffinity() string {
+func (x *ServiceSpec) GetSessionAffinity() SessionAffinity {
 	if x != nil {
 		return x.SessionAffinity
 	}
-	return ""
+	return SessionAffinity_SESSION_AFFINITY_UNSPECIFIED
 }
 
 func (x *ServiceSpec) GetSessionAffinitySeconds() int32 {
@@ -192,18 +359,18 @@ func (x *ServiceSpec) GetSessionAffinitySeconds() int32 {
 	return 0
 }
 
-func (x *ServiceSpec) GetInternalTrafficPolicy() string {
+func (x *ServiceSpec) GetInternalTrafficPolicy() TrafficPolicy {
 	if x != nil {
 		return x.InternalTrafficPolicy
 	}
-	return ""
+	return TrafficPolicy_TRAFFIC_POLICY_UNSPECIFIED
 }
 
-func (x *ServiceSpec) GetExternalTrafficPolicy() string {
+func (x *ServiceSpec) GetExternalTrafficPolicy() TrafficPolicy {
 	if x != nil {
 		return x.ExternalTrafficPolicy
 	}
-	return ""
+	return TrafficPolicy_TRAFFIC_POLICY_UNSPECIFIED
 }
 
 // ServicePort is a port of a Service.
@@ -211,8 +378,8 @@ type ServicePort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A DNS-1123 label that is unique in the Service. It may be empty if the Service has only one port.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// "TCP" (default) or "UDP".
-	Protocol string `protobuf:"bytes,2,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The transport protocol.
+	Protocol Protocol `protobuf:"varint,6,opt,name=protocol,proto3,enum=muster.v1.Protocol" json:"protocol,omitempty"`
 	// The port number, from 1 to 65535.
 	Port int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
 	// The port on the pods, by number or name. The default is the value of the field "port".
@@ -261,11 +428,11 @@ func (x *ServicePort) GetName() string {
 	return ""
 }
 
-func (x *ServicePort) GetProtocol() string {
+func (x *ServicePort) GetProtocol() Protocol {
 	if x != nil {
 		return x.Protocol
 	}
-	return ""
+	return Protocol_PROTOCOL_UNSPECIFIED
 }
 
 func (x *ServicePort) GetPort() int32 {
@@ -449,8 +616,8 @@ type EndpointPort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the port in the Service. It may be empty.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// "TCP" or "UDP".
-	Protocol string `protobuf:"bytes,2,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The transport protocol.
+	Protocol Protocol `protobuf:"varint,4,opt,name=protocol,proto3,enum=muster.v1.Protocol" json:"protocol,omitempty"`
 	// The pod's port.
 	Port          int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -494,11 +661,11 @@ func (x *EndpointPort) GetName() string {
 	return ""
 }
 
-func (x *EndpointPort) GetProtocol() string {
+func (x *EndpointPort) GetProtocol() Protocol {
 	if x != nil {
 		return x.Protocol
 	}
-	return ""
+	return Protocol_PROTOCOL_UNSPECIFIED
 }
 
 func (x *EndpointPort) GetPort() int32 {
@@ -1859,29 +2026,28 @@ var File_muster_v1_service_proto protoreflect.FileDescriptor
 
 const file_muster_v1_service_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/service.proto\x12\tmuster.v1\x1a\x14muster/v1/meta.proto\x1a\x15muster/v1/probe.proto\"`\n" +
+	"\x17muster/v1/service.proto\x12\tmuster.v1\x1a\x14muster/v1/meta.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"`\n" +
 	"\aService\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12*\n" +
-	"\x04spec\x18\x02 \x01(\v2\x16.muster.v1.ServiceSpecR\x04spec\"\xa6\x04\n" +
+	"\x04spec\x18\x02 \x01(\v2\x16.muster.v1.ServiceSpecR\x04spec\"\x8e\x05\n" +
 	"\vServiceSpec\x12@\n" +
 	"\bselector\x18\x01 \x03(\v2$.muster.v1.ServiceSpec.SelectorEntryR\bselector\x12,\n" +
 	"\x05ports\x18\x02 \x03(\v2\x16.muster.v1.ServicePortR\x05ports\x12\x1d\n" +
 	"\n" +
 	"cluster_ip\x18\x03 \x01(\tR\tclusterIp\x12=\n" +
-	"\x1bpublish_not_ready_addresses\x18\x04 \x01(\bR\x18publishNotReadyAddresses\x12\x12\n" +
-	"\x04type\x18\x05 \x01(\tR\x04type\x12#\n" +
-	"\rexternal_name\x18\x06 \x01(\tR\fexternalName\x12)\n" +
-	"\x10session_affinity\x18\a \x01(\tR\x0fsessionAffinity\x128\n" +
-	"\x18session_affinity_seconds\x18\b \x01(\x05R\x16sessionAffinitySeconds\x126\n" +
-	"\x17internal_traffic_policy\x18\t \x01(\tR\x15internalTrafficPolicy\x126\n" +
-	"\x17external_traffic_policy\x18\n" +
-	" \x01(\tR\x15externalTrafficPolicy\x1a;\n" +
+	"\x1bpublish_not_ready_addresses\x18\x04 \x01(\bR\x18publishNotReadyAddresses\x12*\n" +
+	"\x04type\x18\v \x01(\x0e2\x16.muster.v1.ServiceTypeR\x04type\x12#\n" +
+	"\rexternal_name\x18\x06 \x01(\tR\fexternalName\x12E\n" +
+	"\x10session_affinity\x18\f \x01(\x0e2\x1a.muster.v1.SessionAffinityR\x0fsessionAffinity\x128\n" +
+	"\x18session_affinity_seconds\x18\b \x01(\x05R\x16sessionAffinitySeconds\x12P\n" +
+	"\x17internal_traffic_policy\x18\r \x01(\x0e2\x18.muster.v1.TrafficPolicyR\x15internalTrafficPolicy\x12P\n" +
+	"\x17external_traffic_policy\x18\x0e \x01(\x0e2\x18.muster.v1.TrafficPolicyR\x15externalTrafficPolicy\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbe\x01\n" +
 	"\vServicePort\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
+	"\bprotocol\x18\x06 \x01(\x0e2\x13.muster.v1.ProtocolR\bprotocol\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\x05R\x04port\x129\n" +
 	"\vtarget_port\x18\x04 \x01(\v2\x18.muster.v1.PortReferenceR\n" +
 	"targetPort\x12\x1b\n" +
@@ -1896,10 +2062,10 @@ const file_muster_v1_service_proto_rawDesc = "" +
 	"\apod_uid\x18\x04 \x01(\tR\x06podUid\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x12\x1a\n" +
 	"\bhostname\x18\x06 \x01(\tR\bhostname\x12-\n" +
-	"\x05ports\x18\a \x03(\v2\x17.muster.v1.EndpointPortR\x05ports\"R\n" +
+	"\x05ports\x18\a \x03(\v2\x17.muster.v1.EndpointPortR\x05ports\"g\n" +
 	"\fEndpointPort\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
+	"\bprotocol\x18\x04 \x01(\x0e2\x13.muster.v1.ProtocolR\bprotocol\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\x05R\x04port\"h\n" +
 	"\rServiceFilter\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
@@ -1980,7 +2146,21 @@ const file_muster_v1_service_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\"M\n" +
 	"\x17DeleteEndpointsResponse\x122\n" +
-	"\tendpoints\x18\x01 \x01(\v2\x14.muster.v1.EndpointsR\tendpoints2\xfe\x03\n" +
+	"\tendpoints\x18\x01 \x01(\v2\x14.muster.v1.EndpointsR\tendpoints*\xe5\x01\n" +
+	"\vServiceType\x12\x1c\n" +
+	"\x18SERVICE_TYPE_UNSPECIFIED\x10\x00\x12*\n" +
+	"\x17SERVICE_TYPE_CLUSTER_IP\x10\x01\x1a\r\x82\xb5\x18\tClusterIP\x12(\n" +
+	"\x16SERVICE_TYPE_NODE_PORT\x10\x02\x1a\f\x82\xb5\x18\bNodePort\x120\n" +
+	"\x1aSERVICE_TYPE_LOAD_BALANCER\x10\x03\x1a\x10\x82\xb5\x18\fLoadBalancer\x120\n" +
+	"\x1aSERVICE_TYPE_EXTERNAL_NAME\x10\x04\x1a\x10\x82\xb5\x18\fExternalName*\x86\x01\n" +
+	"\x0fSessionAffinity\x12 \n" +
+	"\x1cSESSION_AFFINITY_UNSPECIFIED\x10\x00\x12#\n" +
+	"\x15SESSION_AFFINITY_NONE\x10\x01\x1a\b\x82\xb5\x18\x04None\x12,\n" +
+	"\x1aSESSION_AFFINITY_CLIENT_IP\x10\x02\x1a\f\x82\xb5\x18\bClientIP*}\n" +
+	"\rTrafficPolicy\x12\x1e\n" +
+	"\x1aTRAFFIC_POLICY_UNSPECIFIED\x10\x00\x12'\n" +
+	"\x16TRAFFIC_POLICY_CLUSTER\x10\x01\x1a\v\x82\xb5\x18\aCluster\x12#\n" +
+	"\x14TRAFFIC_POLICY_LOCAL\x10\x02\x1a\t\x82\xb5\x18\x05Local2\xfe\x03\n" +
 	"\x0eServiceService\x12I\n" +
 	"\n" +
 	"GetService\x12\x1c.muster.v1.GetServiceRequest\x1a\x1d.muster.v1.GetServiceResponse\x12O\n" +
@@ -2008,101 +2188,112 @@ func file_muster_v1_service_proto_rawDescGZIP() []byte {
 	return file_muster_v1_service_proto_rawDescData
 }
 
+var file_muster_v1_service_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_muster_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_muster_v1_service_proto_goTypes = []any{
-	(*Service)(nil),                 // 0: muster.v1.Service
-	(*ServiceSpec)(nil),             // 1: muster.v1.ServiceSpec
-	(*ServicePort)(nil),             // 2: muster.v1.ServicePort
-	(*Endpoints)(nil),               // 3: muster.v1.Endpoints
-	(*Endpoint)(nil),                // 4: muster.v1.Endpoint
-	(*EndpointPort)(nil),            // 5: muster.v1.EndpointPort
-	(*ServiceFilter)(nil),           // 6: muster.v1.ServiceFilter
-	(*GetServiceRequest)(nil),       // 7: muster.v1.GetServiceRequest
-	(*GetServiceResponse)(nil),      // 8: muster.v1.GetServiceResponse
-	(*ListServicesRequest)(nil),     // 9: muster.v1.ListServicesRequest
-	(*ListServicesResponse)(nil),    // 10: muster.v1.ListServicesResponse
-	(*WatchServicesRequest)(nil),    // 11: muster.v1.WatchServicesRequest
-	(*WatchServicesResponse)(nil),   // 12: muster.v1.WatchServicesResponse
-	(*CreateServiceRequest)(nil),    // 13: muster.v1.CreateServiceRequest
-	(*CreateServiceResponse)(nil),   // 14: muster.v1.CreateServiceResponse
-	(*UpdateServiceRequest)(nil),    // 15: muster.v1.UpdateServiceRequest
-	(*UpdateServiceResponse)(nil),   // 16: muster.v1.UpdateServiceResponse
-	(*DeleteServiceRequest)(nil),    // 17: muster.v1.DeleteServiceRequest
-	(*DeleteServiceResponse)(nil),   // 18: muster.v1.DeleteServiceResponse
-	(*GetEndpointsRequest)(nil),     // 19: muster.v1.GetEndpointsRequest
-	(*GetEndpointsResponse)(nil),    // 20: muster.v1.GetEndpointsResponse
-	(*ListEndpointsRequest)(nil),    // 21: muster.v1.ListEndpointsRequest
-	(*ListEndpointsResponse)(nil),   // 22: muster.v1.ListEndpointsResponse
-	(*WatchEndpointsRequest)(nil),   // 23: muster.v1.WatchEndpointsRequest
-	(*WatchEndpointsResponse)(nil),  // 24: muster.v1.WatchEndpointsResponse
-	(*UpdateEndpointsRequest)(nil),  // 25: muster.v1.UpdateEndpointsRequest
-	(*UpdateEndpointsResponse)(nil), // 26: muster.v1.UpdateEndpointsResponse
-	(*DeleteEndpointsRequest)(nil),  // 27: muster.v1.DeleteEndpointsRequest
-	(*DeleteEndpointsResponse)(nil), // 28: muster.v1.DeleteEndpointsResponse
-	nil,                             // 29: muster.v1.ServiceSpec.SelectorEntry
-	(*ObjectMeta)(nil),              // 30: muster.v1.ObjectMeta
-	(*PortReference)(nil),           // 31: muster.v1.PortReference
-	(ChangeType)(0),                 // 32: muster.v1.ChangeType
-	(WriteResult)(0),                // 33: muster.v1.WriteResult
+	(ServiceType)(0),                // 0: muster.v1.ServiceType
+	(SessionAffinity)(0),            // 1: muster.v1.SessionAffinity
+	(TrafficPolicy)(0),              // 2: muster.v1.TrafficPolicy
+	(*Service)(nil),                 // 3: muster.v1.Service
+	(*ServiceSpec)(nil),             // 4: muster.v1.ServiceSpec
+	(*ServicePort)(nil),             // 5: muster.v1.ServicePort
+	(*Endpoints)(nil),               // 6: muster.v1.Endpoints
+	(*Endpoint)(nil),                // 7: muster.v1.Endpoint
+	(*EndpointPort)(nil),            // 8: muster.v1.EndpointPort
+	(*ServiceFilter)(nil),           // 9: muster.v1.ServiceFilter
+	(*GetServiceRequest)(nil),       // 10: muster.v1.GetServiceRequest
+	(*GetServiceResponse)(nil),      // 11: muster.v1.GetServiceResponse
+	(*ListServicesRequest)(nil),     // 12: muster.v1.ListServicesRequest
+	(*ListServicesResponse)(nil),    // 13: muster.v1.ListServicesResponse
+	(*WatchServicesRequest)(nil),    // 14: muster.v1.WatchServicesRequest
+	(*WatchServicesResponse)(nil),   // 15: muster.v1.WatchServicesResponse
+	(*CreateServiceRequest)(nil),    // 16: muster.v1.CreateServiceRequest
+	(*CreateServiceResponse)(nil),   // 17: muster.v1.CreateServiceResponse
+	(*UpdateServiceRequest)(nil),    // 18: muster.v1.UpdateServiceRequest
+	(*UpdateServiceResponse)(nil),   // 19: muster.v1.UpdateServiceResponse
+	(*DeleteServiceRequest)(nil),    // 20: muster.v1.DeleteServiceRequest
+	(*DeleteServiceResponse)(nil),   // 21: muster.v1.DeleteServiceResponse
+	(*GetEndpointsRequest)(nil),     // 22: muster.v1.GetEndpointsRequest
+	(*GetEndpointsResponse)(nil),    // 23: muster.v1.GetEndpointsResponse
+	(*ListEndpointsRequest)(nil),    // 24: muster.v1.ListEndpointsRequest
+	(*ListEndpointsResponse)(nil),   // 25: muster.v1.ListEndpointsResponse
+	(*WatchEndpointsRequest)(nil),   // 26: muster.v1.WatchEndpointsRequest
+	(*WatchEndpointsResponse)(nil),  // 27: muster.v1.WatchEndpointsResponse
+	(*UpdateEndpointsRequest)(nil),  // 28: muster.v1.UpdateEndpointsRequest
+	(*UpdateEndpointsResponse)(nil), // 29: muster.v1.UpdateEndpointsResponse
+	(*DeleteEndpointsRequest)(nil),  // 30: muster.v1.DeleteEndpointsRequest
+	(*DeleteEndpointsResponse)(nil), // 31: muster.v1.DeleteEndpointsResponse
+	nil,                             // 32: muster.v1.ServiceSpec.SelectorEntry
+	(*ObjectMeta)(nil),              // 33: muster.v1.ObjectMeta
+	(Protocol)(0),                   // 34: muster.v1.Protocol
+	(*PortReference)(nil),           // 35: muster.v1.PortReference
+	(ChangeType)(0),                 // 36: muster.v1.ChangeType
+	(WriteResult)(0),                // 37: muster.v1.WriteResult
 }
 var file_muster_v1_service_proto_depIdxs = []int32{
-	30, // 0: muster.v1.Service.meta:type_name -> muster.v1.ObjectMeta
-	1,  // 1: muster.v1.Service.spec:type_name -> muster.v1.ServiceSpec
-	29, // 2: muster.v1.ServiceSpec.selector:type_name -> muster.v1.ServiceSpec.SelectorEntry
-	2,  // 3: muster.v1.ServiceSpec.ports:type_name -> muster.v1.ServicePort
-	31, // 4: muster.v1.ServicePort.target_port:type_name -> muster.v1.PortReference
-	30, // 5: muster.v1.Endpoints.meta:type_name -> muster.v1.ObjectMeta
-	4,  // 6: muster.v1.Endpoints.endpoints:type_name -> muster.v1.Endpoint
-	5,  // 7: muster.v1.Endpoint.ports:type_name -> muster.v1.EndpointPort
-	0,  // 8: muster.v1.GetServiceResponse.service:type_name -> muster.v1.Service
-	6,  // 9: muster.v1.ListServicesRequest.filter:type_name -> muster.v1.ServiceFilter
-	0,  // 10: muster.v1.ListServicesResponse.services:type_name -> muster.v1.Service
-	6,  // 11: muster.v1.WatchServicesRequest.filter:type_name -> muster.v1.ServiceFilter
-	32, // 12: muster.v1.WatchServicesResponse.type:type_name -> muster.v1.ChangeType
-	0,  // 13: muster.v1.WatchServicesResponse.service:type_name -> muster.v1.Service
-	0,  // 14: muster.v1.CreateServiceRequest.service:type_name -> muster.v1.Service
-	0,  // 15: muster.v1.CreateServiceResponse.service:type_name -> muster.v1.Service
-	0,  // 16: muster.v1.UpdateServiceRequest.service:type_name -> muster.v1.Service
-	0,  // 17: muster.v1.UpdateServiceResponse.service:type_name -> muster.v1.Service
-	33, // 18: muster.v1.UpdateServiceResponse.result:type_name -> muster.v1.WriteResult
-	0,  // 19: muster.v1.DeleteServiceResponse.service:type_name -> muster.v1.Service
-	3,  // 20: muster.v1.GetEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	6,  // 21: muster.v1.ListEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
-	3,  // 22: muster.v1.ListEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	6,  // 23: muster.v1.WatchEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
-	32, // 24: muster.v1.WatchEndpointsResponse.type:type_name -> muster.v1.ChangeType
-	3,  // 25: muster.v1.WatchEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	3,  // 26: muster.v1.UpdateEndpointsRequest.endpoints:type_name -> muster.v1.Endpoints
-	3,  // 27: muster.v1.UpdateEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	33, // 28: muster.v1.UpdateEndpointsResponse.result:type_name -> muster.v1.WriteResult
-	3,  // 29: muster.v1.DeleteEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	7,  // 30: muster.v1.ServiceService.GetService:input_type -> muster.v1.GetServiceRequest
-	9,  // 31: muster.v1.ServiceService.ListServices:input_type -> muster.v1.ListServicesRequest
-	11, // 32: muster.v1.ServiceService.WatchServices:input_type -> muster.v1.WatchServicesRequest
-	13, // 33: muster.v1.ServiceService.CreateService:input_type -> muster.v1.CreateServiceRequest
-	15, // 34: muster.v1.ServiceService.UpdateService:input_type -> muster.v1.UpdateServiceRequest
-	17, // 35: muster.v1.ServiceService.DeleteService:input_type -> muster.v1.DeleteServiceRequest
-	19, // 36: muster.v1.EndpointsService.GetEndpoints:input_type -> muster.v1.GetEndpointsRequest
-	21, // 37: muster.v1.EndpointsService.ListEndpoints:input_type -> muster.v1.ListEndpointsRequest
-	23, // 38: muster.v1.EndpointsService.WatchEndpoints:input_type -> muster.v1.WatchEndpointsRequest
-	25, // 39: muster.v1.EndpointsService.UpdateEndpoints:input_type -> muster.v1.UpdateEndpointsRequest
-	27, // 40: muster.v1.EndpointsService.DeleteEndpoints:input_type -> muster.v1.DeleteEndpointsRequest
-	8,  // 41: muster.v1.ServiceService.GetService:output_type -> muster.v1.GetServiceResponse
-	10, // 42: muster.v1.ServiceService.ListServices:output_type -> muster.v1.ListServicesResponse
-	12, // 43: muster.v1.ServiceService.WatchServices:output_type -> muster.v1.WatchServicesResponse
-	14, // 44: muster.v1.ServiceService.CreateService:output_type -> muster.v1.CreateServiceResponse
-	16, // 45: muster.v1.ServiceService.UpdateService:output_type -> muster.v1.UpdateServiceResponse
-	18, // 46: muster.v1.ServiceService.DeleteService:output_type -> muster.v1.DeleteServiceResponse
-	20, // 47: muster.v1.EndpointsService.GetEndpoints:output_type -> muster.v1.GetEndpointsResponse
-	22, // 48: muster.v1.EndpointsService.ListEndpoints:output_type -> muster.v1.ListEndpointsResponse
-	24, // 49: muster.v1.EndpointsService.WatchEndpoints:output_type -> muster.v1.WatchEndpointsResponse
-	26, // 50: muster.v1.EndpointsService.UpdateEndpoints:output_type -> muster.v1.UpdateEndpointsResponse
-	28, // 51: muster.v1.EndpointsService.DeleteEndpoints:output_type -> muster.v1.DeleteEndpointsResponse
-	41, // [41:52] is the sub-list for method output_type
-	30, // [30:41] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	33, // 0: muster.v1.Service.meta:type_name -> muster.v1.ObjectMeta
+	4,  // 1: muster.v1.Service.spec:type_name -> muster.v1.ServiceSpec
+	32, // 2: muster.v1.ServiceSpec.selector:type_name -> muster.v1.ServiceSpec.SelectorEntry
+	5,  // 3: muster.v1.ServiceSpec.ports:type_name -> muster.v1.ServicePort
+	0,  // 4: muster.v1.ServiceSpec.type:type_name -> muster.v1.ServiceType
+	1,  // 5: muster.v1.ServiceSpec.session_affinity:type_name -> muster.v1.SessionAffinity
+	2,  // 6: muster.v1.ServiceSpec.internal_traffic_policy:type_name -> muster.v1.TrafficPolicy
+	2,  // 7: muster.v1.ServiceSpec.external_traffic_policy:type_name -> muster.v1.TrafficPolicy
+	34, // 8: muster.v1.ServicePort.protocol:type_name -> muster.v1.Protocol
+	35, // 9: muster.v1.ServicePort.target_port:type_name -> muster.v1.PortReference
+	33, // 10: muster.v1.Endpoints.meta:type_name -> muster.v1.ObjectMeta
+	7,  // 11: muster.v1.Endpoints.endpoints:type_name -> muster.v1.Endpoint
+	8,  // 12: muster.v1.Endpoint.ports:type_name -> muster.v1.EndpointPort
+	34, // 13: muster.v1.EndpointPort.protocol:type_name -> muster.v1.Protocol
+	3,  // 14: muster.v1.GetServiceResponse.service:type_name -> muster.v1.Service
+	9,  // 15: muster.v1.ListServicesRequest.filter:type_name -> muster.v1.ServiceFilter
+	3,  // 16: muster.v1.ListServicesResponse.services:type_name -> muster.v1.Service
+	9,  // 17: muster.v1.WatchServicesRequest.filter:type_name -> muster.v1.ServiceFilter
+	36, // 18: muster.v1.WatchServicesResponse.type:type_name -> muster.v1.ChangeType
+	3,  // 19: muster.v1.WatchServicesResponse.service:type_name -> muster.v1.Service
+	3,  // 20: muster.v1.CreateServiceRequest.service:type_name -> muster.v1.Service
+	3,  // 21: muster.v1.CreateServiceResponse.service:type_name -> muster.v1.Service
+	3,  // 22: muster.v1.UpdateServiceRequest.service:type_name -> muster.v1.Service
+	3,  // 23: muster.v1.UpdateServiceResponse.service:type_name -> muster.v1.Service
+	37, // 24: muster.v1.UpdateServiceResponse.result:type_name -> muster.v1.WriteResult
+	3,  // 25: muster.v1.DeleteServiceResponse.service:type_name -> muster.v1.Service
+	6,  // 26: muster.v1.GetEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	9,  // 27: muster.v1.ListEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
+	6,  // 28: muster.v1.ListEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	9,  // 29: muster.v1.WatchEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
+	36, // 30: muster.v1.WatchEndpointsResponse.type:type_name -> muster.v1.ChangeType
+	6,  // 31: muster.v1.WatchEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	6,  // 32: muster.v1.UpdateEndpointsRequest.endpoints:type_name -> muster.v1.Endpoints
+	6,  // 33: muster.v1.UpdateEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	37, // 34: muster.v1.UpdateEndpointsResponse.result:type_name -> muster.v1.WriteResult
+	6,  // 35: muster.v1.DeleteEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	10, // 36: muster.v1.ServiceService.GetService:input_type -> muster.v1.GetServiceRequest
+	12, // 37: muster.v1.ServiceService.ListServices:input_type -> muster.v1.ListServicesRequest
+	14, // 38: muster.v1.ServiceService.WatchServices:input_type -> muster.v1.WatchServicesRequest
+	16, // 39: muster.v1.ServiceService.CreateService:input_type -> muster.v1.CreateServiceRequest
+	18, // 40: muster.v1.ServiceService.UpdateService:input_type -> muster.v1.UpdateServiceRequest
+	20, // 41: muster.v1.ServiceService.DeleteService:input_type -> muster.v1.DeleteServiceRequest
+	22, // 42: muster.v1.EndpointsService.GetEndpoints:input_type -> muster.v1.GetEndpointsRequest
+	24, // 43: muster.v1.EndpointsService.ListEndpoints:input_type -> muster.v1.ListEndpointsRequest
+	26, // 44: muster.v1.EndpointsService.WatchEndpoints:input_type -> muster.v1.WatchEndpointsRequest
+	28, // 45: muster.v1.EndpointsService.UpdateEndpoints:input_type -> muster.v1.UpdateEndpointsRequest
+	30, // 46: muster.v1.EndpointsService.DeleteEndpoints:input_type -> muster.v1.DeleteEndpointsRequest
+	11, // 47: muster.v1.ServiceService.GetService:output_type -> muster.v1.GetServiceResponse
+	13, // 48: muster.v1.ServiceService.ListServices:output_type -> muster.v1.ListServicesResponse
+	15, // 49: muster.v1.ServiceService.WatchServices:output_type -> muster.v1.WatchServicesResponse
+	17, // 50: muster.v1.ServiceService.CreateService:output_type -> muster.v1.CreateServiceResponse
+	19, // 51: muster.v1.ServiceService.UpdateService:output_type -> muster.v1.UpdateServiceResponse
+	21, // 52: muster.v1.ServiceService.DeleteService:output_type -> muster.v1.DeleteServiceResponse
+	23, // 53: muster.v1.EndpointsService.GetEndpoints:output_type -> muster.v1.GetEndpointsResponse
+	25, // 54: muster.v1.EndpointsService.ListEndpoints:output_type -> muster.v1.ListEndpointsResponse
+	27, // 55: muster.v1.EndpointsService.WatchEndpoints:output_type -> muster.v1.WatchEndpointsResponse
+	29, // 56: muster.v1.EndpointsService.UpdateEndpoints:output_type -> muster.v1.UpdateEndpointsResponse
+	31, // 57: muster.v1.EndpointsService.DeleteEndpoints:output_type -> muster.v1.DeleteEndpointsResponse
+	47, // [47:58] is the sub-list for method output_type
+	36, // [36:47] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_service_proto_init() }
@@ -2111,19 +2302,21 @@ func file_muster_v1_service_proto_init() {
 		return
 	}
 	file_muster_v1_meta_proto_init()
+	file_muster_v1_pod_proto_init()
 	file_muster_v1_probe_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_service_proto_rawDesc), len(file_muster_v1_service_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      3,
 			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
 		GoTypes:           file_muster_v1_service_proto_goTypes,
 		DependencyIndexes: file_muster_v1_service_proto_depIdxs,
+		EnumInfos:         file_muster_v1_service_proto_enumTypes,
 		MessageInfos:      file_muster_v1_service_proto_msgTypes,
 	}.Build()
 	File_muster_v1_service_proto = out.File

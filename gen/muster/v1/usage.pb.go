@@ -427,8 +427,8 @@ type ProbeUsage struct {
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
 	// The kind of probe.
 	Kind ProbeKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
-	// "exec", "httpGet", "tcpSocket" or "grpc".
-	Handler string `protobuf:"bytes,4,opt,name=handler,proto3" json:"handler,omitempty"`
+	// The probe's mechanism.
+	Handler ProbeHandler `protobuf:"varint,11,opt,name=handler,proto3,enum=muster.v1.ProbeHandler" json:"handler,omitempty"`
 	// The node on which the pod runs.
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// How often the probe runs. It is 0 while the probe is inactive, and unset if unknown.
@@ -498,11 +498,11 @@ func (x *ProbeUsage) GetKind() ProbeKind {
 	return ProbeKind_PROBE_KIND_UNSPECIFIED
 }
 
-func (x *ProbeUsage) GetHandler() string {
+func (x *ProbeUsage) GetHandler() ProbeHandler {
 	if x != nil {
 		return x.Handler
 	}
-	return ""
+	return ProbeHandler_PROBE_HANDLER_UNSPECIFIED
 }
 
 func (x *ProbeUsage) GetNode() string {
@@ -952,13 +952,13 @@ const file_muster_v1_usage_proto_rawDesc = "" +
 	"\x03max\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03max\x12\x1e\n" +
 	"\n" +
 	"overloaded\x18\x04 \x01(\bR\n" +
-	"overloaded\"\xdf\x03\n" +
+	"overloaded\"\xf8\x03\n" +
 	"\n" +
 	"ProbeUsage\x12,\n" +
 	"\x03pod\x18\x01 \x01(\v2\x1a.muster.v1.ObjectReferenceR\x03pod\x12\x1c\n" +
 	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
-	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\x12\x18\n" +
-	"\ahandler\x18\x04 \x01(\tR\ahandler\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\x121\n" +
+	"\ahandler\x18\v \x01(\x0e2\x17.muster.v1.ProbeHandlerR\ahandler\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x123\n" +
 	"\x13attempts_per_minute\x18\x06 \x01(\x01H\x00R\x11attemptsPerMinute\x88\x01\x01\x12A\n" +
 	"\x0fcpu_per_attempt\x18\a \x01(\v2\x19.google.protobuf.DurationR\rcpuPerAttempt\x12?\n" +
@@ -1030,8 +1030,9 @@ var file_muster_v1_usage_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),     // 14: google.protobuf.Duration
 	(*ResourceList)(nil),            // 15: muster.v1.ResourceList
 	(ProbeKind)(0),                  // 16: muster.v1.ProbeKind
-	(*PodFilter)(nil),               // 17: muster.v1.PodFilter
-	(*ProbeFilter)(nil),             // 18: muster.v1.ProbeFilter
+	(ProbeHandler)(0),               // 17: muster.v1.ProbeHandler
+	(*PodFilter)(nil),               // 18: muster.v1.PodFilter
+	(*ProbeFilter)(nil),             // 19: muster.v1.ProbeFilter
 }
 var file_muster_v1_usage_proto_depIdxs = []int32{
 	0,  // 0: muster.v1.ContainerUsage.usage:type_name -> muster.v1.Usage
@@ -1050,24 +1051,25 @@ var file_muster_v1_usage_proto_depIdxs = []int32{
 	14, // 13: muster.v1.ProbeLateness.max:type_name -> google.protobuf.Duration
 	12, // 14: muster.v1.ProbeUsage.pod:type_name -> muster.v1.ObjectReference
 	16, // 15: muster.v1.ProbeUsage.kind:type_name -> muster.v1.ProbeKind
-	14, // 16: muster.v1.ProbeUsage.cpu_per_attempt:type_name -> google.protobuf.Duration
-	14, // 17: muster.v1.ProbeUsage.cpu_per_minute:type_name -> google.protobuf.Duration
-	17, // 18: muster.v1.ListPodUsagesRequest.filter:type_name -> muster.v1.PodFilter
-	2,  // 19: muster.v1.ListPodUsagesResponse.pods:type_name -> muster.v1.PodUsage
-	3,  // 20: muster.v1.ListNodeUsagesResponse.nodes:type_name -> muster.v1.NodeUsage
-	18, // 21: muster.v1.ListProbeUsagesRequest.filter:type_name -> muster.v1.ProbeFilter
-	5,  // 22: muster.v1.ListProbeUsagesResponse.probes:type_name -> muster.v1.ProbeUsage
-	6,  // 23: muster.v1.UsageService.ListPodUsages:input_type -> muster.v1.ListPodUsagesRequest
-	8,  // 24: muster.v1.UsageService.ListNodeUsages:input_type -> muster.v1.ListNodeUsagesRequest
-	10, // 25: muster.v1.UsageService.ListProbeUsages:input_type -> muster.v1.ListProbeUsagesRequest
-	7,  // 26: muster.v1.UsageService.ListPodUsages:output_type -> muster.v1.ListPodUsagesResponse
-	9,  // 27: muster.v1.UsageService.ListNodeUsages:output_type -> muster.v1.ListNodeUsagesResponse
-	11, // 28: muster.v1.UsageService.ListProbeUsages:output_type -> muster.v1.ListProbeUsagesResponse
-	26, // [26:29] is the sub-list for method output_type
-	23, // [23:26] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	17, // 16: muster.v1.ProbeUsage.handler:type_name -> muster.v1.ProbeHandler
+	14, // 17: muster.v1.ProbeUsage.cpu_per_attempt:type_name -> google.protobuf.Duration
+	14, // 18: muster.v1.ProbeUsage.cpu_per_minute:type_name -> google.protobuf.Duration
+	18, // 19: muster.v1.ListPodUsagesRequest.filter:type_name -> muster.v1.PodFilter
+	2,  // 20: muster.v1.ListPodUsagesResponse.pods:type_name -> muster.v1.PodUsage
+	3,  // 21: muster.v1.ListNodeUsagesResponse.nodes:type_name -> muster.v1.NodeUsage
+	19, // 22: muster.v1.ListProbeUsagesRequest.filter:type_name -> muster.v1.ProbeFilter
+	5,  // 23: muster.v1.ListProbeUsagesResponse.probes:type_name -> muster.v1.ProbeUsage
+	6,  // 24: muster.v1.UsageService.ListPodUsages:input_type -> muster.v1.ListPodUsagesRequest
+	8,  // 25: muster.v1.UsageService.ListNodeUsages:input_type -> muster.v1.ListNodeUsagesRequest
+	10, // 26: muster.v1.UsageService.ListProbeUsages:input_type -> muster.v1.ListProbeUsagesRequest
+	7,  // 27: muster.v1.UsageService.ListPodUsages:output_type -> muster.v1.ListPodUsagesResponse
+	9,  // 28: muster.v1.UsageService.ListNodeUsages:output_type -> muster.v1.ListNodeUsagesResponse
+	11, // 29: muster.v1.UsageService.ListProbeUsages:output_type -> muster.v1.ListProbeUsagesResponse
+	27, // [27:30] is the sub-list for method output_type
+	24, // [24:27] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_usage_proto_init() }

@@ -3,6 +3,7 @@
 package display
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // Age returns the time since t in the format of Duration, or "<unknown>" for nil.
@@ -51,37 +53,16 @@ func OrNone(s string) string {
 	return s
 }
 
-// EnumWord returns the name of an enum value in lower case and without prefix, or "" for the UNSPECIFIED value.
-func EnumWord(name, prefix string) string {
-	word := strings.ToLower(strings.TrimPrefix(name, prefix))
-	if word == "unspecified" {
-		return ""
-	}
-	return word
-}
-
 // FailoverClass returns "fast", "fenced", "stay" or "<none>".
 func FailoverClass(c musterv1.FailoverClass) string {
-	return OrNone(EnumWord(c.String(), "FAILOVER_CLASS_"))
+	return OrNone(wire.Text(c))
 }
 
 // LeaseState returns "open", "sealing", "sealed" or "<none>".
-func LeaseState(s musterv1.LeaseState) string { return OrNone(EnumWord(s.String(), "LEASE_STATE_")) }
+func LeaseState(s musterv1.LeaseState) string { return OrNone(wire.Text(s)) }
 
 // NodeVerdict returns the name of a verdict, or "Unknown" if the node has none yet.
-func NodeVerdict(v musterv1.NodeVerdict) string {
-	switch v {
-	case musterv1.NodeVerdict_NODE_VERDICT_READY:
-		return "Ready"
-	case musterv1.NodeVerdict_NODE_VERDICT_UNREACHABLE:
-		return "Unreachable"
-	case musterv1.NodeVerdict_NODE_VERDICT_AGENT_DOWN:
-		return "AgentDown"
-	case musterv1.NodeVerdict_NODE_VERDICT_LOST:
-		return "Lost"
-	}
-	return "Unknown"
-}
+func NodeVerdict(v musterv1.NodeVerdict) string { return cmp.Or(wire.Text(v), "Unknown") }
 
 // Selector formats a selector in the syntax of the -l flag. An empty selector is "<none>".
 func Selector(s *musterv1.LabelSelector) string {
@@ -115,7 +96,7 @@ func Labels(labels map[string]string) []string {
 // RestartLimiter returns the state of a Deployment's restart limiter: "on", "off", or "deferring" while it defers restarts.
 func RestartLimiter(d *musterv1.Deployment) string {
 	for _, c := range d.GetStatus().GetConditions() {
-		if c.GetType() == "RestartsDeferred" && c.GetStatus() == string(spec.ConditionTrue) {
+		if c.GetType() == "RestartsDeferred" && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE {
 			return "deferring"
 		}
 	}

@@ -1,22 +1,19 @@
 package display
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // PodPhase returns the Kubernetes name of a phase.
 func PodPhase(p musterv1.PodPhase) string {
-	word := EnumWord(p.String(), "POD_PHASE_")
-	if word == "" {
-		return "Pending" // the agent has not reported a status yet
-	}
-	return strings.ToUpper(word[:1]) + word[1:]
+	return cmp.Or(wire.Text(p), string(spec.PhasePending)) // the phase is unset until the agent reports a status
 }
 
 // PodReady returns "READY/TOTAL" for the regular containers and the sidecars of a pod.
@@ -48,7 +45,7 @@ func sidecar(c *musterv1.Container) bool {
 func initStatus(p *musterv1.Pod) string {
 	inits := p.GetSpec().GetInitContainers()
 	for _, c := range p.GetStatus().GetConditions() {
-		if c.GetType() == spec.ConditionInitialized && c.GetStatus() == string(spec.ConditionTrue) {
+		if c.GetType() == spec.ConditionInitialized && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE {
 			return ""
 		}
 	}

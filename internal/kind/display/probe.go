@@ -1,26 +1,21 @@
 package display
 
 import (
+	"cmp"
 	"fmt"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // ProbeKind returns "liveness", "readiness" or "startup".
-func ProbeKind(k musterv1.ProbeKind) string { return EnumWord(k.String(), "PROBE_KIND_") }
+func ProbeKind(k musterv1.ProbeKind) string { return wire.Text(k) }
 
 // ProbeOutcome returns the outcome of an attempt, such as "success".
-func ProbeOutcome(o musterv1.ProbeOutcome) string {
-	return EnumWord(o.String(), "PROBE_OUTCOME_")
-}
+func ProbeOutcome(o musterv1.ProbeOutcome) string { return wire.Text(o) }
 
 // ProbeResult returns "success", "failure" or "unknown".
-func ProbeResult(r musterv1.ProbeResult) string {
-	if w := EnumWord(r.String(), "PROBE_RESULT_"); w != "" {
-		return w
-	}
-	return "unknown"
-}
+func ProbeResult(r musterv1.ProbeResult) string { return cmp.Or(wire.Text(r), "unknown") }
 
 // ProbeVerdict returns a probe's verdict, such as "failure" or "failure,stale".
 func ProbeVerdict(p *musterv1.ProbeState) string {

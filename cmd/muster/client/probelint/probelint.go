@@ -6,6 +6,7 @@ package probelint
 import (
 	"cmp"
 	"fmt"
+	"net/http"
 	"path"
 	"reflect"
 	"regexp"
@@ -46,8 +47,8 @@ const (
 
 // Measured contains observations of a probe in a running pod.
 type Measured struct {
-	// Output is the output of the last attempt.
-	Output string
+	// HTTPStatus is the status that failed the last attempt, or 0.
+	HTTPStatus int32
 	// LimitShare is the fraction of the container's CPU limit that the probe uses. It is negative if unknown.
 	LimitShare float64
 }
@@ -234,9 +235,10 @@ func (l *linter) measurements(at string, c *spec.Container, kind spec.ProbeKind)
 	if !ok {
 		return
 	}
-	if kind == spec.Liveness && (m.Output == spec.HTTPFailureOutput(401) || m.Output == spec.HTTPFailureOutput(403)) {
-		l.add(c, at+".httpGet", "needs-credentials", "the probe gets HTTP status "+m.Output[len(m.Output)-3:]+
-			", so the container restarts endlessly", "use a path that needs no credentials, or add an Authorization header to httpHeaders")
+	if kind == spec.Liveness && (m.HTTPStatus == http.StatusUnauthorized || m.HTTPStatus == http.StatusForbidden) {
+		l.add(c, at+".httpGet", "needs-credentials",
+			fmt.Sprintf("the probe gets HTTP status %d, so the container restarts endlessly", m.HTTPStatus),
+			"use a path that needs no credentials, or add an Authorization header to httpHeaders")
 	}
 	if m.LimitShare > maxCPUShare {
 		l.add(c, at, "expensive-probe", fmt.Sprintf("the probe uses %.0f%% of the container's CPU limit", 100*m.LimitShare),

@@ -111,9 +111,9 @@ func TestRulesForRunningPods(t *testing.T) {
 	var got []string
 	for _, f := range Pod("spec", &p.Spec, func(_ string, kind spec.ProbeKind) (Measured, bool) {
 		if kind == spec.Liveness {
-			return Measured{Output: "HTTP probe failed with statuscode: 403", LimitShare: -1}, true
+			return Measured{HTTPStatus: 403, LimitShare: -1}, true
 		}
-		return Measured{Output: "HTTP probe failed with statuscode: 401", LimitShare: 0.25}, true
+		return Measured{HTTPStatus: 401, LimitShare: 0.25}, true
 	}) {
 		got = append(got, f.Rule)
 	}

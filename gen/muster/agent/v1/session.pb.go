@@ -1757,8 +1757,8 @@ type Assignment struct {
 	Class v1.FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`
 	// If true, the agent must stop the pod and report it as stopped.
 	Stop bool `protobuf:"varint,4,opt,name=stop,proto3" json:"stop,omitempty"`
-	// Why the pod must stop, as in muster.v1.Stop.reason.
-	StopReason string `protobuf:"bytes,5,opt,name=stop_reason,json=stopReason,proto3" json:"stop_reason,omitempty"`
+	// Why the pod must stop.
+	StopReason v1.StopReason `protobuf:"varint,42,opt,name=stop_reason,json=stopReason,proto3,enum=muster.v1.StopReason" json:"stop_reason,omitempty"`
 	// The handle of the pod's first probe. A handle is a number that identifies a probe. Each container gets three
 	// consecutive handles, for its liveness, readiness and startup probes, even if it does not have these probes.
 	// Containers are numbered in the order of the spec.
@@ -1840,11 +1840,11 @@ func (x *Assignment) GetStop() bool {
 	return false
 }
 
-func (x *Assignment) GetStopReason() string {
+func (x *Assignment) GetStopReason() v1.StopReason {
 	if x != nil {
 		return x.StopReason
 	}
-	return ""
+	return v1.StopReason(0)
 }
 
 func (x *Assignment) GetFirstProbeHandle() uint32 {
@@ -2753,8 +2753,8 @@ func (x *ConfigObject) GetData() map[string][]byte {
 // ConfigKey names a ConfigMap or Secret.
 type ConfigKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "ConfigMap" or "Secret".
-	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The object's kind.
+	Kind v1.ConfigKind `protobuf:"varint,4,opt,name=kind,proto3,enum=muster.v1.ConfigKind" json:"kind,omitempty"`
 	// The object's namespace.
 	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The object's name.
@@ -2793,11 +2793,11 @@ func (*ConfigKey) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
-func (x *ConfigKey) GetKind() string {
+func (x *ConfigKey) GetKind() v1.ConfigKind {
 	if x != nil {
 		return x.Kind
 	}
-	return ""
+	return v1.ConfigKind(0)
 }
 
 func (x *ConfigKey) GetNamespace() string {
@@ -4836,14 +4836,14 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x12!\n" +
 	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\x12\x1f\n" +
 	"\vretain_data\x18\a \x01(\bR\n" +
-	"retainData\"\x80\x04\n" +
+	"retainData\"\x97\x04\n" +
 	"\n" +
 	"Assignment\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12.\n" +
 	"\x05class\x18\x03 \x01(\x0e2\x18.muster.v1.FailoverClassR\x05class\x12\x12\n" +
-	"\x04stop\x18\x04 \x01(\bR\x04stop\x12\x1f\n" +
-	"\vstop_reason\x18\x05 \x01(\tR\n" +
+	"\x04stop\x18\x04 \x01(\bR\x04stop\x126\n" +
+	"\vstop_reason\x18* \x01(\x0e2\x15.muster.v1.StopReasonR\n" +
 	"stopReason\x12,\n" +
 	"\x12first_probe_handle\x18\x06 \x01(\rR\x10firstProbeHandle\x12E\n" +
 	"\brestarts\x18\a \x03(\v2).muster.agent.v1.Assignment.RestartsEntryR\brestarts\x12\x1a\n" +
@@ -4914,9 +4914,9 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04data\x18\x02 \x03(\v2'.muster.agent.v1.ConfigObject.DataEntryR\x04data\x1a7\n" +
 	"\tDataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"Q\n" +
-	"\tConfigKey\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1c\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"h\n" +
+	"\tConfigKey\x12)\n" +
+	"\x04kind\x18\x04 \x01(\x0e2\x15.muster.v1.ConfigKindR\x04kind\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\"=\n" +
 	"\tObjectKey\x12\x1c\n" +
@@ -5136,13 +5136,15 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*v1.ProbeLateness)(nil),          // 66: muster.v1.ProbeLateness
 	(*v1.Pod)(nil),                    // 67: muster.v1.Pod
 	(v1.FailoverClass)(0),             // 68: muster.v1.FailoverClass
-	(*v1.Endpoint)(nil),               // 69: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 70: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 71: muster.v1.ServiceSpec
-	(*v1.ContainerTerminated)(nil),    // 72: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 73: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 74: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 75: muster.v1.Image
+	(v1.StopReason)(0),                // 69: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 70: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 71: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 72: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 73: muster.v1.ConfigKind
+	(*v1.ContainerTerminated)(nil),    // 74: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 75: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 76: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 77: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	7,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -5189,76 +5191,78 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	24,  // 41: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
 	67,  // 42: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
 	68,  // 43: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	55,  // 44: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	21,  // 45: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	64,  // 46: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
-	23,  // 47: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	64,  // 48: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
-	24,  // 49: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
-	24,  // 50: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
-	27,  // 51: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	29,  // 52: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	33,  // 53: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	33,  // 54: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	69,  // 55: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	70,  // 56: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	71,  // 57: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	31,  // 58: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	32,  // 59: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	32,  // 60: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	56,  // 61: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	41,  // 62: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	42,  // 63: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	40,  // 64: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	43,  // 65: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	39,  // 66: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	36,  // 67: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	35,  // 68: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38,  // 69: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	59,  // 70: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	64,  // 71: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	61,  // 72: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	72,  // 73: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	73,  // 74: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	59,  // 75: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	64,  // 76: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	61,  // 77: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	59,  // 78: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	74,  // 79: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	64,  // 80: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	73,  // 81: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	73,  // 82: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	46,  // 83: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	47,  // 84: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	45,  // 85: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	37,  // 86: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	61,  // 87: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	61,  // 88: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	47,  // 89: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	75,  // 90: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	74,  // 91: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	64,  // 92: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	9,   // 93: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	64,  // 94: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,   // 95: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,   // 96: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	53,  // 97: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,   // 98: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	51,  // 99: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	44,  // 100: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	48,  // 101: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,   // 102: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,   // 103: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	54,  // 104: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	14,  // 105: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	52,  // 106: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	50,  // 107: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	49,  // 108: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	102, // [102:109] is the sub-list for method output_type
-	95,  // [95:102] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	69,  // 44: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	55,  // 45: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	21,  // 46: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
+	64,  // 47: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	23,  // 48: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
+	64,  // 49: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	24,  // 50: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
+	24,  // 51: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
+	27,  // 52: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	29,  // 53: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	33,  // 54: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	33,  // 55: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	70,  // 56: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	71,  // 57: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	72,  // 58: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	31,  // 59: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	32,  // 60: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	32,  // 61: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	56,  // 62: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	73,  // 63: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	41,  // 64: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	42,  // 65: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	40,  // 66: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	43,  // 67: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	39,  // 68: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	36,  // 69: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	35,  // 70: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38,  // 71: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	59,  // 72: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	64,  // 73: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	61,  // 74: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	74,  // 75: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	75,  // 76: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	59,  // 77: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	64,  // 78: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	61,  // 79: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	59,  // 80: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	76,  // 81: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	64,  // 82: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	75,  // 83: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	75,  // 84: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	46,  // 85: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	47,  // 86: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	45,  // 87: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	37,  // 88: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	61,  // 89: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	61,  // 90: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	47,  // 91: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	77,  // 92: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	76,  // 93: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	64,  // 94: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	9,   // 95: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	64,  // 96: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	0,   // 97: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,   // 98: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	53,  // 99: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,   // 100: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	51,  // 101: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	44,  // 102: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	48,  // 103: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,   // 104: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,   // 105: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	54,  // 106: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	14,  // 107: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	52,  // 108: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	50,  // 109: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	49,  // 110: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	104, // [104:111] is the sub-list for method output_type
+	97,  // [97:104] is the sub-list for method input_type
+	97,  // [97:97] is the sub-list for extension type_name
+	97,  // [97:97] is the sub-list for extension extendee
+	0,   // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
