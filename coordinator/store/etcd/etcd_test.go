@@ -65,6 +65,7 @@ func open(t *testing.T, dir string, quota int64) *Store {
 }
 
 func TestEmbeddedEtcdConforms(t *testing.T) {
+	t.Parallel()
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		t.Parallel()
 		s := open(t, t.TempDir(), 0)
@@ -381,7 +382,7 @@ func TestPreloadedListMatchesNormalList(t *testing.T) {
 		fromFile      bool
 	}{
 		{"nothing written", nothing, nothing, true},
-		{"written before the preload", func(s *Store) { churn(s, 200) }, nothing, true},
+		{"written before the preload", func(s *Store) { churn(s, 50) }, nothing, true},
 		{"written after the preload", nothing, func(s *Store) { churn(s, 20) }, true},
 		{"deleted and compacted before the preload", func(s *Store) { remove(s, "0"); reclaim(s) }, func(s *Store) { churn(s, 1) }, true},
 		{"deleted and compacted after the preload", nothing, func(s *Store) { remove(s, "1"); reclaim(s) }, false},

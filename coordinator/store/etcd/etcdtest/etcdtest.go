@@ -63,6 +63,7 @@ func serve(args []string) error {
 	cfg.AdvertisePeerUrls, cfg.AdvertiseClientUrls = peer, client
 	cfg.InitialCluster = cfg.InitialClusterFromName(cfg.Name)
 	cfg.TickMs, cfg.ElectionMs = 10, 100
+	cfg.BcryptCost = 4 // the minimum; at the default, each login takes seconds under the race detector
 	e, err := embed.StartEtcd(cfg)
 	if err != nil {
 		return err
