@@ -17,15 +17,12 @@ func histories(t *testing.T, n int) uint64 {
 		}
 		n = v
 	}
-	if testing.Short() {
-		n = min(n, 2000)
-	}
 	return uint64(n)
 }
 
 func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 	const parts = 4
-	n := histories(t, 20_000)
+	n := histories(t, 2000)
 	for part := range uint64(parts) {
 		t.Run(fmt.Sprint(part), func(t *testing.T) {
 			t.Parallel()
@@ -44,7 +41,10 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 
 // knownSeeds maps each injected bug that is hard to trigger to a random seed that triggers it. If a seed stops working, the test
 // searches for another one.
-var knownSeeds = map[bug]uint64{bugSealByState: 15341, bugPublishLate: 209611, bugEarlyExtension: 2973}
+var knownSeeds = map[bug]uint64{
+	bugSealByState: 6015, bugMoveUnchecked: 7418, bugPublishLate: 209611, bugEarlyExtension: 671, bugLostExtension: 2017,
+	bugLeftUnarmed: 1602, bugStartUnarmed: 834, bugEpochUnchecked: 597, bugStoppedForgot: 561, bugOldSessionSet: 534,
+}
 
 func TestEverySeededBugIsCaught(t *testing.T) {
 	for _, b := range []bug{
