@@ -60,8 +60,9 @@ func countErrors(t *testing.T, objects []Object) int {
 }
 
 func TestErrorsPerDocumentAreLimited(t *testing.T) {
+	mistakes := 20 * MaxErrors
 	var fields, containers, annotations, items, warnings strings.Builder
-	for i := range 20000 {
+	for i := range mistakes {
 		fmt.Fprintf(&fields, `,"contaners%d":1`, i)
 		fmt.Fprintf(&containers, `,{"name":"C%d","tty":true}`, i)
 		fmt.Fprintf(&annotations, `,"a %d":""`, i)
@@ -75,7 +76,7 @@ func TestErrorsPerDocumentAreLimited(t *testing.T) {
 		"validation":           fmt.Sprintf(pod, annotations.String(), "", ""),
 		"items":                `{"apiVersion":"v1","kind":"List","items":[` + items.String()[1:] + `]}`,
 		"warnings":             fmt.Sprintf(pod, "", warnings.String(), ""),
-		"twice":                `{"a":1` + strings.Repeat(`,"a":1,"b":1`, 20000) + `}`,
+		"twice":                `{"a":1` + strings.Repeat(`,"a":1,"b":1`, mistakes) + `}`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			start := time.Now()

@@ -89,6 +89,7 @@ func TestCoordinatorIngestsOfferedResults(t *testing.T) {
 }
 
 func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
+	t.Parallel()
 	cfg := ingestConfig()
 	cfg.Duration, cfg.Runs, cfg.TempDir = time.Second, 100, t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -110,6 +111,7 @@ func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
 }
 
 func TestChildrenExitWhenParentIsKilled(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	harnesstest.CheckKilledParent(t, dir, "parent", dir)
 }

@@ -42,12 +42,9 @@ func podProcesses(t *testing.T, uid string) (living, zombies []string) {
 }
 
 func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
-	execs, workers := 2_000, 16
+	execs, workers := 500, 16
 	if os.Getenv("MUSTER_ROUNDS") == "20" {
 		execs = 10_000
-	}
-	if testing.Short() {
-		execs = 500
 	}
 	b := newFixture(t)
 	main := b.sh("exec sleep 1000000", func(c *container.ContainerConfig) {

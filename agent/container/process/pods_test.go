@@ -739,6 +739,7 @@ func TestContainersRunWithoutLimitsIfNoCgroupsAreMounted(t *testing.T) {
 }
 
 func TestLimitsAreEnforced(t *testing.T) {
+	t.Parallel()
 	groups := cgroups(t)
 	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	b.needs("full")

@@ -2,6 +2,7 @@ package process_test
 
 import (
 	"context"
+	"flag"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -99,7 +100,7 @@ func TestAllAsNonRootUser(t *testing.T) {
 		envNonRoot + "=1", containertest.EnvSupervisor + "=" + containertest.BuildSupervisor(t), "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH"),
 	}
 	env = append(env, "CI="+os.Getenv("CI"))
-	var args []string
+	args := []string{"-test.parallel=" + flag.Lookup("test.parallel").Value.String()}
 	if end, ok := t.Deadline(); ok { // let the child time out first, so that it prints its stack traces
 		args = append(args, "-test.timeout="+(time.Until(end)*9/10).String())
 	}

@@ -240,6 +240,7 @@ func TestLingeringSocketIsReusedAfterServerCloses(t *testing.T) {
 }
 
 func TestWaitReturnsAfterServerClosesOrAtItsLimit(t *testing.T) {
+	t.Parallel()
 	l, port := listen(t)
 	a := New(nil)
 	a.Attempt(t.Context(), tcpProbe(port))

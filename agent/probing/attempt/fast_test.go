@@ -112,6 +112,7 @@ func TestRequestSentByFastPathMatchesNetHTTP(t *testing.T) {
 }
 
 func TestConcurrentAttemptsEachGetOneResult(t *testing.T) {
+	t.Parallel()
 	a := New(nil)
 	ports := []int32{
 		rawServer(t, responses[0], nil, closes), rawServer(t, responses[3], []byte{1, 2, 30}, resets),

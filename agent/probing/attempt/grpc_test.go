@@ -155,6 +155,7 @@ func closedPort(t *testing.T) int32 {
 }
 
 func TestGRPCConnectionFailureHasKubeletMessage(t *testing.T) {
+	t.Parallel()
 	notGRPC := func(result string) func(*testing.T) int32 {
 		return func(t *testing.T) int32 {
 			return serve(t, func(c net.Conn, _ string) { fmt.Fprint(c, result) })
@@ -224,6 +225,7 @@ func TestACallOverTLSVerifiesNoCertificate(t *testing.T) {
 }
 
 func TestACallThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
+	t.Parallel()
 	gone := make(chan struct{})
 	port := serveGRPC(t, "127.0.0.1",
 		healthServer{check: func(ctx context.Context, _ *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {

@@ -156,6 +156,7 @@ func TestOnlyAFailingResponseSetsTheHTTPStatus(t *testing.T) {
 
 // Rules 3.1.1, 3.3.10 and 3.3.11 of docs/probes.md.
 func TestAServerThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
+	t.Parallel()
 	for name, result := range map[string]string{
 		"before the header":    "",
 		"3.3.10 in the body":   "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhi",

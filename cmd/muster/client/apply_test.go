@@ -218,6 +218,7 @@ func TestReplaceChangesEveryImmutableField(t *testing.T) {
 }
 
 func TestReplaceReportsDeletionAfterTimeout(t *testing.T) {
+	t.Parallel()
 	s := realShell(t)
 	s.runWith(stored, "apply", "-f", "-")
 	a := s.runWith(strings.Replace(stored, "[serve]", "[other]", 1), "apply", "-f", "-", "--replace", "--timeout", "2s")

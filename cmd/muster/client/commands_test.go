@@ -246,6 +246,7 @@ func TestStatusAsTextAndJSON(t *testing.T) {
 }
 
 func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
+	t.Parallel()
 	f := aCluster()
 	s := newShell(t, f)
 	there := func(key string) bool {
@@ -375,6 +376,7 @@ func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 }
 
 func TestGetWatchPrintsListAndThenChanges(t *testing.T) {
+	t.Parallel()
 	f := aCluster()
 	s := newShell(t, f)
 	stdout, _, stop := s.background("get", "pods", "web2", "-w")

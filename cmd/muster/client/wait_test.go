@@ -6,6 +6,7 @@ import (
 )
 
 func TestWaitPrintsObjectsInArgumentOrder(t *testing.T) {
+	t.Parallel()
 	f := aCluster()
 	f.setPod(webPod("web3", "n1", true))
 	s := newShell(t, f)
