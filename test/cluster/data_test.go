@@ -137,6 +137,7 @@ func mustHaveStarts(c *Cluster, when string, disk, memory int) {
 }
 
 func TestOnHostsVolumesAndLastLogSurviveRestartsInPlace(t *testing.T) {
+	t.Parallel()
 	all := restartsInPlace(0)
 	if rounds(t) >= 20 {
 		all = append(all, restoreAfterExpiry)

@@ -350,8 +350,16 @@ func TestLongCoordinatorOutageStopsOnlyFencedPods(t *testing.T) {
 	}
 }
 
-func TestDeploymentPodsMoveOffDeadMachine(t *testing.T) {
+// This is the only cluster test of "make test", and the Makefile names it. It must stay short, and work without root.
+func TestProbesReportAndActAndPodsLeaveADeadMachine(t *testing.T) {
 	c := Start(t, 3)
+	probedCluster{c}.probedPods(2) // one readiness probe succeeds, and one fails with its output
+	c.Muster("delete", "pods", "--all")
+	testLivenessProbeRestartsItsContainer(t, c)
+	testDeploymentPodsMoveOffDeadMachine(t, c)
+}
+
+func testDeploymentPodsMoveOffDeadMachine(t *testing.T, c *Cluster) {
 	c.Apply(sleepers("web", 3))
 	c.Eventually(30*time.Second, "3 pods are ready", func() bool { return c.running("app=web", 3) })
 	c.KillMachine("node-2")
@@ -458,9 +466,7 @@ func TestASteadyClusterWritesNothing(t *testing.T) {
 	}
 }
 
-func TestALivenessProbeRestartsItsContainer(t *testing.T) {
-	t.Parallel()
-	c := Start(t, 1)
+func testLivenessProbeRestartsItsContainer(t *testing.T, c *Cluster) {
 	c.Apply(`apiVersion: v1
 kind: Pod
 metadata: {name: sick}
@@ -475,7 +481,7 @@ spec:
 		p := c.Pod("sick")
 		return p.Restarts() >= 1
 	})
-	events := c.Muster("get", "events")
+	events := c.Muster("get", "events", "--for", "pod/sick")
 	for _, want := range []string{"Unhealthy", "Killing", "Container main failed liveness probe, will be restarted"} {
 		if !strings.Contains(events, want) {
 			t.Errorf("events lack %q:\n%s", want, events)

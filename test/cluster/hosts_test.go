@@ -29,6 +29,7 @@ func cut(how func(c *Cluster, node string)) fault {
 
 // The faults are tested in parallel, each in a separate cluster.
 func TestOnHostsFencedPodMovesWithoutOverlap(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		name string
 		fault
@@ -93,6 +94,7 @@ func TestOnHostsANodeThatLosesATenthOfItsPacketsKeepsItsPods(t *testing.T) {
 }
 
 func TestDNSResolvesPodsOnOtherHosts(t *testing.T) {
+	t.Parallel()
 	c := Start(t, 2, OnHosts(t, 2))
 	c.Apply(`apiVersion: v1
 kind: Service

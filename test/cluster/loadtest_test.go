@@ -61,6 +61,7 @@ func leftoverProcesses(t *testing.T, dir string) (left []string) {
 }
 
 func TestFailoverLoadtestMeasuresMovesAndCleansUp(t *testing.T) {
+	t.Parallel()
 	forEachLossKind(t, measuresAndLeavesNothing)
 }
 
@@ -94,6 +95,7 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 	}
 }
 
+// The test is not parallel, because leftoverProcesses would find the simulated hosts of the other load test.
 func TestKilledFailoverLoadtestCleansUp(t *testing.T) {
 	forEachLossKind(t, killedLeavesNothing)
 }

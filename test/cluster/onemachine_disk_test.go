@@ -46,7 +46,7 @@ func (c *Cluster) applyConfigMaps(n int) {
 func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 	c := startSmallMachine(t)
 	filler := badPod{name: "filler", script: "until [ -e /dev/muster/go ]; do sleep 0.1; done; " +
-		"until [ -e /dev/muster/stop ]; do cat /dev/zero >>/f; done 2>/dev/null; sleep 999"}
+		"until [ -e /dev/muster/stop ]; do cat /dev/zero >>/f; done 2>/dev/null; mv /dev/muster/stop /dev/muster/stopped; sleep 999"}
 	c.Apply(filler.manifest())
 	c.Eventually(30*time.Second, "the pod runs", func() bool { p := c.Pod("filler"); return p.Ready() })
 	c.Muster("exec", "filler", "--", "touch", "/dev/muster/next")
@@ -71,7 +71,10 @@ func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 	c.Eventually(60*time.Second, "the disk is full", func() bool { s, _ := datadir.SpaceOf(c.Dir); return s.FreeBytes < 64<<10 })
 	c.applyConfigMaps(250) // etcd tries to save two snapshots
 	tell("go", "stop")
-	time.Sleep(time.Second) // the pod's last cat ends
+	c.Eventually(30*time.Second, "the pod has stopped writing", func() bool {
+		_, err := os.Stat(filepath.Join(filepath.Dir(signal[0]), "stopped"))
+		return err == nil
+	})
 
 	kill("coordinator")
 	c.start("coordinator", "coordinator", "--data-dir", c.dataDir("coordinator"))

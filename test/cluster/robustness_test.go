@@ -48,6 +48,7 @@ var anyPorts = map[string][]string{
 }
 
 func TestClusterHandlesBadInputAndDisruptions(t *testing.T) {
+	t.Parallel()
 	c := Start(t, 2)
 	other := Start(t, 0)
 	for _, sub := range []struct {
