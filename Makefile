@@ -10,7 +10,15 @@ lint := go tool -modfile=internal/tools/lint/go.mod golangci-lint
 goverter := go tool -modfile=internal/tools/gen/go.mod goverter
 # Cluster tests are timing-sensitive, so they run apart from other packages. Only those that mostly wait run in parallel.
 e2e  := -parallel 7 ./test/cluster/...
-rest  = $$(go list ./... | grep -v /test/cluster)
+# The packages with the longest tests come first, so that they start first.
+rest  = $$(go list ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster)
+# Package tests wait more than they compute, so more of them run at a time than there are cores. "make lint" includes go vet.
+unit  = -vet=off -p $$((2 * $$(nproc))) -parallel 6
+# The one cluster test of "make test".
+main_test := TestProbesReportAndActAndPodsLeaveADeadMachine
+# The package tests that need too much CPU time for "make test", and their packages.
+slow_tests    := TestAllAsNonRootUser|TestReportsRenderInBrowser|TestBrowserCheckDetectsBrokenReports
+slow_packages := ./agent/container/process ./loadtest/harness
 # The unprivileged user for test-user.
 test_uid := 65534
 # Where the images of real servers are cached.
@@ -43,11 +51,18 @@ build-arm64: ## check that the supervisor and the agent compile for arm64
 demo: build ## show a cluster, a failing probe and a node failure on this machine
 	sh deploy/examples/demo.sh
 
-# "make lint" includes go vet, so the tests skip it.
 .PHONY: test
-test: build ## run the package tests, then the cluster tests (needs neither root nor a network)
-	go test -vet=off $(rest)
-	MUSTER_BIN=$(CURDIR)/bin/muster go test -timeout 15m $(e2e)
+test: build ## run the package tests, then one test of a real cluster (needs neither root nor a network)
+	go test $(unit) -skip '^($(slow_tests))$$' $(rest)
+	MUSTER_BIN=$(CURDIR)/bin/muster go test -vet=off -run '^$(main_test)$$' $(e2e)
+
+.PHONY: test-cluster
+test-cluster: build ## run the other cluster tests (those on simulated hosts need root)
+	MUSTER_BIN=$(CURDIR)/bin/muster go test -vet=off -timeout 15m -skip '^$(main_test)$$' $(e2e)
+
+.PHONY: test-slow
+test-slow: ## render the reports in a browser and, as root, repeat the container runtime's tests as a non-root user
+	go test $(unit) -run '^($(slow_tests))$$' $(slow_packages)
 
 .PHONY: test-user
 test-user: build ## as root: run the cluster tests as a non-root user
@@ -55,7 +70,7 @@ test-user: build ## as root: run the cluster tests as a non-root user
 
 .PHONY: test-race
 test-race: ## run the short tests under the race detector (needs a C compiler)
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test -vet=off -race -short $(rest)
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test $(unit) -race -short $(rest)
 
 .PHONY: model
 model: ## check the fence's model with 300,000 seeded histories
@@ -162,7 +177,7 @@ proto-image: ## save the current API as the baseline for proto-check
 	$(buf) build --exclude-source-info -o proto/muster.binpb
 
 .PHONY: fresh
-fresh: ## run demo and test in fresh clones with empty caches, as root and as a non-root user
+fresh: ## run demo, test and test-cluster in fresh clones with empty caches, as root and as a non-root user
 	internal/tools/fresh.sh
 
 .PHONY: tools-ci
@@ -171,4 +186,4 @@ tools-ci: ## install the tests' system dependencies with apt-get
 
 .PHONY: ci
 ci: ## run all checks that a change must pass
-	internal/tools/ci.sh test lint crosscheck oracle mutants fuzz gen-check proto-check test-race model build-arm64 test-user
+	internal/tools/ci.sh test test-cluster test-slow lint crosscheck oracle mutants fuzz gen-check proto-check test-race model build-arm64 test-user
