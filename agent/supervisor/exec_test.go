@@ -1,6 +1,8 @@
 package supervisor
 
 import (
+	"net"
+	"os"
 	"os/exec"
 	"runtime"
 	"syscall"
@@ -52,5 +54,26 @@ func TestStalledExecServerReportsNoFalseTimeout(t *testing.T) {
 	})
 	if reply, err := new(execServer).wait(&run); err != nil || reply.ExitCode != 0 {
 		t.Errorf("got %+v, %v", reply, err)
+	}
+}
+
+// A child process has copies of all descriptors between fork and execve, and close(2) ends a connection only with the last copy.
+func TestCloseReachesTheExecServerDespiteACopyOfTheDescriptor(t *testing.T) {
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(fds[1])
+	copied := os.NewFile(uintptr(fds[0]), "copy")
+	defer copied.Close()
+	conn, err := net.FileConn(copied)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := (&ExecConn{conn: conn.(*net.UnixConn)}).Close(); err != nil {
+		t.Fatal(err)
+	}
+	if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fds[1]), Events: unix.POLLRDHUP}}, 0); n != 1 {
+		t.Errorf("the server's end reports no hangup: %v", err)
 	}
 }
