@@ -1,13 +1,9 @@
 package membership
 
 import (
-	"context"
-	"slices"
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
-	"github.com/musterhq/muster/internal/wake"
 )
 
 // events receives memberlist's notifications. Its methods run under memberlist's lock and must not block.
@@ -25,7 +21,7 @@ func (e *events) NotifyLeave(n *memberlist.Node) {
 	(*Membership)(e).record(n, state)
 }
 
-// record stores a member's latest state and queues a notification. Each member is queued at most once, which bounds the queue.
+// record stores a member's latest state.
 func (m *Membership) record(n *memberlist.Node, state State) {
 	meta, err := decodeMeta(n.Meta)
 	if err != nil {
@@ -39,34 +35,6 @@ func (m *Membership) record(n *memberlist.Node, state State) {
 		member.Since = time.Now()
 	}
 	m.members[n.Name] = member
-	if n.Name == m.cfg.Name || m.deps.Changed == nil {
-		return
-	}
-	if !slices.Contains(m.pending, n.Name) {
-		m.pending = append(m.pending, n.Name)
-	}
-	wake.Notify(m.wake)
-}
-
-// deliver passes queued changes to Deps.Changed until ctx is done.
-func (m *Membership) deliver(ctx context.Context) error {
-	for wake.Wait(ctx, m.wake) {
-		for c, ok := m.next(); ok && ctx.Err() == nil; c, ok = m.next() {
-			m.deps.Changed(c)
-		}
-	}
-	return nil
-}
-
-func (m *Membership) next() (Change, bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if len(m.pending) == 0 {
-		return Change{}, false
-	}
-	name := m.pending[0]
-	m.pending = m.pending[1:]
-	return Change{m.members[name]}, true
 }
 
 const (

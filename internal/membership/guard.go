@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -48,12 +49,10 @@ func QueryGuard(ctx context.Context, address string) GuardResult {
 	if result.State != GuardRefused {
 		return result
 	}
-	select {
-	case <-ctx.Done():
+	if !wake.Sleep(ctx, refusedRetryDelay) {
 		return GuardResult{State: GuardSilent}
-	case <-time.After(refusedRetryDelay):
-		return queryGuardOnce(ctx, address)
 	}
+	return queryGuardOnce(ctx, address)
 }
 
 func queryGuardOnce(ctx context.Context, address string) GuardResult {

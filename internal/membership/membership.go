@@ -1,6 +1,6 @@
 // Package membership tracks which agents and coordinators are alive. It wraps the gossip protocol of hashicorp/memberlist.
 //
-// [Membership] joins the cluster (membership.go) and reports state changes in order (events.go). It can also check a node
+// [Membership] joins the cluster (membership.go) and records each member's state (events.go). It can also check a node
 // directly, or through another member that acts as a witness (witness.go, guard.go). The results are only hints:
 // coordinator/leader/failover decides what happens to pods.
 //
@@ -83,10 +83,6 @@ type Member struct {
 	Since time.Time
 }
 
-// Change describes a member after its state or metadata has changed. A member that restarts quickly stays Alive, but gets a new
-// random ID in Meta.Run.
-type Change struct{ Member }
-
 // Config configures the local member.
 type Config struct {
 	// Name is a DNS-1123 subdomain that is unique in the cluster. An agent uses its node's name.
@@ -113,9 +109,6 @@ type Config struct {
 
 // Deps are the dependencies of a Membership.
 type Deps struct {
-	// Changed, if not nil, is called whenever another member changes. The calls are made in order from one goroutine, and they
-	// may block without delaying gossip. If several changes of the same member are waiting, only the latest change is delivered.
-	Changed func(Change)
 	// Guard queries the guard at HOST:PORT. It defaults to QueryGuard.
 	Guard func(ctx context.Context, address string) GuardResult
 	Log   *slog.Logger
@@ -135,11 +128,8 @@ type Membership struct {
 	leaving bool
 	members map[string]Member
 	// largest is the peak size of the members map. It is updated just before entries are pruned.
-	largest int
-	// pending lists the members whose changes have not been passed to Deps.Changed yet, oldest first. Each member appears at most once.
-	pending  []string
+	largest  int
 	conflict nameConflict
-	wake     chan struct{} // signaled when m.pending grows; has capacity 1
 	rejoin   chan struct{} // Rejoin signals this channel, which has capacity 1
 }
 
@@ -173,7 +163,7 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 	if _, err := longest.encode(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
-	m = &Membership{cfg: cfg, deps: deps, members: map[string]Member{}, wake: make(chan struct{}, 1), rejoin: make(chan struct{}, 1)}
+	m = &Membership{cfg: cfg, deps: deps, members: map[string]Member{}, rejoin: make(chan struct{}, 1)}
 	m.exchange = newExchange(m)
 	m.conf = m.memberlistConfig()
 	if err := m.setUpTransport(); err != nil {
@@ -248,7 +238,6 @@ func (m *Membership) Run(ctx context.Context) error {
 	m.list = list
 	m.mu.Unlock()
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return m.deliver(ctx) })
 	g.Go(func() error { return m.keepJoined(ctx, list) })
 	g.Go(func() error { return m.exchange.run(ctx, list) })
 	err = g.Wait()

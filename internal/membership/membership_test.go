@@ -15,7 +15,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/memberlist"
+
 	"github.com/musterhq/muster/internal/fence"
+
 	"github.com/musterhq/muster/internal/membership/simnet"
 )
 
@@ -33,14 +36,28 @@ type cluster struct {
 	guard map[string]GuardResult
 }
 
-// member is a running Membership that records the changes it receives.
+// member is a running Membership that records the departures of other members.
 type member struct {
 	*Membership
 	endpoint *simnet.Endpoint
 	stop     func()
 
-	mu      sync.Mutex
-	changes []Change
+	mu         sync.Mutex
+	departures []Member
+}
+
+// departureRecorder records the state in which each departure leaves a member, however briefly it lasts.
+type departureRecorder struct {
+	*events
+	m *member
+}
+
+func (r departureRecorder) NotifyLeave(n *memberlist.Node) {
+	r.events.NotifyLeave(n)
+	got, _ := r.m.Member(n.Name)
+	r.m.mu.Lock()
+	defer r.m.mu.Unlock()
+	r.m.departures = append(r.m.departures, got)
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -72,11 +89,6 @@ func (c *cluster) start(name, address string, edit ...func(*Config)) *member {
 	}
 	m.Membership, err = New(cfg, Deps{
 		Log: c.log,
-		Changed: func(ch Change) {
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			m.changes = append(m.changes, ch)
-		},
 		Guard: func(_ context.Context, at string) GuardResult {
 			c.asked.Add(1)
 			return c.guard[at]
@@ -85,6 +97,7 @@ func (c *cluster) start(name, address string, edit ...func(*Config)) *member {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+	m.conf.Events = departureRecorder{(*events)(m.Membership), m}
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan error, 1)
 	go func() { done <- m.Run(ctx) }()
@@ -112,16 +125,10 @@ func (m *member) state(name string) State {
 	return got.State
 }
 
-func (m *member) history(name string) []Change {
+func (m *member) departuresOf(name string) []Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var of []Change
-	for _, c := range m.changes {
-		if c.Name == name {
-			of = append(of, c)
-		}
-	}
-	return of
+	return slices.DeleteFunc(slices.Clone(m.departures), func(d Member) bool { return d.Name != name })
 }
 
 // until polls a condition until it is true. It returns the elapsed time on the fake clock.
@@ -167,9 +174,6 @@ func TestMembersFindEachOtherThroughASeed(t *testing.T) {
 		if got := len(ms[1].Members()); got != 5 {
 			t.Errorf("n1 lists %d members, want 5", got)
 		}
-		if h := ms[0].history("c"); len(h) != 0 {
-			t.Errorf("a member was notified about itself: %v", h)
-		}
 	})
 }
 
@@ -180,8 +184,8 @@ func TestACrashedMemberIsDeadWithinSeconds(t *testing.T) {
 		took := until(t, 15*time.Second, "n4 is dead", func() bool { return ms[0].state("n4") == Dead })
 		t.Logf("dead after %v", took)
 		time.Sleep(time.Second)
-		if h := ms[0].history("n4"); h[len(h)-1].State != Dead {
-			t.Errorf("last change is %+v, want dead", h[len(h)-1])
+		if got := ms[0].state("n4"); got != Dead {
+			t.Errorf("a second later n4 is %s, want dead", got)
 		}
 		for _, m := range ms[:4] {
 			if got := m.state("n1"); got != Alive {
@@ -201,7 +205,7 @@ func TestGracefulShutdownIsReportedAsLeft(t *testing.T) {
 		}
 		until(t, 5*time.Second, "n4 has left", func() bool { return ms[0].state("n4") == Left })
 		time.Sleep(30 * time.Second)
-		for _, c := range ms[0].history("n4") {
+		for _, c := range ms[0].departuresOf("n4") {
 			if c.State == Dead {
 				t.Errorf("an orderly stop was shown as %+v", c)
 			}
@@ -221,10 +225,8 @@ func TestQuickRestartChangesRunAndBootID(t *testing.T) {
 		})
 		t.Logf("seen after %v", took)
 		time.Sleep(20 * time.Second)
-		for _, ch := range ms[0].history("n4") {
-			if ch.State != Alive {
-				t.Errorf("a quick restart on the same address was shown as %+v", ch)
-			}
+		if d := ms[0].departuresOf("n4"); len(d) > 0 {
+			t.Errorf("a quick restart on the same address was shown as %+v", d)
 		}
 	})
 }
@@ -402,51 +404,6 @@ func (w lockedWriter) Write(b []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.b.Write(b)
-}
-
-func TestASlowReaderDelaysNothingAndMissesNoMember(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
-		block := make(chan struct{})
-		last := map[string]State{}
-		endpoint, err := c.net.Listen(c.seed)
-		if err != nil {
-			t.Fatal(err)
-		}
-		m, err := New(Config{Name: "c", Cluster: "c1", Key: key, Transport: endpoint, Meta: Meta{Role: Coordinator}}, Deps{
-			Log: logger(), Changed: func(ch Change) { <-block; last[ch.Name] = ch.State },
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		ctx, cancel := context.WithCancel(t.Context())
-		done := make(chan error, 1)
-		go func() { done <- m.Run(ctx) }()
-		n1 := c.start("n1", "10.0.0.2:7702")
-		for i := range 20 {
-			c.start(fmt.Sprintf("m%d", i), fmt.Sprintf("10.0.1.%d:7702", i+1))
-		}
-		time.Sleep(20 * time.Second)
-		n1.crash()
-		time.Sleep(40 * time.Second)
-		if got, _ := m.Member("n1"); got.State != Dead {
-			t.Errorf("behind a reader that is stuck n1 is %+v, want dead", got)
-		}
-		m.mu.Lock()
-		if n := len(m.pending); n > 21 {
-			t.Errorf("%d changes wait for 21 members", n)
-		}
-		m.mu.Unlock()
-		close(block)
-		time.Sleep(time.Second)
-		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-		if len(last) != 21 || last["n1"] != Dead || last["m7"] != Alive {
-			t.Errorf("the reader was told of %d members, n1 %s, m7 %s", len(last), last["n1"], last["m7"])
-		}
-	})
 }
 
 func TestWitnessReportsAgentAndGuardSeparately(t *testing.T) {

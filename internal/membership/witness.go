@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -99,9 +101,7 @@ func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	answered := make(chan bool, pings)
 	for i := range pings {
 		wg.Go(func() {
-			select {
-			case <-ctx.Done():
-			case <-time.After(time.Duration(i) * pingInterval):
+			if wake.Sleep(ctx, time.Duration(i)*pingInterval) {
 				_, err := m.ping(r.Node, r.Gossip)
 				answered <- err == nil
 			}
