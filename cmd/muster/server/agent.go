@@ -61,79 +61,71 @@ func (s *ImageFlags) Args() (args []string) {
 // agentFlags are the settings of "muster agent".
 type agentFlags struct {
 	serverFlags
-	node, token, guardListen string
-	join, runtimes           []string
-	images                   ImageFlags
-	runAs, network           string
-	labels, hostPathAllow    []string
-	allowPrivilegedPods      bool
-	hostPorts                []int32
-	hostUsers, hostGroups    []int64
-	requireImage, metadata   bool
-	podPIDs                  int64
-	systemReserved           []string
-	probeCPUWarning          int
-	probeHistoryMiB          int
-	shutdownGrace            time.Duration
+	// cfg holds the settings that need no conversion.
+	cfg                              agent.Config
+	images                           ImageFlags
+	runtimes, labels, systemReserved []string
 }
 
 func (s *agentFlags) add(f *pflag.FlagSet) {
+	cfg := &s.cfg
 	s.serverFlags.add(f, ":7703")
-	f.StringVar(&s.advertise, "advertise", "",
+	f.StringVar(&cfg.Advertise, "advertise", "",
 		"fixed address at which other nodes reach this node (default: the current local address of the coordinator connection)")
-	f.StringVar(&s.node, "node", "", "name of the node, a DNS-1123 subdomain (required)")
-	f.StringSliceVar(&s.join, "join", nil, "API addresses of coordinators, HOST:PORT (required)")
-	f.StringVar(&s.token, "token", "", "join token from \"muster token create\"; needed only for the first start")
-	f.StringVar(&s.guardListen, "guard-listen", ":7704", "HOST:PORT of the node's guard process (TCP); port 0 picks a free port")
+	f.StringVar(&cfg.Node, "node", "", "name of the node, a DNS-1123 subdomain (required)")
+	f.StringSliceVar(&cfg.Join, "join", nil, "API addresses of coordinators, HOST:PORT (required)")
+	f.StringVar(&cfg.Token, "token", "", "join token from \"muster token create\"; needed only for the first start")
+	f.StringVar(&cfg.GuardListen, "guard-listen", ":7704", "HOST:PORT of the node's guard process (TCP); port 0 picks a free port")
 	f.StringSliceVar(&s.runtimes, "runtime", []string{"process"}, "container runtimes of the node; only process is supported")
 	s.images.Add(f)
 	f.StringSliceVar(&s.labels, "labels", nil, "node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch")
-	f.StringVar(&s.runAs, "run-as", "", "default user for containers without an image "+
+	f.StringVar(&cfg.RunAs, "run-as", "", "default user for containers without an image "+
 		"(default: \"nobody\" if the agent runs as root, otherwise the agent's user)")
-	f.BoolVar(&s.allowPrivilegedPods, "allow-privileged-pods", false,
+	f.BoolVar(&cfg.AllowPrivilegedPods, "allow-privileged-pods", false,
 		"allow any user and group, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and setuid programs in pods")
-	f.StringSliceVar(&s.hostPathAllow, "host-path-allow", nil,
+	f.StringSliceVar(&cfg.HostPathAllow, "host-path-allow", nil,
 		"host directories that any pod may mount as a hostPath, with their subdirectories")
-	f.Int32SliceVar(&s.hostPorts, "host-port-allow", nil, "ports that host ports and node ports may take from a program of the node")
-	f.Int64SliceVar(&s.hostUsers, "host-user-allow", nil, "user IDs, other than that of --run-as, for containers without an image")
-	f.Int64SliceVar(&s.hostGroups, "host-group-allow", nil, "group IDs, other than that of --run-as, for containers without an image")
-	f.BoolVar(&s.requireImage, "require-image", false, "refuse containers without an image")
-	f.BoolVar(&s.metadata, "allow-cloud-metadata", false, "let pods with their own network reach a cloud's metadata service")
-	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192,
+	f.Int32SliceVar(&cfg.HostPortAllow, "host-port-allow", nil, "ports that host ports and node ports may take from a program of the node")
+	f.Int64SliceVar(&cfg.HostUserAllow, "host-user-allow", nil, "user IDs, other than that of --run-as, for containers without an image")
+	f.Int64SliceVar(&cfg.HostGroupAllow, "host-group-allow", nil, "group IDs, other than that of --run-as, for containers without an image")
+	f.BoolVar(&cfg.RequireImage, "require-image", false, "refuse containers without an image")
+	f.BoolVar(&cfg.AllowCloudMetadata, "allow-cloud-metadata", false, "let pods with their own network reach a cloud's metadata service")
+	f.Int64Var(&cfg.PodPIDs, "pod-pids-limit", 8192,
 		"maximum processes and threads per pod (needs cgroups), up to half of what all pods may have; 0 means no limit")
 	f.StringSliceVar(&s.systemReserved, "system-reserved", nil, "cpu, memory and pid that pods can't have, such as memory=1Gi,pid=4000 "+
 		"(default: no cpu; 256Mi of memory and 2048 pids, each plus 5% of the node and at most half of it)")
-	f.IntVar(&s.probeCPUWarning, "probe-cpu-warning", 10,
+	f.IntVar(&cfg.ProbeCPUWarning, "probe-cpu-warning", 10,
 		fmt.Sprintf("emit a warning event if probes use more than this percentage of a container's CPU limit over a minute, up to %d; "+
 			"0 disables it", agent.MaxProbeCPUWarningPercent))
-	f.IntVar(&s.probeHistoryMiB, "probe-history-mib", 64,
+	f.IntVar(&cfg.ProbeHistoryMiB, "probe-history-mib", 64,
 		fmt.Sprintf("disk space for probe history in MiB, %d to %d; the oldest results are overwritten; 0 keeps the history in memory only",
 			agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB))
-	f.StringVar(&s.network, "network", "",
+	f.StringVar(&cfg.Network, "network", "",
 		"pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate addresses if possible) "+
 			"(default: host-gw if the agent runs as root on a non-loopback address)")
-	f.DurationVar(&s.shutdownGrace, "shutdown-grace-period", time.Minute,
+	f.DurationVar(&cfg.ShutdownGracePeriod, "shutdown-grace-period", time.Minute,
 		"longest grace period of a pod when systemd shuts the machine down, up to 20m; 0 leaves the pods to systemd")
 	config.Secret(f, "token")
 }
 
 // checkAgent validates the flags that only the agent has.
 func (s *agentFlags) checkAgent() error {
-	switch {
-	case s.node == "":
+	switch cfg := &s.cfg; {
+	case cfg.Node == "":
 		return cli.Usagef("--node is required: this node's name")
-	case s.podPIDs < 0:
-		return cli.Usagef("--pod-pids-limit %d: must not be negative", s.podPIDs)
-	case s.probeCPUWarning < 0 || s.probeCPUWarning > agent.MaxProbeCPUWarningPercent:
-		return cli.Usagef("--probe-cpu-warning %d: must be 0 to %d", s.probeCPUWarning, agent.MaxProbeCPUWarningPercent)
-	case s.probeHistoryMiB != 0 && (s.probeHistoryMiB < agent.MinProbeHistoryMiB || s.probeHistoryMiB > agent.MaxProbeHistoryMiB):
-		return cli.Usagef("--probe-history-mib %d: must be 0 or %d to %d", s.probeHistoryMiB, agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB)
-	case s.shutdownGrace < 0 || s.shutdownGrace > 20*time.Minute: // systemd forces a shutdown after 30 minutes
-		return cli.Usagef("--shutdown-grace-period %v: must be 0 to 20m", s.shutdownGrace)
-	case len(s.join) == 0:
+	case cfg.PodPIDs < 0:
+		return cli.Usagef("--pod-pids-limit %d: must not be negative", cfg.PodPIDs)
+	case cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > agent.MaxProbeCPUWarningPercent:
+		return cli.Usagef("--probe-cpu-warning %d: must be 0 to %d", cfg.ProbeCPUWarning, agent.MaxProbeCPUWarningPercent)
+	case cfg.ProbeHistoryMiB != 0 && (cfg.ProbeHistoryMiB < agent.MinProbeHistoryMiB || cfg.ProbeHistoryMiB > agent.MaxProbeHistoryMiB):
+		return cli.Usagef("--probe-history-mib %d: must be 0 or %d to %d",
+			cfg.ProbeHistoryMiB, agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB)
+	case cfg.ShutdownGracePeriod < 0 || cfg.ShutdownGracePeriod > 20*time.Minute: // systemd forces a shutdown after 30 minutes
+		return cli.Usagef("--shutdown-grace-period %v: must be 0 to 20m", cfg.ShutdownGracePeriod)
+	case len(cfg.Join) == 0:
 		return cli.Usagef("--join is required: a coordinator's API address, HOST:PORT")
-	case s.network != "" && s.network != "host-gw" && s.network != "none":
-		return cli.Usagef("--network %s: want host-gw or none", s.network)
+	case cfg.Network != "" && cfg.Network != "host-gw" && cfg.Network != "none":
+		return cli.Usagef("--network %s: want host-gw or none", cfg.Network)
 	}
 	for _, r := range s.runtimes {
 		switch r {
@@ -162,6 +154,25 @@ func (s *agentFlags) nodeLabels() (map[string]string, error) {
 	return labels, nil
 }
 
+// agentConfig validates the flags and converts them to the agent's configuration.
+func (s *agentFlags) agentConfig() (cfg agent.Config, err error) {
+	if err := s.checkAgent(); err != nil {
+		return cfg, err
+	}
+	cfg = s.cfg
+	cfg.DataDir, cfg.GossipListen, cfg.HTTPListen, cfg.OpenMetrics = s.dataDir, s.gossipListen, s.httpListen, s.metricsAuth == "none"
+	cfg.Images, cfg.InsecureRegistries = s.images.mode, s.images.insecureRegistries
+	cfg.RegistryConfig, cfg.RegistryAuth = s.images.registryConfig, s.images.registryAuth
+	if cfg.Labels, err = s.nodeLabels(); err != nil {
+		return cfg, err
+	}
+	if cfg.SystemReserved, err = manifest.ParseReserved(s.systemReserved); err != nil {
+		return cfg, cli.Usagef("--system-reserved %v", err)
+	}
+	cfg.Program, err = os.Executable()
+	return cfg, err
+}
+
 // AgentCommand returns "muster agent".
 func AgentCommand(env cli.Env) *cobra.Command {
 	var s agentFlags
@@ -175,34 +186,13 @@ If systemd stops the agent because the machine shuts down, the agent stops its p
 	}
 	s.add(cmd.Flags())
 	s.setRun(cmd, env, func(ctx context.Context, log *slog.Logger) error {
-		if err := s.checkAgent(); err != nil {
-			return err
-		}
-		labels, err := s.nodeLabels()
+		cfg, err := s.agentConfig()
 		if err != nil {
 			return err
 		}
-		reserved, err := manifest.ParseReserved(s.systemReserved)
-		if err != nil {
-			return cli.Usagef("--system-reserved %v", err)
-		}
-		program, err := os.Executable()
-		if err != nil {
-			return err
-		}
-		slack := tuning.RaiseTimerSlack(env)
+		cfg.Log, cfg.TimerSlack = log, tuning.RaiseTimerSlack(env)
 		tuning.ReduceGCPercent(env)
-		a, err := agent.New(agent.Config{
-			DataDir: s.dataDir, Node: s.node, Join: s.join, Token: s.token,
-			GossipListen: s.gossipListen, HTTPListen: s.httpListen, GuardListen: s.guardListen, Advertise: s.advertise,
-			Images: s.images.mode, InsecureRegistries: s.images.insecureRegistries,
-			RegistryConfig: s.images.registryConfig, RegistryAuth: s.images.registryAuth,
-			Network: s.network, Labels: labels, RunAs: s.runAs, AllowPrivilegedPods: s.allowPrivilegedPods, HostPathAllow: s.hostPathAllow,
-			HostPortAllow: s.hostPorts, HostUserAllow: s.hostUsers, HostGroupAllow: s.hostGroups,
-			RequireImage: s.requireImage, AllowCloudMetadata: s.metadata,
-			PodPIDs: s.podPIDs, TimerSlack: slack, ProbeCPUWarning: s.probeCPUWarning, ProbeHistoryMiB: s.probeHistoryMiB,
-			Program: program, OpenMetrics: s.metricsAuth == "none", ShutdownGracePeriod: s.shutdownGrace, SystemReserved: reserved, Log: log,
-		})
+		a, err := agent.New(cfg)
 		if err != nil {
 			return cli.Usage(err)
 		}

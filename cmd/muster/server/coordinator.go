@@ -24,12 +24,12 @@ import (
 // coordinatorFlags are the settings of "muster coordinator".
 type coordinatorFlags struct {
 	serverFlags
-	listen, name         string
-	snapshots            snapshot.Schedule
-	leaseTTL, agentGrace time.Duration
-	allowProbeHost       []string
-	podCIDR, serviceCIDR string
-	etcd                 etcd.ClientConfig
+	listen, advertise, name string
+	snapshots               snapshot.Schedule
+	leaseTTL, agentGrace    time.Duration
+	allowProbeHost          []string
+	podCIDR, serviceCIDR    string
+	etcd                    etcd.ClientConfig
 }
 
 func (s *coordinatorFlags) add(f *pflag.FlagSet) {

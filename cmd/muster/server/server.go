@@ -16,8 +16,8 @@ import (
 
 // serverFlags are the settings that the agent and the coordinator share.
 type serverFlags struct {
-	dataDir, gossipListen, httpListen, advertise, metricsAuth string
-	log                                                       telemetry.LogConfig
+	dataDir, gossipListen, httpListen, metricsAuth string
+	log                                            telemetry.LogConfig
 }
 
 func (s *serverFlags) add(f *pflag.FlagSet, http string) {

@@ -6,6 +6,7 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -163,7 +164,7 @@ func (s *Settings) cause(name string, err error) error {
 	if s.secret(name) {
 		return errors.New("the value is not valid")
 	}
-	if bad := (*pflag.InvalidValueError)(nil); errors.As(err, &bad) {
+	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 		return fmt.Errorf("%q is not valid: %w", bad.GetValue(), bad.Unwrap())
 	}
 	return err
@@ -277,10 +278,7 @@ func (s *Settings) PrintRequested() bool { return s.print }
 
 // Source returns the origin of a flag's value: "default", "flag", "file PATH" or "environment NAME".
 func (s *Settings) Source(flag string) string {
-	if from := s.source[flag]; from != "" {
-		return from
-	}
-	return "default"
+	return cmp.Or(s.source[flag], "default")
 }
 
 // Write prints each setting with its value and source, sorted by name. It hides secret values.
@@ -297,10 +295,7 @@ func (s *Settings) Write(w io.Writer) error {
 		case f.Name == fileFlag:
 			value = s.file
 		}
-		if value == "" {
-			value = `""`
-		}
-		fmt.Fprintf(table, "%s\t%s\t%s\n", f.Name, value, s.Source(f.Name))
+		fmt.Fprintf(table, "%s\t%s\t%s\n", f.Name, cmp.Or(value, `""`), s.Source(f.Name))
 	})
 	return table.Flush()
 }
