@@ -563,11 +563,18 @@ func TestResolvConfIsReloadedAfterReadError(t *testing.T) {
 	look("with a readable file of the same modification time", 1, os.Remove(f.path), os.Rename(away, f.path), os.Chtimes(f.path, later, later))
 }
 
+// lookUp resolves an outside name through a server that uses f.
+func lookUp(t *testing.T, f *forwarder, question *dns.Msg) (*dns.Msg, error) {
+	s := New(Config{}, NewNames(), slog.New(slog.DiscardHandler))
+	s.forward = f
+	return s.lookUp(t.Context(), s.client(&net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}), question)
+}
+
 func TestCacheHonorsTTL(t *testing.T) {
 	f, asked, now := resolvers(t, "nameserver 192.0.2.10\n", map[string]func(*dns.Msg, string) (*dns.Msg, error){"192.0.2.10:53": address(60)})
 	q := func() uint32 {
 		t.Helper()
-		m, err := f.query(t.Context(), new(dns.Msg).SetQuestion("Example.org.", dns.TypeA))
+		m, err := lookUp(t, f, new(dns.Msg).SetQuestion("Example.org.", dns.TypeA))
 		if err != nil || len(m.Answer) != 1 {
 			t.Fatalf("%v, %v", m, err)
 		}
@@ -600,17 +607,17 @@ func TestCachesNXDOMAINButNotFailures(t *testing.T) {
 		},
 	})
 	q := new(dns.Msg).SetQuestion("gone.org.", dns.TypeA)
-	if _, err := f.query(t.Context(), q); err == nil {
+	if _, err := lookUp(t, f, q); err == nil {
 		t.Error("a refusal was accepted as an answer")
 	}
 	fails = false
 	for range 3 {
-		if m, err := f.query(t.Context(), q); err != nil || m.Rcode != dns.RcodeNameError {
+		if m, err := lookUp(t, f, q); err != nil || m.Rcode != dns.RcodeNameError {
 			t.Errorf("%v, %v", m, err)
 		}
 	}
 	*now = now.Add(maxNegativeTTL)
-	if _, err := f.query(t.Context(), q); err != nil {
+	if _, err := lookUp(t, f, q); err != nil {
 		t.Error(err)
 	}
 	if len(*asked) != 3 {

@@ -61,10 +61,7 @@ type cached struct {
 }
 
 func newForwarder(path string) *forwarder {
-	c, err := lru.New[cacheKey, cached](maxCache)
-	if err != nil {
-		panic(err) // lru.New fails only if the size is not positive
-	}
+	c, _ := lru.New[cacheKey, cached](maxCache) // fails only if the size is not positive
 	return &forwarder{path: path, cache: c, now: time.Now, exchange: exchange}
 }
 
@@ -140,11 +137,8 @@ func (f *forwarder) cached(question *dns.Msg) *dns.Msg {
 	return nil
 }
 
-// query returns a cached response, or tries the upstream resolvers in order.
+// query tries the upstream resolvers in order, and caches the response.
 func (f *forwarder) query(ctx context.Context, question *dns.Msg) (*dns.Msg, error) {
-	if answer := f.cached(question); answer != nil {
-		return answer, nil
-	}
 	now := f.now()
 	servers := f.resolvers()
 	if len(servers) == 0 {
