@@ -104,9 +104,8 @@ type Network struct {
 	state    state
 	unsaved  bool // state has changes that are not on disk yet
 	problems string
-	// tested is true after the first self-test. testFailure is the message of the last one, or empty if it passed.
-	tested      bool
-	testFailure string
+	// unavailable is the conclusion of the last self-test: the constant untested, the reason for a failure, or "".
+	unavailable string
 
 	kernelMu sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel   *kernel
@@ -118,6 +117,7 @@ type Network struct {
 	stale             bool          // outdated conntrack entries may exist; true when the agent starts
 	warnedNoConntrack bool
 	planProblems      string // the problems that the last plan found
+	testFailure       string // the message of the last self-test, or "" if it passed
 	rulesErr          error  // the result of the last write of the nftables table
 }
 
@@ -157,6 +157,7 @@ func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) 
 	n := &Network{
 		cfg: cfg, names: namesOf(cfg.ID), addresses: addresses, log: log, wake: make(chan struct{}, 1), changes: newChangeTracker(),
 		now: time.Now, self: cfg.Address, unclaimed: map[string]time.Time{}, stale: true, newCIDR: make(chan struct{}, 1),
+		unavailable: untested,
 	}
 	var err error
 	if n.state, err = load(cfg.Path); err != nil {

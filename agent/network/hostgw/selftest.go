@@ -33,15 +33,10 @@ const (
 func (n *Network) Unavailable() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	switch {
-	case !n.state.Cluster.Own.IsValid():
+	if !n.state.Cluster.Own.IsValid() {
 		return network.ErrNoNetwork.Error()
-	case !n.tested:
-		return untested
-	case n.testFailure != "":
-		return n.problems // the problems of the plan may explain the failure
 	}
-	return ""
+	return n.unavailable
 }
 
 // RunSelfTest tests the pod network until ctx is done, and repairs what it can. It connects two empty network namespaces like pods,
@@ -57,9 +52,9 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 		}
 		defer ends[i].Close() // the kernel then deletes the link
 	}
-	for round, last := 0, untested; ctx.Err() == nil; round++ {
+	for round := 0; ctx.Err() == nil; round++ {
 		if own := n.desired().cluster.Own; own.IsValid() {
-			failure := ""
+			last, failure := n.Unavailable(), ""
 			if last != "" || round%repairEvery == 0 || blockedPath(ctx, ends, own) != "" {
 				failure = n.repairAndTest(ctx, ends, own)
 			}
@@ -70,7 +65,6 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 				break
 			}
 			if n.recordSelfTest(failure); n.Unavailable() != last {
-				last = n.Unavailable()
 				changed()
 			}
 		}
@@ -82,10 +76,14 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 func (n *Network) recordSelfTest(failure string) {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
-	n.mu.Lock()
-	n.tested, n.testFailure = true, failure
-	n.mu.Unlock()
+	n.testFailure = failure
 	n.reportProblems(n.planProblems)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.unavailable = ""
+	if failure != "" {
+		n.unavailable = n.problems // the problems of the plan may explain the failure
+	}
 }
 
 // repairAndTest connects the two ends, updates the iptables rules and sends the test packets. It returns a message for the user if
