@@ -62,6 +62,11 @@ func finish(path string, err error, durable bool) error {
 	if !durable {
 		return nil
 	}
+	return SyncParent(path)
+}
+
+// SyncParent syncs the directory that contains path, so that a rename to path survives a power loss.
+func SyncParent(path string) error {
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return err

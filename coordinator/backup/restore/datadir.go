@@ -100,11 +100,7 @@ func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.
 	if err != nil {
 		return nil, nil, fmt.Errorf("data directory: %w", err)
 	}
-	parent, err := os.Open(filepath.Dir(dir))
-	if err != nil {
-		return nil, nil, err
-	}
-	return sum, state, errors.Join(parent.Sync(), parent.Close())
+	return sum, state, atomicfile.SyncParent(dir)
 }
 
 func build(ctx context.Context, file, dir string, state *State, o Options) error {

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/atomicfile"
 )
 
 // Save creates a snapshot file at path, with mode 0600. The callback produces the content. The file appears atomically, after it
@@ -33,11 +35,7 @@ func Save(path string, replace bool, write func(io.Writer) error) (*Summary, err
 	if err := rename(f.Name(), path, replace); err != nil {
 		return nil, fmt.Errorf("save %s: %w", path, err)
 	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return nil, err
-	}
-	return summary, errors.Join(dir.Sync(), dir.Close())
+	return summary, atomicfile.SyncParent(path)
 }
 
 func tempPattern(name string) string { return "." + name + ".*.tmp" }
