@@ -97,23 +97,24 @@ var hints = map[string]string{
 	"TOO_LARGE":            "make the object smaller",
 }
 
-// fieldErrors returns the field violations of a rejected request, one line each.
-func fieldErrors(err error) []string {
-	s, ok := status.FromError(err)
-	if !ok {
-		return nil
-	}
-	var lines []string
-	for _, d := range s.Details() {
+// FieldViolations returns the invalid fields that the gRPC status of err lists.
+func FieldViolations(err error) (all []*errdetails.BadRequest_FieldViolation) {
+	for _, d := range status.Convert(err).Details() {
 		if bad, ok := d.(*errdetails.BadRequest); ok {
-			for _, v := range bad.GetFieldViolations() {
-				line := v.GetDescription()
-				if v.GetField() != "" {
-					line = v.GetField() + ": " + line
-				}
-				lines = append(lines, line)
-			}
+			all = append(all, bad.GetFieldViolations()...)
 		}
+	}
+	return all
+}
+
+// fieldErrors returns one line for each invalid field.
+func fieldErrors(err error) (lines []string) {
+	for _, v := range FieldViolations(err) {
+		line := v.GetDescription()
+		if v.GetField() != "" {
+			line = v.GetField() + ": " + line
+		}
+		lines = append(lines, line)
 	}
 	return lines
 }
@@ -141,7 +142,7 @@ func Explain(err error) string {
 		return msg
 	}
 	server := "the coordinator"
-	if e := (*ServerError)(nil); errors.As(err, &e) {
+	if e, ok := errors.AsType[*ServerError](err); ok {
 		server = fmt.Sprintf("%s (context %q)", e.Target.Server, e.Target.Name)
 	}
 	switch s.Code() {

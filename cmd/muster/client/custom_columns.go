@@ -103,7 +103,6 @@ func scalarText(v any) string {
 // sortItems sorts items by the value at path. Numbers and times are compared by value, and other types as text.
 // Items without a value come first.
 func sortItems(items []item, path *jsonPath) error {
-	keys := make([]any, len(items))
 	for n := range items {
 		object, err := genericJSON(items[n].value())
 		if err != nil {
@@ -114,18 +113,10 @@ func sortItems(items []item, path *jsonPath) error {
 			return fmt.Errorf("--sort-by: %s: %w", items[n].ref(), err)
 		}
 		if len(found) > 0 {
-			keys[n] = found[0]
+			items[n].sortKey = found[0]
 		}
 	}
-	order := make([]int, len(items))
-	for n := range order {
-		order[n] = n
-	}
-	slices.SortStableFunc(order, func(a, b int) int { return compareValues(keys[a], keys[b]) })
-	was := slices.Clone(items)
-	for n, from := range order {
-		items[n] = was[from]
-	}
+	slices.SortStableFunc(items, func(a, b item) int { return compareValues(a.sortKey, b.sortKey) })
 	return nil
 }
 

@@ -3,9 +3,7 @@ package client
 import (
 	"context"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/reason"
@@ -15,22 +13,13 @@ import (
 // isImmutableError reports whether a write was rejected only because it changes immutable fields. It returns false if there is
 // also another field error, because then recreating the object would fail too.
 func isImmutableError(err error) bool {
-	s, ok := status.FromError(err)
-	if !ok || s.Code() != codes.InvalidArgument {
-		return false
-	}
-	found := false
-	for _, d := range s.Details() {
-		if bad, ok := d.(*errdetails.BadRequest); ok {
-			for _, v := range bad.GetFieldViolations() {
-				found = true
-				if v.GetReason() != spec.ReasonImmutable {
-					return false
-				}
-			}
+	violations := cli.FieldViolations(err)
+	for _, v := range violations {
+		if v.GetReason() != spec.ReasonImmutable {
+			return false
 		}
 	}
-	return found
+	return isCode(err, codes.InvalidArgument) && len(violations) > 0
 }
 
 // reportedIf returns [cli.ErrReported] if failed is true, and otherwise nil.

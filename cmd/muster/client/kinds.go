@@ -29,6 +29,8 @@ type item struct {
 	cells []string
 	// value returns the object as "-o json" prints it.
 	value func() any
+	// sortKey is the value that --sort-by selects. sortItems sets it.
+	sortKey any
 }
 
 // ref returns TYPE/NAME, such as "pod/web".

@@ -126,14 +126,14 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 		if err != nil {
 			return err
 		}
-		warnings := probelint.Pod("spec", &p.Spec, func(container string, kind spec.ProbeKind) (probelint.Measured, bool) {
+		warnings := probelint.Pod("spec", &p.Spec, func(container string, kind spec.ProbeKind) probelint.Measured {
 			m := probelint.Measured{LimitShare: -1, HTTPStatus: states[container+"/"+kind.String()].GetLast().GetHttpStatus()}
 			for _, u := range usages {
 				if u.GetContainer() == container && display.ProbeKind(u.GetKind()) == kind.String() && u.LimitShare != nil {
 					m.LimitShare = u.GetLimitShare()
 				}
 			}
-			return m, true
+			return m
 		})
 		all = append(all, lintWarnings("pod/"+name, warnings)...)
 	}

@@ -3,7 +3,6 @@ package client
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -208,11 +207,9 @@ type trialJSON struct {
 // its first call.
 func (o *options) trialLines(trials []trial) func(trial, *spec.Attempt) error {
 	if o.output == "json" {
-		enc := json.NewEncoder(o.env.Stdout)
-		enc.SetEscapeHTML(false)
 		return func(t trial, a *spec.Attempt) error {
 			line := display.AttemptValue(wire.ProbeAttemptToProto(spec.ProbeID{Container: t.container.Name, Kind: t.kind}, a))
-			return enc.Encode(trialJSON{t.object, t.probe.HandlerName(), line})
+			return jsonLines(o.env.Stdout, []trialJSON{{t.object, t.probe.HandlerName(), line}})
 		}
 	}
 	header := []string{"OBJECT", "CONTAINER", "KIND", "HANDLER", "OUTCOME", "DURATION", "OUTPUT"}

@@ -162,13 +162,10 @@ func rolloutStatus(ctx context.Context, o *options, c *client, name string, watc
 }
 
 func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*musterv1.DeploymentRevision, error) {
-	var all []*musterv1.DeploymentRevision
 	req := &musterv1.ListDeploymentRevisionsRequest{Namespace: o.namespace, Name: name}
-	for r, err := range api.List[*musterv1.DeploymentRevision](ctx, c, req) {
-		if err != nil {
-			return nil, objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
-		}
-		all = append(all, r)
+	all, _, err := listPages[*musterv1.DeploymentRevision](ctx, c, req)
+	if err != nil {
+		return nil, objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
 	}
 	if len(all) == 0 {
 		return nil, fmt.Errorf("no rollout history found for deployment %q", name)

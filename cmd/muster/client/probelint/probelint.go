@@ -55,7 +55,7 @@ type Measured struct {
 
 // Pod checks all probes of s and returns the warnings. The first argument is the field path of s, such as "spec". The optional
 // function measured returns the measurements of a probe in a running pod.
-func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) (Measured, bool)) []Warning {
+func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) Measured) []Warning {
 	l := &linter{measured: measured}
 	for i := range s.InitContainers {
 		if c := &s.InitContainers[i]; c.Sidecar() {
@@ -71,7 +71,7 @@ func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.P
 }
 
 type linter struct {
-	measured func(container string, kind spec.ProbeKind) (Measured, bool)
+	measured func(container string, kind spec.ProbeKind) Measured
 	warnings []Warning
 }
 
@@ -231,10 +231,7 @@ func (l *linter) measurements(at string, c *spec.Container, kind spec.ProbeKind)
 	if l.measured == nil {
 		return
 	}
-	m, ok := l.measured(c.Name, kind)
-	if !ok {
-		return
-	}
+	m := l.measured(c.Name, kind)
 	if kind == spec.Liveness && (m.HTTPStatus == http.StatusUnauthorized || m.HTTPStatus == http.StatusForbidden) {
 		l.add(c, at+".httpGet", "needs-credentials",
 			fmt.Sprintf("the probe gets HTTP status %d, so the container restarts endlessly", m.HTTPStatus),

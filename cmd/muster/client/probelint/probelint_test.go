@@ -109,11 +109,11 @@ func TestRulesForRunningPods(t *testing.T) {
 	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c", Liveness: get("/admin"), Readiness: sh("true")}}}}
 	spec.DefaultPod(p)
 	var got []string
-	for _, f := range Pod("spec", &p.Spec, func(_ string, kind spec.ProbeKind) (Measured, bool) {
+	for _, f := range Pod("spec", &p.Spec, func(_ string, kind spec.ProbeKind) Measured {
 		if kind == spec.Liveness {
-			return Measured{HTTPStatus: 403, LimitShare: -1}, true
+			return Measured{HTTPStatus: 403, LimitShare: -1}
 		}
-		return Measured{HTTPStatus: 401, LimitShare: 0.25}, true
+		return Measured{HTTPStatus: 401, LimitShare: 0.25}
 	}) {
 		got = append(got, f.Rule)
 	}
