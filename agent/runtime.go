@@ -13,7 +13,6 @@ import (
 	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/version"
 )
 
 // findSupervisor determines the command line that starts a supervisor. It is in this file because a lint rule lets no other file
@@ -57,7 +56,7 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		a.log.Warn("no cgroups are available: pods run without CPU, memory and process limits")
 	}
 	cfg := process.Config{
-		DataDir: a.dir.Path(), SupervisorArgv: a.supervisorArgv, Note: a.supervisorNote, Version: version.Version, NodeResolv: dns.NodeResolv,
+		DataDir: a.dir.Path(), SupervisorArgv: a.supervisorArgv, Note: a.supervisorNote, NodeResolv: dns.NodeResolv,
 		Fence: a.guard, Cgroups: groups, TimerSlack: a.cfg.TimerSlack, UserNamespaces: !a.cfg.AllowPrivilegedPods, Log: a.log,
 	}
 	if a.podNet != nil {

@@ -119,10 +119,6 @@ type Conn interface {
 
 // Info describes a runtime and its capabilities.
 type Info struct {
-	// Name identifies the implementation, such as "process".
-	Name string
-	// Version is the runtime's own version.
-	Version string
 	// Isolation is IsolationFull, IsolationUser or IsolationNone.
 	Isolation string
 	// Limits is true if CPU and memory limits are enforced.

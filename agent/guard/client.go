@@ -15,8 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/wake"
@@ -348,21 +346,4 @@ func (c *Client) Close() error {
 	defer c.mu.Unlock()
 	c.page.Close()
 	return c.conn.Close()
-}
-
-// Stop sends SIGTERM to the data directory's guard, if any, and waits for it to exit. If ctx is done first, Stop sends SIGKILL.
-func Stop(ctx context.Context, dataDir string) error {
-	rec, err := supervisor.ReadProcessRecord(filepath.Join(dataDir, guardFile))
-	if err != nil || !rec.Alive() {
-		return nil
-	}
-	if err := unix.Kill(rec.PID, unix.SIGTERM); err != nil && err != unix.ESRCH {
-		return os.NewSyscallError("kill guard", err)
-	}
-	for rec.Alive() {
-		if !wake.Sleep(ctx, 2*time.Millisecond) {
-			return rec.Kill()
-		}
-	}
-	return nil
 }

@@ -17,6 +17,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/agent/supervisor"
@@ -50,10 +52,17 @@ func ensure(t *testing.T, dir string, change ...func(*guard.Config)) *guard.Clie
 	return c
 }
 
+// stop terminates the guard of a data directory, if there is one, and waits for its exit.
 func stop(t *testing.T, dir string) {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	if err := guard.Stop(ctx, dir); err != nil {
+	rec, err := supervisor.ReadProcessRecord(filepath.Join(dir, "guard"))
+	if err != nil || !rec.Alive() {
+		return
+	}
+	_ = unix.Kill(rec.PID, unix.SIGTERM) // fails only if the guard has just exited
+	for end := time.Now().Add(10 * time.Second); rec.Alive() && time.Now().Before(end); {
+		time.Sleep(2 * time.Millisecond)
+	}
+	if err := rec.Kill(); err != nil {
 		t.Error(err)
 	}
 }

@@ -38,7 +38,7 @@ type node struct {
 func startNode(t *testing.T, dir string) *node {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
-	cfg := process.Config{DataDir: dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)}, Version: "test", Log: log}
+	cfg := process.Config{DataDir: dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)}, Log: log}
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	runtime, err := process.New(ctx, cfg)

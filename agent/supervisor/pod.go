@@ -38,7 +38,6 @@ const (
 type pod struct {
 	self  []string
 	data  string
-	dir   string
 	rec   PodRecord
 	fence *podFence // nil for a pod that is not fenced
 	// forks receives functions that must run on the main thread. Containers are forked on that thread because it never exits. If
@@ -70,7 +69,7 @@ func runPod(self []string, data, dir string) int {
 	p, l, err := newPod(self, data, dir)
 	if err != nil {
 		code := CodeOther
-		if e := (*Error)(nil); errors.As(err, &e) {
+		if e, ok := errors.AsType[*Error](err); ok {
 			code = e.Code
 		}
 		ready.WriteString(strconv.Itoa(code) + " " + err.Error())
@@ -124,7 +123,7 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 		return nil, nil, err
 	}
 	p := &pod{
-		self: self, data: data, dir: dir, rec: rec, forks: make(chan func()), conns: make(chan struct{}, maxConns),
+		self: self, data: data, rec: rec, forks: make(chan func()), conns: make(chan struct{}, maxConns),
 		newest: map[string]*instance{}, children: map[int]*instance{}, watchers: map[chan struct{}]bool{},
 		changes: 1,
 	}
@@ -379,22 +378,15 @@ func (p *pod) watch(c *net.UnixConn) {
 	}
 }
 
-// validName reports whether a container or instance name is safe to use in a path.
-func validName(s string) bool {
-	if s == "" || len(s) > 128 {
-		return false
-	}
-	for _, r := range s {
-		if !(r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-') {
-			return false
-		}
-	}
-	return true
+// ValidName reports whether the name of a container, an instance or a volume is safe to use in a path: 1 to 128 lower-case letters,
+// digits and dashes.
+func ValidName(s string) bool {
+	return s != "" && len(s) <= 128 && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
 }
 
 // start creates a new instance of a container, and waits until its command is running or has failed to start.
 func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
-	if !validName(cfg.Name) || !validName(cfg.Instance) {
+	if !ValidName(cfg.Name) || !ValidName(cfg.Instance) {
 		return ContainerRecord{}, newError(CodeOther, "name or instance: want lower-case letters, digits and dashes")
 	}
 	if cfg.Image == nil && cfg.UID >= 0 && cfg.UID != os.Geteuid() && (os.Geteuid() != 0 || p.rec.Isolation == IsolationUser) {

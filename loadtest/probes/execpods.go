@@ -12,7 +12,6 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/container/process"
-	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
@@ -43,7 +42,7 @@ func openRuntime(ctx context.Context, dir string, supervisor []string) (*process
 		return nil, nil, err
 	}
 	r, err := process.New(ctx, process.Config{
-		DataDir: dir, SupervisorArgv: argv, Note: note, Version: version.Version, Cgroups: groups, Log: slog.New(slog.DiscardHandler),
+		DataDir: dir, SupervisorArgv: argv, Note: note, Cgroups: groups, Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		groups.Close()

@@ -103,7 +103,7 @@ var _ container.Runtime = (*Fake)(nil)
 // NewFake returns a fake without pods.
 func NewFake() *Fake {
 	return &Fake{
-		RuntimeInfo: container.Info{Name: "fake", Version: "1", Isolation: "full", Fence: "kernel"},
+		RuntimeInfo: container.Info{Isolation: "full", Fence: "kernel"},
 		changes:     make(chan struct{}, 1), pods: map[string]*fakePod{}, ids: map[container.ContainerID]*fakeContainer{},
 		fail: map[string][]error{}, host: map[string]string{}, retained: map[container.PodRef]*fakePod{},
 	}

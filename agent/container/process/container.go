@@ -158,8 +158,8 @@ func randomID() string {
 
 // translate converts an error from a supervisor request to the matching error of package container.
 func (p *pod) translate(err error) error {
-	var e *supervisor.Error
-	if !errors.As(err, &e) {
+	e, ok := errors.AsType[*supervisor.Error](err)
+	if !ok {
 		p.mu.Lock()
 		dead, reason := p.dead, p.deadReason
 		p.mu.Unlock()
@@ -245,8 +245,7 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 		}
 		reply, err = conn.Exec(bounded, req)
 	}
-	var e *supervisor.Error
-	if err == nil || errors.As(err, &e) {
+	if _, answered := errors.AsType[*supervisor.Error](err); err == nil || answered {
 		p.releaseConn(name, instance, conn)
 		if err != nil {
 			err = p.translate(err)
@@ -259,11 +258,10 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 
 // execError converts the error of a failed exec request. A broken connection usually means that the container has exited.
 func (p *pod) execError(ctx context.Context, err error) error {
-	var e *supervisor.Error
-	switch {
+	switch _, answered := errors.AsType[*supervisor.Error](err); {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case errors.As(err, &e):
+	case answered:
 		return p.translate(err)
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("the container's exec server does not answer: %w", container.ErrTimeout)

@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/guard"
+	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/proc"
 )
@@ -41,7 +42,8 @@ func fenced(t *testing.T, left time.Duration, change ...func(*process.Config)) (
 	}
 	t.Cleanup(func() {
 		g.Close()
-		if err := guard.Stop(context.Background(), dir); err != nil {
+		rec, err := supervisor.ReadProcessRecord(filepath.Join(dir, "guard"))
+		if err := errors.Join(err, rec.Kill()); err != nil {
 			t.Error(err)
 		}
 	})

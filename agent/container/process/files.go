@@ -15,14 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/dirtree"
 )
 
-func validVolume(name string) bool {
-	for _, c := range name {
-		if !(c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '-') {
-			return false
-		}
-	}
-	return name != "" && len(name) <= 63
-}
+func validVolume(name string) bool { return len(name) <= 63 && supervisor.ValidName(name) }
 
 func (p *pod) volumeDir(name string) string {
 	return filepath.Join(p.dir, supervisor.VolumesDir, name)

@@ -59,15 +59,9 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 // running reports whether a container instance is running. It reads the state from disk, so it works without a supervisor.
 func (p *pod) running(name, instance string) bool {
 	recs, err := supervisor.ReadContainerRecords(p.dir)
-	if err != nil {
-		return false
-	}
-	for _, c := range recs {
-		if c.Name == name && c.Instance == instance {
-			return c.Running
-		}
-	}
-	return false
+	return err == nil && slices.ContainsFunc(recs, func(c supervisor.ContainerRecord) bool {
+		return c.Name == name && c.Instance == instance && c.Running
+	})
 }
 
 // logReader reads the log of a container instance. When the log is rotated, it continues with the new file.

@@ -52,8 +52,6 @@ type Config struct {
 	Isolation supervisor.Isolation
 	// Note is an optional sentence that explains a limitation of this node to the user. It is returned as Info.Note.
 	Note string
-	// Version is returned as Info.Version.
-	Version string
 	// Network connects pods to the pod network. If it is nil, pods with OwnNetwork are refused.
 	Network Network
 	// NodeResolv returns the /etc/resolv.conf of a pod without PodConfig.Resolv. If it is nil, such a pod gets an empty file.
@@ -187,7 +185,7 @@ func (r *Runtime) Close() error {
 // Info implements container.Runtime.
 func (r *Runtime) Info(context.Context) (container.Info, error) {
 	info := container.Info{
-		Name: "process", Version: r.cfg.Version, Isolation: string(r.isolation), Fence: supervisor.FenceKernel, Note: r.cfg.Note,
+		Isolation: string(r.isolation), Fence: supervisor.FenceKernel, Note: r.cfg.Note,
 		NoImages: r.noImages,
 	}
 	info.Limits = r.usesCgroups() && r.cfg.Cgroups.Available(cgroup.CPU) == nil && r.cfg.Cgroups.Available(cgroup.Memory) == nil

@@ -29,7 +29,7 @@ func start(t testing.TB, dir string, change ...func(*process.Config)) *process.R
 	t.Helper()
 	cfg := process.Config{
 		NodeResolv: dns.NodeResolv,
-		DataDir:    dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)}, Version: "test",
+		DataDir:    dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)},
 		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}
 	for _, c := range change {
