@@ -124,9 +124,7 @@ func (r *run) startCache() error {
 	}
 	r.cache = store.NewCache(r.store, r.log)
 	r.spawn(r.cache.Run)
-	select {
-	case <-r.cache.Ready():
-	case <-r.starting.Done():
+	if !wake.Wait(r.starting, r.cache.Ready()) {
 		return errInterrupted
 	}
 	// Old etcd versions may return stale data. Wait until the cache has all writes of earlier coordinators.

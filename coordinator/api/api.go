@@ -7,6 +7,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -113,8 +114,7 @@ type Deps struct {
 	// whether any restarts were deferred.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
-	// RestoreWarning returns a message while fenced pods must wait because a snapshot was restored, and "" otherwise. The field
-	// may be nil.
+	// RestoreWarning returns a message while fenced pods must wait because a snapshot was restored, and "" otherwise.
 	RestoreWarning func() string
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.
 	Snapshot func(ctx context.Context, out io.Writer) error
@@ -196,13 +196,10 @@ func (a *API) handlers(k *kind.Kind) kind.Handlers {
 
 // objectName checks that a request has a name, and applies the default namespace.
 func objectName(namespace, name string) (spec.ObjectName, error) {
-	if namespace == "" {
-		namespace = "default"
-	}
 	if name == "" {
 		return spec.ObjectName{}, invalid("name", "required")
 	}
-	return spec.ObjectName{Namespace: namespace, Name: name}, nil
+	return spec.ObjectName{Namespace: cmp.Or(namespace, "default"), Name: name}, nil
 }
 
 func selector(s string) (spec.Selector, error) {

@@ -55,10 +55,8 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	if why := s.deps.Leader.Frozen(); why != "" {
 		resp.Frozen, resp.FrozenReason = true, why
 	}
-	if s.deps.RestoreWarning != nil {
-		if why := s.deps.RestoreWarning(); why != "" {
-			resp.Warnings = append(resp.Warnings, why)
-		}
+	if why := s.deps.RestoreWarning(); why != "" {
+		resp.Warnings = append(resp.Warnings, why)
 	}
 	for secret := range store.AllOf[*spec.Secret](s.deps.Cache.View(), store.Secrets) {
 		if secret.Unreadable != "" {
@@ -98,8 +96,7 @@ func (s *clusterService) ListMembers(context.Context, *musterv1.ListMembersReque
 
 func (s *clusterService) ListFailovers(_ context.Context, req *musterv1.ListFailoversRequest) (*musterv1.ListFailoversResponse, error) {
 	var all []*spec.Failover
-	for rec := range s.deps.Cache.View().All(store.Failovers) {
-		f := rec.Value.(*spec.Failover)
+	for f := range store.AllOf[*spec.Failover](s.deps.Cache.View(), store.Failovers) {
 		if (req.GetNamespace() == "" || req.GetNamespace() == f.Pod.Namespace) && (req.GetPod() == "" || req.GetPod() == f.Pod.Name) {
 			all = append(all, f)
 		}

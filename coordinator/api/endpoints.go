@@ -9,6 +9,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -99,10 +100,8 @@ func (s *endpointsService) watch(ctx context.Context, req kind.Request, send fun
 				return err
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, w.C()) {
 			return ctx.Err()
-		case <-w.C():
 		}
 	}
 }

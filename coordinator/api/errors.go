@@ -151,7 +151,7 @@ func Status(err error) *status.Status {
 	if s, ok := status.FromError(err); ok {
 		return s
 	}
-	if bad := (*InvalidError)(nil); errors.As(err, &bad) {
+	if bad, ok := errors.AsType[*InvalidError](err); ok {
 		request := &errdetails.BadRequest{}
 		for _, f := range bad.Fields {
 			request.FieldViolations = append(request.FieldViolations, &errdetails.BadRequest_FieldViolation{

@@ -80,10 +80,4 @@ func convertPage[T any, M proto.Message](items []T, key func(*T) string, next st
 
 // sortKey joins the parts into one key. Keys sort by their first part, then by their second part, and so on. This works because
 // the separator is NUL, which sorts before all valid characters.
-func sortKey(parts ...string) string {
-	var key strings.Builder
-	for _, p := range parts {
-		key.WriteString(p + "\x00")
-	}
-	return key.String()
-}
+func sortKey(parts ...string) string { return strings.Join(parts, "\x00") + "\x00" }

@@ -9,6 +9,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -168,13 +169,8 @@ func (s *probeService) WatchProbes(req *musterv1.WatchProbesRequest, stream must
 				return err
 			}
 		}
-		if len(changes) > 0 {
-			continue
-		}
-		select {
-		case <-stream.Context().Done():
+		if len(changes) == 0 && !wake.Wait(stream.Context(), sub.C()) {
 			return stream.Context().Err()
-		case <-sub.C():
 		}
 	}
 }

@@ -70,9 +70,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		// A pod with restartPolicy Never must not run twice, so tell the agent if it may have started before. The stored status may
 		// not show the start if the agent has lost its data directory, or if the binding was restored from a snapshot.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.dataDirID) || p.Epoch <= d.cfg.Generation)
-		if d.deps.Restarts != nil {
-			_, a.LimitRestarts = d.deps.Restarts.Permit(v, p)
-		}
+		_, a.LimitRestarts = d.deps.Restarts.Permit(v, p)
 		set = append(set, a)
 	}
 	var removed []*agentv1.PodRef

@@ -102,7 +102,7 @@ type Deps struct {
 	// Restored decides which pods may be sent to agents after a snapshot was restored. The bindings in the snapshot may be out of
 	// date. Restored may be nil.
 	Restored *restore.Recovery
-	// Restarts is the restart limiter. It may be nil.
+	// Restarts is the restart limiter.
 	Restarts RestartLimiter
 	// StandbyImages returns the images that a node should pull in advance. It may be nil. Call Sessions.Wake when its result changes.
 	StandbyImages func(node string) []spec.StandbyImage
@@ -188,8 +188,7 @@ func (d *Dispatch) index(v *store.View) {
 	d.bound = make(map[spec.ObjectName]string, v.Len(store.Bindings))
 	d.names = make(map[string]spec.ObjectName, v.Len(store.Pods))
 	d.uids = make(map[spec.ObjectName]string, v.Len(store.Pods))
-	for rec := range v.All(store.Pods) {
-		pod := rec.Value.(*spec.Pod)
+	for pod := range store.AllOf[*spec.Pod](v, store.Pods) {
 		d.names[pod.UID], d.uids[pod.Key()] = pod.Key(), pod.UID
 	}
 	for rec := range v.All(store.NodeInfo) {

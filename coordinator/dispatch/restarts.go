@@ -26,9 +26,6 @@ type RestartLimiter interface {
 // sendRestartPermits tells the agent which of its pods the restart limiter allows to restart. It sends the whole list, but only
 // after a change.
 func (d *Dispatch) sendRestartPermits(stream connectStream, s *session) error {
-	if d.deps.Restarts == nil {
-		return nil
-	}
 	v := d.deps.Cache.View()
 	var now []spec.RestartPermit
 	for _, sent := range s.sent {
@@ -55,7 +52,7 @@ func (d *Dispatch) handleRestarts(s *session, pb *agentv1.RestartBatch) error {
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "restarts: %v", err)
 	}
-	if d.deps.Restarts != nil && d.session(s.node, s.number) == s {
+	if d.session(s.node, s.number) == s {
 		d.deps.Restarts.Observe(s.node, reports)
 	}
 	return nil

@@ -44,8 +44,6 @@ type Config struct {
 
 // Term is one period of leadership.
 type Term struct {
-	// Owner is the Config.Owner of the leading coordinator.
-	Owner string
 	// Revision is the store revision at which the coordinator became the leader.
 	Revision int64
 }
@@ -134,7 +132,7 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 		rev, err := e.store.Commit(ctx, store.Txn{If: []store.Cond{free}, Then: []store.Write{mine}})
 		switch {
 		case err == nil:
-			return Term{Owner: e.cfg.Owner, Revision: rev}, nil
+			return Term{Revision: rev}, nil
 		case errors.Is(err, store.ErrUnknown):
 			if !wake.Sleep(ctx, retryDelay) {
 				return Term{}, ctx.Err()
@@ -168,10 +166,8 @@ func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseI
 				}
 				return nil // the watch may have missed a change
 			}
-			for _, c := range changes.Changes {
-				if c.Key == Key {
-					return nil
-				}
+			if slices.ContainsFunc(changes.Changes, func(c store.Change) bool { return c.Key == Key }) {
+				return nil
 			}
 		}
 	}

@@ -121,8 +121,6 @@ type Node struct {
 	Lease  *spec.NodeLease
 	// Network is the address range of the node's pods.
 	Network *spec.NodeNetwork
-	// UserRevision is the revision of the User record, or 0 if it is missing.
-	UserRevision int64
 	// InfoRevision is the revision of the Info record, or 0 if it is missing.
 	InfoRevision int64
 	// LeaseRevision is the revision of the Lease record, or 0 if it is missing.
@@ -178,7 +176,7 @@ func LookupNode(v *store.View, name string) (Node, bool) {
 		n.Revision = max(n.Revision, rev)
 		switch r := value.(type) {
 		case *spec.Node:
-			n.User, n.UserRevision = r, rev
+			n.User = r
 		case *spec.NodeInfo:
 			n.Info, n.InfoRevision = r, rev
 		case *spec.NodeStatus:

@@ -147,7 +147,7 @@ func TestNodeExistsOnceAUserOrAgentRegistersIt(t *testing.T) {
 		t.Errorf("got %+v, %v; want the lease, and false because a lease alone is not a node", n, ok)
 	}
 	w.put(key(store.NodeInfo, "n2"), &spec.NodeInfo{Labels: map[string]string{"os": "linux", "zone": "a"}})
-	user := w.put(key(store.Nodes, "n2"), &spec.Node{Meta: spec.Meta{Name: "n2", Labels: map[string]string{"zone": "b"}}})
+	w.put(key(store.Nodes, "n2"), &spec.Node{Meta: spec.Meta{Name: "n2", Labels: map[string]string{"zone": "b"}}})
 	w.put(key(store.Nodes, "n1"), &spec.Node{Meta: spec.Meta{Name: "n1"}})
 	last := w.put(key(store.NodeStatus, "n2"), &spec.NodeStatus{Verdict: spec.VerdictLost})
 	nodes := Nodes(w.cache.View())
@@ -156,7 +156,7 @@ func TestNodeExistsOnceAUserOrAgentRegistersIt(t *testing.T) {
 		t.Fatalf("%+v", nodes)
 	}
 	n := nodes[1]
-	if m := n.Meta(); m.Labels["os"] != "linux" || m.Labels["zone"] != "b" || m.Revision != last || n.UserRevision != user {
+	if m := n.Meta(); m.Labels["os"] != "linux" || m.Labels["zone"] != "b" || m.Revision != last {
 		t.Errorf("got %+v; the user's labels must override the agent's", m)
 	}
 	if n.Info.Labels["zone"] != "a" || len(n.User.Labels) != 1 {

@@ -445,7 +445,7 @@ func TestAFencedPodLeavesThoughTheLeaseRecordWasDeleted(t *testing.T) {
 func TestSealWaitCountsFromTheViewThatContainsIt(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		leader := New(w.leader.cfg, w.leader.deps)
-		leader.term, leader.leading = election.Term{Owner: "me", Revision: 1}, true
+		leader.term, leader.leading = election.Term{Revision: 1}, true
 		term, woke := leader.newTerm(t.Context()), w.now()
 		time.Sleep(2 * time.Second) // simulate a leader loop that gets no CPU time
 		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Remaining: 4 * time.Second})

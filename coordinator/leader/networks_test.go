@@ -209,7 +209,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			l := New(Config{PodCIDR: netip.MustParsePrefix("10.77.0.0/20")}, Deps{
 				Store: answers, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Events: &world{}, Log: log,
 			})
-			l.term, l.leading = election.Term{Owner: "me", Revision: rev}, true
+			l.term, l.leading = election.Term{Revision: rev}, true
 			term = l.newTerm(ctx)
 		}
 		lead()

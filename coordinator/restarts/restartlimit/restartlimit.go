@@ -32,8 +32,6 @@ type Pod struct {
 type Decision struct {
 	// Limiting is true while restarts are deferred because more than Max pods have failed.
 	Limiting bool
-	// Since is when the Limiter began to defer restarts, on the monotonic clock.
-	Since time.Duration
 	// Pods is the pod count on which the limit is based.
 	Pods int
 	// Max is the number of pods that may be restarted within one time window.
@@ -231,7 +229,7 @@ func (g *Limiter) Decide(now time.Duration) Decision {
 	} else {
 		g.allow(now, &d)
 	}
-	d.Limiting, d.Since = g.limiting, g.since
+	d.Limiting = g.limiting
 	for _, p := range g.pods {
 		if p.restarted {
 			d.recheck(now, p.restartedAt+g.settings.Window)
