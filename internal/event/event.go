@@ -9,10 +9,11 @@
 //   - Each object may have a burst of 25 new Events, and then one every 5 minutes.
 //   - The cache is limited to 4,096 Events and 4,096 objects. The count of an evicted Event restarts at 1.
 //
-// Events over a limit are dropped and counted, so consumers must not rely on receiving every event.
+// Events over a limit are dropped, so consumers must not rely on receiving every event.
 package event
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"hash/fnv"
@@ -58,7 +59,6 @@ type Recorder struct {
 	fresh []*entry
 	// repeated contains the events that Recorder.Next has already returned, and that have occurred again since then.
 	repeated map[*entry]struct{}
-	dropped  uint64
 }
 
 type key struct {
@@ -109,7 +109,6 @@ func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	e := r.events[k]
 	if e == nil {
 		if !o.take(now) {
-			r.dropped++
 			return
 		}
 		r.evictLocked()
@@ -127,13 +126,6 @@ func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 		e.dirty = true
 		wake.Notify(r.wake)
 	}
-}
-
-// Dropped returns the number of events dropped because of a limit.
-func (r *Recorder) Dropped() uint64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.dropped
 }
 
 // Next blocks until there are events to deliver, and returns at most n of them. New events come first, oldest first. An event
@@ -193,10 +185,7 @@ func (r *Recorder) take(n int) (events []spec.Event, next time.Time) {
 func (r *Recorder) newEvent(k key, now time.Time) spec.Event {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%q %d", []string{r.source, r.node, k.ref.Kind, k.ref.UID, k.ref.FieldPath, k.kind, k.reason, k.message}, now.UnixNano())
-	namespace := k.ref.Namespace
-	if namespace == "" {
-		namespace = "default"
-	}
+	namespace := cmp.Or(k.ref.Namespace, "default")
 	at := now.Round(0)
 	return spec.Event{
 		Meta: spec.Meta{Namespace: namespace, Name: fmt.Sprintf("%s.%016x", k.ref.Name, h.Sum64()), CreateTime: at},
@@ -216,9 +205,7 @@ func (r *Recorder) evictLocked() {
 		delete(r.repeated, e)
 		gone[e] = true
 	}
-	before := len(r.fresh)
 	r.fresh = slices.DeleteFunc(r.fresh, func(e *entry) bool { return gone[e] })
-	r.dropped += uint64(before - len(r.fresh))
 }
 
 func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *objectLimiter {

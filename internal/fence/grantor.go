@@ -60,10 +60,6 @@ func (g *Grantor) Record() (Record, int64) {
 // lease expires.
 func (g *Grantor) Missing() { g.missing = true }
 
-// Received returns the monotonic clock reading at which the agent's last Hello or renewal arrived. It returns false if this
-// process has received neither.
-func (g *Grantor) Received() (at time.Duration, ok bool) { return g.received, g.received != 0 }
-
 func (g *Grantor) margin() time.Duration {
 	if g.noMargin {
 		return 0

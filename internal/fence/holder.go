@@ -1,6 +1,9 @@
 package fence
 
-import "time"
+import (
+	"maps"
+	"time"
+)
 
 // Binding identifies one placement of a pod on a node.
 type Binding struct {
@@ -54,11 +57,7 @@ func (h *Holder) Sent(session int64, n uint64, now time.Duration) {
 		return
 	}
 	if len(h.sent) >= maxUnacked {
-		for k := range h.sent {
-			if k+maxUnacked <= n {
-				delete(h.sent, k)
-			}
-		}
+		maps.DeleteFunc(h.sent, func(k uint64, _ time.Duration) bool { return k+maxUnacked <= n })
 	}
 	h.sent[n] = now
 }

@@ -1,6 +1,7 @@
 package fence
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -260,10 +261,7 @@ func (r *run) lead() {
 		if w.chance(w.f.wrong * 0.1) {
 			r.wronglyLost[i] = !r.wronglyLost[i]
 		}
-		at, ok := r.grantors[i].Received()
-		if !ok {
-			at = r.start
-		}
+		at := cmp.Or(r.grantors[i].received, r.start)
 		lost[i] = now-at > 2500*ms || r.wronglyLost[i] && !w.calm
 		if !lost[i] {
 			r.lostAt[i] = 0
