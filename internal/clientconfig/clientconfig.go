@@ -3,6 +3,7 @@
 package clientconfig
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -117,9 +118,7 @@ func (c *Config) Names() []string {
 // Context returns the named context. If name is empty, it returns the current context. If there is no current context and the
 // file has only one context, it returns that context.
 func (c *Config) Context(name string) (Context, error) {
-	if name == "" {
-		name = c.CurrentContext
-	}
+	name = cmp.Or(name, c.CurrentContext)
 	if name == "" && len(c.Contexts) == 1 {
 		return c.Contexts[0], nil
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -155,11 +156,7 @@ func (n *Net) Heal(name string) error {
 	defer n.mu.Unlock()
 	h := n.host(name)
 	h.cut, h.drop = false, 0
-	for way := range n.oneWay {
-		if way[0] == name || way[1] == name {
-			delete(n.oneWay, way)
-		}
-	}
+	maps.DeleteFunc(n.oneWay, func(way [2]string, _ bool) bool { return way[0] == name || way[1] == name })
 	if err := errors.Join(n.syncPort(h), n.syncRules()); err != nil {
 		return fmt.Errorf("heal %s: %w", name, err)
 	}

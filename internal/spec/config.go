@@ -151,11 +151,8 @@ func checkConfigKey(s string) string {
 		return "must be no more than 253 characters"
 	case s == "" || s == "." || strings.HasPrefix(s, ".."):
 		return "a key must not be empty, '.' or begin with '..'"
-	}
-	for i := range len(s) {
-		if !alphanumeric(s[i]) && s[i] != '-' && s[i] != '_' && s[i] != '.' {
-			return "a key must consist of alphanumeric characters, '-', '_' or '.'"
-		}
+	case !hasOnlyKeyCharacters(s):
+		return "a key must consist of alphanumeric characters, '-', '_' or '.'"
 	}
 	return ""
 }

@@ -79,18 +79,10 @@ func defaultPodSpec(s *PodSpec) {
 }
 
 func defaultProbe(p *Probe) {
-	if p.Period == 0 {
-		p.Period = DefaultPeriod
-	}
-	if p.Timeout == 0 {
-		p.Timeout = DefaultTimeout
-	}
-	if p.SuccessThreshold == 0 {
-		p.SuccessThreshold = 1
-	}
-	if p.FailureThreshold == 0 {
-		p.FailureThreshold = DefaultFailureThreshold
-	}
+	p.Period = cmp.Or(p.Period, DefaultPeriod)
+	p.Timeout = cmp.Or(p.Timeout, DefaultTimeout)
+	p.SuccessThreshold = cmp.Or(p.SuccessThreshold, 1)
+	p.FailureThreshold = cmp.Or(p.FailureThreshold, DefaultFailureThreshold)
 	p.HTTP.setDefaults()
 	if p.GRPC != nil && p.GRPC.Mode == ModePlaintext {
 		p.GRPC.Mode = ""

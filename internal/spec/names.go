@@ -49,9 +49,11 @@ func CheckNodeName(s string) string { return checkSubdomain(s) }
 
 // isQualifiedName reports whether s is valid as the name part of a label key or as a non-empty label value.
 func isQualifiedName(s string) bool {
-	if s == "" || len(s) > 63 || !alphanumeric(s[0]) || !alphanumeric(s[len(s)-1]) {
-		return false
-	}
+	return s != "" && len(s) <= 63 && alphanumeric(s[0]) && alphanumeric(s[len(s)-1]) && hasOnlyKeyCharacters(s)
+}
+
+// hasOnlyKeyCharacters reports whether s consists of alphanumeric characters, '-', '_' and '.'.
+func hasOnlyKeyCharacters(s string) bool {
 	for i := range len(s) {
 		if !alphanumeric(s[i]) && s[i] != '-' && s[i] != '_' && s[i] != '.' {
 			return false

@@ -47,15 +47,11 @@ type Config struct {
 	WriterArgv []string
 	// Discard cleans up the cluster whose data directory is dir, and then removes that directory.
 	Discard func(ctx context.Context, dir string) error `json:"-"`
-	// TempDir is the parent of the cluster's data directory. The default is os.TempDir.
-	TempDir string
 }
 
 // check validates the configuration and fills in defaults.
 func (c *Config) check() error {
-	if c.Pods == 0 {
-		c.Pods = c.Agents
-	}
+	c.Pods = cmp.Or(c.Pods, c.Agents)
 	for i, k := range c.Kinds {
 		if !slices.Contains(LossKinds, k) || slices.Contains(c.Kinds[:i], k) {
 			return fmt.Errorf("kinds %s: want each of %s at most once", k, strings.Join(LossKinds, ", "))
@@ -96,7 +92,7 @@ func New(cfg Config) (*Test, error) {
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (result *Result, err error) {
 	cfg := &t.cfg
 	machine := harness.ThisMachine()
-	dir, err := os.MkdirTemp(cfg.TempDir, "muster-loadtest-")
+	dir, err := os.MkdirTemp("", "muster-loadtest-")
 	if err != nil {
 		return nil, err
 	}

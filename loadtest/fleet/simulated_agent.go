@@ -288,10 +288,8 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 		status := spec.ReportedStatus{UID: at.Pod.UID, Epoch: at.Epoch, Stopped: stop, Status: runningStatus(at.Pod, now)}
 		if _, known := p.statuses[at.Pod.UID]; !known {
 			for _, c := range at.Pod.Spec.AllContainers() {
-				for kind, probe := range map[spec.ProbeKind]*spec.Probe{
-					spec.Liveness: c.Liveness, spec.Readiness: c.Readiness, spec.Startup: c.Startup,
-				} {
-					if probe != nil {
+				for _, kind := range spec.ProbeKinds {
+					if c.Probe(kind) != nil {
 						id := spec.ProbeID{PodUID: at.Pod.UID, Container: c.Name, Kind: kind}
 						p.ids = append(p.ids, id)
 						p.setState(passing(id, p.since))
@@ -306,10 +304,7 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 		p.dropLocked(gone.UID)
 	}
 	p.version++
-	select {
-	case p.notify <- struct{}{}:
-	default:
-	}
+	wake.Notify(p.notify)
 }
 
 func (p *simulatedPods) dropLocked(uid string) {
@@ -361,10 +356,8 @@ func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.ReportedStatus,
 		if len(out) > 0 {
 			return out, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, p.notify) {
 			return nil, ctx.Err()
-		case <-p.notify:
 		}
 	}
 }

@@ -87,10 +87,7 @@ func run(ctx context.Context, args []string) error {
 
 // address returns the listen address. It uses the pod's IP, so that two pods on a node can use the same port.
 func address() string {
-	port := os.Getenv("PORT")
-	if port == "" {
-		port = "8080"
-	}
+	port := cmp.Or(os.Getenv("PORT"), "8080")
 	return net.JoinHostPort(os.Getenv("POD_IP"), port)
 }
 

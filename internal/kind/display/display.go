@@ -46,12 +46,7 @@ func Duration(d time.Duration) string {
 }
 
 // OrNone returns s, or "<none>" if s is empty.
-func OrNone(s string) string {
-	if s == "" {
-		return "<none>"
-	}
-	return s
-}
+func OrNone(s string) string { return cmp.Or(s, "<none>") }
 
 // FailoverClass returns "fast", "fenced", "stay" or "<none>".
 func FailoverClass(c musterv1.FailoverClass) string {
