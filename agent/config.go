@@ -7,7 +7,6 @@ import (
 	"net"
 	"os"
 	"os/user"
-	"slices"
 	"strconv"
 	"time"
 
@@ -18,7 +17,7 @@ import (
 
 // Config configures an agent. Addresses have the form HOST:PORT, and port 0 selects a free port.
 type Config struct {
-	// DataDir is the agent's data directory.
+	// DataDir is the agent's data directory. It is required.
 	DataDir string
 	// Node is the node's name, a DNS-1123 subdomain.
 	Node string
@@ -85,23 +84,23 @@ const MaxProbeCPUWarningPercent = 100
 // MinProbeHistoryMiB and MaxProbeHistoryMiB are the limits of a non-zero Config.ProbeHistoryMiB.
 const MinProbeHistoryMiB, MaxProbeHistoryMiB = history.MinFile >> 20, history.MaxFile >> 20
 
-// New validates the configuration and returns an Agent. It opens no files or ports.
+// New validates the configuration and returns an Agent. It opens no files or ports. Its errors name the flags of "muster agent".
 func New(cfg Config) (*Agent, error) {
 	switch {
-	case cfg.DataDir == "":
-		return nil, errors.New("data directory: required")
 	case cfg.Node == "":
-		return nil, errors.New("node: required")
+		return nil, errors.New("--node is required: this node's name")
+	case cfg.PodPIDs < 0:
+		return nil, fmt.Errorf("--pod-pids-limit %d: must not be negative", cfg.PodPIDs)
+	case cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > MaxProbeCPUWarningPercent:
+		return nil, fmt.Errorf("--probe-cpu-warning %d: must be 0 to %d", cfg.ProbeCPUWarning, MaxProbeCPUWarningPercent)
+	case cfg.ProbeHistoryMiB != 0 && (cfg.ProbeHistoryMiB < MinProbeHistoryMiB || cfg.ProbeHistoryMiB > MaxProbeHistoryMiB):
+		return nil, fmt.Errorf("--probe-history-mib %d: must be 0 or %d to %d", cfg.ProbeHistoryMiB, MinProbeHistoryMiB, MaxProbeHistoryMiB)
+	case cfg.ShutdownGracePeriod < 0 || cfg.ShutdownGracePeriod > 20*time.Minute: // systemd forces a shutdown after 30 minutes
+		return nil, fmt.Errorf("--shutdown-grace-period %v: must be 0 to 20m", cfg.ShutdownGracePeriod)
 	case len(cfg.Join) == 0:
-		return nil, errors.New("join: at least one coordinator's address is required")
-	case !slices.Contains([]string{"", spec.ImagesRun, spec.ImagesIgnore, spec.ImagesRefuse}, cfg.Images):
-		return nil, fmt.Errorf("images: %q, must be run, ignore or refuse", cfg.Images)
-	}
-	if cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > MaxProbeCPUWarningPercent {
-		return nil, fmt.Errorf("probe CPU warning: %d percent, must be 0 to %d", cfg.ProbeCPUWarning, MaxProbeCPUWarningPercent)
-	}
-	if n := cfg.ProbeHistoryMiB; n != 0 && (n < MinProbeHistoryMiB || n > MaxProbeHistoryMiB) {
-		return nil, fmt.Errorf("probe history: %d MiB, must be 0 or %d to %d", n, MinProbeHistoryMiB, MaxProbeHistoryMiB)
+		return nil, errors.New("--join is required: a coordinator's API address, HOST:PORT")
+	case cfg.Network != "" && cfg.Network != spec.NetworkHostGW && cfg.Network != spec.NetworkNone:
+		return nil, fmt.Errorf("--network %s: want host-gw or none", cfg.Network)
 	}
 	if err := cfg.checkAccess(); err != nil {
 		return nil, err

@@ -108,25 +108,8 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	config.Secret(f, "token")
 }
 
-// checkAgent validates the flags that only the agent has.
+// checkAgent validates the flags that are not part of agent.Config.
 func (s *agentFlags) checkAgent() error {
-	switch cfg := &s.cfg; {
-	case cfg.Node == "":
-		return cli.Usagef("--node is required: this node's name")
-	case cfg.PodPIDs < 0:
-		return cli.Usagef("--pod-pids-limit %d: must not be negative", cfg.PodPIDs)
-	case cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > agent.MaxProbeCPUWarningPercent:
-		return cli.Usagef("--probe-cpu-warning %d: must be 0 to %d", cfg.ProbeCPUWarning, agent.MaxProbeCPUWarningPercent)
-	case cfg.ProbeHistoryMiB != 0 && (cfg.ProbeHistoryMiB < agent.MinProbeHistoryMiB || cfg.ProbeHistoryMiB > agent.MaxProbeHistoryMiB):
-		return cli.Usagef("--probe-history-mib %d: must be 0 or %d to %d",
-			cfg.ProbeHistoryMiB, agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB)
-	case cfg.ShutdownGracePeriod < 0 || cfg.ShutdownGracePeriod > 20*time.Minute: // systemd forces a shutdown after 30 minutes
-		return cli.Usagef("--shutdown-grace-period %v: must be 0 to 20m", cfg.ShutdownGracePeriod)
-	case len(cfg.Join) == 0:
-		return cli.Usagef("--join is required: a coordinator's API address, HOST:PORT")
-	case cfg.Network != "" && cfg.Network != "host-gw" && cfg.Network != "none":
-		return cli.Usagef("--network %s: want host-gw or none", cfg.Network)
-	}
 	for _, r := range s.runtimes {
 		switch r {
 		case "process":
