@@ -34,19 +34,14 @@ func cordonCommand(o *options, unschedulable bool) *cobra.Command {
 }
 
 func setCordon(ctx context.Context, o *options, c *client, name, verb string, unschedulable bool) error {
-	r, err := c.Nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
-	if err != nil {
-		return objectRef{nodeKind, "", name}.wrapNotFound(err)
-	}
-	n := r.GetNode()
-	if n.GetUnschedulable() == unschedulable {
-		fmt.Fprintf(o.env.Stdout, "node/%s already %sed\n", name, verb)
+	changed, err := editIfChanged(ctx, c, objectRef{nodeKind, "", name}, func(n *musterv1.Node) error {
+		n.Unschedulable = unschedulable
 		return nil
-	}
-	// The update carries the node's revision, so it fails if the node was modified concurrently.
-	n.Unschedulable = unschedulable
-	if _, err := c.Nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
+	})
+	if err != nil {
 		return err
+	} else if !changed {
+		verb = "already " + verb
 	}
 	fmt.Fprintf(o.env.Stdout, "node/%s %sed\n", name, verb)
 	return nil

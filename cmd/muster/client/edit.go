@@ -38,13 +38,12 @@ func edit[M kind.Message](ctx context.Context, c *client, t objectRef, change fu
 	}
 }
 
-// changeDeployment reads a Deployment, lets the callback modify it, and writes it back. After a revision conflict, it starts
-// again. It reports whether the stored Deployment has changed.
-func changeDeployment(ctx context.Context, o *options, c *client, name string,
-	change func(*musterv1.Deployment) error) (changed bool, err error) {
-	r, err := edit(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {
-		before := proto.CloneOf(d)
-		if err := change(d); err != nil || !proto.Equal(before, d) {
+// editIfChanged is like edit, but writes nothing if the callback leaves the object as it is. It reports whether the stored object has
+// changed.
+func editIfChanged[M kind.Message](ctx context.Context, c *client, t objectRef, change func(M) error) (changed bool, err error) {
+	r, err := edit(ctx, c, t, func(m M) error {
+		before := proto.Clone(m)
+		if err := change(m); err != nil || !proto.Equal(before, m) {
 			return err
 		}
 		return errUnchanged
@@ -52,5 +51,5 @@ func changeDeployment(ctx context.Context, o *options, c *client, name string,
 	if errors.Is(err, errUnchanged) {
 		return false, nil
 	}
-	return r.Result == musterv1.WriteResult_WRITE_RESULT_CONFIGURED, err
+	return r.Result != musterv1.WriteResult_WRITE_RESULT_UNCHANGED, err
 }

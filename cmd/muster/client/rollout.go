@@ -43,7 +43,7 @@ func rolloutCommand(o *options) *cobra.Command {
 	// simple returns a subcommand that modifies one Deployment and prints a confirmation.
 	simple := func(use, short, done string, change func(*musterv1.Deployment) error) *cobra.Command {
 		return verb(use, short, func(ctx context.Context, c *client, name string) error {
-			changed, err := changeDeployment(ctx, o, c, name, change)
+			changed, err := editIfChanged(ctx, c, objectRef{deploymentKind, o.namespace, name}, change)
 			if err != nil {
 				return err
 			}
@@ -233,7 +233,7 @@ func rolloutUndo(ctx context.Context, o *options, c *client, name string, number
 		return err
 	}
 	same := false
-	_, err = changeDeployment(ctx, o, c, name, func(d *musterv1.Deployment) error {
+	_, err = editIfChanged(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {
 		if d.GetSpec().GetPaused() {
 			return fmt.Errorf(`cannot rollback paused deployment/%s: run "muster rollout resume" first`, name)
 		}

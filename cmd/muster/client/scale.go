@@ -31,7 +31,7 @@ func scaleCommand(o *options) *cobra.Command {
 			}
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				for _, name := range names {
-					_, err := changeDeployment(ctx, o, c, name, func(d *musterv1.Deployment) error {
+					_, err := editIfChanged(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {
 						if is := display.Replicas(d); current >= 0 && is != current {
 							return fmt.Errorf("deployment/%s: expected replicas to be %d, was %d: correct or omit --current-replicas", name, current, is)
 						}

@@ -105,26 +105,22 @@ func parseTaint(word string) (taintChange, error) {
 }
 
 func setTaints(ctx context.Context, o *options, c *client, name string, changes []taintChange, overwrite bool) error {
-	r, err := c.Nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
-	if err != nil {
-		return objectRef{nodeKind, "", name}.wrapNotFound(err)
+	var done string
+	_, err := edit(ctx, c, objectRef{nodeKind, "", name}, func(n *musterv1.Node) error {
+		taints, err := wire.TaintsFromProto(n.GetTaints())
+		if err == nil {
+			taints, done, err = changeTaints(taints, changes, overwrite)
+		}
+		if err != nil {
+			return fmt.Errorf("node/%s: %w", name, err)
+		}
+		n.Taints = wire.TaintsToProto(taints)
+		return nil
+	})
+	if err == nil {
+		fmt.Fprintf(o.env.Stdout, "node/%s %s\n", name, done)
 	}
-	n := r.GetNode()
-	taints, err := wire.TaintsFromProto(n.GetTaints())
-	if err != nil {
-		return err
-	}
-	taints, done, err := changeTaints(taints, changes, overwrite)
-	if err != nil {
-		return fmt.Errorf("node/%s: %w", name, err)
-	}
-	// The update carries the node's revision, so it fails if the node was modified concurrently.
-	n.Taints = wire.TaintsToProto(taints)
-	if _, err := c.Nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
-		return err
-	}
-	fmt.Fprintf(o.env.Stdout, "node/%s %s\n", name, done)
-	return nil
+	return err
 }
 
 // changeTaints applies the changes to a copy of taints. It returns the copy and a word for the output, such as "tainted". After
