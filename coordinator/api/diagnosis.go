@@ -78,10 +78,7 @@ func (s *podService) fetchHistories(
 	ask := &agentv1.Ask{Question: &agentv1.Ask_History{History: &agentv1.HistoryAsk{Uid: p.UID, Container: container}}}
 	actx, cancel := context.WithTimeout(ctx, historyTimeout)
 	defer cancel()
-	err = s.deps.Sessions.Ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
-		if e := a.GetError(); e != nil {
-			return fromAgentError(e)
-		}
+	err = s.ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if a.GetHistory() == nil {
 			return nil
 		}

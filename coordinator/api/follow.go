@@ -46,10 +46,7 @@ func (s *probeService) WatchProbeResults(
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Follow{Follow: &agentv1.FollowAsk{
 		Uid: p.UID, Container: req.GetContainer(), Kind: req.GetKind(),
 	}}}
-	err = s.deps.Sessions.Ask(ctx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
-		if e := a.GetError(); e != nil {
-			return fromAgentError(e)
-		}
+	err = s.ask(ctx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		f := a.GetFollowed()
 		if n := len(f.GetResults()); n > maxFollowed {
 			return fmt.Errorf("node %s sent %d results in one message, more than %d", p.Node(), n, maxFollowed)

@@ -280,10 +280,7 @@ func (s *podService) ReadPodLogs(req *musterv1.ReadPodLogsRequest, stream muster
 		Uid: p.UID, Container: container, Previous: req.GetPrevious(), Follow: req.GetFollow(),
 		Tail: req.Tail, Since: req.GetSince(), Timestamps: req.GetTimestamps(),
 	}}}
-	return s.deps.Sessions.Ask(stream.Context(), p.Node(), ask, func(a *agentv1.AnswerRequest) error {
-		if e := a.GetError(); e != nil {
-			return fromAgentError(e)
-		}
+	return s.ask(stream.Context(), p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if len(a.GetData()) == 0 {
 			return nil
 		}

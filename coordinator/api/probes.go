@@ -195,10 +195,7 @@ func (s *probeService) ListProbeResults(
 	resp := &musterv1.ListProbeResultsResponse{}
 	actx, cancel := context.WithTimeout(ctx, historyTimeout)
 	defer cancel()
-	err = s.deps.Sessions.Ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
-		if e := a.GetError(); e != nil {
-			return fromAgentError(e)
-		}
+	err = s.ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		resp.Results = append(resp.Results, a.GetResults().GetResults()...)
 		if len(resp.Results) > int(limit) {
 			return fmt.Errorf("node %s answered with more than %d results", p.Node(), limit)

@@ -84,3 +84,13 @@ func inputData(field string, data []byte) (*agentv1.InteractResponse, error) {
 func inputClosed() *agentv1.InteractResponse {
 	return &agentv1.InteractResponse{Input: &agentv1.InteractResponse_StdinClosed{StdinClosed: true}}
 }
+
+// ask sends a request to a node's agent and passes each response to take. An error response ends the request with that error.
+func (a *API) ask(ctx context.Context, node string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error {
+	return a.deps.Sessions.Ask(ctx, node, ask, func(m *agentv1.AnswerRequest) error {
+		if e := m.GetError(); e != nil {
+			return fromAgentError(e)
+		}
+		return take(m)
+	})
+}

@@ -188,7 +188,7 @@ func configurePodNetNS(ip netip.Prefix, gateway netip.Addr) error {
 			return err
 		}
 	}
-	return routeViaNode(ip.Masked())
+	return routeViaNode(s, eth, ip.Masked())
 }
 
 // writeSysctl writes a file in /proc/sys. It is faster than os.WriteFile, which registers the file with Go's network poller.

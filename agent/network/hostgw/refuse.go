@@ -61,17 +61,8 @@ func isProtocol(number byte) []expr.Any {
 }
 
 // routeViaNode makes a pod use its gateway to reach other pods on the same node. Packets that go directly over the bridge would
-// bypass the node's nftables rules. The calling thread must be in the pod's network namespace.
-func routeViaNode(own netip.Prefix) error {
-	s, err := openSocket()
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	eth, err := s.index(podLink)
-	if err != nil {
-		return err
-	}
+// bypass the node's nftables rules. The socket and the link eth must belong to the pod's network namespace.
+func routeViaNode(s *socket, eth int32, own netip.Prefix) error {
 	direct, routed := nl.NewRtMsg(), nl.NewRtMsg()
 	direct.Family, direct.Dst_len, direct.Scope = unix.AF_INET, 32, unix.RT_SCOPE_LINK
 	routed.Family, routed.Dst_len = unix.AF_INET, uint8(own.Bits())
