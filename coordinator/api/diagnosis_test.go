@@ -41,7 +41,7 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 	}
 	w.bind(a, "n1")
 	w.connected["n1"] = true
-	end := &agentv1.TerminationRecord{Attempt: 0, Terminated: &musterv1.ContainerTerminated{ExitCode: 3, Id: "i", FinishedAt: timestamppb.Now()}}
+	end := &agentv1.TerminationRecord{Terminated: &musterv1.ContainerTerminated{ExitCode: 3, Id: "i", FinishedAt: timestamppb.Now()}}
 	w.answers = []*agentv1.AnswerRequest{
 		historyAnswer(&agentv1.ContainerHistory{Container: "c", Terminations: []*agentv1.TerminationRecord{end}, Log: []byte("bye")}),
 	}

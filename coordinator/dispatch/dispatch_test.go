@@ -707,10 +707,11 @@ func TestOversizedStatusDoesNotBlockOthers(t *testing.T) {
 	status := spec.PodStatus{Phase: spec.PhaseRunning}
 	large := status
 	large.Message = "too large"
-	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{Statuses: []*musterv1.ReportedStatus{
-		wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-big", Epoch: big, Status: large}),
-		wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-small", Epoch: small, Status: status}),
-	}}}})
+	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{
+		Statuses: []*musterv1.ReportedStatus{
+			wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-big", Epoch: big, Status: large}),
+			wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-small", Epoch: small, Status: status}),
+		}}}})
 	for {
 		if ack := a.recv().GetStatusAck(); ack != nil {
 			if len(ack.GetCommitted()) != 1 || ack.GetCommitted()[0].GetUid() != "uid-small" {

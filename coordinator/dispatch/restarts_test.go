@@ -64,7 +64,8 @@ func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 	}
 	w.limiter.set("uid-a", spec.RestartPermit{Version: 4, Limiting: true})
 	w.d.Wake([]string{"node-1", "node-none"})
-	if got := a.recv().GetRestartPermits().GetPods(); len(got) != 1 || got[0].GetAllowed() || !got[0].GetLimiting() || got[0].GetVersion() != 4 {
+	if got := a.recv().GetRestartPermits().GetPods(); len(got) != 1 || got[0].GetAllowed() || !got[0].GetLimiting() ||
+		got[0].GetVersion() != 4 {
 		t.Errorf("permits %v, want the changed permit", got)
 	}
 	w.d.Wake([]string{"node-1"}) // nothing has changed, so this must not send a message

@@ -64,9 +64,10 @@ func (p *prober) status(ready bool, restarts int32) {
 		condition.Status = spec.ConditionTrue
 	}
 	p.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{
-		Statuses: []*musterv1.ReportedStatus{wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-web", Epoch: p.epoch, Status: spec.PodStatus{
-			Conditions: []spec.Condition{condition}, Containers: []spec.ContainerStatus{{Name: "c", Ready: ready, Restarts: restarts}},
-		}})},
+		Statuses: []*musterv1.ReportedStatus{wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-web", Epoch: p.epoch,
+			Status: spec.PodStatus{
+				Conditions: []spec.Condition{condition}, Containers: []spec.ContainerStatus{{Name: "c", Ready: ready, Restarts: restarts}},
+			}})},
 	}}})
 	synctest.Wait()
 }

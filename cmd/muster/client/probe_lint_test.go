@@ -65,7 +65,8 @@ func TestLintTextOutput(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.status != 1 || got.stderr != "1 problem found\n" || !strings.Contains(string(readme), "liveness-equals-readiness.yaml\n"+got.stdout+"```") {
+	if got.status != 1 || got.stderr != "1 problem found\n" ||
+		!strings.Contains(string(readme), "liveness-equals-readiness.yaml\n"+got.stdout+"```") {
 		t.Errorf("exit %d, %q, stderr %q", got.status, got.stdout, got.stderr)
 	}
 	for args, want := range map[string]string{

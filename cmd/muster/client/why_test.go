@@ -142,7 +142,8 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	deferred := diagnosisInput(spec.ContainerHistory{Results: []spec.ProbeAttempt{
 		diagnosisAttempt(spec.Liveness, 20*time.Second, spec.OutcomeFailure, "no database", 0),
 		diagnosisAttempt(spec.Liveness, 10*time.Second, spec.OutcomeFailure, "no database", 0)}})
-	deferred.Status.Conditions = append(deferred.Status.Conditions, spec.Condition{Type: spec.ConditionRestartDeferred, Status: spec.ConditionTrue,
+	deferred.Status.Conditions = append(deferred.Status.Conditions, spec.Condition{Type: spec.ConditionRestartDeferred,
+		Status:  spec.ConditionTrue,
 		Message: "more than half of the pods of deployment web fail", TransitionTime: before(9 * time.Second)})
 
 	for name, f := range map[string]*diagnosis.Input{
