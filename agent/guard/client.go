@@ -301,15 +301,14 @@ func (c *Client) monitor(ctx context.Context, outdated bool) {
 		conn.SetReadDeadline(time.Unix(1, 0))
 		<-gone
 	}()
-	tick := time.NewTicker(pingInterval)
-	defer tick.Stop()
+	tick := time.Tick(pingInterval)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-gone:
 			return
-		case <-tick.C:
+		case <-tick:
 			if err := c.ping(ctx); ctx.Err() == nil && (err != nil || outdated) {
 				rec.Kill()
 				return

@@ -237,13 +237,12 @@ func liveSupervisors() (alive []supervisor.ProcessRecord) {
 func (s *server) watch(stop <-chan os.Signal) int {
 	needed := time.Now()
 	var known podCache
-	tick := time.NewTicker(min(checkInterval, s.linger))
-	defer tick.Stop()
+	tick := time.Tick(min(checkInterval, s.linger))
 	for {
 		select {
 		case <-stop:
 			return 0
-		case <-tick.C:
+		case <-tick:
 		}
 		pods := known.list()
 		s.enforce(pods)

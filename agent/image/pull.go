@@ -123,14 +123,13 @@ func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
 	if blob.Size == 0 {
 		return s.unpackTop(ctx, chain, unpack.Blob{}, diffID, p.keys)
 	}
-	ticker := time.NewTicker(progressInterval)
-	defer ticker.Stop()
+	ticker := time.Tick(progressInterval)
 	for {
 		d := p.downloads[i]
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-ticker.C:
+		case <-ticker:
 			p.report()
 		case <-d.done:
 			if d.err == nil {

@@ -28,6 +28,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/registry"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Config configures a Store. Only Dir is required.
@@ -107,19 +108,13 @@ func (s *Store) Run(ctx context.Context) error {
 	s.deleteLeftovers()
 	var wg sync.WaitGroup
 	wg.Go(func() { s.watchImports(ctx) })
-	ticker := time.NewTicker(collectInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ticker.C:
-			s.CollectIfFull()
-			s.flush()
-		case <-ctx.Done():
-			wg.Wait()
-			s.flush()
-			return nil
-		}
+	for wake.Sleep(ctx, collectInterval) {
+		s.CollectIfFull()
+		s.flush()
 	}
+	wg.Wait()
+	s.flush()
+	return nil
 }
 
 // Find implements container.Images. It updates the time at which the image was last used.

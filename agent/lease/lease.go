@@ -226,8 +226,7 @@ func (l *Lease) Withdraw(session int64, bindings []fence.Binding) {
 // The pod must have been assigned in the current session. If the deadline is too close to start the pod, Slot waits up to ackWait
 // for a lease renewal.
 func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) {
-	wait := time.NewTimer(ackWait)
-	defer wait.Stop()
+	wait := time.After(ackWait)
 	for {
 		slot, acked, err := l.trySlot(fence.Binding{UID: uid, Epoch: epoch})
 		if err != nil {
@@ -238,7 +237,7 @@ func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) 
 		}
 		select {
 		case <-acked:
-		case <-wait.C:
+		case <-wait:
 			return 0, err
 		case <-ctx.Done():
 			return 0, err

@@ -441,8 +441,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 		}
 	})
 	g.Go(func() error {
-		tick := time.NewTicker(every)
-		defer tick.Stop()
+		tick := time.Tick(every)
 		for n := uint64(1); ; n++ {
 			m := &agentv1.RenewRequest{
 				Session: o.number, Number: n, Synced: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
@@ -462,7 +461,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 			select {
 			case <-ctx.Done():
 				return ctx.Err()
-			case <-tick.C:
+			case <-tick:
 			case <-o.assigned:
 			}
 		}

@@ -165,13 +165,12 @@ func (s *session) ack(a *agentv1.StatusAck) {
 
 // writeStatuses writes the statuses from q in batches of up to store.MaxOps, and the verdicts of q's pods, until ctx is canceled.
 func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
-	tick := time.NewTicker(verdictTick)
-	defer tick.Stop()
+	tick := time.Tick(verdictTick)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 			q.limit.expire()
 			for _, p := range q.deferred {
 				q.putBack(p)

@@ -148,11 +148,10 @@ func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseI
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	w := e.store.Watch(ctx, after)
-	alive := time.NewTicker(e.cfg.TTL / 3)
-	defer alive.Stop()
+	alive := time.Tick(e.cfg.TTL / 3)
 	for {
 		select {
-		case <-alive.C:
+		case <-alive:
 			if err := e.keepAlive(ctx, id); err != nil {
 				return err
 			}
@@ -198,14 +197,13 @@ func (e *Elector) runTerm(ctx context.Context, t Term, id store.LeaseID, lead fu
 
 // renewLease keeps the etcd lease of the leader key alive. It returns nil when ctx is canceled, and an error if the leadership is lost.
 func (e *Elector) renewLease(ctx context.Context, id store.LeaseID) error {
-	alive := time.NewTicker(e.cfg.TTL / 3)
-	defer alive.Stop()
+	alive := time.Tick(e.cfg.TTL / 3)
 	kept := time.Now()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-alive.C:
+		case <-alive:
 		}
 		asked := time.Now()
 		err := e.keepAlive(ctx, id)

@@ -89,10 +89,9 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 		took := l.cfg.Now() - now
 		pause := max(minPause, took)
 		due, notified = min(recheck, now+time.Second), false
-		wait := time.NewTimer(max(pause, due-l.cfg.Now()))
 		select {
 		case <-ctx.Done():
-		case <-wait.C:
+		case <-time.After(max(pause, due-l.cfg.Now())):
 		case <-changed:
 			due = l.cfg.Now() + pause
 		// A user request or the result of a node check has arrived, so do not wait for minPause. Pause only for as long as the
@@ -100,7 +99,6 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 		case <-l.wake:
 			due, notified = max(l.cfg.Now(), now+2*took), true
 		}
-		wait.Stop()
 		if ctx.Err() != nil {
 			return nil
 		}

@@ -138,9 +138,7 @@ func (r *Recorder) Next(ctx context.Context, n int) ([]spec.Event, error) {
 		}
 		var timer <-chan time.Time
 		if !next.IsZero() {
-			t := time.NewTimer(time.Until(next))
-			defer t.Stop()
-			timer = t.C
+			timer = time.After(time.Until(next))
 		}
 		select {
 		case <-ctx.Done():

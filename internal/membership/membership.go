@@ -289,16 +289,13 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 			}
 		}
 		m.prune(time.Now())
-		timer := time.NewTimer(pause)
-		pause = min(2*pause, maxRejoin)
 		select {
 		case <-ctx.Done():
-			timer.Stop()
 			return nil
 		case <-m.rejoin:
-			timer.Stop()
 			pause = minRejoin
-		case <-timer.C:
+		case <-time.After(pause):
+			pause = min(2*pause, maxRejoin)
 		}
 	}
 }

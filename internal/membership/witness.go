@@ -130,8 +130,7 @@ func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachab
 		return Reachability{}, fmt.Errorf("ask %s: %w", member, err)
 	}
 	defer m.exchange.close(id)
-	again := time.NewTicker(resendInterval)
-	defer again.Stop()
+	again := time.Tick(resendInterval)
 	for {
 		if err := m.send(list, witness, message{ID: id, From: m.cfg.Name, Request: &r}); err != nil {
 			return Reachability{}, fmt.Errorf("ask %s: %w", member, err)
@@ -141,7 +140,7 @@ func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachab
 			return Reachability{}, fmt.Errorf("ask %s about %s: %w", member, r.Node, ErrNoAnswer)
 		case result := <-answer:
 			return result, nil
-		case <-again.C:
+		case <-again:
 		}
 	}
 }

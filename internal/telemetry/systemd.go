@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // The text in "systemctl status" is refreshed every statusInterval, or every unhealthyInterval while a readiness check fails.
@@ -92,11 +94,9 @@ func reportStatus(ctx context.Context, h *Health, send func(state string)) {
 			send(status)
 			sent = status
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, wait) {
 			send("STATUS=not serving") // not STOPPING=1, because the server may restart within this process
 			return
-		case <-time.After(wait):
 		}
 	}
 }

@@ -178,13 +178,7 @@ func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period tim
 	wake.Sleep(ctx, time.Duration(r.Int64N(int64(every)))) // start each agent at a different time
 	var ids []spec.ProbeID
 	known, start, done := 0, time.Now(), 0
-	for tick := time.NewTicker(every); ; {
-		select {
-		case <-ctx.Done():
-			tick.Stop()
-			return
-		case <-tick.C:
-		}
+	for wake.Sleep(ctx, every) {
 		if a.pods.changed(known) {
 			fresh, version := a.pods.probes()
 			ids, known = slices.DeleteFunc(fresh, func(id spec.ProbeID) bool { return id == skip }), version

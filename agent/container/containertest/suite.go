@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Programs lists the commands that the suite runs. Each runtime's test supplies versions that work on that runtime.
@@ -208,9 +209,7 @@ func (s *suite) runIgnoringTerm(t *testing.T) container.Container {
 		if b.String() == "ready\n" {
 			return c
 		}
-		select {
-		case <-time.After(5 * time.Millisecond):
-		case <-s.ctx.Done():
+		if !wake.Sleep(s.ctx, 5 * time.Millisecond) {
 			t.Fatalf("the container printed %q", b.String())
 		}
 	}
@@ -225,10 +224,7 @@ func (s *suite) waitForExit(t *testing.T, id container.ContainerID) container.Co
 				return c
 			}
 		}
-		select {
-		case <-s.Changes():
-		case <-time.After(100 * time.Millisecond):
-		case <-s.ctx.Done():
+		if !wake.WaitAtMost(s.ctx, s.Changes(), 100*time.Millisecond) {
 			t.Fatalf("container %s has not ended", id)
 		}
 	}
@@ -665,9 +661,7 @@ func (s *suite) until(t *testing.T, id container.ContainerID, wanted func(contai
 		if wanted(u) {
 			return u
 		}
-		select {
-		case <-time.After(20 * time.Millisecond):
-		case <-s.ctx.Done():
+		if !wake.Sleep(s.ctx, 20 * time.Millisecond) {
 			t.Fatalf("usage stays %+v", u)
 		}
 	}

@@ -386,15 +386,13 @@ func (n *Network) Run(ctx context.Context) error {
 			lastSync = n.now()
 			lastErr = n.logResult(errors.Join(n.save(), n.reconcile()), lastErr)
 		}
-		tick := time.NewTimer(checkInterval)
 		select {
 		case <-ctx.Done():
-		case <-tick.C:
+		case <-time.After(checkInterval):
 		case <-n.wake:
 			n.changes.mark(false)
 		case <-n.changes.urgent:
 		}
-		tick.Stop()
 		wake.Sleep(ctx, minPause-n.now().Sub(lastSync))
 	}
 	return n.save()

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 
 	"github.com/vishvananda/netlink/nl"
 	"github.com/vishvananda/netns"
@@ -94,9 +93,7 @@ func (n *Network) subscribe(ctx context.Context, protocol int, urgent func(*sysc
 			return
 		}
 		n.log.Warn("cannot watch netlink events", "protocol", protocol, "err", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(checkInterval):
+		if wake.Sleep(ctx, checkInterval) {
 			n.changes.mark(true)
 		}
 	}

@@ -375,8 +375,7 @@ func (p *child) exitStatus() string {
 
 // poll calls cond until it returns true or an error. It fails if p exits or ctx is canceled first.
 func (d *Cluster) poll(ctx context.Context, p *child, cond func() (bool, error)) error {
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
+	tick := time.Tick(20 * time.Millisecond)
 	for {
 		if ok, err := cond(); ok || err != nil {
 			return err
@@ -386,7 +385,7 @@ func (d *Cluster) poll(ctx context.Context, p *child, cond func() (bool, error))
 			return ctx.Err()
 		case <-p.done:
 			return fmt.Errorf("%s did not start (%s): see its log above", p.name, p.exitStatus())
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 }

@@ -158,8 +158,7 @@ func heartbeat() string { return filepath.Join(os.Getenv("HOME"), "heartbeat") }
 
 // each calls f immediately and then every second until ctx is canceled.
 func each(ctx context.Context, f func(n int) error) error {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
+	tick := time.Tick(time.Second)
 	for n := 1; ; n++ {
 		if err := f(n); err != nil {
 			return err
@@ -167,7 +166,7 @@ func each(ctx context.Context, f func(n int) error) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 }
