@@ -209,7 +209,7 @@ func (s *suite) runIgnoringTerm(t *testing.T) container.Container {
 		if b.String() == "ready\n" {
 			return c
 		}
-		if !wake.Sleep(s.ctx, 5 * time.Millisecond) {
+		if !wake.Sleep(s.ctx, 5*time.Millisecond) {
 			t.Fatalf("the container printed %q", b.String())
 		}
 	}
@@ -661,7 +661,7 @@ func (s *suite) until(t *testing.T, id container.ContainerID, wanted func(contai
 		if wanted(u) {
 			return u
 		}
-		if !wake.Sleep(s.ctx, 20 * time.Millisecond) {
+		if !wake.Sleep(s.ctx, 20*time.Millisecond) {
 			t.Fatalf("usage stays %+v", u)
 		}
 	}

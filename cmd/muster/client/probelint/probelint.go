@@ -6,7 +6,6 @@ package probelint
 import (
 	"cmp"
 	"fmt"
-	"net/http"
 	"path"
 	"reflect"
 	"regexp"
@@ -232,7 +231,7 @@ func (l *linter) measurements(at string, c *spec.Container, kind spec.ProbeKind)
 		return
 	}
 	m := l.measured(c.Name, kind)
-	if kind == spec.Liveness && (m.HTTPStatus == http.StatusUnauthorized || m.HTTPStatus == http.StatusForbidden) {
+	if kind == spec.Liveness && (m.HTTPStatus == 401 || m.HTTPStatus == 403) {
 		l.add(c, at+".httpGet", "needs-credentials",
 			fmt.Sprintf("the probe gets HTTP status %d, so the container restarts endlessly", m.HTTPStatus),
 			"use a path that needs no credentials, or add an Authorization header to httpHeaders")
