@@ -16,7 +16,7 @@ const (
 var mutants = []mutant{
 	// Validation and defaults of probe fields.
 	{"2.1", checkGo, `n := p.SuccessThreshold; kind != Readiness && n != 1 {`, `n := p.SuccessThreshold; kind == Liveness && n != 1 {`},
-	{"2.2", "internal/spec/default.go", `p.FailureThreshold = DefaultFailureThreshold`, `p.FailureThreshold = 1`},
+	{"2.2", "internal/spec/default.go", `cmp.Or(p.FailureThreshold, DefaultFailureThreshold)`, `cmp.Or(p.FailureThreshold, 1)`},
 	{"2.3", checkGo, `} else if *g <= 0 {`, `} else if *g < 0 {`},
 	{"2.4", checkGo, `if *n > 1 {`, `if *n > 2 {`},
 	{"2.6", checkGo, "if k.Probe(kind) != nil {\n\t\t\t\tc.add(p", "if false {\n\t\t\t\tc.add(p"},
@@ -114,6 +114,6 @@ var mutants = []mutant{
 	{"fence", "coordinator/leader/leader.go", `t.If = append([]store.Cond{cond}, t.If...)`, `_ = cond`},
 	{"fence", "coordinator/leader/term.go", "now := t.cfg.Now()\n\tlag +=", "now := woke\n\tlag +="},
 	{"fence", "coordinator/leader/pods.go", `store.Txn{Then: keepOldBinding(p)}`, `store.Txn{}`},
-	{"fence", "coordinator/dispatch/oldbindings.go", `(b.DataDirID == "" || b.DataDirID == s.dataDirID)`, `true`},
+	{"fence", "coordinator/dispatch/oldbindings.go", ` && b.DataDirID == s.dataDirID`, ``},
 	{"fence", "coordinator/lease/lease.go", `s.grantor.Missing()`, ``},
 }

@@ -41,6 +41,16 @@ var suites = map[string]struct {
 // mutantTimeout limits the time to build and test one mutant, because a fault may make a test hang.
 const mutantTimeout = 2 * time.Minute
 
+// This test is quick, so `make test` tells at once when a change of the code has to be followed in the list of mutants.
+func TestEveryMutantFitsTheCode(t *testing.T) {
+	for _, m := range mutants {
+		source, err := os.ReadFile(filepath.Join(root, m.file))
+		if c := strings.Count(string(source), m.original); err != nil || c != 1 {
+			t.Errorf("%s (%s): the text to replace occurs %d times, want 1: %s (error: %v)", m.file, m.rule, c, m.original, err)
+		}
+	}
+}
+
 func TestEveryMutantIsDetected(t *testing.T) {
 	if os.Getenv("MUSTER_MUTANTS") == "" {
 		t.Skip("builds the tests of a faulty package for each fault: make mutants")
@@ -89,10 +99,6 @@ func (m *mutant) run(t *testing.T, n int) {
 	source, err := os.ReadFile(path)
 	if err != nil {
 		t.Error(err)
-		return
-	}
-	if c := strings.Count(string(source), m.original); c != 1 {
-		t.Errorf("%s (%s): the text to replace occurs %d times, want 1: %s", m.file, m.rule, c, m.original)
 		return
 	}
 	dir := t.TempDir()
