@@ -56,6 +56,7 @@ linters:
           files:
             - "${base-path}/agent/pod/*.go"
             - "${base-path}/agent/probing/health/*.go"
+            - "${base-path}/coordinator/checks/verdict/*.go"
             - "${base-path}/coordinator/leader/failover/*.go"
             - "${base-path}/coordinator/leader/placement/*.go"
             - "${base-path}/coordinator/network/podnet/*.go"
@@ -169,6 +170,8 @@ linters:
             - "!${base-path}/cmd/muster/**"
             - "!${base-path}/loadtest/**"
             - "!${base-path}/agent/session/*.go"
+            - "!${base-path}/agent/checks/stream.go"
+            - "!${base-path}/agent/checks/voter.go"
             - "!${base-path}/agent/*.go"
             - "!${base-path}/coordinator/*.go"
             - "!${base-path}/coordinator/api/*.go"
@@ -181,6 +184,7 @@ linters:
           files:
             - "!${base-path}/internal/manifest/*.go"
             - "!${base-path}/internal/kind/*.go"
+            - "!${base-path}/agent/checks/handler/http_body.go"
             - "!${base-path}/cmd/muster/client/print.go"
             - "!${base-path}/cmd/muster/client/jsonpath.go"
             - "!${base-path}/cmd/muster/client/custom_columns.go"
@@ -201,7 +205,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/checks/verdict|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

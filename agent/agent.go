@@ -1,8 +1,8 @@
 // Package agent is the server that runs on every node. It receives pod assignments from a coordinator, runs and probes the pods, and
-// reports their status.
+// reports their status. It also probes the targets of checks. An outpost does only that.
 //
 // This package only builds the parts and runs them; [Agent.Run] lists them in order. The main parts are the subpackages session (the
-// coordinator connection), runner (pods), prober (probes), lease (deadlines of fenced pods) and container (the runtime).
+// coordinator connection), runner (pods), probing (their probes), checks, lease (deadlines of fenced pods) and container (the runtime).
 package agent
 
 import (
@@ -22,6 +22,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/musterhq/muster/agent/checks"
+	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/guard"
@@ -57,11 +59,14 @@ type Agent struct {
 	joined       chan struct{} // is notified when a coordinator accepts a session
 	cleanups     []func()
 	shuttingDown atomic.Bool
+	handlers     *handler.Handlers
 
 	uid, gid       int
 	dir            *datadir.Dir
 	cert           *certificate
 	firstStart     bool // this process has used the join token
+	voter          *checks.Voter
+	checkHandlers  []spec.CheckHandler
 	address        *address
 	networkMode    string
 	supervisorArgv []string
@@ -103,11 +108,12 @@ type Agent struct {
 func (a *Agent) Run(ctx context.Context) error {
 	defer a.cleanUp()
 	// The order matters: each function may use only the components that earlier functions have built.
-	for _, step := range []func(context.Context) error{
+	steps := []func(context.Context) error{
 		a.exportLogs,
 		a.findUser,
 		a.lockDataDir,
 		a.joinCluster,
+		a.buildVoter,
 		a.findAddress,
 		a.findSupervisor,
 		a.lowerOOMScore,
@@ -126,7 +132,11 @@ func (a *Agent) Run(ctx context.Context) error {
 		a.buildSession,
 		a.buildHTTPS,
 		a.serve,
-	} {
+	}
+	if a.cfg.Outpost {
+		steps = []func(context.Context) error{a.exportLogs, a.lockDataDir, a.joinCluster, a.buildVoter, a.serveOutpost}
+	}
+	for _, step := range steps {
 		if err := step(ctx); err != nil || ctx.Err() != nil {
 			return err
 		}
@@ -325,7 +335,7 @@ func (a *Agent) serve(stop context.Context) error {
 		start(a.runImageStore, a.standby.Run)
 		g.Go(func() error { return a.inventory.run(ctx, a.runtime.Images(), a.standby.Keeps) })
 	}
-	start(a.probing.Run, a.runner.Run, a.usage.Run, a.session.Run, a.gossip.Run)
+	start(a.probing.Run, a.runner.Run, a.usage.Run, a.session.Run, a.gossip.Run, a.voter.Run)
 	if a.podNet != nil {
 		start(a.podNet.Run)
 		g.Go(func() error { return a.podNet.RunSelfTest(ctx, func() { wake.Notify(a.infoChanged) }) })

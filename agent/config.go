@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/probing/history"
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/spec"
@@ -25,6 +26,11 @@ type Config struct {
 	Join []string
 	// Token is a join token. It is required if DataDir has no certificate yet.
 	Token string
+	// Outpost makes the agent probe only the targets of checks. It then uses only DataDir, Node, Join, Token, Labels and Checks.
+	Outpost bool
+	// NoChecks keeps checks away from the node.
+	NoChecks bool
+	Checks   handler.Config
 	// GossipListen, HTTPListen and GuardListen are the listen addresses for gossip, for metrics and health, and for the guard.
 	GossipListen, HTTPListen, GuardListen string
 	// Advertise is the host name or IP address at which other machines reach this node. It defaults to the local address of the
@@ -84,11 +90,13 @@ const MaxProbeCPUWarningPercent = 100
 // MinProbeHistoryMiB and MaxProbeHistoryMiB are the limits of a non-zero Config.ProbeHistoryMiB.
 const MinProbeHistoryMiB, MaxProbeHistoryMiB = history.MinFile >> 20, history.MaxFile >> 20
 
-// New validates the configuration and returns an Agent. It opens no files or ports. Its errors name the flags of "muster agent".
+// New validates the configuration and returns an Agent. It opens no ports. Its errors name the flags of "muster agent".
 func New(cfg Config) (*Agent, error) {
 	switch {
 	case cfg.Node == "":
 		return nil, errors.New("--node is required: this node's name")
+	case cfg.Outpost && cfg.NoChecks:
+		return nil, errors.New("--outpost: an outpost has no work with --checks=false")
 	case cfg.PodPIDs < 0:
 		return nil, fmt.Errorf("--pod-pids-limit %d: must not be negative", cfg.PodPIDs)
 	case cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > MaxProbeCPUWarningPercent:
@@ -110,8 +118,14 @@ func New(cfg Config) (*Agent, error) {
 			return nil, fmt.Errorf("join: %q, must be HOST:PORT of a coordinator's API", to)
 		}
 	}
+	cfg.Checks.DenyPrivate = cfg.Outpost
+	handlers, err := handler.New(cfg.Checks)
+	if err != nil {
+		return nil, err
+	}
 	return &Agent{
-		cfg: cfg, log: cfg.Log, events: event.New("agent", cfg.Node), infoChanged: make(chan struct{}, 1), joined: make(chan struct{}, 1),
+		handlers: handlers,
+		cfg:      cfg, log: cfg.Log, events: event.New("agent", cfg.Node), infoChanged: make(chan struct{}, 1), joined: make(chan struct{}, 1),
 	}, nil
 }
 

@@ -59,6 +59,10 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 		if p := creds.Principal(); p.Kind != identity.KindNode || p.Name != cfg.Node {
 			return nil, fmt.Errorf("%s is for %s, not for node %s", c.path, p, cfg.Node)
 		}
+		if role := creds.Principal().Role; (role == identity.RoleOutpost) != cfg.Outpost {
+			return nil, fmt.Errorf("--outpost=%t, but %s has joined with the role %s: to change that, delete the node and its data directory",
+				cfg.Outpost, cfg.Node, role)
+		}
 		c.creds = creds
 		c.holder.Set(creds.TLS())
 		return c, nil
@@ -107,7 +111,7 @@ func (c *certificate) join(ctx context.Context) error {
 			return err
 		}
 	}
-	return c.request(ctx, identity.JoinTLS(token), c.key, &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret})
+	return c.request(ctx, identity.JoinTLS(token), c.key, &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Outpost: c.cfg.Outpost})
 }
 
 // request sends a join request to the next coordinator and installs the certificate in the response. The connection uses no TLS

@@ -29,6 +29,9 @@ func (a *Agent) buildSession(context.Context) error {
 		NodeInfo: a.nodeInfoFunc(), NodeInfoChanged: a.infoChanged,
 		Coordinators: len(a.cfg.Join), AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.welcomed, Services: a.services.update,
 	}
+	if !a.cfg.NoChecks {
+		cfg.Vote = a.voter.Serve
+	}
 	if a.podNet != nil {
 		cfg.Network = a.updateNetwork
 	}
@@ -39,14 +42,22 @@ func (a *Agent) buildSession(context.Context) error {
 	return a.registerMetrics()
 }
 
-// dialSession connects to a coordinator. If the agent's certificate is expired or revoked, it replaces the certificate first.
-// lastErr is the error that ended the previous session.
+// dialSession is like dialCoordinator. If the node was deleted, it first leaves the cluster's networks.
 func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
-	if reason.Of(lastErr) == reason.Revoked { // the node was deleted
+	if reason.Of(lastErr) == reason.Revoked {
 		a.services.leave()
 		if a.podNet != nil {
 			a.podNet.Leave()
 		}
+	}
+	return a.dialCoordinator(ctx, lastErr)
+}
+
+// dialCoordinator connects to a coordinator. If the agent's certificate is expired or revoked, it replaces the certificate first.
+// lastErr is the error that ended the previous session.
+func (a *Agent) dialCoordinator(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
+	if reason.Of(lastErr) == reason.Revoked {
+		a.voter.Clear()
 	}
 	if err := a.cert.replace(ctx, lastErr); err != nil {
 		return nil, err

@@ -28,6 +28,7 @@ const minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
 type Client struct {
 	*grpc.ClientConn
 
+	Checks               musterv1.CheckServiceClient
 	Cluster              musterv1.ClusterServiceClient
 	ConfigMaps           musterv1.ConfigMapServiceClient
 	Deployments          musterv1.DeploymentServiceClient
@@ -115,6 +116,7 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 	}
 	return &Client{
 		ClientConn:           conn,
+		Checks:               musterv1.NewCheckServiceClient(conn),
 		Cluster:              musterv1.NewClusterServiceClient(conn),
 		ConfigMaps:           musterv1.NewConfigMapServiceClient(conn),
 		Deployments:          musterv1.NewDeploymentServiceClient(conn),

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"path/filepath"
 	"time"
 
 	"google.golang.org/grpc"
@@ -12,6 +13,8 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	"github.com/musterhq/muster/coordinator/api"
+	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/checks/alert"
 	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/events"
 	"github.com/musterhq/muster/coordinator/leader"
@@ -22,8 +25,10 @@ import (
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/results/usage"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/event"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/localaddr"
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/spec"
@@ -83,7 +88,7 @@ func (r *run) buildHTTPS() (err error) {
 	}
 	cfg.TLS.VerifyConnection = r.authority.VerifyConnection
 	r.https, err = telemetry.NewHTTPS(cfg,
-		telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Agents: monitor.Agents(r.cache), Log: r.log})
+		telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Checks: r.checks, Agents: monitor.Agents(r.cache), Log: r.log})
 	return err
 }
 
@@ -92,6 +97,27 @@ func (r *run) buildTables() error {
 	r.recorder, r.events = event.New("coordinator", ""), events.New(r.store, r.log)
 	r.probes, r.usage, r.endpoints = probes.New(), usage.New(), endpoints.New(r.cache)
 	r.sessions = dispatch.NewSessions()
+	return nil
+}
+
+// buildChecks builds the table of checks, and the sender of their alerts.
+func (r *run) buildChecks() error {
+	deps := checks.Deps{
+		Store: r.store, Cache: r.cache, Changed: r.endpoints.ChecksChanged, Log: r.log,
+		Register: func(ctx context.Context, node string, info *spec.NodeInfo) error {
+			return r.dispatch.Register(ctx, node, info)
+		},
+		Caller: func(ctx context.Context) (identity.Principal, error) {
+			_, err := r.authority.Caller(ctx)
+			return trust.Principal(ctx), err
+		},
+	}
+	if r.claim == nil { // with an external etcd, another coordinator may have run while this one did not
+		deps.AliveFile = filepath.Join(r.dir.Path(), "alive")
+	}
+	r.checks = checks.New(deps)
+	r.endpoints.Serving = r.checks.Serving
+	r.alerter = alert.New(r.cfg.Alerts, alert.Deps{Do: r.checks.Do, Store: r.store, Cache: r.cache, Log: r.log})
 	return nil
 }
 
@@ -132,18 +158,28 @@ func (r *run) buildAPI() error {
 		Addresses:  map[string]string{"listen": r.addresses.Listen, "http": r.addresses.HTTP, "gossip": r.addresses.Gossip},
 		Validation: spec.Options{AllowProbeHosts: r.cfg.AllowProbeHosts},
 	}, api.Deps{
-		Store: r.store, Cache: r.cache, Fleet: r.fleet, Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints,
+		Store: r.store, Cache: r.cache, Fleet: r.fleet, Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints, Checks: r.checks,
 		Sessions: r.dispatch, Leader: r.leader, ResumeRestarts: r.restarts.Resume, Tokens: tokenAdapter{r.authority},
 		Members: r.gossip.Members, MemberState: r.gossip.State,
-		RestoreWarning: r.restoreNotice, Snapshot: r.writeSnapshot, Now: time.Now, Log: r.log,
+		Warnings: r.warnings, Snapshot: r.writeSnapshot, Now: time.Now, Log: r.log,
 	})
 	r.server = newServer(r.serverTLS(), r.cfg.LeaseTTL, r.log, func(s *grpc.Server) {
 		r.api.Register(s)
 		agentv1.RegisterAgentServiceServer(s, r.dispatch)
+		agentv1.RegisterVoterServiceServer(s, r.checks)
 		healthv1.RegisterHealthServer(s, health.NewServer())
 		reflection.Register(s)
 	})
 	return nil
+}
+
+// warnings returns the problems that "muster status" shows in addition to those in the store.
+func (r *run) warnings() []string {
+	warnings := r.alerter.Failures()
+	if notice := r.restoreNotice(); notice != "" {
+		warnings = append(warnings, notice)
+	}
+	return warnings
 }
 
 // podNameSuffix returns a random suffix for the name of a Deployment's pod. As in Kubernetes, the suffix has no vowels, so that

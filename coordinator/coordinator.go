@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
+	"github.com/musterhq/muster/coordinator/checks/alert"
 	"github.com/musterhq/muster/coordinator/election/activelock"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
@@ -73,6 +74,8 @@ type Config struct {
 	Etcd *etcd.ClientConfig
 	// Snapshots configures periodic snapshots. The default directory is DataDir/snapshots.
 	Snapshots snapshot.Schedule
+	// Alerts lists the receivers of notifications about checks.
+	Alerts alert.Config
 	// OpenMetrics allows access to metrics and health checks without authentication.
 	OpenMetrics bool
 	// Heap is notified when start-up begins and ends. It may be nil.
@@ -88,7 +91,7 @@ func New(cfg Config) (*Coordinator, error) {
 	if cfg.DataDir == "" {
 		return nil, errors.New("data directory: required")
 	}
-	if err := cmp.Or(fence.CheckTTL(cfg.LeaseTTL), cfg.Snapshots.Check()); err != nil {
+	if err := cmp.Or(fence.CheckTTL(cfg.LeaseTTL), cfg.Snapshots.Check(), cfg.Alerts.Check()); err != nil {
 		return nil, err
 	}
 	if cfg.AgentGrace < 0 || cfg.AgentGrace > maxGrace {

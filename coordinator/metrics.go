@@ -20,10 +20,12 @@ func (r *run) registerMetrics() error {
 		"muster_failover_frozen":                "1 while the circuit breaker has frozen failover.",
 		"muster_restarts_deferred":              "Deployments and pods whose liveness restarts are deferred by the restart limiter.",
 		"muster_ca_not_after_timestamp_seconds": "Unix time at which the cluster's CA expires.",
+		"muster_alert_receivers_failing":        "Receivers of notifications whose last delivery has failed.",
 		"muster_store_size_bytes":               "Space in use in the embedded etcd's database.",
 		"muster_store_quota_bytes":              "Size at which the embedded etcd becomes read-only.",
 	}, func(report telemetry.Report) {
 		report("muster_failover_frozen", telemetry.Bool(r.leader.Frozen() != ""))
+		report("muster_alert_receivers_failing", float64(len(r.alerter.Failures())))
 		deployments, pods := r.restarts.Deferred()
 		report("muster_restarts_deferred", float64(deployments), "kind", "deployments")
 		report("muster_restarts_deferred", float64(pods), "kind", "pods")

@@ -14,6 +14,8 @@ import (
 
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/checks/alert"
 	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/election/activelock"
@@ -101,6 +103,8 @@ type run struct {
 	usage     *usage.Table
 	endpoints *endpoints.Table
 	sessions  *dispatch.Sessions
+	checks    *checks.Checks
+	alerter   *alert.Alerter
 
 	restarts *restarts.Table
 	leader   *leader.Leader
@@ -125,8 +129,9 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 		r.buildLeases,
 		r.buildGossip,
 		r.buildTelemetry,
-		r.buildHTTPS,
 		r.buildTables,
+		r.buildChecks,
+		r.buildHTTPS,
 		r.buildLeader,
 		r.buildSessions,
 		r.buildAPI,
@@ -186,7 +191,8 @@ func (r *run) startWorkers() error {
 	if r.detectedIP.IsValid() {
 		r.spawn(func(ctx context.Context) error { return watchAddress(ctx, r.detectedIP) })
 	}
-	r.spawn(r.gossip.Run, r.leases.Run, r.events.Run, r.forwardEvents, r.endpoints.Run, r.restarts.Run, r.dispatch.Run)
+	r.spawn(r.gossip.Run, r.leases.Run, r.events.Run, r.forwardEvents, r.endpoints.Run)
+	r.spawn(r.restarts.Run, r.dispatch.Run, r.checks.Run, r.alerter.Run)
 
 	var indexing sync.WaitGroup
 	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })

@@ -138,6 +138,8 @@ type Config struct {
 	// Network receives the full configuration of the pod network at the start of each session and after each change. Calls are
 	// sequential and should return quickly. The field is nil on a node without a pod network.
 	Network func(Network)
+	// Vote serves the checks on the connection of each session. It must return when its context ends, and may be nil.
+	Vote func(context.Context, grpc.ClientConnInterface)
 }
 
 // Deps are the components of the agent that exchange data with the coordinator through a session.
@@ -303,6 +305,12 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	s.setUp(true, nil)
 	s.deps.Log.Info("session opened", "session", number, "coordinator", welcome.GetGrantor())
 	defer s.deps.Pods.Disconnected()
+	if s.cfg.Vote != nil {
+		var voting sync.WaitGroup
+		voting.Go(func() { s.cfg.Vote(streamCtx, conn) })
+		defer voting.Wait()
+		defer cancel()
+	}
 	return true, o.run(ctx, streamCtx, welcome, watchdog)
 }
 

@@ -19,6 +19,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
@@ -108,14 +109,15 @@ type Deps struct {
 	Probes    *probes.Table
 	Usage     *usage.Table
 	Endpoints *endpoints.Table
+	Checks    *checks.Checks
 	Sessions  Sessions
 	Leader    Leader
 	// ResumeRestarts lets the restart limiter continue with the deferred restarts of the Deployment with this UID. It reports
 	// whether any restarts were deferred.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
-	// RestoreWarning returns a message while fenced pods must wait because a snapshot was restored, and "" otherwise.
-	RestoreWarning func() string
+	// Warnings returns the problems of other components, for GetStatus.
+	Warnings func() []string
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.
 	Snapshot func(ctx context.Context, out io.Writer) error
 	// Members returns the gossip members.
@@ -157,6 +159,8 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 			s.RegisterService(k.ServiceDesc(h, musterv1.NodeService_ServiceDesc), &nodeService{API: a})
 		case kind.Deployment:
 			s.RegisterService(k.ServiceDesc(h, musterv1.DeploymentService_ServiceDesc), &deploymentService{API: a})
+		case kind.Check:
+			s.RegisterService(k.ServiceDesc(h, musterv1.CheckService_ServiceDesc), &checkService{API: a})
 		default:
 			s.RegisterService(k.ServiceDesc(h, grpc.ServiceDesc{}), nil)
 		}
@@ -188,6 +192,8 @@ func (a *API) handlers(k *kind.Kind) kind.Handlers {
 		return a.deployments().handlers()
 	case kind.PodDisruptionBudget:
 		return a.budgets().handlers()
+	case kind.Check:
+		return a.checks().handlers()
 	case kind.Service:
 		return a.services().handlers()
 	}

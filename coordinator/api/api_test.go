@@ -188,10 +188,10 @@ func serve(t *testing.T) *fixture {
 	w.api = New(Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, Deps{
 		Store: w.faults, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints,
 		Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w},
-		MemberState:    func(string) membership.State { return "alive" },
-		Members:        func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
-		RestoreWarning: func() string { return "" },
-		Log:            w.log, Now: time.Now,
+		MemberState: func(string) membership.State { return "alive" },
+		Members:     func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
+		Warnings:    func() []string { return nil },
+		Log:         w.log, Now: time.Now,
 	})
 	w.api.Register(server)
 	l := bufconn.Listen(1 << 20)

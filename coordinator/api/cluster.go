@@ -40,7 +40,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		if l, _, ok := store.Get[*spec.Leadership](f.View, store.Key{Family: store.Leader, Name: "leader"}); ok {
 			resp.Leader = l.Owner
 		}
-		for _, n := range f.Nodes {
+		for _, n := range f.NodesAndOutposts() {
 			resp.Nodes[cmp.Or(string(n.Verdict()), "Unknown")]++
 		}
 		resp.Warnings = slices.Concat(resp.Warnings,
@@ -55,9 +55,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	if why := s.deps.Leader.Frozen(); why != "" {
 		resp.Frozen, resp.FrozenReason = true, why
 	}
-	if why := s.deps.RestoreWarning(); why != "" {
-		resp.Warnings = append(resp.Warnings, why)
-	}
+	resp.Warnings = append(resp.Warnings, s.deps.Warnings()...)
 	for secret := range store.AllOf[*spec.Secret](s.deps.Cache.View(), store.Secrets) {
 		if secret.Unreadable != "" {
 			resp.Warnings = append(resp.Warnings, `some Secrets can't be read: check secrets.key; "muster get secrets -A" names them`)

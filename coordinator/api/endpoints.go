@@ -17,23 +17,23 @@ import (
 // the store.
 type endpointsService struct{ resource }
 
-func (a *API) selectsPods(namespace, service string) bool {
+func (a *API) computesEndpoints(namespace, service string) bool {
 	key := store.Key{Family: store.Services, Namespace: cmp.Or(namespace, "default"), Name: service}
 	s, _, ok := store.Get[*spec.Service](a.deps.Cache.View(), key)
-	return ok && s.Spec.SelectsPods()
+	return ok && (s.Spec.SelectsPods() || s.Annotations[spec.AnnotationCheck] != "")
 }
 
 func (a *API) selectorWarning(object spec.Object) []spec.FieldError {
-	if m := object.ObjectMeta(); !a.selectsPods(m.Namespace, m.Name) {
+	if m := object.ObjectMeta(); !a.computesEndpoints(m.Namespace, m.Name) {
 		return nil
 	}
-	return []spec.FieldError{{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector"}}
+	return []spec.FieldError{{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector or a check"}}
 }
 
 func (s *endpointsService) delete(ctx context.Context, req kind.Request) (kind.Response, error) {
 	resp, err := s.resource.delete(ctx, req)
-	if errors.Is(err, store.ErrNotFound) && s.selectsPods(req.Namespace, req.Name) {
-		err = invalid("name", "these endpoints are computed from pods: delete the Service or remove its selector")
+	if errors.Is(err, store.ErrNotFound) && s.computesEndpoints(req.Namespace, req.Name) {
+		err = invalid("name", "these endpoints are computed from pods or a check: delete the Service, or remove its selector or check")
 	}
 	return resp, err
 }

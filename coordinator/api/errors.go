@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/protoadapt"
 
+	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/election/activelock"
@@ -98,6 +99,8 @@ var errorTable = []struct {
 	{ErrImageFailed, codes.FailedPrecondition, reason.ImageFailed},
 	{ErrTooManySnapshots, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{ErrNotBuilt, codes.Unimplemented, "NOT_BUILT"},
+	{checks.ErrTooManyTrials, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
+	{checks.ErrTooSlow, codes.ResourceExhausted, "WATCH_TOO_SLOW"},
 	{dispatch.ErrNoSession, codes.Unavailable, "NODE_UNREACHABLE"},
 	{dispatch.ErrTooManyRequests, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{dispatch.ErrTooManyForwards, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},

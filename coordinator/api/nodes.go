@@ -25,7 +25,7 @@ type nodeService struct {
 }
 
 func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
-	pb := &musterv1.Node{Meta: wire.MetaToProto(n.Meta()), SessionUp: s.deps.Sessions.Connected(n.Name), Pods: pods}
+	pb := &musterv1.Node{Meta: wire.MetaToProto(n.Meta()), SessionUp: s.connected(n), Pods: pods}
 	pb.Meta.Revision = n.Revision
 	if n.User != nil {
 		pb.Unschedulable, pb.Taints = n.User.Unschedulable, wire.TaintsToProto(n.User.Taints)
@@ -45,6 +45,11 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 		pb.PodCidr = n.Network.PodCIDR.String()
 	}
 	return pb
+}
+
+// connected reports whether a node's agent has a session.
+func (s *nodeService) connected(n *fleet.Node) bool {
+	return s.deps.Sessions.Connected(n.Name) || n.Outpost() && s.deps.Checks.Connected(n.Name)
 }
 
 // podsOn returns the number of pods that are bound to a node.
@@ -85,7 +90,7 @@ func (s *nodeService) list(_ context.Context, req kind.Request) (resp kind.Respo
 	s.deps.Fleet.Read(func(f *fleet.Index) {
 		v = f.View
 		match := func(n *fleet.Node) bool { return sel.Matches(n.Meta().Labels) }
-		nodes, next, err = pageWhere(f.Nodes, match, nodeSortKey, req.PageSize, req.PageToken)
+		nodes, next, err = pageWhere(f.NodesAndOutposts(), match, nodeSortKey, req.PageSize, req.PageToken)
 		counts = podCounts(f, nodes)
 	})
 	if err != nil {
@@ -108,7 +113,7 @@ func (s *nodeService) watch(ctx context.Context, req kind.Request, send func(kin
 		families: fleet.NodeFamilies,
 		all: func(*store.View) (names []spec.ObjectName) {
 			s.deps.Fleet.Read(func(f *fleet.Index) {
-				for _, n := range f.Nodes {
+				for _, n := range f.NodesAndOutposts() {
 					names = append(names, spec.ObjectName{Name: n.Name})
 				}
 			})
@@ -191,7 +196,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 		return nil, err
 	}
 	switch pods := s.podsOn(name); {
-	case s.deps.Sessions.Connected(name) && !req.GetForce():
+	case s.connected(&n) && !req.GetForce():
 		return nil, fmt.Errorf("%w: %s has a connected agent (--force disconnects it)", ErrNodeInUse, name)
 	case pods > 0 && req.GetForce():
 		if _, err := s.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{revocation}}); err != nil {

@@ -12,7 +12,9 @@ import (
 )
 
 func (a *API) services() *resource {
-	return &resource{API: a, kind: kind.Service, warn: a.proxyWarning, reserve: a.reserveAddresses}
+	return &resource{API: a, kind: kind.Service, reserve: a.reserveAddresses, warn: func(s spec.Object) []spec.FieldError {
+		return append(a.proxyWarning(s), a.checkWarning(s.ObjectMeta())...)
+	}}
 }
 
 // uncertainFor is how long a Service's addresses and ports stay reserved if it is unknown whether the Service was stored. It is

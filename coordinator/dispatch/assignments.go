@@ -92,7 +92,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		return strings.Compare(a.GetPod().GetMeta().GetUid(), b.GetPod().GetMeta().GetUid())
 	})
 	same := func(a *agentv1.Assignment) *agentv1.Assignment { return a }
-	err := sendChunks(set, removed, same, func(chunk []*agentv1.Assignment, removed []*agentv1.PodRef, more bool) error {
+	err := wire.SendChunks(set, removed, same, func(chunk []*agentv1.Assignment, removed []*agentv1.PodRef, more bool) error {
 		m := &agentv1.Assignments{
 			Revision: v.Revision(), Full: full, Assignments: chunk, Removed: removed, More: more, SpareOthers: spare, RetainData: retain,
 		}

@@ -40,7 +40,7 @@ func (d *Dispatch) sendConfigs(stream connectStream, s *session, v *store.View, 
 		values, _, _ := lookupConfig(v, k)
 		return &agentv1.ConfigObject{Key: wire.ConfigKeyToProto(k), Data: values()}
 	}
-	return sendChunks(changed, removed, convert, func(chunk []*agentv1.ConfigObject, removed []*agentv1.ConfigKey, more bool) error {
+	return wire.SendChunks(changed, removed, convert, func(chunk []*agentv1.ConfigObject, removed []*agentv1.ConfigKey, more bool) error {
 		m := &agentv1.Configs{Full: full, Objects: chunk, Removed: removed, More: more}
 		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Configs{Configs: m}})
 	})

@@ -32,6 +32,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -70,7 +71,7 @@ type Leases interface {
 // Authority issues and checks node certificates.
 type Authority interface {
 	// Join redeems a join token and signs the node's certificate request. cert and ca are DER-encoded.
-	Join(ctx context.Context, tokenID, secret, node string, csr []byte) (cert, ca []byte, err error)
+	Join(ctx context.Context, tokenID, secret, node string, role identity.Role, csr []byte) (cert, ca []byte, err error)
 	// Readmit issues a new certificate to a node that has joined before. The node must prove that it has the private key of its
 	// last certificate.
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
@@ -394,7 +395,11 @@ func (d *Dispatch) Join(ctx context.Context, req *agentv1.JoinRequest) (resp *ag
 	if last := req.GetCertificate(); len(last) > 0 {
 		cert, ca, err = d.deps.Authority.Readmit(ctx, req.GetNode(), last, req.GetCsr())
 	} else {
-		cert, ca, err = d.deps.Authority.Join(ctx, req.GetTokenId(), req.GetSecret(), req.GetNode(), req.GetCsr())
+		role := identity.RoleNode
+		if req.GetOutpost() {
+			role = identity.RoleOutpost
+		}
+		cert, ca, err = d.deps.Authority.Join(ctx, req.GetTokenId(), req.GetSecret(), req.GetNode(), role, req.GetCsr())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("node %s: join: %w", req.GetNode(), err)

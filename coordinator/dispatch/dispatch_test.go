@@ -30,6 +30,7 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -64,7 +65,7 @@ func (w *world) Write(e ...spec.Event) int {
 // authority is a fake Authority that identifies every caller as node-1. If its revoked field is true, it rejects all callers.
 type authority struct{ revoked atomic.Bool }
 
-func (*authority) Join(context.Context, string, string, string, []byte) (cert, ca []byte, err error) {
+func (*authority) Join(context.Context, string, string, string, identity.Role, []byte) (cert, ca []byte, err error) {
 	return nil, nil, errors.New("no")
 }
 func (*authority) Readmit(context.Context, string, []byte, []byte) (cert, ca []byte, err error) {
@@ -303,7 +304,7 @@ func TestLargeFullSyncIsSplitIntoChunks(t *testing.T) {
 	a := w.connect(1)
 	assigned := map[string]bool{}
 	for set := a.open(); ; set = a.recv().GetAssignments() {
-		if size := proto.Size(set); size > 2*maxChunkBytes || !set.GetFull() {
+		if size := proto.Size(set); size > 2*wire.MaxChunkBytes || !set.GetFull() {
 			t.Fatalf("a message of %d bytes, full: %v", size, set.GetFull())
 		}
 		for _, p := range set.GetAssignments() {

@@ -48,7 +48,7 @@ func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credential
 	if err != nil {
 		t.Fatal(err)
 	}
-	cert, _, err := authority.Join(t.Context(), token.ID, token.Secret, "n1", csr)
+	cert, _, err := authority.Join(t.Context(), token.ID, token.Secret, "n1", identity.RoleNode, csr)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -80,7 +80,7 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 		return nil
 	}
 	s.sentPodCIDR = own
-	return sendChunks(nodes, removed, wire.NetworkNodeToProto, func(chunk []*agentv1.NetworkNode, removed []string, more bool) error {
+	return wire.SendChunks(nodes, removed, wire.NetworkNodeToProto, func(chunk []*agentv1.NetworkNode, removed []string, more bool) error {
 		m := &agentv1.Network{ClusterCidr: d.cfg.PodCIDR.String(), Full: full, Nodes: chunk, Removed: removed, More: more}
 		for _, p := range d.cfg.AllowProbeHosts {
 			m.AllowProbeHosts = append(m.AllowProbeHosts, p.String())

@@ -10,6 +10,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // member stores a node that is part of the pod network and has the given pod CIDR.
@@ -88,7 +89,7 @@ func TestNetworkIsSentInFullAndThenAsChanges(t *testing.T) {
 func TestALargeNetworkComesInParts(t *testing.T) {
 	w := serve(t)
 	w.d.cfg.PodCIDR = netip.MustParsePrefix("10.0.0.0/8")
-	const nodes = 2*maxChunkObjects + 5
+	const nodes = 2*wire.MaxChunkObjects + 5
 	for i := 0; i < nodes; i += 50 {
 		var txn store.Txn
 		for j := i; j < min(i+50, nodes); j++ {
@@ -113,7 +114,7 @@ func TestALargeNetworkComesInParts(t *testing.T) {
 	}
 	a := w.connectInNetwork(1)
 	seen := map[string]bool{}
-	for i, want := range []int{maxChunkObjects, maxChunkObjects, 5} {
+	for i, want := range []int{wire.MaxChunkObjects, wire.MaxChunkObjects, 5} {
 		m := a.recv().GetNetwork()
 		for _, n := range m.GetNodes() {
 			seen[n.GetNode()] = true

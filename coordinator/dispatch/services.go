@@ -58,7 +58,7 @@ func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.W
 	convert := func(name spec.ObjectName) *agentv1.NamedService {
 		return wire.NamedServiceToProto(name, s.sentServices[name])
 	}
-	return sendChunks(changed, removed, convert, func(chunk []*agentv1.NamedService, removed []*agentv1.ObjectKey, more bool) error {
+	return wire.SendChunks(changed, removed, convert, func(chunk []*agentv1.NamedService, removed []*agentv1.ObjectKey, more bool) error {
 		m := &agentv1.Services{Full: full, Cidr: d.cfg.ServiceCIDR.String(), Services: chunk, Removed: removed, More: more}
 		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Services{Services: m}})
 	})

@@ -312,6 +312,12 @@ func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "hello.info: %v", err)
 	}
+	info.Outpost = false // only the certificate makes a node an outpost
+	return d.Register(ctx, node, info)
+}
+
+// Register stores a node's info if it has changed. For a new node, it also creates the Node object.
+func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInfo) (err error) {
 	key := store.Key{Family: store.NodeInfo, Name: node}
 	var rec store.Record
 	if known := d.deps.Cache.View().Lookup(key); known != nil {

@@ -5,6 +5,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // sendStandbyImages sends the list of images that the node should pull in advance, if the list has changed. The message includes
@@ -22,7 +23,7 @@ func (d *Dispatch) sendStandbyImages(stream connectStream, s *session) error {
 				pb.DockerConfigs = append(pb.DockerConfigs, spec.DockerConfig(values()))
 			}
 		}
-		if n := proto.Size(pb); size+n <= maxChunkBytes {
+		if n := proto.Size(pb); size+n <= wire.MaxChunkBytes {
 			m.Images, size = append(m.Images, pb), size+n
 		} else {
 			dropped = append(dropped, image.Name)

@@ -157,6 +157,9 @@ func (n *Node) Label(name string) string {
 	return ""
 }
 
+// Outpost reports whether the node only probes the targets of checks.
+func (n *Node) Outpost() bool { return n.Info != nil && n.Info.Outpost }
+
 // InNetwork reports whether the node is part of the host-gw pod network.
 func (n *Node) InNetwork() bool { return n.Info != nil && n.Info.Network == spec.NetworkHostGW }
 

@@ -17,8 +17,8 @@ type Index struct {
 	View *store.View
 	// Pods is sorted by namespace and name.
 	Pods []*Pod
-	// Nodes is sorted by name.
-	Nodes []*Node
+	// Nodes and Outposts are sorted by name. Outposts are kept apart, so that failover and placement never see them.
+	Nodes, Outposts []*Node
 	// ByNode groups the bound pods by node name.
 	ByNode map[string][]*Pod
 	// ByOwner groups the pods by the UID of their owner.
@@ -81,8 +81,13 @@ func (s *Index) Update(v *store.View) (changed bool) {
 		}
 	}
 	if len(nodes) > 0 {
-		s.Nodes = merge(s.Nodes, nodes, func(n *Node) spec.ObjectName { return spec.ObjectName{Name: n.Name} },
-			func(n spec.ObjectName) (Node, bool) { return LookupNode(v, n.Name) }, func(_, _ *Node) {})
+		update := func(list []*Node, outposts bool) []*Node {
+			return merge(list, nodes, func(n *Node) spec.ObjectName { return spec.ObjectName{Name: n.Name} }, func(name spec.ObjectName) (Node, bool) {
+				n, ok := LookupNode(v, name.Name)
+				return n, ok && n.Outpost() == outposts
+			}, func(_, _ *Node) {})
+		}
+		s.Nodes, s.Outposts = update(s.Nodes, false), update(s.Outposts, true)
 		for _, n := range nodes {
 			s.DirtyNodes[n.Name] = true
 			for _, p := range s.ByNode[n.Name] {
@@ -91,6 +96,11 @@ func (s *Index) Update(v *store.View) (changed bool) {
 		}
 	}
 	return len(pods)+len(nodes) > 0
+}
+
+// NodesAndOutposts returns both, sorted by name.
+func (s *Index) NodesAndOutposts() []*Node {
+	return slices.SortedFunc(slices.Values(slices.Concat(s.Nodes, s.Outposts)), func(a, b *Node) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 // markDirty marks the owner and the node of p as changed. p may be nil.

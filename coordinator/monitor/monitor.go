@@ -49,7 +49,7 @@ func Register(m *telemetry.Metrics, index *fleet.SharedIndex) error {
 		var v *store.View
 		var nodes []fleet.Node
 		var pods []fleet.Pod
-		index.Read(func(x *fleet.Index) { v, nodes, pods = x.View, copyAll(x.Nodes), copyAll(x.Pods) })
+		index.Read(func(x *fleet.Index) { v, nodes, pods = x.View, copyAll(x.NodesAndOutposts()), copyAll(x.Pods) })
 		report("muster_store_revision", float64(v.Revision()))
 		reportNodes(report, nodes)
 		reportCapacity(report, nodes, pods)
@@ -97,7 +97,7 @@ func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Po
 	}
 	var free resources
 	for _, n := range nodes {
-		if n.Info == nil {
+		if n.Info == nil || n.Outpost() {
 			continue
 		}
 		total, used := resources{n.Info.Allocatable.MilliCPU, n.Info.Allocatable.MemoryBytes, int64(n.Info.MaxPods)}, requested[n.Name]

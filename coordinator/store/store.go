@@ -76,6 +76,8 @@ const (
 	DeployRevisions Family = "deployrevisions" // *spec.DeploymentRevision, written by the leader; limited by revisionHistoryLimit
 	Budgets         Family = "budgets"         // *spec.PodDisruptionBudget, written by the user
 	BudgetStates    Family = "budgetstate"     // *spec.BudgetState, written when pods are evicted
+	Checks          Family = "checks"          // *spec.Check, written by the user
+	CheckStates     Family = "checkstate"      // *spec.TargetRecord, written by package checks
 	Events          Family = "events"          // *spec.Event, written by agents and the coordinator; kept for 1 h
 	Failovers       Family = "failovers"       // *spec.Failover, written by the leader; the last 1,000 are kept
 	Leader          Family = "leader"          // *spec.Leadership, written by package election

@@ -37,6 +37,8 @@ const (
 	// nodesOnly is the class of methods that need a node's certificate. Its value must be higher than administer, because a user may
 	// call all classes up to the class of the user's role.
 	nodesOnly
+	// agentsOnly is the class of methods that need the certificate of a node or an outpost.
+	agentsOnly
 )
 
 // methods maps each gRPC method to the level of access that it requires. Standard methods, such as GetPod, are in kindMethods
@@ -48,6 +50,16 @@ var methods = map[string]class{
 
 	"/muster.agent.v1.AgentService/Join": public,
 	"/muster.agent.v1.AgentService/*":    nodesOnly,
+
+	"/muster.agent.v1.AgentService/RotateCertificate": agentsOnly,
+	"/muster.agent.v1.VoterService/*":                 agentsOnly,
+
+	"/muster.v1.CheckService/ListCheckTargets":  read,
+	"/muster.v1.CheckService/WatchCheckTargets": read,
+	"/muster.v1.CheckService/GetCheckHistory":   read,
+	"/muster.v1.CheckService/ListCheckResults":  read,
+	"/muster.v1.CheckService/WatchCheckResults": read,
+	"/muster.v1.CheckService/RunCheck":          write,
 
 	"/muster.v1.PodService/ReadPodLogs":     read,
 	"/muster.v1.PodService/GetPodDiagnosis": read,
@@ -127,7 +139,8 @@ func Allow(p identity.Principal, method string) error {
 	case p.Kind == "":
 		return fmt.Errorf("%s: %w: a client certificate is needed", method, ErrDenied)
 	case c == authenticated,
-		c == nodesOnly && p.Kind == identity.KindNode,
+		c == nodesOnly && p.Kind == identity.KindNode && p.Role != identity.RoleOutpost,
+		c == agentsOnly && p.Kind == identity.KindNode,
 		p.Kind == identity.KindUser && rank[p.Role] >= c:
 		return nil
 	}

@@ -82,7 +82,7 @@ func (c *cluster) join(tok identity.Token, node string) (m machine, err error) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	der, _, err := c.Join(c.t.Context(), tok.ID, tok.Secret, node, csr)
+	der, _, err := c.Join(c.t.Context(), tok.ID, tok.Secret, node, identity.RoleNode, csr)
 	if err != nil {
 		return m, err
 	}

@@ -85,7 +85,7 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 	ttl, uses = cmp.Or(ttl, DefaultTTL), cmp.Or(uses, DefaultUses)
 	switch {
 	case !role.Valid():
-		return "", fmt.Errorf("%w: role %q: want node, viewer, editor or admin", ErrTokenBounds, role)
+		return "", fmt.Errorf("%w: role %q: want node, outpost, viewer, editor or admin", ErrTokenBounds, role)
 	case ttl < MinTTL || ttl > MaxTTL:
 		return "", fmt.Errorf("%w: ttl %v: want %v to %v", ErrTokenBounds, ttl, MinTTL, MaxTTL)
 	case uses < 1 || uses > MaxUses:
@@ -148,9 +148,11 @@ func (a *Authority) Revoke(ctx context.Context, id string) error {
 // Join exchanges a node token for the certificate of a new node. It also returns the CA certificate. Both are DER-encoded. Join
 // revokes all earlier certificates for that node name.
 //
+// role is RoleNode or RoleOutpost. A token for nodes also admits outposts, which have fewer rights.
+//
 // Join counts the use of the token before it signs, so concurrent joins can't use the token too often. A client may retry with
 // the same private key.
-func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr []byte) (cert, ca []byte, err error) {
+func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role identity.Role, csr []byte) (cert, ca []byte, err error) {
 	if err := checkNodeName(node); err != nil {
 		return nil, nil, err
 	}
@@ -161,13 +163,13 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr 
 	if name := a.coordinator.Load(); name != nil && *name == node {
 		return nil, nil, fmt.Errorf("%w: %s is the name of a coordinator: choose another one", ErrRequest, node)
 	}
-	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: identity.RoleNode}
+	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: role}
 	begin := func(t *store.Txn) (err error) {
 		p.Series, err = a.startSeries(ctx, node, t)
 		return err
 	}
-	isNode := func(r identity.Role) bool { return r == identity.RoleNode }
-	if _, err := a.redeem(ctx, tokenID, secret, "node/"+node, req, isNode, begin); err != nil {
+	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == role }
+	if _, err := a.redeem(ctx, tokenID, secret, string(role)+"/"+node, req, fits, begin); err != nil {
 		return nil, nil, err
 	}
 	cert, err = a.signNode(p, req)
@@ -184,7 +186,7 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 	if err := checkUserName(name); err != nil {
 		return nil, nil, err
 	}
-	role, err := a.redeem(ctx, tokenID, secret, "user/"+name, req, func(r identity.Role) bool { return r != identity.RoleNode }, nil)
+	role, err := a.redeem(ctx, tokenID, secret, "user/"+name, req, identity.Role.ForUsers, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -247,7 +249,7 @@ func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principa
 	if r.usesLeft() <= 0 {
 		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, ErrTokenUsed)
 	}
-	if r.Role == identity.RoleNode {
+	if !r.Role.ForUsers() {
 		return identity.Principal{}, fmt.Errorf("token %s: %w: it is a join token for nodes", t.ID, ErrTokenRole)
 	}
 	return identity.Principal{Kind: identity.KindUser, Name: "token-" + t.ID, Role: r.Role}, nil

@@ -223,7 +223,7 @@ func (a *Authority) IssueUser(name string, role identity.Role) (*identity.Creden
 	if err := checkUserName(name); err != nil {
 		return nil, err
 	}
-	if !role.Valid() || role == identity.RoleNode {
+	if !role.ForUsers() {
 		return nil, fmt.Errorf("%w: role %q: want viewer, editor or admin", ErrRequest, role)
 	}
 	return a.issue(identity.Principal{Kind: identity.KindUser, Name: name, Role: role}, userTemplate(), userLife)

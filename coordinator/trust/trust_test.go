@@ -139,7 +139,7 @@ func verify(t *testing.T, a *Authority, der []byte, at time.Time, usage x509.Ext
 func TestNodeCertificateIdentifiesOnlyThatNode(t *testing.T) {
 	a, c := authority(t, memory.New())
 	tok := token(t, a, identity.RoleNode, 0, 0)
-	cert, ca, err := a.Join(t.Context(), tok.ID, tok.Secret, "node-1", newRequest(t, "admin"))
+	cert, ca, err := a.Join(t.Context(), tok.ID, tok.Secret, "node-1", identity.RoleNode, newRequest(t, "admin"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -192,7 +192,7 @@ func TestJoinErrors(t *testing.T) {
 	a, c := authority(t, memory.New())
 	good := token(t, a, identity.RoleNode, time.Hour, 1)
 	used := token(t, a, identity.RoleNode, time.Hour, 1)
-	if _, _, err := a.Join(ctx, used.ID, used.Secret, "n1", newRequest(t, "")); err != nil {
+	if _, _, err := a.Join(ctx, used.ID, used.Secret, "n1", identity.RoleNode, newRequest(t, "")); err != nil {
 		t.Fatal(err)
 	}
 	revoked := token(t, a, identity.RoleNode, time.Hour, 1)
@@ -223,7 +223,7 @@ func TestJoinErrors(t *testing.T) {
 		{"bad request", good.ID, secretOf(good), "n2", []byte("x"), ErrRequest},
 		{"large request", good.ID, secretOf(good), "n2", make([]byte, 1<<20), ErrRequest},
 	} {
-		_, _, err := a.Join(ctx, row.id, row.secret, row.node, row.csr)
+		_, _, err := a.Join(ctx, row.id, row.secret, row.node, identity.RoleNode, row.csr)
 		if !errors.Is(err, row.want) || strings.Contains(err.Error(), "\n") {
 			t.Errorf("%s: %v, want %v", row.name, err, row.want)
 		}
@@ -231,7 +231,7 @@ func TestJoinErrors(t *testing.T) {
 			t.Errorf("%s: the error has the secret: %v", row.name, err)
 		}
 	}
-	if _, _, err := a.Join(ctx, good.ID, good.Secret, "n2", newRequest(t, "")); err != nil {
+	if _, _, err := a.Join(ctx, good.ID, good.Secret, "n2", identity.RoleNode, newRequest(t, "")); err != nil {
 		t.Errorf("refused joins have used the token up: %v", err)
 	}
 	if _, _, err := a.Login(ctx, good.ID, good.Secret, newRequest(t, "ada")); !errors.Is(err, ErrTokenRole) {
@@ -248,11 +248,11 @@ func TestJoinCanBeRetriedWithSameKey(t *testing.T) {
 	tok := token(t, a, identity.RoleNode, time.Hour, 1)
 	csr := newRequest(t, "")
 	for range 3 {
-		if _, _, err := a.Join(ctx, tok.ID, tok.Secret, "n1", csr); err != nil {
+		if _, _, err := a.Join(ctx, tok.ID, tok.Secret, "n1", identity.RoleNode, csr); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, _, err := a.Join(ctx, tok.ID, tok.Secret, "n2", csr); !errors.Is(err, ErrTokenUsed) {
+	if _, _, err := a.Join(ctx, tok.ID, tok.Secret, "n2", identity.RoleNode, csr); !errors.Is(err, ErrTokenUsed) {
 		t.Errorf("the same key for another node: %v", err)
 	}
 }
@@ -274,7 +274,9 @@ func TestTokenNeverExceedsItsUses(t *testing.T) {
 		var wg sync.WaitGroup
 		errs := make([]error, len(csrs))
 		for i, csr := range csrs {
-			wg.Go(func() { _, _, errs[i] = a.Join(context.Background(), tok.ID, tok.Secret, fmt.Sprintf("n%d", i), csr) })
+			wg.Go(func() {
+				_, _, errs[i] = a.Join(context.Background(), tok.ID, tok.Secret, fmt.Sprintf("n%d", i), identity.RoleNode, csr)
+			})
 		}
 		wg.Wait()
 		won := 0
@@ -390,7 +392,7 @@ func TestListHasOnlyUsableTokensAndStoreHasNoSecrets(t *testing.T) {
 	if err := a.Revoke(ctx, revoked.ID); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := a.Join(ctx, two.ID, two.Secret, "n1", newRequest(t, "")); err != nil {
+	if _, _, err := a.Join(ctx, two.ID, two.Secret, "n1", identity.RoleNode, newRequest(t, "")); err != nil {
 		t.Fatal(err)
 	}
 	c.add(2 * time.Minute)

@@ -53,22 +53,24 @@ type Role string
 
 // The roles. An editor has all permissions of a viewer, and an admin has all permissions of an editor.
 const (
-	RoleNode   Role = "node"
-	RoleViewer Role = "viewer"
-	RoleEditor Role = "editor"
-	RoleAdmin  Role = "admin"
+	RoleNode    Role = "node"
+	RoleOutpost Role = "outpost"
+	RoleViewer  Role = "viewer"
+	RoleEditor  Role = "editor"
+	RoleAdmin   Role = "admin"
 )
 
 // Valid reports whether r is a known role.
-func (r Role) Valid() bool {
-	return r == RoleNode || r == RoleViewer || r == RoleEditor || r == RoleAdmin
-}
+func (r Role) Valid() bool { return r.ForUsers() || r == RoleNode || r == RoleOutpost }
+
+// ForUsers reports whether r is a role of users, and not of agents.
+func (r Role) ForUsers() bool { return r == RoleViewer || r == RoleEditor || r == RoleAdmin }
 
 // Principal is the coordinator, node or user that a certificate identifies.
 type Principal struct {
 	Kind Kind
 	Name string
-	// Role is RoleNode for nodes and empty for coordinators. For users, it is RoleViewer, RoleEditor or RoleAdmin.
+	// Role is RoleNode or RoleOutpost for nodes, and empty for coordinators. For users, it is RoleViewer, RoleEditor or RoleAdmin.
 	Role Role
 	// Series is the generation number of a node's certificate, or 0 if unset. To revoke a node's certificates, package
 	// coordinator/trust raises the minimum Series that it accepts.
@@ -89,6 +91,8 @@ func (p Principal) URI() *url.URL {
 	switch {
 	case p.Kind == KindUser:
 		u.RawQuery = url.Values{"role": {string(p.Role)}}.Encode()
+	case p.Role == RoleOutpost:
+		u.RawQuery = url.Values{"role": {string(p.Role)}, "series": {strconv.FormatInt(p.Series, 10)}}.Encode()
 	case p.Series != 0:
 		u.RawQuery = url.Values{"series": {strconv.FormatInt(p.Series, 10)}}.Encode()
 	}
@@ -113,7 +117,9 @@ func FromCertificate(c *x509.Certificate) (Principal, error) {
 	switch p.Kind {
 	case KindCoordinator:
 	case KindNode:
-		p.Role = RoleNode
+		if p.Role = RoleNode; Role(u.Query().Get("role")) == RoleOutpost {
+			p.Role = RoleOutpost
+		}
 		if series := u.Query().Get("series"); series != "" {
 			var err error
 			p.Series, err = strconv.ParseInt(series, 10, 64)
@@ -121,7 +127,7 @@ func FromCertificate(c *x509.Certificate) (Principal, error) {
 		}
 	case KindUser:
 		p.Role = Role(u.Query().Get("role"))
-		ok = ok && p.Role != RoleNode && p.Role.Valid()
+		ok = ok && p.Role.ForUsers()
 	default:
 		ok = false
 	}

@@ -58,6 +58,9 @@ func encodeNode(pb *musterv1.Node) (manifest.JSON, error) {
 
 func nodeStatus(n *musterv1.Node) string {
 	text := display.NodeVerdict(n.GetStatus().GetVerdict())
+	if n.GetInfo().GetOutpost() {
+		text += ",Outpost"
+	}
 	if n.GetUnschedulable() {
 		text += ",SchedulingDisabled"
 	}

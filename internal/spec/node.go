@@ -47,6 +47,10 @@ type NodeInfo struct {
 	HostPathAllow []string
 	// HostPolicy restricts the containers that run a host program.
 	HostPolicy HostPolicy
+	// CheckHandlers lists the handlers with which the node probes targets. It is empty if checks are turned off.
+	CheckHandlers []CheckHandler
+	// Outpost is true for a node that only probes the targets of checks. It has no pods and never counts in a failover decision.
+	Outpost bool
 	// ReservedPorts has at most MaxReservedPorts ports in each list.
 	ReservedPorts ReservedPorts
 	// CannotStart is the reason why the node cannot start pods. It is normally empty.

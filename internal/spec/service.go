@@ -159,6 +159,7 @@ func ValidateService(s *Service) []FieldError {
 	}
 	c.labels("spec.selector", s.Spec.Selector)
 	c.serviceType(&s.Spec)
+	c.serviceCheck(s)
 	c.serviceTraffic(&s.Spec)
 	if len(s.Spec.Ports) == 0 && s.Spec.NeedsAddress() {
 		c.add("spec.ports", Required, nil, "")
@@ -199,6 +200,21 @@ func ValidateService(s *Service) []FieldError {
 		}
 	}
 	return c.errs
+}
+
+func (c *checker) serviceCheck(s *Service) {
+	const at = "metadata.annotations[" + AnnotationCheck + "]"
+	check, ok := s.Annotations[AnnotationCheck]
+	if !ok {
+		return
+	}
+	c.requiredSyntax(at, check, checkSubdomain)
+	if len(s.Spec.Selector) > 0 || s.Spec.Type == ServiceExternalName {
+		c.add(at, Forbidden, nil, "the Service must have neither a selector nor the type ExternalName")
+	}
+	if i := slices.IndexFunc(s.Spec.Ports, func(p ServicePort) bool { return p.Target.Name != "" }); i >= 0 {
+		c.add(fmt.Sprintf("spec.ports[%d].targetPort", i), Invalid, s.Spec.Ports[i].Target.Name, "must be a number for the targets of a check")
+	}
 }
 
 func (c *checker) serviceType(s *ServiceSpec) {

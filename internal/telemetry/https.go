@@ -49,6 +49,8 @@ type HTTPSDeps struct {
 	Health  *Health
 	// Probes serves /metrics/probes. It is nil on a coordinator.
 	Probes http.Handler
+	// Checks serves /metrics/checks. Only coordinators set it.
+	Checks http.Handler
 	// Agents serves the list of agents at /discovery/agents, for Prometheus' HTTP service discovery. Only coordinators set it.
 	Agents http.Handler
 	Log    *slog.Logger
@@ -73,11 +75,11 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 	mux.Handle("GET /metrics", h.trackScraper(deps.Metrics.Handler()))
 	mux.HandleFunc("GET /healthz", live)
 	mux.HandleFunc("GET /readyz", deps.Health.ready)
-	if deps.Probes != nil {
-		mux.Handle("GET /metrics/probes", deps.Probes)
-	}
-	if deps.Agents != nil {
-		mux.Handle("GET /discovery/agents", deps.Agents)
+	optional := map[string]http.Handler{"/metrics/probes": deps.Probes, "/metrics/checks": deps.Checks, "/discovery/agents": deps.Agents}
+	for path, handler := range optional {
+		if handler != nil {
+			mux.Handle("GET "+path, handler)
+		}
 	}
 	handler := h.requireAuth(mux)
 	if cfg.Open {
@@ -151,7 +153,7 @@ func (h *HTTPS) requireAuth(next http.Handler) http.Handler {
 func (h *HTTPS) authenticate(r *http.Request) error {
 	header := r.Header.Get("Authorization")
 	if header == "" {
-		if _, err := identity.FromTLS(r.TLS); err != nil {
+		if p, err := identity.FromTLS(r.TLS); err != nil || p.Role == identity.RoleOutpost {
 			return errors.New("a client certificate or a bearer token is required")
 		}
 		return nil

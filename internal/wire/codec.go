@@ -59,6 +59,7 @@ var internalRecords = []Record{
 			s, err := parse(m, dec.deploymentStatus)
 			return &s, err
 		}),
+	NewRecord("checkstate", TargetRecordToProto, parseWith(dec.targetRecord)),
 	NewRecord("stops", enc.stop, parseWith(dec.stop)),
 	NewRecord("budgetstate", enc.budgetState, parseWith(dec.budgetState)),
 	NewRecord("leader", enc.leadership, parseWith(dec.leadership)),

@@ -82,6 +82,35 @@ func (c *decoding) budgetState(context *parser, source *v1.BudgetState) *spec.Bu
 	}
 	return pSpecBudgetState
 }
+func (c *decoding) check(context *parser, source *v1.Check) *spec.Check {
+	var pSpecCheck *spec.Check
+	if source != nil {
+		var specCheck spec.Check
+		specCheck.Meta = c.meta(context, (*source).Meta)
+		specCheck.Spec = c.pMusterv1CheckSpecToSpecCheckSpec((*source).Spec, context)
+		pSpecCheck = &specCheck
+	}
+	return pSpecCheck
+}
+func (c *decoding) checkProbe(context *parser, source *v1.CheckProbe) spec.CheckProbe {
+	var specCheckProbe spec.CheckProbe
+	if source != nil {
+		specCheckProbe.Period = decodeDuration(context, (*source).Period)
+		specCheckProbe.Timeout = decodeDuration(context, (*source).Timeout)
+		specCheckProbe.FailureThreshold = (*source).FailureThreshold
+		specCheckProbe.SuccessThreshold = (*source).SuccessThreshold
+		specCheckProbe.WarnAfter = decodeDuration(context, (*source).WarnAfter)
+		specCheckProbe.CertificateWarningDays = (*source).CertificateWarningDays
+		specCheckProbe.IPFamily = decodeIPFamily(context, (*source).IpFamily)
+		specCheckProbe.TLS = c.pMusterv1CheckTlsToPSpecCheckTLS((*source).Tls)
+		specCheckProbe.HTTP = c.pMusterv1HttpCheckToPSpecHTTPCheck((*source).Http)
+		specCheckProbe.TCP = c.pMusterv1TcpCheckToPSpecTCPCheck((*source).Tcp)
+		specCheckProbe.DNS = c.pMusterv1DnsCheckToPSpecDNSCheck((*source).Dns)
+		specCheckProbe.GRPC = c.pMusterv1GrpcCheckToPSpecGRPCCheck((*source).Grpc)
+		specCheckProbe.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).Exec)
+	}
+	return specCheckProbe
+}
 func (c *decoding) configMap(context *parser, source *v1.ConfigMap) *spec.ConfigMap {
 	var pSpecConfigMap *spec.ConfigMap
 	if source != nil {
@@ -403,6 +432,7 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeInfo) *spec.NodeInfo
 		specNodeInfo.PrivilegedPods = (*source).PrivilegedPods
 		specNodeInfo.HostPathAllow = (*source).HostPathAllow
 		specNodeInfo.HostPolicy = c.pMusterv1HostPolicyToSpecHostPolicy((*source).HostPolicy)
+		specNodeInfo.CheckHandlers = decodeCheckHandlers((*source).CheckHandlers)
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
 		specNodeInfo.CannotStart = (*source).CannotStart
 		specNodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
@@ -480,6 +510,105 @@ func (c *decoding) pMusterv1AffinityToSpecAffinity(source *v1.Affinity, context 
 		specAffinity.PodAnti = c.pMusterv1PodAffinityToSpecPodAffinity((*source).PodAnti, context)
 	}
 	return specAffinity
+}
+func (c *decoding) pMusterv1CheckAttemptToPSpecCheckAttempt(source *v1.CheckAttempt, context *parser) *spec.CheckAttempt {
+	var pSpecCheckAttempt *spec.CheckAttempt
+	if source != nil {
+		var specCheckAttempt spec.CheckAttempt
+		specCheckAttempt.Time = decodeTime(context, (*source).Time)
+		specCheckAttempt.Duration = decodeDuration(context, (*source).Duration)
+		specCheckAttempt.Outcome = decodeOutcome(context, (*source).Outcome)
+		specCheckAttempt.Reason = decodeCheckReason(context, (*source).Reason)
+		specCheckAttempt.Message = (*source).Message
+		specCheckAttempt.Address = (*source).Address
+		specCheckAttempt.StatusCode = (*source).StatusCode
+		specCheckAttempt.HTTPVersion = (*source).HttpVersion
+		specCheckAttempt.TLS = (*source).Tls
+		specCheckAttempt.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
+		specCheckAttempt.Phases = c.pMusterv1CheckPhasesToSpecCheckPhases((*source).Phases, context)
+		pSpecCheckAttempt = &specCheckAttempt
+	}
+	return pSpecCheckAttempt
+}
+func (c *decoding) pMusterv1CheckDayToSpecCheckDay(source *v1.CheckDay, context *parser) spec.CheckDay {
+	var specCheckDay spec.CheckDay
+	if source != nil {
+		specCheckDay.Day = (*source).Day
+		specCheckDay.Down = decodeDuration(context, (*source).Down)
+		specCheckDay.NotMeasured = decodeDuration(context, (*source).NotMeasured)
+	}
+	return specCheckDay
+}
+func (c *decoding) pMusterv1CheckFromToSpecCheckFrom(source *v1.CheckFrom) spec.CheckFrom {
+	var specCheckFrom spec.CheckFrom
+	if source != nil {
+		specCheckFrom.Nodes = (*source).Nodes
+		specCheckFrom.Quorum = (*source).Quorum
+		specCheckFrom.NodeSelector = (*source).NodeSelector
+		specCheckFrom.SecretsOnOutposts = (*source).SecretsOnOutposts
+	}
+	return specCheckFrom
+}
+func (c *decoding) pMusterv1CheckHeaderToSpecCheckHeader(source *v1.CheckHeader) spec.CheckHeader {
+	var specCheckHeader spec.CheckHeader
+	if source != nil {
+		specCheckHeader.Name = (*source).Name
+		specCheckHeader.Value = (*source).Value
+		specCheckHeader.Secret = c.pMusterv1SecretKeyRefToPSpecSecretKeyRef((*source).Secret)
+	}
+	return specCheckHeader
+}
+func (c *decoding) pMusterv1CheckPhasesToSpecCheckPhases(source *v1.CheckPhases, context *parser) spec.CheckPhases {
+	var specCheckPhases spec.CheckPhases
+	if source != nil {
+		specCheckPhases.Resolve = decodeDuration(context, (*source).Resolve)
+		specCheckPhases.Connect = decodeDuration(context, (*source).Connect)
+		specCheckPhases.TLS = decodeDuration(context, (*source).Tls)
+		specCheckPhases.Processing = decodeDuration(context, (*source).Processing)
+		specCheckPhases.Transfer = decodeDuration(context, (*source).Transfer)
+	}
+	return specCheckPhases
+}
+func (c *decoding) pMusterv1CheckSpecToSpecCheckSpec(source *v1.CheckSpec, context *parser) spec.CheckSpec {
+	var specCheckSpec spec.CheckSpec
+	if source != nil {
+		specCheckSpec.Targets = (*source).Targets
+		specCheckSpec.Probe = c.checkProbe(context, (*source).Probe)
+		specCheckSpec.From = c.pMusterv1CheckFromToSpecCheckFrom((*source).From)
+		specCheckSpec.DependsOn = (*source).DependsOn
+		specCheckSpec.NoAlert = (*source).NoAlert
+		specCheckSpec.AlertAfter = decodeOptionalDuration(context, (*source).AlertAfter)
+	}
+	return specCheckSpec
+}
+func (c *decoding) pMusterv1CheckTlsToPSpecCheckTLS(source *v1.CheckTls) *spec.CheckTLS {
+	var pSpecCheckTLS *spec.CheckTLS
+	if source != nil {
+		var specCheckTLS spec.CheckTLS
+		specCheckTLS.SecretName = (*source).SecretName
+		specCheckTLS.ServerName = (*source).ServerName
+		specCheckTLS.InsecureSkipVerify = (*source).InsecureSkipVerify
+		pSpecCheckTLS = &specCheckTLS
+	}
+	return pSpecCheckTLS
+}
+func (c *decoding) pMusterv1CheckTransitionToSpecCheckTransition(source *v1.CheckTransition, context *parser) spec.CheckTransition {
+	var specCheckTransition spec.CheckTransition
+	if source != nil {
+		specCheckTransition.Time = decodeTime(context, (*source).Time)
+		specCheckTransition.Verdict = decodeCheckVerdict(context, (*source).Verdict)
+		specCheckTransition.Reason = decodeCheckReason(context, (*source).Reason)
+		specCheckTransition.Message = (*source).Message
+		specCheckTransition.Paused = (*source).Paused
+		if (*source).Votes != nil {
+			specCheckTransition.Votes = make([]spec.NodeVote, len((*source).Votes))
+			for i := 0; i < len((*source).Votes); i++ {
+				specCheckTransition.Votes[i] = c.pMusterv1NodeVoteToSpecNodeVote((*source).Votes[i], context)
+			}
+		}
+		specCheckTransition.NotifyTime = decodeTime(context, (*source).NotifyTime)
+	}
+	return specCheckTransition
 }
 func (c *decoding) pMusterv1ConditionToSpecCondition(source *v1.Condition, context *parser) spec.Condition {
 	var specCondition spec.Condition
@@ -586,6 +715,18 @@ func (c *decoding) pMusterv1DeploymentStrategyToSpecStrategy(source *v1.Deployme
 		specStrategy.MaxUnavailable = decodeIntOrPercent((*source).MaxUnavailable)
 	}
 	return specStrategy
+}
+func (c *decoding) pMusterv1DnsCheckToPSpecDNSCheck(source *v1.DnsCheck) *spec.DNSCheck {
+	var pSpecDNSCheck *spec.DNSCheck
+	if source != nil {
+		var specDNSCheck spec.DNSCheck
+		specDNSCheck.QueryName = (*source).QueryName
+		specDNSCheck.QueryType = (*source).QueryType
+		specDNSCheck.ValidRcodes = (*source).ValidRcodes
+		specDNSCheck.FailIfNoneMatchesRegexp = (*source).FailIfNoneMatchesRegexp
+		pSpecDNSCheck = &specDNSCheck
+	}
+	return pSpecDNSCheck
 }
 func (c *decoding) pMusterv1DnsConfigToPSpecDNSConfig(source *v1.DnsConfig) *spec.DNSConfig {
 	var pSpecDNSConfig *spec.DNSConfig
@@ -721,6 +862,15 @@ func (c *decoding) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction, c
 	}
 	return pSpecGRPCAction
 }
+func (c *decoding) pMusterv1GrpcCheckToPSpecGRPCCheck(source *v1.GrpcCheck) *spec.GRPCCheck {
+	var pSpecGRPCCheck *spec.GRPCCheck
+	if source != nil {
+		var specGRPCCheck spec.GRPCCheck
+		specGRPCCheck.Service = (*source).Service
+		pSpecGRPCCheck = &specGRPCCheck
+	}
+	return pSpecGRPCCheck
+}
 func (c *decoding) pMusterv1HostPolicyToSpecHostPolicy(source *v1.HostPolicy) spec.HostPolicy {
 	var specHostPolicy spec.HostPolicy
 	if source != nil {
@@ -729,6 +879,32 @@ func (c *decoding) pMusterv1HostPolicyToSpecHostPolicy(source *v1.HostPolicy) sp
 		specHostPolicy.Groups = (*source).Groups
 	}
 	return specHostPolicy
+}
+func (c *decoding) pMusterv1HttpCheckToPSpecHTTPCheck(source *v1.HttpCheck) *spec.HTTPCheck {
+	var pSpecHTTPCheck *spec.HTTPCheck
+	if source != nil {
+		var specHTTPCheck spec.HTTPCheck
+		specHTTPCheck.Method = (*source).Method
+		if (*source).Headers != nil {
+			specHTTPCheck.Headers = make([]spec.CheckHeader, len((*source).Headers))
+			for i := 0; i < len((*source).Headers); i++ {
+				specHTTPCheck.Headers[i] = c.pMusterv1CheckHeaderToSpecCheckHeader((*source).Headers[i])
+			}
+		}
+		specHTTPCheck.Body = (*source).Body
+		specHTTPCheck.NoRedirects = (*source).NoRedirects
+		specHTTPCheck.ValidStatusCodes = (*source).ValidStatusCodes
+		specHTTPCheck.FailIfBodyMatchesRegexp = (*source).FailIfBodyMatchesRegexp
+		specHTTPCheck.FailIfBodyNotMatchesRegexp = (*source).FailIfBodyNotMatchesRegexp
+		if (*source).Json != nil {
+			specHTTPCheck.JSON = make([]spec.JSONAssertion, len((*source).Json))
+			for j := 0; j < len((*source).Json); j++ {
+				specHTTPCheck.JSON[j] = c.pMusterv1JsonAssertionToSpecJSONAssertion((*source).Json[j])
+			}
+		}
+		pSpecHTTPCheck = &specHTTPCheck
+	}
+	return pSpecHTTPCheck
 }
 func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAction, context *parser) *spec.HTTPAction {
 	var pSpecHTTPAction *spec.HTTPAction
@@ -756,6 +932,14 @@ func (c *decoding) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader) spec.H
 		specHeader.Value = (*source).Value
 	}
 	return specHeader
+}
+func (c *decoding) pMusterv1JsonAssertionToSpecJSONAssertion(source *v1.JsonAssertion) spec.JSONAssertion {
+	var specJSONAssertion spec.JSONAssertion
+	if source != nil {
+		specJSONAssertion.Path = (*source).Path
+		specJSONAssertion.Equals = (*source).Equals
+	}
+	return specJSONAssertion
 }
 func (c *decoding) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference, context *parser) *spec.KeyRef {
 	var pSpecKeyRef *spec.KeyRef
@@ -821,6 +1005,18 @@ func (c *decoding) pMusterv1NodeSelectorToPSpecNodeSelector(source *v1.NodeSelec
 		pSpecNodeSelector = &specNodeSelector
 	}
 	return pSpecNodeSelector
+}
+func (c *decoding) pMusterv1NodeVoteToSpecNodeVote(source *v1.NodeVote, context *parser) spec.NodeVote {
+	var specNodeVote spec.NodeVote
+	if source != nil {
+		specNodeVote.Node = (*source).Node
+		specNodeVote.Zone = (*source).Zone
+		specNodeVote.Vote = decodeVote(context, (*source).Vote)
+		specNodeVote.Since = decodeTime(context, (*source).Since)
+		specNodeVote.Cause = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Cause, context)
+		specNodeVote.Missing = (*source).Missing
+	}
+	return specNodeVote
 }
 func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v1.ObjectReference) spec.ObjectRef {
 	var specObjectRef spec.ObjectRef
@@ -913,6 +1109,15 @@ func (c *decoding) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v1.
 	}
 	return specPreferredNodeTerm
 }
+func (c *decoding) pMusterv1QueryResponseToSpecQueryResponse(source *v1.QueryResponse) spec.QueryResponse {
+	var specQueryResponse spec.QueryResponse
+	if source != nil {
+		specQueryResponse.Expect = (*source).Expect
+		specQueryResponse.Send = (*source).Send
+		specQueryResponse.StartTLS = (*source).StartTls
+	}
+	return specQueryResponse
+}
 func (c *decoding) pMusterv1ReservedPortsToSpecReservedPorts(source *v1.ReservedPorts) spec.ReservedPorts {
 	var specReservedPorts spec.ReservedPorts
 	if source != nil {
@@ -950,6 +1155,16 @@ func (c *decoding) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule,
 	}
 	return specRestartRule
 }
+func (c *decoding) pMusterv1SecretKeyRefToPSpecSecretKeyRef(source *v1.SecretKeyRef) *spec.SecretKeyRef {
+	var pSpecSecretKeyRef *spec.SecretKeyRef
+	if source != nil {
+		var specSecretKeyRef spec.SecretKeyRef
+		specSecretKeyRef.Name = (*source).Name
+		specSecretKeyRef.Key = (*source).Key
+		pSpecSecretKeyRef = &specSecretKeyRef
+	}
+	return pSpecSecretKeyRef
+}
 func (c *decoding) pMusterv1SleepActionToPSpecSleepAction(source *v1.SleepAction, context *parser) *spec.SleepAction {
 	var pSpecSleepAction *spec.SleepAction
 	if source != nil {
@@ -967,6 +1182,20 @@ func (c *decoding) pMusterv1TaintToSpecTaint(source *v1.Taint, context *parser) 
 		specTaint.Effect = decodeTaintEffect(context, (*source).Effect)
 	}
 	return specTaint
+}
+func (c *decoding) pMusterv1TcpCheckToPSpecTCPCheck(source *v1.TcpCheck) *spec.TCPCheck {
+	var pSpecTCPCheck *spec.TCPCheck
+	if source != nil {
+		var specTCPCheck spec.TCPCheck
+		if (*source).QueryResponse != nil {
+			specTCPCheck.QueryResponse = make([]spec.QueryResponse, len((*source).QueryResponse))
+			for i := 0; i < len((*source).QueryResponse); i++ {
+				specTCPCheck.QueryResponse[i] = c.pMusterv1QueryResponseToSpecQueryResponse((*source).QueryResponse[i])
+			}
+		}
+		pSpecTCPCheck = &specTCPCheck
+	}
+	return pSpecTCPCheck
 }
 func (c *decoding) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.TcpSocketAction) *spec.TCPAction {
 	var pSpecTCPAction *spec.TCPAction
@@ -1256,6 +1485,30 @@ func (c *decoding) stop(context *parser, source *v1.Stop) *spec.Stop {
 	}
 	return pSpecStop
 }
+func (c *decoding) targetRecord(context *parser, source *v1.TargetRecord) *spec.TargetRecord {
+	var pSpecTargetRecord *spec.TargetRecord
+	if source != nil {
+		var specTargetRecord spec.TargetRecord
+		specTargetRecord.CheckUID = (*source).CheckUid
+		specTargetRecord.Target = (*source).Target
+		specTargetRecord.CreateTime = decodeTime(context, (*source).CreateTime)
+		if (*source).Transitions != nil {
+			specTargetRecord.Transitions = make([]spec.CheckTransition, len((*source).Transitions))
+			for i := 0; i < len((*source).Transitions); i++ {
+				specTargetRecord.Transitions[i] = c.pMusterv1CheckTransitionToSpecCheckTransition((*source).Transitions[i], context)
+			}
+		}
+		if (*source).Days != nil {
+			specTargetRecord.Days = make([]spec.CheckDay, len((*source).Days))
+			for j := 0; j < len((*source).Days); j++ {
+				specTargetRecord.Days[j] = c.pMusterv1CheckDayToSpecCheckDay((*source).Days[j], context)
+			}
+		}
+		specTargetRecord.Notified = decodeCheckVerdict(context, (*source).Notified)
+		pSpecTargetRecord = &specTargetRecord
+	}
+	return pSpecTargetRecord
+}
 func (c *decoding) template(context *parser, source *v1.PodTemplate) spec.PodTemplate {
 	specPodTemplate := unsetTemplate()
 	if source != nil {
@@ -1297,6 +1550,17 @@ func (c *decoding) toleration(context *parser, source *v1.Toleration) spec.Toler
 		specToleration.Seconds = (*source).TolerationSeconds
 	}
 	return specToleration
+}
+func (c *decoding) voteReport(context *parser, source *v11.VoteReport) spec.VoteReport {
+	var specVoteReport spec.VoteReport
+	if source != nil {
+		specVoteReport.Handle = (*source).Handle
+		specVoteReport.Vote = decodeVote(context, (*source).Vote)
+		specVoteReport.Since = decodeTime(context, (*source).Since)
+		specVoteReport.Attempt = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Attempt, context)
+		specVoteReport.Resent = (*source).Resent
+	}
+	return specVoteReport
 }
 
 var enc = &encoding{}
@@ -1376,6 +1640,120 @@ func (c *encoding) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v1.PodD
 		pMusterv1PodDisruptionBudgetStatus = &musterv1PodDisruptionBudgetStatus
 	}
 	return pMusterv1PodDisruptionBudgetStatus
+}
+func (c *encoding) check(source *spec.Check) *v1.Check {
+	var pMusterv1Check *v1.Check
+	if source != nil {
+		var musterv1Check v1.Check
+		musterv1Check.Meta = c.meta((*source).Meta)
+		musterv1Check.Spec = c.specCheckSpecToPMusterv1CheckSpec((*source).Spec)
+		pMusterv1Check = &musterv1Check
+	}
+	return pMusterv1Check
+}
+func (c *encoding) checkAttempt(source *spec.CheckAttempt) *v1.CheckAttempt {
+	var pMusterv1CheckAttempt *v1.CheckAttempt
+	if source != nil {
+		var musterv1CheckAttempt v1.CheckAttempt
+		musterv1CheckAttempt.Time = encodeTime((*source).Time)
+		musterv1CheckAttempt.Duration = durationpb.New((*source).Duration)
+		musterv1CheckAttempt.Outcome = encodeOutcome((*source).Outcome)
+		musterv1CheckAttempt.Reason = encodeCheckReason((*source).Reason)
+		musterv1CheckAttempt.Message = (*source).Message
+		musterv1CheckAttempt.Address = (*source).Address
+		musterv1CheckAttempt.StatusCode = (*source).StatusCode
+		musterv1CheckAttempt.HttpVersion = (*source).HTTPVersion
+		musterv1CheckAttempt.Tls = (*source).TLS
+		musterv1CheckAttempt.CertificateExpiry = encodeTime((*source).CertificateExpiry)
+		musterv1CheckAttempt.Phases = c.checkPhases((*source).Phases)
+		pMusterv1CheckAttempt = &musterv1CheckAttempt
+	}
+	return pMusterv1CheckAttempt
+}
+func (c *encoding) checkPhases(source spec.CheckPhases) *v1.CheckPhases {
+	var musterv1CheckPhases v1.CheckPhases
+	musterv1CheckPhases.Resolve = unsetIfZero(source.Resolve)
+	musterv1CheckPhases.Connect = unsetIfZero(source.Connect)
+	musterv1CheckPhases.Tls = unsetIfZero(source.TLS)
+	musterv1CheckPhases.Processing = unsetIfZero(source.Processing)
+	musterv1CheckPhases.Transfer = unsetIfZero(source.Transfer)
+	return &musterv1CheckPhases
+}
+func (c *encoding) checkProbe(source spec.CheckProbe) *v1.CheckProbe {
+	var musterv1CheckProbe v1.CheckProbe
+	musterv1CheckProbe.Period = durationpb.New(source.Period)
+	musterv1CheckProbe.Timeout = durationpb.New(source.Timeout)
+	musterv1CheckProbe.FailureThreshold = source.FailureThreshold
+	musterv1CheckProbe.SuccessThreshold = source.SuccessThreshold
+	musterv1CheckProbe.WarnAfter = unsetIfZero(source.WarnAfter)
+	musterv1CheckProbe.CertificateWarningDays = source.CertificateWarningDays
+	musterv1CheckProbe.IpFamily = encodeIPFamily(source.IPFamily)
+	musterv1CheckProbe.Tls = c.pSpecCheckTLSToPMusterv1CheckTls(source.TLS)
+	musterv1CheckProbe.Http = c.pSpecHTTPCheckToPMusterv1HttpCheck(source.HTTP)
+	musterv1CheckProbe.Tcp = c.pSpecTCPCheckToPMusterv1TcpCheck(source.TCP)
+	musterv1CheckProbe.Dns = c.pSpecDNSCheckToPMusterv1DnsCheck(source.DNS)
+	musterv1CheckProbe.Grpc = c.pSpecGRPCCheckToPMusterv1GrpcCheck(source.GRPC)
+	musterv1CheckProbe.Exec = c.exec(source.Exec)
+	return &musterv1CheckProbe
+}
+func (c *encoding) checkResults(source []spec.CheckResult) []*v1.CheckResult {
+	var pMusterv1CheckResultList []*v1.CheckResult
+	if source != nil {
+		pMusterv1CheckResultList = make([]*v1.CheckResult, len(source))
+		for i := 0; i < len(source); i++ {
+			pMusterv1CheckResultList[i] = c.specCheckResultToPMusterv1CheckResult(source[i])
+		}
+	}
+	return pMusterv1CheckResultList
+}
+func (c *encoding) checkStatus(source *spec.CheckStatus) *v1.CheckStatus {
+	var pMusterv1CheckStatus *v1.CheckStatus
+	if source != nil {
+		var musterv1CheckStatus v1.CheckStatus
+		musterv1CheckStatus.Verdict = encodeCheckVerdict((*source).Verdict)
+		musterv1CheckStatus.Reason = encodeCheckReason((*source).Reason)
+		musterv1CheckStatus.Message = (*source).Message
+		musterv1CheckStatus.Target = (*source).Target
+		musterv1CheckStatus.Since = encodeTime((*source).Since)
+		musterv1CheckStatus.Up = (*source).Up
+		musterv1CheckStatus.Warning = (*source).Warning
+		musterv1CheckStatus.Down = (*source).Down
+		musterv1CheckStatus.Unknown = (*source).Unknown
+		musterv1CheckStatus.PassingVotes = (*source).PassingVotes
+		musterv1CheckStatus.Votes = (*source).Votes
+		musterv1CheckStatus.Duration = unsetIfZero((*source).Duration)
+		musterv1CheckStatus.Uptime = (*source).Uptime
+		musterv1CheckStatus.CertificateExpiry = encodeTime((*source).CertificateExpiry)
+		pMusterv1CheckStatus = &musterv1CheckStatus
+	}
+	return pMusterv1CheckStatus
+}
+func (c *encoding) checkTarget(source *spec.CheckTarget) *v1.CheckTarget {
+	var pMusterv1CheckTarget *v1.CheckTarget
+	if source != nil {
+		var musterv1CheckTarget v1.CheckTarget
+		musterv1CheckTarget.Namespace = (*source).Check.Namespace
+		musterv1CheckTarget.Check = (*source).Check.Name
+		musterv1CheckTarget.CheckUid = (*source).CheckUID
+		musterv1CheckTarget.Target = (*source).Target
+		musterv1CheckTarget.Verdict = encodeCheckVerdict((*source).Verdict)
+		musterv1CheckTarget.Reason = encodeCheckReason((*source).Reason)
+		musterv1CheckTarget.Message = (*source).Message
+		musterv1CheckTarget.Since = encodeTime((*source).Since)
+		musterv1CheckTarget.Paused = (*source).Paused
+		musterv1CheckTarget.Flapping = (*source).Flapping
+		if (*source).Votes != nil {
+			musterv1CheckTarget.Votes = make([]*v1.NodeVote, len((*source).Votes))
+			for i := 0; i < len((*source).Votes); i++ {
+				musterv1CheckTarget.Votes[i] = c.specNodeVoteToPMusterv1NodeVote((*source).Votes[i])
+			}
+		}
+		musterv1CheckTarget.Last = c.checkAttempt((*source).Last)
+		musterv1CheckTarget.Uptime = (*source).Uptime
+		musterv1CheckTarget.Notified = encodeCheckVerdict((*source).Notified)
+		pMusterv1CheckTarget = &musterv1CheckTarget
+	}
+	return pMusterv1CheckTarget
 }
 func (c *encoding) configMap(source *spec.ConfigMap) *v1.ConfigMap {
 	var pMusterv1ConfigMap *v1.ConfigMap
@@ -1752,6 +2130,12 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
 		musterv1NodeInfo.ShuttingDown = (*source).ShuttingDown
 		musterv1NodeInfo.ReservedPorts = c.specReservedPortsToPMusterv1ReservedPorts((*source).ReservedPorts)
 		musterv1NodeInfo.HostPolicy = c.specHostPolicyToPMusterv1HostPolicy((*source).HostPolicy)
+		if (*source).CheckHandlers != nil {
+			musterv1NodeInfo.CheckHandlers = make([]v1.CheckHandler, len((*source).CheckHandlers))
+			for j := 0; j < len((*source).CheckHandlers); j++ {
+				musterv1NodeInfo.CheckHandlers[j] = encodeCheckHandler((*source).CheckHandlers[j])
+			}
+		}
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo
@@ -1806,6 +2190,29 @@ func (c *encoding) nodeTerm(source spec.NodeTerm) *v1.NodeTerm {
 	}
 	return &musterv1NodeTerm
 }
+func (c *encoding) pSpecCheckTLSToPMusterv1CheckTls(source *spec.CheckTLS) *v1.CheckTls {
+	var pMusterv1CheckTls *v1.CheckTls
+	if source != nil {
+		var musterv1CheckTls v1.CheckTls
+		musterv1CheckTls.SecretName = (*source).SecretName
+		musterv1CheckTls.ServerName = (*source).ServerName
+		musterv1CheckTls.InsecureSkipVerify = (*source).InsecureSkipVerify
+		pMusterv1CheckTls = &musterv1CheckTls
+	}
+	return pMusterv1CheckTls
+}
+func (c *encoding) pSpecDNSCheckToPMusterv1DnsCheck(source *spec.DNSCheck) *v1.DnsCheck {
+	var pMusterv1DnsCheck *v1.DnsCheck
+	if source != nil {
+		var musterv1DnsCheck v1.DnsCheck
+		musterv1DnsCheck.QueryName = (*source).QueryName
+		musterv1DnsCheck.QueryType = (*source).QueryType
+		musterv1DnsCheck.ValidRcodes = (*source).ValidRcodes
+		musterv1DnsCheck.FailIfNoneMatchesRegexp = (*source).FailIfNoneMatchesRegexp
+		pMusterv1DnsCheck = &musterv1DnsCheck
+	}
+	return pMusterv1DnsCheck
+}
 func (c *encoding) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *v1.DnsConfig {
 	var pMusterv1DnsConfig *v1.DnsConfig
 	if source != nil {
@@ -1837,6 +2244,41 @@ func (c *encoding) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.File
 		pMusterv1FilesVolume = &musterv1FilesVolume
 	}
 	return pMusterv1FilesVolume
+}
+func (c *encoding) pSpecGRPCCheckToPMusterv1GrpcCheck(source *spec.GRPCCheck) *v1.GrpcCheck {
+	var pMusterv1GrpcCheck *v1.GrpcCheck
+	if source != nil {
+		var musterv1GrpcCheck v1.GrpcCheck
+		musterv1GrpcCheck.Service = (*source).Service
+		pMusterv1GrpcCheck = &musterv1GrpcCheck
+	}
+	return pMusterv1GrpcCheck
+}
+func (c *encoding) pSpecHTTPCheckToPMusterv1HttpCheck(source *spec.HTTPCheck) *v1.HttpCheck {
+	var pMusterv1HttpCheck *v1.HttpCheck
+	if source != nil {
+		var musterv1HttpCheck v1.HttpCheck
+		musterv1HttpCheck.Method = (*source).Method
+		if (*source).Headers != nil {
+			musterv1HttpCheck.Headers = make([]*v1.CheckHeader, len((*source).Headers))
+			for i := 0; i < len((*source).Headers); i++ {
+				musterv1HttpCheck.Headers[i] = c.specCheckHeaderToPMusterv1CheckHeader((*source).Headers[i])
+			}
+		}
+		musterv1HttpCheck.Body = (*source).Body
+		musterv1HttpCheck.NoRedirects = (*source).NoRedirects
+		musterv1HttpCheck.ValidStatusCodes = (*source).ValidStatusCodes
+		musterv1HttpCheck.FailIfBodyMatchesRegexp = (*source).FailIfBodyMatchesRegexp
+		musterv1HttpCheck.FailIfBodyNotMatchesRegexp = (*source).FailIfBodyNotMatchesRegexp
+		if (*source).JSON != nil {
+			musterv1HttpCheck.Json = make([]*v1.JsonAssertion, len((*source).JSON))
+			for j := 0; j < len((*source).JSON); j++ {
+				musterv1HttpCheck.Json[j] = c.specJSONAssertionToPMusterv1JsonAssertion((*source).JSON[j])
+			}
+		}
+		pMusterv1HttpCheck = &musterv1HttpCheck
+	}
+	return pMusterv1HttpCheck
 }
 func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v1.KeyReference {
 	var pMusterv1KeyReference *v1.KeyReference
@@ -1885,6 +2327,30 @@ func (c *encoding) pSpecResourceRefToPMusterv1ResourceReference(source *spec.Res
 		pMusterv1ResourceReference = &musterv1ResourceReference
 	}
 	return pMusterv1ResourceReference
+}
+func (c *encoding) pSpecSecretKeyRefToPMusterv1SecretKeyRef(source *spec.SecretKeyRef) *v1.SecretKeyRef {
+	var pMusterv1SecretKeyRef *v1.SecretKeyRef
+	if source != nil {
+		var musterv1SecretKeyRef v1.SecretKeyRef
+		musterv1SecretKeyRef.Name = (*source).Name
+		musterv1SecretKeyRef.Key = (*source).Key
+		pMusterv1SecretKeyRef = &musterv1SecretKeyRef
+	}
+	return pMusterv1SecretKeyRef
+}
+func (c *encoding) pSpecTCPCheckToPMusterv1TcpCheck(source *spec.TCPCheck) *v1.TcpCheck {
+	var pMusterv1TcpCheck *v1.TcpCheck
+	if source != nil {
+		var musterv1TcpCheck v1.TcpCheck
+		if (*source).QueryResponse != nil {
+			musterv1TcpCheck.QueryResponse = make([]*v1.QueryResponse, len((*source).QueryResponse))
+			for i := 0; i < len((*source).QueryResponse); i++ {
+				musterv1TcpCheck.QueryResponse[i] = c.specQueryResponseToPMusterv1QueryResponse((*source).QueryResponse[i])
+			}
+		}
+		pMusterv1TcpCheck = &musterv1TcpCheck
+	}
+	return pMusterv1TcpCheck
 }
 func (c *encoding) pod(source *spec.Pod) *v1.Pod {
 	var pMusterv1Pod *v1.Pod
@@ -2182,6 +2648,61 @@ func (c *encoding) sleep(source *spec.SleepAction) *v1.SleepAction {
 	}
 	return pMusterv1SleepAction
 }
+func (c *encoding) specCheckDayToPMusterv1CheckDay(source spec.CheckDay) *v1.CheckDay {
+	var musterv1CheckDay v1.CheckDay
+	musterv1CheckDay.Day = source.Day
+	musterv1CheckDay.Down = durationpb.New(source.Down)
+	musterv1CheckDay.NotMeasured = durationpb.New(source.NotMeasured)
+	return &musterv1CheckDay
+}
+func (c *encoding) specCheckFromToPMusterv1CheckFrom(source spec.CheckFrom) *v1.CheckFrom {
+	var musterv1CheckFrom v1.CheckFrom
+	musterv1CheckFrom.Nodes = source.Nodes
+	musterv1CheckFrom.Quorum = source.Quorum
+	musterv1CheckFrom.NodeSelector = source.NodeSelector
+	musterv1CheckFrom.SecretsOnOutposts = source.SecretsOnOutposts
+	return &musterv1CheckFrom
+}
+func (c *encoding) specCheckHeaderToPMusterv1CheckHeader(source spec.CheckHeader) *v1.CheckHeader {
+	var musterv1CheckHeader v1.CheckHeader
+	musterv1CheckHeader.Name = source.Name
+	musterv1CheckHeader.Value = source.Value
+	musterv1CheckHeader.Secret = c.pSpecSecretKeyRefToPMusterv1SecretKeyRef(source.Secret)
+	return &musterv1CheckHeader
+}
+func (c *encoding) specCheckResultToPMusterv1CheckResult(source spec.CheckResult) *v1.CheckResult {
+	var musterv1CheckResult v1.CheckResult
+	musterv1CheckResult.Target = source.Target
+	musterv1CheckResult.Node = source.Node
+	musterv1CheckResult.Attempt = c.checkAttempt(source.Attempt)
+	return &musterv1CheckResult
+}
+func (c *encoding) specCheckSpecToPMusterv1CheckSpec(source spec.CheckSpec) *v1.CheckSpec {
+	var musterv1CheckSpec v1.CheckSpec
+	musterv1CheckSpec.Targets = source.Targets
+	musterv1CheckSpec.Probe = c.checkProbe(source.Probe)
+	musterv1CheckSpec.From = c.specCheckFromToPMusterv1CheckFrom(source.From)
+	musterv1CheckSpec.DependsOn = source.DependsOn
+	musterv1CheckSpec.NoAlert = source.NoAlert
+	musterv1CheckSpec.AlertAfter = encodeOptionalDuration(source.AlertAfter)
+	return &musterv1CheckSpec
+}
+func (c *encoding) specCheckTransitionToPMusterv1CheckTransition(source spec.CheckTransition) *v1.CheckTransition {
+	var musterv1CheckTransition v1.CheckTransition
+	musterv1CheckTransition.Time = encodeTime(source.Time)
+	musterv1CheckTransition.Verdict = encodeCheckVerdict(source.Verdict)
+	musterv1CheckTransition.Reason = encodeCheckReason(source.Reason)
+	musterv1CheckTransition.Message = source.Message
+	musterv1CheckTransition.Paused = source.Paused
+	if source.Votes != nil {
+		musterv1CheckTransition.Votes = make([]*v1.NodeVote, len(source.Votes))
+		for i := 0; i < len(source.Votes); i++ {
+			musterv1CheckTransition.Votes[i] = c.specNodeVoteToPMusterv1NodeVote(source.Votes[i])
+		}
+	}
+	musterv1CheckTransition.NotifyTime = encodeTime(source.NotifyTime)
+	return &musterv1CheckTransition
+}
 func (c *encoding) specConditionToPMusterv1Condition(source spec.Condition) *v1.Condition {
 	var musterv1Condition v1.Condition
 	musterv1Condition.Type = source.Type
@@ -2285,6 +2806,12 @@ func (c *encoding) specHostPolicyToPMusterv1HostPolicy(source spec.HostPolicy) *
 	musterv1HostPolicy.Groups = source.Groups
 	return &musterv1HostPolicy
 }
+func (c *encoding) specJSONAssertionToPMusterv1JsonAssertion(source spec.JSONAssertion) *v1.JsonAssertion {
+	var musterv1JsonAssertion v1.JsonAssertion
+	musterv1JsonAssertion.Path = source.Path
+	musterv1JsonAssertion.Equals = source.Equals
+	return &musterv1JsonAssertion
+}
 func (c *encoding) specMountToPMusterv1VolumeMount(source spec.Mount) *v1.VolumeMount {
 	var musterv1VolumeMount v1.VolumeMount
 	musterv1VolumeMount.Volume = source.Volume
@@ -2305,6 +2832,16 @@ func (c *encoding) specNodeRequirementToPMusterv1NodeRequirement(source spec.Nod
 	musterv1NodeRequirement.Operator = encodeNodeOperator(source.Operator)
 	musterv1NodeRequirement.Values = source.Values
 	return &musterv1NodeRequirement
+}
+func (c *encoding) specNodeVoteToPMusterv1NodeVote(source spec.NodeVote) *v1.NodeVote {
+	var musterv1NodeVote v1.NodeVote
+	musterv1NodeVote.Node = source.Node
+	musterv1NodeVote.Zone = source.Zone
+	musterv1NodeVote.Vote = encodeVote(source.Vote)
+	musterv1NodeVote.Since = encodeTime(source.Since)
+	musterv1NodeVote.Cause = c.checkAttempt(source.Cause)
+	musterv1NodeVote.Missing = source.Missing
+	return &musterv1NodeVote
 }
 func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v1.ObjectReference {
 	var musterv1ObjectReference v1.ObjectReference
@@ -2335,6 +2872,13 @@ func (c *encoding) specPreferredNodeTermToPMusterv1PreferredNodeTerm(source spec
 	musterv1PreferredNodeTerm.Weight = source.Weight
 	musterv1PreferredNodeTerm.Term = c.nodeTerm(source.Term)
 	return &musterv1PreferredNodeTerm
+}
+func (c *encoding) specQueryResponseToPMusterv1QueryResponse(source spec.QueryResponse) *v1.QueryResponse {
+	var musterv1QueryResponse v1.QueryResponse
+	musterv1QueryResponse.Expect = source.Expect
+	musterv1QueryResponse.Send = source.Send
+	musterv1QueryResponse.StartTls = source.StartTLS
+	return &musterv1QueryResponse
 }
 func (c *encoding) specReservedPortsToPMusterv1ReservedPorts(source spec.ReservedPorts) *v1.ReservedPorts {
 	var musterv1ReservedPorts v1.ReservedPorts
@@ -2391,6 +2935,15 @@ func (c *encoding) specVolumeToPMusterv1Volume(source spec.Volume) *v1.Volume {
 	musterv1Volume.Files = c.pSpecFilesToPMusterv1FilesVolume(source.Files)
 	return &musterv1Volume
 }
+func (c *encoding) specVoteReportToPAgentv1VoteReport(source spec.VoteReport) *v11.VoteReport {
+	var agentv1VoteReport v11.VoteReport
+	agentv1VoteReport.Handle = source.Handle
+	agentv1VoteReport.Vote = encodeVote(source.Vote)
+	agentv1VoteReport.Since = encodeTime(source.Since)
+	agentv1VoteReport.Attempt = c.checkAttempt(source.Attempt)
+	agentv1VoteReport.Resent = source.Resent
+	return &agentv1VoteReport
+}
 func (c *encoding) specWeightedPodTermToPMusterv1WeightedPodTerm(source spec.WeightedPodTerm) *v1.WeightedPodTerm {
 	var musterv1WeightedPodTerm v1.WeightedPodTerm
 	musterv1WeightedPodTerm.Weight = source.Weight
@@ -2428,6 +2981,30 @@ func (c *encoding) taints(source []spec.Taint) []*v1.Taint {
 		}
 	}
 	return pMusterv1TaintList
+}
+func (c *encoding) targetRecord(source *spec.TargetRecord) *v1.TargetRecord {
+	var pMusterv1TargetRecord *v1.TargetRecord
+	if source != nil {
+		var musterv1TargetRecord v1.TargetRecord
+		musterv1TargetRecord.CheckUid = (*source).CheckUID
+		musterv1TargetRecord.Target = (*source).Target
+		musterv1TargetRecord.CreateTime = encodeTime((*source).CreateTime)
+		if (*source).Transitions != nil {
+			musterv1TargetRecord.Transitions = make([]*v1.CheckTransition, len((*source).Transitions))
+			for i := 0; i < len((*source).Transitions); i++ {
+				musterv1TargetRecord.Transitions[i] = c.specCheckTransitionToPMusterv1CheckTransition((*source).Transitions[i])
+			}
+		}
+		if (*source).Days != nil {
+			musterv1TargetRecord.Days = make([]*v1.CheckDay, len((*source).Days))
+			for j := 0; j < len((*source).Days); j++ {
+				musterv1TargetRecord.Days[j] = c.specCheckDayToPMusterv1CheckDay((*source).Days[j])
+			}
+		}
+		musterv1TargetRecord.Notified = encodeCheckVerdict((*source).Notified)
+		pMusterv1TargetRecord = &musterv1TargetRecord
+	}
+	return pMusterv1TargetRecord
 }
 func (c *encoding) tcp(source *spec.TCPAction) *v1.TcpSocketAction {
 	var pMusterv1TcpSocketAction *v1.TcpSocketAction
@@ -2488,6 +3065,16 @@ func (c *encoding) verdictChange(source spec.VerdictChange) *v1.VerdictChange {
 	musterv1VerdictChange.Node = source.Node
 	musterv1VerdictChange.Epoch = source.Epoch
 	return &musterv1VerdictChange
+}
+func (c *encoding) voteReports(source []spec.VoteReport) []*v11.VoteReport {
+	var pAgentv1VoteReportList []*v11.VoteReport
+	if source != nil {
+		pAgentv1VoteReportList = make([]*v11.VoteReport, len(source))
+		for i := 0; i < len(source); i++ {
+			pAgentv1VoteReportList[i] = c.specVoteReportToPAgentv1VoteReport(source[i])
+		}
+	}
+	return pAgentv1VoteReportList
 }
 func (c *encoding) waiting(source *spec.Waiting) *v1.ContainerWaiting {
 	var pMusterv1ContainerWaiting *v1.ContainerWaiting

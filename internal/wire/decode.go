@@ -136,6 +136,12 @@ type decoder interface {
 	containerHistory(p *parser, pb *agentv1.ContainerHistory) *spec.ContainerHistory
 	// goverter:map Probe | optionalProbeKind
 	terminationRecord(p *parser, pb *agentv1.TerminationRecord) spec.TerminationRecord
+
+	check(p *parser, pb *musterv1.Check) *spec.Check
+	checkStatus(p *parser, pb *musterv1.CheckStatus) *spec.CheckStatus
+	checkProbe(p *parser, pb *musterv1.CheckProbe) spec.CheckProbe
+	targetRecord(p *parser, pb *musterv1.TargetRecord) *spec.TargetRecord
+	voteReport(p *parser, pb *agentv1.VoteReport) spec.VoteReport
 }
 
 var _ decoder = dec

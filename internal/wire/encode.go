@@ -148,6 +148,26 @@ type encoder interface {
 	terminationRecord(spec.TerminationRecord) *agentv1.TerminationRecord
 	restartPermits([]spec.RestartPermit) []*agentv1.RestartPermit
 	restartPermit(spec.RestartPermit) *agentv1.RestartPermit
+
+	// goverter:ignore Status
+	check(*spec.Check) *musterv1.Check
+	// goverter:map WarnAfter | unsetIfZero
+	checkProbe(spec.CheckProbe) *musterv1.CheckProbe
+	// goverter:map Duration | unsetIfZero
+	checkStatus(*spec.CheckStatus) *musterv1.CheckStatus
+	// goverter:map Resolve | unsetIfZero
+	// goverter:map Connect | unsetIfZero
+	// goverter:map TLS Tls | unsetIfZero
+	// goverter:map Processing | unsetIfZero
+	// goverter:map Transfer | unsetIfZero
+	checkPhases(spec.CheckPhases) *musterv1.CheckPhases
+	// goverter:map Check.Namespace Namespace
+	// goverter:map Check.Name Check
+	checkTarget(*spec.CheckTarget) *musterv1.CheckTarget
+	targetRecord(*spec.TargetRecord) *musterv1.TargetRecord
+	checkResults([]spec.CheckResult) []*musterv1.CheckResult
+	checkAttempt(*spec.CheckAttempt) *musterv1.CheckAttempt
+	voteReports([]spec.VoteReport) []*agentv1.VoteReport
 }
 
 var _ encoder = enc

@@ -59,6 +59,11 @@ var (
 	encodeTaintEffect, decodeTaintEffect               = byText[musterv1.TaintEffect, spec.TaintEffect](optional)
 	encodeNodePolicy, decodeNodePolicy                 = byText[musterv1.NodePolicy, spec.NodePolicy](optional)
 
+	encodeCheckVerdict, decodeCheckVerdict = byText[musterv1.CheckVerdict, spec.CheckVerdict](optional)
+	encodeCheckReason, decodeCheckReason   = byText[musterv1.CheckReason, spec.CheckReason](optional)
+	encodeVote, decodeVote                 = byText[musterv1.Vote, spec.Vote](required)
+	encodeIPFamily, decodeIPFamily         = byText[musterv1.IpFamily, spec.IPFamily](optional)
+
 	encodeUnsatisfiable, decodeUnsatisfiable = byText[musterv1.TopologySpreadConstraint_WhenUnsatisfiable, spec.WhenUnsatisfiable](optional)
 )
 

@@ -109,6 +109,9 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		d.budget(object)
 	case *musterv1.Deployment:
 		d.deployment(object)
+	case *musterv1.Check:
+		d.columns(i)
+		d.line(0, "URLs", object.GetSpec().GetTargets()...)
 	default:
 		d.columns(i)
 	}

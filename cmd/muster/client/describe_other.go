@@ -19,6 +19,12 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.meta(n.GetMeta())
 	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), timeAndAge(s.GetSince())))
 	d.optional(0, "Cause", s.GetCause())
+	d.optional(0, "Check Handlers", strings.Join(each(f.GetCheckHandlers(), wire.Text), ", "))
+	if f.GetOutpost() {
+		d.line(0, "Outpost", "only probes the targets of checks")
+		d.line(0, "Version", f.GetVersion())
+		return
+	}
 	if f.GetCannotStart() != "" {
 		d.line(0, diskPressure, "can't start pods: "+f.GetCannotStart())
 	}

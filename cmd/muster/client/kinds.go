@@ -69,6 +69,7 @@ var (
 	podKind, deploymentKind, probeKind = typeOf(kind.Pod), typeOf(kind.Deployment), typeOf(kind.Probe)
 	serviceKind, endpointsKind         = typeOf(kind.Service), typeOf(kind.Endpoints)
 	secretKind, nodeKind, eventKind    = typeOf(kind.Secret), typeOf(kind.Node), typeOf(kind.Event)
+	checkKind                          = typeOf(kind.Check)
 )
 
 func typeOf(k *kind.Kind) *objectType {

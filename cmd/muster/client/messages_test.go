@@ -111,7 +111,7 @@ func startReal(t *testing.T) clientconfig.Context {
 		MemberState: func(string) membership.State { return "" },
 		Store:       kept, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Probes: probes.New(), Usage: usage.New(),
 		Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{},
-		Members: func() []membership.Member { return nil }, RestoreWarning: func() string { return "" }, Log: log, Now: time.Now,
+		Members: func() []membership.Member { return nil }, Warnings: func() []string { return nil }, Log: log, Now: time.Now,
 	}).Register(server)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

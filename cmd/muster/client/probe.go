@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,9 +24,11 @@ func probeCommand(o *options) *cobra.Command {
 func probeHistoryCommand(o *options) *cobra.Command {
 	req, kindWord, onlyChanges := &musterv1.ListProbeResultsRequest{}, "", false
 	cmd := &cobra.Command{
-		Use: "history POD", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts and verdicts of a pod",
+		Use: "history POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts and verdicts of a pod or check",
 		Long: `Show the recent probe attempts, which the pod's agent keeps. If the pod has moved, first show how its verdicts changed on its
-earlier nodes. If the agent is away, show the last 10 changes of each verdict, which the coordinator stores.`,
+earlier nodes. If the agent is away, show the last 10 changes of each verdict, which the coordinator stores.
+
+For a check, the coordinator keeps 20 attempts of each node and target, and stores 50 changes of each target.`,
 		Example: "  muster probe history web\n  muster probe history web --changes\n  muster probe history web -c main --kind liveness -o json",
 		PreRunE: func(*cobra.Command, []string) (err error) {
 			if req.Limit < 0 || req.Limit > 10000 {
@@ -39,6 +42,9 @@ earlier nodes. If the agent is away, show the last 10 changes of each verdict, w
 			return objectRef{podKind, o.namespace, name}.wrapNotFound(probeHistory(ctx, o, c, req, onlyChanges))
 		}),
 	}
+	cmd.RunE = o.checkOr(func(ctx context.Context, c *client, name string) error {
+		return checkHistory(ctx, o, c, name, min(cmp.Or(req.Limit, 100), 2000), onlyChanges)
+	}, cmd.RunE)
 	probeFilterFlags(cmd, &req.Container, &kindWord)
 	cmd.Flags().Int32Var(&req.Limit, "limit", 0, "number of recent attempts to show, at most 10000 (default 100)")
 	cmd.Flags().BoolVar(&onlyChanges, "changes", false, "show the stored changes of the verdicts instead of attempts")

@@ -15,7 +15,7 @@ import (
 func probeTailCommand(o *options) *cobra.Command {
 	req, kindWord := &musterv1.WatchProbeResultsRequest{}, ""
 	cmd := &cobra.Command{
-		Use: "tail POD", Args: cobra.ExactArgs(1), Short: "Stream the probe attempts of a pod",
+		Use: "tail POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Stream the probe attempts of a pod or check",
 		Long: `Print each new probe attempt of a pod until Ctrl-C, or until the pod stops or moves. Container restarts do not end
 the stream. If the output is read too slowly, attempts are dropped and their number is printed to stderr.`,
 		Example: "  muster probe tail web\n  muster probe tail web -c main --kind liveness",
@@ -28,6 +28,7 @@ the stream. If the output is read too slowly, attempts are dropped and their num
 			return objectRef{podKind, o.namespace, name}.wrapNotFound(tailProbes(ctx, o, c, req))
 		}),
 	}
+	cmd.RunE = o.checkOr(func(ctx context.Context, c *client, name string) error { return tailCheck(ctx, o, c, name) }, cmd.RunE)
 	probeFilterFlags(cmd, &req.Container, &kindWord)
 	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json")
@@ -41,15 +42,19 @@ func tailProbes(ctx context.Context, o *options, c *client, req *musterv1.WatchP
 	}
 	show := attemptLines(o.env.Stdout, o.output)
 	return receiveAll(stream, func(m *musterv1.WatchProbeResultsResponse) error {
-		if n := m.GetDropped(); n > 0 {
-			fmt.Fprintf(o.env.Stderr, "%d attempts dropped: the output is read too slowly\n", n)
-		}
+		o.warnOfDropped(m.GetDropped())
 		err := show(m.GetResults())
 		if m.GetEnded() != "" {
 			fmt.Fprintln(o.env.Stderr, m.GetEnded())
 		}
 		return err
 	})
+}
+
+func (o *options) warnOfDropped(n uint64) {
+	if n > 0 {
+		fmt.Fprintf(o.env.Stderr, "%d attempts dropped: the output is read too slowly\n", n)
+	}
 }
 
 // attemptWidths are column widths that fit typical values. They are fixed because the rows of a stream are not known in advance.

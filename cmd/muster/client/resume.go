@@ -11,15 +11,22 @@ import (
 
 func resumeCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "resume [deployment/NAME]", Args: cobra.MaximumNArgs(1), Short: "Resume frozen failover or deferred restarts",
+		Use: "resume [deployment/NAME|check/NAME]", Args: cobra.MaximumNArgs(1),
+		Short: "Resume frozen failover, deferred restarts or a paused check",
 		Long: `Without an argument, resume failover after it was frozen. "muster status" shows why it is frozen.
 
 With a Deployment, release the restarts that are deferred because too many of its pods fail liveness. The pods restart
-one at a time, each after the previous one is live or the restart window has passed.`,
+one at a time, each after the previous one is live or the restart window has passed.
+
+With a check, end its pause.`,
 		Example: `  muster resume
-  muster resume deployment/site`,
+  muster resume deployment/site
+  muster resume check/shop`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
+				if obj, _ := parsePodOrObject(args[0]); obj.kind == checkKind {
+					return setPause(cmd.Context(), o, obj.name, "")
+				}
 				return resumeRestarts(cmd.Context(), o, args)
 			}
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {

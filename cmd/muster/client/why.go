@@ -21,10 +21,12 @@ import (
 func whyCommand(o *options) *cobra.Command {
 	container := ""
 	cmd := &cobra.Command{
-		Use: "why POD", Args: cobra.ExactArgs(1), Short: "Explain a pod's last restart, unreadiness or move",
+		Use: "why POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Explain a check's verdict, or a pod's last restart, unreadiness or move",
 		Long: `Show the timeline that led to a pod's state: probe attempts, kills, container exits, restarts and moves. For a pending
-pod, show why it fits no node. If the node's agent is unreachable, show the last state known to the coordinator.`,
-		Example: "  muster why web\n  muster why web -c main -o json",
+pod, show why it fits no node. If the node's agent is unreachable, show the last state known to the coordinator.
+
+For a check, show the vote of each node with its evidence.`,
+		Example: "  muster why web\n  muster why web -c main -o json\n  muster why check/shop",
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
 			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: o.namespace, Name: name, Container: container})
 			if err != nil {
@@ -33,6 +35,7 @@ pod, show why it fits no node. If the node's agent is unreachable, show the last
 			return printDiagnosis(o.env.Stdout, o.output, r.GetDiagnosis())
 		}),
 	}
+	cmd.RunE = o.checkOr(func(ctx context.Context, c *client, name string) error { return whyCheck(ctx, o, c, name) }, cmd.RunE)
 	cmd.Flags().StringVarP(&container, "container", "c", "", "limit the diagnosis to this container")
 	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json", "yaml")

@@ -7,11 +7,14 @@ import (
 	"path/filepath"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"golang.org/x/term"
 
+	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client"
 	"github.com/musterhq/muster/cmd/muster/server"
+	"github.com/musterhq/muster/coordinator/checks/alert"
 )
 
 // leaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. It is short, so that a failover is quick to demonstrate.
@@ -28,10 +31,30 @@ func defaultDir(env cli.Env) string {
 	return ""
 }
 
+// changedArgs converts the flags that the user has set back to arguments.
+func changedArgs(flags *pflag.FlagSet) (args []string) {
+	flags.VisitAll(func(f *pflag.Flag) {
+		values := []string{f.Value.String()}
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			values = list.GetSlice()
+		}
+		for _, value := range values {
+			if f.Changed {
+				args = append(args, "--"+f.Name+"="+value)
+			}
+		}
+	})
+	return args
+}
+
 // Command returns "muster dev".
 func Command(env cli.Env) *cobra.Command {
 	cfg := Config{Dir: defaultDir(env), Nodes: 3}
 	var images server.ImageFlags
+	// These flags are passed on to the servers.
+	agentFlags, coordinatorFlags := pflag.NewFlagSet("", pflag.ContinueOnError), pflag.NewFlagSet("", pflag.ContinueOnError)
+	server.CheckFlags(agentFlags, &handler.Config{})
+	server.AlertFlags(coordinatorFlags, &alert.Config{})
 	noContext, ports, serviceCIDR := false, "default", ""
 	cmd := &cobra.Command{
 		Use: "dev", Args: cli.UnknownCommand, Short: "Run a whole cluster on this machine",
@@ -54,11 +77,11 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 			if err := images.Check(); err != nil {
 				return err
 			}
-			cfg.AgentFlags = images.Args()
+			cfg.AgentFlags, cfg.CoordinatorFlags = append(images.Args(), changedArgs(agentFlags)...), changedArgs(coordinatorFlags)
 			if cidr, err := server.ParseServiceCIDR(serviceCIDR); err != nil {
 				return err
 			} else if cidr.IsValid() {
-				cfg.CoordinatorFlags = []string{"--service-cidr", serviceCIDR}
+				cfg.CoordinatorFlags = append(cfg.CoordinatorFlags, "--service-cidr", serviceCIDR)
 			}
 			if !noContext {
 				cfg.ContextFile = env.DefaultConfigPath()
@@ -83,6 +106,8 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("number of nodes, 1 to %d", MaxNodes))
 	f.StringSliceVarP(&cfg.Files, "filename", "f", nil, "apply this file or directory once the cluster is ready (may be repeated)")
 	images.Add(f)
+	f.AddFlagSet(agentFlags)
+	f.AddFlagSet(coordinatorFlags)
 	server.ServiceCIDRFlag(f, &serviceCIDR)
 	f.BoolVar(&noContext, "no-context", false, "do not add the cluster to ~/.config/muster/config.yaml")
 	f.StringVar(&ports, "ports", ports, "ports of the coordinator: default (7700 to 7702 if available) or free (any free ports)")

@@ -319,7 +319,7 @@ func (d *Cluster) startAgent(name, join, token string) error {
 	args := []string{
 		"agent", "--data-dir", d.dir(name), "--node", name, "--join", join, "--advertise", address,
 		"--gossip-listen", anyPort, "--http-listen", anyPort, "--guard-listen", anyPort,
-		"--allow-privileged-pods",
+		"--allow-privileged-pods", "--check-allow", "127.0.0.0/8,::1",
 	}
 	args = append(args, d.cfg.AgentFlags...)
 	if os.Geteuid() == 0 {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/agent"
+	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/server/config"
@@ -64,6 +65,7 @@ type agentFlags struct {
 	// cfg holds the settings that need no conversion.
 	cfg                              agent.Config
 	images                           ImageFlags
+	checks                           bool
 	runtimes, labels, systemReserved []string
 }
 
@@ -105,7 +107,22 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 			"(default: host-gw if the agent runs as root on a non-loopback address)")
 	f.DurationVar(&cfg.ShutdownGracePeriod, "shutdown-grace-period", time.Minute,
 		"longest grace period of a pod when systemd shuts the machine down, up to 20m; 0 leaves the pods to systemd")
+	f.BoolVar(&cfg.Outpost, "outpost", false, "only probe the targets of checks: needs no root, runs no pods and opens no port")
+	f.BoolVar(&s.checks, "checks", true, "probe the targets of checks")
+	CheckFlags(f, &cfg.Checks)
 	config.Secret(f, "token")
+}
+
+// CheckFlags declares the node's policy for checks. Both "muster agent" and "muster dev" have these flags.
+func CheckFlags(f *pflag.FlagSet, to *handler.Config) {
+	f.StringSliceVar(&to.Allow, "check-allow", nil, "networks that checks may reach although they are denied by default: "+
+		"loopback, link-local and metadata addresses, the node's own, and on an outpost private ones")
+	f.StringSliceVar(&to.Deny, "check-deny", nil, "networks that checks must not reach; the longest matching prefix wins")
+	f.StringVar(&to.CAFile, "check-ca", "", "PEM file with private CAs that checks trust, in addition to the system's")
+	f.StringVar(&to.Proxy, "check-proxy", "", "proxy for HTTP checks, http://[USER:PASSWORD@]HOST:PORT")
+	f.StringSliceVar(&to.NoProxy, "check-no-proxy", nil, "domains and networks that HTTP checks reach without --check-proxy")
+	f.StringVar(&to.PluginDir, "check-plugins", "", "directory with the monitoring plugins that exec:// checks may run")
+	config.Secret(f, "check-proxy")
 }
 
 // checkAgent validates the flags that are not part of agent.Config.
@@ -143,6 +160,7 @@ func (s *agentFlags) agentConfig() (cfg agent.Config, err error) {
 		return cfg, err
 	}
 	cfg = s.cfg
+	cfg.NoChecks = !s.checks
 	cfg.DataDir, cfg.GossipListen, cfg.HTTPListen, cfg.OpenMetrics = s.dataDir, s.gossipListen, s.httpListen, s.metricsAuth == "none"
 	cfg.Images, cfg.InsecureRegistries = s.images.mode, s.images.insecureRegistries
 	cfg.RegistryConfig, cfg.RegistryAuth = s.images.registryConfig, s.images.registryAuth
@@ -161,11 +179,14 @@ func AgentCommand(env cli.Env) *cobra.Command {
 	var s agentFlags
 	cmd := &cobra.Command{
 		Use: "agent --data-dir DIR --node NAME --join HOST:PORT[,…]", Args: cobra.NoArgs, Short: "Run the agent of a node",
-		Long: `Run the agent, which runs and probes the pods of a node, in the foreground.
+		Long: `Run the agent, which probes the targets of checks, and runs and probes the pods of a node, in the foreground.
 Pods keep running when the agent stops. The agent adopts them when it restarts with the same data directory.
 If systemd stops the agent because the machine shuts down, the agent stops its pods first.`,
 		Example: `  # Join a cluster; later starts need no token
-  muster agent --data-dir /var/lib/muster/agent --node node-1 --join 10.0.0.1:7700 --token TOKEN`,
+  muster agent --data-dir /var/lib/muster/agent --node node-1 --join 10.0.0.1:7700 --token TOKEN
+
+  # Only probe, from a machine behind NAT; the token is from "muster token create --role outpost"
+  muster agent --outpost --data-dir ~/muster --node home --join muster.example.test:7700 --token TOKEN`,
 	}
 	s.add(cmd.Flags())
 	s.setRun(cmd, env, func(ctx context.Context, log *slog.Logger) error {

@@ -12,9 +12,11 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/server/config"
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/coordinator"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
+	"github.com/musterhq/muster/coordinator/checks/alert"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -30,6 +32,7 @@ type coordinatorFlags struct {
 	allowProbeHost          []string
 	podCIDR, serviceCIDR    string
 	etcd                    etcd.ClientConfig
+	alerts                  alert.Config
 }
 
 func (s *coordinatorFlags) add(f *pflag.FlagSet) {
@@ -47,6 +50,7 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.IntVar(&s.snapshots.Keep, "snapshot-keep", 24, "number of automatic snapshots to keep, at least 1")
 	f.StringVar(&s.snapshots.Dir, "snapshot-dir", "", "directory for automatic snapshots (default: snapshots in the data directory)")
 	ServiceCIDRFlag(f, &s.serviceCIDR)
+	AlertFlags(f, &s.alerts)
 	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "CIDR ranges that probes may reach in addition to the pod's address")
 	f.StringSliceVar(&s.etcd.Endpoints, "etcd-endpoints", nil, "URLs of an external etcd, http[s]://HOST:PORT (default: embedded etcd)")
 	f.StringVar(&s.etcd.CA, "etcd-ca", "", "PEM file with the CA certificates that verify --etcd-endpoints (default: the system's CAs)")
@@ -114,7 +118,7 @@ It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin clie
 			Etcd:    external,
 			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
 			Name: s.name, LeaseTTL: s.leaseTTL, AgentGrace: s.agentGrace, AllowProbeHosts: hosts, OpenMetrics: s.metricsAuth == "none",
-			Snapshots: s.snapshots, PodCIDR: pool, ServiceCIDR: services, Heap: &tuning.Heap{Env: env}, Log: log,
+			Snapshots: s.snapshots, Alerts: s.alerts, PodCIDR: pool, ServiceCIDR: services, Heap: &tuning.Heap{Env: env}, Log: log,
 		})
 		if err != nil {
 			return cli.Usage(err)
@@ -127,6 +131,15 @@ It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin clie
 		return err
 	})
 	return cmd
+}
+
+// AlertFlags declares the receivers of notifications. Both "muster coordinator" and "muster dev" have these flags.
+func AlertFlags(f *pflag.FlagSet, to *alert.Config) {
+	f.StringArrayVar(&to.Chats, "notify", nil, "URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be repeated)")
+	f.StringArrayVar(&to.Webhooks, "webhook", nil, "URL that gets alerts in the JSON of Alertmanager's webhook (may be repeated)")
+	f.StringArrayVar(&to.Alertmanagers, "alertmanager", nil, "URL of an Alertmanager for alerts (may be repeated)")
+	f.StringArrayVar(&to.Heartbeats, "heartbeat", nil, "URL of an outside watchdog that gets a GET every minute (may be repeated)")
+	config.Secret(f, "notify", "webhook", "alertmanager", "heartbeat")
 }
 
 // ServiceCIDRFlag declares the --service-cidr flag. Both "muster coordinator" and "muster dev" have this flag.

@@ -1,5 +1,6 @@
 // Package endpoints computes the endpoints of each Service. These are the pods that match its selector, have an IP address, and
-// have not succeeded or failed. A Service without a selector uses the Endpoints object that a user has stored.
+// have not succeeded or failed. A Service without a selector uses the Endpoints object that a user has stored, or the targets of the
+// check that its annotation names.
 //
 // Normally only ready pods get traffic. A Service without ready pods keeps using the pods on unreachable nodes, because the fault
 // may be in the coordinator's own network.
@@ -13,6 +14,7 @@ import (
 	"context"
 	"iter"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -48,7 +50,7 @@ type label struct{ namespace, key, value string }
 // entry is one Service with its endpoints.
 type entry struct {
 	service    *spec.Service      // nil if only an Endpoints object exists
-	manual     *spec.Endpoints    // written by a user; nil if the Service has a selector
+	manual     *spec.Endpoints    // written by a user or derived from a check; nil if the Service has a selector
 	route      *spec.ServiceRoute // cached result of Table.Route; reset to nil when the endpoints change
 	indexLabel label              // the key of this entry in Table.selecting
 	members    map[string]backend // by the pod's name
@@ -57,6 +59,9 @@ type entry struct {
 
 // Table contains the endpoints of all Services. It is safe for concurrent use.
 type Table struct {
+	// Serving returns the addresses of a check's targets, and whether each may get traffic. Set it before Run.
+	Serving func(check spec.ObjectName) map[netip.Addr]bool
+
 	cache *store.Cache
 	// filled is closed once the table has been built for the first time.
 	filled chan struct{}
@@ -284,6 +289,10 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	e := &entry{service: s, manual: manual, revision: max(revision, changed)}
 	put(t.services, name.Namespace, name.Name, e)
 	dirty[name] = true
+	if s != nil && s.Annotations[spec.AnnotationCheck] != "" {
+		e.indexLabel, e.manual = checkLabel(name.Namespace, s.Annotations[spec.AnnotationCheck]), t.checkEndpoints(s)
+		put(t.selecting, e.indexLabel, name.Name, e)
+	}
 	if s == nil || !s.Spec.SelectsPods() {
 		return
 	}
@@ -298,6 +307,36 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	for pod, m := range t.labelled[e.indexLabel] {
 		e.updatePod(pod, m, revision)
 	}
+}
+
+// checkLabel is the key in Table.selecting for the Services that use a check. No pod has a label without a key.
+func checkLabel(namespace, check string) label { return label{namespace: namespace, value: check} }
+
+// checkEndpoints returns the endpoints of a Service that uses a check.
+func (t *Table) checkEndpoints(s *spec.Service) *spec.Endpoints {
+	out := &spec.Endpoints{Meta: s.Meta}
+	var ports []spec.EndpointPort
+	for _, p := range s.Spec.Ports {
+		ports = append(ports, spec.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: cmp.Or(p.Target.Number, p.Port)})
+	}
+	serving := t.Serving(spec.ObjectName{Namespace: s.Namespace, Name: s.Annotations[spec.AnnotationCheck]})
+	for _, ip := range slices.SortedFunc(maps.Keys(serving), netip.Addr.Compare) {
+		out.Endpoints = append(out.Endpoints, spec.Endpoint{IP: ip.String(), Ready: serving[ip] || s.Spec.PublishNotReady, Ports: ports})
+	}
+	return out
+}
+
+// ChecksChanged updates the Services that use one of the checks.
+func (t *Table) ChecksChanged(checks map[spec.ObjectName]bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	dirty := map[spec.ObjectName]bool{}
+	for check := range checks {
+		for _, e := range t.selecting[checkLabel(check.Namespace, check.Name)] {
+			e.manual, e.route, e.revision, dirty[e.service.Key()] = t.checkEndpoints(e.service), nil, max(e.revision, t.revision), true
+		}
+	}
+	t.notifyLocked(dirty)
 }
 
 // endpoint returns the pod's endpoint in a Service, or false if the pod has no address or is not selected.

@@ -608,7 +608,9 @@ type NodeInfo struct {
 	// The ports that are not available as host ports or node ports.
 	ReservedPorts *ReservedPorts `protobuf:"bytes,33,opt,name=reserved_ports,json=reservedPorts,proto3" json:"reserved_ports,omitempty"`
 	// The restrictions for containers that run a program of the node instead of an image.
-	HostPolicy    *HostPolicy `protobuf:"bytes,34,opt,name=host_policy,json=hostPolicy,proto3" json:"host_policy,omitempty"`
+	HostPolicy *HostPolicy `protobuf:"bytes,34,opt,name=host_policy,json=hostPolicy,proto3" json:"host_policy,omitempty"`
+	// The handlers with which the node probes the targets of checks. It is empty if checks are turned off.
+	CheckHandlers []CheckHandler `protobuf:"varint,45,rep,packed,name=check_handlers,json=checkHandlers,proto3,enum=muster.v1.CheckHandler" json:"check_handlers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -849,6 +851,13 @@ func (x *NodeInfo) GetReservedPorts() *ReservedPorts {
 func (x *NodeInfo) GetHostPolicy() *HostPolicy {
 	if x != nil {
 		return x.HostPolicy
+	}
+	return nil
+}
+
+func (x *NodeInfo) GetCheckHandlers() []CheckHandler {
+	if x != nil {
+		return x.CheckHandlers
 	}
 	return nil
 }
@@ -1824,7 +1833,7 @@ var File_muster_v1_node_proto protoreflect.FileDescriptor
 
 const file_muster_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x14muster/v1/node.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x13muster/v1/pod.proto\"\xd3\x02\n" +
+	"\x14muster/v1/node.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/check.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x13muster/v1/pod.proto\"\xd3\x02\n" +
 	"\x04Node\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12$\n" +
 	"\runschedulable\x18\x02 \x01(\bR\runschedulable\x12'\n" +
@@ -1835,7 +1844,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xe3\t\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xa3\n" +
+	"\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1868,7 +1878,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\rshutting_down\x18  \x01(\bR\fshuttingDown\x12?\n" +
 	"\x0ereserved_ports\x18! \x01(\v2\x18.muster.v1.ReservedPortsR\rreservedPorts\x126\n" +
 	"\vhost_policy\x18\" \x01(\v2\x15.muster.v1.HostPolicyR\n" +
-	"hostPolicy\x1a9\n" +
+	"hostPolicy\x12>\n" +
+	"\x0echeck_handlers\x18- \x03(\x0e2\x17.muster.v1.CheckHandlerR\rcheckHandlers\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
@@ -2027,10 +2038,11 @@ var file_muster_v1_node_proto_goTypes = []any{
 	(*ObjectMeta)(nil),            // 25: muster.v1.ObjectMeta
 	(*Taint)(nil),                 // 26: muster.v1.Taint
 	(*ResourceList)(nil),          // 27: muster.v1.ResourceList
-	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
-	(ChangeType)(0),               // 29: muster.v1.ChangeType
-	(WriteResult)(0),              // 30: muster.v1.WriteResult
-	(*durationpb.Duration)(nil),   // 31: google.protobuf.Duration
+	(CheckHandler)(0),             // 28: muster.v1.CheckHandler
+	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
+	(ChangeType)(0),               // 30: muster.v1.ChangeType
+	(WriteResult)(0),              // 31: muster.v1.WriteResult
+	(*durationpb.Duration)(nil),   // 32: google.protobuf.Duration
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
 	25, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
@@ -2047,36 +2059,37 @@ var file_muster_v1_node_proto_depIdxs = []int32{
 	11, // 11: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
 	9,  // 12: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
 	10, // 13: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
-	3,  // 14: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	28, // 15: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	5,  // 16: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
-	4,  // 17: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
-	7,  // 18: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	7,  // 19: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	29, // 20: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	7,  // 21: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	7,  // 22: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	7,  // 23: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	30, // 24: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	6,  // 25: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	31, // 26: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	31, // 27: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	31, // 28: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	13, // 29: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	15, // 30: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	17, // 31: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	19, // 32: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	21, // 33: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	14, // 34: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	16, // 35: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	18, // 36: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	20, // 37: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	22, // 38: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	34, // [34:39] is the sub-list for method output_type
-	29, // [29:34] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	28, // 14: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
+	3,  // 15: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
+	29, // 16: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	5,  // 17: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
+	4,  // 18: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
+	7,  // 19: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	7,  // 20: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	30, // 21: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	7,  // 22: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	7,  // 23: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	7,  // 24: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	31, // 25: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	6,  // 26: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	32, // 27: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	32, // 28: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	32, // 29: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	13, // 30: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	15, // 31: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	17, // 32: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	19, // 33: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	21, // 34: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	14, // 35: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	16, // 36: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	18, // 37: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	20, // 38: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	22, // 39: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	35, // [35:40] is the sub-list for method output_type
+	30, // [30:35] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
@@ -2084,6 +2097,7 @@ func file_muster_v1_node_proto_init() {
 	if File_muster_v1_node_proto != nil {
 		return
 	}
+	file_muster_v1_check_proto_init()
 	file_muster_v1_meta_proto_init()
 	file_muster_v1_placement_proto_init()
 	file_muster_v1_pod_proto_init()

@@ -1,13 +1,13 @@
-package dispatch
+package wire
 
 import "google.golang.org/protobuf/proto"
 
-// A list for an agent is split into messages of at most maxChunkObjects objects and maxChunkBytes bytes. A single object is never split.
-const maxChunkObjects, maxChunkBytes = 2000, 1 << 20
+// A list for an agent is split into messages of at most MaxChunkObjects objects and MaxChunkBytes bytes. A single object is never split.
+const MaxChunkObjects, MaxChunkBytes = 2000, 1 << 20
 
-// sendChunks converts the changed objects and passes them to send, in at least one chunk. The first chunk also carries all removed
+// SendChunks converts the changed objects and passes them to send, in at least one chunk. The first chunk also carries all removed
 // keys, and more is false for the last chunk. Only one chunk is in memory at a time.
-func sendChunks[T, Key any, M proto.Message](
+func SendChunks[T, Key any, M proto.Message](
 	changed []T, removed []Key, convert func(T) M, send func(chunk []M, removed []Key, more bool) error,
 ) error {
 	var chunk []M
@@ -15,7 +15,7 @@ func sendChunks[T, Key any, M proto.Message](
 	for _, object := range changed {
 		m := convert(object)
 		n := proto.Size(m)
-		if len(chunk) == maxChunkObjects || len(chunk) > 0 && size+n > maxChunkBytes {
+		if len(chunk) == MaxChunkObjects || len(chunk) > 0 && size+n > MaxChunkBytes {
 			if err := send(chunk, removed, true); err != nil {
 				return err
 			}

@@ -1,0 +1,71 @@
+package agent
+
+import (
+	"context"
+	"math/rand/v2"
+	"runtime"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/agent/checks"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// outpostRetry is the longest pause of an outpost between two attempts to connect.
+const outpostRetry = 2 * time.Second
+
+func (a *Agent) buildVoter(context.Context) error {
+	files := syscall.Rlimit{Cur: 1024}
+	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // never fails
+	a.voter = checks.New(checks.Config{
+		// An attempt may have two sockets open, and the pods need the other half of the descriptors.
+		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), Log: a.log,
+		Compile: func(name spec.CheckHandler, probe *spec.CheckProbe, secrets map[string][]byte) checks.AttemptFunc {
+			return a.handlers.Compile(name, probe, secrets).Attempt
+		},
+	})
+	if !a.cfg.NoChecks {
+		a.checkHandlers = a.handlers.Supported()
+	}
+	return nil
+}
+
+// serveOutpost runs an agent that only probes the targets of checks. It opens no port and starts no process but plugins.
+func (a *Agent) serveOutpost(ctx context.Context) error {
+	a.dialer = &dialer{join: a.cfg.Join, ca: a.cert.creds.CA, certificate: &a.cert.holder}
+	a.log.Info("outpost is running", "node", a.cfg.Node, "handlers", a.checkHandlers)
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return a.voter.Run(ctx) })
+	g.Go(func() error { return a.cert.rotate(ctx, a.dialer.dial) })
+	g.Go(func() error { return telemetry.NotifySystemd(ctx, &a.health, a.log) })
+	var repeats telemetry.Repeats
+	for err := a.voteAsOutpost(ctx, nil); ctx.Err() == nil; err = a.voteAsOutpost(ctx, err) {
+		if text := status.Convert(err).Message(); repeats.Due(text) {
+			a.log.Warn("session ended", "err", text)
+		}
+		wake.Sleep(ctx, outpostRetry/4+rand.N(outpostRetry*3/4))
+	}
+	return g.Wait()
+}
+
+// voteAsOutpost connects to a coordinator, and returns why the stream has ended. lastErr is its previous result, or nil.
+func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error) error {
+	conn, err := a.dialCoordinator(ctx, lastErr)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	info := &spec.NodeInfo{
+		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), CheckHandlers: a.checkHandlers, Version: version.Version, OS: runtime.GOOS, Arch: arch,
+	}
+	return a.voter.Vote(ctx, conn, info, func() {
+		a.dialer.unconfirmed.Store(false)
+		a.log.Info("session opened")
+	})
+}

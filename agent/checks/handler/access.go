@@ -1,0 +1,121 @@
+package handler
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// ownAddressesFor is how long the list of the node's addresses is cached.
+const ownAddressesFor = 5 * time.Second
+
+// nat64 is the prefix of IPv6 addresses that stand for IPv4 addresses (RFC 6052).
+var nat64 = netip.MustParsePrefix("64:ff9b::/96")
+
+// deniedByFlag is rule.why for Config.Deny.
+const deniedByFlag = "in --check-deny"
+
+// rule allows a network, or denies it if why is set.
+type rule struct {
+	network netip.Prefix
+	why     string
+}
+
+// access decides which addresses checks may reach. The longest matching prefix wins. Among equal prefixes, Config.Deny beats
+// Config.Allow, which beats the defaults. An address that no rule matches is allowed.
+type access struct {
+	rules []rule // in the order of precedence
+
+	mu     sync.Mutex
+	own    []rule
+	listed time.Time
+}
+
+func newAccess(cfg Config) (*access, error) {
+	a := &access{}
+	for _, given := range []struct {
+		flag, why string
+		networks  []string
+	}{{"--check-deny", deniedByFlag, cfg.Deny}, {"--check-allow", "", cfg.Allow}} {
+		for _, text := range given.networks {
+			network, err := netip.ParsePrefix(text)
+			if ip, notIP := netip.ParseAddr(text); notIP == nil {
+				network, err = ip.Prefix(ip.BitLen())
+			}
+			if err != nil || network.Addr().Is4In6() {
+				return nil, fmt.Errorf("%s %s: want a network such as 10.0.0.0/8, or an address", given.flag, text)
+			}
+			a.rules = append(a.rules, rule{network, given.why})
+		}
+	}
+	deny := func(why, networks string) {
+		for network := range strings.FieldsSeq(networks) {
+			a.rules = append(a.rules, rule{netip.MustParsePrefix(network), why})
+		}
+	}
+	deny("a loopback address", "127.0.0.0/8 ::1/128")
+	deny("an unspecified address", "0.0.0.0/8 ::/128")
+	deny("a link-local address", "169.254.0.0/16 fe80::/10")
+	deny("a multicast or broadcast address", "224.0.0.0/4 255.255.255.255/32 ff00::/8")
+	for _, m := range spec.MetadataServices {
+		deny("a cloud's metadata service", m.Addresses.String())
+	}
+	if cfg.DenyPrivate {
+		deny("a private address, and this node is an outpost", "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10 fc00::/7")
+	}
+	return a, nil
+}
+
+// check returns an errored problem if the address is denied.
+func (a *access) check(ip netip.Addr) error {
+	ip = ip.Unmap().WithZone("")
+	if nat64.Contains(ip) {
+		if err := a.check(netip.AddrFrom4([4]byte(ip.AsSlice()[12:]))); err != nil {
+			return err
+		}
+	}
+	own, err := a.ownAddresses()
+	if err != nil {
+		return errored("list the node's addresses: %v", err)
+	}
+	var best rule
+	for _, rules := range [][]rule{a.rules, own} {
+		for _, r := range rules {
+			if r.network.Bits() > best.network.Bits() && r.network.Contains(ip) {
+				best = r
+			}
+		}
+	}
+	if best.why == "" {
+		return nil
+	}
+	if best.why == deniedByFlag {
+		return errored("%s is denied: remove %s from the agent's --check-deny", ip, best.network)
+	}
+	return errored("%s is denied, because it is %s: start the agent with --check-allow %[1]s", ip, best.why)
+}
+
+// ownAddresses returns a rule for each of the node's addresses, except for loopback and link-local ones. Their networks have rules.
+func (a *access) ownAddresses() ([]rule, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if time.Since(a.listed) < ownAddressesFor {
+		return a.own, nil
+	}
+	addresses, err := net.InterfaceAddrs()
+	if err != nil {
+		return nil, err
+	}
+	a.own, a.listed = nil, time.Now()
+	for _, address := range addresses {
+		if p, err := netip.ParsePrefix(address.String()); err == nil && p.Addr().IsGlobalUnicast() {
+			a.own = append(a.own, rule{netip.PrefixFrom(p.Addr(), p.Addr().BitLen()), "the node's own address"})
+		}
+	}
+	return a.own, nil
+}

@@ -1,0 +1,61 @@
+package handler
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/miekg/dns"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// ednsSize is the largest UDP response that a query allows. It avoids fragmentation on almost every path (DNS Flag Day 2020).
+const ednsSize = 1232
+
+func compileDNS(p *Probe) (runFunc, error) {
+	q := cmp.Or(p.spec.DNS, &spec.DNSCheck{})
+	valid := q.ValidRcodes
+	if len(valid) == 0 {
+		valid = []string{"NOERROR"}
+	}
+	patterns, err := compilePatterns(q.FailIfNoneMatchesRegexp)
+	return func(a *attempt) error {
+		query := new(dns.Msg).SetQuestion(dns.Fqdn(q.QueryName), dns.StringToType[cmp.Or(q.QueryType, "A")]).SetEdns0(ednsSize, false)
+		r, err := a.query("udp", a.target.Host, query)
+		if r != nil && r.Truncated { // it has some of the records, or none
+			r, err = a.query("tcp", a.result.Address, query)
+		}
+		if err != nil {
+			return a.explain("response", err)
+		}
+		code := cmp.Or(dns.RcodeToString[r.Rcode], fmt.Sprint("code ", r.Rcode))
+		if !slices.Contains(valid, code) {
+			return failure(spec.CheckStatusCode, "got %s, want %s", code, strings.Join(valid, " or "))
+		}
+		var records []string
+		for _, record := range r.Answer {
+			records = append(records, record.String())
+		}
+		for _, re := range patterns {
+			if !slices.ContainsFunc(records, re.MatchString) {
+				return failure(spec.CheckContent, "none of %d records matches %.100q%s", len(records), re, a.evidence(strings.Join(records, "; ")))
+			}
+		}
+		a.passed = fmt.Sprintf("%s with %d records", code, len(records))
+		return nil
+	}, err
+}
+
+func (a *attempt) query(network, host string, query *dns.Msg) (*dns.Msg, error) {
+	c, err := a.dial(network, host, a.target.Port)
+	if err != nil {
+		return nil, err
+	}
+	defer c.abort() // the response has been read in full, so this sends no reset
+	defer a.lap(&a.result.Phases.Processing)
+	// Without Timeout, the client would shorten the context's deadline to 2 s.
+	r, _, err := (&dns.Client{Timeout: a.spec.Timeout}).ExchangeWithConnContext(a.ctx, query, &dns.Conn{Conn: c.socket})
+	return r, err
+}

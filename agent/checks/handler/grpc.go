@@ -1,0 +1,94 @@
+package handler
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// maxGRPCMessage limits a response, in bytes. A normal one has two.
+const maxGRPCMessage = 4 << 10
+
+func compileGRPC(p *Probe) (runFunc, error) {
+	req := &healthpb.HealthCheckRequest{Service: cmp.Or(p.spec.GRPC, &spec.GRPCCheck{}).Service}
+	return func(a *attempt) error {
+		t := a.target
+		c, err := a.dial("tcp", t.Host, t.Port)
+		if err != nil {
+			return err
+		}
+		defer c.abort()
+		creds := insecure.NewCredentials()
+		if t.TLS {
+			if err := a.handshake(c, t.Host, true, "h2"); err != nil {
+				return err
+			}
+			creds = alreadySecure{creds}
+		}
+		var used atomic.Bool
+		client, err := grpc.NewClient("passthrough:///"+net.JoinHostPort(cmp.Or(a.tls.ServerName, t.Host), strconv.Itoa(t.Port)),
+			grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
+				if used.Swap(true) {
+					return nil, errors.New("the connection was closed")
+				}
+				return lentConn{c}, nil
+			}),
+			grpc.WithTransportCredentials(creds), grpc.WithUserAgent(userAgent), grpc.WithDisableRetry(), grpc.WithDisableServiceConfig(),
+			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxGRPCMessage)), grpc.WithMaxHeaderListSize(maxHeader),
+			grpc.WithReadBufferSize(maxGRPCMessage), grpc.WithWriteBufferSize(maxGRPCMessage), grpc.WithStaticStreamWindowSize(64<<10))
+		if err != nil {
+			return errored("%v", err)
+		}
+		defer client.Close()
+		r, err := healthpb.NewHealthClient(client).Check(a.ctx, req)
+		a.lap(&a.result.Phases.Processing)
+		a.stopClock()
+		a.passed = "SERVING"
+		return a.judgeHealth(r, err)
+	}, nil
+}
+
+func (a *attempt) judgeHealth(r *healthpb.HealthCheckResponse, err error) error {
+	switch s := status.Convert(err); {
+	case r.GetStatus() == healthpb.HealthCheckResponse_SERVING:
+		return nil
+	case err == nil:
+		return failure(spec.CheckStatusCode, "got %s, want SERVING", r.GetStatus())
+	case s.Code() == codes.DeadlineExceeded || a.result.Duration > a.spec.Timeout-10*time.Millisecond:
+		return a.explain("response", context.DeadlineExceeded)
+	case s.Code() == codes.Unimplemented:
+		return failure(spec.CheckStatusCode, "the server does not have the service grpc.health.v1.Health")
+	default:
+		return failure(spec.CheckStatusCode, "got the error %s%s", s.Code(), a.evidence(s.Message()))
+	}
+}
+
+// alreadySecure makes gRPC send the scheme https on a connection whose handshake is done.
+type alreadySecure struct {
+	credentials.TransportCredentials
+}
+
+func (alreadySecure) Info() credentials.ProtocolInfo {
+	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
+}
+
+// lentConn closes only its own side. gRPC then reads until the target closes too, or until closeWait has passed.
+type lentConn struct{ *conn }
+
+func (c lentConn) Close() error {
+	c.closeWrite()
+	return nil
+}

@@ -1,0 +1,275 @@
+// Package handler makes one attempt at the target of a check. Each protocol has one file and one line in the table "handlers".
+// docs/extending.md shows how to add one.
+//
+// Every attempt resolves the name, opens a new connection and makes a full TLS handshake, so it sees what a new client sees. It ends
+// within the check's timeout plus closeWait, and reads a bounded number of bytes. A fault of the node gives the outcome errored, and
+// never a failure.
+//
+// dial.go and tls.go open connections for all handlers, and access.go decides which addresses they may reach.
+package handler
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"net/url"
+	"os"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/net/http/httpproxy"
+
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/version"
+)
+
+// handlers has the function that compiles the settings of each handler.
+var handlers = map[spec.CheckHandler]func(*Probe) (runFunc, error){
+	spec.HandlerHTTP: compileHTTP,
+	spec.HandlerTCP:  compileTCP,
+	spec.HandlerDNS:  compileDNS,
+	spec.HandlerICMP: compileICMP,
+	spec.HandlerGRPC: compileGRPC,
+	spec.HandlerExec: compileExec,
+}
+
+// runFunc makes one attempt. It returns nil if the target passes, and a *problem otherwise. It is called concurrently.
+type runFunc func(*attempt) error
+
+// stallAfter is how late a timeout may be noticed. A later one means that the agent itself did not run.
+const stallAfter = time.Second
+
+var userAgent = "muster-check/" + version.Version
+
+// Config is the node's policy for checks. Errors about it name the flags of "muster agent".
+type Config struct {
+	// Allow and Deny list networks or addresses. The longest matching prefix wins; see access.go for the defaults.
+	Allow, Deny []string
+	// DenyPrivate adds the private networks to the defaults.
+	DenyPrivate bool
+	// CAFile is an optional PEM file with roots in addition to the system's.
+	CAFile string
+	// Proxy is an optional http:// URL for HTTP checks. NoProxy lists the exceptions, in the format of NO_PROXY.
+	Proxy   string
+	NoProxy []string
+	// PluginDir has the programs that exec:// checks may run. If it is empty, the node does not have that handler.
+	PluginDir string
+}
+
+// Handlers is the state that all attempts of a node share. It is safe for concurrent use.
+type Handlers struct {
+	cfg    Config
+	access *access
+	roots  func() *x509.CertPool
+	chains *lru.Cache[chainKey, verifiedChain]
+	proxy  func(*url.URL) (*url.URL, error)
+	// These semaphores limit the running plugins, the bodies above smallBody, and the assertions that use CPU time at once.
+	plugins, largeBodies, judges chan struct{}
+}
+
+// New validates the configuration and reads its files.
+func New(cfg Config) (h *Handlers, err error) {
+	h = &Handlers{
+		cfg: cfg, plugins: make(chan struct{}, maxPlugins), largeBodies: make(chan struct{}, maxLargeBodies),
+		judges: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
+	}
+	h.chains, _ = lru.New[chainKey, verifiedChain](maxChains) // fails only for a size below 1
+	if h.access, err = newAccess(cfg); err != nil {
+		return nil, err
+	}
+	var private []byte
+	if cfg.CAFile != "" {
+		if private, err = os.ReadFile(cfg.CAFile); err != nil {
+			return nil, fmt.Errorf("--check-ca: %w", err)
+		} else if !x509.NewCertPool().AppendCertsFromPEM(private) {
+			return nil, fmt.Errorf("--check-ca %s: the file has no certificate in PEM format", cfg.CAFile)
+		}
+	}
+	h.roots = sync.OnceValue(func() *x509.CertPool { // only on demand, because the system's roots take several MiB
+		system, _ := x509.SystemCertPool()
+		pool := cmp.Or(system, x509.NewCertPool())
+		pool.AppendCertsFromPEM(private)
+		return pool
+	})
+	if u, err := url.Parse(cfg.Proxy); cfg.Proxy != "" && (err != nil || u.Scheme != "http" || u.Hostname() == "") {
+		return nil, errors.New("--check-proxy: want http://[USER:PASSWORD@]HOST[:PORT]")
+	}
+	h.proxy = (&httpproxy.Config{HTTPProxy: cfg.Proxy, HTTPSProxy: cfg.Proxy, NoProxy: strings.Join(cfg.NoProxy, ",")}).ProxyFunc()
+	if dir, err := os.Stat(cfg.PluginDir); cfg.PluginDir != "" && (err != nil || !dir.IsDir()) {
+		return nil, fmt.Errorf("--check-plugins %s: not a directory", cfg.PluginDir)
+	}
+	return h, nil
+}
+
+// Supported returns the sorted handlers that work on this node.
+func (h *Handlers) Supported() []spec.CheckHandler {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(handlers)), func(name spec.CheckHandler) bool {
+		return name == spec.HandlerExec && h.cfg.PluginDir == "" || name == spec.HandlerICMP && !canPing()
+	})
+}
+
+// Probe is the compiled form of a check's settings. It is safe for concurrent use.
+type Probe struct {
+	*Handlers
+	spec    *spec.CheckProbe
+	secrets map[string][]byte
+	tls     tlsSettings
+	run     runFunc
+}
+
+// Compile prepares the attempts of a check. secrets has the values of Secrets by "NAME/KEY". If the settings can't be used, for
+// example because a Secret is missing, every attempt is errored and names the cause.
+func (h *Handlers) Compile(name spec.CheckHandler, settings *spec.CheckProbe, secrets map[string][]byte) *Probe {
+	p := &Probe{Handlers: h, spec: settings, secrets: secrets}
+	err := p.compileTLS()
+	if compile := handlers[name]; compile == nil {
+		err = fmt.Errorf("this agent does not have the handler %q", name)
+	} else if err == nil {
+		p.run, err = compile(p)
+	}
+	if err != nil {
+		p.run = func(*attempt) error { return errored("%v", err) }
+	}
+	return p
+}
+
+// attempt is the state of one attempt. A handler fills in the result as it goes.
+type attempt struct {
+	*Probe
+	target *spec.Target
+	result *spec.CheckAttempt
+	// ctx ends at the deadline. parent ends only if the attempt is no longer wanted.
+	ctx, parent context.Context
+	// lapStart is when the current phase began.
+	lapStart time.Time
+	// passed describes a success, such as "status 200".
+	passed string
+}
+
+// Attempt probes a target once. The result is meaningless if ctx has ended.
+func (p *Probe) Attempt(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
+	if target.Handler == spec.HandlerExec && acquire(ctx, p.plugins) { // before the clock starts
+		defer func() { <-p.plugins }()
+	}
+	r := &spec.CheckAttempt{Time: time.Now()}
+	a := &attempt{Probe: p, target: target, result: r, parent: ctx, lapStart: r.Time}
+	var cancel context.CancelFunc
+	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
+	defer cancel()
+	err := p.run(a)
+	a.stopClock()
+	verdict := a.conclude(err)
+	r.Outcome, r.Reason, r.Message = verdict.outcome, verdict.reason, oneLine(verdict.message, spec.MaxCheckMessage)
+	return r
+}
+
+func (a *attempt) conclude(err error) *problem {
+	r := a.result
+	if err != nil {
+		p := a.explain("probe", err)
+		if p.reason == spec.CheckTimeout && r.Duration > a.spec.Timeout+stallAfter {
+			return errored("the agent was stalled for %v during the attempt", (r.Duration - a.spec.Timeout).Round(time.Second))
+		}
+		return p
+	}
+	days := cmp.Or(a.spec.CertificateWarningDays, new(int32))
+	switch left := r.CertificateExpiry.Sub(r.Time).Hours() / 24; {
+	case r.CertificateExpiry.IsZero() || *days == 0 || left >= float64(*days):
+	case left < 0: // only without verification
+		return warning(spec.CheckCertificateExpires, "the certificate expired on %s", r.CertificateExpiry.UTC().Format(time.DateOnly))
+	default:
+		return warning(spec.CheckCertificateExpires, "the certificate expires in %d days, on %s", int(left),
+			r.CertificateExpiry.UTC().Format(time.DateOnly))
+	}
+	if a.spec.WarnAfter > 0 && r.Duration > a.spec.WarnAfter {
+		return warning(spec.CheckSlow, "took %v, more than %v", r.Duration.Round(time.Millisecond), a.spec.WarnAfter)
+	}
+	return &problem{outcome: spec.OutcomeSuccess, message: a.passed}
+}
+
+// lap adds the time since the last lap to a phase.
+func (a *attempt) lap(phase *time.Duration) {
+	now := time.Now()
+	*phase, a.lapStart = *phase+now.Sub(a.lapStart), now
+}
+
+// stopClock sets the attempt's duration, unless it is set. Work after that, such as closing the connection, does not count.
+func (a *attempt) stopClock() {
+	if a.result.Duration == 0 {
+		a.result.Duration = time.Since(a.result.Time)
+	}
+}
+
+func (a *attempt) setAddress(ip netip.Addr) { a.result.Address = ip.Unmap().WithZone("").String() }
+
+// evidence returns ": " and the beginning of a text that the target has sent. If the check uses a Secret, it returns "", because
+// a target may repeat what it has received.
+func (a *attempt) evidence(text string) string {
+	if len(a.secrets) > 0 || text == "" {
+		return ""
+	}
+	return ": " + oneLine(text, 256)
+}
+
+// oneLine returns at most limit bytes of valid UTF-8 without control characters.
+func oneLine(text string, limit int) string {
+	return strings.TrimSpace(strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return ' '
+		}
+		return r
+	}, strings.ToValidUTF8(text[:min(len(text), limit)], "")))
+}
+
+// problem is the outcome of an attempt, with its explanation.
+type problem struct {
+	outcome spec.Outcome
+	reason  spec.CheckReason
+	message string
+}
+
+func (p *problem) Error() string { return p.message }
+
+func failure(reason spec.CheckReason, format string, args ...any) *problem {
+	return &problem{spec.OutcomeFailure, reason, fmt.Sprintf(format, args...)}
+}
+
+func warning(reason spec.CheckReason, format string, args ...any) *problem {
+	return &problem{spec.OutcomeWarning, reason, fmt.Sprintf(format, args...)}
+}
+
+// errored describes a fault of the node or of the check's settings. It proves nothing about the target.
+func errored(format string, args ...any) *problem {
+	return &problem{outcome: spec.OutcomeErrored, message: fmt.Sprintf(format, args...)}
+}
+
+// acquire takes a place in a semaphore. It reports false if ctx ends first.
+func acquire(ctx context.Context, semaphore chan<- struct{}) bool {
+	select {
+	case semaphore <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func compilePatterns(patterns []string) (compiled []*regexp.Regexp, err error) {
+	for _, pattern := range patterns {
+		re, err := regexp.Compile(pattern)
+		if err != nil {
+			return nil, err
+		}
+		compiled = append(compiled, re)
+	}
+	return compiled, nil
+}

@@ -1,0 +1,213 @@
+package handler
+
+import (
+	"bufio"
+	"cmp"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/cookiejar"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	maxRedirects = 10
+	// maxHeader limits the headers of a response, including informational responses before it, in bytes.
+	maxHeader = 128 << 10
+)
+
+var readers = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
+
+// httpProbe speaks HTTP/1.1 without http.Transport, whose pool and goroutines would double the cost of an attempt.
+type httpProbe struct {
+	*spec.HTTPCheck
+	// header and host are for the target's own host. plainHeader is for the other hosts of redirects.
+	header, plainHeader http.Header
+	host                string
+	assertions          assertions
+}
+
+// hop is one request of an attempt.
+type hop struct {
+	spec.Target
+	method, body string
+	// own is true for the target's host and port, and for its host after an upgrade to HTTPS.
+	own bool
+	jar http.CookieJar // nil until a redirect sets a cookie
+}
+
+func compileHTTP(p *Probe) (_ runFunc, err error) {
+	h := &httpProbe{HTTPCheck: cmp.Or(p.spec.HTTP, &spec.HTTPCheck{}), header: http.Header{}}
+	h.plainHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
+	for _, header := range h.Headers {
+		if ref := header.Secret; ref != nil {
+			value, ok := p.secrets[ref.String()]
+			if header.Value = strings.TrimSpace(string(value)); !ok || !spec.IsHeaderValue(header.Value) {
+				return nil, fmt.Errorf("the key %s of the Secret %s does not exist, or is not a valid value of a header", ref.Key, ref.Name)
+			}
+		}
+		h.header.Add(header.Name, header.Value)
+	}
+	for name, values := range h.plainHeader {
+		if h.header[name] == nil {
+			h.header[name] = values
+		}
+	}
+	h.host = h.header.Get("Host")
+	h.assertions, err = compileAssertions(h.HTTPCheck)
+	return h.run, err
+}
+
+func (h *httpProbe) run(a *attempt) error {
+	next := &hop{Target: *a.target, method: cmp.Or(h.Method, http.MethodGet), body: h.Body, own: true}
+	for redirects := 0; redirects <= maxRedirects; redirects++ {
+		var err error
+		if next, err = h.exchange(a, next); next == nil && redirects > 0 && err != nil {
+			p := *a.explain("response", err)
+			p.message += ", after a redirect"
+			return &p
+		} else if next == nil {
+			return err
+		}
+	}
+	return failure(spec.CheckStatusCode, "more than %d redirects", maxRedirects)
+}
+
+// exchange sends one request. It returns the next one if the response is a redirect, and otherwise judges the response.
+func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
+	a.result.StatusCode, a.result.HTTPVersion = 0, 0
+	req := h.request(at)
+	c, send, err := a.dialHTTP(at, req)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if next == nil {
+			_ = a.end(c) // the response is judged already
+		} else {
+			go c.finish() //nolint:errcheck // it ends within closeWait, which must not count against the next request
+		}
+	}()
+	if at.TLS {
+		// As in blackbox_exporter, a Host header also names the server in the handshake.
+		if err := a.handshake(c, cmp.Or((&url.URL{Host: req.Host}).Hostname(), at.Host), at.own, "http/1.1"); err != nil {
+			return nil, err
+		}
+	}
+	_ = send(c) // after a failed write, the read explains more: the target may have sent a TLS alert or an early response
+	limit := &io.LimitedReader{R: c, N: maxHeader}
+	reader := readers.Get().(*bufio.Reader)
+	reader.Reset(limit)
+	defer func() { reader.Reset(nil); readers.Put(reader) }()
+	resp, err := http.ReadResponse(reader, req)
+	for err == nil && resp.StatusCode/100 == 1 && resp.StatusCode != http.StatusSwitchingProtocols {
+		resp, err = http.ReadResponse(reader, req)
+	}
+	if a.lap(&a.result.Phases.Processing); err != nil && limit.N == 0 {
+		return nil, failure(spec.CheckContent, "response: the header is larger than %d KiB", maxHeader>>10)
+	} else if err != nil {
+		return nil, a.explain("response", err)
+	}
+	a.result.StatusCode, a.result.HTTPVersion = int32(resp.StatusCode), float32(resp.ProtoMajor)+float32(resp.ProtoMinor)/10
+	if resp.StatusCode == http.StatusProxyAuthRequired && a.cfg.Proxy != "" {
+		return nil, errored("the proxy wants other credentials in --check-proxy")
+	}
+	if slices.Contains([]int{301, 302, 303, 307, 308}, resp.StatusCode) && !h.NoRedirects && resp.Header.Get("Location") != "" {
+		return a.redirect(at, resp)
+	}
+	limit.N = 2 * maxBody // leaves room for the chunked encoding
+	return nil, h.judge(a, resp)
+}
+
+func (h *httpProbe) request(at *hop) *http.Request {
+	req := &http.Request{Method: at.method, URL: at.URL, Header: h.plainHeader, Close: true}
+	if at.own {
+		req.Header, req.Host = h.header, h.host
+	}
+	if at.body != "" {
+		req.Body, req.ContentLength = io.NopCloser(strings.NewReader(at.body)), int64(len(at.body))
+	}
+	if at.jar != nil {
+		req.Header = req.Header.Clone()
+		for _, cookie := range at.jar.Cookies(at.URL) {
+			req.AddCookie(cookie)
+		}
+	}
+	return req
+}
+
+// redirect returns the request that a browser would send next.
+func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
+	location := resp.Header.Get("Location")
+	u, err := from.URL.Parse(location)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" {
+		return nil, failure(spec.CheckContent, "the redirect has no valid URL%s", a.evidence(location))
+	}
+	// The query of a redirect may be much longer than ParseTarget allows. It may also have spaces, which browsers encode.
+	u.User, u.RawQuery = nil, strings.ReplaceAll(u.RawQuery, " ", "%20")
+	to := *from
+	if to.Target, err = spec.ParseTarget(u.Scheme + "://" + u.Host); err != nil {
+		return nil, failure(spec.CheckContent, "the redirect has no valid host%s", a.evidence(location))
+	}
+	to.URL = u
+	to.own = strings.EqualFold(to.Host, a.target.Host) && (to.Port == a.target.Port && to.TLS == a.target.TLS || to.TLS && !a.target.TLS)
+	if resp.StatusCode <= http.StatusSeeOther && to.method != http.MethodHead {
+		to.method, to.body = http.MethodGet, ""
+	}
+	if cookies := resp.Cookies(); len(cookies) > 0 {
+		if to.jar == nil {
+			to.jar, _ = cookiejar.New(nil) // never fails
+		}
+		to.jar.SetCookies(from.URL, cookies)
+	}
+	return &to, nil
+}
+
+func (h *httpProbe) judge(a *attempt, resp *http.Response) error {
+	code := a.result.StatusCode
+	if valid := h.ValidStatusCodes; len(valid) == 0 && code/100 != 2 {
+		return failure(spec.CheckStatusCode, "got %d, want 2xx", code)
+	} else if len(valid) > 0 && !slices.Contains(valid, code) {
+		want := strings.ReplaceAll(strings.Trim(fmt.Sprint(valid), "[]"), " ", " or ")
+		if len(valid) > 8 {
+			want = "one of validStatusCodes"
+		}
+		return failure(spec.CheckStatusCode, "got %d, want %s", code, want)
+	}
+	if a.passed = "status " + strconv.Itoa(int(code)); !h.NeedsBody() {
+		return nil
+	}
+	return h.assertions.judge(a, resp)
+}
+
+// dialHTTP connects to the host of a request, directly or through the node's proxy. It returns the function that sends the request.
+func (a *attempt) dialHTTP(at *hop, req *http.Request) (c *conn, send func(io.Writer) error, err error) {
+	proxy, _ := a.proxy(at.URL) // New has validated the proxy
+	if proxy == nil {
+		c, err = a.dial("tcp", at.Host, at.Port)
+		return c, req.Write, err
+	}
+	if c, err = a.dialProxy(proxy, at.Host); err != nil {
+		return nil, nil, err
+	}
+	if !at.TLS {
+		req.Header = withProxyCredentials(req.Header.Clone(), proxy)
+		if req.Host != "" && !strings.EqualFold(req.Host, at.URL.Host) { // the proxy would connect to that host, which is not checked
+			c.abort()
+			return nil, nil, errored("a Host header needs https:// with a proxy: add the target to the agent's --check-no-proxy")
+		}
+		return c, req.WriteProxy, nil
+	}
+	if err := a.tunnel(c, proxy, net.JoinHostPort(at.Host, strconv.Itoa(at.Port))); err != nil {
+		c.abort()
+		return nil, nil, err
+	}
+	return c, req.Write, nil
+}

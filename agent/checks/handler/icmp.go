@@ -1,0 +1,78 @@
+package handler
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"net/netip"
+	"os"
+	"syscall"
+
+	"golang.org/x/net/icmp"
+	"golang.org/x/net/ipv4"
+	"golang.org/x/net/ipv6"
+)
+
+// pingSocket opens a ping socket, or else a raw one. Root needs the second in a new network namespace, where ping_group_range is empty.
+func pingSocket(family, protocol int) (fd int, raw bool, err error) {
+	const flags = syscall.SOCK_NONBLOCK | syscall.SOCK_CLOEXEC
+	if fd, err = syscall.Socket(family, syscall.SOCK_DGRAM|flags, protocol); err == nil {
+		return fd, false, nil
+	}
+	fd, err = syscall.Socket(family, syscall.SOCK_RAW|flags, protocol)
+	return fd, true, err
+}
+
+func canPing() bool {
+	fd, _, err := pingSocket(syscall.AF_INET, syscall.IPPROTO_ICMP)
+	return err == nil && syscall.Close(fd) == nil
+}
+
+func compileICMP(*Probe) (runFunc, error) { return ping, nil }
+
+func ping(a *attempt) error {
+	// Connecting a UDP socket sends nothing. It resolves the name, applies the access rules and finds an address with a route.
+	route, err := a.dial("udp", a.target.Host, 9)
+	if err != nil {
+		return err
+	}
+	route.abort()
+	ip := netip.MustParseAddr(a.result.Address)
+	family, request, reply := syscall.AF_INET6, icmp.Type(ipv6.ICMPTypeEchoRequest), icmp.Type(ipv6.ICMPTypeEchoReply)
+	to := syscall.Sockaddr(&syscall.SockaddrInet6{Addr: ip.As16()})
+	if ip.Is4() {
+		family, request, reply, to = syscall.AF_INET, ipv4.ICMPTypeEcho, ipv4.ICMPTypeEchoReply, &syscall.SockaddrInet4{Addr: ip.As4()}
+	}
+	fd, raw, err := pingSocket(family, request.Protocol())
+	if err != nil {
+		return errored("open an ICMP socket, which needs CAP_NET_RAW or net.ipv4.ping_group_range: %v", err)
+	}
+	socket := os.NewFile(uintptr(fd), "icmp")
+	defer socket.Close()
+	if err := syscall.Connect(fd, to); err != nil { // so that a raw socket gets no packets from other hosts
+		return a.explain("connect", err)
+	}
+	deadline, _ := a.ctx.Deadline()
+	_ = socket.SetDeadline(deadline) // fails only for a blocking socket
+	defer context.AfterFunc(a.parent, func() { socket.Close() })()
+	// The kernel replaces the ID of a ping socket's packets, so only the payload identifies the reply.
+	payload := []byte(rand.Text())
+	packet, _ := (&icmp.Message{Type: request, Body: &icmp.Echo{ID: int(payload[0])<<8 | int(payload[1]), Seq: 1, Data: payload}}).Marshal(nil)
+	a.lap(&a.result.Phases.Connect)
+	defer a.lap(&a.result.Phases.Processing)
+	_, err = socket.Write(packet)
+	for buffer, n := make([]byte, 256), 0; err == nil; {
+		n, err = socket.Read(buffer)
+		packet := buffer[:n]
+		if raw && ip.Is4() && n > 0 { // it begins with the IP header
+			packet = packet[min(n, 4*int(packet[0]&15)):]
+		}
+		if m, invalid := icmp.ParseMessage(request.Protocol(), packet); invalid == nil && m.Type == reply {
+			if echo, ok := m.Body.(*icmp.Echo); ok && bytes.Equal(echo.Data, payload) {
+				a.passed = "echo reply"
+				return nil
+			}
+		}
+	}
+	return a.explain("echo", err)
+}

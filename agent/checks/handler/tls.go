@@ -1,0 +1,147 @@
+package handler
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// A verified chain is cached for chainLife, because verifying it can cost more than the rest of an attempt.
+	chainLife = time.Hour
+	maxChains = 1 << 16
+)
+
+// chainKey is the hash of the roots, the name and the certificates.
+type chainKey [sha256.Size]byte
+
+type verifiedChain struct{ expiry, cachedUntil time.Time }
+
+// tlsSettings is the compiled form of spec.CheckTLS.
+type tlsSettings struct {
+	spec.CheckTLS
+	// roots replaces the node's roots unless it is nil.
+	roots        *x509.CertPool
+	rootsHash    [sha256.Size]byte
+	certificates []tls.Certificate
+}
+
+func (p *Probe) compileTLS() error {
+	t := &p.tls
+	if t.CheckTLS = *cmp.Or(p.spec.TLS, &spec.CheckTLS{}); t.SecretName == "" {
+		return nil
+	}
+	value := func(key string) []byte { return p.secrets[spec.SecretKeyRef{Name: t.SecretName, Key: key}.String()] }
+	ca, cert, key := value(spec.SecretKeyCA), value(spec.SecretKeyCert), value(spec.SecretKeyKey)
+	if len(ca)+len(cert)+len(key) == 0 {
+		return fmt.Errorf("the Secret %s does not exist, or has none of the keys ca.crt, tls.crt and tls.key", t.SecretName)
+	}
+	if len(ca) > 0 {
+		if t.roots, t.rootsHash = x509.NewCertPool(), sha256.Sum256(ca); !t.roots.AppendCertsFromPEM(ca) {
+			return fmt.Errorf("ca.crt of the Secret %s has no certificate in PEM format", t.SecretName)
+		}
+	}
+	if len(cert)+len(key) > 0 {
+		pair, err := tls.X509KeyPair(cert, key)
+		if err != nil { // its text may quote the Secret
+			return fmt.Errorf("tls.crt and tls.key of the Secret %s are not a certificate and its key in PEM format", t.SecretName)
+		}
+		t.certificates = []tls.Certificate{pair}
+	}
+	return nil
+}
+
+// handshake starts TLS on a connection, and verifies the certificate for the host. If own is false, the host is that of a redirect,
+// which gets neither the configured name nor the client certificate. Sessions are never resumed, because a resumed handshake would
+// hide a replaced certificate.
+func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string) error {
+	cfg := &tls.Config{ServerName: strings.TrimSuffix(host, "."), NextProtos: protocols, InsecureSkipVerify: true} // VerifyConnection verifies
+	if own {
+		cfg.ServerName, cfg.Certificates = cmp.Or(a.tls.ServerName, cfg.ServerName), a.tls.certificates
+	}
+	cfg.VerifyConnection = func(s tls.ConnectionState) error {
+		expiry, err := a.verify(s.PeerCertificates, cfg.ServerName, own)
+		if r := a.result; r.CertificateExpiry.IsZero() || expiry.Before(r.CertificateExpiry) {
+			r.CertificateExpiry = expiry
+		}
+		return err
+	}
+	client := tls.Client(c.Conn, cfg)
+	err := client.Handshake()
+	if a.lap(&a.result.Phases.TLS); err == nil {
+		c.Conn, a.result.TLS = client, true
+		return nil
+	}
+	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
+		return failure(spec.CheckTLSFailed, "handshake: the target does not speak TLS")
+	}
+	p := a.explain("handshake", err)
+	if p.reason == spec.CheckContent {
+		p = failure(spec.CheckTLSFailed, "handshake: %v", err)
+	}
+	return p
+}
+
+// verify returns the expiry of the verified chain. Without one, it returns the expiry of the server's own certificate.
+func (a *attempt) verify(certs []*x509.Certificate, name string, own bool) (expiry time.Time, err error) {
+	leaf := certs[0]
+	if a.tls.InsecureSkipVerify {
+		return leaf.NotAfter, nil
+	}
+	if a.tls.roots != nil {
+		expiry, err = a.verifyChain(certs, name, a.tls.roots, a.tls.rootsHash)
+	}
+	if a.tls.roots == nil || err != nil && !own { // a private site may redirect to a public one
+		if a.roots().Equal(x509.NewCertPool()) {
+			return leaf.NotAfter, errored("the node has no CA certificates: install ca-certificates, or start the agent with --check-ca")
+		}
+		expiry, err = a.verifyChain(certs, name, a.roots(), [sha256.Size]byte{})
+	}
+	if err == nil {
+		return expiry, nil
+	}
+	text := strings.TrimPrefix(err.Error(), "x509: ")
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		text = fmt.Sprintf("the issuer %q is unknown: the server must send its chain, and a private CA needs --check-ca or tlsConfig.secretName",
+			certs[len(certs)-1].Issuer.CommonName)
+	} else if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && time.Now().After(invalid.Cert.NotAfter) {
+		text = fmt.Sprintf("the certificate of %q expired at %s", name, invalid.Cert.NotAfter.UTC().Format(time.RFC3339))
+	}
+	return leaf.NotAfter, failure(spec.CheckCertificate, "%s", text)
+}
+
+// verifyChain returns when the longest-lived valid chain expires. Certificates that no chain needs are ignored.
+func (h *Handlers) verifyChain(certs []*x509.Certificate, name string, roots *x509.CertPool, rootsHash [sha256.Size]byte) (time.Time, error) {
+	sum, now := sha256.New(), time.Now()
+	fmt.Fprintf(sum, "%x %q", rootsHash, name)
+	for _, c := range certs {
+		sum.Write(c.Raw)
+	}
+	key := chainKey(sum.Sum(nil))
+	if cached, ok := h.chains.Get(key); ok && now.Before(cached.cachedUntil) && now.Before(cached.expiry) {
+		return cached.expiry, nil
+	}
+	opts := x509.VerifyOptions{DNSName: name, Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: now}
+	for _, c := range certs[1:] {
+		opts.Intermediates.AddCert(c)
+	}
+	chains, err := certs[0].Verify(opts)
+	var expiry time.Time
+	for _, chain := range chains {
+		if first := slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }); first.NotAfter.After(expiry) {
+			expiry = first.NotAfter
+		}
+	}
+	if err == nil {
+		h.chains.Add(key, verifiedChain{expiry, now.Add(chainLife)})
+	}
+	return expiry, err
+}

@@ -1,0 +1,258 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// firstVerdictWait limits how long "muster create check" waits for a verdict. It is enough for a target that refuses connections.
+const firstVerdictWait = 6 * time.Second
+
+func createCommand(o *options) *cobra.Command {
+	s, try := spec.CheckSpec{AlertAfter: new(time.Duration)}, false
+	cmd := &cobra.Command{
+		Use: "check NAME TARGET…", Args: cobra.MinimumNArgs(2), Short: "Probe services from several nodes",
+		Long: `Create a check, and print its first verdict. The exit status is 0 once the check is stored, whatever the verdict.
+
+A target is a URL with http://, https://, tcp://, tls://, grpc://, grpcs:// or icmp://. For headers, assertions,
+dialogues, DNS queries and monitoring plugins, apply a manifest.`,
+		Example: `  muster create check shop https://shop.example.test/
+  muster create check db tcp://10.0.0.11:5432 tcp://10.0.0.12:5432 --period 10s
+  muster create check shop https://shop.example.test/ --try`,
+		RunE: o.run(func(ctx context.Context, c *client, args []string) error {
+			s.Targets = args[1:]
+			x := object{kind: checkKind, namespace: o.namespace, name: args[0]}
+			x.value = kind.Check.ToProto(&spec.Check{Meta: spec.Meta{Namespace: x.namespace, Name: x.name}, Spec: s})
+			if try {
+				return tryCheck(ctx, o, c, x.value.(*musterv1.Check))
+			}
+			r, err := kind.Check.Call(ctx, c, kind.Create, kind.Request{Object: x.value})
+			if err != nil {
+				return err
+			}
+			for _, w := range r.Warnings {
+				fmt.Fprintf(o.env.Stderr, "%s: warning: %s\n", x.ref(), w)
+			}
+			fmt.Fprintf(o.env.Stdout, "%s created: %s\n", x.ref(), verdictText(firstVerdict(ctx, c, r.Object.(*musterv1.Check))))
+			return nil
+		}),
+	}
+	f := cmd.Flags()
+	f.DurationVar(&s.Probe.Period, "period", 30*time.Second, "time between two attempts of a node, 1s to 24h")
+	f.DurationVar(&s.Probe.Timeout, "timeout", 0, "limit of an attempt, 1s to 60s (default: 5s, or a shorter period)")
+	f.DurationVar(s.AlertAfter, "alert-after", time.Minute, "time for which a target must be Down or Warning before an alert, up to 24h")
+	f.Int32Var(&s.From.Nodes, "nodes", 3, "number of nodes that probe each target, 1 to 9")
+	f.BoolVar(&try, "try", false, "make one attempt from each node and store nothing; the exit status is 1 unless all pass")
+	o.configFlags(cmd)
+	o.namespaceFlag(cmd)
+	create := cli.Parent("create", `Create a check; for other objects, use "muster apply -f"`, cmd)
+	create.FParseErrWhitelist.UnknownFlags = true // so that kubectl's "create -f FILE" prints the help
+	return create
+}
+
+// firstVerdict polls a new check until all its nodes have voted, and returns its status. After an error or firstVerdictWait, it
+// returns the latest status.
+func firstVerdict(ctx context.Context, c *client, check *musterv1.Check) *musterv1.CheckStatus {
+	ctx, cancel := context.WithTimeout(ctx, firstVerdictWait)
+	defer cancel()
+	s, req := check.GetStatus(), &musterv1.GetCheckRequest{Namespace: check.GetMeta().GetNamespace(), Name: check.GetMeta().GetName()}
+	settled := func() bool {
+		return s.GetUnknown() == 0 && (s.GetPassingVotes() == s.GetVotes() || s.GetDown() > 0) || s.GetVotes() == 0
+	}
+	for !settled() && wake.Sleep(ctx, 50*time.Millisecond) {
+		if r, err := c.Checks.GetCheck(ctx, req); err == nil {
+			s = r.GetCheck().GetStatus()
+		}
+	}
+	return s
+}
+
+func verdictText(s *musterv1.CheckStatus) string {
+	text := display.CheckVerdict(s.GetVerdict())
+	if s.GetVerdict() != musterv1.CheckVerdict_CHECK_VERDICT_UP {
+		return text + " (" + display.CheckReason(s.GetReason(), s.GetMessage()) + ")"
+	}
+	voters := "nodes"
+	if s.GetUp() > 1 {
+		voters = "votes"
+	}
+	text += fmt.Sprintf(" from %d of %d %s in %s", s.GetPassingVotes(), s.GetVotes(), voters, display.Latency(s.GetDuration()))
+	if s.GetCertificateExpiry() != nil {
+		text += ", certificate valid for " + display.DaysLeft(s.GetCertificateExpiry())
+	}
+	return text
+}
+
+func tryCheck(ctx context.Context, o *options, c *client, check *musterv1.Check) error {
+	r, err := c.Checks.RunCheck(ctx, &musterv1.RunCheckRequest{Check: check})
+	if err != nil {
+		return err
+	}
+	if len(r.GetResults()) == 0 {
+		return fmt.Errorf(`no node can probe %s: "muster describe nodes" shows the handlers of each`, check.GetSpec().GetTargets()[0])
+	}
+	failed := false
+	for _, result := range r.GetResults() {
+		outcome := result.GetAttempt().GetOutcome()
+		failed = failed || outcome != musterv1.ProbeOutcome_PROBE_OUTCOME_SUCCESS && outcome != musterv1.ProbeOutcome_PROBE_OUTCOME_WARNING
+	}
+	if err := printResults(o, r.GetResults()); err != nil {
+		return err
+	}
+	return reportedIf(failed)
+}
+
+var resultHeader = []string{"TIME", "NODE", "OUTCOME", "DURATION", "TARGET", "MESSAGE"}
+
+func resultCells(r *musterv1.CheckResult) []string {
+	a := r.GetAttempt()
+	return []string{
+		a.GetTime().AsTime().Local().Format("15:04:05.000"), r.GetNode(), wire.Text(a.GetOutcome()), display.Latency(a.GetDuration()),
+		r.GetTarget(), attemptText(a),
+	}
+}
+
+// attemptText returns what an attempt saw, such as "Status: got 503, want 2xx, from 192.0.2.7".
+func attemptText(a *musterv1.CheckAttempt) string {
+	text := display.CheckReason(a.GetReason(), a.GetMessage())
+	if a.GetAddress() != "" && !strings.Contains(text, a.GetAddress()) {
+		text += ", from " + a.GetAddress()
+	}
+	return text
+}
+
+func printResults(o *options, results []*musterv1.CheckResult) error {
+	if o.output == "json" {
+		return jsonLines(o.env.Stdout, each(results, func(r *musterv1.CheckResult) any { return kind.ProtoJSON(r) }))
+	}
+	return table(o.env.Stdout, resultHeader, each(results, resultCells))
+}
+
+// checkHistory prints the latest attempts of a check's nodes, or the stored transitions of its targets.
+func checkHistory(ctx context.Context, o *options, c *client, name string, limit int32, onlyChanges bool) error {
+	if !onlyChanges {
+		r, err := c.Checks.ListCheckResults(ctx, &musterv1.ListCheckResultsRequest{Namespace: o.namespace, Name: name, Limit: limit})
+		if err != nil {
+			return err
+		}
+		return printResults(o, r.GetResults())
+	}
+	check, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: o.namespace, Name: name})
+	if err != nil {
+		return err
+	}
+	var rows [][]string
+	var records []any
+	for _, target := range check.GetCheck().GetSpec().GetTargets() {
+		r, err := c.Checks.GetCheckHistory(ctx, &musterv1.GetCheckHistoryRequest{Namespace: o.namespace, Name: name, Target: target})
+		if err != nil {
+			return err
+		}
+		records = append(records, kind.ProtoJSON(r.GetHistory()))
+		for _, t := range r.GetHistory().GetTransitions() {
+			verdict := display.CheckVerdict(t.GetVerdict())
+			if t.GetPaused() {
+				verdict += ",Paused"
+			}
+			rows = append(rows, []string{
+				t.GetTime().AsTime().Local().Format(time.DateTime), verdict, target, display.CheckReason(t.GetReason(), t.GetMessage()),
+			})
+		}
+	}
+	if o.output == "json" {
+		return jsonLines(o.env.Stdout, records)
+	}
+	return table(o.env.Stdout, []string{"TIME", "VERDICT", "TARGET", "REASON"}, rows)
+}
+
+func tailCheck(ctx context.Context, o *options, c *client, name string) error {
+	stream, err := c.Checks.WatchCheckResults(ctx, &musterv1.WatchCheckResultsRequest{Namespace: o.namespace, Name: name})
+	if err != nil {
+		return err
+	}
+	header := [][]string{resultHeader}
+	return receiveAll(stream, func(m *musterv1.WatchCheckResultsResponse) error {
+		o.warnOfDropped(m.GetDropped())
+		if o.output == "json" {
+			return printResults(o, m.GetResults())
+		}
+		_, err := fmt.Fprint(o.env.Stdout, align(append(header, each(m.GetResults(), resultCells)...), []int{12, 12, 7, 8, 30, 0}))
+		header = nil
+		return err
+	})
+}
+
+func pauseCommand(o *options) *cobra.Command {
+	var length time.Duration
+	cmd := &cobra.Command{
+		Use: "pause check/NAME --for DURATION", Args: cobra.RangeArgs(1, 2), Short: "Pause the alerts of a check",
+		Long:    `Pause a check, for example during maintenance. Probing continues, but sends no alerts and does not count for uptime.`,
+		Example: "  muster pause check/shop --for 2h\n  muster resume check/shop",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			objects, err := parseObjects(args)
+			switch {
+			case err != nil:
+				return err
+			case len(objects) != 1 || objects[0].kind != checkKind || objects[0].name == "":
+				return cli.Usagef(`pause: want check/NAME; for a Deployment, use "muster rollout pause"`)
+			case length < time.Second:
+				return cli.Usagef("--for is required: the length of the pause, such as 2h")
+			}
+			return setPause(cmd.Context(), o, objects[0].name, time.Now().Add(length).UTC().Format(time.RFC3339))
+		},
+	}
+	cmd.Flags().DurationVar(&length, "for", 0, "length of the pause, such as 2h (required)")
+	o.objectFlags(cmd, completeObjects(o))
+	return cmd
+}
+
+// setPause pauses a check until a time in RFC 3339 format, or resumes it if until is empty.
+func setPause(ctx context.Context, o *options, name, until string) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
+		_, err := edit(ctx, c, objectRef{checkKind, o.namespace, name}, func(check *musterv1.Check) error {
+			if check.Meta.Annotations == nil {
+				check.Meta.Annotations = map[string]string{}
+			}
+			if check.Meta.Annotations[spec.AnnotationPauseUntil] = until; until == "" {
+				delete(check.Meta.Annotations, spec.AnnotationPauseUntil)
+			}
+			return nil
+		})
+		if err == nil && until == "" {
+			fmt.Fprintf(o.env.Stdout, "check/%s resumed\n", name)
+		} else if err == nil {
+			fmt.Fprintf(o.env.Stdout, "check/%s paused until %s\n", name, until)
+		}
+		return err
+	})
+}
+
+// checkOr returns a RunE function that calls f if the first argument is check/NAME, and other if it is not.
+func (o *options) checkOr(
+	f func(ctx context.Context, c *client, name string) error, other func(*cobra.Command, []string) error,
+) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		obj, err := parsePodOrObject(args[0])
+		if err != nil || obj.kind != checkKind {
+			return other(cmd, args)
+		}
+		if cmd.Flags().Changed("container") || cmd.Flags().Changed("kind") {
+			return cli.Usagef("--container and --kind apply only to pods")
+		}
+		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
+			return objectRef{checkKind, o.namespace, obj.name}.wrapNotFound(f(ctx, c, obj.name))
+		})
+	}
+}

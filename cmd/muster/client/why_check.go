@@ -1,0 +1,141 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/manifest"
+)
+
+// maxExplained limits the targets that "muster why" explains as text.
+const maxExplained = 10
+
+// whyCheck explains the verdicts of a check's targets, worst first.
+func whyCheck(ctx context.Context, o *options, c *client, name string) error {
+	targets, _, err := listAll[*musterv1.CheckTarget](ctx, c, kind.CheckTarget, kind.Request{Namespace: o.namespace, Name: name})
+	if err != nil || len(targets) == 0 {
+		return cmp.Or(err, checkKind.notFound(o.namespace, name))
+	}
+	rank := func(t *musterv1.CheckTarget) int {
+		return slices.Index([]string{"Down", "Warning", "Unknown", "Up"}, display.CheckVerdict(t.GetVerdict()))
+	}
+	slices.SortStableFunc(targets, func(a, b *musterv1.CheckTarget) int { return rank(a) - rank(b) })
+	if o.output == "json" || o.output == "yaml" {
+		return o.printer.value(manifest.JSON{"targets": each(targets, func(t *musterv1.CheckTarget) any { return kind.ProtoJSON(t) })})
+	}
+	for i, t := range targets[:min(len(targets), maxExplained)] {
+		r, err := c.Checks.GetCheckHistory(ctx, &musterv1.GetCheckHistoryRequest{Namespace: o.namespace, Name: name, Target: t.GetTarget()})
+		if err != nil {
+			return err
+		}
+		if i > 0 {
+			fmt.Fprintln(o.env.Stdout)
+		}
+		explainTarget(o.env.Stdout, t, r.GetHistory().GetTransitions())
+	}
+	if more := len(targets) - maxExplained; more > 0 {
+		fmt.Fprintf(o.env.Stdout, "\n\"muster get targets %s\" lists the other %d targets.\n", name, more)
+	}
+	return nil
+}
+
+func explainTarget(out io.Writer, t *musterv1.CheckTarget, transitions []*musterv1.CheckTransition) {
+	fmt.Fprintf(out, "%s is %s: %s (since %s, %s ago)\n", t.GetTarget(), display.CheckVerdict(t.GetVerdict()), targetSummary(t),
+		clockTime(t.GetSince()), display.Age(t.GetSince()))
+	var rows [][]string
+	for _, v := range t.GetVotes() {
+		node := v.GetNode()
+		if v.GetZone() != "" {
+			node += " (" + v.GetZone() + ")"
+		}
+		if v.GetVote() == musterv1.Vote_VOTE_MISSING {
+			rows = append(rows, []string{"-", node, "has no vote: " + display.OneLine(v.GetMissing())})
+			continue
+		}
+		verb := map[musterv1.Vote]string{musterv1.Vote_VOTE_PASS: "passes", musterv1.Vote_VOTE_WARN: "warns", musterv1.Vote_VOTE_FAIL: "fails"}
+		rows = append(rows, []string{clockTime(v.GetSince()), node, verb[v.GetVote()] + ": " + attemptText(v.GetCause()) + phaseText(v.GetCause())})
+	}
+	if len(rows) > 0 {
+		fmt.Fprint(out, "\n", align(rows, widthsOf(rows)))
+	}
+	for _, note := range targetNotes(t, transitions) {
+		fmt.Fprintln(out, note)
+	}
+}
+
+func targetSummary(t *musterv1.CheckTarget) string {
+	switch t.GetVerdict() {
+	case musterv1.CheckVerdict_CHECK_VERDICT_UP:
+		passing := display.CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN)
+		return fmt.Sprintf("%d of %d nodes pass", passing, len(t.GetVotes()))
+	case musterv1.CheckVerdict_CHECK_VERDICT_DOWN:
+		return fmt.Sprintf("%d of %d nodes fail: %s", display.CountVotes(t, musterv1.Vote_VOTE_FAIL), len(t.GetVotes()), display.OneLine(t.GetMessage()))
+	}
+	return display.OneLine(t.GetMessage())
+}
+
+// phaseText returns a text such as " (connect 9ms, tls 21ms, response 4ms)", or "".
+func phaseText(a *musterv1.CheckAttempt) string {
+	p, parts := a.GetPhases(), []string{}
+	for i, d := range []string{display.Latency(p.GetResolve()), display.Latency(p.GetConnect()), display.Latency(p.GetTls()),
+		display.Latency(p.GetProcessing()), display.Latency(p.GetTransfer())} {
+		if d != "-" && d != "0.0ms" {
+			parts = append(parts, []string{"dns", "connect", "tls", "response", "body"}[i]+" "+d)
+		}
+	}
+	if len(parts) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(parts, ", ") + ")"
+}
+
+func targetNotes(t *musterv1.CheckTarget, transitions []*musterv1.CheckTransition) (notes []string) {
+	reached := map[bool]map[string]bool{true: {}, false: {}} // by whether the vote fails
+	for _, v := range t.GetVotes() {
+		if address := v.GetCause().GetAddress(); address != "" && v.GetVote() != musterv1.Vote_VOTE_MISSING {
+			reached[v.GetVote() == musterv1.Vote_VOTE_FAIL][address] = true
+		}
+	}
+	if failing, passing := reached[true], reached[false]; len(failing) > 0 && len(passing) > 0 && !maps.Equal(failing, passing) {
+		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
+		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
+	}
+	if expiry := t.GetLast().GetCertificateExpiry(); expiry != nil {
+		notes = append(notes, fmt.Sprintf("The certificate is valid until %s (%s).", clockTime(expiry), display.DaysLeft(expiry)))
+	}
+	if t.GetPaused() {
+		notes = append(notes, "The check is paused, so it sends no alerts.")
+	}
+	if t.GetFlapping() {
+		notes = append(notes, "The target is flapping: its verdict has changed at least six times in ten minutes.")
+	}
+	for i, was := range slices.Backward(transitions) {
+		last := i == len(transitions)-1
+		if last && was.GetNotifyTime() != nil {
+			notes = append(notes, "A notification was delivered at "+clockTime(was.GetNotifyTime())+".")
+		}
+		if !last && was.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN {
+			length := display.Duration(transitions[i+1].GetTime().AsTime().Sub(was.GetTime().AsTime()))
+			outage := fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetTime()), length,
+				display.CheckReason(was.GetReason(), was.GetMessage()))
+			return append(notes, outage)
+		}
+	}
+	return notes
+}
+
+// clockTime formats t as a time of day. It adds the date unless that is today.
+func clockTime(t *timestamppb.Timestamp) string {
+	return strings.TrimPrefix(t.AsTime().Local().Format(time.DateTime), time.Now().Format(time.DateOnly+" "))
+}

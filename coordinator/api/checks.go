@@ -1,0 +1,268 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sort"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// These constants are the default and the maximum of ListCheckResultsRequest.limit.
+const defaultCheckResults, maxCheckResults = 50, 2000
+
+// checks returns the standard methods of Checks. Their status is computed from the votes in memory.
+func (a *API) checks() *resource {
+	return &resource{
+		API: a, kind: kind.Check, warn: a.checkProblems,
+		withStatus: func(_ *store.View, object spec.Object) kind.Message {
+			c := object.(*spec.Check)
+			targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *spec.CheckTarget) bool { return g.CheckUID != c.UID })
+			return wire.CheckToProto(c, new(verdict.Summarize(targets)))
+		},
+		statusFamilies: []store.Family{store.CheckStates},
+		affected:       func(_ *store.View, c store.Change) []spec.ObjectName { return []spec.ObjectName{checks.CheckOf(c.Key)} },
+	}
+}
+
+// checkProblems returns the errors and warnings about a check that depend on other objects.
+func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
+	c := object.(*spec.Check)
+	warn := func(path, message string) {
+		problems = append(problems, spec.FieldError{Path: path, Warning: true, Message: message})
+	}
+	a.deps.Checks.Do(func(t *verdict.Table, _ time.Time) {
+		total := t.Len() + len(c.Spec.Targets)
+		if old := t.Check(c.Key()); old != nil {
+			total -= len(old.Spec.Targets)
+		}
+		if total > spec.MaxClusterTargets && total > t.Len() {
+			message := fmt.Sprintf("the cluster would have %d targets, at most %d", total, spec.MaxClusterTargets)
+			problems = append(problems, spec.FieldError{Path: "spec.targets", Kind: spec.Forbidden, Message: message})
+		}
+		for name, seen := c.Spec.DependsOn, map[string]bool{}; name != "" && !seen[name]; {
+			next := t.Check(spec.ObjectName{Namespace: c.Namespace, Name: name})
+			if name == c.Name {
+				message := "checks must not depend on each other in a cycle"
+				problems = append(problems, spec.FieldError{Path: "spec.dependsOn", Kind: spec.Invalid, Value: c.Spec.DependsOn, Message: message})
+			} else if next == nil && name == c.Spec.DependsOn {
+				warn("spec.dependsOn", fmt.Sprintf("the check %s does not exist, so the field has no effect yet", name))
+			}
+			if seen[name] = true; next != nil && name != c.Name {
+				name = next.Spec.DependsOn
+			}
+		}
+	})
+	for _, name := range c.Spec.Probe.Secrets() {
+		if a.deps.Cache.View().Lookup(store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: name}) == nil {
+			warn("spec", fmt.Sprintf("the Secret %s does not exist, so the check stays Unknown until it does", name))
+		}
+	}
+	return problems
+}
+
+// checkWarning warns if the check that a Service names can't give it endpoints.
+func (a *API) checkWarning(service *spec.Meta) []spec.FieldError {
+	name, message := service.Annotations[spec.AnnotationCheck], ""
+	check, _, ok := store.Get[*spec.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: service.Namespace, Name: name})
+	named := func(url string) bool {
+		t, _ := spec.ParseTarget(url) // it is valid
+		ip, _ := netip.ParseAddr(t.Host)
+		return !ip.Is4()
+	}
+	switch {
+	case name != "" && !ok:
+		message = "the check " + name + " does not exist, so the Service has no endpoints yet"
+	case ok && slices.ContainsFunc(check.Spec.Targets, named):
+		message = "only targets with an IPv4 address become endpoints, and the check " + name + " has others"
+	default:
+		return nil
+	}
+	return []spec.FieldError{{Path: "metadata.annotations[" + spec.AnnotationCheck + "]", Warning: true, Message: message}}
+}
+
+type checkService struct {
+	musterv1.UnimplementedCheckServiceServer
+	*API
+}
+
+// targetFilter selects targets in two steps, because the name of a check is much cheaper to get than the state of a target.
+type targetFilter struct {
+	name   func(spec.ObjectName) bool
+	lookup func(verdict.TargetID) *spec.CheckTarget // returns nil unless the target exists and matches
+}
+
+func (s *checkService) filter(f *musterv1.CheckTargetFilter) (targetFilter, error) {
+	sel, err := selector(f.GetLabelSelector())
+	if err != nil {
+		return targetFilter{}, err
+	}
+	want, err := wire.CheckVerdictFromProto(f.GetVerdict())
+	if err != nil {
+		return targetFilter{}, invalid("filter.verdict", err.Error())
+	}
+	onNode := func(v spec.NodeVote) bool { return v.Node == f.GetNode() }
+	return targetFilter{
+		name: func(n spec.ObjectName) bool {
+			return matchesName(kind.Request{Namespace: f.GetNamespace(), Name: f.GetName()}, n)
+		},
+		lookup: func(id verdict.TargetID) *spec.CheckTarget {
+			g, c := s.deps.Checks.Target(id)
+			if g == nil || !sel.Matches(c.Labels) || want != "" && want != g.Verdict || f.GetNode() != "" && !slices.ContainsFunc(g.Votes, onNode) {
+				return nil
+			}
+			return g
+		},
+	}, nil
+}
+
+func targetKey(id verdict.TargetID) string { return sortKey(id.Check.Namespace, id.Check.Name, id.URL) }
+
+func (s *checkService) ListCheckTargets(
+	_ context.Context, req *musterv1.ListCheckTargetsRequest,
+) (*musterv1.ListCheckTargetsResponse, error) {
+	filter, err := s.filter(req.GetFilter())
+	n, after, pageErr := parsePage(req.GetPageSize(), req.GetPageToken())
+	if err := cmp.Or(err, pageErr); err != nil {
+		return nil, err
+	}
+	var ids []verdict.TargetID
+	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { ids = t.IDs(filter.name) })
+	var targets []spec.CheckTarget
+	for i := sort.Search(len(ids), func(i int) bool { return targetKey(ids[i]) > after }); i < len(ids) && len(targets) <= n; i++ {
+		if g := filter.lookup(ids[i]); g != nil {
+			targets = append(targets, *g)
+		}
+	}
+	key := func(g *spec.CheckTarget) string { return targetKey(verdict.TargetID{Check: g.Check, URL: g.Target}) }
+	targets, next := truncatePage(targets, key, n)
+	page, next := convertPage(targets, key, next, func(i int) *musterv1.CheckTarget { return wire.CheckTargetToProto(&targets[i]) })
+	return &musterv1.ListCheckTargetsResponse{Targets: page, NextPageToken: next}, nil
+}
+
+func (s *checkService) WatchCheckTargets(req *musterv1.WatchCheckTargetsRequest, stream musterv1.CheckService_WatchCheckTargetsServer) error {
+	filter, err := s.filter(req.GetFilter())
+	if err != nil {
+		return err
+	}
+	w, ids := s.deps.Checks.Watch(filter.name)
+	defer w.Close()
+	sent := map[verdict.TargetID]bool{}
+	for first := true; err == nil; first = false {
+		for _, id := range ids {
+			change, g := musterv1.ChangeType_CHANGE_TYPE_MODIFIED, filter.lookup(id)
+			switch {
+			case g == nil && !sent[id]:
+				continue
+			case g == nil:
+				change, g = musterv1.ChangeType_CHANGE_TYPE_DELETED, &spec.CheckTarget{Check: id.Check, Target: id.URL}
+				delete(sent, id)
+			case !sent[id]:
+				change, sent[id] = musterv1.ChangeType_CHANGE_TYPE_ADDED, true
+			}
+			if err := stream.Send(&musterv1.WatchCheckTargetsResponse{Type: change, Target: wire.CheckTargetToProto(g)}); err != nil {
+				return err
+			}
+		}
+		if first {
+			if err := stream.Send(&musterv1.WatchCheckTargetsResponse{Type: musterv1.ChangeType_CHANGE_TYPE_SYNCED}); err != nil {
+				return err
+			}
+		}
+		ids, err = w.Next(stream.Context())
+	}
+	return err
+}
+
+// targetRequest is a request that names a check, and perhaps one of its targets.
+type targetRequest interface {
+	GetNamespace() string
+	GetName() string
+	GetTarget() string
+}
+
+// lookupTarget checks that the check and the target of a request exist.
+func (s *checkService) lookupTarget(req targetRequest) (verdict.TargetID, error) {
+	name, err := objectName(req.GetNamespace(), req.GetName())
+	if err != nil {
+		return verdict.TargetID{}, err
+	}
+	c, _, ok := store.Get[*spec.Check](s.deps.Cache.View(), s.checks().key(name))
+	switch id := (verdict.TargetID{Check: name, URL: req.GetTarget()}); {
+	case !ok:
+		return id, notFound("check", name)
+	case id.URL != "" && !slices.Contains(c.Spec.Targets, id.URL):
+		return id, fmt.Errorf("target %q of check %s: %w", id.URL, name, store.ErrNotFound)
+	default:
+		return id, nil
+	}
+}
+
+func (s *checkService) GetCheckHistory(_ context.Context, req *musterv1.GetCheckHistoryRequest) (*musterv1.GetCheckHistoryResponse, error) {
+	id, err := s.lookupTarget(req)
+	if err != nil {
+		return nil, err
+	}
+	var history *spec.TargetRecord
+	s.deps.Checks.Do(func(t *verdict.Table, now time.Time) {
+		if c := t.Check(id.Check); id.URL == "" && c != nil && len(c.Spec.Targets) == 1 {
+			id.URL = c.Spec.Targets[0]
+		}
+		history = t.History(id, now)
+	})
+	if history == nil {
+		return nil, invalid("target", "required, because the check has several targets")
+	}
+	return &musterv1.GetCheckHistoryResponse{History: wire.TargetRecordToProto(history)}, nil
+}
+
+func (s *checkService) ListCheckResults(
+	_ context.Context, req *musterv1.ListCheckResultsRequest,
+) (*musterv1.ListCheckResultsResponse, error) {
+	id, err := s.lookupTarget(req)
+	if err != nil {
+		return nil, err
+	}
+	limit := cmp.Or(int(req.GetLimit()), defaultCheckResults)
+	if limit < 0 || limit > maxCheckResults {
+		return nil, invalid("limit", fmt.Sprintf("%d, must be 0 to %d", limit, maxCheckResults))
+	}
+	var results []spec.CheckResult
+	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { results = t.Results(id, limit) })
+	return &musterv1.ListCheckResultsResponse{Results: wire.CheckResultsToProto(results)}, nil
+}
+
+func (s *checkService) WatchCheckResults(req *musterv1.WatchCheckResultsRequest, stream musterv1.CheckService_WatchCheckResultsServer) error {
+	id, err := s.lookupTarget(req)
+	if err != nil {
+		return err
+	}
+	return s.deps.Checks.Tail(stream.Context(), id, func(results []spec.CheckResult, dropped uint64) error {
+		return stream.Send(&musterv1.WatchCheckResultsResponse{Results: wire.CheckResultsToProto(results), Dropped: dropped})
+	})
+}
+
+func (s *checkService) RunCheck(ctx context.Context, req *musterv1.RunCheckRequest) (*musterv1.RunCheckResponse, error) {
+	if req.GetCheck() == nil {
+		return nil, invalid("check", "required")
+	}
+	object, _, err := s.checks().admit(req.GetCheck())
+	if err != nil {
+		return nil, err
+	}
+	if n := len(object.(*spec.Check).Spec.Targets); n > checks.MaxTrialTargets {
+		return nil, invalid("check.spec.targets", fmt.Sprintf("%d, at most %d can be tried", n, checks.MaxTrialTargets))
+	}
+	results, err := s.deps.Checks.Try(ctx, object.(*spec.Check))
+	return &musterv1.RunCheckResponse{Results: wire.CheckResultsToProto(results)}, err
+}

@@ -1,0 +1,85 @@
+package checks
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/musterhq/muster/coordinator/store"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+const (
+	// outpostGrace is how long an outpost may be without a stream before it is shown as Unreachable.
+	outpostGrace = 10 * time.Second
+	// helloTimeout and maxHello limit an outpost's first message.
+	helloTimeout, maxHello = 15 * time.Second, 64 << 10
+)
+
+// Connected reports whether a node has an open stream.
+func (c *Checks) Connected(node string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.streams[node] != nil
+}
+
+// registerOutpost reads an outpost's description, and stores those fields that an outpost may set.
+func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node string) error {
+	ctx, cancel := context.WithTimeout(call.Context(), helloTimeout)
+	defer cancel()
+	received := make(chan *agentv1.VoteRequest, 1)
+	go func() { m, _ := call.Recv(); received <- m }() // it ends with the call
+	var hello *agentv1.VoteRequest
+	select {
+	case hello = <-received:
+	case <-ctx.Done():
+	}
+	if hello.GetOutpost() == nil || proto.Size(hello) > maxHello {
+		return status.Errorf(codes.InvalidArgument, "outpost: required in the first message, with at most %d bytes", maxHello)
+	}
+	given, err := wire.NodeInfoFromProto(hello.GetOutpost())
+	if err != nil {
+		return status.Errorf(codes.InvalidArgument, "outpost: %v", err)
+	}
+	if _, bad := spec.SplitWarnings(spec.ValidateNode(&spec.Node{Meta: spec.Meta{Name: node, Labels: given.Labels}})); len(bad) > 0 {
+		return status.Errorf(codes.InvalidArgument, "outpost: %s", bad[0].String())
+	}
+	if _, err := c.deps.Caller(ctx); err != nil { // the node may have been deleted during the wait
+		return err
+	}
+	return c.deps.Register(ctx, node, &spec.NodeInfo{
+		Outpost: true, Labels: given.Labels, CheckHandlers: given.CheckHandlers, Version: given.Version, OS: given.OS, Arch: given.Arch,
+	})
+}
+
+// judgeOutposts stores the verdicts of outposts until ctx ends. The stream alone decides them. The leader ignores outposts.
+func (c *Checks) judgeOutposts(ctx context.Context) {
+	for wake.Sleep(ctx, 250*time.Millisecond) {
+		var txns []store.Txn
+		v, now := c.deps.Cache.View(), time.Now()
+		c.mu.Lock()
+		for name, seen := range c.outposts {
+			want := &spec.NodeStatus{Verdict: spec.VerdictReady, Since: now}
+			if c.streams[name] != nil {
+				c.outposts[name] = now
+			} else if want.Verdict, want.Cause = spec.VerdictUnreachable, "the outpost is not connected"; now.Sub(seen) < outpostGrace {
+				continue
+			}
+			key, info := store.Key{Family: store.NodeStatus, Name: name}, v.Lookup(store.Key{Family: store.NodeInfo, Name: name})
+			if was, _, _ := store.Get[*spec.NodeStatus](v, key); info != nil && cmp.Or(was, &spec.NodeStatus{}).Verdict != want.Verdict {
+				txns = append(txns, store.Txn{If: []store.Cond{{Key: info.Key, Revision: info.Revision}}, Then: []store.Write{{Key: key, Value: want}}})
+			}
+		}
+		c.mu.Unlock()
+		if len(txns) > 0 {
+			_, _, _ = c.deps.Store.CommitEach(ctx, txns[:min(len(txns), store.MaxOps)]) // the next round retries
+		}
+	}
+}

@@ -1,0 +1,172 @@
+package checks
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+const (
+	// writePause is the pause after each batch of records. It leaves the store free for the writes of a failover.
+	writePause = 50 * time.Millisecond
+	// flapPause is the shortest time between two writes of a flapping target.
+	flapPause = time.Minute
+	// maxRecordBytes limits a stored record. The oldest votes are left out to fit.
+	maxRecordBytes = 8 << 10
+	// A running coordinator touches Deps.AliveFile every touchEvery. An older file than minGap proves a gap. A shorter stop changes
+	// no verdict, because the agents keep probing.
+	touchEvery, minGap = 15 * time.Second, verdict.Grace
+	// maxGaps limits the stored gaps.
+	maxGaps = 1000
+)
+
+// gapsKey has the intervals in which no coordinator ran, as JSON.
+var gapsKey = store.Key{Family: store.Config, Name: "checkgaps"}
+
+func recordKey(id verdict.TargetID) store.Key {
+	sum := sha256.Sum256([]byte(id.URL))
+	return store.Key{Family: store.CheckStates, Namespace: id.Check.Namespace, Name: fmt.Sprintf("%s.%x", id.Check.Name, sum[:8])}
+}
+
+// CheckOf returns the name of the check to which a key of store.Checks or store.CheckStates belongs.
+func CheckOf(key store.Key) spec.ObjectName {
+	if key.Family == store.CheckStates {
+		key.Name = key.Name[:max(0, strings.LastIndex(key.Name, "."))]
+	}
+	return key.ObjectName()
+}
+
+// writeRecords stores the changed records until ctx ends, and then makes a last attempt.
+func (c *Checks) writeRecords(ctx context.Context) {
+	c.Do(func(t *verdict.Table, _ time.Time) { // the last coordinator may have stopped before it deleted these records
+		for rec := range c.deps.Cache.View().All(store.CheckStates) {
+			if id := (verdict.TargetID{Check: CheckOf(rec.Key), URL: rec.Value.(*spec.TargetRecord).Target}); t.Record(id) == nil {
+				c.unstored[id] = true
+			}
+		}
+	})
+	flapping := map[verdict.TargetID]time.Time{}
+	for failed := false; ctx.Err() == nil; {
+		n, err := c.writeBatch(ctx, flapping)
+		if err != nil && !failed && ctx.Err() == nil {
+			c.deps.Log.Warn("cannot store the verdicts of checks: keeping them in memory", "err", err)
+		}
+		pause := writePause
+		if failed = err != nil; failed || n == 0 {
+			pause *= 5
+		}
+		wake.Sleep(ctx, pause)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	for n, err := 1, error(nil); n > 0 && err == nil; {
+		n, err = c.writeBatch(ctx, map[verdict.TargetID]time.Time{})
+	}
+}
+
+// writeBatch writes some of the changed records, and returns their number. flapping has the last write of each flapping target.
+func (c *Checks) writeBatch(ctx context.Context, flapping map[verdict.TargetID]time.Time) (int, error) {
+	var ids []verdict.TargetID
+	var txn store.Txn
+	if c.gaps != nil {
+		txn.Then = []store.Write{{Key: gapsKey, Value: c.gaps}}
+	}
+	c.Do(func(t *verdict.Table, now time.Time) {
+		for id, written := range flapping {
+			if now.Sub(written) >= flapPause {
+				delete(flapping, id)
+			}
+		}
+		for id := range c.unstored {
+			if _, waits := flapping[id]; waits {
+				continue
+			}
+			w := store.Write{Key: recordKey(id)}
+			if record := t.Record(id); record != nil {
+				if w.Value = fit(record); verdict.Flapping(record, now) {
+					flapping[id] = now
+				}
+			}
+			delete(c.unstored, id)
+			if ids, txn.Then = append(ids, id), append(txn.Then, w); len(txn.Then) == store.MaxOps {
+				break
+			}
+		}
+	})
+	if len(txn.Then) == 0 {
+		return 0, nil
+	}
+	_, err := c.deps.Store.Commit(ctx, txn)
+	if err == nil {
+		c.gaps = nil
+		return len(txn.Then), nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, id := range ids {
+		c.unstored[id] = true
+	}
+	return 0, err
+}
+
+// fit drops the oldest votes of a record until it has at most maxRecordBytes.
+func fit(r *spec.TargetRecord) *spec.TargetRecord {
+	for i := range r.Transitions {
+		if r.Transitions[i].Votes == nil {
+			continue
+		}
+		if wire.TargetRecordSize(r) <= maxRecordBytes {
+			break
+		}
+		r.Transitions = slices.Clone(r.Transitions)
+		r.Transitions[i].Votes = nil
+	}
+	return r
+}
+
+// loadGaps returns the stored gaps, and the one that ends now if there is one.
+func (c *Checks) loadGaps(now time.Time) (gaps []verdict.Gap) {
+	v := c.deps.Cache.View()
+	if blob, _, ok := store.Get[*spec.Blob](v, gapsKey); ok {
+		if err := json.Unmarshal(blob.Data, &gaps); err != nil {
+			c.deps.Log.Warn("cannot read the downtimes of the coordinator: uptime counts them as measured", "err", err)
+		}
+	}
+	file, err := os.Stat(c.deps.AliveFile)
+	if err != nil || now.Sub(file.ModTime()) < minGap || v.Len(store.Checks) == 0 {
+		return gaps
+	}
+	gap := verdict.Gap{From: file.ModTime(), To: now}
+	gaps = slices.DeleteFunc(gaps[max(0, len(gaps)+1-maxGaps):], func(g verdict.Gap) bool {
+		if g.To.After(gap.From) { // the last start ended before it touched the file
+			gap.From = slices.MinFunc([]time.Time{g.From, gap.From}, time.Time.Compare)
+			return true
+		}
+		return now.Sub(g.To) > verdict.KeptDays*24*time.Hour
+	})
+	gaps = append(gaps, gap)
+	data, _ := json.Marshal(gaps) // never fails
+	c.gaps = &spec.Blob{Data: data}
+	return gaps
+}
+
+// keepAliveFile touches Deps.AliveFile until ctx ends.
+func (c *Checks) keepAliveFile(ctx context.Context) {
+	for warned := false; c.deps.AliveFile != "" && ctx.Err() == nil; wake.Sleep(ctx, touchEvery) {
+		if err := os.WriteFile(c.deps.AliveFile, nil, 0o600); err != nil && !warned { // truncation sets the time
+			warned = true
+			c.deps.Log.Warn("cannot record that the coordinator runs: after its next start, uptime counts less time as measured", "err", err)
+		}
+	}
+}

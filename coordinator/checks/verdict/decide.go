@@ -1,0 +1,246 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// Grace is how long a verdict stays unchanged while the evidence for another one is incomplete.
+	Grace = time.Minute
+	// partialAfter is how long a failing vote must be outvoted before the target is Warning.
+	partialAfter = time.Minute
+)
+
+// quorum returns the number of failing votes that make a target Down.
+func (c *check) quorum() int { return cmp.Or(int(c.Spec.From.Quorum), c.size()/2+1) }
+
+// suffices reports whether the selected votes are a quorum. The default quorum must span two zones if the check's nodes do. Lost
+// nodes count for that, because the loss of one zone may be a fault of the other zone's network.
+func (g *target) suffices(selected func(*vote) bool) bool {
+	c, n, zone := g.check, 0, ""
+	spans := c.Spec.From.Quorum != 0 || !c.pool.severalZones || c.size() < 2
+	for _, v := range g.votes {
+		if selected(v) {
+			spans = spans || n > 0 && v.node.zone != zone
+			n, zone = n+1, v.node.zone
+		}
+	}
+	return n >= c.quorum() && spans
+}
+
+func (g *target) count(selected func(*vote) bool) (n int) {
+	for _, v := range g.votes {
+		if selected(v) {
+			n++
+		}
+	}
+	return n
+}
+
+func (v *vote) passes() bool { return v.counts == spec.VotePass || v.warns() }
+func (v *vote) warns() bool  { return v.counts == spec.VoteWarn }
+func (v *vote) fails() bool  { return v.counts == spec.VoteFail }
+
+// missing returns why a vote does not count, or "" if it does.
+func (v *vote) missing(p *spec.CheckProbe, now time.Time) string {
+	current := v.cause != nil && now.Sub(v.counted.Time) <= 2*p.Period+p.Timeout
+	switch {
+	case !v.node.Ready:
+		return "the node is not Ready"
+	case !v.node.suspectSince.IsZero():
+		return "the node is suspect: it fails many targets that other nodes reach"
+	case current:
+		return ""
+	case v.last != v.counted:
+		return v.last.Message
+	case v.cause == nil:
+		return "no result yet"
+	}
+	return "no recent attempt"
+}
+
+// conclusion is a verdict with its explanation. The zero value means that the verdict stays as it is.
+type conclusion struct {
+	verdict spec.CheckVerdict
+	reason  spec.CheckReason
+	message string
+}
+
+// evaluate updates the votes that count and the verdict of a target.
+func (t *Table) evaluate(g *target, now time.Time) {
+	for _, v := range g.votes {
+		counts := v.vote
+		if v.missing(&g.check.Spec.Probe, now) != "" {
+			counts = spec.VoteMissing
+		}
+		if counts != v.counts {
+			v.counts = counts
+			t.changed(g, false)
+		}
+	}
+	was, paused := g.current(), now.Before(g.check.pausedUntil)
+	next := cmp.Or(t.decide(g, was.Verdict, now), conclusion{was.Verdict, g.reason, g.message})
+	if next.reason != g.reason {
+		t.changed(g, false)
+	}
+	g.reason, g.message = next.reason, next.message
+	if next.verdict != was.Verdict || paused != was.Paused {
+		t.transition(g, next.verdict, paused, now)
+	}
+}
+
+// decide applies the table in docs/checks.md. The first row that matches gives the verdict.
+func (t *Table) decide(g *target, was spec.CheckVerdict, now time.Time) conclusion {
+	if g.suffices((*vote).fails) {
+		return t.blame(g, was, now)
+	}
+	g.dependencyPassed = time.Time{}
+	passing, failing := g.count((*vote).passes), g.count((*vote).fails)
+	missing := g.check.size() - passing - failing
+	if missing <= 0 || failing+missing < g.check.quorum() && passing > 0 {
+		g.waiting = time.Time{}
+	} else if t.wait(g, now) && (passing > 0 || was != spec.CheckUnknown) {
+		return conclusion{}
+	}
+	if passing == 0 {
+		return g.unknown(now)
+	}
+	if partial := g.longOutvoted(now); partial != nil {
+		return conclusion{spec.CheckWarning, spec.CheckPartial, partial.node.Name + " fails: " + partial.cause.Message}
+	}
+	if 2*g.count((*vote).warns) > passing {
+		return g.commonest(spec.CheckWarning, (*vote).warns)
+	}
+	expected := func(v *vote) bool { return v.vote == spec.VoteMissing && now.Sub(v.assigned) < Grace }
+	if was == spec.CheckWarning && g.count(expected) > 0 { // after a restart, the cause of the warning may still arrive
+		return conclusion{}
+	}
+	return conclusion{verdict: spec.CheckUp}
+}
+
+// wait reports whether the target may still wait for evidence. At the start of a wait, it triggers the nodes without a vote.
+func (t *Table) wait(g *target, now time.Time) bool {
+	if g.waiting.IsZero() {
+		g.waiting = now
+		t.trigger(g, func(v *vote) bool { return v.counts == spec.VoteMissing })
+	}
+	return now.Sub(g.waiting) < Grace
+}
+
+// blame decides about a target whose failing votes suffice. With a dependency, the order of the evidence matters: the target failed,
+// then the dependency passed, and then the target failed again. Otherwise a short outage of the uplink would count against the target.
+func (t *Table) blame(g *target, was spec.CheckVerdict, now time.Time) conclusion {
+	dependency := t.checks[spec.ObjectName{Namespace: g.check.Namespace, Name: g.check.Spec.DependsOn}]
+	switch {
+	case dependency != nil && dependency.down():
+		g.waiting, g.dependencyPassed = time.Time{}, time.Time{}
+		return conclusion{spec.CheckUnknown, spec.CheckDependency, "the check " + dependency.Name + " is Down"}
+	case dependency != nil && was != spec.CheckDown && t.wait(g, now) && !t.confirm(g, dependency, now):
+		return conclusion{}
+	}
+	g.waiting, g.dependencyPassed = time.Time{}, time.Time{}
+	return g.commonest(spec.CheckDown, (*vote).fails)
+}
+
+// confirm reports whether the target has failed after its dependency was seen to work. It triggers the attempts that are needed.
+func (t *Table) confirm(g *target, dependency *check, now time.Time) bool {
+	if !g.dependencyPassed.IsZero() {
+		return g.suffices(func(v *vote) bool { return v.fails() && v.cause.Time.After(g.dependencyPassed) })
+	}
+	failed := g.lastFailure()
+	unproven := func(v *vote) bool {
+		return !v.passes() || v.counted.Outcome == spec.OutcomeFailure || v.counted.Time.Before(failed)
+	}
+	if slices.ContainsFunc(dependency.targets, func(d *target) bool { return d.count(unproven) < len(d.votes) && !d.suffices(unproven) }) {
+		g.dependencyPassed = now
+		t.trigger(g, (*vote).fails)
+	} else if now.Sub(dependency.triggered) >= time.Second {
+		dependency.triggered = now
+		for _, d := range dependency.targets {
+			t.trigger(d, unproven)
+		}
+	}
+	return false
+}
+
+// lastFailure returns the start of the latest attempt behind a failing vote.
+func (g *target) lastFailure() (last time.Time) {
+	for _, v := range g.votes {
+		if v.fails() && v.cause.Time.After(last) {
+			last = v.cause.Time
+		}
+	}
+	return last
+}
+
+// down reports whether all targets are Down, or fail together with their own dependency.
+func (c *check) down() bool {
+	return !slices.ContainsFunc(c.targets, func(g *target) bool {
+		return g.current().Verdict != spec.CheckDown && g.reason != spec.CheckDependency
+	})
+}
+
+// commonest returns a verdict with the most frequent reason among the selected votes.
+func (g *target) commonest(verdict spec.CheckVerdict, selected func(*vote) bool) (best conclusion) {
+	most := 0
+	for _, v := range g.votes {
+		if !selected(v) {
+			continue
+		}
+		if n := g.count(func(other *vote) bool { return selected(other) && other.cause.Reason == v.cause.Reason }); n > most {
+			most, best = n, conclusion{verdict, v.cause.Reason, v.cause.Message}
+		}
+	}
+	return best
+}
+
+// unknown explains a target without a passing vote whose failing votes don't suffice.
+func (g *target) unknown(now time.Time) conclusion {
+	c := g.check
+	if failing := g.count((*vote).fails); failing > 0 {
+		need := fmt.Sprintf("%d are needed", c.quorum())
+		if failing >= c.quorum() {
+			need = "they are all in one zone"
+		}
+		cause := g.commonest(spec.CheckUnknown, (*vote).fails).message
+		return conclusion{spec.CheckUnknown, spec.CheckUnconfirmed, fmt.Sprintf("%d of %d nodes fail, but %s: %s", failing, c.size(), need, cause)}
+	}
+	if len(g.votes) == 0 {
+		message := "no node matches from.nodeSelector and has the handler " + string(c.Handler())
+		message += map[spec.CheckHandler]string{
+			spec.HandlerExec: ", which needs the agent's --check-plugins",
+			spec.HandlerICMP: ", which needs CAP_NET_RAW or the sysctl net.ipv4.ping_group_range",
+		}[c.Handler()]
+		if !allowsOutposts(c.Check) {
+			message += "; outposts get a check with a Secret only with from.secretsOnOutposts"
+		}
+		return conclusion{spec.CheckUnknown, spec.CheckNoNodes, message}
+	}
+	v := g.votes[max(0, slices.IndexFunc(g.votes, (*vote).errored))]
+	return conclusion{spec.CheckUnknown, spec.CheckNoNodes, v.node.Name + ": " + v.missing(&c.Spec.Probe, now)}
+}
+
+// longOutvoted returns a failing vote that has been outvoted for partialAfter, or nil. A target that is already Partial stays so
+// without a wait.
+func (g *target) longOutvoted(now time.Time) (found *vote) {
+	for _, v := range g.votes {
+		if !v.fails() {
+			v.outvoted = time.Time{}
+			continue
+		}
+		if v.outvoted.IsZero() || !up(g.current().Verdict) {
+			v.outvoted = now
+		}
+		if g.reason == spec.CheckPartial || now.Sub(v.outvoted) >= partialAfter {
+			found = v
+		}
+	}
+	return found
+}
+
+func up(v spec.CheckVerdict) bool { return v == spec.CheckUp || v == spec.CheckWarning }

@@ -1,0 +1,340 @@
+package verdict
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// healthy returns a world with three nodes without zones, in which the check "web" has been Up for a while.
+func healthy(t *testing.T, targets int) *world {
+	w := newWorld(t, "", "", "")
+	w.apply("web", targets)
+	w.run(time.Minute)
+	w.wantVerdicts("web", "[Up]")
+	return w
+}
+
+func TestNewTargetIsUpAfterItsFirstAttempts(t *testing.T) {
+	w := newWorld(t, "", "", "")
+	w.apply("web", 1)
+	w.want("web", spec.CheckUnknown, spec.CheckNoNodes)
+	w.run(2 * time.Second)
+	if s := Summarize(w.table.Targets(idOf("web", 0).Check, w.now)); s.Verdict != spec.CheckUp || s.PassingVotes != 3 || s.Votes != 3 {
+		t.Errorf("status %+v", s)
+	}
+}
+
+func TestOutageBeginsWithTheFirstFailureOfTheVoteThatCompletesTheQuorum(t *testing.T) {
+	w := healthy(t, 1)
+	w.failAll()
+	w.run(downWithin)
+	g := w.want("web", spec.CheckDown, spec.CheckTimeout)
+	slices.SortFunc(g.Votes, func(a, b spec.NodeVote) int { return a.Since.Compare(b.Since) })
+	if !g.Since.Equal(g.Votes[1].Since) || g.Message != "no response" || g.Last.Outcome != spec.OutcomeFailure {
+		t.Errorf("%+v", g)
+	}
+	w.fail(nil)
+	w.run(40 * time.Second)
+	w.wantVerdicts("web", "[Up Down Up]")
+}
+
+func TestOneBadRouteIsAWarningAfterAMinuteAndCostsNoUptime(t *testing.T) {
+	w := healthy(t, 1)
+	w.failFrom("n2")
+	w.run(time.Minute)
+	w.want("web", spec.CheckUp, "")
+	w.run(2 * time.Minute)
+	if g := w.want("web", spec.CheckWarning, spec.CheckPartial); *g.Uptime != 1 || g.Message != "n2 fails: no response" {
+		t.Errorf("uptime %v, message %q", *g.Uptime, g.Message)
+	}
+	w.restart(10 * time.Second)
+	w.run(2 * time.Minute)
+	w.wantVerdicts("web", "[Up Warning]")
+}
+
+func TestNodeThatFailsEverythingIsSuspectAndCausesNoWarnings(t *testing.T) {
+	w := newWorld(t, "", "", "", "")
+	w.apply("web", 20)
+	w.run(time.Minute)
+	w.failFrom("n1")
+	w.run(5 * time.Minute)
+	if suspects := w.table.Suspects(); len(suspects) != 1 || suspects["n1"].IsZero() {
+		t.Fatalf("suspects %v", suspects)
+	}
+	w.wantVerdicts("web", "[Up]")
+	if s := Summarize(w.table.Targets(idOf("web", 0).Check, w.now)); s.PassingVotes != 60 {
+		t.Errorf("%d passing votes, want 3 for each target", s.PassingVotes)
+	}
+	w.fail(nil)
+	w.run(50 * time.Second)
+	if len(w.table.Suspects()) != 1 {
+		t.Error("the node was cleared within a minute")
+	}
+	w.run(time.Minute)
+	if s := Summarize(w.table.Targets(idOf("web", 0).Check, w.now)); len(w.table.Suspects()) != 0 || s.Votes != 60 {
+		t.Errorf("suspects %v, %d votes", w.table.Suspects(), s.Votes)
+	}
+}
+
+func TestManyURLsOfOneHostDoNotMakeANodeSuspect(t *testing.T) {
+	w := newWorld(t, "", "", "")
+	w.apply("web", 0, func(c *spec.Check) {
+		for i := range 10 {
+			c.Spec.Targets = append(c.Spec.Targets, fmt.Sprint("http://one.test/", i))
+		}
+	})
+	w.failFrom("n1")
+	if w.run(3 * time.Minute); len(w.table.Suspects()) != 0 {
+		t.Errorf("suspects %v", w.table.Suspects())
+	}
+}
+
+func TestOutagesThatTwoBrokenNodesCausedAreCanceled(t *testing.T) {
+	w := newWorld(t, "", "", "", "", "")
+	w.apply("web", 100)
+	w.run(time.Minute)
+	broken := w.nodesOf("web", 0)[:2]
+	w.fail(func(node, url string) bool { return slices.Contains(broken, node) && url == urlOf("web", 0) })
+	for w.target("web", 0).Verdict != spec.CheckDown {
+		w.run(time.Second)
+	}
+	w.failFrom(broken...)
+	if w.run(3 * time.Minute); len(w.table.Suspects()) != 2 || *w.target("web", 0).Uptime != 1 {
+		t.Fatalf("suspects %v, uptime %v", w.table.Suspects(), *w.target("web", 0).Uptime)
+	}
+	w.wantVerdicts("web", "[Up]")
+}
+
+func TestDefaultQuorumMustSpanTwoZones(t *testing.T) {
+	w := newWorld(t, "a", "a", "b")
+	w.apply("web", 1)
+	w.apply("explicit", 1, func(c *spec.Check) { c.Spec.From.Quorum = 2 })
+	w.run(time.Minute)
+	w.failFrom("n1", "n2")
+	w.run(3 * time.Minute)
+	w.want("web", spec.CheckWarning, spec.CheckPartial)
+	w.want("explicit", spec.CheckDown, spec.CheckTimeout)
+	w.addNode("n4", "a")
+	w.failAll()
+	w.setReady("n3", false) // from zone a, this looks the same as a broken uplink
+	w.run(3 * time.Minute)
+	if g := w.want("web", spec.CheckUnknown, spec.CheckUnconfirmed); !strings.Contains(g.Message, "one zone") {
+		t.Error(g.Message)
+	}
+}
+
+func TestLastNodeCanProveUpButNotDown(t *testing.T) {
+	w := healthy(t, 1)
+	w.setReady("n1", false)
+	w.setReady("n2", false)
+	w.run(3 * time.Minute)
+	w.want("web", spec.CheckUp, "")
+	w.failAll()
+	w.run(time.Minute)
+	w.want("web", spec.CheckUnknown, spec.CheckUnconfirmed)
+	w.table.RemoveNode("n1")
+	w.table.RemoveNode("n2")
+	delete(w.agents, "n1")
+	delete(w.agents, "n2")
+	w.table.Reassign(w.now)
+	w.run(time.Second)
+	w.want("web", spec.CheckDown, spec.CheckTimeout)
+}
+
+func TestVerdictOutlastsItsVotesOnlyForTheGrace(t *testing.T) {
+	w := healthy(t, 1)
+	for name := range w.agents {
+		w.setReady(name, false)
+	}
+	w.run(Grace)
+	w.want("web", spec.CheckUp, "")
+	w.run(time.Second)
+	w.want("web", spec.CheckUnknown, spec.CheckNoNodes)
+}
+
+func TestErroredAttemptsProveNothingAndAddNodes(t *testing.T) {
+	w := newWorld(t, "", "", "", "", "", "", "", "")
+	w.outcome = func(string, string) spec.Outcome { return spec.OutcomeErrored }
+	w.apply("web", 1)
+	w.run(10 * time.Second)
+	if g := w.want("web", spec.CheckUnknown, spec.CheckNoNodes); len(g.Votes) != 6 || !strings.HasSuffix(g.Message, "the address is denied") {
+		t.Errorf("%d votes, message %q", len(g.Votes), g.Message)
+	}
+	w.fail(nil)
+	w.run(time.Minute)
+	if g := w.want("web", spec.CheckUp, ""); len(g.Votes) != 3 {
+		t.Errorf("%d votes", len(g.Votes))
+	}
+}
+
+func TestBrokenUplinkIsBlamedOnlyOnTheDependency(t *testing.T) {
+	for _, outage := range []int{12, 16, 20, 31, 45, 300} {
+		t.Run(fmt.Sprint(outage, "s"), func(t *testing.T) {
+			w := newWorld(t, "", "", "")
+			w.apply("uplink", 3)
+			w.apply("web", 50, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+			w.run(5 * time.Minute)
+			w.failAll()
+			if w.run(time.Duration(outage) * time.Second); outage == 300 {
+				w.want("uplink", spec.CheckDown, spec.CheckTimeout)
+				w.want("web", spec.CheckUnknown, spec.CheckDependency)
+			}
+			w.fail(nil)
+			w.run(3 * time.Minute)
+			for i := range 50 {
+				if got := w.verdicts("web", i); got != "[Up]" && got != "[Up Unknown Up]" {
+					t.Fatalf("target %d had the verdicts %s", i, got)
+				}
+			}
+		})
+	}
+}
+
+func TestOneDeadHostOfTheDependencySuppressesNothing(t *testing.T) {
+	w := newWorld(t, "", "", "")
+	w.apply("uplink", 3)
+	w.apply("web", 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+	w.run(time.Minute)
+	w.fail(func(_, url string) bool { return url == urlOf("uplink", 0) || url == urlOf("web", 0) })
+	w.run(downWithin + 10*time.Second)
+	w.wantVerdicts("web", "[Up Down]")
+}
+
+func TestRestartChangesNoVerdictAndWritesNothing(t *testing.T) {
+	w := newWorld(t, "a", "b", "c", "a", "b")
+	w.outcome = func(_, url string) spec.Outcome {
+		return []spec.Outcome{spec.OutcomeSuccess, spec.OutcomeWarning, spec.OutcomeFailure}[hash(url)%3]
+	}
+	w.apply("web", 30)
+	w.run(2 * time.Minute)
+	writes := w.writes
+	w.restart(10 * time.Second)
+	w.run(5 * time.Minute)
+	w.restart(5 * time.Minute)
+	w.setReady("n1", false)
+	if w.run(5 * time.Minute); w.writes != writes {
+		t.Errorf("%d writes", w.writes-writes)
+	}
+	if days := w.table.History(idOf("web", 0), w.now).Days; days[0].NotMeasured+days[len(days)-1].NotMeasured < 5*time.Minute {
+		t.Errorf("the downtime was measured: %v", days)
+	}
+}
+
+func TestKilledNodeIsReplacedWithinAPeriodAndOnlyItsTargetsMove(t *testing.T) {
+	w := newWorld(t, "", "", "", "", "")
+	w.apply("web", 200)
+	w.run(time.Minute)
+	var before [][]string
+	for i := range 200 {
+		before = append(before, w.nodesOf("web", i))
+	}
+	w.setReady("n3", false)
+	w.run(replaceAfter + 31*time.Second)
+	for i, old := range before {
+		now := w.nodesOf("web", i)
+		if slices.ContainsFunc(old, func(n string) bool { return slices.Contains(now, n) == (n == "n3") }) {
+			t.Fatalf("target %d moved from %v to %v", i, old, now)
+		}
+	}
+	if s := Summarize(w.table.Targets(idOf("web", 0).Check, w.now)); s.PassingVotes != 600 {
+		t.Errorf("%d passing votes", s.PassingVotes)
+	}
+	w.wantVerdicts("web", "[Up]")
+}
+
+func TestTargetsAreSpreadEvenlyAndAcrossZones(t *testing.T) {
+	w := newWorld(t, slices.Repeat([]string{"a", "b", "c", "d"}, 10)...)
+	w.apply("web", 1000)
+	load := map[string]int{}
+	for i := range 1000 {
+		zones := map[string]bool{}
+		for _, v := range w.target("web", i).Votes {
+			load[v.Node], zones[v.Zone] = load[v.Node]+1, true
+		}
+		if len(zones) != 3 {
+			t.Fatalf("target %d is probed from the zones %v", i, zones)
+		}
+	}
+	for name := range w.agents {
+		if load[name] < 45 || load[name] > 105 {
+			t.Errorf("%s has %d targets, want about 75", name, load[name])
+		}
+	}
+}
+
+func TestOnlyMatchingNodesGetACheck(t *testing.T) {
+	w := newWorld(t, "a", "b", "b")
+	w.agents["n3"].Outpost = true
+	w.setReady("n3", true)
+	secret := func(c *spec.Check) { c.Spec.Probe.TLS = &spec.CheckTLS{SecretName: "s"} }
+	for want, changes := range map[string][]func(*spec.Check){
+		"[n1]":       {func(c *spec.Check) { c.Spec.From.NodeSelector = map[string]string{zoneLabel: "a"} }},
+		"[n1 n2]":    {secret},
+		"[n1 n2 n3]": {secret, func(c *spec.Check) { c.Spec.From.SecretsOnOutposts = true }},
+	} {
+		if w.apply("web", 1, changes...); fmt.Sprint(w.nodesOf("web", 0)) != want {
+			t.Errorf("nodes %v, want %s", w.nodesOf("web", 0), want)
+		}
+	}
+	w.apply("plugin", 0, func(c *spec.Check) { c.Spec.Targets = []string{"exec://host.test"} })
+	w.run(time.Second)
+	if g := w.table.Targets(idOf("plugin", 0).Check, w.now)[0]; len(g.Votes) != 0 || !strings.Contains(g.Message, "--check-plugins") {
+		t.Errorf("%+v", g)
+	}
+}
+
+func TestOnlyAChangeOfTheProbeDiscardsVotes(t *testing.T) {
+	w := healthy(t, 1)
+	old := w.agents["n1"].probes[idOf("web", 0)].VoteReport
+	w.apply("web", 2, func(c *spec.Check) { c.Spec.NoAlert = true })
+	if _, ok := w.table.Observe("n1", old, w.now); !ok || w.target("web", 0).Votes[1].Vote != spec.VotePass {
+		t.Error("a new target discarded the votes")
+	}
+	if _, ok := w.table.Observe("stranger", old, w.now); ok {
+		t.Error("a node voted on a target that it does not have")
+	}
+	w.apply("web", 2, func(c *spec.Check) { c.Spec.Probe.Period = time.Minute })
+	if _, ok := w.table.Observe("n1", old, w.now); ok || w.target("web", 0).Votes[1].Vote != spec.VoteMissing {
+		t.Error("a vote for the old probe counts")
+	}
+}
+
+func TestPausedTimeIsNotMeasured(t *testing.T) {
+	w := healthy(t, 1)
+	until := w.now.Add(5 * time.Minute).Format(time.RFC3339)
+	w.apply("web", 1, func(c *spec.Check) { c.Annotations = map[string]string{spec.AnnotationPauseUntil: until} })
+	w.failAll()
+	w.run(4 * time.Minute)
+	g := w.want("web", spec.CheckDown, spec.CheckTimeout)
+	if !g.Paused || *g.Uptime != 1 {
+		t.Errorf("paused %v, uptime %v", g.Paused, *g.Uptime)
+	}
+	w.run(2 * time.Minute)
+	if after := w.target("web", 0); after.Paused || !after.Since.Equal(g.Since) || *after.Uptime < 0.4 || *after.Uptime > 0.6 {
+		t.Errorf("paused %v, since %v, uptime %v", after.Paused, after.Since, *after.Uptime)
+	}
+}
+
+func TestHistoryIsBounded(t *testing.T) {
+	w := newWorld(t, "")
+	w.apply("web", 1, func(c *spec.Check) { c.Spec.Probe.Period, c.Spec.Probe.FailureThreshold = time.Second, 1 })
+	w.fail(func(string, string) bool { return w.now.Unix()/5%2 == 0 })
+	w.run(10 * time.Minute)
+	w.failAll()
+	if w.run(5 * time.Second); !w.target("web", 0).Flapping {
+		t.Error("the target is not flapping")
+	}
+	history := w.table.History(idOf("web", 0), w.now.Add(200*day))
+	explained := slices.IndexFunc(history.Transitions, func(t spec.CheckTransition) bool { return t.Votes != nil })
+	if len(history.Transitions) != maxTransitions || explained != maxTransitions-explainedTransitions || len(history.Days) != KeptDays {
+		t.Errorf("%d transitions, explained from %d, %d days", len(history.Transitions), explained, len(history.Days))
+	}
+	if results := w.table.Results(idOf("web", 0), 100); len(results) != maxRecent || !results[0].Attempt.Time.Before(results[1].Attempt.Time) {
+		t.Errorf("%d results", len(results))
+	}
+}

@@ -1,0 +1,298 @@
+package verdict
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// world runs a Table with simulated agents and targets, in steps of one second. The agents apply the thresholds, retry after 2 s
+// and obey triggers, like the real ones.
+type world struct {
+	t      testing.TB
+	now    time.Time
+	table  *Table
+	agents map[string]*agent
+	checks map[string]*spec.Check
+	stored map[TargetID]*spec.TargetRecord
+	gaps   []Gap
+	writes int
+	// outcome returns the result of an attempt that starts now.
+	outcome func(node, url string) spec.Outcome
+	// eachStep is called after each second.
+	eachStep func()
+}
+
+type agent struct {
+	Node
+	probes map[TargetID]*probe
+}
+
+type probe struct {
+	spec.VoteReport
+	spec        spec.CheckProbe
+	due, ends   time.Time
+	running     *spec.CheckAttempt
+	cause       *spec.CheckAttempt
+	streak      int32
+	streakVote  spec.Vote
+	streakStart time.Time
+}
+
+// newWorld returns a world with one node for each zone name, called n1, n2 and so on. It begins ten minutes before midnight.
+func newWorld(t testing.TB, zones ...string) *world {
+	w := &world{
+		t: t, now: time.Date(2026, 3, 1, 23, 50, 0, 0, time.UTC), table: New(nil), agents: map[string]*agent{}, checks: map[string]*spec.Check{},
+		stored: map[TargetID]*spec.TargetRecord{}, eachStep: func() {},
+	}
+	w.fail(nil)
+	for i, zone := range zones {
+		w.addNode(fmt.Sprint("n", i+1), zone)
+	}
+	return w
+}
+
+func (w *world) addNode(name, zone string) {
+	w.agents[name] = &agent{Node{Name: name, Labels: map[string]string{zoneLabel: zone}, Handlers: []spec.CheckHandler{spec.HandlerHTTP}}, nil}
+	w.setReady(name, true)
+}
+
+// setReady starts or kills a node.
+func (w *world) setReady(name string, ready bool) {
+	a := w.agents[name]
+	a.Ready, a.probes = ready, map[TargetID]*probe{}
+	w.table.SetNode(a.Node, w.now)
+	w.table.Reassign(w.now)
+	w.assign(a)
+}
+
+// fail makes the attempts fail for which broken is true, and all others pass.
+func (w *world) fail(broken func(node, url string) bool) {
+	w.outcome = func(node, url string) spec.Outcome {
+		if broken != nil && broken(node, url) {
+			return spec.OutcomeFailure
+		}
+		return spec.OutcomeSuccess
+	}
+}
+
+func (w *world) failFrom(nodes ...string) {
+	w.fail(func(node, _ string) bool { return slices.Contains(nodes, node) })
+}
+
+func (w *world) failAll() { w.fail(func(string, string) bool { return true }) }
+
+func urlOf(check string, i int) string { return fmt.Sprintf("http://%s-%d.test/", check, i) }
+
+func idOf(check string, i int) TargetID {
+	return TargetID{spec.ObjectName{Namespace: "default", Name: check}, urlOf(check, i)}
+}
+
+// apply creates or replaces a check with default settings, which change may modify.
+func (w *world) apply(name string, targets int, change ...func(*spec.Check)) {
+	c := &spec.Check{Meta: spec.Meta{Name: name, UID: "uid-" + name}}
+	for i := range targets {
+		c.Spec.Targets = append(c.Spec.Targets, urlOf(name, i))
+	}
+	for _, f := range change {
+		f(c)
+	}
+	spec.DefaultCheck(c)
+	w.checks[name] = c
+	w.setCheck(c)
+	w.table.Reassign(w.now)
+}
+
+func (w *world) setCheck(c *spec.Check) {
+	w.table.SetCheck(c, "", func(url string) *spec.TargetRecord { return w.stored[TargetID{c.Key(), url}] }, w.now)
+}
+
+// restart replaces the coordinator after a downtime. The agents keep probing, and reconnect one per second.
+func (w *world) restart(downtime time.Duration) {
+	if downtime >= Grace {
+		w.gaps = append(w.gaps, Gap{w.now, w.now.Add(downtime)})
+	}
+	w.table = nil
+	w.run(downtime)
+	w.table = New(w.gaps)
+	for _, a := range w.agents {
+		n := a.Node
+		n.Ready, n.Lost = false, !a.Ready
+		w.table.SetNode(n, w.now)
+		for _, p := range a.probes {
+			p.Handle = 0
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(w.checks)) {
+		w.setCheck(w.checks[name])
+	}
+	w.table.Reassign(w.now)
+	w.table.Take()
+	for i, a := range w.sortedAgents() {
+		if w.table.SetNode(a.Node, w.now); i < 3 {
+			w.table.Reassign(w.now)
+			w.assign(a)
+			w.run(time.Second)
+		}
+	}
+	w.table.Reassign(w.now)
+	for _, a := range w.sortedAgents() {
+		w.assign(a)
+	}
+}
+
+func (w *world) sortedAgents() (agents []*agent) {
+	for _, name := range slices.Sorted(maps.Keys(w.agents)) {
+		agents = append(agents, w.agents[name])
+	}
+	return agents
+}
+
+// assign gives a connected agent its targets.
+func (w *world) assign(a *agent) {
+	if !w.table.nodes[a.Name].Ready {
+		return
+	}
+	old := a.probes
+	a.probes = map[TargetID]*probe{}
+	for _, name := range w.table.AssignedChecks(a.Name) {
+		c, targets := w.table.Assignment(a.Name, name)
+		for _, g := range targets {
+			id := TargetID{name, g.URL}
+			p := old[id]
+			if p == nil || p.spec.Period != c.Spec.Probe.Period {
+				p = &probe{VoteReport: spec.VoteReport{Vote: spec.VoteMissing}, spec: c.Spec.Probe, due: w.now}
+				if !g.Urgent {
+					p.due = w.now.Add(time.Duration(hash(a.Name+g.URL) % uint64(p.spec.Period)))
+				}
+			}
+			if a.probes[id] = p; p.Handle == g.Handle {
+				continue
+			}
+			p.Handle = g.Handle
+			for _, attempt := range []*spec.CheckAttempt{p.cause, p.Attempt} {
+				if attempt != nil {
+					w.table.Observe(a.Name, spec.VoteReport{Handle: p.Handle, Vote: p.Vote, Since: p.Since, Attempt: attempt, Resent: true}, w.now)
+				}
+			}
+		}
+	}
+}
+
+func (w *world) run(d time.Duration) {
+	for end := w.now.Add(d); w.now.Before(end); {
+		w.now = w.now.Add(time.Second)
+		for _, a := range w.sortedAgents() {
+			ids := slices.SortedFunc(maps.Keys(a.probes), func(x, y TargetID) int { return int(a.probes[x].Handle) - int(a.probes[y].Handle) })
+			for _, id := range ids {
+				w.step(a, id.URL, a.probes[id])
+			}
+		}
+		if w.table != nil {
+			w.table.Tick(w.now)
+			w.deliver()
+			w.eachStep()
+		}
+	}
+}
+
+// step starts or ends an attempt. A failure takes the whole timeout.
+func (w *world) step(a *agent, url string, p *probe) {
+	if p.running == nil && !w.now.Before(p.due) {
+		p.running, p.ends = &spec.CheckAttempt{Time: w.now, Outcome: w.outcome(a.Name, url), Duration: time.Millisecond}, w.now
+		switch p.running.Outcome {
+		case spec.OutcomeFailure:
+			p.running.Reason, p.running.Message, p.ends = spec.CheckTimeout, "no response", w.now.Add(p.spec.Timeout)
+		case spec.OutcomeWarning:
+			p.running.Reason, p.running.Message = spec.CheckCertificateExpires, "expires in 9 days"
+		case spec.OutcomeErrored:
+			p.running.Message = "the address is denied"
+		}
+	}
+	if p.running == nil || w.now.Before(p.ends) {
+		return
+	}
+	p.Attempt, p.running = p.running, nil
+	p.due = p.Attempt.Time.Add(p.spec.Period)
+	if vote := p.Attempt.Outcome.Vote(); vote != spec.VoteMissing {
+		if vote != p.streakVote {
+			p.streakVote, p.streak, p.streakStart = vote, 0, p.Attempt.Time
+		}
+		if p.streak++; vote != p.Vote && (vote == spec.VotePass || p.streak >= p.spec.FailureThreshold) {
+			p.Vote, p.Since = vote, p.streakStart
+		}
+		if vote == p.Vote {
+			p.cause = p.Attempt
+		} else {
+			p.due = p.Attempt.Time.Add(2 * time.Second)
+		}
+	}
+	if w.table != nil {
+		w.table.Observe(a.Name, p.VoteReport, w.now)
+	}
+}
+
+func (w *world) deliver() {
+	changes := w.table.Take()
+	for _, node := range slices.Sorted(maps.Keys(changes.Assignments)) {
+		if a := w.agents[node]; a != nil {
+			w.assign(a)
+		}
+	}
+	for node, handles := range changes.Triggers {
+		for _, p := range w.agents[node].probes {
+			if slices.Contains(handles, p.Handle) && p.running == nil {
+				p.due = w.now
+			}
+		}
+	}
+	for id, record := range changes.Targets {
+		if record {
+			w.stored[id] = w.table.Record(id)
+			w.writes++
+		}
+	}
+}
+
+func (w *world) target(check string, i int) *spec.CheckTarget {
+	return w.table.Target(idOf(check, i), w.now)
+}
+
+// want fails unless a check's first target has the verdict and reason.
+func (w *world) want(check string, verdict spec.CheckVerdict, reason spec.CheckReason) *spec.CheckTarget {
+	w.t.Helper()
+	g := w.target(check, 0)
+	if g.Verdict != verdict || g.Reason != reason {
+		w.t.Fatalf("%s is %s (%s: %s), want %s (%s); votes %+v", check, g.Verdict, g.Reason, g.Message, verdict, reason, g.Votes)
+	}
+	return g
+}
+
+// verdicts returns the stored verdicts of a target, oldest first.
+func (w *world) verdicts(check string, i int) string {
+	var all []spec.CheckVerdict
+	for _, t := range w.table.Record(idOf(check, i)).Transitions {
+		all = append(all, t.Verdict)
+	}
+	return fmt.Sprint(all)
+}
+
+func (w *world) wantVerdicts(check string, want string) {
+	w.t.Helper()
+	for i := range w.checks[check].Spec.Targets {
+		if got := w.verdicts(check, i); got != want {
+			w.t.Fatalf("%s had the verdicts %s, want %s", urlOf(check, i), got, want)
+		}
+	}
+}
+
+func (w *world) nodesOf(check string, i int) (nodes []string) {
+	for _, v := range w.target(check, i).Votes {
+		nodes = append(nodes, v.Node)
+	}
+	return nodes
+}

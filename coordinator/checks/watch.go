@@ -1,0 +1,117 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// maxTail limits the attempts that wait for one call of Tail.
+const maxTail = 2000
+
+// ErrTooSlow means that a Watch has fallen behind by more targets than a cluster can have.
+var ErrTooSlow = errors.New("the watch has fallen behind")
+
+// Watch collects the targets that were added or removed, or whose verdict, reason or votes changed. It keeps only their IDs, so a
+// slow reader skips states instead of delaying others.
+type Watch struct {
+	checks *Checks
+	match  func(spec.ObjectName) bool
+	woken  chan struct{}
+	// changed is nil after an overflow. Checks.mu guards it.
+	changed map[verdict.TargetID]bool
+}
+
+// Watch returns a Watch of the checks whose names match, and their current targets. match must be quick. Close the Watch after use.
+func (c *Checks) Watch(match func(spec.ObjectName) bool) (w *Watch, current []verdict.TargetID) {
+	w = &Watch{checks: c, match: match, woken: make(chan struct{}, 1), changed: map[verdict.TargetID]bool{}}
+	c.Do(func(t *verdict.Table, _ time.Time) { c.watches[w], current = true, t.IDs(match) })
+	return w, current
+}
+
+func (w *Watch) add(id verdict.TargetID) {
+	if w.changed == nil || !w.match(id.Check) {
+		return
+	}
+	if w.changed[id] = true; len(w.changed) > 2*spec.MaxClusterTargets {
+		w.changed = nil
+	}
+	wake.Notify(w.woken)
+}
+
+// Next waits for changed targets and returns them. It fails with ErrTooSlow, or when ctx ends.
+func (w *Watch) Next(ctx context.Context) ([]verdict.TargetID, error) {
+	if !wake.Wait(ctx, w.woken) {
+		return nil, ctx.Err()
+	}
+	w.checks.mu.Lock()
+	defer w.checks.mu.Unlock()
+	changed := w.changed
+	if changed == nil {
+		return nil, ErrTooSlow
+	}
+	w.changed = map[verdict.TargetID]bool{}
+	return slices.Collect(maps.Keys(changed)), nil
+}
+
+// Close ends the Watch.
+func (w *Watch) Close() {
+	w.checks.mu.Lock()
+	defer w.checks.mu.Unlock()
+	delete(w.checks.watches, w)
+}
+
+// reportChanges calls Deps.Changed until ctx ends.
+func (c *Checks) reportChanges(ctx context.Context) {
+	for wake.Wait(ctx, c.transitioned) {
+		c.mu.Lock()
+		changed := c.unreported
+		c.unreported = map[spec.ObjectName]bool{}
+		c.mu.Unlock()
+		c.deps.Changed(changed)
+	}
+}
+
+// tail is the state of one call of Tail. Checks.mu guards it.
+type tail struct {
+	id      verdict.TargetID
+	woken   chan struct{}
+	results []spec.CheckResult
+	dropped uint64
+}
+
+// Tail passes each new attempt at a target to send, until ctx ends or send fails. An empty URL selects all targets of the check. If
+// send is slow, attempts are dropped and counted.
+func (c *Checks) Tail(ctx context.Context, id verdict.TargetID, send func(results []spec.CheckResult, dropped uint64) error) error {
+	t := &tail{id: id, woken: make(chan struct{}, 1)}
+	c.Do(func(*verdict.Table, time.Time) { c.tails[t] = true })
+	defer c.Do(func(*verdict.Table, time.Time) { delete(c.tails, t) })
+	for wake.Wait(ctx, t.woken) {
+		c.mu.Lock()
+		results, dropped := t.results, t.dropped
+		t.results, t.dropped = nil, 0
+		c.mu.Unlock()
+		if err := send(results, dropped); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+func (c *Checks) tailLocked(id verdict.TargetID, r spec.CheckResult) {
+	for t := range c.tails {
+		if t.id != id && t.id != (verdict.TargetID{Check: id.Check}) {
+			continue
+		}
+		if t.results = append(t.results, r); len(t.results) > maxTail {
+			t.results, t.dropped = t.results[1:], t.dropped+1
+		}
+		wake.Notify(t.woken)
+	}
+}

@@ -1,0 +1,97 @@
+package kind
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+type (
+	checkProto  = musterv1.Check
+	targetProto = musterv1.CheckTarget
+)
+
+// Check probes services that muster does not run.
+var Check = declare(declaration[*spec.Check, *checkProto]{
+	Info:      Info{Name: "Check", PluralName: "Checks", Namespaced: true, Family: "checks", Form: manifest.CheckForm, Roles: defaultRoles},
+	toProto:   func(c *spec.Check) *checkProto { return wire.CheckToProto(c, nil) },
+	fromProto: wire.CheckFromProto,
+	encode: func(pb *checkProto) (manifest.JSON, error) {
+		check, err := wire.CheckFromProto(pb)
+		status, statusErr := wire.CheckStatusFromProto(cmp.Or(pb.GetStatus(), &musterv1.CheckStatus{}))
+		if err := errors.Join(err, statusErr); err != nil {
+			return nil, err
+		}
+		return manifest.EncodeCheck(check, status), nil
+	},
+	columns: []column[*checkProto]{
+		nameColumn[*checkProto](),
+		{"STATUS", always, func(c *checkProto) string { return display.CheckVerdict(c.GetStatus().GetVerdict()) }},
+		{"TARGETS", always, func(c *checkProto) string {
+			return fmt.Sprintf("%d/%d", c.GetStatus().GetUp()+c.GetStatus().GetWarning(), len(c.GetSpec().GetTargets()))
+		}},
+		{"VOTES", always, func(c *checkProto) string {
+			return fmt.Sprintf("%d/%d", c.GetStatus().GetPassingVotes(), c.GetStatus().GetVotes())
+		}},
+		{"SINCE", always, func(c *checkProto) string { return display.Age(c.GetStatus().GetSince()) }},
+		{"TIME", always, func(c *checkProto) string { return display.Latency(c.GetStatus().GetDuration()) }},
+		{"30 DAYS", always, func(c *checkProto) string {
+			return display.Uptime(cmp.Or(c.GetStatus(), &musterv1.CheckStatus{}).Uptime)
+		}},
+		{"CERTIFICATE", wide, func(c *checkProto) string { return display.DaysLeft(c.GetStatus().GetCertificateExpiry()) }},
+		{"PERIOD", wide, func(c *checkProto) string { return display.Duration(c.GetSpec().GetProbe().GetPeriod().AsDuration()) }},
+		{"REASON", always, checkReason},
+	},
+})
+
+func checkReason(c *checkProto) string {
+	s := c.GetStatus()
+	text := display.CheckReason(s.GetReason(), s.GetMessage())
+	if text != "" && len(c.GetSpec().GetTargets()) > 1 {
+		text += " (" + s.GetTarget() + ")"
+	}
+	until := (&spec.Check{Meta: spec.Meta{Annotations: c.GetMeta().GetAnnotations()}}).PausedUntil()
+	if left := time.Until(until); left > 0 {
+		return display.OneLine("Paused for " + display.Duration(left) + ". " + text)
+	}
+	return text
+}
+
+// CheckTarget is the current state of one target. It has the name of its check.
+var CheckTarget = declareReadOnly(readOnly[*targetProto]{
+	Info:    Info{Name: "CheckTarget", PluralName: "CheckTargets", ShortNames: []string{"targets"}, Namespaced: true},
+	service: "CheckService",
+	id:      func(t *targetProto) ID { return ID{t.GetNamespace(), t.GetCheck(), t.GetTarget()} },
+	encode:  func(t *targetProto) any { return ProtoJSON(t) },
+	columns: []column[*targetProto]{
+		{"CHECK", always, (*targetProto).GetCheck},
+		{"STATUS", always, func(t *targetProto) string { return display.CheckVerdict(t.GetVerdict()) }},
+		{"TARGET", always, (*targetProto).GetTarget},
+		{"VOTES", always, func(t *targetProto) string {
+			return fmt.Sprintf("%d/%d", display.CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN), len(t.GetVotes()))
+		}},
+		{"SINCE", always, func(t *targetProto) string { return display.Age(t.GetSince()) }},
+		{"TIME", always, func(t *targetProto) string { return display.Latency(t.GetLast().GetDuration()) }},
+		{"30 DAYS", always, func(t *targetProto) string { return display.Uptime(t.Uptime) }},
+		{"CERTIFICATE", wide, func(t *targetProto) string { return display.DaysLeft(t.GetLast().GetCertificateExpiry()) }},
+		{"REASON", always, func(t *targetProto) string { return display.CheckReason(t.GetReason(), t.GetMessage()) }},
+	},
+})
+
+// ProtoJSON returns a message as the API's JSON mapping has it, in the generic values of encoding/json.
+func ProtoJSON(m proto.Message) (value manifest.JSON) {
+	text, _ := protojson.Marshal(m) // fails only for values that the coordinator does not send
+	_ = json.Unmarshal(text, &value)
+	return value
+}

@@ -1,0 +1,205 @@
+package spec
+
+import "time"
+
+// CheckReason says why an attempt, a vote or a target is not plainly good. The API's enum of the same name explains the values.
+type CheckReason string
+
+// The reasons of a failed attempt.
+const (
+	CheckDNS         CheckReason = "DNS"
+	CheckRefused     CheckReason = "Refused"
+	CheckUnreachable CheckReason = "Unreachable"
+	CheckTimeout     CheckReason = "Timeout"
+	CheckTLSFailed   CheckReason = "TLS"
+	CheckCertificate CheckReason = "Certificate"
+	CheckStatusCode  CheckReason = "Status"
+	CheckContent     CheckReason = "Content"
+	CheckExit        CheckReason = "Exit"
+)
+
+// The reasons of a warning. A plugin's warning has the reason CheckExit.
+const (
+	CheckSlow               CheckReason = "Slow"
+	CheckCertificateExpires CheckReason = "CertificateExpires"
+	CheckPartial            CheckReason = "Partial"
+)
+
+// The reasons of the verdict Unknown.
+const (
+	CheckDependency  CheckReason = "Dependency"
+	CheckNoNodes     CheckReason = "NoNodes"
+	CheckUnconfirmed CheckReason = "Unconfirmed"
+)
+
+// CheckAttempt is one attempt of one node to probe a target.
+type CheckAttempt struct {
+	Time     time.Time
+	Duration time.Duration
+	// Outcome is OutcomeErrored for a fault of the node, which proves nothing about the target.
+	Outcome Outcome
+	// Reason is set for OutcomeFailure and OutcomeWarning.
+	Reason CheckReason
+	// Message is one line of at most MaxCheckMessage bytes, such as "got 503, want 200 or 429". It never contains a Secret's value.
+	Message string
+	// Address is the IP address that was used, or empty.
+	Address string
+	// StatusCode and HTTPVersion (1.0 or 1.1) describe the last HTTP response. They are 0 without one.
+	StatusCode  int32
+	HTTPVersion float32
+	// TLS is true if the last connection used TLS.
+	TLS bool
+	// CertificateExpiry is the earliest expiry of the verified chains. Without verification it is that of the server's own
+	// certificate. It is zero if no certificate was seen.
+	CertificateExpiry time.Time
+	Phases            CheckPhases
+}
+
+// MaxCheckMessage limits CheckAttempt.Message, in bytes.
+const MaxCheckMessage = 512
+
+// CheckPhases are the parts of an attempt's duration, summed over redirects. The names are blackbox_exporter's. For DNS and ICMP,
+// Processing is the round trip.
+type CheckPhases struct{ Resolve, Connect, TLS, Processing, Transfer time.Duration }
+
+// CheckResult is an attempt, with its target and node.
+type CheckResult struct {
+	Target, Node string
+	Attempt      *CheckAttempt
+}
+
+// Vote is the result of one node for one target, after the thresholds.
+type Vote string
+
+// The votes.
+const (
+	// VoteMissing means that the node has no current result: it has not reached a threshold yet, or its vote does not count.
+	VoteMissing Vote = "Missing"
+	VotePass    Vote = "Pass"
+	// VoteWarn is a passing vote with a warning.
+	VoteWarn Vote = "Warn"
+	VoteFail Vote = "Fail"
+)
+
+// Vote returns the vote to which a series of attempts with this outcome leads.
+func (o Outcome) Vote() Vote {
+	switch o {
+	case OutcomeSuccess:
+		return VotePass
+	case OutcomeWarning:
+		return VoteWarn
+	case OutcomeFailure:
+		return VoteFail
+	}
+	return VoteMissing
+}
+
+// VoteReport is a node's attempt at a target, with the node's vote after that attempt.
+type VoteReport struct {
+	// Handle is the number under which the coordinator has assigned the target.
+	Handle uint64
+	Vote   Vote
+	// Since is the time of the first attempt in the series that led to the vote.
+	Since   time.Time
+	Attempt *CheckAttempt
+	// Resent means that the attempt ended before the node got this handle.
+	Resent bool
+}
+
+// NodeVote is a node's vote with its evidence.
+type NodeVote struct {
+	Node, Zone string
+	Vote       Vote
+	// Since is the time of the first attempt in the series that led to the vote.
+	Since time.Time
+	// Cause is the latest attempt that agrees with the vote. For VoteMissing it is the latest attempt. It is nil without one.
+	Cause *CheckAttempt
+	// Missing says why the vote is VoteMissing, such as "the node is not Ready".
+	Missing string
+}
+
+// CheckVerdict is the coordinator's conclusion from the votes for a target.
+type CheckVerdict string
+
+// The verdicts.
+const (
+	CheckUp      CheckVerdict = "Up"
+	CheckWarning CheckVerdict = "Warning"
+	CheckDown    CheckVerdict = "Down"
+	CheckUnknown CheckVerdict = "Unknown"
+)
+
+// CheckTransition is a change of a target's verdict, or of whether it is paused.
+type CheckTransition struct {
+	// Time is when the verdict began to hold. For Down, that is the first failed attempt of the vote that completed the quorum.
+	Time    time.Time
+	Verdict CheckVerdict
+	Reason  CheckReason
+	Message string
+	Paused  bool
+	// Votes are kept for the last five transitions.
+	Votes []NodeVote
+	// NotifyTime is when a notification about the transition was delivered, or zero.
+	NotifyTime time.Time
+}
+
+// CheckDay has the counters of a target for one UTC day.
+type CheckDay struct {
+	// Day counts from 1970-01-01.
+	Day               int32
+	Down, NotMeasured time.Duration
+}
+
+// TargetRecord is the stored state of one target. It is written only after a transition or a notification.
+type TargetRecord struct {
+	CheckUID, Target string
+	// CreateTime is when the target was added. Earlier time is not measured.
+	CreateTime time.Time
+	// Transitions has the last 50, oldest first. The last one is the current state.
+	Transitions []CheckTransition
+	// Days counts the time before the last transition, for at most 90 days. Days with two zeros are omitted.
+	Days []CheckDay
+	// Notified is the verdict of the last delivered notification, or empty.
+	Notified CheckVerdict
+}
+
+// CheckTarget is the current state of one target.
+type CheckTarget struct {
+	Check    ObjectName
+	CheckUID string
+	Target   string
+	Verdict  CheckVerdict
+	Reason   CheckReason
+	Message  string
+	Since    time.Time
+	Paused   bool
+	// Flapping means at least six transitions in the last ten minutes.
+	Flapping bool
+	Votes    []NodeVote
+	// Last is the newest attempt that agrees with the verdict, or nil.
+	Last *CheckAttempt
+	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
+	Uptime *float64
+	// Notified is as in TargetRecord.
+	Notified CheckVerdict
+}
+
+// CheckStatus sums up the targets of a check. It is computed on demand and never stored.
+type CheckStatus struct {
+	// Verdict is the worst verdict of the targets, in the order Down, Warning, Unknown, Up. Reason, Message and Target describe the
+	// target that has had this verdict for the longest time, and Since is the latest change among the targets that have it.
+	Verdict         CheckVerdict
+	Reason          CheckReason
+	Message, Target string
+	Since           time.Time
+	// These fields count the targets with each verdict.
+	Up, Warning, Down, Unknown int32
+	// PassingVotes and Votes count over all targets. Votes includes the missing ones.
+	PassingVotes, Votes int32
+	// Duration is the mean over the latest passing attempts, or 0.
+	Duration time.Duration
+	// Uptime is the mean over the targets, or nil.
+	Uptime *float64
+	// CertificateExpiry is the earliest of the targets, or zero.
+	CertificateExpiry time.Time
+}
