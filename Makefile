@@ -43,12 +43,16 @@ build: ## build bin/muster, with the supervisor binary embedded
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
 	go build -ldflags '-s -w -X github.com/musterhq/muster/internal/version.build=$(COMMIT:%=+%)' -tags supervisor_embedded -o $(out) ./cmd/muster
 
+.PHONY: sample
+sample: ## build bin/sample, the toy server of the examples
+	go build -o bin/sample ./deploy/examples/sample
+
 .PHONY: build-arm64
 build-arm64: ## check that the supervisor and the agent compile for arm64
 	GOARCH=arm64 go build ./cmd/muster-supervisor ./agent
 
 .PHONY: demo
-demo: build ## show a cluster, a failing probe and a node failure on this machine
+demo: build ## show a check, a failing probe and a node failure on this machine
 	sh deploy/examples/demo.sh
 
 .PHONY: test
@@ -73,8 +77,8 @@ test-race: ## run the short tests under the race detector (needs a C compiler)
 	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test $(unit) -race -short $(rest)
 
 .PHONY: model
-model: ## check the fence's model with 300,000 seeded histories
-	MUSTER_MODEL_HISTORIES=$${MUSTER_MODEL_HISTORIES:-300000} go test -timeout 1h ./internal/fence/...
+model: ## check the fence's model with 300,000 seeded histories, and the verdicts of checks with 100
+	MUSTER_MODEL_HISTORIES=$${MUSTER_MODEL_HISTORIES:-300000} go test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict
 
 .PHONY: soak
 soak: build ## run the long versions of the tests, with 20 rounds of each failure

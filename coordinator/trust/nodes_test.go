@@ -265,3 +265,37 @@ func TestRevocationIsKeptUntilCertificateExpires(t *testing.T) {
 		t.Error("the record is never removed")
 	}
 }
+
+func TestOutpostNeverGetsTheRightsOfANodeOrUser(t *testing.T) {
+	c := newCluster(t)
+	ctx, tok := t.Context(), token(t, c.Authority, identity.RoleOutpost, 0, 1)
+	_, joinErr := c.join(tok, "o1")
+	_, _, loginErr := c.Login(ctx, tok.ID, tok.Secret, newRequest(t, "ada"))
+	_, bearerErr := c.Bearer(ctx, tok.String())
+	for _, err := range []error{joinErr, loginErr, bearerErr} {
+		if !errors.Is(err, ErrTokenRole) {
+			t.Errorf("got %v, want %v", err, ErrTokenRole)
+		}
+	}
+	wantOutpost := func(der []byte, err error) identity.Principal {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		cert, _ := x509.ParseCertificate(der)
+		p, err := identity.FromCertificate(cert)
+		if err != nil || p.Role != identity.RoleOutpost || p.Series == 0 {
+			t.Fatalf("got %+v, %v", p, err)
+		}
+		return p
+	}
+	for node, tok := range map[string]identity.Token{"o1": tok, "o2": token(t, c.Authority, identity.RoleNode, 0, 1)} {
+		csr := newRequest(t, "")
+		der, _, err := c.Join(ctx, tok.ID, tok.Secret, node, identity.RoleOutpost, csr)
+		p := wantOutpost(der, err)
+		c.register(node)
+		wantOutpost(c.Rotate(context.WithValue(ctx, principalKey{}, p), newRequest(t, "")))
+		der, _, err = c.Readmit(ctx, node, der, csr)
+		wantOutpost(der, err)
+	}
+}

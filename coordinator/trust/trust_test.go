@@ -489,6 +489,7 @@ func TestNoCertificateOutlivesTheCA(t *testing.T) {
 func TestAllowByRole(t *testing.T) {
 	callers := map[string]identity.Principal{
 		"anonymous": {}, "node": {Kind: identity.KindNode, Name: "n1", Role: identity.RoleNode},
+		"outpost":     {Kind: identity.KindNode, Name: "o1", Role: identity.RoleOutpost},
 		"coordinator": {Kind: identity.KindCoordinator, Name: "c"},
 		"viewer":      {Kind: identity.KindUser, Name: "v", Role: identity.RoleViewer},
 		"editor":      {Kind: identity.KindUser, Name: "e", Role: identity.RoleEditor},
@@ -507,12 +508,14 @@ func TestAllowByRole(t *testing.T) {
 		"/muster.v1.ImageService/RemoveImage":                            "admin",
 		"/muster.v1.ClusterService/CreateToken":                          "admin",
 		"/muster.v1.ClusterService/Resume":                               "admin",
-		"/muster.v1.ClusterService/Login":                                "anonymous node coordinator viewer editor admin",
-		"/muster.agent.v1.AgentService/Join":                             "anonymous node coordinator viewer editor admin",
+		"/muster.v1.ClusterService/Login":                                "anonymous node outpost coordinator viewer editor admin",
+		"/muster.agent.v1.AgentService/Join":                             "anonymous node outpost coordinator viewer editor admin",
 		"/muster.agent.v1.AgentService/Connect":                          "node",
-		"/muster.agent.v1.AgentService/RotateCertificate":                "node",
-		"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo":      "node coordinator viewer editor admin",
-		"/grpc.health.v1.Health/Check":                                   "node coordinator viewer editor admin",
+		"/muster.agent.v1.AgentService/RotateCertificate":                "node outpost",
+		"/muster.agent.v1.AgentService/Renew":                            "node",
+		"/muster.agent.v1.VoterService/Vote":                             "node outpost",
+		"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo":      "node outpost coordinator viewer editor admin",
+		"/grpc.health.v1.Health/Check":                                   "node outpost coordinator viewer editor admin",
 		"/muster.v1.PodService/Explode":                                  "",
 		"/muster.v2.PodService/ListPods":                                 "",
 		"/grpc.channelz.v1.Channelz/GetServers":                          "",
@@ -551,11 +554,12 @@ func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 			WatchServices GetConfigMap ListConfigMaps WatchConfigMaps GetEndpoints ListEndpoints WatchEndpoints ExplainPod
 			ListDeploymentRevisions GetPodDisruptionBudget ListPodDisruptionBudgets WatchPodDisruptionBudgets GetNode ListNodes
 			WatchNodes ListImages GetEvent ListEvents WatchEvents ListProbes WatchProbes ListProbeResults WatchProbeResults
-			ListVerdictChanges ListPodUsages ListNodeUsages ListProbeUsages GetStatus ListMembers ListFailovers`,
+			ListVerdictChanges ListPodUsages ListNodeUsages ListProbeUsages GetStatus ListMembers ListFailovers GetCheck ListChecks
+			WatchChecks ListCheckTargets WatchCheckTargets GetCheckHistory ListCheckResults WatchCheckResults`,
 		write: `CreatePod UpdatePod DeletePod MovePod ExecPod EvictPod PortForwardPod CreateDeployment UpdateDeployment DeleteDeployment
 			CreateService UpdateService DeleteService CreateConfigMap UpdateConfigMap DeleteConfigMap GetSecret ListSecrets
 			WatchSecrets CreateSecret UpdateSecret DeleteSecret UpdateEndpoints DeleteEndpoints CreatePodDisruptionBudget
-			UpdatePodDisruptionBudget DeletePodDisruptionBudget UpdateNode PullImage`,
+			UpdatePodDisruptionBudget DeletePodDisruptionBudget UpdateNode PullImage CreateCheck UpdateCheck DeleteCheck RunCheck`,
 		administer: `DeleteNode ImportImages RemoveImage Resume CreateToken ListTokens RevokeToken SaveSnapshot`,
 		public:     `Login`,
 	} {

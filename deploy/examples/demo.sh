@@ -1,6 +1,6 @@
 #!/bin/sh
-# Shows muster at work on this machine: a registry, three nodes, the examples in this directory, a container that fails
-# its probe, and a node that dies.
+# Shows muster at work on this machine: four nodes, a check of a service that goes down, a node whose checks move, the
+# examples in this directory, a container that fails its probe, and a node whose pods move.
 # Exits non-zero if the pods do not move in time. Cleans up on exit, including Ctrl-C.
 # "make demo" builds bin/muster and runs it.
 set -eu
@@ -37,7 +37,7 @@ case $base/ in /tmp/*) base=/var/tmp ;; esac
 dir=$(mktemp -d "$base/muster-demo.XXXXXX")
 PATH=$dir/bin:$PWD/bin:$PATH
 export PATH
-dev= registry=
+dev= registry= service=
 # stop PID: stops a child process, if there is one, and waits for it.
 stop() {
 	[ -n "$1" ] || return 0
@@ -50,6 +50,7 @@ finish() {
 	trap - EXIT
 	stop "$dev"
 	stop "$registry"
+	stop "$service"
 	muster dev cleanup --data-dir "$dir/dev" >/dev/null || status=1
 	rm -rf "$dir"
 	exit "$status"
@@ -86,13 +87,13 @@ dev_ready() {
 	grep -q '^muster is ready' "$dir/out"
 }
 start_dev() {
-	printf '$ muster dev --nodes 3 %s\n' "$*"
+	printf '$ muster dev --nodes 4 %s\n' "$*"
 	: >"$dir/out"
-	muster dev --nodes 3 "$@" --ports free --no-context --data-dir "$dir/dev" >"$dir/out" 2>"$dir/log" &
+	muster dev --nodes 4 "$@" --ports free --no-context --data-dir "$dir/dev" >"$dir/out" 2>"$dir/log" &
 	dev=$!
 	until_true 60 dev_ready
 }
-say "A coordinator and three agents start, each a process of its own"
+say "A coordinator and four agents start, each a process of its own"
 export MUSTER_CONFIG="$dir/dev/client.yaml"
 start_dev --registry-config "$dir/certs.d"
 no_images=$(muster get node node-1 -o 'jsonpath={.status.muster.no_images}')
@@ -103,6 +104,35 @@ if [ -n "$no_images" ]; then
 	start_dev --images ignore
 fi
 run muster get nodes
+
+# The service listens on an address of its own, so that its port is free.
+start_service() {
+	printf '$ sample web\n'
+	POD_IP=127.0.99.1 PORT=18080 sample web >/dev/null &
+	service=$!
+	until_true 10 service_responds
+}
+service_responds() { sample get http://127.0.99.1:18080/ >/dev/null 2>&1; }
+verdict_is() { [ "$(muster get check shop -o 'jsonpath={.status.verdict} {.status.passingVotes}')" = "$*" ]; }
+voters() { muster get targets shop -o 'jsonpath={.items[0].votes[*].node}'; }
+say "Three nodes check a service that muster does not run"
+start_service
+run muster create check shop http://127.0.99.1:18080/ --period 1s
+say "The service goes down, and comes back"
+stop "$service"
+until_true 30 verdict_is Down 0
+run muster why check/shop
+start_service
+until_true 30 verdict_is Up 3
+run muster get checks
+voter=$(voters | cut -d ' ' -f 1)
+say "$voter dies, and the fourth node takes over its check"
+run muster dev kill "$voter" --data-dir "$dir/dev"
+replaced() { ! voters | grep -q "$voter" && verdict_is Up 3; }
+until_true 30 replaced
+run muster why check/shop
+run muster delete check shop
+run muster delete node "$voter"
 
 # pods lists NAME NODE PHASE READY RESTARTS IP, one pod per line.
 pods() {

@@ -29,3 +29,19 @@ tests:
           - {labels: '{alertname="MusterCAExpiring"}', value: 1}
           - {labels: '{alertname="MusterProbesLate"}', value: 1}
           - {labels: '{alertname="MusterAgentsNotDiscovered"}', value: 1}
+  - name: checks
+    interval: 1m
+    input_series:
+      - {series: 'up{job="muster-coordinator"}', values: 1x10}
+      - {series: muster_alert_receivers_failing, values: 1x10}
+      - {series: 'muster_check_verdict{check="a", instance="a", verdict="Warning", reason="Slow"}', values: 1x10}
+      - {series: 'muster_check_verdict{check="paused", instance="b", verdict="Warning", reason="Slow"}', values: 1x10}
+      - {series: 'muster_check_paused{check="paused", instance="b"}', values: 1x10}
+      - {series: 'muster_check_verdict{check="c", instance="c", verdict="Unknown", reason="NoNodes"}', values: 1x10}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="MusterCheckWarning"}', value: 1}
+          - {labels: '{alertname="MusterChecksUnknown"}', value: 1}
+          - {labels: '{alertname="MusterNotificationsFailing"}', value: 1}

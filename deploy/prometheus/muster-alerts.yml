@@ -215,3 +215,45 @@ groups:
           summary: Liveness restarts are deferred.
           description: "In {{ $value }} Deployment(s), too many pods fail their liveness probes at once."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterrestartsdeferred
+
+  - name: muster-checks
+    rules:
+      - alert: MusterCheckDown
+        expr: probe_success{job="muster-checks"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A target is down.
+          description: "{{ $labels.instance }} of the check {{ $labels.namespace }}/{{ $labels.check }} is Down."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercheckdown
+
+      - alert: MusterCheckWarning
+        expr: muster_check_verdict{verdict="Warning"} unless on (namespace, check, instance) muster_check_paused == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A target needs attention.
+          description: "{{ $labels.instance }} of the check {{ $labels.namespace }}/{{ $labels.check }} has the warning {{ $labels.reason }}."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercheckwarning
+
+      - alert: MusterChecksUnknown
+        expr: count(muster_check_verdict{verdict="Unknown", reason!="Dependency"} unless on (namespace, check, instance) muster_check_paused == 1)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Targets have no verdict.
+          description: "{{ $value }} target(s) are Unknown, so their outages would go unnoticed."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterchecksunknown
+
+      - alert: MusterNotificationsFailing
+        expr: muster_alert_receivers_failing > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Notifications about checks are not delivered.
+          description: "{{ $value }} receiver(s) refuse notifications or do not respond."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternotificationsfailing

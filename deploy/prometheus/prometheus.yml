@@ -1,4 +1,4 @@
-# Scrapes a muster cluster. Put the coordinator's advertised address into the two places below. See docs/monitoring.md.
+# Scrapes a muster cluster. Put the coordinator's advertised address into the three places below. See docs/monitoring.md.
 # Paths are relative to this file. Create the certificates with:
 #   muster config export --role viewer /etc/prometheus/muster
 
@@ -23,6 +23,14 @@ scrape_configs:
       ca_file: muster/ca.pem
       cert_file: muster/cert.pem
       key_file: muster/key.pem
+    static_configs:
+      - targets: ["COORDINATOR:7701"]
+
+  - job_name: muster-checks
+    scheme: https
+    metrics_path: /metrics/checks
+    honor_labels: true # "instance" is the target of the check
+    tls_config: *viewer
     static_configs:
       - targets: ["COORDINATOR:7701"]
 

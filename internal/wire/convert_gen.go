@@ -111,6 +111,28 @@ func (c *decoding) checkProbe(context *parser, source *v1.CheckProbe) spec.Check
 	}
 	return specCheckProbe
 }
+func (c *decoding) checkStatus(context *parser, source *v1.CheckStatus) *spec.CheckStatus {
+	var pSpecCheckStatus *spec.CheckStatus
+	if source != nil {
+		var specCheckStatus spec.CheckStatus
+		specCheckStatus.Verdict = decodeCheckVerdict(context, (*source).Verdict)
+		specCheckStatus.Reason = decodeCheckReason(context, (*source).Reason)
+		specCheckStatus.Message = (*source).Message
+		specCheckStatus.Target = (*source).Target
+		specCheckStatus.Since = decodeTime(context, (*source).Since)
+		specCheckStatus.Up = (*source).Up
+		specCheckStatus.Warning = (*source).Warning
+		specCheckStatus.Down = (*source).Down
+		specCheckStatus.Unknown = (*source).Unknown
+		specCheckStatus.PassingVotes = (*source).PassingVotes
+		specCheckStatus.Votes = (*source).Votes
+		specCheckStatus.Duration = decodeDuration(context, (*source).Duration)
+		specCheckStatus.Uptime = (*source).Uptime
+		specCheckStatus.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
+		pSpecCheckStatus = &specCheckStatus
+	}
+	return pSpecCheckStatus
+}
 func (c *decoding) configMap(context *parser, source *v1.ConfigMap) *spec.ConfigMap {
 	var pSpecConfigMap *spec.ConfigMap
 	if source != nil {
@@ -433,6 +455,7 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeInfo) *spec.NodeInfo
 		specNodeInfo.HostPathAllow = (*source).HostPathAllow
 		specNodeInfo.HostPolicy = c.pMusterv1HostPolicyToSpecHostPolicy((*source).HostPolicy)
 		specNodeInfo.CheckHandlers = decodeCheckHandlers((*source).CheckHandlers)
+		specNodeInfo.Outpost = (*source).Outpost
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
 		specNodeInfo.CannotStart = (*source).CannotStart
 		specNodeInfo.NetworkUnavailable = (*source).NetworkUnavailable
@@ -2136,6 +2159,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
 				musterv1NodeInfo.CheckHandlers[j] = encodeCheckHandler((*source).CheckHandlers[j])
 			}
 		}
+		musterv1NodeInfo.Outpost = (*source).Outpost
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo

@@ -34,6 +34,7 @@ var kinds = []Record{
 	NewRecord("budgets", func(b *spec.PodDisruptionBudget) *musterv1.PodDisruptionBudget {
 		return PodDisruptionBudgetToProto(b, nil)
 	}, PodDisruptionBudgetFromProto),
+	NewRecord("checks", func(c *spec.Check) *musterv1.Check { return CheckToProto(c, nil) }, CheckFromProto),
 }
 
 // records has a generator of random values for each type of stored record.
@@ -66,6 +67,8 @@ var records = map[string]func(*rapid.T) any{
 	"budgetstate":     func(t *rapid.T) any { return drawRecord[spec.BudgetState](t) },
 	"events":          func(t *rapid.T) any { return drawRecord[spec.Event](t) },
 	"failovers":       func(t *rapid.T) any { return drawRecord[spec.Failover](t) },
+	"checks":          func(t *rapid.T) any { return drawRecord[spec.Check](t) },
+	"checkstate":      func(t *rapid.T) any { return drawRecord[spec.TargetRecord](t) },
 	"leader":          func(t *rapid.T) any { return drawRecord[spec.Leadership](t) },
 	"config":          func(t *rapid.T) any { return drawRecord[spec.Blob](t) },
 }

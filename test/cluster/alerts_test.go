@@ -35,7 +35,7 @@ func TestAlertsFireInPrometheus(t *testing.T) {
 	c.StartAgent("node-3", "--probe-history-mib=0", "--token="+strings.TrimSpace(c.Muster("token", "create")))
 	p := startPrometheus(c)
 	c.Apply(sleepers("web", 2) + podOn("node-2", "database", `command: [sleep, "1000000"], resources: {requests: {cpu: 500m}}`))
-	p.await(`count(up == 1) == 4 and sum(muster_pods_by_state{state="Ready"}) == 3`)
+	p.await(`count(up == 1) == 5 and sum(muster_pods_by_state{state="Ready"}) == 3`)
 	// No alert may be active. Ignore the alerts about the test machine's real disk and load, which the test can't control.
 	p.await(`absent(ALERTS{alertname!="MusterProbesLate"} unless ALERTS{alertname="MusterDiskAlmostFull", node!="node-3"})`)
 
@@ -53,9 +53,11 @@ func TestAlertsFireInPrometheus(t *testing.T) {
 	c.Apply(strings.Replace(sleepers("cart", 4), alwaysReady, "readinessProbe: "+failing+"\n        livenessProbe: "+failing, 1) +
 		podOn("node-1", "importer", `command: ["false"]`) + podOn("node-3", "backup", `command: [sleep, "1000000"]`) +
 		podOn("no-such-node", "trainer", `command: ["true"]`))
+	c.Muster("create", "check", "untrusted", "https://"+c.Address("coordinator", "http")+"/", "--period=1s") // no node trusts its CA
 	p.awaitAlerts(
 		`DiskAlmostFull node="node-3"`, `NodeDiskPressure node="node-3"`, `PodCrashLooping pod="importer"`, `PodUnschedulable pod="trainer"`,
-		`DeploymentReplicasMissing deployment="cart"`, `DeploymentUnavailable deployment="cart"`, "RestartsDeferred", "SnapshotTooOld")
+		`DeploymentReplicasMissing deployment="cart"`, `DeploymentUnavailable deployment="cart"`, "RestartsDeferred", "SnapshotTooOld",
+		`CheckDown check="untrusted"`)
 	for command, want := range map[string]string{
 		"status": `CrashLooping, .*Ready, .*1 Unreachable, \d Unschedulable`, "get pod database": `0/1 +Unreachable`,
 		"get pod trainer": "Pending,Unschedulable",
@@ -220,9 +222,9 @@ func (p *prometheus) awaitAlerts(alerts ...string) {
 
 // checkDashboards checks that every query of the Grafana dashboards returns data.
 func (p *prometheus) checkDashboards() {
-	variables := strings.NewReplacer("$__rate_interval", "1m", "$node", ".*", "$namespace", ".*")
+	variables := strings.NewReplacer("$__rate_interval", "1m", "$node", ".*", "$namespace", ".*", "$check", ".*")
 	var queries []string
-	for _, name := range []string{"cluster", "probes"} {
+	for _, name := range []string{"cluster", "probes", "checks"} {
 		var dashboard struct {
 			Panels []struct{ Targets []struct{ Expr string } }
 		}

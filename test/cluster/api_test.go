@@ -33,7 +33,7 @@ func TestAPIExamplesPrintWhatThePageShows(t *testing.T) {
 	}
 	s.env = append(s.env, "GOPROXY=off")
 	s.run("go telemetry off") // its background process would write to HOME while the test removes it
-	local := strings.NewReplacer("127.0.0.1:7700", s.startDev(), "~/muster", source)
+	local := strings.NewReplacer("127.0.0.1:7700", s.startDev("muster dev"), "~/muster", source)
 
 	page, err := os.ReadFile(filepath.Join(source, "docs/api.md"))
 	if err != nil {

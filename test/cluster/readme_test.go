@@ -146,8 +146,8 @@ func (s *shell) eventually(what string, done func() bool) {
 }
 
 // startDev starts "muster dev", and returns the address of its API.
-func (s *shell) startDev() string {
-	output := s.start("muster dev --ports free")
+func (s *shell) startDev(line string) string {
+	output := s.start(line + " --ports free")
 	s.eventually("muster dev", func() bool { return strings.Contains(output(), "muster is ready") })
 	return regexp.MustCompile(`listen=(\S+)`).FindStringSubmatch(output())[1]
 }
@@ -232,11 +232,24 @@ func TestREADMECommandsPrintWhatItShows(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, "18471")
 	servers := &Cluster{t: t, Dir: filepath.Join(s.dir, "servers")}
+	const chatPort = "18479"
 	var token, address string
+	var chat func() string
+	var web *exec.Cmd
 	for _, e := range readExamples(t, "README.md", s.port) {
 		switch line := strings.ReplaceAll(e.command, "/var/lib/muster", servers.Dir); {
-		case line == "muster dev":
-			address = s.startDev()
+		case strings.HasPrefix(line, "muster dev --notify"):
+			address = s.startDev(strings.ReplaceAll(line, "9099", chatPort))
+		case line == "sample chat &":
+			chat = s.start("env PORT=" + chatPort + " sample chat")
+		case strings.HasSuffix(line, "sample web &"):
+			web = s.command(t.Context(), "exec env PORT="+s.port+" "+strings.TrimSuffix(line, "&"))
+			servers.noError(web.Start())
+			s.eventually("the web server", s.portServesHTTP)
+		case line == "kill $!":
+			servers.noError(errors.Join(web.Process.Signal(syscall.SIGTERM), web.Wait()))
+		case strings.HasPrefix(line, "sleep") && e.output != "":
+			s.eventually("this output:\n"+e.output, func() bool { return shows(chat(), "…"+e.output) })
 		case strings.HasPrefix(line, "sleep"): // the next command is retried instead
 		case strings.HasPrefix(line, "muster get"):
 			s.eventually("this output:\n"+e.output, func() bool { return shows(s.run(line), e.output) })
@@ -273,7 +286,7 @@ func TestTourCommandsSucceed(t *testing.T) {
 	for _, e := range readExamples(t, "docs/tour.md", s.port) {
 		switch line := e.command; {
 		case line == "muster dev":
-			s.startDev()
+			s.startDev(line)
 		case strings.HasPrefix(line, "muster port-forward"):
 			s.run("muster rollout status deployment/front")
 			t.Run("port-forward", func(t *testing.T) { // the command is interrupted when this subtest ends

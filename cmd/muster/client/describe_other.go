@@ -19,7 +19,8 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.meta(n.GetMeta())
 	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), timeAndAge(s.GetSince())))
 	d.optional(0, "Cause", s.GetCause())
-	d.optional(0, "Check Handlers", strings.Join(each(f.GetCheckHandlers(), wire.Text), ", "))
+	handlers := each(f.GetCheckHandlers(), func(h musterv1.CheckHandler) string { return wire.Text(h) })
+	d.optional(0, "Check Handlers", strings.Join(handlers, ", "))
 	if f.GetOutpost() {
 		d.line(0, "Outpost", "only probes the targets of checks")
 		d.line(0, "Version", f.GetVersion())

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/musterhq/muster/coordinator/api"
+	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/leader/placement"
@@ -33,6 +34,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -107,10 +109,22 @@ func startReal(t *testing.T) clientconfig.Context {
 		Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}},
 		ClientCAs:    pool, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
 	})), grpc.UnaryInterceptor(api.UnaryErrors(log)), grpc.StreamInterceptor(api.StreamErrors(log)))
+	checked := checks.New(checks.Deps{
+		Store: kept, Cache: cache, Log: log, Changed: func(map[spec.ObjectName]bool) {},
+		Caller: func(ctx context.Context) (identity.Principal, error) {
+			return identity.Principal{Name: outpostOf(ctx), Role: identity.RoleOutpost}, nil
+		},
+		Register: func(ctx context.Context, node string, info *spec.NodeInfo) error {
+			revision, err := kept.Commit(ctx, store.Swap(store.Key{Family: store.NodeInfo, Name: node}, 0, info))
+			return errors.Join(err, cache.Wait(ctx, revision))
+		},
+	})
+	agentv1.RegisterVoterServiceServer(server, checked)
+	wg.Go(func() { _ = checked.Run(ctx) })
 	api.New(api.Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, api.Deps{
 		MemberState: func(string) membership.State { return "" },
 		Store:       kept, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Probes: probes.New(), Usage: usage.New(),
-		Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{},
+		Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{}, Checks: checked,
 		Members: func() []membership.Member { return nil }, Warnings: func() []string { return nil }, Log: log, Now: time.Now,
 	}).Register(server)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -346,14 +360,21 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: most}
 spec: {minAvailable: 1, selector: {matchLabels: {app: site}}}
+---
+apiVersion: muster.dev/v1
+kind: Check
+metadata: {name: shop}
+spec: {targets: ["https://shop.example.test/"], alert: false, http: {followRedirects: false, json: [{path: .a, equals: 1}]}}
 `
 
 func TestEveryKindSupportsLabelDiffAndReapply(t *testing.T) {
 	s := realShell(t)
-	if a := s.runWith(everyKind, "apply", "-f", "-"); a.status != 0 || strings.Count(a.stdout, "created") != 6 {
+	if a := s.runWith(everyKind, "apply", "-f", "-"); a.status != 0 || strings.Count(a.stdout, "created") != 7 {
 		t.Fatalf("%+v", a)
 	}
-	for _, object := range []string{"pod/web", "deployment/site", "service/site", "configmap/conf", "secret/key", "poddisruptionbudget/most"} {
+	for _, object := range []string{
+		"pod/web", "deployment/site", "service/site", "configmap/conf", "secret/key", "poddisruptionbudget/most", "check/shop",
+	} {
 		if out := s.ok("label", object, "team=blue"); out != object+" labeled\n" {
 			t.Errorf("label: %q", out)
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -310,4 +311,43 @@ func TestWrittenEndpointsCountOnlyWithoutASelector(t *testing.T) {
 	w.checkRoutes(w.put(serviceKey("web"), &spec.Service{Meta: meta, Spec: spec.ServiceSpec{Selector: map[string]string{"a": "b"}}}))
 	w.checkRoutes(w.put(serviceKey("web"), &spec.Service{Meta: meta}), "192.0.2.1")
 	w.checkRoutes(w.put(key, nil))
+}
+
+func TestServiceWithACheckRoutesToItsPassingTargets(t *testing.T) {
+	w := newWorld(t)
+	defer w.stop()
+	first, second := netip.MustParseAddr("10.0.0.9"), netip.MustParseAddr("10.0.0.10")
+	db, check := spec.ObjectName{Namespace: "default", Name: "db"}, spec.ObjectName{Namespace: "default", Name: "primary"}
+	serving := map[spec.ObjectName]map[netip.Addr]bool{check: {first: true, second: false}}
+	w.table.mu.Lock()
+	w.table.Serving = func(name spec.ObjectName) map[netip.Addr]bool { return serving[name] }
+	w.table.mu.Unlock()
+	watch := w.table.Watch()
+	defer watch.Close()
+	want := func(want string) {
+		t.Helper()
+		<-watch.C()
+		got := ""
+		for _, e := range w.table.Route(db).Endpoints {
+			got += fmt.Sprint(e.IP, ":", e.Ports[0].Port)
+		}
+		if got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	key := store.Key{Family: store.Services, Namespace: "default", Name: "db"}
+	service := spec.Service{Meta: spec.Meta{Namespace: "default", Name: "db"}}
+	service.Spec.Ports = []spec.ServicePort{{Protocol: "TCP", Port: 5432, Target: spec.PortRef{Number: 6432}}}
+	annotated := service
+	annotated.Annotations = map[string]string{spec.AnnotationCheck: "primary"}
+	w.put(key, &annotated)
+	want("10.0.0.9:6432")
+	serving[check] = map[netip.Addr]bool{first: false, second: true}
+	w.table.ChecksChanged(map[spec.ObjectName]bool{check: true})
+	want("10.0.0.10:6432")
+	w.put(key, &service)
+	want("")
+	if w.table.ChecksChanged(map[spec.ObjectName]bool{check: true}); len(w.table.Route(db).Endpoints) > 0 {
+		t.Error("the Service follows the check without the annotation")
+	}
 }

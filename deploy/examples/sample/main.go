@@ -2,6 +2,7 @@
 //
 //	sample web        serve /, /healthz and /ready on $POD_IP:$PORT. $DELAY, such as 80ms, delays the last two.
 //	                  After a request for /fail, /healthz returns 500
+//	sample chat       print the body of each request to 127.0.0.1:9099, in place of a chat service
 //	sample echo       run a TCP echo server on $POD_IP:$PORT
 //	sample worker     write a heartbeat to $HOME/heartbeat every second
 //	sample check      exit 0 if the heartbeat is less than three seconds old, for use as an exec probe
@@ -50,6 +51,8 @@ func run(ctx context.Context, args []string) error {
 	switch verb {
 	case "web":
 		return web(ctx)
+	case "chat":
+		return listen(ctx, "127.0.0.1:"+cmp.Or(os.Getenv("PORT"), "9099"), http.HandlerFunc(printBody))
 	case "echo":
 		return echo(ctx)
 	case "worker":
@@ -82,7 +85,7 @@ func run(ctx context.Context, args []string) error {
 			return get(ctx, http.DefaultClient, args[1], os.Stdout)
 		}
 	}
-	return errors.New("usage: sample web|echo|worker|check|counter|back|front|frontend|cart|catalogue|fake-redis|env|image|registry|get URL")
+	return errors.New("usage: sample web|chat|echo|worker|check|counter|back|front|frontend|cart|catalogue|fake-redis|env|image|registry|get URL")
 }
 
 // address returns the listen address. It uses the pod's IP, so that two pods on a node can use the same port.
@@ -117,7 +120,17 @@ func web(ctx context.Context) error {
 		sick.Store(true)
 		fmt.Fprintln(w, "/healthz fails from now on")
 	})
-	s := &http.Server{Addr: address(), Handler: mux, ReadHeaderTimeout: 5 * time.Second}
+	return listen(ctx, address(), mux)
+}
+
+func printBody(_ http.ResponseWriter, r *http.Request) {
+	text, _ := io.ReadAll(io.LimitReader(r.Body, 1<<20)) // after an error, the beginning is enough
+	fmt.Printf("chat: %s\n", text)
+}
+
+// listen serves HTTP until ctx is canceled.
+func listen(ctx context.Context, address string, handler http.Handler) error {
+	s := &http.Server{Addr: address, Handler: handler, ReadHeaderTimeout: 5 * time.Second}
 	stopped := context.AfterFunc(ctx, func() { _ = s.Close() }) // the error is irrelevant, because the program is exiting
 	defer stopped()
 	fmt.Println("serving on", s.Addr)

@@ -91,6 +91,8 @@ const (
 	// Has the editor's permissions. It can also manage tokens, delete nodes, import and remove images, save snapshots and
 	// call Resume.
 	Role_ROLE_ADMIN Role = 4
+	// The role of an agent that only probes the targets of checks. It may read only its own checks.
+	Role_ROLE_OUTPOST Role = 5
 )
 
 // Enum value maps for Role.
@@ -101,6 +103,7 @@ var (
 		2: "ROLE_VIEWER",
 		3: "ROLE_EDITOR",
 		4: "ROLE_ADMIN",
+		5: "ROLE_OUTPOST",
 	}
 	Role_value = map[string]int32{
 		"ROLE_UNSPECIFIED": 0,
@@ -108,6 +111,7 @@ var (
 		"ROLE_VIEWER":      2,
 		"ROLE_EDITOR":      3,
 		"ROLE_ADMIN":       4,
+		"ROLE_OUTPOST":     5,
 	}
 )
 
@@ -1371,14 +1375,15 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_AGENT\x10\x01\x12\x1b\n" +
-	"\x17MEMBER_ROLE_COORDINATOR\x10\x02*]\n" +
+	"\x17MEMBER_ROLE_COORDINATOR\x10\x02*o\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tROLE_NODE\x10\x01\x12\x0f\n" +
 	"\vROLE_VIEWER\x10\x02\x12\x0f\n" +
 	"\vROLE_EDITOR\x10\x03\x12\x0e\n" +
 	"\n" +
-	"ROLE_ADMIN\x10\x042\xaf\x05\n" +
+	"ROLE_ADMIN\x10\x04\x12\x10\n" +
+	"\fROLE_OUTPOST\x10\x052\xaf\x05\n" +
 	"\x0eClusterService\x12F\n" +
 	"\tGetStatus\x12\x1b.muster.v1.GetStatusRequest\x1a\x1c.muster.v1.GetStatusResponse\x12L\n" +
 	"\vListMembers\x12\x1d.muster.v1.ListMembersRequest\x1a\x1e.muster.v1.ListMembersResponse\x12R\n" +

@@ -611,6 +611,8 @@ type NodeInfo struct {
 	HostPolicy *HostPolicy `protobuf:"bytes,34,opt,name=host_policy,json=hostPolicy,proto3" json:"host_policy,omitempty"`
 	// The handlers with which the node probes the targets of checks. It is empty if checks are turned off.
 	CheckHandlers []CheckHandler `protobuf:"varint,45,rep,packed,name=check_handlers,json=checkHandlers,proto3,enum=muster.v1.CheckHandler" json:"check_handlers,omitempty"`
+	// Whether the node only probes the targets of checks. It has no pods, and never counts in a failover decision.
+	Outpost       bool `protobuf:"varint,46,opt,name=outpost,proto3" json:"outpost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -860,6 +862,13 @@ func (x *NodeInfo) GetCheckHandlers() []CheckHandler {
 		return x.CheckHandlers
 	}
 	return nil
+}
+
+func (x *NodeInfo) GetOutpost() bool {
+	if x != nil {
+		return x.Outpost
+	}
+	return false
 }
 
 // ReservedPorts lists the ports that are in use on a node. Each list is sorted, and has the 256 lowest ports at most.
@@ -1844,7 +1853,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xa3\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xbd\n" +
 	"\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
@@ -1879,7 +1888,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x0ereserved_ports\x18! \x01(\v2\x18.muster.v1.ReservedPortsR\rreservedPorts\x126\n" +
 	"\vhost_policy\x18\" \x01(\v2\x15.muster.v1.HostPolicyR\n" +
 	"hostPolicy\x12>\n" +
-	"\x0echeck_handlers\x18- \x03(\x0e2\x17.muster.v1.CheckHandlerR\rcheckHandlers\x1a9\n" +
+	"\x0echeck_handlers\x18- \x03(\x0e2\x17.muster.v1.CheckHandlerR\rcheckHandlers\x12\x18\n" +
+	"\aoutpost\x18. \x01(\bR\aoutpost\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +

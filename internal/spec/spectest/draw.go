@@ -39,6 +39,11 @@ func init() {
 	allow(spec.In, spec.NotIn, spec.Exists, spec.DoesNotExist)
 	allow(spec.RollingUpdate, spec.Recreate)
 	allow(spec.IfHealthyBudget, spec.AlwaysAllow)
+	allow("", spec.IPv4, spec.IPv6)
+	allow(spec.HandlerHTTP, spec.HandlerTCP, spec.HandlerDNS, spec.HandlerICMP, spec.HandlerGRPC, spec.HandlerExec)
+	allow(spec.VoteMissing, spec.VotePass, spec.VoteWarn, spec.VoteFail)
+	allow(spec.CheckUp, spec.CheckWarning, spec.CheckDown, spec.CheckUnknown)
+	allow("", spec.CheckDNS, spec.CheckStatusCode, spec.CheckSlow, spec.CheckUnconfirmed)
 	allow(spec.ConditionTrue, spec.ConditionFalse, spec.ConditionUnknown)
 }
 
@@ -107,6 +112,8 @@ func fill(t *rapid.T, v reflect.Value) {
 		v.SetInt(int64(rapid.Int32().Draw(t, "n")))
 	case reflect.Int64:
 		v.SetInt(rapid.Int64().Draw(t, "n"))
+	case reflect.Float32:
+		v.SetFloat(float64(rapid.Float32().Draw(t, "x")))
 	case reflect.Uint8:
 		v.SetUint(uint64(rapid.Byte().Draw(t, "byte")))
 	case reflect.Uint32:

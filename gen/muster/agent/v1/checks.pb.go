@@ -31,7 +31,10 @@ type VoteRequest struct {
 	// Up to 1,000 reports, oldest first.
 	Reports []*VoteReport `protobuf:"bytes,2,rep,name=reports,proto3" json:"reports,omitempty"`
 	// Up to 1,000 responses to Trial messages. Their vote is MISSING.
-	Trials        []*VoteReport `protobuf:"bytes,3,rep,name=trials,proto3" json:"trials,omitempty"`
+	Trials []*VoteReport `protobuf:"bytes,3,rep,name=trials,proto3" json:"trials,omitempty"`
+	// An outpost describes itself in its first message, because it has no other session. Only the labels, the handlers, the
+	// version, the operating system and the architecture are used.
+	Outpost       *v1.NodeInfo `protobuf:"bytes,4,opt,name=outpost,proto3" json:"outpost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -83,6 +86,13 @@ func (x *VoteRequest) GetReports() []*VoteReport {
 func (x *VoteRequest) GetTrials() []*VoteReport {
 	if x != nil {
 		return x.Trials
+	}
+	return nil
+}
+
+func (x *VoteRequest) GetOutpost() *v1.NodeInfo {
+	if x != nil {
+		return x.Outpost
 	}
 	return nil
 }
@@ -581,11 +591,12 @@ var File_muster_agent_v1_checks_proto protoreflect.FileDescriptor
 
 const file_muster_agent_v1_checks_proto_rawDesc = "" +
 	"\n" +
-	"\x1cmuster/agent/v1/checks.proto\x12\x0fmuster.agent.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/check.proto\"\xb2\x01\n" +
+	"\x1cmuster/agent/v1/checks.proto\x12\x0fmuster.agent.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/check.proto\x1a\x14muster/v1/node.proto\"\xe1\x01\n" +
 	"\vVoteRequest\x127\n" +
 	"\tsend_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\bsendTime\x125\n" +
 	"\areports\x18\x02 \x03(\v2\x1b.muster.agent.v1.VoteReportR\areports\x123\n" +
-	"\x06trials\x18\x03 \x03(\v2\x1b.muster.agent.v1.VoteReportR\x06trials\"\xc6\x01\n" +
+	"\x06trials\x18\x03 \x03(\v2\x1b.muster.agent.v1.VoteReportR\x06trials\x12-\n" +
+	"\aoutpost\x18\x04 \x01(\v2\x13.muster.v1.NodeInfoR\aoutpost\"\xc6\x01\n" +
 	"\n" +
 	"VoteReport\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12#\n" +
@@ -646,32 +657,34 @@ var file_muster_agent_v1_checks_proto_goTypes = []any{
 	(*Trial)(nil),                 // 7: muster.agent.v1.Trial
 	nil,                           // 8: muster.agent.v1.CheckAssignment.SecretsEntry
 	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
-	(v1.Vote)(0),                  // 10: muster.v1.Vote
-	(*v1.CheckAttempt)(nil),       // 11: muster.v1.CheckAttempt
-	(*v1.CheckProbe)(nil),         // 12: muster.v1.CheckProbe
+	(*v1.NodeInfo)(nil),           // 10: muster.v1.NodeInfo
+	(v1.Vote)(0),                  // 11: muster.v1.Vote
+	(*v1.CheckAttempt)(nil),       // 12: muster.v1.CheckAttempt
+	(*v1.CheckProbe)(nil),         // 13: muster.v1.CheckProbe
 }
 var file_muster_agent_v1_checks_proto_depIdxs = []int32{
 	9,  // 0: muster.agent.v1.VoteRequest.send_time:type_name -> google.protobuf.Timestamp
 	1,  // 1: muster.agent.v1.VoteRequest.reports:type_name -> muster.agent.v1.VoteReport
 	1,  // 2: muster.agent.v1.VoteRequest.trials:type_name -> muster.agent.v1.VoteReport
-	10, // 3: muster.agent.v1.VoteReport.vote:type_name -> muster.v1.Vote
-	9,  // 4: muster.agent.v1.VoteReport.since:type_name -> google.protobuf.Timestamp
-	11, // 5: muster.agent.v1.VoteReport.attempt:type_name -> muster.v1.CheckAttempt
-	3,  // 6: muster.agent.v1.VoteResponse.assignments:type_name -> muster.agent.v1.CheckAssignments
-	6,  // 7: muster.agent.v1.VoteResponse.trigger:type_name -> muster.agent.v1.Trigger
-	7,  // 8: muster.agent.v1.VoteResponse.trial:type_name -> muster.agent.v1.Trial
-	4,  // 9: muster.agent.v1.CheckAssignments.checks:type_name -> muster.agent.v1.CheckAssignment
-	12, // 10: muster.agent.v1.CheckAssignment.probe:type_name -> muster.v1.CheckProbe
-	5,  // 11: muster.agent.v1.CheckAssignment.targets:type_name -> muster.agent.v1.AssignedTarget
-	8,  // 12: muster.agent.v1.CheckAssignment.secrets:type_name -> muster.agent.v1.CheckAssignment.SecretsEntry
-	4,  // 13: muster.agent.v1.Trial.check:type_name -> muster.agent.v1.CheckAssignment
-	0,  // 14: muster.agent.v1.VoterService.Vote:input_type -> muster.agent.v1.VoteRequest
-	2,  // 15: muster.agent.v1.VoterService.Vote:output_type -> muster.agent.v1.VoteResponse
-	15, // [15:16] is the sub-list for method output_type
-	14, // [14:15] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	10, // 3: muster.agent.v1.VoteRequest.outpost:type_name -> muster.v1.NodeInfo
+	11, // 4: muster.agent.v1.VoteReport.vote:type_name -> muster.v1.Vote
+	9,  // 5: muster.agent.v1.VoteReport.since:type_name -> google.protobuf.Timestamp
+	12, // 6: muster.agent.v1.VoteReport.attempt:type_name -> muster.v1.CheckAttempt
+	3,  // 7: muster.agent.v1.VoteResponse.assignments:type_name -> muster.agent.v1.CheckAssignments
+	6,  // 8: muster.agent.v1.VoteResponse.trigger:type_name -> muster.agent.v1.Trigger
+	7,  // 9: muster.agent.v1.VoteResponse.trial:type_name -> muster.agent.v1.Trial
+	4,  // 10: muster.agent.v1.CheckAssignments.checks:type_name -> muster.agent.v1.CheckAssignment
+	13, // 11: muster.agent.v1.CheckAssignment.probe:type_name -> muster.v1.CheckProbe
+	5,  // 12: muster.agent.v1.CheckAssignment.targets:type_name -> muster.agent.v1.AssignedTarget
+	8,  // 13: muster.agent.v1.CheckAssignment.secrets:type_name -> muster.agent.v1.CheckAssignment.SecretsEntry
+	4,  // 14: muster.agent.v1.Trial.check:type_name -> muster.agent.v1.CheckAssignment
+	0,  // 15: muster.agent.v1.VoterService.Vote:input_type -> muster.agent.v1.VoteRequest
+	2,  // 16: muster.agent.v1.VoterService.Vote:output_type -> muster.agent.v1.VoteResponse
+	16, // [16:17] is the sub-list for method output_type
+	15, // [15:16] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_checks_proto_init() }

@@ -37,7 +37,9 @@ type JoinRequest struct {
 	Csr []byte `protobuf:"bytes,4,opt,name=csr,proto3" json:"csr,omitempty"`
 	// The node's previous certificate in DER format, which can be sent instead of a token. The certificate may have
 	// expired. The CSR must be signed with the private key of this certificate.
-	Certificate   []byte `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Certificate []byte `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	// Whether the node joins as an outpost. A token with the role NODE admits both kinds, and one with the role OUTPOST only outposts.
+	Outpost       bool `protobuf:"varint,6,opt,name=outpost,proto3" json:"outpost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -105,6 +107,13 @@ func (x *JoinRequest) GetCertificate() []byte {
 		return x.Certificate
 	}
 	return nil
+}
+
+func (x *JoinRequest) GetOutpost() bool {
+	if x != nil {
+		return x.Outpost
+	}
+	return false
 }
 
 // JoinResponse is the response of Join.
@@ -4706,13 +4715,14 @@ var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
 
 const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x1dmuster/agent/v1/session.proto\x12\x0fmuster.agent.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/event.proto\x1a\x15muster/v1/image.proto\x1a\x14muster/v1/node.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\x1a\x17muster/v1/service.proto\x1a\x17muster/v1/records.proto\x1a\x15muster/v1/usage.proto\"\x88\x01\n" +
+	"\x1dmuster/agent/v1/session.proto\x12\x0fmuster.agent.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/event.proto\x1a\x15muster/v1/image.proto\x1a\x14muster/v1/node.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\x1a\x17muster/v1/service.proto\x1a\x17muster/v1/records.proto\x1a\x15muster/v1/usage.proto\"\xa2\x01\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x10\n" +
 	"\x03csr\x18\x04 \x01(\fR\x03csr\x12 \n" +
-	"\vcertificate\x18\x05 \x01(\fR\vcertificate\"@\n" +
+	"\vcertificate\x18\x05 \x01(\fR\vcertificate\x12\x18\n" +
+	"\aoutpost\x18\x06 \x01(\bR\aoutpost\"@\n" +
 	"\fJoinResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x0e\n" +
 	"\x02ca\x18\x02 \x01(\fR\x02ca\",\n" +

@@ -1,0 +1,323 @@
+package checks
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/test/bufconn"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// fixture is a Voter with a scripted coordinator and scripted targets. It needs a synctest bubble.
+type fixture struct {
+	agentv1.UnimplementedVoterServiceServer
+	t     *testing.T
+	voter *Voter
+	// out has the messages for the agent. A nil message ends the stream.
+	out chan *agentv1.VoteResponse
+
+	mu              sync.Mutex
+	outcome         spec.Outcome
+	takes           time.Duration
+	attempts        map[string][]time.Time // by host
+	running, most   int
+	reports, trials []spec.VoteReport
+}
+
+func start(t *testing.T, maxInFlight int) *fixture {
+	f := &fixture{t: t, out: make(chan *agentv1.VoteResponse), outcome: spec.OutcomeSuccess, attempts: map[string][]time.Time{}}
+	f.voter = New(Config{MaxInFlight: maxInFlight, Log: slog.New(slog.DiscardHandler),
+		Compile: func(spec.CheckHandler, *spec.CheckProbe, map[string][]byte) AttemptFunc { return f.attempt }})
+	server, l := grpc.NewServer(), bufconn.Listen(1<<20)
+	agentv1.RegisterVoterServiceServer(server, f)
+	conn, err := grpc.NewClient("passthrough:///", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() { server.Serve(l) })
+	wg.Go(func() { f.voter.Run(t.Context()) })
+	wg.Go(func() { f.voter.Serve(t.Context(), conn) })
+	t.Cleanup(func() { conn.Close(); server.Stop(); wg.Wait() })
+	return f
+}
+
+func (f *fixture) attempt(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
+	f.mu.Lock()
+	a := &spec.CheckAttempt{Time: time.Now(), Outcome: f.outcome, Duration: f.takes}
+	f.attempts[target.Host] = append(f.attempts[target.Host], a.Time)
+	f.running++
+	f.most = max(f.most, f.running)
+	f.mu.Unlock()
+	wake.Sleep(ctx, a.Duration)
+	f.locked(func() { f.running-- })
+	return a
+}
+
+func (f *fixture) locked(do func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	do()
+}
+
+func (f *fixture) Vote(call agentv1.VoterService_VoteServer) error {
+	go func() {
+		for m, err := call.Recv(); err == nil; m, err = call.Recv() {
+			reports, trials, err := wire.VoteRequestFromProto(m, time.Now())
+			if err != nil {
+				f.t.Error(err)
+			}
+			f.locked(func() { f.reports, f.trials = append(f.reports, reports...), append(f.trials, trials...) })
+		}
+	}()
+	for {
+		select {
+		case m := <-f.out:
+			if m == nil || call.Send(m) != nil {
+				return nil
+			}
+		case <-call.Context().Done():
+			return nil
+		}
+	}
+}
+
+// assignment returns a check with default settings and the hosts t0, t1 and so on. Their handles count from firstHandle.
+func assignment(uid string, targets int, firstHandle uint64, urgent bool) *agentv1.CheckAssignment {
+	var c spec.Check
+	spec.DefaultCheck(&c)
+	pb := &agentv1.CheckAssignment{Uid: uid, Probe: wire.CheckProbeToProto(&c.Spec.Probe)}
+	for i := range targets {
+		pb.Targets = append(pb.Targets, &agentv1.AssignedTarget{Handle: firstHandle + uint64(i), Url: fmt.Sprintf("http://%s%d/", uid, i), Urgent: urgent})
+	}
+	return pb
+}
+
+func (f *fixture) assign(m *agentv1.CheckAssignments) {
+	f.out <- &agentv1.VoteResponse{Message: &agentv1.VoteResponse_Assignments{Assignments: m}}
+	synctest.Wait()
+}
+
+func (f *fixture) assignAll(checks ...*agentv1.CheckAssignment) {
+	f.assign(&agentv1.CheckAssignments{Full: true, Checks: checks})
+}
+
+// after lets time pass, and returns the reports that have arrived as "HANDLE:VOTE:OUTCOME". A resent report has a "*".
+func (f *fixture) after(d time.Duration) string {
+	time.Sleep(d)
+	synctest.Wait()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var words []string
+	for _, r := range f.reports {
+		words = append(words, fmt.Sprintf("%d:%s:%s%s", r.Handle, r.Vote, r.Attempt.Outcome, map[bool]string{true: "*"}[r.Resent]))
+	}
+	f.reports = nil
+	return strings.Join(words, " ")
+}
+
+func (f *fixture) want(d time.Duration, reports string) {
+	f.t.Helper()
+	if got := f.after(d); got != reports {
+		f.t.Errorf("reports: got %q, want %q", got, reports)
+	}
+}
+
+func (f *fixture) count(host string) (n int) {
+	f.locked(func() { n = len(f.attempts[host]) })
+	return n
+}
+
+func (f *fixture) trigger(handle uint64) {
+	f.out <- &agentv1.VoteResponse{Message: &agentv1.VoteResponse_Trigger{Trigger: &agentv1.Trigger{Handles: []uint64{handle, 999}}}}
+}
+
+// settle waits until t0 has just had a scheduled attempt, so that the next one is a period away.
+func (f *fixture) settle() {
+	for n := f.count("t0"); f.count("t0") == n; {
+		time.Sleep(100 * time.Millisecond)
+	}
+	f.after(time.Second)
+}
+
+func TestVoteFollowsTheThresholds(t *testing.T) {
+	outcomes := map[rune]spec.Outcome{'s': spec.OutcomeSuccess, 'w': spec.OutcomeWarning, 'f': spec.OutcomeFailure, 'e': spec.OutcomeErrored}
+	for _, tc := range []struct {
+		name             string
+		successThreshold int32
+		attempts, votes  string // one letter each; the votes are Missing, Pass, Warn and Fail
+	}{
+		{"three failures in a row", 1, "sffsfffs", "PPPPPPFP"},
+		{"no vote before a threshold", 1, "fff", "MMF"},
+		{"a warning needs the failure threshold", 1, "wwwsww", "MMWPPP"},
+		{"an errored attempt changes nothing", 1, "sffefe", "PPPPFF"},
+		{"a warning interrupts failures", 1, "sffwff", "PPPPPP"},
+		{"recovery with a warning", 1, "fffwww", "MMFFFW"},
+		{"warnings count toward a recovery", 3, "fffswsf", "MMFFFPP"},
+		{"only successes end a warning", 2, "wwwswss", "MMWWWWP"},
+		{"a high success threshold delays the warning", 4, "fffwwww", "MMFFFFW"},
+	} {
+		state, got := tally{vote: spec.VoteMissing}, ""
+		for _, letter := range tc.attempts {
+			state.add(&spec.CheckAttempt{Outcome: outcomes[letter]}, &spec.CheckProbe{FailureThreshold: 3, SuccessThreshold: tc.successThreshold})
+			got += string(state.vote[0])
+		}
+		if got != tc.votes {
+			t.Errorf("%s: %s gives %s, want %s", tc.name, tc.attempts, got, tc.votes)
+		}
+	}
+}
+
+func TestTargetsAreProbedOncePerPeriodAndSpreadOverIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, MaxInFlight)
+		f.assignAll(assignment("t", 600, 1, true))
+		f.after(time.Second)
+		if n := f.count("t599"); n == 0 {
+			t.Fatal("an urgent target was not probed at once")
+		}
+		f.after(29 * time.Second)
+		f.locked(func() { clear(f.attempts) })
+		f.after(time.Minute)
+		perSecond := map[int64]int{}
+		f.locked(func() {
+			for host, times := range f.attempts {
+				if perSecond[times[0].Unix()]++; len(times) != 2 || times[1].Sub(times[0]) != 30*time.Second {
+					t.Fatalf("%s was probed at %v", host, times)
+				}
+			}
+		})
+		for _, n := range perSecond {
+			if n > 60 {
+				t.Errorf("%d attempts in one second, want about 20", n)
+			}
+		}
+	})
+}
+
+func TestTriggerAndRetriesDecideWithinSeconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, MaxInFlight)
+		f.assignAll(assignment("t", 1, 1, false))
+		f.settle()
+		f.locked(func() { f.outcome = spec.OutcomeFailure })
+		f.trigger(1)
+		f.want(50*time.Millisecond, "1:Pass:failure")
+		f.want(4*time.Second, "1:Pass:failure 1:Fail:failure")
+		f.want(20*time.Second, "") // the vote is decided, so the retries have ended
+	})
+}
+
+func TestProbingContinuesWithoutACoordinatorAndVotesAreResent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, MaxInFlight)
+		f.assignAll(assignment("t", 1, 1, false), assignment("gone", 1, 2, false))
+		f.settle()
+		f.out <- nil
+		f.locked(func() { f.outcome = spec.OutcomeFailure })
+		f.want(time.Minute, "") // the next stream is open, but has assigned nothing
+		f.locked(func() { f.outcome = spec.OutcomeErrored })
+		f.settle()
+		f.assignAll(assignment("t", 1, 7, true))
+		f.want(time.Second, "7:Fail:failure* 7:Fail:errored*")
+		before := f.count("gone0")
+		if f.after(time.Minute); f.count("gone0") != before {
+			t.Error("a check that the full update does not list is still probed")
+		}
+	})
+}
+
+func TestFullUpdateInChunksKeepsTheVotesOfLaterChunks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, MaxInFlight)
+		f.assignAll(assignment("t", 1, 1, false))
+		f.settle()
+		f.assign(&agentv1.CheckAssignments{Full: true, More: true})
+		f.assignAll(assignment("t", 1, 2, false))
+		f.want(time.Second, "2:Pass:success*")
+	})
+}
+
+func TestChangedSettingsDiscardTheVote(t *testing.T) {
+	for name, change := range map[string]func(*agentv1.CheckAssignment){
+		"probe":  func(pb *agentv1.CheckAssignment) { pb.Probe.FailureThreshold = 5 },
+		"secret": func(pb *agentv1.CheckAssignment) { pb.Secrets = map[string][]byte{"a/b": {1}} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := start(t, MaxInFlight)
+				f.assignAll(assignment("t", 1, 1, false))
+				f.settle()
+				f.locked(func() { f.outcome = spec.OutcomeFailure })
+				changed := assignment("t", 1, 2, true)
+				change(changed)
+				f.assign(&agentv1.CheckAssignments{Checks: []*agentv1.CheckAssignment{changed}})
+				f.want(time.Second, "2:Missing:failure")
+			})
+		})
+	}
+}
+
+func TestRemovedTargetsAreNeitherProbedNorReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, MaxInFlight)
+		f.takes = time.Second
+		f.assignAll(assignment("t", 2, 1, true), assignment("u", 1, 3, true))
+		f.after(100 * time.Millisecond) // all attempts are running
+		f.assign(&agentv1.CheckAssignments{Checks: []*agentv1.CheckAssignment{assignment("t", 1, 1, true)}, Removed: []string{"u"}})
+		if got := f.after(2 * time.Minute); strings.Contains(got, "2:") || strings.Contains(got, "3:") || f.count("t1")+f.count("u0") != 2 {
+			t.Errorf("reports %q, attempts %v", got, f.attempts)
+		}
+		f.voter.Clear()
+		f.after(time.Second)
+		f.want(2*time.Minute, "")
+	})
+}
+
+func TestAttemptsBeyondTheLimitWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, 10)
+		f.takes = 5 * time.Second
+		f.assignAll(assignment("t", 40, 1, true))
+		f.after(time.Minute)
+		f.locked(func() {
+			if f.most != 10 || len(f.attempts) != 40 {
+				t.Errorf("%d attempts at a time, want 10; %d of 40 targets were probed", f.most, len(f.attempts))
+			}
+		})
+	})
+}
+
+func TestTrialMakesOneAttemptAndKeepsNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, MaxInFlight)
+		unreadable := assignment("u", 1, 9, false)
+		unreadable.Probe.IpFamily = 99
+		for _, pb := range []*agentv1.CheckAssignment{assignment("t", 1, 5, false), unreadable} {
+			f.out <- &agentv1.VoteResponse{Message: &agentv1.VoteResponse_Trial{Trial: &agentv1.Trial{Check: pb}}}
+		}
+		f.want(2*time.Minute, "")
+		f.locked(func() {
+			slices.SortFunc(f.trials, func(a, b spec.VoteReport) int { return int(a.Handle) - int(b.Handle) })
+			if len(f.trials) != 2 || f.trials[0].Attempt.Outcome != spec.OutcomeSuccess || len(f.attempts["t0"]) != 1 ||
+				!strings.Contains(f.trials[1].Attempt.Message, "upgrade the agent") {
+				t.Errorf("trials %+v, attempts %v", f.trials, f.attempts)
+			}
+		})
+	})
+}

@@ -1,0 +1,154 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"google.golang.org/grpc/metadata"
+
+	voter "github.com/musterhq/muster/agent/checks"
+	"github.com/musterhq/muster/agent/checks/handler"
+	api "github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// checkShell returns a shell for a real API with three real outposts, and a web server whose status the test sets.
+func checkShell(t *testing.T) (s *shell, url string, status *atomic.Int32) {
+	s, status = realShell(t), &atomic.Int32{}
+	status.Store(http.StatusOK)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }))
+	handlers, _ := handler.New(handler.Config{Allow: []string{"127.0.0.1"}})
+	conn, err := api.FromConfig(s.env["MUSTER_CONFIG"], "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var running, accepted sync.WaitGroup
+	t.Cleanup(func() { running.Wait(); conn.Close(); server.Close() })
+	for _, node := range []string{"n1", "n2", "n3"} {
+		v := voter.New(voter.Config{MaxInFlight: 10, Log: slog.New(slog.DiscardHandler),
+			Compile: func(name spec.CheckHandler, p *spec.CheckProbe, secrets map[string][]byte) voter.AttemptFunc {
+				return handlers.Compile(name, p, secrets).Attempt
+			}})
+		accepted.Add(1)
+		running.Go(func() { v.Run(t.Context()) })
+		running.Go(func() {
+			info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}}
+			v.Vote(metadata.AppendToOutgoingContext(t.Context(), "node", node), conn, info, accepted.Done)
+		})
+	}
+	accepted.Wait()
+	return s, server.URL + "/", status
+}
+
+func outpostOf(ctx context.Context) string { return metadata.ValueFromIncomingContext(ctx, "node")[0] }
+
+// shows fails unless a command's output matches the pattern.
+func (s *shell) shows(command, pattern string) {
+	s.t.Helper()
+	if a := s.run(strings.Fields(command)...); !regexp.MustCompile(pattern).MatchString(fmt.Sprint(a.stdout, a.stderr, "exit ", a.status)) {
+		s.t.Errorf("muster %s: got %+v, want %s", command, a, pattern)
+	}
+}
+
+func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
+	t.Parallel()
+	s, url, status := checkShell(t)
+	s.shows("create check shop "+url+" --period 1s", `^check/shop created: Up from 3 of 3 nodes in [\d.]+m?s\nexit 0`)
+	s.shows("create check shop "+url, `(?s)already exists.*exit 1`)
+	s.shows("get checks", `NAME +STATUS +TARGETS +VOTES +SINCE +TIME +30 DAYS +REASON\nshop +Up +1/1 +3/3 +\d+s +[\d.]+m?s +100%`)
+	s.shows("get nodes", `n1 +\w+,Outpost`)
+	s.shows("delete node n1", "has a connected agent")
+	targets, _, stopWatch := s.background("get", "targets", "-w")
+	attempts, _, stopTail := s.background("probe", "tail", "check/shop")
+	defer stopWatch()
+	defer stopTail()
+	eventually(t, targets, `shop +Up +http`)
+	eventually(t, attempts, `n\d +success .* status 200`)
+
+	status.Store(http.StatusServiceUnavailable)
+	s.ok("wait", "--for=jsonpath={.status.verdict}=Down", "check/shop")
+	eventually(t, targets, `shop +Down +http\S+ +0/3 .* Status: got 503, want 2xx`)
+	s.shows("why check/shop", `is Down: 3 of 3 nodes fail: got 503, want 2xx \(since [\d: -]+, \d+s ago\)\n\n`+
+		`[\d: -]+ +n1 +fails: Status: got 503, want 2xx, from 127.0.0.1 \(`)
+	s.shows("why check/shop -o json", `"statusCode": 503`)
+	s.shows("probe history check/shop", `(?s)success.*failure`)
+	s.shows("probe history check/shop --limit 1 -o json", `^\{.*"node":"n\d".*\}\nexit 0`)
+	s.shows("pause check/shop --for 2h", `^check/shop paused until 2`)
+	s.shows("get checks", `Down .* Paused for 1\d\dm\. Status: got 503`)
+	s.shows("resume check/shop", `^check/shop resumed`)
+
+	status.Store(http.StatusOK)
+	s.ok("wait", "--for=jsonpath={.status.verdict}=Up", "check/shop")
+	s.shows("why check/shop", `(?s)is Up: .*The last outage began at`)
+	s.shows("probe history check/shop --changes", `(?s)Up .*Down .*Down,Paused .*Down .*Up `)
+	s.shows("describe check shop", `URLs: +http://`)
+	s.ok("delete", "check", "shop")
+	for _, command := range []string{"why", "probe history", "probe tail", "resume", "pause --for 1h"} {
+		s.shows(command+" check/shop", `(?s)"?shop"? not found.*exit 1`)
+	}
+}
+
+func TestTryStoresNothingAndFailsUnlessAllNodesPass(t *testing.T) {
+	t.Parallel()
+	s, url, status := checkShell(t)
+	s.shows("create check shop --try "+url, `(?s)n1 +success.*n2 +success.*n3 +success.*exit 0`)
+	status.Store(http.StatusNotFound)
+	s.shows("create check shop --try "+url, `(?s)failure .*got 404.*exit 1`)
+	s.shows("create check shop --try http://127.0.0.2/", `(?s)errored .*--check-allow 127.0.0.2.*exit 1`)
+	s.shows("create check shop --try icmp://127.0.0.1", `(?s)no node can probe.*exit 1`)
+	s.shows("create check shop example.test", `(?s)spec.targets\[0\].*must be a valid URL.*exit 1`)
+	s.shows("create check shop --period 1500ms "+url, `(?s)spec.periodSeconds.*whole number.*exit 1`)
+	s.shows("get checks -o name", `^(No .*\n)?exit 0`)
+	s.shows("create check ping icmp://127.0.0.1", `(?s)created: Unknown \(NoNodes: .*ping_group_range.*exit 0`)
+	s.shows("create -f web.yaml", `(?s)muster apply -f.*exit 2`)
+}
+
+func TestApplyChecksTheObjectsThatACheckNames(t *testing.T) {
+	s := realShell(t)
+	check := func(name, more string) result {
+		return s.runWith(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: `+name+`}, spec: {targets: ["https://a/"], `+more+`}}`,
+			"apply", "-f", "-")
+	}
+	service := `{apiVersion: v1, kind: Service, metadata: {name: db, annotations: {muster.dev/check: a}}, spec: {clusterIP: None}}`
+	for _, tc := range []struct {
+		got    result
+		status int
+		want   string
+	}{
+		{s.runWith(service, "apply", "-f", "-"), 0, "the check a does not exist"},
+		{check("a", "dependsOn: a"), 1, "cycle"},
+		{check("a", "dependsOn: b"), 0, "the check b does not exist"},
+		{check("b", "dependsOn: c, tlsConfig: {secretName: s}"), 0, "the Secret s does not exist"},
+		{check("c", "dependsOn: a"), 1, "spec.dependsOn: Invalid value: \"a\": checks must not depend on each other in a cycle"},
+		{s.runWith(service, "apply", "-f", "-"), 0, "only targets with an IPv4 address"},
+		{s.runWith(strings.Replace(service, "None", "None, selector: {a: b}", 1), "apply", "-f", "-"), 1, "neither a selector"},
+	} {
+		if tc.got.status != tc.status || !strings.Contains(tc.got.stderr, tc.want) {
+			t.Errorf("got %+v, want %d and %q", tc.got, tc.status, tc.want)
+		}
+	}
+}
+
+func TestTargetsOfAllChecksArePagedInOrder(t *testing.T) {
+	s := realShell(t)
+	var want []string
+	for _, name := range []string{"a", "a-b", "a.b", "b"} {
+		args := []string{"create", "check", name}
+		for i := range 400 {
+			args, want = append(args, fmt.Sprintf("tcp://%03d.test:1", i)), append(want, fmt.Sprintf("%s/tcp://%03d.test:1", name, i))
+		}
+		s.ok(args...)
+	}
+	if got := s.ok("get", "targets", "-o", `jsonpath={range .items[*]}{.check}/{.target} {end}`); got != strings.Join(want, " ")+" " {
+		t.Errorf("got %d targets: %.200s", len(strings.Fields(got)), got)
+	}
+	s.shows("why check/b", `lists the other 390 targets`)
+}

@@ -1,0 +1,442 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http/httptest"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/memory"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// fixture is a coordinator's Checks on a store in memory, with scripted agents. It needs a synctest bubble.
+type fixture struct {
+	*Checks
+	t      *testing.T
+	store  *memory.Store
+	cache  *store.Cache
+	alive  string
+	conn   *grpc.ClientConn
+	stop   func()
+	agents map[string]*agent
+
+	mu      sync.Mutex
+	failing bool
+	revoked string
+	changed map[spec.ObjectName]bool
+}
+
+// agent reports each of its targets every second, without thresholds.
+type agent struct {
+	disconnect func()
+	// fixture.mu guards these fields.
+	checks map[string]*agentv1.CheckAssignment
+	err    error
+}
+
+var shop = spec.ObjectName{Namespace: "default", Name: "shop"}
+
+const shopURL = `http://10.0.0.1/?q="a\b"`
+
+func start(t *testing.T, nodes ...string) *fixture {
+	f := &fixture{t: t, store: memory.New(), agents: map[string]*agent{}, changed: map[spec.ObjectName]bool{}}
+	f.cache = store.NewCache(f.store, slog.New(slog.DiscardHandler))
+	var wg sync.WaitGroup
+	wg.Go(func() { f.cache.Run(t.Context()) })
+	<-f.cache.Ready()
+	t.Cleanup(func() { f.stop(); f.store.Close(); wg.Wait() })
+	f.startCoordinator()
+	for _, name := range nodes {
+		f.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}})
+		f.connect(name, nil)
+	}
+	return f
+}
+
+func (f *fixture) startCoordinator() {
+	f.Checks = New(Deps{
+		Store: f.store, Cache: f.cache, AliveFile: f.alive, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
+		Register: func(_ context.Context, node string, info *spec.NodeInfo) error {
+			f.put(store.Key{Family: store.NodeInfo, Name: node}, info)
+			return nil
+		},
+		Changed: func(checks map[spec.ObjectName]bool) { f.locked(func() { f.changed = checks }) },
+	})
+	server, l := grpc.NewServer(), bufconn.Listen(1<<20)
+	agentv1.RegisterVoterServiceServer(server, f.Checks)
+	conn, _ := grpc.NewClient("passthrough:///", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() { server.Serve(l) })
+	wg.Go(func() { f.Run(ctx) })
+	f.conn, f.stop = conn, func() { cancel(); conn.Close(); server.Stop(); wg.Wait() }
+}
+
+func (f *fixture) caller(ctx context.Context) (p identity.Principal, err error) {
+	p = identity.Principal{Name: metadata.ValueFromIncomingContext(ctx, "node")[0], Role: identity.RoleNode}
+	if strings.HasPrefix(p.Name, "outpost") {
+		p.Role = identity.RoleOutpost
+	}
+	f.locked(func() {
+		if f.revoked == p.Name {
+			err = errors.New("revoked")
+		}
+	})
+	return p, err
+}
+
+func (f *fixture) locked(do func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	do()
+}
+
+func (f *fixture) connect(name string, outpost *spec.NodeInfo) *agent {
+	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(f.t.Context(), "node", name))
+	a := &agent{disconnect: cancel, checks: map[string]*agentv1.CheckAssignment{}}
+	stream, err := agentv1.NewVoterServiceClient(f.conn).Vote(ctx)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	if outpost != nil {
+		stream.Send(&agentv1.VoteRequest{Outpost: wire.NodeInfoToProto(outpost)})
+	}
+	var trials []*agentv1.AssignedTarget
+	go func() {
+		defer cancel()
+		for m, err := stream.Recv(); ; m, err = stream.Recv() {
+			f.locked(func() {
+				a.err, trials = err, append(trials, m.GetTrial().GetCheck().GetTargets()...)
+				for _, uid := range m.GetAssignments().GetRemoved() {
+					delete(a.checks, uid)
+				}
+				for _, c := range m.GetAssignments().GetChecks() {
+					a.checks[c.GetUid()] = c
+				}
+			})
+			if err != nil {
+				return
+			}
+		}
+	}()
+	go func() {
+		for wake.Sleep(ctx, time.Second) {
+			var reports, tried []spec.VoteReport
+			f.locked(func() {
+				for _, c := range a.checks {
+					reports = append(reports, f.reports(c.GetTargets())...)
+				}
+				tried, trials = f.reports(trials), nil
+			})
+			stream.Send(wire.VoteRequestToProto(reports, tried, time.Now()))
+		}
+	}()
+	f.agents[name] = a
+	return a
+}
+
+func (f *fixture) reports(targets []*agentv1.AssignedTarget) (all []spec.VoteReport) {
+	for _, g := range targets {
+		a := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Duration: time.Second / 4, StatusCode: 200, HTTPVersion: 1.1}
+		if f.failing {
+			a.Outcome, a.Reason, a.Message = spec.OutcomeFailure, spec.CheckRefused, strings.Repeat("x", spec.MaxCheckMessage)
+		}
+		all = append(all, spec.VoteReport{Handle: g.GetHandle(), Vote: a.Outcome.Vote(), Since: a.Time, Attempt: a})
+	}
+	return all
+}
+
+func (f *fixture) put(key store.Key, value store.Value) {
+	revision, err := f.store.Commit(context.Background(), store.Txn{Then: []store.Write{{Key: key, Value: value}}})
+	if err := errors.Join(err, f.cache.Wait(context.Background(), revision)); err != nil {
+		f.t.Error(err)
+	}
+}
+
+func newCheck(change ...func(*spec.Check)) *spec.Check {
+	c := &spec.Check{Meta: spec.Meta{Name: shop.Name, UID: "uid"}, Spec: spec.CheckSpec{Targets: []string{shopURL}}}
+	for _, f := range change {
+		f(c)
+	}
+	spec.DefaultCheck(c)
+	return c
+}
+
+var shopKey = store.Key{Family: store.Checks, Namespace: shop.Namespace, Name: shop.Name}
+
+func (f *fixture) apply(change ...func(*spec.Check)) {
+	f.put(shopKey, newCheck(change...))
+	f.sleep(3 * time.Second)
+}
+
+func (f *fixture) sleep(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+func (f *fixture) fail(failing bool) {
+	f.locked(func() { f.failing = failing })
+	f.sleep(3 * time.Second)
+}
+
+func (f *fixture) stored() *spec.TargetRecord {
+	r, _, _ := store.Get[*spec.TargetRecord](f.cache.View(), recordKey(verdict.TargetID{Check: shop, URL: shopURL}))
+	return r
+}
+
+// want fails unless the verdict in memory and the stored one are as given.
+func (f *fixture) want(want spec.CheckVerdict) *spec.CheckTarget {
+	f.t.Helper()
+	g, stored := f.Targets(shop)[0], f.stored()
+	if g.Verdict != want || stored == nil || stored.Transitions[len(stored.Transitions)-1].Verdict != want {
+		f.t.Fatalf("got %+v, stored %+v; want %s", g, stored, want)
+	}
+	return g
+}
+
+func TestOnlyChangesOfVerdictsAreStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2", "n3")
+		f.apply()
+		f.want(spec.CheckUp)
+		before := f.cache.View().Revision()
+		if f.sleep(10 * time.Minute); f.cache.View().Revision() != before {
+			t.Error("a steady check has written to the store")
+		}
+		f.locked(func() { f.changed = nil })
+		f.fail(true)
+		if f.want(spec.CheckDown); !f.changed[shop] || f.Serving(shop)[netip.MustParseAddr("10.0.0.1")] {
+			t.Errorf("changed %v, serving %v", f.changed, f.Serving(shop))
+		}
+		f.put(shopKey, nil)
+		if f.sleep(time.Second); f.stored() != nil || len(f.agents["n1"].checks) != 0 {
+			t.Errorf("after the deletion: record %v, assignments %v", f.stored(), f.agents["n1"].checks)
+		}
+	})
+}
+
+func TestFlappingTargetIsWrittenOncePerMinuteAndStaysSmall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, strings.Fields("a b c d e f g h i")...)
+		f.apply(func(c *spec.Check) { c.Spec.From.Nodes = 9 })
+		before := f.cache.View().Revision()
+		for i := range 60 { // three minutes
+			f.fail(i%2 == 0)
+		}
+		if writes := f.cache.View().Revision() - before; writes > 10 || !f.Targets(shop)[0].Flapping {
+			t.Errorf("%d writes for 60 transitions", writes)
+		}
+		f.sleep(flapPause)
+		if f.want(spec.CheckUp); wire.TargetRecordSize(f.stored()) > maxRecordBytes {
+			t.Errorf("the record has %d bytes", wire.TargetRecordSize(f.stored()))
+		}
+	})
+}
+
+func TestRestartKeepsTheVerdictAndRecordsALongStop(t *testing.T) {
+	alive := filepath.Join(t.TempDir(), "alive")
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2", "n3")
+		f.apply()
+		f.fail(true)
+		since := f.want(spec.CheckDown).Since
+		f.stop()
+		if err := errors.Join(os.WriteFile(alive, nil, 0o600), os.Chtimes(alive, time.Now(), time.Now())); err != nil {
+			t.Fatal(err)
+		}
+		orphan := recordKey(verdict.TargetID{Check: shop, URL: "http://removed/"})
+		f.put(orphan, &spec.TargetRecord{Target: "http://removed/"})
+		f.sleep(5 * time.Minute)
+		f.alive = alive
+		f.startCoordinator()
+		f.sleep(2 * time.Second)
+		for _, name := range []string{"n1", "n2", "n3"} {
+			f.connect(name, nil)
+		}
+		f.sleep(2 * time.Minute)
+		var day spec.CheckDay
+		f.Do(func(t *verdict.Table, now time.Time) {
+			day = t.History(verdict.TargetID{Check: shop, URL: shopURL}, now).Days[0]
+		})
+		if g := f.want(spec.CheckDown); !g.Since.Equal(since) || day.NotMeasured < 5*time.Minute || day.Down > 3*time.Minute {
+			t.Errorf("Down since %v, want %v; day %+v", g.Since, since, day)
+		}
+		if v := f.cache.View(); v.Lookup(orphan) != nil || v.Lookup(gapsKey) == nil {
+			t.Errorf("the record of a removed target: %v; the gaps: %v", v.Lookup(orphan), v.Lookup(gapsKey))
+		}
+	})
+}
+
+func TestNodesGetOnlyTheSecretValuesThatTheirCheckNames(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1")
+		outpost := f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}})
+		setSecret := func(namespace, token string) {
+			f.put(store.Key{Family: store.Secrets, Namespace: namespace, Name: "api"},
+				&spec.Secret{Data: map[string][]byte{"token": []byte(token), "other": []byte("unused")}})
+			f.sleep(time.Second)
+		}
+		header := func(c *spec.Check) {
+			c.Spec.Probe.HTTP = &spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "A", Secret: &spec.SecretKeyRef{Name: "api", Key: "token"}}}}
+		}
+		setSecret("elsewhere", "foreign")
+		f.apply(header)
+		for _, step := range []struct{ token, want string }{{"", "map[]"}, {"one", "map[api/token:one]"}, {"two", "map[api/token:two]"}} {
+			if step.token != "" {
+				setSecret("default", step.token)
+			}
+			if got := fmt.Sprintf("%s", f.agents["n1"].checks["uid"].GetSecrets()); got != step.want || len(outpost.checks) != 0 {
+				t.Errorf("the node got %s, want %s; the outpost got %v", got, step.want, outpost.checks)
+			}
+		}
+		if f.apply(header, func(c *spec.Check) { c.Spec.From.SecretsOnOutposts = true }); len(outpost.checks["uid"].GetSecrets()) != 1 {
+			t.Errorf("with secretsOnOutposts, the outpost got %v", outpost.checks)
+		}
+	})
+}
+
+func TestStreamAloneDecidesTheStateOfAnOutpost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t)
+		a := f.connect("outpost", &spec.NodeInfo{Labels: map[string]string{"a": "b"}, GossipAddress: "10.0.0.9:1", Network: spec.NetworkHostGW})
+		wantAfter := func(d time.Duration, want spec.Verdict) {
+			t.Helper()
+			f.sleep(d)
+			if s, _, _ := store.Get[*spec.NodeStatus](f.cache.View(), store.Key{Family: store.NodeStatus, Name: "outpost"}); s.Verdict != want {
+				t.Errorf("got %+v, want %s", s, want)
+			}
+		}
+		wantAfter(time.Second, spec.VerdictReady)
+		info, _, _ := store.Get[*spec.NodeInfo](f.cache.View(), store.Key{Family: store.NodeInfo, Name: "outpost"})
+		if !info.Outpost || info.Labels["a"] != "b" || info.GossipAddress+info.Network != "" || !f.Connected("outpost") {
+			t.Errorf("stored %+v", info)
+		}
+		a.disconnect()
+		wantAfter(outpostGrace/2, spec.VerdictReady)
+		wantAfter(outpostGrace, spec.VerdictUnreachable)
+	})
+}
+
+func TestBadStreamsAreEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2")
+		replaced := f.agents["n1"]
+		f.sleep(time.Second)
+		f.connect("n1", nil)
+		f.locked(func() { f.revoked = "n2" })
+		f.put(store.Key{Family: store.NodeInfo, Name: "n2"}, nil)
+		agents := map[string]*agent{
+			"a newer stream": replaced, "revoked": f.agents["n2"], "required in the first message": f.connect("outpost-1", nil),
+			"metadata.labels": f.connect("outpost-2", &spec.NodeInfo{Labels: map[string]string{"a b": ""}}),
+		}
+		f.sleep(helloTimeout + time.Second)
+		for want, a := range agents {
+			if !strings.Contains(fmt.Sprint(a.err), want) {
+				t.Errorf("got %v, want %q", a.err, want)
+			}
+		}
+		if !f.Connected("n1") {
+			t.Error("the end of the older stream has removed the newer one")
+		}
+	})
+}
+
+func TestTryReportsEachNodeAndStoresNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2")
+		f.sleep(time.Second)
+		f.agents["n2"].disconnect()
+		f.sleep(time.Second)
+		before := f.cache.View().Revision()
+		results, err := f.Try(t.Context(), newCheck())
+		if err != nil || len(results) != 2 || results[0].Attempt.Outcome != spec.OutcomeSuccess ||
+			results[1].Attempt.Message != "node n2 does not respond" || f.cache.View().Revision() != before || len(f.trials) != 0 {
+			t.Errorf("got %+v, %v", results, err)
+		}
+	})
+}
+
+func TestSlowTailDropsAttemptsAndCountsThem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2", "n3")
+		f.apply()
+		err := f.Tail(t.Context(), verdict.TargetID{Check: shop}, func(results []spec.CheckResult, dropped uint64) error {
+			if dropped > 0 && len(results) == maxTail {
+				return io.EOF
+			}
+			time.Sleep(maxTail * time.Second)
+			return nil
+		})
+		if !errors.Is(err, io.EOF) || len(f.tails) != 0 {
+			t.Errorf("got %v, with %d tails left", err, len(f.tails))
+		}
+	})
+}
+
+func TestMetricsHaveBlackboxExportersNamesAndFollowTheVerdict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2", "n3")
+		want := func(values map[string]string) {
+			t.Helper()
+			w := httptest.NewRecorder()
+			f.ServeHTTP(w, httptest.NewRequest("GET", "/metrics/checks", nil))
+			parser := expfmt.NewTextParser(model.LegacyValidation)
+			families, err := parser.TextToMetricFamilies(w.Body)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for name, want := range values {
+				var got []float64
+				for _, m := range families[name].GetMetric() {
+					if got = append(got, m.GetGauge().GetValue()); m.GetLabel()[1].GetValue() != shopURL {
+						t.Errorf("%s has the labels %v", name, m.GetLabel())
+					}
+				}
+				if fmt.Sprint(got) != want {
+					t.Errorf("%s: got %v, want %s", name, got, want)
+				}
+			}
+		}
+		f.apply()
+		want(map[string]string{
+			"probe_success": "[1]", "probe_duration_seconds": "[0.25]", "probe_http_status_code": "[200]", "probe_http_version": "[1.1]",
+			"probe_http_duration_seconds": "[0 0 0 0 0]", "probe_icmp_duration_seconds": "[]", "probe_ssl_earliest_cert_expiry": "[]",
+			"muster_check_vote": "[1 1 1]",
+		})
+		f.fail(true)
+		want(map[string]string{"probe_success": "[0]", "muster_check_vote": "[0 0 0]"})
+		f.apply(func(c *spec.Check) {
+			c.Annotations = map[string]string{spec.AnnotationPauseUntil: "2100-01-01T00:00:00Z"}
+		})
+		want(map[string]string{"probe_success": "[]", "muster_check_paused": "[1]"})
+		f.apply(func(c *spec.Check) { c.Spec.From.NodeSelector = map[string]string{"no": "node"} })
+		f.sleep(2 * verdict.Grace)
+		want(map[string]string{"probe_success": "[]", "muster_check_paused": "[0]", "muster_check_verdict": "[1]", "muster_check_vote": "[]"})
+	})
+}

@@ -1,0 +1,118 @@
+package manifest
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func TestInvalidChecksNameTheField(t *testing.T) {
+	const web = `targets: ["http://a/"], `
+	for fields, want := range map[string]string{
+		``:                                                              "spec.targets: Required",
+		`targets: [shop.example.test]`:                                  "spec.targets[0]: Invalid value: must be a valid URL with http://",
+		`targets: ["http://user:hunter2@a/"]`:                           "spec.targets[0]: Invalid value: must not contain a user or password",
+		`targets: ["tcp://a"]`:                                          "spec.targets[0]: Invalid value: must have a port",
+		`targets: ["tcp://a:65536"]`:                                    "spec.targets[0]: Invalid value: must have a port",
+		`targets: ["icmp://a:1"]`:                                       "spec.targets[0]: Invalid value: must not have a port",
+		`targets: ["tls://a:1/path"]`:                                   "spec.targets[0]: Invalid value: must not have a path",
+		`targets: ["http:///"]`:                                         "spec.targets[0]: Invalid value: its host must be",
+		`targets: ["exec://-H"]`:                                        "spec.targets[0]: Invalid value: its host must be",
+		`targets: ["http://bücher.test/"]`:                              "Punycode",
+		`targets: ["http://a/?q=a b"]`:                                  "spec.targets[0]: Invalid value: must not contain spaces",
+		`targets: ["http://a/", "http://a/"]`:                           "spec.targets[1]: Duplicate",
+		`targets: ["http://a/", "icmp://a"]`:                            `spec.targets[1]: Invalid value: "icmp://a": must use the handler http`,
+		`targets: ["dns://a"]`:                                          "spec.dns: Required",
+		`targets: ["exec://a"]`:                                         "spec.exec: Required",
+		`targets: ["icmp://a"], tlsConfig: {}`:                          "spec.tlsConfig: Forbidden",
+		`targets: ["dns://a"], dns: {queryName: b, queryType: AAA}`:     "spec.dns.queryType: Unsupported",
+		`targets: ["dns://a"], dns: {queryName: b, validRcodes: [OK]}`:  "spec.dns.validRcodes[0]: Unsupported",
+		`targets: ["exec://a"], exec: {command: [../sh]}`:               "spec.exec.command[0]: Invalid",
+		`targets: ["tcp://a:1"], tcp: {queryResponse: [{}]}`:            "spec.tcp.queryResponse[0]: Required",
+		`targets: ["tcp://a:1"], tcp: {queryResponse: [{expect: "("}]}`: "spec.tcp.queryResponse[0].expect: Invalid",
+		web + `tcp: {}`:                                                 "spec.tcp: Forbidden",
+		web + `period: 5`:                                               "spec.period: Invalid value: unknown field; did you mean periodSeconds?",
+		web + `periodSeconds: -1`:                                       "spec.periodSeconds: Invalid",
+		web + `periodSeconds: 86401`:                                    "spec.periodSeconds: Invalid",
+		web + `periodSeconds: 2, timeoutSeconds: 3`:                     "spec.timeoutSeconds: Invalid",
+		web + `periodSeconds: 99, timeoutSeconds: 61`:                   "spec.timeoutSeconds: Invalid",
+		web + `warnAfter: 5s`:                                           "spec.warnAfter: Invalid",
+		web + `warnAfter: soon`:                                         "spec.warnAfter: Invalid",
+		web + `alertAfterSeconds: -1`:                                   "spec.alertAfterSeconds: Invalid",
+		web + `ipFamily: ipv4`:                                          "spec.ipFamily: Unsupported",
+		web + `from: {nodes: 10}`:                                       "spec.from.nodes: Invalid",
+		web + `from: {quorum: 4}`:                                       "spec.from.quorum: Invalid",
+		web + `dependsOn: Uplink`:                                       "spec.dependsOn: Invalid",
+		web + `http: {method: get}`:                                     "spec.http.method: Unsupported",
+		web + `http: {validStatusCodes: [200, 20]}`:                     "spec.http.validStatusCodes[1]: Invalid",
+		web + `http: {method: HEAD, json: [{path: .a}]}`:                "spec.http.method: Invalid",
+		web + `http: {failIfBodyMatchesRegexp: ["a(?=b)"]}`:             "spec.http.failIfBodyMatchesRegexp[0]: Invalid",
+		web + `http: {json: [{path: "..a"}]}`:                           "spec.http.json[0].path: Invalid",
+		web + `http: {json: [{path: ".a[0"}]}`:                          "spec.http.json[0].path: Invalid",
+		web + `http: {json: [{path: .a, equals: [1]}]}`:                 "spec.http.json[0].equals: Invalid",
+		web + `http: {httpHeaders: [{name: A, value: "1\nB: 2"}]}`:      "spec.http.httpHeaders[0].value: Invalid",
+		web + `http: {httpHeaders: [{name: Content-Length}]}`:           "spec.http.httpHeaders[0].name: Forbidden",
+		web + `http: {httpHeaders: [{name: A, valueFrom: {}}]}`:         "spec.http.httpHeaders[0].valueFrom.secretKeyRef.name: Required",
+		web + `http: {body: ` + strings.Repeat("x", 64<<10+1) + `}`:     "spec.http.body: Too long",
+		`targets: [` + strings.Repeat(`"http://a/",`, 1001) + `]`:       "spec.targets: Too many",
+	} {
+		objects, err := Decode([]byte("{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {"+fields+"}}"), "f", Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := objects[0].Errors; !objects[0].Failed() || !strings.Contains(got[0].String(), want) || strings.Contains(fmt.Sprint(got), "hunter2") {
+			t.Errorf("%.80s: got %.300v, want %q", fields, got, want)
+		}
+	}
+}
+
+func TestJSONAssertionsNeedNoQuotesAndZeroIsNotTheDefault(t *testing.T) {
+	objects, _ := Decode([]byte(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {targets: ["http://[::1]/"],
+  alertAfterSeconds: 0, certificateWarningDays: 0, http: {json: [{path: a, equals: 14}, {path: b, equals: false}, {path: c, equals: ""}]}}}`),
+		"f", Options{})
+	c, ok := objects[0].Value.(*spec.Check)
+	if !ok {
+		t.Fatal(objects[0].Errors)
+	}
+	spec.DefaultCheck(c)
+	values := c.Spec.Probe.HTTP.JSON
+	got := fmt.Sprintf("%v %d %q", *c.Spec.AlertAfter, *c.Spec.Probe.CertificateWarningDays, []string{*values[0].Equals, *values[1].Equals, *values[2].Equals})
+	if want := `0s 0 ["14" "false" ""]`; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestRiskyChecksGetAWarning(t *testing.T) {
+	for want, s := range map[string]spec.CheckSpec{
+		"MariaDB": {Targets: []string{"tcp://db:3306"}},
+		"viewers": {Targets: []string{"http://a/"}, Probe: spec.CheckProbe{HTTP: &spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "Authorization", Value: "x"}}}}},
+	} {
+		warnings, errs := spec.SplitWarnings(CheckForm.Check(&spec.Check{Meta: spec.Meta{Name: "a"}, Spec: s}, AnyHost))
+		if len(errs) > 0 || !strings.Contains(fmt.Sprint(warnings), want) {
+			t.Errorf("got %q and %v, want a warning about %s", warnings, errs, want)
+		}
+	}
+}
+
+func TestManifestsInTheDocumentationOfChecksAreValid(t *testing.T) {
+	text, err := os.ReadFile("../../docs/checks.md")
+	blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllSubmatch(text, -1)
+	if len(blocks) < 2 {
+		t.Fatalf("%d examples: %v", len(blocks), err)
+	}
+	for _, block := range blocks {
+		objects, err := Decode(block[1], "checks.md", Options{})
+		for _, o := range objects {
+			if o.Value == nil || len(o.Errors) > 0 {
+				t.Errorf("%s: %v", o.Name, o.Errors)
+			}
+		}
+		if err != nil {
+			t.Error(err)
+		}
+	}
+}
