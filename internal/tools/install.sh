@@ -2,7 +2,7 @@
 # Installs the missing system dependencies of the tests: a C compiler for the race detector, git for
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
 # mkfs.ext4 for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
-# Prometheus for the alert rules,
+# Prometheus for the alert rules, blackbox_exporter to compare verdicts,
 # Chromium to open load tests' reports, and grpcurl, Python and protoc for the examples of the API.
 set -eu
 packages=
@@ -19,6 +19,7 @@ need redis-server redis-server
 need node nodejs
 need chromium "chromium fonts-dejavu-core"
 need prometheus prometheus
+need prometheus-blackbox-exporter prometheus-blackbox-exporter
 need protoc protobuf-compiler
 need grpc_python_plugin protobuf-compiler-grpc
 [ -e /usr/include/google/protobuf/timestamp.proto ] || packages="$packages libprotobuf-dev"
@@ -45,5 +46,5 @@ fi
 apt-get install -q -y --no-install-recommends $packages
 # Keep the newly installed servers from starting at the next boot.
 for package in $packages; do
-	case $package in prometheus | redis-server) systemctl disable "$package" ;; esac
+	case $package in prometheus* | redis-server) systemctl disable "$package" ;; esac
 done

@@ -1,0 +1,31 @@
+package client
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/convert"
+)
+
+func convertCommand(env cli.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "convert (--from gatus FILE | --from blackbox MODULES TARGETS)", Short: "Translate Gatus or blackbox_exporter files to checks",
+		Long: `Print Checks, and Secrets with their credentials. TARGETS is a Prometheus configuration, or Probe objects of its operator.
+If something can't be translated, the command names it on stderr, prints the rest, and exits with status 1.`,
+		Example: "  muster convert --from gatus config.yaml | muster apply -f -\n  muster convert --from blackbox blackbox.yml prometheus.yml",
+	}
+	from := cmd.Flags().String("from", "", "the tool that the files are for: gatus or blackbox")
+	cmd.RunE = func(_ *cobra.Command, files []string) error {
+		if (*from != "gatus" || len(files) != 1) && (*from != "blackbox" || len(files) != 2) {
+			return cli.Usagef("want --from gatus FILE, or --from blackbox MODULES TARGETS")
+		}
+		manifests, problems := convert.Files(*from, files, readFile, env.Getenv)
+		_, err := fmt.Fprint(env.Stdout, manifests)
+		fmt.Fprint(env.Stderr, problems)
+		return cmp.Or(err, reportedIf(problems != ""))
+	}
+	return cmd
+}

@@ -1,0 +1,332 @@
+package convert
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	kyaml "sigs.k8s.io/yaml"
+
+	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// result is a translation, decoded as "muster apply" would.
+type result struct {
+	text, problems string
+	checks         []*spec.Check
+	// secrets has the values of Secrets by "NAME/KEY".
+	secrets map[string][]byte
+}
+
+// translate converts files with the given texts.
+func translate(t *testing.T, tool string, texts ...string) result {
+	t.Helper()
+	names, r := []string{"first.yaml", "second.yaml"}[:len(texts)], result{secrets: map[string][]byte{}}
+	read := func(name string) ([]byte, error) { return []byte(texts[slices.Index(names, name)]), nil }
+	getenv := func(name string) string { return map[string]string{"HOST": "a.test", "TOKEN": "t0ken"}[name] }
+	if r.text, r.problems = Files(tool, names, read, getenv); r.text == "" {
+		return r
+	}
+	objects, err := manifest.Decode([]byte(r.text), "output", manifest.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, o := range objects {
+		switch v := o.Value.(type) {
+		case *spec.Check:
+			r.checks = append(r.checks, v)
+		case *spec.Secret:
+			for key, value := range v.Data {
+				r.secrets[v.Name+"/"+key] = value
+			}
+		}
+		if len(o.Errors) > 0 {
+			t.Fatalf("apply reports %v for:\n%s", o.Errors, r.text)
+		}
+	}
+	return r
+}
+
+// row describes the translation of one endpoint or module.
+type row struct {
+	name, in string
+	// want has the fields that the spec of the only check must have, in YAML. A null means that the field is absent. If want is
+	// empty, there must be no check.
+	want string
+	// problems has a part of each line on stderr.
+	problems []string
+	secrets  map[string]string
+}
+
+func (want row) compare(t *testing.T, got result) {
+	t.Helper()
+	lines := slices.Collect(strings.Lines(got.problems))
+	if !slices.EqualFunc(lines, want.problems, strings.Contains) {
+		t.Errorf("got the problems %q, want %q", lines, want.problems)
+	}
+	if diff := cmp.Diff(fmt.Sprintf("%s", want.secrets), fmt.Sprintf("%s", got.secrets)); diff != "" {
+		t.Errorf("Secrets (-want +got):\n%s", diff)
+	}
+	if len(got.checks) != min(1, len(want.want)) {
+		t.Fatalf("got %d checks:\n%s", len(got.checks), got.text)
+	} else if want.want == "" {
+		return
+	}
+	var wanted, all map[string]any
+	text, _ := json.Marshal(manifest.CheckForm.Encode(got.checks[0])["spec"])
+	json.Unmarshal(text, &all)
+	if err := kyaml.Unmarshal([]byte("{"+want.want+"}"), &wanted); err != nil {
+		t.Fatal(err)
+	}
+	for key, value := range wanted {
+		if diff := cmp.Diff(value, all[key]); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", key, diff)
+		}
+	}
+}
+
+func TestGatusEndpoints(t *testing.T) {
+	const web, ok, up = `url: "https://a.test/", `, `conditions: ["[STATUS] == 200"]`, `conditions: ["[CONNECTED] == true"]`
+	const zone = `url: 192.0.2.53, dns: {query-name: a.test, query-type: MX}, `
+	with := func(conditions string) string { return web + `conditions: ["[STATUS] == 200", ` + conditions + `]` }
+	for _, r := range []row{
+		{name: "defaults", in: web + ok, want: `targets: ["https://a.test/"], periodSeconds: 60, timeoutSeconds: 10, certificateWarningDays: 0,
+			http: {validStatusCodes: [200]}, tlsConfig: null, warnAfter: null`},
+		{name: "muster's defaults are not printed",
+			in:   with(`"[CERTIFICATE_EXPIRATION] > 336h"`) + `, interval: 30s, client: {timeout: 5s}`,
+			want: `periodSeconds: null, timeoutSeconds: null, certificateWarningDays: null, from: null, failureThreshold: null`},
+		{name: "disabled", in: `enabled: false, nonsense: 1`, problems: []string{"first.yaml: the file has no targets"}},
+		{name: "the period makes room for the timeout", in: web + ok + `, interval: 2s`, want: `periodSeconds: 10, timeoutSeconds: 10`},
+		{name: "a long period", in: web + ok + `, interval: 100h`, want: `periodSeconds: 86400`},
+		{name: "a short timeout", in: web + ok + `, client: {timeout: 1500ms}`, want: `timeoutSeconds: 2, warnAfter: 1.5s`},
+		{name: "a long timeout", in: web + ok + `, client: {timeout: 2m}`, want: `timeoutSeconds: 60`, problems: []string{"shortened to 60s"}},
+		{name: "limits become warnings", in: with(`"[RESPONSE_TIME] < 300", "[RESPONSE_TIME] <= 2s", "[CERTIFICATE_EXPIRATION] > 49h"`),
+			want: `warnAfter: 300ms, certificateWarningDays: 3`},
+		{name: "a limit beyond the timeout", in: with(`"[RESPONSE_TIME] < 10000"`), want: `warnAfter: null`},
+		{name: "a range of statuses", in: web + `conditions: ["[STATUS] > 400", "[STATUS] <= 404", "[STATUS] != 402", "[STATUS] < 1000"]`,
+			want: `http: {validStatusCodes: [401, 403, 404]}`},
+		{name: "any and pat for statuses", in: web + `conditions: ["[STATUS] == any(200, 301,429)", "[STATUS] != pat(3*)"]`,
+			want: `http: {validStatusCodes: [200, 429]}`},
+		{name: "no status can pass", in: web + `conditions: ["[STATUS] == 99"]`, problems: []string{"[STATUS] == 99"}},
+		{name: "JSON", in: with(`"[BODY].a[0].b-c == x y", "[BODY][1] == 14", "has([BODY].id) == true"`),
+			want: `http: {validStatusCodes: [200], json: [{path: ".a[0].b-c", equals: x y}, {path: "[1]", equals: "14"}, {path: .id}]}`},
+		{name: "conditions without an equivalent", want: `http: {validStatusCodes: [200]}`,
+			in: with(`"[BODY].a != 1", "[BODY].b == pat(x*)", "[BODY].c == [BODY].d", "[CONNECTED] == false", "[IP] == 192.0.2.1", "bad",
+				"has([BODY].e) == false", "len([BODY].f) > 0"`),
+			problems: []string{"].a != 1", "].b == pat", "].c ==", "[CONNECTED]", "[IP]", "bad", "has(", "len("}},
+		{name: "no condition is left", in: web + `conditions: ["[DOMAIN_EXPIRATION] > 720h"]`,
+			problems: []string{"endpoints[0](e): the condition [DOMAIN_EXPIRATION] > 720h can't be translated"}},
+		{name: "no conditions", in: web + `conditions: []`, problems: []string{"no conditions"}},
+		{name: "a request", in: web + ok + `, method: POST, body: "a$$b", headers: {X-Id: 7}, client: {insecure: true, ignore-redirect: true}`,
+			want: `tlsConfig: {insecureSkipVerify: true},
+				http: {method: POST, body: a$b, httpHeaders: [{name: X-Id, value: "7"}], followRedirects: false, validStatusCodes: [200]}`},
+		{name: "GraphQL", in: web + ok + `, graphql: true, body: '{a(b: "c")}'`, want: `http: {validStatusCodes: [200],
+			body: '{"query":"{a(b: \"c\")}"}', httpHeaders: [{name: Content-Type, value: application/json}]}`},
+		{name: "a placeholder in the body", in: web + ok + `, body: "[RANDOM_STRING_8]"`, want: `dns: null`, problems: []string{"(e).body"}},
+		{name: "variables and a credential", in: ok + `, url: "https://$HOST/", headers: {X-API-Key: "${TOKEN}"}`,
+			secrets: map[string]string{"e-check/X-API-Key": "t0ken"}, want: `targets: ["https://a.test/"],
+				http: {validStatusCodes: [200], httpHeaders: [{name: X-API-Key, valueFrom: {secretKeyRef: {name: e-check, key: X-API-Key}}}]}`},
+		{name: "a password in the URL", in: ok + `, url: "https://me:p%40ss@a.test/x@y"`, want: `targets: ["https://a.test/x@y"]`,
+			secrets: map[string]string{"e-check/Authorization": "Basic bWU6cEBzcw=="}},
+		{name: "a credential in the query", in: ok + `, url: "https://a.test/?password=1"`, want: `dns: null`, problems: []string{"credential"}},
+		{name: "an unset variable", in: web + ok + `, headers: {Cookie: "${JAR}"}`, problems: []string{"set the environment variable JAR"}},
+		{name: "settings without effect", in: web + ok + `, alerts: [{type: slack, url: "${HOOK}"}], ui: {hide-url: true}`, want: `dns: null`},
+		{name: "unknown keys", in: web + ok + `, colour: red, client: {oauth2: &o {a: b}, web: 1}`, want: `dns: null`,
+			problems: []string{"(e).client.oauth2", "(e).client.web", "(e).colour"}},
+		{name: "a wrong type", in: web + ok + `, interval: often`, problems: []string{"(e).interval: the value in line 1"}},
+		{name: "an invalid check", in: with(`"[BODY] == x"`) + `, method: HEAD`, problems: []string{"left out: spec.http.method"}},
+		{name: "TCP", in: up + `, url: "tcp://a.test:5432", client: {insecure: false}`, want: `targets: ["tcp://a.test:5432"], http: null`},
+		{name: "TCP with a body", in: up + `, url: "tcp://a.test:1", body: hi`, want: `tcp: null`, problems: []string{"(e).body"}},
+		{name: "TLS", in: `url: "tls://a.test:993", conditions: ["[CERTIFICATE_EXPIRATION] > 48h"]`, want: `certificateWarningDays: 2, http: null`},
+		{name: "STARTTLS", in: up + `, url: "starttls://a.test:587"`, want: `targets: ["tcp://a.test:587"], tcp: {queryResponse: [
+			{expect: "^220 ", send: "EHLO localhost\r"}, {expect: "^250 ", send: "STARTTLS\r"}, {expect: "^220", starttls: true}]}`},
+		{name: "ICMP", in: up + `, url: "icmp://2001:db8::1", client: {insecure: true}`, want: `targets: ["icmp://[2001:db8::1]"]`},
+		{name: "gRPC", in: `url: "grpc://a.test:1", conditions: ["[BODY].status == SERVING"]`, want: `targets: ["grpc://a.test:1"]`},
+		{name: "gRPC in any state", in: up + `, url: "grpc://a.test:1"`, want: `grpc: null`, problems: []string{"SERVING"}},
+		{name: "DNS", in: zone + `conditions: ["[DNS_RCODE] == NOERROR", "[BODY] == mx.a.test."]`, want: `targets: ["dns://192.0.2.53"],
+			dns: {queryName: a.test, queryType: MX, validRcodes: [NOERROR], failIfNoneMatchesRegexp: ['\tMX\t(\d+ )?mx\.a\.test\.$']}`},
+		{name: "DNS with any response code", in: zone + up,
+			want: `dns: {queryName: a.test, queryType: MX, validRcodes: [NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED]}`},
+		{name: "DNS without a query", in: `url: "dns://a.test", conditions: ["[DNS_RCODE] == NOERROR"]`, problems: []string{"[DNS_RCODE]"}},
+		{name: "another protocol", in: up + `, url: "wss://a.test/"`, problems: []string{"(e): left out: spec.targets[0]"}},
+	} {
+		t.Run(r.name, func(t *testing.T) { r.compare(t, translate(t, "gatus", "endpoints: [{name: e, "+r.in+"}]")) })
+	}
+}
+
+func TestGatusWithoutStatusConditionAcceptsEveryStatus(t *testing.T) {
+	r := translate(t, "gatus", `endpoints: [{url: "http://a.test", conditions: ["[BODY] == pat(404 *)"]}]`)
+	if codes := r.checks[0].Spec.Probe.HTTP.ValidStatusCodes; len(codes) != 400 || codes[0] != 200 || codes[399] != 599 {
+		t.Errorf("got the codes %v, want 200 to 599", codes)
+	}
+	if n := strings.Count(r.text, "\n"); n > 20 {
+		t.Errorf("the manifest has %d lines:\n%s", n, r.text)
+	}
+}
+
+func TestGatusBodyPatterns(t *testing.T) {
+	for right, bodies := range map[string]struct{ pass, fail []string }{
+		`a.b`:                   {[]string{"a.b", " a.b\n"}, []string{"axb", "a.bc", "x\na.b"}},
+		`any(OK, a+b)`:          {[]string{"OK", "a+b"}, []string{"OKAY", "aab", ""}},
+		`pat(*<b>1 (x)</b>*)`:   {[]string{"<b>1 (x)</b>", "/\n<b>1 (x)</b>\n/"}, []string{"<b>1 x</b>"}},
+		`pat(v?.[0-9][^a]*end)`: {[]string{"v1.2b\nend\n"}, []string{"v1x2bend", "v1.2aend", "xv1.2bend", "v1.2bendx"}},
+		`pat(\[\*\]\\\a\.*)`:    {[]string{`[*]\a.x`}, []string{`[x]\a.x`, `[*]\axx`}},
+		`pat(*)`:                {[]string{"", "x"}, nil},
+	} {
+		r := translate(t, "gatus", `endpoints: [{url: "http://a.test", conditions: ['[BODY] == `+right+`', '[BODY] != `+right+`']}]`)
+		h := r.checks[0].Spec.Probe.HTTP
+		if !slices.Equal(h.FailIfBodyMatchesRegexp, h.FailIfBodyNotMatchesRegexp) {
+			t.Errorf("%s: == and != have different patterns: %+v", right, h)
+		}
+		re := regexp.MustCompile(h.FailIfBodyNotMatchesRegexp[0])
+		for _, body := range slices.Concat(bodies.pass, bodies.fail) {
+			if want := slices.Contains(bodies.pass, body); re.MatchString(body) != want {
+				t.Errorf("%s became %s, and for %q that gives %v", right, re, body, !want)
+			}
+		}
+	}
+}
+
+func TestNamesAreValidAndUnique(t *testing.T) {
+	text := "template: &t {url: 'tcp://a.test:1', conditions: ['[CONNECTED] == true']}\nendpoints:\n"
+	for _, name := range []string{"My Shop!", "my-shop-2", "my_shop", "Shop, group: My", "商店", strings.Repeat("long-", 20)} {
+		text += "- {<<: *t, name: " + name + "}\n"
+	}
+	r := translate(t, "gatus", text)
+	want := []string{"my-shop", "my-shop-2", "my-shop-3", "my-shop-4", "check", strings.Repeat("long-", 9) + "long"}
+	if diff := cmp.Diff(want, names(r)); diff != "" || r.problems != "" {
+		t.Errorf("(-want +got):\n%s%s", diff, r.problems)
+	}
+}
+
+func names(r result) (names []string) {
+	for _, c := range r.checks {
+		names = append(names, c.Name)
+	}
+	return names
+}
+
+// probeJob returns a Prometheus configuration that probes the targets with the module m.
+func probeJob(targets string) string {
+	return `scrape_configs: [{job_name: j, metrics_path: /probe, params: {module: [m]}, static_configs: [{targets: [` + targets + `]}]}]`
+}
+
+// The test that compares verdicts covers more settings.
+func TestBlackboxModules(t *testing.T) {
+	for _, r := range []row{
+		{name: "defaults", in: `prober: http`,
+			want: `targets: ["http://a.test:1"], periodSeconds: 60, timeoutSeconds: 10, http: null, ipFamily: null, certificateWarningDays: null`},
+		{name: "a short timeout", in: `prober: tcp, timeout: 3s`, want: `targets: ["tcp://a.test:1"], timeoutSeconds: 3`},
+		{name: "the scrape's timeout is shorter", in: `prober: tcp, timeout: 30s`, want: `timeoutSeconds: 10`},
+		{name: "a preferred family", in: `prober: tcp, tcp: {preferred_ip_protocol: ip4}`, want: `ipFamily: null`},
+		{name: "only IPv4", in: `prober: tcp, tcp: {preferred_ip_protocol: ip4, ip_protocol_fallback: false}`, want: `ipFamily: IPv4`},
+		{name: "only the default family", in: `prober: tcp, tcp: {ip_protocol_fallback: false}`, want: `ipFamily: IPv6`},
+		{name: "settings without effect", want: `http: null`,
+			in: `prober: http, tcp: {tls: true}, http: {valid_http_versions: [HTTP/2.0, HTTP/1.1], fail_if_ssl: false, headers: null}`},
+		{name: "settings without an equivalent", want: `http: null`,
+			in:       `prober: http, new: 1, http: {valid_http_versions: [HTTP/2.0], fail_if_not_ssl: true, tls_config: {ca_file: ca.pem}}`,
+			problems: []string{"modules.m.http.fail_if_not_ssl", "http.tls_config.ca_file", "http.valid_http_versions", "modules.m.new"}},
+		{name: "a token", in: `prober: http, http: {authorization: {type: Token, credentials: abc}}`, want: `dns: null`,
+			secrets: map[string]string{"j-check/Authorization": "Token abc"}},
+		{name: "gRPC", in: `prober: grpc, grpc: {tls: true, service: s, tls_config: {server_name: b.test}}`,
+			want: `targets: ["grpcs://a.test:1"], grpc: {service: s}, tlsConfig: {serverName: b.test}`},
+		{name: "DNS", in: `prober: dns, dns: {query_name: b.test, transport_protocol: tcp}`,
+			want: `dns: {queryName: b.test, queryType: ANY}`, problems: []string{"dns.transport_protocol"}},
+		{name: "a reference to a match", in: `prober: tcp, tcp: {query_response: [{expect: "PING (.*)", send: "PONG ${1}"}]}`,
+			problems: []string{"query_response[0].send: left out"}},
+		{name: "a binary line", in: `prober: tcp, tcp: {query_response: [{send: !!binary /w==}]}`, problems: []string{"send: left out"}},
+		{name: "another prober", in: `prober: websocket`, problems: []string{"modules.m.prober", "(j).static_configs[0].targets[0]: left out"}},
+	} {
+		t.Run(r.name, func(t *testing.T) {
+			r.compare(t, translate(t, "blackbox", "modules: {m: {"+r.in+"}}", probeJob("a.test:1")))
+		})
+	}
+}
+
+func TestBlackboxTargets(t *testing.T) {
+	const modules = `modules: {http_2xx: {prober: http}, m: {prober: icmp}, unused: {prober: unix}}`
+	job := func(keys string) string { return `scrape_configs: [{job_name: j, metrics_path: /probe, ` + keys + `}]` }
+	const static = `static_configs: [{targets: [a.test], labels: {kind: m}}]`
+	const probe = `{apiVersion: monitoring.coreos.com/v1, kind: Probe, metadata: {name: p, namespace: n}, spec: {module: m, interval: 20s,
+		scrapeTimeout: 7s, prober: {url: "exporter:9115"}, targets: {staticConfig: {static: [a.test], labels: {a: b}}}}}`
+	for _, r := range []row{
+		{name: "schemes", in: job(`static_configs: [{targets: [a.test/x, "https://a.test", "http://a.test/x"]}]`),
+			want: `targets: ["http://a.test/x", "https://a.test"]`},
+		{name: "global times", in: job(static) + "\nglobal: {scrape_interval: 8s, evaluation_interval: 1m}\nrule_files: [a]",
+			want: `periodSeconds: 8, timeoutSeconds: 8`},
+		{name: "the job's times", in: job(static+`, scrape_interval: 2m, scrape_timeout: 20s`) + "\nglobal: {scrape_interval: 8s}",
+			want: `periodSeconds: 120, timeoutSeconds: 20`},
+		{name: "an invalid target", in: probeJob(`"::1", "a b"`), want: `targets: ["icmp://[::1]"]`, problems: []string{"targets[1]: left out"}},
+		{name: "a password", in: job(`static_configs: [{targets: ["me:pw@a.test"]}]`), want: `targets: ["http://a.test"]`,
+			secrets: map[string]string{"j-check/Authorization": "Basic bWU6cHc="}},
+		{name: "a module from a label", in: job(static + `, relabel_configs: [{source_labels: [kind], target_label: __param_module}]`),
+			want: `targets: ["icmp://a.test"]`},
+		{name: "a rule that changes targets", want: `dns: null`, problems: []string{"relabeling"},
+			in: job(static + `, relabel_configs: [{source_labels: [__address__], target_label: __param_target, replacement: "$1/x"}]`)},
+		{name: "a rule that drops targets", want: `dns: null`, problems: []string{"relabeling"},
+			in: job(static + `, relabel_configs: [{source_labels: [kind], regex: m, action: drop}]`)},
+		{name: "discovery", in: job(static + `, file_sd_configs: [{files: [a]}]`), want: `dns: null`, problems: []string{"(j).file_sd_configs"}},
+		{name: "a missing module", in: job(static + `, params: {module: [x]}`), problems: []string{"there is no module x"}},
+		{name: "only other jobs", in: `scrape_configs: [{job_name: node, ` + static + `}]`, problems: []string{"second.yaml: the file has no"}},
+		{name: "a Probe", in: "---\n" + probe + "\n---\n", want: `targets: ["icmp://a.test"], periodSeconds: 20, timeoutSeconds: 7`},
+		{name: "a List", in: `{apiVersion: v1, kind: List, items: [` + probe + `]}`, want: `targets: ["icmp://a.test"]`},
+		{name: "ingresses", in: `{metadata: {name: p}, spec: {targets: {ingress: {}}}}`, problems: []string{"spec(p).targets.ingress"}},
+	} {
+		t.Run(r.name, func(t *testing.T) { r.compare(t, translate(t, "blackbox", modules, r.in)) })
+	}
+}
+
+func TestManyTargetsAreSplit(t *testing.T) {
+	var targets []string
+	for i := range spec.MaxCheckTargets + 1 {
+		targets = append(targets, fmt.Sprintf("h%d.test", i))
+	}
+	r := translate(t, "blackbox", "modules: {m: {prober: icmp}}", probeJob(strings.Join(targets, ",")))
+	if !slices.Equal(names(r), []string{"j", "j-2"}) || len(r.checks[1].Spec.Targets) != 1 || r.problems != "" {
+		t.Errorf("got the checks %v and the problems %q", names(r), r.problems)
+	}
+}
+
+func TestBadFilesGetAnError(t *testing.T) {
+	for text, want := range map[string]string{
+		"":                             "first.yaml: the file has no targets",
+		"endpoints: [":                 "first.yaml: yaml: line 1",
+		"- a":                          "first.yaml: yaml: unmarshal errors: line 1",
+		"endpoints: []\nendpoints: []": `"endpoints" already defined`,
+		"endpoints: 3":                 "the value in line 1 has the wrong type",
+		"endpoints: &a [*a]":           "contains itself",
+		"modules: {}":                  "modules: can't be translated",
+	} {
+		if r := translate(t, "gatus", text); r.text != "" || !strings.Contains(r.problems, want) {
+			t.Errorf("%q: got %q and the problems %q, want %q", text, r.text, r.problems, want)
+		}
+	}
+}
+
+// The cluster tests probe real servers with these files.
+func TestExampleFiles(t *testing.T) {
+	read := func(name string) string {
+		text, err := os.ReadFile("../../../../test/cluster/testdata/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	r := translate(t, "gatus", read("gatus.yaml"))
+	if want := []string{"maps-website", "maps-planet-download", "api-tiles", "api-search", "dns-address"}; !slices.Equal(names(r), want) {
+		t.Errorf("got the checks %v, want %v", names(r), want)
+	}
+	if want := "endpoints[5](DNS/Domain): the condition [DOMAIN_EXPIRATION] > 720h can't be translated\n"; r.problems != want {
+		t.Errorf("got the problems %q, want %q", r.problems, want)
+	}
+	r = translate(t, "blackbox", read("blackbox.yaml"), read("prometheus.yaml"))
+	if want := []string{"web", "ssh", "dns", "ping"}; !slices.Equal(names(r), want) || r.problems != "" {
+		t.Errorf("got the checks %v and the problems %q, want %v", names(r), r.problems, want)
+	}
+}
