@@ -287,11 +287,22 @@ func keyOf(object proto.Message) string {
 	if p, ok := object.(*musterv1.ProbeState); ok {
 		return fmt.Sprintf("%s/%s/%s/%s/%d", p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetPod().GetUid(), p.GetContainer(), p.GetKind())
 	}
+	if t, ok := object.(*musterv1.CheckTarget); ok {
+		return t.GetNamespace() + "/" + t.GetCheck() + "/" + t.GetTarget()
+	}
 	return metaOf(object).GetNamespace() + "/" + metaOf(object).GetName()
 }
 
-// withoutAttempts returns a probe without the fields that change with every attempt. It returns other objects unchanged.
+// withoutAttempts returns a probe or target without the fields that change with every attempt. It returns other objects unchanged.
 func withoutAttempts(object proto.Message) proto.Message {
+	if t, ok := object.(*musterv1.CheckTarget); ok {
+		t = proto.CloneOf(t)
+		t.Last, t.Uptime = nil, nil
+		for _, v := range t.GetVotes() {
+			v.Cause = nil
+		}
+		return t
+	}
 	p, ok := object.(*musterv1.ProbeState)
 	if !ok {
 		return object

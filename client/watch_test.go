@@ -239,7 +239,7 @@ func TestEveryListAndWatchMethodIsSupported(t *testing.T) {
 			if m.IsStreamingServer() {
 				verb = "Watch"
 			}
-			if !strings.HasPrefix(string(m.Name()), verb) || m.Name() == "WatchProbeResults" {
+			if !strings.HasPrefix(string(m.Name()), verb) || m.Name() == "WatchProbeResults" || m.Name() == "WatchCheckResults" {
 				continue
 			}
 			found, err := findMethod[proto.Message](verb, newMessage(m.Input()))
@@ -248,7 +248,7 @@ func TestEveryListAndWatchMethodIsSupported(t *testing.T) {
 			}
 			// keyOf must know every type of object.
 			object := found.objects.Message()
-			if verb == "Watch" && object.Fields().ByName("meta") == nil && object.Name() != "ProbeState" {
+			if verb == "Watch" && object.Fields().ByName("meta") == nil && object.Name() != "ProbeState" && object.Name() != "CheckTarget" {
 				t.Errorf("%s: the objects have no key", m.Name())
 			}
 		}

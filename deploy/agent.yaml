@@ -25,6 +25,28 @@ join: ["10.0.0.1:7700"]
 # setuid programs in pods
 #allow-privileged-pods: false
 
+# networks that checks may reach although they are denied by default: loopback, link-local and
+# metadata addresses, the node's own, and on an outpost private ones
+#check-allow: []
+
+# PEM file with private CAs that checks trust, in addition to the system's
+#check-ca: ""
+
+# networks that checks must not reach; the longest matching prefix wins
+#check-deny: []
+
+# domains and networks that HTTP checks reach without --check-proxy
+#check-no-proxy: []
+
+# directory with the monitoring plugins that exec:// checks may run
+#check-plugins: ""
+
+# proxy for HTTP checks, http://[USER:PASSWORD@]HOST:PORT
+#check-proxy: ""
+
+# probe the targets of checks
+#checks: true
+
 # HOST:PORT for gossip (TCP and UDP); port 0 picks a free port
 #gossip-listen: ":7702"
 
@@ -68,6 +90,9 @@ join: ["10.0.0.1:7700"]
 # pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate
 # addresses if possible) (default: host-gw if the agent runs as root on a non-loopback address)
 #network: ""
+
+# only probe the targets of checks: needs no root, runs no pods and opens no port
+#outpost: false
 
 # maximum processes and threads per pod (needs cgroups), up to half of what all pods may have; 0
 # means no limit

@@ -14,6 +14,9 @@ data-dir: /var/lib/muster/coordinator
 # time before pods move off a node whose agent is down but whose machine is up, 0 to 1h
 #agent-grace: 10s
 
+# URL of an Alertmanager for alerts (may be repeated)
+#alertmanager: []
+
 # CIDR ranges that probes may reach in addition to the pod's address
 #allow-probe-host: []
 
@@ -38,6 +41,9 @@ data-dir: /var/lib/muster/coordinator
 # HOST:PORT for gossip (TCP and UDP); port 0 picks a free port
 #gossip-listen: ":7702"
 
+# URL of an outside watchdog that gets a GET every minute (may be repeated)
+#heartbeat: []
+
 # HOST:PORT for metrics and health checks (HTTPS); port 0 picks a free port
 #http-listen: ":7701"
 
@@ -59,6 +65,10 @@ data-dir: /var/lib/muster/coordinator
 # name of this coordinator among the gossip members (default: coordinator-HOSTNAME)
 #name: ""
 
+# URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be
+# repeated)
+#notify: []
+
 # IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs
 #pod-cidr: "10.77.0.0/16"
 
@@ -74,3 +84,6 @@ data-dir: /var/lib/muster/coordinator
 
 # number of automatic snapshots to keep, at least 1
 #snapshot-keep: 24
+
+# URL that gets alerts in the JSON of Alertmanager's webhook (may be repeated)
+#webhook: []

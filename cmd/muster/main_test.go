@@ -66,7 +66,7 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 	s := newShell(t)
 	for line, want := range map[string]string{
 		"":            "a command is missing",
-		"create -f x": `unknown command "create" for "muster" (did you mean "apply"?)`,
+		"create -f x": `use "muster apply -f FILE"`,
 		"--nope":      "unknown flag: --nope",
 		"gett":        `did you mean "agent" or "get"?`,
 		"coordinator": "--data-dir is required",

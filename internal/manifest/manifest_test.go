@@ -333,6 +333,8 @@ func fillLeaf(v reflect.Value) {
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
 		fillLeaf(v.Index(0))
+	case reflect.Interface:
+		v.Set(reflect.ValueOf("In"))
 	case reflect.Uint8:
 		v.SetUint(1)
 	case reflect.Struct:

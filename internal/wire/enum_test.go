@@ -151,7 +151,9 @@ func TestUnknownNumberInAnyEnumFieldIsRejectedByName(t *testing.T) {
 	checkEnumFields(t, EndpointsFromProto)
 	checkEnumFields(t, EventFromProto)
 	checkEnumFields(t, FailoverFromProto)
-	checkEnumFields(t, NodeInfoFromProto)
+	checkEnumFields(t, NodeInfoFromProto, "check_handlers") // a newer agent may have more
+	checkEnumFields(t, CheckFromProto, "status")
+	checkEnumFields(t, parseWith(dec.targetRecord))
 	checkEnumFields(t, NodeStatusFromProto)
 	checkEnumFields(t, parseWith(dec.stop))
 }
@@ -166,7 +168,7 @@ func checkEnumFields[M proto.Message, T any](t *testing.T, decode func(M) (T, er
 	visit = func(m protoreflect.Message, at string) {
 		fields := m.Descriptor().Fields()
 		for i := range fields.Len() {
-			if f := fields.Get(i); f.Enum() != nil {
+			if f := fields.Get(i); f.Enum() != nil && !f.IsList() {
 				m.Set(f, protoreflect.ValueOfEnum(1)) // some enums are required
 			}
 		}

@@ -57,8 +57,12 @@ dialogues, DNS queries and monitoring plugins, apply a manifest.`,
 	f.BoolVar(&try, "try", false, "make one attempt from each node and store nothing; the exit status is 1 unless all pass")
 	o.configFlags(cmd)
 	o.namespaceFlag(cmd)
-	create := cli.Parent("create", `Create a check; for other objects, use "muster apply -f"`, cmd)
-	create.FParseErrWhitelist.UnknownFlags = true // so that kubectl's "create -f FILE" prints the help
+	create := cli.Parent("create", "Create a check", cmd)
+	// Users of kubectl try "create -f FILE" and other kinds.
+	create.Args, create.FParseErrWhitelist.UnknownFlags = cobra.ArbitraryArgs, true
+	create.RunE = func(*cobra.Command, []string) error {
+		return cli.Usagef(`want "create check NAME TARGET…"; for other objects, use "muster apply -f FILE"`)
+	}
 	return create
 }
 

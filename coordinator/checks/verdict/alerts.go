@@ -31,7 +31,7 @@ func (t *Table) Problems(firing func(TargetID) spec.CheckVerdict, now time.Time)
 		}
 		for _, g := range c.targets {
 			state, id := g.current(), TargetID{name, g.url}
-			if state.Verdict == spec.CheckUp {
+			if state.Verdict == spec.CheckUp || state.Paused {
 				continue
 			}
 			p, held := Problem{state.Verdict, state.Time, g.reason, g.message, c.Check}, now.Sub(state.Time)

@@ -85,6 +85,11 @@ func (t *Table) Reassign(now time.Time) {
 			p.moved = nil
 		}
 	}
+	for _, c := range t.unsettled { // a pause, or a lack of nodes, must show in the response to a write
+		for _, g := range c.targets {
+			t.evaluate(g, now)
+		}
+	}
 	t.moved = false
 	clear(t.unsettled)
 }
