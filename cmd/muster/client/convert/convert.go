@@ -352,7 +352,8 @@ func (d draft) module(at string, n yaml.Node, targetsAt, name string, targets []
 	step := func(at string, n yaml.Node) {
 		var s spec.QueryResponse
 		d.read(at, n, fields{"expect": &s.Expect, "send": &s.Send, "starttls": &s.StartTLS})
-		d.refuse(s.Expect != "" && matches(`\$[\w{$]`, s.Send) || strings.ToValidUTF8(s.Send, "") != s.Send, at+".send", "left out: it is binary or refers to a match")
+		// U+FFFD matches each byte that is not UTF-8.
+		d.refuse(s.Expect != "" && matches(`\$[\w{$]`, s.Send) || matches("\uFFFD", s.Send), at, "left out: it sends a match or binary data")
 		tcp.QueryResponse = append(tcp.QueryResponse, s)
 	}
 	d.read(at, n, fields{"timeout": &timeout, m.Prober: fields{

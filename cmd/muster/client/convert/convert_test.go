@@ -143,7 +143,8 @@ func TestGatusEndpoints(t *testing.T) {
 		{name: "an invalid check", in: with(`"[BODY] == x"`) + `, method: HEAD`, problems: []string{"left out: spec.http.method"}},
 		{name: "TCP", in: up + `, url: "tcp://a.test:5432", client: {insecure: false}`, want: `targets: ["tcp://a.test:5432"], http: null`},
 		{name: "TCP with a body", in: up + `, url: "tcp://a.test:1", body: hi`, want: `tcp: null`, problems: []string{"(e).body"}},
-		{name: "TLS", in: `url: "tls://a.test:993", conditions: ["[CERTIFICATE_EXPIRATION] > 48h"]`, want: `certificateWarningDays: 2, http: null`},
+		{name: "TLS", in: `url: "tls://a.test:993", conditions: ["[CERTIFICATE_EXPIRATION] > 48h"]`,
+			want: `certificateWarningDays: 2, http: null`},
 		{name: "STARTTLS", in: up + `, url: "starttls://a.test:587"`, want: `targets: ["tcp://a.test:587"], tcp: {queryResponse: [
 			{expect: "^220 ", send: "EHLO localhost\r"}, {expect: "^250 ", send: "STARTTLS\r"}, {expect: "^220", starttls: true}]}`},
 		{name: "ICMP", in: up + `, url: "icmp://2001:db8::1", client: {insecure: true}`, want: `targets: ["icmp://[2001:db8::1]"]`},
@@ -239,8 +240,8 @@ func TestBlackboxModules(t *testing.T) {
 		{name: "DNS", in: `prober: dns, dns: {query_name: b.test, transport_protocol: tcp}`,
 			want: `dns: {queryName: b.test, queryType: ANY}`, problems: []string{"dns.transport_protocol"}},
 		{name: "a reference to a match", in: `prober: tcp, tcp: {query_response: [{expect: "PING (.*)", send: "PONG ${1}"}]}`,
-			problems: []string{"query_response[0].send: left out"}},
-		{name: "a binary line", in: `prober: tcp, tcp: {query_response: [{send: !!binary /w==}]}`, problems: []string{"send: left out"}},
+			problems: []string{"query_response[0]: left out"}},
+		{name: "a binary line", in: `prober: tcp, tcp: {query_response: [{send: !!binary /w==}]}`, problems: []string{"binary data"}},
 		{name: "another prober", in: `prober: websocket`, problems: []string{"modules.m.prober", "(j).static_configs[0].targets[0]: left out"}},
 	} {
 		t.Run(r.name, func(t *testing.T) {
