@@ -3,6 +3,7 @@
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
 # mkfs.ext4 for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
+# nginx, dnsmasq and monitoring plugins for checks,
 # Chromium to open load tests' reports, and grpcurl, Python and protoc for the examples of the API.
 set -eu
 packages=
@@ -20,6 +21,9 @@ need node nodejs
 need chromium "chromium fonts-dejavu-core"
 need prometheus prometheus
 need prometheus-blackbox-exporter prometheus-blackbox-exporter
+need /usr/sbin/nginx nginx
+need /usr/sbin/dnsmasq dnsmasq-base
+need /usr/lib/nagios/plugins/check_http monitoring-plugins-basic
 need protoc protobuf-compiler
 need grpc_python_plugin protobuf-compiler-grpc
 [ -e /usr/include/google/protobuf/timestamp.proto ] || packages="$packages libprotobuf-dev"
@@ -46,5 +50,5 @@ fi
 apt-get install -q -y --no-install-recommends $packages
 # Keep the newly installed servers from starting at the next boot.
 for package in $packages; do
-	case $package in prometheus* | redis-server) systemctl disable "$package" ;; esac
+	case $package in nginx | prometheus* | redis-server) systemctl disable "$package" ;; esac
 done

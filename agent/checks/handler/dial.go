@@ -1,6 +1,7 @@
 package handler
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -32,18 +34,7 @@ type conn struct {
 
 // dial resolves a host and connects to one of its addresses, as net.Dialer does. network is "tcp" or "udp".
 func (a *attempt) dial(network, host string, port int) (*conn, error) {
-	return a.dialIf(a.access.check, network+a.family(), host, port)
-}
-
-// family returns the suffix that restricts a network to the check's IP family.
-func (a *attempt) family() string {
-	switch a.spec.IPFamily {
-	case spec.IPv4:
-		return "4"
-	case spec.IPv6:
-		return "6"
-	}
-	return ""
+	return a.dialIf(a.access.check, network+strings.TrimPrefix(string(a.spec.IPFamily), "IPv"), host, port)
 }
 
 func (a *attempt) dialIf(allowed func(netip.Addr) error, network, host string, port int) (*conn, error) {
@@ -54,29 +45,34 @@ func (a *attempt) dialIf(allowed func(netip.Addr) error, network, host string, p
 		time time.Time
 	}
 	d := net.Dialer{KeepAlive: -1, Control: func(_, address string, _ syscall.RawConn) error {
-		to, err := netip.ParseAddrPort(address)
-		if err != nil {
-			to = netip.AddrPortFrom(netip.IPv4Unspecified(), 0) // net.Dialer leaves out an unspecified address
-		}
-		first.Do(func() { first.ip, first.time = to.Addr(), time.Now() })
-		return allowed(to.Addr())
+		to, _ := netip.ParseAddrPort(address)
+		ip := cmp.Or(to.Addr().Unmap(), netip.IPv4Unspecified()) // the rules deny it, if the dialer ever passes no address
+		first.Do(func() { first.ip, first.time = ip, time.Now() })
+		return allowed(ip)
 	}}
 	socket, err := d.DialContext(a.ctx, network, net.JoinHostPort(host, strconv.Itoa(port)))
 	first.Do(func() { first.time = time.Now() })
 	a.result.Phases.Resolve, a.lapStart = a.result.Phases.Resolve+first.time.Sub(a.lapStart), first.time
 	a.lap(&a.result.Phases.Connect)
 	a.result.Address, a.result.TLS = "", false
-	if err != nil {
-		if !first.ip.IsValid() {
-			return nil, a.explain("resolve", err)
-		}
-		a.setAddress(first.ip)
+	if err != nil && !first.ip.IsValid() {
+		return nil, a.explain("resolve", err)
+	} else if errors.Is(err, syscall.ENETUNREACH) && first.ip.Is6() && !hasRoute(first.ip) { // many healthy nodes have no IPv6
+		return nil, errored("connect: the node has no IPv6 route to %s", first.ip)
+	} else if err != nil {
+		a.result.Address = first.ip.String()
 		return nil, a.explain("connect", err)
 	}
-	a.setAddress(socket.RemoteAddr().(interface{ AddrPort() netip.AddrPort }).AddrPort().Addr())
+	a.result.Address, _, _ = net.SplitHostPort(socket.RemoteAddr().String())
 	deadline, _ := a.ctx.Deadline()
 	_ = socket.SetDeadline(deadline) // fails only for a closed socket
 	return &conn{socket, socket, context.AfterFunc(a.parent, func() { socket.Close() })}, nil
+}
+
+// hasRoute reports whether the node has a route to an address. Connecting a UDP socket sends nothing.
+func hasRoute(ip netip.Addr) bool {
+	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, 9)))
+	return err == nil && c.Close() == nil
 }
 
 // abort closes the connection at once.
@@ -89,18 +85,18 @@ func (c *conn) abort() {
 // data would send a reset, which servers log, and which ends some of them. It returns the error of the last read, or nil.
 func (c *conn) finish() error {
 	defer c.abort()
-	c.closeWrite()
+	_ = c.closeWrite()
 	_, err := io.CopyN(io.Discard, c.Conn, closeBytes)
 	return err
 }
 
-func (c *conn) closeWrite() {
-	// Errors mean that the target has closed the connection already.
+// closeWrite fails only if the target has closed the connection already.
+func (c *conn) closeWrite() error {
 	_ = c.socket.SetDeadline(time.Now().Add(closeWait))
 	if t, ok := c.Conn.(*tls.Conn); ok {
 		_ = t.CloseWrite()
 	}
-	_ = c.socket.(*net.TCPConn).CloseWrite()
+	return c.socket.(*net.TCPConn).CloseWrite()
 }
 
 // end stops the clock and closes the connection. It does not wait for a target that has timed out.
@@ -121,20 +117,18 @@ func (a *attempt) explain(phase string, err error) *problem {
 	lookup, isLookup := errors.AsType[*net.DNSError](err)
 	_, noAddress := errors.AsType[*net.AddrError](err)
 	switch {
-	case isLookup && !lookup.IsNotFound && socketError() != nil: // a DNSError does not wrap its cause
-		return errored("resolve: %v", socketError())
-	case isLookup && lookup.IsNotFound:
-		return failure(spec.CheckDNS, "resolve: no such host%s", a.evidence(lookup.Name))
+	case a.spec.IPFamily != "" && (noAddress || isLookup && lookup.IsNotFound):
+		return failure(spec.CheckDNS, "resolve: the host has no %s address", a.spec.IPFamily)
 	case isLookup && lookup.IsTimeout:
 		return failure(spec.CheckDNS, "resolve: no response from the node's name server")
+	case isLookup && (strings.Contains(lookup.Err, "socket: ") || strings.HasSuffix(lookup.Err, "refused")): // it wraps no cause
+		return errored("resolve: the node can't query its name server: %s", lookup.Err)
 	case isLookup:
 		return failure(spec.CheckDNS, "resolve: %s", lookup.Err)
-	case noAddress:
-		return failure(spec.CheckDNS, "resolve: the host has no %s address", a.spec.IPFamily)
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded), errno == syscall.ETIMEDOUT:
 		return failure(spec.CheckTimeout, "%s: timed out after %v", phase, a.spec.Timeout)
 	case isAlert(err):
-		return failure(spec.CheckTLSFailed, "%s: %v", phase, err)
+		return failure(spec.CheckTLSFailed, "%s: the target sent the alert %q", phase, strings.TrimPrefix(err.Error(), "remote error: tls: "))
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return failure(spec.CheckRefused, "%s: the connection was closed too early", phase)
 	}
@@ -147,15 +141,6 @@ func (a *attempt) explain(phase string, err error) *problem {
 		return errored("%s: %v", phase, errno)
 	}
 	return failure(spec.CheckUnreachable, "%s: %v", phase, errno)
-}
-
-// socketError returns why the node can't open a socket, or nil.
-func socketError() error {
-	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_DGRAM|syscall.SOCK_CLOEXEC, 0)
-	if err == nil {
-		syscall.Close(fd)
-	}
-	return err
 }
 
 // isAlert reports whether err is a TLS alert from the peer. crypto/tls has no exported type for that.

@@ -16,10 +16,7 @@ const ednsSize = 1232
 
 func compileDNS(p *Probe) (runFunc, error) {
 	q := cmp.Or(p.spec.DNS, &spec.DNSCheck{})
-	valid := q.ValidRcodes
-	if len(valid) == 0 {
-		valid = []string{"NOERROR"}
-	}
+	valid := cmp.Or(strings.Join(q.ValidRcodes, " or "), "NOERROR")
 	patterns, err := compilePatterns(q.FailIfNoneMatchesRegexp)
 	return func(a *attempt) error {
 		query := new(dns.Msg).SetQuestion(dns.Fqdn(q.QueryName), dns.StringToType[cmp.Or(q.QueryType, "A")]).SetEdns0(ednsSize, false)
@@ -28,22 +25,24 @@ func compileDNS(p *Probe) (runFunc, error) {
 			r, err = a.query("tcp", a.result.Address, query)
 		}
 		if err != nil {
-			return a.explain("response", err)
+			return err
+		} else if !r.Response {
+			return failure(spec.CheckContent, "response: the target sent a query, so it is not a name server")
 		}
 		code := cmp.Or(dns.RcodeToString[r.Rcode], fmt.Sprint("code ", r.Rcode))
-		if !slices.Contains(valid, code) {
-			return failure(spec.CheckStatusCode, "got %s, want %s", code, strings.Join(valid, " or "))
+		if code != valid && !slices.Contains(q.ValidRcodes, code) {
+			return failure(spec.CheckStatusCode, "got %s, want %s", code, valid)
 		}
 		var records []string
 		for _, record := range r.Answer {
 			records = append(records, record.String())
 		}
 		for _, re := range patterns {
-			if !slices.ContainsFunc(records, re.MatchString) {
-				return failure(spec.CheckContent, "none of %d records matches %.100q%s", len(records), re, a.evidence(strings.Join(records, "; ")))
+			if !slices.ContainsFunc(records, func(record string) bool { return a.match(re, record) }) {
+				return failure(spec.CheckContent, "no record matches %#.100q%s", re, a.evidence(strings.Join(records, "; ")))
 			}
 		}
-		a.passed = fmt.Sprintf("%s with %d records", code, len(records))
+		a.passed = code + " with " + count(len(records), "record")
 		return nil
 	}, err
 }

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -37,7 +36,7 @@ func compileExec(p *Probe) (runFunc, error) {
 			cmd.SysProcAttr.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
 		}
 		killGroup := func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-		cmd.Cancel, cmd.WaitDelay = killGroup, 100*time.Millisecond
+		cmd.Cancel, cmd.WaitDelay = killGroup, stallAfter/2
 		if err := cmd.Start(); err != nil {
 			return errored("start the plugin %s of --check-plugins: %v", command[0], cmp.Or(errors.Unwrap(err), err))
 		}

@@ -52,10 +52,18 @@ func compileGRPC(p *Probe) (runFunc, error) {
 		if err != nil {
 			return errored("%v", err)
 		}
-		defer client.Close()
+		defer func() {
+			defer time.AfterFunc(closeWait, c.abort).Stop() // Close alone may take 10 s
+			client.Close()
+		}()
 		r, err := healthpb.NewHealthClient(client).Check(a.ctx, req)
 		a.lap(&a.result.Phases.Processing)
 		a.stopClock()
+		if t.TLS && status.Code(err) == codes.Unavailable { // gRPC may have hidden an alert, which each later read returns again
+			if last := a.end(c); isAlert(last) {
+				return a.explain("handshake", last)
+			}
+		}
 		a.passed = "SERVING"
 		return a.judgeHealth(r, err)
 	}, nil
@@ -67,7 +75,7 @@ func (a *attempt) judgeHealth(r *healthpb.HealthCheckResponse, err error) error 
 		return nil
 	case err == nil:
 		return failure(spec.CheckStatusCode, "got %s, want SERVING", r.GetStatus())
-	case s.Code() == codes.DeadlineExceeded || a.result.Duration > a.spec.Timeout-10*time.Millisecond:
+	case a.result.Duration > a.spec.Timeout-10*time.Millisecond: // the server knows the deadline, and may report it first
 		return a.explain("response", context.DeadlineExceeded)
 	case s.Code() == codes.Unimplemented:
 		return failure(spec.CheckStatusCode, "the server does not have the service grpc.health.v1.Health")
@@ -81,14 +89,9 @@ type alreadySecure struct {
 	credentials.TransportCredentials
 }
 
-func (alreadySecure) Info() credentials.ProtocolInfo {
-	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
-}
+func (alreadySecure) Info() credentials.ProtocolInfo { return credentials.NewTLS(nil).Info() }
 
 // lentConn closes only its own side. gRPC then reads until the target closes too, or until closeWait has passed.
 type lentConn struct{ *conn }
 
-func (c lentConn) Close() error {
-	c.closeWrite()
-	return nil
-}
+func (c lentConn) Close() error { return c.closeWrite() }

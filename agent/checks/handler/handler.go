@@ -2,10 +2,11 @@
 // docs/extending.md shows how to add one.
 //
 // Every attempt resolves the name, opens a new connection and makes a full TLS handshake, so it sees what a new client sees. It ends
-// within the check's timeout plus closeWait, and reads a bounded number of bytes. A fault of the node gives the outcome errored, and
-// never a failure.
+// within the check's timeout plus judgeTime and closeWait, and reads a bounded number of bytes. A fault of the node gives the outcome
+// errored, and never a failure.
 //
-// dial.go and tls.go open connections for all handlers, and access.go decides which addresses they may reach.
+// dial.go and tls.go open connections for all handlers, and access.go decides which addresses they may reach. match.go limits
+// the CPU time of patterns.
 package handler
 
 import (
@@ -15,10 +16,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/netip"
 	"net/url"
 	"os"
-	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -28,6 +27,7 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/net/http/httpproxy"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
@@ -46,7 +46,7 @@ var handlers = map[spec.CheckHandler]func(*Probe) (runFunc, error){
 // runFunc makes one attempt. It returns nil if the target passes, and a *problem otherwise. It is called concurrently.
 type runFunc func(*attempt) error
 
-// stallAfter is how late a timeout may be noticed. A later one means that the agent itself did not run.
+// stallAfter is how long after its timeout an attempt may fail. A later failure means that the agent itself did not run.
 const stallAfter = time.Second
 
 var userAgent = "muster-check/" + version.Version
@@ -71,19 +71,19 @@ type Handlers struct {
 	cfg    Config
 	access *access
 	roots  func() *x509.CertPool
-	chains *lru.Cache[chainKey, verifiedChain]
+	chains *lru.Cache[digest, verifiedChain]
 	proxy  func(*url.URL) (*url.URL, error)
-	// These semaphores limit the running plugins, the bodies above smallBody, and the assertions that use CPU time at once.
-	plugins, largeBodies, judges chan struct{}
+	// These semaphores limit the running plugins, the bodies above smallBody, and the expensive assertions at once.
+	plugins, largeBodies, judges *semaphore.Weighted
 }
 
 // New validates the configuration and reads its files.
 func New(cfg Config) (h *Handlers, err error) {
 	h = &Handlers{
-		cfg: cfg, plugins: make(chan struct{}, maxPlugins), largeBodies: make(chan struct{}, maxLargeBodies),
-		judges: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
+		cfg: cfg, plugins: semaphore.NewWeighted(maxPlugins), largeBodies: semaphore.NewWeighted(maxLargeBodies),
+		judges: semaphore.NewWeighted(int64(max(1, runtime.GOMAXPROCS(0)/2))),
 	}
-	h.chains, _ = lru.New[chainKey, verifiedChain](maxChains) // fails only for a size below 1
+	h.chains, _ = lru.New[digest, verifiedChain](maxChains) // fails only for a size below 1
 	if h.access, err = newAccess(cfg); err != nil {
 		return nil, err
 	}
@@ -154,47 +154,59 @@ type attempt struct {
 	lapStart time.Time
 	// passed describes a success, such as "status 200".
 	passed string
+	// overrun means that the assertions were stopped, so their result is meaningless.
+	overrun bool
 }
 
 // Attempt probes a target once. The result is meaningless if ctx has ended.
-func (p *Probe) Attempt(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
-	if target.Handler == spec.HandlerExec && acquire(ctx, p.plugins) { // before the clock starts
-		defer func() { <-p.plugins }()
+func (p *Probe) Attempt(ctx context.Context, target *spec.Target) (r *spec.CheckAttempt) {
+	if target.Handler == spec.HandlerExec && p.plugins.Acquire(ctx, 1) == nil { // before the clock starts
+		defer p.plugins.Release(1)
 	}
-	r := &spec.CheckAttempt{Time: time.Now()}
+	r = &spec.CheckAttempt{Time: time.Now()}
 	a := &attempt{Probe: p, target: target, result: r, parent: ctx, lapStart: r.Time}
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
-	err := p.run(a)
-	a.stopClock()
-	verdict := a.conclude(err)
+	defer func() {
+		if cause := recover(); cause != nil { // several parsers read what the target sends, and a bug in one must not end the agent
+			r.Outcome, r.Message = spec.OutcomeErrored, "the handler has a bug"+a.evidence(fmt.Sprint(cause))
+		}
+	}()
+	verdict := a.conclude(p.run(a))
 	r.Outcome, r.Reason, r.Message = verdict.outcome, verdict.reason, oneLine(verdict.message, spec.MaxCheckMessage)
 	return r
 }
 
+// conclude turns the result of a runFunc into the attempt's outcome.
 func (a *attempt) conclude(err error) *problem {
-	r := a.result
-	if err != nil {
-		p := a.explain("probe", err)
-		if p.reason == spec.CheckTimeout && r.Duration > a.spec.Timeout+stallAfter {
-			return errored("the agent was stalled for %v during the attempt", (r.Duration - a.spec.Timeout).Round(time.Second))
-		}
-		return p
-	}
-	days := cmp.Or(a.spec.CertificateWarningDays, new(int32))
-	switch left := r.CertificateExpiry.Sub(r.Time).Hours() / 24; {
-	case r.CertificateExpiry.IsZero() || *days == 0 || left >= float64(*days):
-	case left < 0: // only without verification
-		return warning(spec.CheckCertificateExpires, "the certificate expired on %s", r.CertificateExpiry.UTC().Format(time.DateOnly))
-	default:
-		return warning(spec.CheckCertificateExpires, "the certificate expires in %d days, on %s", int(left),
-			r.CertificateExpiry.UTC().Format(time.DateOnly))
-	}
-	if a.spec.WarnAfter > 0 && r.Duration > a.spec.WarnAfter {
+	a.stopClock()
+	r, days := a.result, *cmp.Or(a.spec.CertificateWarningDays, new(int32))
+	left := r.CertificateExpiry.Sub(r.Time).Hours() / 24
+	switch expires := days > 0 && !r.CertificateExpiry.IsZero() && left < float64(days); {
+	case a.overrun:
+		return errored("the assertions took too long on this node: use fewer or simpler ones, or raise timeoutSeconds")
+	case err != nil && r.Duration > a.spec.Timeout+stallAfter:
+		return errored("the agent was stalled for %v during the attempt", (r.Duration - a.spec.Timeout).Round(time.Second))
+	case err != nil:
+		return a.explain("response", err)
+	case expires && left < 0: // only without verification
+		return warning(spec.CheckCertificateExpires, "the certificate expired on %s", date(r.CertificateExpiry))
+	case expires:
+		return warning(spec.CheckCertificateExpires, "the certificate expires in %s, on %s", count(int(left), "day"), date(r.CertificateExpiry))
+	case a.spec.WarnAfter > 0 && r.Duration > a.spec.WarnAfter:
 		return warning(spec.CheckSlow, "took %v, more than %v", r.Duration.Round(time.Millisecond), a.spec.WarnAfter)
 	}
 	return &problem{outcome: spec.OutcomeSuccess, message: a.passed}
+}
+
+func date(t time.Time) string { return t.UTC().Format(time.DateOnly) }
+
+func count(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
 }
 
 // lap adds the time since the last lap to a phase.
@@ -210,8 +222,6 @@ func (a *attempt) stopClock() {
 	}
 }
 
-func (a *attempt) setAddress(ip netip.Addr) { a.result.Address = ip.Unmap().WithZone("").String() }
-
 // evidence returns ": " and the beginning of a text that the target has sent. If the check uses a Secret, it returns "", because
 // a target may repeat what it has received.
 func (a *attempt) evidence(text string) string {
@@ -223,12 +233,8 @@ func (a *attempt) evidence(text string) string {
 
 // oneLine returns at most limit bytes of valid UTF-8 without control characters.
 func oneLine(text string, limit int) string {
-	return strings.TrimSpace(strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) {
-			return ' '
-		}
-		return r
-	}, strings.ToValidUTF8(text[:min(len(text), limit)], "")))
+	text = strings.ToValidUTF8(text[:min(len(text), limit)], "")
+	return strings.TrimSpace(strings.Join(strings.FieldsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }), " "))
 }
 
 // problem is the outcome of an attempt, with its explanation.
@@ -251,25 +257,4 @@ func warning(reason spec.CheckReason, format string, args ...any) *problem {
 // errored describes a fault of the node or of the check's settings. It proves nothing about the target.
 func errored(format string, args ...any) *problem {
 	return &problem{outcome: spec.OutcomeErrored, message: fmt.Sprintf(format, args...)}
-}
-
-// acquire takes a place in a semaphore. It reports false if ctx ends first.
-func acquire(ctx context.Context, semaphore chan<- struct{}) bool {
-	select {
-	case semaphore <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-func compilePatterns(patterns []string) (compiled []*regexp.Regexp, err error) {
-	for _, pattern := range patterns {
-		re, err := regexp.Compile(pattern)
-		if err != nil {
-			return nil, err
-		}
-		compiled = append(compiled, re)
-	}
-	return compiled, nil
 }

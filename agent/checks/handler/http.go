@@ -5,10 +5,10 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/cookiejar"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,7 +20,9 @@ import (
 const (
 	maxRedirects = 10
 	// maxHeader limits the headers of a response, including informational responses before it, in bytes.
-	maxHeader = 128 << 10
+	maxHeader = 64 << 10
+	// maxCookies limits the cookies that one redirect may set.
+	maxCookies = 50
 )
 
 var readers = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
@@ -31,7 +33,8 @@ type httpProbe struct {
 	// header and host are for the target's own host. plainHeader is for the other hosts of redirects.
 	header, plainHeader http.Header
 	host                string
-	assertions          assertions
+	// forbidden and required are the patterns for the body.
+	forbidden, required []*regexp.Regexp
 }
 
 // hop is one request of an attempt.
@@ -61,19 +64,21 @@ func compileHTTP(p *Probe) (_ runFunc, err error) {
 		}
 	}
 	h.host = h.header.Get("Host")
-	h.assertions, err = compileAssertions(h.HTTPCheck)
+	if h.forbidden, err = compilePatterns(h.FailIfBodyMatchesRegexp); err == nil {
+		h.required, err = compilePatterns(h.FailIfBodyNotMatchesRegexp)
+	}
 	return h.run, err
 }
 
 func (h *httpProbe) run(a *attempt) error {
-	next := &hop{Target: *a.target, method: cmp.Or(h.Method, http.MethodGet), body: h.Body, own: true}
-	for redirects := 0; redirects <= maxRedirects; redirects++ {
-		var err error
-		if next, err = h.exchange(a, next); next == nil && redirects > 0 && err != nil {
-			p := *a.explain("response", err)
-			p.message += ", after a redirect"
-			return &p
-		} else if next == nil {
+	at := &hop{Target: *a.target, method: cmp.Or(h.Method, http.MethodGet), body: h.Body, own: true}
+	for redirects := range maxRedirects + 1 {
+		next, err := h.exchange(a, at)
+		if err != nil && redirects > 0 {
+			p := a.explain("response", err)
+			p.message += " (after a redirect" + strings.Replace(a.evidence(at.URL.Scheme+"://"+at.URL.Host), ":", " to", 1) + ")"
+			return p
+		} else if at = next; at == nil {
 			return err
 		}
 	}
@@ -84,7 +89,8 @@ func (h *httpProbe) run(a *attempt) error {
 func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	a.result.StatusCode, a.result.HTTPVersion = 0, 0
 	req := h.request(at)
-	c, send, err := a.dialHTTP(at, req)
+	proxy, _ := a.proxy(at.URL) // New has validated the proxy
+	c, send, err := a.dialHTTP(at, req, proxy)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +122,7 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 		return nil, a.explain("response", err)
 	}
 	a.result.StatusCode, a.result.HTTPVersion = int32(resp.StatusCode), float32(resp.ProtoMajor)+float32(resp.ProtoMinor)/10
-	if resp.StatusCode == http.StatusProxyAuthRequired && a.cfg.Proxy != "" {
+	if resp.StatusCode == http.StatusProxyAuthRequired && proxy != nil && !at.TLS {
 		return nil, errored("the proxy wants other credentials in --check-proxy")
 	}
 	if slices.Contains([]int{301, 302, 303, 307, 308}, resp.StatusCode) && !h.NoRedirects && resp.Header.Get("Location") != "" {
@@ -165,49 +171,22 @@ func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 		if to.jar == nil {
 			to.jar, _ = cookiejar.New(nil) // never fails
 		}
-		to.jar.SetCookies(from.URL, cookies)
+		to.jar.SetCookies(from.URL, cookies[:min(len(cookies), maxCookies)])
 	}
 	return &to, nil
 }
 
 func (h *httpProbe) judge(a *attempt, resp *http.Response) error {
 	code := a.result.StatusCode
-	if valid := h.ValidStatusCodes; len(valid) == 0 && code/100 != 2 {
-		return failure(spec.CheckStatusCode, "got %d, want 2xx", code)
-	} else if len(valid) > 0 && !slices.Contains(valid, code) {
+	if valid := h.ValidStatusCodes; !slices.Contains(valid, code) && (len(valid) > 0 || code/100 != 2) {
 		want := strings.ReplaceAll(strings.Trim(fmt.Sprint(valid), "[]"), " ", " or ")
 		if len(valid) > 8 {
 			want = "one of validStatusCodes"
 		}
-		return failure(spec.CheckStatusCode, "got %d, want %s", code, want)
+		return failure(spec.CheckStatusCode, "got %d, want %s", code, cmp.Or(want, "2xx"))
 	}
 	if a.passed = "status " + strconv.Itoa(int(code)); !h.NeedsBody() {
 		return nil
 	}
-	return h.assertions.judge(a, resp)
-}
-
-// dialHTTP connects to the host of a request, directly or through the node's proxy. It returns the function that sends the request.
-func (a *attempt) dialHTTP(at *hop, req *http.Request) (c *conn, send func(io.Writer) error, err error) {
-	proxy, _ := a.proxy(at.URL) // New has validated the proxy
-	if proxy == nil {
-		c, err = a.dial("tcp", at.Host, at.Port)
-		return c, req.Write, err
-	}
-	if c, err = a.dialProxy(proxy, at.Host); err != nil {
-		return nil, nil, err
-	}
-	if !at.TLS {
-		req.Header = withProxyCredentials(req.Header.Clone(), proxy)
-		if req.Host != "" && !strings.EqualFold(req.Host, at.URL.Host) { // the proxy would connect to that host, which is not checked
-			c.abort()
-			return nil, nil, errored("a Host header needs https:// with a proxy: add the target to the agent's --check-no-proxy")
-		}
-		return c, req.WriteProxy, nil
-	}
-	if err := a.tunnel(c, proxy, net.JoinHostPort(at.Host, strconv.Itoa(at.Port))); err != nil {
-		c.abort()
-		return nil, nil, err
-	}
-	return c, req.Write, nil
+	return h.readBody(a, resp)
 }

@@ -1,14 +1,11 @@
 package handler
 
 import (
-	"bytes"
 	"compress/gzip"
 	"compress/zlib"
-	"errors"
+	"encoding/json"
 	"io"
 	"net/http"
-	"regexp"
-	"strconv"
 	"strings"
 	"time"
 
@@ -24,46 +21,30 @@ const (
 	maxBody, smallBody, maxLargeBodies = 1 << 20, 32 << 10, 64
 )
 
-var errLargeBodies = errored("the node is busy with the large bodies of other targets")
-
-// assertions are the rules for the body of a response.
-type assertions struct {
-	forbidden, required []*regexp.Regexp
-	json                []spec.JSONAssertion
-}
-
-func compileAssertions(h *spec.HTTPCheck) (assertions, error) {
-	forbidden, err := compilePatterns(h.FailIfBodyMatchesRegexp)
-	required, requiredErr := compilePatterns(h.FailIfBodyNotMatchesRegexp)
-	return assertions{forbidden, required, h.JSON}, errors.Join(err, requiredErr)
-}
-
-func (s *assertions) judge(a *attempt, resp *http.Response) error {
+// readBody reads the body and applies the assertions.
+func (h *httpProbe) readBody(a *attempt, resp *http.Response) error {
+	var body strings.Builder
 	decoded, err := decode(resp)
-	var body bytes.Buffer
 	if err == nil {
-		_, err = body.ReadFrom(io.LimitReader(decoded, smallBody))
+		_, err = io.CopyBuffer(&body, io.LimitReader(decoded, smallBody), make([]byte, 4<<10))
 	}
-	if err == nil && body.Len() == smallBody {
-		asked := time.Now()
-		if !acquire(a.ctx, a.largeBodies) {
-			return errLargeBodies
-		}
-		defer func() { <-a.largeBodies }()
+	if asked := time.Now(); err == nil && body.Len() == smallBody {
+		admitted := a.largeBodies.Acquire(a.ctx, 1) == nil
 		waited := time.Since(asked)
-		if _, err = body.ReadFrom(io.LimitReader(decoded, maxBody-smallBody)); err != nil && waited > a.spec.Timeout/10 {
-			return errLargeBodies // the target did not get its full time
+		if admitted {
+			defer a.largeBodies.Release(1)
+			_, err = io.Copy(&body, io.LimitReader(decoded, maxBody-smallBody))
 		}
+		if !admitted || err != nil && waited > a.spec.Timeout/10 { // the target did not get its full time
+			return errored("the node is busy with the large bodies of other targets")
+		}
+		a.lapStart, a.result.Duration = a.lapStart.Add(waited), time.Since(a.result.Time)-waited
 	}
 	a.lap(&a.result.Phases.Transfer)
 	if a.stopClock(); err != nil {
 		return a.explain("body", err)
 	}
-	if !acquire(a.ctx, a.judges) {
-		return errored("the node is busy with the assertions of other targets")
-	}
-	defer func() { <-a.judges }()
-	return s.judgeBody(a, body.Bytes())
+	return h.judgeBody(a, body.String())
 }
 
 // decode undoes the Content-Encoding. A target uses one if the check sends Accept-Encoding, and some use one unasked.
@@ -79,53 +60,54 @@ func decode(resp *http.Response) (io.Reader, error) {
 	return resp.Body, nil
 }
 
-func (s *assertions) judgeBody(a *attempt, body []byte) error {
+func (h *httpProbe) judgeBody(a *attempt, body string) error {
 	subject := "the body"
 	if len(body) == maxBody {
 		subject = "the first MiB of the body"
 	}
-	start := func() string { return a.evidence(string(body[:min(len(body), 100)])) }
-	for _, re := range s.forbidden {
-		if re.Match(body) {
-			return failure(spec.CheckContent, "%s matches %.100q", subject, re)
+	start := body[:min(len(body), 100)]
+	for _, re := range h.forbidden {
+		if a.match(re, body) {
+			return failure(spec.CheckContent, "%s matches %#.100q", subject, re)
 		}
 	}
-	for _, re := range s.required {
-		if !re.Match(body) {
-			return failure(spec.CheckContent, "%s does not match %.100q%s", subject, re, start())
+	for _, re := range h.required {
+		if !a.match(re, body) {
+			return failure(spec.CheckContent, "%s does not match %#.100q%s", subject, re, a.evidence(start))
 		}
 	}
-	if len(s.json) == 0 {
+	if len(h.JSON) == 0 {
 		return nil
 	}
+	// Parsing takes many times the body's size in memory. Acquire fails only if mayJudge does too.
+	if len(body) > smallBody && a.judges.Acquire(a.parent, 1) == nil {
+		defer a.judges.Release(1)
+	}
 	var document any
-	if kjson.UnmarshalCaseSensitivePreserveInts(bytes.TrimPrefix(body, []byte("\ufeff")), &document) != nil {
-		return failure(spec.CheckContent, "%s is not JSON%s", subject, start())
+	if a.mayJudge() && kjson.UnmarshalCaseSensitivePreserveInts([]byte(strings.TrimPrefix(body, "\ufeff")), &document) != nil {
+		return failure(spec.CheckContent, "%s is not JSON%s", subject, a.evidence(start))
 	}
-	for _, want := range s.json {
-		if err := a.judgeJSON(want, document); err != nil {
-			return err
-		}
+	var err error
+	for i := 0; i < len(h.JSON) && err == nil && a.mayJudge(); i++ {
+		err = a.judgeJSON(h.JSON[i], document)
 	}
-	return nil
+	return err
 }
 
 // judgeJSON requires that the path selects at least one value, and that all selected values equal the wanted one.
 func (a *attempt) judgeJSON(want spec.JSONAssertion, document any) error {
-	path := jsonpath.New("") // it keeps state, so attempts can't share it
+	path := jsonpath.New("").AllowMissingKeys(true) // as in kubectl, a filter skips the items that lack its field
 	if err := path.Parse(want.Template()); err != nil {
 		return errored("the JSON path %s: %v", want.Path, err)
+	} else if document == nil {
+		return failure(spec.CheckContent, "the JSON body is null")
 	}
 	found, err := path.FindResults(document)
 	if err != nil || len(found) == 0 || len(found[0]) == 0 {
 		return failure(spec.CheckContent, "the JSON body has no %s", want.Path)
 	}
 	for _, v := range found[0] {
-		var got any
-		if v.IsValid() { // a null in a list is not
-			got = v.Interface()
-		}
-		if want.Equals != nil && !sameValue(got, *want.Equals) {
+		if got := v.Interface(); want.Equals != nil && !sameValue(got, *want.Equals) {
 			return failure(spec.CheckContent, "%s is not %.100q%s", want.Path, *want.Equals, a.evidence("it is "+jsonText(got)))
 		}
 	}
@@ -134,28 +116,18 @@ func (a *attempt) judgeJSON(want spec.JSONAssertion, document any) error {
 
 // sameValue compares a JSON value with a text. It compares numbers by value, so 14.0 equals "14".
 func sameValue(v any, text string) bool {
-	number, err := strconv.ParseFloat(text, 64)
-	if n, ok := v.(int64); ok && strings.ContainsAny(text, ".eE") {
-		v = float64(n)
-	}
-	if f, ok := v.(float64); ok {
-		return err == nil && f == number
+	var parsed any
+	if _, isString := v.(string); !isString && kjson.UnmarshalCaseSensitivePreserveInts([]byte(text), &parsed) == nil {
+		text = jsonText(parsed)
 	}
 	return jsonText(v) == text
 }
 
+// jsonText returns a string without quotes, and any other value as JSON.
 func jsonText(v any) string {
-	switch v := v.(type) {
-	case nil:
-		return "null"
-	case string:
-		return v
-	case bool:
-		return strconv.FormatBool(v)
-	case int64:
-		return strconv.FormatInt(v, 10)
-	case float64:
-		return strconv.FormatFloat(v, 'g', -1, 64)
+	if s, ok := v.(string); ok {
+		return s
 	}
-	return "a list or an object"
+	text, _ := json.Marshal(v) // v comes from JSON
+	return string(text)
 }

@@ -3,22 +3,45 @@ package handler
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"encoding/base64"
+	"errors"
 	"io"
 	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
+	"os"
 	"strconv"
 	"strings"
 
 	"github.com/musterhq/muster/internal/spec"
 )
 
+// dialHTTP connects to the host of a request, through the proxy unless it is nil. It returns the function that sends the request.
+func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn, send func(io.Writer) error, err error) {
+	switch {
+	case proxy == nil:
+		c, err = a.dial("tcp", at.Host, at.Port)
+		return c, req.Write, err
+	case at.TLS:
+		c, err = a.tunnel(proxy, at.Host, at.Port)
+		return c, req.Write, err
+	case req.Host != "" && !strings.EqualFold(req.Host, at.URL.Host): // the proxy would connect to that host, which is not checked
+		return nil, nil, errored("a Host header needs https:// with a proxy: add the target to the agent's --check-no-proxy")
+	}
+	req.Header = withProxyCredentials(req.Header.Clone(), proxy)
+	c, err = a.dialProxy(proxy, at.Host)
+	return c, req.WriteProxy, err
+}
+
 // dialProxy connects to the node's proxy, for a request to host. A fault of the proxy is not the target's.
 func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 	// The proxy resolves the name again, and may know names that the node does not. So this check is only a best effort.
-	addresses, _ := net.DefaultResolver.LookupNetIP(a.ctx, "ip", host)
+	// A node behind a proxy may get no response to such queries at all.
+	ctx, cancel := context.WithTimeout(a.ctx, a.spec.Timeout/4)
+	defer cancel()
+	addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	if last := host[strings.LastIndexByte(strings.TrimSuffix(host, "."), '.')+1:]; len(addresses) == 0 && last[0] >= '0' && last[0] <= '9' {
 		return nil, errored("the host is neither a name nor an IP address in standard form")
 	}
@@ -43,19 +66,26 @@ func withProxyCredentials(h http.Header, proxy *url.URL) http.Header {
 	return h
 }
 
-// tunnel asks the proxy for a connection to address.
-func (a *attempt) tunnel(c *conn, proxy *url.URL, address string) error {
-	header := withProxyCredentials(http.Header{"User-Agent": {userAgent}}, proxy)
+// tunnel connects to a host through the proxy.
+func (a *attempt) tunnel(proxy *url.URL, host string, port int) (*conn, error) {
+	c, err := a.dialProxy(proxy, host)
+	if err != nil {
+		return nil, err
+	}
+	address, header := net.JoinHostPort(host, strconv.Itoa(port)), withProxyCredentials(http.Header{"User-Agent": {userAgent}}, proxy)
 	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: header}
 	_ = req.Write(c) // the read fails too
 	resp, err := http.ReadResponse(bufio.NewReader(io.LimitReader(c, maxHeader)), req)
-	switch a.lap(&a.result.Phases.Connect); {
-	case err != nil:
-		return a.explain("connect through the proxy", err)
-	case resp.StatusCode >= 500:
-		return failure(spec.CheckUnreachable, "connect: the proxy responds with status %d", resp.StatusCode)
-	case resp.StatusCode/100 != 2:
-		return errored("the proxy of --check-proxy refuses with status %d", resp.StatusCode)
+	if a.lap(&a.result.Phases.Connect); err == nil && resp.StatusCode/100 == 2 {
+		return c, nil
 	}
-	return nil
+	switch c.abort(); {
+	case errors.Is(err, os.ErrDeadlineExceeded): // a proxy is silent while the target is
+		return nil, a.explain("connect through the proxy", err)
+	case err != nil:
+		return nil, errored("the proxy of --check-proxy: %v", a.explain("response", err))
+	case resp.StatusCode >= 500:
+		return nil, failure(spec.CheckUnreachable, "connect: the proxy responds with status %d", resp.StatusCode)
+	}
+	return nil, errored("the proxy of --check-proxy refuses with status %d", resp.StatusCode)
 }

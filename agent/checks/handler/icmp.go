@@ -14,17 +14,16 @@ import (
 )
 
 // pingSocket opens a ping socket, or else a raw one. Root needs the second in a new network namespace, where ping_group_range is empty.
-func pingSocket(family, protocol int) (fd int, raw bool, err error) {
+func pingSocket(family, protocol int) (fd int, err error) {
 	const flags = syscall.SOCK_NONBLOCK | syscall.SOCK_CLOEXEC
 	if fd, err = syscall.Socket(family, syscall.SOCK_DGRAM|flags, protocol); err == nil {
-		return fd, false, nil
+		return fd, nil
 	}
-	fd, err = syscall.Socket(family, syscall.SOCK_RAW|flags, protocol)
-	return fd, true, err
+	return syscall.Socket(family, syscall.SOCK_RAW|flags, protocol)
 }
 
 func canPing() bool {
-	fd, _, err := pingSocket(syscall.AF_INET, syscall.IPPROTO_ICMP)
+	fd, err := pingSocket(syscall.AF_INET, syscall.IPPROTO_ICMP)
 	return err == nil && syscall.Close(fd) == nil
 }
 
@@ -38,12 +37,12 @@ func ping(a *attempt) error {
 	}
 	route.abort()
 	ip := netip.MustParseAddr(a.result.Address)
-	family, request, reply := syscall.AF_INET6, icmp.Type(ipv6.ICMPTypeEchoRequest), icmp.Type(ipv6.ICMPTypeEchoReply)
+	family, request, reply := syscall.AF_INET6, icmp.Type(ipv6.ICMPTypeEchoRequest), byte(ipv6.ICMPTypeEchoReply)
 	to := syscall.Sockaddr(&syscall.SockaddrInet6{Addr: ip.As16()})
 	if ip.Is4() {
-		family, request, reply, to = syscall.AF_INET, ipv4.ICMPTypeEcho, ipv4.ICMPTypeEchoReply, &syscall.SockaddrInet4{Addr: ip.As4()}
+		family, request, reply, to = syscall.AF_INET, ipv4.ICMPTypeEcho, byte(ipv4.ICMPTypeEchoReply), &syscall.SockaddrInet4{Addr: ip.As4()}
 	}
-	fd, raw, err := pingSocket(family, request.Protocol())
+	fd, err := pingSocket(family, request.Protocol())
 	if err != nil {
 		return errored("open an ICMP socket, which needs CAP_NET_RAW or net.ipv4.ping_group_range: %v", err)
 	}
@@ -57,21 +56,16 @@ func ping(a *attempt) error {
 	defer context.AfterFunc(a.parent, func() { socket.Close() })()
 	// The kernel replaces the ID of a ping socket's packets, so only the payload identifies the reply.
 	payload := []byte(rand.Text())
-	packet, _ := (&icmp.Message{Type: request, Body: &icmp.Echo{ID: int(payload[0])<<8 | int(payload[1]), Seq: 1, Data: payload}}).Marshal(nil)
+	packet, _ := (&icmp.Message{Type: request, Body: &icmp.Echo{ID: int(payload[0])<<8 | int(payload[1]), Data: payload}}).Marshal(nil)
 	a.lap(&a.result.Phases.Connect)
 	defer a.lap(&a.result.Phases.Processing)
 	_, err = socket.Write(packet)
 	for buffer, n := make([]byte, 256), 0; err == nil; {
 		n, err = socket.Read(buffer)
-		packet := buffer[:n]
-		if raw && ip.Is4() && n > 0 { // it begins with the IP header
-			packet = packet[min(n, 4*int(packet[0]&15)):]
-		}
-		if m, invalid := icmp.ParseMessage(request.Protocol(), packet); invalid == nil && m.Type == reply {
-			if echo, ok := m.Body.(*icmp.Echo); ok && bytes.Equal(echo.Data, payload) {
-				a.passed = "echo reply"
-				return nil
-			}
+		// A reply is as long as the request, and begins with its type. A raw IPv4 socket puts the IP header before it.
+		if n >= len(packet) && buffer[n-len(packet)] == reply && bytes.HasSuffix(buffer[:n], payload) {
+			a.passed = "echo reply"
+			return nil
 		}
 	}
 	return a.explain("echo", err)

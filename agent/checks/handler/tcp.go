@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"regexp"
 	"strings"
@@ -26,13 +27,11 @@ type dialogue struct {
 
 func compileTCP(p *Probe) (runFunc, error) {
 	steps := cmp.Or(p.spec.TCP, &spec.TCPCheck{}).QueryResponse
-	expected := make([]*regexp.Regexp, len(steps))
-	for i, step := range steps {
-		var err error
-		if expected[i], err = regexp.Compile(step.Expect); err != nil {
-			return nil, err
-		}
+	var patterns []string
+	for _, step := range steps {
+		patterns = append(patterns, step.Expect)
 	}
+	expected, err := compilePatterns(patterns)
 	return func(a *attempt) error {
 		c, err := a.dial("tcp", a.target.Host, a.target.Port)
 		if err != nil {
@@ -49,11 +48,11 @@ func compileTCP(p *Probe) (runFunc, error) {
 			_, _ = io.WriteString(c, "QUIT\r\n") // otherwise a mail server logs a lost connection
 		}
 		// With TLS 1.3, a server refuses a missing client certificate only after the client's handshake has succeeded.
-		if last := a.end(c); err == nil && isAlert(last) {
+		if last := a.end(c); isAlert(last) {
 			return a.explain("handshake", last)
 		}
 		return err
-	}, nil
+	}, err
 }
 
 func (d *dialogue) step(step spec.QueryResponse, expected *regexp.Regexp) error {
@@ -85,16 +84,16 @@ func (d *dialogue) expect(pattern *regexp.Regexp) error {
 		line, err := d.lines.ReadString('\n')
 		if line != "" {
 			last = strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r")
-			if d.greeting = cmp.Or(d.greeting, last); pattern.MatchString(last) && (err == nil || errors.Is(err, io.EOF)) {
+			if d.greeting = cmp.Or(d.greeting, last); (err == nil || errors.Is(err, io.EOF)) && d.match(pattern, last) {
 				return nil
 			}
 		}
 		switch {
 		case err == nil:
 		case last != "" && !isAlert(err), d.limit.N == 0:
-			return failure(spec.CheckContent, "no complete line matches %.100q%s", pattern, d.evidence(last))
+			return failure(spec.CheckContent, "no complete line matches %#.100q%s", pattern, d.evidence(last))
 		default:
-			return d.explain("wait for "+oneLine(pattern.String(), 100), err)
+			return d.explain(fmt.Sprintf("wait for %#.100q", pattern), err)
 		}
 	}
 }

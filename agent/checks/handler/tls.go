@@ -20,8 +20,8 @@ const (
 	maxChains = 1 << 16
 )
 
-// chainKey is the hash of the roots, the name and the certificates.
-type chainKey [sha256.Size]byte
+// digest is a SHA-256 hash. The key of a cached chain is that of the roots, the name and the certificates.
+type digest = [sha256.Size]byte
 
 type verifiedChain struct{ expiry, cachedUntil time.Time }
 
@@ -30,7 +30,7 @@ type tlsSettings struct {
 	spec.CheckTLS
 	// roots replaces the node's roots unless it is nil.
 	roots        *x509.CertPool
-	rootsHash    [sha256.Size]byte
+	rootsHash    digest
 	certificates []tls.Certificate
 }
 
@@ -63,7 +63,8 @@ func (p *Probe) compileTLS() error {
 // which gets neither the configured name nor the client certificate. Sessions are never resumed, because a resumed handshake would
 // hide a replaced certificate.
 func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string) error {
-	cfg := &tls.Config{ServerName: strings.TrimSuffix(host, "."), NextProtos: protocols, InsecureSkipVerify: true} // VerifyConnection verifies
+	// VerifyConnection does the verification, so that the expiry is known even if it fails.
+	cfg := &tls.Config{ServerName: strings.TrimSuffix(host, "."), NextProtos: protocols, InsecureSkipVerify: true}
 	if own {
 		cfg.ServerName, cfg.Certificates = cmp.Or(a.tls.ServerName, cfg.ServerName), a.tls.certificates
 	}
@@ -83,11 +84,10 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return failure(spec.CheckTLSFailed, "handshake: the target does not speak TLS")
 	}
-	p := a.explain("handshake", err)
-	if p.reason == spec.CheckContent {
-		p = failure(spec.CheckTLSFailed, "handshake: %v", err)
+	if p := a.explain("handshake", err); p.reason != spec.CheckContent {
+		return p
 	}
-	return p
+	return failure(spec.CheckTLSFailed, "the handshake failed%s", a.evidence(strings.TrimPrefix(err.Error(), "tls: ")))
 }
 
 // verify returns the expiry of the verified chain. Without one, it returns the expiry of the server's own certificate.
@@ -103,29 +103,39 @@ func (a *attempt) verify(certs []*x509.Certificate, name string, own bool) (expi
 		if a.roots().Equal(x509.NewCertPool()) {
 			return leaf.NotAfter, errored("the node has no CA certificates: install ca-certificates, or start the agent with --check-ca")
 		}
-		expiry, err = a.verifyChain(certs, name, a.roots(), [sha256.Size]byte{})
+		expiry, err = a.verifyChain(certs, name, a.roots(), digest{})
 	}
 	if err == nil {
 		return expiry, nil
 	}
-	text := strings.TrimPrefix(err.Error(), "x509: ")
-	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		text = fmt.Sprintf("the issuer %q is unknown: the server must send its chain, and a private CA needs --check-ca or tlsConfig.secretName",
-			certs[len(certs)-1].Issuer.CommonName)
-	} else if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && time.Now().After(invalid.Cert.NotAfter) {
-		text = fmt.Sprintf("the certificate of %q expired at %s", name, invalid.Cert.NotAfter.UTC().Format(time.RFC3339))
+	return leaf.NotAfter, failure(spec.CheckCertificate, "%s", a.certificateFault(certs, err))
+}
+
+// certificateFault explains why a chain is invalid. Names are evidence, because a redirect may have taken them from the request.
+func (a *attempt) certificateFault(certs []*x509.Certificate, err error) string {
+	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
+	switch expired := isInvalid && time.Now().After(invalid.Cert.NotAfter); {
+	case expired && invalid.Cert == certs[0]:
+		return "the certificate expired on " + date(invalid.Cert.NotAfter)
+	case expired:
+		return "an issuer's certificate expired on " + date(invalid.Cert.NotAfter) + a.evidence(invalid.Cert.Subject.String())
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return "the issuer is unknown" + a.evidence(certs[len(certs)-1].Issuer.String()) +
+			"; the server must send its chain, and a private CA needs --check-ca or tlsConfig.secretName"
+	case errors.As(err, new(x509.HostnameError)):
+		return "the name does not match" + a.evidence(strings.TrimPrefix(err.Error(), "x509: "))
 	}
-	return leaf.NotAfter, failure(spec.CheckCertificate, "%s", text)
+	return "the chain is invalid" + a.evidence(strings.TrimPrefix(err.Error(), "x509: "))
 }
 
 // verifyChain returns when the longest-lived valid chain expires. Certificates that no chain needs are ignored.
-func (h *Handlers) verifyChain(certs []*x509.Certificate, name string, roots *x509.CertPool, rootsHash [sha256.Size]byte) (time.Time, error) {
+func (h *Handlers) verifyChain(certs []*x509.Certificate, name string, roots *x509.CertPool, rootsHash digest) (time.Time, error) {
 	sum, now := sha256.New(), time.Now()
 	fmt.Fprintf(sum, "%x %q", rootsHash, name)
 	for _, c := range certs {
 		sum.Write(c.Raw)
 	}
-	key := chainKey(sum.Sum(nil))
+	key := digest(sum.Sum(nil))
 	if cached, ok := h.chains.Get(key); ok && now.Before(cached.cachedUntil) && now.Before(cached.expiry) {
 		return cached.expiry, nil
 	}
@@ -136,7 +146,8 @@ func (h *Handlers) verifyChain(certs []*x509.Certificate, name string, roots *x5
 	chains, err := certs[0].Verify(opts)
 	var expiry time.Time
 	for _, chain := range chains {
-		if first := slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }); first.NotAfter.After(expiry) {
+		first := slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
+		if first.NotAfter.After(expiry) {
 			expiry = first.NotAfter
 		}
 	}

@@ -1,0 +1,131 @@
+package handler
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// publicDir returns a directory that the user of plugins can use.
+func publicDir(t *testing.T) string {
+	dir := must(os.MkdirTemp("/tmp", "plugins"))
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return must(dir, os.Chmod(dir, 0o777))
+}
+
+// withPlugin returns a check from a node whose only plugin is the program at path.
+func withPlugin(t *testing.T, path string, args ...string) check {
+	dir, name := publicDir(t), filepath.Base(path)
+	must(0, os.Symlink(path, filepath.Join(dir, name)))
+	c := check{target: "exec://127.0.0.1", node: newNode(Config{PluginDir: dir, Allow: []string{}})} // the rules don't apply
+	c.Exec = &spec.ExecAction{Command: append([]string{name}, args...)}
+	return c
+}
+
+func withScript(t *testing.T, script string) check { return withPlugin(t, "/bin/sh", "-c", script) }
+
+func TestPluginsExitCodeDecides(t *testing.T) {
+	t.Parallel()
+	for script, want := range map[string]string{
+		`printf 'OK - fine | time=1s\nmore\n'`: "ok: exit status 0: OK - fine",
+		"echo WARNING; exit 1":                 "warning Exit: exit status 1: WARNING",
+		"echo CRITICAL >&2; exit 2":            "Exit: exit status 2: CRITICAL",
+		"echo UNKNOWN; exit 3":                 "errored: exit status 3: UNKNOWN",
+		"exit 127":                             "errored: exit status 127",
+		"kill -TERM $$":                        "errored: signal: terminated",
+		"yes | head -c 5000000":                "ok: exit status 0: y",
+	} {
+		withScript(t, script).want(t, want)
+	}
+}
+
+// check_http of monitoring-plugins 2.3.3 exits with 1 for status 404, with 2 for status 500 and for a refusal, and with 3 for a wrong
+// flag. We saw that in a trial, and the project's development guidelines define the codes.
+func TestMonitoringPluginsGiveAllOutcomes(t *testing.T) {
+	t.Parallel()
+	plugin := program(t, "/usr/lib/nagios/plugins/check_http")
+	address := serveHTTP(t, nil, func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(must(strconv.Atoi(r.URL.Path[1:]))) })
+	port := func(address string) string { return " -p " + named("", address)[1:] }
+	for args, want := range map[string]string{
+		"-u /200" + port(address): "ok: exit status 0: HTTP OK: HTTP/1.0 200 OK - … response time",
+		"-u /301" + port(address): "ok: exit status 0: HTTP OK: HTTP/1.0 301 …",
+		"-u /404" + port(address): "warning Exit: exit status 1: HTTP WARNING: HTTP/1.0 404 …",
+		"-u /500" + port(address): "Exit: exit status 2: HTTP CRITICAL: HTTP/1.0 500 …",
+		port(closedPort(t)):       "Exit: exit status 2: …Connection refused",
+		"--no-such-flag":          "errored: exit status 3: …",
+	} {
+		withPlugin(t, plugin, strings.Fields("-I $(TARGET) "+args)...).want(t, want)
+	}
+}
+
+func TestPluginRunsWithoutRootShellOrAgentsEnvironment(t *testing.T) {
+	t.Parallel()
+	withScript(t, "id -u").want(t, fmt.Sprint("ok: exit status 0: ", cmp.Or(os.Geteuid(), nobody)))
+	if os.Geteuid() == 0 {
+		withScript(t, "echo $(id -G) $(grep CapEff /proc/self/status)").want(t, "ok: exit status 0: 65534 CapEff: 0000000000000000")
+	}
+	withPlugin(t, "/bin/echo", "host=$(TARGET)", "$(id)", "*;").want(t, "ok: exit status 0: host=127.0.0.1 $(id) *;")
+	withPlugin(t, "/usr/bin/env", "-0").want(t, "ok: exit status 0: PATH=/usr/local/bin:/usr/bin:/bin LC_ALL=C")
+}
+
+func TestPluginMustBeInPluginDirectory(t *testing.T) {
+	t.Parallel()
+	c := withScript(t, "")
+	if !slices.Contains(c.node.Supported(), spec.HandlerExec) || slices.Contains(newNode(Config{}).Supported(), spec.HandlerExec) {
+		t.Error("only a node with a plugin directory must support exec")
+	}
+	const refused = "errored: the command must be the name of a file in the agent's --check-plugins"
+	c.from(newNode(Config{})).want(t, refused)
+	for name, want := range map[string]string{
+		"/bin/true": refused, "../../bin/true": refused,
+		"true": "errored: start the plugin true of --check-plugins: no such file or directory",
+	} {
+		c.Exec.Command = []string{name}
+		c.want(t, want)
+	}
+}
+
+func TestPluginLeavesNoProcessBehind(t *testing.T) {
+	t.Parallel()
+	for rest, want := range map[string]string{"wait": "Timeout: plugin: timed out after …", "exit": "ok: exit status 0"} {
+		var pid []byte
+		file := filepath.Join(publicDir(t), "pid")
+		c := withScript(t, "trap '' TERM; sleep 600 >/dev/null 2>&1 & echo $! >"+file+"; "+rest)
+		for c.Timeout = 100 * time.Millisecond; c.Timeout < patience; c.Timeout *= 4 { // a busy machine starts the script late
+			r := c.run()
+			if pid, _ = os.ReadFile(file); len(pid) > 0 && fits(r, want) {
+				break
+			}
+		}
+		if c.Timeout >= patience {
+			t.Fatalf("%s: no attempt gave %s", rest, want)
+		}
+		waitFor(t, "the end of the plugin's child", func() bool {
+			stat, err := os.ReadFile("/proc/" + strings.TrimSpace(string(pid)) + "/stat")
+			return err != nil || strings.Contains(string(stat), ") Z ")
+		})
+	}
+}
+
+func TestPluginsWaitBeforeTheirClockStarts(t *testing.T) {
+	t.Parallel()
+	c := withScript(t, "")
+	c.node.plugins.TryAcquire(maxPlugins)
+	done := make(chan *spec.CheckAttempt)
+	go func() { done <- c.run() }()
+	time.Sleep(50 * time.Millisecond) // the attempt must not start
+	freed := time.Now()
+	c.node.plugins.Release(1)
+	if r := wantResult(t, <-done, "ok: exit status 0"); r.Time.Before(freed) || !c.node.plugins.TryAcquire(1) {
+		t.Errorf("the attempt began %v after a place was free, or has kept it", r.Time.Sub(freed))
+	}
+}

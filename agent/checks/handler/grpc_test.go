@@ -1,0 +1,97 @@
+package handler
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net"
+	"testing"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// serveGRPC returns the address of a healthy server whose service "db" is not. It uses TLS unless cfg is nil.
+func serveGRPC(t *testing.T, l net.Listener, cfg *tls.Config) string {
+	var options []grpc.ServerOption
+	if cfg != nil {
+		options = append(options, grpc.Creds(credentials.NewTLS(cfg)))
+	}
+	s, h := grpc.NewServer(options...), health.NewServer()
+	h.SetServingStatus("db", healthpb.HealthCheckResponse_NOT_SERVING)
+	healthpb.RegisterHealthServer(s, h)
+	go s.Serve(l)
+	t.Cleanup(s.Stop)
+	return l.Addr().String()
+}
+
+func TestGRPCReportsHealth(t *testing.T) {
+	t.Parallel()
+	for scheme, cfg := range map[string]*tls.Config{"grpc://": nil, "grpcs://": siteTLS} {
+		target := scheme + serveGRPC(t, listen(t, "127.0.0.1"), cfg)
+		for service, want := range map[string]string{
+			"": "ok: SERVING", "db": "Status: got NOT_SERVING, want SERVING", "other": "Status: got the error NotFound: unknown service",
+		} {
+			r := check{target: target, CheckProbe: spec.CheckProbe{GRPC: &spec.GRPCCheck{Service: service}}}.want(t, want)
+			if r.TLS != (cfg != nil) || r.CertificateExpiry.IsZero() != (cfg == nil) || r.Address != "127.0.0.1" {
+				t.Errorf("%s: got %+v", target, r)
+			}
+		}
+	}
+}
+
+func TestGRPCExplainsErrors(t *testing.T) {
+	t.Parallel()
+	server := func(handle grpc.StreamHandler) check {
+		s, l := grpc.NewServer(grpc.UnknownServiceHandler(handle)), listen(t, "127.0.0.1")
+		go s.Serve(l)
+		t.Cleanup(s.Stop)
+		return check{target: "grpc://" + l.Addr().String()}
+	}
+	for code, want := range map[codes.Code]string{
+		codes.Unimplemented:    "Status: the server does not have the service grpc.health.v1.Health",
+		codes.Unauthenticated:  "Status: got the error Unauthenticated: text",
+		codes.DeadlineExceeded: "Status: got the error DeadlineExceeded: text", // a deadline of the server
+	} {
+		server(func(any, grpc.ServerStream) error { return status.Error(code, "text") }).want(t, want)
+	}
+	server(func(_ any, s grpc.ServerStream) error {
+		return s.SendMsg(&healthpb.HealthCheckRequest{Service: fmt.Sprintf("%*s", maxGRPCMessage, "")})
+	}).want(t, "Status: got the error ResourceExhausted: …")
+	server(func(_ any, s grpc.ServerStream) error {
+		<-s.Context().Done()
+		return s.Context().Err()
+	}).wantAtTimeout(t, "Timeout: response: timed out after …")
+	check{target: "grpc://" + serve(t, says("HTTP/1.1 400 Bad Request\r\n\r\n"))}.want(t, "Status: got the error Unavailable: …")
+	check{target: "grpcs://" + serveGRPC(t, listen(t, "127.0.0.1"), nil)}.want(t, "TLS: handshake: the target does not speak TLS")
+}
+
+// Proxies route by the scheme and the authority of a request.
+func TestGRPCSendsSchemeAndServerName(t *testing.T) {
+	t.Parallel()
+	seen := make(chan string, 1)
+	address := serve(t, overTLS(siteTLS, func(c net.Conn) {
+		defer close(seen)
+		c.Read(make([]byte, len(http2.ClientPreface)))
+		frames := http2.NewFramer(c, c)
+		frames.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+		frames.WriteSettings()
+		for f, err := frames.ReadFrame(); err == nil; f, err = frames.ReadFrame() {
+			if h, ok := f.(*http2.MetaHeadersFrame); ok {
+				seen <- h.PseudoValue("scheme") + "://" + h.PseudoValue("authority") + h.PseudoValue("path")
+				return
+			}
+		}
+	}))
+	check{target: "grpcs://" + address}.withTLS(spec.CheckTLS{ServerName: "site.test"}).run()
+	if got, want := <-seen, "https://"+named("site.test", address)+"/grpc.health.v1.Health/Check"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

@@ -1,0 +1,226 @@
+package handler
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"net/http"
+	"os"
+	"regexp"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+	"unicode/utf8"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const okHeader = "HTTP/1.1 200 OK\r\n"
+
+func TestEveryHandlerOfAPIIsImplemented(t *testing.T) {
+	t.Parallel()
+	for name, number := range musterv1.CheckHandler_value {
+		scheme := strings.ToLower(strings.TrimPrefix(name, "CHECK_HANDLER_"))
+		if h := spec.CheckHandler(scheme); number != 0 && (handlers[h] == nil || spec.HandlerOf(scheme+"://host") != h) {
+			t.Errorf("%s needs a line in the table handlers, and a scheme of the same name", name)
+		}
+	}
+	if got, want := len(handlers), len(musterv1.CheckHandler_value)-1; got != want {
+		t.Errorf("the API has %d handlers, but the table has %v", want, slices.Sorted(maps.Keys(handlers)))
+	}
+}
+
+func TestFaultsOfAgentAreErrored(t *testing.T) {
+	t.Parallel()
+	target := must(spec.ParseTarget("tcp://site.test:1"))
+	p := newNode(Config{}).Compile("newer", &spec.CheckProbe{Timeout: time.Second}, nil)
+	wantResult(t, p.Attempt(t.Context(), &target), `errored: this agent does not have the handler "newer"`)
+	p.run = func(*attempt) error { panic("oops") }
+	wantResult(t, p.Attempt(t.Context(), &target), "errored: the handler has a bug: oops")
+	for _, reason := range []spec.CheckReason{spec.CheckTimeout, spec.CheckDNS, spec.CheckContent} { // a deadline can cause each of them
+		p.run = func(a *attempt) error {
+			a.result.Duration = 11 * time.Second
+			return failure(reason, "late")
+		}
+		wantResult(t, p.Attempt(t.Context(), &target), "errored: the agent was stalled for 10s during the attempt")
+	}
+}
+
+func withSecretHeader(target, value string, h spec.HTTPCheck) check {
+	h.Headers = []spec.CheckHeader{{Name: "X-Key", Secret: &spec.SecretKeyRef{Name: "api", Key: "key"}}}
+	c := withHTTP(target, h)
+	c.secrets = map[string][]byte{"api/key": []byte(value)}
+	return c
+}
+
+func TestUnusableHeaderSecretIsErrored(t *testing.T) {
+	t.Parallel()
+	const want = "errored: the key key of the Secret api does not exist, or is not a valid value of a header"
+	c := withSecretHeader("http://"+closedPort(t), "two\r\nlines", spec.HTTPCheck{})
+	c.want(t, want)
+	c.secrets = nil
+	c.want(t, want)
+}
+
+func TestResultHasNoSecretThatTargetRepeats(t *testing.T) {
+	t.Parallel()
+	const secret = "opensesame"
+	names.Store(secret+".missing.test", "NXDOMAIN")
+	secure := func(cert *identity, chain ...*identity) string {
+		return named("", serve(t, overTLS(cert.config(chain...), drain)))
+	}
+	lapsed := testCA.issue(secret, -day)
+	const redirect = "HTTP/1.1 302 Found\r\nLocation: "
+	for _, response := range []string{
+		"KEY\r\n", okHeader + "KEY\r\n\r\n", okHeader + "Content-Length: KEY\r\n\r\n", okHeader + "Transfer-Encoding: KEY\r\n\r\n",
+		okHeader + "\r\nKEY", okHeader + "\r\n{KEY", okHeader + "\r\n" + `{"a": "KEY"}`,
+		redirect + "KEY:\r\n\r\n", redirect + "http://KEY:0/\r\n\r\n", redirect + "http://KEY.missing.test/\r\n\r\n",
+		redirect + "http://" + named("KEY.test", closedPort(t)) + "\r\n\r\n",
+		redirect + "https://KEY.test" + secure(siteCert) + "\r\n\r\n",
+		redirect + "https://KEY.test" + secure(testCA.issue("old", -day, "site.test")) + "\r\n\r\n",
+		redirect + "https://site.test" + secure((*identity)(nil).issue(secret, day, "site.test")) + "\r\n\r\n",
+		redirect + "https://site.test" + secure(lapsed.issue("site", day, "site.test"), lapsed) + "\r\n\r\n",
+	} {
+		target := "http://" + serve(t, func(c net.Conn) {
+			if r, err := http.ReadRequest(bufio.NewReader(c)); err == nil {
+				says(strings.ReplaceAll(response, "KEY", r.Header.Get("X-Key")))(c)
+			}
+		})
+		h := spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"{"}, JSON: []spec.JSONAssertion{{Path: ".a", Equals: new("b")}}}
+		if r := withSecretHeader(target, secret, h).run(); r.Outcome != spec.OutcomeFailure || strings.Contains(fmt.Sprint(r), secret) {
+			t.Errorf("%q: got %s", response, summary(r))
+		}
+		h.Headers = []spec.CheckHeader{{Name: "X-Key", Value: secret}}
+		if r := withHTTP(target, h).run(); !strings.Contains(r.Message, secret) {
+			t.Errorf("%q: without a Secret, got no evidence: %s", response, summary(r))
+		}
+	}
+	withDialogue("tls://"+serve(t, overTLS(siteTLS, says("for your eyes\n"))), step{Expect: "^220"}).
+		withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()).want(t, "Content: no complete line matches `^220`")
+}
+
+func TestMessageIsOneShortLine(t *testing.T) {
+	t.Parallel()
+	target := "tcp://" + serve(t, says("x\x1b\r\u202e\xff"+strings.Repeat("€", 1000)))
+	m := withDialogue(target, step{Expect: strings.Repeat("𝄞", 1000)}).want(t, "Content: …").Message
+	if len(m) > spec.MaxCheckMessage || !utf8.ValidString(m) || strings.ContainsAny(m, "\x1b\r\u202e") {
+		t.Errorf("got %d bytes: %q", len(m), m)
+	}
+	if m = withDialogue(target, step{Expect: "y"}).want(t, "Content: …€").Message; strings.Count(m, "€") > 256/len("€") {
+		t.Errorf("got more than 256 bytes from the target: %q", m)
+	}
+}
+
+func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // finalizers would close leaked sockets
+	descriptors := func() int { return len(must(os.ReadDir("/proc/self/fd"))) }
+	goroutines, open := runtime.NumGoroutine(), descriptors()
+	body := spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"end"}}
+	t.Run("attempts", func(t *testing.T) {
+		web := func(server func(net.Conn)) check { return withHTTP("http://"+serve(t, server), body) }
+		lines := func(server func(net.Conn)) check { return withDialogue("tcp://"+serve(t, server), step{Expect: "end"}) }
+		const large, cut = "Content: response: the header is larger than 64 KiB", "Content: the first MiB of the body does not match…"
+		for _, tc := range []struct {
+			check
+			want string
+		}{
+			{web(repeats(okHeader, "Name: value\r\n")), large},
+			{web(repeats(okHeader+"Name: ", "x")), large},
+			{web(repeats("", "HTTP/1.1 100 Continue\r\n\r\n")), large},
+			{web(repeats(okHeader+"\r\n", "x")), cut},
+			{web(repeats(okHeader+"Transfer-Encoding: chunked\r\n\r\n", "10\r\n0123456789abcdef\r\n")), cut},
+			{web(repeats("HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n", "x")), "Status: more than 10 redirects"},
+			{check{target: "https://" + serve(t, overTLS(siteTLS, repeats(okHeader+"\r\n", "x")))}, "ok: status 200"},
+			{lines(repeats("", "x")), "Content: no complete line matches…"},
+			{lines(repeats("", "\n")), "Content: no complete line matches…"},
+			{check{target: "tcp://" + serve(t, repeats("", "x"))}, "ok: connected"},
+			{check{target: "tls://" + serve(t, repeats("", "x"))}, "TLS: handshake: the target does not speak TLS"},
+			{check{target: "grpc://" + serve(t, repeats("", "x"))}, "Status: got the error Unavailable…"},
+		} {
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			tc.check.want(t, tc.want)
+			if runtime.ReadMemStats(&after); after.TotalAlloc-before.TotalAlloc > 16*maxBody {
+				t.Errorf("%s: allocated %d bytes", tc.want, after.TotalAlloc-before.TotalAlloc)
+			}
+		}
+
+		// These targets never close a connection.
+		var slow sync.WaitGroup
+		silent, began := serve(t, hangs(t, "")), time.Now()
+		for want, c := range map[string]check{
+			"ok: connected": {target: "tcp://" + silent},
+			"Timeout: handshake: timed out after …":   {target: "tls://" + silent},
+			"Timeout: response: timed out after …":    {target: "grpc://" + silent},
+			"Timeout: response: timed out after …s":   web(hangs(t, okHeader)),
+			"Timeout: body: timed out after …":        web(hangs(t, okHeader+"\r\nstart")),
+			"Timeout: wait for `end`: timed out aft…": lines(hangs(t, "")),
+			"Timeout: body: timed out after …s": web(func(c net.Conn) {
+				for _, err := c.Write([]byte(okHeader + "\r\n")); err == nil; time.Sleep(10 * time.Millisecond) {
+					_, err = c.Write([]byte("x"))
+				}
+			}),
+		} {
+			slow.Go(func() { c.wantAtTimeout(t, want) })
+		}
+		if slow.Wait(); time.Since(began) > patience {
+			t.Errorf("the slow targets took %v", time.Since(began))
+		}
+		client := regexp.MustCompile(`handler\.\(\*(conn|attempt)\)|google\.golang\.org/grpc`)
+		waitFor(t, "the end of the attempts' goroutines", func() bool {
+			stacks := make([]byte, 1<<17)
+			return !client.Match(stacks[:runtime.Stack(stacks, true)])
+		})
+		for _, c := range append(healthyChecks(t, "127.0.0.1"), check{target: "icmp://site.test"}) {
+			c.want(t, "ok: …")
+		}
+	})
+	waitFor(t, "the end of all goroutines", func() bool { return runtime.NumGoroutine() <= goroutines })
+	waitFor(t, "all descriptors to be closed", func() bool { return descriptors() <= open })
+}
+
+func TestCanceledAttemptEndsEarly(t *testing.T) {
+	t.Parallel()
+	for _, scheme := range []string{"http", "https", "tcp", "grpc", "dns"} {
+		ctx, cancel := context.WithCancel(t.Context())
+		c := withDialogue(scheme+"://"+serve(t, func(c net.Conn) {
+			c.Read(make([]byte, 1))
+			cancel()
+			hangs(t, "")(c)
+		}), step{Send: "a"}, step{Expect: "b"})
+		if scheme == "dns" {
+			c = withQuery("dns://"+serveUDP(t, "127.0.0.1", func([]byte) [][]byte { cancel(); return nil }), spec.DNSCheck{})
+		}
+		began := time.Now()
+		if c.compile()(ctx); time.Since(began) > patience/2 {
+			t.Errorf("%s: the attempt took %v", scheme, time.Since(began))
+		}
+		cancel()
+	}
+}
+
+func TestOnlyLargeBodiesWaitForMemory(t *testing.T) {
+	t.Parallel()
+	node := newNode(Config{})
+	sized := func(n int) check {
+		target := "http://" + serveHTTP(t, nil, page(strings.Repeat("x", n)))
+		return withHTTP(target, spec.HTTPCheck{FailIfBodyMatchesRegexp: []string{"y"}}).from(node)
+	}
+	node.largeBodies.TryAcquire(maxLargeBodies)
+	sized(smallBody-1).want(t, "ok: status 200")
+	sized(smallBody+1).wantAtTimeout(t, "errored: the node is busy with the large bodies of other targets")
+	node.largeBodies.Release(1)
+	for range 2 {
+		sized(smallBody+1).want(t, "ok: status 200")
+	}
+}

@@ -1,0 +1,83 @@
+package handler
+
+import (
+	"os"
+	"runtime"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// sysctl changes a setting of the test's own network namespace.
+func sysctl(t *testing.T, name, value string) {
+	t.Helper()
+	if os.Getenv(childVariable) == "" {
+		t.Fatal("the test has no network namespace")
+	}
+	if err := os.WriteFile("/proc/sys/net/"+name, []byte(value), 0); err != nil {
+		unavailable(t, err)
+	}
+}
+
+// In a new network namespace of Linux 7.3, even root can't open a ping socket, because ping_group_range is empty. On a ping socket,
+// the kernel replaces the ID of an echo request. We saw both in a trial; icmp(7) describes the setting.
+func TestPingWorksWithRawAndPingSockets(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	for _, tc := range []struct {
+		groups string
+		kind   int
+	}{{"", syscall.SOCK_RAW}, {"0 0", syscall.SOCK_DGRAM}} {
+		if tc.groups != "" {
+			sysctl(t, "ipv4/ping_group_range", tc.groups)
+		}
+		fd := must(pingSocket(syscall.AF_INET, syscall.IPPROTO_ICMP))
+		kind := must(syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_TYPE))
+		if syscall.Close(fd); kind != tc.kind {
+			t.Fatalf("got a socket of the type %d, want %d", kind, tc.kind)
+		}
+		sysctl(t, "ipv4/icmp_echo_ignore_all", "0")
+		sysctl(t, "ipv6/icmp/echo_ignore_all", "0")
+		var pings sync.WaitGroup
+		for host, address := range map[string]string{"site.test": "127.0.0.1", "[::ffff:127.0.0.1]": "127.0.0.1", "[::1]": "::1"} {
+			for range 5 { // raw sockets see each other's replies
+				pings.Go(func() {
+					if r := (check{target: "icmp://" + host}).want(t, "ok: echo reply"); r.Address != address || r.Phases.Processing <= 0 {
+						t.Errorf("%s: got %+v", host, r)
+					}
+				})
+			}
+		}
+		pings.Wait()
+
+		// On loopback, a raw socket also receives its own request.
+		sysctl(t, "ipv4/icmp_echo_ignore_all", "1")
+		sysctl(t, "ipv6/icmp/echo_ignore_all", "1")
+		for _, host := range []string{"127.0.0.1", "[::1]"} {
+			pings.Go(func() { check{target: "icmp://" + host}.wantAtTimeout(t, "Timeout: echo: timed out after …") })
+		}
+		pings.Wait()
+	}
+}
+
+func TestPingWithoutPermissionIsErrored(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	supported := func() bool { return slices.Contains(newNode(Config{}).Supported(), spec.HandlerICMP) }
+	if !supported() {
+		t.Error("root does not support ICMP")
+	}
+	runtime.LockOSThread() // capabilities belong to the thread, which ends with the test
+	must(0, unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &new([2]unix.CapUserData)[0]))
+	if supported() {
+		t.Error("a node without capabilities supports ICMP")
+	}
+	check{target: "icmp://127.0.0.1"}.want(t, "errored: open an ICMP socket, which needs CAP_NET_RAW or net.ipv4.ping_group_range: …")
+}

@@ -1,0 +1,113 @@
+package handler
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+type step = spec.QueryResponse
+
+func TestDialogueMatchesLines(t *testing.T) {
+	t.Parallel()
+	const ok = "ok: the dialogue is complete"
+	for _, tc := range []struct {
+		sent  string
+		steps []step
+		want  string
+	}{
+		{"SSH-2.0-Example\r\n", nil, "ok: connected"},
+		{"SSH-2.0-Example\r\n", []step{{Expect: `^SSH-2\.0-\w+$`}}, ok},
+		{"a\nb\nc\n", []step{{Expect: "^b"}, {Expect: "^c"}}, ok},
+		{"imok", []step{{Send: "ruok"}, {Expect: "^imok$"}}, ok},
+		{"a\nb\n", []step{{Expect: "^b"}, {Expect: "^a"}}, "Refused: wait for `^a`: the connection was closed too early"},
+		{"554 no\x1b[0m service\xff\r\n", []step{{Expect: "^220 "}}, "Content: no complete line matches `^220 `: 554 no [0m service"},
+		{"", []step{{Expect: "("}}, "errored: error parsing regexp…"},
+	} {
+		withDialogue("tcp://"+serve(t, says(tc.sent)), tc.steps...).want(t, tc.want)
+	}
+	withDialogue("tcp://"+serve(t, hangs(t, "login: ")), step{Expect: "login"}).
+		wantAtTimeout(t, "Content: no complete line matches `login`: login:")
+}
+
+// serveMail returns the address of a small SMTP server, and a channel with the commands of each connection. The server sends extra
+// together with its response to STARTTLS.
+func serveMail(t *testing.T, extra string) (string, <-chan string) {
+	sessions := make(chan string, 1)
+	var talk func(c net.Conn, commands *[]string)
+	talk = func(c net.Conn, commands *[]string) {
+		for lines := bufio.NewScanner(c); lines.Scan(); {
+			switch *commands = append(*commands, lines.Text()); strings.ToUpper(lines.Text()) {
+			case "STARTTLS":
+				io.WriteString(c, "220 go ahead\r\n"+extra)
+				overTLS(siteTLS, func(c net.Conn) { talk(c, commands) })(c)
+				return
+			case "QUIT":
+				io.WriteString(c, "221 bye\r\n")
+			default:
+				fmt.Fprintf(c, "250-mail.test\r\n250 %T\r\n", c)
+			}
+		}
+	}
+	return serve(t, func(c net.Conn) {
+		var commands []string
+		io.WriteString(c, "220 mail.test ESMTP\r\n")
+		talk(c, &commands)
+		sessions <- strings.Join(commands, ", ")
+	}), sessions
+}
+
+var startTLS = []step{{Expect: "^220 ", Send: "EHLO a\r"}, {Expect: "^250 ", Send: "STARTTLS\r"}, {Expect: "^220 ", StartTLS: true}}
+
+func TestDialogueContinuesAfterSTARTTLS(t *testing.T) {
+	t.Parallel()
+	address, sessions := serveMail(t, "250 sent before the handshake\r\n")
+	c := withDialogue("tcp://"+address, append(startTLS[:3:3], step{Send: "EHLO b\r"}, step{Expect: "^250 "}, step{Send: "NOOP\r"},
+		step{Expect: `^250 \*tls\.Conn$`})...)
+	r := c.want(t, "ok: the dialogue is complete")
+	if got := <-sessions; got != "EHLO a, STARTTLS, EHLO b, NOOP, QUIT" || !r.TLS {
+		t.Errorf("the server got %q, and the result has TLS %v", got, r.TLS)
+	}
+	wantExpiry(t, r, siteCert)
+	c.withTLS(spec.CheckTLS{ServerName: "wrong.test"}).want(t, "Certificate: the name does not match…")
+	<-sessions
+	withDialogue(c.target, append(startTLS[:3:3], step{Send: "QUIT\r"}, step{Expect: "^221"})...).want(t, "ok: …")
+}
+
+func TestDialogueDropsPlainTextAtSTARTTLS(t *testing.T) {
+	t.Parallel()
+	address := serve(t, func(c net.Conn) {
+		io.WriteString(c, "go ahead\nplain\n")
+		overTLS(siteTLS, says("secured\n"))(c)
+	})
+	withDialogue("tcp://"+address, step{Expect: "go ahead", StartTLS: true}, step{Expect: "plain"}).
+		want(t, "Content: no complete line matches `plain`: secured")
+}
+
+// Postfix 3.7 logs "lost connection" for each session that ends without QUIT. We saw that in 20 of 20 attempts.
+func TestDialogueEndsMailSessionWithOneQUIT(t *testing.T) {
+	t.Parallel()
+	address, sessions := serveMail(t, "")
+	for want, steps := range map[string][]step{
+		"QUIT": {{Expect: "^220 "}}, "quit": {{Expect: "^220 ", Send: "quit\r"}}, "EHLO a, STARTTLS, QUIT": startTLS,
+	} {
+		withDialogue("tcp://"+address, steps...).want(t, "ok: the dialogue is complete")
+		if got := <-sessions; got != want {
+			t.Errorf("the server got %q, want %q", got, want)
+		}
+	}
+	received := make(chan []byte, 1)
+	withDialogue("tcp://"+serve(t, func(c net.Conn) {
+		io.WriteString(c, "SSH-2.0-Example\r\n")
+		data, _ := io.ReadAll(c)
+		received <- data
+	}), step{Expect: "^SSH"}).want(t, "ok: …")
+	if got := <-received; len(got) > 0 {
+		t.Errorf("a server of another protocol got %q", got)
+	}
+}
