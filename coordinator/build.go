@@ -27,6 +27,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/localaddr"
@@ -113,7 +114,7 @@ func (r *run) buildChecks() error {
 		},
 	}
 	if r.claim == nil { // with an external etcd, another coordinator may have run while this one did not
-		deps.AliveFile = filepath.Join(r.dir.Path(), "alive")
+		deps.AliveFile = filepath.Join(r.dir.Path(), datadir.AliveFile)
 	}
 	r.checks = checks.New(deps)
 	r.endpoints.Serving = r.checks.Serving

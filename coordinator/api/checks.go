@@ -150,7 +150,9 @@ func (s *checkService) ListCheckTargets(
 	return &musterv1.ListCheckTargetsResponse{Targets: page, NextPageToken: next}, nil
 }
 
-func (s *checkService) WatchCheckTargets(req *musterv1.WatchCheckTargetsRequest, stream musterv1.CheckService_WatchCheckTargetsServer) error {
+func (s *checkService) WatchCheckTargets(
+	req *musterv1.WatchCheckTargetsRequest, stream musterv1.CheckService_WatchCheckTargetsServer,
+) error {
 	filter, err := s.filter(req.GetFilter())
 	if err != nil {
 		return err
@@ -242,7 +244,9 @@ func (s *checkService) ListCheckResults(
 	return &musterv1.ListCheckResultsResponse{Results: wire.CheckResultsToProto(results)}, nil
 }
 
-func (s *checkService) WatchCheckResults(req *musterv1.WatchCheckResultsRequest, stream musterv1.CheckService_WatchCheckResultsServer) error {
+func (s *checkService) WatchCheckResults(
+	req *musterv1.WatchCheckResultsRequest, stream musterv1.CheckService_WatchCheckResultsServer,
+) error {
 	id, err := s.lookupTarget(req)
 	if err != nil {
 		return err

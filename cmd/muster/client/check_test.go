@@ -150,5 +150,8 @@ func TestTargetsOfAllChecksArePagedInOrder(t *testing.T) {
 	if got := s.ok("get", "targets", "-o", `jsonpath={range .items[*]}{.check}/{.target} {end}`); got != strings.Join(want, " ")+" " {
 		t.Errorf("got %d targets: %.200s", len(strings.Fields(got)), got)
 	}
+	all, _, stop := s.background("get", "targets", "b", "-w")
+	defer stop()
+	eventually(t, all, `(?s)000\.test.*399\.test`)
 	s.shows("why check/b", `lists the other 390 targets`)
 }

@@ -112,6 +112,10 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 	if err := mark.CheckSpace(minFreeBytes); err != nil {
 		return err
 	}
+	alive := filepath.Join(dir, datadir.AliveFile) // the verdicts of checks are unknown since the snapshot
+	if err := errors.Join(os.WriteFile(alive, nil, 0o600), os.Chtimes(alive, state.Time, state.Time)); err != nil {
+		return err
+	}
 	codec := wire.Codec{Kinds: kind.Records()}
 	if o.SecretsKey != "" {
 		text, err := os.ReadFile(o.SecretsKey)

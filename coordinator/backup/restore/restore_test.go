@@ -20,6 +20,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -356,6 +357,9 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 	}
 	if _, _, err := CreateDataDir(t.Context(), file, restored, opts); !errors.Is(err, ErrNotEmpty) {
 		t.Errorf("a second time: got %v, want %v", err, ErrNotEmpty)
+	}
+	if alive, err := os.Stat(filepath.Join(restored, datadir.AliveFile)); err != nil || !alive.ModTime().Equal(sum.Time) {
+		t.Errorf("the time since the snapshot would count for the uptime of checks: %v", err)
 	}
 	if state.Longest != 5*time.Minute || !state.Pending || state.Generation <= sum.Revision {
 		t.Errorf("state %+v", state)

@@ -85,7 +85,8 @@ func run(ctx context.Context, args []string) error {
 			return get(ctx, http.DefaultClient, args[1], os.Stdout)
 		}
 	}
-	return errors.New("usage: sample web|chat|echo|worker|check|counter|back|front|frontend|cart|catalogue|fake-redis|env|image|registry|get URL")
+	return errors.New("usage: sample web|chat|echo|worker|check|counter|back|front|frontend|cart|catalogue|fake-redis|env|image|registry|" +
+		"get URL")
 }
 
 // address returns the listen address. It uses the pod's IP, so that two pods on a node can use the same port.
