@@ -111,7 +111,8 @@ func (c *certificate) join(ctx context.Context) error {
 			return err
 		}
 	}
-	return c.request(ctx, identity.JoinTLS(token), c.key, &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Outpost: c.cfg.Outpost})
+	return c.request(ctx, identity.JoinTLS(token), c.key,
+		&agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Outpost: c.cfg.Outpost})
 }
 
 // request sends a join request to the next coordinator and installs the certificate in the response. The connection uses no TLS

@@ -82,7 +82,8 @@ type target struct {
 
 // New returns a Voter without targets.
 func New(cfg Config) *Voter {
-	v := &Voter{cfg: cfg, slots: make(chan struct{}, cfg.MaxInFlight), start: time.Now(), checks: map[string]*check{}, handles: map[uint64]*target{}}
+	v := &Voter{cfg: cfg, slots: make(chan struct{}, cfg.MaxInFlight), start: time.Now(), checks: map[string]*check{},
+		handles: map[uint64]*target{}}
 	v.ctx, v.cancel = context.WithCancel(context.Background())
 	return v
 }

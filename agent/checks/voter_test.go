@@ -103,7 +103,8 @@ func assignment(uid string, targets int, firstHandle uint64, urgent bool) *agent
 	spec.DefaultCheck(&c)
 	pb := &agentv1.CheckAssignment{Uid: uid, Probe: wire.CheckProbeToProto(&c.Spec.Probe)}
 	for i := range targets {
-		pb.Targets = append(pb.Targets, &agentv1.AssignedTarget{Handle: firstHandle + uint64(i), Url: fmt.Sprintf("http://%s%d/", uid, i), Urgent: urgent})
+		pb.Targets = append(pb.Targets,
+			&agentv1.AssignedTarget{Handle: firstHandle + uint64(i), Url: fmt.Sprintf("http://%s%d/", uid, i), Urgent: urgent})
 	}
 	return pb
 }

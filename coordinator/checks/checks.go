@@ -206,7 +206,8 @@ func (c *Checks) syncNode(v *store.View, name string, now time.Time) {
 	}
 	c.table.SetNode(verdict.Node{
 		Name: name, Labels: n.Meta().Labels, Handlers: n.Info.CheckHandlers, Outpost: n.Outpost(),
-		Ready: s != nil && (n.Outpost() || n.Status == nil || n.Verdict() == spec.VerdictReady), Lost: s == nil && n.Verdict() == spec.VerdictLost,
+		Ready: s != nil && (n.Outpost() || n.Status == nil || n.Verdict() == spec.VerdictReady),
+		Lost:  s == nil && n.Verdict() == spec.VerdictLost,
 	}, now)
 }
 

@@ -41,7 +41,8 @@ var families = []family{
 				report(telemetry.Bool(g.Verdict != spec.CheckDown))
 			}
 		}},
-	{"probe_duration_seconds", "Duration of the attempt.", ofLast("", func(a *spec.CheckAttempt, report sample) { report(a.Duration.Seconds()) })},
+	{"probe_duration_seconds", "Duration of the attempt.",
+		ofLast("", func(a *spec.CheckAttempt, report sample) { report(a.Duration.Seconds()) })},
 	{"probe_dns_lookup_time_seconds", "Time to resolve the host.",
 		ofLast("", func(a *spec.CheckAttempt, report sample) { report(a.Phases.Resolve.Seconds()) })},
 	{"probe_http_status_code", "Status of the last response, or 0.",
@@ -50,13 +51,14 @@ var families = []family{
 		ofLast(spec.HandlerHTTP, func(a *spec.CheckAttempt, report sample) { report(telemetry.Bool(a.TLS)) })},
 	{"probe_http_version", "HTTP version of the last response.",
 		ofLast(spec.HandlerHTTP, func(a *spec.CheckAttempt, report sample) { report(float64(int(a.HTTPVersion*10+0.5)) / 10) })},
-	{"probe_http_duration_seconds", "Duration of each phase, summed over redirects.", ofLast(spec.HandlerHTTP, func(a *spec.CheckAttempt, report sample) {
-		report(a.Phases.Resolve.Seconds(), "phase", "resolve")
-		report(a.Phases.Connect.Seconds(), "phase", "connect")
-		report(a.Phases.TLS.Seconds(), "phase", "tls")
-		report(a.Phases.Processing.Seconds(), "phase", "processing")
-		report(a.Phases.Transfer.Seconds(), "phase", "transfer")
-	})},
+	{"probe_http_duration_seconds", "Duration of each phase, summed over redirects.",
+		ofLast(spec.HandlerHTTP, func(a *spec.CheckAttempt, report sample) {
+			report(a.Phases.Resolve.Seconds(), "phase", "resolve")
+			report(a.Phases.Connect.Seconds(), "phase", "connect")
+			report(a.Phases.TLS.Seconds(), "phase", "tls")
+			report(a.Phases.Processing.Seconds(), "phase", "processing")
+			report(a.Phases.Transfer.Seconds(), "phase", "transfer")
+		})},
 	{"probe_icmp_duration_seconds", "Duration of each phase of a ping.", ofLast(spec.HandlerICMP, func(a *spec.CheckAttempt, report sample) {
 		report(a.Phases.Resolve.Seconds(), "phase", "resolve")
 		report(a.Phases.Connect.Seconds(), "phase", "setup")
@@ -106,7 +108,8 @@ func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	for _, id := range ids { // one at a time, so that votes don't wait
 		if g, _ := c.Target(id); g != nil {
 			targets = append(targets, g)
-			labels = append(labels, fmt.Sprintf(`{check=%q,instance="%s",namespace=%q`, id.Check.Name, labelValue.Replace(id.URL), id.Check.Namespace))
+			labels = append(labels, fmt.Sprintf(`{check=%q,instance="%s",namespace=%q`, id.Check.Name, labelValue.Replace(id.URL),
+				id.Check.Namespace))
 		}
 	}
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")

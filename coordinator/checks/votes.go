@@ -157,7 +157,8 @@ func (c *Checks) assignment(check *spec.Check, targets []verdict.AssignedTarget)
 	}
 	size := 0
 	for _, ref := range check.Spec.Probe.SecretKeys() {
-		secret, _, ok := store.Get[*spec.Secret](c.deps.Cache.View(), store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: ref.Name})
+		secret, _, ok := store.Get[*spec.Secret](c.deps.Cache.View(),
+			store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: ref.Name})
 		if !ok {
 			continue
 		}

@@ -82,10 +82,11 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	if len(nodes) > 0 {
 		update := func(list []*Node, outposts bool) []*Node {
-			return merge(list, nodes, func(n *Node) spec.ObjectName { return spec.ObjectName{Name: n.Name} }, func(name spec.ObjectName) (Node, bool) {
+			lookup := func(name spec.ObjectName) (Node, bool) {
 				n, ok := LookupNode(v, name.Name)
 				return n, ok && n.Outpost() == outposts
-			}, func(_, _ *Node) {})
+			}
+			return merge(list, nodes, func(n *Node) spec.ObjectName { return spec.ObjectName{Name: n.Name} }, lookup, func(_, _ *Node) {})
 		}
 		s.Nodes, s.Outposts = update(s.Nodes, false), update(s.Outposts, true)
 		for _, n := range nodes {

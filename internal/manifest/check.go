@@ -198,7 +198,8 @@ func validateCheck(c *spec.Check) []spec.FieldError {
 	}
 	for i, a := range c.Spec.Probe.HTTP.JSON {
 		if _, err := jsonpath.Parse("", a.Template()); err != nil {
-			errs = append(errs, spec.FieldError{Path: fmt.Sprintf("spec.http.json[%d].path", i), Kind: spec.Invalid, Value: a.Path, Message: err.Error()})
+			errs = append(errs, spec.FieldError{Path: fmt.Sprintf("spec.http.json[%d].path", i), Kind: spec.Invalid, Value: a.Path,
+				Message: err.Error()})
 		}
 	}
 	return errs
@@ -207,7 +208,8 @@ func validateCheck(c *spec.Check) []spec.FieldError {
 // EncodeCheck returns the manifest of a check with its status.
 func EncodeCheck(c *spec.Check, s *spec.CheckStatus) JSON {
 	return WithOptional(CheckForm.Encode(c), JSON{"status": WithOptional(JSON{
-		"verdict": s.Verdict, "up": s.Up, "warning": s.Warning, "down": s.Down, "unknown": s.Unknown, "passingVotes": s.PassingVotes, "votes": s.Votes,
+		"verdict": s.Verdict, "up": s.Up, "warning": s.Warning, "down": s.Down, "unknown": s.Unknown,
+		"passingVotes": s.PassingVotes, "votes": s.Votes,
 	}, JSON{
 		"reason": s.Reason, "message": s.Message, "target": s.Target, "since": timestamp(s.Since), "uptime": s.Uptime,
 		"durationSeconds": s.Duration.Seconds(), "certificateExpiry": timestamp(s.CertificateExpiry),

@@ -64,7 +64,8 @@ func TestInvalidChecksNameTheField(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := objects[0].Errors; !objects[0].Failed() || !strings.Contains(got[0].String(), want) || strings.Contains(fmt.Sprint(got), "hunter2") {
+		if got := objects[0].Errors; !objects[0].Failed() || !strings.Contains(got[0].String(), want) ||
+			strings.Contains(fmt.Sprint(got), "hunter2") {
 			t.Errorf("%.80s: got %.300v, want %q", fields, got, want)
 		}
 	}
@@ -72,7 +73,8 @@ func TestInvalidChecksNameTheField(t *testing.T) {
 
 func TestJSONAssertionsNeedNoQuotesAndZeroIsNotTheDefault(t *testing.T) {
 	objects, _ := Decode([]byte(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {targets: ["http://[::1]/"],
-  alertAfterSeconds: 0, certificateWarningDays: 0, http: {json: [{path: a, equals: 14}, {path: b, equals: false}, {path: c, equals: ""}]}}}`),
+  alertAfterSeconds: 0, certificateWarningDays: 0, http: {json: [{path: a, equals: 14}, {path: b, equals: false},
+  {path: c, equals: ""}]}}}`),
 		"f", Options{})
 	c, ok := objects[0].Value.(*spec.Check)
 	if !ok {
@@ -80,7 +82,8 @@ func TestJSONAssertionsNeedNoQuotesAndZeroIsNotTheDefault(t *testing.T) {
 	}
 	spec.DefaultCheck(c)
 	values := c.Spec.Probe.HTTP.JSON
-	got := fmt.Sprintf("%v %d %q", *c.Spec.AlertAfter, *c.Spec.Probe.CertificateWarningDays, []string{*values[0].Equals, *values[1].Equals, *values[2].Equals})
+	got := fmt.Sprintf("%v %d %q", *c.Spec.AlertAfter, *c.Spec.Probe.CertificateWarningDays,
+		[]string{*values[0].Equals, *values[1].Equals, *values[2].Equals})
 	if want := `0s 0 ["14" "false" ""]`; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
@@ -89,7 +92,8 @@ func TestJSONAssertionsNeedNoQuotesAndZeroIsNotTheDefault(t *testing.T) {
 func TestRiskyChecksGetAWarning(t *testing.T) {
 	for want, s := range map[string]spec.CheckSpec{
 		"MariaDB": {Targets: []string{"tcp://db:3306"}},
-		"viewers": {Targets: []string{"http://a/"}, Probe: spec.CheckProbe{HTTP: &spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "Authorization", Value: "x"}}}}},
+		"viewers": {Targets: []string{"http://a/"},
+			Probe: spec.CheckProbe{HTTP: &spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "Authorization", Value: "x"}}}}},
 	} {
 		warnings, errs := spec.SplitWarnings(CheckForm.Check(&spec.Check{Meta: spec.Meta{Name: "a"}, Spec: s}, AnyHost))
 		if len(errs) > 0 || !strings.Contains(fmt.Sprint(warnings), want) {

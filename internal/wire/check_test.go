@@ -16,7 +16,8 @@ func TestReportsAreShiftedToTheCoordinatorsClock(t *testing.T) {
 		attempt := &spec.CheckAttempt{Time: sent.Add(time.Minute), Outcome: spec.OutcomeSuccess, CertificateExpiry: expiry}
 		pb := VoteRequestToProto([]spec.VoteReport{{Vote: spec.VotePass, Since: sent.Add(-time.Second), Attempt: attempt}}, nil, sent)
 		got, _, err := VoteRequestFromProto(pb, now)
-		if err != nil || now.Sub(got[0].Since) != time.Second || !got[0].Attempt.Time.Equal(now) || !got[0].Attempt.CertificateExpiry.Equal(expiry) {
+		if err != nil || now.Sub(got[0].Since) != time.Second || !got[0].Attempt.Time.Equal(now) ||
+			!got[0].Attempt.CertificateExpiry.Equal(expiry) {
 			t.Errorf("skew %v: got %+v, %v", skew, got, err)
 		}
 	}
@@ -32,7 +33,8 @@ func TestOversizedReportsAreRejectedByName(t *testing.T) {
 		"reports[0].attempt: ":       one(spec.CheckAttempt{Message: strings.Repeat("x", spec.MaxCheckMessage+1)}),
 		"reports[0].attempt.address": one(spec.CheckAttempt{Address: "\x1b[2J"}),
 	} {
-		if _, _, err := VoteRequestFromProto(VoteRequestToProto(reports, nil, time.Now()), time.Now()); err == nil || !strings.HasPrefix(err.Error(), want) {
+		if _, _, err := VoteRequestFromProto(VoteRequestToProto(reports, nil, time.Now()), time.Now()); err == nil ||
+			!strings.HasPrefix(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}

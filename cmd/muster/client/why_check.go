@@ -64,7 +64,8 @@ func explainTarget(out io.Writer, t *musterv1.CheckTarget, transitions []*muster
 			continue
 		}
 		verb := map[musterv1.Vote]string{musterv1.Vote_VOTE_PASS: "passes", musterv1.Vote_VOTE_WARN: "warns", musterv1.Vote_VOTE_FAIL: "fails"}
-		rows = append(rows, []string{clockTime(v.GetSince()), node, verb[v.GetVote()] + ": " + attemptText(v.GetCause()) + phaseText(v.GetCause())})
+		rows = append(rows, []string{clockTime(v.GetSince()), node,
+			verb[v.GetVote()] + ": " + attemptText(v.GetCause()) + phaseText(v.GetCause())})
 	}
 	if len(rows) > 0 {
 		fmt.Fprint(out, "\n", align(rows, widthsOf(rows)))
@@ -80,7 +81,8 @@ func targetSummary(t *musterv1.CheckTarget) string {
 		passing := display.CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN)
 		return fmt.Sprintf("%d of %d nodes pass", passing, len(t.GetVotes()))
 	case musterv1.CheckVerdict_CHECK_VERDICT_DOWN:
-		return fmt.Sprintf("%d of %d nodes fail: %s", display.CountVotes(t, musterv1.Vote_VOTE_FAIL), len(t.GetVotes()), display.OneLine(t.GetMessage()))
+		return fmt.Sprintf("%d of %d nodes fail: %s", display.CountVotes(t, musterv1.Vote_VOTE_FAIL), len(t.GetVotes()),
+			display.OneLine(t.GetMessage()))
 	}
 	return display.OneLine(t.GetMessage())
 }

@@ -135,7 +135,8 @@ It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin clie
 
 // AlertFlags declares the receivers of notifications. Both "muster coordinator" and "muster dev" have these flags.
 func AlertFlags(f *pflag.FlagSet, to *alert.Config) {
-	f.StringArrayVar(&to.Chats, "notify", nil, "URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be repeated)")
+	f.StringArrayVar(&to.Chats, "notify", nil,
+		"URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be repeated)")
 	f.StringArrayVar(&to.Webhooks, "webhook", nil, "URL that gets alerts in the JSON of Alertmanager's webhook (may be repeated)")
 	f.StringArrayVar(&to.Alertmanagers, "alertmanager", nil, "URL of an Alertmanager for alerts (may be repeated)")
 	f.StringArrayVar(&to.Heartbeats, "heartbeat", nil, "URL of an outside watchdog that gets a GET every minute (may be repeated)")

@@ -194,7 +194,8 @@ func targetAlert(id verdict.TargetID, p verdict.Problem) *alert {
 		}
 	}
 	labels["namespace"], labels["check"], labels["instance"] = id.Check.Namespace, id.Check.Name, id.URL
-	a := newAlert(targetKey(id, p.Verdict).name, p.Since, labels, fmt.Sprintf("%s is %s (check/%s)", id.URL, p.Verdict, id.Check.Name), p.Message)
+	a := newAlert(targetKey(id, p.Verdict).name, p.Since, labels, fmt.Sprintf("%s is %s (check/%s)", id.URL, p.Verdict, id.Check.Name),
+		p.Message)
 	a.Annotations["reason"] = string(p.Reason)
 	return a
 }

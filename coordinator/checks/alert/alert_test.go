@@ -307,8 +307,9 @@ func TestAlertmanagerGetsEachAlertEveryMinuteWithBothTimes(t *testing.T) {
 			}
 		}
 		hook := f.take("hook")
-		if len(requests) < 5 || len(f.take("watchdog")) < 10 || hook[0].Version != "4" || hook[0].Status != "firing" || hook[1].Status != "resolved" ||
-			hook[0].Alerts[0].Fingerprint != hook[1].Alerts[0].Fingerprint || fmt.Sprint(hook[0].CommonLabels) != labels {
+		if len(requests) < 5 || len(f.take("watchdog")) < 10 || hook[0].Version != "4" || hook[0].Status != "firing" ||
+			hook[1].Status != "resolved" || hook[0].Alerts[0].Fingerprint != hook[1].Alerts[0].Fingerprint ||
+			fmt.Sprint(hook[0].CommonLabels) != labels {
 			t.Errorf("%d requests to Alertmanager; to the webhook: %+v", len(requests), hook)
 		}
 	})

@@ -208,7 +208,8 @@ func (g *target) unknown(now time.Time) conclusion {
 			need = "they are all in one zone"
 		}
 		cause := g.commonest(spec.CheckUnknown, (*vote).fails).message
-		return conclusion{spec.CheckUnknown, spec.CheckUnconfirmed, fmt.Sprintf("%d of %d nodes fail, but %s: %s", failing, c.size(), need, cause)}
+		return conclusion{spec.CheckUnknown, spec.CheckUnconfirmed,
+			fmt.Sprintf("%d of %d nodes fail, but %s: %s", failing, c.size(), need, cause)}
 	}
 	if len(g.votes) == 0 {
 		message := "no node matches from.nodeSelector and has the handler " + string(c.Handler())
