@@ -31,7 +31,7 @@ func TestMatchAgreesWithPackageRegexp(t *testing.T) {
 		return strings.Join(rapid.SliceOfN(rapid.SampledFrom(parts), 0, 5).Draw(t, label), "")
 	}
 	if newAttempt(t.Context(), node, patience).match(regexp.MustCompile("^ab$"), "bab") { // it has the literal prefix "ab"
-		t.Error("^ matches in the middle of the text")
+		t.Fatal("^ matches in the middle of the text")
 	}
 	rapid.Check(t, func(rt *rapid.T) {
 		pattern := join(rt, "pattern", "a", "b", "é", "^", "$", ".", "a*", "|", `\b`, `\.`, "(?i)", "(?m)", "\ufffd")
