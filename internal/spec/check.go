@@ -212,8 +212,8 @@ func (c *Check) PausedUntil() time.Time {
 	return t
 }
 
-// Handler returns the handler of a valid check's targets.
-func (c *Check) Handler() CheckHandler { return HandlerOf(c.Spec.Targets[0]) }
+// Handler returns the handler of the check's targets, or "" if it has none.
+func (c *Check) Handler() CheckHandler { return HandlerOf(cmp.Or(c.Spec.Targets...)) }
 
 // HandlerOf returns the handler for the URL of a target, or "" for an unknown scheme.
 func HandlerOf(target string) CheckHandler {

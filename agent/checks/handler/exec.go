@@ -3,6 +3,7 @@ package handler
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -40,6 +41,8 @@ func compileExec(p *Probe) (runFunc, error) {
 		if err := cmd.Start(); err != nil {
 			return errored("start the plugin %s of --check-plugins: %v", command[0], cmp.Or(errors.Unwrap(err), err))
 		}
+		// The plugin has inherited the agent's protection from the OOM killer. The write fails only if the plugin has exited.
+		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
 		_ = cmd.Wait()  // the exit code says more
 		_ = killGroup() // the plugin may have left processes behind
 		return a.judgeExit(cmd.ProcessState, string(*out))

@@ -77,6 +77,11 @@ func TestPluginRunsWithoutRootShellOrAgentsEnvironment(t *testing.T) {
 	withPlugin(t, "/usr/bin/env", "-0").want(t, "ok: exit status 0: PATH=/usr/local/bin:/usr/bin:/bin LC_ALL=C")
 }
 
+func TestPluginIsTheFirstChoiceOfTheOOMKiller(t *testing.T) {
+	t.Parallel()
+	withScript(t, "until grep -x 1000 /proc/$$/oom_score_adj; do sleep 0.01; done").want(t, "ok: exit status 0: 1000")
+}
+
 func TestPluginMustBeInPluginDirectory(t *testing.T) {
 	t.Parallel()
 	c := withScript(t, "")
