@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	kyaml "sigs.k8s.io/yaml"
@@ -27,8 +28,20 @@ type result struct {
 // translate converts files with the given texts.
 func translate(t *testing.T, tool string, texts ...string) result {
 	t.Helper()
-	names, r := []string{"first.yaml", "second.yaml"}[:len(texts)], result{secrets: map[string][]byte{}}
-	read := func(name string) ([]byte, error) { return []byte(texts[slices.Index(names, name)]), nil }
+	names, r := []string{"conf/first.yaml", "second.yaml"}[:len(texts)], result{secrets: map[string][]byte{}}
+	files := map[string]string{"conf/password": "pw\n", "conf/token": " abc\n", "/run/token": "xyz",
+		"conf/tls/ca": "CA\n", "conf/tls/cert": "CERT\n", "conf/tls/key": "KEY\n"}
+	for i, name := range names {
+		files[name] = texts[i]
+	}
+	read := func(name string) ([]byte, error) {
+		if text, ok := files[name]; ok {
+			return []byte(text), nil
+		} else if strings.HasPrefix(name, os.TempDir()) {
+			return os.ReadFile(name)
+		}
+		return nil, &os.PathError{Op: "open", Path: name, Err: os.ErrNotExist}
+	}
 	getenv := func(name string) string { return map[string]string{"HOST": "a.test", "TOKEN": "t0ken"}[name] }
 	if r.text, r.problems = Files(tool, names, read, getenv); r.text == "" {
 		return r
@@ -137,6 +150,13 @@ func TestGatusEndpoints(t *testing.T) {
 		{name: "a credential in the query", in: ok + `, url: "https://a.test/?password=1"`, want: `dns: null`, problems: []string{"credential"}},
 		{name: "an unset variable", in: web + ok + `, headers: {Cookie: "${JAR}"}`, problems: []string{"set the environment variable JAR"}},
 		{name: "settings without effect", in: web + ok + `, alerts: [{type: slack, url: "${HOOK}"}], ui: {hide-url: true}`, want: `dns: null`},
+		{name: "alerts go to the coordinator's receivers", want: `alert: null, failureThreshold: null, successThreshold: null`,
+			in: web + ok + `, alerts: [{type: email, failure-threshold: 9, success-threshold: 9}]`},
+		{name: "a check alerts although its endpoint did not", in: web + ok, want: `alert: null`},
+		{name: "settings with one harmless value", in: web + ok + `, client: {network: ip4, store-cookies: false}`, want: `dns: null`,
+			problems: []string{"(e).client.network"}},
+		{name: "a body that YAML must quote", in: web + ok + `, body: "  a\n    - 200\n", headers: {X-A: "no", X-B: "1:2"}`,
+			want: `http: {validStatusCodes: [200], body: "  a\n    - 200\n", httpHeaders: [{name: X-A, value: "no"}, {name: X-B, value: "1:2"}]}`},
 		{name: "unknown keys", in: web + ok + `, colour: red, client: {oauth2: &o {a: b}, web: 1}`, want: `dns: null`,
 			problems: []string{"(e).client.oauth2", "(e).client.web", "(e).colour"}},
 		{name: "a wrong type", in: web + ok + `, interval: often`, problems: []string{"(e).interval: the value in line 1"}},
@@ -220,6 +240,7 @@ func probeJob(targets string) string {
 
 // The test that compares verdicts covers more settings.
 func TestBlackboxModules(t *testing.T) {
+	const fromSecret = `http: {httpHeaders: [{name: Authorization, valueFrom: {secretKeyRef: {name: j-check, key: Authorization}}}]}`
 	for _, r := range []row{
 		{name: "defaults", in: `prober: http`,
 			want: `targets: ["http://a.test:1"], periodSeconds: 60, timeoutSeconds: 10, http: null, ipFamily: null, certificateWarningDays: null`},
@@ -235,6 +256,20 @@ func TestBlackboxModules(t *testing.T) {
 			problems: []string{"modules.m.http.fail_if_not_ssl", "http.tls_config.ca_file", "http.valid_http_versions", "modules.m.new"}},
 		{name: "a token", in: `prober: http, http: {authorization: {type: Token, credentials: abc}}`, want: `dns: null`,
 			secrets: map[string]string{"j-check/Authorization": "Token abc"}},
+		{name: "a password file", in: `prober: http, http: {basic_auth: {username: me, password_file: password}}`, want: fromSecret,
+			secrets: map[string]string{"j-check/Authorization": "Basic bWU6cHc="}},
+		{name: "a token file", in: `prober: http, http: {bearer_token_file: token}`, want: fromSecret,
+			secrets: map[string]string{"j-check/Authorization": "Bearer abc"}},
+		{name: "an absolute path", in: `prober: http, http: {authorization: {type: Token, credentials_file: /run/token}}`, want: fromSecret,
+			secrets: map[string]string{"j-check/Authorization": "Token xyz"}},
+		{name: "TLS files", in: `prober: tcp, tcp: {tls: true, tls_config: {ca_file: tls/ca, cert_file: tls/cert, key_file: tls/key}}`,
+			want:    `tlsConfig: {secretName: j-check}`,
+			secrets: map[string]string{"j-check/ca.crt": "CA\n", "j-check/tls.crt": "CERT\n", "j-check/tls.key": "KEY\n"}},
+		{name: "an empty file name", in: `prober: http, http: {tls_config: {ca_file: ""}}`, want: `tlsConfig: null`},
+		{name: "a missing token file", in: `prober: http, http: {bearer_token_file: gone}`, want: fromSecret,
+			problems: []string{"modules.m.http.bearer_token_file: the check's Secret is left out: open conf/gone"}},
+		{name: "one of several files is missing", want: `tlsConfig: {secretName: j-check}`, problems: []string{"ca_file: the check's Secret"},
+			in: `prober: grpc, grpc: {tls: true, tls_config: {ca_file: gone, cert_file: tls/cert, key_file: tls/key}}`},
 		{name: "gRPC", in: `prober: grpc, grpc: {tls: true, service: s, tls_config: {server_name: b.test}}`,
 			want: `targets: ["grpcs://a.test:1"], grpc: {service: s}, tlsConfig: {serverName: b.test}`},
 		{name: "DNS", in: `prober: dns, dns: {query_name: b.test, transport_protocol: tcp}`,
@@ -247,6 +282,39 @@ func TestBlackboxModules(t *testing.T) {
 		t.Run(r.name, func(t *testing.T) {
 			r.compare(t, translate(t, "blackbox", "modules: {m: {"+r.in+"}}", probeJob("a.test:1")))
 		})
+	}
+}
+
+func TestFailIfNotSSLIsHarmlessOnlyForHTTPSWithoutRedirects(t *testing.T) {
+	for _, c := range []struct {
+		redirects, targets string
+		harmless           bool
+	}{
+		{"follow_redirects: false", `"https://a.test", "https://me:pw@b.test"`, true},
+		{"no_follow_redirects: true", `"https://a.test"`, true},
+		{"follow_redirects: true", `"https://a.test"`, false},
+		{"follow_redirects: false", `"https://a.test", "http://b.test"`, false},
+		{"follow_redirects: false", `"a.test:443"`, false},
+	} {
+		r := translate(t, "blackbox", "modules: {m: {prober: http, http: {fail_if_not_ssl: true, "+c.redirects+"}}}", probeJob(c.targets))
+		named := strings.HasPrefix(r.problems, "modules.m.http.fail_if_not_ssl: ")
+		if len(r.checks) == 0 || named == c.harmless || c.harmless && r.problems != "" {
+			t.Errorf("%+v: got %d checks and the problems %q", c, len(r.checks), r.problems)
+		}
+	}
+}
+
+func TestJobsDoNotShareSettings(t *testing.T) {
+	r := translate(t, "blackbox", `modules: {http_2xx: {prober: http}, bad: {prober: http, timeout: soon},
+		private: {prober: http, http: {bearer_token_file: token, tls_config: {ca_file: tls/ca}}}}`, `scrape_configs:
+- {job_name: a, metrics_path: /probe, scrape_interval: 2m, relabel_configs: [{source_labels: [m], target_label: __param_module}],
+   static_configs: [{targets: [a.test], labels: {m: bad}}, {targets: [a.test], labels: {m: private}}]}
+- {job_name: b, metrics_path: /probe, static_configs: [{targets: [b.test], labels: {m: private}}]}`)
+	if !slices.Equal(names(r), []string{"a", "b"}) || len(r.secrets) != 2 || strings.Count(r.problems, "\n") != 1 {
+		t.Fatalf("got the problems %q and:\n%s", r.problems, r.text)
+	}
+	if diff := cmp.Diff(spec.CheckProbe{Period: time.Minute, Timeout: 10 * time.Second}, r.checks[1].Spec.Probe); diff != "" {
+		t.Errorf("the second job (-want +got):\n%s", diff)
 	}
 }
 

@@ -1,6 +1,9 @@
 package convert
 
 import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -38,6 +41,7 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 	t.Cleanup(secure.Close)
 	web, tls, ns, rpc := plain.Listener.Addr().String(), secure.Listener.Addr().String(), serveDNS(t), serveGRPC(t)
 	ssh, ftp, closed := serveBanner(t, "hello\r\nSSH-2.0-test\r\n"), serveBanner(t, "220 ready\r\n"), "127.0.0.1:1"
+	mutual, files := serveMutualTLS(t, secure.TLS)
 	type targets = []string
 	rows := []struct {
 		module     string
@@ -57,6 +61,15 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 		{`http, http: {headers: {Authorization: Bearer abc}}`, targets{web + "/bearer"}, targets{web + "/basic"}},
 		{`http, http: {}`, targets{"http://me:pw@" + web + "/basic"}, targets{"http://me:no@" + web + "/basic"}},
 		{`http, http: {tls_config: {insecure_skip_verify: true}}`, targets{secure.URL}, targets{secure.URL + "/500", "https://" + web}},
+		{`http, http: {basic_auth: {username: me, password_file: ` + files + `/password}}`, targets{web + "/basic"}, targets{web + "/bearer"}},
+		{`http, http: {bearer_token_file: ` + files + `/token}`, targets{web + "/bearer"}, targets{web + "/basic"}},
+		{`http, http: {authorization: {credentials_file: ` + files + `/token}}`, targets{web + "/bearer"}, targets{web + "/basic"}},
+		{`http, http: {basic_auth: {username: me, password: other}}`, targets{"http://me:pw@" + web + "/basic"}, targets{web + "/basic"}},
+		{`http, http: {tls_config: {ca_file: ` + files + `/cert}}`, targets{secure.URL}, targets{mutual}},
+		{`http, http: {tls_config: {ca_file: ` + files + `/cert, cert_file: ` + files + `/cert, key_file: ` + files + `/key}}`,
+			targets{mutual}, nil},
+		{`http, http: {fail_if_not_ssl: true, follow_redirects: false, tls_config: {insecure_skip_verify: true}}`,
+			targets{secure.URL}, targets{secure.URL + "/302"}},
 		{`http, timeout: 1s`, nil, targets{web + "/hang"}},
 		{`tcp`, targets{web, ssh}, targets{closed}},
 		{`tcp, tcp: {ip_protocol_fallback: false}`, nil, targets{web}},
@@ -158,6 +171,29 @@ func serveSite(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		fmt.Fprintf(w, "%s %s%s %s", r.Method, r.Host, r.URL.Path, body)
 	}
+}
+
+// serveMutualTLS returns the URL of a site that requires a client certificate, and a directory with the files cert, key, password
+// and token. The site has the certificate of config, which also serves as the CA and as the client certificate.
+func serveMutualTLS(t *testing.T, config *tls.Config) (url, dir string) {
+	server := httptest.NewUnstartedServer(http.HandlerFunc(serveSite))
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.TLS = &tls.Config{Certificates: config.Certificates, ClientAuth: tls.RequireAnyClientCert}
+	server.StartTLS()
+	t.Cleanup(server.Close)
+	key, err := x509.MarshalPKCS8PrivateKey(config.Certificates[0].PrivateKey)
+	dir = t.TempDir()
+	for name, content := range map[string][]byte{
+		"cert":     pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}),
+		"key":      pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}),
+		"password": []byte("pw\n"), "token": []byte("abc\n"),
+	} {
+		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), content, 0o600))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return server.URL, dir
 }
 
 func listen(t *testing.T) net.Listener {
