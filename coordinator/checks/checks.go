@@ -189,8 +189,9 @@ func (c *Checks) syncLocked(now time.Time) {
 
 func (c *Checks) syncNode(v *store.View, name string, now time.Time) {
 	n, _ := fleet.LookupNode(v, name)
-	s := c.streams[name]
+	s, connected := c.streams[name], time.Time{}
 	if s != nil {
+		connected = s.opened
 		if _, err := c.deps.Caller(s.ctx); err != nil { // deleting a node revokes its certificate
 			s.cancel(err)
 		}
@@ -205,7 +206,7 @@ func (c *Checks) syncNode(v *store.View, name string, now time.Time) {
 		return
 	}
 	c.table.SetNode(verdict.Node{
-		Name: name, Labels: n.Meta().Labels, Handlers: n.Info.CheckHandlers, Outpost: n.Outpost(),
+		Name: name, Labels: n.Meta().Labels, Handlers: n.Info.CheckHandlers, Outpost: n.Outpost(), Connected: connected,
 		Ready: s != nil && (n.Outpost() || n.Status == nil || n.Verdict() == spec.VerdictReady),
 		Lost:  s == nil && n.Verdict() == spec.VerdictLost,
 	}, now)

@@ -42,6 +42,7 @@ var (
 // yet, so a slow agent gets only the latest state.
 type stream struct {
 	node   string
+	opened time.Time
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	woken  chan struct{}
@@ -61,7 +62,9 @@ func (c *Checks) Vote(call agentv1.VoterService_VoteServer) error {
 	if err != nil {
 		return err
 	}
-	s := &stream{node: node, woken: make(chan struct{}, 1), checks: map[string]spec.ObjectName{}, triggers: map[uint64]bool{}}
+	s := &stream{
+		node: node, opened: time.Now(), woken: make(chan struct{}, 1), checks: map[string]spec.ObjectName{}, triggers: map[uint64]bool{},
+	}
 	s.ctx, s.cancel = context.WithCancelCause(call.Context())
 	defer s.cancel(nil)
 	c.replaceStream(node, nil, s)

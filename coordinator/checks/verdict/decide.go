@@ -46,6 +46,14 @@ func (v *vote) passes() bool { return v.counts == spec.VotePass || v.warns() }
 func (v *vote) warns() bool  { return v.counts == spec.VoteWarn }
 func (v *vote) fails() bool  { return v.counts == spec.VoteFail }
 
+// failedOffline reports whether the vote fails, but only by attempts that began before the node connected.
+func (v *vote) failedOffline() bool {
+	return v.vote == spec.VoteFail && v.cause != nil && v.cause.Time.Before(v.node.Connected)
+}
+
+// needsRetry reports whether the node has failed offline, and has made no attempt since.
+func (v *vote) needsRetry() bool { return v.failedOffline() && v.last.Time.Before(v.node.Connected) }
+
 // missing returns why a vote does not count, or "" if it does.
 func (v *vote) missing(p *spec.CheckProbe, now time.Time) string {
 	current := v.cause != nil && now.Sub(v.counted.Time) <= 2*p.Period+p.Timeout
@@ -54,6 +62,8 @@ func (v *vote) missing(p *spec.CheckProbe, now time.Time) string {
 		return "the node is not Ready"
 	case !v.node.suspectSince.IsZero():
 		return "the node is suspect: it fails many targets that other nodes reach"
+	case v.failedOffline():
+		return "the node has failed only while it was disconnected"
 	case current:
 		return ""
 	case v.last != v.counted:
@@ -83,6 +93,7 @@ func (t *Table) evaluate(g *target, now time.Time) {
 			t.changed(g, false)
 		}
 	}
+	t.trigger(g, (*vote).needsRetry)
 	was, paused := g.current(), now.Before(g.check.pausedUntil)
 	next := cmp.Or(t.decide(g, was.Verdict, now), conclusion{was.Verdict, g.reason, g.message})
 	if next.reason != g.reason {
@@ -116,7 +127,7 @@ func (t *Table) decide(g *target, was spec.CheckVerdict, now time.Time) conclusi
 	if 2*g.count((*vote).warns) > passing {
 		return g.commonest(spec.CheckWarning, (*vote).warns)
 	}
-	expected := func(v *vote) bool { return v.vote == spec.VoteMissing && now.Sub(v.assigned) < Grace }
+	expected := func(v *vote) bool { return v.vote == spec.VoteMissing && now.Sub(v.assigned) < Grace || v.needsRetry() }
 	if was == spec.CheckWarning && g.count(expected) > 0 { // after a restart, the cause of the warning may still arrive
 		return conclusion{}
 	}

@@ -32,7 +32,7 @@ func (g *target) tally() {
 	}
 	for _, v := range g.votes {
 		switch n := v.node; {
-		case !n.Ready || v.vote == spec.VoteMissing:
+		case !n.Ready || v.vote == spec.VoteMissing || v.failedOffline():
 		case v.vote != spec.VoteFail:
 			n.agreed++
 		default:

@@ -25,6 +25,8 @@ type Node struct {
 	Ready bool
 	// Lost means that the node is known to be dead, so it is replaced without a wait.
 	Lost bool
+	// Connected is when the node's stream opened. An earlier failure proves nothing, because the node's own link may have been down.
+	Connected time.Time
 }
 
 // TargetID identifies a target.

@@ -157,6 +157,21 @@ func TestVerdictOutlastsItsVotesOnlyForTheGrace(t *testing.T) {
 	w.want("web", spec.CheckUnknown, spec.CheckNoNodes)
 }
 
+func TestFailuresOfDisconnectedNodesDoNotCountWhenTheyReturn(t *testing.T) {
+	for _, nodes := range [][]string{{"n1"}, {"n1", "n2"}, {"n1", "n2", "n3"}} {
+		for _, outage := range []time.Duration{12 * time.Second, 40 * time.Second, 50 * time.Second} {
+			w := healthy(t, 20)
+			w.cutOff(outage, nodes...)
+			w.run(8 * time.Second) // one attempt may still be running
+			s := Summarize(w.table.Targets(idOf("web", 0).Check, w.now))
+			if suspects := w.table.Suspects(); s.PassingVotes != 60 || len(suspects) > 0 {
+				t.Errorf("%v were away for %v: %d of 60 votes pass, and the suspects are %v", nodes, outage, s.PassingVotes, suspects)
+			}
+			w.wantVerdicts("web", "[Up]")
+		}
+	}
+}
+
 func TestErroredAttemptsProveNothingAndAddNodes(t *testing.T) {
 	w := newWorld(t, "", "", "", "", "", "", "", "")
 	w.outcome = func(string, string) spec.Outcome { return spec.OutcomeErrored }

@@ -120,6 +120,7 @@ func (w *world) restart(downtime time.Duration) {
 	w.run(downtime)
 	w.table = New(w.gaps)
 	for _, a := range w.agents {
+		a.Connected = w.now
 		n := a.Node
 		n.Ready, n.Lost = false, !a.Ready
 		w.table.SetNode(n, w.now)
@@ -141,6 +142,29 @@ func (w *world) restart(downtime time.Duration) {
 	}
 	w.table.Reassign(w.now)
 	for _, a := range w.sortedAgents() {
+		w.assign(a)
+	}
+}
+
+// cutOff makes the links of nodes fail for a while. The nodes keep probing, and resend their votes when they have reconnected.
+func (w *world) cutOff(d time.Duration, nodes ...string) {
+	w.failFrom(nodes...)
+	for _, name := range nodes {
+		a := w.agents[name]
+		a.Ready = false
+		w.table.SetNode(a.Node, w.now)
+		for _, p := range a.probes {
+			p.Handle = 0
+		}
+	}
+	w.run(d)
+	w.fail(nil)
+	w.now = w.now.Add(time.Second)
+	for _, name := range nodes {
+		a := w.agents[name]
+		a.Ready, a.Connected = true, w.now
+		w.table.SetNode(a.Node, w.now)
+		w.table.Reassign(w.now)
 		w.assign(a)
 	}
 }
