@@ -35,12 +35,18 @@ func (g *target) tally() {
 		case !n.Ready || v.vote == spec.VoteMissing || v.failedOffline():
 		case v.vote != spec.VoteFail:
 			n.agreed++
-		default:
+		case 2*g.count(v.contradictedBy) > g.check.size():
 			if n.outvoted++; len(n.outvotedHosts) < suspectHosts && !slices.Contains(n.outvotedHosts, g.host) {
 				n.outvotedHosts = append(n.outvotedHosts, g.host)
 			}
 		}
 	}
+}
+
+// contradictedBy reports whether another node has passed during the series of failures behind this vote. Votes from different times
+// also differ while an outage begins or ends.
+func (v *vote) contradictedBy(other *vote) bool {
+	return other.passes() && v.cause != nil && !other.cause.Time.Before(v.since) && !v.cause.Time.Before(other.since)
 }
 
 // judge decides whether a node is suspect, and resets its counts.

@@ -81,6 +81,33 @@ func TestNodeThatFailsEverythingIsSuspectAndCausesNoWarnings(t *testing.T) {
 	}
 }
 
+// While votes change one after the other, a node is outvoted on some targets by chance.
+func TestOutageOfManyTargetsMakesNoNodeSuspect(t *testing.T) {
+	w := healthy(t, 40)
+	w.eachStep = func() {
+		if suspects := w.table.Suspects(); len(suspects) > 0 {
+			t.Fatalf("suspects %v", suspects)
+		}
+	}
+	for _, first := range []string{"n1", "n2", "n3"} {
+		for _, p := range w.agents[first].probes { // this node notices the outage first
+			p.due = w.now
+		}
+		w.failAll()
+		w.run(2 * time.Minute)
+		for name, a := range w.agents { // and its last attempts are still running when the others pass again
+			for _, p := range a.probes {
+				if p.running, p.due = nil, w.now.Add(2*time.Second); name == first {
+					p.due = w.now
+				}
+			}
+		}
+		w.run(time.Second)
+		w.fail(nil)
+		w.run(2 * time.Minute)
+	}
+}
+
 func TestManyURLsOfOneHostDoNotMakeANodeSuspect(t *testing.T) {
 	w := newWorld(t, "", "", "")
 	w.apply("web", 0, func(c *spec.Check) {
