@@ -134,10 +134,15 @@ bench-services: build ## as root: compare muster with kube-proxy at 5,000 Servic
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -run OneOf20000 ./test/cluster
 
 .PHONY: bench-peers
-bench-peers: build ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (20 min; PEERS=--quick only prints, 3 min)
+bench-peers: build ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (25 min; PEERS=--quick only prints, 4 min)
 	cd loadtest/peers/kubelet && go vet ./... && go test ./... && go build -o $(CURDIR)/bin/kubelet-prober .
 	go build -o bin/bench-peers ./loadtest/peers
 	bin/bench-peers --write docs/performance.md $(PEERS)
+
+.PHONY: bench-checks
+bench-checks: build ## print only the rows of bench-peers about checks (5 min; PEERS=--quick, 1 min)
+	go build -o bin/bench-peers ./loadtest/peers
+	bin/bench-peers --loads check-http:1000:10s,check-https:1000:10s $(PEERS)
 
 .PHONY: bench-images
 bench-images: build $(IMAGES)/built ## as root: compare muster with containerd; updates docs/performance.md (needs mmdebstrap, containerd)

@@ -27,6 +27,9 @@ func (a *Agent) buildVoter(context.Context) error {
 		// An attempt may have two sockets open, and the pods need the other half of the descriptors.
 		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), Log: a.log,
 		Compile: func(name spec.CheckHandler, probe *spec.CheckProbe, secrets map[string][]byte) checks.AttemptFunc {
+			if a.cfg.SimulateAttempt != nil {
+				return a.cfg.SimulateAttempt
+			}
 			return a.handlers.Compile(name, probe, secrets).Attempt
 		},
 	})

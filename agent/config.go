@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/musterhq/muster/agent/checks"
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/probing/history"
 	"github.com/musterhq/muster/internal/event"
@@ -31,6 +32,8 @@ type Config struct {
 	// NoChecks keeps checks away from the node.
 	NoChecks bool
 	Checks   handler.Config
+	// SimulateAttempt replaces all attempts of checks unless it is nil. It is for load tests.
+	SimulateAttempt checks.AttemptFunc
 	// GossipListen, HTTPListen and GuardListen are the listen addresses for gossip, for metrics and health, and for the guard.
 	GossipListen, HTTPListen, GuardListen string
 	// Advertise is the host name or IP address at which other machines reach this node. It defaults to the local address of the

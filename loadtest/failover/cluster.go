@@ -173,16 +173,11 @@ func (f *failover) run(ctx context.Context) error {
 	if f.conn, err = f.machines.Start(ctx); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return f.watchNodes(ctx) })
-	g.Go(func() error { return f.watchPods(ctx) })
-	g.Go(func() error {
-		defer cancel()
+	return harness.During(ctx, func(ctx context.Context, g *errgroup.Group) error {
+		g.Go(func() error { return f.watchNodes(ctx) })
+		g.Go(func() error { return f.watchPods(ctx) })
 		return f.measure(ctx)
 	})
-	return g.Wait()
 }
 
 func (f *failover) measure(ctx context.Context) error {
@@ -260,31 +255,20 @@ func (f *failover) createPods(ctx context.Context, first, n int) error {
 
 func (f *failover) watchNodes(ctx context.Context) error {
 	stream, err := musterv1.NewNodeServiceClient(f.conn).WatchNodes(ctx, &musterv1.WatchNodesRequest{})
-	for err == nil {
-		var r *musterv1.WatchNodesResponse
-		if r, err = stream.Recv(); err == nil && r.GetNode() != nil {
+	return harness.Follow(stream, err, func(r *musterv1.WatchNodesResponse) {
+		if r.GetNode() != nil {
 			f.updateNode(r.GetNode(), monotonic())
 		}
-	}
-	return watchEnded(ctx, "nodes", err)
+	})
 }
 
 func (f *failover) watchPods(ctx context.Context) error {
 	stream, err := musterv1.NewPodServiceClient(f.conn).WatchPods(ctx, &musterv1.WatchPodsRequest{})
-	for err == nil {
-		var r *musterv1.WatchPodsResponse
-		if r, err = stream.Recv(); err == nil && r.GetPod() != nil {
+	return harness.Follow(stream, err, func(r *musterv1.WatchPodsResponse) {
+		if r.GetPod() != nil {
 			f.updatePod(r.GetPod(), r.GetType() == musterv1.ChangeType_CHANGE_TYPE_DELETED, monotonic())
 		}
-	}
-	return watchEnded(ctx, "pods", err)
-}
-
-func watchEnded(ctx context.Context, what string, err error) error {
-	if ctx.Err() != nil {
-		return nil
-	}
-	return fmt.Errorf("watch the %s: %w", what, err)
+	})
 }
 
 func (f *failover) updateNode(n *musterv1.Node, at time.Duration) {

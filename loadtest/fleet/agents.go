@@ -188,7 +188,7 @@ type fleet struct {
 	// tokens are the IDs of the join tokens that the test created.
 	tokens []string
 	// metrics reads the metrics of an external coordinator. It is nil if the metrics are unavailable.
-	metrics *metricsClient
+	metrics *harness.Metrics
 	// needsCleanup means that the test must delete its objects from an external cluster. It stays false until checkExternal has found
 	// no name conflicts, so that the cleanup never deletes the objects of another test.
 	needsCleanup bool
@@ -225,12 +225,8 @@ func (f *fleet) run(ctx context.Context) error {
 			return err
 		}
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	g, ctx := errgroup.WithContext(ctx)
 	f.watcher = &watcher{target: f.target, sent: map[probeKey]sentChange{}, took: harness.NewHistogram(3), recent: harness.NewHistogram(3)}
-	g.Go(func() error {
-		defer cancel()
+	return harness.During(ctx, func(ctx context.Context, g *errgroup.Group) error {
 		f.progress("placing %d pods", f.job.Agents*f.job.Pods)
 		if err := f.place(ctx); err != nil {
 			return err
@@ -255,7 +251,6 @@ func (f *fleet) run(ctx context.Context) error {
 		}
 		return f.runPhases(ctx)
 	})
-	return g.Wait()
 }
 
 // runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
@@ -294,7 +289,7 @@ func (f *fleet) runPhases(ctx context.Context) error {
 func (f *fleet) dial() (err error) {
 	if f.job.External != nil {
 		f.target = *f.job.External
-	} else if f.target, err = loadContext(f.job.ClientConfig); err != nil {
+	} else if f.target, err = harness.LoadContext(f.job.ClientConfig); err != nil {
 		return err
 	}
 	f.conn, err = f.target.Dial()
@@ -328,7 +323,7 @@ const maxTokenUses = 1000
 
 func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 	var made *musterv1.CreateTokenResponse
-	err := uninterrupted(ctx, func(ctx context.Context) (err error) {
+	err := harness.Uninterrupted(ctx, func(ctx context.Context) (err error) {
 		made, err = f.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{
 			Role: musterv1.Role_ROLE_NODE, Ttl: durationpb.New(time.Hour), Uses: int32(to - from),
 		})
@@ -435,25 +430,11 @@ func (f *fleet) waitAssigned(ctx context.Context, timeout, interval time.Duratio
 }
 
 func (f *fleet) createPod(ctx context.Context, i int) error {
-	return uninterrupted(ctx, func(ctx context.Context) error {
+	return harness.Uninterrupted(ctx, func(ctx context.Context) error {
 		_, err := f.pods.CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(f.pod(i))})
 		return err
 	})
 }
-
-// uninterrupted sends a write request and lets it finish, even if ctx is canceled during the call. This is needed because a
-// canceled write could still take effect after the test has cleaned up. If ctx is already canceled, the request is not sent.
-func uninterrupted(ctx context.Context, request func(context.Context) error) error {
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
-	defer cancel()
-	return request(ctx)
-}
-
-// requestTimeout is the timeout of write requests that ignore cancellation. The function [uninterrupted] applies it.
-const requestTimeout = 30 * time.Second
 
 // assigned returns the total number of pods assigned to the agents.
 func (f *fleet) assigned() (n int) {
@@ -466,7 +447,7 @@ func (f *fleet) assigned() (n int) {
 // sampleFor measures the coordinator for the duration d, and sends a sample to the parent process every second. It returns the
 // coordinator's peak memory usage.
 func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (peak harness.Usage, err error) {
-	peak = unknownUsage
+	peak = harness.UnknownUsage
 	end := time.Now().Add(d)
 	at, offered := time.Now(), f.offered.Load()
 	before, err := f.coordinatorUsage(ctx)

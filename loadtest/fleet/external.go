@@ -1,15 +1,10 @@
 package fleet
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"net/http"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -19,7 +14,6 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
@@ -31,8 +25,6 @@ const (
 	// and a node selector. The taint keeps real pods off the simulated nodes, and the selector keeps the test's pods off real
 	// nodes.
 	simulatedLabel = "muster.dev/loadtest"
-	// metricsTimeout limits one request for an external coordinator's metrics.
-	metricsTimeout = 3 * time.Second
 	// maxConcurrentCalls limits parallel API requests.
 	maxConcurrentCalls = 16
 	// cleanupTimePerPod is added to the cleanup timeout for each pod.
@@ -53,8 +45,6 @@ type ExternalCoordinator struct {
 	Unmeasured string `json:"unmeasured"`
 }
 
-var unknownUsage = harness.Usage{CPU: -1, RSS: -1, Anon: -1}
-
 // coordinatorUsage returns the coordinator's CPU and memory usage. If the test started the coordinator, the values come from the
 // kernel. For an external coordinator, they come from its metrics.
 func (f *fleet) coordinatorUsage(ctx context.Context) (harness.Usage, error) {
@@ -62,71 +52,9 @@ func (f *fleet) coordinatorUsage(ctx context.Context) (harness.Usage, error) {
 	case f.job.External == nil:
 		return harness.ProcessUsage(f.job.CoordinatorPID)
 	case f.metrics == nil:
-		return unknownUsage, nil
+		return harness.UnknownUsage, nil
 	}
-	return f.metrics.usage(ctx)
-}
-
-// metricsClient reads a coordinator's Prometheus endpoint.
-type metricsClient struct {
-	client *http.Client
-	url    string
-}
-
-// newMetricsClient returns a client for a coordinator's metrics. The host comes from target.Server. The port comes from the given
-// addresses, which the coordinator reports in GetStatus.
-func newMetricsClient(target *clientconfig.Context, addresses map[string]string) (*metricsClient, error) {
-	_, port, err := net.SplitHostPort(addresses["http"])
-	if err != nil {
-		return nil, errors.New("the coordinator does not report a metrics address")
-	}
-	host, _, err := net.SplitHostPort(target.Server)
-	if err != nil {
-		return nil, err
-	}
-	conf, err := target.TLS()
-	if err != nil {
-		return nil, err
-	}
-	return &metricsClient{
-		&http.Client{Timeout: metricsTimeout, Transport: &http.Transport{TLSClientConfig: conf}},
-		"https://" + net.JoinHostPort(host, port) + "/metrics",
-	}, nil
-}
-
-func (s *metricsClient) usage(ctx context.Context) (harness.Usage, error) {
-	u := unknownUsage
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url, nil)
-	if err != nil {
-		return u, err
-	}
-	resp, err := s.client.Do(req)
-	if err != nil {
-		return u, fmt.Errorf("read the coordinator's metrics: %w", err)
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return u, fmt.Errorf("read the coordinator's metrics: %s: %s", s.url, resp.Status)
-	}
-	lines := bufio.NewScanner(resp.Body)
-	for lines.Scan() {
-		name, text, _ := strings.Cut(lines.Text(), " ")
-		value, err := strconv.ParseFloat(text, 64)
-		switch {
-		case err != nil:
-		case name == "process_cpu_seconds_total":
-			u.CPU = time.Duration(value * float64(time.Second))
-		case name == "process_resident_memory_bytes":
-			u.RSS = int64(value)
-		}
-	}
-	if err := lines.Err(); err != nil {
-		return u, fmt.Errorf("read the coordinator's metrics: %w", err)
-	}
-	if u.CPU < 0 || u.RSS < 0 {
-		return u, fmt.Errorf("no process metrics at %s", s.url)
-	}
-	return u, nil
+	return f.metrics.Usage(ctx)
 }
 
 // checkExternal reads an external coordinator's version, and checks whether its metrics are readable. It fails if one of the
@@ -137,8 +65,8 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 		return fmt.Errorf("get the coordinator's status: %w", err)
 	}
 	external := &ExternalCoordinator{Server: f.target.Server, Version: r.GetVersion()}
-	if f.metrics, err = newMetricsClient(&f.target, r.GetAddresses()); err == nil {
-		_, err = f.metrics.usage(ctx)
+	if f.metrics, err = harness.CoordinatorMetrics(&f.target, r.GetAddresses()); err == nil {
+		_, err = f.metrics.Usage(ctx)
 	}
 	if err != nil {
 		f.metrics, external.Unmeasured = nil, err.Error()
@@ -177,7 +105,7 @@ func (f *fleet) taintNodes(ctx context.Context) error {
 			if err == nil {
 				n := r.GetNode()
 				n.Taints = wire.TaintsToProto([]spec.Taint{{Key: simulatedLabel, Effect: spec.NoSchedule}})
-				err = uninterrupted(ctx, func(ctx context.Context) error {
+				err = harness.Uninterrupted(ctx, func(ctx context.Context) error {
 					_, err := f.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n})
 					return err
 				})

@@ -189,26 +189,26 @@ func TestUnreadableMetricsReturnError(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, err := newMetricsClient(&s.target, status.GetAddresses())
+	m, err := harness.CoordinatorMetrics(&s.target, status.GetAddresses())
 	if err != nil {
 		t.Fatal(err)
 	}
-	before, err := m.usage(t.Context())
+	before, err := m.Usage(t.Context())
 	if err != nil || before.CPU <= 0 || before.RSS < 1<<20 || before.Anon >= 0 {
 		t.Errorf("%+v, %v", before, err)
 	}
-	for want, change := range map[string]func(*metricsClient){
-		"no process metrics": func(m *metricsClient) { m.url = strings.TrimSuffix(m.url, "metrics") + "healthz" },
-		"404":                func(m *metricsClient) { m.url += "/no/such" },
-		"certificate":        func(m *metricsClient) { m.client = http.DefaultClient },
+	for want, change := range map[string]func(*harness.Metrics){
+		"no process metrics": func(m *harness.Metrics) { m.URL = strings.TrimSuffix(m.URL, "metrics") + "healthz" },
+		"404":                func(m *harness.Metrics) { m.URL += "/no/such" },
+		"certificate":        func(m *harness.Metrics) { m.Client = http.DefaultClient },
 	} {
 		changed := *m
 		change(&changed)
-		if u, err := changed.usage(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+		if u, err := changed.Usage(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v, %v, want %q", u, err, want)
 		}
 	}
-	if _, err := newMetricsClient(&s.target, nil); err == nil {
+	if _, err := harness.CoordinatorMetrics(&s.target, nil); err == nil {
 		t.Error("metrics without an address")
 	}
 }

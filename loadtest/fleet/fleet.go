@@ -252,7 +252,7 @@ func (o *outcome) phase(cfg *Config, warmUp bool) string {
 // restart kills the coordinator and starts a new one with the same data and address. It stores the new process in *c, and reports
 // its PID to the process that simulates the agents. It returns API clients that measure how fast the coordinator recovers.
 func (t *Test) restart(agents, c *harness.Child, dir, client string) (_ *observers, err error) {
-	target, err := loadContext(client)
+	target, err := harness.LoadContext(client)
 	if err != nil {
 		return nil, err
 	}
@@ -283,13 +283,4 @@ func (t *Test) restart(agents, c *harness.Child, dir, client string) (_ *observe
 		return nil, fmt.Errorf("notify the agents: %w", err)
 	}
 	return seen, nil
-}
-
-// loadContext returns the current context of a client config file.
-func loadContext(config string) (clientconfig.Context, error) {
-	conf, err := clientconfig.Load(config)
-	if err != nil {
-		return clientconfig.Context{}, err
-	}
-	return conf.Context("")
 }

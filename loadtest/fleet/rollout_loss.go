@@ -100,7 +100,7 @@ func (f *fleet) deploy(ctx context.Context, version string) error {
 			Type: spec.RollingUpdate, MaxSurge: &spec.IntOrPercent{}, MaxUnavailable: &spec.IntOrPercent{Value: 25, Percent: true},
 		},
 	}}
-	return uninterrupted(ctx, func(ctx context.Context) error {
+	return harness.Uninterrupted(ctx, func(ctx context.Context) error {
 		_, err := f.deployments.UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{
 			Deployment: wire.DeploymentToProto(d), AllowMissing: true,
 		})

@@ -75,12 +75,7 @@ func follow[M any](ctx context.Context, target clientconfig.Context, open openWa
 	defer conn.Close()
 	for {
 		stream, err := open(ctx, conn)
-		for err == nil { // errors are expected, because the test kills the coordinator
-			var m *M
-			if m, err = stream.Recv(); err == nil {
-				take(m)
-			}
-		}
+		_ = harness.Follow(stream, err, take) // errors are expected, because the test kills the coordinator
 		if !wake.Sleep(ctx, 50*time.Millisecond) {
 			return nil
 		}

@@ -243,6 +243,8 @@ var reports = []struct {
 	{"failover", aFailoverResult().Report, []string{"ready"}, 5},
 	{"ingest", anIngestResult().Report, []string{"rate", "curve", "watcher", "cpu", "memory"}, 0},
 	{"external", anExternalIngestResult().Report, []string{"rate", "curve", "watcher"}, 0},
+	{"checks", aChecksResult(map[string]float64{"p1": 4100, "p50": 6000, "p100": 12e3}).Report, []string{"rate", "curve", "cpu", "memory"}, 0},
+	{"checks without failures", aChecksResult(map[string]float64{}).Report, []string{"rate", "cpu", "memory"}, 0},
 	{"fleet", aFleetResult().Report, []string{"rate", "curve", "watcher", "cpu", "memory"}, 0},
 }
 

@@ -6,6 +6,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,4 +53,17 @@ func Parallel(ctx context.Context, limit, n int, do func(ctx context.Context, i 
 		g.Go(func() error { return do(ctx, i) })
 	}
 	return g.Wait()
+}
+
+var errFinished = errors.New("finished")
+
+// During calls main, which may start background work in g. The context ends when main returns or any work fails. During waits for all
+// work, and returns the first error from before that.
+func During(ctx context.Context, main func(ctx context.Context, g *errgroup.Group) error) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return cmp.Or(main(ctx, g), errFinished) })
+	if err := g.Wait(); !errors.Is(err, errFinished) {
+		return err
+	}
+	return nil
 }

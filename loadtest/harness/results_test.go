@@ -3,6 +3,7 @@ package harness_test
 import (
 	"math"
 
+	"github.com/musterhq/muster/loadtest/checks"
 	"github.com/musterhq/muster/loadtest/failover"
 	"github.com/musterhq/muster/loadtest/fleet"
 	"github.com/musterhq/muster/loadtest/harness"
@@ -130,6 +131,17 @@ func aFleetResult() *fleet.Result {
 			ServingAfter: 5200, LastAck: 7600, CorrectAfter: new(5900.0), LastVerdict: 21_700, LateVerdicts: 90_000, NodeFlips: 647, Watches: 2,
 		},
 		Failures: []string{"647 node verdicts were not Ready"},
+	}
+	return r
+}
+
+// aChecksResult returns a result of a checks test with the given times from a failure to a watcher.
+func aChecksResult(down map[string]float64) *checks.Result {
+	r := &checks.Result{Test: "checks", Machine: aMachine(), Agents: 3, Targets: 1000, Period: 10, Down: down}
+	for i := range 30 {
+		r.Loaded = checks.Figures{Seconds: 1, Attempts: wave(300, i), Coordinator: wave(0.03, i), Agents: wave(0.2, i)}
+		r.Loaded.RSS = int64(wave(70<<20, i))
+		r.Series = append(r.Series, checks.Sample{Phase: []string{"without checks", "with checks"}[i/15], At: float64(i), Figures: r.Loaded})
 	}
 	return r
 }

@@ -25,9 +25,12 @@ const (
 	blackboxName = "blackbox_exporter"
 )
 
+// The kinds of loads that compare the attempts of checks. The kubelet takes no part in them, because it verifies no certificate.
+const checkHTTP, checkHTTPS = "check-http", "check-https"
+
 // load is a workload that each prober runs in a comparison.
 type load struct {
-	// Kind is probes.KindHTTP or probes.KindTCP.
+	// Kind is probes.KindHTTP, probes.KindTCP, checkHTTP or checkHTTPS.
 	Kind string
 	// Targets is the number of probes, from 1 to probes.MaxTargets.
 	Targets int
@@ -50,8 +53,8 @@ func parseLoad(text string) (load, error) {
 
 func (l load) check() error {
 	switch {
-	case l.Kind != probes.KindHTTP && l.Kind != probes.KindTCP:
-		return fmt.Errorf("load %v: kind %q: want %s or %s", l, l.Kind, probes.KindHTTP, probes.KindTCP)
+	case l.Kind != probes.KindHTTP && l.Kind != probes.KindTCP && !l.ofChecks():
+		return fmt.Errorf("load %v: kind %q: want http, tcp, check-http or check-https", l, l.Kind)
 	case l.Targets < 1 || l.Targets > probes.MaxTargets:
 		return fmt.Errorf("load %v: targets %d: must be 1 to %d", l, l.Targets, probes.MaxTargets)
 	case l.Period < time.Second || l.Period > harness.MaxPeriod || l.Period%time.Second != 0:
@@ -63,15 +66,21 @@ func (l load) check() error {
 // String formats the load in the syntax that parseLoad accepts.
 func (l load) String() string { return fmt.Sprintf("%s:%d:%s", l.Kind, l.Targets, l.Period) }
 
+func (l load) ofChecks() bool { return l.Kind == checkHTTP || l.Kind == checkHTTPS }
+
+// protocol returns the kind of the load's target server.
+func (l load) protocol() string { return strings.TrimPrefix(l.Kind, "check-") }
+
 // wantRate returns the number of attempts per second that the load demands.
 func (l load) wantRate() float64 { return float64(l.Targets) / l.Period.Seconds() }
 
-// defaultLoads are the probe workloads of a large node and of a smaller node. The last workload is more than most probers can
-// handle on one CPU.
+// defaultLoads are the probe workloads of a large node and of a smaller node. The fifth workload is more than most probers can
+// handle on one CPU. The checks run at the rate of the smaller node.
 var defaultLoads = []load{
 	{probes.KindHTTP, 10_000, 10 * time.Second}, {probes.KindHTTP, 1000, 10 * time.Second},
 	{probes.KindTCP, 10_000, 10 * time.Second}, {probes.KindTCP, 1000, 10 * time.Second},
 	{probes.KindHTTP, 10_000, time.Second},
+	{checkHTTP, 1000, 10 * time.Second}, {checkHTTPS, 1000, 10 * time.Second},
 }
 
 // config configures a comparison of muster's prober with others.
@@ -101,10 +110,8 @@ func (c *config) check() error {
 			return err
 		}
 	}
-	for _, program := range []string{c.Muster, c.Kubelet} {
-		if _, err := os.Stat(program); err != nil {
-			return fmt.Errorf("%w: \"make bench-peers\" builds it", err)
-		}
+	if _, err := os.Stat(c.Muster); err != nil {
+		return fmt.Errorf("%w: \"make bench-peers\" builds it", err)
 	}
 	return nil
 }
@@ -147,9 +154,9 @@ type figures struct {
 	Failed int64
 	// Connections is the number of connections that the target server counted, including the warm-up.
 	Connections int64
-	// Missed counts the attempts that did not start within one period. It is negative for probers other than muster.
+	// Missed counts the attempts that did not start within one period. It is known only for the probes of muster, and otherwise negative.
 	Missed int64
-	// LagP99 is the 99th percentile of the attempts' start delay, in ms. It is negative for probers other than muster.
+	// LagP99 is the 99th percentile of the attempts' start delay, in ms. It is known only for the probes of muster, and otherwise negative.
 	LagP99 float64
 }
 
@@ -197,8 +204,10 @@ func newComparison(cfg config) (*comparison, error) {
 	p := &comparison{cfg: cfg, cpu: cpus[0], otherCPUs: others, result: result{
 		Machine: harness.ThisMachine(), Rounds: cfg.Rounds, Duration: cfg.Duration, Versions: map[string]string{}, Skipped: map[string]string{},
 	}}
-	if p.result.Versions[kubeletName], err = kubeletVersion(cfg.Kubelet); err != nil {
-		return nil, err
+	if slices.ContainsFunc(cfg.Loads, func(l load) bool { return !l.ofChecks() }) {
+		if p.result.Versions[kubeletName], err = kubeletVersion(cfg.Kubelet); err != nil {
+			return nil, err
+		}
 	}
 	p.contenders = []contender{{musterName, p.startMuster}, {kubeletName, p.startKubelet}}
 	program, err := exec.LookPath(cfg.Blackbox)
@@ -217,11 +226,16 @@ func newComparison(cfg config) (*comparison, error) {
 	return p, nil
 }
 
+// contendersOf returns the probers that take part in a load.
+func (p *comparison) contendersOf(l load) []contender {
+	return slices.DeleteFunc(slices.Clone(p.contenders), func(c contender) bool { return c.name == kubeletName && l.ofChecks() })
+}
+
 // estimatedDuration returns roughly how long run takes.
 func (p *comparison) estimatedDuration() time.Duration {
 	var all time.Duration
 	for _, l := range p.cfg.Loads {
-		for _, of := range p.contenders {
+		for _, of := range p.contendersOf(l) {
 			all += warmUp(of.name, l) + p.cfg.Duration + time.Second
 		}
 	}
@@ -244,22 +258,28 @@ func (p *comparison) run(ctx context.Context, report func(progress)) (*result, e
 // measureLoad measures the probers one after another under the load l. A different prober goes first in each round, so that
 // changes in the machine's speed affect all probers equally.
 func (p *comparison) measureLoad(ctx context.Context, l load, report func(progress)) (*loadFigures, error) {
-	f := &loadFigures{Load: l, ByProber: map[string][]figures{}}
-	argv := []string{p.cfg.Muster, "loadtest", "target", "--kind", l.Kind, "--driven"}
+	f, contenders := &loadFigures{Load: l, ByProber: map[string][]figures{}}, p.contendersOf(l)
+	dir, err := os.MkdirTemp("", "muster-peers-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
 	// Each prober has a separate target, so that its TIME_WAIT sockets don't affect the others.
-	targets, ports := map[string]*harness.Child{}, map[string]int{}
-	for _, of := range p.contenders {
+	targets, jobs := map[string]*harness.Child{}, map[string]peerJob{}
+	for _, of := range contenders {
+		ca := filepath.Join(dir, of.name+".pem")
+		argv := []string{p.cfg.Muster, "loadtest", "target", "--kind", l.protocol(), "--ca-file", ca, "--driven"}
 		target, byKind, err := harness.StartReady("start the targets", argv, p.otherCPUs, nil)
 		if err != nil {
 			return nil, err
 		}
 		defer func() { _ = target.Stop() }()
-		targets[of.name], ports[of.name] = target, int(byKind[l.Kind])
+		targets[of.name], jobs[of.name] = target, peerJob{l.protocol(), l.Targets, l.Period, probes.BaseAddress, int(byKind[l.protocol()]), ca}
 	}
 	for round := range p.cfg.Rounds {
-		for i := range p.contenders {
-			of := p.contenders[(i+round)%len(p.contenders)]
-			window, err := p.measureWindow(ctx, of, l, targets[of.name], ports[of.name], round)
+		for i := range contenders {
+			of := contenders[(i+round)%len(contenders)]
+			window, err := p.measureWindow(ctx, of, l, targets[of.name], jobs[of.name], round)
 			if err != nil {
 				return nil, fmt.Errorf("%s, %s, round %d: %w", l, of.name, round+1, err)
 			}
@@ -273,13 +293,14 @@ func (p *comparison) measureLoad(ctx context.Context, l load, report func(progre
 // measureWindow starts a prober, waits until it has warmed up, and measures it. The kernel reports the CPU and memory usage. The
 // probed server counts the connections.
 func (p *comparison) measureWindow(
-	ctx context.Context, of contender, l load, target *harness.Child, port, round int,
+	ctx context.Context, of contender, l load, target *harness.Child, j peerJob, round int,
 ) (f *figures, err error) {
 	first, err := probes.Connections(target)
 	if err != nil {
 		return nil, err
 	}
-	r, err := of.start(l, port, round)
+	_ = os.Setenv("SSL_CERT_FILE", j.CAFile) // the prober inherits it. blackbox_exporter would read a ca_file again for each probe
+	r, err := of.start(l, j, round)
 	if err != nil {
 		return nil, err
 	}
@@ -347,9 +368,9 @@ func warmUp(name string, l load) time.Duration {
 }
 
 // names returns the measured probers, starting with muster.
-func (r *result) names() []string {
+func (l *loadFigures) names() []string {
 	all := []string{musterName, kubeletName, blackboxName}
-	return slices.DeleteFunc(all, func(n string) bool { return n != musterName && r.Versions[n] == "" })
+	return slices.DeleteFunc(all, func(n string) bool { return len(l.ByProber[n]) == 0 })
 }
 
 // String formats the measurements as one progress line.

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -222,6 +224,59 @@ func TestProbersAreMeasuredInRotatingOrder(t *testing.T) {
 	}
 }
 
+// The test is not parallel, because the roots reach the probers through the environment.
+func TestHTTPSChecksPassOnlyWithTheRootOfTheirTarget(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts blackbox_exporter")
+	}
+	p := testComparison(t)
+	var err error
+	if p.cfg.Blackbox, err = exec.LookPath("prometheus-blackbox-exporter"); err != nil && os.Getenv("CI") == "true" {
+		t.Fatal(`blackbox_exporter is missing: run "make tools-ci"`)
+	} else if err != nil {
+		t.Skip(err)
+	}
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	target, ports, err := startPeer([]string{self(t), "loadtest", "target", "--kind", "https", "--ca-file", ca}, nil, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = target.Stop() }()
+	l := load{checkHTTPS, 10, time.Second}
+	for _, of := range p.contenders {
+		for file, trusted := range map[string]bool{ca: true, os.DevNull: false} {
+			t.Setenv("SSL_CERT_FILE", file)
+			r, err := of.start(l, peerJob{l.protocol(), l.Targets, l.Period, probes.BaseAddress, int(ports["https"]), file}, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var f figures
+			// A busy machine can make an attempt time out, so wait for a success if one is expected.
+			for end := time.Now().Add(30 * time.Second); err == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+				f = figures{}
+				if _, err = r.count(r.child, target, &f); f.Reported > f.Failed || !trusted && f.Failed >= 3 {
+					break
+				}
+			}
+			if err := errors.Join(err, r.child.Stop()); err != nil || f.Reported == 0 || (f.Reported > f.Failed) != trusted {
+				t.Errorf("%s, trusted %t: %d of %d attempts failed, %v", of.name, trusted, f.Failed, f.Reported, err)
+			}
+		}
+	}
+}
+
+func TestTableOfChecksHasNoKubeletAndNoLag(t *testing.T) {
+	r := aResult()
+	r.Loads[0] = loadFigures{load{checkHTTPS, 1000, 10 * time.Second}, map[string][]figures{
+		musterName: {window(1000, time.Second, 10)}, blackboxName: {window(1000, 3*time.Second, 10)},
+	}}
+	text := r.markdown("")
+	if !strings.Contains(text, "| checks: HTTPS, 1,000 at 10s | muster | 1,000 | 1 |") || strings.Contains(text, "| kubelet") ||
+		!strings.Contains(text, "| blackbox_exporter | 3,000 | 3.0× |") || strings.Contains(text, "lag") {
+		t.Error(text)
+	}
+}
+
 func TestScraperProbesEachTargetAndStopsExporter(t *testing.T) {
 	t.Parallel()
 	p := testComparison(t)
@@ -231,7 +286,8 @@ func TestScraperProbesEachTargetAndStopsExporter(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	job := scrapeJob{peerJob{probes.KindTCP, 2, time.Second, netip.MustParseAddr("127.93.0.1"), l.Addr().(*net.TCPAddr).Port}, self(t), p.cpu}
+	port := l.Addr().(*net.TCPAddr).Port
+	job := scrapeJob{peerJob{probes.KindTCP, 2, time.Second, netip.MustParseAddr("127.93.0.1"), port, ""}, self(t), p.cpu}
 	scraper, counts, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err != nil {
 		t.Fatal(err)
@@ -261,7 +317,7 @@ func TestScraperProbesEachTargetAndStopsExporter(t *testing.T) {
 func TestExporterExitsWhenScraperIsKilled(t *testing.T) {
 	t.Parallel()
 	p := testComparison(t)
-	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, self(t), p.cpu}
+	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, ""}, self(t), p.cpu}
 	scraper, counts, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err != nil {
 		t.Fatal(err)
@@ -283,7 +339,7 @@ func TestExporterFailureIncludesStderr(t *testing.T) {
 	t.Parallel()
 	p := testComparison(t)
 	// Run /bin/ls in place of blackbox_exporter. It fails immediately, because it does not know the flags.
-	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, "/bin/ls", p.cpu}
+	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, ""}, "/bin/ls", p.cpu}
 	_, _, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err == nil || !strings.Contains(err.Error(), "config.file") {
 		t.Errorf("%v, want the error of ls about --config.file", err)

@@ -19,8 +19,10 @@ func TestMain(m *testing.M) {
 	switch {
 	case args == "loadtest engine":
 		err = probes.RunEngine(ctx, os.Stdin, os.Stdout)
+	case args == "loadtest check-engine":
+		err = probes.RunChecks(ctx, os.Stdin, os.Stdout)
 	case strings.HasPrefix(args, "loadtest target --kind "):
-		err = probes.RunTargets(ctx, []probes.Target{{Kind: os.Args[4]}}, os.Stdin, os.Stdout)
+		err = probes.RunTargets(ctx, []probes.Target{{Kind: os.Args[4], CAFile: os.Args[6]}}, os.Stdin, os.Stdout)
 	case args == scrape:
 		err = runScraper(ctx, os.Stdin, os.Stdout)
 	case args == "--version" || strings.HasPrefix(args, "--config.file"):

@@ -15,7 +15,7 @@ import (
 // contender is one of the compared probers.
 type contender struct {
 	name  string
-	start func(l load, port, round int) (*runningProber, error)
+	start func(l load, j peerJob, round int) (*runningProber, error)
 }
 
 // runningProber is a prober that has been started for a measurement.
@@ -29,7 +29,7 @@ type runningProber struct {
 	count func(prober, target *harness.Child, f *figures) (connections int64, err error)
 }
 
-// peerJob configures the process that runs the kubelet's prober or blackbox_exporter.
+// peerJob describes the targets of a prober.
 type peerJob struct {
 	Kind    string
 	Targets int
@@ -37,16 +37,33 @@ type peerJob struct {
 	// The probes use consecutive addresses that start at Base, all with the same Port.
 	Base netip.Addr
 	Port int
+	// CAFile has the root certificate of the targets. It exists only if Kind is probes.KindHTTPS.
+	CAFile string `json:"-"`
+}
+
+// targets returns the address of each target, or its URL unless Kind is probes.KindTCP.
+func (j *peerJob) targets() []string {
+	all, address := make([]string, j.Targets), j.Base
+	for i := range all {
+		if all[i] = netip.AddrPortFrom(address, uint16(j.Port)).String(); j.Kind != probes.KindTCP { //nolint:gosec // ports fit in uint16
+			all[i] = fmt.Sprintf("%s://%s/ready/%d", j.Kind, all[i], i)
+		}
+		address = address.Next()
+	}
+	return all
 }
 
 // windowMargin is the extra time that muster's prober measures before and after the benchmark's own measurement. It ensures that
 // the prober is still running when the benchmark takes its last sample.
 const windowMargin = 500 * time.Millisecond
 
-func (p *comparison) startMuster(l load, port, round int) (*runningProber, error) {
+func (p *comparison) startMuster(l load, j peerJob, round int) (*runningProber, error) {
+	if l.ofChecks() {
+		return p.startProber([]string{p.cfg.Muster, "loadtest", "check-engine"}, probes.ChecksJob{URLs: j.targets(), Period: j.Period})
+	}
 	engine, err := harness.Start([]string{p.cfg.Muster, "loadtest", "engine"}, []int{p.cpu}, &probes.EngineJob{
 		Kind: l.Kind, Targets: l.Targets, Period: l.Period, Warmup: warmUp(musterName, l) - windowMargin,
-		Duration: p.cfg.Duration + 2*windowMargin, Seed: uint64(round + 1), Base: probes.BaseAddress, Port: port,
+		Duration: p.cfg.Duration + 2*windowMargin, Seed: uint64(round + 1), Base: j.Base, Port: j.Port,
 	})
 	if err != nil {
 		return nil, err
@@ -65,18 +82,21 @@ func queryEngine(engine, target *harness.Child, f *figures) (int64, error) {
 	return probes.Connections(target) // the result has arrived, so probing has stopped
 }
 
-func (p *comparison) startKubelet(l load, port, _ int) (*runningProber, error) {
-	kubelet, _, err := startPeer([]string{p.cfg.Kubelet}, []int{p.cpu}, &peerJob{l.Kind, l.Targets, l.Period, probes.BaseAddress, port})
+func (p *comparison) startKubelet(_ load, j peerJob, _ int) (*runningProber, error) {
+	return p.startProber([]string{p.cfg.Kubelet}, j)
+}
+
+// startProber starts a program that probes by itself and reports its counts.
+func (p *comparison) startProber(argv []string, job any) (*runningProber, error) {
+	prober, _, err := startPeer(argv, []int{p.cpu}, job)
 	if err != nil {
 		return nil, err
 	}
-	return &runningProber{kubelet, kubelet.PID(), queryPeer}, nil
+	return &runningProber{prober, prober.PID(), queryPeer}, nil
 }
 
-func (p *comparison) startBlackbox(l load, port, _ int) (*runningProber, error) {
-	scraper, response, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{
-		peerJob{l.Kind, l.Targets, l.Period, probes.BaseAddress, port}, p.cfg.Blackbox, p.cpu,
-	})
+func (p *comparison) startBlackbox(_ load, j peerJob, _ int) (*runningProber, error) {
+	scraper, response, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{j, p.cfg.Blackbox, p.cpu})
 	if err != nil {
 		return nil, err
 	}
@@ -102,6 +122,7 @@ func queryPeer(p, target *harness.Child, f *figures) (int64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("query the prober: %w", err)
 	}
+	delete(counts, "pid")
 	for result, n := range counts {
 		f.Reported += n
 		if result != "successful" {

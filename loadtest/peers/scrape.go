@@ -3,26 +3,24 @@ package main
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"os"
 	"os/exec"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
-	"github.com/musterhq/muster/loadtest/probes"
 )
 
 const (
@@ -37,12 +35,17 @@ const (
 )
 
 // exporterConfig configures blackbox_exporter with one module per probe kind. The timeout is the same as for the other probers.
+// HTTP/2 is off, because checks speak HTTP/1.1.
 const exporterConfig = `modules:
   http:
     prober: http
     timeout: 1s
     http:
       preferred_ip_protocol: ip4
+  https:
+    prober: http
+    timeout: 1s
+    http: {preferred_ip_protocol: ip4, enable_http2: false, tls_config: {server_name: localhost}}
   tcp:
     prober: tcp
     timeout: 1s
@@ -61,8 +64,8 @@ type scrapeJob struct {
 // runScraper implements a child process of the comparison. It starts blackbox_exporter and scrapes each probe once per period. The
 // scrapes are spread evenly over the period. Unlike Prometheus, it disables compression, so the exporter has less work.
 //
-// The first input line is the configuration, and runScraper responds with the exporter's PID. It responds to each further line
-// with the counts of probe results. It returns when the input is closed.
+// The first input line is the configuration, and runScraper responds to each line with the exporter's PID and
+// the counts of probe results. It returns when the input is closed.
 //
 // The calling goroutine must be locked to the main thread. If the calling thread exited, the kernel would kill the exporter.
 func runScraper(ctx context.Context, in io.Reader, out io.Writer) error {
@@ -78,22 +81,12 @@ func runScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	defer e.stop()
 	s := &scraper{job: &j, client: e.client, base: e.base}
-	scraped := make(chan struct{})
-	go func() {
-		defer close(scraped)
-		s.run(ctx)
-	}()
-	defer func() { cancel(); <-scraped }()
-	enc := json.NewEncoder(out)
-	for err = enc.Encode(map[string]int{"pid": e.cmd.Process.Pid}); err == nil; {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-queries:
-			err = enc.Encode(map[string]int64{"successful": s.successful.Load(), "failed": s.failed.Load()})
-		}
-	}
-	return err
+	return harness.During(ctx, func(ctx context.Context, g *errgroup.Group) error {
+		g.Go(func() error { s.run(ctx); return nil })
+		return harness.Answer(ctx, queries, out, func() map[string]int64 {
+			return map[string]int64{"pid": int64(e.cmd.Process.Pid), "successful": s.successful.Load(), "failed": s.failed.Load()}
+		})
+	})
 }
 
 // exporter is a running blackbox_exporter.
@@ -200,15 +193,9 @@ func (s *scraper) run(ctx context.Context) {
 
 // urls returns the exporter URL of each probe.
 func (s *scraper) urls() []string {
-	urls := make([]string, s.job.Targets)
-	address := s.job.Base
-	for i := range urls {
-		target := netip.AddrPortFrom(address, uint16(s.job.Port)).String() //nolint:gosec // ports fit in uint16
-		if s.job.Kind == probes.KindHTTP {
-			target = "http://" + target + "/ready/" + strconv.Itoa(i)
-		}
+	urls := s.job.targets()
+	for i, target := range urls {
 		urls[i] = s.base + "/probe?" + url.Values{"module": {s.job.Kind}, "target": {target}}.Encode()
-		address = address.Next()
 	}
 	return urls
 }

@@ -85,8 +85,9 @@ func (r *result) markdown(command string) string {
 	b.WriteString("\n\n| load | prober | CPU per probe, µs | ÷ muster | probes per second | CPU, % | anonymous memory, MiB | ÷ muster |\n")
 	b.WriteString("|---|---|---|---|---|---|---|---|\n")
 	for _, l := range r.Loads {
-		what := fmt.Sprintf("%s, %s at %gs", strings.ToUpper(l.Load.Kind), thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
-		for _, name := range r.names() {
+		what := fmt.Sprintf("%s, %s at %gs", strings.Replace(strings.ToUpper(l.Load.Kind), "CHECK-", "checks: ", 1),
+			thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
+		for _, name := range l.names() {
 			runs, muster := l.ByProber[name], l.ByProber[musterName]
 			cpu, memory := "1", "1"
 			if name != musterName {
@@ -122,7 +123,7 @@ func (r *result) rounds() string {
 // figures returns the measurements of every prober under every workload.
 func (r *result) figures() (all []figures) {
 	for _, l := range r.Loads {
-		for _, name := range r.names() {
+		for _, name := range l.names() {
 			all = append(all, l.ByProber[name]...)
 		}
 	}
@@ -147,8 +148,10 @@ func (r *result) notes() (notes []string) {
 		for _, f := range l.ByProber[musterName] {
 			missed += f.Missed
 		}
-		notes = append(notes, fmt.Sprintf("- %s: muster missed %s, lag p99 %s ms.", l.Load, thousands(float64(missed)), lag))
-		for _, name := range r.names() {
+		if !l.Load.ofChecks() {
+			notes = append(notes, fmt.Sprintf("- %s: muster missed %s, lag p99 %s ms.", l.Load, thousands(float64(missed)), lag))
+		}
+		for _, name := range l.names() {
 			seen := harness.Median(l.ByProber[name], func(f *figures) float64 { return float64(f.Connections) / float64(max(f.Reported, 1)) })
 			if seen < 1-countTolerance || seen > 1+countTolerance {
 				if name == kubeletName {

@@ -2,18 +2,20 @@ package probes
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/json"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
 	"log"
-	"math/big"
 	"net"
 	"net/http"
 	"os"
@@ -56,6 +58,8 @@ type Target struct {
 	Delay time.Duration
 	// Body is the size of HTTP and HTTPS response bodies, from 0 to MaxBody bytes.
 	Body int
+	// CAFile is an optional output file for the root certificate of an HTTPS server; see certificate.
+	CAFile string
 }
 
 // MaxDelay bounds Target.Delay.
@@ -87,7 +91,7 @@ func (t Target) listen() (*Listening, error) {
 	default:
 		return nil, fmt.Errorf("unknown kind of target %q", t.Kind)
 	}
-	cert, err := selfSignedCert()
+	cert, err := t.certificate()
 	if err != nil {
 		return nil, err
 	}
@@ -136,9 +140,9 @@ func serveGRPC(ctx context.Context, l net.Listener) error {
 
 func serveHTTPS(ctx context.Context, l net.Listener, cert tls.Certificate, body string) error {
 	s := &http.Server{
-		Handler:   http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, body) }),
-		TLSConfig: &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}, ReadHeaderTimeout: 10 * time.Second,
-		ErrorLog: log.New(io.Discard, "", 0),
+		Handler:           http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, body) }),
+		TLSConfig:         &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true},
+		ReadHeaderTimeout: 10 * time.Second, ErrorLog: log.New(io.Discard, "", 0),
 	}
 	defer context.AfterFunc(ctx, func() { s.Close() })()
 	if err := s.ServeTLS(l, "", ""); !errors.Is(err, http.ErrServerClosed) {
@@ -147,18 +151,34 @@ func serveHTTPS(ctx context.Context, l net.Listener, cert tls.Certificate, body 
 	return nil
 }
 
-// selfSignedCert creates a certificate for HTTPS targets. Probes don't verify certificates.
-func selfSignedCert() (tls.Certificate, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return tls.Certificate{}, err
+// certificate creates a certificate for "localhost". With CAFile, it has an intermediate and a root, as those of public sites do.
+// Otherwise it is self-signed, because the probes of pods don't verify certificates.
+func (t Target) certificate() (cert tls.Certificate, err error) {
+	names := []string{"localhost"}
+	if t.CAFile != "" && t.Kind == KindHTTPS {
+		names = []string{"root", "intermediate", "localhost"}
 	}
-	t := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-time.Hour),
-		NotAfter: time.Now().Add(365 * 24 * time.Hour), DNSNames: []string{"localhost"},
+	var issuer *x509.Certificate
+	for _, name := range names {
+		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+		if err != nil {
+			return cert, err
+		}
+		c := &x509.Certificate{
+			Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}, IsCA: name != "localhost", BasicConstraintsValid: true,
+			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(365 * 24 * time.Hour),
+		}
+		der, err := x509.CreateCertificate(rand.Reader, c, cmp.Or(issuer, c), &key.PublicKey, cmp.Or[any](cert.PrivateKey, key))
+		if issuer, cert.PrivateKey = c, key; err == nil && name == "root" {
+			err = os.WriteFile(t.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600)
+		} else {
+			cert.Certificate = append([][]byte{der}, cert.Certificate...)
+		}
+		if err != nil {
+			return cert, err
+		}
 	}
-	der, err := x509.CreateCertificate(rand.Reader, t, t, &key.PublicKey, key)
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
+	return cert, nil
 }
 
 // Serve opens the ports of all targets and passes the listening targets to the callback. It then serves requests until ctx is canceled.

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/loadtest/fleet"
 	"github.com/musterhq/muster/loadtest/harness"
@@ -121,21 +122,32 @@ func (o *options) ingestFlags(cmd *cobra.Command, cfg *fleet.Config) {
 	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", harness.MaxRuns))
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
 	o.reportFlag(cmd)
-	f.StringVar(&o.config.File, "config", "", "measure the running coordinator of this client config instead of starting one")
-	f.StringVar(&o.config.Context, "context", "", "measure the running coordinator of this context instead of starting one")
+	o.clusterFlags(cmd)
 	o.outputFlag(cmd)
 }
 
-// selectCoordinator sets the command lines of the load test's child processes in cfg. With --config or --context, it also sets
-// cfg.External, so that the test uses a running coordinator. Environment variables alone never select a cluster, which protects
-// real clusters from accidental load.
+// clusterFlags declares the flags that select a running cluster.
+func (o *options) clusterFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&o.config.File, "config", "", "measure the running cluster of this client config instead of starting one")
+	cmd.Flags().StringVar(&o.config.Context, "context", "", "measure the running cluster of this context instead of starting one")
+}
+
+// selectCoordinator sets the command lines of the load test's child processes in cfg, and the running coordinator if there is one.
 func (o *options) selectCoordinator(cfg *fleet.Config) error {
 	program, err := os.Executable()
 	cfg.CoordinatorArgv, cfg.AgentsArgv = []string{program, "loadtest", "coordinator"}, []string{program, "loadtest", "agents"}
-	if err != nil || o.config == (cli.ConfigFlags{}) {
-		return err
+	if err == nil {
+		cfg.External, err = o.running()
+	}
+	return err
+}
+
+// running returns the cluster of --config or --context, or nil. Environment variables alone never select a cluster, which protects
+// real clusters from accidental load.
+func (o *options) running() (*clientconfig.Context, error) {
+	if o.config == (cli.ConfigFlags{}) {
+		return nil, nil
 	}
 	target, err := o.config.Target(o.env)
-	cfg.External = &target
-	return err
+	return &target, err
 }

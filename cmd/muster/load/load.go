@@ -22,12 +22,8 @@ import (
 func Command(env cli.Env) *cobra.Command {
 	o := &options{env: env}
 	c := cli.Parent("loadtest", "Measure muster's performance on this machine",
-		probesCommand(o), ingestCommand(o), fleetCommand(o), targetCommand(o),
-		childCommand(o.env, "engine", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			tuning.ReduceGCPercent(o.env) // same tuning as in an agent
-			tuning.RaiseTimerSlack(o.env)
-			return probes.RunEngine(ctx, in, out)
-		}),
+		probesCommand(o), checksCommand(o), ingestCommand(o), fleetCommand(o), targetCommand(o), childCommand(o.env, "cluster", runCluster),
+		agentChildCommand(o.env, "engine", probes.RunEngine), agentChildCommand(o.env, "check-engine", probes.RunChecks),
 		childCommand(o.env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
 			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.env})
 		}), childCommand(o.env, "agents", fleet.RunAgents))
@@ -54,6 +50,15 @@ func childCommand(env cli.Env, name string, run func(ctx context.Context, in io.
 			return nil
 		},
 	}
+}
+
+// agentChildCommand is like childCommand, but tunes the process as an agent does.
+func agentChildCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
+	return childCommand(env, name, func(ctx context.Context, in io.Reader, out io.Writer) error {
+		tuning.ReduceGCPercent(env)
+		tuning.RaiseTimerSlack(env)
+		return run(ctx, in, out)
+	})
 }
 
 // options are the flags that the load tests share.

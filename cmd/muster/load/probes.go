@@ -112,7 +112,7 @@ func probesProgress(p probes.Progress) string {
 }
 
 func targetCommand(o *options) *cobra.Command {
-	kinds, port, delay, body, driven := probes.TargetKinds, 0, 250*time.Millisecond, 3, false
+	kinds, port, delay, body, driven, caFile := probes.TargetKinds, 0, 250*time.Millisecond, 3, false, ""
 	cmd := &cobra.Command{
 		Use: "target", Args: cobra.NoArgs, Short: "Run servers for probes to check",
 		Long: `Serve probe requests on all addresses of 127.0.0.0/8 until stopped, and print the address of each kind of server.
@@ -124,7 +124,7 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 				if !slices.Contains(probes.TargetKinds, k) || slices.Contains(kinds[:i], k) {
 					return cli.Usagef("--kind %s: want one of %s, without duplicates", k, strings.Join(probes.TargetKinds, ", "))
 				}
-				targets = append(targets, probes.Target{Kind: k, Port: port, Delay: delay, Body: body})
+				targets = append(targets, probes.Target{Kind: k, Port: port, Delay: delay, Body: body, CAFile: caFile})
 			}
 			switch {
 			case len(targets) == 0:
@@ -149,6 +149,7 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 	f.IntVar(&port, "port", 0, "port to listen on, for a single --kind; 0 picks a free port")
 	f.IntVar(&body, "body", body, fmt.Sprintf("size of HTTP response bodies in bytes, 0 to %d", probes.MaxBody))
 	f.DurationVar(&delay, "delay", delay, "response delay of kind slow, 0 to 1m")
+	f.StringVar(&caFile, "ca-file", "", "give kind https a certificate chain for \"localhost\", and write its root to this file")
 	f.BoolVar(&driven, "driven", false, "print the connection counts for each line on stdin, and exit at EOF")
 	o.outputFlag(cmd)
 	return cmd

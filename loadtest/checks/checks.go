@@ -1,0 +1,356 @@
+// Package checks implements "muster loadtest checks". It creates checks in a cluster, serves their targets, and measures the cluster
+// without and with them. Then some targets fail, and it measures how soon a watcher sees that they are Down.
+package checks
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/agent"
+	"github.com/musterhq/muster/client"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/loadtest/harness"
+)
+
+// label marks the test's checks and simulated agents. Its value is random.
+const namespace, label = "loadtest", "muster.dev/loadtest"
+
+// maxIdle limits the measurement without checks, and maxCalls the API calls at a time.
+const maxIdle, maxCalls = 20 * time.Second, 16
+
+// Config configures the test. The flags of "muster loadtest checks" explain its fields.
+type Config struct {
+	Agents, Targets, PerCheck, Failures int
+	Period, Duration                    time.Duration
+	Simulated                           bool
+	Listen                              string
+	// Cluster has the address and an admin's credentials.
+	Cluster *clientconfig.Context
+	// Dir is the directory of a temporary cluster, or empty for a running one. Simulated agents keep their data in it.
+	Dir string
+}
+
+// Result is the result of the test.
+type Result struct {
+	Test    string          `json:"test"`
+	Version string          `json:"version"`
+	Machine harness.Machine `json:"machine"`
+	// Agents counts the agents whose CPU time is measured.
+	Agents    int     `json:"agents"`
+	Simulated bool    `json:"simulated"`
+	Targets   int     `json:"targets"`
+	Period    float64 `json:"period_seconds"`
+	// Idle describes the cluster before the checks exist, and Loaded while all their targets are Up.
+	Idle   Figures `json:"idle"`
+	Loaded Figures `json:"loaded"`
+	// Down has the times from a target's failure until a watcher saw it as Down, by percentile. It is empty if they were not measured.
+	Down map[string]float64 `json:"failure_to_watcher_ms"`
+	// Series has about one sample per second, for the HTML report.
+	Series []Sample `json:"-"`
+}
+
+// Figures describe the cluster during an interval. The targets count the attempts. RSS is the peak, and Writes the increase of the
+// store's revision.
+type Figures struct {
+	Seconds     float64 `json:"seconds"`
+	Attempts    float64 `json:"attempts_per_second"`
+	Coordinator float64 `json:"coordinator_cores"`
+	Agents      float64 `json:"agents_cores"`
+	RSS         int64   `json:"coordinator_rss_bytes"`
+	Writes      int64   `json:"store_writes"`
+}
+
+// since converts two results of test.totals.
+func (f Figures) since(b Figures) Figures {
+	s := f.Seconds - b.Seconds
+	return Figures{s, (f.Attempts - b.Attempts) / s, (f.Coordinator - b.Coordinator) / s, (f.Agents - b.Agents) / s, f.RSS,
+		f.Writes - b.Writes}
+}
+
+// Sample is the progress of the test. At is in seconds, and Done is the completed share of the phase.
+type Sample struct {
+	Phase    string
+	At, Done float64
+	Figures
+}
+
+type test struct {
+	*Config
+	result   Result
+	id       string
+	start    time.Time
+	progress func(Sample)
+	cluster  musterv1.ClusterServiceClient
+	checks   musterv1.CheckServiceClient
+	// metrics has the coordinator, and then the real agents.
+	metrics []*harness.Metrics
+	// attempts counts the requests to all targets. The targets with a number below failing respond with an error.
+	attempts, failing atomic.Int64
+
+	// err ends the current phase and skips the others.
+	err error
+
+	mu sync.Mutex
+	// seen has the time at which the watcher first saw each target as Up, or as Down once the targets fail.
+	seen map[string]time.Time
+	// problem is the latest explanation of a verdict.
+	problem string
+}
+
+// Run runs the test and reports each sample to the callback. After an error or a cancellation, it returns a result only if the load was
+// measured. It always deletes its checks from a running cluster.
+func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err error) {
+	conn, err := c.Cluster.Dial()
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	t := &test{
+		Config: c, id: strings.ToLower(rand.Text()[:8]), start: time.Now(), progress: progress, cluster: musterv1.NewClusterServiceClient(conn),
+		checks: musterv1.NewCheckServiceClient(conn), seen: map[string]time.Time{},
+		result: Result{Test: "checks", Version: version.Version, Machine: harness.ThisMachine(), Simulated: c.Simulated, Targets: c.Targets,
+			Period: c.Period.Seconds(), Down: map[string]float64{}},
+	}
+	about, err := t.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+	coordinator, noMetrics := harness.CoordinatorMetrics(c.Cluster, about.GetAddresses())
+	if err := cmp.Or(err, noMetrics); err != nil {
+		return nil, err
+	}
+	t.metrics = []*harness.Metrics{coordinator}
+	pair, _ := tls.X509KeyPair([]byte(c.Cluster.Certificate), []byte(c.Cluster.Key)) // Dial has checked it
+	nodeTLS := &tls.Config{ServerName: identity.AnyNode, RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
+	nodeTLS.RootCAs.AppendCertsFromPEM([]byte(c.Cluster.CA))
+	for n := range client.List[*musterv1.Node](ctx, conn, &musterv1.ListNodesRequest{}) {
+		m := harness.NewMetrics(n.GetInfo().GetHttpAddress(), nodeTLS)
+		if _, err := m.Usage(ctx); err == nil && !c.Simulated { // outposts and lost nodes have no metrics
+			t.metrics, t.result.Agents = append(t.metrics, m), t.result.Agents+1
+		}
+	}
+	if err = harness.During(ctx, t.measure); ctx.Err() != nil { // an interruption is not a failure
+		err = nil
+	}
+	if c.Dir == "" {
+		err = errors.Join(err, t.eachCheck(context.WithoutCancel(ctx), t.deleteCheck))
+	}
+	if t.result.Machine.LoadAfter = harness.LoadAverage(); t.result.Loaded.Seconds == 0 {
+		return nil, cmp.Or(err, harness.ErrNoData)
+	}
+	return &t.result, err
+}
+
+// measure runs the phases. g owns the background work.
+func (t *test) measure(ctx context.Context, g *errgroup.Group) error {
+	listener, err := net.Listen("tcp", t.Listen)
+	if err != nil {
+		return err
+	}
+	defer listener.Close()
+	respond := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(t.respond(r.URL.Path)) })
+	go http.Serve(listener, respond) //nolint:errcheck,gosec // ends with the listener
+	r, failures := &t.result, min(t.Failures, t.Targets)
+	if t.Listen = listener.Addr().String(); t.Simulated {
+		r.Agents, t.err = t.Agents, t.simulateAgents(ctx, g)
+	}
+	t.phase(ctx, "starting", 0, 0)
+	r.Idle = t.phase(ctx, "without checks", min(t.Duration, maxIdle), 0)
+	g.Go(func() error { return t.watch(ctx) })
+	g.Go(func() error { return t.eachCheck(ctx, t.createCheck) }) // after an error, ctx ends at once
+	t.phase(ctx, "creating checks", 0, t.Targets)
+	r.Loaded = t.phase(ctx, "with checks", t.Duration, 0)
+	t.mu.Lock()
+	failedAt := time.Now()
+	clear(t.seen)
+	t.failing.Store(int64(failures))
+	t.mu.Unlock()
+	t.phase(ctx, "failing targets", 0, failures)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if times := slices.SortedFunc(maps.Values(t.seen), time.Time.Compare); t.err == nil && failures > 0 {
+		for _, q := range []int{1, 10, 25, 50, 75, 90, 99, 100} {
+			r.Down[fmt.Sprint("p", q)] = float64(times[(len(times)*q-1)/100].Sub(failedAt).Milliseconds())
+		}
+	}
+	return t.err
+}
+
+// phase takes a sample every second, and returns the figures of the whole phase, or of its part before an error. If length is 0, the
+// phase lasts until the watcher has seen that many targets, and until the store of a temporary cluster is quiet.
+func (t *test) phase(ctx context.Context, name string, length time.Duration, targets int) (all Figures) {
+	patience := time.Minute + 2*t.Period + time.Duration(t.Targets)*10*time.Millisecond
+	first := t.totals(ctx)
+	for last := first; t.err == nil; {
+		wake.Sleep(ctx, harness.SampleInterval)
+		next, peak := t.totals(ctx), all.RSS
+		if t.err != nil {
+			break
+		}
+		t.mu.Lock()
+		s, problem := Sample{name, next.Seconds, float64(len(t.seen)+1) / float64(targets+1), next.since(last)}, t.problem
+		t.mu.Unlock()
+		all, last = next.since(first), next
+		if all.RSS = max(all.RSS, peak); length > 0 {
+			s.Done = all.Seconds / length.Seconds()
+		}
+		t.result.Series = append(t.result.Series, s)
+		if t.progress(s); s.Done >= 1 && (length > 0 || s.Writes == 0 || t.Dir == "") {
+			break
+		} else if length == 0 && all.Seconds > patience.Seconds() {
+			t.err = fmt.Errorf("%s: not done after %v: all nodes must reach %s (--listen): %s", name, patience, t.Listen, problem)
+		}
+	}
+	return all
+}
+
+// totals returns the counters since an arbitrary start, in place of the rates.
+func (t *test) totals(ctx context.Context) Figures {
+	about, err := t.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+	f := Figures{Seconds: time.Since(t.start).Seconds(), Attempts: float64(t.attempts.Load()), Writes: about.GetRevision()}
+	if t.Simulated {
+		f.Agents = harness.SelfCPUTime().Seconds()
+	}
+	for i, m := range t.metrics {
+		u, failed := m.Usage(ctx)
+		if t.err = cmp.Or(t.err, err, failed); i == 0 {
+			f.Coordinator, f.RSS = u.CPU.Seconds(), u.RSS
+		} else {
+			f.Agents += u.CPU.Seconds()
+		}
+	}
+	return f
+}
+
+// respond counts an attempt at a target, and returns its HTTP status.
+func (t *test) respond(path string) int {
+	t.attempts.Add(1)
+	if n, _ := strconv.ParseInt(strings.TrimPrefix(path, "/"), 10, 64); n < t.failing.Load() {
+		return http.StatusInternalServerError
+	}
+	return http.StatusOK
+}
+
+// simulateAgents runs real outposts in this process. Their attempts open no connection, but are as large as those of HTTPS.
+func (t *test) simulateAgents(ctx context.Context, g *errgroup.Group) error {
+	attempt := func(_ context.Context, target *spec.Target) *spec.CheckAttempt {
+		const d = 9 * time.Millisecond
+		a := &spec.CheckAttempt{
+			Time: time.Now(), Duration: 4 * d, Outcome: spec.OutcomeSuccess, Message: "status 200", Address: target.Host, HTTPVersion: 1.1,
+			TLS: true, CertificateExpiry: t.start.AddDate(1, 0, 0), Phases: spec.CheckPhases{Resolve: d, Connect: d, TLS: d, Processing: d},
+		}
+		if a.StatusCode = int32(t.respond(target.URL.Path)); a.StatusCode != http.StatusOK {
+			a.Outcome, a.Reason, a.Message = spec.OutcomeFailure, spec.CheckStatusCode, "got 500, want 2xx"
+		}
+		return a
+	}
+	token, err := t.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Uses: int32(t.Agents)})
+	for i := 0; i < t.Agents && err == nil; i++ {
+		var a *agent.Agent
+		if a, err = agent.New(agent.Config{
+			DataDir: fmt.Sprint(t.Dir, "/simulated/", i), Node: fmt.Sprint("loadtest-", i), Join: []string{t.Cluster.Server}, Outpost: true,
+			Token: token.GetToken(), Labels: map[string]string{label: t.id}, SimulateAttempt: attempt, Log: slog.New(slog.DiscardHandler),
+		}); err == nil {
+			g.Go(func() error { return a.Run(ctx) })
+		}
+	}
+	return err
+}
+
+// eachCheck sends a write request for each check. first is the number of the check's first target.
+func (t *test) eachCheck(ctx context.Context, write func(ctx context.Context, name string, first int) error) error {
+	return harness.Parallel(ctx, maxCalls, (t.Targets+t.PerCheck-1)/t.PerCheck, func(ctx context.Context, i int) error {
+		return harness.Uninterrupted(ctx, func(ctx context.Context) error { return write(ctx, fmt.Sprintf("%s-%d", t.id, i), i*t.PerCheck) })
+	})
+}
+
+// createCheck creates a check. In a running cluster it must cause no alert: it is paused, so Prometheus gets no probe_success. All targets
+// have the same host, so a node that can't reach it does not become suspect.
+func (t *test) createCheck(ctx context.Context, name string, first int) error {
+	c := &spec.Check{Meta: spec.Meta{Namespace: namespace, Name: name, Labels: map[string]string{label: t.id}}}
+	if c.Spec.Probe.Period = t.Period; t.Dir == "" {
+		c.Spec.NoAlert, c.Annotations = true, map[string]string{spec.AnnotationPauseUntil: time.Now().AddDate(1, 0, 0).Format(time.RFC3339)}
+	} else if t.Simulated {
+		c.Spec.From.NodeSelector = c.Labels
+	}
+	for n := first; n < min(first+t.PerCheck, t.Targets); n++ {
+		c.Spec.Targets = append(c.Spec.Targets, fmt.Sprintf("http://%s/%d", t.Listen, n))
+	}
+	_, err := t.checks.CreateCheck(ctx, &musterv1.CreateCheckRequest{Check: wire.CheckToProto(c, nil)})
+	return err
+}
+
+func (t *test) deleteCheck(ctx context.Context, name string, _ int) error {
+	_, err := t.checks.DeleteCheck(ctx, &musterv1.DeleteCheckRequest{Namespace: namespace, Name: name})
+	if err != nil && status.Code(err) != codes.NotFound {
+		return fmt.Errorf("%w; to clean up, run \"muster delete checks -n %s -l %s\"", err, namespace, label)
+	}
+	return nil
+}
+
+// watch follows the test's targets until ctx ends.
+func (t *test) watch(ctx context.Context) error {
+	filter := &musterv1.CheckTargetFilter{Namespace: namespace, LabelSelector: label + "=" + t.id}
+	stream, err := t.checks.WatchCheckTargets(ctx, &musterv1.WatchCheckTargetsRequest{Filter: filter})
+	return harness.Follow(stream, err, func(m *musterv1.WatchCheckTargetsResponse) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		g, want := m.GetTarget(), musterv1.CheckVerdict_CHECK_VERDICT_UP
+		if t.problem = cmp.Or(g.GetMessage(), t.problem); t.failing.Load() > 0 {
+			want = musterv1.CheckVerdict_CHECK_VERDICT_DOWN
+		}
+		if g.GetVerdict() == want {
+			t.seen[g.GetTarget()] = cmp.Or(t.seen[g.GetTarget()], time.Now())
+		}
+	})
+}
+
+//go:embed report.html
+var page string
+
+// Report writes the result as a self-contained HTML page with plots.
+func (r *Result) Report(w io.Writer) error { return harness.WritePage(w, page, r) }
+
+// Table returns the summary as rows of cells. The first row is the header.
+func (r *Result) Table() [][]string {
+	row := func(name, text string, v ...any) []string { return []string{name, fmt.Sprintf(text, v...), ""} }
+	cpu := func(name string, idle, loaded float64) []string {
+		return row(name, "%.3f cores, %.3f without checks; %.0fµs more per attempt", loaded, idle, 1e6*(loaded-idle)/max(1, r.Loaded.Attempts))
+	}
+	rows := [][]string{
+		{"FIGURE", "VALUE", ""}, row("test", "%d targets, period %gs, measured for %.0fs", r.Targets, r.Period, r.Loaded.Seconds),
+		row("attempts per second", "%.0f", r.Loaded.Attempts),
+		cpu(fmt.Sprintf("CPU of %d %sagents", r.Agents, map[bool]string{true: "simulated "}[r.Simulated]), r.Idle.Agents, r.Loaded.Agents),
+		cpu("CPU of the coordinator", r.Idle.Coordinator, r.Loaded.Coordinator),
+		row("memory of the coordinator", "%d MiB resident, %d MiB without checks", r.Loaded.RSS>>20, r.Idle.RSS>>20),
+		row("store writes", "%d, %d without checks", r.Loaded.Writes, r.Idle.Writes),
+	}
+	if len(r.Down) > 0 {
+		rows = append(rows, row("failure to watcher", "p50 %.0fms, p99 %.0fms, max %.0fms", r.Down["p50"], r.Down["p99"], r.Down["p100"]))
+	}
+	return append(rows, r.Machine.Rows(r.Version)...)
+}
