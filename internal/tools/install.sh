@@ -3,7 +3,7 @@
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
 # mkfs.ext4 for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
-# nginx, dnsmasq and monitoring plugins for checks,
+# nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, iproute2 and curl for checks,
 # Chromium to open load tests' reports, and grpcurl, Python and protoc for the examples of the API.
 set -eu
 packages=
@@ -23,6 +23,10 @@ need prometheus prometheus
 need prometheus-blackbox-exporter prometheus-blackbox-exporter
 need /usr/sbin/nginx nginx
 need /usr/sbin/dnsmasq dnsmasq-base
+need /usr/sbin/postfix postfix
+need prometheus-alertmanager prometheus-alertmanager
+need ss iproute2
+need curl curl
 need /usr/lib/nagios/plugins/check_http monitoring-plugins-basic
 need protoc protobuf-compiler
 need grpc_python_plugin protobuf-compiler-grpc
@@ -47,8 +51,8 @@ if [ ! -e /usr/sbin/policy-rc.d ]; then
 	chmod 755 /usr/sbin/policy-rc.d
 fi
 # shellcheck disable=SC2086 # a list of packages
-apt-get install -q -y --no-install-recommends $packages
+DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends $packages
 # Keep the newly installed servers from starting at the next boot.
 for package in $packages; do
-	case $package in nginx | prometheus* | redis-server) systemctl disable "$package" ;; esac
+	case $package in nginx | postfix | prometheus* | redis-server) systemctl disable "$package" ;; esac
 done

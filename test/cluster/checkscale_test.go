@@ -1,0 +1,162 @@
+package cluster
+
+import (
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// The tests in this file have their full sizes and tight bounds only in "make soak", which needs an idle machine.
+
+// applyManyTargets creates checks with n targets in total, each on its own address in 198.18.0.0/15. It waits until all are Up.
+func applyManyTargets(w *world, n int, fields string) {
+	var urls []string
+	for address := netip.MustParseAddr("198.18.0.1"); len(urls) < n; address = address.Next() {
+		urls = append(urls, "http://"+address.String()+"/")
+	}
+	for i, part := range slices.Collect(slices.Chunk(urls, spec.MaxCheckTargets)) {
+		w.Apply(checkManifest(fmt.Sprint("many-", i), fields, part...))
+	}
+	w.await(w.patience(), "all targets have three passing votes", func() bool { return int(totals(w).GetPassingVotes()) == 3*n })
+}
+
+// totals adds up the counters of all checks. That costs much less than a list of their targets.
+func totals(w *world) *musterv1.CheckStatus {
+	r, err := w.api.Checks.ListChecks(w.t.Context(), &musterv1.ListChecksRequest{})
+	w.noError(err)
+	sum := &musterv1.CheckStatus{}
+	for _, c := range r.GetChecks() {
+		sum.Down, sum.PassingVotes = sum.Down+c.GetStatus().GetDown(), sum.PassingVotes+c.GetStatus().GetPassingVotes()
+	}
+	return sum
+}
+
+func TestOnHostsManyTargetsLeaveADeadNodeWithoutAChangeOfVerdict(t *testing.T) {
+	w := startWorld(t, worldConfig{nodes: 5, timed: true})
+	n, period := pick(t, 100, 3000), pick(t, 4*time.Second, 30*time.Second)
+	applyManyTargets(w, n, pick(t, "periodSeconds: 4, alertAfterSeconds: 0,", ""))
+	w.staysQuiet(pick(t, 0, 2*period)) // the first attempts are not spread over the period
+	before, onVictim := w.targets(nil), &musterv1.CheckTargetFilter{Node: "node-3"}
+	moved := len(w.targets(onVictim))
+	if moved < n/3 {
+		t.Fatalf("node-3 probes %d of %d targets, want about three fifths", moved, n)
+	}
+
+	start := time.Now()
+	w.KillMachine("node-3")
+	w.await(w.patience(), "node-3 has no targets", func() bool {
+		r, err := w.api.Checks.ListCheckTargets(t.Context(), &musterv1.ListCheckTargetsRequest{Filter: onVictim, PageSize: 1})
+		w.noError(err)
+		return len(r.GetTargets()) == 0
+	})
+	reassigned := time.Since(start)
+	w.await(w.patience(), "all targets have three current votes", func() bool { return int(totals(w).GetPassingVotes()) == 3*n })
+	took, limit := time.Since(start), pick(t, 30*time.Second, 10*time.Second)+period
+	t.Logf("%d of %d targets got another node after %v, and all had three votes after %v (period %v)",
+		moved, n, reassigned.Round(time.Millisecond), took.Round(time.Millisecond), period)
+	if took > limit {
+		t.Errorf("want three votes after at most %v", limit)
+	}
+
+	w.staysQuiet(pick(t, 2*time.Second, 150*time.Second)) // in soak, beyond the grace and the delay of alerts
+	w.mustBeNotified("webhook", "")
+	for i, g := range w.targets(nil) {
+		if stateOf(g) != "Up 3/3" || !g.GetSince().AsTime().Equal(before[i].GetSince().AsTime()) {
+			t.Fatalf("%s is %s since %v, want Up 3/3 since %v", g.GetTarget(), stateOf(g), g.GetSince().AsTime(), before[i].GetSince().AsTime())
+		}
+	}
+}
+
+// Each of the three nodes probes all targets.
+func TestOnHostsManySilentTargetsDelayNoPodAndSendFewMessages(t *testing.T) {
+	w := startWorld(t, worldConfig{
+		nodes: 3, timed: true, coordinatorFlags: []string{"--notify", "generic://" + inboxAddress + "/chat?disabletls=yes"},
+	})
+	needProgram(t, "busybox")
+	n, pods := pick(t, 100, 2000), []string{}
+	for i := range pick(t, 3, 9) {
+		pods = append(pods, fmt.Sprint("web-", i))
+		w.Apply(fmt.Sprintf(`apiVersion: v1
+kind: Pod
+metadata: {name: %s, annotations: {probe.muster.dev/override: "main.readiness: period=200ms"}}
+spec:
+  nodeSelector: {kubernetes.io/hostname: %s}
+  containers: [{name: main, command: [busybox, httpd, -f, -p, "8080"], readinessProbe: {tcpSocket: {port: 8080}}}]
+`, pods[i], nodeName(i%3)))
+	}
+	w.await(time.Minute, "the pods are ready", func() bool { return w.running("", len(pods)) })
+	applyManyTargets(w, n, pick(t, "periodSeconds: 4, timeoutSeconds: 2, alertAfterSeconds: 1,", ""))
+	calm := time.Now()
+	w.staysQuiet(pick(t, 4*time.Second, time.Minute))
+
+	silent := time.Now()
+	w.drop("ip daddr 198.18.0.0/15")
+	lagBefore := p99Lag(w, pods, calm, silent)
+	w.await(w.patience(), "all targets are Down", func() bool { return int(totals(w).GetDown()) == n })
+	down := time.Now()
+	lagFalling := p99Lag(w, pods, silent, down)
+	w.await(w.patience(), "the chat knows of all targets", func() bool { return problemsIn(w.inbox.bodies("chat")) >= n })
+	notified := time.Now()
+	lagDown := p99Lag(w, pods, down, notified)
+	w.staysQuiet(pick(t, 0, time.Minute))
+
+	messages := w.inbox.bodies("chat")
+	t.Logf("%d targets are Down after %v, and notified after %v in %d chat messages",
+		n, down.Sub(silent).Round(time.Millisecond), notified.Sub(silent).Round(time.Millisecond), len(messages))
+	t.Logf("p99 lag of the pods' probes: %v before, %v until all are Down, %v afterwards", lagBefore, lagFalling, lagDown)
+	if down.Sub(silent) > 90*time.Second {
+		t.Error("want all targets Down within 90s")
+	}
+	if got := problemsIn(messages); got != n || len(messages) > 10 {
+		others := slices.DeleteFunc(w.inbox.alerts("webhook", ""), func(a string) bool { return strings.HasPrefix(a, "firing CheckDown ") })
+		t.Errorf("the chat has %d problems, want %d in at most 10 messages; other alerts than CheckDown: %q", got, n, others)
+	}
+	// An attempt that waits behind a silent target is late by the timeout of 2 s.
+	if limit := 2*lagBefore + pick(t, time.Second, 0); max(lagFalling, lagDown) > limit {
+		t.Errorf("want a p99 lag of at most %v", limit)
+	}
+}
+
+// problemsIn counts the new problems in chat messages. A message about one problem has no first line with the number.
+func problemsIn(messages []string) (sum int) {
+	for _, m := range messages {
+		n := 1
+		if found := regexp.MustCompile(`(\d+) new problems`).FindStringSubmatch(m); found != nil {
+			n, _ = strconv.Atoi(found[1])
+		}
+		sum += n
+	}
+	return sum
+}
+
+// p99Lag returns the 99th percentile of how late the pods' probes started in an interval.
+func p99Lag(w *world, pods []string, from, to time.Time) time.Duration {
+	var lags []time.Duration
+	for _, pod := range pods {
+		r, err := w.api.Probes.ListProbeResults(w.t.Context(), &musterv1.ListProbeResultsRequest{Pod: pod, Limit: 10000})
+		w.noError(err)
+		attempts := r.GetResults()
+		slices.SortFunc(attempts, func(a, b *musterv1.ProbeAttempt) int { return a.GetTime().AsTime().Compare(b.GetTime().AsTime()) })
+		if len(attempts) == 0 || attempts[0].GetTime().AsTime().After(from) {
+			w.t.Fatalf("the %d attempts of %s do not reach back to %v", len(attempts), pod, from)
+		}
+		for _, a := range attempts {
+			if at := a.GetTime().AsTime(); at.After(from) && at.Before(to) {
+				lags = append(lags, a.GetLag().AsDuration())
+			}
+		}
+	}
+	if len(lags) == 0 { // the interval is shorter than a period
+		return 0
+	}
+	slices.Sort(lags)
+	return lags[len(lags)*99/100]
+}
