@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"sort"
@@ -24,7 +25,7 @@ const defaultCheckResults, maxCheckResults = 50, 2000
 // checks returns the standard methods of Checks. Their status is computed from the votes in memory.
 func (a *API) checks() *resource {
 	return &resource{
-		API: a, kind: kind.Check, warn: a.checkProblems,
+		API: a, kind: kind.Check, warn: a.checkProblems, beforeWrite: keepPause,
 		withStatus: func(_ *store.View, object spec.Object) kind.Message {
 			c := object.(*spec.Check)
 			targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *spec.CheckTarget) bool { return g.CheckUID != c.UID })
@@ -32,6 +33,16 @@ func (a *API) checks() *resource {
 		},
 		statusFamilies: []store.Family{store.CheckStates},
 		affected:       func(_ *store.View, c store.Change) []spec.ObjectName { return []spec.ObjectName{checks.CheckOf(c.Key)} },
+	}
+}
+
+// keepPause keeps a running pause when a manifest is applied. Only an update of a check that the client has read ends it.
+func keepPause(req kind.Request, old, object spec.Object, _ *kind.Response) {
+	m := object.ObjectMeta()
+	if was, _ := old.(*spec.Check); was != nil && req.AllowMissing && time.Now().Before(was.PausedUntil()) {
+		annotations := map[string]string{spec.AnnotationPauseUntil: was.Annotations[spec.AnnotationPauseUntil]}
+		maps.Copy(annotations, m.Annotations)
+		m.Annotations = annotations
 	}
 }
 

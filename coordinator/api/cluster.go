@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -35,6 +36,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 			resp.Probes[verdict.String()] = int32(n)
 		}
 	}
+	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { resp.CheckTargets = t.Verdicts() })
 	s.deps.Fleet.Read(func(f *fleet.Index) {
 		resp.Revision = f.View.Revision()
 		if l, _, ok := store.Get[*spec.Leadership](f.View, store.Key{Family: store.Leader, Name: "leader"}); ok {

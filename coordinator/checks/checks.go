@@ -205,10 +205,14 @@ func (c *Checks) syncNode(v *store.View, name string, now time.Time) {
 		c.table.RemoveNode(name)
 		return
 	}
+	var since time.Time
+	if n.Status != nil && n.Verdict() != spec.VerdictReady {
+		since = n.Status.Since
+	}
 	c.table.SetNode(verdict.Node{
 		Name: name, Labels: n.Meta().Labels, Handlers: n.Info.CheckHandlers, Outpost: n.Outpost(), Connected: connected,
 		Ready: s != nil && (n.Outpost() || n.Status == nil || n.Verdict() == spec.VerdictReady),
-		Lost:  s == nil && n.Verdict() == spec.VerdictLost,
+		Lost:  s == nil && n.Verdict() == spec.VerdictLost, UnreadySince: since,
 	}, now)
 }
 

@@ -63,10 +63,10 @@ func InGroup(group string, commands ...*cobra.Command) []*cobra.Command {
 // NewRoot returns the "muster" command with the given subcommands.
 func NewRoot(commands ...*cobra.Command) *cobra.Command {
 	root := Parent("muster", "Probe your services, and move them off dead machines", commands...)
-	root.Long = `muster is a distributed probing service: an agent on each machine probes your pods, the coordinator serves
-the results over gRPC, and pods leave a dead machine within seconds.
+	root.Long = `muster is a distributed probing service. Agents on several machines check your services, and the coordinator alerts
+when a quorum of them agrees. It also runs and probes pods, which leave a dead machine within seconds.
 
-To get started, run "muster dev", then "muster apply -f FILE" in another terminal.`
+To get started, run "muster dev". In another terminal, run "muster create check NAME URL" or "muster apply -f FILE".`
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if cmd.HasSubCommands() { // in "muster aply -f x", the mistake is the command and not the flag

@@ -1,8 +1,10 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -54,7 +56,7 @@ dialogues, DNS queries and monitoring plugins, apply a manifest.`,
 	f.DurationVar(&s.Probe.Timeout, "timeout", 0, "limit of an attempt, 1s to 60s (default: 5s, or a shorter period)")
 	f.DurationVar(s.AlertAfter, "alert-after", time.Minute, "time for which a target must be Down or Warning before an alert, up to 24h")
 	f.Int32Var(&s.From.Nodes, "nodes", 3, "number of nodes that probe each target, 1 to 9")
-	f.BoolVar(&try, "try", false, "make one attempt from each node and store nothing; the exit status is 1 unless all pass")
+	f.BoolVar(&try, "try", false, "only make one attempt from each of --nodes nodes; exit with 1 if one fails or none passes")
 	o.configFlags(cmd)
 	o.namespaceFlag(cmd)
 	create := cli.Parent("create", "Create a check", cmd)
@@ -107,15 +109,9 @@ func tryCheck(ctx context.Context, o *options, c *client, check *musterv1.Check)
 	if len(r.GetResults()) == 0 {
 		return fmt.Errorf(`no node can probe %s: "muster describe nodes" shows the handlers of each`, check.GetSpec().GetTargets()[0])
 	}
-	failed := false
-	for _, result := range r.GetResults() {
-		outcome := result.GetAttempt().GetOutcome()
-		failed = failed || outcome != musterv1.ProbeOutcome_PROBE_OUTCOME_SUCCESS && outcome != musterv1.ProbeOutcome_PROBE_OUTCOME_WARNING
-	}
-	if err := printResults(o, r.GetResults()); err != nil {
-		return err
-	}
-	return reportedIf(failed)
+	outcomes := each(r.GetResults(), func(r *musterv1.CheckResult) string { return wire.Text(r.GetAttempt().GetOutcome()) })
+	passed := slices.Contains(outcomes, "success") || slices.Contains(outcomes, "warning")
+	return cmp.Or(printResults(o, r.GetResults()), reportedIf(!passed || slices.Contains(outcomes, "failure")))
 }
 
 var resultHeader = []string{"TIME", "NODE", "OUTCOME", "DURATION", "TARGET", "MESSAGE"}
@@ -128,11 +124,11 @@ func resultCells(r *musterv1.CheckResult) []string {
 	}
 }
 
-// attemptText returns what an attempt saw, such as "Status: got 503, want 2xx, from 192.0.2.7".
+// attemptText returns what an attempt saw, such as "Status: got 503, want 2xx at 192.0.2.7".
 func attemptText(a *musterv1.CheckAttempt) string {
 	text := display.CheckReason(a.GetReason(), a.GetMessage())
 	if a.GetAddress() != "" && !strings.Contains(text, a.GetAddress()) {
-		text += ", from " + a.GetAddress()
+		text += " at " + a.GetAddress()
 	}
 	return text
 }
@@ -205,16 +201,16 @@ func pauseCommand(o *options) *cobra.Command {
 		Long:    `Pause a check, for example during maintenance. Probing continues, but sends no alerts and does not count for uptime.`,
 		Example: "  muster pause check/shop --for 2h\n  muster resume check/shop",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			objects, err := parseObjects(args)
+			name := checkName(args)
 			switch {
-			case err != nil:
-				return err
-			case len(objects) != 1 || objects[0].kind != checkKind || objects[0].name == "":
+			case name == "":
 				return cli.Usagef(`pause: want check/NAME; for a Deployment, use "muster rollout pause"`)
 			case length < time.Second:
 				return cli.Usagef("--for is required: the length of the pause, such as 2h")
 			}
-			return setPause(cmd.Context(), o, objects[0].name, time.Now().Add(length).UTC().Format(time.RFC3339))
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
+				return setPause(ctx, o, c, name, time.Now().Add(length).UTC().Format(time.RFC3339))
+			})
 		},
 	}
 	cmd.Flags().DurationVar(&length, "for", 0, "length of the pause, such as 2h (required)")
@@ -223,40 +219,54 @@ func pauseCommand(o *options) *cobra.Command {
 }
 
 // setPause pauses a check until a time in RFC 3339 format, or resumes it if until is empty.
-func setPause(ctx context.Context, o *options, name, until string) error {
-	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		_, err := edit(ctx, c, objectRef{checkKind, o.namespace, name}, func(check *musterv1.Check) error {
-			if check.Meta.Annotations == nil {
-				check.Meta.Annotations = map[string]string{}
-			}
-			if check.Meta.Annotations[spec.AnnotationPauseUntil] = until; until == "" {
-				delete(check.Meta.Annotations, spec.AnnotationPauseUntil)
-			}
-			return nil
-		})
-		if err == nil && until == "" {
-			fmt.Fprintf(o.env.Stdout, "check/%s resumed\n", name)
-		} else if err == nil {
-			fmt.Fprintf(o.env.Stdout, "check/%s paused until %s\n", name, until)
+func setPause(ctx context.Context, o *options, c *client, name, until string) error {
+	changed, err := editIfChanged(ctx, c, objectRef{checkKind, o.namespace, name}, func(check *musterv1.Check) error {
+		if check.Meta.Annotations == nil {
+			check.Meta.Annotations = map[string]string{}
 		}
-		return err
+		if check.Meta.Annotations[spec.AnnotationPauseUntil] = until; until == "" {
+			delete(check.Meta.Annotations, spec.AnnotationPauseUntil)
+		}
+		return nil
 	})
+	done := "paused until " + until
+	if until == "" && changed {
+		done = "resumed"
+	} else if until == "" {
+		done = "is not paused"
+	}
+	if err == nil {
+		fmt.Fprintf(o.env.Stdout, "check/%s %s\n", name, done)
+	}
+	return err
 }
 
-// checkOr returns a RunE function that calls f if the first argument is check/NAME, and other if it is not.
-func (o *options) checkOr(
-	f func(ctx context.Context, c *client, name string) error, other func(*cobra.Command, []string) error,
-) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
-		obj, err := parsePodOrObject(args[0])
-		if err != nil || obj.kind != checkKind {
-			return other(cmd, args)
-		}
-		if cmd.Flags().Changed("container") || cmd.Flags().Changed("kind") {
+// checkName returns NAME for the arguments "check/NAME" and "check NAME", and otherwise "".
+func checkName(args []string) string {
+	if objects, _ := parseObjects(args); len(objects) == 1 && objects[0].kind == checkKind {
+		return objects[0].name
+	}
+	return ""
+}
+
+// alsoForCheck makes a command call f instead if its arguments name a check.
+func (o *options) alsoForCheck(cmd *cobra.Command, f func(ctx context.Context, c *client, name string) error) {
+	validate, run := cmd.Args, cmd.RunE
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if checkName(args) == "" {
+			return validate(cmd, args)
+		} else if cmd.Flags().Changed("container") || cmd.Flags().Changed("kind") {
 			return cli.Usagef("--container and --kind apply only to pods")
 		}
+		return nil
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		name := checkName(args)
+		if name == "" {
+			return run(cmd, args)
+		}
 		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-			return objectRef{checkKind, o.namespace, obj.name}.wrapNotFound(f(ctx, c, obj.name))
+			return objectRef{checkKind, o.namespace, name}.wrapNotFound(f(ctx, c, name))
 		})
 	}
 }

@@ -77,13 +77,20 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	s.ok("wait", "--for=jsonpath={.status.verdict}=Down", "check/shop")
 	eventually(t, targets, `shop +Down +http\S+ +0/3 .* Status: got 503, want 2xx`)
 	s.shows("why check/shop", `is Down: 3 of 3 nodes fail: got 503, want 2xx \(since [\d: -]+, \d+s ago\)\n\n`+
-		`[\d: -]+ +n1 +fails: Status: got 503, want 2xx, from 127.0.0.1 \(`)
+		`[\d: -]+ +n1 +fails: Status: got 503, want 2xx at 127.0.0.1 \(`)
 	s.shows("why check/shop -o json", `"statusCode": 503`)
 	s.shows("probe history check/shop", `(?s)success.*failure`)
 	s.shows("probe history check/shop --limit 1 -o json", `^\{.*"node":"n\d".*\}\nexit 0`)
 	s.shows("pause check/shop --for 2h", `^check/shop paused until 2`)
 	s.shows("get checks", `Down .* Paused for 1\d\dm\. Status: got 503`)
+	manifest := `{apiVersion: muster.dev/v1, kind: Check, metadata: {name: shop}, spec: {periodSeconds: 1, targets: ["` + url + `"]}}`
+	if a := s.runWith(manifest, "apply", "-f", "-"); a.stdout != "check/shop unchanged\n" {
+		t.Errorf("apply has ended the pause: %+v", a)
+	}
+	s.shows("why check shop", `\)\nThe check is paused, so it sends no alerts.\nexit 0`)
+	s.shows("status", `targets: +1 Down`)
 	s.shows("resume check/shop", `^check/shop resumed`)
+	s.shows("resume check shop", `^check/shop is not paused`)
 
 	status.Store(http.StatusOK)
 	s.ok("wait", "--for=jsonpath={.status.verdict}=Up", "check/shop")
@@ -96,7 +103,7 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	}
 }
 
-func TestTryStoresNothingAndFailsUnlessAllNodesPass(t *testing.T) {
+func TestTryStoresNothingAndFailsIfANodeFailsOrNonePasses(t *testing.T) {
 	t.Parallel()
 	s, url, status := checkShell(t)
 	s.shows("create check shop --try "+url, `(?s)n1 +success.*n2 +success.*n3 +success.*exit 0`)

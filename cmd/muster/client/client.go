@@ -24,11 +24,12 @@ func Commands(env cli.Env) []*cobra.Command {
 	o := &options{env: env}
 	return slices.Concat(
 		cli.InGroup(cli.GroupObjects, createCommand(o), applyCommand(o), diffCommand(o), getCommand(o), describeCommand(o), deleteCommand(o),
-			waitCommand(env), pauseCommand(o), scaleCommand(o), rolloutCommand(o), metaCommand(o, labelsField), metaCommand(o, annotationsField),
+			waitCommand(env), scaleCommand(o), rolloutCommand(o), metaCommand(o, labelsField), metaCommand(o, annotationsField),
 			convertCommand(env)),
 		cli.InGroup(cli.GroupPods, logsCommand(o), execCommand(o), forwardCommand(o), probeCommand(o), whyCommand(o), topCommand(o)),
-		cli.InGroup(cli.GroupCluster, statusCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false), drainCommand(o),
-			moveCommand(o), taintCommand(o), tokenCommand(o), imageCommand(o), configCommand(o), snapshotCommand(o), versionCommand(o)),
+		cli.InGroup(cli.GroupCluster, statusCommand(o), pauseCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false),
+			drainCommand(o), moveCommand(o), taintCommand(o), tokenCommand(o), imageCommand(o), configCommand(o), snapshotCommand(o),
+			versionCommand(o)),
 	)
 }
 

@@ -43,6 +43,7 @@ type statusJSON struct {
 	Pods         map[string]int32  `json:"pods"`
 	PodStates    map[string]int32  `json:"pod_states,omitempty"`
 	Probes       map[string]int32  `json:"probes"`
+	CheckTargets map[string]int32  `json:"check_targets,omitempty"`
 	Frozen       bool              `json:"frozen"`
 	FrozenReason string            `json:"frozen_reason"`
 	Writable     bool              `json:"writable"`
@@ -54,7 +55,7 @@ type statusJSON struct {
 func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 	return statusJSON{
 		s.GetVersion(), s.GetClusterId(), s.GetLeader(), s.GetRevision(), s.GetNodes(), s.GetPods(), s.GetPodStates(),
-		s.GetProbes(), s.GetFrozen(),
+		s.GetProbes(), s.GetCheckTargets(), s.GetFrozen(),
 		s.GetFrozenReason(), s.GetWritable(), display.Millis(s.GetLeaseTtl()), s.GetAddresses(), s.GetWarnings(),
 	}
 }

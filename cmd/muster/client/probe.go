@@ -42,9 +42,9 @@ For a check, the coordinator keeps 20 attempts of each node and target, and stor
 			return objectRef{podKind, o.namespace, name}.wrapNotFound(probeHistory(ctx, o, c, req, onlyChanges))
 		}),
 	}
-	cmd.RunE = o.checkOr(func(ctx context.Context, c *client, name string) error {
+	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error {
 		return checkHistory(ctx, o, c, name, min(cmp.Or(req.Limit, 100), 2000), onlyChanges)
-	}, cmd.RunE)
+	})
 	probeFilterFlags(cmd, &req.Container, &kindWord)
 	cmd.Flags().Int32Var(&req.Limit, "limit", 0, "number of recent attempts to show, at most 10000 (default 100)")
 	cmd.Flags().BoolVar(&onlyChanges, "changes", false, "show the stored changes of the verdicts instead of attempts")

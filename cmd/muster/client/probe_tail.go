@@ -16,8 +16,9 @@ func probeTailCommand(o *options) *cobra.Command {
 	req, kindWord := &musterv1.WatchProbeResultsRequest{}, ""
 	cmd := &cobra.Command{
 		Use: "tail POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Stream the probe attempts of a pod or check",
-		Long: `Print each new probe attempt of a pod until Ctrl-C, or until the pod stops or moves. Container restarts do not end
-the stream. If the output is read too slowly, attempts are dropped and their number is printed to stderr.`,
+		Long: `Print each new probe attempt of a pod or check until Ctrl-C, or until the pod stops or moves.
+Container restarts do not end the stream. If the output is read too slowly, attempts are dropped
+and their number is printed to stderr.`,
 		Example: "  muster probe tail web\n  muster probe tail web -c main --kind liveness",
 		PreRunE: func(*cobra.Command, []string) (err error) {
 			req.Kind, err = parseProbeKind(kindWord)
@@ -28,7 +29,7 @@ the stream. If the output is read too slowly, attempts are dropped and their num
 			return objectRef{podKind, o.namespace, name}.wrapNotFound(tailProbes(ctx, o, c, req))
 		}),
 	}
-	cmd.RunE = o.checkOr(func(ctx context.Context, c *client, name string) error { return tailCheck(ctx, o, c, name) }, cmd.RunE)
+	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error { return tailCheck(ctx, o, c, name) })
 	probeFilterFlags(cmd, &req.Container, &kindWord)
 	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json")

@@ -24,9 +24,6 @@ With a check, end its pause.`,
   muster resume check/shop`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				if obj, _ := parsePodOrObject(args[0]); obj.kind == checkKind {
-					return setPause(cmd.Context(), o, obj.name, "")
-				}
 				return resumeRestarts(cmd.Context(), o, args)
 			}
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
@@ -38,6 +35,7 @@ With a check, end its pause.`,
 			})
 		},
 	}
+	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error { return setPause(ctx, o, c, name, "") })
 	o.objectFlags(cmd, completeObjects(o))
 	return cmd
 }

@@ -54,6 +54,9 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 		{"lease", s.GetLeaseTtl().AsDuration().String()},
 		{"store", store},
 	}
+	if len(s.GetCheckTargets()) > 0 {
+		rows = slices.Insert(rows, 3, [2]string{"targets", counts(s.GetCheckTargets())})
+	}
 	for _, w := range s.GetWarnings() {
 		rows = append(rows, [2]string{"warning", w})
 	}

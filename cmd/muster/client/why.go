@@ -35,7 +35,7 @@ For a check, show the vote of each node with its evidence.`,
 			return printDiagnosis(o.env.Stdout, o.output, r.GetDiagnosis())
 		}),
 	}
-	cmd.RunE = o.checkOr(func(ctx context.Context, c *client, name string) error { return whyCheck(ctx, o, c, name) }, cmd.RunE)
+	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error { return whyCheck(ctx, o, c, name) })
 	cmd.Flags().StringVarP(&container, "container", "c", "", "limit the diagnosis to this container")
 	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json", "yaml")

@@ -122,16 +122,16 @@ func targetNotes(t *musterv1.CheckTarget, transitions []*musterv1.CheckTransitio
 	if t.GetFlapping() {
 		notes = append(notes, "The target is flapping: its verdict has changed at least six times in ten minutes.")
 	}
-	for i, was := range slices.Backward(transitions) {
-		last := i == len(transitions)-1
-		if last && was.GetNotifyTime() != nil {
-			notes = append(notes, "A notification was delivered at "+clockTime(was.GetNotifyTime())+".")
-		}
-		if !last && was.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN {
+	if n := len(transitions); n > 0 && transitions[n-1].GetNotifyTime() != nil {
+		notes = append(notes, "A notification was delivered at "+clockTime(transitions[n-1].GetNotifyTime())+".")
+	}
+	// A pause splits a verdict into several transitions.
+	transitions = slices.CompactFunc(transitions, func(a, b *musterv1.CheckTransition) bool { return a.GetVerdict() == b.GetVerdict() })
+	for i := len(transitions) - 2; i >= 0; i-- {
+		if was := transitions[i]; was.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN {
 			length := display.Duration(transitions[i+1].GetTime().AsTime().Sub(was.GetTime().AsTime()))
-			outage := fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetTime()), length,
-				display.CheckReason(was.GetReason(), was.GetMessage()))
-			return append(notes, outage)
+			return append(notes, fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetTime()), length,
+				display.CheckReason(was.GetReason(), was.GetMessage())))
 		}
 	}
 	return notes

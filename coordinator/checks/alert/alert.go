@@ -174,7 +174,7 @@ func resolution(t *verdict.Table, k key, now time.Time) string {
 	case k.target.URL == "":
 		return "resolved"
 	case g == nil:
-		return "deleted"
+		return "no longer checked"
 	case g.Paused || t.Check(g.Check).Spec.NoAlert:
 		return "paused"
 	default:

@@ -284,7 +284,7 @@ func TestPauseAndDeletionEndAnAlert(t *testing.T) {
 		f.deps.Do(func(t *verdict.Table, _ time.Time) {
 			t.RemoveCheck(spec.ObjectName{Namespace: "default", Name: "shop"})
 		})
-		f.want(5*time.Second, "CheckDown resolved deleted")
+		f.want(5*time.Second, "CheckDown resolved no longer checked")
 	})
 }
 

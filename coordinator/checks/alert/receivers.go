@@ -52,7 +52,9 @@ func (c *Config) Check() error {
 		}
 	}
 	for _, text := range c.Chats {
-		if _, err := newChat(text); err != nil {
+		if strings.HasPrefix(text, "http") {
+			return errors.New("--notify: write generic+http://… for plain text, or use --webhook for JSON")
+		} else if _, err := newChat(text); err != nil {
 			return fmt.Errorf("--notify: %s: docs/checks.md has examples", withoutSecrets(err, text))
 		}
 	}

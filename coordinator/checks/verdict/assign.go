@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"cmp"
 	"fmt"
 	"hash/fnv"
 	"slices"
@@ -19,8 +20,9 @@ const (
 type pool struct {
 	nodes []*node
 	// moved has those of the nodes that have moved since the last Reassign.
-	moved        []*node
-	severalZones bool
+	moved []*node
+	// lost has, for each zone with an unavailable node, when the last of them stopped being Ready.
+	lost map[string]time.Time
 }
 
 func allowsOutposts(c *spec.Check) bool {
@@ -32,11 +34,14 @@ func poolKey(c *spec.Check) string {
 }
 
 func (t *Table) newPool(c *spec.Check) *pool {
-	p, selector, handler, outposts := &pool{}, spec.Selector{Labels: c.Spec.From.NodeSelector}, c.Handler(), allowsOutposts(c)
+	p := &pool{lost: map[string]time.Time{}}
+	selector, handler, outposts := spec.Selector{Labels: c.Spec.From.NodeSelector}, c.Handler(), allowsOutposts(c)
 	for _, n := range t.nodes {
 		if slices.Contains(n.Handlers, handler) && selector.Matches(n.Labels) && (outposts || !n.Outpost) {
 			p.nodes = append(p.nodes, n)
-			p.severalZones = p.severalZones || n.zone != p.nodes[0].zone
+			if !n.available {
+				p.lost[n.zone] = later(p.lost[n.zone], earlier(n.unready, cmp.Or(n.UnreadySince, n.unready)))
+			}
 			if n.moved {
 				p.moved = append(p.moved, n)
 			}

@@ -19,18 +19,30 @@ const (
 // quorum returns the number of failing votes that make a target Down.
 func (c *check) quorum() int { return cmp.Or(int(c.Spec.From.Quorum), c.size()/2+1) }
 
-// suffices reports whether the selected votes are a quorum. The default quorum must span two zones if the check's nodes do. Lost
-// nodes count for that, because the loss of one zone may be a fault of the other zone's network.
+// suffices reports whether the selected votes are a quorum. The default quorum must span two zones if another zone could disagree.
 func (g *target) suffices(selected func(*vote) bool) bool {
-	c, n, zone := g.check, 0, ""
-	spans := c.Spec.From.Quorum != 0 || !c.pool.severalZones || c.size() < 2
+	c, n, zone, since := g.check, 0, "", time.Time{}
+	spans := c.Spec.From.Quorum != 0 || c.size() < 2
 	for _, v := range g.votes {
 		if selected(v) {
 			spans = spans || n > 0 && v.node.zone != zone
-			n, zone = n+1, v.node.zone
+			n, zone, since = n+1, v.node.zone, earlier(cmp.Or(since, v.since), v.since)
 		}
 	}
-	return n >= c.quorum() && spans
+	return n >= c.quorum() && (spans || !g.otherZoneCounts(zone, since))
+}
+
+// otherZoneCounts reports whether a failure that one zone has seen since a time needs the vote of another zone. A node that can't probe
+// the target does not count, or it would hide every outage. A lost node counts only if it was lost together with the target, because
+// that is what a broken uplink of the one zone looks like.
+func (g *target) otherZoneCounts(zone string, since time.Time) bool {
+	p := &g.check.Spec.Probe
+	for other, lost := range g.check.pool.lost {
+		if other != zone && lost.After(since.Add(-2*p.Period-p.Timeout)) && g.current().Verdict != spec.CheckDown {
+			return true
+		}
+	}
+	return slices.ContainsFunc(g.votes, func(v *vote) bool { return v.node.zone != zone && v.node.available && !g.unsound(v.node) })
 }
 
 func (g *target) count(selected func(*vote) bool) (n int) {
@@ -216,7 +228,7 @@ func (g *target) unknown(now time.Time) conclusion {
 	if failing := g.count((*vote).fails); failing > 0 {
 		need := fmt.Sprintf("%d are needed", c.quorum())
 		if failing >= c.quorum() {
-			need = "they are all in one zone"
+			need = "they are all in one zone, and another zone was lost with the target or has no vote yet"
 		}
 		cause := g.commonest(spec.CheckUnknown, (*vote).fails).message
 		return conclusion{spec.CheckUnknown, spec.CheckUnconfirmed,

@@ -184,5 +184,14 @@ func addVotes(s *spec.CheckStatus, votes []spec.NodeVote) {
 	}
 }
 
+// Verdicts returns the number of targets with each verdict.
+func (t *Table) Verdicts() map[string]int32 {
+	counts := map[string]int32{}
+	for _, g := range t.handles {
+		counts[string(g.current().Verdict)]++
+	}
+	return counts
+}
+
 // Len returns the number of targets.
 func (t *Table) Len() int { return len(t.handles) }

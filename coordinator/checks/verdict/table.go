@@ -27,6 +27,8 @@ type Node struct {
 	Lost bool
 	// Connected is when the node's stream opened. An earlier failure proves nothing, because the node's own link may have been down.
 	Connected time.Time
+	// UnreadySince is when the node stopped being Ready, if an earlier coordinator may have seen that. It may be zero.
+	UnreadySince time.Time
 }
 
 // TargetID identifies a target.

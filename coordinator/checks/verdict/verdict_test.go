@@ -155,6 +155,47 @@ func TestDefaultQuorumMustSpanTwoZones(t *testing.T) {
 	}
 }
 
+func TestZoneThatCannotVoteHidesNoOutage(t *testing.T) {
+	for name, breakZone := range map[string]func(w *world){
+		"denied": func(w *world) {
+			others := w.outcome
+			w.outcome = func(node, url string) spec.Outcome {
+				if node == "n4" {
+					return spec.OutcomeErrored
+				}
+				return others(node, url)
+			}
+		},
+		"lost long ago": func(w *world) {
+			if w.agents["n4"].Ready {
+				w.setReady("n4", false)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t, "", "", "", "home")
+			w.apply("web", 1)
+			breakZone(w)
+			w.run(5 * time.Minute)
+			w.want("web", spec.CheckUp, "")
+			w.failAll()
+			breakZone(w)
+			w.run(70 * time.Second)
+			w.want("web", spec.CheckDown, spec.CheckTimeout)
+		})
+	}
+}
+
+func TestConfirmedOutageOutlastsTheSecondZone(t *testing.T) {
+	w := newWorld(t, "a", "a", "b")
+	w.failAll()
+	w.apply("web", 1)
+	w.run(time.Minute)
+	w.setReady("n3", false)
+	w.run(5 * time.Minute)
+	w.want("web", spec.CheckDown, spec.CheckTimeout)
+}
+
 func TestLastNodeCanProveUpButNotDown(t *testing.T) {
 	w := healthy(t, 1)
 	w.setReady("n1", false)

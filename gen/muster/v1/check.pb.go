@@ -378,6 +378,7 @@ func (Vote) EnumDescriptor() ([]byte, []int) {
 type Check struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Standard object metadata. The annotation muster.dev/pause-until pauses alerts and uptime until a time in RFC 3339 format.
+	// An update with allow_missing keeps a running pause.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// What to probe, and from where.
 	Spec *CheckSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`

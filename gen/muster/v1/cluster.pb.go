@@ -212,7 +212,9 @@ type GetStatusResponse struct {
 	ProbeResults int64 `protobuf:"varint,14,opt,name=probe_results,json=probeResults,proto3" json:"probe_results,omitempty"`
 	// The number of pods in each state: Ready, NotReady, Starting, CrashLooping, Unreachable, Unschedulable, Terminating,
 	// Succeeded and Failed.
-	PodStates     map[string]int32 `protobuf:"bytes,15,rep,name=pod_states,json=podStates,proto3" json:"pod_states,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	PodStates map[string]int32 `protobuf:"bytes,15,rep,name=pod_states,json=podStates,proto3" json:"pod_states,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// The number of targets of checks with each verdict: Up, Warning, Down and Unknown.
+	CheckTargets  map[string]int32 `protobuf:"bytes,16,rep,name=check_targets,json=checkTargets,proto3" json:"check_targets,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -348,6 +350,13 @@ func (x *GetStatusResponse) GetProbeResults() int64 {
 func (x *GetStatusResponse) GetPodStates() map[string]int32 {
 	if x != nil {
 		return x.PodStates
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetCheckTargets() map[string]int32 {
+	if x != nil {
+		return x.CheckTargets
 	}
 	return nil
 }
@@ -1286,7 +1295,7 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\xd0\a\n" +
+	"\x10GetStatusRequest\"\xe6\b\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1305,7 +1314,8 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x06probes\x18\r \x03(\v2(.muster.v1.GetStatusResponse.ProbesEntryR\x06probes\x12#\n" +
 	"\rprobe_results\x18\x0e \x01(\x03R\fprobeResults\x12J\n" +
 	"\n" +
-	"pod_states\x18\x0f \x03(\v2+.muster.v1.GetStatusResponse.PodStatesEntryR\tpodStates\x1a8\n" +
+	"pod_states\x18\x0f \x03(\v2+.muster.v1.GetStatusResponse.PodStatesEntryR\tpodStates\x12S\n" +
+	"\rcheck_targets\x18\x10 \x03(\v2..muster.v1.GetStatusResponse.CheckTargetsEntryR\fcheckTargets\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1320,6 +1330,9 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\x1a<\n" +
 	"\x0ePodStatesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\x1a?\n" +
+	"\x11CheckTargetsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xda\x01\n" +
 	"\x06Member\x12\x12\n" +
@@ -1409,7 +1422,7 @@ func file_muster_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_muster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_muster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_muster_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),               // 0: muster.v1.MemberRole
 	(Role)(0),                     // 1: muster.v1.Role
@@ -1438,52 +1451,54 @@ var file_muster_v1_cluster_proto_goTypes = []any{
 	nil,                           // 24: muster.v1.GetStatusResponse.AddressesEntry
 	nil,                           // 25: muster.v1.GetStatusResponse.ProbesEntry
 	nil,                           // 26: muster.v1.GetStatusResponse.PodStatesEntry
-	(*durationpb.Duration)(nil),   // 27: google.protobuf.Duration
-	(MemberState)(0),              // 28: muster.v1.MemberState
-	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
-	(*Failover)(nil),              // 30: muster.v1.Failover
+	nil,                           // 27: muster.v1.GetStatusResponse.CheckTargetsEntry
+	(*durationpb.Duration)(nil),   // 28: google.protobuf.Duration
+	(MemberState)(0),              // 29: muster.v1.MemberState
+	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
+	(*Failover)(nil),              // 31: muster.v1.Failover
 }
 var file_muster_v1_cluster_proto_depIdxs = []int32{
 	22, // 0: muster.v1.GetStatusResponse.nodes:type_name -> muster.v1.GetStatusResponse.NodesEntry
 	23, // 1: muster.v1.GetStatusResponse.pods:type_name -> muster.v1.GetStatusResponse.PodsEntry
-	27, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
+	28, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
 	24, // 3: muster.v1.GetStatusResponse.addresses:type_name -> muster.v1.GetStatusResponse.AddressesEntry
 	25, // 4: muster.v1.GetStatusResponse.probes:type_name -> muster.v1.GetStatusResponse.ProbesEntry
 	26, // 5: muster.v1.GetStatusResponse.pod_states:type_name -> muster.v1.GetStatusResponse.PodStatesEntry
-	28, // 6: muster.v1.Member.state:type_name -> muster.v1.MemberState
-	0,  // 7: muster.v1.Member.role:type_name -> muster.v1.MemberRole
-	29, // 8: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
-	4,  // 9: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
-	30, // 10: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
-	1,  // 11: muster.v1.Token.role:type_name -> muster.v1.Role
-	29, // 12: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	29, // 13: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
-	1,  // 14: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
-	27, // 15: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	11, // 16: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
-	2,  // 17: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
-	5,  // 18: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
-	7,  // 19: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
-	9,  // 20: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
-	12, // 21: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
-	14, // 22: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
-	16, // 23: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
-	18, // 24: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
-	20, // 25: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
-	3,  // 26: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
-	6,  // 27: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
-	8,  // 28: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
-	10, // 29: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
-	13, // 30: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
-	15, // 31: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
-	17, // 32: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
-	19, // 33: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
-	21, // 34: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
-	26, // [26:35] is the sub-list for method output_type
-	17, // [17:26] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	27, // 6: muster.v1.GetStatusResponse.check_targets:type_name -> muster.v1.GetStatusResponse.CheckTargetsEntry
+	29, // 7: muster.v1.Member.state:type_name -> muster.v1.MemberState
+	0,  // 8: muster.v1.Member.role:type_name -> muster.v1.MemberRole
+	30, // 9: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
+	4,  // 10: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
+	31, // 11: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
+	1,  // 12: muster.v1.Token.role:type_name -> muster.v1.Role
+	30, // 13: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	30, // 14: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
+	1,  // 15: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
+	28, // 16: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	11, // 17: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
+	2,  // 18: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
+	5,  // 19: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
+	7,  // 20: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
+	9,  // 21: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
+	12, // 22: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
+	14, // 23: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
+	16, // 24: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
+	18, // 25: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
+	20, // 26: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
+	3,  // 27: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
+	6,  // 28: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
+	8,  // 29: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
+	10, // 30: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
+	13, // 31: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
+	15, // 32: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
+	17, // 33: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
+	19, // 34: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
+	21, // 35: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
+	27, // [27:36] is the sub-list for method output_type
+	18, // [18:27] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_cluster_proto_init() }
@@ -1499,7 +1514,7 @@ func file_muster_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_cluster_proto_rawDesc), len(file_muster_v1_cluster_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   25,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
