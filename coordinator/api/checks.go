@@ -31,8 +31,8 @@ func (a *API) checks() *resource {
 			targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *spec.CheckTarget) bool { return g.CheckUID != c.UID })
 			return wire.CheckToProto(c, new(verdict.Summarize(targets)))
 		},
-		statusFamilies: []store.Family{store.CheckStates},
-		affected:       func(_ *store.View, c store.Change) []spec.ObjectName { return []spec.ObjectName{checks.CheckOf(c.Key)} },
+		statusFamilies: []store.Family{store.CheckStates}, statusInMemory: true,
+		affected: func(_ *store.View, c store.Change) []spec.ObjectName { return []spec.ObjectName{checks.CheckOf(c.Key)} },
 	}
 }
 
@@ -83,19 +83,21 @@ func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
 }
 
 // checkWarning warns if the check that a Service names can't give it endpoints.
-func (a *API) checkWarning(service *spec.Meta) []spec.FieldError {
+func (a *API) checkWarning(service *spec.Service) []spec.FieldError {
 	name, message := service.Annotations[spec.AnnotationCheck], ""
 	check, _, ok := store.Get[*spec.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: service.Namespace, Name: name})
-	named := func(url string) bool {
+	s := service.Spec
+	s.ClusterIP = cmp.Or(s.ClusterIP, a.cfg.ServiceCIDR.Addr().String()) // its own address is allocated later
+	refused := func(url string) bool {
 		t, _ := spec.ParseTarget(url) // it is valid
 		ip, _ := netip.ParseAddr(t.Host)
-		return !ip.Is4()
+		return !s.Accepts(ip)
 	}
 	switch {
 	case name != "" && !ok:
 		message = "the check " + name + " does not exist, so the Service has no endpoints yet"
-	case ok && slices.ContainsFunc(check.Spec.Targets, named):
-		message = "only targets with an IPv4 address become endpoints, and the check " + name + " has others"
+	case ok && slices.ContainsFunc(check.Spec.Targets, refused):
+		message = "only targets with an ordinary IPv4 address become endpoints, and the check " + name + " has others"
 	default:
 		return nil
 	}

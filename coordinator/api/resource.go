@@ -42,6 +42,8 @@ type resource struct {
 	withStatus func(*store.View, spec.Object) kind.Message
 	// statusFamilies lists the types of store records that withStatus reads.
 	statusFamilies []store.Family
+	// statusInMemory means that the status can change without a write to the store.
+	statusInMemory bool
 	// affected returns the objects that a change in the store may affect. By default, this is only the object with the same name
 	// as the changed record.
 	affected func(*store.View, store.Change) []spec.ObjectName
@@ -149,7 +151,11 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 		all: func(v *store.View) []spec.ObjectName { return r.names(v, match) },
 		lookup: func(v *store.View, name spec.ObjectName) *version {
 			if object, revision, ok := store.Get[spec.Object](v, r.key(name)); ok && match(object.ObjectMeta()) {
-				return r.versions[r.kind].get(name, v.Revision(), func() kind.Message { return r.toProto(v, object, revision) })
+				checked := v.Revision()
+				if r.statusInMemory {
+					checked = noRevision
+				}
+				return r.versions[r.kind].get(name, checked, func() kind.Message { return r.toProto(v, object, revision) })
 			}
 			return nil
 		},

@@ -13,7 +13,7 @@ import (
 
 func (a *API) services() *resource {
 	return &resource{API: a, kind: kind.Service, reserve: a.reserveAddresses, warn: func(s spec.Object) []spec.FieldError {
-		return append(a.proxyWarning(s), a.checkWarning(s.ObjectMeta())...)
+		return append(a.proxyWarning(s), a.checkWarning(s.(*spec.Service))...)
 	}}
 }
 

@@ -36,8 +36,8 @@ type Deps struct {
 	Register func(ctx context.Context, node string, info *spec.NodeInfo) error
 	// Changed is called with the checks in which a target was removed or has a new verdict. It may call the methods of Checks.
 	Changed func(checks map[spec.ObjectName]bool)
-	// AliveFile is a file whose modification time shows when this coordinator last ran. If it is empty, downtime of the
-	// coordinator is not recorded.
+	// AliveFile is a file whose modification time shows when this coordinator last ran. If it is empty, the time before
+	// this coordinator's start is not recorded as a gap.
 	AliveFile string
 	Log       *slog.Logger
 }
@@ -51,11 +51,13 @@ type Checks struct {
 	woken, transitioned chan struct{}
 	// scraping is a semaphore for ServeHTTP.
 	scraping chan struct{}
-	// gaps is the value for gapsKey if that has yet to be written.
-	gaps *spec.Blob
 
 	mu    sync.Mutex
 	table *verdict.Table
+	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which one did, or zero.
+	gaps         []verdict.Gap
+	gapsUnstored bool
+	lastRun      time.Time
 	// synced has a view of each family at the last sync. The views contain nothing else, so they keep little memory alive.
 	synced  map[store.Family]*store.View
 	streams map[string]*stream
@@ -80,7 +82,8 @@ func New(deps Deps) *Checks {
 		trials: map[uint64]trial{}, outposts: map[string]time.Time{}, scraping: make(chan struct{}, 1),
 		unreported: map[spec.ObjectName]bool{}, transitioned: make(chan struct{}, 1),
 	}
-	c.table = verdict.New(c.loadGaps(time.Now()))
+	c.loadGaps()
+	c.table = verdict.New(c.gaps)
 	return c
 }
 
@@ -122,6 +125,7 @@ func (c *Checks) Do(f func(t *verdict.Table, now time.Time)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
+	c.noteGapLocked(now)
 	c.syncLocked(now)
 	f(c.table, now)
 	c.publishLocked()

@@ -293,6 +293,21 @@ func TestRestartKeepsTheVerdictAndRecordsALongStop(t *testing.T) {
 	})
 }
 
+func TestFrozenCoordinatorRecordsAGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1")
+		f.apply()
+		f.sleep(10 * time.Minute)
+		f.Do(func(*verdict.Table, time.Time) { f.lastRun = f.lastRun.Add(-5 * time.Minute) })
+		f.sleep(2 * time.Second)
+		f.Do(func(table *verdict.Table, now time.Time) {
+			if days := table.History(verdict.TargetID{Check: shop, URL: shopURL}, now).Days; days[0].NotMeasured < 5*time.Minute {
+				t.Errorf("got %+v", days)
+			}
+		})
+	})
+}
+
 func TestNodesGetOnlyTheSecretValuesThatTheirCheckNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1")

@@ -79,10 +79,11 @@ func (c *Checks) writeRecords(ctx context.Context) {
 func (c *Checks) writeBatch(ctx context.Context, flapping map[verdict.TargetID]time.Time) (int, error) {
 	var ids []verdict.TargetID
 	var txn store.Txn
-	if c.gaps != nil {
-		txn.Then = []store.Write{{Key: gapsKey, Value: c.gaps}}
-	}
 	c.Do(func(t *verdict.Table, now time.Time) {
+		if c.gapsUnstored {
+			data, _ := json.Marshal(c.gaps) // never fails
+			c.gapsUnstored, txn.Then = false, []store.Write{{Key: gapsKey, Value: &spec.Blob{Data: data}}}
+		}
 		for id, written := range flapping {
 			if now.Sub(written) >= flapPause {
 				delete(flapping, id)
@@ -109,11 +110,11 @@ func (c *Checks) writeBatch(ctx context.Context, flapping map[verdict.TargetID]t
 	}
 	_, err := c.deps.Store.Commit(ctx, txn)
 	if err == nil {
-		c.gaps = nil
 		return len(txn.Then), nil
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.gapsUnstored = c.gapsUnstored || txn.Then[0].Key == gapsKey
 	for _, id := range ids {
 		c.unstored[id] = true
 	}
@@ -135,30 +136,33 @@ func fit(r *spec.TargetRecord) *spec.TargetRecord {
 	return r
 }
 
-// loadGaps returns the stored gaps, and the one that ends now if there is one.
-func (c *Checks) loadGaps(now time.Time) (gaps []verdict.Gap) {
-	v := c.deps.Cache.View()
-	if blob, _, ok := store.Get[*spec.Blob](v, gapsKey); ok {
-		if err := json.Unmarshal(blob.Data, &gaps); err != nil {
+// loadGaps reads the stored gaps, and when the previous coordinator last ran.
+func (c *Checks) loadGaps() {
+	if blob, _, ok := store.Get[*spec.Blob](c.deps.Cache.View(), gapsKey); ok {
+		if err := json.Unmarshal(blob.Data, &c.gaps); err != nil {
 			c.deps.Log.Warn("cannot read the downtimes of the coordinator: uptime counts them as measured", "err", err)
 		}
 	}
-	file, err := os.Stat(c.deps.AliveFile)
-	if err != nil || now.Sub(file.ModTime()) < minGap || v.Len(store.Checks) == 0 {
-		return gaps
+	if file, err := os.Stat(c.deps.AliveFile); err == nil {
+		c.lastRun = file.ModTime()
 	}
-	gap := verdict.Gap{From: file.ModTime(), To: now}
-	gaps = slices.DeleteFunc(gaps[max(0, len(gaps)+1-maxGaps):], func(g verdict.Gap) bool {
+}
+
+// noteGapLocked records a gap if the coordinator has not run for minGap, because it was stopped, frozen or suspended.
+func (c *Checks) noteGapLocked(now time.Time) {
+	gap := verdict.Gap{From: c.lastRun, To: now.Round(0)} // the monotonic clock stands still during a suspend
+	if c.lastRun = gap.To; gap.From.IsZero() || gap.To.Sub(gap.From) < minGap || c.deps.Cache.View().Len(store.Checks) == 0 {
+		return
+	}
+	c.gaps = slices.DeleteFunc(c.gaps[max(0, len(c.gaps)+1-maxGaps):], func(g verdict.Gap) bool {
 		if g.To.After(gap.From) { // the last start ended before it touched the file
 			gap.From = slices.MinFunc([]time.Time{g.From, gap.From}, time.Time.Compare)
 			return true
 		}
 		return now.Sub(g.To) > verdict.KeptDays*24*time.Hour
 	})
-	gaps = append(gaps, gap)
-	data, _ := json.Marshal(gaps) // never fails
-	c.gaps = &spec.Blob{Data: data}
-	return gaps
+	c.gaps, c.gapsUnstored = append(c.gaps, gap), true
+	c.table.SetGaps(c.gaps)
 }
 
 // keepAliveFile touches Deps.AliveFile until ctx ends.

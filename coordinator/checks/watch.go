@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -67,7 +68,7 @@ func (w *Watch) Close() {
 	delete(w.checks.watches, w)
 }
 
-// reportChanges calls Deps.Changed until ctx ends.
+// reportChanges informs Deps.Changed and the watches of checks, until ctx ends.
 func (c *Checks) reportChanges(ctx context.Context) {
 	for wake.Wait(ctx, c.transitioned) {
 		c.mu.Lock()
@@ -75,6 +76,7 @@ func (c *Checks) reportChanges(ctx context.Context) {
 		c.unreported = map[spec.ObjectName]bool{}
 		c.mu.Unlock()
 		c.deps.Changed(changed)
+		c.deps.Cache.Touch(store.Checks, maps.Keys(changed)) // the record of a flapping target is written late
 	}
 }
 

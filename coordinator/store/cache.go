@@ -16,6 +16,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -635,6 +636,26 @@ func (s *Subscription) deliverLocked(c Changes) {
 		s.seen = c.Revision
 		return
 	}
+	s.sendLocked(c)
+}
+
+// Touch reports keys as changed to the subscriptions that list their family, although the store is unchanged. It is for objects whose
+// status is in memory.
+func (c *Cache) Touch(family Family, names iter.Seq[spec.ObjectName]) {
+	var touched []Change
+	for name := range names {
+		touched = append(touched, Change{Key: Key{Family: family, Namespace: name.Namespace, Name: name.Name}})
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for s := range c.subs {
+		if some := s.filter(touched); len(some) > 0 && len(s.interest.Families) > 0 {
+			s.sendLocked(Changes{Revision: s.seen, Changes: some})
+		}
+	}
+}
+
+func (s *Subscription) sendLocked(c Changes) {
 	if size := c.size(); s.unread.Add(size) > max(s.limit, size) { // a single batch always fits
 		s.dropLocked()
 		return

@@ -25,6 +25,9 @@ const (
 	CheckPartial            CheckReason = "Partial"
 )
 
+// CheckDenied is the reason of an errored attempt at an address that the node must not reach. Other errored attempts have no reason.
+const CheckDenied CheckReason = "Denied"
+
 // The reasons of the verdict Unknown.
 const (
 	CheckDependency  CheckReason = "Dependency"
@@ -38,7 +41,7 @@ type CheckAttempt struct {
 	Duration time.Duration
 	// Outcome is OutcomeErrored for a fault of the node, which proves nothing about the target.
 	Outcome Outcome
-	// Reason is set for OutcomeFailure and OutcomeWarning.
+	// Reason is set for OutcomeFailure and OutcomeWarning, and may be CheckDenied for OutcomeErrored.
 	Reason CheckReason
 	// Message is one line of at most MaxCheckMessage bytes, such as "got 503, want 200 or 429". It never contains a Secret's value.
 	Message string
@@ -159,8 +162,6 @@ type TargetRecord struct {
 	Transitions []CheckTransition
 	// Days counts the time before the last transition, for at most 90 days. Days with two zeros are omitted.
 	Days []CheckDay
-	// Notified is the verdict of the last delivered notification, or empty.
-	Notified CheckVerdict
 }
 
 // CheckTarget is the current state of one target.
@@ -180,8 +181,6 @@ type CheckTarget struct {
 	Last *CheckAttempt
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
 	Uptime *float64
-	// Notified is as in TargetRecord.
-	Notified CheckVerdict
 }
 
 // CheckStatus sums up the targets of a check. It is computed on demand and never stored.

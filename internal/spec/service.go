@@ -279,13 +279,7 @@ func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) 
 	previous := ""
 	for i, x := range e.Endpoints[:min(len(e.Endpoints), maxEndpoints)] {
 		at, ports := paths(i)
-		if ip, _ := netip.ParseAddr(x.IP); !ip.Is4() {
-			c.add(at+".ip", Invalid, x.IP, "must be an IPv4 address")
-		} else if !ip.IsGlobalUnicast() {
-			c.add(at+".ip", Invalid, x.IP, "may not be an unspecified, loopback, link-local, multicast or broadcast address")
-		} else if IsMetadata(ip, 80) { // a Service would lead around the nodes' rules for these addresses
-			c.add(at+".ip", Invalid, x.IP, "may not be the address of a cloud's metadata service")
-		}
+		c.syntax(at+".ip", x.IP, CheckEndpointIP)
 		if why := checkDNSLabel(x.Hostname); x.Hostname != "" && why != "" {
 			c.add(at+".hostname", Invalid, x.Hostname, why)
 		}
@@ -298,6 +292,25 @@ func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) 
 		previous = ports
 	}
 	return c.errs
+}
+
+// CheckEndpointIP returns why a Service must not route to an address, or "".
+func CheckEndpointIP(text string) string {
+	switch ip, _ := netip.ParseAddr(text); {
+	case !ip.Is4():
+		return "must be an IPv4 address"
+	case !ip.IsGlobalUnicast():
+		return "may not be an unspecified, loopback, link-local, multicast or broadcast address"
+	case IsMetadata(ip, 80): // a Service would lead around the nodes' rules for these addresses
+		return "may not be the address of a cloud's metadata service"
+	}
+	return ""
+}
+
+// Accepts reports whether a host among the targets of the Service's check may be an endpoint. The rules are those of Endpoints,
+// because a check can pass without reaching its host. Loopback is allowed too, unless the Service's address is outside loopback.
+func (s *ServiceSpec) Accepts(host netip.Addr) bool {
+	return CheckEndpointIP(host.String()) == "" || host.Is4() && host.IsLoopback() && (s.Address().IsLoopback() || !s.NeedsAddress())
 }
 
 func (c *checker) endpointPorts(at string, ports []EndpointPort) {

@@ -63,6 +63,7 @@ var internalRecords = []Record{
 	NewRecord("stops", enc.stop, parseWith(dec.stop)),
 	NewRecord("budgetstate", enc.budgetState, parseWith(dec.budgetState)),
 	NewRecord("leader", enc.leadership, parseWith(dec.leadership)),
+	NewRecord("alerts", enc.blob, parseWith(dec.blob)),
 	NewRecord("config", enc.blob, parseWith(dec.blob)),
 }
 

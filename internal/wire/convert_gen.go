@@ -1527,7 +1527,6 @@ func (c *decoding) targetRecord(context *parser, source *v1.TargetRecord) *spec.
 				specTargetRecord.Days[j] = c.pMusterv1CheckDayToSpecCheckDay((*source).Days[j], context)
 			}
 		}
-		specTargetRecord.Notified = decodeCheckVerdict(context, (*source).Notified)
 		pSpecTargetRecord = &specTargetRecord
 	}
 	return pSpecTargetRecord
@@ -1773,7 +1772,6 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v1.CheckTarget {
 		}
 		musterv1CheckTarget.Last = c.checkAttempt((*source).Last)
 		musterv1CheckTarget.Uptime = (*source).Uptime
-		musterv1CheckTarget.Notified = encodeCheckVerdict((*source).Notified)
 		pMusterv1CheckTarget = &musterv1CheckTarget
 	}
 	return pMusterv1CheckTarget
@@ -3025,7 +3023,6 @@ func (c *encoding) targetRecord(source *spec.TargetRecord) *v1.TargetRecord {
 				musterv1TargetRecord.Days[j] = c.specCheckDayToPMusterv1CheckDay((*source).Days[j])
 			}
 		}
-		musterv1TargetRecord.Notified = encodeCheckVerdict((*source).Notified)
 		pMusterv1TargetRecord = &musterv1TargetRecord
 	}
 	return pMusterv1TargetRecord

@@ -70,6 +70,7 @@ var records = map[string]func(*rapid.T) any{
 	"checks":          func(t *rapid.T) any { return drawRecord[spec.Check](t) },
 	"checkstate":      func(t *rapid.T) any { return drawRecord[spec.TargetRecord](t) },
 	"leader":          func(t *rapid.T) any { return drawRecord[spec.Leadership](t) },
+	"alerts":          func(t *rapid.T) any { return drawRecord[spec.Blob](t) },
 	"config":          func(t *rapid.T) any { return drawRecord[spec.Blob](t) },
 }
 

@@ -94,10 +94,12 @@ func (a *access) check(ip netip.Addr) error {
 	if best.why == "" {
 		return nil
 	}
+	denial := errored("%s is denied, because it is %s: start the agent with --check-allow %[1]s", ip, best.why)
 	if best.why == deniedByFlag {
-		return errored("%s is denied: remove %s from the agent's --check-deny", ip, best.network)
+		denial = errored("%s is denied: remove %s from the agent's --check-deny", ip, best.network)
 	}
-	return errored("%s is denied, because it is %s: start the agent with --check-allow %[1]s", ip, best.why)
+	denial.reason = spec.CheckDenied
+	return denial
 }
 
 // ownAddresses returns a rule for each of the node's addresses, except for loopback and link-local ones. Their networks have rules.

@@ -91,7 +91,7 @@ func TestEveryHandlerChecksResolvedAddress(t *testing.T) {
 	node := newNode(Config{Allow: []string{}})
 	for _, host := range []string{"127.0.0.1", "site.test", "both.test", "[::ffff:127.0.0.1]", "0.0.0.0", "[::]"} {
 		for _, c := range networkChecks(named(host, address)) {
-			c.from(node).want(t, "errored: … is denied, because it is a… address: start the agent with --check-allow …")
+			c.from(node).want(t, "denied: … is denied, because it is a… address: start the agent with --check-allow …")
 		}
 	}
 }
@@ -102,11 +102,11 @@ func TestAccessIsCheckedForEachAttemptAndRedirect(t *testing.T) {
 	denied := serveOn(t, listen(t, "127.0.0.2"), func(net.Conn) { t.Error("a denied address got a connection") })
 	for _, to := range []string{denied, named("second.test", denied), named("[::ffff:127.0.0.2]", denied)} {
 		check{target: "http://" + serveHTTP(t, nil, redirectTo("http://"+to))}.from(node).
-			want(t, "errored: 127.0.0.2 is denied…--check-allow 127.0.0.2 (after a redirect to http://"+to+")")
+			want(t, "denied: 127.0.0.2 is denied…--check-allow 127.0.0.2 (after a redirect to http://"+to+")")
 	}
 	attempt := check{target: "tcp://" + named("moving.test", serve(t, drain))}.from(node).compile()
 	for address, want := range map[string]string{
-		"127.0.0.1": "ok: connected", "127.0.0.2": "errored: 127.0.0.2 is denied…", "::1 127.0.0.2 127.0.0.1": "ok: connected",
+		"127.0.0.1": "ok: connected", "127.0.0.2": "denied: 127.0.0.2 is denied…", "::1 127.0.0.2 127.0.0.1": "ok: connected",
 	} {
 		names.Store("moving.test", address)
 		wantResult(t, attempt(t.Context()), want)
@@ -122,7 +122,7 @@ func TestNodesOwnAddressesAreDenied(t *testing.T) {
 		must(0, netlink.AddrAdd(must(netlink.LinkByName("lo")), &netlink.Addr{IPNet: netlink.NewIPNet(net.ParseIP(ip))}))
 		node.access.listed = node.access.listed.Add(-ownAddressesFor)
 		c := check{target: "tcp://" + host + ":1"}
-		c.from(node).want(t, "errored: "+ip+" is denied, because it is the node's own address: start the agent with --check-allow "+ip)
+		c.from(node).want(t, "denied: "+ip+" is denied, because it is the node's own address: start the agent with --check-allow "+ip)
 		lifted := c.from(newNode(Config{Allow: []string{ip}}))
 		waitFor(t, "a refusal", func() bool { return fits(lifted.run(), "Refused: …") }) // a new IPv6 address takes a moment
 	}

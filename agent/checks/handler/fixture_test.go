@@ -178,8 +178,11 @@ func (c check) compile() func(context.Context) *spec.CheckAttempt {
 
 func (c check) run() *spec.CheckAttempt { return c.compile()(context.Background()) }
 
-// summary returns "ok: MESSAGE", "errored: MESSAGE", "warning REASON: MESSAGE", or for a failure "REASON: MESSAGE".
+// summary returns "ok: MESSAGE", "errored: MESSAGE", "denied: MESSAGE", "warning REASON: MESSAGE", or for a failure "REASON: MESSAGE".
 func summary(r *spec.CheckAttempt) string {
+	if r.Outcome == spec.OutcomeErrored && r.Reason == spec.CheckDenied {
+		return "denied: " + r.Message
+	}
 	prefix := map[spec.Outcome]string{spec.OutcomeSuccess: "ok", spec.OutcomeWarning: "warning ", spec.OutcomeErrored: "errored"}
 	return prefix[r.Outcome] + string(r.Reason) + ": " + r.Message
 }

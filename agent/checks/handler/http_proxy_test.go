@@ -90,8 +90,8 @@ func TestProxyGetsNoRequestForDeniedHost(t *testing.T) {
 	proxy := serve(t, func(net.Conn) { t.Error("the proxy got a connection") })
 	node := newNode(Config{Proxy: "http://" + proxy, Allow: []string{"127.0.0.1"}})
 	for _, scheme := range []string{"http", "https"} {
-		check{target: scheme + "://second.test"}.from(node).want(t, "errored: 127.0.0.2 is denied…")
-		check{target: scheme + "://169.254.0.1"}.from(node).want(t, "errored: 169.254.0.1 is denied…")
+		check{target: scheme + "://second.test"}.from(node).want(t, "denied: 127.0.0.2 is denied…")
+		check{target: scheme + "://169.254.0.1"}.from(node).want(t, "denied: 169.254.0.1 is denied…")
 		check{target: scheme + "://192.2"}.from(node).want(t, "errored: the host is neither a name nor an IP address in standard form")
 	}
 	withHTTP("http://site.test", spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "Host", Value: "second.test"}}}).from(node).

@@ -34,7 +34,9 @@ dialogues, DNS queries and monitoring plugins, apply a manifest.`,
   muster create check db tcp://10.0.0.11:5432 tcp://10.0.0.12:5432 --period 10s
   muster create check shop https://shop.example.test/ --try`,
 		RunE: o.run(func(ctx context.Context, c *client, args []string) error {
-			s.Targets = args[1:]
+			if s.Targets = args[1:]; s.Probe.Period == 0 || s.From.Nodes == 0 { // the API would use its defaults
+				return cli.Usagef("--period and --nodes must not be 0")
+			}
 			x := object{kind: checkKind, namespace: o.namespace, name: args[0]}
 			x.value = kind.Check.ToProto(&spec.Check{Meta: spec.Meta{Namespace: x.namespace, Name: x.name}, Spec: s})
 			if try {

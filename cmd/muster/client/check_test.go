@@ -103,6 +103,19 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	}
 }
 
+func TestWaitSeesEachVerdictOfAFlappingTarget(t *testing.T) {
+	t.Parallel()
+	s, url, status := checkShell(t)
+	s.runWith(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: shop}, spec: {periodSeconds: 1, failureThreshold: 1, targets: ["`+
+		url+`"]}}`, "apply", "-f", "-")
+	for range 4 { // from the seventh transition on, the store is a minute behind
+		status.Store(http.StatusOK)
+		s.ok("wait", "--for=jsonpath={.status.verdict}=Up", "check/shop", "--timeout=30s")
+		status.Store(http.StatusNotFound)
+		s.ok("wait", "--for=jsonpath={.status.verdict}=Down", "check/shop", "--timeout=30s")
+	}
+}
+
 func TestTryStoresNothingAndFailsIfANodeFailsOrNonePasses(t *testing.T) {
 	t.Parallel()
 	s, url, status := checkShell(t)
@@ -113,6 +126,7 @@ func TestTryStoresNothingAndFailsIfANodeFailsOrNonePasses(t *testing.T) {
 	s.shows("create check shop --try icmp://127.0.0.1", `(?s)no node can probe.*exit 1`)
 	s.shows("create check shop example.test", `(?s)spec.targets\[0\].*must be a valid URL.*exit 1`)
 	s.shows("create check shop --period 1500ms "+url, `(?s)spec.periodSeconds.*whole number.*exit 1`)
+	s.shows("create check shop --period 0 "+url, `(?s)--period.*exit 2`)
 	s.shows("get checks -o name", `^(No .*\n)?exit 0`)
 	s.shows("create check ping icmp://127.0.0.1", `(?s)created: Unknown \(NoNodes: .*ping_group_range.*exit 0`)
 	s.shows("create -f web.yaml", `(?s)muster apply -f.*exit 2`)
@@ -135,7 +149,7 @@ func TestApplyChecksTheObjectsThatACheckNames(t *testing.T) {
 		{check("a", "dependsOn: b"), 0, "the check b does not exist"},
 		{check("b", "dependsOn: c, tlsConfig: {secretName: s}"), 0, "the Secret s does not exist"},
 		{check("c", "dependsOn: a"), 1, "spec.dependsOn: Invalid value: \"a\": checks must not depend on each other in a cycle"},
-		{s.runWith(service, "apply", "-f", "-"), 0, "only targets with an IPv4 address"},
+		{s.runWith(service, "apply", "-f", "-"), 0, "only targets with an ordinary IPv4 address"},
 		{s.runWith(strings.Replace(service, "None", "None, selector: {a: b}", 1), "apply", "-f", "-"), 1, "neither a selector"},
 	} {
 		if tc.got.status != tc.status || !strings.Contains(tc.got.stderr, tc.want) {

@@ -1,14 +1,12 @@
 // Package alert sends notifications about checks to Alertmanager, webhooks, chats and mail. Package verdict decides which targets
 // have a problem.
 //
-// Delivery is at least once. Each receiver has its own queue and retries, so a broken one delays no other. When all receivers have
-// a notification, that fact is stored, and a restarted coordinator does not repeat it.
+// Delivery is at least once. Each receiver has its own queue and retries, so a broken one delays no other. Each alert is stored with
+// the receivers that still wait for it, so a restarted coordinator neither repeats nor loses a notification.
 package alert
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -30,14 +28,15 @@ const (
 	checksUnknown           = "ChecksUnknown"
 )
 
-// storeKey has the delivered alerts that are not about one target, as JSON. Those about a target are in its record.
-var storeKey = store.Key{Family: store.Config, Name: "checkalerts"}
+// maxLabels limits the labels that an alert takes from its check, so that a batch of alerts fits into one write to the store.
+const maxLabels = 16
 
-// key identifies an alert. Only one of target and node is set, and neither for checksUnknown.
+// key identifies an alert.
 type key struct {
-	name   string
-	target verdict.TargetID
-	node   string
+	Name string
+	// Target is set for checkDown and checkWarning. Subject is the node of nodeSuspect, or the cause of checksUnknown.
+	Target  verdict.TargetID
+	Subject string
 }
 
 // alert is one state of an alert, in Alertmanager's format. It is never modified.
@@ -65,16 +64,21 @@ type Alerter struct {
 	deps       Deps
 	receivers  []*receiver
 	heartbeats []string
-	// unconfirmed has the alerts whose last change is not stored as delivered yet. Only Run uses it.
-	unconfirmed map[key]bool
+	// changed is notified when unstored has grown.
+	changed chan struct{}
 
 	mu     sync.Mutex
 	firing map[key]*alert
+	// unstored has the alerts whose record may be out of date.
+	unstored map[key]bool
 }
 
 // New returns an Alerter. The configuration must be valid.
 func New(cfg Config, deps Deps) *Alerter {
-	return &Alerter{deps: deps, receivers: cfg.receivers(), heartbeats: cfg.Heartbeats, unconfirmed: map[key]bool{}, firing: map[key]*alert{}}
+	return &Alerter{
+		deps: deps, receivers: cfg.receivers(), heartbeats: cfg.Heartbeats, changed: make(chan struct{}, 1), firing: map[key]*alert{},
+		unstored: map[key]bool{},
+	}
 }
 
 // Run sends notifications and heartbeats until ctx ends.
@@ -87,35 +91,19 @@ func (a *Alerter) Run(ctx context.Context) error {
 	if len(a.receivers) == 0 {
 		return nil
 	}
-	a.restore()
+	a.loadRecords()
+	senders.Go(func() { a.writeRecords(ctx) })
 	for _, r := range a.receivers {
 		senders.Go(func() { a.deliver(ctx, r) })
 	}
 	for started := time.Now(); wake.Sleep(ctx, time.Second); {
 		a.deps.Do(func(t *verdict.Table, now time.Time) { a.update(t, now, now.Sub(started) < verdict.Grace) })
-		a.confirm(ctx)
 	}
 	return nil
 }
 
-// restore loads the alerts that an earlier coordinator has delivered.
-func (a *Alerter) restore() {
-	a.deps.Do(func(t *verdict.Table, _ time.Time) {
-		for id, p := range t.Notified() {
-			a.firing[targetKey(id, p.Verdict)] = targetAlert(id, p)
-		}
-	})
-	var stored []*alert
-	if blob, _, ok := store.Get[*spec.Blob](a.deps.Cache.View(), storeKey); ok {
-		_ = json.Unmarshal(blob.Data, &stored) // at worst, these alerts are sent again
-	}
-	for _, s := range stored {
-		a.firing[key{name: s.Labels["alertname"], node: s.Labels["node"]}] = s
-	}
-}
-
 func targetKey(id verdict.TargetID, v spec.CheckVerdict) key {
-	return key{name: "Check" + string(v), target: id}
+	return key{Name: "Check" + string(v), Target: id}
 }
 
 func (a *Alerter) firingVerdict(id verdict.TargetID) spec.CheckVerdict {
@@ -127,8 +115,8 @@ func (a *Alerter) firingVerdict(id verdict.TargetID) spec.CheckVerdict {
 	return ""
 }
 
-// update queues the alerts that begin or end. While the coordinator is starting, the evidence about nodes is incomplete, so the alerts
-// that are not about one target neither begin nor end.
+// update queues the alerts that begin or end. While the coordinator is starting, the evidence about nodes is incomplete, so
+// checksUnknown does not begin, and only alerts about targets end.
 func (a *Alerter) update(t *verdict.Table, now time.Time, starting bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -144,20 +132,26 @@ func (a *Alerter) update(t *verdict.Table, now time.Time, starting bool) {
 		want(targetKey(id, p.Verdict), func() *alert { return targetAlert(id, p) })
 	}
 	for node, since := range t.Suspects() {
-		want(key{name: nodeSuspect, node: node}, func() *alert {
+		want(key{Name: nodeSuspect, Subject: node}, func() *alert {
 			return newAlert(nodeSuspect, since, map[string]string{"node": node},
 				"Node "+node+" fails many targets that other nodes reach", "Its votes don't count until it recovers. Look at its network.")
 		})
 	}
-	if len(unknown) > 0 && !starting {
-		want(key{name: checksUnknown}, func() *alert {
-			g := t.Target(unknown[0], now)
-			return newAlert(checksUnknown, now, map[string]string{}, fmt.Sprintf("%d of %d targets are Unknown", len(unknown), t.Len()),
-				fmt.Sprintf("For example check/%s: %s", g.Check.Name, g.Message))
-		})
+	for unready, ids := range unknown {
+		cause := "checks" // it has its own alert, so that a check with a mistake can't hide the loss of all nodes
+		if unready {
+			cause = "nodes"
+		}
+		if k := (key{Name: checksUnknown, Subject: cause}); !starting {
+			want(k, func() *alert {
+				g := t.Target(ids[0], now)
+				return newAlert(checksUnknown, now, map[string]string{"cause": cause}, fmt.Sprintf("%d of %d targets are Unknown", len(ids), t.Len()),
+					fmt.Sprintf("For example check/%s: %s", g.Check.Name, g.Message))
+			})
+		}
 	}
 	for k, was := range a.firing {
-		if wanted[k] || starting && k.target.URL == "" {
+		if wanted[k] || starting && k.Target.URL == "" {
 			continue
 		}
 		ended := *was
@@ -170,8 +164,8 @@ func (a *Alerter) update(t *verdict.Table, now time.Time, starting bool) {
 
 // resolution says why an alert has ended.
 func resolution(t *verdict.Table, k key, now time.Time) string {
-	switch g := t.Target(k.target, now); {
-	case k.target.URL == "":
+	switch g := t.Target(k.Target, now); {
+	case k.Target.URL == "":
 		return "resolved"
 	case g == nil:
 		return "no longer checked"
@@ -189,12 +183,12 @@ var notInLabel = regexp.MustCompile(`^[0-9]|\W`)
 func targetAlert(id verdict.TargetID, p verdict.Problem) *alert {
 	labels := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(p.Check.Labels)) {
-		if value := p.Check.Labels[name]; value != "" {
+		if value := p.Check.Labels[name]; value != "" && len(labels) < maxLabels {
 			labels[notInLabel.ReplaceAllString(name, "_")] = value
 		}
 	}
 	labels["namespace"], labels["check"], labels["instance"] = id.Check.Namespace, id.Check.Name, id.URL
-	a := newAlert(targetKey(id, p.Verdict).name, p.Since, labels, fmt.Sprintf("%s is %s (check/%s)", id.URL, p.Verdict, id.Check.Name),
+	a := newAlert(targetKey(id, p.Verdict).Name, p.Since, labels, fmt.Sprintf("%s is %s (check/%s)", id.URL, p.Verdict, id.Check.Name),
 		p.Message)
 	a.Annotations["reason"] = string(p.Reason)
 	return a
@@ -210,47 +204,13 @@ func newAlert(name string, since time.Time, labels map[string]string, summary, d
 }
 
 func (a *Alerter) queueLocked(k key, state *alert) {
-	a.unconfirmed[k] = true
+	a.unstored[k] = true
+	wake.Notify(a.changed)
 	for _, r := range a.receivers {
 		if len(r.pending) < maxPending || r.pending[k] != nil {
 			r.pending[k] = state
 		}
 		wake.Notify(r.woken)
-	}
-}
-
-// confirm stores which notifications all receivers have.
-func (a *Alerter) confirm(ctx context.Context) {
-	var others []*alert
-	var delivered []key
-	a.deps.Do(func(t *verdict.Table, now time.Time) {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		pending := func(k key) bool {
-			return slices.ContainsFunc(a.receivers, func(r *receiver) bool { return r.pending[k] != nil })
-		}
-		for k := range a.unconfirmed {
-			if k.target.URL == "" && !pending(k) {
-				delivered = append(delivered, k)
-			} else if k.target.URL != "" && !pending(targetKey(k.target, spec.CheckDown)) && !pending(targetKey(k.target, spec.CheckWarning)) {
-				t.SetNotified(k.target, cmp.Or(a.firingVerdict(k.target), spec.CheckUp), now)
-				delete(a.unconfirmed, k)
-			}
-		}
-		for k, state := range a.firing {
-			if len(delivered) > 0 && k.target.URL == "" && !pending(k) {
-				others = append(others, state)
-			}
-		}
-	})
-	if len(delivered) == 0 {
-		return
-	}
-	data, _ := json.Marshal(others) // never fails
-	if _, err := a.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{{Key: storeKey, Value: &spec.Blob{Data: data}}}}); err == nil {
-		for _, k := range delivered {
-			delete(a.unconfirmed, k)
-		}
 	}
 }
 

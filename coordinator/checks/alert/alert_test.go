@@ -252,6 +252,53 @@ func TestRestartRepeatsOnlyUndeliveredNotifications(t *testing.T) {
 	})
 }
 
+func TestBrokenReceiverChangesNothingForTheOthersAcrossRestarts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t)
+		f.apply(1)
+		f.script(spec.OutcomeFailure)
+		f.locked(func() { f.broken = "manager" })
+		f.want(5*time.Minute, "CheckDown firing")
+		f.apply(1, func(c *spec.Check) { c.Labels = nil })
+		f.restart()
+		f.want(5 * time.Minute)
+		f.stop()
+		f.deps.Do(func(t *verdict.Table, _ time.Time) {
+			t.RemoveCheck(spec.ObjectName{Namespace: "default", Name: "shop"})
+		})
+		f.restart()
+		f.want(time.Minute, "CheckDown resolved no longer checked")
+		f.restart()
+		f.locked(func() { f.broken = "" })
+		f.want(5 * time.Minute)
+		if got := f.take("manager"); len(got) != 1 || got[0].Alerts[0].Labels["example_test_team"] != "web" {
+			t.Errorf("Alertmanager got %+v, want the end of the alert with its first labels", got)
+		}
+		if n := f.deps.Cache.View().Len(store.Alerts); n != 0 {
+			t.Errorf("%d records are left", n)
+		}
+	})
+}
+
+func TestCheckWithAMistakeDoesNotHideTheLossOfAllNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t)
+		f.locked(func() {
+			f.outcome = func(_, url string) spec.Outcome {
+				return map[bool]spec.Outcome{true: spec.OutcomeErrored, false: spec.OutcomeSuccess}[url == "http://t0/"]
+			}
+		})
+		f.apply(5)
+		f.want(5*time.Minute, "ChecksUnknown firing")
+		f.deps.Do(func(t *verdict.Table, now time.Time) {
+			for _, name := range nodes {
+				t.SetNode(verdict.Node{Name: name, Handlers: []spec.CheckHandler{spec.HandlerHTTP}}, now)
+			}
+		})
+		f.want(5*time.Minute, "ChecksUnknown firing", "ChecksUnknown resolved resolved")
+	})
+}
+
 func TestReceiverThatWasAwayLearnsOfAnEndedOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t)
@@ -294,7 +341,11 @@ func TestAlertmanagerGetsEachAlertEveryMinuteWithBothTimes(t *testing.T) {
 		f := start(t)
 		f.apply(1)
 		f.script(spec.OutcomeFailure)
-		time.Sleep(5 * time.Minute)
+		time.Sleep(2 * time.Minute)
+		before := f.deps.Cache.View().Revision()
+		if time.Sleep(3 * time.Minute); f.deps.Cache.View().Revision() != before {
+			t.Error("repeating an alert has written to the store")
+		}
 		f.script(spec.OutcomeSuccess)
 		time.Sleep(5 * time.Minute)
 		const labels = "map[alertname:CheckDown check:shop example_test_team:web instance:http://t0/ namespace:default severity:critical]"

@@ -131,6 +131,13 @@ func (a *Alerter) sendBatch(ctx context.Context, r *receiver) bool {
 	sending, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
 	err := r.send(sending, r.url, alerts)
+	a.deps.Do(func(t *verdict.Table, now time.Time) {
+		for k, state := range batch {
+			if err == nil && state.firing() {
+				t.SetNotified(k.Target, spec.CheckVerdict(strings.TrimPrefix(k.Name, "Check")), now)
+			}
+		}
+	})
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if err != nil {
@@ -144,8 +151,10 @@ func (a *Alerter) sendBatch(ctx context.Context, r *receiver) bool {
 	for k, state := range batch {
 		if r.pending[k] == state {
 			delete(r.pending, k)
+			a.unstored[k] = true
 		}
 	}
+	wake.Notify(a.changed)
 	return true
 }
 

@@ -19,12 +19,15 @@ type Problem struct {
 }
 
 // Problems returns the targets for which an alert should fire, and those that have been Unknown for so long that people should
-// know. firing returns the verdict of a target's current alert, or "".
+// know. The key of unknown is whether one of the target's nodes is not Ready. firing returns the verdict of a target's current
+// alert, or "".
 //
 // An alert begins when its verdict has held for the check's AlertAfter. It ends when the target is better, paused or deleted. An Unknown
 // target keeps its alert, because there is no evidence that it has recovered.
-func (t *Table) Problems(firing func(TargetID) spec.CheckVerdict, now time.Time) (problems map[TargetID]Problem, unknown []TargetID) {
-	problems = map[TargetID]Problem{}
+func (t *Table) Problems(
+	firing func(TargetID) spec.CheckVerdict, now time.Time,
+) (problems map[TargetID]Problem, unknown map[bool][]TargetID) {
+	problems, unknown = map[TargetID]Problem{}, map[bool][]TargetID{}
 	for name, c := range t.checks {
 		if c.Spec.NoAlert || now.Before(c.pausedUntil) {
 			continue
@@ -36,7 +39,8 @@ func (t *Table) Problems(firing func(TargetID) spec.CheckVerdict, now time.Time)
 			}
 			p, held := Problem{state.Verdict, state.Time, g.reason, g.message, c.Check}, now.Sub(state.Time)
 			if state.Verdict == spec.CheckUnknown && g.reason != spec.CheckDependency && held >= max(*c.Spec.AlertAfter, Grace) {
-				unknown = append(unknown, id)
+				unready := slices.ContainsFunc(g.votes, func(v *vote) bool { return !v.node.Ready })
+				unknown[unready] = append(unknown[unready], id)
 			}
 			if state.Verdict == spec.CheckUnknown || held < *c.Spec.AlertAfter {
 				if p.Verdict = firing(id); p.Verdict == "" || p.Verdict == spec.CheckDown && state.Verdict == spec.CheckWarning {
@@ -49,29 +53,14 @@ func (t *Table) Problems(firing func(TargetID) spec.CheckVerdict, now time.Time)
 	return problems, unknown
 }
 
-// Notified returns the targets whose last delivered notification was about Down or Warning.
-func (t *Table) Notified() map[TargetID]Problem {
-	problems := map[TargetID]Problem{}
-	for name, c := range t.checks {
-		for _, g := range c.targets {
-			if g.record.Notified != spec.CheckDown && g.record.Notified != spec.CheckWarning {
-				continue
-			}
-			was := g.last(func(v spec.CheckVerdict) bool { return v == g.record.Notified })
-			problems[TargetID{name, g.url}] = Problem{g.record.Notified, was.Time, was.Reason, was.Message, c.Check}
-		}
-	}
-	return problems
-}
-
-// last returns the latest transition to a matching verdict. Without one, it returns the current state.
-func (g *target) last(match func(spec.CheckVerdict) bool) spec.CheckTransition {
+// lastKnown returns the target's latest verdict other than Unknown, or Unknown.
+func (g *target) lastKnown() spec.CheckVerdict {
 	for _, transition := range slices.Backward(g.record.Transitions) {
-		if match(transition.Verdict) {
-			return transition
+		if transition.Verdict != spec.CheckUnknown {
+			return transition.Verdict
 		}
 	}
-	return g.current()
+	return spec.CheckUnknown
 }
 
 // Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic: all its targets are Up or Warning, or
@@ -82,7 +71,7 @@ func (t *Table) Serving(name spec.ObjectName) map[netip.Addr]bool {
 		for _, g := range c.targets {
 			if ip, _ := netip.ParseAddr(g.host); ip.Is4() {
 				others, seen := serving[ip]
-				serving[ip] = (others || !seen) && up(g.last(func(v spec.CheckVerdict) bool { return v != spec.CheckUnknown }).Verdict)
+				serving[ip] = (others || !seen) && up(g.lastKnown())
 			}
 		}
 	}

@@ -128,12 +128,15 @@ func (g *target) unsound(n *node) bool {
 // unsound node is kept, so that its recovery is seen, and another node is added for it, up to twice the size. Unavailable nodes only
 // fill places that would stay empty.
 func choose(target uint64, candidates []*node, size int, unsound func(*node) bool) (chosen []*node) {
-	const available, newZone = 1 << 63, 1 << 62
-	for sound := 0; sound < size && len(chosen) < 2*size; {
+	const available, notOutpost, newZone = 1 << 63, 1 << 62, 1 << 61
+	for sound, avoidOutposts := 0, false; sound < size && len(chosen) < 2*size; {
 		var best *node
 		var bestRank uint64
 		for _, n := range candidates {
-			rank := mix(target^n.hash) >> 2
+			rank := mix(target^n.hash) >> 3
+			if avoidOutposts && !n.Outpost {
+				rank |= notOutpost
+			}
 			if n.available {
 				rank |= available
 			}
@@ -152,6 +155,8 @@ func choose(target uint64, candidates []*node, size int, unsound func(*node) boo
 		}
 		if chosen = append(chosen, best); !unsound(best) {
 			sound++
+		} else if best.Outpost { // the target may be private, and then the other outposts fail in the same way
+			avoidOutposts = true
 		}
 	}
 	return chosen
@@ -225,7 +230,7 @@ func (t *Table) Assignment(node string, name spec.ObjectName) (_ *spec.Check, ta
 	for _, g := range c.targets {
 		if g.voteOf(node) != nil {
 			passing := g.count(func(v *vote) bool { return v.passes() && v.node.Name != node })
-			targets = append(targets, AssignedTarget{g.handle, g.url, passing <= c.size()-c.quorum()})
+			targets = append(targets, AssignedTarget{g.handle, g.url, passing <= g.size()-g.quorum()})
 		}
 	}
 	return c.Check, targets

@@ -16,20 +16,30 @@ const (
 	partialAfter = time.Minute
 )
 
+// size returns the number of nodes whose votes the target needs. A node that must not reach the target is not one of them.
+func (g *target) size() int {
+	if denied := g.count(func(v *vote) bool { return v.errored() && v.last.Reason == spec.CheckDenied }); denied > 0 {
+		return min(g.check.size(), len(g.votes)-denied)
+	}
+	return g.check.size()
+}
+
 // quorum returns the number of failing votes that make a target Down.
-func (c *check) quorum() int { return cmp.Or(int(c.Spec.From.Quorum), c.size()/2+1) }
+func (g *target) quorum() int {
+	return max(1, min(cmp.Or(int(g.check.Spec.From.Quorum), g.size()/2+1), g.size()))
+}
 
 // suffices reports whether the selected votes are a quorum. The default quorum must span two zones if another zone could disagree.
 func (g *target) suffices(selected func(*vote) bool) bool {
-	c, n, zone, since := g.check, 0, "", time.Time{}
-	spans := c.Spec.From.Quorum != 0 || c.size() < 2
+	n, zone, since := 0, "", time.Time{}
+	spans := g.check.Spec.From.Quorum != 0 || g.size() < 2
 	for _, v := range g.votes {
 		if selected(v) {
 			spans = spans || n > 0 && v.node.zone != zone
 			n, zone, since = n+1, v.node.zone, earlier(cmp.Or(since, v.since), v.since)
 		}
 	}
-	return n >= c.quorum() && (spans || !g.otherZoneCounts(zone, since))
+	return n >= g.quorum() && (spans || !g.otherZoneCounts(zone, since))
 }
 
 // otherZoneCounts reports whether a failure that one zone has seen since a time needs the vote of another zone. A node that can't probe
@@ -101,7 +111,7 @@ func (t *Table) evaluate(g *target, now time.Time) {
 			counts = spec.VoteMissing
 		}
 		if counts != v.counts {
-			v.counts = counts
+			v.counts, v.changed = counts, now
 			t.changed(g, false)
 		}
 	}
@@ -124,8 +134,8 @@ func (t *Table) decide(g *target, was spec.CheckVerdict, now time.Time) conclusi
 	}
 	g.dependencyPassed = time.Time{}
 	passing, failing := g.count((*vote).passes), g.count((*vote).fails)
-	missing := g.check.size() - passing - failing
-	if missing <= 0 || failing+missing < g.check.quorum() && passing > 0 {
+	missing := g.size() - passing - failing
+	if missing <= 0 || failing+missing < g.quorum() && passing > 0 {
 		g.waiting = time.Time{}
 	} else if t.wait(g, now) && (passing > 0 || was != spec.CheckUnknown) {
 		return conclusion{}
@@ -226,13 +236,13 @@ func (g *target) commonest(verdict spec.CheckVerdict, selected func(*vote) bool)
 func (g *target) unknown(now time.Time) conclusion {
 	c := g.check
 	if failing := g.count((*vote).fails); failing > 0 {
-		need := fmt.Sprintf("%d are needed", c.quorum())
-		if failing >= c.quorum() {
+		need := fmt.Sprintf("%d are needed", g.quorum())
+		if failing >= g.quorum() {
 			need = "they are all in one zone, and another zone was lost with the target or has no vote yet"
 		}
 		cause := g.commonest(spec.CheckUnknown, (*vote).fails).message
 		return conclusion{spec.CheckUnknown, spec.CheckUnconfirmed,
-			fmt.Sprintf("%d of %d nodes fail, but %s: %s", failing, c.size(), need, cause)}
+			fmt.Sprintf("%d of %d nodes fail, but %s: %s", failing, g.size(), need, cause)}
 	}
 	if len(g.votes) == 0 {
 		message := "no node matches from.nodeSelector and has the handler " + string(c.Handler())

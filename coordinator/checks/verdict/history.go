@@ -73,8 +73,16 @@ func (t *Table) undoTransition(g *target) {
 	t.changed(g, true)
 }
 
-// outageStart returns the time of the first failed attempt of the vote that completed the quorum.
+// outageStart returns the time of the first failed attempt of the vote that completed the quorum. If the rules or the nodes have changed
+// instead of a vote, the outage begins now.
 func (g *target) outageStart(now time.Time) time.Time {
+	recent := now
+	if g.check.Spec.DependsOn != "" {
+		recent = now.Add(-Grace)
+	}
+	if !slices.ContainsFunc(g.votes, func(v *vote) bool { return v.fails() && !v.changed.Before(recent) }) {
+		return now
+	}
 	for _, v := range g.votes {
 		if v.fails() && v.since.Before(now) && g.suffices(func(other *vote) bool { return other.fails() && !other.since.After(v.since) }) {
 			now = v.since

@@ -50,8 +50,7 @@ func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
 	state, all := g.current(), g.record.Transitions
 	out := &spec.CheckTarget{
 		Check: id.Check, CheckUID: g.check.UID, Target: g.url, Verdict: state.Verdict, Reason: g.reason, Message: g.message, Since: state.Time,
-		Paused: state.Paused, Votes: g.nodeVotes(now), Uptime: t.uptime(g, now), Notified: g.record.Notified,
-		Flapping: Flapping(&g.record, now),
+		Paused: state.Paused, Votes: g.nodeVotes(now), Uptime: t.uptime(g, now), Flapping: Flapping(&g.record, now),
 	}
 	for i := len(all) - 1; i >= 0 && all[i].Verdict == state.Verdict; i-- { // a pause does not change the verdict
 		out.Since = all[i].Time
@@ -104,21 +103,13 @@ func (t *Table) History(id TargetID, now time.Time) *spec.TargetRecord {
 	return r
 }
 
-// SetNotified records that a notification about a verdict was delivered. It ignores an unknown target.
+// SetNotified records the first delivery of a notification about a target's current verdict. It ignores other verdicts.
 func (t *Table) SetNotified(id TargetID, verdict spec.CheckVerdict, now time.Time) {
-	g := t.target(id)
-	if g == nil {
-		return
+	if g := t.target(id); g != nil && g.current().Verdict == verdict && g.current().NotifyTime.IsZero() {
+		g.record.Transitions = slices.Clone(g.record.Transitions)
+		g.record.Transitions[len(g.record.Transitions)-1].NotifyTime = now
+		t.changed(g, true)
 	}
-	r := &g.record
-	r.Notified, r.Transitions = verdict, slices.Clone(r.Transitions)
-	for i, transition := range slices.Backward(r.Transitions) {
-		if transition.Verdict == verdict {
-			r.Transitions[i].NotifyTime = now
-			break
-		}
-	}
-	t.changed(g, true)
 }
 
 // Results returns the last attempts of a check's current nodes, oldest first. An empty URL selects all targets.
@@ -127,20 +118,34 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 	if c == nil {
 		return nil
 	}
+	var oldest int64 // of the newest limit attempts so far
+	trim := func() {
+		slices.SortStableFunc(results, func(a, b spec.CheckResult) int { return a.Attempt.Time.Compare(b.Attempt.Time) })
+		if len(results) > limit {
+			results = results[len(results)-limit:]
+			oldest = results[0].Attempt.Time.UnixNano()
+		}
+	}
 	for _, g := range c.targets {
+		if len(results) > 2*limit {
+			trim()
+		}
 		if id.URL != "" && id.URL != g.url {
 			continue
 		}
 		for _, v := range g.votes {
 			for _, r := range v.recent {
+				if r.unixNano < oldest {
+					continue
+				}
 				a := withoutTimes(*r.rest)
 				a.Time, a.Duration = time.Unix(0, r.unixNano), r.duration
 				results = append(results, spec.CheckResult{Target: g.url, Node: v.node.Name, Attempt: &a})
 			}
 		}
 	}
-	slices.SortStableFunc(results, func(a, b spec.CheckResult) int { return a.Attempt.Time.Compare(b.Attempt.Time) })
-	return results[max(0, len(results)-limit):]
+	trim()
+	return results
 }
 
 // Summarize returns the status of a check with these targets.

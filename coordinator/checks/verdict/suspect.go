@@ -27,7 +27,7 @@ type suspicion struct {
 
 // tally adds the votes for a target to the evidence about its nodes. It uses the reported votes, because those of a suspect don't count.
 func (g *target) tally() {
-	if 2*g.count((*vote).passes) <= g.check.size() {
+	if 2*g.count((*vote).passes) <= g.size() {
 		return
 	}
 	for _, v := range g.votes {
@@ -35,7 +35,7 @@ func (g *target) tally() {
 		case !n.Ready || v.vote == spec.VoteMissing || v.failedOffline():
 		case v.vote != spec.VoteFail:
 			n.agreed++
-		case 2*g.count(v.contradictedBy) > g.check.size():
+		case 2*g.count(v.contradictedBy) > g.size():
 			if n.outvoted++; len(n.outvotedHosts) < suspectHosts && !slices.Contains(n.outvotedHosts, g.host) {
 				n.outvotedHosts = append(n.outvotedHosts, g.host)
 			}

@@ -115,6 +115,8 @@ type vote struct {
 	// vote and since are as the node reported them. counts is the vote that the last evaluation used.
 	vote, counts spec.Vote
 	since        time.Time
+	// changed is when counts last changed.
+	changed time.Time
 	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
 	last, counted, cause *spec.CheckAttempt
 	// outvoted is when the failing vote began to disagree with a verdict of Up or Warning, or zero.
@@ -131,6 +133,9 @@ func New(gaps []Gap) *Table {
 	t.Take()
 	return t
 }
+
+// SetGaps replaces the intervals in which no coordinator ran.
+func (t *Table) SetGaps(gaps []Gap) { t.gaps = gaps }
 
 // Take returns the changes since its last call.
 func (t *Table) Take() Changes {

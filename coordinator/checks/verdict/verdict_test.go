@@ -186,6 +186,67 @@ func TestZoneThatCannotVoteHidesNoOutage(t *testing.T) {
 	}
 }
 
+func TestOutpostsThatMustNotReachATargetDoNotCount(t *testing.T) {
+	for _, real := range []int{1, 3} {
+		w := newWorld(t, slices.Repeat([]string{""}, real)...)
+		for i := range 20 {
+			name := fmt.Sprint("outpost", i)
+			w.addNode(name, name)
+			w.agents[name].Outpost = true
+			w.setReady(name, true)
+		}
+		w.denied = true
+		w.outcome = func(node, _ string) spec.Outcome {
+			if strings.HasPrefix(node, "outpost") {
+				return spec.OutcomeErrored
+			}
+			return spec.OutcomeFailure
+		}
+		w.apply("web", 10)
+		w.run(time.Minute)
+		for i := range 10 {
+			if g := w.target("web", i); g.Verdict != spec.CheckDown {
+				t.Errorf("with %d other nodes: %+v", real, g)
+			}
+		}
+	}
+}
+
+func TestNewRulesDoNotRewriteThePast(t *testing.T) {
+	w := healthy(t, 1)
+	w.failFrom("n1")
+	w.run(time.Hour)
+	w.apply("web", 1, func(c *spec.Check) { c.Spec.From.Quorum = 1 })
+	if g := w.want("web", spec.CheckDown, spec.CheckTimeout); !g.Since.Equal(w.now) || *g.Uptime != 1 {
+		t.Errorf("Down since %v, at %v; uptime %v", g.Since, w.now, *g.Uptime)
+	}
+}
+
+func TestQuorumAboveTheNumberOfNodesNeedsAllOfThem(t *testing.T) {
+	w := healthy(t, 1)
+	w.apply("web", 1, func(c *spec.Check) { c.Spec.From = spec.CheckFrom{Nodes: 5, Quorum: 4} })
+	w.failFrom("n1", "n2")
+	w.run(3 * time.Minute)
+	w.want("web", spec.CheckWarning, spec.CheckPartial)
+	w.failAll()
+	w.run(time.Minute)
+	w.want("web", spec.CheckDown, spec.CheckTimeout)
+}
+
+func TestResultsAreTheNewestOfAllTargets(t *testing.T) {
+	w := healthy(t, 50)
+	w.run(10 * time.Minute)
+	times := func(limit int) (all []time.Time) {
+		for _, r := range w.table.Results(TargetID{Check: idOf("web", 0).Check}, limit) {
+			all = append(all, r.Attempt.Time)
+		}
+		return all
+	}
+	if all, some := times(1e6), times(7); len(all) != 50*3*maxRecent || !slices.Equal(some, all[len(all)-7:]) {
+		t.Errorf("got %v of %d", some, len(all))
+	}
+}
+
 func TestConfirmedOutageOutlastsTheSecondZone(t *testing.T) {
 	w := newWorld(t, "a", "a", "b")
 	w.failAll()

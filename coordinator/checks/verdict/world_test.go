@@ -13,6 +13,8 @@ import (
 // world runs a Table with simulated agents and targets, in steps of one second. The agents apply the thresholds, retry after 2 s
 // and obey triggers, like the real ones.
 type world struct {
+	// denied gives errored attempts the reason CheckDenied.
+	denied bool
 	t      testing.TB
 	now    time.Time
 	table  *Table
@@ -234,7 +236,9 @@ func (w *world) step(a *agent, url string, p *probe) {
 		case spec.OutcomeWarning:
 			p.running.Reason, p.running.Message = spec.CheckCertificateExpires, "expires in 9 days"
 		case spec.OutcomeErrored:
-			p.running.Message = "the address is denied"
+			if p.running.Message = "the address is denied"; w.denied {
+				p.running.Reason = spec.CheckDenied
+			}
 		}
 	}
 	if p.running == nil || w.now.Before(p.ends) {

@@ -321,7 +321,9 @@ func (t *Table) checkEndpoints(s *spec.Service) *spec.Endpoints {
 	}
 	serving := t.Serving(spec.ObjectName{Namespace: s.Namespace, Name: s.Annotations[spec.AnnotationCheck]})
 	for _, ip := range slices.SortedFunc(maps.Keys(serving), netip.Addr.Compare) {
-		out.Endpoints = append(out.Endpoints, spec.Endpoint{IP: ip.String(), Ready: serving[ip] || s.Spec.PublishNotReady, Ports: ports})
+		if s.Spec.Accepts(ip) {
+			out.Endpoints = append(out.Endpoints, spec.Endpoint{IP: ip.String(), Ready: serving[ip] || s.Spec.PublishNotReady, Ports: ports})
+		}
 	}
 	return out
 }

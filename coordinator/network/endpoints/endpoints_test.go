@@ -319,6 +319,9 @@ func TestServiceWithACheckRoutesToItsPassingTargets(t *testing.T) {
 	first, second := netip.MustParseAddr("10.0.0.9"), netip.MustParseAddr("10.0.0.10")
 	db, check := spec.ObjectName{Namespace: "default", Name: "db"}, spec.ObjectName{Namespace: "default", Name: "primary"}
 	serving := map[spec.ObjectName]map[netip.Addr]bool{check: {first: true, second: false}}
+	for _, forbidden := range []string{"127.0.0.1", "169.254.169.254", "100.100.100.200", "0.0.0.0"} {
+		serving[check][netip.MustParseAddr(forbidden)] = true
+	}
 	w.table.mu.Lock()
 	w.table.Serving = func(name spec.ObjectName) map[netip.Addr]bool { return serving[name] }
 	w.table.mu.Unlock()

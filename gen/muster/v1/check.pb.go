@@ -244,6 +244,8 @@ const (
 	CheckReason_CHECK_REASON_NO_NODES CheckReason = 14
 	// Unknown: no vote passes, and too few fail for a quorum.
 	CheckReason_CHECK_REASON_UNCONFIRMED CheckReason = 15
+	// An errored attempt: the node must not reach the address.
+	CheckReason_CHECK_REASON_DENIED CheckReason = 16
 )
 
 // Enum value maps for CheckReason.
@@ -265,6 +267,7 @@ var (
 		13: "CHECK_REASON_DEPENDENCY",
 		14: "CHECK_REASON_NO_NODES",
 		15: "CHECK_REASON_UNCONFIRMED",
+		16: "CHECK_REASON_DENIED",
 	}
 	CheckReason_value = map[string]int32{
 		"CHECK_REASON_UNSPECIFIED":         0,
@@ -283,6 +286,7 @@ var (
 		"CHECK_REASON_DEPENDENCY":          13,
 		"CHECK_REASON_NO_NODES":            14,
 		"CHECK_REASON_UNCONFIRMED":         15,
+		"CHECK_REASON_DENIED":              16,
 	}
 )
 
@@ -692,8 +696,8 @@ type CheckFrom struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of nodes, from 1 to 9. The default is 3. A cluster with fewer matching nodes uses all of them.
 	Nodes int32 `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	// The number of failing votes that make a target Down, at most nodes. By default it is a majority, which must span two
-	// zones if the target's nodes do.
+	// The number of failing votes that make a target Down, at most nodes. With fewer nodes, all must fail. By default
+	// it is a majority, which must span two zones if a second zone can vote.
 	Quorum int32 `protobuf:"varint,2,opt,name=quorum,proto3" json:"quorum,omitempty"`
 	// The labels that a node must have.
 	NodeSelector map[string]string `protobuf:"bytes,3,rep,name=node_selector,json=nodeSelector,proto3" json:"node_selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -1509,7 +1513,7 @@ type CheckAttempt struct {
 	Duration *durationpb.Duration `protobuf:"bytes,2,opt,name=duration,proto3" json:"duration,omitempty"`
 	// ERRORED and INCONCLUSIVE are faults of the node, and prove nothing about the target.
 	Outcome ProbeOutcome `protobuf:"varint,3,opt,name=outcome,proto3,enum=muster.v1.ProbeOutcome" json:"outcome,omitempty"`
-	// It is set for FAILURE and WARNING.
+	// It is set for FAILURE and WARNING, and may be DENIED for ERRORED.
 	Reason CheckReason `protobuf:"varint,4,opt,name=reason,proto3,enum=muster.v1.CheckReason" json:"reason,omitempty"`
 	// One line of at most 512 bytes. It never contains a Secret's value.
 	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
@@ -1837,9 +1841,7 @@ type CheckTarget struct {
 	// The newest attempt that agrees with the verdict. It may be unset.
 	Last *CheckAttempt `protobuf:"bytes,12,opt,name=last,proto3" json:"last,omitempty"`
 	// The share of the measured time of the last 30 days that was not Down, from 0 to 1. It is unset if nothing was measured.
-	Uptime *float64 `protobuf:"fixed64,13,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
-	// The verdict of the last delivered notification, if there was one.
-	Notified      CheckVerdict `protobuf:"varint,14,opt,name=notified,proto3,enum=muster.v1.CheckVerdict" json:"notified,omitempty"`
+	Uptime        *float64 `protobuf:"fixed64,13,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1963,13 +1965,6 @@ func (x *CheckTarget) GetUptime() float64 {
 		return *x.Uptime
 	}
 	return 0
-}
-
-func (x *CheckTarget) GetNotified() CheckVerdict {
-	if x != nil {
-		return x.Notified
-	}
-	return CheckVerdict_CHECK_VERDICT_UNSPECIFIED
 }
 
 // CheckTransition is a change of a target's verdict, or of whether it is paused.
@@ -2148,9 +2143,7 @@ type TargetRecord struct {
 	// Up to 50 transitions, oldest first. The last one is the current state.
 	Transitions []*CheckTransition `protobuf:"bytes,4,rep,name=transitions,proto3" json:"transitions,omitempty"`
 	// Up to 90 days, oldest first. Days with two zeros are omitted.
-	Days []*CheckDay `protobuf:"bytes,5,rep,name=days,proto3" json:"days,omitempty"`
-	// The verdict of the last delivered notification, if there was one.
-	Notified      CheckVerdict `protobuf:"varint,6,opt,name=notified,proto3,enum=muster.v1.CheckVerdict" json:"notified,omitempty"`
+	Days          []*CheckDay `protobuf:"bytes,5,rep,name=days,proto3" json:"days,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2218,13 +2211,6 @@ func (x *TargetRecord) GetDays() []*CheckDay {
 		return x.Days
 	}
 	return nil
-}
-
-func (x *TargetRecord) GetNotified() CheckVerdict {
-	if x != nil {
-		return x.Notified
-	}
-	return CheckVerdict_CHECK_VERDICT_UNSPECIFIED
 }
 
 // CheckResult is an attempt, with its target and node.
@@ -3923,7 +3909,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04vote\x18\x03 \x01(\x0e2\x0f.muster.v1.VoteR\x04vote\x120\n" +
 	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
 	"\x05cause\x18\x05 \x01(\v2\x17.muster.v1.CheckAttemptR\x05cause\x12\x18\n" +
-	"\amissing\x18\x06 \x01(\tR\amissing\"\x8e\x04\n" +
+	"\amissing\x18\x06 \x01(\tR\amissing\"\xd9\x03\n" +
 	"\vCheckTarget\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x1b\n" +
@@ -3938,8 +3924,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	" \x01(\bR\bflapping\x12)\n" +
 	"\x05votes\x18\v \x03(\v2\x13.muster.v1.NodeVoteR\x05votes\x12+\n" +
 	"\x04last\x18\f \x01(\v2\x17.muster.v1.CheckAttemptR\x04last\x12\x1b\n" +
-	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01\x123\n" +
-	"\bnotified\x18\x0e \x01(\x0e2\x17.muster.v1.CheckVerdictR\bnotifiedB\t\n" +
+	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01B\t\n" +
 	"\a_uptime\"\xbe\x02\n" +
 	"\x0fCheckTransition\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x121\n" +
@@ -3953,15 +3938,14 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bCheckDay\x12\x10\n" +
 	"\x03day\x18\x01 \x01(\x05R\x03day\x12-\n" +
 	"\x04down\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04down\x12<\n" +
-	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\x9c\x02\n" +
+	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xe7\x01\n" +
 	"\fTargetRecord\x12\x1b\n" +
 	"\tcheck_uid\x18\x01 \x01(\tR\bcheckUid\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12;\n" +
 	"\vcreate_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12<\n" +
 	"\vtransitions\x18\x04 \x03(\v2\x1a.muster.v1.CheckTransitionR\vtransitions\x12'\n" +
-	"\x04days\x18\x05 \x03(\v2\x13.muster.v1.CheckDayR\x04days\x123\n" +
-	"\bnotified\x18\x06 \x01(\x0e2\x17.muster.v1.CheckVerdictR\bnotified\"l\n" +
+	"\x04days\x18\x05 \x03(\v2\x13.muster.v1.CheckDayR\x04days\"l\n" +
 	"\vCheckResult\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x121\n" +
@@ -4071,7 +4055,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x10CHECK_VERDICT_UP\x10\x01\x1a\x06\x82\xb5\x18\x02Up\x12&\n" +
 	"\x15CHECK_VERDICT_WARNING\x10\x02\x1a\v\x82\xb5\x18\aWarning\x12 \n" +
 	"\x12CHECK_VERDICT_DOWN\x10\x03\x1a\b\x82\xb5\x18\x04Down\x12&\n" +
-	"\x15CHECK_VERDICT_UNKNOWN\x10\x04\x1a\v\x82\xb5\x18\aUnknown*\x8c\x05\n" +
+	"\x15CHECK_VERDICT_UNKNOWN\x10\x04\x1a\v\x82\xb5\x18\aUnknown*\xb1\x05\n" +
 	"\vCheckReason\x12\x1c\n" +
 	"\x18CHECK_REASON_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x10CHECK_REASON_DNS\x10\x01\x1a\a\x82\xb5\x18\x03DNS\x12%\n" +
@@ -4091,7 +4075,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x17CHECK_REASON_DEPENDENCY\x10\r\x1a\x0e\x82\xb5\x18\n" +
 	"Dependency\x12&\n" +
 	"\x15CHECK_REASON_NO_NODES\x10\x0e\x1a\v\x82\xb5\x18\aNoNodes\x12-\n" +
-	"\x18CHECK_REASON_UNCONFIRMED\x10\x0f\x1a\x0f\x82\xb5\x18\vUnconfirmed*\x86\x01\n" +
+	"\x18CHECK_REASON_UNCONFIRMED\x10\x0f\x1a\x0f\x82\xb5\x18\vUnconfirmed\x12#\n" +
+	"\x13CHECK_REASON_DENIED\x10\x10\x1a\n" +
+	"\x82\xb5\x18\x06Denied*\x86\x01\n" +
 	"\x04Vote\x12\x14\n" +
 	"\x10VOTE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\fVOTE_MISSING\x10\x01\x1a\v\x82\xb5\x18\aMissing\x12\x17\n" +
@@ -4236,71 +4222,69 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	57, // 42: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
 	21, // 43: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
 	19, // 44: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	2,  // 45: muster.v1.CheckTarget.notified:type_name -> muster.v1.CheckVerdict
-	57, // 46: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	2,  // 47: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	3,  // 48: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	21, // 49: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	57, // 50: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	55, // 51: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	55, // 52: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	57, // 53: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	23, // 54: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	24, // 55: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	2,  // 56: muster.v1.TargetRecord.notified:type_name -> muster.v1.CheckVerdict
-	19, // 57: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	2,  // 58: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	27, // 59: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	22, // 60: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	27, // 61: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	59, // 62: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	22, // 63: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	25, // 64: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	26, // 65: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	26, // 66: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 67: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	26, // 68: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 69: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	52, // 70: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	5,  // 71: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	52, // 72: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	59, // 73: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	5,  // 74: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	5,  // 75: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 76: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	5,  // 77: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 78: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	60, // 79: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	5,  // 80: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	40, // 81: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	42, // 82: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	44, // 83: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	46, // 84: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	48, // 85: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	50, // 86: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	28, // 87: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	30, // 88: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	32, // 89: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	34, // 90: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	36, // 91: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	38, // 92: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	41, // 93: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	43, // 94: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	45, // 95: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	47, // 96: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	49, // 97: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	51, // 98: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	29, // 99: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	31, // 100: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	33, // 101: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	35, // 102: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	37, // 103: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	39, // 104: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	93, // [93:105] is the sub-list for method output_type
-	81, // [81:93] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	57, // 45: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	2,  // 46: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	3,  // 47: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	21, // 48: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	57, // 49: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	55, // 50: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	55, // 51: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	57, // 52: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	23, // 53: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	24, // 54: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	19, // 55: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	2,  // 56: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	27, // 57: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	22, // 58: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	27, // 59: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	59, // 60: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	22, // 61: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	25, // 62: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	26, // 63: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	26, // 64: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	5,  // 65: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	26, // 66: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	5,  // 67: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	52, // 68: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	5,  // 69: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	52, // 70: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	59, // 71: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	5,  // 72: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	5,  // 73: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	5,  // 74: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	5,  // 75: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	5,  // 76: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	60, // 77: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	5,  // 78: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	40, // 79: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	42, // 80: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	44, // 81: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	46, // 82: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	48, // 83: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	50, // 84: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	28, // 85: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	30, // 86: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	32, // 87: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	34, // 88: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	36, // 89: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	38, // 90: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	41, // 91: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	43, // 92: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	45, // 93: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	47, // 94: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	49, // 95: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	51, // 96: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	29, // 97: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	31, // 98: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	33, // 99: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	35, // 100: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	37, // 101: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	39, // 102: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	91, // [91:103] is the sub-list for method output_type
+	79, // [79:91] is the sub-list for method input_type
+	79, // [79:79] is the sub-list for extension type_name
+	79, // [79:79] is the sub-list for extension extendee
+	0,  // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
