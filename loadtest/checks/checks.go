@@ -147,8 +147,9 @@ func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err
 	pair, _ := tls.X509KeyPair([]byte(c.Cluster.Certificate), []byte(c.Cluster.Key)) // Dial has checked it
 	nodeTLS := &tls.Config{ServerName: identity.AnyNode, RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
 	nodeTLS.RootCAs.AppendCertsFromPEM([]byte(c.Cluster.CA))
-	for n := range client.List[*musterv1.Node](ctx, conn, &musterv1.ListNodesRequest{}) {
+	for n, unlisted := range client.List[*musterv1.Node](ctx, conn, &musterv1.ListNodesRequest{}) {
 		m := harness.NewMetrics(n.GetInfo().GetHttpAddress(), nodeTLS)
+		t.err = unlisted
 		if _, err := m.Usage(ctx); err == nil && !c.Simulated { // outposts and lost nodes have no metrics
 			t.metrics, t.result.Agents = append(t.metrics, m), t.result.Agents+1
 		}
