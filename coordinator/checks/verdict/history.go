@@ -148,16 +148,17 @@ type recentAttempt struct {
 }
 
 func (v *vote) remember(a *spec.CheckAttempt) {
-	r := recentAttempt{a.Time.UnixNano(), a.Duration, a}
 	if n := len(v.recent); n == 0 {
 		v.recent = make([]recentAttempt, 0, maxRecent)
 	} else if like := v.recent[n-1].rest; withoutTimes(*like) == withoutTimes(*a) {
-		r.rest = like
+		for i := n - 1; i >= 0 && v.recent[i].rest == like; i-- {
+			v.recent[i].rest = a // the vote keeps the new attempt anyway, so the old one can be freed
+		}
 	}
 	if len(v.recent) == maxRecent {
 		v.recent = slices.Delete(v.recent, 0, 1)
 	}
-	v.recent = append(v.recent, r)
+	v.recent = append(v.recent, recentAttempt{a.Time.UnixNano(), a.Duration, a})
 }
 
 func withoutTimes(a spec.CheckAttempt) spec.CheckAttempt {
