@@ -175,6 +175,7 @@ linters:
             - "!${base-path}/agent/*.go"
             - "!${base-path}/coordinator/*.go"
             - "!${base-path}/coordinator/api/*.go"
+            - "!${base-path}/coordinator/checks/*.go"
             - "!${base-path}/coordinator/dispatch/*.go"
             - "!${base-path}/coordinator/store/etcd/*.go"
           deny:

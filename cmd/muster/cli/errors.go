@@ -77,7 +77,7 @@ var hints = map[string]string{
 	"REVISION_CONFLICT":    "the object was modified concurrently; run the command again",
 	"OUTCOME_UNKNOWN":      "check whether the change was made before you run the command again",
 	"STORE_FULL":           "free disk space, or delete objects and restart the coordinator; compact an external etcd or raise its quota",
-	"NODE_IN_USE":          "stop its agent, let its pods move, and delete it again",
+	"NODE_IN_USE":          "stop its agent, let its pods move if it has any, and delete it again",
 	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,
 	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows the state of the cluster`,
 	"NOT_DEFERRED":         `there is nothing to resume: "muster get deployments -o wide" shows "deferring" while restarts are deferred`,

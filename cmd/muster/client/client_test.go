@@ -313,7 +313,7 @@ func TestAPIErrorsSuggestNextStep(t *testing.T) {
 		"logs nope":                        `pod "nope" not found`,
 		"move nope":                        `pod "nope" not found`,
 		"cordon nope":                      `node "nope" not found`,
-		"delete node n1":                   "node n1 is in use: stop its agent, let its pods move, and delete it again",
+		"delete node n1":                   "node n1 is in use: stop its agent, let its pods move if it has any, and delete it again",
 		"move web":                         "the old instance may still run: pass --accept-risk",
 		"resume":                           "failover is not frozen",
 		"token revoke nope":                `no token "nope": "muster token list" shows the ids`,
