@@ -31,6 +31,7 @@ const CheckDenied CheckReason = "Denied"
 // The reasons of the verdict Unknown.
 const (
 	CheckDependency  CheckReason = "Dependency"
+	CheckErrored     CheckReason = "Errored"
 	CheckNoNodes     CheckReason = "NoNodes"
 	CheckUnconfirmed CheckReason = "Unconfirmed"
 )

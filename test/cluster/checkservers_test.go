@@ -122,7 +122,7 @@ func testPlugins(_ *testing.T, w *world) {
 	w.awaitState("Down Exit 0/3", "plugin-fails")
 	w.await(w.patience(), "a wrong flag gives no verdict", func() bool {
 		g := w.target("plugin-misused")
-		return stateOf(g) == "Unknown NoNodes 0/3" && strings.Contains(g.GetMessage(), "exit status 3")
+		return stateOf(g) == "Unknown Errored 0/3" && strings.Contains(g.GetMessage(), "exit status 3")
 	})
 	w.mustPrint("why check/plugin-warns", "HTTP WARNING: HTTP/1.1 401 Unauthorized")
 	w.Muster("delete", "check", "plugin-passes", "plugin-warns", "plugin-fails", "plugin-misused")
@@ -150,7 +150,7 @@ func testDeniedAddresses(_ *testing.T, w *world) {
 	for check, address := range map[string]string{"denied-name": "169.254.169.254", "denied-redirect": "127.0.0.1"} {
 		w.await(w.patience(), check+" names the setting", func() bool {
 			g := w.target(check)
-			return stateOf(g) == "Unknown NoNodes 0/3" && strings.Contains(g.GetMessage(), "--check-allow "+address)
+			return stateOf(g) == "Unknown Errored 0/3" && strings.Contains(g.GetMessage(), "--check-allow "+address)
 		})
 		w.mustPrint("get check "+check, address+" is denied")
 	}

@@ -3,11 +3,13 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/prometheus/common/model"
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -215,7 +217,14 @@ func pauseCommand(o *options) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().DurationVar(&length, "for", 0, "length of the pause, such as 2h (required)")
+	cmd.Flags().Func("for", "`duration` of the pause, such as 2h or 1d (required)", func(text string) (err error) {
+		if length, err = time.ParseDuration(text); err != nil {
+			withDays, err := model.ParseDuration(text)
+			length = time.Duration(withDays)
+			return err
+		}
+		return nil
+	})
 	o.objectFlags(cmd, completeObjects(o))
 	return cmd
 }
@@ -265,10 +274,25 @@ func (o *options) alsoForCheck(cmd *cobra.Command, f func(ctx context.Context, c
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name := checkName(args)
 		if name == "" {
-			return run(cmd, args)
+			return o.suggestCheck(cmd.Context(), run(cmd, args))
 		}
 		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 			return objectRef{checkKind, o.namespace, name}.wrapNotFound(f(ctx, c, name))
 		})
 	}
+}
+
+// suggestCheck returns err. If err is about a missing pod, and a check has that name, it returns an error that says so.
+func (o *options) suggestCheck(ctx context.Context, err error) error {
+	missing, ok := errors.AsType[*notFoundError](err)
+	if !ok {
+		return err
+	}
+	if o.withClient(ctx, func(ctx context.Context, c *client) error {
+		_, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: missing.namespace, Name: missing.name})
+		return err
+	}) != nil {
+		return err
+	}
+	return fmt.Errorf("pod %q not found: for the check of that name, write check/%[1]s", missing.name)
 }

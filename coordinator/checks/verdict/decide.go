@@ -255,8 +255,11 @@ func (g *target) unknown(now time.Time) conclusion {
 		}
 		return conclusion{spec.CheckUnknown, spec.CheckNoNodes, message}
 	}
-	v := g.votes[max(0, slices.IndexFunc(g.votes, (*vote).errored))]
-	return conclusion{spec.CheckUnknown, spec.CheckNoNodes, v.node.Name + ": " + v.missing(&c.Spec.Probe, now)}
+	v, reason := g.votes[0], spec.CheckNoNodes
+	if i := slices.IndexFunc(g.votes, (*vote).errored); i >= 0 {
+		v, reason = g.votes[i], spec.CheckErrored
+	}
+	return conclusion{spec.CheckUnknown, reason, v.node.Name + ": " + v.missing(&c.Spec.Probe, now)}
 }
 
 // longOutvoted returns a failing vote that has been outvoted for partialAfter, or nil. A target that is already Partial stays so

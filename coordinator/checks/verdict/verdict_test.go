@@ -306,7 +306,7 @@ func TestErroredAttemptsProveNothingAndAddNodes(t *testing.T) {
 	w.outcome = func(string, string) spec.Outcome { return spec.OutcomeErrored }
 	w.apply("web", 1)
 	w.run(10 * time.Second)
-	if g := w.want("web", spec.CheckUnknown, spec.CheckNoNodes); len(g.Votes) != 6 || !strings.HasSuffix(g.Message, "the address is denied") {
+	if g := w.want("web", spec.CheckUnknown, spec.CheckErrored); len(g.Votes) != 6 || !strings.HasSuffix(g.Message, "the address is denied") {
 		t.Errorf("%d votes, message %q", len(g.Votes), g.Message)
 	}
 	w.fail(nil)

@@ -246,6 +246,8 @@ const (
 	CheckReason_CHECK_REASON_UNCONFIRMED CheckReason = 15
 	// An errored attempt: the node must not reach the address.
 	CheckReason_CHECK_REASON_DENIED CheckReason = 16
+	// Unknown: no node has a current vote, and at least one can't make its attempts, for example because a Secret is missing.
+	CheckReason_CHECK_REASON_ERRORED CheckReason = 17
 )
 
 // Enum value maps for CheckReason.
@@ -268,6 +270,7 @@ var (
 		14: "CHECK_REASON_NO_NODES",
 		15: "CHECK_REASON_UNCONFIRMED",
 		16: "CHECK_REASON_DENIED",
+		17: "CHECK_REASON_ERRORED",
 	}
 	CheckReason_value = map[string]int32{
 		"CHECK_REASON_UNSPECIFIED":         0,
@@ -287,6 +290,7 @@ var (
 		"CHECK_REASON_NO_NODES":            14,
 		"CHECK_REASON_UNCONFIRMED":         15,
 		"CHECK_REASON_DENIED":              16,
+		"CHECK_REASON_ERRORED":             17,
 	}
 )
 
@@ -4055,7 +4059,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x10CHECK_VERDICT_UP\x10\x01\x1a\x06\x82\xb5\x18\x02Up\x12&\n" +
 	"\x15CHECK_VERDICT_WARNING\x10\x02\x1a\v\x82\xb5\x18\aWarning\x12 \n" +
 	"\x12CHECK_VERDICT_DOWN\x10\x03\x1a\b\x82\xb5\x18\x04Down\x12&\n" +
-	"\x15CHECK_VERDICT_UNKNOWN\x10\x04\x1a\v\x82\xb5\x18\aUnknown*\xb1\x05\n" +
+	"\x15CHECK_VERDICT_UNKNOWN\x10\x04\x1a\v\x82\xb5\x18\aUnknown*\xd8\x05\n" +
 	"\vCheckReason\x12\x1c\n" +
 	"\x18CHECK_REASON_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x10CHECK_REASON_DNS\x10\x01\x1a\a\x82\xb5\x18\x03DNS\x12%\n" +
@@ -4077,7 +4081,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x15CHECK_REASON_NO_NODES\x10\x0e\x1a\v\x82\xb5\x18\aNoNodes\x12-\n" +
 	"\x18CHECK_REASON_UNCONFIRMED\x10\x0f\x1a\x0f\x82\xb5\x18\vUnconfirmed\x12#\n" +
 	"\x13CHECK_REASON_DENIED\x10\x10\x1a\n" +
-	"\x82\xb5\x18\x06Denied*\x86\x01\n" +
+	"\x82\xb5\x18\x06Denied\x12%\n" +
+	"\x14CHECK_REASON_ERRORED\x10\x11\x1a\v\x82\xb5\x18\aErrored*\x86\x01\n" +
 	"\x04Vote\x12\x14\n" +
 	"\x10VOTE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\fVOTE_MISSING\x10\x01\x1a\v\x82\xb5\x18\aMissing\x12\x17\n" +
