@@ -143,7 +143,7 @@ type CheckTransition struct {
 	Paused  bool
 	// Votes are kept for the last five transitions.
 	Votes []NodeVote
-	// NotifyTime is when a notification about the transition was delivered, or zero.
+	// NotifyTime is when the alert about a transition to Down or Warning was first delivered, or zero.
 	NotifyTime time.Time
 }
 

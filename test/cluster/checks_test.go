@@ -164,11 +164,10 @@ func TestOnHostsCheckNotifiesOnceAlthoughTheCoordinatorRestarts(t *testing.T) {
 	w.mustBeNotified("webhook", "", "firing CheckDown "+shopURL)
 	w.mustBeNotified("alertmanager", "", "firing CheckDown "+shopURL)
 	// Delivery is at least once: a coordinator that dies before it has stored the delivery repeats it.
-	delivered := func() bool {
+	w.await(w.patience(), "the delivery is known", func() bool {
 		transitions := w.history(w.target("shop")).GetTransitions()
 		return transitions[len(transitions)-1].GetNotifyTime() != nil
-	}
-	w.await(w.patience(), "the delivery is known", delivered)
+	})
 	awaitSteadyRevision(w)
 
 	restart := func(stop time.Duration) (stopped time.Duration) {
@@ -213,7 +212,6 @@ func TestOnHostsCheckNotifiesOnceAlthoughTheCoordinatorRestarts(t *testing.T) {
 		w.mustBeNotified(receiver, "", "firing CheckDown "+shopURL, "resolved CheckDown "+shopURL)
 	}
 	w.awaitState("Up 3/3")
-	w.await(w.patience(), "the delivery is known", delivered)
 	revision := awaitSteadyRevision(w)
 	w.staysQuiet(pick(t, 3*time.Second, 10*time.Minute))
 	if got := storeRevision(w); got != revision {

@@ -138,7 +138,7 @@ func testIPv6Targets(_ *testing.T, w *world) {
 		checkManifest("six-ping", quickly, "icmp://[2001:db8::80]", "icmp://six.example.test") +
 		checkManifest("six-only", quickly+"failureThreshold: 1, ipFamily: IPv6,", "http://www.example.test/"))
 	w.awaitState("Up 3/3", "six-http", "six-tcp", "six-ping")
-	w.mustPrint("why check/six-http", "from 2001:db8::80")
+	w.mustPrint("why check/six-http", "at 2001:db8::80")
 	w.awaitState("Down DNS", "six-only")
 	w.Muster("delete", "check", "six-http", "six-tcp", "six-ping", "six-only")
 }

@@ -1986,7 +1986,7 @@ type CheckTransition struct {
 	Paused bool `protobuf:"varint,5,opt,name=paused,proto3" json:"paused,omitempty"`
 	// The votes at that time. They are kept for the last five transitions.
 	Votes []*NodeVote `protobuf:"bytes,6,rep,name=votes,proto3" json:"votes,omitempty"`
-	// When a notification about the transition was delivered. It is unset if none was.
+	// When the alert about this transition was first delivered. It is unset if none was, and for the verdicts Up and Unknown.
 	NotifyTime    *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=notify_time,json=notifyTime,proto3" json:"notify_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
