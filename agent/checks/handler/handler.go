@@ -12,6 +12,7 @@ package handler
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -159,6 +160,10 @@ type attempt struct {
 	passed string
 	// overrun means that the assertions were stopped, so their result is meaningless.
 	overrun bool
+	// curves are the key exchanges that a handshake offers. nil means Go's defaults.
+	curves []tls.CurveID
+	// handshakeRefused means that the target answered a handshake with an alert.
+	handshakeRefused bool
 }
 
 // Attempt probes a target once. The result is meaningless if ctx has ended.
@@ -167,7 +172,7 @@ func (p *Probe) Attempt(ctx context.Context, target *spec.Target) (r *spec.Check
 		defer p.plugins.Release(1)
 	}
 	r = &spec.CheckAttempt{Time: time.Now()}
-	a := &attempt{Probe: p, target: target, result: r, parent: ctx, lapStart: r.Time}
+	a := &attempt{Probe: p, target: target, result: r, parent: ctx, lapStart: r.Time, curves: classicCurves}
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
@@ -176,7 +181,12 @@ func (p *Probe) Attempt(ctx context.Context, target *spec.Target) (r *spec.Check
 			r.Outcome, r.Message = spec.OutcomeErrored, "the handler has a bug"+a.evidence(fmt.Sprint(cause))
 		}
 	}()
-	verdict := a.conclude(p.run(a))
+	err := p.run(a)
+	if a.handshakeRefused { // the target may accept only post-quantum key exchanges
+		*r, a.curves, a.lapStart = spec.CheckAttempt{Time: r.Time}, nil, time.Now()
+		err = p.run(a)
+	}
+	verdict := a.conclude(err)
 	r.Outcome, r.Reason, r.Message = verdict.outcome, verdict.reason, oneLine(verdict.message, spec.MaxCheckMessage)
 	return r
 }

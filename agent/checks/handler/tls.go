@@ -20,6 +20,9 @@ const (
 	maxChains = 1 << 16
 )
 
+// classicCurves are Go's default key exchanges without the post-quantum ones, which add about a third to the cost of an attempt.
+var classicCurves = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
+
 // digest is a SHA-256 hash. The key of a cached chain is that of the roots, the name and the certificates.
 type digest = [sha256.Size]byte
 
@@ -65,6 +68,7 @@ func (p *Probe) compileTLS() error {
 func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string) error {
 	// VerifyConnection does the verification, so that the expiry is known even if it fails.
 	cfg := &tls.Config{ServerName: strings.TrimSuffix(host, "."), NextProtos: protocols, InsecureSkipVerify: true}
+	cfg.CurvePreferences = a.curves
 	if own {
 		cfg.ServerName, cfg.Certificates = cmp.Or(a.tls.ServerName, cfg.ServerName), a.tls.certificates
 	}
@@ -81,6 +85,7 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 		c.Conn, a.result.TLS = client, true
 		return nil
 	}
+	a.handshakeRefused = isAlert(err)
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return failure(spec.CheckTLSFailed, "handshake: the target does not speak TLS")
 	}

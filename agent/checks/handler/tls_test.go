@@ -235,11 +235,21 @@ func TestClientCertificateAndServerNameGoOnlyToOwnHost(t *testing.T) {
 	}
 }
 
-func TestHandshakeOffersGosDefaultKeyExchange(t *testing.T) {
+func TestOnlyATargetThatNeedsAPostQuantumKeyExchangeGetsASecondHandshake(t *testing.T) {
 	t.Parallel()
-	cfg := siteCert.config()
-	cfg.CurvePreferences = []tls.CurveID{tls.X25519MLKEM768}
-	check{target: "tls://" + named("site.test.", serve(t, overTLS(cfg, drain)))}.want(t, "ok: connected")
+	for curve, want := range map[tls.CurveID]int32{tls.X25519: 1, tls.CurveP384: 1, tls.X25519MLKEM768: 2} {
+		var connections atomic.Int32
+		cfg := siteCert.config()
+		cfg.CurvePreferences = []tls.CurveID{curve}
+		address := serve(t, func(c net.Conn) {
+			connections.Add(1)
+			overTLS(cfg, drain)(c)
+		})
+		check{target: "tls://" + named("site.test.", address)}.want(t, "ok: connected")
+		if got := connections.Load(); got != want {
+			t.Errorf("%v: got %d connections, want %d", curve, got, want)
+		}
+	}
 }
 
 func TestFailedHandshakeIsExplained(t *testing.T) {
