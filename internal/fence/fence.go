@@ -47,6 +47,12 @@ const (
 	// that connects sooner with a new boot ID may be running on a clone of the machine. The original machine may then still run
 	// its pods.
 	MinRebootTime = 3 * time.Second
+	// Certainty is how long the leader may acknowledge renewals after it has sent a successful proof of its leadership. A proof is a
+	// request that a quorum of the store confirms.
+	Certainty = 2 * time.Second
+	// TakeoverWait is how long earlier leaders may still acknowledge renewals after the store has confirmed a new leader. It allows
+	// for clock rates that differ by 10%.
+	TakeoverWait = Certainty * 11 / 10
 )
 
 // Margin returns the extra time to wait before a lease counts as expired. The margin is enough for clock rates that differ by up

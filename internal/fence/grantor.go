@@ -41,8 +41,8 @@ type grantorFaults struct {
 }
 
 // NewGrantor returns a Grantor for a node's lease, which is stored at the given revision. Pass a zero Record if the node has no
-// lease. The arguments "self" and "start" are the ID and the start time of this coordinator process. By that time, all earlier
-// coordinators must have stopped acknowledging renewals.
+// lease. Each term of leadership needs new Grantors. The argument "self" identifies the term. By the time "start", all earlier
+// leaders must have stopped acknowledging renewals. That time may be in the future: see [TakeoverWait].
 func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, start, now time.Duration) *Grantor {
 	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
 }

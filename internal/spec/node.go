@@ -278,8 +278,10 @@ type NetworkNode struct {
 
 // Leadership is the record that identifies the current leader.
 type Leadership struct {
-	// Owner identifies a coordinator process. It changes when the coordinator restarts.
+	// Owner identifies the term: the coordinator's name, a slash and a random ID.
 	Owner string
+	// Home identifies the coordinator's data directory until its machine reboots. A copy of the directory has another value.
+	Home string
 }
 
 // Blob is an opaque record whose format is defined by the package that writes it.

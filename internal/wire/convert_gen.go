@@ -391,6 +391,7 @@ func (c *decoding) leadership(context *parser, source *v1.Leadership) *spec.Lead
 	if source != nil {
 		var specLeadership spec.Leadership
 		specLeadership.Owner = (*source).Owner
+		specLeadership.Home = (*source).Home
 		pSpecLeadership = &specLeadership
 	}
 	return pSpecLeadership
@@ -2056,6 +2057,7 @@ func (c *encoding) leadership(source *spec.Leadership) *v1.Leadership {
 	if source != nil {
 		var musterv1Leadership v1.Leadership
 		musterv1Leadership.Owner = (*source).Owner
+		musterv1Leadership.Home = (*source).Home
 		pMusterv1Leadership = &musterv1Leadership
 	}
 	return pMusterv1Leadership

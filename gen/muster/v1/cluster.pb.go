@@ -93,6 +93,8 @@ const (
 	Role_ROLE_ADMIN Role = 4
 	// The role of an agent that only probes the targets of checks. It may read only its own checks.
 	Role_ROLE_OUTPOST Role = 5
+	// The role of a token with which another coordinator joins. A coordinator has full control of the cluster.
+	Role_ROLE_COORDINATOR Role = 6
 )
 
 // Enum value maps for Role.
@@ -104,6 +106,7 @@ var (
 		3: "ROLE_EDITOR",
 		4: "ROLE_ADMIN",
 		5: "ROLE_OUTPOST",
+		6: "ROLE_COORDINATOR",
 	}
 	Role_value = map[string]int32{
 		"ROLE_UNSPECIFIED": 0,
@@ -112,6 +115,7 @@ var (
 		"ROLE_EDITOR":      3,
 		"ROLE_ADMIN":       4,
 		"ROLE_OUTPOST":     5,
+		"ROLE_COORDINATOR": 6,
 	}
 )
 
@@ -186,7 +190,7 @@ type GetStatusResponse struct {
 	Version string `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
 	// The cluster's ID.
 	ClusterId string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// The ID of the leading coordinator process. It is empty if there is no leader.
+	// Identifies the leader's term: the coordinator's name, a slash and a random ID.
 	Leader string `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
 	// The newest store revision that this coordinator has seen.
 	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -214,9 +218,13 @@ type GetStatusResponse struct {
 	// Succeeded and Failed.
 	PodStates map[string]int32 `protobuf:"bytes,15,rep,name=pod_states,json=podStates,proto3" json:"pod_states,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// The number of targets of checks with each verdict: Up, Warning, Down and Unknown.
-	CheckTargets  map[string]int32 `protobuf:"bytes,16,rep,name=check_targets,json=checkTargets,proto3" json:"check_targets,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CheckTargets map[string]int32 `protobuf:"bytes,16,rep,name=check_targets,json=checkTargets,proto3" json:"check_targets,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// The coordinators, sorted by name.
+	Coordinators []*Coordinator `protobuf:"bytes,17,rep,name=coordinators,proto3" json:"coordinators,omitempty"`
+	// How many more coordinators may fail, whichever they are, before the cluster stops.
+	FailuresTolerated int32 `protobuf:"varint,18,opt,name=failures_tolerated,json=failuresTolerated,proto3" json:"failures_tolerated,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *GetStatusResponse) Reset() {
@@ -359,6 +367,20 @@ func (x *GetStatusResponse) GetCheckTargets() map[string]int32 {
 		return x.CheckTargets
 	}
 	return nil
+}
+
+func (x *GetStatusResponse) GetCoordinators() []*Coordinator {
+	if x != nil {
+		return x.Coordinators
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetFailuresTolerated() int32 {
+	if x != nil {
+		return x.FailuresTolerated
+	}
+	return 0
 }
 
 // Member is an agent or coordinator that takes part in the gossip protocol.
@@ -1294,8 +1316,8 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\xe6\b\n" +
+	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
+	"\x10GetStatusRequest\"\xd1\t\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1315,7 +1337,9 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\rprobe_results\x18\x0e \x01(\x03R\fprobeResults\x12J\n" +
 	"\n" +
 	"pod_states\x18\x0f \x03(\v2+.muster.v1.GetStatusResponse.PodStatesEntryR\tpodStates\x12S\n" +
-	"\rcheck_targets\x18\x10 \x03(\v2..muster.v1.GetStatusResponse.CheckTargetsEntryR\fcheckTargets\x1a8\n" +
+	"\rcheck_targets\x18\x10 \x03(\v2..muster.v1.GetStatusResponse.CheckTargetsEntryR\fcheckTargets\x12:\n" +
+	"\fcoordinators\x18\x11 \x03(\v2\x16.muster.v1.CoordinatorR\fcoordinators\x12-\n" +
+	"\x12failures_tolerated\x18\x12 \x01(\x05R\x11failuresTolerated\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1388,7 +1412,7 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_AGENT\x10\x01\x12\x1b\n" +
-	"\x17MEMBER_ROLE_COORDINATOR\x10\x02*o\n" +
+	"\x17MEMBER_ROLE_COORDINATOR\x10\x02*\x85\x01\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tROLE_NODE\x10\x01\x12\x0f\n" +
@@ -1396,7 +1420,8 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\vROLE_EDITOR\x10\x03\x12\x0e\n" +
 	"\n" +
 	"ROLE_ADMIN\x10\x04\x12\x10\n" +
-	"\fROLE_OUTPOST\x10\x052\xaf\x05\n" +
+	"\fROLE_OUTPOST\x10\x05\x12\x14\n" +
+	"\x10ROLE_COORDINATOR\x10\x062\xaf\x05\n" +
 	"\x0eClusterService\x12F\n" +
 	"\tGetStatus\x12\x1b.muster.v1.GetStatusRequest\x1a\x1c.muster.v1.GetStatusResponse\x12L\n" +
 	"\vListMembers\x12\x1d.muster.v1.ListMembersRequest\x1a\x1e.muster.v1.ListMembersResponse\x12R\n" +
@@ -1453,9 +1478,10 @@ var file_muster_v1_cluster_proto_goTypes = []any{
 	nil,                           // 26: muster.v1.GetStatusResponse.PodStatesEntry
 	nil,                           // 27: muster.v1.GetStatusResponse.CheckTargetsEntry
 	(*durationpb.Duration)(nil),   // 28: google.protobuf.Duration
-	(MemberState)(0),              // 29: muster.v1.MemberState
-	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
-	(*Failover)(nil),              // 31: muster.v1.Failover
+	(*Coordinator)(nil),           // 29: muster.v1.Coordinator
+	(MemberState)(0),              // 30: muster.v1.MemberState
+	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
+	(*Failover)(nil),              // 32: muster.v1.Failover
 }
 var file_muster_v1_cluster_proto_depIdxs = []int32{
 	22, // 0: muster.v1.GetStatusResponse.nodes:type_name -> muster.v1.GetStatusResponse.NodesEntry
@@ -1465,40 +1491,41 @@ var file_muster_v1_cluster_proto_depIdxs = []int32{
 	25, // 4: muster.v1.GetStatusResponse.probes:type_name -> muster.v1.GetStatusResponse.ProbesEntry
 	26, // 5: muster.v1.GetStatusResponse.pod_states:type_name -> muster.v1.GetStatusResponse.PodStatesEntry
 	27, // 6: muster.v1.GetStatusResponse.check_targets:type_name -> muster.v1.GetStatusResponse.CheckTargetsEntry
-	29, // 7: muster.v1.Member.state:type_name -> muster.v1.MemberState
-	0,  // 8: muster.v1.Member.role:type_name -> muster.v1.MemberRole
-	30, // 9: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
-	4,  // 10: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
-	31, // 11: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
-	1,  // 12: muster.v1.Token.role:type_name -> muster.v1.Role
-	30, // 13: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	30, // 14: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
-	1,  // 15: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
-	28, // 16: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	11, // 17: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
-	2,  // 18: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
-	5,  // 19: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
-	7,  // 20: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
-	9,  // 21: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
-	12, // 22: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
-	14, // 23: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
-	16, // 24: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
-	18, // 25: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
-	20, // 26: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
-	3,  // 27: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
-	6,  // 28: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
-	8,  // 29: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
-	10, // 30: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
-	13, // 31: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
-	15, // 32: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
-	17, // 33: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
-	19, // 34: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
-	21, // 35: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
-	27, // [27:36] is the sub-list for method output_type
-	18, // [18:27] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	29, // 7: muster.v1.GetStatusResponse.coordinators:type_name -> muster.v1.Coordinator
+	30, // 8: muster.v1.Member.state:type_name -> muster.v1.MemberState
+	0,  // 9: muster.v1.Member.role:type_name -> muster.v1.MemberRole
+	31, // 10: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
+	4,  // 11: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
+	32, // 12: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
+	1,  // 13: muster.v1.Token.role:type_name -> muster.v1.Role
+	31, // 14: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	31, // 15: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
+	1,  // 16: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
+	28, // 17: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	11, // 18: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
+	2,  // 19: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
+	5,  // 20: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
+	7,  // 21: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
+	9,  // 22: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
+	12, // 23: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
+	14, // 24: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
+	16, // 25: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
+	18, // 26: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
+	20, // 27: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
+	3,  // 28: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
+	6,  // 29: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
+	8,  // 30: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
+	10, // 31: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
+	13, // 32: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
+	15, // 33: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
+	17, // 34: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
+	19, // 35: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
+	21, // 36: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
+	28, // [28:37] is the sub-list for method output_type
+	19, // [19:28] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_cluster_proto_init() }
@@ -1506,6 +1533,7 @@ func file_muster_v1_cluster_proto_init() {
 	if File_muster_v1_cluster_proto != nil {
 		return
 	}
+	file_muster_v1_coordinator_proto_init()
 	file_muster_v1_node_proto_init()
 	file_muster_v1_records_proto_init()
 	type x struct{}

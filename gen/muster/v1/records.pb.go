@@ -438,8 +438,10 @@ func (x *ProbeRecord) GetChanges() []*VerdictChange {
 // Leadership is the record that identifies the current leader.
 type Leadership struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Identifies a coordinator process. It changes when the coordinator restarts.
-	Owner         string `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	// Identifies the term: the coordinator's name, a slash and a random ID.
+	Owner string `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	// Identifies the coordinator's data directory until its machine reboots. A copy of the directory has another value.
+	Home          string `protobuf:"bytes,2,opt,name=home,proto3" json:"home,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -477,6 +479,13 @@ func (*Leadership) Descriptor() ([]byte, []int) {
 func (x *Leadership) GetOwner() string {
 	if x != nil {
 		return x.Owner
+	}
+	return ""
+}
+
+func (x *Leadership) GetHome() string {
+	if x != nil {
+		return x.Home
 	}
 	return ""
 }
@@ -832,10 +841,11 @@ const file_muster_v1_records_proto_rawDesc = "" +
 	"\x06status\x18\x04 \x01(\v2\x14.muster.v1.PodStatusR\x06status\"S\n" +
 	"\vProbeRecord\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x122\n" +
-	"\achanges\x18\x02 \x03(\v2\x18.muster.v1.VerdictChangeR\achanges\"\"\n" +
+	"\achanges\x18\x02 \x03(\v2\x18.muster.v1.VerdictChangeR\achanges\"6\n" +
 	"\n" +
 	"Leadership\x12\x14\n" +
-	"\x05owner\x18\x01 \x01(\tR\x05owner\"(\n" +
+	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
+	"\x04home\x18\x02 \x01(\tR\x04home\"(\n" +
 	"\vNodeNetwork\x12\x19\n" +
 	"\bpod_cidr\x18\x01 \x01(\tR\apodCidr\"\x1a\n" +
 	"\x04Blob\x12\x12\n" +

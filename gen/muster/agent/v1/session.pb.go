@@ -1527,7 +1527,7 @@ func (x *StandbyImage) GetDockerConfigs() [][]byte {
 // Welcome confirms that the session is open.
 type Welcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The ID of the coordinator process that grants the node's lease.
+	// Identifies the term of the leader, which grants the node's lease.
 	Grantor string `protobuf:"bytes,1,opt,name=grantor,proto3" json:"grantor,omitempty"`
 	// How long a lease stays valid after an acknowledged renewal.
 	LeaseTtl *durationpb.Duration `protobuf:"bytes,2,opt,name=lease_ttl,json=leaseTtl,proto3" json:"lease_ttl,omitempty"`
@@ -4579,7 +4579,9 @@ type RenewResponse struct {
 	// The renewal's number.
 	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	// How long the lease stays valid, counted from the time at which the agent sent the renewal.
-	Ttl           *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// The API addresses of all coordinators, as HOST:PORT. They are sent in a stream's first response, and after each change.
+	Coordinators  []string `protobuf:"bytes,3,rep,name=coordinators,proto3" json:"coordinators,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4624,6 +4626,13 @@ func (x *RenewResponse) GetNumber() uint64 {
 func (x *RenewResponse) GetTtl() *durationpb.Duration {
 	if x != nil {
 		return x.Ttl
+	}
+	return nil
+}
+
+func (x *RenewResponse) GetCoordinators() []string {
+	if x != nil {
+		return x.Coordinators
 	}
 	return nil
 }
@@ -5047,10 +5056,11 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x123\n" +
 	"\alongest\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alongest\x126\n" +
-	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\"T\n" +
+	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\"x\n" +
 	"\rRenewResponse\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
-	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"*\n" +
+	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\"\n" +
+	"\fcoordinators\x18\x03 \x03(\tR\fcoordinators\"*\n" +
 	"\x12ReviewTokenRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\"\x15\n" +
 	"\x13ReviewTokenResponse2\xd9\x04\n" +
