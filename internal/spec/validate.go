@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/netip"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -204,6 +205,11 @@ func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c := &checker{opts: opts}
 	c.meta("metadata", &d.Meta, true)
 	c.restartLimit("metadata.annotations", d.Annotations)
+	for _, key := range []string{AnnotationFailover, AnnotationProbeOverride} {
+		if d.Annotations[key] != "" && d.Annotations[key] != d.Spec.Template.Annotations[key] {
+			c.warn("metadata.annotations["+key+"]", "has no effect here; set it in spec.template.metadata.annotations")
+		}
+	}
 	if n := d.Spec.Replicas; n < 0 {
 		c.add("spec.replicas", Invalid, n, "must be greater than or equal to 0")
 	} else if n > maxReplicas {
@@ -265,12 +271,22 @@ func (c *checker) labels(at string, labels map[string]string) {
 	}
 }
 
+// knownAnnotations has the annotations that muster reads or writes.
+var knownAnnotations = []string{
+	AnnotationCheck, AnnotationFailover, AnnotationPauseUntil, AnnotationProbeOverride, AnnotationRestartLimit, AnnotationUnreadable,
+}
+
+// meantForMuster matches the keys in muster's domain, also if its ending is wrong or missing.
+var meantForMuster = regexp.MustCompile(`(?i)^(.*\.)?muster(\.\w+)?/`)
+
 func (c *checker) annotations(at string, annotations map[string]string) {
 	size := 0
 	for _, k := range slices.Sorted(maps.Keys(annotations)) {
 		size += len(k) + len(annotations[k])
 		if why := CheckLabelKey(strings.ToLower(k)); why != "" {
 			c.add(at, Invalid, k, why)
+		} else if meantForMuster.MatchString(k) && !slices.Contains(knownAnnotations, k) {
+			c.warn(at+"["+k+"]", "has no effect, because muster knows only "+strings.Join(knownAnnotations, ", "))
 		}
 	}
 	if size > maxAnnotations {

@@ -3,6 +3,7 @@ package spec_test
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -520,6 +521,32 @@ func TestDeploymentErrorsNameTheField(t *testing.T) {
 			check(t, append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, spec.Options{})...), x.want...)
 		})
 	}
+}
+
+func TestMisspelledAnnotationsOfMusterAreWarnedAbout(t *testing.T) {
+	for key, warned := range map[string]bool{
+		"muster.dev/failvoer": true, "muster.dev/Failover": true, "muster.io/failover": true, "muster/failover": true,
+		"probes.muster.dev/override": true, spec.AnnotationFailover: false, "example.org/failover": false, "mustermann.de/team": false,
+	} {
+		p, d := web(), deployment()
+		p.Annotations, d.Spec.Template.Annotations = map[string]string{key: "stay"}, map[string]string{key: "stay"}
+		errs := slices.Concat(spec.DefaultPod(p), spec.ValidatePod(p, spec.Options{}),
+			spec.DefaultDeployment(d), spec.ValidateDeployment(d, spec.Options{}))
+		if warnings, bad := spec.SplitWarnings(errs); len(bad) > 0 || warned && len(warnings) != 2 || !warned && len(warnings) > 0 {
+			t.Errorf("%s: got the warnings %q and the errors %v", key, warnings, bad)
+		}
+	}
+}
+
+func TestFailoverClassOutsideTheTemplateIsWarnedAbout(t *testing.T) {
+	d := deployment()
+	d.Annotations = map[string]string{spec.AnnotationFailover: "fenced"}
+	warnings, bad := spec.SplitWarnings(append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, spec.Options{})...))
+	if len(bad) > 0 || len(warnings) != 1 || !strings.Contains(warnings[0], "set it in spec.template.metadata.annotations") {
+		t.Errorf("got the warnings %q and the errors %v", warnings, bad)
+	}
+	d.Spec.Template.Annotations = d.Annotations
+	check(t, spec.ValidateDeployment(d, spec.Options{}))
 }
 
 // Rule 2.7.
