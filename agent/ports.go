@@ -75,7 +75,12 @@ func (a *Agent) findPorts(context.Context) error {
 
 // announcePorts reserves the agent's own ports, also for the other agents of the machine.
 func (a *Agent) announcePorts(context.Context) error {
-	a.scanPorts()
+	reserved := a.scanPorts()
+	for _, port := range a.cfg.HostPortAllow {
+		if slices.Contains(reserved.Muster, port) { // not an error, because all nodes may share one configuration
+			a.log.Warn("--host-port-allow has no effect on a port that muster uses", "port", port)
+		}
+	}
 	return localaddr.Announce(a.ownPorts(), a.onStop)
 }
 

@@ -141,6 +141,9 @@ func TestOnHostsProgramsOfTheNodeKeepTheirPorts(t *testing.T) {
 
 func TestOnHostsApplyNamesAConflictWithMustersPorts(t *testing.T) {
 	c := startDefaultNode(t, "--allow-privileged-pods", "--http-listen", ":30001", "--host-port-allow", "30001")
+	if log, _ := os.ReadFile(c.procs["node-1"].Log); !strings.Contains(string(log), "--host-port-allow has no effect") {
+		t.Error("the agent does not warn that it ignores --host-port-allow 30001")
+	}
 	apply := func(manifest, want string) {
 		t.Helper()
 		cmd := exec.Command(c.bin, "apply", "-f", "-")
