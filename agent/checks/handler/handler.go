@@ -76,8 +76,6 @@ type Handlers struct {
 	proxy  func(*url.URL) (*url.URL, error)
 	// These semaphores limit the running plugins, the bodies above smallBody, and the expensive assertions at once.
 	plugins, largeBodies, judges *semaphore.Weighted
-	// ballast is never touched, but makes garbage collections rarer. TLS handshakes leave much garbage, and an agent's heap is small.
-	ballast []byte
 }
 
 // New validates the configuration and reads its files.
@@ -99,7 +97,6 @@ func New(cfg Config) (h *Handlers, err error) {
 		}
 	}
 	h.roots = sync.OnceValue(func() *x509.CertPool { // only on demand, because the system's roots take several MiB
-		h.ballast = make([]byte, 8<<20)
 		system, _ := x509.SystemCertPool()
 		pool := cmp.Or(system, x509.NewCertPool())
 		pool.AppendCertsFromPEM(private)

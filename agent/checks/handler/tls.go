@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -22,6 +23,10 @@ const (
 
 // classicCurves are Go's default key exchanges without the post-quantum ones, which add about a third to the cost of an attempt.
 var classicCurves = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
+
+// keepBallast makes garbage collections rarer from its first call on. Handshakes leave much garbage, and an agent's heap is small.
+// The ballast counts as live heap. Nothing writes to it, so it takes almost no memory itself.
+var keepBallast = sync.OnceValue(func() []byte { return make([]byte, 8<<20) })
 
 // digest is a SHA-256 hash. The key of a cached chain is that of the roots, the name and the certificates.
 type digest = [sha256.Size]byte
@@ -66,6 +71,7 @@ func (p *Probe) compileTLS() error {
 // which gets neither the configured name nor the client certificate. Sessions are never resumed, because a resumed handshake would
 // hide a replaced certificate.
 func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string) error {
+	keepBallast()
 	// VerifyConnection does the verification, so that the expiry is known even if it fails.
 	cfg := &tls.Config{ServerName: strings.TrimSuffix(host, "."), NextProtos: protocols, InsecureSkipVerify: true}
 	cfg.CurvePreferences = a.curves
