@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -188,10 +189,7 @@ func (v *Voter) setCheckLocked(pb *agentv1.CheckAssignment) {
 }
 
 func handlerOf(pb *agentv1.CheckAssignment) spec.CheckHandler {
-	if len(pb.GetTargets()) == 0 {
-		return ""
-	}
-	return spec.HandlerOf(pb.GetTargets()[0].GetUrl())
+	return spec.HandlerOf(cmp.Or(pb.GetTargets()...).GetUrl())
 }
 
 // compile prepares a check. If the agent can't read it, all its attempts are errored.

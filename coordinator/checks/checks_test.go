@@ -397,6 +397,36 @@ func TestTryReportsEachNodeAndStoresNothing(t *testing.T) {
 	})
 }
 
+func TestLargestTrialKeepsAllResultsDespiteASuspectNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, strings.Fields("n0 n1 n2 n3 n4 n5 n6 n7 n8 n9")...)
+		largest := func(c *spec.Check) {
+			c.Spec.From.Nodes, c.Spec.Targets = spec.MaxCheckNodes, nil
+			for i := range MaxTrialTargets {
+				c.Spec.Targets = append(c.Spec.Targets, fmt.Sprint("http://10.0.1.", i))
+			}
+		}
+		f.apply(largest)
+		f.Do(func(table *verdict.Table, now time.Time) {
+			_, targets := table.Assignment("n0", shop)
+			failed := &spec.CheckAttempt{Time: now, Outcome: spec.OutcomeFailure}
+			for _, g := range targets {
+				table.Observe("n0", spec.VoteReport{Handle: g.Handle, Vote: spec.VoteFail, Since: now.Add(-time.Minute), Attempt: failed}, now)
+			}
+			table.Tick(now)
+		})
+		results, err := f.Try(t.Context(), newCheck(largest))
+		if err != nil || len(results) <= MaxTrialTargets*spec.MaxCheckNodes {
+			t.Fatalf("got %d results and %v, want additional ones for the suspect node", len(results), err)
+		}
+		for _, r := range results {
+			if r.Attempt.Outcome != spec.OutcomeSuccess {
+				t.Fatalf("%s from %s: %s", r.Target, r.Node, r.Attempt.Message)
+			}
+		}
+	})
+}
+
 func TestSlowTailDropsAttemptsAndCountsThem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")

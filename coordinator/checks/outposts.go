@@ -67,10 +67,13 @@ func (c *Checks) judgeOutposts(ctx context.Context) {
 		c.mu.Lock()
 		for name, seen := range c.outposts {
 			want := &spec.NodeStatus{Verdict: spec.VerdictReady, Since: now}
-			if c.streams[name] != nil {
+			switch {
+			case c.streams[name] != nil:
 				c.outposts[name] = now
-			} else if want.Verdict, want.Cause = spec.VerdictUnreachable, "the outpost is not connected"; now.Sub(seen) < outpostGrace {
+			case now.Sub(seen) < outpostGrace:
 				continue
+			default:
+				want.Verdict, want.Cause = spec.VerdictUnreachable, "the outpost is not connected"
 			}
 			key, info := store.Key{Family: store.NodeStatus, Name: name}, v.Lookup(store.Key{Family: store.NodeInfo, Name: name})
 			if was, _, _ := store.Get[*spec.NodeStatus](v, key); info != nil && cmp.Or(was, &spec.NodeStatus{}).Verdict != want.Verdict {

@@ -67,8 +67,8 @@ func (c *Checks) Vote(call agentv1.VoterService_VoteServer) error {
 	}
 	s.ctx, s.cancel = context.WithCancelCause(call.Context())
 	defer s.cancel(nil)
-	c.replaceStream(node, nil, s)
-	defer c.replaceStream(node, s, nil)
+	c.addStream(s)
+	defer c.removeStream(s)
 	// A goroutine sends, because Send can block for as long as the agent does not read. It ends when this handler returns.
 	go func() { s.cancel(c.send(call, s)) }()
 	go func() { s.cancel(c.receive(call, s)) }()
@@ -79,20 +79,26 @@ func (c *Checks) Vote(call agentv1.VoterService_VoteServer) error {
 	return nil
 }
 
-// replaceStream sets the stream of a node. If old is not nil, it does so only if that is still the node's stream.
-func (c *Checks) replaceStream(node string, old, s *stream) {
+// addStream makes s the stream of its node, and ends the previous one.
+func (c *Checks) addStream(s *stream) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch current := c.streams[node]; {
-	case s != nil:
-		if c.streams[node] = s; current != nil {
-			current.cancel(errReplaced)
-		}
-	case current == old:
-		delete(c.streams, node)
+	if previous := c.streams[s.node]; previous != nil {
+		previous.cancel(errReplaced)
 	}
-	c.staleNodes[node] = true
+	c.streams[s.node], c.staleNodes[s.node] = s, true
 	wake.Notify(c.woken)
+}
+
+// removeStream forgets s, unless a newer stream of its node has replaced it.
+func (c *Checks) removeStream(s *stream) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.streams[s.node] == s {
+		delete(c.streams, s.node)
+		c.staleNodes[s.node] = true
+		wake.Notify(c.woken)
+	}
 }
 
 // send sends the node's checks, and then changes, triggers and trials.
@@ -158,10 +164,9 @@ func (c *Checks) assignment(check *spec.Check, targets []verdict.AssignedTarget)
 	for _, g := range targets {
 		pb.Targets = append(pb.Targets, &agentv1.AssignedTarget{Handle: g.Handle, Url: g.URL, Urgent: g.Urgent})
 	}
-	size := 0
+	v, size := c.deps.Cache.View(), 0
 	for _, ref := range check.Spec.Probe.SecretKeys() {
-		secret, _, ok := store.Get[*spec.Secret](c.deps.Cache.View(),
-			store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: ref.Name})
+		secret, _, ok := store.Get[*spec.Secret](v, store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: ref.Name})
 		if !ok {
 			continue
 		}
@@ -193,9 +198,9 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, s *stream) error 
 				}
 			}
 			for _, r := range trials {
-				if trial, ok := c.trials[r.Handle]; ok && trial.result.Node == s.node {
+				if trial, ok := c.trials[r.Handle]; ok && trial.node == s.node {
 					delete(c.trials, r.Handle)
-					trial.result.Attempt = r.Attempt
+					*trial.attempt = *r.Attempt
 					trial.done <- struct{}{}
 				}
 			}
@@ -205,15 +210,16 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, s *stream) error 
 
 // trial is an attempt that a call of Try waits for.
 type trial struct {
-	result *spec.CheckResult
-	done   chan<- struct{}
+	node string
+	// attempt is overwritten with the node's report.
+	attempt *spec.CheckAttempt
+	done    chan<- struct{}
 }
 
 // Try makes one attempt at each target of a valid check, from each node that would probe it. The check must have at most
 // MaxTrialTargets. A node that does not respond in time gets an errored attempt.
 func (c *Checks) Try(ctx context.Context, check *spec.Check) (results []spec.CheckResult, err error) {
-	results = make([]spec.CheckResult, 0, MaxTrialTargets*spec.MaxCheckNodes) // the trials point into it
-	done := make(chan struct{}, cap(results))
+	done := make(chan struct{}, 2*MaxTrialTargets*spec.MaxCheckNodes) // suspect nodes can double the nodes of a target
 	var handles []uint64
 	c.Do(func(t *verdict.Table, now time.Time) {
 		if len(c.trials) >= maxTrialAttempts {
@@ -227,7 +233,7 @@ func (c *Checks) Try(ctx context.Context, check *spec.Check) (results []spec.Che
 				results = append(results, spec.CheckResult{Target: url, Node: node, Attempt: silence})
 				if s := c.streams[node]; s != nil {
 					c.lastTrial++
-					c.trials[c.lastTrial], handles = trial{&results[len(results)-1], done}, append(handles, c.lastTrial)
+					c.trials[c.lastTrial], handles = trial{node, silence, done}, append(handles, c.lastTrial)
 					targets[s] = append(targets[s], verdict.AssignedTarget{Handle: c.lastTrial, URL: url})
 				}
 			}

@@ -45,9 +45,7 @@ func (t *Table) transition(g *target, verdict spec.CheckVerdict, paused bool, no
 	if verdict == spec.CheckDown && up(was.Verdict) && paused == was.Paused {
 		next.Time = g.outageStart(now)
 	}
-	if next.Time.Before(was.Time) {
-		next.Time = was.Time
-	}
+	next.Time = later(next.Time, was.Time)
 	if len(r.Transitions) > 0 || verdict != spec.CheckUp { // most targets never get a second transition, so this saves much memory
 		next.Votes = g.nodeVotes(now)
 	}
