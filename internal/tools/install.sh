@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs the missing system dependencies of the tests: a C compiler for the race detector, git for
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
-# mkfs.ext4 for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
+# mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, iproute2 and curl for checks,
 # Chromium to open load tests' reports, and grpcurl, Python and protoc for the examples of the API.
@@ -14,6 +14,7 @@ need nft nftables
 need mkfs.ext4 e2fsprogs
 need iptables-legacy iptables
 need setpriv util-linux
+need fsfreeze util-linux
 need systemd-analyze systemd
 need busybox busybox-static
 need redis-server redis-server

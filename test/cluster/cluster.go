@@ -7,6 +7,7 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -40,8 +41,10 @@ type Cluster struct {
 	env []string
 	// net has one simulated host per server. It is nil if the servers use loopback.
 	net *simhosttest.Net
-	// colocated is the name of an agent that runs on the coordinator's host.
-	colocated string
+	// hostOf maps a server to its host. Any other server runs on the host of its own name.
+	hostOf map[string]string
+	// clientAt names the server whose host runs the client commands, and whose directory has their client.yaml.
+	clientAt string
 	// coordinatorFlags are appended to the coordinator's default flags.
 	coordinatorFlags []string
 	// agentFlags are appended to each agent's default flags and override them.
@@ -99,7 +102,7 @@ func OnHosts(t testing.TB, n int) Option {
 
 // WithColocatedAgent runs the named node's agent on the coordinator's host.
 func WithColocatedAgent(node string) Option {
-	return func(c *Cluster) { c.colocated = node }
+	return func(c *Cluster) { c.hostOf[node] = "coordinator" }
 }
 
 func nodeName(i int) string { return fmt.Sprintf("node-%d", i+1) }
@@ -139,7 +142,7 @@ func create(t testing.TB, parent string, opts ...Option) *Cluster {
 	c := &Cluster{
 		t: t, bin: Binary(t),
 		LeaseTTL: 5 * time.Second, AgentGrace: 5 * time.Second,
-		procs: map[string]*Process{},
+		procs: map[string]*Process{}, hostOf: map[string]string{}, clientAt: "coordinator",
 	}
 	for _, o := range opts {
 		o(c)
@@ -253,9 +256,9 @@ func (c *Cluster) launch(name string, cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-// client runs cmd on the coordinator's host and waits for it to exit.
+// client runs cmd on the clients' host and waits for it to exit.
 func (c *Cluster) client(cmd *exec.Cmd) error {
-	if err := c.launch("coordinator", cmd); err != nil {
+	if err := c.launch(c.clientAt, cmd); err != nil {
 		return err
 	}
 	return cmd.Wait()
@@ -269,12 +272,7 @@ func (c *Cluster) host(name string) string {
 	return "127.0.0.1"
 }
 
-func (c *Cluster) hostName(server string) string {
-	if server == c.colocated {
-		return "coordinator"
-	}
-	return server
-}
+func (c *Cluster) hostName(server string) string { return cmp.Or(c.hostOf[server], server) }
 
 func (p *Process) exited() bool {
 	select {
@@ -330,7 +328,7 @@ func (c *Cluster) run(stdin string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.bin, args...)
-	cmd.Env = append(os.Environ(), "MUSTER_CONFIG="+filepath.Join(c.dataDir("coordinator"), "client.yaml"))
+	cmd.Env = append(os.Environ(), "MUSTER_CONFIG="+filepath.Join(c.dataDir(c.clientAt), "client.yaml"))
 	cmd.Stdin = strings.NewReader(stdin)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
