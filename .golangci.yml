@@ -177,7 +177,9 @@ linters:
             - "!${base-path}/coordinator/api/*.go"
             - "!${base-path}/coordinator/checks/*.go"
             - "!${base-path}/coordinator/dispatch/*.go"
+            - "!${base-path}/coordinator/peers/*.go"
             - "!${base-path}/coordinator/store/etcd/*.go"
+            - "!${base-path}/internal/locator/*.go"
           deny:
             - pkg: github.com/musterhq/muster/gen
               desc: use the types of internal/spec; proto types are for the API and the store

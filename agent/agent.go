@@ -97,7 +97,6 @@ type Agent struct {
 	runner         *runner.Runner
 	gossip         *gossip
 	ports          portWatch
-	dialer         *dialer
 	session        *session.Session
 	health         telemetry.Health
 	https          *telemetry.HTTPS
@@ -297,7 +296,7 @@ func (a *Agent) buildHTTPS(context.Context) (err error) {
 	a.https, err = telemetry.NewHTTPS(
 		telemetry.HTTPSConfig{
 			Listener: a.listener, TLS: identity.ServerTLS(a.cert.creds.CA, &a.cert.holder),
-			Open: a.cfg.OpenMetrics, Bearer: newTokenCache(a.dialer.reviewToken).check,
+			Open: a.cfg.OpenMetrics, Bearer: newTokenCache(a.cert.reviewToken).check,
 		},
 		telemetry.HTTPSDeps{Metrics: a.metrics, Health: &a.health, Probes: a.probing.Metrics, Log: a.log})
 	return err
@@ -341,7 +340,7 @@ func (a *Agent) serve(stop context.Context) error {
 		g.Go(func() error { return a.podNet.RunSelfTest(ctx, func() { wake.Notify(a.infoChanged) }) })
 	}
 	start(a.https.Run, a.watchPorts, a.notifySystemd)
-	g.Go(func() error { return a.cert.rotate(ctx, a.dialer.dial) })
+	g.Go(func() error { return a.cert.rotate(ctx, a.cert.dialCurrent) })
 	return g.Wait()
 }
 

@@ -2,8 +2,10 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"runtime"
+	"sync"
 	"syscall"
 	"time"
 
@@ -17,7 +19,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// outpostRetry is the longest pause of an outpost between two attempts to connect.
+// outpostRetry is the longest time of an outpost between two attempts to connect.
 const outpostRetry = 2 * time.Second
 
 func (a *Agent) buildVoter(context.Context) error {
@@ -41,18 +43,19 @@ func (a *Agent) buildVoter(context.Context) error {
 
 // serveOutpost runs an agent that only probes the targets of checks. It opens no port and starts no process but plugins.
 func (a *Agent) serveOutpost(ctx context.Context) error {
-	a.dialer = &dialer{join: a.cfg.Join, ca: a.cert.creds.CA, certificate: &a.cert.holder}
 	a.log.Info("outpost is running", "node", a.cfg.Node, "handlers", a.checkHandlers)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return a.voter.Run(ctx) })
-	g.Go(func() error { return a.cert.rotate(ctx, a.dialer.dial) })
+	g.Go(func() error { return a.cert.rotate(ctx, a.cert.dialCurrent) })
 	g.Go(func() error { return telemetry.NotifySystemd(ctx, &a.health, a.log) })
 	var repeats telemetry.Repeats
-	for err := a.voteAsOutpost(ctx, nil); ctx.Err() == nil; err = a.voteAsOutpost(ctx, err) {
-		if text := status.Convert(err).Message(); repeats.Due(text) {
+	for err := error(nil); ctx.Err() == nil; {
+		begun := time.Now()
+		err = a.voteAsOutpost(ctx, err)
+		if text := status.Convert(err).Message(); ctx.Err() == nil && repeats.Due(text) {
 			a.log.Warn("session ended", "err", text)
 		}
-		wake.Sleep(ctx, outpostRetry/4+rand.N(outpostRetry*3/4))
+		wake.Sleep(ctx, outpostRetry/4+rand.N(outpostRetry*3/4)-time.Since(begun))
 	}
 	return g.Wait()
 }
@@ -67,8 +70,14 @@ func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error) error {
 	info := &spec.NodeInfo{
 		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), CheckHandlers: a.checkHandlers, Version: version.Version, OS: runtime.GOOS, Arch: arch,
 	}
-	return a.voter.Vote(ctx, conn, info, func() {
-		a.dialer.unconfirmed.Store(false)
-		a.log.Info("session opened")
+	var following sync.WaitGroup
+	defer following.Wait()
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	following.Go(func() {
+		if a.cert.locator.Follow(ctx, conn) {
+			end(errors.New("the coordinator is silent or has no leader, and another one works"))
+		}
 	})
+	return a.voter.Vote(ctx, conn, info, func() { a.log.Info("session opened") })
 }

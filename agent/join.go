@@ -4,20 +4,21 @@ import (
 	"context"
 	"crypto/ecdsa"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
@@ -26,8 +27,8 @@ import (
 const (
 	// identityFile is the file in the data directory that contains the node's key and certificate.
 	identityFile = "identity.pem"
-	// joinTimeout limits one attempt to join the cluster or to renew the certificate.
-	joinTimeout = 10 * time.Second
+	// renewTimeout limits one attempt to renew the certificate.
+	renewTimeout = 10 * time.Second
 	// joinRetry is the pause between attempts to join.
 	joinRetry = time.Second
 )
@@ -38,6 +39,9 @@ type certificate struct {
 	cfg    *Config
 	path   string
 	holder identity.Holder
+	ca     atomic.Pointer[x509.Certificate]
+	// locator finds a coordinator, with this certificate.
+	locator *locator.Locator
 
 	mu    sync.Mutex // held while the certificate is replaced
 	creds *identity.Credentials
@@ -53,6 +57,7 @@ type certificate struct {
 // name. It returns nil, nil if ctx ends.
 func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate, error) {
 	c := &certificate{cfg: cfg, path: filepath.Join(dir, identityFile)}
+	c.locator = newLocator(cfg, dir, c.dial)
 	creds, err := identity.Load(c.path)
 	switch {
 	case err == nil:
@@ -63,8 +68,7 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 			return nil, fmt.Errorf("--outpost=%t, but %s has joined with the role %s: to change that, delete the node and its data directory",
 				cfg.Outpost, cfg.Node, role)
 		}
-		c.creds = creds
-		c.holder.Set(creds.TLS())
+		c.use(creds)
 		return c, nil
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err
@@ -79,7 +83,7 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 			return c, nil
 		case ctx.Err() != nil:
 			return nil, nil //nolint:nilnil // the caller checks ctx
-		case !retryable(err):
+		case !locator.Retryable(err) && reason.Of(err) != reason.NodeExists:
 			return nil, fmt.Errorf("join: %s", status.Convert(err).Message())
 		}
 		if text := status.Convert(err).Message(); repeats.Due(text) {
@@ -89,15 +93,6 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 			return nil, nil //nolint:nilnil // the caller checks ctx
 		}
 	}
-}
-
-// retryable reports whether the same join request may succeed later.
-func retryable(err error) bool {
-	switch status.Code(err) {
-	case codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted, codes.Aborted:
-		return true
-	}
-	return reason.Of(err) == reason.NodeExists
 }
 
 // join makes one attempt to get a certificate with the join token.
@@ -118,35 +113,13 @@ func (c *certificate) join(ctx context.Context) error {
 // request sends a join request to the next coordinator and installs the certificate in the response. The connection uses no TLS
 // client certificate.
 func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.PrivateKey, req *agentv1.JoinRequest) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
-	defer cancel()
 	req.Node = c.cfg.Node
 	if req.Csr, err = identity.Request(key, c.cfg.Node); err != nil {
 		return err
 	}
-	to := c.cfg.Join[c.requests%len(c.cfg.Join)]
+	all, resp := c.locator.Addresses(), &agentv1.JoinResponse{}
 	c.requests++
-	// Detect identity.ErrWrongCA during the TLS handshake, because gRPC later turns the error into plain text. The caller needs
-	// this error to know that retrying is useless.
-	ctx, abort := context.WithCancelCause(ctx)
-	defer abort(nil)
-	verify := cfg.VerifyConnection
-	cfg.VerifyConnection = func(s tls.ConnectionState) error {
-		err := verify(s)
-		if errors.Is(err, identity.ErrWrongCA) {
-			abort(err)
-		}
-		return err
-	}
-	conn, err := grpc.NewClient("passthrough:///"+to, grpc.WithTransportCredentials(credentials.NewTLS(cfg)))
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	resp, err := agentv1.NewAgentServiceClient(conn).Join(ctx, req)
-	if cause := context.Cause(ctx); errors.Is(cause, identity.ErrWrongCA) {
-		return cause
-	} else if err != nil {
+	if err := locator.Join(ctx, all[(c.requests-1)%len(all)], cfg, agentv1.AgentService_Join_FullMethodName, req, resp); err != nil {
 		return err
 	}
 	if err := c.install(key, resp.GetCertificate(), resp.GetCa()); err != nil {
@@ -165,9 +138,14 @@ func (c *certificate) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	if err := creds.Save(c.path); err != nil {
 		return err
 	}
-	c.creds, c.key = creds, nil
-	c.holder.Set(creds.TLS())
+	c.use(creds)
 	return nil
+}
+
+func (c *certificate) use(creds *identity.Credentials) {
+	c.creds, c.key = creds, nil
+	c.ca.Store(creds.CA)
+	c.holder.Set(creds.TLS())
 }
 
 // replace gets a new certificate if the current one has expired or was revoked. After expiry, the node authenticates with its
@@ -215,7 +193,7 @@ func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*g
 }
 
 func (c *certificate) renew(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -269,15 +269,15 @@ func TestServerNameFollowsCurrentCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	holder := &identity.Holder{}
-	d := &dialer{join: []string{l.Addr().String()}, certificate: holder}
+	c := &certificate{}
+	holder := &c.holder
 	for i := range 2 {
 		key, err := identity.NewKey()
 		if err != nil {
 			t.Fatal(err)
 		}
 		holder.Set(&tls.Certificate{PrivateKey: key})
-		conn, err := d.dial(t.Context())
+		conn, err := c.dial(l.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -293,26 +293,5 @@ func TestServerNameFollowsCurrentCertificate(t *testing.T) {
 		}
 		conn.Close()
 		server.Close()
-	}
-}
-
-func TestDialerChangesCoordinatorOnlyAfterAFailedAttempt(t *testing.T) {
-	d := &dialer{join: []string{"a:1", "b:1"}, certificate: &identity.Holder{}}
-	for i, attempt := range []struct {
-		want     string
-		accepted bool
-	}{{"a:1", false}, {"b:1", true}, {"b:1", false}, {"a:1", true}} {
-		d.beginSession()
-		conn, err := d.dial(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
-		conn.Close()
-		if conn.Target() != "passthrough:///"+attempt.want {
-			t.Errorf("attempt %d goes to %s, want %s", i, conn.Target(), attempt.want)
-		}
-		if attempt.accepted {
-			d.unconfirmed.Store(false)
-		}
 	}
 }

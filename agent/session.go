@@ -2,11 +2,11 @@ package agent
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"net/netip"
-	"sync/atomic"
+	"os"
+	"path/filepath"
+	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -14,8 +14,10 @@ import (
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
+	"github.com/musterhq/muster/internal/atomicfile"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
@@ -23,11 +25,11 @@ import (
 )
 
 func (a *Agent) buildSession(context.Context) error {
-	a.dialer = &dialer{join: a.cfg.Join, ca: a.cert.creds.CA, certificate: &a.cert.holder, connected: a.followAddress}
 	cfg := session.Config{
 		Node: a.cfg.Node, Incarnation: a.lease.Incarnation(), Version: version.Version,
 		NodeInfo: a.nodeInfoFunc(), NodeInfoChanged: a.infoChanged,
-		Coordinators: len(a.cfg.Join), AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.welcomed, Services: a.services.update,
+		Locator: a.cert.locator, Connected: a.followAddress,
+		AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.welcomed, Services: a.services.update,
 	}
 	if !a.cfg.NoChecks {
 		cfg.Vote = a.voter.Serve
@@ -62,13 +64,11 @@ func (a *Agent) dialCoordinator(ctx context.Context, lastErr error) (*grpc.Clien
 	if err := a.cert.replace(ctx, lastErr); err != nil {
 		return nil, err
 	}
-	a.dialer.beginSession()
-	return a.dialer.connect(a.dialer.connected)
+	return session.Connect(ctx, a.cert.locator, lastErr)
 }
 
 // welcomed is called when a coordinator accepts a session.
 func (a *Agent) welcomed(w session.Welcome) {
-	a.dialer.unconfirmed.Store(false)
 	a.gossip.welcomed(w)
 	wake.Notify(a.joined)
 }
@@ -85,34 +85,33 @@ func (a *Agent) checkSession(context.Context) error {
 	}
 }
 
-// dialer connects to one of the configured coordinators. It switches to the next coordinator only if a session cannot be opened.
-type dialer struct {
-	join        []string
-	ca          *x509.Certificate
-	certificate *identity.Holder
-	// connected is called with the local address of each session's connection.
-	connected   func(netip.Addr)
-	current     atomic.Uint32 // the coordinator in use is join[current%len(join)]
-	unconfirmed atomic.Bool   // true until a coordinator accepts the latest session
+// coordinatorsFile is the file in the data directory that has the learned addresses of the coordinators, one per line.
+const coordinatorsFile = "coordinators"
+
+// newLocator returns a locator that keeps its addresses on disk. The agent then finds the cluster even if those in --join are gone.
+func newLocator(cfg *Config, dir string, dial func(address string) (*grpc.ClientConn, error)) *locator.Locator {
+	path := filepath.Join(dir, coordinatorsFile)
+	saved, _ := os.ReadFile(path) // without it, --join is all that the agent knows
+	return locator.New(locator.Config{
+		Given: cfg.Join, Learned: strings.Fields(string(saved)), LeaderOnly: !cfg.Outpost, Dial: dial,
+		Save: func(addresses []string) {
+			if err := atomicfile.Write(path, []byte(strings.Join(addresses, "\n")+"\n"), 0o600); err != nil {
+				cfg.Log.Warn("cannot save the addresses of the coordinators", "err", err)
+			}
+		},
+	})
 }
 
-// beginSession switches to the next coordinator if the previous session attempt failed.
-func (d *dialer) beginSession() {
-	if d.unconfirmed.Swap(true) {
-		d.current.Add(1)
-	}
-}
-
-// dial connects to the coordinator for a call outside the session. This connection never updates the node's address, because the
-// session may still be using the current address.
-func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) { return d.connect(nil) }
-
-func (d *dialer) connect(connected func(netip.Addr)) (*grpc.ClientConn, error) {
-	to := d.join[int(d.current.Load())%len(d.join)]
+// dial connects to a coordinator with the node's certificate.
+func (c *certificate) dial(address string) (*grpc.ClientConn, error) {
 	// Build a new TLS config each time. Its server name (SNI) is derived from the agent's certificate, which can change.
-	creds := credentials.NewTLS(identity.AgentTLS(d.ca, d.certificate))
-	opts := append(session.DialOptions(len(d.join)), session.WithTCP(connected), grpc.WithTransportCredentials(creds))
-	return grpc.NewClient("passthrough:///"+to, opts...)
+	creds := credentials.NewTLS(identity.AgentTLS(c.ca.Load(), &c.holder))
+	return grpc.NewClient("passthrough:///"+address, append(session.DialOptions(), grpc.WithTransportCredentials(creds))...)
+}
+
+// dialCurrent connects to the session's coordinator, for a call outside the session.
+func (c *certificate) dialCurrent(context.Context) (*grpc.ClientConn, error) {
+	return c.dial(c.locator.Current())
 }
 
 // leasedPods wraps a runner.Runner. It registers fenced pods with the node's lease before the Runner sees them, because they need

@@ -66,10 +66,10 @@ func (c *tokenCache) check(ctx context.Context, token string) error {
 }
 
 // reviewToken asks the coordinator whether token is a valid read-only (viewer) token.
-func (d *dialer) reviewToken(ctx context.Context, token string) error {
+func (c *certificate) reviewToken(ctx context.Context, token string) error {
 	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
 	defer cancel()
-	conn, err := d.dial(ctx)
+	conn, err := c.dialCurrent(ctx)
 	if err != nil {
 		return err
 	}

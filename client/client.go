@@ -24,13 +24,14 @@ import (
 // The delay before a connection or a watch is retried starts at minBackoff and doubles up to maxBackoff.
 const minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
 
-// Client is a connection to a coordinator. It is safe for concurrent use. Call Close to release it.
+// Client is a connection to a cluster. It is safe for concurrent use. Call Close to release it.
 type Client struct {
 	*grpc.ClientConn
 
 	Checks               musterv1.CheckServiceClient
 	Cluster              musterv1.ClusterServiceClient
 	ConfigMaps           musterv1.ConfigMapServiceClient
+	Coordinators         musterv1.CoordinatorServiceClient
 	Deployments          musterv1.DeploymentServiceClient
 	Endpoints            musterv1.EndpointsServiceClient
 	Events               musterv1.EventServiceClient
@@ -49,6 +50,10 @@ type Client struct {
 type Config struct {
 	// Server is HOST:PORT of the coordinator's API. The host does not have to be in the coordinator's certificate.
 	Server string
+	// Coordinators has more addresses to try. It is optional, because the client learns all addresses from the first that answers.
+	Coordinators []string
+	// Learned is called with the addresses of all coordinators when they change, so that a program can keep them. It may be nil.
+	Learned func(coordinators []string)
 	// CA is the PEM-encoded certificate of the cluster's CA.
 	CA []byte
 	// Certificate and Key are the client's PEM-encoded certificate and private key.
@@ -60,7 +65,7 @@ type Config struct {
 //   - path defaults to $MUSTER_CONFIG, and then to ~/.config/muster/config.yaml.
 //   - context defaults to $MUSTER_CONTEXT, and then to the file's current context.
 //
-// The context's namespace is not applied to requests.
+// The context's namespace is not applied to requests. If the cluster's coordinators change, the client updates them in the file.
 func FromConfig(path, context string, opts ...grpc.DialOption) (*Client, error) {
 	if path = cmp.Or(path, os.Getenv(clientconfig.PathEnv), clientconfig.DefaultPath(os.Getenv("HOME"))); path == "" {
 		return nil, errors.New("no client config: pass a path, or set MUSTER_CONFIG or HOME")
@@ -73,6 +78,7 @@ func FromConfig(path, context string, opts ...grpc.DialOption) (*Client, error) 
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
+	target.Learned = clientconfig.SaveCoordinators(path, target.Name)
 	c, err := dial(target, opts)
 	if err != nil {
 		return nil, fmt.Errorf("%s: context %q: %w", path, target.Name, err)
@@ -93,13 +99,20 @@ func FromPEM(server, dir string, opts ...grpc.DialOption) (*Client, error) {
 
 // New returns a client. It checks the format of the credentials, but only the first call connects to the server.
 //
-// While the server is unreachable, calls fail with the code Unavailable, and the client reconnects about every 2 s. A running
-// call fails if the server is silent for 25 s. A response may have up to 64 MiB. The options override these settings.
+// If its coordinator dies, falls silent or loses the quorum, the client moves to another one within about 2 s. Running calls then
+// fail with the code Unavailable, and a write may or may not have happened. A unary call that gets [ErrNotLeader] is repeated up to
+// three times. While no coordinator is reachable, calls fail with Unavailable, and the client reconnects about every 2 s. With one
+// coordinator, a running call fails if the server is silent for 25 s.
+//
+// A response may have up to 64 MiB. The options override these settings.
 func New(cfg Config, opts ...grpc.DialOption) (*Client, error) {
 	if cfg.Server == "" {
 		return nil, errors.New("server: required")
 	}
-	return dial(clientconfig.Context{Server: cfg.Server, CA: string(cfg.CA), Certificate: string(cfg.Certificate), Key: string(cfg.Key)}, opts)
+	return dial(clientconfig.Context{
+		Server: cfg.Server, Coordinators: cfg.Coordinators, Learned: cfg.Learned,
+		CA: string(cfg.CA), Certificate: string(cfg.Certificate), Key: string(cfg.Key),
+	}, opts)
 }
 
 func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) {
@@ -119,6 +132,7 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 		Checks:               musterv1.NewCheckServiceClient(conn),
 		Cluster:              musterv1.NewClusterServiceClient(conn),
 		ConfigMaps:           musterv1.NewConfigMapServiceClient(conn),
+		Coordinators:         musterv1.NewCoordinatorServiceClient(conn),
 		Deployments:          musterv1.NewDeploymentServiceClient(conn),
 		Endpoints:            musterv1.NewEndpointsServiceClient(conn),
 		Events:               musterv1.NewEventServiceClient(conn),

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Reason is the cause of a failed call, as the server reports it in a google.rpc.ErrorInfo detail. Test for one reason with
@@ -43,10 +44,12 @@ const (
 	ErrNotFound           Reason = "NOT_FOUND"            // the object does not exist
 	ErrNotFrozen          Reason = "NOT_FROZEN"           // failover is not frozen, so there is nothing to resume
 	ErrNotDeferred        Reason = "NOT_DEFERRED"         // the Deployment has no deferred restarts, so there is nothing to resume
-	ErrNotLeader          Reason = "NOT_LEADER"           // the cluster has no leader at the moment
+	ErrNotLeader          Reason = "NOT_LEADER"           // nothing was done, because the leader has just changed
+	ErrNoQuorum           Reason = "NO_QUORUM"            // nothing was done, because too few coordinators reach each other or the external etcd
 	ErrNotRunning         Reason = "NOT_RUNNING"          // the pod or container is not running
 	ErrNoOtherNode        Reason = "NO_OTHER_NODE"        // no other node can run the pod
 	ErrOutcomeUnknown     Reason = "OUTCOME_UNKNOWN"      // the write may have happened
+	ErrQuorumRisk         Reason = "QUORUM_RISK"          // the removal of the coordinator would stop or endanger the cluster
 	ErrRevisionCompacted  Reason = "REVISION_COMPACTED"   // the watch can't resume from this revision
 	ErrRevisionConflict   Reason = "REVISION_CONFLICT"    // the object has changed since you read it
 	ErrRunsOnce           Reason = "RUNS_ONCE"            // the pod has started and never restarts, so it can't be moved
@@ -94,7 +97,12 @@ func (e callError) Unwrap() error {
 
 func unaryErrors(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption) error {
-	return withReason(invoke(ctx, method, req, reply, cc, opts...))
+	for retries := 0; ; retries++ {
+		err := invoke(ctx, method, req, reply, cc, opts...)
+		if reason.Of(err) != reason.NotLeader || retries == 3 || !wake.Sleep(ctx, minBackoff) {
+			return withReason(err)
+		}
+	}
 }
 
 func streamErrors(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,

@@ -59,8 +59,8 @@ type Event[T proto.Message] struct {
 //
 // It accepts the request of every Watch method except WatchProbeResults. The request's revision must be 0.
 //
-// If a stream breaks, Watch resumes it without an event, provided that the API can resume it and the same coordinator process
-// accepts a new stream within 1 s. Otherwise it reports Disconnected, and retries without limit after pauses of 50 ms to 2 s. It
+// If a stream breaks, Watch resumes it without an event, provided that the API can resume it and the same coordinator process, in
+// the same term, accepts a new stream within 1 s. Otherwise it reports Disconnected, and retries without limit after pauses of 50 ms to 2 s. It
 // then lists the objects again, and reports the differences, deletions first, and Synced. For this it keeps all objects in memory.
 //
 // An object that was replaced by one with the same name is Deleted and then Added. A probe is not Modified if only its latest
@@ -124,7 +124,7 @@ func (w *watcher[T]) run(ctx context.Context) error {
 			pause = minBackoff
 		}
 		// The server does not report when a resumed stream has caught up. So only a list can lead from Disconnected to Synced.
-		if w.revision == 0 || w.revision == from && !lasted || errors.Is(err, ErrRevisionCompacted) {
+		if w.revision == 0 || w.revision == from && !lasted || errors.Is(err, ErrRevisionCompacted) || errors.Is(err, ErrNotLeader) {
 			w.revision = 0
 			if err := w.emit(Event[T]{Type: Disconnected, Err: err}); err != nil {
 				return err

@@ -16,17 +16,19 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// listen opens the API and HTTPS ports. Connections are not accepted before startServing.
+// listen opens the API and HTTPS ports. Connections are not accepted before serve.
 func (r *run) listen() (err error) {
-	if r.apiListener, err = net.Listen("tcp", r.cfg.Listen); err != nil {
+	l, err := net.Listen("tcp", r.cfg.Listen)
+	if err != nil {
 		return fmt.Errorf("listen for the API: %w", err)
 	}
+	r.apiListener, r.onLoopback = l.(*net.TCPListener), l.Addr().(*net.TCPAddr).IP.IsLoopback()
 	r.onExit(func() { r.apiListener.Close() })
 	if r.httpListener, err = net.Listen("tcp", r.cfg.HTTPListen); err != nil {
 		return fmt.Errorf("listen for HTTPS: %w", err)
 	}
 	r.onExit(func() { r.httpListener.Close() })
-	// A standby binds its gossip port only when it takes over, and needs the port to be free then.
+	// The gossip port is bound only when the store answers, and must be free then.
 	used := []string{r.apiListener.Addr().String(), r.httpListener.Addr().String(), r.cfg.GossipListen}
 	if r.cfg.Etcd != nil {
 		for _, endpoint := range r.cfg.Etcd.Endpoints {

@@ -1,8 +1,9 @@
 // Package coordinator assembles and runs muster's control plane: the store and its cache, the gRPC API, the agent sessions, the
 // gossip and the leader loop. The components themselves are in the subpackages.
 //
-// Start with run.go, which lists the start-up steps in order and contains the shutdown sequence. storage.go opens etcd, build.go
-// wires the components together, and witnesses.go lets the leader check unresponsive nodes through other gossip members.
+// Start with run.go, which has the parts that live as long as the process, in start-up order. term.go has those that live for one term
+// of leadership. storage.go opens etcd, join.go joins other coordinators, and settings.go keeps the cluster's settings in the store.
+// witnesses.go lets the leader check unresponsive nodes through other gossip members.
 package coordinator
 
 import (
@@ -11,28 +12,19 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/netip"
+	"net"
 	"os"
 	"regexp"
 	"strings"
-	"time"
 
-	"github.com/musterhq/muster/coordinator/backup/snapshot"
-	"github.com/musterhq/muster/coordinator/checks/alert"
-	"github.com/musterhq/muster/coordinator/election/activelock"
-	"github.com/musterhq/muster/coordinator/network/podnet"
-	"github.com/musterhq/muster/coordinator/network/servicenet"
+	"github.com/musterhq/muster/coordinator/peers"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 )
-
-// maxGrace is the largest allowed Config.AgentGrace.
-const maxGrace = time.Hour
 
 // Heap is notified when the coordinator's start-up begins and ends. The heap grows quickly during that time, so an implementation
 // may tune memory management for it.
@@ -58,24 +50,15 @@ type Config struct {
 	// Advertise is the host that agents connect to. It defaults to the host in Listen. If Listen has no specific host, the source
 	// address of the default route is used. Without such a route, the machine's only address is used.
 	Advertise string
-	// Name is the coordinator's gossip name. It defaults to "coordinator-" followed by the hostname.
+	// Name is unique among the coordinators and nodes. It defaults to "coordinator-" followed by the hostname.
 	Name string
-	// LeaseTTL is the duration of node leases, from 3 s to 10 min.
-	LeaseTTL time.Duration
-	// AgentGrace is how long pods stay on a node whose agent is down, from 0 to one hour.
-	AgentGrace time.Duration
-	// PodCIDR is the pool from which nodes get their pod CIDRs. It defaults to podnet.Default.
-	PodCIDR netip.Prefix
-	// ServiceCIDR is the range of cluster IPs. It defaults to the result of servicenet.ChooseCIDR.
-	ServiceCIDR netip.Prefix
-	// AllowProbeHosts lists the networks that probes may connect to, in addition to their own pod.
-	AllowProbeHosts []netip.Prefix
+	// Join has the API addresses of an existing cluster, and Token a token with the role "coordinator". Both are used only once.
+	Join  []string
+	Token string
+	// Settings should begin as the result of DefaultSettings.
+	Settings
 	// Etcd selects an external etcd cluster. If it is nil, the coordinator runs an embedded etcd.
 	Etcd *etcd.ClientConfig
-	// Snapshots configures periodic snapshots. The default directory is DataDir/snapshots.
-	Snapshots snapshot.Schedule
-	// Alerts lists the receivers of notifications about checks.
-	Alerts alert.Config
 	// OpenMetrics allows access to metrics and health checks without authentication.
 	OpenMetrics bool
 	// Heap is notified when start-up begins and ends. It may be nil.
@@ -91,18 +74,19 @@ func New(cfg Config) (*Coordinator, error) {
 	if cfg.DataDir == "" {
 		return nil, errors.New("data directory: required")
 	}
-	if err := cmp.Or(fence.CheckTTL(cfg.LeaseTTL), cfg.Snapshots.Check(), cfg.Alerts.Check()); err != nil {
+	own := cfg.Settings
+	if len(cfg.Join) > 0 {
+		own.Snapshots.Dir = "" // the cluster may have an interval for it
+	} else if cfg.Token != "" {
+		return nil, errors.New("--token requires --join")
+	}
+	if err := own.check(); err != nil {
 		return nil, err
 	}
-	if cfg.AgentGrace < 0 || cfg.AgentGrace > maxGrace {
-		return nil, fmt.Errorf("agent grace: %v, must be 0 to %v", cfg.AgentGrace, maxGrace)
-	}
-	if !cfg.PodCIDR.IsValid() {
-		cfg.PodCIDR = netip.MustParsePrefix(podnet.Default)
-	}
-	serviceCIDR := cmp.Or(cfg.ServiceCIDR, netip.MustParsePrefix(servicenet.Default))
-	if err := cmp.Or(podnet.Check(cfg.PodCIDR), servicenet.Check(serviceCIDR, cfg.PodCIDR)); err != nil {
-		return nil, err
+	for _, address := range cfg.Join {
+		if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
+			return nil, fmt.Errorf("--join %s: want HOST:PORT", address)
+		}
 	}
 	if cfg.Name == "" {
 		host, err := os.Hostname()
@@ -134,9 +118,7 @@ func defaultName(host string) string {
 
 var notInLabel = regexp.MustCompile(`[^a-z0-9-]`)
 
-// Run serves until ctx is canceled, and then shuts down within 10 s. With an external etcd, it first waits until no other
-// coordinator is active. Run restarts all components if this coordinator loses its exclusive right to use the external etcd, or
-// if the machine's address changes.
+// Run serves until ctx is canceled, and then shuts down within 10 s. It restarts all components if the machine's address changes.
 func (c *Coordinator) Run(ctx context.Context) error {
 	log, flush, err := telemetry.ExportLogs("coordinator", c.cfg.Name, version.Version, c.cfg.Log)
 	if err != nil {
@@ -150,17 +132,30 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	}
 	defer dir.Close()
 	for {
-		err := c.run(ctx, dir)
+		r := newRun(ctx, &c.cfg, dir)
+		err := r.startAndServe(ctx)
 		if errors.Is(err, store.ErrTooNew) {
 			return &RepairError{err, "run that version again, or restore a snapshot from before the upgrade"}
 		}
 		if errors.Is(err, version.ErrTooOld) {
 			return &RepairError{err, "start it on an etcd without keys below /muster/"}
 		}
+		if errors.Is(err, etcd.ErrRemoved) {
+			return &RepairError{etcd.ErrRemoved, "to join again, delete " + dir.Path() + " and pass --join with a new token"}
+		}
+		if errors.Is(err, peers.ErrRefused) {
+			return &RepairError{errors.New("cannot start"), err.Error()}
+		}
+		if errors.Is(err, store.ErrDamaged) && c.cfg.Etcd == nil && r.known.several() {
+			return &RepairError{err, rejoinHint(c.cfg.Name)}
+		}
 		if errors.Is(err, store.ErrDamaged) {
 			return withRestoreHint(err, c.cfg.Etcd != nil)
 		}
-		if !errors.Is(err, activelock.ErrLost) && !errors.Is(err, errAddressChanged) || ctx.Err() != nil {
+		if errors.Is(err, errOtherCA) {
+			continue
+		}
+		if !errors.Is(err, errAddressChanged) || ctx.Err() != nil {
 			return err
 		}
 		c.cfg.Log.Error("coordinator stopped serving and is restarting", "err", err)

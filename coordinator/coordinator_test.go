@@ -113,7 +113,9 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 		}
 		h := &identity.Holder{}
 		h.Set(fresh.TLS())
-		go func() { _ = rotateCertificate(ctx, authority, "c", "", h) }()
+		go func() {
+			_ = rotateCertificate(ctx, h, nil, func() error { h.Set(must(authority.IssueCoordinator("c", nil)).TLS()); return nil })
+		}()
 		time.Sleep(time.Hour)
 		if synctest.Wait(); !h.Get().Leaf.Equal(fresh.Certificate) {
 			t.Error("a fresh certificate was replaced")
@@ -191,7 +193,7 @@ func TestDefaultNameIsValidForAnyHostName(t *testing.T) {
 }
 
 func TestInvalidNameIsRefusedWithItsFlag(t *testing.T) {
-	if _, err := New(Config{DataDir: t.TempDir(), LeaseTTL: time.Minute, Name: "my_host"}); !strings.Contains(fmt.Sprint(err), "--name") {
+	if _, err := New(Config{DataDir: t.TempDir(), Settings: DefaultSettings(), Name: "my_host"}); !strings.Contains(fmt.Sprint(err), "--name") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -3,54 +3,109 @@ package coordinator
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
-	"path/filepath"
+	"errors"
+	"log/slog"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/atomicfile"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// issueCertificate loads or creates the cluster's CA and issues the coordinator's server certificate.
-func (r *run) issueCertificate() (err error) {
-	if r.authority, err = trust.Open(r.starting, r.store, nil); err != nil {
+// These files in the data directory have the coordinator's key and certificate, and the CA. The embedded etcd reads them.
+const identityFile, caFile = "identity.pem", "ca.pem"
+
+// errOtherCA makes Run restart the coordinator. It happens once, if the store is older than the coordinator's files.
+var errOtherCA = errors.New("the store has another CA than the one with which etcd was started")
+
+// loadCredentials reads the keys in the data directory. The embedded etcd needs a certificate before it starts, but the CA is in its
+// store. So a new coordinator creates a CA first. That becomes the cluster's CA, unless the store or a join brings another.
+func (r *run) loadCredentials() (err error) {
+	if r.secretKey, err = trust.FindSecretKey(r.dir.Path()); err != nil {
 		return err
 	}
-	issued, err := r.authority.IssueCoordinator(r.cfg.Name, []string{r.host})
+	if r.directory, err = directoryID(r.dir.Path()); err != nil {
+		return err
+	}
+	if r.authority, err = trust.New(nil); err != nil {
+		return err
+	}
+	credentials, err := identity.Load(r.path(identityFile))
+	if err != nil && !r.known.several() {
+		credentials, err = r.authority.IssueCoordinator(r.cfg.Name, nil)
+	}
+	if err != nil {
+		return &RepairError{err, "copy " + identityFile + " from another coordinator"}
+	}
+	return r.setCredentials(credentials)
+}
+
+// setCredentials saves the credentials with which the store and the servers start.
+func (r *run) setCredentials(c *identity.Credentials) error {
+	r.credentials = c
+	r.certificate.Set(c.TLS())
+	ca, _, _, err := c.PEM()
+	return errors.Join(err, atomicfile.Write(r.path(caFile), ca, 0o600), c.Save(r.path(identityFile)))
+}
+
+// loadAuthority loads the cluster's CA, and issues a new certificate. It needs no quorum, because the others may refuse the old
+// certificate after a long time without power.
+func (r *run) loadAuthority() error {
+	local, err := r.db.Local(r.starting)
 	if err != nil {
 		return err
 	}
-	r.certificate.Set(issued.TLS())
-	return nil
+	// The data directory's format says nothing about a store that was copied into it, or that another coordinator has created.
+	if err := trust.CheckFormat(r.starting, local); err != nil {
+		return err
+	}
+	if err := r.authority.Load(r.starting, local); err != nil {
+		return err
+	}
+	r.authority.Follow(r.cache.View)
+	issued, err := r.issueCertificate()
+	switch {
+	case err != nil || issued.CA.Equal(r.credentials.CA):
+		return err
+	case r.cfg.Etcd == nil || r.several:
+		return errOtherCA
+	}
+	return r.setCredentials(issued)
 }
 
-func (r *run) serverTLS() *tls.Config { return identity.ServerTLS(r.authority.CA(), &r.certificate) }
+func (r *run) issueCertificate() (*identity.Credentials, error) {
+	issued, err := r.authority.IssueCoordinator(r.cfg.Name, []string{r.host})
+	if err != nil {
+		return nil, err
+	}
+	r.certificate.Set(issued.TLS())
+	return issued, issued.Save(r.path(identityFile))
+}
 
-// rotateCertificate renews the server certificate after two thirds of its lifetime. It also renews the certificate if the clock
-// was set back so far that the certificate is not valid yet.
-func rotateCertificate(ctx context.Context, a *trust.Authority, name, host string, h *identity.Holder) error {
-	for wake.Sleep(ctx, time.Minute) { // poll, because one long timer would miss clock changes and system suspends
-		now, cert := time.Now(), h.Get()
-		if !now.Before(cert.Leaf.NotBefore) && now.Before(identity.RenewAt(cert)) {
-			continue
+func (r *run) serverTLS() *tls.Config { return identity.ServerTLS(r.credentials.CA, &r.certificate) }
+
+// rotateCertificate calls renew after two thirds of the certificate's lifetime. It also does so if the clock was set back so far that
+// the certificate is not valid yet.
+func rotateCertificate(ctx context.Context, h *identity.Holder, log *slog.Logger, renew func() error) error {
+	for failed := false; wake.Sleep(ctx, time.Minute); { // poll, because one long timer would miss clock changes and system suspends
+		if now, cert := time.Now(), h.Get(); failed || now.Before(cert.Leaf.NotBefore) || !now.Before(identity.RenewAt(cert)) {
+			err := renew()
+			if failed = err != nil; failed {
+				log.Warn("cannot renew the certificate", "err", err)
+			}
 		}
-		fresh, err := a.IssueCoordinator(name, []string{host})
-		if err != nil {
-			return fmt.Errorf("rotate the certificate: %w", err)
-		}
-		h.Set(fresh.TLS())
 	}
 	return nil
 }
 
-// writeClientFiles writes two files to the data directory: client.yaml with the admin's credentials, and addresses.json.
-func (r *run) writeClientFiles() error {
+// writeClientConfig writes client.yaml, which has an admin's credentials and the addresses of all coordinators.
+func (r *run) writeClientConfig(coordinators []string) error {
 	admin, err := r.authority.IssueUser("admin", identity.RoleAdmin)
 	if err != nil {
 		return err
@@ -59,13 +114,11 @@ func (r *run) writeClientFiles() error {
 	if err != nil {
 		return err
 	}
-	cfg := &clientconfig.Config{}
-	cfg.Set(clientconfig.Context{Name: "muster", Server: r.addresses.Listen, CA: string(ca), Certificate: string(cert), Key: string(key)})
-	cfg.CurrentContext = "muster"
-	if err := cfg.Save(filepath.Join(r.dir.Path(), "client.yaml")); err != nil {
-		return err
+	context := clientconfig.Context{Name: "muster", Server: r.addresses.Listen, CA: string(ca), Certificate: string(cert), Key: string(key)}
+	if len(coordinators) > 1 {
+		context.Coordinators = coordinators
 	}
-	return r.dir.WriteAddresses(r.addresses)
+	return (&clientconfig.Config{CurrentContext: context.Name, Contexts: []clientconfig.Context{context}}).Save(r.path("client.yaml"))
 }
 
 // tokenAdapter implements api.Tokens by converting between the types of package trust and proto messages.

@@ -58,7 +58,7 @@ func runRefused(t *testing.T, dir string, external *etcd.ClientConfig) error {
 	defer cancel()
 	const anyPort = "127.0.0.1:0"
 	return must(New(Config{
-		DataDir: dir, Etcd: external, Listen: anyPort, HTTPListen: anyPort, GossipListen: anyPort, LeaseTTL: 10 * time.Second,
+		DataDir: dir, Etcd: external, Listen: anyPort, HTTPListen: anyPort, GossipListen: anyPort, Settings: DefaultSettings(),
 		Log: slog.New(slog.DiscardHandler),
 	})).Run(ctx)
 }

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"net/http"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -12,30 +13,95 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/version"
 )
 
-// registerMetrics registers the metrics that are computed on each scrape. docs/monitoring.md lists them all.
-func (r *run) registerMetrics() error {
-	err := r.meters.Observe(telemetry.Help{
-		"muster_failover_frozen":                "1 while the circuit breaker has frozen failover.",
-		"muster_restarts_deferred":              "Deployments and pods whose liveness restarts are deferred by the restart limiter.",
-		"muster_ca_not_after_timestamp_seconds": "Unix time at which the cluster's CA expires.",
-		"muster_alert_receivers_failing":        "Receivers of notifications whose last delivery has failed.",
-		"muster_store_size_bytes":               "Space in use in the embedded etcd's database.",
-		"muster_store_quota_bytes":              "Size at which the embedded etcd becomes read-only.",
-	}, func(report telemetry.Report) {
-		report("muster_failover_frozen", telemetry.Bool(r.leader.Frozen() != ""))
-		report("muster_alert_receivers_failing", float64(len(r.alerter.Failures())))
-		deployments, pods := r.restarts.Deferred()
-		report("muster_restarts_deferred", float64(deployments), "kind", "deployments")
-		report("muster_restarts_deferred", float64(pods), "kind", "pods")
-		report("muster_ca_not_after_timestamp_seconds", float64(r.authority.CA().NotAfter.Unix()))
-		if r.cfg.Etcd == nil {
-			report("muster_store_size_bytes", float64(r.db.UsedBytes()))
-			report("muster_store_quota_bytes", etcd.DefaultQuota)
+// buildTelemetry builds the metrics and traces, and the server for metrics and health checks.
+func (r *run) buildTelemetry() (err error) {
+	if r.meters, err = telemetry.NewMetrics("coordinator", r.cfg.Name, version.Version, r.log); err != nil {
+		return err
+	}
+	tracing, err := telemetry.NewTraces("coordinator", r.cfg.Name, version.Version, r.meters, r.log)
+	if err != nil {
+		return err
+	}
+	r.onExit(func() { telemetry.Shutdown(r.log, r.meters, tracing) })
+	r.traces = &traces{tracing.Tracer("coordinator")}
+	if r.metrics, err = newMetrics(r.meters); err != nil {
+		return err
+	}
+	r.health.Check("store", r.db.Writable)
+	cfg := telemetry.HTTPSConfig{Listener: r.httpListener, TLS: r.serverTLS(), Open: r.cfg.OpenMetrics, Bearer: r.checkBearer}
+	cfg.TLS.VerifyConnection = r.authority.VerifyConnection
+	checks := http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8") // Prometheus needs it even for a follower's empty page
+		if t := r.term.Load(); t != nil {
+			t.checks.ServeHTTP(w, req)
 		}
 	})
-	return errors.Join(err, r.meters.ObserveServer(&r.certificate, r.dir.Path()), monitor.Register(r.meters, r.fleet))
+	r.https, err = telemetry.NewHTTPS(cfg,
+		telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Checks: checks, Agents: monitor.Agents(r.cache), Log: r.log})
+	return errors.Join(err, r.meters.Observe(ownHelp, r.reportOwn), r.meters.Observe(termHelp, r.reportTerm),
+		r.meters.ObserveServer(&r.certificate, r.dir.Path()), monitor.Register(r.meters, r.fleet, func() bool { return r.term.Load() != nil }))
+}
+
+// checkBearer checks a token against this coordinator's own copy of the store, because metrics matter most without a quorum.
+func (r *run) checkBearer(ctx context.Context, token string) error {
+	_, err := r.authority.Bearer(ctx, token)
+	return err
+}
+
+// ownHelp has the metrics that every coordinator reports. docs/monitoring.md lists all metrics.
+var ownHelp = telemetry.Help{
+	"muster_coordinator_is_leader":                 "1 if this coordinator leads.",
+	"muster_coordinator_has_leader":                "1 if this coordinator leads or has contact with the leader.",
+	"muster_coordinator_leader_changes_seen_total": "Terms of leadership that this coordinator has seen begin.",
+	"muster_ca_not_after_timestamp_seconds":        "Unix time at which the cluster's CA expires.",
+	"muster_store_size_bytes":                      "Space in use in the embedded etcd's database.",
+	"muster_store_quota_bytes":                     "Size at which the embedded etcd becomes read-only.",
+}
+
+func (r *run) reportOwn(report telemetry.Report) {
+	state, _ := r.peers.State()
+	_, terms := r.peers.Contact()
+	report("muster_coordinator_is_leader", telemetry.Bool(state.GetLeads()))
+	report("muster_coordinator_has_leader", telemetry.Bool(state.GetTerm() != ""))
+	report("muster_coordinator_leader_changes_seen_total", float64(terms))
+	report("muster_ca_not_after_timestamp_seconds", float64(r.authority.CA().NotAfter.Unix()))
+	if r.cfg.Etcd == nil {
+		report("muster_store_size_bytes", float64(r.db.UsedBytes()))
+		report("muster_store_quota_bytes", etcd.DefaultQuota)
+	}
+}
+
+// termHelp has the metrics that only the leader reports, in addition to those of package monitor.
+var termHelp = telemetry.Help{
+	"muster_failover_frozen":                "1 while the circuit breaker has frozen failover.",
+	"muster_restarts_deferred":              "Deployments and pods whose liveness restarts are deferred by the restart limiter.",
+	"muster_alert_receivers_failing":        "Receivers of notifications whose last delivery has failed.",
+	"muster_coordinators":                   "Coordinators of the cluster, including learners.",
+	"muster_coordinator_failures_tolerated": "How many more coordinators may fail before the cluster stops.",
+	"muster_coordinator_reachable":          "1 if the coordinator answers the leader.",
+	"muster_coordinator_lag_revisions":      "Revisions of the store that the coordinator lacked at its last answer.",
+}
+
+func (r *run) reportTerm(report telemetry.Report) {
+	t := r.term.Load()
+	if t == nil {
+		return
+	}
+	report("muster_failover_frozen", telemetry.Bool(t.leader.Frozen() != ""))
+	report("muster_alert_receivers_failing", float64(len(t.alerter.Failures())))
+	deployments, pods := t.restarts.Deferred()
+	report("muster_restarts_deferred", float64(deployments), "kind", "deployments")
+	report("muster_restarts_deferred", float64(pods), "kind", "pods")
+	list := t.followers.List()
+	report("muster_coordinators", float64(len(list.GetCoordinators())))
+	report("muster_coordinator_failures_tolerated", float64(list.GetFailuresTolerated()))
+	for _, c := range list.GetCoordinators() {
+		report("muster_coordinator_reachable", telemetry.Bool(c.GetReachable()), "coordinator", c.GetName())
+		report("muster_coordinator_lag_revisions", float64(c.GetLag()), "coordinator", c.GetName())
+	}
 }
 
 // metrics records the number and duration of completed failovers.

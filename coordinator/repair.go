@@ -33,33 +33,28 @@ func withRestoreHint(err error, external bool) error {
 	return &RepairError{err, `restore your last snapshot with "muster snapshot restore"`}
 }
 
-// checkKey fails if the encryption key is newly generated but the store already contains Secrets.
-func checkKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
-	if !key.New() {
-		return nil
-	}
-	secrets, _, err := s.List(ctx, store.Secrets)
-	if err != nil || len(secrets) == 0 {
-		return err
-	}
-	return &RepairError{
-		fmt.Errorf("%s is missing, and the store has Secrets that need it (%d)", key.Path(), len(secrets)),
-		fmt.Sprintf(`copy it from a backup, or from another coordinator's data directory; if it is lost, create a new one with `+
-			`"umask 077; openssl rand -hex 32 >%s" as the coordinator's user, and apply the Secrets again`, key.Path()),
-	}
-}
-
-// saveKey writes a newly generated encryption key to disk. It fails if the store already contains Secrets, because they need the
-// old key. It does nothing if the key is not new.
-func saveKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
+// saveKey writes a newly generated encryption key to disk. It fails if the store's Secrets or other coordinators need the old key.
+// It does nothing if the key is not new.
+func saveKey(ctx context.Context, s store.Store, key *trust.SecretKey, others bool) error {
 	if !key.New() {
 		return nil
 	}
 	if _, err := os.Lstat(key.Path()); err == nil {
 		return fmt.Errorf("%s was copied while this coordinator started: start it again", key.Path())
 	}
-	if err := checkKey(ctx, s, key); err != nil {
+	if others {
+		return &RepairError{fmt.Errorf("%s is missing", key.Path()), "copy it from another coordinator; a new coordinator gets it with --join"}
+	}
+	secrets, _, err := s.List(ctx, store.Secrets)
+	if err != nil {
 		return err
+	}
+	if len(secrets) > 0 {
+		return &RepairError{
+			fmt.Errorf("%s is missing, and the store has Secrets that need it (%d)", key.Path(), len(secrets)),
+			fmt.Sprintf(`copy it from a backup; if it is lost, create a new one with `+
+				`"umask 077; openssl rand -hex 32 >%s" as the coordinator's user, and apply the Secrets again`, key.Path()),
+		}
 	}
 	return key.Save()
 }

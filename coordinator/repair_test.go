@@ -23,7 +23,7 @@ func TestNewEncryptionKeyIsRefusedIfSecretsExist(t *testing.T) {
 		return k
 	}
 	first := t.TempDir()
-	if err := saveKey(t.Context(), s, find(first)); err != nil || find(first).New() {
+	if err := saveKey(t.Context(), s, find(first), false); err != nil || find(first).New() {
 		t.Errorf("without Secrets: %v, saved %v", err, !find(first).New())
 	}
 	late := find(t.TempDir())
@@ -32,17 +32,17 @@ func TestNewEncryptionKeyIsRefusedIfSecretsExist(t *testing.T) {
 	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{secret}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := saveKey(t.Context(), s, find(first)); err != nil {
+	if err := saveKey(t.Context(), s, find(first), false); err != nil {
 		t.Errorf("with its key: %v", err)
 	}
-	err := saveKey(t.Context(), s, late)
+	err := saveKey(t.Context(), s, late, false)
 	if repair := (*RepairError)(nil); !errors.As(err, &repair) || !strings.Contains(err.Error(), late.Path()+" is missing") {
 		t.Errorf("with a Secret: %v", err)
 	}
 	if err := os.WriteFile(late.Path(), []byte("the right one"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := saveKey(t.Context(), s, late); err == nil {
+	if err := saveKey(t.Context(), s, late, false); err == nil {
 		t.Error("a key that was copied during start-up is ignored")
 	}
 	if text, err := os.ReadFile(late.Path()); err != nil || string(text) != "the right one" {

@@ -2,67 +2,58 @@ package coordinator
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/musterhq/muster/coordinator/api"
-	"github.com/musterhq/muster/coordinator/backup/restore"
-	"github.com/musterhq/muster/coordinator/checks"
-	"github.com/musterhq/muster/coordinator/checks/alert"
-	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/election"
-	"github.com/musterhq/muster/coordinator/election/activelock"
-	"github.com/musterhq/muster/coordinator/events"
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/leader"
-	"github.com/musterhq/muster/coordinator/lease"
-	"github.com/musterhq/muster/coordinator/network/endpoints"
-	"github.com/musterhq/muster/coordinator/restarts"
-	"github.com/musterhq/muster/coordinator/results/probes"
-	"github.com/musterhq/muster/coordinator/results/usage"
+	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/router"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/localaddr"
 	"github.com/musterhq/muster/internal/membership"
+	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
 	// extendTimeout limits how long a graceful shutdown tries to extend the node leases. See run.awaitShutdown.
 	extendTimeout = 3 * time.Second
-	// releaseTimeout limits how long a graceful shutdown tries to release the active coordinator's lock in an external etcd.
-	releaseTimeout = time.Second
 	// reconnectTime is how long most agents of a large cluster need to reconnect after the coordinator has started.
 	reconnectTime = time.Minute
+	// touchInterval is how often a coordinator records in datadir.AliveFile that the cluster has a leader.
+	touchInterval = 15 * time.Second
 )
 
-// errInterrupted means that start-up ended early, because of a shutdown request or because a running component failed.
-var errInterrupted = errors.New("start-up was interrupted")
-
-// run contains the components of a coordinator, from start-up to shutdown. Start-up consists of steps, and each step uses only
-// the fields that earlier steps have set.
+// run contains the components that live as long as the coordinator, whether it leads or not. Start-up consists of steps, and each
+// step uses only the fields that earlier steps have set.
 type run struct {
 	cfg   *Config
 	log   *slog.Logger
 	dir   *datadir.Dir
-	id    string // unique for each start of the coordinator; used in leases and elections
 	start time.Time
 
 	// group runs the goroutines of the components.
 	group *errgroup.Group
 	// work is the context in which the coordinator's components run. A shutdown request does not cancel it immediately, because
-	// the coordinator must first extend the nodes' leases.
+	// the coordinator must first hand over, or extend the nodes' leases.
 	work context.Context
 	// starting is the context of the start-up steps. It ends when a shutdown is requested, or when the context "work" ends.
 	starting context.Context
@@ -70,26 +61,32 @@ type run struct {
 	stop     context.CancelFunc
 	cleanups []func()
 
-	secretKey *trust.SecretKey
-	codec     wire.Codec
-	db        *etcd.Store
-	claim     *activelock.Claim // the exclusive right to use an external etcd; nil with the embedded etcd
-	store     store.Store       // accesses db, but writes fail after another coordinator has taken over an external etcd
-	cache     *store.Cache
-	fleet     *fleet.SharedIndex
+	known knownCluster
+	// hasOthers is true while known lists several coordinators.
+	hasOthers atomic.Bool
+	// directory is the ID of the data directory, and id that of the coordinator in the roster.
+	directory, id string
 
-	apiListener, httpListener net.Listener
-	host                      string     // the advertised host
-	detectedIP                netip.Addr // the advertised IP if it was detected; zero if it was configured
-	addresses                 datadir.Addresses
-	authority                 *trust.Authority
-	certificate               identity.Holder
+	apiListener  *net.TCPListener
+	httpListener net.Listener
+	onLoopback   bool
+	host         string     // the advertised host
+	detectedIP   netip.Addr // the advertised IP if it was detected; zero if it was configured
+	addresses    datadir.Addresses
 
-	serviceCIDR netip.Prefix
-	generation  int64
-	restore     *restore.Recovery
-	leases      *lease.Leases
-	gossip      *membership.Membership
+	secretKey   *trust.SecretKey
+	authority   *trust.Authority
+	credentials *identity.Credentials // those of the start; certificate has the current certificate
+	certificate identity.Holder
+
+	db *etcd.Store
+	// several is true if the coordinator started as one of several. It must then answer the others before it can use the store.
+	several bool
+	cache   *store.Cache
+	fleet   *fleet.SharedIndex
+	peers   *peers.Peers
+	router  *router.Router
+	gossip  *membership.Membership
 
 	meters  *telemetry.Metrics
 	traces  *traces
@@ -97,61 +94,57 @@ type run struct {
 	health  telemetry.Health
 	https   *telemetry.HTTPS
 
-	recorder  *event.Recorder
-	events    *events.Writer
-	probes    *probes.Table
-	usage     *usage.Table
-	endpoints *endpoints.Table
-	sessions  *dispatch.Sessions
-	checks    *checks.Checks
-	alerter   *alert.Alerter
-
-	restarts *restarts.Table
-	leader   *leader.Leader
-	dispatch *dispatch.Dispatch
-	api      *api.API
-	server   *server
+	// lastAlive is when the cluster last had a leader, as far as this data directory knew at the start.
+	lastAlive time.Time
+	// term is nil unless this coordinator leads and serves. firstTerm is notified when that begins.
+	term      atomic.Pointer[term]
+	firstTerm chan struct{}
 }
 
-// run builds and starts all components, serves until ctx is canceled or a component fails, and shuts down.
-func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
-	r := newRun(ctx, &c.cfg, dir)
+// startAndServe builds and starts all components, serves until ctx is canceled or a component fails, and shuts down.
+//
+// A lone coordinator accepts connections last, because thousands of agents would slow down its start. One of several accepts them
+// as soon as it can. The others need it for a quorum, and clients must learn that there is none.
+func (r *run) startAndServe(ctx context.Context) error {
 	defer r.cleanUp()
+	only := func(several bool, step func() error) func() error {
+		return func() error {
+			if r.several != several {
+				return nil
+			}
+			return step()
+		}
+	}
 	for _, step := range []func() error{
-		r.prepareStore,
+		r.loadCluster,
 		r.listen,
-		r.openStore,
 		r.chooseAddresses,
-		r.issueCertificate,
-		r.startCache,
-		r.checkStoredState,
-		r.loadRestoreState,
-		r.buildLeases,
+		r.loadCredentials,
+		r.joinAndOpenStore,
+		r.buildPeers,
+		only(true, r.serve),
+		r.loadAuthority,
 		r.buildGossip,
 		r.buildTelemetry,
-		r.buildTables,
-		r.buildChecks,
-		r.buildHTTPS,
-		r.buildLeader,
-		r.buildSessions,
-		r.buildAPI,
-		r.registerMetrics,
 		r.startWorkers,
-		r.startSnapshots,
-		r.startServing,
-		r.announce,
+		only(true, r.announce),
+		r.register,
+		r.campaign,
+		only(false, r.serve),
+		only(false, r.announce),
 	} {
-		if err := step(); errors.Is(err, errInterrupted) {
-			return r.stopAndWait()
-		} else if err != nil {
-			return err
+		if err := step(); err != nil {
+			if r.starting.Err() != nil {
+				err = nil // a shutdown was requested, or a component has failed
+			}
+			return errors.Join(err, r.stopAndWait())
 		}
 	}
 	return r.awaitShutdown(ctx)
 }
 
 func newRun(ctx context.Context, cfg *Config, dir *datadir.Dir) *run {
-	r := &run{cfg: cfg, log: cfg.Log, dir: dir, id: fleet.NewUID(), start: time.Now()}
+	r := &run{cfg: cfg, log: cfg.Log, dir: dir, start: time.Now(), firstTerm: make(chan struct{}, 1)}
 	r.work, r.stop = context.WithCancel(context.WithoutCancel(ctx))
 	r.group, r.work = errgroup.WithContext(r.work)
 	starting, cancel := context.WithCancel(ctx)
@@ -164,9 +157,11 @@ func newRun(ctx context.Context, cfg *Config, dir *datadir.Dir) *run {
 func (r *run) now() time.Duration { return time.Since(r.start) + time.Second }
 
 // spawn runs each function in a goroutine. The first error stops all components.
-func (r *run) spawn(components ...func(context.Context) error) {
+func (r *run) spawn(components ...func(context.Context) error) { spawn(r.work, r.group, components...) }
+
+func spawn(ctx context.Context, g *errgroup.Group, components ...func(context.Context) error) {
 	for _, run := range components {
-		r.group.Go(func() error { return run(r.work) })
+		g.Go(func() error { return run(ctx) })
 	}
 }
 
@@ -185,59 +180,171 @@ func (r *run) stopAndWait() error {
 	return r.group.Wait()
 }
 
-// startWorkers starts the background components and waits until they have indexed the stored objects. Otherwise, indexing would
-// compete for CPU time with thousands of reconnecting agents, and their lease renewals would be late.
+// buildPeers builds the parts that find the leader and send calls there.
+func (r *run) buildPeers() error {
+	r.cache, r.id = store.NewCache(r.db, r.log), r.directory
+	r.fleet = fleet.NewSharedIndex(r.cache)
+	raft := r.db.Member()
+	if r.several = r.known.several(); raft != nil {
+		r.id, r.several = peers.RaftID(raft.ID()), r.several || !raft.Alone()
+	}
+	r.peers = peers.New(peers.Config{
+		ID: r.id, Name: r.cfg.Name, Address: r.addresses.Listen, Known: r.known.Coordinators,
+		TLS: func() *tls.Config { return identity.ClientTLS(r.credentials.CA, &r.certificate) },
+	}, peers.Deps{Cache: r.cache, Raft: raft, Log: r.log})
+	own := router.Services{}
+	r.peers.RegisterServices(own)
+	r.router = router.New(r.peers, own)
+	return nil
+}
+
+func (r *run) buildGossip() error {
+	sockets, err := membership.Bind(r.cfg.GossipListen)
+	if err != nil {
+		return fmt.Errorf("gossip: %w", err)
+	}
+	r.gossip, err = membership.New(membership.Config{
+		Name: r.cfg.Name, Cluster: r.authority.ClusterID(), Key: r.authority.GossipKey(), Sockets: sockets, Advertise: r.host,
+		Meta:  membership.Meta{Role: membership.Coordinator, API: r.addresses.Listen, HTTP: r.addresses.HTTP},
+		Seeds: func() []string { return append(r.coordinatorSeeds(), agentSeeds(r.cache.View())...) },
+	}, membership.Deps{Log: r.log})
+	if err != nil {
+		return err
+	}
+	r.spawn(r.gossip.Run)
+	r.addresses.Gossip = r.gossip.Address()
+	r.pinPorts()
+	return localaddr.Announce(localaddr.Ports(r.cfg.GossipListen), r.onExit)
+}
+
+// coordinatorSeeds returns the gossip addresses of all coordinators.
+func (r *run) coordinatorSeeds() (seeds []string) {
+	for _, m := range r.peers.Members() {
+		if m.Gossip != "" {
+			seeds = append(seeds, m.Gossip)
+		}
+	}
+	return seeds
+}
+
+// agentSeeds returns the gossip addresses of up to 16 agents. A restarted coordinator rejoins the gossip through them.
+func agentSeeds(v *store.View) []string {
+	var out []string
+	for rec := range v.All(store.NodeInfo) {
+		if a := rec.Value.(*spec.NodeInfo).GossipAddress; a != "" && len(out) < 16 {
+			out = append(out, a)
+		}
+	}
+	return out
+}
+
 func (r *run) startWorkers() error {
 	if r.detectedIP.IsValid() {
 		r.spawn(func(ctx context.Context) error { return watchAddress(ctx, r.detectedIP) })
 	}
-	r.spawn(r.gossip.Run, r.leases.Run, r.events.Run, r.forwardEvents, r.endpoints.Run)
-	r.spawn(r.restarts.Run, r.dispatch.Run, r.checks.Run, r.alerter.Run)
-
-	var indexing sync.WaitGroup
-	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })
-	// These calls fail only if start-up is interrupted. awaitShutdown handles that case.
-	_ = r.endpoints.Wait(r.starting)
-	_ = r.dispatch.Wait(r.starting)
-	indexing.Wait()
-	return nil
-}
-
-// forwardEvents passes the coordinator's own events to the event writer.
-func (r *run) forwardEvents(ctx context.Context) error {
-	for {
-		batch, err := r.recorder.Next(ctx, 100)
-		if err != nil {
-			return nil //nolint:nilerr // Next fails only if ctx is canceled
-		}
-		r.events.Write(batch...)
+	if raft := r.db.Member(); raft != nil {
+		r.spawn(raft.Maintain, func(ctx context.Context) error { return watchDisk(ctx, r.dir.Free, r.log) })
 	}
-}
-
-// startServing starts the leader election and accepts connections.
-func (r *run) startServing() error {
-	elector := election.New(election.Config{Owner: r.id, Exclusive: true}, r.store, r.log)
-	r.spawn(func(ctx context.Context) error { return elector.Run(ctx, r.leader.Run) }, r.https.Run)
-	if r.claim == nil {
-		r.spawn(func(ctx context.Context) error { return watchDisk(ctx, r.dir.Free, r.log) })
+	if file, err := os.Stat(r.path(datadir.AliveFile)); err == nil {
+		r.lastAlive = file.ModTime()
 	}
-	r.spawn(func(ctx context.Context) error {
-		return rotateCertificate(ctx, r.authority, r.cfg.Name, r.host, &r.certificate)
+	r.spawn(r.cache.Run, r.peers.Run, r.keepAliveFile, func(ctx context.Context) error {
+		return rotateCertificate(ctx, &r.certificate, r.log, func() error { _, err := r.issueCertificate(); return err })
 	})
-	r.spawn(func(ctx context.Context) error { return r.server.serve(ctx, r.apiListener) })
 	return nil
 }
 
-// announce reports to clients, systemd and the log that the coordinator is ready.
-func (r *run) announce() error {
-	if err := r.writeClientFiles(); err != nil {
-		return errors.Join(err, r.stopAndWait())
+// keepAliveFile touches datadir.AliveFile while the cluster has a leader. After a start, it shows how long checks were not judged.
+func (r *run) keepAliveFile(ctx context.Context) error {
+	for warned := false; r.peers.AwaitLeader(ctx); wake.Sleep(ctx, touchInterval) {
+		if err := os.WriteFile(r.path(datadir.AliveFile), nil, 0o600); err != nil && !warned { // truncation sets the time
+			warned = true
+			r.log.Warn("cannot record that the coordinator runs: after its next start, uptime counts less time as measured", "err", err)
+		}
 	}
-	r.spawn(r.dir.KeepReserve)
-	r.spawn(func(ctx context.Context) error { return telemetry.NotifySystemd(ctx, &r.health, r.log) })
+	return nil
+}
+
+// register waits for a quorum, and stores this coordinator's addresses and its changes of the settings.
+func (r *run) register() error {
+	if !wake.Wait(r.starting, r.cache.Ready()) {
+		return r.starting.Err()
+	}
+	r.gossip.Rejoin() // it has seeds now
+	if r.several {
+		r.db.ReclaimIfFull(r.starting)
+	}
+	self := peers.Member{
+		ID: r.id, Directory: r.directory, Name: r.cfg.Name, Address: r.addresses.Listen, Gossip: r.addresses.Gossip, Version: version.Version,
+	}
+	for _, step := range []func(context.Context) error{
+		func(ctx context.Context) error { return saveKey(ctx, r.db, r.secretKey, r.othersListed()) },
+		r.storeSettings,
+		func(ctx context.Context) error { return r.peers.Register(ctx, r.db, self) },
+	} {
+		err := step(r.starting)
+		for (errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrUnknown)) && wake.Sleep(r.starting, joinRetry) {
+			err = step(r.starting)
+		}
+		if errors.Is(err, store.ErrFull) { // the coordinator must start, so that users can delete objects
+			r.log.Warn("the coordinator's new settings or addresses take effect at a later start", "err", err)
+		} else if err != nil {
+			return err
+		}
+	}
+	logUnreadable(r.cache.View(), r.log)
+	if _, taken := fleet.LookupNode(r.cache.View(), r.cfg.Name); taken { // possible if the node joined before the coordinator got this name
+		r.log.Warn("a node has the name of this coordinator, and gossip will confuse them: choose another --name", "name", r.cfg.Name)
+	}
+	return r.startSnapshots()
+}
+
+// othersListed reports whether the roster has another coordinator.
+func (r *run) othersListed() bool {
+	return slices.ContainsFunc(r.peers.Members(), func(m peers.Member) bool { return m.ID != r.id })
+}
+
+// campaign starts the election. If this coordinator is the only one, it waits until its first term serves.
+func (r *run) campaign() error {
+	home, err := directoryIdentity(r.dir.Path(), proc.BootID())
+	if err != nil {
+		return err
+	}
+	cfg := election.Config{Name: r.cfg.Name, Home: home, Now: proc.Boottime}
+	if raft := r.db.Member(); raft != nil {
+		cfg.Raft = raft
+	}
+	r.spawn(func(ctx context.Context) error { return election.New(cfg, r.db, r.cache, r.log).Run(ctx, r.lead) })
+	if r.cfg.Etcd == nil && !r.several && !wake.Wait(r.starting, r.firstTerm) {
+		return r.starting.Err()
+	}
+	return nil
+}
+
+// announce reports to clients, systemd and the log that the coordinator is serving.
+func (r *run) announce() error {
+	state, changed := r.peers.State()
+	if err := errors.Join(r.writeClientConfig(state.GetCoordinators()), r.dir.WriteAddresses(r.addresses)); err != nil {
+		return err
+	}
+	r.spawn(r.https.Run, r.dir.KeepReserve, func(ctx context.Context) error { return telemetry.NotifySystemd(ctx, &r.health, r.log) })
+	r.spawn(func(ctx context.Context) error { // keep the files current
+		for written := state.GetCoordinators(); ; state, changed = r.peers.State() {
+			err := r.saveCluster(state.GetCoordinators())
+			if !slices.Equal(written, state.GetCoordinators()) {
+				written, err = state.GetCoordinators(), errors.Join(err, r.writeClientConfig(state.GetCoordinators()))
+			}
+			if err != nil {
+				r.log.Warn("cannot save the addresses of the coordinators", "err", err)
+			}
+			if !wake.Wait(ctx, changed) {
+				return nil
+			}
+		}
+	})
 	if r.cfg.Heap != nil {
 		delay := reconnectTime
-		if r.cache.View().Len(store.NodeLeases) == 0 {
+		if !r.several && r.cache.View().Len(store.NodeLeases) == 0 {
 			delay = 0 // no agents will reconnect
 		}
 		timer := time.AfterFunc(delay, r.cfg.Heap.EndStartup)
@@ -248,21 +355,19 @@ func (r *run) announce() error {
 	return nil
 }
 
-// awaitShutdown blocks until ctx is canceled or a component fails, and then stops all components. A graceful shutdown first
-// extends the node leases, so that fenced pods keep running while the coordinator restarts.
+// awaitShutdown blocks until ctx is canceled or a component fails, and then stops all components. In a graceful shutdown, a leader
+// first hands over. If no other coordinator can take over, it extends the node leases, so that fenced pods survive its restart.
 func (r *run) awaitShutdown(ctx context.Context) error {
 	select {
 	case <-r.work.Done():
 	case <-ctx.Done():
-		extending, cancel := context.WithTimeout(r.work, extendTimeout)
-		r.log.Info("coordinator is stopping", "extended_leases", r.leases.ExtendForShutdown(extending))
-		cancel()
+		extended := 0
+		if t := r.term.Load(); t != nil && !t.followers.HandOver(r.work, "it is stopping") {
+			extending, cancel := context.WithTimeout(r.work, extendTimeout)
+			extended = t.leases.ExtendForShutdown(extending)
+			cancel()
+		}
+		r.log.Info("coordinator is stopping", "extended_leases", extended)
 	}
-	err := r.stopAndWait()
-	if err == nil && r.claim != nil {
-		releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
-		defer cancel()
-		r.claim.Release(releasing)
-	}
-	return err
+	return r.stopAndWait()
 }

@@ -3,13 +3,20 @@ package coordinator
 import (
 	"context"
 	"crypto/tls"
+	"errors"
+	"io"
+	stdlog "log"
 	"log/slog"
 	"net"
+	"net/http"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/reflection"
 
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/dispatch"
@@ -70,13 +77,38 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, log *slog.Logger, regist
 	return s
 }
 
-// serve runs both gRPC servers until ctx is canceled.
-func (s *server) serve(ctx context.Context, l net.Listener) error {
+// serve accepts connections on the API's port.
+func (r *run) serve() error {
+	s := newServer(r.serverTLS(), r.cfg.LeaseTTL, r.log, func(s *grpc.Server) {
+		r.router.Register(s)
+		healthv1.RegisterHealthServer(s, health.NewServer())
+		reflection.Register(s)
+	})
+	members := http.NotFoundHandler()
+	if raft := r.db.Member(); raft != nil {
+		members = raft.Handler()
+	}
+	r.spawn(func(ctx context.Context) error { return s.serve(ctx, r.apiListener, members) })
+	return nil
+}
+
+// serve runs both gRPC servers, and the given handler for the other members of the embedded etcd, until ctx is canceled.
+func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler) error {
 	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error {
+		// etcd's handlers abort a request with a panic, which needs no log.
+		raft := &http.Server{Handler: members, ReadHeaderTimeout: dispatch.ConnectionTimeout, ErrorLog: stdlog.New(io.Discard, "", 0)}
+		defer context.AfterFunc(ctx, func() { raft.Close() })()
+		_ = raft.Serve(s.handshakes.Raft()) // it fails only because of Close
+		return nil
+	})
 	for server, from := range map[*grpc.Server]net.Listener{s.authenticated: l, s.unauthenticated: s.handshakes.Unauthenticated()} {
 		g.Go(func() error {
 			defer context.AfterFunc(ctx, func() { s.stop(server) })()
-			return server.Serve(from)
+			if err := server.Serve(from); !errors.Is(err, grpc.ErrServerStopped) { // a start-up can end before Serve begins
+				return err
+			}
+			return nil
 		})
 	}
 	return g.Wait()

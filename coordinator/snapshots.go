@@ -6,41 +6,62 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path/filepath"
+	"sync/atomic"
 	"syscall"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// startSnapshots starts the periodic snapshots and registers their metrics, if a schedule is configured.
+// startSnapshots starts the periodic snapshots and registers their metrics. Every coordinator saves its own, so each machine has a backup.
 func (r *run) startSnapshots() error {
-	schedule := r.cfg.Snapshots
+	var current atomic.Pointer[snapshot.Scheduler]
+	r.spawn(func(ctx context.Context) error {
+		for ctx.Err() == nil {
+			settings, awaitChange, err := r.clusterSettings()
+			if err != nil {
+				return err
+			}
+			g, ctx := errgroup.WithContext(ctx)
+			spawn(ctx, g, awaitChange)
+			if current.Store(r.newScheduler(settings.Snapshots)); current.Load() != nil {
+				spawn(ctx, g, current.Load().Run)
+			}
+			_ = g.Wait() // the only error is errSettingsChanged
+		}
+		return nil
+	})
+	return r.meters.Observe(telemetry.Help{
+		"muster_snapshot_last_success_timestamp_seconds": "Unix time of the newest scheduled snapshot, or 0 if there is none.",
+		"muster_snapshot_interval_seconds":               "Value of --snapshot-every.",
+		"muster_snapshot_failures_total":                 "Failed attempts to save or prune scheduled snapshots.",
+	}, func(report telemetry.Report) {
+		if scheduler := current.Load(); scheduler != nil {
+			last, failures := scheduler.Status()
+			report("muster_snapshot_last_success_timestamp_seconds", float64(last))
+			report("muster_snapshot_interval_seconds", scheduler.Interval().Seconds())
+			report("muster_snapshot_failures_total", float64(failures))
+		}
+	})
+}
+
+// newScheduler returns nil if periodic snapshots are off.
+func (r *run) newScheduler(schedule snapshot.Schedule) *snapshot.Scheduler {
 	if schedule.Every == 0 {
 		return nil
 	}
-	schedule.Dir = cmp.Or(schedule.Dir, filepath.Join(r.dir.Path(), "snapshots"))
-	write := func(ctx context.Context, w io.Writer) error {
+	schedule.Dir = cmp.Or(schedule.Dir, r.path("snapshots"))
+	return snapshot.NewScheduler(schedule, r.authority.ClusterID(), func(ctx context.Context, w io.Writer) error {
 		if r.cfg.Etcd == nil {
 			if err := checkSnapshotSpace(schedule.Dir, r.etcdDir(), r.db.UsedBytes()); err != nil {
 				return err
 			}
 		}
 		return r.writeSnapshot(ctx, w)
-	}
-	scheduler := snapshot.NewScheduler(schedule, r.authority.ClusterID(), write, r.log)
-	r.spawn(scheduler.Run)
-	return r.meters.Observe(telemetry.Help{
-		"muster_snapshot_last_success_timestamp_seconds": "Unix time of the newest scheduled snapshot, or 0 if there is none.",
-		"muster_snapshot_interval_seconds":               "Value of --snapshot-every.",
-		"muster_snapshot_failures_total":                 "Failed attempts to save or prune scheduled snapshots.",
-	}, func(report telemetry.Report) {
-		last, failures := scheduler.Status()
-		report("muster_snapshot_last_success_timestamp_seconds", float64(last))
-		report("muster_snapshot_interval_seconds", schedule.Every.Seconds())
-		report("muster_snapshot_failures_total", float64(failures))
-	})
+	}, r.log)
 }
 
 // checkSnapshotSpace fails if a snapshot of the given size, in bytes, would leave less than minFreeBytes on the store's disk. The

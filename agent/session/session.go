@@ -1,4 +1,4 @@
-// Package session maintains an agent's connection to a coordinator, and reconnects when it breaks.
+// Package session maintains an agent's connection to the leading coordinator. It reconnects when that breaks, or when another leads.
 //
 // A session has two gRPC streams: one for lease renewals and small batches of probe results, and one for everything else. It begins
 // with a full sync, in which the coordinator sends all assignments and the agent reports all its pods. After that, both send only
@@ -16,12 +16,15 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"net"
+	"net/netip"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -30,7 +33,9 @@ import (
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
@@ -127,8 +132,10 @@ type Config struct {
 	NodeInfoChanged <-chan struct{}
 	// AddressLost is notified when the node's IP address is removed from the machine. The session then ends. The channel may be nil.
 	AddressLost <-chan struct{}
-	// Coordinators is the number of addresses that Dial tries in turn. The agent sleeps only after it has tried all. 0 means 1.
-	Coordinators int
+	// Locator learns the addresses of the coordinators, and replaces a silent leader. Dial must use it too. It may be nil.
+	Locator *locator.Locator
+	// Connected is called with the local address of each connection, before NodeInfo. It may be nil.
+	Connected func(local netip.Addr)
 	// Dial connects to a coordinator for a new session. lastErr is the error that ended the previous session, or nil.
 	Dial func(ctx context.Context, lastErr error) (*grpc.ClientConn, error)
 	// Welcomed is called at the start of each session. It must not block.
@@ -193,7 +200,7 @@ func (s *Session) setUp(up bool, err error) {
 // Run keeps a session open, reconnecting with back-off. When ctx ends, Run returns. If it is still connected, it first tells the
 // coordinator that the agent is stopping.
 func (s *Session) Run(ctx context.Context) error {
-	pause, tried := time.Duration(0), 0
+	pause := time.Duration(0)
 	var repeats telemetry.Repeats
 	for {
 		begun := time.Now()
@@ -210,12 +217,8 @@ func (s *Session) Run(ctx context.Context) error {
 				s.deps.Log.Warn("session ended", "err", text)
 			}
 		}
-		if tried++; !opened && tried < s.cfg.Coordinators {
-			continue
-		}
-		tried = 0
 		pause = min(max(2*pause, minRetry), s.longestPause(opened, err))
-		if opened && time.Since(begun) >= stableAfter {
+		if opened && time.Since(begun) >= stableAfter || errors.Is(err, errOtherLeader) {
 			pause = 0
 		}
 		if !wake.Sleep(ctx, rand.N(pause+1)) {
@@ -238,6 +241,7 @@ func (s *Session) longestPause(opened bool, err error) time.Duration {
 // Reasons for the agent to end a session.
 var (
 	errReopen      = errors.New("a fenced pod needs a new session to restart")
+	errOtherLeader = errors.New("the leader is silent, and another coordinator leads")
 	errAddressLost = errors.New("this machine no longer has the node's address")
 )
 
@@ -252,13 +256,24 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	client := agentv1.NewAgentServiceClient(conn)
 
 	// The streams outlive ctx briefly, so that the Bye message can still be sent.
-	streamCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
+	streamCtx, end := context.WithCancelCause(context.WithoutCancel(ctx))
+	cancel := func() { end(nil) }
+	watch := &lookout{ctx: streamCtx, locator: s.cfg.Locator, found: func() { end(errOtherLeader) }}
+	defer func() {
+		cancel()
+		if watch.searching.Wait(); errors.Is(context.Cause(streamCtx), errOtherLeader) {
+			err = errOtherLeader
+		}
+	}()
+	watch.expect("", maxSilence+s.maxReconnectDelay)
 	stopOpening := context.AfterFunc(ctx, cancel)
 	defer stopOpening()
 	stream, err := client.Connect(streamCtx)
 	if err != nil {
 		return false, err
+	}
+	if remote, ok := peer.FromContext(stream.Context()); ok && s.cfg.Connected != nil {
+		s.cfg.Connected(remote.LocalAddr.(*net.TCPAddr).AddrPort().Addr().Unmap())
 	}
 	number, err := s.deps.Lease.Hello() // only now, because it syncs the disk
 	if err != nil {
@@ -271,7 +286,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 		Version: s.cfg.Version, Info: wire.NodeInfoToProto(&info), Generation: s.generation,
 	}
 	o := &connection{
-		Session: s, number: number, client: client, stream: stream, cancel: cancel,
+		Session: s, number: number, client: client, stream: stream, cancel: cancel, lookout: watch,
 		sending: make(chan struct{}, 1), assigned: make(chan struct{}, 1), handles: map[spec.ProbeID]uint32{},
 	}
 	if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: hello}}); err != nil {
@@ -286,6 +301,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if welcome == nil {
 		return false, errors.New("the coordinator's first message must be Welcome")
 	}
+	watch.answered()
 	watchdog.Reset(fullSyncTimeout)
 	s.generation, s.maxReconnectDelay = welcome.GetGeneration(), welcome.GetMaxReconnectDelay().AsDuration()
 	s.cfg.Welcomed(Welcome{ClusterID: welcome.GetClusterId(), GossipKey: welcome.GetGossipKey(), GossipSeeds: welcome.GetGossipSeeds()})
@@ -334,10 +350,11 @@ func recvError(stream agentv1.AgentService_ConnectClient, err error) error {
 // connection is the state of one open session.
 type connection struct {
 	*Session
-	number int64
-	client agentv1.AgentServiceClient
-	stream agentv1.AgentService_ConnectClient
-	cancel context.CancelFunc
+	number  int64
+	client  agentv1.AgentServiceClient
+	stream  agentv1.AgentService_ConnectClient
+	cancel  context.CancelFunc
+	lookout *lookout
 
 	sending chan struct{} // locks stream.Send, which is not safe for concurrent use
 	// sendingResults keeps the batches of verdicts in order.
@@ -380,7 +397,7 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 		o.cancel()
 	})
 	g.Go(func() error { return o.receive(gctx, synced, watchdog) })
-	g.Go(func() error { return o.renew(gctx, streamCtx, welcome.GetRenewEvery().AsDuration()) })
+	g.Go(func() error { return o.renew(gctx, streamCtx, welcome) })
 	g.Go(func() error { return o.reportEvents(gctx) })
 	g.Go(func() error { return o.reportNodeInfo(gctx) })
 	g.Go(func() error {
@@ -430,7 +447,8 @@ func (o *connection) isSynced() bool {
 }
 
 // renew sends periodic lease renewals, with recent probe results attached, and passes the acknowledgements to the lease.
-func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) error {
+func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welcome) error {
+	every := welcome.GetRenewEvery().AsDuration()
 	if every <= 0 {
 		return errors.New("welcome.renew_every is not positive")
 	}
@@ -446,6 +464,10 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 				return err
 			}
 			o.deps.Lease.Acked(o.number, m.GetNumber(), m.GetTtl().AsDuration())
+			o.lookout.answered()
+			if o.cfg.Locator != nil && len(m.GetCoordinators()) > 0 {
+				o.cfg.Locator.Learn(&musterv1.GetLeaderResponse{Leads: true, Coordinators: m.GetCoordinators()})
+			}
 		}
 	})
 	g.Go(func() error {
@@ -462,6 +484,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 				wake.Notify(o.deps.Results.changed)
 			}
 			o.deps.Lease.Sent(o.number, n)
+			o.lookout.expect(welcome.GetGrantor(), maxSilence+welcome.GetMaxReconnectDelay().AsDuration())
 			if stream.Send(m) != nil {
 				<-ctx.Done() // wait for the receiving goroutine, which reports why the stream failed
 				return ctx.Err()

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -29,7 +31,9 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -48,14 +52,16 @@ type link struct {
 // world is a Session with fakes for all its dependencies and a scripted coordinator.
 type world struct {
 	agentv1.UnimplementedAgentServiceServer
+	musterv1.UnimplementedCoordinatorServiceServer
 
 	t *testing.T
 	s *Session
 
 	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty list of assignments.
 	opening func(l *link) error
-	// coordinators is Config.Coordinators.
-	coordinators int
+	// silent keeps the coordinator from acknowledging renewals. successor is the term that the coordinator "other" leads, or nil.
+	silent    atomic.Bool
+	successor atomic.Pointer[string]
 
 	mu    sync.Mutex
 	links []*link
@@ -262,25 +268,27 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 		l := bufconn.Listen(1 << 20)
 		server := grpc.NewServer()
 		agentv1.RegisterAgentServiceServer(server, w)
+		musterv1.RegisterCoordinatorServiceServer(server, w)
 		go func() { _ = server.Serve(l) }()
+		dial := func(address string) (*grpc.ClientConn, error) {
+			return grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
+				grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+					w.mu.Lock()
+					w.dials = append(w.dials, time.Now())
+					down := w.down
+					w.mu.Unlock()
+					if down {
+						return nil, syscall.ECONNREFUSED
+					}
+					return l.DialContext(ctx)
+				}))
+		}
 		w.s = New(Config{
 			Node: "node-1", Incarnation: fence.Incarnation{DataDirID: "i", Boot: "b"}, Version: "1.2.3",
 			NodeInfo: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
-			Dial: func(context.Context, error) (*grpc.ClientConn, error) {
-				return grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()),
-					grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-						w.mu.Lock()
-						w.dials = append(w.dials, time.Now())
-						down := w.down
-						w.mu.Unlock()
-						if down {
-							return nil, syscall.ECONNREFUSED
-						}
-						return l.DialContext(ctx)
-					}))
-			},
-			Coordinators: w.coordinators,
-			Network:      w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
+			Dial:     func(context.Context, error) (*grpc.ClientConn, error) { return dial("bufconn") },
+			Locator:  locator.New(locator.Config{Given: []string{"bufconn"}, LeaderOnly: true, Dial: dial}),
+			Network:  w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
 			Welcomed: func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
 		}, Deps{
 			Results: NewResults(), Lease: lease{w}, Pods: w, Access: w, Probes: w, Events: eventQueue(w.events),
@@ -378,10 +386,20 @@ func (w *world) Renew(stream agentv1.AgentService_RenewServer) error {
 		w.mu.Lock()
 		w.renewals, w.renewed = append(w.renewals, r), append(w.renewed, time.Now())
 		w.mu.Unlock()
-		if err := stream.Send(&agentv1.RenewResponse{Number: r.GetNumber(), Ttl: durationpb.New(5 * time.Second)}); err != nil {
+		if w.silent.Load() {
+			continue
+		}
+		ack := &agentv1.RenewResponse{Number: r.GetNumber(), Ttl: durationpb.New(5 * time.Second), Coordinators: []string{"bufconn", "other"}}
+		if err := stream.Send(ack); err != nil {
 			return err
 		}
 	}
+}
+
+func (w *world) GetLeader(ctx context.Context, _ *musterv1.GetLeaderRequest) (*musterv1.GetLeaderResponse, error) {
+	for w.successor.Load() == nil && wake.Sleep(ctx, 10*time.Millisecond) {
+	}
+	return &musterv1.GetLeaderResponse{Term: *cmp.Or(w.successor.Load(), new("")), Leads: true}, nil
 }
 
 func (w *world) Answer(stream agentv1.AgentService_AnswerServer) error {
@@ -701,12 +719,21 @@ func TestPauseDuringAnOutageFollowsTheSizeOfTheCluster(t *testing.T) {
 	}
 }
 
-func TestAgentTriesEveryCoordinatorBeforeItSleeps(t *testing.T) {
-	withSession(t, func(w *world) { w.coordinators = 3 }, func(w *world) {
-		for i, pause := range w.outage() {
-			if last := i%3 == 2; (pause > 0) != last {
-				t.Fatalf("the pause after attempt %d is %v", i+1, pause)
-			}
+func TestSessionWithASilentLeaderEndsOnlyWhenAnotherLeads(t *testing.T) {
+	withSession(t, nil, func(w *world) {
+		w.silent.Store(true)
+		if time.Sleep(time.Minute); w.sessionCount() != 1 {
+			t.Fatalf("%d sessions, although no other coordinator leads", w.sessionCount())
+		}
+		w.silent.Store(false)
+		time.Sleep(2 * renewEvery)
+		w.successor.Store(new("next"))
+		if time.Sleep(time.Minute); w.sessionCount() != 1 {
+			t.Fatalf("%d sessions, although the leader answers again", w.sessionCount())
+		}
+		w.silent.Store(true)
+		if time.Sleep(renewEvery + maxSilence); w.sessionCount() < 2 {
+			t.Error("the agent has stayed with the silent leader")
 		}
 	})
 }

@@ -120,6 +120,8 @@ type Deps struct {
 	Warnings func() []string
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.
 	Snapshot func(ctx context.Context, out io.Writer) error
+	// Coordinators describes the coordinators, for GetStatus. It may be nil.
+	Coordinators func() *musterv1.ListCoordinatorsResponse
 	// Members returns the gossip members.
 	Members func() []membership.Member
 	// MemberState returns the current gossip state of one member, or "" if it is unknown.

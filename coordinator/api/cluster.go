@@ -36,6 +36,10 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 			resp.Probes[verdict.String()] = int32(n)
 		}
 	}
+	if s.deps.Coordinators != nil {
+		list := s.deps.Coordinators()
+		resp.Coordinators, resp.FailuresTolerated = list.GetCoordinators(), list.GetFailuresTolerated()
+	}
 	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { resp.CheckTargets = t.Verdicts() })
 	s.deps.Fleet.Read(func(f *fleet.Index) {
 		resp.Revision = f.View.Revision()

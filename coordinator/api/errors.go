@@ -16,9 +16,9 @@ import (
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/election"
-	"github.com/musterhq/muster/coordinator/election/activelock"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/lease"
+	"github.com/musterhq/muster/coordinator/peers"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -75,7 +75,6 @@ var errorTable = []struct {
 	{store.ErrFull, codes.ResourceExhausted, "STORE_FULL"},
 	{store.ErrUnknown, codes.Unavailable, "OUTCOME_UNKNOWN"},
 	{store.ErrClosed, codes.Unavailable, "STOPPING"},
-	{activelock.ErrLost, codes.Unavailable, "STOPPING"},
 	{ErrExists, codes.AlreadyExists, "ALREADY_EXISTS"},
 	{ErrDeleting, codes.FailedPrecondition, "DELETING"},
 	{ErrNodeInUse, codes.FailedPrecondition, "NODE_IN_USE"},
@@ -105,6 +104,11 @@ var errorTable = []struct {
 	{dispatch.ErrTooManyRequests, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{dispatch.ErrTooManyForwards, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{election.ErrNotLeader, codes.Unavailable, reason.NotLeader},
+	{lease.ErrUncertain, codes.Unavailable, reason.NotLeader},
+	{peers.ErrNoQuorum, codes.Unavailable, "NO_QUORUM"},
+	{peers.ErrQuorumRisk, codes.FailedPrecondition, "QUORUM_RISK"},
+	{peers.ErrRefused, codes.InvalidArgument, reason.Invalid},
+	{peers.ErrBusy, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{lease.ErrNodeNameTaken, codes.FailedPrecondition, reason.NodeTaken},
 	{lease.ErrQuarantined, codes.Unavailable, reason.NodeQuarantined},
 	{lease.ErrSealed, codes.Unavailable, reason.LeaseSealed},

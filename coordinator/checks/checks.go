@@ -36,10 +36,9 @@ type Deps struct {
 	Register func(ctx context.Context, node string, info *spec.NodeInfo) error
 	// Changed is called with the checks in which a target was removed or has a new verdict. It may call the methods of Checks.
 	Changed func(checks map[spec.ObjectName]bool)
-	// AliveFile is a file whose modification time shows when this coordinator last ran. If it is empty, the time before
-	// this coordinator's start is not recorded as a gap.
-	AliveFile string
-	Log       *slog.Logger
+	// LastRun is when the cluster last had a leader. If it is zero, the time before this term is not recorded as a gap.
+	LastRun time.Time
+	Log     *slog.Logger
 }
 
 // Checks is the state of all checks. It serves muster.agent.v1.VoterService, and is safe for concurrent use.
@@ -51,6 +50,8 @@ type Checks struct {
 	woken, transitioned chan struct{}
 	// scraping is a semaphore for ServeHTTP.
 	scraping chan struct{}
+	// writing keeps the batches of records in order.
+	writing sync.Mutex
 
 	mu    sync.Mutex
 	table *verdict.Table
@@ -80,7 +81,7 @@ func New(deps Deps) *Checks {
 		deps: deps, woken: make(chan struct{}, 1), synced: map[store.Family]*store.View{}, streams: map[string]*stream{},
 		staleNodes: map[string]bool{}, unstored: map[verdict.TargetID]bool{}, watches: map[*Watch]bool{}, tails: map[*tail]bool{},
 		trials: map[uint64]trial{}, outposts: map[string]time.Time{}, scraping: make(chan struct{}, 1),
-		unreported: map[spec.ObjectName]bool{}, transitioned: make(chan struct{}, 1),
+		unreported: map[spec.ObjectName]bool{}, transitioned: make(chan struct{}, 1), lastRun: deps.LastRun.Round(0),
 	}
 	c.loadGaps()
 	c.table = verdict.New(c.gaps)
@@ -90,7 +91,7 @@ func New(deps Deps) *Checks {
 // Run keeps the assignments and verdicts current, and stores their changes. It returns when ctx ends.
 func (c *Checks) Run(ctx context.Context) error {
 	var workers sync.WaitGroup
-	for _, work := range []func(context.Context){c.writeRecords, c.keepAliveFile, c.judgeOutposts, c.reportChanges} {
+	for _, work := range []func(context.Context){c.writeRecords, c.judgeOutposts, c.reportChanges} {
 		workers.Go(func() { work(ctx) })
 	}
 	tick := time.Tick(time.Second)

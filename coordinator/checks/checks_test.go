@@ -37,13 +37,13 @@ import (
 // fixture is a coordinator's Checks on a store in memory, with scripted agents. It needs a synctest bubble.
 type fixture struct {
 	*Checks
-	t      *testing.T
-	store  *memory.Store
-	cache  *store.Cache
-	alive  string
-	conn   *grpc.ClientConn
-	stop   func()
-	agents map[string]*agent
+	t       *testing.T
+	store   *memory.Store
+	cache   *store.Cache
+	lastRun time.Time
+	conn    *grpc.ClientConn
+	stop    func()
+	agents  map[string]*agent
 
 	mu      sync.Mutex
 	failing bool
@@ -80,7 +80,7 @@ func start(t *testing.T, nodes ...string) *fixture {
 
 func (f *fixture) startCoordinator() {
 	f.Checks = New(Deps{
-		Store: f.store, Cache: f.cache, AliveFile: f.alive, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
+		Store: f.store, Cache: f.cache, LastRun: f.lastRun, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
 		Register: func(_ context.Context, node string, info *spec.NodeInfo) error {
 			f.put(store.Key{Family: store.NodeInfo, Name: node}, info)
 			return nil
@@ -260,20 +260,16 @@ func TestFlappingTargetIsWrittenOncePerMinuteAndStaysSmall(t *testing.T) {
 }
 
 func TestRestartKeepsTheVerdictAndRecordsALongStop(t *testing.T) {
-	alive := filepath.Join(t.TempDir(), "alive")
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		f.apply()
 		f.fail(true)
 		since := f.want(spec.CheckDown).Since
 		f.stop()
-		if err := errors.Join(os.WriteFile(alive, nil, 0o600), os.Chtimes(alive, time.Now(), time.Now())); err != nil {
-			t.Fatal(err)
-		}
+		f.lastRun = time.Now()
 		orphan := recordKey(verdict.TargetID{Check: shop, URL: "http://removed/"})
 		f.put(orphan, &spec.TargetRecord{Target: "http://removed/"})
 		f.sleep(5 * time.Minute)
-		f.alive = alive
 		f.startCoordinator()
 		f.sleep(2 * time.Second)
 		for _, name := range []string{"n1", "n2", "n3"} {

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -24,9 +23,8 @@ const (
 	flapPause = time.Minute
 	// maxRecordBytes limits a stored record. The oldest votes are left out to fit.
 	maxRecordBytes = 8 << 10
-	// A running coordinator touches Deps.AliveFile every touchEvery. An older file than minGap proves a gap. A shorter stop changes
-	// no verdict, because the agents keep probing.
-	touchEvery, minGap = 15 * time.Second, verdict.Grace
+	// minGap is the shortest time without a leader that counts as a gap. A shorter one changes no verdict, because the agents keep probing.
+	minGap = verdict.Grace
 	// maxGaps limits the stored gaps.
 	maxGaps = 1000
 )
@@ -70,13 +68,20 @@ func (c *Checks) writeRecords(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	for n, err := 1, error(nil); n > 0 && err == nil; {
-		n, err = c.writeBatch(ctx, map[verdict.TargetID]time.Time{})
+	c.Flush(ctx)
+}
+
+// Flush writes the changed records now. It gives up at the first error.
+func (c *Checks) Flush(ctx context.Context) {
+	for n := store.MaxOps; n == store.MaxOps; {
+		n, _ = c.writeBatch(ctx, map[verdict.TargetID]time.Time{}) // writeRecords retries, and logs the error
 	}
 }
 
 // writeBatch writes some of the changed records, and returns their number. flapping has the last write of each flapping target.
 func (c *Checks) writeBatch(ctx context.Context, flapping map[verdict.TargetID]time.Time) (int, error) {
+	c.writing.Lock()
+	defer c.writing.Unlock()
 	var ids []verdict.TargetID
 	var txn store.Txn
 	c.Do(func(t *verdict.Table, now time.Time) {
@@ -136,15 +141,12 @@ func fit(r *spec.TargetRecord) *spec.TargetRecord {
 	return r
 }
 
-// loadGaps reads the stored gaps, and when the previous coordinator last ran.
+// loadGaps reads the stored gaps.
 func (c *Checks) loadGaps() {
 	if blob, _, ok := store.Get[*spec.Blob](c.deps.Cache.View(), gapsKey); ok {
 		if err := json.Unmarshal(blob.Data, &c.gaps); err != nil {
 			c.deps.Log.Warn("cannot read the downtimes of the coordinator: uptime counts them as measured", "err", err)
 		}
-	}
-	if file, err := os.Stat(c.deps.AliveFile); err == nil {
-		c.lastRun = file.ModTime()
 	}
 }
 
@@ -155,7 +157,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 		return
 	}
 	c.gaps = slices.DeleteFunc(c.gaps[max(0, len(c.gaps)+1-maxGaps):], func(g verdict.Gap) bool {
-		if g.To.After(gap.From) { // the last start ended before it touched the file
+		if g.To.After(gap.From) { // the last term ended before its time was recorded
 			gap.From = slices.MinFunc([]time.Time{g.From, gap.From}, time.Time.Compare)
 			return true
 		}
@@ -163,14 +165,4 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	})
 	c.gaps, c.gapsUnstored = append(c.gaps, gap), true
 	c.table.SetGaps(c.gaps)
-}
-
-// keepAliveFile touches Deps.AliveFile until ctx ends.
-func (c *Checks) keepAliveFile(ctx context.Context) {
-	for warned := false; c.deps.AliveFile != "" && ctx.Err() == nil; wake.Sleep(ctx, touchEvery) {
-		if err := os.WriteFile(c.deps.AliveFile, nil, 0o600); err != nil && !warned { // truncation sets the time
-			warned = true
-			c.deps.Log.Warn("cannot record that the coordinator runs: after its next start, uptime counts less time as measured", "err", err)
-		}
-	}
 }

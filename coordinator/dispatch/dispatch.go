@@ -39,7 +39,7 @@ import (
 
 // Config contains the cluster settings that agents receive.
 type Config struct {
-	// Owner is the ID of this coordinator. The ID changes with each restart.
+	// Owner identifies the term.
 	Owner string
 	// ClusterID identifies the cluster.
 	ClusterID string
@@ -57,6 +57,8 @@ type Config struct {
 	GossipKey []byte
 	// GossipSeeds returns the HOST:PORT addresses at which agents can join the gossip.
 	GossipSeeds func() []string
+	// Coordinators returns the API addresses of all coordinators. It may be nil.
+	Coordinators func() []string
 }
 
 // Leases grants node leases. See lease.Leases for the methods.

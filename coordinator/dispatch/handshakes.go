@@ -1,8 +1,10 @@
 package dispatch
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
+	"errors"
 	"net"
 	"sync"
 	"time"
@@ -26,6 +28,8 @@ const (
 	maxAgents = 20_000
 	// maxUnauthAge limits the lifetime of a connection without a client certificate.
 	maxUnauthAge = time.Minute
+	// raftWriteTimeout limits a write to another member of the embedded etcd. It is the value that etcd uses.
+	raftWriteTimeout = 5 * time.Second
 
 	// maxUnauthBytes limits the total memory of connections that have not presented a certificate. It is enough for 5,000 agents
 	// that wait for their TLS handshake.
@@ -39,7 +43,7 @@ const (
 )
 
 // Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a client certificate to the listener
-// returned by Unauthenticated.
+// returned by Unauthenticated, and the connections of the embedded etcd to the one returned by Raft.
 //
 // Each handshake costs about 1 ms of CPU time, so thousands of reconnecting agents would delay user requests. Only a limited
 // number of agents may therefore perform a handshake at a time, and the others wait in a queue. Clients that are not agents never
@@ -60,7 +64,8 @@ type Handshakes struct {
 	// maxWait proceeds without a slot.
 	unknownSlots slots
 	maxWait      time.Duration
-	unauth       *unauthListener
+	unauth, raft *connListener
+	raftTLS      *tls.Config
 	// Stop aborts all handshakes and closes unauthenticated connections. Without it, a silent peer could delay the shutdown of
 	// the gRPC server by ConnectionTimeout.
 	Stop context.CancelFunc
@@ -74,6 +79,13 @@ type Handshakes struct {
 func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
 	agents, _ := lru.New[string, struct{}](maxAgents) // fails only for an invalid size
 	life, stop := context.WithCancel(context.Background())
+	raftTLS := cfg.Clone()
+	raftTLS.VerifyConnection = func(s tls.ConnectionState) error {
+		if p, _ := identity.FromTLS(&s); p.Kind != identity.KindCoordinator { // every member of Raft has full control of the cluster
+			return errors.New("only a coordinator may connect to Raft")
+		}
+		return nil
+	}
 	return &Handshakes{
 		TransportCredentials: credentials.NewTLS(cfg),
 		limit:                connlimit.Limit{Total: maxUnauthBytes, PerConn: waitingCost, CountReceived: true},
@@ -81,7 +93,9 @@ func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
 		knownSlots:           make(slots, maxHandshakes),
 		unknownSlots:         make(slots, maxHandshakes),
 		maxWait:              maxWait,
-		unauth:               &unauthListener{conns: make(chan *unauthConn), closed: make(chan struct{})},
+		unauth:               newConnListener(),
+		raft:                 newConnListener(),
+		raftTLS:              raftTLS,
 		Stop:                 stop,
 		life:                 life,
 	}
@@ -93,7 +107,7 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	conn := h.limit.Add(raw)
 	secure, info, err := h.handshake(conn)
 	if err != nil {
-		conn.Release() // stop counting the connection toward the limit; gRPC will close it
+		conn.Release() // stop counting the connection toward the limit; gRPC closes it, unless it is dispatched
 		return nil, nil, err
 	}
 	if len(info.State.PeerCertificates) > 0 {
@@ -104,7 +118,10 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		return secure, info, nil
 	}
 	conn.Charge(unauthCost)
-	h.unauth.offer(h.life, secure)
+	// Use a timer instead of conn.SetDeadline, because gRPC clears the connection's deadline.
+	ctx, cancel := context.WithTimeout(h.life, maxUnauthAge)
+	stop := context.AfterFunc(ctx, func() { secure.Close() })
+	h.unauth.offer(&unauthConn{secure, func() { stop(); cancel() }})
 	return nil, nil, credentials.ErrConnDispatched
 }
 
@@ -135,7 +152,16 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 		}
 	}
 	conn.Charge(handshakeCost)
-	secure, info, err := h.TransportCredentials.ServerHandshake(&peekedConn{Conn: conn, first: first[:n]})
+	peeked := &peekedConn{Conn: conn, first: first[:n]}
+	if bytes.Contains(first[:n], []byte(identity.PeerServerName)) {
+		secure := tls.Server(peeked, h.raftTLS)
+		if err = secure.Handshake(); err == nil {
+			h.raft.offer(raftConn{secure})
+			err = credentials.ErrConnDispatched
+		}
+		return nil, credentials.TLSInfo{}, err
+	}
+	secure, info, err := h.TransportCredentials.ServerHandshake(peeked)
 	if err != nil {
 		return nil, credentials.TLSInfo{}, err
 	}
@@ -163,28 +189,39 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 // TLS handshake, so serve them without TLS credentials.
 func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
 
-// unauthListener is a net.Listener for connections that have completed the TLS handshake without a client certificate.
-type unauthListener struct {
-	conns  chan *unauthConn
+// Raft returns a listener for the connections of other members of the embedded etcd. They have completed the TLS handshake with a
+// coordinator's certificate.
+func (h *Handshakes) Raft() net.Listener { return h.raft }
+
+// raftConn limits each write, as etcd's own listener does. etcd accepts no new stream from a member while a write to its old one blocks.
+type raftConn struct{ net.Conn }
+
+func (c raftConn) Write(p []byte) (int, error) {
+	_ = c.SetWriteDeadline(time.Now().Add(raftWriteTimeout)) // Write fails too if the connection is closed
+	return c.Conn.Write(p)
+}
+
+// connListener is a net.Listener for connections that have completed the TLS handshake.
+type connListener struct {
+	conns  chan net.Conn
 	closed chan struct{}
 	close  sync.Once
 }
 
-// offer passes conn to a call of Accept. If the listener is closed, it closes conn instead. An accepted connection is closed
-// after maxUnauthAge, or when ctx is canceled.
-func (s *unauthListener) offer(ctx context.Context, conn net.Conn) {
-	// Use a timer instead of conn.SetDeadline, because gRPC clears the connection's deadline.
-	ctx, cancel := context.WithTimeout(ctx, maxUnauthAge)
-	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	c := &unauthConn{conn, func() { stop(); cancel() }}
+func newConnListener() *connListener {
+	return &connListener{conns: make(chan net.Conn), closed: make(chan struct{})}
+}
+
+// offer passes conn to a call of Accept. If the listener is closed, it closes conn instead.
+func (s *connListener) offer(conn net.Conn) {
 	select {
-	case s.conns <- c:
+	case s.conns <- conn:
 	case <-s.closed:
-		c.Close()
+		conn.Close()
 	}
 }
 
-func (s *unauthListener) Accept() (net.Conn, error) {
+func (s *connListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-s.conns:
 		return c, nil
@@ -193,12 +230,12 @@ func (s *unauthListener) Accept() (net.Conn, error) {
 	}
 }
 
-func (s *unauthListener) Close() error {
+func (s *connListener) Close() error {
 	s.close.Do(func() { close(s.closed) })
 	return nil
 }
 
-func (s *unauthListener) Addr() net.Addr { return &net.TCPAddr{} }
+func (s *connListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 // unauthConn is a connection without a client certificate. Closing it also stops the timer that limits its lifetime.
 type unauthConn struct {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -465,7 +466,7 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 	if err != nil {
 		return err
 	}
-	for {
+	for told := []string(nil); ; {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -482,7 +483,13 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 			s.cancel(fmt.Errorf("%w: %w", errLease, err))
 			return fmt.Errorf("renew lease of node %s: %w", node, err)
 		}
-		if err := stream.Send(&agentv1.RenewResponse{Number: r.GetNumber(), Ttl: durationpb.New(ack.TTL)}); err != nil {
+		resp := &agentv1.RenewResponse{Number: r.GetNumber(), Ttl: durationpb.New(ack.TTL)}
+		if d.cfg.Coordinators != nil {
+			if all := d.cfg.Coordinators(); !slices.Equal(all, told) {
+				resp.Coordinators, told = all, all
+			}
+		}
+		if err := stream.Send(resp); err != nil {
 			return err
 		}
 		if r.GetResults() != nil {

@@ -1,264 +1,167 @@
-// Package election elects one coordinator as the leader. The leader owns a key in the store. The key is attached to an etcd
-// lease, which the leader keeps alive. This lease is unrelated to node leases.
+// Package election chooses the coordinator that leads. The leader owns the key "leader" in the store, and one ownership is a [Term].
 //
-// Every write of the leader requires that the key is unchanged. Delayed writes of a former leader therefore fail.
+// With the embedded etcd, the coordinator whose member leads Raft claims the key. With an external etcd, the key has an etcd lease,
+// and any coordinator claims it once it is gone. Both rules only say who tries. Safety rests on three others:
 //
-// Only one coordinator is active (see package activelock), so there is only one candidate. The key is still needed: it protects
-// the store from delayed writes after a restart, and after the same coordinator has lost and regained the leadership.
+//   - A claim is conditional on the revision of the key that it replaces, and all writes of a term on the revision of its claim.
+//   - The leader proves twice a second that it still owns the key. Its term ends fence.Certainty after it sent the last good proof.
+//   - A new leader assumes that earlier ones acknowledge renewals for fence.TakeoverWait after its claim was confirmed.
+//
+// A lone embedded member needs neither proofs nor a wait, because only one process can open its store.
 package election
 
 import (
-	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
-	"fmt"
 	"log/slog"
-	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// ErrNotLeader means that this coordinator is not the leader.
-var ErrNotLeader = errors.New("not the leader")
+var (
+	// ErrNotLeader means that this coordinator did nothing, because it is not the leader.
+	ErrNotLeader = errors.New("not the leader")
+	// ErrHandOver is the cause with which a leader ends its term for the benefit of another coordinator.
+	ErrHandOver = errors.New("it hands over to another coordinator")
+)
 
 // Key is the store key that names the current leader.
 var Key = store.Key{Family: store.Leader, Name: "leader"}
 
-// retryDelay is the pause after a store error.
-const retryDelay = 200 * time.Millisecond
+const (
+	// pollInterval is how often a candidate looks whether it may claim the key.
+	pollInterval = 25 * time.Millisecond
+	// retryDelay is the pause after a store error.
+	retryDelay = 200 * time.Millisecond
+	// leaseTTL is how long the key outlives its owner in an external etcd. It is the shortest lease that etcd grants by default.
+	leaseTTL = 2 * time.Second
+	// abstention is how long a coordinator leaves the key to the others after ErrHandOver.
+	abstention = time.Second
+)
 
-// Config configures an Elector.
+// Raft is a member of the embedded etcd.
+type Raft interface {
+	// Leads reports whether the member believes that it leads Raft. A member that hangs can be wrong for a long time.
+	Leads() bool
+	// Alone reports whether there is no other member.
+	Alone() bool
+}
+
+// Config identifies a candidate.
 type Config struct {
-	// Owner is the ID of this coordinator. The ID changes with each restart.
-	Owner string
-	// TTL is how long the leader key remains after the leader has crashed. The default is 5 s and the minimum is 2 s.
-	TTL time.Duration
-	// Exclusive means that no other coordinator can be active on the store. An existing leader key must then be stale, so the
-	// Elector takes it over immediately.
-	Exclusive bool
+	Name string
+	// Home identifies the data directory. Only one process can lock it, so a key with the same Home is free. A copy of the directory
+	// must have another Home.
+	Home string
+	// Raft is nil with an external etcd.
+	Raft Raft
+	// Now reads a monotonic clock that keeps counting while the machine is suspended.
+	Now func() time.Duration
 }
 
-// Term is one period of leadership.
-type Term struct {
-	// Revision is the store revision at which the coordinator became the leader.
-	Revision int64
-}
-
-// Cond returns a transaction condition that fails once this leadership has ended. The leader must add it to every write.
-func (t Term) Cond() store.Cond { return store.Cond{Key: Key, Revision: t.Revision} }
-
-// Elector tries to make this coordinator the leader, and tries again whenever the leadership ends.
+// Elector makes this coordinator the leader whenever that is its turn.
 type Elector struct {
 	cfg   Config
 	store store.Store
+	cache *store.Cache
 	log   *slog.Logger
 }
 
-// New returns an Elector. Call Run to campaign.
-func New(cfg Config, s store.Store, log *slog.Logger) *Elector {
-	cfg.TTL = max(cmp.Or(cfg.TTL, 5*time.Second), 2*time.Second)
-	return &Elector{cfg: cfg, store: s, log: log}
+// New returns an Elector. The cache must be running and ready.
+func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) *Elector {
+	return &Elector{cfg: cfg, store: s, cache: c, log: log}
 }
 
-// Run campaigns for leadership and calls the callback each time it is elected. The callback's context is canceled when the
-// leadership is lost. If the callback returns nil, Run resigns and campaigns again. If the callback fails, ctx is canceled or the
-// store is closed, Run resigns and returns.
-func (e *Elector) Run(ctx context.Context, lead func(ctx context.Context, t Term) error) error {
-	failing := false
-	for {
-		term, id, err := e.campaign(ctx)
-		elected := err == nil
-		if elected {
-			failing = false
-			e.log.Info("elected", "revision", term.Revision)
-			err = e.runTerm(ctx, term, id, lead)
+// Run campaigns until ctx is canceled, and calls lead for each term. The cache then has all writes of earlier terms. The context of
+// lead ends with the term, and its cause says why. If lead returns, the term ends. If it fails, Run returns its error.
+func (e *Elector) Run(ctx context.Context, lead func(context.Context, *Term) error) error {
+	var repeats telemetry.Repeats
+	for pause := time.Duration(0); wake.Sleep(ctx, pause); {
+		pause = pollInterval
+		held, revision, taken := store.Get[*spec.Leadership](e.cache.View(), Key)
+		if e.cfg.Raft != nil && !e.cfg.Raft.Leads() || e.cfg.Raft == nil && taken && held.Home != e.cfg.Home {
+			continue
 		}
-		switch {
-		case ctx.Err() != nil:
-			return nil
-		case errors.Is(err, store.ErrClosed):
-			return err
-		case errors.Is(err, ErrNotLeader):
-			e.log.Warn("leadership lost", "err", err)
-		case elected && err != nil:
-			return err // the callback returned an error
-		case err != nil && !failing:
-			failing = true
-			e.log.Warn("campaign failed", "err", err)
-		}
-		if !wake.Sleep(ctx, retryDelay) {
-			return nil
-		}
-	}
-}
-
-// campaign blocks until this coordinator owns the leader key.
-func (e *Elector) campaign(ctx context.Context) (Term, store.LeaseID, error) {
-	id, err := e.store.Grant(ctx, e.cfg.TTL)
-	if err != nil {
-		return Term{}, 0, err
-	}
-	term, err := e.claim(ctx, id)
-	if err != nil {
-		e.revoke(id)
-		return Term{}, 0, err
-	}
-	return term, id, nil
-}
-
-func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
-	mine := store.Write{Key: Key, Value: &spec.Leadership{Owner: e.cfg.Owner}, Lease: id}
-	for {
-		recs, revision, err := e.store.List(ctx, store.Leader)
-		if err != nil {
-			return Term{}, err
-		}
-		free := store.Cond{Key: Key}
-		if i := slices.IndexFunc(recs, func(r store.Record) bool { return r.Key == Key }); i >= 0 {
-			// Wait if another coordinator owns the leader key. If the key has our own ID, overwrite it. This can happen if we
-			// were the leader before, or if our write succeeded but its response was lost.
-			if !e.cfg.Exclusive && recs[i].Value.(*spec.Leadership).Owner != e.cfg.Owner {
-				if err := e.awaitVacancy(ctx, revision, id); err != nil {
-					return Term{}, err
-				}
-				continue
-			}
-			free.Revision = recs[i].Revision
-		}
-		rev, err := e.store.Commit(ctx, store.Txn{If: []store.Cond{free}, Then: []store.Write{mine}})
+		t, err := e.claim(ctx, revision)
 		switch {
 		case err == nil:
-			return Term{Revision: rev}, nil
-		case errors.Is(err, store.ErrUnknown):
-			if !wake.Sleep(ctx, retryDelay) {
-				return Term{}, ctx.Err()
-			}
-		case !errors.Is(err, store.ErrConflict):
-			return Term{}, err
-		}
-	}
-}
-
-// awaitVacancy blocks until the leader key may have changed. While it waits, it keeps the given etcd lease alive.
-func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseID) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	w := e.store.Watch(ctx, after)
-	alive := time.Tick(e.cfg.TTL / 3)
-	for {
-		select {
-		case <-alive:
-			if err := e.keepAlive(ctx, id); err != nil {
+			if err := t.run(lead); err != nil {
 				return err
 			}
-		case changes, ok := <-w.C():
-			if !ok {
-				if err := w.Err(); err != nil && !errors.Is(err, store.ErrCompacted) {
-					return err
-				}
-				if !wake.Sleep(ctx, retryDelay) {
-					return ctx.Err()
-				}
-				return nil // the watch may have missed a change
+			if errors.Is(context.Cause(t.ctx), ErrHandOver) {
+				pause = abstention
 			}
-			if slices.ContainsFunc(changes.Changes, func(c store.Change) bool { return c.Key == Key }) {
-				return nil
+		case errors.Is(err, store.ErrClosed):
+			return err
+		case !errors.Is(err, store.ErrConflict) && ctx.Err() == nil:
+			if pause = retryDelay; repeats.Due(err.Error()) {
+				e.log.Warn("campaign failed", "err", err)
 			}
 		}
 	}
+	return nil
 }
 
-// keepAlive renews the etcd lease once. The call times out when the next renewal is due.
-func (e *Elector) keepAlive(ctx context.Context, id store.LeaseID) error {
-	ctx, cancel := context.WithTimeout(ctx, e.cfg.TTL/3)
-	defer cancel()
-	return e.store.KeepAlive(ctx, id)
-}
+func (e *Elector) alone() bool { return e.cfg.Raft != nil && e.cfg.Raft.Alone() }
 
-// runTerm calls lead for one period of leadership, and then resigns. It cancels lead's context if the leadership is lost.
-func (e *Elector) runTerm(ctx context.Context, t Term, id store.LeaseID, lead func(context.Context, Term) error) error {
-	defer e.revoke(id)
-	ctx, depose := context.WithCancelCause(ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() { depose(e.watch(ctx, t)) })
-	watching.Go(func() { depose(e.renewLease(ctx, id)) })
-	err := lead(ctx, t)
-	if cause := context.Cause(ctx); errors.Is(cause, ErrNotLeader) {
-		err = cause
+// claim replaces the given revision of the key. If the outcome is unknown, the next claim replaces this one.
+func (e *Elector) claim(ctx context.Context, revision int64) (_ *Term, err error) {
+	t := &Term{ID: e.cfg.Name + "/" + strings.ToLower(rand.Text()[:12]), elector: e}
+	request := ctx
+	if !e.alone() {
+		var cancel context.CancelFunc
+		request, cancel = context.WithTimeout(ctx, fence.Certainty) // a later answer would give no certainty
+		defer cancel()
+		t.Wait = fence.TakeoverWait
 	}
-	depose(nil)
-	watching.Wait()
+	if e.cfg.Raft == nil {
+		if t.lease, err = e.store.Grant(request, leaseTTL); err != nil {
+			return nil, err
+		}
+	}
+	txn := store.Swap(Key, revision, &spec.Leadership{Owner: t.ID, Home: e.cfg.Home})
+	txn.Then[0].Lease = t.lease
+	t.until.Store(int64(e.cfg.Now() + fence.Certainty))
+	if t.Revision, err = e.store.Commit(request, txn); err != nil {
+		t.revoke()
+		return nil, err
+	}
+	t.ctx, t.end = context.WithCancelCause(ctx)
+	return t, nil
+}
+
+// run calls lead, and ends the term when the leadership is lost or in doubt.
+func (t *Term) run(lead func(context.Context, *Term) error) (err error) {
+	defer t.revoke()
+	e := t.elector
+	e.log.Info("elected", "term", t.ID, "revision", t.Revision)
+	var guards sync.WaitGroup
+	guards.Go(func() { t.end(t.keepProving(&guards)) })
+	if e.cache.Wait(t.ctx, t.Revision) == nil {
+		guards.Go(func() { t.end(t.watchKey()) })
+		err = lead(t.ctx, t)
+	}
+	t.end(err)
+	guards.Wait()
+	if cause := context.Cause(t.ctx); err == nil && !errors.Is(cause, context.Canceled) {
+		e.log.Warn("leadership ended", "term", t.ID, "cause", cause)
+	}
 	return err
 }
 
-// renewLease keeps the etcd lease of the leader key alive. It returns nil when ctx is canceled, and an error if the leadership is lost.
-func (e *Elector) renewLease(ctx context.Context, id store.LeaseID) error {
-	alive := time.Tick(e.cfg.TTL / 3)
-	kept := time.Now()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-alive:
-		}
-		asked := time.Now()
-		err := e.keepAlive(ctx, id)
-		switch {
-		case err == nil:
-			kept = asked
-		case ctx.Err() != nil:
-			return nil
-		case errors.Is(err, store.ErrNotFound), errors.Is(err, store.ErrClosed):
-			return fmt.Errorf("keep the leadership: %w: %w", ErrNotLeader, err)
-		case time.Since(kept) >= e.cfg.TTL:
-			return fmt.Errorf("the store has not answered for %v: %w: %w", e.cfg.TTL, ErrNotLeader, err)
-		}
-	}
-}
-
-// watch watches the leader key. It returns nil when ctx is canceled, and an error if the leadership is lost.
-func (e *Elector) watch(ctx context.Context, t Term) error {
-	for after := t.Revision; ; {
-		w := e.store.Watch(ctx, after)
-		for changes := range w.C() {
-			for _, c := range changes.Changes {
-				if c.Key == Key {
-					return fmt.Errorf("the leader's key changed at revision %d: %w", c.Revision, ErrNotLeader)
-				}
-			}
-			after = changes.Revision
-		}
-		err := w.Err()
-		if errors.Is(err, store.ErrClosed) {
-			return fmt.Errorf("watch the leader's key: %w: %w", ErrNotLeader, err)
-		}
-		if !wake.Sleep(ctx, retryDelay) {
-			return nil
-		}
-		if !errors.Is(err, store.ErrCompacted) {
-			continue
-		}
-		recs, revision, err := e.store.List(ctx, store.Leader)
-		if err != nil {
-			continue // the next iteration gets ErrCompacted again and retries List
-		}
-		if !slices.ContainsFunc(recs, func(r store.Record) bool { return r.Key == Key && r.Revision == t.Revision }) {
-			return fmt.Errorf("the leader's key changed by revision %d: %w", revision, ErrNotLeader)
-		}
-		after = revision
-	}
-}
-
-// revoke revokes the etcd lease, which deletes the leader key. The next leader then does not have to wait for the TTL. The call
-// uses a separate context, because it must also work during shutdown.
-func (e *Elector) revoke(id store.LeaseID) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	if err := e.store.Revoke(ctx, id); err != nil && !errors.Is(err, store.ErrNotFound) && !errors.Is(err, store.ErrClosed) {
-		e.log.Warn("cannot revoke the leadership lease", "err", err)
+// revoke deletes the key from an external etcd, so that the next leader need not wait for its lease.
+func (t *Term) revoke() {
+	if t.lease != 0 {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		_ = t.elector.store.Revoke(ctx, t.lease) // otherwise the lease expires
 	}
 }

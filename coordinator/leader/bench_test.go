@@ -65,8 +65,7 @@ func BenchmarkPass(b *testing.B) {
 		Members: func() map[string]string { return nil }, Suffix: func() string { n++; return strconv.Itoa(n) },
 		IsLocal: func(string) bool { return false },
 	})
-	l.leading = true
-	t := l.newTerm(ctx)
+	t := l.newLoop(ctx)
 	began := time.Now()
 	for passes := 1; w.cache.View().Len(store.Bindings) < pods; passes++ {
 		before := w.cache.View().Revision()

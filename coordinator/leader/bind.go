@@ -16,7 +16,7 @@ import (
 
 // bind chooses nodes for the given pods and writes their bindings. If many nodes were lost, it limits the rate of moves. It
 // returns the time at which it should be called again.
-func (t *termState) bind(now time.Duration, v *store.View, candidates []candidate) time.Duration {
+func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) time.Duration {
 	recheck := now + resyncInterval
 	if len(candidates) == 0 {
 		return recheck
@@ -89,7 +89,7 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 }
 
 // sortByUrgency puts the pods first that have no owner, or whose Deployment has no ready pod.
-func (t *termState) sortByUrgency(v *store.View, candidates []candidate) {
+func (t *loop) sortByUrgency(v *store.View, candidates []candidate) {
 	ready := map[string]bool{}
 	for _, p := range t.index.Pods {
 		if p.Owner != nil {
@@ -140,7 +140,7 @@ func (c *choice) txn() store.Txn {
 }
 
 // finishBind handles the result of writing a binding. If the binding moves the pod from another node, it returns that Move.
-func (t *termState) finishBind(c choice, epoch int64, err error) *failover.Move {
+func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 	p, name, to, move := c.pod, c.pod.Key(), c.to, c.move
 	if t.writeFailed(err, "bind pod "+name.String()) {
 		return nil
@@ -183,7 +183,7 @@ func dataLeftBehind(s *spec.PodSpec) (text string) {
 }
 
 // newMove returns a record that tracks the move of a pod to the given node. It returns nil if this is the pod's first binding.
-func (t *termState) newMove(now time.Duration, c candidate, to string) *failover.Move {
+func (t *loop) newMove(now time.Duration, c candidate, to string) *failover.Move {
 	if m := t.leaving[c.pod.Key()]; m != nil && m.UID == c.pod.UID { // the UID differs if the name was reused
 		m.ID, m.To = moveID(c.pod, m.From), to
 		return m
@@ -199,6 +199,7 @@ func (t *termState) newMove(now time.Duration, c candidate, to string) *failover
 		From: c.from, To: to, Wall: time.Now(), Fenced: now,
 	}
 	if ok {
+		heard = cmp.Or(heard, t.cfg.LastLeader) // a node that this leader has never seen was lost at the latest with the last one
 		m.LastSeen, m.Suspected, m.Judged, m.Wall = heard, suspected, judged, time.Now().Add(cmp.Or(heard, suspected)-now)
 	}
 	if c.pod.Binding.Class == spec.Fast {
@@ -211,7 +212,7 @@ func moveID(p *fleet.Pod, from string) string { return fmt.Sprintf("%s-%s-%d", p
 
 // trackMoves uses the latest pod statuses to update the moves that are in progress. It records metrics and traces for moves that
 // have finished.
-func (t *termState) trackMoves(now time.Duration) {
+func (t *loop) trackMoves(now time.Duration) {
 	var changed []*failover.Move
 	for epoch, m := range t.moves {
 		p := t.index.Pod(m.Pod)
@@ -245,7 +246,7 @@ func (t *termState) trackMoves(now time.Duration) {
 }
 
 // writeMoves stores a failover record for each move. If there are more than maxFailoverRecords, it deletes the oldest records.
-func (t *termState) writeMoves(moves []*failover.Move) {
+func (t *loop) writeMoves(moves []*failover.Move) {
 	if len(moves) == 0 {
 		return
 	}

@@ -28,7 +28,7 @@ type deploymentInputs struct {
 }
 
 // reconcileDeployments creates and deletes the pods of all Deployments. It returns the time at which it should be called again.
-func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.Duration {
+func (t *loop) reconcileDeployments(now time.Duration, v *store.View) time.Duration {
 	recheck := now + resyncInterval
 	wall := time.Now()
 	history := map[string][]*spec.DeploymentRevision{}
@@ -84,7 +84,7 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 
 // reconcileDeployment calls workload.Decide for one Deployment and writes the result to the store. It returns the time at which
 // the next call is due. The stored status st may be nil.
-func (t *termState) reconcileDeployment(
+func (t *loop) reconcileDeployment(
 	now time.Duration, v *store.View, rec *store.Record, d *spec.Deployment, st *spec.DeploymentStatus, stRevision int64, in workload.Input,
 ) time.Duration {
 	revisions := map[string]int64{}
@@ -147,7 +147,7 @@ func revisionKey(d *spec.Deployment, hash string) store.Key {
 
 // writeHistory adds a new template to a Deployment's rollout history, and removes old ones. It returns false if the new template
 // could not be written.
-func (t *termState) writeHistory(v *store.View, d *spec.Deployment, unchanged []store.Cond, out workload.Decision) bool {
+func (t *loop) writeHistory(v *store.View, d *spec.Deployment, unchanged []store.Cond, out workload.Decision) bool {
 	if rec := out.Record; rec != nil {
 		key := revisionKey(d, rec.Hash)
 		_, revision, _ := store.Get[*spec.DeploymentRevision](v, key)

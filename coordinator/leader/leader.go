@@ -7,7 +7,7 @@
 // A write succeeds only if this coordinator is still the leader, and if the records that the decision used are unchanged. A
 // conflict is harmless, because the competing write triggers another pass.
 //
-// term.go contains the loop and the steps of a pass. nodes.go checks nodes and seals their leases, pods.go decides which pods
+// loop.go contains the loop and the steps of a pass. nodes.go checks nodes and seals their leases, pods.go decides which pods
 // need a node, and bind.go writes the bindings. commands.go and dryrun.go serve API requests.
 package leader
 
@@ -24,7 +24,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/coordinator/backup/restore"
-	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/lease"
@@ -91,12 +90,15 @@ type Config struct {
 	LeaseTTL time.Duration
 	// PodCIDR is the pool from which nodes get their pod CIDRs. See package podnet.
 	PodCIDR netip.Prefix
+	// LastLeader is when the previous leader was last heard from, on the clock Now. It is 0 if that is unknown.
+	LastLeader time.Duration
 	// Now reads a monotonic clock. It must be the clock that Leases uses.
 	Now func() time.Duration
 }
 
 // Deps contains the dependencies of a Leader.
 type Deps struct {
+	// Store must refuse writes after the term has ended.
 	Store store.Store
 	Cache *store.Cache
 	// Fleet is the index of pods and nodes that is used for API requests. The leader loop has a separate index.
@@ -110,7 +112,9 @@ type Deps struct {
 	Rejoin func()
 	// IsLocal reports whether HOST:PORT is on this machine.
 	IsLocal func(address string) bool
-	Events  Events
+	// Coordinators returns the addresses of the other coordinators that answer. It may be nil.
+	Coordinators func() []string
+	Events       Events
 	// Wakeup lets other components wake the leader loop. It may be nil.
 	Wakeup Wakeup
 	// RestartsDeferred explains why a Deployment's liveness restarts are deferred, or returns "" if they are not. Its second
@@ -146,8 +150,7 @@ const (
 	OutcomeLeadershipLost = "unled"
 )
 
-// Leader runs the control loop. The same Leader is reused each time this coordinator is elected. Its methods are safe for
-// concurrent use, even while this coordinator is not leading.
+// Leader runs the control loop for one term. Its methods are safe for concurrent use.
 type Leader struct {
 	cfg    Config
 	deps   Deps
@@ -157,8 +160,6 @@ type Leader struct {
 	lastWrite atomic.Int64
 
 	mu           sync.Mutex
-	term         election.Term
-	leading      bool
 	tracker      *failover.Tracker
 	frozen       string
 	delivered    map[int64]time.Duration // when each binding was sent to its agent, by epoch
@@ -174,7 +175,7 @@ type avoided struct {
 	until time.Duration
 }
 
-// New returns a Leader. Pass its Run method to election.Elector.Run.
+// New returns a Leader. The cache must have all writes of earlier terms.
 func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
@@ -203,28 +204,13 @@ func (l *Leader) Frozen() string {
 func (l *Leader) Delivered(_ string, epoch int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.leading && len(l.delivered) < 100_000 {
+	if len(l.delivered) < 100_000 {
 		l.delivered[epoch] = l.cfg.Now()
 	}
 }
 
-// leadershipCond returns a transaction condition that holds only while this coordinator is still the leader.
-func (l *Leader) leadershipCond() (store.Cond, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.leading {
-		return store.Cond{}, election.ErrNotLeader
-	}
-	return l.term.Cond(), nil
-}
-
-// commit writes t on the condition that this coordinator is still the leader.
+// commit writes t, and records its revision in l.lastWrite.
 func (l *Leader) commit(ctx context.Context, t store.Txn) (int64, error) {
-	cond, err := l.leadershipCond()
-	if err != nil {
-		return 0, err
-	}
-	t.If = append([]store.Cond{cond}, t.If...)
 	rev, err := l.deps.Store.Commit(ctx, t)
 	for was := l.lastWrite.Load(); err == nil && rev > was && !l.lastWrite.CompareAndSwap(was, rev); was = l.lastWrite.Load() {
 	}
@@ -238,7 +224,7 @@ type writeResult struct {
 
 // commitAll writes independent transactions concurrently, so that the store can sync them to disk together. The results are in
 // the same order as the transactions.
-func (t *termState) commitAll(txns []store.Txn) []writeResult {
+func (t *loop) commitAll(txns []store.Txn) []writeResult {
 	all := make([]writeResult, len(txns))
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentWrites)
@@ -254,7 +240,7 @@ func (t *termState) commitAll(txns []store.Txn) []writeResult {
 
 // writeFailed reports whether err is non-nil. If so, it records that the leader must reconcile again. It logs the error, except
 // for conflicts, which are expected.
-func (t *termState) writeFailed(err error, what string) bool {
+func (t *loop) writeFailed(err error, what string) bool {
 	if err == nil {
 		return false
 	}

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/backup/restore"
-	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/lease"
@@ -31,6 +30,8 @@ type world struct {
 	cache  *store.Cache
 	leader *Leader
 	start  time.Time
+	// nextTerm replaces the leader with a new one.
+	nextTerm, endTerm func()
 
 	passes atomic.Int64 // how often a Deployment was examined
 
@@ -113,30 +114,6 @@ func (w *world) kill(node string) {
 	w.dead[node], w.guard[node] = w.now(), failover.GuardRefused
 }
 
-// leaderStore is a store that fails the test if a write is not conditional on the leader's election record.
-type leaderStore struct {
-	store.Store
-	t *testing.T
-}
-
-func (l leaderStore) check(txns ...store.Txn) {
-	for _, txn := range txns {
-		if !slices.ContainsFunc(txn.If, func(c store.Cond) bool { return c.Key == election.Key && c.Revision != 0 }) {
-			l.t.Errorf("write without the leadership condition: %+v", txn.Then)
-		}
-	}
-}
-
-func (l leaderStore) Commit(ctx context.Context, txn store.Txn) (int64, error) {
-	l.check(txn)
-	return l.Store.Commit(ctx, txn)
-}
-
-func (l leaderStore) CommitEach(ctx context.Context, txns []store.Txn) (int64, []error, error) {
-	l.check(txns...)
-	return l.Store.CommitEach(ctx, txns)
-}
-
 // lagging is a store whose watches deliver changes with a delay.
 type lagging struct {
 	store.Store
@@ -195,7 +172,7 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 		}
 		w.leader = New(Config{AgentGrace: 5 * time.Second, LeaseTTL: 5 * time.Second,
 			PodCIDR: netip.MustParsePrefix("10.77.0.0/22"), Now: w.now}, Deps{
-			Store: leaderStore{w.store, t}, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache),
+			Store: w.store, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache),
 			Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
 			CheckGuard: func(_ context.Context, address string) failover.GuardResult {
 				w.mu.Lock()
@@ -221,9 +198,19 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 				State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second,
 			})
 		}
-		wg.Go(func() { _ = election.New(election.Config{Owner: "me"}, w.store, log).Run(ctx, w.leader.Run) })
+		w.nextTerm = func() {
+			w.endTerm()
+			w.leader = New(w.leader.cfg, w.leader.deps)
+			term, end := context.WithCancel(ctx)
+			var leading sync.WaitGroup
+			leading.Go(func() { _ = w.leader.Run(term) })
+			w.endTerm = func() { end(); leading.Wait() }
+		}
+		w.endTerm = func() {}
+		w.nextTerm()
 		time.Sleep(3 * time.Second)
 		test(w)
+		w.endTerm()
 		cancel()
 		wg.Wait()
 	})
@@ -445,8 +432,7 @@ func TestAFencedPodLeavesThoughTheLeaseRecordWasDeleted(t *testing.T) {
 func TestSealWaitCountsFromTheViewThatContainsIt(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		leader := New(w.leader.cfg, w.leader.deps)
-		leader.term, leader.leading = election.Term{Revision: 1}, true
-		term, woke := leader.newTerm(t.Context()), w.now()
+		term, woke := leader.newLoop(t.Context()), w.now()
 		time.Sleep(2 * time.Second) // simulate a leader loop that gets no CPU time
 		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Remaining: 4 * time.Second})
 		synctest.Wait()
@@ -694,7 +680,7 @@ func TestOldestFailoverRecordsArePruned(t *testing.T) {
 			w.put(key(fmt.Sprint("old-", i)), &spec.Failover{ID: fmt.Sprint("old-", i)})
 		}
 		time.Sleep(100 * time.Millisecond)
-		term := w.leader.newTerm(w.t.Context())
+		term := w.leader.newLoop(w.t.Context())
 		// Update the oldest record and add two new ones.
 		term.writeMoves([]*failover.Move{{ID: "old-0"}, {ID: "new-0"}, {ID: "new-1"}})
 		time.Sleep(100 * time.Millisecond)
@@ -782,9 +768,7 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 		if w.leader.Frozen() == "" {
 			t.Fatal("5 of 6 nodes are lost, and failover is not frozen")
 		}
-		if _, err := w.store.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: election.Key}}}); err != nil {
-			t.Fatal(err)
-		}
+		w.nextTerm()
 		time.Sleep(30 * time.Second)
 		if w.leader.Frozen() == "" {
 			t.Fatal("the next term has forgotten that failover is frozen")

@@ -22,7 +22,7 @@ type cidrAllocation struct {
 //
 // No CIDR is allocated twice. The view v has all allocations of earlier leaders, which can no longer write. This leader's own
 // allocations are in v or in t.podCIDRs.
-func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
+func (t *loop) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	lacks := func(n *fleet.Node) bool { return n.InNetwork() && n.Network == nil }
 	if len(t.podCIDRs) == 0 && t.cidrShortage == "" && !slices.ContainsFunc(nodes, lacks) {
 		return
@@ -67,7 +67,7 @@ func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 }
 
 // writePodCIDR stores a node's pod CIDR, on the condition that the node info is unchanged and the node has no pod CIDR yet.
-func (t *termState) writePodCIDR(n *fleet.Node, cidr netip.Prefix) {
+func (t *loop) writePodCIDR(n *fleet.Node, cidr netip.Prefix) {
 	key := store.Key{Family: store.NodeNetworks, Name: n.Name}
 	revision, err := t.commit(t.ctx, store.Txn{
 		If:   []store.Cond{{Key: store.Key{Family: store.NodeInfo, Name: n.Name}, Revision: n.InfoRevision}, {Key: key}},

@@ -187,7 +187,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			}
 			return true, false, nil
 		}}
-		var term *termState
+		var term *loop
 		lead := func() {
 			rec, err := db.Get(ctx, election.Key)
 			if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -207,10 +207,9 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			views = append(views, cache.View())
 			at = len(views) - 1
 			l := New(Config{PodCIDR: netip.MustParsePrefix("10.77.0.0/20")}, Deps{
-				Store: answers, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Events: &world{}, Log: log,
+				Store: termStore{answers, rev}, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Events: &world{}, Log: log,
 			})
-			l.term, l.leading = election.Term{Revision: rev}, true
-			term = l.newTerm(ctx)
+			term = l.newLoop(ctx)
 		}
 		lead()
 		for range rapid.IntRange(20, 120).Draw(rt, "steps") {
@@ -263,4 +262,14 @@ func indexOf(v *store.View) *fleet.Index {
 	var s fleet.Index
 	s.Update(v)
 	return &s
+}
+
+// termStore refuses writes after the key of the leader has changed, as the store of a term does.
+type termStore struct {
+	store.Store
+	revision int64
+}
+
+func (s termStore) Commit(ctx context.Context, txn store.Txn) (int64, error) {
+	return s.Store.Commit(ctx, mergeTxns(store.Txn{If: []store.Cond{{Key: election.Key, Revision: s.revision}}}, txn))
 }

@@ -38,7 +38,7 @@ type nodeCheck struct {
 
 func statusKey(node string) store.Key { return store.Key{Family: store.NodeStatus, Name: node} }
 
-func (t *termState) frozenChanged() {
+func (t *loop) frozenChanged() {
 	ref := spec.ObjectRef{Kind: "Node", Name: "cluster"}
 	if t.plan.Frozen == "" {
 		t.deps.Log.Info("failover resumed")
@@ -51,10 +51,13 @@ func (t *termState) frozenChanged() {
 
 // collectSignals gathers the observations from which package failover decides the nodes' verdicts. It also passes each node's
 // stored lease to that node's fence.Sealer.
-func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
+func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	in := failover.Input{Now: now, Wall: time.Now(), LoopLag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL,
 		Nodes: t.signals[:0]}
+	if t.deps.Coordinators != nil {
+		in.Coordinators = len(slices.DeleteFunc(t.deps.Coordinators(), t.deps.IsLocal))
+	}
 	members := t.deps.Members()
 	for _, n := range nodes {
 		activity := t.deps.Leases.Activity(n.Name)
@@ -110,7 +113,7 @@ func finished(p *fleet.Pod) bool {
 }
 
 // writeVerdicts stores the changed node statuses, and records an event for each changed verdict.
-func (t *termState) writeVerdicts(v *store.View, nodes []*fleet.Node) {
+func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	var changed []*fleet.Node
 	var txns []store.Txn
 	for _, n := range nodes {
@@ -140,7 +143,7 @@ func (t *termState) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 
 // checkNodes starts contacting the guard and the witnesses of each node in t.plan.Check. For all other nodes, it discards the
 // results of earlier checks. Checks are rate-limited, so some nodes may have to wait for the next call.
-func (t *termState) checkNodes(now time.Duration, nodes []*fleet.Node) {
+func (t *loop) checkNodes(now time.Duration, nodes []*fleet.Node) {
 	first := t.nextCheck
 	for i := range nodes {
 		at := (first + i) % len(nodes)
@@ -164,7 +167,7 @@ func (t *termState) checkNodes(now time.Duration, nodes []*fleet.Node) {
 
 // startCheck contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is
 // already being checked or was checked too recently, or if the rate limit is reached.
-func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) bool {
+func (t *loop) startCheck(now time.Duration, n *fleet.Node, witnesses int) bool {
 	t.mu.Lock()
 	check := t.checks[n.Name]
 	if check == nil {
@@ -227,7 +230,7 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 
 // sealLeases starts to seal the lease of each lost node that has fenced pods. It returns when to call sealLeases again, at the
 // latest when the next sealed lease expires.
-func (t *termState) sealLeases(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
+func (t *loop) sealLeases(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	var names []string
 	var txns []store.Txn

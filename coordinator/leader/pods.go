@@ -23,7 +23,7 @@ type candidate struct {
 
 // reconcilePods completes the deletion of pods, removes the bindings of stopped pods, and binds the pods that need a node. It
 // returns the time at which it must run again.
-func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duration {
+func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 	var candidates []candidate
 	var ending []*fleet.Pod
 	var ends []store.Txn
@@ -73,7 +73,7 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 }
 
 // failLost marks a pod on a lost node as Failed. extraTxn must come from mayLeave, and is committed in the same transaction.
-func (t *termState) failLost(p *fleet.Pod, extraTxn store.Txn) {
+func (t *loop) failLost(p *fleet.Pod, extraTxn store.Txn) {
 	cause := "Node " + p.Node() + " was lost"
 	if _, err := t.commit(t.ctx, mergeTxns(failTxn(p, reasonNodeLost, cause), extraTxn)); t.writeFailed(err, "fail pod "+p.Key().String()) {
 		return
@@ -97,7 +97,7 @@ func mergeTxns(a, b store.Txn) store.Txn {
 // mayLeave reports whether the leader may bind or remove a pod now, without waiting for an agent to report it as stopped. The
 // caller must merge the returned transaction into its write.
 // A bound pod may leave only a lost node, and failover.Stranded decides when.
-func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok bool) {
+func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok bool) {
 	if p.Binding == nil {
 		return extraTxn, true
 	}
@@ -125,7 +125,7 @@ func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Tx
 }
 
 // beginVoluntaryMove starts to record a pod's move to another node. It is called once the pod has stopped at the leader's request.
-func (t *termState) beginVoluntaryMove(now time.Duration, p *fleet.Pod) {
+func (t *loop) beginVoluntaryMove(now time.Duration, p *fleet.Pod) {
 	if p.Deleting() || p.Stop == nil || finished(p) || p.RunsOnce() && p.Started() {
 		return
 	}

@@ -11,7 +11,7 @@ import (
 
 // evictShutDown moves the pods that a node has stopped for its shutdown. It asks the agent to make each stop final, so that even a fenced
 // pod need not wait for the lease. A pod that must stay or fits nowhere keeps its binding, and with it its data.
-func (t *termState) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
+func (t *loop) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var leaving, waiting []*fleet.Pod
 	for _, n := range nodes {
 		if n.Info == nil || !n.Info.ShuttingDown || n.Verdict() != spec.VerdictReady || t.restoring {

@@ -8,7 +8,7 @@ import (
 )
 
 // evictStuck stops pods that cannot start because their node is out of disk space. The stopped pods are then placed on other nodes.
-func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
+func (t *loop) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var stuck []*fleet.Pod
 	var reasons []string
 	var txns []store.Txn

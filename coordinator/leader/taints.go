@@ -14,7 +14,7 @@ import (
 // pods are then placed on other nodes. It returns the time at which it must run again.
 //
 // The tolerationSeconds countdown starts when the leader first sees the pod on the tainted node. A new leader restarts the countdown.
-func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
+func (t *loop) evictTainted(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	taintedSince := map[int64]time.Duration{}
 	for _, n := range nodes {
@@ -46,7 +46,7 @@ func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode
 // stopForTaint asks the agent to stop a pod because of a taint. If keepOff is true, the pod avoids its current node for a while.
 // Set keepOff for a pod with a time-limited toleration. Otherwise the scheduler could place that pod on the same node again.
 // A pod with local data keeps running, and only gets a warning.
-func (t *termState) stopForTaint(p *fleet.Pod, taint spec.Taint, keepOff bool) {
+func (t *loop) stopForTaint(p *fleet.Pod, taint spec.Taint, keepOff bool) {
 	name, node := p.Key(), p.Node()
 	if paths := p.LocalData(); len(paths) > 0 {
 		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "TaintEvictionWaits", fmt.Sprintf(

@@ -27,24 +27,24 @@ var (
 	ErrSessionStale  = fence.ErrStale
 	ErrQuarantined   = fence.ErrQuarantined
 	ErrSealed        = fence.ErrNotOpen
-	// ErrMultipleCoordinators means that the lease was written by a version that supports several active coordinators.
-	ErrMultipleCoordinators = errors.New("lease of a cluster with several coordinators: not built yet")
 )
 
 // Config configures Leases.
 type Config struct {
-	// Grantor identifies this coordinator process. It must change with every restart.
+	// Grantor identifies the leader's term.
 	Grantor string
+	// Wait is how long earlier leaders may still acknowledge renewals.
+	Wait time.Duration
 	// TTL is how long an acknowledged renewal is valid, from 3 s to 10 min.
 	TTL time.Duration
 	// Now reads a monotonic clock.
 	Now func() time.Duration
-	// Certain reports whether this coordinator is sure that no other coordinator is active. A nil function counts as true.
+	// Certain reports whether this coordinator may acknowledge a renewal now. A nil function counts as true.
 	// Certain must not block, because Renew calls it while holding a node's lock.
 	Certain func() bool
 }
 
-// ErrUncertain means that this coordinator cannot be sure that it is the only active one (see Config.Certain).
+// ErrUncertain means that this coordinator cannot be sure that it still leads (see Config.Certain).
 var ErrUncertain = errors.New("another coordinator may have taken over")
 
 // Hello is an agent's request to open a lease. It identifies the agent and its session.
@@ -70,12 +70,12 @@ type Ack struct{ TTL time.Duration }
 type Activity struct {
 	// Ago is the time since the node last opened or renewed its lease.
 	Ago time.Duration
-	// Seen is true if the node has opened or renewed its lease since this coordinator started.
+	// Seen is true if the node has opened or renewed its lease in this term.
 	Seen bool
 	// Connected is true while a session is open.
 	Connected bool
 	// Expired is true if the node's lease has certainly expired, even with the worst clock drift. It also accounts for renewals
-	// from before the coordinator restarted.
+	// that earlier leaders have acknowledged.
 	Expired bool
 	// RestartGrace is the time that remains for a planned restart of the agent. It is 0 if the agent has not announced a restart.
 	RestartGrace time.Duration
@@ -111,10 +111,11 @@ type Leases struct {
 
 	mu        sync.Mutex
 	slots     map[string]*slot
-	extending bool // shutdown has begun, so newly opened leases are extended too
+	lastOpen  time.Duration // when the last session opened, or else when the term began
+	extending bool          // shutdown has begun, so newly opened leases are extended too
 }
 
-// New returns the Leases for a coordinator that has just started. The cache must be ready.
+// New returns the Leases for a term that has just begun. The cache must have all writes of earlier terms.
 func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, error) {
 	if err := fence.CheckTTL(cfg.TTL); err != nil {
 		return nil, err
@@ -123,7 +124,8 @@ func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, 
 		cfg.Certain = func() bool { return true }
 	}
 	return &Leases{
-		cfg: cfg, store: s, cache: c, log: log, start: cfg.Now(), wake: make(chan struct{}, 1), slots: map[string]*slot{},
+		cfg: cfg, store: s, cache: c, log: log, start: cfg.Now() + cfg.Wait, wake: make(chan struct{}, 1), slots: map[string]*slot{},
+		lastOpen: cfg.Now(),
 	}, nil
 }
 
@@ -177,8 +179,8 @@ func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 		return fmt.Errorf("read lease of node %s: %w", node, err)
 	}
 	stored := rec.Value.(*spec.NodeLease)
-	if stored.Certainty != 0 {
-		return fmt.Errorf("node %s: %w", node, ErrMultipleCoordinators)
+	if stored.Certainty != 0 { // reserved for a version in which several coordinators grant leases
+		return fmt.Errorf("the lease of node %s was %w", node, store.ErrTooNew)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -230,6 +232,7 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	s.mu.Unlock()
 	l.mu.Lock()
 	extending := l.extending
+	l.lastOpen = l.cfg.Now()
 	l.mu.Unlock()
 	if extending {
 		l.extendOne(ctx, h.Node, s)
@@ -323,6 +326,19 @@ func (l *Leases) Activity(node string) Activity {
 	return a
 }
 
+// Renewing counts the nodes that have renewed their leases within the given time. It also reports whether a session has opened in
+// that time.
+func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
+	for node := range l.allSlots() {
+		if a := l.Activity(node); a.Connected && a.Ago <= within {
+			nodes++
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return nodes, l.cfg.Now()-l.lastOpen <= within
+}
+
 // Run watches the stored leases until ctx is canceled, and seals a lease when the leader asks for it. If a coordinator has
 // extended leases before its shutdown, Run restores their normal TTL.
 func (l *Leases) Run(ctx context.Context) error {
@@ -349,7 +365,7 @@ func (l *Leases) Run(ctx context.Context) error {
 
 // observe handles a lease record from the store. If the leader has asked to seal the lease, observe stops the acknowledgement of
 // renewals. It then stores how long the lease remains valid, and retries that write on errors. It also seals leases that were
-// granted before this coordinator restarted.
+// granted by earlier leaders.
 func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	node := r.Key.Name
 	s := l.slot(node)

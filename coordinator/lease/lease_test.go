@@ -465,7 +465,7 @@ func TestMultiCoordinatorLeaseIsRejected(t *testing.T) {
 		}}}}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := b.Open(b.ctx, hello(2)); !errors.Is(err, ErrMultipleCoordinators) {
+		if _, err := b.Open(b.ctx, hello(2)); !errors.Is(err, store.ErrTooNew) {
 			t.Errorf("%v", err)
 		}
 	})

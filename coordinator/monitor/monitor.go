@@ -42,9 +42,12 @@ var help = telemetry.Help{
 	"muster_store_revision":                "Newest store revision that this coordinator has seen.",
 }
 
-// Register adds the metrics about the cluster's state to m.
-func Register(m *telemetry.Metrics, index *fleet.SharedIndex) error {
+// Register adds the metrics about the cluster's state to m. They exist only while leads returns true, so no series is doubled.
+func Register(m *telemetry.Metrics, index *fleet.SharedIndex, leads func() bool) error {
 	return m.Observe(help, func(report telemetry.Report) {
+		if !leads() {
+			return
+		}
 		// index.Read holds a lock that the leader also needs. So only copy the data there, and compute the metrics afterwards.
 		var v *store.View
 		var nodes []fleet.Node

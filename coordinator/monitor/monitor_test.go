@@ -77,7 +77,7 @@ func (c cluster) handler() http.Handler {
 	c.Cleanup(wg.Wait)
 	<-cache.Ready()
 	m, err := telemetry.NewMetrics("coordinator", "c1", "1", log)
-	if err := cmp.Or(err, Register(m, fleet.NewSharedIndex(cache))); err != nil {
+	if err := cmp.Or(err, Register(m, fleet.NewSharedIndex(cache), func() bool { return true })); err != nil {
 		c.Fatal(err)
 	}
 	return m.Handler()

@@ -386,6 +386,7 @@ func (c *Cache) watch(ctx context.Context) error {
 		}
 		c.mu.Lock()
 		c.reached = max(c.reached, changes.Revision) // a progress notification: only the revision has changed
+		c.publishLocked(c.View())
 		c.mu.Unlock()
 	}
 	return w.Err()

@@ -178,8 +178,8 @@ type Store interface {
 	Get(ctx context.Context, k Key) (Record, error)
 	// List reads all records of the given families at one revision. If no family is given, it reads the whole store.
 	List(ctx context.Context, families ...Family) (recs []Record, revision int64, err error)
-	// Commit applies the transaction and returns its revision. It returns ErrConflict if a condition is false. After ErrUnknown,
-	// the transaction may or may not have been applied.
+	// Commit applies the transaction and returns its revision. If a condition is false, it returns ErrConflict and the store's current
+	// revision. After ErrUnknown, the transaction may or may not have been applied.
 	Commit(ctx context.Context, t Txn) (revision int64, err error)
 	// CommitEach applies independent transactions in one request. All conditions are evaluated before any write, and no key may
 	// be written twice. The slice errs contains nil or ErrConflict for each transaction. If err is ErrUnknown, the writes may

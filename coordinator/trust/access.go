@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/url"
 	"strings"
 	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
 	"github.com/musterhq/muster/internal/identity"
@@ -39,6 +41,8 @@ const (
 	nodesOnly
 	// agentsOnly is the class of methods that need the certificate of a node or an outpost.
 	agentsOnly
+	// coordinatorsOnly is the class of methods that need the certificate of a coordinator.
+	coordinatorsOnly
 )
 
 // methods maps each gRPC method to the level of access that it requires. Standard methods, such as GetPod, are in kindMethods
@@ -53,6 +57,13 @@ var methods = map[string]class{
 
 	"/muster.agent.v1.AgentService/RotateCertificate": agentsOnly,
 	"/muster.agent.v1.VoterService/*":                 agentsOnly,
+
+	"/muster.peer.v1.PeerService/Join": public,
+	"/muster.peer.v1.PeerService/*":    coordinatorsOnly,
+
+	"/muster.v1.CoordinatorService/GetLeader":         authenticated,
+	"/muster.v1.CoordinatorService/ListCoordinators":  read,
+	"/muster.v1.CoordinatorService/DeleteCoordinator": administer,
 
 	"/muster.v1.CheckService/ListCheckTargets":  read,
 	"/muster.v1.CheckService/WatchCheckTargets": read,
@@ -141,6 +152,7 @@ func Allow(p identity.Principal, method string) error {
 	case c == authenticated,
 		c == nodesOnly && p.Kind == identity.KindNode && p.Role != identity.RoleOutpost,
 		c == agentsOnly && p.Kind == identity.KindNode,
+		c == coordinatorsOnly && p.Kind == identity.KindCoordinator,
 		p.Kind == identity.KindUser && rank[p.Role] >= c:
 		return nil
 	}
@@ -168,7 +180,7 @@ func (a *Authority) Caller(ctx context.Context) (node string, err error) {
 
 // principal returns the caller from ctx, or else from the connection's client certificate.
 func principal(ctx context.Context) identity.Principal {
-	if p := Principal(ctx); p.Kind != "" {
+	if p, ok := ctx.Value(principalKey{}).(identity.Principal); ok {
 		return p
 	}
 	remote, ok := peer.FromContext(ctx)
@@ -186,13 +198,40 @@ func principal(ctx context.Context) identity.Principal {
 	return p
 }
 
+// These keys of gRPC metadata name the original caller of a call that a coordinator passes on: its URI or "anonymous", and its address.
+const callerKey, callerAddressKey = "muster-caller", "muster-caller-address"
+
+// OnBehalf returns a context for a call in the name of the caller in ctx. Only a coordinator may make such a call.
+func OnBehalf(ctx context.Context) context.Context {
+	caller, address := "anonymous", ""
+	if p := principal(ctx); p.Kind != "" {
+		caller = p.URI().String()
+	}
+	if remote, ok := peer.FromContext(ctx); ok {
+		address = remote.Addr.String()
+	}
+	return metadata.AppendToOutgoingContext(ctx, callerKey, caller, callerAddressKey, address)
+}
+
+type forwardedKey struct{}
+
+// Forwarded reports whether another coordinator has passed the call on.
+func Forwarded(ctx context.Context) bool { return ctx.Value(forwardedKey{}) != nil }
+
 // authorize checks that the caller may call method, and returns a context with its principal.
 func authorize(ctx context.Context, method string) (context.Context, error) {
 	p := principal(ctx)
-	if err := Allow(p, method); err != nil {
-		return ctx, err
+	if named := metadata.ValueFromIncomingContext(ctx, callerKey); len(named) > 0 {
+		if p.Kind != identity.KindCoordinator {
+			return ctx, fmt.Errorf("%s: %w: only a coordinator may name another caller", method, ErrDenied)
+		}
+		p = identity.Principal{}
+		if uri, err := url.Parse(named[0]); err == nil {
+			p, _ = identity.FromURI(uri) // the zero value is anonymous
+		}
+		ctx = context.WithValue(ctx, forwardedKey{}, strings.Join(metadata.ValueFromIncomingContext(ctx, callerAddressKey), ","))
 	}
-	return context.WithValue(ctx, principalKey{}, p), nil
+	return context.WithValue(ctx, principalKey{}, p), Allow(p, method)
 }
 
 // Access returns interceptors that authorize every call. They write joins, logins and denied calls to the audit log. They also

@@ -18,7 +18,9 @@ func Audit(ctx context.Context, log *slog.Logger, method string, req any, err er
 		who = p.String()
 	}
 	attrs := []slog.Attr{slog.String("who", who)}
-	if remote, ok := peer.FromContext(ctx); ok {
+	if remote, ok := peer.FromContext(ctx); ok && Forwarded(ctx) {
+		attrs = append(attrs, slog.Any("remote", ctx.Value(forwardedKey{})), slog.String("via", remote.Addr.String()))
+	} else if ok {
 		attrs = append(attrs, slog.String("remote", remote.Addr.String()))
 	}
 	attrs = append(attrs, slog.String("method", method))
@@ -33,7 +35,7 @@ func Audit(ctx context.Context, log *slog.Logger, method string, req any, err er
 
 // auditedFields are the request fields that Audit logs if they are set.
 var auditedFields = []protoreflect.Name{
-	"namespace", "name", "node", "target", "container", "id", "token_id", "role", "allow_second_copy", "accept_risk",
+	"namespace", "name", "node", "target", "container", "id", "token_id", "role", "allow_second_copy", "accept_risk", "force",
 }
 
 // requestAttrs returns log attributes that identify the target of a request. The kind comes from the service name. The other
@@ -42,7 +44,7 @@ func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 	var attrs []slog.Attr
 	service, _, _ := strings.Cut(strings.TrimPrefix(method, "/"), "/")
 	kind := strings.TrimSuffix(service[strings.LastIndexByte(service, '.')+1:], "Service")
-	if kind != "Cluster" && kind != "Agent" {
+	if kind != "Cluster" && kind != "Agent" && kind != "Peer" {
 		attrs = append(attrs, slog.String("kind", kind))
 	}
 	add := func(m protoreflect.Message) {

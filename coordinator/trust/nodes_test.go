@@ -160,9 +160,7 @@ func TestSecondJoinUnderOneNameRevokesFirst(t *testing.T) {
 
 func TestJoinRejectsCoordinatorName(t *testing.T) {
 	c := newCluster(t)
-	if _, err := c.IssueCoordinator("coordinator-m1", nil); err != nil {
-		t.Fatal(err)
-	}
+	c.Authority = c.With(c.Authority.store, func(name string) bool { return name == "coordinator-m1" })
 	if _, err := c.join(token(t, c.Authority, identity.RoleNode, 0, 1), "coordinator-m1"); !errors.Is(err, ErrRequest) {
 		t.Errorf("%v, want %v", err, ErrRequest)
 	}

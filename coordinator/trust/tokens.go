@@ -85,7 +85,7 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 	ttl, uses = cmp.Or(ttl, DefaultTTL), cmp.Or(uses, DefaultUses)
 	switch {
 	case !role.Valid():
-		return "", fmt.Errorf("%w: role %q: want node, outpost, viewer, editor or admin", ErrTokenBounds, role)
+		return "", fmt.Errorf("%w: role %q: want node, outpost, coordinator, viewer, editor or admin", ErrTokenBounds, role)
 	case ttl < MinTTL || ttl > MaxTTL:
 		return "", fmt.Errorf("%w: ttl %v: want %v to %v", ErrTokenBounds, ttl, MinTTL, MaxTTL)
 	case uses < 1 || uses > MaxUses:
@@ -160,7 +160,7 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 	if err != nil {
 		return nil, nil, err
 	}
-	if name := a.coordinator.Load(); name != nil && *name == node {
+	if a.isCoordinator(node) {
 		return nil, nil, fmt.Errorf("%w: %s is the name of a coordinator: choose another one", ErrRequest, node)
 	}
 	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: role}
@@ -173,6 +173,28 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 		return nil, nil, err
 	}
 	cert, err = a.signNode(p, req)
+	return cert, a.ca.Raw, err
+}
+
+// JoinCoordinator exchanges a coordinator's token for a certificate, and also returns the CA certificate. Both are DER-encoded. It
+// calls check if the token is valid, possibly more than once. If check fails, the token stays unused. A client may retry with the
+// same private key.
+func (a *Authority) JoinCoordinator(ctx context.Context, id, secret, name string, csr []byte, check func() error) (cert, ca []byte, err error) {
+	req, err := parseCSR(csr)
+	if err := cmp.Or(err, checkNodeName(name)); err != nil {
+		return nil, nil, err
+	}
+	fits := func(r identity.Role) bool { return r == identity.RoleCoordinator }
+	if _, err := a.redeem(ctx, id, secret, "coordinator/"+name, req, fits, func(*store.Txn) error {
+		_, _, exists, err := a.readNode(ctx, name)
+		if exists {
+			return fmt.Errorf("%w: --name %s is the name of a node: choose another one", ErrRequest, name)
+		}
+		return cmp.Or(err, check())
+	}); err != nil {
+		return nil, nil, err
+	}
+	cert, err = a.sign(identity.Principal{Kind: identity.KindCoordinator, Name: name}, coordinatorTemplate(nil), req.PublicKey, coordinatorLife)
 	return cert, a.ca.Raw, err
 }
 
@@ -250,7 +272,7 @@ func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principa
 		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, ErrTokenUsed)
 	}
 	if !r.Role.ForUsers() {
-		return identity.Principal{}, fmt.Errorf("token %s: %w: it is a join token for nodes", t.ID, ErrTokenRole)
+		return identity.Principal{}, fmt.Errorf("token %s: %w: it is a join token for servers", t.ID, ErrTokenRole)
 	}
 	return identity.Principal{Kind: identity.KindUser, Name: "token-" + t.ID, Role: r.Role}, nil
 }

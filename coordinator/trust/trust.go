@@ -24,7 +24,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
@@ -66,9 +65,9 @@ type Authority struct {
 	ca     *x509.Certificate
 	key    *ecdsa.PrivateKey
 	gossip []byte
-	// coordinator is this coordinator's name. Nodes can't use it, because gossip members need unique names.
-	coordinator atomic.Pointer[string]
-	view        func() *store.View
+	view   func() *store.View
+	// isCoordinator reports whether a name belongs to a coordinator. Nodes can't use it, because gossip members need unique names.
+	isCoordinator func(name string) bool
 }
 
 var caKey = store.Key{Family: store.Config, Name: "ca"}
@@ -101,33 +100,24 @@ func CheckFormat(ctx context.Context, s Store) error {
 	return fmt.Errorf("the store was %w (format %d, this one knows %d)", store.ErrTooNew, r.Format, storeFormat)
 }
 
-// Open loads the cluster's CA from the store, and creates the CA if there is none. Concurrent callers get the same CA. If the
-// parameter now is nil, time.Now is used.
+// Open is like New followed by Load.
 func Open(ctx context.Context, s Store, now func() time.Time) (*Authority, error) {
-	if now == nil {
-		now = time.Now
+	a, err := New(now)
+	if err == nil {
+		err = a.Load(ctx, s)
 	}
-	a := &Authority{store: s, now: now}
-	rec, err := s.Get(ctx, caKey)
-	if errors.Is(err, store.ErrNotFound) {
-		if err := a.create(ctx); err != nil {
-			return nil, fmt.Errorf("create the cluster's CA: %w", err)
-		}
-		rec, err = s.Get(ctx, caKey)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read the cluster's CA: %w", err)
-	}
-	if err := a.load(rec); err != nil {
-		return nil, fmt.Errorf("the cluster's CA in the store is %w: %w", store.ErrDamaged, err)
-	}
-	return a, nil
+	return a, err
 }
 
-func (a *Authority) create(ctx context.Context) error {
-	key, err := identity.NewKey()
-	if err != nil {
-		return err
+// New returns an Authority with a new CA. It can only issue certificates before Load. If now is nil, time.Now is used.
+func New(now func() time.Time) (a *Authority, err error) {
+	a = &Authority{now: now, gossip: make([]byte, gossipKeyBytes), isCoordinator: func(string) bool { return false }}
+	if now == nil {
+		a.now = time.Now
+	}
+	_, _ = rand.Read(a.gossip) // never fails
+	if a.key, err = identity.NewKey(); err != nil {
+		return nil, err
 	}
 	template := &x509.Certificate{
 		SerialNumber: serial(), Subject: pkix.Name{CommonName: "muster cluster CA"},
@@ -135,26 +125,52 @@ func (a *Authority) create(ctx context.Context) error {
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	der, err := x509.CreateCertificate(rand.Reader, template, template, a.key.Public(), a.key)
+	if err == nil {
+		a.ca, err = x509.ParseCertificate(der)
+	}
+	return a, err
+}
+
+// Load replaces the CA with the one in the store. If the store has none, it stores its own. Concurrent callers get the same CA.
+func (a *Authority) Load(ctx context.Context, s Store) error {
+	a.store = s
+	rec, err := s.Get(ctx, caKey)
+	if errors.Is(err, store.ErrNotFound) {
+		if err := a.save(ctx); err != nil {
+			return fmt.Errorf("create the cluster's CA: %w", err)
+		}
+		rec, err = s.Get(ctx, caKey)
+	}
+	if err != nil {
+		return fmt.Errorf("read the cluster's CA: %w", err)
+	}
+	if err := a.load(rec); err != nil {
+		return fmt.Errorf("the cluster's CA in the store is %w: %w", store.ErrDamaged, err)
+	}
+	return nil
+}
+
+// With returns a copy of the Authority that keeps its tokens and revocations in s. No node can join under a name for which the
+// callback returns true.
+func (a *Authority) With(s Store, isCoordinator func(name string) bool) *Authority {
+	b := *a
+	b.store, b.isCoordinator = s, isCoordinator
+	return &b
+}
+
+func (a *Authority) save(ctx context.Context) error {
+	keyDER, err := x509.MarshalPKCS8PrivateKey(a.key)
 	if err != nil {
 		return err
 	}
-	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
+	data, err := json.Marshal(caRecord{a.ca.Raw, keyDER, a.gossip, storeFormat})
 	if err != nil {
 		return err
 	}
-	gossip := make([]byte, gossipKeyBytes)
-	_, _ = rand.Read(gossip) // never fails
-	data, err := json.Marshal(caRecord{der, keyDER, gossip, storeFormat})
-	if err != nil {
-		return err
-	}
-	_, err = a.store.Commit(ctx, store.Txn{
-		If:   []store.Cond{{Key: caKey}},
-		Then: []store.Write{{Key: caKey, Value: &spec.Blob{Data: data}}},
-	})
+	_, err = a.store.Commit(ctx, store.Swap(caKey, 0, &spec.Blob{Data: data}))
 	if errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrUnknown) {
-		return nil // another caller may have stored a CA first; Open reads the stored CA next
+		return nil // another caller may have stored a CA first; Load reads the stored CA next
 	}
 	return err
 }
@@ -202,9 +218,13 @@ func (a *Authority) IssueCoordinator(name string, hosts []string) (*identity.Cre
 	if err := checkNodeName(name); err != nil {
 		return nil, fmt.Errorf("coordinator %q: %w", name, err)
 	}
+	return a.issue(identity.Principal{Kind: identity.KindCoordinator, Name: name}, coordinatorTemplate(hosts), coordinatorLife)
+}
+
+func coordinatorTemplate(hosts []string) *x509.Certificate {
 	template := &x509.Certificate{
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-		DNSNames:    []string{"localhost"},
+		DNSNames:    []string{"localhost", identity.PeerServerName},
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback},
 	}
 	for _, h := range hosts {
@@ -214,8 +234,7 @@ func (a *Authority) IssueCoordinator(name string, hosts []string) (*identity.Cre
 			template.DNSNames = append(template.DNSNames, h)
 		}
 	}
-	a.coordinator.Store(&name)
-	return a.issue(identity.Principal{Kind: identity.KindCoordinator, Name: name}, template, coordinatorLife)
+	return template
 }
 
 // IssueUser creates a key and a one-year certificate for a user, such as the initial admin.

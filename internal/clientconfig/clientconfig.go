@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
 )
 
 // maxSize limits the size of a client config, in bytes.
@@ -51,6 +52,10 @@ type Context struct {
 	Name string `yaml:"name"`
 	// Server is HOST:PORT of a coordinator's API.
 	Server string `yaml:"server"`
+	// Coordinators has the addresses of all coordinators, if there are several. A client uses any one that works.
+	Coordinators []string `yaml:"coordinators,omitempty"`
+	// Learned is called when a connection has learned other addresses than Coordinators. It may be nil.
+	Learned func(coordinators []string) `json:"-" yaml:"-"`
 	// Namespace is the default namespace of commands. Empty means "default".
 	Namespace string `yaml:"namespace,omitempty"`
 	// CA is the PEM-encoded certificate of the cluster's CA, which verifies the server.
@@ -104,6 +109,21 @@ func (c *Config) Save(path string) error {
 		return err
 	}
 	return identity.WriteKeyFile(path, b)
+}
+
+// SaveCoordinators returns a function for Context.Learned that updates the named context in a file. It ignores errors, because the
+// file may be read-only.
+func SaveCoordinators(path, name string) func([]string) {
+	return func(coordinators []string) {
+		path, _ := filepath.EvalSymlinks(path) // Save would replace a link
+		if c, err := Load(path); err == nil {
+			if ctx, err := c.Context(name); err == nil && !slices.Equal(ctx.Coordinators, coordinators) && owns(path) {
+				ctx.Coordinators = coordinators
+				c.Set(ctx)
+				_ = c.Save(path)
+			}
+		}
+	}
 }
 
 // Names lists the contexts in the order of the file.
@@ -171,7 +191,8 @@ func (c *Context) TLS() (*tls.Config, error) {
 // window is the HTTP/2 flow control window, in bytes.
 const window = 4 << 20
 
-// Dial returns a connection to c.Server. The connection is established by the first RPC, and accepts messages of up to 64 MiB.
+// Dial returns a connection to the cluster, which moves to another coordinator when its current one fails. The
+// connection is established by the first RPC, and accepts messages of up to 64 MiB.
 // RPCs fail if the server is silent for 25 s. If a certificate is rejected, their errors match ErrCertificate. The caller must
 // close the connection.
 func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
@@ -180,12 +201,19 @@ func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 		return nil, err
 	}
 	creds := &observedTLS{TransportCredentials: credentials.NewTLS(conf)}
-	return grpc.NewClient("passthrough:///"+c.Server, slices.Concat([]grpc.DialOption{
-		grpc.WithTransportCredentials(creds),
+	s := &switcher{creds: creds, locator: locator.New(locator.Config{
+		Given: []string{c.Server}, Learned: c.Coordinators, Save: c.Learned,
+		Dial: func(address string) (*grpc.ClientConn, error) {
+			return grpc.NewClient("passthrough:///"+address, append(slices.Clip(opts), grpc.WithTransportCredentials(creds.TransportCredentials))...)
+		},
+	})}
+	s.conn, err = grpc.NewClient(s.Scheme()+":///"+c.Server, slices.Concat([]grpc.DialOption{
+		grpc.WithTransportCredentials(creds), grpc.WithResolvers(s),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
 		// With the default window of 64 KiB, the round-trip time would limit the throughput of large watches.
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 		// Without keepalives, a watch would never notice that the server or the network is down.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
 	}, opts, creds.interceptors())...)
+	return s.conn, err
 }

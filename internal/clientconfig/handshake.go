@@ -21,6 +21,7 @@ var ErrCertificate = errors.New("certificate rejected")
 type observedTLS struct {
 	credentials.TransportCredentials
 	rejected atomic.Bool
+	latest   atomic.Pointer[net.Conn] // the TCP connection of the latest successful handshake
 }
 
 func (o *observedTLS) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
@@ -29,6 +30,7 @@ func (o *observedTLS) ClientHandshake(ctx context.Context, authority string, raw
 		o.rejected.Store(errors.Is(err, identity.ErrWrongCA) || errors.Is(err, identity.ErrNoIdentity) || errors.Is(err, identity.ErrClock))
 		return nil, nil, err
 	}
+	o.latest.Store(&raw)
 	return &observedConn{conn, &o.rejected}, info, nil
 }
 

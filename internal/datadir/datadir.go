@@ -44,7 +44,7 @@ const Format = 2
 // markerFile is the file that marks a directory as a data directory, and names the server that owns it.
 const markerFile = "muster.json"
 
-// AliveFile is an empty file of a coordinator. Its modification time shows when the store's verdicts were last current.
+// AliveFile is an empty file of a coordinator. Its modification time shows when the coordinator last had contact with a leader.
 const AliveFile = "alive"
 
 // ErrInUse means that a running process has locked the directory.

@@ -53,17 +53,21 @@ type Role string
 
 // The roles. An editor has all permissions of a viewer, and an admin has all permissions of an editor.
 const (
-	RoleNode    Role = "node"
-	RoleOutpost Role = "outpost"
-	RoleViewer  Role = "viewer"
-	RoleEditor  Role = "editor"
-	RoleAdmin   Role = "admin"
+	// RoleCoordinator is only a role of tokens.
+	RoleCoordinator Role = "coordinator"
+	RoleNode        Role = "node"
+	RoleOutpost     Role = "outpost"
+	RoleViewer      Role = "viewer"
+	RoleEditor      Role = "editor"
+	RoleAdmin       Role = "admin"
 )
 
 // Valid reports whether r is a known role.
-func (r Role) Valid() bool { return r.ForUsers() || r == RoleNode || r == RoleOutpost }
+func (r Role) Valid() bool {
+	return r.ForUsers() || r == RoleNode || r == RoleOutpost || r == RoleCoordinator
+}
 
-// ForUsers reports whether r is a role of users, and not of agents.
+// ForUsers reports whether r is a role of users, and not of servers.
 func (r Role) ForUsers() bool { return r == RoleViewer || r == RoleEditor || r == RoleAdmin }
 
 // Principal is the coordinator, node or user that a certificate identifies.
@@ -111,7 +115,11 @@ func FromCertificate(c *x509.Certificate) (Principal, error) {
 	if len(found) != 1 {
 		return Principal{}, fmt.Errorf("certificate of %q: %w", c.Subject.CommonName, ErrNoIdentity)
 	}
-	u := found[0]
+	return FromURI(found[0])
+}
+
+// FromURI is the inverse of Principal.URI. It returns ErrNoIdentity for any other URI.
+func FromURI(u *url.URL) (Principal, error) {
 	p := Principal{Kind: Kind(u.Host), Name: strings.TrimPrefix(u.Path, "/")}
 	ok := p.Name != ""
 	switch p.Kind {

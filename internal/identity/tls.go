@@ -58,6 +58,10 @@ func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 // from all targets of a job.
 const AnyNode = "node.muster.internal"
 
+// PeerServerName is a DNS name that only the certificates of coordinators include. The embedded etcd sends it as its TLS server name
+// (SNI), which tells Raft's connections from the others on the API's port.
+const PeerServerName = "peers.muster.internal"
+
 // AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize agents before the handshake completes.
 const AgentServerName = "agents.muster"
 

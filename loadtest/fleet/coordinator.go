@@ -35,9 +35,11 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 	}
 	defer cancel()
 	dir := j.Dir
+	settings := coordinator.DefaultSettings()
+	settings.LeaseTTL = j.LeaseTTL
 	c, err := coordinator.New(coordinator.Config{
 		DataDir: dir, Listen: j.Listen, HTTPListen: "127.0.0.1:0", GossipListen: "127.0.0.1:0", Advertise: "127.0.0.1", Name: "loadtest",
-		LeaseTTL: j.LeaseTTL, AgentGrace: 10 * time.Second, Heap: heap, Log: slog.New(slog.DiscardHandler),
+		Settings: settings, Heap: heap, Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		return err

@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
@@ -146,6 +147,9 @@ func newSimulatedAgent(
 	if admitted {
 		a.capacity = a.maxPods
 	}
+	coordinators := locator.New(locator.Config{Given: []string{server}, LeaderOnly: true, Dial: func(to string) (*grpc.ClientConn, error) {
+		return grpc.NewClient("passthrough:///"+to, append(session.DialOptions(), grpc.WithTransportCredentials(tls))...)
+	}})
 	a.session = session.New(session.Config{
 		Node: node, Incarnation: fence.Incarnation{DataDirID: node, Boot: node}, Version: version.Version, NodeInfo: func() spec.NodeInfo {
 			a.mu.Lock()
@@ -153,8 +157,9 @@ func newSimulatedAgent(
 			info.MaxPods = a.capacity
 			return info
 		},
-		Dial: func(context.Context, error) (*grpc.ClientConn, error) {
-			conn, err := grpc.NewClient("passthrough:///"+server, append(session.DialOptions(1), grpc.WithTransportCredentials(tls))...)
+		Locator: coordinators,
+		Dial: func(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
+			conn, err := session.Connect(ctx, coordinators, lastErr)
 			if err != nil {
 				return nil, err
 			}

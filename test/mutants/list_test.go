@@ -112,7 +112,7 @@ var mutants = []mutant{
 		"\t\t_ = stream.Send(&agentv1.RenewResponse{})\n\t\tack, err := d.deps.Leases.Renew(",
 	},
 	{"fence", "coordinator/leader/leader.go", `t.If = append([]store.Cond{cond}, t.If...)`, `_ = cond`},
-	{"fence", "coordinator/leader/term.go", "now := t.cfg.Now()\n\tlag +=", "now := woke\n\tlag +="},
+	{"fence", "coordinator/leader/loop.go", "now := t.cfg.Now()\n\tlag +=", "now := woke\n\tlag +="},
 	{"fence", "coordinator/leader/pods.go", `store.Txn{Then: keepOldBinding(p)}`, `store.Txn{}`},
 	{"fence", "coordinator/dispatch/oldbindings.go", ` && b.DataDirID == s.dataDirID`, ``},
 	{"fence", "coordinator/lease/lease.go", `s.grantor.Missing()`, ``},

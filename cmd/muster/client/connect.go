@@ -36,7 +36,10 @@ func (o *options) connect() (*client, error) {
 	}
 	o.namespaceGiven, o.namespace = o.namespace != "", cmp.Or(o.namespace, target.Namespace, "default")
 	c, err := api.New(
-		api.Config{Server: target.Server, CA: []byte(target.CA), Certificate: []byte(target.Certificate), Key: []byte(target.Key)},
+		api.Config{
+			Server: target.Server, Coordinators: target.Coordinators, Learned: target.Learned,
+			CA: []byte(target.CA), Certificate: []byte(target.Certificate), Key: []byte(target.Key),
+		},
 		grpc.WithChainUnaryInterceptor(unaryInterceptor(target)), grpc.WithChainStreamInterceptor(streamInterceptor(target)))
 	if err != nil {
 		return nil, fmt.Errorf("context %q: %w", target.Name, err)

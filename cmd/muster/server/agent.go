@@ -71,7 +71,7 @@ type agentFlags struct {
 
 func (s *agentFlags) add(f *pflag.FlagSet) {
 	cfg := &s.cfg
-	s.serverFlags.add(f, ":7703")
+	s.serverFlags.add(f, ":7703", ":7702")
 	f.StringVar(&cfg.Advertise, "advertise", "",
 		"fixed address at which other nodes reach this node (default: the current local address of the coordinator connection)")
 	f.StringVar(&cfg.Node, "node", "", "name of the node, a DNS-1123 subdomain (required)")

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -15,42 +14,45 @@ import (
 	"github.com/musterhq/muster/cmd/muster/server/config"
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/coordinator"
-	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/checks/alert"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
-	"github.com/musterhq/muster/internal/fence"
 )
 
 // coordinatorFlags are the settings of "muster coordinator".
 type coordinatorFlags struct {
 	serverFlags
 	listen, advertise, name string
-	snapshots               snapshot.Schedule
-	leaseTTL, agentGrace    time.Duration
+	join                    []string
+	token                   string
+	settings                coordinator.Settings
 	allowProbeHost          []string
 	podCIDR, serviceCIDR    string
 	etcd                    etcd.ClientConfig
-	alerts                  alert.Config
 }
 
 func (s *coordinatorFlags) add(f *pflag.FlagSet) {
-	s.serverFlags.add(f, ":7701")
+	s.serverFlags.add(f, ":7701", ":7706")
+	s.settings = coordinator.DefaultSettings()
 	f.StringVar(&s.advertise, "advertise", "",
-		"host at which agents reach the coordinator (default: the host of --listen, the default route's address, or the only address)")
-	f.StringVar(&s.listen, "listen", ":7700", "HOST:PORT of the API for clients and agents; port 0 picks a free port")
-	f.StringVar(&s.name, "name", "", "name of this coordinator among the gossip members (default: coordinator-HOSTNAME)")
-	f.DurationVar(&s.leaseTTL, "lease-ttl", fence.DefaultTTL, "time for which a node's lease is valid after each renewal, 3s to 10m")
-	f.DurationVar(&s.agentGrace, "agent-grace", 10*time.Second,
+		"host at which others reach the coordinator (default: the host of --listen, the default route's address, or the only address)")
+	f.StringVar(&s.listen, "listen", ":7700", "HOST:PORT of the API for clients, agents and other coordinators; port 0 picks a free port")
+	f.StringVar(&s.name, "name", "", "name of this coordinator, unique among coordinators and nodes (default: coordinator-HOSTNAME)")
+	f.StringSliceVar(&s.join, "join", nil, "API addresses of the coordinators to join, HOST:PORT; needed only for the first start")
+	f.StringVar(&s.token, "token", "", `join token from "muster token create --role coordinator"; needed only for the first start`)
+	config.Secret(f, "token")
+	f.DurationVar(&s.settings.LeaseTTL, "lease-ttl", s.settings.LeaseTTL, "time for which a node's lease is valid after each renewal, 3s to 10m")
+	f.DurationVar(&s.settings.AgentGrace, "agent-grace", s.settings.AgentGrace,
 		"time before pods move off a node whose agent is down but whose machine is up, 0 to 1h")
 	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default,
 		"IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs")
-	f.DurationVar(&s.snapshots.Every, "snapshot-every", 0, "interval between automatic snapshots of the store, at least 1s; 0 disables them")
-	f.IntVar(&s.snapshots.Keep, "snapshot-keep", 24, "number of automatic snapshots to keep, at least 1")
-	f.StringVar(&s.snapshots.Dir, "snapshot-dir", "", "directory for automatic snapshots (default: snapshots in the data directory)")
+	f.DurationVar(&s.settings.Snapshots.Every, "snapshot-every", 0, "interval between automatic snapshots of the store, at least 1s; 0 disables them")
+	f.IntVar(&s.settings.Snapshots.Keep, "snapshot-keep", s.settings.Snapshots.Keep,
+		"number of automatic snapshots to keep, at least 1")
+	f.StringVar(&s.settings.Snapshots.Dir, "snapshot-dir", "", "directory for automatic snapshots (default: snapshots in the data directory)")
 	ServiceCIDRFlag(f, &s.serviceCIDR)
-	AlertFlags(f, &s.alerts)
+	AlertFlags(f, &s.settings.Alerts)
 	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "CIDR ranges that probes may reach in addition to the pod's address")
 	f.StringSliceVar(&s.etcd.Endpoints, "etcd-endpoints", nil, "URLs of an external etcd, http[s]://HOST:PORT (default: embedded etcd)")
 	f.StringVar(&s.etcd.CA, "etcd-ca", "", "PEM file with the CA certificates that verify --etcd-endpoints (default: the system's CAs)")
@@ -91,10 +93,17 @@ func CoordinatorCommand(env cli.Env) *cobra.Command {
 	var s coordinatorFlags
 	cmd := &cobra.Command{
 		Use: "coordinator --data-dir DIR", Args: cobra.NoArgs, Short: "Run a coordinator",
-		Long: `Run the coordinator, which stores the cluster's state and schedules pods, in the foreground.
-It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin client config to DIR/client.yaml.`,
+		Long: `Run a coordinator, which stores the cluster's state and schedules pods, in the foreground.
+It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin client config to DIR/client.yaml.
+
+With three coordinators, any one may fail. They share these flags, so a coordinator that joins needs none of them: --lease-ttl,
+--agent-grace, --pod-cidr, --service-cidr, --allow-probe-host, --snapshot-every, --snapshot-keep and the receivers of alerts.
+To change one for all, change it on any coordinator and restart that one.`,
 		Example: `  muster coordinator --data-dir /var/lib/muster/coordinator --advertise 10.0.0.1
-  MUSTER_CONFIG=/var/lib/muster/coordinator/client.yaml muster status`,
+  MUSTER_CONFIG=/var/lib/muster/coordinator/client.yaml muster status
+
+  # On two more machines; the token is from "muster token create --role coordinator --uses 2"
+  muster coordinator --data-dir /var/lib/muster/coordinator --join 10.0.0.1:7700 --token TOKEN`,
 	}
 	s.add(cmd.Flags())
 	s.setRun(cmd, env, func(ctx context.Context, log *slog.Logger) error {
@@ -102,23 +111,19 @@ It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin clie
 		if err != nil {
 			return err
 		}
-		hosts, err := s.probeHosts()
-		if err != nil {
+		if s.settings.AllowProbeHosts, err = s.probeHosts(); err != nil {
 			return err
 		}
-		pool, err := netip.ParsePrefix(s.podCIDR)
-		if err != nil {
+		if s.settings.PodCIDR, err = netip.ParsePrefix(s.podCIDR); err != nil {
 			return cli.Usagef("--pod-cidr %s: want a network such as %s", s.podCIDR, podnet.Default)
 		}
-		services, err := ParseServiceCIDR(s.serviceCIDR)
-		if err != nil {
+		if s.settings.ServiceCIDR, err = ParseServiceCIDR(s.serviceCIDR); err != nil {
 			return err
 		}
 		c, err := coordinator.New(coordinator.Config{
-			Etcd:    external,
 			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
-			Name: s.name, LeaseTTL: s.leaseTTL, AgentGrace: s.agentGrace, AllowProbeHosts: hosts, OpenMetrics: s.metricsAuth == "none",
-			Snapshots: s.snapshots, Alerts: s.alerts, PodCIDR: pool, ServiceCIDR: services, Heap: &tuning.Heap{Env: env}, Log: log,
+			Name: s.name, Join: s.join, Token: s.token, Settings: s.settings, Etcd: external, OpenMetrics: s.metricsAuth == "none",
+			Heap: &tuning.Heap{Env: env}, Log: log,
 		})
 		if err != nil {
 			return cli.Usage(err)

@@ -20,9 +20,9 @@ type serverFlags struct {
 	log                                            telemetry.LogConfig
 }
 
-func (s *serverFlags) add(f *pflag.FlagSet, http string) {
+func (s *serverFlags) add(f *pflag.FlagSet, http, gossip string) {
 	f.StringVar(&s.dataDir, "data-dir", "", "directory for the server's state (required)")
-	f.StringVar(&s.gossipListen, "gossip-listen", ":7702", "HOST:PORT for gossip (TCP and UDP); port 0 picks a free port")
+	f.StringVar(&s.gossipListen, "gossip-listen", gossip, "HOST:PORT for gossip (TCP and UDP); port 0 picks a free port")
 	f.StringVar(&s.httpListen, "http-listen", http, "HOST:PORT for metrics and health checks (HTTPS); port 0 picks a free port")
 	f.StringVar(&s.metricsAuth, "metrics-auth", "required",
 		"whether metrics and health checks need a client certificate or token: required or none")

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
@@ -175,10 +174,10 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options
 	}
 	switch family {
 	case store.Events, store.Leader:
-		return false, nil // these records depend on etcd leases, which are not restored
+		return false, nil // events depend on etcd leases, which are not restored, and the leader is gone
 	case store.Config:
-		// Drop the records that mark the old coordinator as active. Also drop the state of any earlier restore.
-		return r.Key != Key.String() && !strings.HasPrefix(r.Key, "config/serving"), nil
+		// Drop the list of the old coordinators, and the state of any earlier restore.
+		return r.Key != Key.String() && r.Key != "config/coordinators", nil
 	case store.Secrets:
 		if s := value.(*spec.Secret); s.Unreadable != "" && !o.WithoutSecrets {
 			return false, fmt.Errorf("%w: pass --secrets-key OLD-DATA-DIR/%s, or pass --without-secrets and apply the Secrets again (%s: %s)",

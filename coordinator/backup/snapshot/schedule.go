@@ -63,6 +63,9 @@ func NewScheduler(s Schedule, cluster string, write func(context.Context, io.Wri
 // Status returns the Unix time of the newest snapshot and the number of failed attempts. The time is 0 if no snapshot is known.
 func (s *Scheduler) Status() (last, failures int64) { return s.last.Load(), s.failures.Load() }
 
+// Interval returns the time between two snapshots.
+func (s *Scheduler) Interval() time.Duration { return s.schedule.Every }
+
 // Run saves a snapshot whenever the newest one is older than the interval, until ctx is canceled. It logs and retries failures.
 func (s *Scheduler) Run(ctx context.Context) error {
 	for {

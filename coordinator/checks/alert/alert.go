@@ -2,7 +2,8 @@
 // have a problem.
 //
 // Delivery is at least once. Each receiver has its own queue and retries, so a broken one delays no other. Each alert is stored with
-// the receivers that still wait for it, so a restarted coordinator neither repeats nor loses a notification.
+// the receivers that still wait for it, so the next leader loses no notification. It is stored before it is sent, so a repeat
+// has the same labels and start time.
 package alert
 
 import (
@@ -53,7 +54,9 @@ func (a *alert) firing() bool { return a.EndsAt.IsZero() }
 // Deps are the components that an Alerter uses.
 type Deps struct {
 	// Do calls its argument with the table of checks.
-	Do    func(func(*verdict.Table, time.Time))
+	Do func(func(*verdict.Table, time.Time))
+	// Flush stores the verdicts that the table has reached. It may be nil.
+	Flush func(context.Context)
 	Store store.Store
 	Cache *store.Cache
 	Log   *slog.Logger
@@ -66,6 +69,8 @@ type Alerter struct {
 	heartbeats []string
 	// changed is notified when unstored has grown.
 	changed chan struct{}
+	// writing keeps the batches of records in order.
+	writing sync.Mutex
 
 	mu     sync.Mutex
 	firing map[key]*alert

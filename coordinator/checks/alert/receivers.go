@@ -124,6 +124,8 @@ func (a *Alerter) sendBatch(ctx context.Context, r *receiver) bool {
 		}
 	}
 	a.mu.Unlock()
+	for a.writeBatch(ctx) { // if the store fails, send all the same
+	}
 	alerts := slices.SortedFunc(maps.Values(batch), func(a, b *alert) int { // firing ones first, and Down before Warning
 		return cmp.Or(a.EndsAt.Compare(b.EndsAt), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]),
 			cmp.Compare(a.Labels["instance"], b.Labels["instance"]))

@@ -63,6 +63,8 @@ func (a *Alerter) writeRecords(ctx context.Context) {
 
 // writeBatch writes some of the changed records, and reports whether it has written any.
 func (a *Alerter) writeBatch(ctx context.Context) bool {
+	a.writing.Lock()
+	defer a.writing.Unlock()
 	var txn store.Txn
 	var keys []key
 	a.mu.Lock()
@@ -77,6 +79,9 @@ func (a *Alerter) writeBatch(ctx context.Context) bool {
 	a.mu.Unlock()
 	if len(keys) == 0 {
 		return false
+	}
+	if a.deps.Flush != nil { // with an older verdict than the alert, the next leader would end the alert or begin it again
+		a.deps.Flush(ctx)
 	}
 	revision, err := a.deps.Store.Commit(ctx, txn)
 	if err == nil && a.deps.Cache.Wait(ctx, revision) == nil { // the next batch compares with the cache

@@ -81,6 +81,8 @@ type Input struct {
 	Nodes    []Signals
 	// SpareCapacity is the number of additional pods that the Ready nodes can run.
 	SpareCapacity int
+	// Coordinators is the number of coordinators on other machines that answer.
+	Coordinators int
 
 	// connected counts the nodes that have a session. This field and the following ones are set by Tracker.observeFleet.
 	connected int

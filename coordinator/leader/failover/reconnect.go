@@ -27,6 +27,8 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 			in.machines++
 		}
 	}
+	// Another coordinator shows that the network works, even before the agent on its machine has found this leader.
+	in.reachable = max(in.reachable, min(in.Coordinators, in.machines))
 	t.isolated = in.Now >= t.resumedUntil && isIsolated(in)
 	// Treat a long pause of the coordinator like a failure of its network. In both cases, healthy nodes cannot renew their leases.
 	if t.isolated || in.LoopLag > MaxRenewalAge {

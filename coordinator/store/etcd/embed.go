@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
@@ -37,14 +38,19 @@ const startTimeout = 60 * time.Second
 const (
 	// snapshotEntries is the number of entries between two snapshots. At a start, etcd loads all entries since the last one.
 	snapshotEntries = 100
-	// catchUpEntries is the number of entries that stay in memory after a snapshot. Only other members would need them.
-	catchUpEntries = 1
+	// catchUpEntries is the number of entries that stay in memory after a snapshot. A member that is further behind gets the whole
+	// database.
+	catchUpEntries = 100
 )
+
+// Raft's leader sends a heartbeat every tickMs. A member starts an election after one to two times electionMs without one. etcd's
+// defaults, 100 and 1,000, would use up the time for a takeover. With 10 and 100, one slow fsync causes an election.
+const tickMs, electionMs = 30, 300
 
 // These constants control fillLog, which repairs a Raft log that is behind the database.
 const (
-	// fillPause is how long fillLog waits before each check whether the Raft log needs a repair. A healthy etcd starts in about
-	// 0.1 s, so it is ready before the first check.
+	// fillPause is how long fillLog waits before each check whether the Raft log needs a repair. A healthy etcd starts in at most
+	// 0.3 s, so it is ready before the first check.
 	fillPause = 500 * time.Millisecond
 	// fillBatch is the maximum number of Raft entries to append at a time.
 	fillBatch = 1000
@@ -60,8 +66,23 @@ type Config struct {
 	UnsafeNoSync bool
 	// If ListFirst is true, all records are loaded while etcd starts. This speeds up the first call of List for the whole store.
 	ListFirst bool
-	Codec     Codec
-	Log       *slog.Logger
+	// Peers lets the member connect to others. Without it, the store can't grow.
+	Peers *Peers
+	Codec Codec
+	Log   *slog.Logger
+}
+
+// Peers configures the connections to other members. Their connections to this one go to Member.Handler.
+type Peers struct {
+	// Identity is a PEM file with the key and the certificate. It is read for each connection. CA is a PEM file that is read once.
+	Identity, CA string
+	// ServerName must be in the certificates of the other members.
+	ServerName string
+	// Several is true if the cluster had other members at the last run, or if this member joins.
+	Several bool
+	// Join is set for a new member of an existing cluster. It has the addresses of all members. Address is this one's.
+	Join    []string
+	Address string
 }
 
 const minQuota = 16 << 20
@@ -80,7 +101,28 @@ func Size(dir string) int64 {
 
 func databaseFile(dir string) string { return filepath.Join(dir, "member", "snap", "db") }
 
-// Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd.
+// HasLog reports whether an etcd data directory has a write-ahead log. Without it, Open creates a new member.
+func HasLog(dir string) bool { return wal.Exist(filepath.Join(dir, "member", "wal")) }
+
+// configure makes etcd connect to other members.
+func (p *Peers) configure(ec *embed.Config) {
+	ec.PeerTLSInfo = transport.TLSInfo{CertFile: p.Identity, KeyFile: p.Identity, TrustedCAFile: p.CA, ServerName: p.ServerName}
+	// etcd's own check refuses every change for 5 s after a member has connected. Package peers checks the quorum instead.
+	ec.MaxLearners, ec.StrictReconfigCheck = MaxLearners, false
+	if p.Join == nil {
+		return
+	}
+	members := []string{ec.Name + "=" + peerScheme + p.Address}
+	for i, address := range p.Join {
+		if address != p.Address {
+			members = append(members, fmt.Sprintf("%d=%s%s", i, peerScheme, address))
+		}
+	}
+	ec.ClusterState, ec.InitialCluster = embed.ClusterStateFlagExisting, strings.Join(members, ",")
+}
+
+// Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd. A lone member is
+// ready when Open returns. One of several is ready when it has a quorum, and then needs a call of ReclaimIfFull.
 func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	cfg.QuotaBytes = cmp.Or(cfg.QuotaBytes, DefaultQuota)
 	if cfg.QuotaBytes < minQuota {
@@ -89,14 +131,17 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	ec := embed.NewConfig()
 	ec.Name, ec.Dir = "member", cfg.Dir
 	ec.ListenPeerUrls, ec.ListenClientUrls = nil, nil
-	// etcd requires an advertised URL as its identity, but nothing listens on it.
+	// etcd requires an advertised URL as its identity, but nothing listens on it. Member.Advertise replaces it.
 	self := []url.URL{{Scheme: "http", Host: "127.0.0.1:2380"}}
 	ec.AdvertisePeerUrls, ec.AdvertiseClientUrls = self, self
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = embed.CompactorModePeriodic, "5m"
 	ec.QuotaBackendBytes = cfg.QuotaBytes
-	ec.MaxWalFiles = 0                 // reserve.renewWAL deletes old WAL files
-	ec.TickMs, ec.ElectionMs = 10, 100 // a single member then elects itself in 0.1 s instead of 1 s
+	ec.MaxWalFiles = 0 // reserve.renewWAL deletes old WAL files
+	ec.TickMs, ec.ElectionMs = tickMs, electionMs
+	if cfg.Peers != nil {
+		cfg.Peers.configure(ec)
+	}
 	ec.SnapshotCount, ec.SnapshotCatchUpEntries = snapshotEntries, catchUpEntries
 	ec.UnsafeNoFsync = cfg.UnsafeNoSync
 	stopping := &atomic.Bool{}
@@ -131,44 +176,43 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("start the embedded store in %s: %w", cfg.Dir, err)
 	}
-	if preloaded != nil {
-		starting, cancel := context.WithCancel(ctx)
-		var filling sync.WaitGroup
-		defer filling.Wait()
-		defer cancel()
-		filling.Go(func() { fillLog(starting, e.Server, preloaded.applied, cfg.Log) })
-	}
-	select {
-	case <-e.Server.ReadyNotify():
-	case err, ok := <-e.Err():
-		e.Close()
-		if !ok || err == nil {
-			err = errors.New("it stopped")
-		}
-		return nil, fmt.Errorf("start the embedded store in %s: %w", cfg.Dir, err)
-	case <-time.After(startTimeout):
-		e.Close()
-		return nil, fmt.Errorf("start the embedded store in %s: not ready within %v", cfg.Dir, startTimeout)
-	case <-ctx.Done():
-		e.Close()
-		return nil, ctx.Err()
-	}
 	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
 	s.server, s.stopping, s.page, s.preload = e, stopping, embeddedPage, preloaded
-	// If the store is full, try to reclaim the space of deleted objects. This lets users recover by deleting objects and
-	// restarting the coordinator.
-	if errors.Is(s.Writable(ctx), store.ErrFull) {
-		if err := s.Reclaim(ctx); err != nil {
-			cfg.Log.Warn("store is full", "err", err)
+	if several := cfg.Peers != nil && cfg.Peers.Several || len(e.Server.Cluster().Members()) > 1; !several {
+		if err := awaitReady(ctx, e, preloaded, cfg.Log); err != nil {
+			e.Close()
+			return nil, fmt.Errorf("start the embedded store in %s: %w", cfg.Dir, err)
 		}
+		s.ReclaimIfFull(ctx)
 	}
-	space.databaseBytes = e.Server.Backend().Size
-	if space.renewWAL(datadir.ReserveBytes) != nil { // the last run may have used most of the reserve, so keep the rest for deletions
+	space.databaseBytes = func() int64 { return e.Server.Backend().Size() } // a snapshot from another member replaces the backend
+	if space.renewWAL(datadir.ReserveBytes) != nil {                        // the last run may have used most of the reserve, so keep the rest for deletions
 		space.written = maxUnreserved/2 + 1
 	}
 	space.renew()
 	s.reserve = space
 	return s, nil
+}
+
+// awaitReady waits until a lone member has elected itself.
+func awaitReady(ctx context.Context, e *embed.Etcd, preloaded *preload, log *slog.Logger) error {
+	if preloaded != nil {
+		starting, cancel := context.WithCancel(ctx)
+		var filling sync.WaitGroup
+		defer filling.Wait()
+		defer cancel()
+		filling.Go(func() { fillLog(starting, e.Server, preloaded.applied, log) })
+	}
+	select {
+	case <-e.Server.ReadyNotify():
+		return nil
+	case err := <-e.Err():
+		return cmp.Or(err, errors.New("it stopped"))
+	case <-time.After(startTimeout):
+		return fmt.Errorf("not ready within %v", startTimeout)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // fillLog repairs a Raft log that is behind the database. This happens if a disk loses confirmed writes. New log entries then get
@@ -212,6 +256,12 @@ var noise = []string{
 	"apply request took too long",
 	"bootstrap failed",               // also returned as an error
 	"failed to publish local member", // repeated hundreds of times while the WAL is replayed
+	// These repeat many times a second while another member is away. The leader reports that once.
+	"prober detected unhealthy status", "dropped internal Raft message", "failed to reach the peer URL", "failed to get version",
+	"lost TCP streaming connection", "closed TCP streaming connection", "peer became inactive", "waiting for ReadIndex response",
+	"timed out waiting for read index", "failed to send out heartbeat", "failed to find remote peer", "rejected stream from remote peer",
+	"rejecting promote learner", "failed to get cluster response", "ignored out-of-date read index", "failed to revoke lease",
+	"failed to parse cluster version",
 }
 
 // isNoise reports whether a message of etcd's log is in noise. It reads the text, because the entries have no codes.

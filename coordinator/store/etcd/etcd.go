@@ -1,5 +1,5 @@
-// Package etcd implements store.Store on etcd. Open runs an embedded etcd without network listeners, and Connect uses an external
-// cluster. All keys are under /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for
+// Package etcd implements store.Store on etcd. Open runs an embedded etcd, which can grow into a cluster (member.go). Connect uses
+// an external cluster. All keys are under /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for
 // snapshots.
 package etcd
 
@@ -106,6 +106,7 @@ func (s *Store) Close() error {
 		err = nil // an in-process client returns context.Canceled after a normal close
 	}
 	if s.server != nil {
+		s.server.Server.HardStop() // Close alone would try for seconds to hand over Raft's leadership, which is the caller's job
 		s.server.Close()
 		_ = s.reserve.renewWAL(0) // etcd has deleted its next segment: take all of that space back for the next start
 	}
@@ -219,7 +220,11 @@ func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) 
 
 // Get implements store.Store.
 func (s *Store) Get(ctx context.Context, k store.Key) (store.Record, error) {
-	resp, err := s.get(ctx, path(k))
+	return s.getRecord(ctx, k)
+}
+
+func (s *Store) getRecord(ctx context.Context, k store.Key, opts ...clientv3.OpOption) (store.Record, error) {
+	resp, err := s.get(ctx, path(k), opts...)
 	if err != nil {
 		return store.Record{}, fmt.Errorf("get %s: %w", k, err)
 	}
@@ -563,6 +568,19 @@ func (s *Store) UsedBytes() int64 {
 		return s.server.Server.Backend().Size()
 	}
 	return s.server.Server.Backend().SizeInUse()
+}
+
+// ReclaimIfFull calls Reclaim if an embedded store is full. Users can then recover by deleting objects and restarting the
+// coordinators. Another member may have cleared the alarm already, so the size of this member's file counts too.
+func (s *Store) ReclaimIfFull(ctx context.Context) {
+	if s.server == nil {
+		return
+	}
+	if s.server.Server.Backend().Size() > s.server.Config().QuotaBackendBytes/100*99 || errors.Is(s.Writable(ctx), store.ErrFull) {
+		if err := s.Reclaim(ctx); err != nil {
+			s.log.Warn("store is full", "err", err)
+		}
+	}
 }
 
 // Reclaim frees space in a full embedded store after records were deleted. It compacts the history, defragments the database and

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -46,6 +47,8 @@ type reserve struct {
 	log *slog.Logger
 	// databaseBytes returns the offset after the database's last page.
 	databaseBytes func() int64
+
+	short atomic.Bool // the last renewal has failed
 
 	mu      sync.Mutex
 	written int64     // bytes since the last successful renewal
@@ -93,7 +96,7 @@ func (r *reserve) refusesObjects() bool {
 func (r *reserve) renew() {
 	const leave = datadir.ReserveBytes // the rest of the coordinator's start needs that space
 	err := errors.Join(r.renewWAL(leave), datadir.Allocate(databaseFile(r.dir), r.databaseBytes()+databaseReserve, leave))
-	if err == nil {
+	if r.short.Store(err != nil); err == nil {
 		r.written, r.failed = 0, time.Time{}
 		return
 	}

@@ -7,7 +7,6 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/store"
@@ -15,8 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// termState is the state that the leader keeps from its election until it stops leading. Only the leader loop uses it.
-type termState struct {
+// loop is the part of a Leader's state that only Run uses, so it needs no lock.
+type loop struct {
 	*Leader
 	ctx          context.Context
 	sealers      map[string]*fence.Sealer
@@ -47,8 +46,8 @@ type termState struct {
 	taintedSince map[int64]time.Duration
 }
 
-func (l *Leader) newTerm(ctx context.Context) *termState {
-	return &termState{
+func (l *Leader) newLoop(ctx context.Context) *loop {
+	return &loop{
 		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{},
 		leaving:  map[spec.ObjectName]*failover.Move{},
 		podCIDRs: map[string]cidrAllocation{}, deployments: map[string]deploymentMemo{},
@@ -57,24 +56,11 @@ func (l *Leader) newTerm(ctx context.Context) *termState {
 }
 
 // Run runs the control loop while this coordinator is the leader. The caller cancels ctx when the leadership ends.
-func (l *Leader) Run(ctx context.Context, term election.Term) error {
-	l.mu.Lock()
-	l.term, l.leading, l.tracker = term, true, &failover.Tracker{}
-	clear(l.delivered)
-	clear(l.checks)
-	l.mu.Unlock()
-	defer func() {
-		l.mu.Lock()
-		l.leading, l.frozen = false, ""
-		l.mu.Unlock()
-	}()
-	if err := l.deps.Cache.Wait(ctx, term.Revision); err != nil {
-		return nil // the leadership has ended
-	}
+func (l *Leader) Run(ctx context.Context) error {
 	var standby sync.WaitGroup
 	defer standby.Wait()
 	standby.Go(func() { l.runStandby(ctx) })
-	t := l.newTerm(ctx)
+	t := l.newLoop(ctx)
 	defer t.checking.Wait()
 	defer func() {
 		for _, m := range t.moves {
@@ -112,7 +98,7 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 // the nodes. It calls reconcile only if something has changed or a deadline has passed.
 //
 // The first argument is the monotonic time at which the loop woke up. The second is how much later than planned that was.
-func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
+func (t *loop) pass(woke, lag time.Duration, notified bool) time.Duration {
 	v := t.deps.Cache.View()
 	// Read the clock after the cache. If v shows a newly sealed lease, the wait for its expiry starts at this time. With a time from
 	// before the seal, the wait would end too early and a fenced pod could run twice.
@@ -149,7 +135,7 @@ func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 }
 
 // reconcile carries out the failover plan, and brings pods and Deployments toward their desired state.
-func (t *termState) reconcile(now time.Duration, v *store.View) {
+func (t *loop) reconcile(now time.Duration, v *store.View) {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	t.writeVerdicts(v, nodes)
 	t.checkNodes(now, nodes)
@@ -178,7 +164,7 @@ func (t *termState) reconcile(now time.Duration, v *store.View) {
 //
 // The first result is when to call afterRestore again. If the second result is true, the caller must skip the rest of this
 // reconciliation.
-func (t *termState) afterRestore(now, left time.Duration, v *store.View, pods []*fleet.Pod) (recheck time.Duration, wait bool) {
+func (t *loop) afterRestore(now, left time.Duration, v *store.View, pods []*fleet.Pod) (recheck time.Duration, wait bool) {
 	txns := t.deps.Restored.Rewrites(v, pods)
 	for _, w := range t.commitAll(txns) {
 		if t.writeFailed(w.err, "write a binding again after a restore") {

@@ -1,0 +1,161 @@
+package election
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// proofInterval is the time between two proofs. Three in a row may fail.
+const proofInterval = fence.Certainty / 4
+
+var (
+	errReplaced  = errors.New("the key of the leader has changed")
+	errUncertain = fmt.Errorf("the store has not confirmed it for %v", fence.Certainty)
+	// absentKey is never stored, so its deletion changes nothing. It still counts as a write, and needs a quorum.
+	absentKey = store.Key{Family: store.Leader, Name: "none"}
+)
+
+// Term is one period of leadership. It is safe for concurrent use.
+type Term struct {
+	// ID is the coordinator's name, a slash and a random text.
+	ID string
+	// Revision is the store revision of the claim. All writes of earlier terms have lower revisions.
+	Revision int64
+	// Wait is how long earlier leaders may still acknowledge renewals after the start of this term.
+	Wait time.Duration
+
+	elector *Elector
+	lease   store.LeaseID // 0 with the embedded etcd
+	until   atomic.Int64  // the end of the certainty, on the clock Config.Now
+	ctx     context.Context
+	end     context.CancelCauseFunc
+}
+
+// End ends the term. The coordinator campaigns again, after a pause if the cause is ErrHandOver.
+func (t *Term) End(cause error) { t.end(cause) }
+
+func (t *Term) left() time.Duration { return time.Duration(t.until.Load()) - t.elector.cfg.Now() }
+
+// Certain reports whether this term may acknowledge a renewal now. It never waits for the store.
+func (t *Term) Certain() bool { return t.ctx.Err() == nil && (t.left() > 0 || t.elector.alone()) }
+
+// Confirm makes the cache safe for a linearizable read. It returns nil once a quorum has confirmed the term, and the cache has all
+// writes that were complete before the call. If another coordinator has taken over, it ends the term and returns ErrNotLeader.
+func (t *Term) Confirm(ctx context.Context) error {
+	if t.elector.alone() {
+		return nil
+	}
+	revision, err := t.read(ctx)
+	if err != nil {
+		return err
+	}
+	return t.elector.cache.Wait(ctx, revision)
+}
+
+// read checks the key with a linearizable read, and returns the store's revision.
+func (t *Term) read(ctx context.Context) (int64, error) {
+	records, revision, err := t.elector.store.List(ctx, store.Leader)
+	if err == nil && !slices.ContainsFunc(records, func(r store.Record) bool { return r.Key == Key && r.Revision == t.Revision }) {
+		t.end(errReplaced)
+		return 0, ErrNotLeader
+	}
+	return revision, err
+}
+
+// keepProving starts a proof at each interval, and returns when the term must end. Proofs overlap, so one that hangs delays no other.
+func (t *Term) keepProving(proofs *sync.WaitGroup) error {
+	for pause := time.Duration(0); wake.Sleep(t.ctx, pause); {
+		if !t.Certain() {
+			return errUncertain
+		}
+		if pause = proofInterval; !t.elector.alone() {
+			pause = max(pollInterval, min(pause, t.left()))
+		}
+		proofs.Go(t.prove)
+		if t.lease != 0 {
+			proofs.Go(func() { _ = t.elector.store.KeepAlive(t.ctx, t.lease) }) // if the lease expires, the key disappears
+		}
+	}
+	return nil
+}
+
+// prove extends the certainty if a quorum confirms the key. For an external etcd that takes a transaction. Some of its versions
+// renew leases and answer linearizable reads without a quorum (docs/decisions/0015).
+func (t *Term) prove() {
+	until := int64(t.elector.cfg.Now() + fence.Certainty)
+	ctx, cancel := context.WithTimeout(t.ctx, fence.Certainty)
+	defer cancel()
+	var err error
+	if t.lease == 0 {
+		_, err = t.read(ctx)
+	} else if _, err = t.elector.store.Commit(ctx, t.guard(store.Txn{Then: []store.Write{{Key: absentKey}}})); errors.Is(err, store.ErrConflict) {
+		t.end(errReplaced)
+	}
+	for was := t.until.Load(); err == nil && until > was && !t.until.CompareAndSwap(was, until); was = t.until.Load() {
+	}
+}
+
+// watchKey returns when the cache shows another revision of the key, or when the term has ended.
+func (t *Term) watchKey() error {
+	for cache := t.elector.cache; ; {
+		changed := cache.Changed()
+		if r := cache.View().Lookup(Key); r == nil || r.Revision != t.Revision {
+			return errReplaced
+		}
+		if !wake.Wait(t.ctx, changed) {
+			return nil
+		}
+	}
+}
+
+func (t *Term) guard(txn store.Txn) store.Txn {
+	txn.If = append(slices.Clip(txn.If), store.Cond{Key: Key, Revision: t.Revision})
+	return txn
+}
+
+// Store returns the store for the writes of this term. Once another term has begun, they fail with ErrNotLeader. That includes
+// writes that were already sent.
+func (t *Term) Store() store.Store { return termStore{t.elector.store, t} }
+
+type termStore struct {
+	store.Store
+	term *Term
+}
+
+func (s termStore) Commit(ctx context.Context, txn store.Txn) (int64, error) {
+	revision, err := s.Store.Commit(ctx, s.term.guard(txn))
+	if errors.Is(err, store.ErrConflict) && s.deposed(ctx) {
+		return 0, ErrNotLeader
+	}
+	return revision, err
+}
+
+func (s termStore) CommitEach(ctx context.Context, txns []store.Txn) (int64, []error, error) {
+	guarded := make([]store.Txn, len(txns))
+	for i, txn := range txns {
+		guarded[i] = s.term.guard(txn)
+	}
+	revision, errs, err := s.Store.CommitEach(ctx, guarded)
+	if len(errs) > 0 && !slices.Contains(errs, nil) && s.deposed(ctx) {
+		return 0, nil, ErrNotLeader
+	}
+	return revision, errs, err
+}
+
+// deposed reports whether the term's own condition may have caused a conflict. etcd does not say which condition has failed.
+func (s termStore) deposed(ctx context.Context) bool {
+	if s.term.elector.alone() && s.term.ctx.Err() == nil {
+		return false
+	}
+	_, err := s.term.read(ctx)
+	return err != nil
+}

@@ -1,0 +1,180 @@
+package coordinator
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/store/etcd"
+	"github.com/musterhq/muster/coordinator/trust"
+	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
+	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// clusterFile is the file in the data directory that has the knownCluster. A coordinator that was always alone has none.
+	clusterFile = "cluster.json"
+	// joinRetry is the pause between attempts to join.
+	joinRetry = 250 * time.Millisecond
+)
+
+// knownCluster is what a coordinator must know about the others before it can read the store.
+type knownCluster struct {
+	// Coordinators has the addresses of all, and Address is this one's.
+	Coordinators []string
+	Address      string
+	// Joined is true if the coordinator has joined with a token.
+	Joined bool
+	// Etcd has the endpoints of the external etcd, if they come from the join and not from a flag.
+	Etcd []string `json:",omitempty"`
+}
+
+func (k *knownCluster) several() bool { return len(k.Coordinators) > 1 }
+
+func (r *run) path(name string) string { return filepath.Join(r.dir.Path(), name) }
+
+// loadCluster reads clusterFile. The other coordinators know this one's port, so it replaces port 0.
+func (r *run) loadCluster() error {
+	data, err := os.ReadFile(r.path(clusterFile))
+	if err == nil {
+		err = json.Unmarshal(data, &r.known)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("read %s: %w", r.path(clusterFile), err)
+	}
+	if withPort(r.cfg.Listen, ":0") == r.cfg.Listen && r.known.several() {
+		r.cfg.Listen = withPort(r.cfg.Listen, r.known.Address)
+	}
+	return nil
+}
+
+// saveCluster records the addresses of all coordinators.
+func (r *run) saveCluster(addresses []string) error {
+	if slices.Equal(addresses, r.known.Coordinators) || len(addresses) < 2 && len(r.known.Coordinators) == 0 {
+		return nil
+	}
+	next := r.known
+	next.Coordinators, next.Address = addresses, r.addresses.Listen
+	data, _ := json.Marshal(next) // never fails
+	if err := atomicfile.WriteDurable(r.path(clusterFile), append(data, '\n'), 0o600); err != nil {
+		return err
+	}
+	r.known = next
+	r.hasOthers.Store(next.several())
+	return nil
+}
+
+// mustJoin reports whether this coordinator has to join a cluster before it opens the store. It fails if the data directory does not
+// fit the flags.
+func (r *run) mustJoin() (bool, error) {
+	external, hasStore := r.cfg.Etcd != nil || r.known.Etcd != nil, etcd.HasLog(r.etcdDir())
+	switch join := len(r.cfg.Join) > 0; {
+	case join && hasStore && !external && len(r.known.Coordinators) == 0:
+		return false, &RepairError{errors.New("--join is set, but the data directory has a cluster of its own"), "use an empty --data-dir"}
+	case join:
+		return external && !r.known.Joined || !external && !hasStore, nil
+	case r.known.several() && !external && !hasStore:
+		return false, &RepairError{errors.New("this coordinator is one of several, but has no store"), rejoinHint(r.cfg.Name)}
+	}
+	return false, nil
+}
+
+func rejoinHint(name string) string {
+	return fmt.Sprintf(`run "muster delete coordinator %s", and join again with a new token and an empty data directory`, name)
+}
+
+// join asks the cluster to add this coordinator, and opens the store. It retries until that works or is refused. The key in the
+// request is on disk, so a retry after a crash needs no other use of the token.
+func (r *run) join(ctx context.Context) error {
+	token, err := identity.ParseToken(r.cfg.Token)
+	if err != nil {
+		return &RepairError{fmt.Errorf("--token: %w", err), `pass the output of "muster token create --role coordinator"`}
+	}
+	csr, err := identity.Request(r.credentials.Key, r.cfg.Name)
+	if err != nil {
+		return err
+	}
+	req := &peerv1.JoinRequest{
+		TokenId: token.ID, Secret: token.Secret, Csr: csr, Name: r.cfg.Name, Address: r.addresses.Listen, Directory: r.directory,
+		ExternalEtcd: r.cfg.Etcd != nil, Settings: hashes(r.cfg.Settings.changed()),
+	}
+	var repeats telemetry.Repeats
+	for try := 0; ; try++ {
+		resp := &peerv1.JoinResponse{}
+		err := locator.Join(ctx, r.cfg.Join[try%len(r.cfg.Join)], identity.JoinTLS(token), peerv1.PeerService_Join_FullMethodName, req, resp)
+		if err != nil && ctx.Err() == nil && !locator.Retryable(err) {
+			return &RepairError{errors.New("cannot join"), status.Convert(err).Message()}
+		}
+		if err == nil {
+			if err := r.install(resp); err != nil {
+				return err
+			}
+			// The embedded etcd fails if the members have changed since the response.
+			if err = r.openStore(ctx, resp.GetCoordinators()); err == nil || r.cfg.Etcd != nil {
+				return err
+			}
+		}
+		if text := status.Convert(err).Message(); ctx.Err() == nil && repeats.Due(text) {
+			r.log.Warn("not joined yet", "err", text)
+		}
+		if !wake.Sleep(ctx, joinRetry) {
+			return ctx.Err()
+		}
+	}
+}
+
+// install saves what the cluster has sent, and removes the remains of an earlier attempt to start the embedded etcd.
+func (r *run) install(resp *peerv1.JoinResponse) error {
+	credentials, err := identity.NewCredentials(r.credentials.Key, resp.GetCertificate(), resp.GetCa())
+	if err == nil {
+		err = errors.Join(r.setCredentials(credentials), atomicfile.WriteDurable(r.secretKey.Path(), resp.GetSecretsKey(), 0o600))
+	}
+	if err == nil && !etcd.HasLog(r.etcdDir()) {
+		err = os.RemoveAll(r.etcdDir())
+	}
+	if err == nil {
+		r.secretKey, err = trust.FindSecretKey(r.dir.Path())
+	}
+	if err != nil {
+		return err
+	}
+	r.known = knownCluster{Joined: true, Etcd: resp.GetEtcdEndpoints()}
+	return r.saveCluster(resp.GetCoordinators())
+}
+
+// admit is the leader's side of join. It implements peers.TermDeps.Admit.
+func (t *term) admit(ctx context.Context, req *peerv1.JoinRequest, check func() error) (resp *peerv1.JoinResponse, err error) {
+	resp = &peerv1.JoinResponse{}
+	if resp.SecretsKey, err = os.ReadFile(t.secretKey.Path()); err != nil {
+		return nil, err
+	}
+	resp.Certificate, resp.Ca, err = t.tokens.JoinCoordinator(ctx, req.GetTokenId(), req.GetSecret(), req.GetName(), req.GetCsr(), func() error {
+		switch ours := t.cfg.Etcd; {
+		case ours == nil && req.GetExternalEtcd():
+			return fmt.Errorf("%w: the cluster's etcd is embedded: leave out --etcd-endpoints", peers.ErrRefused)
+		case ours == nil || req.GetExternalEtcd():
+		case ours.CA+ours.Cert+ours.User != "":
+			return fmt.Errorf("%w: the cluster's etcd is external and needs credentials: pass the --etcd-* flags of the others", peers.ErrRefused)
+		default:
+			resp.EtcdEndpoints = ours.Endpoints
+		}
+		if err := t.checkJoinSettings(req.GetSettings()); err != nil {
+			return err
+		}
+		return check()
+	})
+	return resp, err
+}

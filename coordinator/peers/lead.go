@@ -1,0 +1,275 @@
+package peers
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/election"
+	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// heartbeatInterval is the time between two heartbeats to a follower.
+	heartbeatInterval = 250 * time.Millisecond
+	// handOverTimeout limits a hand-over.
+	handOverTimeout = time.Second
+	// maxLag is the number of revisions that a coordinator may lack and still count as in sync.
+	maxLag = 1000
+	// handOverPause is the shortest time between two hand-overs that a coordinator begins by itself. If no coordinator is better than
+	// the others, the leadership must not circle among them.
+	handOverPause = 30 * time.Second
+)
+
+// Followers is the leader's view of the other coordinators during one term. It serves the calls that need the leader, and is safe for
+// concurrent use.
+type Followers struct {
+	*Peers
+	musterv1.UnsafeCoordinatorServiceServer
+	peerv1.UnsafePeerServiceServer
+
+	term     *election.Term
+	termDeps TermDeps
+	began    time.Time
+	// changing is held during a change of the membership.
+	changing sync.Mutex
+
+	answersMu sync.Mutex
+	answers   map[string]answer // by ID
+}
+
+// answer is a follower's latest response to a heartbeat.
+type answer struct {
+	*peerv1.HeartbeatResponse
+	at  time.Time
+	lag int64
+}
+
+// TermDeps are the parts of a term that Followers uses.
+type TermDeps struct {
+	// Admit checks the token of a joining coordinator, and returns its credentials. It calls the callback before it uses up the token,
+	// and fails if the callback does.
+	Admit func(ctx context.Context, req *peerv1.JoinRequest, check func() error) (*peerv1.JoinResponse, error)
+	// Nodes returns the number of nodes that renew their leases on time, and reports whether more are arriving.
+	Nodes func() (onTime int, arriving bool)
+}
+
+// Followers returns the view for a new term. Call its method Run.
+func (p *Peers) Followers(t *election.Term, deps TermDeps) *Followers {
+	return &Followers{Peers: p, term: t, termDeps: deps, began: time.Now(), answers: map[string]answer{}}
+}
+
+// LastLeader returns when the cluster last had a leader, or zero if that is unknown. If this coordinator has had no contact for some
+// time, it asks the others, which takes up to 250 ms. Call it before Followers.Run.
+func (p *Peers) LastLeader(ctx context.Context) time.Time {
+	last, _ := p.Contact()
+	if time.Since(last) < maxSilence+electionTime {
+		return last
+	}
+	ctx, cancel := context.WithTimeout(ctx, heartbeatInterval)
+	defer cancel()
+	var mu sync.Mutex
+	var asking sync.WaitGroup
+	p.ask(ctx, &asking, &peerv1.HeartbeatRequest{}, func(resp *peerv1.HeartbeatResponse) {
+		mu.Lock()
+		defer mu.Unlock()
+		if at := time.Now().Add(-resp.GetSinceLeader().AsDuration()); resp.GetSinceLeader() != nil && at.After(last) {
+			last = at
+		}
+	})
+	asking.Wait()
+	return last
+}
+
+// ask starts a heartbeat to each other coordinator, and passes the responses to the callback.
+func (p *Peers) ask(ctx context.Context, asking *sync.WaitGroup, req *peerv1.HeartbeatRequest, answered func(*peerv1.HeartbeatResponse)) {
+	for _, m := range p.Members() {
+		if m.ID == p.cfg.ID || m.Address == p.cfg.Address {
+			continue
+		}
+		asking.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, maxSilence)
+			defer cancel()
+			if conn, err := p.Conn(m.Address); err == nil {
+				if resp, err := peerv1.NewPeerServiceClient(conn).Heartbeat(ctx, req); err == nil {
+					answered(resp)
+				}
+			}
+		})
+	}
+}
+
+// Run announces the term until ctx ends. It promotes learners, and hands over if another coordinator would be a better leader.
+func (f *Followers) Run(ctx context.Context) error {
+	self := &Leader{Self: true, Address: f.cfg.Address, term: f.term.ID, revision: f.term.Revision}
+	f.mu.Lock()
+	f.followLocked(self)
+	f.mu.Unlock()
+	var working sync.WaitGroup
+	defer working.Wait()
+	defer f.forget(self)
+	working.Go(func() { f.supervise(ctx) })
+	req := &peerv1.HeartbeatRequest{Term: self.term, Revision: self.revision, Address: self.Address}
+	for ; ctx.Err() == nil; wake.Sleep(ctx, heartbeatInterval) {
+		if !f.term.Certain() { // the process was paused, and the term is about to end
+			continue
+		}
+		f.mu.Lock()
+		f.contact = time.Now()
+		f.mu.Unlock()
+		revision := f.deps.Cache.View().Revision()
+		f.ask(ctx, &working, req, func(resp *peerv1.HeartbeatResponse) {
+			f.answersMu.Lock()
+			defer f.answersMu.Unlock()
+			f.answers[resp.GetId()] = answer{resp, time.Now(), max(0, revision-resp.GetRevision())}
+		})
+	}
+	return nil
+}
+
+// status is a coordinator as the leader sees it.
+type status struct {
+	Member
+	answer
+	self, votes, reachable bool
+}
+
+// ready reports whether the coordinator has a current copy of the store.
+func (s status) ready() bool { return s.self || s.reachable && s.GetRevision() > 0 && s.lag <= maxLag }
+
+func (f *Followers) statuses() (all []status) {
+	raft, members := f.deps.Raft, f.Members()
+	f.answersMu.Lock()
+	defer f.answersMu.Unlock()
+	for _, m := range members {
+		s := status{Member: m, answer: f.answers[m.ID], self: m.ID == f.cfg.ID, votes: raft == nil || raft.Votes(m.raftID())}
+		s.reachable = s.self || time.Since(s.at) < maxSilence
+		all = append(all, s)
+	}
+	return all
+}
+
+// count returns the number of voters, and how many of them may fail before the cluster stops. That number is negative without a quorum.
+func (f *Followers) count(all []status) (voters, spare int) {
+	for _, s := range all {
+		if s.votes {
+			voters++
+			if s.ready() {
+				spare++
+			}
+		}
+	}
+	if f.deps.Raft == nil {
+		return voters, spare - 1
+	}
+	return voters, spare - (voters/2 + 1)
+}
+
+// List describes all coordinators.
+func (f *Followers) List() *musterv1.ListCoordinatorsResponse {
+	all := f.statuses()
+	voters, spare := f.count(all)
+	resp := &musterv1.ListCoordinatorsResponse{FailuresTolerated: int32(max(0, spare))}
+	for _, s := range all {
+		c := &musterv1.Coordinator{
+			Name: s.Name, Role: musterv1.CoordinatorRole_COORDINATOR_ROLE_FOLLOWER, Address: s.Address, Version: s.Version,
+			Reachable: s.reachable, Lag: s.lag, Message: f.problem(s, voters), MayStop: spare > 0 || !s.votes || !s.reachable,
+		}
+		if s.self {
+			c.Role = musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER
+		} else if !s.votes {
+			c.Role = musterv1.CoordinatorRole_COORDINATOR_ROLE_LEARNER
+		}
+		resp.Coordinators = append(resp.Coordinators, c)
+	}
+	return resp
+}
+
+func (f *Followers) problem(s status, voters int) string {
+	switch raft := f.deps.Raft; {
+	case !s.reachable && s.Version == "":
+		return "has joined, but not started"
+	case !s.reachable && s.at.IsZero():
+		return fmt.Sprintf("no answer for at least %v", time.Since(f.began).Round(time.Second))
+	case !s.reachable:
+		return fmt.Sprintf("no answer for %v", time.Since(s.at).Round(time.Second))
+	case s.GetDiskFull(), s.self && raft != nil && raft.DiskFull():
+		return "its disk is full"
+	case !s.ready():
+		return "is catching up with the store"
+	case !s.votes && voters%2 == 1:
+		return "gets its vote together with one more coordinator, because an even number of voters survives no more losses"
+	}
+	return ""
+}
+
+// Reachable returns the addresses of the other coordinators that answer.
+func (f *Followers) Reachable() (addresses []string) {
+	for _, s := range f.statuses() {
+		if s.reachable && !s.self {
+			addresses = append(addresses, s.Address)
+		}
+	}
+	return addresses
+}
+
+// supervise promotes learners and hands over, until ctx ends.
+func (f *Followers) supervise(ctx context.Context) {
+	for before := ""; wake.Sleep(ctx, heartbeatInterval); {
+		all := f.statuses()
+		f.promote(ctx, all)
+		why := f.weakness(all)
+		if why != "" && why == before && f.handOvers.Allow() { // seen twice, because all agents ask around for a moment when they reconnect
+			f.HandOver(ctx, why)
+		}
+		before = why
+	}
+}
+
+// weakness returns why another coordinator would be a better leader, or "".
+func (f *Followers) weakness(all []status) string {
+	best, ok := successor(all)
+	if raft := f.deps.Raft; ok && raft != nil && raft.DiskFull() {
+		return "its disk is full"
+	}
+	if best.GetWaitingNodes() > 0 {
+		if onTime, arriving := f.termDeps.Nodes(); !arriving && int(best.GetWaitingNodes()) > onTime {
+			return "more agents reach another coordinator"
+		}
+	}
+	return ""
+}
+
+// successor returns the best coordinator to hand over to. It prefers the one that most agents ask for a leader.
+func successor(all []status) (status, bool) {
+	fit := slices.DeleteFunc(slices.Clone(all), func(s status) bool { return s.self || !s.votes || !s.ready() || s.GetDiskFull() })
+	if len(fit) == 0 {
+		return status{}, false
+	}
+	return slices.MinFunc(fit, func(a, b status) int {
+		return cmp.Or(cmp.Compare(b.GetWaitingNodes(), a.GetWaitingNodes()), cmp.Compare(a.lag, b.lag), b.at.Compare(a.at))
+	}), true
+}
+
+// HandOver ends the term so that another coordinator takes over, and reports whether one will. It takes at most 1 s.
+func (f *Followers) HandOver(ctx context.Context, why string) bool {
+	next, ok := successor(f.statuses())
+	if !ok {
+		return false
+	}
+	if raft := f.deps.Raft; raft != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handOverTimeout)
+		defer cancel()
+		if err := raft.HandOver(ctx, next.raftID()); err != nil {
+			f.deps.Log.Warn("cannot hand over", "to", next.Name, "why", why, "err", err)
+			return false
+		}
+	}
+	f.term.End(fmt.Errorf("%w: %s", election.ErrHandOver, why))
+	return true
+}

@@ -1,0 +1,321 @@
+// Package peers keeps the coordinators of a cluster in touch with each other. Package election decides who leads, and etcd replicates
+// the store.
+//
+// The store lists the coordinators (roster.go). The leader sends each of the others a heartbeat (lead.go). From it, a follower learns
+// where to pass calls on (this file), and the leader learns who could take over. members.go adds, promotes and removes coordinators.
+package peers
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/etcd"
+	"github.com/musterhq/muster/coordinator/trust"
+	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// maxSilence is how long a heartbeat, or its response, counts as contact.
+	maxSilence = 2 * time.Second
+	// electionTime is how long a coordinator expects a new leader, after it has lost the old one.
+	electionTime = 2 * time.Second
+	// lastAnswers is how long a follower still waits for the responses of a replaced leader.
+	lastAnswers = 200 * time.Millisecond
+	// window is the size of the flow control window between coordinators, in bytes.
+	window = 1 << 20
+)
+
+// ErrNoQuorum means that this coordinator did nothing, because the cluster has no leader that it can reach.
+var ErrNoQuorum = errors.New("no quorum")
+
+// Config describes this coordinator.
+type Config struct {
+	// ID is the coordinator's ID in the roster. See RaftID.
+	ID   string
+	Name string
+	// Address is HOST:PORT of its API.
+	Address string
+	// Known has the addresses of all coordinators at its last run. They count until the cache has the roster.
+	Known []string
+	// TLS returns a configuration that has its certificate, and verifies the other coordinators.
+	TLS func() *tls.Config
+}
+
+// Deps are the components that Peers uses.
+type Deps struct {
+	Cache *store.Cache
+	// Raft is nil with an external etcd.
+	Raft *etcd.Member
+	Log  *slog.Logger
+}
+
+// Leader is a term, as a coordinator knows it.
+type Leader struct {
+	// Self is true on the leader.
+	Self bool
+	// Address is HOST:PORT of the leader's API.
+	Address string
+	// Context ends soon after another term has begun, or when the leader has been silent for 2 s.
+	Context context.Context
+
+	term     string
+	revision int64
+	cancel   context.CancelFunc
+	expiry   *time.Timer // nil on the leader
+}
+
+// Peers is one coordinator's knowledge of the others. It serves the calls that need no leader, and is safe for concurrent use.
+type Peers struct {
+	cfg  Config
+	deps Deps
+	// waitingNodes counts the agents that wait in GetLeader for another leader.
+	waitingNodes atomic.Int32
+	handOvers    *rate.Limiter
+	stopped      chan struct{}
+
+	mu     sync.Mutex
+	leader *Leader
+	// contact is when this coordinator last led or had a heartbeat, or zero. lost is when it started or lost its leader.
+	contact, lost time.Time
+	changesSeen   int
+	addresses     []string
+	changed       chan struct{} // closed and replaced when leader or addresses change
+	conns         map[string]*grpc.ClientConn
+}
+
+// New returns Peers that know no leader yet.
+func New(cfg Config, deps Deps) *Peers {
+	p := &Peers{
+		cfg: cfg, deps: deps, lost: time.Now(), addresses: cfg.Known, handOvers: rate.NewLimiter(rate.Every(handOverPause), 1),
+		stopped: make(chan struct{}), changed: make(chan struct{}), conns: map[string]*grpc.ClientConn{},
+	}
+	if len(p.addresses) < 2 {
+		p.addresses = []string{cfg.Address}
+	}
+	return p
+}
+
+// Run follows the roster until ctx is canceled. It returns etcd.ErrRemoved if this coordinator was removed.
+func (p *Peers) Run(ctx context.Context) error {
+	defer close(p.stopped)
+	defer p.setAddresses(nil, false)
+	var removed <-chan struct{}
+	if p.deps.Raft != nil {
+		removed = p.deps.Raft.Removed()
+	}
+	for seen := int64(0); ; {
+		changed, view := p.deps.Cache.Changed(), p.deps.Cache.View()
+		if record := view.Lookup(RosterKey); record != nil && record.Revision != seen {
+			seen = record.Revision
+			r, err := ReadRoster(view)
+			if err != nil {
+				return err
+			}
+			if slices.Contains(r.Removed, p.cfg.ID) {
+				return etcd.ErrRemoved
+			}
+			p.setAddresses(r.addresses(), true)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-removed:
+			return etcd.ErrRemoved
+		case <-changed:
+		}
+	}
+}
+
+// setAddresses closes the connections to all other addresses. If publish is true, it also tells the callers of GetLeader.
+func (p *Peers) setAddresses(addresses []string, publish bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for address, conn := range p.conns {
+		if !slices.Contains(addresses, address) {
+			conn.Close()
+			delete(p.conns, address)
+		}
+	}
+	if publish && !slices.Equal(addresses, p.addresses) {
+		p.addresses = addresses
+		p.notifyLocked()
+	}
+}
+
+func (p *Peers) notifyLocked() {
+	close(p.changed)
+	p.changed = make(chan struct{})
+}
+
+// State returns what GetLeader answers now, and a channel that is closed when that changes. Do not modify the result.
+func (p *Peers) State() (*musterv1.GetLeaderResponse, <-chan struct{}) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l := cmp.Or(p.leader, &Leader{})
+	return &musterv1.GetLeaderResponse{Term: l.term, Leads: l.Self, Coordinators: p.addresses}, p.changed
+}
+
+// Addresses returns the addresses of all coordinators. Do not modify the result.
+func (p *Peers) Addresses() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.addresses
+}
+
+// Contact returns when this coordinator last led or heard from a leader, and how many terms it has seen. The time is zero before
+// the first contact.
+func (p *Peers) Contact() (last time.Time, terms int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.contact, p.changesSeen
+}
+
+// Leader returns the current leader. It returns nil, nil while an election may be under way, and ErrNoQuorum after that time.
+func (p *Peers) Leader() (*Leader, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	without := time.Since(p.lost)
+	if p.leader != nil || without < electionTime {
+		return p.leader, nil
+	}
+	needs := "its external etcd must answer and have a quorum"
+	if p.deps.Raft != nil {
+		needs = "more than half of the coordinators must run and reach each other (" + strings.Join(p.addresses, ", ") + ")"
+	}
+	return nil, fmt.Errorf("%w: %s has had no leader for %v: %s", ErrNoQuorum, p.cfg.Name, without.Round(time.Second), needs)
+}
+
+// followLocked makes l the leader. With nil, there is none.
+func (p *Peers) followLocked(l *Leader) {
+	if p.leader != nil {
+		time.AfterFunc(lastAnswers, p.leader.cancel)
+	}
+	if p.leader, p.lost = l, time.Now(); l != nil {
+		p.changesSeen++
+		l.Context, l.cancel = context.WithCancel(context.Background())
+	}
+	p.notifyLocked()
+}
+
+// forget drops l, if it is still the leader.
+func (p *Peers) forget(l *Leader) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.leader == l {
+		p.followLocked(nil)
+	}
+}
+
+// RegisterServices adds Heartbeat and GetLeader, which every coordinator serves itself. Followers has the other methods.
+func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
+	for _, desc := range []grpc.ServiceDesc{peerv1.PeerService_ServiceDesc, musterv1.CoordinatorService_ServiceDesc} {
+		desc.Methods = slices.DeleteFunc(slices.Clone(desc.Methods), func(m grpc.MethodDesc) bool {
+			return m.MethodName != "Heartbeat" && m.MethodName != "GetLeader"
+		})
+		s.RegisterService(&desc, &Followers{Peers: p})
+	}
+}
+
+// Heartbeat implements PeerService.
+func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
+	resp := &peerv1.HeartbeatResponse{
+		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), WaitingNodes: p.waitingNodes.Load(),
+		DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.contact.IsZero() {
+		resp.SinceLeader = durationpb.New(time.Since(p.contact))
+	}
+	switch l := p.leader; {
+	case req.GetTerm() == "", l != nil && req.GetRevision() < l.revision:
+	case l != nil && req.GetTerm() == l.term:
+		if l.expiry != nil {
+			p.contact = time.Now()
+			l.expiry.Reset(maxSilence)
+		}
+	default:
+		next := &Leader{Address: req.GetAddress(), term: req.GetTerm(), revision: req.GetRevision()}
+		next.expiry, p.contact = time.AfterFunc(maxSilence, func() { p.forget(next) }), time.Now()
+		p.followLocked(next)
+		p.deps.Log.Info("following", "term", next.term)
+	}
+	return resp, nil
+}
+
+// GetLeader implements CoordinatorService.
+func (p *Peers) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (*musterv1.GetLeaderResponse, error) {
+	state, changed := p.State()
+	if req.GetPrevious() == nil || !proto.Equal(state, req.GetPrevious()) {
+		return state, nil
+	}
+	if trust.Principal(ctx).Role == identity.RoleNode {
+		p.waitingNodes.Add(1)
+		defer p.waitingNodes.Add(-1)
+	}
+	select {
+	case <-changed:
+	case <-time.After(locator.MaxWait(state)):
+	case <-ctx.Done():
+	case <-p.stopped:
+		return nil, store.ErrClosed
+	}
+	state, _ = p.State()
+	return state, nil
+}
+
+// AwaitLeader blocks until the cluster has a leader, and reports whether ctx is still active.
+func (p *Peers) AwaitLeader(ctx context.Context) bool {
+	for {
+		if state, changed := p.State(); state.GetTerm() != "" || !wake.Wait(ctx, changed) {
+			return ctx.Err() == nil
+		}
+	}
+}
+
+// Conn returns the shared connection to a coordinator. Do not close it.
+func (p *Peers) Conn(address string) (conn *grpc.ClientConn, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if conn = p.conns[address]; conn == nil {
+		if conn, err = p.Dial(address); err == nil {
+			p.conns[address] = conn
+		}
+	}
+	return conn, err
+}
+
+// Dial returns a new connection to a coordinator. The caller must close it.
+func (p *Peers) Dial(address string) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(credentials.NewTLS(p.cfg.TLS())), grpc.WithNoProxy(),
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 2, MaxDelay: heartbeatInterval},
+			MinConnectTimeout: maxSilence,
+		}),
+		// gRPC also uses the timeout for unacknowledged data. After a cut, a new connection is faster than TCP's retransmissions.
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * maxSilence}),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)),
+		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window))
+}

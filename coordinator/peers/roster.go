@@ -1,0 +1,149 @@
+package peers
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/musterhq/muster/coordinator/election"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// maxRemoved limits Roster.Removed. The oldest IDs are dropped.
+const maxRemoved = 100
+
+// RosterKey has the Roster, as JSON.
+var RosterKey = store.Key{Family: store.Config, Name: "coordinators"}
+
+// Roster lists the coordinators of the cluster.
+type Roster struct {
+	// Members is sorted by name. With the embedded etcd, a coordinator is listed from before its member is added until after its removal.
+	Members []Member
+	// Removed has the IDs of removed coordinators.
+	Removed []string
+
+	revision int64
+}
+
+// Member is one coordinator. The leader creates the entry at a join, and the coordinator completes it at each start.
+type Member struct {
+	// ID is the result of RaftID with the embedded etcd, and otherwise Directory.
+	ID string
+	// Directory is the ID of its data directory.
+	Directory string
+	Name      string
+	// Address and Gossip are HOST:PORT of its API and its gossip.
+	Address, Gossip string
+	// Version is empty before its first start.
+	Version string
+}
+
+// RaftID returns the ID of the coordinator that has this member of the embedded etcd.
+func RaftID(id uint64) string { return strconv.FormatUint(id, 16) }
+
+func (m Member) raftID() uint64 {
+	id, _ := strconv.ParseUint(m.ID, 16, 64) // only called with the embedded etcd
+	return id
+}
+
+// ReadRoster returns the roster in a view. It is empty before the first coordinator has registered.
+func ReadRoster(v *store.View) (r Roster, err error) {
+	if blob, revision, ok := store.Get[*spec.Blob](v, RosterKey); ok {
+		if err := json.Unmarshal(blob.Data, &r); err != nil {
+			return r, fmt.Errorf("the record %s is %w: %w", RosterKey, store.ErrDamaged, err)
+		}
+		r.revision = revision
+	}
+	return r, nil
+}
+
+// Members returns the coordinators, sorted by name.
+func (p *Peers) Members() []Member {
+	r, _ := ReadRoster(p.deps.Cache.View()) // Run reports the error
+	return r.Members
+}
+
+func (r *Roster) addresses() (all []string) {
+	for _, m := range r.Members {
+		all = append(all, m.Address)
+	}
+	return all
+}
+
+func (r *Roster) find(match func(Member) bool) (Member, bool) {
+	if i := slices.IndexFunc(r.Members, match); i >= 0 {
+		return r.Members[i], true
+	}
+	return Member{}, false
+}
+
+func (r *Roster) put(m Member) {
+	r.Members = append(slices.DeleteFunc(r.Members, func(old Member) bool { return old.ID == m.ID }), m)
+	slices.SortFunc(r.Members, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
+	r.Removed = slices.DeleteFunc(r.Removed, func(id string) bool { return id == m.ID })
+}
+
+func (r *Roster) remove(id string) {
+	r.Members = slices.DeleteFunc(r.Members, func(m Member) bool { return m.ID == id })
+	r.Removed = append(r.Removed[max(0, len(r.Removed)+1-maxRemoved):], id)
+}
+
+// updateRoster stores the changes that the callback makes, and waits until the cache has them. After a conflict it calls it again.
+func (p *Peers) updateRoster(ctx context.Context, s store.Store, change func(*Roster) error) error {
+	for {
+		view := p.deps.Cache.View()
+		was, _ := ReadRoster(view)
+		r, err := ReadRoster(view)
+		if err == nil {
+			err = change(&r)
+		}
+		if err != nil || reflect.DeepEqual(r, was) {
+			return err
+		}
+		data, _ := json.Marshal(r) // never fails
+		revision, err := s.Commit(ctx, store.Swap(RosterKey, r.revision, &spec.Blob{Data: data}))
+		if err != nil && !errors.Is(err, store.ErrConflict) {
+			return fmt.Errorf("write %s: %w", RosterKey, err)
+		}
+		if waitErr := p.deps.Cache.Wait(ctx, revision); waitErr != nil || err == nil {
+			return waitErr
+		}
+	}
+}
+
+// ErrRefused means that a coordinator can't be part of the cluster with its current flags.
+var ErrRefused = errors.New("refused")
+
+// Register enters this coordinator in the roster, or updates its entry. It needs a quorum, and a cache that is ready.
+func (p *Peers) Register(ctx context.Context, s store.Store, self Member) error {
+	if raft := p.deps.Raft; raft != nil && !raft.Alone() {
+		if err := raft.Advertise(ctx, self.Address); err != nil {
+			return fmt.Errorf("tell the other members this address: %w: %w", store.ErrUnknown, err)
+		}
+	}
+	return p.updateRoster(ctx, s, func(r *Roster) error {
+		if slices.Contains(r.Removed, self.ID) {
+			return nil // Run reports it
+		}
+		if other, taken := r.find(func(m Member) bool { return m.Name == self.Name && m.ID != self.ID }); taken {
+			// A new data directory replaces an old one on an external etcd, if the old coordinator can't be running.
+			if p.deps.Raft != nil || other.Address != self.Address && p.deps.Cache.View().Lookup(election.Key) != nil {
+				return nameTaken(other)
+			}
+			r.remove(other.ID)
+		}
+		r.put(self)
+		return nil
+	})
+}
+
+func nameTaken(by Member) error {
+	return fmt.Errorf(`%w: --name %s belongs to the coordinator at %s: choose another name, or replace that one after `+
+		`"muster delete coordinator %[2]s"`, ErrRefused, by.Name, by.Address)
+}

@@ -1,0 +1,81 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/trust"
+	"github.com/musterhq/muster/internal/reason"
+)
+
+// frame is a message of any type. Protobuf keeps unknown fields, so it passes through unchanged.
+type frame = emptypb.Empty
+
+// forward passes a call on, and ends it when the leader changes or falls silent.
+func forward(caller context.Context, leader *peers.Leader, c call) error {
+	ctx, cancel := until(caller, leader.Context)
+	defer cancel()
+	err := c.forward(trust.OnBehalf(ctx), leader.Address)
+	lost := status.Code(err) == codes.Unavailable && reason.Of(err) == "" || status.Code(err) == codes.Canceled && caller.Err() == nil
+	switch {
+	case !c.stream && (reason.Of(err) == reason.NotLeader || lost && c.repeatable()):
+		return errNotBegun
+	case lost:
+		return c.interrupted()
+	}
+	return err
+}
+
+func (r *Router) forwardUnary(ctx context.Context, leader, method string, req any) (any, error) {
+	conn, err := r.peers.Conn(leader)
+	if err != nil {
+		return nil, err
+	}
+	to, err := conn.NewStream(ctx, &grpc.StreamDesc{}, method) // unlike Invoke, this shows whether the request was sent
+	if err != nil {
+		return nil, errNotBegun
+	}
+	_ = to.SendMsg(req) // RecvMsg returns the error
+	resp := &frame{}
+	return resp, to.RecvMsg(resp)
+}
+
+// forwardStream uses a connection of its own. A connection has a limit of streams, and long watches must not block other callers.
+func (r *Router) forwardStream(ctx context.Context, leader, method string, shape *grpc.StreamDesc, from grpc.ServerStream) error {
+	conn, err := r.peers.Dial(leader)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	to, err := conn.NewStream(ctx, shape, method)
+	if err != nil {
+		return errNotBegun
+	}
+	go func() { // it ends with the call
+		if errors.Is(relay(from, to), io.EOF) {
+			_ = to.CloseSend() // never fails
+		}
+	}()
+	if err := relay(to, from); !errors.Is(err, io.EOF) {
+		return err
+	}
+	return nil
+}
+
+// relay copies messages until either stream fails.
+func relay(from interface{ RecvMsg(any) error }, to interface{ SendMsg(any) error }) (err error) {
+	for err == nil {
+		m := &frame{}
+		if err = from.RecvMsg(m); err == nil {
+			err = to.SendMsg(m)
+		}
+	}
+	return err
+}

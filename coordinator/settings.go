@@ -1,0 +1,223 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/backup/snapshot"
+	"github.com/musterhq/muster/coordinator/checks/alert"
+	"github.com/musterhq/muster/coordinator/network/podnet"
+	"github.com/musterhq/muster/coordinator/network/servicenet"
+	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// maxGrace is the largest allowed Settings.AgentGrace.
+const maxGrace = time.Hour
+
+// Settings are the same on all coordinators, so they are in the store. A coordinator stores a setting when its own value differs from
+// the one at its previous start. At its first start, the defaults count as the previous values.
+type Settings struct {
+	// LeaseTTL is the duration of node leases, from 3 s to 10 min.
+	LeaseTTL time.Duration
+	// AgentGrace is how long pods stay on a node whose agent is down, from 0 to one hour.
+	AgentGrace time.Duration
+	// PodCIDR is the pool from which nodes get their pod CIDRs.
+	PodCIDR netip.Prefix
+	// ServiceCIDR is the range of cluster IPs. The zero value selects the result of servicenet.ChooseCIDR.
+	ServiceCIDR netip.Prefix
+	// AllowProbeHosts lists the networks that probes may connect to, in addition to their own pod.
+	AllowProbeHosts []netip.Prefix
+	// Snapshots configures periodic snapshots. Its directory is this coordinator's own, by default DataDir/snapshots.
+	Snapshots snapshot.Schedule
+	// Alerts lists the receivers of notifications about checks.
+	Alerts alert.Config
+}
+
+// DefaultSettings returns the defaults of the flags.
+func DefaultSettings() Settings {
+	return Settings{
+		LeaseTTL: fence.DefaultTTL, AgentGrace: 10 * time.Second, PodCIDR: netip.MustParsePrefix(podnet.Default),
+		Snapshots: snapshot.Schedule{Keep: 24},
+	}
+}
+
+func (s *Settings) check() error {
+	if s.AgentGrace < 0 || s.AgentGrace > maxGrace {
+		return fmt.Errorf("agent grace: %v, must be 0 to %v", s.AgentGrace, maxGrace)
+	}
+	serviceCIDR := cmp.Or(s.ServiceCIDR, netip.MustParsePrefix(servicenet.Default))
+	return cmp.Or(fence.CheckTTL(s.LeaseTTL), s.Snapshots.Check(), s.Alerts.Check(), podnet.Check(s.PodCIDR),
+		servicenet.Check(serviceCIDR, s.PodCIDR))
+}
+
+func (s *Settings) byFlag() map[string]any {
+	return map[string]any{
+		"lease-ttl": &s.LeaseTTL, "agent-grace": &s.AgentGrace, "pod-cidr": &s.PodCIDR, "service-cidr": &s.ServiceCIDR,
+		"allow-probe-host": &s.AllowProbeHosts, "snapshot-every": &s.Snapshots.Every, "snapshot-keep": &s.Snapshots.Keep,
+		"notify": &s.Alerts.Chats, "webhook": &s.Alerts.Webhooks, "alertmanager": &s.Alerts.Alertmanagers, "heartbeat": &s.Alerts.Heartbeats,
+	}
+}
+
+// changed returns the settings that differ from their defaults, as JSON by the name of the flag.
+func (s Settings) changed() map[string]string {
+	values, defaults := map[string]string{}, new(DefaultSettings()).byFlag()
+	for flag, field := range s.byFlag() {
+		value, _ := json.Marshal(field) // never fails
+		if standard, _ := json.Marshal(defaults[flag]); string(value) != string(standard) && string(value) != "[]" {
+			values[flag] = string(value)
+		}
+	}
+	return values
+}
+
+// hashes hides the values of settings, which may be secret URLs.
+func hashes(values map[string]string) map[string]string {
+	out := map[string]string{}
+	for flag, value := range values {
+		out[flag] = fmt.Sprintf("%x", sha256.Sum256([]byte(value)))
+	}
+	return out
+}
+
+var settingsKey = store.Key{Family: store.Config, Name: "settings"}
+
+// storedSettings is the record settingsKey. It is encrypted like a Secret, so a coordinator with another key can't start.
+type storedSettings struct {
+	// Values is like the result of Settings.changed. It may have flags of newer versions.
+	Values map[string]string
+	// Flags has the hashes of each coordinator's own values at its last start, by the ID of its data directory.
+	Flags map[string]map[string]string
+
+	revision int64
+}
+
+type sealedSettings struct {
+	KeyID  string
+	Sealed []byte
+}
+
+// readSettings returns the record in the cache. If it fails, the result is empty but has the revision.
+func (r *run) readSettings() (storedSettings, error) {
+	blob, revision, ok := store.Get[*spec.Blob](r.cache.View(), settingsKey)
+	stored := storedSettings{Values: map[string]string{}, Flags: map[string]map[string]string{}, revision: revision}
+	if !ok {
+		return stored, nil
+	}
+	var sealed sealedSettings
+	_ = json.Unmarshal(blob.Data, &sealed) // Open fails too
+	plain, err := r.secretKey.Open(settingsKey.String(), sealed.KeyID, sealed.Sealed)
+	if err == nil {
+		err = json.Unmarshal(plain, &stored)
+	}
+	if err != nil {
+		return stored, fmt.Errorf("the record %s can't be read: %w", settingsKey, err)
+	}
+	return stored, nil
+}
+
+// decode returns the cluster's settings, with this coordinator's snapshot directory and the final Service CIDR.
+func (r *run) decode(stored storedSettings) (Settings, error) {
+	s := DefaultSettings()
+	for flag, field := range s.byFlag() {
+		if value, ok := stored.Values[flag]; ok {
+			if err := json.Unmarshal([]byte(value), field); err != nil {
+				return s, fmt.Errorf("the stored --%s was %w", flag, store.ErrTooNew)
+			}
+		}
+	}
+	s.Snapshots.Dir = r.cfg.Snapshots.Dir
+	s.ServiceCIDR = cmp.Or(s.ServiceCIDR, servicenet.ChooseCIDR(r.authority.ClusterID(), r.onLoopback, r.cache.View()))
+	return s, nil
+}
+
+// storeSettings checks this coordinator's changes of the settings against the stored objects, and stores them.
+func (r *run) storeSettings(ctx context.Context) error {
+	stored, err := r.readSettings()
+	if err != nil && r.othersListed() {
+		return &RepairError{err, "copy " + r.secretKey.Path() + " from another coordinator, or restore a snapshot"}
+	} else if err != nil {
+		r.log.Warn("the stored settings are replaced with this coordinator's flags", "err", err)
+	}
+	own := r.cfg.Settings.changed()
+	previous, current := stored.Flags[r.directory], hashes(own)
+	var inherited []string
+	for flag := range r.cfg.byFlag() {
+		switch value, set := own[flag]; {
+		case previous[flag] != current[flag] && set:
+			stored.Values[flag] = value
+		case previous[flag] != current[flag]:
+			delete(stored.Values, flag)
+		case stored.Values[flag] != value:
+			inherited = append(inherited, "--"+flag)
+		}
+	}
+	if slices.Sort(inherited); len(inherited) > 0 {
+		r.log.Info("the cluster's settings replace this coordinator's values", "flags", inherited)
+	}
+	s, err := r.decode(stored)
+	if err := cmp.Or(err, s.check(), servicenet.CheckStored(s.ServiceCIDR, r.cache.View())); err != nil {
+		return err
+	}
+	if previous != nil && maps.Equal(previous, current) {
+		return nil
+	}
+	stored.Flags[r.directory] = current
+	var sealed sealedSettings
+	plain, _ := json.Marshal(stored) // never fails
+	if sealed.Sealed, sealed.KeyID, err = r.secretKey.Seal(settingsKey.String(), plain); err != nil {
+		return err
+	}
+	data, _ := json.Marshal(sealed) // never fails
+	revision, err := r.db.Commit(ctx, store.Swap(settingsKey, stored.revision, &spec.Blob{Data: data}))
+	if err != nil {
+		return fmt.Errorf("store the settings: %w", err)
+	}
+	return r.cache.Wait(ctx, revision)
+}
+
+var errSettingsChanged = errors.New("the cluster's settings have changed")
+
+// clusterSettings returns the cluster's settings, and a function that waits. That function returns errSettingsChanged when the settings
+// change, and nil when its context ends.
+func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
+	stored, readErr := r.readSettings()
+	s, err := r.decode(stored)
+	return s, func(ctx context.Context) error {
+		for seen := stored.revision; ; {
+			changed := r.cache.Changed()
+			if _, revision, _ := store.Get[*spec.Blob](r.cache.View(), settingsKey); revision != seen {
+				now, _ := r.readSettings() // the next caller gets the error
+				if seen = now.revision; !maps.Equal(now.Values, stored.Values) {
+					return errSettingsChanged
+				}
+			}
+			if !wake.Wait(ctx, changed) {
+				return nil
+			}
+		}
+	}, cmp.Or(readErr, err)
+}
+
+// checkJoinSettings fails if a joining coordinator has a flag with another value than the cluster. The argument has hashes.
+func (r *run) checkJoinSettings(given map[string]string) error {
+	stored, err := r.readSettings()
+	ours := hashes(stored.Values)
+	for _, flag := range slices.Sorted(maps.Keys(given)) {
+		if err == nil && given[flag] != ours[flag] {
+			return fmt.Errorf("%w: --%.40s differs from the cluster's setting: leave it out, or change it after the join", peers.ErrRefused, flag)
+		}
+	}
+	return err
+}

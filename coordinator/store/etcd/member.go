@@ -1,0 +1,162 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// MaxLearners is the number of members without a vote that a cluster may have. With two, one member can become three at once.
+const MaxLearners = 2
+
+const peerScheme = "https://"
+
+// Member is the embedded etcd as a member of Raft. Addresses are HOST:PORT. The changes of membership need a quorum, and leave it
+// to the caller not to endanger that quorum.
+type Member struct {
+	server  *etcdserver.EtcdServer
+	reserve *reserve
+}
+
+// Member returns the store's member of Raft, or nil for an external etcd.
+func (s *Store) Member() *Member {
+	if s.server == nil {
+		return nil
+	}
+	return &Member{s.server.Server, s.reserve}
+}
+
+// ID returns the member's ID.
+func (m *Member) ID() uint64 { return uint64(m.server.MemberID()) }
+
+// Leads reports whether the member believes that it leads Raft.
+func (m *Member) Leads() bool { return m.server.Leader() == m.server.MemberID() }
+
+// Alone reports whether there is no other member, with or without a vote.
+func (m *Member) Alone() bool {
+	all := m.server.Cluster().Members()
+	return len(all) == 1 && all[0].ID == m.server.MemberID()
+}
+
+// Votes reports whether the member with this ID exists and has a vote.
+func (m *Member) Votes(id uint64) bool {
+	other := m.server.Cluster().Member(types.ID(id))
+	return other != nil && !other.IsLearner
+}
+
+// Addresses returns the addresses of all members.
+func (m *Member) Addresses() (all []string) {
+	for _, other := range m.server.Cluster().Members() {
+		all = append(all, strings.TrimPrefix(other.PeerURLs[0], peerScheme))
+	}
+	return all
+}
+
+// DiskFull reports whether the member lives on its reserve of disk space.
+func (m *Member) DiskFull() bool { return m.reserve.short.Load() }
+
+// Removed is closed when etcd stops by itself. It does that when it learns that the member was removed.
+func (m *Member) Removed() <-chan struct{} { return m.server.StopNotify() }
+
+// Handler serves the other members. It trusts every request, so the caller must authenticate them.
+func (m *Member) Handler() http.Handler { return etcdhttp.NewPeerHandler(m.server.Logger(), m.server) }
+
+func raftMember(id uint64, address string, learner bool) membership.Member {
+	return membership.Member{
+		ID: types.ID(id), RaftAttributes: membership.RaftAttributes{PeerURLs: []string{peerScheme + address}, IsLearner: learner},
+	}
+}
+
+// Advertise tells the other members where they reach this one. It does nothing if they know that already.
+func (m *Member) Advertise(ctx context.Context, address string) error {
+	self := m.server.Cluster().Member(m.server.MemberID())
+	if self == nil || slices.Equal(self.PeerURLs, []string{peerScheme + address}) {
+		return nil
+	}
+	_, err := m.server.UpdateMember(ctx, raftMember(m.ID(), address, self.IsLearner))
+	return err
+}
+
+// AddLearner adds a member without a vote, unless it exists.
+func (m *Member) AddLearner(ctx context.Context, id uint64, address string) error {
+	change := m.server.AddMember
+	if m.server.Cluster().Member(types.ID(id)) != nil {
+		change = m.server.UpdateMember
+	}
+	_, err := change(ctx, raftMember(id, address, true))
+	return err
+}
+
+// Promote gives a learner a vote. It fails while the learner lacks more than a tenth of the log.
+func (m *Member) Promote(ctx context.Context, id uint64) error {
+	_, err := m.server.PromoteMember(ctx, id)
+	return err
+}
+
+// Remove removes a member for good, if it exists.
+func (m *Member) Remove(ctx context.Context, id uint64) (err error) {
+	if m.server.Cluster().Member(types.ID(id)) != nil {
+		_, err = m.server.RemoveMember(ctx, id)
+	}
+	return err
+}
+
+// HandOver makes another member the leader of Raft, and waits until it leads.
+func (m *Member) HandOver(ctx context.Context, id uint64) error {
+	return m.server.MoveLeader(ctx, m.ID(), id)
+}
+
+// Maintain renews the reserve of disk space until ctx is canceled. Commit does that too, but a follower gets its writes from Raft.
+func (m *Member) Maintain(ctx context.Context) error {
+	for applied := uint64(0); wake.Sleep(ctx, time.Second); {
+		if now := m.server.AppliedIndex(); !m.Alone() && (now != applied || m.DiskFull()) {
+			applied = now
+			m.reserve.mu.Lock()
+			m.reserve.renew()
+			m.reserve.mu.Unlock()
+		}
+	}
+	return nil
+}
+
+// Local returns a store whose Get reads this member's copy, which needs no quorum. The copy may be out of date. Local
+// first waits until a new member has received its first records. For an external etcd, it returns s.
+func (s *Store) Local(ctx context.Context) (store.Store, error) {
+	m := s.Member()
+	if m == nil {
+		return s, nil
+	}
+	for m.server.KV().Rev() <= 1 {
+		select {
+		case <-m.server.ReadyNotify():
+			return localStore{s}, nil
+		case <-m.Removed():
+			return nil, ErrRemoved
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
+	return localStore{s}, nil
+}
+
+// ErrRemoved means that this member was removed from its cluster.
+var ErrRemoved = errors.New("this coordinator was removed from the cluster")
+
+type localStore struct{ *Store }
+
+func (s localStore) Get(ctx context.Context, k store.Key) (store.Record, error) {
+	return s.getRecord(ctx, k, clientv3.WithSerializable())
+}

@@ -1,0 +1,252 @@
+package coordinator
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/musterhq/muster/coordinator/api"
+	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/checks/alert"
+	"github.com/musterhq/muster/coordinator/dispatch"
+	"github.com/musterhq/muster/coordinator/election"
+	"github.com/musterhq/muster/coordinator/events"
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader"
+	"github.com/musterhq/muster/coordinator/leader/failover"
+	"github.com/musterhq/muster/coordinator/lease"
+	"github.com/musterhq/muster/coordinator/network/endpoints"
+	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/restarts"
+	"github.com/musterhq/muster/coordinator/results/probes"
+	"github.com/musterhq/muster/coordinator/results/usage"
+	"github.com/musterhq/muster/coordinator/router"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/trust"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/event"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// term contains the components that live for one term of leadership. Each term builds them from the store, so nothing from the time
+// as a follower or from an earlier term counts.
+type term struct {
+	*run
+	elected *election.Term
+	// store and tokens refuse writes after the term has ended.
+	store  store.Store
+	tokens *trust.Authority
+
+	settings Settings
+	// lastLeader is when the cluster last had a leader, or zero.
+	lastLeader time.Time
+	followers  *peers.Followers
+	generation int64
+	restore    *restore.Recovery
+	leases     *lease.Leases
+
+	recorder  *event.Recorder
+	events    *events.Writer
+	probes    *probes.Table
+	usage     *usage.Table
+	endpoints *endpoints.Table
+	sessions  *dispatch.Sessions
+	checks    *checks.Checks
+	alerter   *alert.Alerter
+	restarts  *restarts.Table
+	leader    *leader.Leader
+	dispatch  *dispatch.Dispatch
+	services  router.Services
+}
+
+// lead runs a term until ctx ends or a component fails. If the settings change, it ends the term, and the next one has them.
+func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
+	t := &term{run: r, elected: elected, store: elected.Store(), lastLeader: r.peers.LastLeader(ctx), services: router.Services{}}
+	var awaitChange func(context.Context) error
+	if t.settings, awaitChange, err = r.clusterSettings(); err != nil {
+		return err
+	}
+	if err := t.buildLeases(); err != nil {
+		return err
+	}
+	t.buildFollowers()
+	g, ctx := errgroup.WithContext(ctx)
+	spawn(ctx, g, t.followers.Run, func(ctx context.Context) error { elected.End(awaitChange(ctx)); return nil })
+	t.buildTables()
+	t.buildChecks()
+	t.buildLeader()
+	t.buildSessions()
+	t.buildAPI()
+	spawn(ctx, g, t.leases.Run, t.events.Run, t.forwardEvents, t.endpoints.Run, t.restarts.Run, t.dispatch.Run, t.checks.Run, t.alerter.Run)
+
+	// Wait until the stored objects are indexed. Otherwise, indexing would compete for CPU time with thousands of reconnecting agents,
+	// and their lease renewals would be late. The calls fail only if the term has ended.
+	var indexing sync.WaitGroup
+	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })
+	_, _ = t.endpoints.Wait(ctx), t.dispatch.Wait(ctx)
+	indexing.Wait()
+
+	spawn(ctx, g, t.leader.Run)
+	r.term.Store(t)
+	wake.Notify(r.firstTerm)
+	r.router.Serve(ctx, t.services, elected.Confirm)
+	r.term.Store(nil)
+	return g.Wait()
+}
+
+// buildLeases also checks whether the store was restored from a snapshot. If so, fenced pods may not be able to start until the node
+// leases from before the restore have expired.
+func (t *term) buildLeases() (err error) {
+	if t.generation, err = restore.Generation(t.cache.View()); err != nil {
+		return err
+	}
+	if t.restore, err = restore.New(t.cache.View(), t.settings.LeaseTTL, t.now); err != nil {
+		return err
+	}
+	if notice := t.restoreNotice(); notice != "" {
+		t.log.Warn("the store was restored from a snapshot", "generation", t.generation, "waits", notice)
+	}
+	cfg := lease.Config{Grantor: t.elected.ID, Wait: t.elected.Wait, Certain: t.elected.Certain, TTL: t.settings.LeaseTTL, Now: t.now}
+	t.leases, err = lease.New(cfg, t.store, t.cache, t.log)
+	return err
+}
+
+// restoreNotice returns a message that says how much longer fenced pods must wait after a restore. It returns "" if they do not
+// have to wait.
+func (t *term) restoreNotice() string {
+	left, pending := t.restore.Pending(t.cache.View())
+	if !pending {
+		return ""
+	}
+	return fmt.Sprintf("restored from a snapshot: fenced pods that are not already running start in %v, "+
+		"when all leases from before the restore have expired", left.Round(time.Second))
+}
+
+// buildFollowers builds the parts that admit and watch other coordinators.
+func (t *term) buildFollowers() {
+	t.tokens = t.authority.With(t.store, func(name string) bool {
+		return slices.ContainsFunc(t.peers.Members(), func(m peers.Member) bool { return m.Name == name })
+	})
+	t.followers = t.peers.Followers(t.elected, peers.TermDeps{
+		Admit: t.admit, Nodes: func() (int, bool) { return t.leases.Renewing(failover.MaxRenewalAge) },
+	})
+}
+
+// buildTables builds the in-memory state that the leader, the sessions and the API share.
+func (t *term) buildTables() {
+	t.recorder, t.events = event.New("coordinator", ""), events.New(t.store, t.log)
+	t.probes, t.usage, t.endpoints = probes.New(), usage.New(), endpoints.New(t.cache)
+	t.sessions = dispatch.NewSessions()
+}
+
+// forwardEvents passes the coordinator's own events to the event writer.
+func (t *term) forwardEvents(ctx context.Context) error {
+	for {
+		batch, err := t.recorder.Next(ctx, 100)
+		if err != nil {
+			return nil //nolint:nilerr // Next fails only if ctx is canceled
+		}
+		t.events.Write(batch...)
+	}
+}
+
+// buildChecks builds the table of checks, and the sender of their alerts.
+func (t *term) buildChecks() {
+	deps := checks.Deps{
+		Store: t.store, Cache: t.cache, Changed: t.endpoints.ChecksChanged, Log: t.log,
+		Register: func(ctx context.Context, node string, info *spec.NodeInfo) error {
+			return t.dispatch.Register(ctx, node, info)
+		},
+		Caller: func(ctx context.Context) (identity.Principal, error) {
+			_, err := t.authority.Caller(ctx)
+			return trust.Principal(ctx), err
+		},
+	}
+	if deps.LastRun = t.lastLeader; t.lastAlive.After(t.lastLeader) {
+		deps.LastRun = t.lastAlive
+	}
+	t.checks = checks.New(deps)
+	t.endpoints.Serving = t.checks.Serving
+	t.alerter = alert.New(t.settings.Alerts, alert.Deps{Do: t.checks.Do, Flush: t.checks.Flush, Store: t.store, Cache: t.cache, Log: t.log})
+}
+
+// buildLeader builds the restart limiter and the leader loop.
+func (t *term) buildLeader() {
+	wakeup, isLocal := leader.NewWakeup(), localAddresses()
+	t.restarts = restarts.New(restarts.Config{
+		Cache: t.cache, Events: t.recorder, Wake: t.sessions.Wake, Changed: wakeup.Notify, Now: t.now, Log: t.log,
+	})
+	cfg := leader.Config{AgentGrace: t.settings.AgentGrace, LeaseTTL: t.settings.LeaseTTL, PodCIDR: t.settings.PodCIDR, Now: t.now}
+	if !t.lastLeader.IsZero() {
+		cfg.LastLeader = t.now() - time.Since(t.lastLeader)
+	}
+	t.leader = leader.New(cfg, leader.Deps{
+		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: podNameSuffix,
+		CheckGuard: askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Members: memberStates(t.gossip), Rejoin: t.gossip.Rejoin,
+		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
+		Coordinators: t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
+	})
+}
+
+// buildSessions builds the gRPC service that agents connect to.
+func (t *term) buildSessions() {
+	t.dispatch = dispatch.New(dispatch.Config{
+		Owner: t.elected.ID, ClusterID: t.authority.ClusterID(), Generation: t.generation, Version: version.Version,
+		PodCIDR: t.settings.PodCIDR, ServiceCIDR: t.settings.ServiceCIDR, AllowProbeHosts: t.settings.AllowProbeHosts,
+		GossipKey: t.authority.GossipKey(), GossipSeeds: t.coordinatorSeeds, Coordinators: t.peers.Addresses,
+	}, dispatch.Deps{
+		Store: t.store, Cache: t.cache, Sessions: t.sessions, Leases: t.leases, Authority: t.tokens, Restored: t.restore,
+		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts,
+		Delivered: t.leader.Delivered, StandbyImages: t.leader.StandbyImages, Log: t.log,
+	})
+}
+
+// buildAPI builds the gRPC services for users, and collects all services of the term.
+func (t *term) buildAPI() {
+	users := api.New(api.Config{
+		Version: version.Version, ClusterID: t.authority.ClusterID(), LeaseTTL: t.settings.LeaseTTL, ServiceCIDR: t.settings.ServiceCIDR,
+		Addresses:  map[string]string{"listen": t.addresses.Listen, "http": t.addresses.HTTP, "gossip": t.addresses.Gossip},
+		Validation: spec.Options{AllowProbeHosts: t.settings.AllowProbeHosts},
+	}, api.Deps{
+		Store: t.store, Cache: t.cache, Fleet: t.fleet, Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Checks: t.checks,
+		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens},
+		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List,
+		Warnings: t.warnings, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
+	})
+	users.Register(t.services)
+	agentv1.RegisterAgentServiceServer(t.services, t.dispatch)
+	agentv1.RegisterVoterServiceServer(t.services, t.checks)
+	musterv1.RegisterCoordinatorServiceServer(t.services, t.followers)
+	peerv1.RegisterPeerServiceServer(t.services, t.followers)
+}
+
+// warnings returns the problems that "muster status" shows in addition to those in the store.
+func (t *term) warnings() []string {
+	warnings := t.alerter.Failures()
+	if notice := t.restoreNotice(); notice != "" {
+		warnings = append(warnings, notice)
+	}
+	return warnings
+}
+
+// podNameSuffix returns a random suffix for the name of a Deployment's pod. As in Kubernetes, the suffix has no vowels, so that
+// it cannot form words.
+func podNameSuffix() string {
+	const letters = "bcdfghjklmnpqrstvwxz2456789"
+	b := make([]byte, 5)
+	for i := range b {
+		b[i] = letters[rand.IntN(len(letters))]
+	}
+	return string(b)
+}

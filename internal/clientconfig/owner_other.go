@@ -1,0 +1,5 @@
+//go:build !unix
+
+package clientconfig
+
+func owns(string) bool { return true }

@@ -1,0 +1,66 @@
+package clientconfig
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/resolver"
+
+	"github.com/musterhq/muster/internal/locator"
+)
+
+// choiceTimeout limits the search for a coordinator that has a leader. After it, a call goes to any that accepts it, for the error.
+const choiceTimeout = 700 * time.Millisecond
+
+// switcher is a gRPC resolver that points a connection at a coordinator that works. gRPC alone would stay with a coordinator that has
+// no quorum, and would wait 25 s for one that is silent.
+type switcher struct {
+	locator *locator.Locator
+	conn    *grpc.ClientConn
+	creds   *observedTLS
+
+	stop    context.CancelFunc
+	running sync.WaitGroup
+}
+
+func (*switcher) Scheme() string { return "muster" }
+
+// Build is called by the first call on the connection.
+func (s *switcher) Build(_ resolver.Target, to resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
+	var ctx context.Context
+	ctx, s.stop = context.WithCancel(context.Background())
+	s.running.Go(func() {
+		for ok := true; ok; ok = s.locator.Follow(ctx, s.conn) {
+			var state resolver.State
+			for _, address := range s.choose(ctx) {
+				state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
+			}
+			old := s.creds.latest.Swap(nil)
+			_ = to.UpdateState(state) // it fails only for an empty list
+			if old != nil {
+				(*old).Close() // gRPC would let its calls wait for the old coordinator
+			}
+		}
+	})
+	return s, nil
+}
+
+func (s *switcher) choose(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, choiceTimeout)
+	defer cancel()
+	conn, err := s.locator.Connect(ctx, false)
+	if err != nil {
+		return s.locator.Addresses()
+	}
+	conn.Close()
+	return []string{s.locator.Current()}
+}
+
+func (*switcher) ResolveNow(resolver.ResolveNowOptions) {}
+
+func (s *switcher) Close() {
+	s.stop()
+	s.running.Wait()
+}

@@ -1,0 +1,161 @@
+package locator
+
+import (
+	"context"
+	"net"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
+	"google.golang.org/protobuf/proto"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+)
+
+// cluster has the fake coordinators a, b and c. Every other address refuses connections.
+type cluster struct {
+	listeners map[string]*bufconn.Listener
+
+	mu sync.Mutex
+	// leader leads a term with its own name. The coordinator cutOff has no leader, and silent never answers.
+	leader, cutOff, silent string
+	all, saved             []string
+}
+
+type coordinator struct {
+	musterv1.UnimplementedCoordinatorServiceServer
+	*cluster
+	name string
+}
+
+func (c *cluster) set(change func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	change()
+}
+
+func (c coordinator) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (*musterv1.GetLeaderResponse, error) {
+	for start := time.Now(); ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+		c.mu.Lock()
+		state, silent := &musterv1.GetLeaderResponse{Coordinators: c.all}, c.silent == c.name
+		if c.cutOff != c.name {
+			state.Term, state.Leads = c.leader, c.leader == c.name
+		}
+		c.mu.Unlock()
+		if !silent && (!proto.Equal(state, req.GetPrevious()) || time.Since(start) >= MaxWait(state)) {
+			return state, nil
+		}
+	}
+	return nil, ctx.Err()
+}
+
+func withCluster(t *testing.T, cfg Config, test func(t *testing.T, c *cluster, l *Locator)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &cluster{listeners: map[string]*bufconn.Listener{}, leader: "c", all: []string{"a", "b", "c"}}
+		for _, name := range c.all {
+			server, l := grpc.NewServer(grpc.WaitForHandlers(true)), bufconn.Listen(1<<16)
+			musterv1.RegisterCoordinatorServiceServer(server, coordinator{cluster: c, name: name})
+			c.listeners[name] = l
+			go func() { _ = server.Serve(l) }()
+			defer server.Stop()
+		}
+		cfg.Save = func(addresses []string) { c.set(func() { c.saved = addresses }) }
+		cfg.Dial = func(address string) (*grpc.ClientConn, error) {
+			return grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
+				grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+					if l := c.listeners[address]; l != nil {
+						return l.DialContext(ctx)
+					}
+					return nil, syscall.ECONNREFUSED
+				}))
+		}
+		test(t, c, New(cfg))
+	})
+}
+
+// connect returns the connection that l finds, and fails the test if that takes any time.
+func connect(t *testing.T, l *Locator, refused bool) *grpc.ClientConn {
+	t.Helper()
+	start := time.Now()
+	conn, err := l.Connect(t.Context(), refused)
+	if err != nil || time.Since(start) > 0 {
+		t.Fatalf("after %v: %v", time.Since(start), err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+func TestNodeFindsTheLeaderThroughAFollower(t *testing.T) {
+	withCluster(t, Config{Given: []string{"a"}, LeaderOnly: true}, func(t *testing.T, c *cluster, l *Locator) {
+		if connect(t, l, false); l.Current() != "a" {
+			t.Errorf("the first connection goes to %s, want the only known address", l.Current())
+		}
+		if connect(t, l, true); l.Current() != "c" || !slices.Equal(c.saved, c.all) {
+			t.Errorf("the second goes to %s, and %v are saved", l.Current(), c.saved)
+		}
+	})
+}
+
+func TestDeadAndSilentCoordinatorsCostNoTime(t *testing.T) {
+	withCluster(t, Config{Given: []string{"dead"}, Learned: []string{"a", "b", "c"}}, func(t *testing.T, c *cluster, l *Locator) {
+		c.set(func() { c.silent, c.cutOff, c.leader = "a", "c", "elsewhere" })
+		if connect(t, l, false); l.Current() != "b" {
+			t.Errorf("connected to %s, want the only one with a leader", l.Current())
+		}
+	})
+}
+
+func TestConnectFailsAtOnceIfAllAddressesRefuse(t *testing.T) {
+	withCluster(t, Config{Given: []string{"x", "y"}}, func(t *testing.T, _ *cluster, l *Locator) {
+		start := time.Now()
+		if _, err := l.Connect(t.Context(), false); status.Code(err) != codes.Unavailable || time.Since(start) > 0 {
+			t.Errorf("after %v: %v", time.Since(start), err)
+		}
+	})
+}
+
+func TestReplaceWaitsForAnotherTerm(t *testing.T) {
+	withCluster(t, Config{Given: []string{"alias-of-c"}, Learned: []string{"a", "b", "c"}, LeaderOnly: true},
+		func(t *testing.T, c *cluster, l *Locator) {
+			start := time.Now()
+			time.AfterFunc(5*time.Second, func() { c.set(func() { c.leader = "b" }) })
+			if !l.Replace(t.Context(), "c") || time.Since(start).Round(100*time.Millisecond) != 5*time.Second {
+				t.Fatalf("the search has ended after %v, want when b begins to lead", time.Since(start))
+			}
+			if conn := connect(t, l, false); conn.Target() != "passthrough:///b" {
+				t.Errorf("connected to %s", conn.Target())
+			}
+		})
+}
+
+func TestFollowLearnsOfGrowthAndLeavesAFailedCoordinator(t *testing.T) {
+	for fault, inject := range map[string]func(*cluster){
+		"silent": func(c *cluster) { c.silent = "a" }, "cut off": func(c *cluster) { c.cutOff = "a" },
+	} {
+		withCluster(t, Config{Given: []string{"a"}}, func(t *testing.T, c *cluster, l *Locator) {
+			c.set(func() { c.leader, c.all = "a", []string{"its-advertised-name"} })
+			time.AfterFunc(time.Minute, func() {
+				if all := l.Addresses(); !slices.Equal(all, []string{"a"}) {
+					t.Errorf("a lone coordinator has the addresses %v", all)
+				}
+				c.set(func() { c.all = []string{"a", "b", "c"} })
+			})
+			failed := time.Now().Add(2 * time.Minute)
+			time.AfterFunc(time.Until(failed), func() { c.set(func() { inject(c) }) })
+			if !l.Follow(t.Context(), connect(t, l, false)) || time.Since(failed) < 0 || time.Since(failed) > 2*time.Second {
+				t.Errorf("%s: Follow has returned %v after the fault", fault, time.Since(failed))
+			}
+			if connect(t, l, false); l.Current() == "a" {
+				t.Errorf("%s: still connected to a", fault)
+			}
+		})
+	}
+}
