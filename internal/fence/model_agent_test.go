@@ -25,7 +25,7 @@ type modelNode struct {
 	agent       *agent
 	sups        []*sup
 	inflight    []*launch
-	paused      bool
+	cutUntil    [modelCoordinators]time.Duration // the node cannot reach each coordinator until this time
 }
 
 // launch is a supervisor that is being started. The supervisor finishes starting even if the agent dies.
@@ -62,6 +62,9 @@ type agent struct {
 	fenced  map[int64]int64 // by pod epoch: the session during which the agent noticed that the pod was fenced
 	slots   map[int64]int   // maps an epoch to the pod's slot in the simulated shared memory
 	broken  bool
+
+	coordinator int           // index of the coordinator that has the session
+	answeredAt  time.Duration // time of the last Hello or acknowledgement
 }
 
 func (n *modelNode) startAgent() {
@@ -119,14 +122,41 @@ func (n *modelNode) deadline(slot int, epoch int64) time.Duration {
 	return n.page[slot].deadline
 }
 
-// send delivers a message to the coordinator, subject to loss and latency.
-func (a *agent) send(do func(r *run)) {
+// send delivers a message to the agent's coordinator, subject to loss and latency.
+func (a *agent) send(do func(t *term)) {
 	w := a.n.w
-	if w.chance(w.f.loss) || w.run == nil {
+	if w.chance(w.f.loss) {
 		return
 	}
-	r := w.run
-	w.step(&r.process, w.latency(), func() { do(r) })
+	t := w.lone
+	if w.several() {
+		t = a.n.reach(a.coordinator)
+	}
+	if t != nil {
+		w.step(&t.process, w.latency(), func() { do(t) })
+	}
+}
+
+// reach returns the term of coordinator i. It returns nil if that coordinator has no term or is cut off from the node.
+func (n *modelNode) reach(i int) *term {
+	if t := n.w.coordinators[i].term; t != nil && !t.dead && n.cutUntil[i] <= n.w.now {
+		return t
+	}
+	return nil
+}
+
+// switchCoordinator looks for another coordinator with a term, and reports whether it found one. That term may be outdated.
+func (a *agent) switchCoordinator() bool {
+	if !a.n.w.several() {
+		return false
+	}
+	for step := 1; step < modelCoordinators; step++ {
+		if i := (a.coordinator + step) % modelCoordinators; a.n.reach(i) != nil {
+			a.coordinator = i
+			return true
+		}
+	}
+	return false
 }
 
 func (a *agent) closeSession(session int64) {
@@ -139,7 +169,8 @@ func (a *agent) closeSession(session int64) {
 func (a *agent) tick() {
 	n, w := a.n, a.n.w
 	w.step(&a.process, time.Duration(float64(RenewInterval(w.ttl))/n.rate), a.tick)
-	if !a.open || a.broken || !a.full && n.clock()-a.helloAt > 5*second {
+	switched := (!a.open || n.clock()-a.answeredAt > 1500*ms) && a.switchCoordinator()
+	if switched || !a.open || a.broken || !a.full && n.clock()-a.helloAt > 5*second {
 		a.hello()
 	} else {
 		a.renew()
@@ -147,7 +178,7 @@ func (a *agent) tick() {
 	a.syncPods()
 	if a.full && a.want.epoch != 0 && n.stopped[a.want.epoch] {
 		session, epoch := n.session, a.want.epoch
-		a.send(func(r *run) { r.status(n, session, epoch) })
+		a.send(func(t *term) { t.status(n, session, epoch) })
 	}
 }
 
@@ -158,7 +189,7 @@ func (a *agent) renew() {
 	a.holder.Sent(session, number, n.clock())
 	// The process may be delayed between recording the send time and sending.
 	w.step(&a.process, w.between(0, ms), func() {
-		a.send(func(r *run) { r.renew(n, session, number, longest) })
+		a.send(func(t *term) { t.renew(n, session, number, longest) })
 	})
 }
 
@@ -166,11 +197,12 @@ func (a *agent) hello() {
 	n := a.n
 	n.session++
 	a.open, a.full, a.broken, a.number, a.helloAt = true, false, false, 0, n.clock()
+	a.answeredAt = a.helloAt
 	a.holder.Begin(n.session)
 	a.holder.Sent(n.session, 0, n.clock())
 	h := Hello{Session: n.session, Incarnation: n.incarnation}
 	h.Boot = strconv.Itoa(n.boot)
-	a.send(func(r *run) { r.hello(n, h) })
+	a.send(func(t *term) { t.hello(n, h) })
 }
 
 func (a *agent) longest() time.Duration {
@@ -185,6 +217,9 @@ func (a *agent) longest() time.Duration {
 }
 
 func (a *agent) ack(session int64, number uint64, ttl time.Duration) {
+	if session == a.n.session {
+		a.answeredAt = a.n.clock()
+	}
 	for _, b := range a.holder.Acked(session, number, ttl, a.n.clock()) {
 		if slot, ok := a.slots[b.Epoch]; ok {
 			at, _ := a.holder.Deadline(b)

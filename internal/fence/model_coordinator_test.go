@@ -3,7 +3,7 @@ package fence
 import (
 	"cmp"
 	"errors"
-	"fmt"
+	"strconv"
 	"time"
 )
 
@@ -28,208 +28,253 @@ type conn struct {
 	stream  []func() // messages in flight
 }
 
-// run simulates one coordinator process, which acts as the leader and grants all leases.
-type run struct {
-	process
+// term simulates one term of leadership, in which a coordinator acts as the leader and grants all leases. A lone coordinator has one
+// term per process.
+type term struct {
+	process     // dead once the term has ended
 	w           *world
 	id          string
-	view        snap
+	view        *snap
 	feedAt      time.Duration
 	grantors    [modelNodes]*Grantor
 	sealers     [modelNodes]*Sealer
 	conns       [modelNodes]*conn
 	wronglyLost [modelNodes]bool // the node is wrongly considered Lost
 	lostAt      [modelNodes]time.Duration
-	start       time.Duration
+	began       time.Duration
 	stopping    bool
 	early       bool // injected bug: grant a longer lease (ShutdownTTL) before storing it
+
+	// The remaining fields are zero for a lone coordinator.
+	of           *coordinator
+	revision     int64 // the revision of the leader key
+	certainUntil time.Duration
 }
 
-func (w *world) startRun(after time.Duration) {
-	w.run = nil
-	w.at(w.now+after, func() {
-		w.runs++
-		r := &run{w: w, id: fmt.Sprint("run", w.runs), view: w.db}
-		r.on = w.coord
-		w.run = r
-		w.logf("%s starts", r.id)
-		r.start = r.on.clock()
-		for i := range r.grantors {
-			r.grantors[i] = NewGrantor(r.id, w.ttl, r.view.leases[i], r.view.leaseAt[i], r.start, r.start)
-			r.grantors[i].grantorFaults = grantorFaults{
-				noMargin: w.bug == bugMargin, ackAfterSeal: w.bug == bugAckAfterSeal, noRestartWait: w.bug == bugNoRestartWait,
-				cancelAckedExtension: w.bug == bugLostExtension,
-			}
+// startLone starts the lone coordinator. It needs no claim and no wait, because its predecessor is dead.
+func (w *world) startLone(after time.Duration) {
+	w.lone = nil
+	w.at(w.now+after, func() { w.lone = w.startTerm(w.coord, w.snapshot(), w.coord.clock()) })
+}
+
+// startTerm starts a term on machine m. The leases of earlier terms count from start.
+func (w *world) startTerm(m *machine, view *snap, start time.Duration) *term {
+	w.terms++
+	t := &term{w: w, id: "term " + strconv.Itoa(w.terms), view: view, began: m.clock()}
+	t.on = m
+	w.logf("%s starts", t.id)
+	for i := range t.grantors {
+		t.grantors[i] = NewGrantor(t.id, w.ttl, view.leases[i], view.leaseAt[i], start, t.began)
+		t.grantors[i].grantorFaults = grantorFaults{
+			noMargin: w.bug == bugMargin, ackAfterSeal: w.bug == bugAckAfterSeal, noRestartWait: w.bug == bugNoRestartWait,
+			cancelAckedExtension: w.bug == bugLostExtension,
 		}
-		r.newTerm()
-		r.w.step(&r.process, ms, r.onWatch)
-		r.w.step(&r.process, 2*ms, r.lead)
-	})
+	}
+	t.newSealers()
+	w.step(&t.process, ms, t.onWatch)
+	w.step(&t.process, 2*ms, t.lead)
+	return t
 }
 
-func (r *run) newTerm() {
-	for i := range r.sealers {
-		r.sealers[i] = &Sealer{}
-		r.sealers[i].inheritWait = r.w.bug == bugInherited
+func (t *term) newSealers() {
+	for i := range t.sealers {
+		t.sealers[i] = &Sealer{}
+		t.sealers[i].inheritWait = t.w.bug == bugInherited
 	}
 }
 
+// commit adds the term's condition to a transaction.
+func (t *term) commit(cond func(*snap) bool, apply func(s *snap, rev int64), done func(rev int64, err error)) {
+	t.w.commit(&t.process, func(s *snap) bool {
+		if t.of == nil { // the store runs inside the lone coordinator's process, and dies with it
+			return !t.dead && cond(s)
+		}
+		return (t.owns(s.leader) || t.w.bug == bugNoTermCondition) && cond(s)
+	}, apply, done)
+}
+
+// feed sends a state of the store to the term's watch.
+func (t *term) feed(s *snap) {
+	if t == nil || t.dead {
+		return
+	}
+	t.feedAt = max(t.feedAt, t.w.now+t.w.watchDelay(), t.on.noStoreUntil) // keep watch events in order
+	t.w.step(&t.process, t.feedAt-t.w.now, func() {
+		if s.rev > t.view.rev {
+			t.view = s
+			t.onWatch()
+		}
+	})
+}
+
+// latency returns a random delay for a message to node n. The message waits while the node is cut off from this coordinator.
+func (t *term) latency(n *modelNode) time.Duration {
+	if t.of == nil {
+		return t.w.latency()
+	}
+	return t.w.latency() + max(0, n.cutUntil[t.of.index]-t.w.now)
+}
+
 // onWatch handles an update of the coordinator's view of the store.
-func (r *run) onWatch() {
-	for i := range r.grantors {
-		r.grantors[i].Observe(r.on.clock(), r.view.leases[i], r.view.leaseAt[i])
-		r.completeSeal(i)
-		r.push(i)
+func (t *term) onWatch() {
+	for i := range t.grantors {
+		t.grantors[i].Observe(t.on.clock(), t.view.leases[i], t.view.leaseAt[i])
+		t.completeSeal(i)
+		t.push(i)
 	}
 }
 
 // completeSeal changes the stored state of node i's lease from Sealing to Sealed.
-func (r *run) completeSeal(i int) {
-	rec, ok := r.grantors[i].Seal(r.on.clock())
+func (t *term) completeSeal(i int) {
+	rec, ok := t.grantors[i].Seal(t.on.clock())
 	if !ok {
 		return
 	}
-	_, revision := r.grantors[i].Record()
-	r.writeLease(i, rec, revision, func(rev int64, err error) {
+	_, revision := t.grantors[i].Record()
+	t.writeLease(i, rec, revision, func(rev int64, err error) {
 		switch {
 		case err == nil:
-			r.grantors[i].Written(r.on.clock(), rec, rev)
+			t.grantors[i].Written(t.on.clock(), rec, rev)
 		case errors.Is(err, errUnknown):
-			r.w.step(&r.process, 100*ms, func() { r.completeSeal(i) })
+			t.w.step(&t.process, 100*ms, func() { t.completeSeal(i) })
 		}
 	})
 }
 
-func (r *run) writeLease(i int, rec Record, revision int64, done func(int64, error)) {
-	r.w.commit(&r.process,
+func (t *term) writeLease(i int, rec Record, revision int64, done func(int64, error)) {
+	t.commit(
 		func(s *snap) bool { return s.leaseAt[i] == revision },
 		func(s *snap, rev int64) { s.leases[i], s.leaseAt[i] = rec, rev },
 		func(rev int64, err error) {
-			if errors.Is(err, errUnknown) && r.w.db.leases[i] == rec && r.w.db.leaseAt[i] > revision {
-				rev, err = r.w.db.leaseAt[i], nil // a second read shows that the write succeeded
+			if errors.Is(err, errUnknown) && t.w.db.leases[i] == rec && t.w.db.leaseAt[i] > revision {
+				rev, err = t.w.db.leaseAt[i], nil // a second read shows that the write succeeded
 			}
 			done(rev, err)
 		})
 }
 
 // hello handles a node's request to open a session.
-func (r *run) hello(n *modelNode, h Hello) {
-	if r.stopping {
+func (t *term) hello(n *modelNode, h Hello) {
+	if t.stopping {
 		return
 	}
-	r.open(n, h, r.on.clock())
+	t.open(n, h, t.on.clock())
 }
 
-func (r *run) open(n *modelNode, h Hello, receivedAt time.Duration) {
-	s := r.w.db
-	r.w.step(&r.process, r.w.between(ms/10, ms), func() {
-		o := r.grantors[n.id]
-		o.Observe(r.on.clock(), s.leases[n.id], s.leaseAt[n.id])
-		rec, err := o.Admit(r.on.clock(), h)
+func (t *term) open(n *modelNode, h Hello, receivedAt time.Duration) {
+	if !t.certain() || t.on.noStoreUntil > t.w.now {
+		t.close(n, h.Session)
+		return
+	}
+	stored, storedAt := t.w.db.leases[n.id], t.w.db.leaseAt[n.id]
+	t.w.step(&t.process, t.w.between(ms/10, ms), func() {
+		o := t.grantors[n.id]
+		o.Observe(t.on.clock(), stored, storedAt)
+		rec, err := o.Admit(t.on.clock(), h)
 		if err != nil {
-			r.w.logf("node %d session %d: %v", n.id, h.Session, err)
-			r.close(n, h.Session)
+			t.w.logf("node %d session %d: %v", n.id, h.Session, err)
+			t.close(n, h.Session)
 			return
 		}
 		_, revision := o.Record()
-		before := r.view
-		r.writeLease(n.id, rec, revision, func(rev int64, err error) {
+		before := t.view
+		t.writeLease(n.id, rec, revision, func(rev int64, err error) {
 			switch {
 			case errors.Is(err, errConflict):
-				r.open(n, h, receivedAt)
+				t.open(n, h, receivedAt)
 			case err != nil || !o.Opened(receivedAt, rec, rev):
-				r.close(n, h.Session)
+				t.close(n, h.Session)
 			default:
-				r.w.logf("node %d session %d opened at %d, ttl %v", n.id, h.Session, rev, rec.TTL)
+				t.w.logf("node %d session %d opened by %s at %d, ttl %v", n.id, h.Session, t.id, rev, rec.TTL)
 				c := &conn{n: n, session: h.Session, opened: rev}
-				r.conns[n.id] = c
-				if r.w.bug == bugOldSet {
-					r.sendAssignment(n.id, c, true, &before)
+				t.conns[n.id] = c
+				if t.w.bug == bugOldSet {
+					t.sendAssignment(n.id, c, true, before)
 				}
-				r.push(n.id)
+				t.push(n.id)
 			}
 		})
 	})
 }
 
 // push sends assignments to node i. The first message has the complete list, and later messages have changes. It sends nothing
-// until r.view has reached the revision at which the node's session was opened.
-func (r *run) push(i int) {
-	c := r.conns[i]
-	if c == nil || r.view.rev < c.opened {
+// until t.view has reached the revision at which the node's session was opened.
+func (t *term) push(i int) {
+	c := t.conns[i]
+	if c == nil || t.view.rev < c.opened {
 		return
 	}
-	if !c.full || c.sent != r.assigned(i, &r.view) {
-		r.sendAssignment(i, c, !c.full, &r.view)
+	if !c.full || c.sent != t.assigned(i, t.view) {
+		t.sendAssignment(i, c, !c.full, t.view)
 	}
 }
 
-func (r *run) assigned(i int, s *snap) assigned {
+func (t *term) assigned(i int, s *snap) assigned {
 	if s.epoch == 0 || s.node != i || s.stopped == s.epoch {
 		return assigned{}
 	}
 	return assigned{s.epoch, s.stop == s.epoch}
 }
 
-func (r *run) sendAssignment(i int, c *conn, full bool, s *snap) {
+func (t *term) sendAssignment(i int, c *conn, full bool, s *snap) {
 	n := c.n
-	c.full, c.sent = true, r.assigned(i, s)
+	c.full, c.sent = true, t.assigned(i, s)
 	a, session := c.sent, c.session
-	if r.w.chance(r.w.f.loss) { // a lost message breaks the stream
-		r.w.at(r.w.now+r.w.latency(), func() { n.agent.closeSession(session) })
+	if t.w.chance(t.w.f.loss) { // a lost message breaks the stream
+		t.w.at(t.w.now+t.w.latency(), func() { n.agent.closeSession(session) })
 		return
 	}
 	agent := n.agent
 	c.stream = append(c.stream, func() { agent.assign(session, full, a) })
-	r.w.step(&agent.process, r.w.latency(), func() { // deliver messages in order, regardless of their latency
+	t.w.step(&agent.process, t.latency(n), func() { // deliver messages in order, regardless of their latency
 		next := c.stream[0]
 		c.stream = c.stream[1:]
 		next()
 	})
 }
 
-func (r *run) close(n *modelNode, session int64) {
+func (t *term) close(n *modelNode, session int64) {
 	agent := n.agent
-	r.w.step(&agent.process, r.w.latency(), func() { agent.closeSession(session) })
+	t.w.step(&agent.process, t.latency(n), func() { agent.closeSession(session) })
 }
 
-func (r *run) renew(n *modelNode, session int64, number uint64, longest time.Duration) {
-	c, o := r.conns[n.id], r.grantors[n.id]
-	if c == nil || c.n != n || c.session != session {
-		r.close(n, session)
+func (t *term) renew(n *modelNode, session int64, number uint64, longest time.Duration) {
+	c, o := t.conns[n.id], t.grantors[n.id]
+	if c == nil || c.n != n || c.session != session || !t.certain() {
+		t.close(n, session)
 		return
 	}
-	ttl, err := o.Renew(r.on.clock(), session)
+	ttl, err := o.Renew(t.on.clock(), session)
 	if err != nil {
-		r.close(n, session)
+		t.close(n, session)
 		return
 	}
-	if r.early {
+	if t.early {
 		ttl = ShutdownTTL
 	}
-	if !r.w.chance(r.w.f.loss) {
+	if !t.w.chance(t.w.f.loss) {
 		agent := n.agent
-		r.w.step(&agent.process, r.w.latency(), func() { agent.ack(session, number, ttl) })
+		t.w.step(&agent.process, t.latency(n), func() { agent.ack(session, number, ttl) })
 	}
 	if rec, ok := o.LowerTTL(longest); ok {
 		_, revision := o.Record()
-		r.writeLease(n.id, rec, revision, func(rev int64, err error) {
+		t.writeLease(n.id, rec, revision, func(rev int64, err error) {
 			if err == nil {
-				o.Written(r.on.clock(), rec, rev)
+				o.Written(t.on.clock(), rec, rev)
 			}
 		})
 	}
 }
 
 // status handles a node's report that the pod instance with the given epoch has stopped.
-func (r *run) status(n *modelNode, session, epoch int64) {
-	revision, ok := r.grantors[n.id].Revision(session)
+func (t *term) status(n *modelNode, session, epoch int64) {
+	revision, ok := t.grantors[n.id].Revision(session)
 	if !ok {
 		return
 	}
-	r.w.commit(&r.process,
+	t.commit(
 		func(s *snap) bool {
-			if r.w.bug == bugEpochUnchecked {
+			if t.w.bug == bugEpochUnchecked {
 				return s.epoch != 0
 			}
 			return s.epoch == epoch && s.node == n.id && s.leaseAt[n.id] == revision
@@ -238,38 +283,38 @@ func (r *run) status(n *modelNode, session, epoch int64) {
 		func(_ int64, err error) {
 			if err == nil {
 				agent := n.agent
-				r.w.step(&agent.process, r.w.latency(), func() { agent.committed(session, epoch) })
+				t.w.step(&agent.process, t.latency(n), func() { agent.committed(session, epoch) })
 			}
 		})
 }
 
 // lead runs one iteration of the leader loop.
-func (r *run) lead() {
-	w := r.w
+func (t *term) lead() {
+	w := t.w
 	next := w.between(20*ms, 500*ms)
-	if left, ok := r.sealers[r.view.node].Remaining(r.on.clock()); ok {
-		next = min(next, r.on.until(r.on.clock()+left)-w.now)
+	if left, ok := t.sealers[t.view.node].Remaining(t.on.clock()); ok {
+		next = min(next, t.on.until(t.on.clock()+left)-w.now)
 	}
-	w.step(&r.process, next, r.lead)
+	w.step(&t.process, next, t.lead)
 	if w.chance(w.f.term * 0.1) {
-		r.newTerm()
+		t.newSealers()
 	}
-	now := r.on.clock()
+	now := t.on.clock()
 	lost := [modelNodes]bool{}
-	for i := range r.sealers {
-		r.sealers[i].Observe(now, r.view.leases[i], r.view.leaseAt[i])
+	for i := range t.sealers {
+		t.sealers[i].Observe(now, t.view.leases[i], t.view.leaseAt[i])
 		if w.chance(w.f.wrong * 0.1) {
-			r.wronglyLost[i] = !r.wronglyLost[i]
+			t.wronglyLost[i] = !t.wronglyLost[i]
 		}
-		at := cmp.Or(r.grantors[i].received, r.start)
-		lost[i] = now-at > 2500*ms || r.wronglyLost[i] && !w.calm
+		at := cmp.Or(t.grantors[i].received, t.began)
+		lost[i] = now-at > 2500*ms || t.wronglyLost[i] && !w.calm
 		if !lost[i] {
-			r.lostAt[i] = 0
-		} else if r.lostAt[i] == 0 {
-			r.lostAt[i] = now
+			t.lostAt[i] = 0
+		} else if t.lostAt[i] == 0 {
+			t.lostAt[i] = now
 		}
 	}
-	v := r.view
+	v := t.view
 	bind := func(cond func(*snap) bool) {
 		to := w.rng.IntN(modelNodes)
 		for range modelNodes {
@@ -278,7 +323,7 @@ func (r *run) lead() {
 			}
 			to = (to + 1) % modelNodes
 		}
-		w.commit(&r.process, cond, func(s *snap, rev int64) { s.node, s.epoch, s.stop, s.stopped = to, rev, 0, 0 },
+		t.commit(cond, func(s *snap, rev int64) { s.node, s.epoch, s.stop, s.stopped = to, rev, 0, 0 },
 			func(rev int64, err error) {
 				if err == nil {
 					w.logf("bound to node %d, epoch %d", to, rev)
@@ -292,11 +337,11 @@ func (r *run) lead() {
 		bind(same)
 		return
 	case v.stopped == v.epoch:
-		w.commit(&r.process, same, end, func(int64, error) {})
+		t.commit(same, end, func(int64, error) {})
 		return
 	case w.chance(w.f.drain * 0.2):
 		stopRequested := v.stop == v.epoch
-		w.commit(&r.process, same, func(s *snap, _ int64) {
+		t.commit(same, func(s *snap, _ int64) {
 			s.stop = s.epoch
 			if stopRequested { // cancel the drain
 				s.stop = 0
@@ -312,58 +357,61 @@ func (r *run) lead() {
 		return
 	}
 	if w.bug == bugNoSeal {
-		if now-r.lostAt[i] > w.ttl+Margin(w.ttl) {
+		if now-t.lostAt[i] > w.ttl+Margin(w.ttl) {
 			bind(same)
 		}
 		return
 	}
-	if rec, revision, ok := r.sealers[i].Seal(now); ok {
-		w.logf("sealing node %d, session %d", i, rec.Session)
-		w.commit(&r.process,
+	if rec, revision, ok := t.sealers[i].Seal(now); ok {
+		w.logf("%s seals node %d, session %d", t.id, i, rec.Session)
+		t.commit(
 			func(s *snap) bool {
 				return s.leaseAt[i] == revision || w.bug == bugSealByState && s.leases[i].State == Open
 			},
 			func(s *snap, rev int64) { s.leases[i], s.leaseAt[i] = rec, rev },
 			func(int64, error) {})
 	}
-	if revision, ok := r.sealers[i].Expired(now); ok {
+	if revision, ok := t.sealers[i].Expired(now); ok {
 		bind(func(s *snap) bool {
 			return s.epoch == v.epoch && (s.leaseAt[i] == revision || w.bug == bugMoveUnchecked)
 		})
 	}
 }
 
-// shutDown simulates a graceful shutdown, which extends all leases.
-func (r *run) shutDown() {
-	w := r.w
-	w.logf("%s shuts down gracefully", r.id)
-	r.stopping = true
-	r.early = w.bug == bugEarlyExtension
-	for i, o := range r.grantors {
+// shutDown simulates the graceful shutdown of a lone coordinator, which extends all leases.
+func (t *term) shutDown() {
+	w := t.w
+	if w.several() { // the cluster grew while this step was waiting
+		return
+	}
+	w.logf("%s shuts down gracefully", t.id)
+	t.stopping = true
+	t.early = w.bug == bugEarlyExtension
+	for i, o := range t.grantors {
 		rec, ok := o.Extend()
 		if !ok {
 			continue
 		}
 		_, revision := o.Record()
-		r.writeLease(i, rec, revision, func(rev int64, err error) {
+		t.writeLease(i, rec, revision, func(rev int64, err error) {
 			if err == nil {
-				o.Written(r.on.clock(), rec, rev)
+				o.Written(t.on.clock(), rec, rev)
 			}
 		})
 	}
-	w.step(&r.process, w.between(10*ms, 3*second), func() { // some sessions close before the coordinator exits
-		for i, o := range r.grantors {
+	w.step(&t.process, w.between(10*ms, 3*second), func() { // some sessions close before the coordinator exits
+		for i, o := range t.grantors {
 			if w.rng.IntN(2) == 0 {
 				continue
 			}
 			if rec, ok := o.CancelExtension(); ok {
 				_, revision := o.Record()
-				r.writeLease(i, rec, revision, func(int64, error) {})
+				t.writeLease(i, rec, revision, func(int64, error) {})
 			}
 		}
 	})
-	w.step(&r.process, w.between(10*ms, 3*second), func() {
-		r.dead = true
-		w.startRun(w.between(ms, 5*second))
+	w.step(&t.process, w.between(10*ms, 3*second), func() {
+		t.dead = true
+		w.startLone(w.between(ms, 5*second))
 	})
 }

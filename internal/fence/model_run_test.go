@@ -3,6 +3,8 @@ package fence
 import (
 	"fmt"
 	"os"
+	"runtime/debug"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -21,6 +23,9 @@ func histories(t *testing.T, n int) uint64 {
 }
 
 func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
+	// The live heap is tiny, so by default the garbage collector runs almost all the time.
+	percent := debug.SetGCPercent(1000)
+	t.Cleanup(func() { debug.SetGCPercent(percent) })
 	const parts = 4
 	n := histories(t, 2000)
 	for part := range uint64(parts) {
@@ -44,15 +49,20 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 var knownSeeds = map[bug]uint64{
 	bugSealByState: 6015, bugMoveUnchecked: 7418, bugPublishLate: 209611, bugEarlyExtension: 671, bugLostExtension: 2017,
 	bugLeftUnarmed: 1602, bugStartUnarmed: 834, bugEpochUnchecked: 597, bugStoppedForgot: 561, bugOldSessionSet: 534,
+	bugWaitFromRequest: 753, bugCertainFromReply: 4736, bugCertainInSuspend: 214, bugLateClaim: 466, bugUncertain: 130,
 }
 
 func TestEverySeededBugIsCaught(t *testing.T) {
-	for _, b := range []bug{
+	ofSeveral := []bug{
+		bugNoTakeoverWait, bugWaitFromRequest, bugProcessStart, bugOldGrantors, bugUncertain, bugCertainFromReply,
+		bugCertainInSuspend, bugStaleProof, bugNoTermCondition, bugLateClaim,
+	}
+	for _, b := range append([]bug{
 		bugMargin, bugAckTime, bugNoSeal, bugAckAfterSeal, bugMoveUnchecked, bugOldSet, bugAckBeforeSet, bugInherited,
 		bugNoRestartWait, bugMonotonic, bugLocalRestart, bugStartUnarmed, bugEpochUnchecked, bugRebound, bugStoppedForgot,
 		bugStartInFlight, bugSealByState, bugLeftUnarmed, bugPublishLate, bugOldSessionSet, bugEarlyExtension,
 		bugLostExtension, bugCopy, bugCopiedBoot,
-	} {
+	}, ofSeveral...) {
 		t.Run(string(b), func(t *testing.T) {
 			t.Parallel()
 			// A bug counts as detected only if two instances of the pod run at the same time. Other failures of the simulation do
@@ -69,7 +79,7 @@ func TestEverySeededBugIsCaught(t *testing.T) {
 				return
 			}
 			for seed := range uint64(60_000) {
-				if caught(seed) {
+				if (grows(seed) || !slices.Contains(ofSeveral, b)) && caught(seed) {
 					return
 				}
 			}

@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// This file simulates a cluster with one coordinator, an unreliable store, three nodes and one fenced pod. One simulation, called
-// a history, is single-threaded and determined by its seed.
+// This file simulates a cluster with an unreliable store, three nodes and one fenced pod. One simulation, called a history, is
+// single-threaded and determined by its seed. Each history starts with a lone coordinator. Some grow to three coordinators
+// (model_election_test.go).
 //
 // Messages and watch events are delayed, lost, and reordered between sessions. Processes can be suspended at any step. Machines
 // are suspended, paused and rebooted. Their clocks differ in offset and rate. When a lease expires, the pod may be killed as late
@@ -49,17 +50,34 @@ const (
 	bugCopiedBoot     bug = "a copied machine taken for the next boot"
 )
 
+// These bugs need several coordinators.
 const (
-	modelNodes = 3
-	modelSlots = 6
-	second     = time.Second
-	ms         = time.Millisecond
+	bugNoTakeoverWait   bug = "no wait after the takeover"
+	bugWaitFromRequest  bug = "takeover wait counted from the request"
+	bugProcessStart     bug = "start of the process in place of the takeover"
+	bugOldGrantors      bug = "a follower keeps its old lease state"
+	bugUncertain        bug = "ack without certainty"
+	bugCertainFromReply bug = "certainty counted from the reply"
+	bugCertainInSuspend bug = "certainty does not count suspended time"
+	bugStaleProof       bug = "a stale member answers a proof"
+	bugNoTermCondition  bug = "writes without the condition of their term"
+	bugLateClaim        bug = "a late unconditional claim revives a term"
+)
+
+const (
+	modelCoordinators = 3
+	modelNodes        = 3
+	slowestRate       = 0.952
+	modelSlots        = 6
+	second            = time.Second
+	ms                = time.Millisecond
 )
 
 // event is an action scheduled at a simulated time.
 type event struct {
 	at  time.Duration
 	seq uint64
+	in  *process // nil if no process can delay the action
 	do  func()
 }
 
@@ -102,12 +120,14 @@ func (q *events) pop() event {
 
 // machine simulates a host and its clock. The clock advances during a suspend, but not during a hypervisor pause.
 type machine struct {
-	w           *world
-	offset      time.Duration
-	rate        float64
-	uncounted   time.Duration
-	pausedUntil time.Duration // the whole machine is paused until this time
-	hung        time.Duration // muster's processes are paused until this time, while pods keep running
+	w            *world
+	offset       time.Duration
+	rate         float64
+	uncounted    time.Duration
+	pausedUntil  time.Duration // the whole machine is paused until this time
+	paused       bool          // the hypervisor has paused the machine once
+	hung         time.Duration // muster's processes are paused until this time, while pods keep running
+	noStoreUntil time.Duration // the machine is cut off from the store until this time
 }
 
 func (m *machine) clock() time.Duration {
@@ -127,6 +147,8 @@ type process struct {
 	risk        float64 // a higher value makes the process more likely to be suspended
 }
 
+func (p *process) resumesAt() time.Duration { return max(p.pausedUntil, p.on.pausedUntil, p.on.hung) }
+
 // modelFaults lists the probability of each fault. The values are chosen randomly for each simulation.
 type modelFaults struct {
 	freeze, suspend, pause, reboot, kill, loss, storeFault, wrong, drain, restart, shutdown, term, reconnect, hang float64
@@ -136,6 +158,7 @@ type modelFaults struct {
 // snap is a snapshot of the store.
 type snap struct {
 	rev     int64
+	leader  leaderKey
 	leases  [modelNodes]Record
 	leaseAt [modelNodes]int64
 	node    int // the node that the pod is bound to
@@ -145,23 +168,25 @@ type snap struct {
 }
 
 type world struct {
-	rng    *rand.Rand
-	now    time.Duration
-	q      events
-	seq    uint64
-	bug    bug
-	f      modelFaults
-	ttl    time.Duration
-	end    time.Duration // no faults are injected after this time
-	calm   bool
-	db     snap
-	coord  *machine
-	run    *run
-	runs   int
-	nodes  []*modelNode // one node per lease, and possibly one extra node added by copyNode
-	failed string
-	trace  []string
-	keep   bool
+	rng          *rand.Rand
+	now          time.Duration
+	q            events
+	seq          uint64
+	bug          bug
+	f            modelFaults
+	ttl          time.Duration
+	end          time.Duration // no faults are injected after this time
+	calm         bool
+	db           snap
+	coord        *machine       // the machine of the first coordinator
+	lone         *term          // nil while the lone coordinator is down, and after the cluster has grown
+	coordinators []*coordinator // empty until the cluster has grown
+	ef           electionFaults
+	terms        int
+	nodes        []*modelNode // one node per lease, and possibly one extra node added by copyNode
+	failed       string
+	trace        []string
+	keep         bool
 }
 
 func (w *world) logf(format string, args ...any) {
@@ -170,9 +195,11 @@ func (w *world) logf(format string, args ...any) {
 	}
 }
 
-func (w *world) at(t time.Duration, do func()) {
+func (w *world) at(t time.Duration, do func()) { w.schedule(t, nil, do) }
+
+func (w *world) schedule(t time.Duration, in *process, do func()) {
 	w.seq++
-	w.q.push(event{max(t, w.now), w.seq, do})
+	w.q.push(event{max(t, w.now), w.seq, in, do})
 }
 
 func (w *world) chance(p float64) bool { return !w.calm && p > 0 && w.rng.Float64() < p }
@@ -183,24 +210,22 @@ func (w *world) between(lo, hi time.Duration) time.Duration {
 
 // step schedules a function to run in process p after the delay d. The call is postponed while p or its machine is suspended, and
 // dropped if p is dead. Each step may randomly suspend p first.
-func (w *world) step(p *process, d time.Duration, do func()) {
-	var try func()
-	try = func() {
-		if p.dead {
-			return
-		}
-		if until := max(p.pausedUntil, p.on.pausedUntil, p.on.hung); until > w.now {
-			w.at(until+w.between(time.Microsecond, ms), try) // let kernel timers fire first
-			return
-		}
-		if w.chance(w.f.freeze * (1 + p.risk)) {
-			p.pausedUntil = w.now + w.hang()
-			w.at(p.pausedUntil, try)
-			return
-		}
-		do()
+func (w *world) step(p *process, d time.Duration, do func()) { w.schedule(w.now+d, p, do) }
+
+// perform runs, postpones or drops an event that is due.
+func (w *world) perform(e event) {
+	switch p := e.in; {
+	case p == nil:
+		e.do()
+	case p.dead:
+	case p.resumesAt() > w.now:
+		w.schedule(p.resumesAt()+w.between(time.Microsecond, ms), p, e.do) // let kernel timers fire first
+	case w.chance(w.f.freeze * (1 + p.risk)):
+		p.pausedUntil = w.now + w.hang()
+		w.schedule(p.pausedUntil, p, e.do)
+	default:
+		e.do()
 	}
-	w.at(w.now+d, try)
 }
 
 // hang returns a random duration for which to suspend a process. The maximum is usually three times the TTL, and sometimes ShutdownTTL.
@@ -220,63 +245,71 @@ func (w *world) latency() time.Duration {
 	return w.between(200*time.Microsecond, 5*ms)
 }
 
+// write applies a transaction to the store now.
+func (w *world) write(cond func(*snap) bool, apply func(s *snap, rev int64)) (int64, error) {
+	if !cond(&w.db) {
+		return 0, errConflict
+	}
+	w.db.rev++
+	apply(&w.db, w.db.rev)
+	w.feed()
+	return w.db.rev, nil
+}
+
 // commit simulates a transaction of process p. The three callbacks check the precondition, change the store, and deliver the result to p.
 func (w *world) commit(p *process, cond func(*snap) bool, apply func(s *snap, rev int64), done func(rev int64, err error)) {
-	write := func() (int64, error) {
-		if p.dead { // the store runs inside the coordinator's process, and dies with it
-			return 0, errUnknown
-		}
-		if !cond(&w.db) {
-			return 0, errConflict
-		}
-		w.db.rev++
-		apply(&w.db, w.db.rev)
-		w.feed()
-		return w.db.rev, nil
-	}
-	d := w.between(ms/2, 4*ms)
+	d := w.between(ms/2, 4*ms) + w.slow(w.ef.slowStore)
 	switch {
+	case p.on.noStoreUntil > w.now: // the write may be applied when the store is reachable again
+		w.step(p, d+500*ms, func() { done(0, errUnknown) })
+		if w.rng.IntN(2) == 0 {
+			w.at(p.on.noStoreUntil+d, func() { w.write(cond, apply) })
+		}
 	case w.chance(w.f.storeFault / 2): // the response is lost, and the write may or may not be applied
 		w.at(w.now+d, func() {
 			if w.rng.IntN(2) == 0 {
-				write()
+				w.write(cond, apply)
 			}
 			w.step(p, 100*ms, func() { done(0, errUnknown) })
 		})
 	case w.chance(w.f.storeFault / 2): // the write is applied after the caller has given up
 		w.step(p, d+100*ms, func() { done(0, errUnknown) })
-		w.at(w.now+w.between(d, 2*w.ttl), func() { write() })
+		w.at(w.now+w.between(d, 2*w.ttl), func() { w.write(cond, apply) })
 	default:
 		w.at(w.now+d, func() {
-			rev, err := write()
-			w.step(p, w.between(ms/10, ms), func() { done(rev, err) })
+			rev, err := w.write(cond, apply)
+			w.step(p, w.between(ms/10, ms)+w.slow(w.ef.slowStore), func() { done(rev, err) })
 		})
 	}
 }
 
-// feed sends the store's current state to the coordinator's watch.
-func (w *world) feed() {
-	r := w.run
-	if r == nil || r.dead {
-		return
-	}
+// snapshot returns a copy of the store. Watches share the copy, and must not change it.
+func (w *world) snapshot() *snap {
 	s := w.db
+	return &s
+}
+
+// feed sends the store's current state to the watch of each term.
+func (w *world) feed() {
+	s := w.snapshot()
+	w.lone.feed(s)
+	for _, c := range w.coordinators {
+		c.term.feed(s)
+	}
+}
+
+// watchDelay returns a random delay for a watch event.
+func (w *world) watchDelay() time.Duration {
 	d := w.between(ms/10, 2*ms)
 	if w.chance(0.1) {
 		d = w.between(0, w.f.lag)
 	}
-	r.feedAt = max(r.feedAt, w.now+d) // keep watch events in order
-	w.step(&r.process, r.feedAt-w.now, func() {
-		if s.rev > r.view.rev {
-			r.view = s
-			r.onWatch()
-		}
-	})
+	return d
 }
 
 // checkSafety fails the simulation if two instances of the pod are running.
 func (w *world) checkSafety() {
-	first := ""
+	var first *sup
 	for _, n := range w.nodes {
 		if n.pausedUntil >= w.now {
 			continue // nothing runs on a machine that is suspended or just resuming
@@ -285,11 +318,10 @@ func (w *world) checkSafety() {
 			if !s.executing {
 				continue
 			}
-			is := fmt.Sprintf("epoch %d on node %d", s.epoch, n.id)
-			if first != "" && w.failed == "" {
-				w.failed = fmt.Sprintf("at %v: %s and %s execute", w.now, first, is)
+			if first != nil && w.failed == "" {
+				w.failed = fmt.Sprintf("at %v: epoch %d on node %d and epoch %d on node %d execute", w.now, first.epoch, first.n.id, s.epoch, n.id)
 			}
-			first = is
+			first = s
 		}
 	}
 }
@@ -311,7 +343,7 @@ func play(seed uint64, b bug, keep bool) (verdict string, trace []string, steps 
 	for len(w.q) > 0 && w.failed == "" {
 		e := w.q.pop()
 		w.now = e.at
-		e.do()
+		w.perform(e)
 		steps++
 		if !w.calm && w.now >= w.end {
 			w.heal()
@@ -331,12 +363,7 @@ func play(seed uint64, b bug, keep bool) (verdict string, trace []string, steps 
 func newWorld(seed uint64, b bug, keep bool) *world {
 	w := &world{rng: rand.New(rand.NewPCG(seed, 0x6d7573746572)), bug: b, keep: keep}
 	w.ttl = []time.Duration{3 * second, 3 * second, 5 * second, 10 * second}[w.rng.IntN(4)]
-	some := func(limit float64) float64 {
-		if w.rng.IntN(2) == 0 {
-			return 0
-		}
-		return limit * w.rng.Float64()
-	}
+	some := w.some
 	w.f = modelFaults{
 		freeze: some(0.01), suspend: some(0.2), pause: some(0.2), reboot: some(0.1), kill: some(0.2), loss: some(0.2),
 		storeFault: some(0.2), wrong: some(0.5), drain: some(0.3), restart: some(0.2), term: some(0.2), reconnect: some(0.3), hang: some(0.2),
@@ -357,12 +384,23 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 		w.nodes = append(w.nodes, n)
 		n.startAgent()
 	}
-	w.startRun(0)
+	w.startLone(0)
 	w.at(0, w.chaos)
 	if seed%4 == 3 {
 		w.at(w.between(0, w.end), w.copyNode)
 	}
+	if grows(seed) {
+		w.planGrowth(seed)
+	}
 	return w
+}
+
+// some returns 0 in half of the calls, and otherwise a random value below limit.
+func (w *world) some(limit float64) float64 {
+	if w.rng.IntN(2) == 0 {
+		return 0
+	}
+	return limit * w.rng.Float64()
 }
 
 // copyNode starts an agent on another machine with a copy of a node's data directory. The original keeps running.
@@ -384,7 +422,7 @@ func (w *world) copyNode() {
 }
 
 func (w *world) newMachine() *machine {
-	rates := []float64{0.952, 1.048, 0.952 + 0.096*w.rng.Float64()}
+	rates := []float64{slowestRate, 1.048, slowestRate + 0.096*w.rng.Float64()}
 	return &machine{w: w, offset: w.between(0, 1000*second) + 1, rate: rates[w.rng.IntN(len(rates))]}
 }
 
@@ -401,6 +439,15 @@ func (m *machine) suspend(d time.Duration, counted bool) {
 	m.w.at(m.pausedUntil+1, m.w.checkSafety) // let kernel timers fire first
 }
 
+// pause simulates a hypervisor pause, which also stops the clock. A machine pauses only once, because the protocol lets a clock lose at
+// most Margin/3 in total.
+func (m *machine) pause() {
+	if !m.paused {
+		m.paused = true
+		m.suspend(m.w.between(0, Margin(m.w.ttl)/3), false)
+	}
+}
+
 // chaos injects random faults and reschedules itself.
 func (w *world) chaos() {
 	if w.calm {
@@ -412,11 +459,8 @@ func (w *world) chaos() {
 		w.logf("node %d is suspended", n.id)
 		n.suspend(w.between(ms, 3*w.ttl), w.bug != bugMonotonic)
 	}
-	if w.chance(w.f.pause) && !n.paused {
-		// A pause also stops the node's clock. Pause only once, because the protocol lets a clock lose at most Margin/3 in
-		// total.
-		n.paused = true
-		n.suspend(w.between(0, Margin(w.ttl)/3), false)
+	if w.chance(w.f.pause) && !w.ef.pauseCoordinators {
+		n.pause()
 	}
 	if w.chance(w.f.reboot) {
 		n.reboot()
@@ -442,16 +486,16 @@ func (w *world) chaos() {
 	if w.chance(w.f.reconnect) && !n.agent.dead {
 		n.agent.broken = true
 	}
-	r := w.run
-	if r == nil || r.dead {
-		return
-	}
-	if w.chance(w.f.restart) {
+	switch t := w.lone; {
+	case w.several():
+		w.coordinators[w.rng.IntN(modelCoordinators)].chaos()
+	case t == nil:
+	case w.chance(w.f.restart):
 		w.logf("coordinator is killed")
-		r.dead = true
-		w.startRun(w.between(ms, 2*second))
-	} else if w.chance(w.f.shutdown) && !r.stopping {
-		w.step(&r.process, 0, r.shutDown)
+		t.dead = true
+		w.startLone(w.between(ms, 2*second))
+	case w.chance(w.f.shutdown) && !t.stopping:
+		w.step(&t.process, 0, t.shutDown)
 	}
 }
 
