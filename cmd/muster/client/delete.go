@@ -38,7 +38,8 @@ func deleteCommand(o *options) *cobra.Command {
 A pod on an unreachable node is removed only when it is guaranteed to have stopped.`,
 		Example: `  muster delete pod web
   muster delete -f web.yaml
-  muster delete pods -l app=web --grace-period 0`,
+  muster delete pods -l app=web --grace-period 0
+  muster delete coordinator m3`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d.graceSet = cmd.Flags().Changed("grace-period")
 			return runDelete(cmd.Context(), o, d, args)
@@ -51,7 +52,8 @@ A pod on an unreachable node is removed only when it is guaranteed to have stopp
 	f.Int64Var(&d.grace, "grace-period", 0, "seconds between SIGTERM and SIGKILL (default: the pod's grace period)")
 	f.BoolVar(&d.now, "now", false, "same as --grace-period=1")
 	f.BoolVar(&d.ignoreMissing, "ignore-not-found", false, "succeed if the object does not exist")
-	f.BoolVar(&d.force, "force", false, "nodes only: revoke the certificate and close the session even if the node has pods")
+	f.BoolVar(&d.force, "force", false,
+		"revoke a node's certificate and close its session even if it has pods; delete a running coordinator even if two remain")
 	f.BoolVar(&d.secondCopy, "allow-second-copy", false, "delete a pod on a lost node immediately, although it may still be running")
 	o.objectFlags(cmd, completeObjects(o))
 	o.selectorFlag(cmd)
@@ -80,6 +82,8 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 			switch {
 			case !n.kind.supports(kind.Delete):
 				return cli.Usagef("%s cannot be deleted", n.kind.Plural())
+			case n.kind == coordinatorKind && (n.name == "" || len(named) > 1):
+				return cli.Usagef("delete one coordinator at a time, by its name")
 			case d.secondCopy && (n.kind != podKind || n.name == ""):
 				return cli.Usagef("--allow-second-copy requires pod names")
 			}
@@ -90,7 +94,7 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 	if err := o.checkSelection("delete", named, d.all); err != nil {
 		return err
 	}
-	if d.force && !slices.ContainsFunc(named, func(n objectName) bool { return n.kind == nodeKind }) {
+	if d.force && !slices.ContainsFunc(named, func(n objectName) bool { return n.kind == nodeKind || n.kind == coordinatorKind }) {
 		fmt.Fprintln(o.env.Stderr, "--force changes nothing: use --grace-period=0 to kill immediately, or --allow-second-copy to skip fencing")
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
@@ -127,7 +131,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 		return true
 	})
 	for _, w := range waiting {
-		if d.wait {
+		if d.wait && w.kind != coordinatorKind { // a coordinator is removed when the call returns
 			if err := waitForDeletion(ctx, c, w.objectRef, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
 					err = fmt.Errorf("%s/%s is still being deleted after --timeout %v: \"muster describe %s %s\" shows what it waits for",
@@ -158,6 +162,9 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		return r.GetPod().GetMeta().GetUid(), err
 	case nodeKind:
 		_, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.name, Force: d.force})
+		return "", err
+	case coordinatorKind:
+		_, err := c.Coordinators.DeleteCoordinator(ctx, &musterv1.DeleteCoordinatorRequest{Name: t.name, Force: d.force})
 		return "", err
 	}
 	r, err := t.kind.Call(ctx, c, kind.Delete, kind.Request{Namespace: t.namespace, Name: t.name})

@@ -135,6 +135,7 @@ func (f *fake) start(t testing.TB) clientconfig.Context {
 	musterv1.RegisterProbeServiceServer(s, f)
 	musterv1.RegisterClusterServiceServer(s, f)
 	musterv1.RegisterUsageServiceServer(s, f)
+	musterv1.RegisterCoordinatorServiceServer(s, coordinatorServer{})
 	musterv1.RegisterPlacementServiceServer(s, placementServer{})
 	f.wg.Go(func() { _ = s.Serve(l) })
 	t.Cleanup(func() { s.Stop(); f.wg.Wait() })

@@ -193,7 +193,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 			return err
 		}
 		q.Name = obj.name
-		if obj.name != "" && obj.kind.supports(kind.Get) {
+		if obj.name != "" && obj.kind.gettable() {
 			i, err := obj.kind.find(ctx, c, q.Namespace, obj.name)
 			if _, gone := errors.AsType[*notFoundError](err); gone {
 				if !g.ignoreMissing {
@@ -223,7 +223,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 			missing = true
 		}
 	}
-	single := len(objects) == 1 && objects[0].name != "" && objects[0].kind.supports(kind.Get)
+	single := len(objects) == 1 && objects[0].name != "" && objects[0].kind.gettable()
 	if missing && len(items) == 0 {
 		return cli.ErrReported
 	}

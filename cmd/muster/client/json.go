@@ -50,6 +50,9 @@ type statusJSON struct {
 	LeaseTTLMS   *float64          `json:"lease_ttl_ms"`
 	Addresses    map[string]string `json:"addresses"`
 	Warnings     []string          `json:"warnings"`
+
+	Coordinators      []any `json:"coordinators"`
+	FailuresTolerated int32 `json:"failures_tolerated"`
 }
 
 func statusValue(s *musterv1.GetStatusResponse) statusJSON {
@@ -57,5 +60,6 @@ func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 		s.GetVersion(), s.GetClusterId(), s.GetLeader(), s.GetRevision(), s.GetNodes(), s.GetPods(), s.GetPodStates(),
 		s.GetProbes(), s.GetCheckTargets(), s.GetFrozen(),
 		s.GetFrozenReason(), s.GetWritable(), display.Millis(s.GetLeaseTtl()), s.GetAddresses(), s.GetWarnings(),
+		valuesOf(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return jsonValue(coordinatorKind.Kind, c) }), s.GetFailuresTolerated(),
 	}
 }

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -69,7 +70,7 @@ var (
 	podKind, deploymentKind, probeKind = typeOf(kind.Pod), typeOf(kind.Deployment), typeOf(kind.Probe)
 	serviceKind, endpointsKind         = typeOf(kind.Service), typeOf(kind.Endpoints)
 	secretKind, nodeKind, eventKind    = typeOf(kind.Secret), typeOf(kind.Node), typeOf(kind.Event)
-	checkKind                          = typeOf(kind.Check)
+	checkKind, coordinatorKind         = typeOf(kind.Check), typeOf(kind.Coordinator)
 )
 
 func typeOf(k *kind.Kind) *objectType {
@@ -78,6 +79,9 @@ func typeOf(k *kind.Kind) *objectType {
 
 // supports reports whether the API has the standard method v for the type.
 func (k *objectType) supports(v kind.Verb) bool { return k.FullMethod(v) != "" }
+
+// gettable reports whether objectType.get works for the type.
+func (k *objectType) gettable() bool { return k.supports(kind.Get) || k == coordinatorKind }
 
 // item prepares an API object for printing. If the object is nil, it returns an empty item.
 func (k *objectType) item(m proto.Message) item {
@@ -102,6 +106,13 @@ func (k *objectType) request(q query) kind.Request {
 }
 
 func (k *objectType) get(ctx context.Context, c *client, namespace, name string) (item, error) {
+	if k == coordinatorKind { // the API only lists them
+		found, _, err := k.list(ctx, c, query{Request: kind.Request{Name: name}})
+		if len(found) == 0 {
+			return item{}, cmp.Or(err, k.notFound("", name))
+		}
+		return found[0], nil
+	}
 	r, err := k.Call(ctx, c, kind.Get, kind.Request{Namespace: namespace, Name: name})
 	return k.item(r.Object), err
 }

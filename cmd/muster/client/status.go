@@ -57,10 +57,49 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	if len(s.GetCheckTargets()) > 0 {
 		rows = slices.Insert(rows, 3, [2]string{"targets", counts(s.GetCheckTargets())})
 	}
+	if len(s.GetCoordinators()) > 1 {
+		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", quorum(s.GetFailuresTolerated())})
+	}
+	for _, c := range s.GetCoordinators() {
+		if c.GetMessage() != "" {
+			rows = append(rows, [2]string{"warning", "coordinator " + c.GetName() + ": " + c.GetMessage()})
+		}
+	}
 	for _, w := range s.GetWarnings() {
 		rows = append(rows, [2]string{"warning", w})
 	}
 	return printFields(out, 10, rows)
+}
+
+// otherCoordinators describes the coordinators other than the leader, such as "m2 follows, m3 is unreachable".
+func otherCoordinators(s *musterv1.GetStatusResponse) string {
+	var parts []string
+	for _, c := range s.GetCoordinators() {
+		state := "follows"
+		switch {
+		case c.GetRole() == musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER:
+			continue
+		case !c.GetReachable():
+			state = "is unreachable"
+		case c.GetRole() == musterv1.CoordinatorRole_COORDINATOR_ROLE_LEARNER:
+			state = "has no vote yet"
+		case c.GetLag() > 0:
+			state = fmt.Sprintf("follows with a lag of %d revision(s)", c.GetLag())
+		}
+		parts = append(parts, c.GetName()+" "+state)
+	}
+	return strings.Join(parts, ", ")
+}
+
+// quorum describes what the loss of more coordinators would mean.
+func quorum(tolerated int32) string {
+	switch tolerated {
+	case 0:
+		return "AT RISK: the loss of one more coordinator can stop the API, failover, alerts and fenced pods"
+	case 1:
+		return "safe: the cluster keeps working if any one coordinator fails"
+	}
+	return fmt.Sprintf("safe: the cluster keeps working if any %d coordinators fail", tolerated)
 }
 
 // counts returns a text such as "2 Lost, 3 Ready". It omits entries whose count is zero.

@@ -21,11 +21,12 @@ func tokenCommand(o *options) *cobra.Command {
 	create := &cobra.Command{
 		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
 		Example: `  muster token create   # lets one agent join within an hour
+  muster token create --role coordinator --uses 2
   muster token create --role viewer --ttl 24h`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			n := wire.Enum[musterv1.Role](strings.ToLower(role))
 			if n <= 0 {
-				return cli.Usagef("--role %s: want node, outpost, viewer, editor or admin", role)
+				return cli.Usagef("--role %s: want node, outpost, coordinator, viewer, editor or admin", role)
 			}
 			if uses < 1 || uses > 1000 {
 				return cli.Usagef("--uses %d: want 1 to 1000", uses)
@@ -40,7 +41,7 @@ func tokenCommand(o *options) *cobra.Command {
 			})
 		},
 	}
-	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, outpost, viewer, editor or admin")
+	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, outpost, coordinator, viewer, editor or admin")
 	create.Flags().DurationVar(&ttl, "ttl", ttl, "time until the token expires, 1m to 720h")
 	create.Flags().Int32Var(&uses, "uses", uses, "number of times that the token can be used, 1 to 1000")
 	list := &cobra.Command{

@@ -486,7 +486,7 @@ var File_muster_v1_coordinator_proto protoreflect.FileDescriptor
 
 const file_muster_v1_coordinator_proto_rawDesc = "" +
 	"\n" +
-	"\x1bmuster/v1/coordinator.proto\x12\tmuster.v1\"L\n" +
+	"\x1bmuster/v1/coordinator.proto\x12\tmuster.v1\x1a\x14muster/v1/meta.proto\"L\n" +
 	"\x10GetLeaderRequest\x128\n" +
 	"\bprevious\x18\x01 \x01(\v2\x1c.muster.v1.GetLeaderResponseR\bprevious\"a\n" +
 	"\x11GetLeaderResponse\x12\x12\n" +
@@ -509,12 +509,13 @@ const file_muster_v1_coordinator_proto_rawDesc = "" +
 	"\x18DeleteCoordinatorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x1b\n" +
-	"\x19DeleteCoordinatorResponse*\x8d\x01\n" +
+	"\x19DeleteCoordinatorResponse*\xb4\x01\n" +
 	"\x0fCoordinatorRole\x12 \n" +
-	"\x1cCOORDINATOR_ROLE_UNSPECIFIED\x10\x00\x12\x1b\n" +
-	"\x17COORDINATOR_ROLE_LEADER\x10\x01\x12\x1d\n" +
-	"\x19COORDINATOR_ROLE_FOLLOWER\x10\x02\x12\x1c\n" +
-	"\x18COORDINATOR_ROLE_LEARNER\x10\x032\x99\x02\n" +
+	"\x1cCOORDINATOR_ROLE_UNSPECIFIED\x10\x00\x12'\n" +
+	"\x17COORDINATOR_ROLE_LEADER\x10\x01\x1a\n" +
+	"\x82\xb5\x18\x06Leader\x12+\n" +
+	"\x19COORDINATOR_ROLE_FOLLOWER\x10\x02\x1a\f\x82\xb5\x18\bFollower\x12)\n" +
+	"\x18COORDINATOR_ROLE_LEARNER\x10\x03\x1a\v\x82\xb5\x18\aLearner2\x99\x02\n" +
 	"\x12CoordinatorService\x12F\n" +
 	"\tGetLeader\x12\x1b.muster.v1.GetLeaderRequest\x1a\x1c.muster.v1.GetLeaderResponse\x12[\n" +
 	"\x10ListCoordinators\x12\".muster.v1.ListCoordinatorsRequest\x1a#.muster.v1.ListCoordinatorsResponse\x12^\n" +
@@ -566,6 +567,7 @@ func file_muster_v1_coordinator_proto_init() {
 	if File_muster_v1_coordinator_proto != nil {
 		return
 	}
+	file_muster_v1_meta_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
