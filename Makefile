@@ -52,7 +52,7 @@ build-arm64: ## check that the supervisor and the agent compile for arm64
 	GOARCH=arm64 go build ./cmd/muster-supervisor ./agent
 
 .PHONY: demo
-demo: build ## show a check, a failing probe and a node failure on this machine
+demo: build ## show a check, a failing probe, and the loss of a node and of the leader on this machine
 	sh deploy/examples/demo.sh
 
 .PHONY: test

@@ -1,13 +1,15 @@
 #!/bin/sh
 # Shows muster at work on this machine: four nodes, a check of a service that goes down, a node whose checks move, the
-# examples in this directory, a container that fails its probe, and a node whose pods move.
-# Exits non-zero if the pods do not move in time. Cleans up on exit, including Ctrl-C.
+# examples in this directory, a container that fails its probe, a node whose pods move, and a leader that dies.
+# Exits non-zero if the pods do not move in time, or if no other coordinator takes over.
+# Cleans up on exit, including Ctrl-C.
 # "make demo" builds bin/muster and runs it.
 set -eu
 cd "$(dirname "$0")/../.."
 
 deployments_within=400 # hundredths of a second from the node's death
 single_within=1000
+takeover_within=500 # from the leader's death
 
 say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
 [ -z "${NO_COLOR:-}" ] && [ -t 1 ] || say() { printf '\n== %s\n' "$*"; }
@@ -87,13 +89,13 @@ dev_ready() {
 	grep -q '^muster is ready' "$dir/out"
 }
 start_dev() {
-	printf '$ muster dev --nodes 4 %s\n' "$*"
+	printf '$ muster dev --coordinators 3 --nodes 4 %s\n' "$*"
 	: >"$dir/out"
-	muster dev --nodes 4 "$@" --ports free --no-context --data-dir "$dir/dev" >"$dir/out" 2>"$dir/log" &
+	muster dev --coordinators 3 --nodes 4 "$@" --ports free --no-context --data-dir "$dir/dev" >"$dir/out" 2>"$dir/log" &
 	dev=$!
 	until_true 60 dev_ready
 }
-say "A coordinator and four agents start, each a process of its own"
+say "Three coordinators and four agents start, each a process of its own"
 export MUSTER_CONFIG="$dir/dev/client.yaml"
 start_dev --registry-config "$dir/certs.d"
 no_images=$(muster get node node-1 -o 'jsonpath={.status.muster.no_images}')
@@ -196,8 +198,26 @@ run muster get pods -o wide
 run muster get failovers
 run muster logs single --tail 3
 
+leader=$(muster get coordinators -o 'jsonpath={.items[?(@.role=="Leader")].name}')
+say "The leader of the coordinators dies, and another one takes over"
+run muster get coordinators
+now
+killed=$now
+run muster dev kill "$leader" --data-dir "$dir/dev"
+printf '$ muster scale deployment/worker --replicas 3\n'
+until_true 30 muster scale deployment/worker --replicas 3
+now
+takeover=$((now - killed))
+run muster rollout status deployment/worker --timeout 30s
+leader_is_missed() { muster status | grep -q "$leader is unreachable"; }
+until_true 10 leader_is_missed
+run muster status
+
+say "From the leader's death until the next write"
+printf 'the takeover:             %s (the demo allows %s)\n' "$(seconds "$takeover")" "$(seconds "$takeover_within")"
 say "From the node's death until Running elsewhere"
 printf 'pods of Deployments:      %s (the demo allows %s)\n' "$(seconds "$deployments")" "$(seconds "$deployments_within")"
 printf 'the single-instance pod:  %s (the demo allows %s)\n' "$(seconds "$single")" "$(seconds "$single_within")"
 [ "$deployments" -le "$deployments_within" ] || fail "the pods of Deployments took too long"
 [ "$single" -le "$single_within" ] || fail "the single-instance pod took too long"
+[ "$takeover" -le "$takeover_within" ] || fail "the takeover took too long"

@@ -49,7 +49,7 @@ func changedArgs(flags *pflag.FlagSet) (args []string) {
 
 // Command returns "muster dev".
 func Command(env cli.Env) *cobra.Command {
-	cfg := Config{Dir: defaultDir(env), Nodes: 3}
+	cfg := Config{Dir: defaultDir(env), Nodes: 3, Coordinators: 1}
 	var images server.ImageFlags
 	// These flags are passed on to the servers.
 	agentFlags, coordinatorFlags := pflag.NewFlagSet("", pflag.ContinueOnError), pflag.NewFlagSet("", pflag.ContinueOnError)
@@ -60,9 +60,12 @@ func Command(env cli.Env) *cobra.Command {
 		Use: "dev", Args: cli.UnknownCommand, Short: "Run a whole cluster on this machine",
 		Long: `Run a coordinator and several agents (node-1, node-2, …) on loopback, each as a separate process.
 The command prints "muster is ready" once all nodes are Ready. Ctrl-C or SIGTERM stops everything, including pods.
-Servers that exit are not restarted, so you can watch a failover with "muster dev kill NODE".
+Servers that exit are not restarted, so you can watch a failover with "muster dev kill NAME".
+With --coordinators 3, the cluster also survives the loss of one of coordinator, coordinator-2 and coordinator-3.
+The next start on the same directory brings all servers back.
 The node lease and the agent grace period are ` + leaseTTL + ".",
 		Example: `  muster dev --nodes 5 -f web.yaml
+  muster dev --coordinators 3
   muster dev --data-dir /tmp/cluster --no-context   # a second cluster`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cfg.Dir == "" {
@@ -104,19 +107,21 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 	}
 	f := cmd.Flags()
 	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("number of nodes, 1 to %d", MaxNodes))
+	f.IntVar(&cfg.Coordinators, "coordinators", cfg.Coordinators, "number of coordinators: 1, 3, 5 or 7; a directory keeps those that it has")
 	f.StringSliceVarP(&cfg.Files, "filename", "f", nil, "apply this file or directory once the cluster is ready (may be repeated)")
 	images.Add(f)
 	f.AddFlagSet(agentFlags)
 	f.AddFlagSet(coordinatorFlags)
 	server.ServiceCIDRFlag(f, &serviceCIDR)
 	f.BoolVar(&noContext, "no-context", false, "do not add the cluster to ~/.config/muster/config.yaml")
-	f.StringVar(&ports, "ports", ports, "ports of the coordinator: default (7700 to 7702 if available) or free (any free ports)")
+	f.StringVar(&ports, "ports", ports, "ports of the first coordinator: default (7700, 7701 and 7706 if available) or free (any free ports)")
 	cmd.PersistentFlags().StringVar(&cfg.Dir, "data-dir", cfg.Dir, "directory for the cluster's state")
 
 	kill := &cobra.Command{
-		Use: "kill NODE", Args: cobra.ExactArgs(1), Short: "Kill all processes of a node to simulate a power failure",
+		Use: "kill NAME", Args: cobra.ExactArgs(1), Short: "Kill a node or a coordinator to simulate a power failure",
 		Example: `  muster dev kill node-2
-  muster get pods -w   # watch its pods move`,
+  muster get pods -w   # watch its pods move
+  muster dev kill coordinator-2`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			n, err := Kill(cmd.Context(), cfg.Dir, args[0])
 			if err != nil {

@@ -1,10 +1,11 @@
-// Package dev implements "muster dev", which runs a coordinator and several agents as child processes on one machine.
+// Package dev implements "muster dev", which runs coordinators and agents as child processes on one machine.
 //
-// [Cluster] starts and stops these servers. It never restarts a server. [Kill] simulates a power failure of a node, and [Cleanup]
+// [Cluster] starts and stops these servers. It never restarts a server. [Kill] simulates a power failure of a server, and [Cleanup]
 // removes the processes and files that a killed cluster has left behind. [Machines] is a variant of Cluster for the failover load
 // test.
 //
-// The flags are declared in command.go. The code in processes.go searches /proc for the processes of a node.
+// The flags are declared in command.go. coordinators.go starts the coordinators. processes.go searches /proc for the processes of a
+// node.
 package dev
 
 import (
@@ -24,6 +25,7 @@ import (
 	"syscall"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -48,15 +50,17 @@ const MaxNodes = 100
 type Config struct {
 	// Program is the path of the muster binary.
 	Program string
-	// Dir contains the data directories of the servers: coordinator, node-1, ….
+	// Dir contains the data directories of the servers: coordinator, coordinator-2, …, node-1, ….
 	Dir string
 	// Nodes is the number of agents, 1 to MaxNodes.
 	Nodes int
+	// Coordinators is the number of coordinators: 1, 3, 5 or 7. If Dir has more from an earlier run, all of them start.
+	Coordinators int
 	// AgentFlags are extra arguments for every agent.
 	AgentFlags []string
-	// CoordinatorFlags are extra arguments for the coordinator.
+	// CoordinatorFlags are extra arguments for every coordinator.
 	CoordinatorFlags []string
-	// FreePorts makes the coordinator listen on arbitrary free ports, even if its default ports are available.
+	// FreePorts makes the first coordinator listen on arbitrary free ports, even if its default ports are available.
 	FreePorts bool
 	// Host is the command that starts a simulated host (see simhost.New). If it is set, [Machines] runs each server on a separate
 	// simulated host. Otherwise, all servers use loopback.
@@ -72,14 +76,15 @@ type Config struct {
 // Apply applies manifest files to a cluster. clientConfig is the path of the client config for that cluster.
 type Apply func(ctx context.Context, clientConfig string, files []string) error
 
-// Cluster is a coordinator and its agents, run as child processes.
+// Cluster runs coordinators and agents as child processes.
 type Cluster struct {
 	cfg            Config
 	apply          Apply
 	stdout, stderr *prefixWriter
 	// exited receives each server process after it has exited.
-	exited   chan *child
-	children []*child
+	exited chan *child
+	// children starts with the coordinators. The agents follow.
+	children, coordinators []*child
 	// waiters tracks the goroutines that wait for the child processes to exit.
 	waiters sync.WaitGroup
 	// hosts has one simulated host per server. It is nil if the servers use loopback.
@@ -100,11 +105,19 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	if cfg.Nodes < 1 || cfg.Nodes > MaxNodes {
 		return nil, fmt.Errorf("--nodes %d: want 1 to %d", cfg.Nodes, MaxNodes)
 	}
+	if cfg.Coordinators%2 != 1 || cfg.Coordinators > maxCoordinators {
+		return nil, fmt.Errorf("--coordinators %d: want 1, 3, 5 or 7", cfg.Coordinators)
+	}
 	abs, err := filepath.Abs(cfg.Dir)
 	if err != nil {
 		return nil, err
 	}
 	cfg.Dir = abs
+	for i := cfg.Coordinators; i < maxCoordinators; i++ { // the store needs the coordinators of an earlier run for its quorum
+		if exists(filepath.Join(abs, coordinatorName(i))) {
+			cfg.Coordinators = (i + 1) | 1
+		}
+	}
 	for _, f := range cfg.Files {
 		if _, err := os.Stat(f); f != "-" && err != nil {
 			return nil, err
@@ -112,8 +125,9 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	}
 	mu := &sync.Mutex{}
 	return &Cluster{
-		cfg: cfg, apply: apply, exited: make(chan *child, cfg.Nodes+1),
-		stdout: &prefixWriter{mu: mu, out: stdout}, stderr: &prefixWriter{mu: mu, out: stderr},
+		cfg: cfg, apply: apply, exited: make(chan *child, cfg.Nodes+cfg.Coordinators),
+		stdout: &prefixWriter{mu: mu, out: stdout},
+		stderr: &prefixWriter{mu: mu, out: stderr, width: len(coordinatorName(cfg.Coordinators - 1))},
 	}, nil
 }
 
@@ -184,15 +198,11 @@ func (d *Cluster) logf(format string, args ...any) {
 }
 
 func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
-	addresses, err := d.startCoordinator(ctx)
+	addresses, target, err := d.startCoordinators(ctx)
 	if err != nil {
 		return err
 	}
 	if err := lock.WriteAddresses(addresses); err != nil {
-		return err
-	}
-	target, err := d.writeContext()
-	if err != nil {
 		return err
 	}
 	conn, err := target.Dial()
@@ -200,7 +210,15 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 		return err
 	}
 	defer conn.Close()
-	token, err := d.createToken(ctx, musterv1.NewClusterServiceClient(conn))
+	if d.cfg.Coordinators > 1 {
+		if target.Coordinators, err = d.addCoordinators(ctx, conn, addresses.Listen); err != nil {
+			return err
+		}
+	}
+	if err := d.writeContext(target); err != nil {
+		return err
+	}
+	token, err := d.createToken(ctx, conn, musterv1.Role_ROLE_NODE, d.cfg.Nodes)
 	if err != nil {
 		return err
 	}
@@ -238,6 +256,8 @@ func (d *Cluster) watch(ctx context.Context) error {
 	return errors.New("all servers have exited")
 }
 
+func (d *Cluster) agents() []*child { return d.children[len(d.coordinators):] }
+
 func nodeName(i int) string { return fmt.Sprintf("node-%d", i+1) }
 
 // address returns the IP address of the named server.
@@ -252,42 +272,6 @@ func (d *Cluster) dir(name string) string { return filepath.Join(d.cfg.Dir, name
 
 func (d *Cluster) clientConfig() string { return filepath.Join(d.cfg.Dir, "client.yaml") }
 
-// startCoordinator starts the coordinator, waits until it listens, and returns its addresses.
-func (d *Cluster) startCoordinator(ctx context.Context) (datadir.Addresses, error) {
-	dir := d.dir("coordinator")
-	args := append([]string{"coordinator", "--data-dir", dir, "--lease-ttl", leaseTTL, "--agent-grace", leaseTTL}, d.cfg.CoordinatorFlags...)
-	for _, l := range []struct {
-		flag, what, port string
-		udp              bool
-	}{{"--listen", "the API", "7700", false}, {"--http-listen", "HTTPS", "7701", false}, {"--gossip-listen", "gossip", "7702", true}} {
-		port := l.port
-		if d.cfg.FreePorts {
-			port = "0"
-		} else if portInUse(l.port, l.udp) {
-			d.logf("port %s is taken: %s uses a free port instead (see %s)", l.port, l.what, filepath.Join(dir, "addresses.json"))
-			port = "0"
-		}
-		args = append(args, l.flag, net.JoinHostPort(d.address("coordinator"), port))
-	}
-	// A killed coordinator leaves this file behind with stale ports.
-	if err := os.Remove(filepath.Join(dir, "addresses.json")); ignore(err, fs.ErrNotExist) != nil {
-		return datadir.Addresses{}, err
-	}
-	p, err := d.start("coordinator", nil, args...)
-	if err != nil {
-		return datadir.Addresses{}, err
-	}
-	var addresses datadir.Addresses
-	err = d.poll(ctx, p, func() (bool, error) {
-		if addresses, err = datadir.ReadAddresses(dir); err != nil || addresses.Listen == "" {
-			return false, ignore(err, fs.ErrNotExist)
-		}
-		_, err := os.Stat(filepath.Join(dir, "client.yaml"))
-		return err == nil, ignore(err, fs.ErrNotExist)
-	})
-	return addresses, err
-}
-
 func ignore(err, which error) error {
 	if errors.Is(err, which) {
 		return nil
@@ -295,22 +279,9 @@ func ignore(err, which error) error {
 	return err
 }
 
-// portInUse reports whether the TCP port is in use on loopback. If udp is true, it also checks the UDP port.
-func portInUse(port string, udp bool) bool {
-	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", port))
-	if err != nil {
-		return true
-	}
-	l.Close()
-	if !udp {
-		return false
-	}
-	c, err := net.ListenPacket("udp", net.JoinHostPort("127.0.0.1", port))
-	if err != nil {
-		return true
-	}
-	c.Close()
-	return false
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
 func (d *Cluster) startAgent(name, join, token string) error {
@@ -373,64 +344,57 @@ func (p *child) exitStatus() string {
 	return p.err.Error()
 }
 
-// poll calls cond until it returns true or an error. It fails if p exits or ctx is canceled first.
-func (d *Cluster) poll(ctx context.Context, p *child, cond func() (bool, error)) error {
-	tick := time.Tick(20 * time.Millisecond)
+// poll calls cond until it returns true or an error. It fails if ctx is canceled first, or if a coordinator or one of the given
+// servers exits.
+func (d *Cluster) poll(ctx context.Context, cond func() (bool, error), servers ...*child) error {
 	for {
 		if ok, err := cond(); ok || err != nil {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		for _, p := range slices.Concat(d.coordinators, servers) {
+			if p.exited() {
+				return fmt.Errorf("%s did not start (%s): see its log above", p.name, p.exitStatus())
+			}
+		}
+		if !wake.Sleep(ctx, 20*time.Millisecond) {
 			return ctx.Err()
-		case <-p.done:
-			return fmt.Errorf("%s did not start (%s): see its log above", p.name, p.exitStatus())
-		case <-tick:
 		}
 	}
 }
 
-// writeContext returns the admin's connection settings, which it reads from the coordinator's data directory. It saves a copy to
-// client.yaml in Config.Dir. If Config.ContextFile is set, it also adds the settings to that file.
-func (d *Cluster) writeContext() (clientconfig.Context, error) {
-	conf, err := clientconfig.Load(filepath.Join(d.dir("coordinator"), "client.yaml"))
-	if err != nil {
-		return clientconfig.Context{}, err
-	}
-	target, err := conf.Context("")
-	if err != nil {
-		return target, err
-	}
+// writeContext saves the admin's connection settings to client.yaml in Config.Dir. If Config.ContextFile is set, it also adds the
+// settings to that file.
+func (d *Cluster) writeContext(target clientconfig.Context) error {
 	target.Name = ContextName
 	own := &clientconfig.Config{CurrentContext: ContextName, Contexts: []clientconfig.Context{target}}
 	if err := own.Save(d.clientConfig()); err != nil || d.cfg.ContextFile == "" {
-		return target, err
+		return err
 	}
 	users, err := clientconfig.Load(d.cfg.ContextFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		users, err = &clientconfig.Config{}, nil
 	}
 	if err != nil {
-		return target, err
+		return err
 	}
 	users.Set(target)
 	users.CurrentContext = ContextName
 	if err := users.Save(d.cfg.ContextFile); err != nil {
-		return target, err
+		return err
 	}
 	d.logf("switched to context %q in %s", ContextName, d.cfg.ContextFile)
-	return target, nil
+	return nil
 }
 
-// createToken creates one join token for all agents. It retries while the coordinator is unavailable.
-func (d *Cluster) createToken(ctx context.Context, c musterv1.ClusterServiceClient) (token string, err error) {
-	err = d.poll(ctx, d.children[0], func() (bool, error) {
+// createToken creates a join token. It retries while the cluster is unavailable.
+func (d *Cluster) createToken(ctx context.Context, conn grpc.ClientConnInterface, role musterv1.Role, uses int) (token string, err error) {
+	err = d.poll(ctx, func() (bool, error) {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		r, err := c.CreateToken(callCtx, &musterv1.CreateTokenRequest{
-			Role: musterv1.Role_ROLE_NODE, Uses: int32(d.cfg.Nodes), Ttl: durationpb.New(10 * time.Minute),
+		r, err := musterv1.NewClusterServiceClient(conn).CreateToken(callCtx, &musterv1.CreateTokenRequest{
+			Role: role, Uses: int32(uses), Ttl: durationpb.New(10 * time.Minute),
 		})
-		if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
+		if unavailable(err) {
 			return false, nil
 		}
 		token = r.GetToken()
@@ -439,9 +403,14 @@ func (d *Cluster) createToken(ctx context.Context, c musterv1.ClusterServiceClie
 	return token, err
 }
 
+// unavailable reports whether a call failed because the cluster does not serve yet.
+func unavailable(err error) bool {
+	return status.Code(err) == codes.Unavailable || status.Code(err) == codes.DeadlineExceeded
+}
+
 // waitForNodes waits until every node is Ready.
 func (d *Cluster) waitForNodes(ctx context.Context, c musterv1.NodeServiceClient) error {
-	for _, p := range d.children[1:] {
+	for _, p := range d.agents() {
 		if err := d.waitForNode(ctx, c, p); err != nil {
 			return err
 		}
@@ -452,7 +421,7 @@ func (d *Cluster) waitForNodes(ctx context.Context, c musterv1.NodeServiceClient
 // waitForNode waits until the agent's node is Ready and connected. Ready alone is not enough, because that verdict may have been
 // stored before the cluster was restarted.
 func (d *Cluster) waitForNode(ctx context.Context, c musterv1.NodeServiceClient, agent *child) error {
-	return d.poll(ctx, agent, func() (bool, error) {
+	return d.poll(ctx, func() (bool, error) {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		r, err := c.GetNode(callCtx, &musterv1.GetNodeRequest{Name: agent.name})
@@ -461,19 +430,18 @@ func (d *Cluster) waitForNode(ctx context.Context, c musterv1.NodeServiceClient,
 			n := r.GetNode()
 			return n.GetSessionUp() && n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY, nil
 		case codes.NotFound, codes.Unavailable, codes.DeadlineExceeded:
-			return false, d.checkRunning(d.children[0])
+			return false, nil
 		}
 		return false, err
-	})
+	}, agent)
 }
 
-// checkRunning returns an error if p has exited.
-func (d *Cluster) checkRunning(p *child) error {
+func (p *child) exited() bool {
 	select {
 	case <-p.done:
-		return fmt.Errorf("%s exited (%s)", p.name, p.exitStatus())
+		return true
 	default:
-		return nil
+		return false
 	}
 }
 
@@ -484,23 +452,13 @@ const (
 	coordinatorStopTime = 2 * time.Second
 )
 
-// stop terminates the agents first, so that they do not restart containers. It then terminates the pods and the coordinator, and
+// stop terminates the agents first, so that they do not restart containers. It then terminates the pods and the coordinators, and
 // kills all remaining processes. Canceling the context skips the grace periods.
 func (d *Cluster) stop(force context.Context) error {
-	agents := d.children
-	if len(d.children) > 0 {
-		agents = d.children[1:]
-		defer func() {
-			for _, p := range d.children {
-				<-p.done
-			}
-		}()
-	}
-	terminate(force, agents, agentStopTime)
+	defer d.waiters.Wait()
+	terminate(force, d.agents(), agentStopTime)
 	d.stopPods(force)
-	if len(d.children) > 0 {
-		terminate(force, d.children[:1], coordinatorStopTime)
-	}
+	terminate(force, d.coordinators, coordinatorStopTime)
 	if _, err := kill(context.WithoutCancel(force), d.processes); err != nil {
 		return err
 	}
@@ -577,7 +535,7 @@ func serverNames(dir string) ([]string, error) {
 	}
 	var servers []string
 	for _, e := range entries {
-		if e.IsDir() && (e.Name() == "coordinator" || strings.HasPrefix(e.Name(), "node-")) {
+		if e.IsDir() && (isCoordinator(e.Name()) || strings.HasPrefix(e.Name(), "node-")) {
 			servers = append(servers, e.Name())
 		}
 	}
@@ -598,7 +556,7 @@ func cleanKernel(dir string) error {
 		}
 		_, err = groups.Sweep(func(string) bool { return false }, 2*time.Second)
 		groups.Close()
-		if err == nil && p != "coordinator" {
+		if err == nil && !isCoordinator(p) {
 			err = ignore(agent.CleanNetwork(filepath.Join(dir, p)), agent.ErrNoIdentity)
 		}
 		if err != nil {
@@ -608,21 +566,20 @@ func cleanKernel(dir string) error {
 	return nil
 }
 
-// Kill simulates a power failure of a node of the cluster in dir. It sends SIGKILL to the agent, guard, supervisors and
-// containers, and returns the number of killed processes.
-func Kill(ctx context.Context, dir, node string) (int, error) {
+// Kill simulates a power failure of a node or coordinator of the cluster in dir. It sends SIGKILL to the server, and to a node's
+// guard, supervisors and containers. It returns the number of killed processes.
+func Kill(ctx context.Context, dir, name string) (int, error) {
 	servers, err := serverNames(dir)
 	if err != nil {
 		return 0, err
 	}
-	nodes := slices.DeleteFunc(servers, func(name string) bool { return name == "coordinator" })
-	if nodeDir := filepath.Join(dir, node); slices.Contains(nodes, node) {
-		return kill(ctx, func() ([]process, error) { return findProcesses(singleDir(nodeDir), nodeDir) })
+	if dataDir := filepath.Join(dir, name); slices.Contains(servers, name) {
+		return kill(ctx, func() ([]process, error) { return findProcesses(singleDir(dataDir), dataDir) })
 	}
-	if len(nodes) == 0 {
+	if len(servers) == 0 {
 		return 0, fmt.Errorf("no nodes in %s: pass the directory of a running muster dev with --data-dir", dir)
 	}
-	return 0, fmt.Errorf("no node %q in %s: want one of %s", node, dir, strings.Join(nodes, ", "))
+	return 0, fmt.Errorf("no node or coordinator %q in %s: want one of %s", name, dir, strings.Join(servers, ", "))
 }
 
 // Cleanup removes the processes and the directory that a killed cluster has left behind. If contextFile is set, it also removes

@@ -262,7 +262,7 @@ func (c *testCluster) start(files ...string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	d, err := New(Config{Program: self, Dir: c.dir, Nodes: 2, FreePorts: true, ContextFile: c.contextFile, Files: files},
+	d, err := New(Config{Program: self, Dir: c.dir, Nodes: 2, Coordinators: 1, FreePorts: true, ContextFile: c.contextFile, Files: files},
 		func(_ context.Context, config string, files []string) error {
 			c.applied <- append([]string{config}, files...)
 			return nil
@@ -414,7 +414,7 @@ func TestKillAffectsOnlyOneNode(t *testing.T) {
 	if n, err := Kill(t.Context(), c.dir, "node-1"); n != 0 || err != nil {
 		t.Errorf("Kill of a dead node = %d, %v", n, err)
 	}
-	if _, err := Kill(t.Context(), c.dir, "node-9"); err == nil || !strings.Contains(err.Error(), "want one of node-1, node-2") {
+	if _, err := Kill(t.Context(), c.dir, "node-9"); err == nil || !strings.Contains(err.Error(), "want one of coordinator, node-1, node-2") {
 		t.Errorf("Kill of an unknown node: %v", err)
 	}
 	if _, err := Kill(t.Context(), t.TempDir(), "node-1"); err == nil || !strings.Contains(err.Error(), "no nodes in") {
@@ -467,6 +467,28 @@ func TestLeftoverProcessesAreKilled(t *testing.T) {
 	}
 	if n, err := Cleanup(t.Context(), filepath.Join(t.TempDir(), "none"), ""); n != 0 || err != nil {
 		t.Errorf("Cleanup of a missing directory = %d, %v", n, err)
+	}
+}
+
+func TestDirectoryKeepsItsCoordinators(t *testing.T) {
+	for _, c := range []struct {
+		has         string
+		asked, want int // 0 is an error
+	}{
+		{"", 1, 1}, {"", 7, 7}, {"", 0, 0}, {"", -1, 0}, {"", 2, 0}, {"", 9, 0},
+		{"coordinator", 3, 3}, {"coordinator-2", 1, 3}, {"coordinator-3", 1, 3}, {"coordinator-3", 5, 5}, {"coordinator-7", 3, 7},
+	} {
+		dir := t.TempDir()
+		if err := os.MkdirAll(filepath.Join(dir, c.has), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		got := 0
+		if d, err := New(Config{Dir: dir, Nodes: 1, Coordinators: c.asked}, nil, nil, nil); err == nil {
+			got = d.cfg.Coordinators
+		}
+		if got != c.want {
+			t.Errorf("--coordinators %d on a directory with %q: got %d, want %d", c.asked, c.has, got, c.want)
+		}
 	}
 }
 
@@ -530,7 +552,7 @@ func TestPIDFileAloneDoesNotIdentifyAServer(t *testing.T) {
 
 func TestLogLinesStayWholeAndBounded(t *testing.T) {
 	var out bytes.Buffer
-	root := &prefixWriter{mu: &sync.Mutex{}, out: &out}
+	root := &prefixWriter{mu: &sync.Mutex{}, out: &out, width: 11}
 	a, b := root.named("a", 0, false), root.named("b", 1, true)
 	for _, w := range []struct {
 		to   *prefixWriter

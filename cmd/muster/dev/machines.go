@@ -44,7 +44,8 @@ func maxConcurrentStarts() int { return max(4, 2*runtime.NumCPU()) }
 // cfg.Host. The output of all servers goes to log.
 func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
 	d, err := New(Config{
-		Program: cfg.Program, Dir: cfg.Dir, Nodes: cfg.Nodes, AgentFlags: []string{"--images", "ignore"}, FreePorts: true, Host: cfg.Host,
+		Program: cfg.Program, Dir: cfg.Dir, Nodes: cfg.Nodes, Coordinators: 1, AgentFlags: []string{"--images", "ignore"},
+		FreePorts: true, Host: cfg.Host,
 	}, nil, log, log)
 	if err != nil {
 		return nil, err
@@ -69,26 +70,25 @@ func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 			return nil, err
 		}
 	}
-	addresses, err := m.cluster.startCoordinator(ctx)
+	addresses, target, err := m.cluster.startCoordinators(ctx)
 	if err != nil {
 		return nil, err
 	}
 	m.join = addresses.Listen
-	target, err := m.cluster.writeContext()
-	if err != nil {
+	if err := m.cluster.writeContext(target); err != nil {
 		return nil, err
 	}
 	if m.conn, err = target.Dial(m.dialer()...); err != nil {
 		return nil, err
 	}
-	token, err := m.cluster.createToken(ctx, musterv1.NewClusterServiceClient(m.conn))
+	token, err := m.cluster.createToken(ctx, m.conn, musterv1.Role_ROLE_NODE, m.cluster.cfg.Nodes)
 	if err != nil {
 		return nil, err
 	}
 	nodes := musterv1.NewNodeServiceClient(m.conn)
 	for i := range m.cluster.cfg.Nodes {
 		if before := i - maxConcurrentStarts(); before >= 0 {
-			if err := m.cluster.waitForNode(ctx, nodes, m.cluster.children[1+before]); err != nil {
+			if err := m.cluster.waitForNode(ctx, nodes, m.cluster.agents()[before]); err != nil {
 				return nil, err
 			}
 		}
@@ -220,7 +220,7 @@ const restartAfter = 500 * time.Millisecond
 // right after Boot because another process is temporarily using its port.
 func (m *Machines) RestartExited() error {
 	for node, a := range m.agents {
-		if m.cluster.checkRunning(a.child) != nil && time.Since(a.startedAt) > restartAfter {
+		if a.exited() && time.Since(a.startedAt) > restartAfter {
 			m.cluster.logf("%s exited (%s); restarting it", node, a.exitStatus())
 			if err := m.start(node, ""); err != nil {
 				return err

@@ -15,6 +15,8 @@ type prefixWriter struct {
 	mu     *sync.Mutex // shared by all writers that use the same output
 	out    io.Writer
 	prefix string
+	// width is the length to which prefixWriter.named pads names.
+	width int
 
 	pendingMu sync.Mutex
 	pending   []byte
@@ -25,7 +27,7 @@ var colors = []int{36, 33, 32, 35, 34, 31}
 
 // named returns a new writer that shares p's output and prefixes each line with the given name. The number n selects the color.
 func (p *prefixWriter) named(name string, n int, color bool) *prefixWriter {
-	prefix := fmt.Sprintf("%-11s | ", name)
+	prefix := fmt.Sprintf("%-*s | ", p.width, name)
 	if color {
 		prefix = fmt.Sprintf("\x1b[%dm%s\x1b[0m", colors[n%len(colors)], prefix)
 	}

@@ -1,0 +1,144 @@
+package dev
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"time"
+
+	"google.golang.org/grpc"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/datadir"
+)
+
+// maxCoordinators is the largest number of coordinators that a cluster accepts.
+const maxCoordinators = 7
+
+// coordinatorName returns the name of a coordinator and of its data directory. The index starts at 0.
+func coordinatorName(i int) string {
+	if i == 0 {
+		return "coordinator"
+	}
+	return fmt.Sprintf("coordinator-%d", i+1)
+}
+
+var isCoordinator = regexp.MustCompile(`^coordinator(-\d)?$`).MatchString
+
+// adminConfig returns the path of the client config that a coordinator writes once it belongs to a cluster.
+func (d *Cluster) adminConfig(name string) string { return filepath.Join(d.dir(name), "client.yaml") }
+
+// startCoordinators starts all coordinators of an earlier run together, because none may serve before a quorum runs. In a new
+// directory, it starts the first coordinator. It waits until one listens, and returns its addresses and the admin's settings.
+func (d *Cluster) startCoordinators(ctx context.Context) (addresses datadir.Addresses, admin clientconfig.Context, err error) {
+	var names []string
+	for i := range d.cfg.Coordinators {
+		if exists(d.adminConfig(coordinatorName(i))) {
+			names = append(names, coordinatorName(i))
+		}
+	}
+	if len(names) == 0 {
+		names = []string{coordinatorName(0)}
+	}
+	for _, name := range names {
+		if err := d.startCoordinator(name, nil); err != nil {
+			return addresses, admin, err
+		}
+	}
+	var conf *clientconfig.Config
+	err = d.poll(ctx, func() (bool, error) {
+		if addresses, err = datadir.ReadAddresses(d.dir(names[0])); err == nil && addresses.Listen != "" {
+			conf, err = clientconfig.Load(d.adminConfig(names[0]))
+		}
+		return conf != nil, ignore(err, fs.ErrNotExist)
+	})
+	if err == nil {
+		admin, err = conf.Context("")
+	}
+	return addresses, admin, err
+}
+
+// addCoordinators lets the missing coordinators join. It waits until all are reachable and have a vote, and returns their addresses.
+func (d *Cluster) addCoordinators(ctx context.Context, conn grpc.ClientConnInterface, join string) (addresses []string, err error) {
+	for i := range d.cfg.Coordinators {
+		name := coordinatorName(i)
+		if exists(d.adminConfig(name)) {
+			continue
+		}
+		token, err := d.createToken(ctx, conn, musterv1.Role_ROLE_COORDINATOR, 1)
+		if err != nil {
+			return nil, err
+		}
+		if err := d.startCoordinator(name, []string{"MUSTER_COORDINATOR_JOIN=" + join, "MUSTER_COORDINATOR_TOKEN=" + token}); err != nil {
+			return nil, err
+		}
+	}
+	err = d.poll(ctx, func() (bool, error) {
+		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		r, err := musterv1.NewCoordinatorServiceClient(conn).ListCoordinators(callCtx, &musterv1.ListCoordinatorsRequest{})
+		if unavailable(err) {
+			return false, nil
+		}
+		addresses = nil
+		for _, c := range r.GetCoordinators() {
+			if c.GetReachable() && c.GetRole() != musterv1.CoordinatorRole_COORDINATOR_ROLE_LEARNER {
+				addresses = append(addresses, c.GetAddress())
+			}
+		}
+		return len(addresses) >= d.cfg.Coordinators, err
+	})
+	return addresses, err
+}
+
+// startCoordinator starts one coordinator, and does not wait for it. Only the first coordinator uses the default ports.
+func (d *Cluster) startCoordinator(name string, env []string) error {
+	addressFile := filepath.Join(d.dir(name), "addresses.json")
+	args := []string{"coordinator", "--data-dir", d.dir(name), "--name", name, "--lease-ttl", leaseTTL, "--agent-grace", leaseTTL}
+	args = append(args, d.cfg.CoordinatorFlags...)
+	for _, l := range []struct {
+		flag, what, port string
+		udp              bool
+	}{{"--listen", "the API", "7700", false}, {"--http-listen", "HTTPS", "7701", false}, {"--gossip-listen", "gossip", "7706", true}} {
+		port := l.port
+		if d.cfg.FreePorts || name != coordinatorName(0) {
+			port = "0"
+		} else if portInUse(l.port, l.udp) {
+			d.logf("port %s is taken: %s uses a free port instead (see %s)", l.port, l.what, addressFile)
+			port = "0"
+		}
+		args = append(args, l.flag, net.JoinHostPort(d.address(name), port))
+	}
+	// A killed coordinator leaves this file behind with stale ports.
+	if err := os.Remove(addressFile); ignore(err, fs.ErrNotExist) != nil {
+		return err
+	}
+	p, err := d.start(name, env, args...)
+	if err == nil {
+		d.coordinators = append(d.coordinators, p)
+	}
+	return err
+}
+
+// portInUse reports whether the TCP port is in use on loopback. If udp is true, it also checks the UDP port.
+func portInUse(port string, udp bool) bool {
+	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", port))
+	if err != nil {
+		return true
+	}
+	l.Close()
+	if !udp {
+		return false
+	}
+	c, err := net.ListenPacket("udp", net.JoinHostPort("127.0.0.1", port))
+	if err != nil {
+		return true
+	}
+	c.Close()
+	return false
+}
