@@ -7,7 +7,7 @@
 # directory for the server's state (required)
 data-dir: /var/lib/muster/coordinator
 
-# host at which agents reach the coordinator (default: the host of --listen, the default route's
+# host at which others reach the coordinator (default: the host of --listen, the default route's
 # address, or the only address)
 #advertise: ""
 
@@ -39,7 +39,7 @@ data-dir: /var/lib/muster/coordinator
 #etcd-user: ""
 
 # HOST:PORT for gossip (TCP and UDP); port 0 picks a free port
-#gossip-listen: ":7702"
+#gossip-listen: ":7706"
 
 # URL of an outside watchdog that gets a GET every minute (may be repeated)
 #heartbeat: []
@@ -47,10 +47,13 @@ data-dir: /var/lib/muster/coordinator
 # HOST:PORT for metrics and health checks (HTTPS); port 0 picks a free port
 #http-listen: ":7701"
 
+# API addresses of the coordinators to join, HOST:PORT; needed only for the first start
+#join: []
+
 # time for which a node's lease is valid after each renewal, 3s to 10m
 #lease-ttl: 10s
 
-# HOST:PORT of the API for clients and agents; port 0 picks a free port
+# HOST:PORT of the API for clients, agents and other coordinators; port 0 picks a free port
 #listen: ":7700"
 
 # format of the log on stderr: text or json
@@ -62,7 +65,7 @@ data-dir: /var/lib/muster/coordinator
 # whether metrics and health checks need a client certificate or token: required or none
 #metrics-auth: "required"
 
-# name of this coordinator among the gossip members (default: coordinator-HOSTNAME)
+# name of this coordinator, unique among coordinators and nodes (default: coordinator-HOSTNAME)
 #name: ""
 
 # URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be
@@ -84,6 +87,9 @@ data-dir: /var/lib/muster/coordinator
 
 # number of automatic snapshots to keep, at least 1
 #snapshot-keep: 24
+
+# join token from "muster token create --role coordinator"; needed only for the first start
+#token: ""
 
 # URL that gets alerts in the JSON of Alertmanager's webhook (may be repeated)
 #webhook: []

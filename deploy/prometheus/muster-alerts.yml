@@ -1,4 +1,7 @@
-# Alert rules for muster. docs/monitoring.md has a runbook for each.
+# Alert rules for muster. docs/monitoring.md has a runbook for each. They need Prometheus 2.42 or later.
+#
+# Only the leader reports the cluster's metrics. A rule about them drops the label "instance", so that its alert stays the same when
+# another coordinator takes over. "keep_firing_for" covers the time until the first scrape of the new leader.
 groups:
   - name: muster-cluster
     rules:
@@ -12,9 +15,52 @@ groups:
           description: "Without a coordinator there is no failover, and fenced pods stop."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercoordinatordown
 
-      - alert: MusterFailoverFrozen
-        expr: muster_failover_frozen == 1
+      - alert: MusterNoLeader
+        expr: max(muster_coordinator_is_leader) == 0
         for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No reachable coordinator is the leader.
+          description: "Without a leader there is no API and no failover, and fenced pods stop."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternoleader
+
+      - alert: MusterQuorumAtRisk
+        expr: min(muster_coordinator_failures_tolerated) == 0 and max(muster_coordinators) > 1
+        for: 10m
+        keep_firing_for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: One more loss stops the cluster.
+          description: "The loss of one more coordinator can stop the API, failover and fenced pods."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterquorumatrisk
+
+      - alert: MusterCoordinatorUnreachable
+        expr: max without (instance) (muster_coordinator_reachable) == 0
+        for: 1m
+        keep_firing_for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A coordinator does not answer the leader.
+          description: "Coordinator {{ $labels.coordinator }} is down or cut off."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercoordinatorunreachable
+
+      - alert: MusterFrequentElections
+        expr: max(increase(muster_coordinator_leader_changes_seen_total[15m])) > 5
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The leader changes often.
+          description: "The leader has changed about {{ $value | printf \"%.0f\" }} times in 15 minutes."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterfrequentelections
+
+      - alert: MusterFailoverFrozen
+        expr: max without (instance) (muster_failover_frozen) == 1
+        for: 1m
+        keep_firing_for: 30s
         labels:
           severity: critical
         annotations:
@@ -23,8 +69,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterfailoverfrozen
 
       - alert: MusterStoreAlmostFull
-        expr: muster_store_size_bytes / muster_store_quota_bytes > 0.8
+        expr: max without (instance) (muster_store_size_bytes / muster_store_quota_bytes) > 0.8
         for: 10m
+        keep_firing_for: 30s
         labels:
           severity: critical
         annotations:
@@ -73,8 +120,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterscrapercertificateexpiring
 
       - alert: MusterCAExpiring
-        expr: muster_ca_not_after_timestamp_seconds - time() < 180 * 86400
+        expr: min without (instance) (muster_ca_not_after_timestamp_seconds) - time() < 180 * 86400
         for: 10m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -95,8 +143,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musteragentdown
 
       - alert: MusterAgentsNotDiscovered
-        expr: sum(muster_nodes) > 0 unless on () up{job="muster-agent"}
+        expr: sum(max without (instance) (muster_nodes)) > 0 unless on () up{job="muster-agent"}
         for: 5m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -105,8 +154,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musteragentsnotdiscovered
 
       - alert: MusterNodeLost
-        expr: muster_node_status{verdict="Lost"}
+        expr: max without (instance) (muster_node_status{verdict="Lost"})
         for: 1m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -115,8 +165,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodelost
 
       - alert: MusterNodeNotReady
-        expr: max without (verdict) (muster_node_status{verdict!~"Ready|Lost"})
+        expr: max without (instance, verdict) (muster_node_status{verdict!~"Ready|Lost"})
         for: 5m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -125,8 +176,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodenotready
 
       - alert: MusterNodeNetworkUnavailable
-        expr: muster_node_network_unavailable == 1
+        expr: max without (instance) (muster_node_network_unavailable) == 1
         for: 1m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -135,8 +187,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodenetworkunavailable
 
       - alert: MusterNodeDiskPressure
-        expr: muster_node_disk_pressure == 1
+        expr: max without (instance) (muster_node_disk_pressure) == 1
         for: 1m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -157,7 +210,7 @@ groups:
   - name: muster-workloads
     rules:
       - alert: MusterPodCrashLooping
-        expr: max without (node, state) (max_over_time(muster_pod_unhealthy{state="CrashLooping"}[5m]))
+        expr: max without (instance, node, state) (max_over_time(muster_pod_unhealthy{state="CrashLooping"}[5m]))
         for: 10m
         labels:
           severity: warning
@@ -167,8 +220,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodcrashlooping
 
       - alert: MusterPodNotReady
-        expr: max without (node, state) (muster_pod_unhealthy{state=~"Starting|NotReady|Unreachable|Terminating"})
+        expr: max without (instance, node, state) (muster_pod_unhealthy{state=~"Starting|NotReady|Unreachable|Terminating"})
         for: 15m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -177,8 +231,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodnotready
 
       - alert: MusterPodUnschedulable
-        expr: muster_pod_unhealthy{state="Unschedulable"}
+        expr: max without (instance) (muster_pod_unhealthy{state="Unschedulable"})
         for: 5m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -187,8 +242,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodunschedulable
 
       - alert: MusterDeploymentReplicasMissing
-        expr: muster_deployment_replicas_desired - muster_deployment_replicas_available > 0
+        expr: max without (instance) (muster_deployment_replicas_desired - muster_deployment_replicas_available) > 0
         for: 10m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -197,8 +253,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdeploymentreplicasmissing
 
       - alert: MusterDeploymentUnavailable
-        expr: muster_deployment_replicas_available == 0 and muster_deployment_replicas_desired > 0
+        expr: max without (instance) (muster_deployment_replicas_available == 0 and muster_deployment_replicas_desired > 0)
         for: 5m
+        keep_firing_for: 30s
         labels:
           severity: critical
         annotations:
@@ -207,8 +264,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdeploymentunavailable
 
       - alert: MusterRestartsDeferred
-        expr: muster_restarts_deferred{kind="deployments"} > 0
+        expr: max without (instance) (muster_restarts_deferred{kind="deployments"}) > 0
         for: 5m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -221,6 +279,7 @@ groups:
       - alert: MusterCheckDown
         expr: probe_success{job="muster-checks"} == 0
         for: 1m
+        keep_firing_for: 30s
         labels:
           severity: critical
         annotations:
@@ -231,6 +290,7 @@ groups:
       - alert: MusterCheckWarning
         expr: muster_check_verdict{verdict="Warning"} unless on (namespace, check, instance) muster_check_paused == 1
         for: 5m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -241,6 +301,7 @@ groups:
       - alert: MusterChecksUnknown
         expr: count(muster_check_verdict{verdict="Unknown", reason!="Dependency"} unless on (namespace, check, instance) muster_check_paused == 1)
         for: 5m
+        keep_firing_for: 30s
         labels:
           severity: warning
         annotations:
@@ -249,8 +310,9 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterchecksunknown
 
       - alert: MusterNotificationsFailing
-        expr: muster_alert_receivers_failing > 0
+        expr: max without (instance) (muster_alert_receivers_failing) > 0
         for: 5m
+        keep_firing_for: 30s
         labels:
           severity: critical
         annotations:

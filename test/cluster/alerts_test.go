@@ -170,8 +170,9 @@ type prometheus struct {
 func startPrometheus(c *Cluster) *prometheus {
 	p := &prometheus{c: c, dir: filepath.Join(c.Dir, "prometheus")}
 	c.Muster("config", "export", "--role", "viewer", p.dir+"/muster")
-	config := strings.NewReplacer("COORDINATOR:7701", c.Address("coordinator", "http"), "15s", "1s").
-		Replace(repoFile(c.t, "deploy/prometheus/prometheus.yml"))
+	// The one coordinator takes all three places. Prometheus must still scrape each server only once.
+	config := regexp.MustCompile(`COORDINATOR\d:7701`).ReplaceAllString(
+		strings.ReplaceAll(repoFile(c.t, "deploy/prometheus/prometheus.yml"), "15s", "1s"), c.Address("coordinator", "http"))
 	rules := regexp.MustCompile(`for: \w+`).ReplaceAllString(repoFile(c.t, "deploy/prometheus/muster-alerts.yml"), "for: 1s")
 	c.noError(os.WriteFile(p.dir+"/prometheus.yml", []byte(config), 0o600))
 	c.noError(os.WriteFile(p.dir+"/muster-alerts.yml", []byte(rules), 0o600))
