@@ -55,7 +55,7 @@ func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 func TestLocalMemberIsNoWitnessForRemoteNodes(t *testing.T) {
 	local := func(address string) bool { return strings.HasPrefix(address, "10.9.0.1:") }
 	for guard, want := range map[string]int{"10.9.0.2:7704": 2, "10.9.0.1:7704": 3} {
-		members := []membership.Member{{Address: "10.9.0.1:7705"}, {Address: "10.9.0.2:7702"}, {Address: "10.9.0.3:7702"}}
+		members := []membership.Member{{Address: "10.9.0.1:7706"}, {Address: "10.9.0.2:7702"}, {Address: "10.9.0.3:7702"}}
 		if got := independentMembers(members, guard, local); len(got) != want {
 			t.Errorf("guard %s: %d possible witnesses, want %d", guard, len(got), want)
 		}

@@ -82,7 +82,7 @@ func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 	c.Muster("delete", "configmap", "c249")
 
 	kill("coordinator")
-	c.start("node-1", "agent", "--data-dir", c.dataDir("node-1"), "--node", "node-1", "--join", c.join, "--gossip-listen", ":7705")
+	c.start("node-1", "agent", "--data-dir", c.dataDir("node-1"), "--node", "node-1", "--join", c.join)
 	c.Eventually(30*time.Second, "the agent frees the space without a coordinator", func() bool {
 		s, _ := datadir.SpaceOf(c.Dir)
 		return s.FreeBytes > machineDiskBytes/2

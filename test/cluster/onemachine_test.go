@@ -155,7 +155,7 @@ func startSmallMachine(t *testing.T) *Cluster {
 	c.join = c.host("coordinator") + ":7700"
 	c.start("coordinator", "coordinator", "--data-dir", c.dataDir("coordinator"))
 	c.Eventually(30*time.Second, "the coordinator answers", func() bool { _, err := c.Try("status"); return err == nil })
-	c.start("node-1", "agent", "--data-dir", c.dataDir("node-1"), "--node", "node-1", "--join", c.join, "--gossip-listen", ":7705",
+	c.start("node-1", "agent", "--data-dir", c.dataDir("node-1"), "--node", "node-1", "--join", c.join,
 		"--token", strings.TrimSpace(c.Muster("token", "create")))
 	c.Eventually(30*time.Second, "the node is Ready", func() bool { return len(c.ReadyNodes()) == 1 })
 	if _, err := c.run(string(archive), "image", "import", "-"); err != nil {

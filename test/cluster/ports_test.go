@@ -17,7 +17,7 @@ import (
 )
 
 func init() {
-	for _, port := range []string{"53/UDP", "53/TCP", "7700/TCP", "7701/TCP", "7702/TCP", "7702/UDP", "7703/TCP", "7704/TCP", "7705/UDP"} {
+	for _, port := range []string{"53/UDP", "53/TCP", "7700/TCP", "7701/TCP", "7702/UDP", "7703/TCP", "7704/TCP", "7706/TCP", "7706/UDP"} {
 		number, protocol, _ := strings.Cut(port, "/")
 		name := "takes-port-" + number + "-" + strings.ToLower(protocol)
 		badPods = append(badPods, badPod{

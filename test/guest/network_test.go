@@ -176,13 +176,13 @@ func networkWorksWithDockerStartedLater(g guest) {
 
 func networkWorksOrIsReportedWithUfw(g guest) {
 	g.mustWorkOrReport("ufw",
-		"ufw allow 22,7700:7705,30000:32767/tcp; ufw allow 7702,7705/udp; ufw --force enable",
+		"ufw allow 22,7700:7706,30000:32767/tcp; ufw allow 7702,7706/udp; ufw --force enable",
 		"ufw --force reset; nft flush ruleset")
 }
 
 func networkWorksOrIsReportedWithFirewalld(g guest) {
 	g.mustWorkOrReport("firewalld",
-		"systemctl start firewalld; firewall-cmd --add-port={7700-7705/tcp,30000-32767/tcp,7702/udp,7705/udp}",
+		"systemctl start firewalld; firewall-cmd --add-port={7700-7706/tcp,30000-32767/tcp,7702/udp,7706/udp}",
 		"systemctl stop firewalld; rm -f /etc/firewalld/zones/*; nft flush ruleset")
 }
 

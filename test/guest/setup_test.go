@@ -34,7 +34,7 @@ func (g guest) step(n int) string {
 // adminShell repeats the export of step 2, as the page demands for every new shell.
 const adminShell = "export MUSTER_CONFIG=/var/lib/muster/coordinator/client.yaml\n"
 
-// setUp does steps 1 to 4 of docs/operations.md, and imports the image busybox:1.
+// setUp does steps 1, 2, 4 and 5 of docs/operations.md, and imports the image busybox:1.
 func (g guest) setUp() {
 	begin := time.Now()
 	defer g.logStateOnFailure(0)
@@ -42,8 +42,8 @@ func (g guest) setUp() {
 	if err := os.WriteFile(g.dir+"/client.yaml", []byte(g.sh(adminShell+"cat $MUSTER_CONFIG")), 0o600); err != nil {
 		g.Fatal(err)
 	}
-	token := g.sh(adminShell + g.step(3))
-	g.sh(strings.Replace(g.step(4), "paste-the-token-here", token, 1))
+	token := g.sh(adminShell + g.step(4))
+	g.sh(strings.Replace(g.step(5), "paste-the-token-here", token, 1))
 	if _, err := g.tryMuster("get", "node", "m1"); err != nil {
 		g.Errorf("systemctl returned before the agent had joined: %v", err)
 	}
@@ -53,9 +53,9 @@ func (g guest) setUp() {
 }
 
 func documentedSetupRunsADeployment(g guest) {
-	out := g.sh(adminShell + strings.Replace(g.step(5), " node/m2 node/m3", "", 1))
+	out := g.sh(adminShell + strings.Replace(g.step(6), " node/m2 node/m3", "", 1))
 	if n := len(regexp.MustCompile(`(?m)^web-\S+ +1/1 +Running `).FindAllString(out, -1)); n != 3 {
-		g.Errorf("step 5 shows %d running pods, want 3:\n%s", n, out)
+		g.Errorf("step 6 shows %d running pods, want 3:\n%s", n, out)
 	}
 	g.equal("the machine", g.sh("uname -m; stat -f -c %T /sys/fs/cgroup; systemctl is-system-running"), g.uname+"\ncgroup2fs\nrunning")
 	g.contains("the node", g.muster("get", "node", "m1", "-o", "json"), `"isolation": "full"`)
