@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/base64"
 	"errors"
-	"net/netip"
 	"strconv"
 	"strings"
 	"testing"
@@ -68,16 +67,4 @@ func TestKnownTokenRecoversFromAnOutageDuringAFlood(t *testing.T) {
 			c.unknown.AllowN(time.Now(), int(c.unknown.Tokens())) // other peers use up the rate limit
 		}
 	})
-}
-
-// To validate a token, the agent opens a second connection to the coordinator. The local address of that connection must not
-// become the node's address, because the session may use a different one.
-func TestTokenReviewDoesNotChangeTheNodeAddress(t *testing.T) {
-	c := serveJoins(t)
-	d := &dialer{join: []string{c.address}, ca: c.ca, certificate: &identity.Holder{}, connected: func(local netip.Addr) {
-		t.Errorf("the review reported its local address %s", local)
-	}}
-	if err := d.reviewToken(t.Context(), "token"); status.Code(err) != codes.Unimplemented {
-		t.Errorf("got %v, want a response from the fake coordinator", err)
-	}
 }

@@ -70,7 +70,8 @@ func selfSigned(server string) Config {
 	cert := pem.EncodeToMemory(&pem.Block{
 		Type: "CERTIFICATE", Bytes: must(x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)),
 	})
-	return Config{server, cert, cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(key))})}
+	private := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(key))})
+	return Config{Server: server, CA: cert, Certificate: cert, Key: private}
 }
 
 // podServer lists the pods "0" to "4" in pages of two. In the namespace "broken", the second page fails.

@@ -283,12 +283,18 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 					return l.DialContext(ctx)
 				}))
 		}
+		coordinators := locator.New(locator.Config{Given: []string{"bufconn"}, LeaderOnly: true, Dial: dial})
 		w.s = New(Config{
 			Node: "node-1", Incarnation: fence.Incarnation{DataDirID: "i", Boot: "b"}, Version: "1.2.3",
 			NodeInfo: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
-			Dial:     func(context.Context, error) (*grpc.ClientConn, error) { return dial("bufconn") },
-			Locator:  locator.New(locator.Config{Given: []string{"bufconn"}, LeaderOnly: true, Dial: dial}),
-			Network:  w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
+			Dial: func(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
+				if w.successor.Load() == nil {
+					return dial("bufconn")
+				}
+				return Connect(ctx, coordinators, lastErr)
+			},
+			Locator: coordinators,
+			Network: w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
 			Welcomed: func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
 		}, Deps{
 			Results: NewResults(), Lease: lease{w}, Pods: w, Access: w, Probes: w, Events: eventQueue(w.events),
@@ -732,7 +738,7 @@ func TestSessionWithASilentLeaderEndsOnlyWhenAnotherLeads(t *testing.T) {
 			t.Fatalf("%d sessions, although the leader answers again", w.sessionCount())
 		}
 		w.silent.Store(true)
-		if time.Sleep(renewEvery + maxSilence); w.sessionCount() < 2 {
+		if time.Sleep(renewEvery + maxSilence + time.Millisecond); w.sessionCount() < 2 {
 			t.Error("the agent has stayed with the silent leader")
 		}
 	})

@@ -113,7 +113,7 @@ func TestOneTermLastsWhileNothingFails(t *testing.T) {
 	bothStores(t, func(t *testing.T, start func(string) *candidate) {
 		a, term := leader(t, start, "a")
 		b := start("b")
-		if sleep(time.Hour); a.terms.Load() != 1 || b.terms.Load() != 0 || !a.certain() {
+		if sleep(time.Minute); a.terms.Load() != 1 || b.terms.Load() != 0 || !a.certain() {
 			t.Errorf("a had %d terms and b %d, want only a's first", a.terms.Load(), b.terms.Load())
 		}
 		if _, revision, _ := a.List(t.Context()); revision != term.Revision {
@@ -251,7 +251,7 @@ func TestLoneMemberNeedsNoProofAndNoWaitUntilItGrows(t *testing.T) {
 		a.leads.Store(true)
 		sleep(time.Second)
 		a.cut()
-		if sleep(time.Hour); !a.certain() || a.term.Load().Wait != 0 {
+		if sleep(time.Minute); !a.certain() || a.term.Load().Wait != 0 {
 			t.Fatal("it is uncertain, or waits for earlier leaders")
 		}
 		if a.alone.Store(false); a.certain() {

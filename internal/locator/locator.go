@@ -5,6 +5,7 @@
 package locator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,7 +56,8 @@ type Locator struct {
 
 	mu      sync.Mutex
 	learned []string
-	current string
+	// current is the address of the last connection, and term the last term that a search has found.
+	current, term string
 	// found is the result of Replace, for the next call of Connect.
 	found *grpc.ClientConn
 }
@@ -114,8 +116,12 @@ func (l *Locator) Connect(ctx context.Context, refused bool) (*grpc.ClientConn, 
 }
 
 // Replace looks for another coordinator than the current one, and reports whether it has found one. The next call of Connect
-// returns it. It is for a coordinator that has stopped answering. A leader with the given term does not count.
+// returns it. It is for a coordinator that has stopped answering. A leader with the given term does not count, because it is the
+// same one under another address. The term defaults to the one that the last search has found.
 func (l *Locator) Replace(ctx context.Context, term string) bool {
+	l.mu.Lock()
+	term = cmp.Or(term, l.term)
+	l.mu.Unlock()
 	for current := l.Current(); !slices.Equal(l.Addresses(), []string{current}); {
 		if conn, err := l.search(ctx, current, term); err == nil {
 			l.mu.Lock()
@@ -202,7 +208,7 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 			conn := conns[r.address]
 			delete(conns, r.address)
 			l.mu.Lock()
-			l.current = r.address
+			l.current, l.term = r.address, r.state.GetTerm()
 			l.mu.Unlock()
 			l.Learn(r.state)
 			return conn, nil

@@ -122,12 +122,14 @@ func TestConnectFailsAtOnceIfAllAddressesRefuse(t *testing.T) {
 	})
 }
 
-func TestReplaceWaitsForAnotherTerm(t *testing.T) {
-	withCluster(t, Config{Given: []string{"alias-of-c"}, Learned: []string{"a", "b", "c"}, LeaderOnly: true},
+func TestReplaceTakesNoSecondAddressOfTheSameLeader(t *testing.T) {
+	withCluster(t, Config{Given: []string{"alias"}, Learned: []string{"a", "b", "c"}, LeaderOnly: true},
 		func(t *testing.T, c *cluster, l *Locator) {
+			c.listeners["alias"] = c.listeners["c"]
+			connect(t, l, false)
 			start := time.Now()
 			time.AfterFunc(5*time.Second, func() { c.set(func() { c.leader = "b" }) })
-			if !l.Replace(t.Context(), "c") || time.Since(start).Round(100*time.Millisecond) != 5*time.Second {
+			if !l.Replace(t.Context(), "") || time.Since(start).Round(100*time.Millisecond) != 5*time.Second {
 				t.Fatalf("the search has ended after %v, want when b begins to lead", time.Since(start))
 			}
 			if conn := connect(t, l, false); conn.Target() != "passthrough:///b" {
