@@ -311,8 +311,8 @@ func (r *run) campaign() error {
 		return err
 	}
 	cfg := election.Config{Name: r.cfg.Name, Home: home, Now: proc.Boottime}
-	if raft := r.db.Member(); raft != nil {
-		cfg.Raft = raft
+	if r.cfg.Etcd == nil {
+		cfg.Raft = r.peers
 	}
 	r.spawn(func(ctx context.Context) error { return election.New(cfg, r.db, r.cache, r.log).Run(ctx, r.lead) })
 	if r.cfg.Etcd == nil && !r.several && !wake.Wait(r.starting, r.firstTerm) {

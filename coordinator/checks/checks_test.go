@@ -35,13 +35,13 @@ import (
 // fixture is a coordinator's Checks on a store in memory, with scripted agents. It needs a synctest bubble.
 type fixture struct {
 	*Checks
-	t       *testing.T
-	store   *memory.Store
-	cache   *store.Cache
-	lastRun time.Time
-	conn    *grpc.ClientConn
-	stop    func()
-	agents  map[string]*agent
+	t          *testing.T
+	store      *memory.Store
+	cache      *store.Cache
+	lastLeader time.Time
+	conn       *grpc.ClientConn
+	stop       func()
+	agents     map[string]*agent
 
 	mu      sync.Mutex
 	failing bool
@@ -78,7 +78,7 @@ func start(t *testing.T, nodes ...string) *fixture {
 
 func (f *fixture) startCoordinator() {
 	f.Checks = New(Deps{
-		Store: f.store, Cache: f.cache, LastRun: f.lastRun, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
+		Store: f.store, Cache: f.cache, LastRun: f.lastLeader, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
 		Register: func(_ context.Context, node string, info *spec.NodeInfo) error {
 			f.put(store.Key{Family: store.NodeInfo, Name: node}, info)
 			return nil
@@ -264,7 +264,7 @@ func TestRestartKeepsTheVerdictAndRecordsALongStop(t *testing.T) {
 		f.fail(true)
 		since := f.want(spec.CheckDown).Since
 		f.stop()
-		f.lastRun = time.Now()
+		f.lastLeader = time.Now()
 		orphan := recordKey(verdict.TargetID{Check: shop, URL: "http://removed/"})
 		f.put(orphan, &spec.TargetRecord{Target: "http://removed/"})
 		f.sleep(5 * time.Minute)

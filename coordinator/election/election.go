@@ -7,7 +7,7 @@
 //   - The leader proves twice a second that it still owns the key. Its term ends fence.Certainty after it sent the last good proof.
 //   - A new leader assumes that earlier ones acknowledge renewals for fence.TakeoverWait after its claim was confirmed.
 //
-// A lone embedded member needs neither proofs nor a wait, because only one process can open its store.
+// An embedded member that has always been alone needs neither proofs nor a wait. Only one process can open its store.
 package election
 
 import (
@@ -51,7 +51,7 @@ const (
 type Raft interface {
 	// Leads reports whether the member believes that it leads Raft. A member that hangs can be wrong for a long time.
 	Leads() bool
-	// Alone reports whether there is no other member.
+	// Alone reports whether there has never been another member. One that was just removed may still be certain of its term.
 	Alone() bool
 }
 

@@ -69,6 +69,15 @@ func (p *Peers) Members() []Member {
 	return r.Members
 }
 
+// Leads implements election.Raft.
+func (p *Peers) Leads() bool { return p.deps.Raft.Leads() }
+
+// Alone implements election.Raft.
+func (p *Peers) Alone() bool {
+	r, err := ReadRoster(p.deps.Cache.View())
+	return err == nil && len(r.Members) <= 1 && len(r.Removed) == 0 && p.deps.Raft.Alone()
+}
+
 func (r *Roster) addresses() (all []string) {
 	for _, m := range r.Members {
 		all = append(all, m.Address)

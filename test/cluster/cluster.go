@@ -561,6 +561,7 @@ func (c *Cluster) stop() {
 		}
 		c.net = nil // run the cleanup outside the simulated hosts
 	}
+	c.bin = Binary(c.t) // a baseline build may not know the format of the directory that create has marked
 	if out, err := c.Try("dev", "cleanup", "--data-dir", c.Dir); err != nil {
 		c.t.Errorf("cleanup: %v %s", err, out)
 	}
