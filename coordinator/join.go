@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/status"
@@ -20,6 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/atomicfile"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -29,6 +31,8 @@ const (
 	clusterFile = "cluster.json"
 	// joinRetry is the pause between attempts to join.
 	joinRetry = 250 * time.Millisecond
+
+	tokenHint = `pass the output of "muster token create --role coordinator"`
 )
 
 // knownCluster is what a coordinator must know about the others before it can read the store.
@@ -83,7 +87,8 @@ func (r *run) mustJoin() (bool, error) {
 	external, hasStore := r.cfg.Etcd != nil || r.known.Etcd != nil, etcd.HasLog(r.etcdDir())
 	switch join := len(r.cfg.Join) > 0; {
 	case join && hasStore && !external && len(r.known.Coordinators) == 0:
-		return false, &RepairError{errors.New("--join is set, but the data directory has a cluster of its own"), "use an empty --data-dir"}
+		return false, &RepairError{errors.New("--join is set, but the data directory has a cluster of its own"),
+			"use an empty --data-dir to join, or leave out --join and --token to run that cluster"}
 	case join:
 		return external && !r.known.Joined || !external && !hasStore, nil
 	case r.known.several() && !external && !hasStore:
@@ -101,7 +106,7 @@ func rejoinHint(name string) string {
 func (r *run) join(ctx context.Context) error {
 	token, err := identity.ParseToken(r.cfg.Token)
 	if err != nil {
-		return &RepairError{fmt.Errorf("--token: %w", err), `pass the output of "muster token create --role coordinator"`}
+		return &RepairError{fmt.Errorf("--token: %w", err), tokenHint}
 	}
 	csr, err := identity.Request(r.credentials.Key, r.cfg.Name)
 	if err != nil {
@@ -116,6 +121,9 @@ func (r *run) join(ctx context.Context) error {
 		resp := &peerv1.JoinResponse{}
 		err := locator.Join(ctx, r.cfg.Join[try%len(r.cfg.Join)], identity.JoinTLS(token), peerv1.PeerService_Join_FullMethodName, req, resp)
 		if err != nil && ctx.Err() == nil && !locator.Retryable(err) {
+			if strings.HasPrefix(reason.Of(err), "TOKEN_") {
+				return &RepairError{errors.New("--token: " + status.Convert(err).Message()), tokenHint}
+			}
 			return &RepairError{errors.New("cannot join"), status.Convert(err).Message()}
 		}
 		if err == nil {

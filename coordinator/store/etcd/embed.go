@@ -109,6 +109,10 @@ func (p *Peers) configure(ec *embed.Config) {
 	ec.PeerTLSInfo = transport.TLSInfo{CertFile: p.Identity, KeyFile: p.Identity, TrustedCAFile: p.CA, ServerName: p.ServerName}
 	// etcd's own check refuses every change for 5 s after a member has connected. Package peers checks the quorum instead.
 	ec.MaxLearners, ec.StrictReconfigCheck = MaxLearners, false
+	if p.Address != "" { // each message names this URL, and a member that does not know the sender yet replies to it
+		ec.AdvertisePeerUrls = []url.URL{{Scheme: "https", Host: p.Address}}
+		ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
+	}
 	if p.Join == nil {
 		return
 	}
@@ -131,7 +135,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	ec := embed.NewConfig()
 	ec.Name, ec.Dir = "member", cfg.Dir
 	ec.ListenPeerUrls, ec.ListenClientUrls = nil, nil
-	// etcd requires an advertised URL as its identity, but nothing listens on it. Member.Advertise replaces it.
+	// etcd requires an advertised URL as its identity, but nothing listens on it. Peers.configure replaces it.
 	self := []url.URL{{Scheme: "http", Host: "127.0.0.1:2380"}}
 	ec.AdvertisePeerUrls, ec.AdvertiseClientUrls = self, self
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
