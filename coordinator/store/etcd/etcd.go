@@ -204,11 +204,14 @@ func placeholder(k store.Key, why string) store.Value {
 	return nil
 }
 
-// get sends one range request.
+// get sends one range request. It repeats a request that an election has interrupted.
 func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	resp, err := s.client.Get(bctx, key, opts...)
+	for errors.Is(err, rpctypes.ErrLeaderChanged) && bctx.Err() == nil {
+		resp, err = s.client.Get(bctx, key, opts...)
+	}
 	if err == nil {
 		err = ctx.Err() // the embedded etcd may respond although ctx is canceled
 	}

@@ -274,6 +274,29 @@ func TestWithoutAnAnswerTheOutcomeIsUnknown(t *testing.T) {
 	}
 }
 
+// interruptedKV fails the first reads, as an election would.
+type interruptedKV struct {
+	clientv3.KV
+	elections int
+}
+
+func (kv *interruptedKV) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	if kv.elections--; kv.elections >= 0 {
+		return nil, rpctypes.ErrLeaderChanged
+	}
+	return kv.KV.Get(ctx, key, opts...)
+}
+
+// etcd 3.7.5 fails the waiting linearizable reads with "leader changed" when Raft's leader changes. Its network client repeats them,
+// but the in-process client of package v3client does not. A joining coordinator got "internal error" this way, and exited.
+func TestAnElectionDoesNotFailARead(t *testing.T) {
+	s := open(t, t.TempDir(), 0)
+	s.client.KV = &interruptedKV{KV: s.client.KV, elections: 2}
+	if _, err := s.Get(t.Context(), store.Key{Family: store.Config, Name: "none"}); !errors.Is(err, store.ErrNotFound) {
+		t.Errorf("got %v, want %v", err, store.ErrNotFound)
+	}
+}
+
 func TestAListLongerThanAPageIsOfOneRevision(t *testing.T) {
 	s := open(t, t.TempDir(), 0)
 	s.page = 1000
