@@ -89,7 +89,7 @@ var hints = map[string]string{
 	"CANNOT_CONNECT":       `"muster get pod NAME -o wide" shows whether it is ready`,
 	"TOO_MANY_REQUESTS":    "close other logs, exec or port-forward sessions to that node, or try again later",
 	"NOT_LEADER":           "the cluster has no leader at the moment; run the command again",
-	"NO_QUORUM":            "nothing was changed; start or reconnect what is missing, and run the command again",
+	"NO_QUORUM":            "nothing was changed, so you can run the command again",
 	"QUORUM_RISK":          `add or start another coordinator first; --force allows two voters`,
 	"STOPPING":             "the coordinator is stopping; run the command again",
 	"TOKEN_USED":           `create a new one with "muster token create"`,

@@ -66,7 +66,7 @@ func TestStatusExplainsWhatOneMoreLossMeans(t *testing.T) {
 		}},
 		"one is away": {threeCoordinators(), 0, []string{
 			"others:   m1 follows with a lag of 12 revision(s), m3 is unreachable\n",
-			"quorum:   AT RISK: the loss of one more coordinator can stop the API", "warning:  coordinator m3: no answer for 3m\n",
+			"quorum:   AT RISK: the loss of one more coordinator can stop the API", "warning:  m3: no answer for 3m\n",
 		}},
 		"five": {append(slices.Repeat([]*musterv1.Coordinator{other("m", follows)}, 4), leader), 2, []string{"if any 2 coordinators fail\n"}},
 	} {
@@ -86,10 +86,10 @@ func TestStatusExplainsWhatOneMoreLossMeans(t *testing.T) {
 	}
 }
 
-func TestMissingQuorumNamesTheNextStep(t *testing.T) {
+func TestMissingQuorumSaysThatNothingWasChanged(t *testing.T) {
 	f := aCluster()
 	f.unaryErr = withReason(codes.Unavailable, "no quorum", "NO_QUORUM")
-	if a := newShell(t, f).run("get", "coordinators"); a.status != 1 || !strings.Contains(a.stderr, "no quorum: nothing was changed; start") {
+	if a := newShell(t, f).run("get", "coordinators"); a.status != 1 || !strings.Contains(a.stderr, "no quorum: nothing was changed") {
 		t.Errorf("got %+v", a)
 	}
 }

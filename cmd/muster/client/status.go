@@ -44,6 +44,10 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	if s.GetFrozen() {
 		failover = fmt.Sprintf(`FROZEN: %s (if the nodes are really down, run "muster resume")`, s.GetFrozenReason())
 	}
+	several := len(s.GetCoordinators()) > 1
+	if several {
+		server = cmp.Or(s.GetAddresses()["listen"], server) // the configured server may be down
+	}
 	rows := [][2]string{
 		{"cluster", fmt.Sprintf("%s at %s, muster %s", s.GetClusterId(), server, s.GetVersion())},
 		{"leader", leader},
@@ -57,12 +61,12 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	if len(s.GetCheckTargets()) > 0 {
 		rows = slices.Insert(rows, 3, [2]string{"targets", counts(s.GetCheckTargets())})
 	}
-	if len(s.GetCoordinators()) > 1 {
+	if several {
 		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", quorum(s.GetFailuresTolerated())})
 	}
 	for _, c := range s.GetCoordinators() {
 		if c.GetMessage() != "" {
-			rows = append(rows, [2]string{"warning", "coordinator " + c.GetName() + ": " + c.GetMessage()})
+			rows = append(rows, [2]string{"warning", c.GetName() + ": " + c.GetMessage()})
 		}
 	}
 	for _, w := range s.GetWarnings() {
