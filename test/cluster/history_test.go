@@ -168,7 +168,7 @@ func (h *accessHistory) write(machine int, last *musterv1.ConfigMap) {
 		a.kind = accessWritten
 	case r == client.ErrRevisionConflict:
 		a.kind = accessConflict
-	case r == client.ErrNotLeader || r == "NO_QUORUM":
+	case r == client.ErrNotLeader || r == client.ErrNoQuorum:
 		return // these promise that nothing was done, so the model rejects any read of the value
 	}
 	h.add(machine, call, a)
