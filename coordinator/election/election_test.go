@@ -293,3 +293,26 @@ func TestRunEndsWithTheErrorOfATermOrOfTheStore(t *testing.T) {
 		}
 	})
 }
+
+// hangingStore has a List that ignores its context, as the embedded etcd 3.7.5 does while its disk hangs.
+type hangingStore struct {
+	store.Store
+	thawed chan struct{}
+}
+
+func (s hangingStore) List(context.Context, ...store.Family) ([]store.Record, int64, error) {
+	<-s.thawed
+	return nil, 0, errCut
+}
+
+func TestConfirmEndsWithItsContextWhileTheDiskHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := hangingStore{thawed: make(chan struct{})}
+		defer close(s.thawed)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := (&Term{elector: &Elector{store: s}}).Confirm(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v, want the error of the context", err)
+		}
+	})
+}

@@ -54,7 +54,13 @@ func (t *Term) Confirm(ctx context.Context) error {
 	if t.elector.alone() {
 		return nil
 	}
-	revision, err := t.read(ctx)
+	var revision int64
+	var err error
+	done := make(chan struct{})
+	go func() { revision, err = t.read(ctx); close(done) }() // the embedded etcd ignores ctx while its disk hangs
+	if !wake.Wait(ctx, done) {
+		return ctx.Err()
+	}
 	if err != nil {
 		return err
 	}

@@ -23,6 +23,10 @@ const MaxLearners = 2
 
 const peerScheme = "https://"
 
+// Maintain tries the disk at each maintainInterval. A leader hands over if that takes maxStall. Their sum leaves time for a takeover
+// within 3 s.
+const maintainInterval, maxStall = 250 * time.Millisecond, time.Second
+
 // Member is the embedded etcd as a member of Raft. Addresses are HOST:PORT. The changes of membership need a quorum, and leave it
 // to the caller not to endanger that quorum.
 type Member struct {
@@ -118,15 +122,30 @@ func (m *Member) HandOver(ctx context.Context, id uint64) error {
 	return m.server.MoveLeader(ctx, m.ID(), id)
 }
 
-// Maintain renews the reserve of disk space until ctx is canceled. Commit does that too, but a follower gets its writes from Raft.
+// Maintain looks after a member of several until ctx is canceled. It renews a follower's reserve of disk space, as Commit does for the
+// leader. And it makes a leader hand over while its disk hangs.
+//
+// Raft misses a hanging disk until it must write to its log. That write may never come: a commit of the database blocks all reads,
+// and most writes follow a read (seen with etcd 3.7.5).
 func (m *Member) Maintain(ctx context.Context) error {
-	for applied := uint64(0); wake.Sleep(ctx, time.Second); {
-		if now := m.server.AppliedIndex(); !m.Alone() && (now != applied || m.DiskFull()) {
-			applied = now
-			m.reserve.mu.Lock()
-			m.reserve.renew()
-			m.reserve.mu.Unlock()
+	for applied := uint64(0); wake.Sleep(ctx, maintainInterval); {
+		if m.Alone() {
+			continue
 		}
+		hanging, done := context.WithCancel(ctx)
+		go func() {
+			for wake.Sleep(hanging, maxStall) {
+				_ = m.server.TryTransferLeadershipOnShutdown() // it stops nothing, and does nothing on a follower
+			}
+		}()
+		m.server.KV().Rev() // waits for a commit of the database
+		m.reserve.mu.Lock()
+		if now := m.server.AppliedIndex(); now != applied && !m.Leads() || m.DiskFull() {
+			applied = now
+			m.reserve.renew()
+		}
+		m.reserve.mu.Unlock()
+		done()
 	}
 	return nil
 }
