@@ -21,9 +21,9 @@ const (
 	handOverTimeout = time.Second
 	// maxLag is the number of revisions that a coordinator may lack and still count as in sync.
 	maxLag = 1000
-	// handOverPause is the shortest time between two hand-overs that a coordinator begins by itself. If no coordinator is better than
-	// the others, the leadership must not circle among them.
-	handOverPause = 30 * time.Second
+	// A coordinator begins handOverBurst hand-overs by itself, and then one for each handOverPause. If no coordinator is better than
+	// the others, the leadership must not circle among them. But a hand-over can fail, or an election can undo it.
+	handOverPause, handOverBurst = 30 * time.Second, 3
 )
 
 // Followers is the leader's view of the other coordinators during one term. It serves the calls that need the leader, and is safe for

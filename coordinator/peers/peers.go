@@ -108,7 +108,7 @@ type Peers struct {
 // New returns Peers that know no leader yet.
 func New(cfg Config, deps Deps) *Peers {
 	p := &Peers{
-		cfg: cfg, deps: deps, lost: time.Now(), addresses: cfg.Known, handOvers: rate.NewLimiter(rate.Every(handOverPause), 1),
+		cfg: cfg, deps: deps, lost: time.Now(), addresses: cfg.Known, handOvers: rate.NewLimiter(rate.Every(handOverPause), handOverBurst),
 		stopped: make(chan struct{}), changed: make(chan struct{}), conns: map[string]*grpc.ClientConn{},
 	}
 	if len(p.addresses) < 2 {
