@@ -127,8 +127,7 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	for i, w := range t.commitAll(txns) {
 		n := changed[i]
 		st := t.plan.Status[n.Name]
-		t.writeFailed(w.err, "store the verdict of node "+n.Name)
-		if n.Verdict() == st.Verdict {
+		if t.writeFailed(w.err, "store the verdict of node "+n.Name) || n.Verdict() == st.Verdict {
 			continue
 		}
 		t.deps.Log.Info("verdict", "node", n.Name, "verdict", st.Verdict, "was", n.Verdict(), "cause", st.Cause)
