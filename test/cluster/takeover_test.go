@@ -537,11 +537,11 @@ func contestServiceAddresses(r *faultRound) {
 	}
 }
 
+// With etcd 3.7.5, a commit of the database that hangs blocks all reads. No write then reaches Raft's log, so Raft keeps its leader.
+//
 // A shell thaws the file system when its input ends. So it also does that if the test's process is killed.
 func freezeLeaderDisk(r *faultRound) {
-	if _, err := exec.LookPath("fsfreeze"); err != nil {
-		skipUnlessCI(r.t.(*testing.T), "%v", err)
-	}
+	needProgram(r.t.(*testing.T), "fsfreeze")
 	const script = `trap '' PIPE; fsfreeze --freeze "$0" || exit; echo; read -r _; fsfreeze --unfreeze "$0"`
 	cmd := exec.Command("sh", "-c", script, r.disks[r.leader])
 	cmd.Stderr, cmd.SysProcAttr = r.t.Output(), &syscall.SysProcAttr{Setsid: true}
@@ -561,19 +561,22 @@ func freezeLeaderDisk(r *faultRound) {
 	r.began = time.Now()
 }
 
-// The store has a reserve, so the fault begins when large writes have used that up. The old leader may exit later, when it can't
-// store the writes of the new one.
+// The store has a reserve, so the fault begins with the large write after which the leader can't renew it. The old leader may exit
+// later, when it can't store the writes of the new one.
 func fillLeaderDisk(r *faultRound) {
-	filler := filepath.Join(r.disks[r.leader], "filler")
-	fill(r.t.(*testing.T), filler)
-	leader := musterv1.NewCoordinatorServiceClient(r.direct[r.leader])
-	r.await("the leader has used up its reserve", func() bool {
+	filler, rest := filepath.Join(r.disks[r.leader], "filler"), filepath.Join(r.disks[r.leader], "rest")
+	// Writing all these bytes would stall the other disks too. The command fails for lack of space, and keeps the blocks that it got.
+	_ = exec.Command("fallocate", "--length", fmt.Sprint(machineDiskBytes), filler).Run()
+	fill(r.t.(*testing.T), rest)
+	r.await("the leader's disk is reported as full", func() bool {
 		r.began = time.Now()
-		ballast := configMapWith("ballast", r.began.String()+strings.Repeat("x", 400<<10), 0)
-		return pollCall(r.api.ConfigMaps.UpdateConfigMap, ballast) == nil || !pollCall(leader.GetLeader, &musterv1.GetLeaderRequest{}).GetLeads()
+		pollCall(r.api.ConfigMaps.UpdateConfigMap, configMapWith("ballast", r.began.String()+strings.Repeat("x", 400<<10), 0))
+		return slices.ContainsFunc(r.coordinators().GetCoordinators(), func(c *musterv1.Coordinator) bool {
+			return c.GetName() == coordinatorName(r.leader) && strings.Contains(c.GetMessage(), "disk is full")
+		})
 	})
 	r.repair = func() {
-		r.noError(os.Remove(filler))
+		r.noError(errors.Join(os.Remove(filler), os.Remove(rest)))
 		if r.Process(coordinatorName(r.leader)).exited() {
 			r.runCoordinator(r.leader)
 		}

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
 
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
@@ -234,6 +235,8 @@ func (m *machines) connect(config string) {
 	m.api, m.direct = api, nil
 	for i := range 3 + m.cfg.spare {
 		conn, err := grpc.NewClient("passthrough:///"+m.apiAddress(i), fromOutside, grpc.WithTransportCredentials(credentials.NewTLS(tls)),
+			// gRPC uses the timeout for unacknowledged data too. After a long cut, a new connection is faster than TCP's retransmissions.
+			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: time.Hour, Timeout: 3 * time.Second}),
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff:           backoff.Config{BaseDelay: 200 * time.Millisecond, Multiplier: 1, MaxDelay: time.Second},
 				MinConnectTimeout: 3 * time.Second,
