@@ -356,13 +356,13 @@ func (r *run) announce() error {
 }
 
 // awaitShutdown blocks until ctx is canceled or a component fails, and then stops all components. In a graceful shutdown, a leader
-// first hands over. If no other coordinator can take over, it extends the node leases, so that fenced pods survive its restart.
+// first hands over. If the others can't serve without it, it extends the node leases, so that fenced pods survive its restart.
 func (r *run) awaitShutdown(ctx context.Context) error {
 	select {
 	case <-r.work.Done():
 	case <-ctx.Done():
 		extended := 0
-		if t := r.term.Load(); t != nil && !t.followers.HandOver(r.work, "it is stopping") {
+		if t := r.term.Load(); t != nil && !t.handOverForShutdown() {
 			extending, cancel := context.WithTimeout(r.work, extendTimeout)
 			extended = t.leases.ExtendForShutdown(extending)
 			cancel()

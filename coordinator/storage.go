@@ -35,6 +35,9 @@ import (
 const (
 	// minFreeBytes is the disk space that a new embedded etcd needs, with its reserve. An existing one starts from that reserve.
 	minFreeBytes = 80 << 20
+	// electionBytes is how much a store at its quota may grow after a start. An election is a write, and without a leader nobody
+	// could delete objects.
+	electionBytes = 64 << 20
 	// warnFreeBytes is the free disk space below which the coordinator logs a warning.
 	warnFreeBytes = 512 << 20
 )
@@ -78,7 +81,7 @@ func refuseConnections(l *net.TCPListener) (stop func()) {
 }
 
 // openStore connects to the external etcd, or starts the embedded one. A new member needs the addresses of all members.
-func (r *run) openStore(ctx context.Context, members []string) (err error) {
+func (r *run) openStore(ctx context.Context, join []string) (err error) {
 	var codec etcd.Codec = wire.Codec{Kinds: kind.Records(), Secrets: r.secretKey, Specs: &wire.SpecCache{}}
 	codec = tolerantCodec{codec, &r.hasOthers}
 	r.hasOthers.Store(r.known.several())
@@ -94,10 +97,12 @@ func (r *run) openStore(ctx context.Context, members []string) (err error) {
 		cfg.Codec, cfg.Log = codec, r.log
 		r.db, err = etcd.Connect(ctx, cfg)
 	} else if err = r.dir.CheckSpace(minFreeBytes); err == nil || exists {
-		r.db, err = etcd.Open(ctx, etcd.Config{Dir: r.etcdDir(), ListFirst: true, Codec: codec, Log: r.log, Peers: &etcd.Peers{
+		members := &etcd.Peers{
 			Identity: r.path(identityFile), CA: r.path(caFile), ServerName: identity.PeerServerName,
-			Several: r.known.several(), Join: members, Address: r.addresses.Listen,
-		}})
+			Several: r.known.several(), Join: join, Address: r.addresses.Listen,
+		}
+		quota := max(etcd.DefaultQuota, etcd.Size(r.etcdDir())+electionBytes)
+		r.db, err = etcd.Open(ctx, etcd.Config{Dir: r.etcdDir(), QuotaBytes: quota, ListFirst: true, Peers: members, Codec: codec, Log: r.log})
 	}
 	if err != nil {
 		return err

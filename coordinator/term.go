@@ -143,6 +143,11 @@ func (t *term) buildFollowers() {
 	})
 }
 
+// handOverForShutdown reports whether another coordinator takes over, and can go on without this one.
+func (t *term) handOverForShutdown() bool {
+	return t.followers.List().GetFailuresTolerated() > 0 && t.followers.HandOver(t.work, "it is stopping")
+}
+
 // buildTables builds the in-memory state that the leader, the sessions and the API share.
 func (t *term) buildTables() {
 	t.recorder, t.events = event.New("coordinator", ""), events.New(t.store, t.log)

@@ -15,7 +15,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -88,12 +87,10 @@ type Leader struct {
 
 // Peers is one coordinator's knowledge of the others. It serves the calls that need no leader, and is safe for concurrent use.
 type Peers struct {
-	cfg  Config
-	deps Deps
-	// waitingNodes counts the agents that wait in GetLeader for another leader.
-	waitingNodes atomic.Int32
-	handOvers    *rate.Limiter
-	stopped      chan struct{}
+	cfg       Config
+	deps      Deps
+	handOvers *rate.Limiter
+	stopped   chan struct{}
 
 	mu     sync.Mutex
 	leader *Leader
@@ -102,14 +99,16 @@ type Peers struct {
 	changesSeen   int
 	addresses     []string
 	changed       chan struct{} // closed and replaced when leader or addresses change
-	conns         map[string]*grpc.ClientConn
+	// waiting counts the calls of each node that wait in GetLeader for another leader.
+	waiting map[string]int
+	conns   map[string]*grpc.ClientConn
 }
 
 // New returns Peers that know no leader yet.
 func New(cfg Config, deps Deps) *Peers {
 	p := &Peers{
 		cfg: cfg, deps: deps, lost: time.Now(), addresses: cfg.Known, handOvers: rate.NewLimiter(rate.Every(handOverPause), handOverBurst),
-		stopped: make(chan struct{}), changed: make(chan struct{}), conns: map[string]*grpc.ClientConn{},
+		stopped: make(chan struct{}), changed: make(chan struct{}), conns: map[string]*grpc.ClientConn{}, waiting: map[string]int{},
 	}
 	if len(p.addresses) < 2 {
 		p.addresses = []string{cfg.Address}
@@ -241,11 +240,11 @@ func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
 // Heartbeat implements PeerService.
 func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
 	resp := &peerv1.HeartbeatResponse{
-		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), WaitingNodes: p.waitingNodes.Load(),
-		DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
+		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	resp.WaitingNodes = int32(len(p.waiting))
 	if !p.contact.IsZero() {
 		resp.SinceLeader = durationpb.New(time.Since(p.contact))
 	}
@@ -271,9 +270,9 @@ func (p *Peers) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (
 	if req.GetPrevious() == nil || !proto.Equal(state, req.GetPrevious()) {
 		return state, nil
 	}
-	if trust.Principal(ctx).Role == identity.RoleNode {
-		p.waitingNodes.Add(1)
-		defer p.waitingNodes.Add(-1)
+	if caller := trust.Principal(ctx); caller.Role == identity.RoleNode {
+		p.countWaiting(caller.Name, 1)
+		defer p.countWaiting(caller.Name, -1)
 	}
 	select {
 	case <-changed:
@@ -284,6 +283,14 @@ func (p *Peers) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (
 	}
 	state, _ = p.State()
 	return state, nil
+}
+
+func (p *Peers) countWaiting(node string, calls int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.waiting[node] += calls; p.waiting[node] == 0 {
+		delete(p.waiting, node)
+	}
 }
 
 // AwaitLeader blocks until the cluster has a leader, and reports whether ctx is still active.

@@ -20,6 +20,8 @@ const (
 	timeLayout = "20060102T150405Z.snapshot"
 	// maxSleep limits how long Scheduler.Run sleeps. Waking up regularly lets it retry a failed snapshot and notice clock changes.
 	maxSleep = time.Minute
+	// abandonedAfter is the age at which an unfinished file is deleted. Another coordinator may be writing a younger one.
+	abandonedAfter = 10 * time.Minute
 )
 
 // Schedule configures periodic snapshots.
@@ -46,7 +48,7 @@ func (s Schedule) Check() error {
 }
 
 // Scheduler saves snapshots as muster-CLUSTER-TIME.snapshot and deletes the oldest ones. The file names are its only persistent
-// state. It never touches other files, so several clusters can share a directory.
+// state. It never touches other files, so several clusters and coordinators can share a directory.
 type Scheduler struct {
 	schedule       Schedule
 	prefix         string
@@ -124,7 +126,9 @@ func (s *Scheduler) scan(now time.Time) (paths []string, err error) {
 		if at, err := time.Parse(timeLayout, stamp); ours && err == nil && !at.After(now) {
 			paths, last = append(paths, path), at.Unix()
 		} else if temporary, _ := filepath.Match(tempPattern(s.prefix+"*"), e.Name()); temporary {
-			_ = os.Remove(path) // the next scan retries
+			if info, err := e.Info(); err == nil && now.Sub(info.ModTime()).Abs() > abandonedAfter {
+				_ = os.Remove(path) // the next scan retries
+			}
 		}
 	}
 	s.last.Store(last)

@@ -59,6 +59,17 @@ func TestSchedulerPrunesOnlyItsOwnOldSnapshots(t *testing.T) {
 	})
 }
 
+func TestSchedulerKeepsTheFileThatAnotherCoordinatorIsWriting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir, unfinished := t.TempDir(), ".muster-c1-20000101T000000Z.snapshot.123.tmp"
+		if path := filepath.Join(dir, unfinished); os.WriteFile(path, nil, 0o600) != nil || os.Chtimes(path, time.Now(), time.Now()) != nil {
+			t.Fatal("cannot create the file")
+		}
+		runFor(t, time.Minute, dir, writeEmpty)
+		expectFiles(t, dir, unfinished, "muster-c1-20000101T000000Z.snapshot")
+	})
+}
+
 func TestSnapshotAgeSurvivesARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()

@@ -23,13 +23,14 @@ const (
 // fleet simulates the nodes and the store for a Tracker. After each Decide, it copies Plan.Status to the Stored fields of the nodes.
 type fleet struct {
 	Tracker
-	now     time.Duration
-	nodes   []Signals
-	silent  map[string]bool // nodes that have stopped renewing
-	loopLag time.Duration
-	free    int
-	plan    Plan
-	writes  int
+	now          time.Duration
+	nodes        []Signals
+	silent       map[string]bool // nodes that have stopped renewing
+	loopLag      time.Duration
+	free         int
+	coordinators int
+	plan         Plan
+	writes       int
 }
 
 // newFleet returns n Ready nodes with one pod each, on separate machines and spread over the given number of zones.
@@ -69,7 +70,7 @@ func (f *fleet) tick(d time.Duration) Plan {
 	}
 	f.plan = f.Decide(Input{
 		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.loopLag, AgentGrace: grace,
-		LeaseTTL: lease, Nodes: f.nodes, SpareCapacity: f.free,
+		LeaseTTL: lease, Nodes: f.nodes, SpareCapacity: f.free, Coordinators: f.coordinators,
 	})
 	for name, st := range f.plan.Status {
 		s := f.node(name)
@@ -962,6 +963,21 @@ func TestTimingDoesNotGuessWhenANodeWasLostBeforeTheLeaderStarted(t *testing.T) 
 	f.runFor(MaxRenewalAge + sec)
 	if lastSeen, _, _, ok := f.Timing("n1"); !ok || lastSeen != 0 {
 		t.Errorf("last seen %v, %v; want unknown", lastSeen, ok)
+	}
+}
+
+// The new leader is on n1's machine. n2 has died with the old leader, and n3's agent has not found the new one yet.
+func TestAnotherCoordinatorShowsThatTheLeaderIsNotIsolated(t *testing.T) {
+	for coordinators, wantFrozen := range []bool{true, false} {
+		f := newFleet(3, 1)
+		f.node("n1").Local, f.coordinators = true, coordinators
+		f.restart()
+		f.reconnect("n1")
+		f.cut("n2", GuardSilent, "")
+		f.cut("n3", GuardAgentRuns)
+		if p := f.runFor(2 * sec); (p.Frozen != "") != wantFrozen || (p.Evacuate["n2"] == "") != wantFrozen {
+			t.Errorf("%d coordinators answer: frozen %q, evacuate %v", coordinators, p.Frozen, p.Evacuate)
+		}
 	}
 }
 

@@ -3,6 +3,7 @@ package etcd
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -139,6 +140,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	self := []url.URL{{Scheme: "http", Host: "127.0.0.1:2380"}}
 	ec.AdvertisePeerUrls, ec.AdvertiseClientUrls = self, self
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
+	// By default, every new store gets the same IDs. A restored one would then obey the members of the cluster that it replaces.
+	ec.InitialClusterToken = rand.Text()
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = embed.CompactorModePeriodic, "5m"
 	ec.QuotaBackendBytes = cfg.QuotaBytes
 	ec.MaxWalFiles = 0 // reserve.renewWAL deletes old WAL files

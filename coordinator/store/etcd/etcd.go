@@ -574,12 +574,9 @@ func (s *Store) UsedBytes() int64 {
 }
 
 // ReclaimIfFull calls Reclaim if an embedded store is full. Users can then recover by deleting objects and restarting the
-// coordinators. Another member may have cleared the alarm already, so the size of this member's file counts too.
+// coordinators.
 func (s *Store) ReclaimIfFull(ctx context.Context) {
-	if s.server == nil {
-		return
-	}
-	if s.server.Server.Backend().Size() > s.server.Config().QuotaBackendBytes/100*99 || errors.Is(s.Writable(ctx), store.ErrFull) {
+	if s.server != nil && errors.Is(s.Writable(ctx), store.ErrFull) {
 		if err := s.Reclaim(ctx); err != nil {
 			s.log.Warn("store is full", "err", err)
 		}

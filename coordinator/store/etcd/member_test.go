@@ -1,0 +1,12 @@
+package etcd
+
+import "testing"
+
+// etcd 3.7.5 derives both IDs from the first member's URL and the cluster's token (api/membership/member.go). It accepts Raft
+// messages from any sender with its cluster's ID.
+func TestEveryNewStoreHasItsOwnIDs(t *testing.T) {
+	a, b := open(t, t.TempDir(), 0).Member().server, open(t, t.TempDir(), 0).Member().server
+	if a.MemberID() == b.MemberID() || a.Cluster().ID() == b.Cluster().ID() {
+		t.Errorf("members %v and %v, clusters %v and %v", a.MemberID(), b.MemberID(), a.Cluster().ID(), b.Cluster().ID())
+	}
+}
