@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -45,6 +46,8 @@ type Cluster struct {
 	hostOf map[string]string
 	// clientAt names the server whose host runs the client commands, and whose directory has their client.yaml.
 	clientAt string
+	// repeatCommands repeats a client command that an election has interrupted. On a busy machine, one can begin at any time.
+	repeatCommands bool
 	// coordinatorFlags are appended to the coordinator's default flags.
 	coordinatorFlags []string
 	// agentFlags are appended to each agent's default flags and override them.
@@ -324,7 +327,18 @@ func (c *Cluster) Muster(args ...string) string {
 // Try runs a client command with a timeout of 60 s and returns its stdout. If the command fails, the error includes the command's stderr.
 func (c *Cluster) Try(args ...string) (string, error) { return c.run("", args...) }
 
+var interruptedByElection = regexp.MustCompile(`no quorum|not the leader|outcome unknown|another coordinator may have taken over`)
+
 func (c *Cluster) run(stdin string, args ...string) (string, error) {
+	for start := time.Now(); ; time.Sleep(200 * time.Millisecond) {
+		out, err := c.runOnce(stdin, args...)
+		if err == nil || !c.repeatCommands || !interruptedByElection.MatchString(err.Error()) || time.Since(start) > time.Minute {
+			return out, err
+		}
+	}
+}
+
+func (c *Cluster) runOnce(stdin string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.bin, args...)

@@ -55,7 +55,7 @@ func mustForward(t *testing.T, c *Cluster, want string) {
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-c", forwardScript)
-	cmd.Env = append(os.Environ(), "MUSTER="+c.bin, "MUSTER_CONFIG="+filepath.Join(c.dataDir("coordinator"), "client.yaml"))
+	cmd.Env = append(os.Environ(), "MUSTER="+c.bin, "MUSTER_CONFIG="+filepath.Join(c.dataDir(c.clientAt), "client.yaml"))
 	cmd.Dir = t.TempDir()
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
