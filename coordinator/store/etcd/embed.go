@@ -71,6 +71,8 @@ type Config struct {
 	Peers *Peers
 	Codec Codec
 	Log   *slog.Logger
+
+	snapshotEntries uint64 // 0 selects the constant
 }
 
 // Peers configures the connections to other members. Their connections to this one go to Member.Handler.
@@ -149,7 +151,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	if cfg.Peers != nil {
 		cfg.Peers.configure(ec)
 	}
-	ec.SnapshotCount, ec.SnapshotCatchUpEntries = snapshotEntries, catchUpEntries
+	ec.SnapshotCount, ec.SnapshotCatchUpEntries = cmp.Or(cfg.snapshotEntries, snapshotEntries), catchUpEntries
 	ec.UnsafeNoFsync = cfg.UnsafeNoSync
 	stopping := &atomic.Bool{}
 	core := zapToSlog{handler: cfg.Log.Handler(), min: zapcore.WarnLevel, stopping: stopping}
@@ -236,7 +238,7 @@ func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log 
 			log.Warn("the disk has lost the end of the store's write-ahead log: starting from the database", "entries", applied-end)
 		}
 		var proposing sync.WaitGroup
-		for range min(applied-end, fillBatch) {
+		for range min(applied-end+snapshotEntries, fillBatch) { // cause a snapshot, so that no new member replays this log
 			proposing.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, fillPause)
 				defer cancel()

@@ -19,7 +19,8 @@ import (
 // directory is unusable.
 func Fill(ctx context.Context, dir string, revision int64, log *slog.Logger, records func(put func(Raw) error) error) error {
 	// Let etcd initialize an empty database, and then write the records directly into the file.
-	open := func() (*Store, error) { return Open(ctx, Config{Dir: dir, Log: log}) }
+	// Raft's log lacks these records. It must begin with a snapshot, so that a new member gets the database and not only the log.
+	open := func() (*Store, error) { return Open(ctx, Config{Dir: dir, Log: log, snapshotEntries: 1}) }
 	s, err := open()
 	if err != nil {
 		return err
