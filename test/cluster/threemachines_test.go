@@ -71,7 +71,7 @@ type machinesConfig struct {
 	ownDisks bool
 	// externalEtcd replaces the embedded store.
 	externalEtcd bool
-	// timed means that the test has tight time bounds in "make soak". It then runs alone.
+	// timed means that the test has time bounds. Its hosts get the CPU before other programs, and in "make soak" it runs alone.
 	timed bool
 	// options change the cluster. The flags of WithCoordinator go only to the first coordinator.
 	options []Option
@@ -123,6 +123,7 @@ func startFirstCoordinator(t *testing.T, cfg machinesConfig) *machines {
 	for i, name := range names {
 		m.hostOf[coordinatorName(i)], m.hostOf[nodeName(i)] = name, name
 	}
+	m.preferForCPU(append(names, outsideHost)...)
 	artifacts := t.ArtifactDir()
 	t.Cleanup(func() {
 		for _, p := range m.procs {
@@ -199,12 +200,28 @@ func (m *machines) runServer(name string, flags []string, command ...string) *Pr
 	return m.start(name, append(command, m.lastFlags[name]...)...)
 }
 
+// preferForCPU gives the hosts of a timed test 16 times the default weight. Otherwise a whole host gets as much CPU time as one thread
+// of any other program.
+func (m *machines) preferForCPU(hosts ...string) {
+	if !m.cfg.timed {
+		return
+	}
+	for _, host := range hosts {
+		for _, dir := range m.net.Cgroups(host) {
+			for file, weight := range map[string]string{"cpu.shares": "16384", "cpu.weight": "1600"} {
+				_ = os.WriteFile(filepath.Join(dir, file), []byte(weight), 0) // at most one of the files exists
+			}
+		}
+	}
+}
+
 func (m *machines) powerOff(i int) { m.t.Helper(); m.net.Kill(machineName(i)) }
 
 // powerOn boots a machine, and starts its coordinator and its agent.
 func (m *machines) powerOn(i int) {
 	m.t.Helper()
 	m.net.Boot(machineName(i))
+	m.preferForCPU(machineName(i))
 	m.runCoordinator(i)
 	m.runAgent(i)
 }
