@@ -25,7 +25,9 @@ func TestDevSurvivesTheLossOfItsLeaderAndStartsAgain(t *testing.T) {
 		s.startDev("muster dev --nodes 1 --coordinators 3" + dev)
 		leader := allVote(s)
 		s.run("muster dev kill " + leader + dev)
-		s.eventually("a write", func() bool { return s.command(t.Context(), "muster label node node-1 kept=yes --overwrite").Run() == nil })
+		s.eventually("a write", func() bool {
+			return s.command(t.Context(), "muster label node node-1 kept=yes --overwrite").Run() == nil
+		})
 		s.eventually("the warning", func() bool {
 			out := s.run("muster status")
 			return strings.Contains(out, leader+" is unreachable") && strings.Contains(out, "AT RISK")
