@@ -113,7 +113,7 @@ crosscheck: ## compare cgroup handling with containerd/cgroups
 
 .PHONY: oracle
 oracle: ## compare defaulting and validation of generated pods with Kubernetes
-	cd test/oracle && go vet ./... && go test -count=1 -v -rapid.checks=$${MUSTER_ORACLE_PODS:-3000} -rapid.seed=$${MUSTER_ORACLE_SEED:-1} ./...
+	cd test/oracle && go vet ./... && go test -count=1 -v -timeout 1h -rapid.checks=$${MUSTER_ORACLE_PODS:-3000} -rapid.seed=$${MUSTER_ORACLE_SEED:-1} ./...
 
 .PHONY: mutants
 mutants: ## check that the tests catch bugs injected into the probe rules and the fence
@@ -195,4 +195,5 @@ tools-ci: ## install the tests' system dependencies with apt-get
 
 .PHONY: ci
 ci: ## run all checks that a change must pass
-	internal/tools/ci.sh test test-cluster test-slow lint crosscheck oracle mutants fuzz gen-check proto-check test-race model build-arm64 test-user
+	internal/tools/ci.sh test 'test-cluster test-user / lint gen-check proto-check crosscheck oracle model build-arm64' \
+		test-slow mutants fuzz test-race
