@@ -99,9 +99,11 @@ func FromPEM(server, dir string, opts ...grpc.DialOption) (*Client, error) {
 
 // New returns a client. It checks the format of the credentials, but only the first call connects to the server.
 //
-// If its coordinator dies, falls silent or loses the quorum, the client moves to another one within about 2 s. Running calls then
-// fail with the code Unavailable, and a write may or may not have happened. A unary call that gets [ErrNotLeader] is repeated up to
-// three times. While no coordinator is reachable, calls fail with Unavailable, and the client reconnects about every 2 s. With one
+// If its coordinator dies, falls silent or loses the quorum, the client moves to another one within about 2 s. Running streams then
+// fail with the code Unavailable, and running writes with [ErrOutcomeUnknown]. A Get or List, and a unary call that gets [ErrNotLeader],
+// is repeated up to three times.
+//
+// While no coordinator is reachable, calls fail with Unavailable, and the client reconnects about every 2 s. With one
 // coordinator, a running call fails if the server is silent for 25 s.
 //
 // A response may have up to 64 MiB. The options override these settings.

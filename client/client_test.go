@@ -117,6 +117,38 @@ func serve(t *testing.T) (*Client, *podServer) {
 	return c, pods
 }
 
+func TestOnlyCallsThatChangedNothingAreRepeated(t *testing.T) {
+	broken := status.Error(codes.Unavailable, "error reading from server: EOF")
+	for _, c := range []struct {
+		method string
+		sent   bool
+		err    error
+		calls  int
+		reason Reason
+	}{
+		{"GetPod", true, broken, 2, ""},
+		{"UpdatePod", true, reasonError(codes.Unavailable, ErrNotLeader), 2, ""},
+		{"UpdatePod", true, broken, 1, ErrOutcomeUnknown},
+		{"UpdatePod", false, broken, 1, ""},
+		{"ListPods", true, reasonError(codes.Unavailable, ErrNoQuorum), 1, ErrNoQuorum},
+	} {
+		calls := 0
+		failOnce := func(_ context.Context, _ string, _, _ any, _ *grpc.ClientConn, opts ...grpc.CallOption) error {
+			if c.sent {
+				opts[0].(grpc.PeerCallOption).PeerAddr.Addr = &net.TCPAddr{}
+			}
+			if calls++; calls > 1 {
+				return nil
+			}
+			return c.err
+		}
+		err := unaryErrors(t.Context(), "/muster.v1.PodService/"+c.method, nil, nil, nil, failOnce)
+		if r, _ := errors.AsType[Reason](err); calls != c.calls || r != c.reason || (err == nil) != (calls == 2) {
+			t.Errorf("%s after %v: %d calls and %v, want %d and %q", c.method, c.err, calls, err, c.calls, c.reason)
+		}
+	}
+}
+
 func TestErrorsMatchTheirReasonAndKeepTheirStatus(t *testing.T) {
 	c, _ := serve(t)
 	_, unary := c.Pods.GetPod(t.Context(), &musterv1.GetPodRequest{})

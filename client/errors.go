@@ -3,9 +3,14 @@ package client
 import (
 	"context"
 	"errors"
+	"path"
+	"slices"
+	"strings"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/internal/reason"
@@ -13,7 +18,8 @@ import (
 )
 
 // Reason is the cause of a failed call, as the server reports it in a google.rpc.ErrorInfo detail. Test for one reason with
-// [errors.Is], or extract it with [errors.As]. An error of the connection has no reason; its gRPC code is Unavailable.
+// [errors.Is], or extract it with [errors.As]. An error of the connection has the gRPC code Unavailable, and no reason.
+// The exception is a unary write whose connection broke: it has [ErrOutcomeUnknown].
 //
 // A call that was canceled or timed out also matches [context.Canceled] or [context.DeadlineExceeded].
 type Reason string
@@ -95,11 +101,20 @@ func (e callError) Unwrap() error {
 	return errors.Join(causes...)
 }
 
+// unaryErrors repeats a call that has certainly changed nothing, if its leader or its connection was lost.
 func unaryErrors(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption) error {
+	reads := strings.HasPrefix(path.Base(method), "Get") || strings.HasPrefix(path.Base(method), "List")
 	for retries := 0; ; retries++ {
-		err := invoke(ctx, method, req, reply, cc, opts...)
-		if reason.Of(err) != reason.NotLeader || retries == 3 || !wake.Sleep(ctx, minBackoff) {
+		var server peer.Peer // it stays empty if the request was not sent
+		err := invoke(ctx, method, req, reply, cc, append(slices.Clip(opts), grpc.Peer(&server))...)
+		broke := server.Addr != nil && status.Code(err) == codes.Unavailable && reason.Of(err) == ""
+		if broke && !reads {
+			s, _ := status.Newf(codes.Unavailable, "the connection to %s broke during the call", server.Addr).
+				WithDetails(&errdetails.ErrorInfo{Reason: string(ErrOutcomeUnknown), Domain: reason.Domain}) // never fails
+			return withReason(s.Err())
+		}
+		if !broke && reason.Of(err) != reason.NotLeader || retries == 3 || !wake.Sleep(ctx, minBackoff) {
 			return withReason(err)
 		}
 	}
