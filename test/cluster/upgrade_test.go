@@ -37,11 +37,10 @@ func (m *machines) mustHaveSamePods(before map[string]podInstance) {
 	m.mustHaveSingleWriters()
 }
 
-// MUSTER_BASELINE_BIN names the older build. Without it, the servers restart with the same build.
+// MUSTER_BASELINE_BIN names the older build. Without it, the servers restart with the same build. The test runs alone.
 func TestRollingUpgradeRestartsNoPod(t *testing.T) {
 	onlyInSoak(t)
 	g := newLocalGroup(t)
-	t.Parallel()
 	newer := g.bin
 	g.bin = cmp.Or(os.Getenv("MUSTER_BASELINE_BIN"), newer)
 	before := g.startLocalMachines()
@@ -63,43 +62,48 @@ func TestRollingUpgradeRestartsNoPod(t *testing.T) {
 	g.Throughout(20*time.Second, "the pods outlast a lease", func() bool { g.mustHaveSamePods(before); return true })
 }
 
+// Each order has its own cluster, because a pod's restart delay doubles with each power cut.
 func TestOnHostsThreeMachinesReturnFromAPowerCutInEachOrder(t *testing.T) {
 	onlyInSoak(t)
-	m := startThreeMachines(t, machinesConfig{})
-	m.startPods()
 	for _, order := range [][]int{{0, 1, 2}, {0, 2, 1}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {2, 1, 0}} {
-		mark := fmt.Sprintf("before-%d%d%d", order[0], order[1], order[2])
-		m.await("a write succeeds", func() bool { return pollCall(m.api.ConfigMaps.UpdateConfigMap, configMapWith(mark, "", 0)) != nil })
-		leader, written := m.awaitHealthy(), map[*Writers]int64{}
-		for i := range 3 {
-			m.powerOff(i)
-		}
-		for _, w := range m.counters {
-			written[w] = bytesWritten(t, w)
-		}
-
-		m.powerOn(order[0])
-		m.Eventually(machinesPatience, "the first machine reports that it has no quorum", func() bool {
-			_, err := m.Try("get", "nodes")
-			return strings.Contains(fmt.Sprint(err), "no quorum")
-		})
-		second := time.Now()
-		m.powerOn(order[1])
-		m.awaitLeader(order[:2]...)
-		quorum := time.Since(second)
-		m.Muster("get", "configmap", mark)
-
-		third := time.Now()
-		m.powerOn(order[2])
-		m.awaitHealthy()
-		for w, size := range written {
-			m.await("the fenced pods write again", func() bool { return bytesWritten(t, w) > size })
-		}
-		t.Logf("order %v, old leader %d: a leader %v after the second start; all nodes and fenced pods %v after the third",
-			order, leader, quorum.Round(time.Millisecond), time.Since(third).Round(time.Millisecond))
-		m.awaitPodsAtHome()
-		m.mustHaveSingleWriters()
+		t.Run(fmt.Sprintf("%d%d%d", order[0]+1, order[1]+1, order[2]+1), func(t *testing.T) { testPowerCut(t, order) })
 	}
+}
+
+func testPowerCut(t *testing.T, order []int) {
+	m := startThreeMachines(t, machinesConfig{timed: true})
+	m.startPods()
+	leader, written := m.awaitHealthy(), map[*Writers]int64{}
+	m.await("a write succeeds", func() bool { return pollCall(m.api.ConfigMaps.UpdateConfigMap, configMapWith("last", "", 0)) != nil })
+	for i := range 3 {
+		m.powerOff(i)
+	}
+	for _, w := range m.counters {
+		written[w] = bytesWritten(t, w)
+	}
+
+	m.powerOn(order[0])
+	m.Eventually(machinesPatience, "the first machine reports that it has no quorum", func() bool {
+		_, err := m.Try("get", "nodes")
+		return strings.Contains(fmt.Sprint(err), "no quorum")
+	})
+	second := time.Now()
+	m.powerOn(order[1])
+	m.awaitLeader(order[:2]...)
+	quorum := time.Since(second)
+	m.repeatCommands = true
+	m.Muster("get", "configmap", "last")
+
+	third := time.Now()
+	m.powerOn(order[2])
+	m.awaitHealthy()
+	for w, size := range written {
+		m.await("the fenced pods write again", func() bool { return bytesWritten(t, w) > size })
+	}
+	t.Logf("%s had led; a leader served %v after the second start, and all nodes and fenced pods %v after the third",
+		machineName(leader), quorum.Round(time.Millisecond), time.Since(third).Round(time.Millisecond))
+	m.awaitPodsAtHome()
+	m.mustHaveSingleWriters()
 }
 
 func TestOnHostsOutpostWorksWithoutReachingTheLeader(t *testing.T) {
