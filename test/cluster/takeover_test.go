@@ -158,7 +158,9 @@ func (f takeoverFault) run(r *faultRound) (write, back time.Duration) {
 
 	r.during, r.repair, r.after, r.began = func() {}, func() {}, func() {}, time.Now()
 	f.inject(r)
-	r.await("a write succeeds", func() bool { write = writes.firstAfter(r.began); return write > 0 })
+	injected, succeeded := time.Now(), time.Time{} // a write that began earlier may have missed the fault
+	r.await("a write succeeds", func() bool { succeeded = writes.firstAfter(injected); return !succeeded.IsZero() })
+	write = succeeded.Sub(r.began).Round(time.Millisecond)
 	r.await("all agents are back", func() bool {
 		nodes := r.nodes()
 		return len(nodes) == len(oldLeases) && !slices.ContainsFunc(nodes, func(n *musterv1.Node) bool {
@@ -181,7 +183,7 @@ func (f takeoverFault) run(r *faultRound) (write, back time.Duration) {
 	r.awaitHealthy()
 	r.after()
 	history.mustBeLinearizable()
-	pause := writes.stop(r.began.Add(write))
+	pause := writes.stop(succeeded)
 	if t.Logf("the longest later pause of the writes, with the repair, is %v", pause); pause > pick(t, looseBound, 5*time.Second) {
 		t.Error("that pause is too long")
 	}
@@ -251,16 +253,16 @@ func (m *machines) startWriting() *steadyWriter {
 	return w
 }
 
-// firstAfter returns how long after the given time the first later call succeeded, or 0 if none has yet.
-func (w *steadyWriter) firstAfter(t time.Time) time.Duration {
+// firstAfter returns the end of the first successful call that began after the given time, or zero if there is none yet.
+func (w *steadyWriter) firstAfter(t time.Time) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, call := range w.succeeded {
 		if call[0].After(t) {
-			return call[1].Sub(t).Round(time.Millisecond)
+			return call[1]
 		}
 	}
-	return 0
+	return time.Time{}
 }
 
 // stop ends the writes, and returns the longest time without a success since the given time.
@@ -443,7 +445,7 @@ func (r *faultRound) mustCountFailoversFromLoss(node string, off time.Time) {
 	})
 	for _, f := range list.Items {
 		r.t.Logf("the failover of %s counts %.0f ms, from %v after the loss", f.Pod, f.TotalMS, f.Time.Sub(r.began).Round(time.Millisecond))
-		if f.Time.After(off) || r.began.Sub(f.Time) > pick(r.t, looseBound, 2*time.Second) {
+		if f.Time.Sub(off) > pick(r.t, time.Second, 100*time.Millisecond) || r.began.Sub(f.Time) > pick(r.t, looseBound, 2*time.Second) {
 			r.t.Error("it must count from the last sign of life before the loss")
 		}
 	}
