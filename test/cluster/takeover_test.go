@@ -135,7 +135,7 @@ func mustMeetGoals(t *testing.T, what string, took []time.Duration, median, wors
 		return
 	}
 	slices.Sort(took)
-	gotMedian, gotWorst := took[len(took)/2], took[len(took)-1]
+	gotMedian, gotWorst := (took[(len(took)-1)/2]+took[len(took)/2])/2, took[len(took)-1]
 	t.Logf("%d takeovers: %s after a median of %v, at worst %v", len(took), what, gotMedian, gotWorst)
 	if median, worst = pick(t, looseBound, median), pick(t, looseBound, worst); gotMedian > median || gotWorst > worst {
 		t.Errorf("%s too late: want a median of at most %v, and at worst %v", what, median, worst)
@@ -339,6 +339,7 @@ func killTwoOfThree(r *faultRound) {
 	if len(before) != 3 {
 		r.t.Fatalf("the fast pods have the processes %v, want three", before)
 	}
+	r.began = time.Now()
 	for _, i := range victims {
 		killServer(r.Cluster, coordinatorName(i))
 	}
