@@ -573,10 +573,10 @@ func (s *Store) UsedBytes() int64 {
 	return s.server.Server.Backend().SizeInUse()
 }
 
-// ReclaimIfFull calls Reclaim if an embedded store is full. Users can then recover by deleting objects and restarting the
-// coordinators.
+// ReclaimIfFull calls Reclaim if an embedded store has reached its quota. Users can then recover by deleting objects and restarting
+// the coordinators. It does nothing if only the disk is full, because Reclaim needs space for a copy of the database.
 func (s *Store) ReclaimIfFull(ctx context.Context) {
-	if s.server != nil && errors.Is(s.Writable(ctx), store.ErrFull) {
+	if s.server != nil && errors.Is(s.Writable(ctx), store.ErrFull) && len(s.server.Server.Alarms()) > 0 {
 		if err := s.Reclaim(ctx); err != nil {
 			s.log.Warn("store is full", "err", err)
 		}

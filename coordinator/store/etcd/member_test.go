@@ -1,6 +1,10 @@
 package etcd
 
-import "testing"
+import (
+	"os"
+	"testing"
+	"time"
+)
 
 // etcd 3.7.5 derives both IDs from the first member's URL and the cluster's token (api/membership/member.go). It accepts Raft
 // messages from any sender with its cluster's ID.
@@ -8,5 +12,15 @@ func TestEveryNewStoreHasItsOwnIDs(t *testing.T) {
 	a, b := open(t, t.TempDir(), 0).Member().server, open(t, t.TempDir(), 0).Member().server
 	if a.MemberID() == b.MemberID() || a.Cluster().ID() == b.Cluster().ID() {
 		t.Errorf("members %v and %v, clusters %v and %v", a.MemberID(), b.MemberID(), a.Cluster().ID(), b.Cluster().ID())
+	}
+}
+
+func TestFullDiskAloneCausesNoDefragmentation(t *testing.T) {
+	s := open(t, t.TempDir(), 0)
+	s.reserve.written, s.reserve.failed = maxUnreserved, time.Now().Add(time.Hour)
+	before, _ := os.Stat(databaseFile(s.reserve.dir))
+	s.ReclaimIfFull(t.Context())
+	if after, _ := os.Stat(databaseFile(s.reserve.dir)); !os.SameFile(before, after) {
+		t.Error("the database was copied")
 	}
 }
