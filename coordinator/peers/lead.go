@@ -48,6 +48,8 @@ type answer struct {
 	*peerv1.HeartbeatResponse
 	at  time.Time
 	lag int64
+	// advanced is when the follower last had no lag, or had a new revision.
+	advanced time.Time
 }
 
 // TermDeps are the parts of a term that Followers uses.
@@ -123,13 +125,20 @@ func (f *Followers) Run(ctx context.Context) error {
 		f.contact = time.Now()
 		f.mu.Unlock()
 		revision := f.deps.Cache.View().Revision()
-		f.ask(ctx, &working, req, func(resp *peerv1.HeartbeatResponse) {
-			f.answersMu.Lock()
-			defer f.answersMu.Unlock()
-			f.answers[resp.GetId()] = answer{resp, time.Now(), max(0, revision-resp.GetRevision())}
-		})
+		f.ask(ctx, &working, req, func(resp *peerv1.HeartbeatResponse) { f.record(resp, revision) })
 	}
 	return nil
+}
+
+// record keeps the response to a heartbeat that the leader has sent at the given revision.
+func (f *Followers) record(resp *peerv1.HeartbeatResponse, revision int64) {
+	f.answersMu.Lock()
+	defer f.answersMu.Unlock()
+	was, now := f.answers[resp.GetId()], answer{resp, time.Now(), max(0, revision-resp.GetRevision()), time.Now()}
+	if now.lag > 0 && now.GetRevision() == was.GetRevision() {
+		now.advanced = was.advanced
+	}
+	f.answers[resp.GetId()] = now
 }
 
 // status is a coordinator as the leader sees it.
@@ -139,8 +148,11 @@ type status struct {
 	self, votes, reachable bool
 }
 
-// ready reports whether the coordinator has a current copy of the store.
-func (s status) ready() bool { return s.self || s.reachable && s.GetRevision() > 0 && s.lag <= maxLag }
+// ready reports whether the coordinator has a current copy of the store. One whose disk hangs, or that has lost its external etcd,
+// still answers. Its lag can stay small for hours in a quiet cluster.
+func (s status) ready() bool {
+	return s.self || s.reachable && s.GetRevision() > 0 && s.lag <= maxLag && s.at.Sub(s.advanced) < maxSilence
+}
 
 func (f *Followers) statuses() (all []status) {
 	raft, members := f.deps.Raft, f.Members()
