@@ -104,7 +104,7 @@ const reconnectTimeout = time.Minute
 
 // follow watches objects and calls the function handle for each change, and once for the end of the initial list. It stops when
 // that function returns true or an error, or when ctx is canceled. It also fails if the connection is lost before the initial list
-// is complete, or later for reconnectTimeout.
+// is complete, or later for reconnectTimeout. A change of the leader does not count as such a loss.
 func follow(ctx context.Context, conn grpc.ClientConnInterface, k *objectType, q query, handle func(change) (done bool, err error)) error {
 	synced, lost := false, time.Time{}
 	for e, err := range api.Watch[proto.Message](ctx, conn, k.RequestMessage(kind.Watch, k.request(q))) {
@@ -113,7 +113,7 @@ func follow(ctx context.Context, conn grpc.ClientConnInterface, k *objectType, q
 		}
 		switch e.Type {
 		case api.Disconnected:
-			if lost = cmp.Or(lost, time.Now()); !synced || time.Since(lost) > reconnectTimeout {
+			if lost = cmp.Or(lost, time.Now()); !synced && !errors.Is(e.Err, api.ErrNotLeader) || time.Since(lost) > reconnectTimeout {
 				return e.Err
 			}
 			continue

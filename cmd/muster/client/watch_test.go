@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -21,11 +22,16 @@ type flakyServer struct {
 	grpc.ClientStream
 	watches int
 	synced  bool
+	// takeovers is the number of watches that fail first, because the leader changes.
+	takeovers int
 }
 
 var errAway = status.Error(codes.Unavailable, "the coordinator is away")
 
 func (s *flakyServer) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+	if s.takeovers--; s.takeovers >= 0 {
+		return nil, errors.Join(errAway, api.ErrNotLeader)
+	}
 	if s.watches == 0 {
 		return nil, errAway
 	}
@@ -68,6 +74,15 @@ func TestWatchFailsAtOnceIfCoordinatorIsAway(t *testing.T) {
 		began := time.Now()
 		if err := follow(t.Context(), &flakyServer{}, probeKind, query{}, nil); !isCode(err, codes.Unavailable) || time.Since(began) != 0 {
 			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+	})
+}
+
+func TestWatchBeginsDuringATakeover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		done := func(change) (bool, error) { return true, nil }
+		if err := follow(t.Context(), &flakyServer{takeovers: 2, watches: 1}, probeKind, query{}, done); err != nil {
+			t.Error(err)
 		}
 	})
 }
