@@ -203,6 +203,7 @@ func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	creds := &observedTLS{TransportCredentials: credentials.NewTLS(conf)}
 	s := &switcher{creds: creds, locator: locator.New(locator.Config{
 		Given: []string{c.Server}, Learned: c.Coordinators, Save: c.Learned,
+		LastRead: func() time.Time { return *cmp.Or(creds.lastRead.Load(), &time.Time{}) },
 		Dial: func(address string) (*grpc.ClientConn, error) {
 			return grpc.NewClient("passthrough:///"+address, append(slices.Clip(opts), grpc.WithTransportCredentials(creds.TransportCredentials))...)
 		},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -22,6 +23,7 @@ type observedTLS struct {
 	credentials.TransportCredentials
 	rejected atomic.Bool
 	latest   atomic.Pointer[net.Conn] // the TCP connection of the latest successful handshake
+	lastRead atomic.Pointer[time.Time]
 }
 
 func (o *observedTLS) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
@@ -31,18 +33,20 @@ func (o *observedTLS) ClientHandshake(ctx context.Context, authority string, raw
 		return nil, nil, err
 	}
 	o.latest.Store(&raw)
-	return &observedConn{conn, &o.rejected}, info, nil
+	return &observedConn{conn, &o.rejected, &o.lastRead}, info, nil
 }
 
-// observedConn records the outcome of its first Read. In TLS 1.3, the client completes the handshake before the server has checked
-// the client's certificate. A rejection therefore arrives later, as an alert.
+// observedConn records the time of its last Read, and the outcome of its first. In TLS 1.3, the client completes the handshake before
+// the server has checked the client's certificate. A rejection therefore arrives later, as an alert.
 type observedConn struct {
 	net.Conn
 	rejected *atomic.Bool // nil after the first Read
+	lastRead *atomic.Pointer[time.Time]
 }
 
 func (c *observedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
+	c.lastRead.Store(new(time.Now()))
 	if c.rejected != nil {
 		op, ok := errors.AsType[*net.OpError](err)
 		c.rejected.Store(ok && op.Op == "remote error") // crypto/tls marks an alert this way, and does not export its type

@@ -48,6 +48,8 @@ type Config struct {
 	Dial func(address string) (*grpc.ClientConn, error)
 	// Save is called with the addresses of all coordinators when they have changed. It may be nil.
 	Save func([]string)
+	// LastRead returns when the current connection last received data. It may be nil.
+	LastRead func() time.Time
 }
 
 // Locator is safe for concurrent use, but only one search may run at a time.
@@ -140,15 +142,17 @@ func (l *Locator) Replace(ctx context.Context, term string) bool {
 // and another one works. It returns false when ctx ends, or if the server does not support this.
 func (l *Locator) Follow(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	for state := (*musterv1.GetLeaderResponse)(nil); ; {
-		timeout := MaxWait(state) + answerTime
-		if state != nil && state.GetTerm() == "" {
+		timeout, leaderless := MaxWait(state)+answerTime, state != nil && state.GetTerm() == ""
+		if leaderless {
 			timeout = handOverTime
 		}
 		call, cancel := context.WithTimeout(ctx, timeout)
 		var err error
 		state, err = musterv1.NewCoordinatorServiceClient(conn).GetLeader(call, &musterv1.GetLeaderRequest{Previous: state})
 		cancel()
-		if l.Learn(state); err == nil {
+		// On a slow link, the response can wait behind a large transfer. A switch would abort that transfer.
+		busy := status.Code(err) == codes.DeadlineExceeded && !leaderless && l.cfg.LastRead != nil && time.Since(l.cfg.LastRead()) < answerTime
+		if l.Learn(state); err == nil || busy && ctx.Err() == nil {
 			continue
 		}
 		searching, cancel := context.WithTimeout(ctx, 2*answerTime) // the current coordinator may recover

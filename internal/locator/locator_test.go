@@ -161,3 +161,16 @@ func TestFollowLearnsOfGrowthAndLeavesAFailedCoordinator(t *testing.T) {
 		})
 	}
 }
+
+func TestFollowStaysWhileTheConnectionReceivesOtherData(t *testing.T) {
+	var lastRead func() time.Time
+	withCluster(t, Config{Given: []string{"a"}, LastRead: func() time.Time { return lastRead() }}, func(t *testing.T, c *cluster, l *Locator) {
+		transferEnds := time.Now().Add(time.Minute)
+		lastRead = func() time.Time { return slices.MinFunc([]time.Time{time.Now(), transferEnds}, time.Time.Compare) }
+		time.AfterFunc(time.Second, func() { c.set(func() { c.silent = "a" }) })
+		if !l.Follow(t.Context(), connect(t, l, false)) || time.Since(transferEnds) < 0 || time.Since(transferEnds) > 3*time.Second {
+			t.Errorf("Follow has returned %v after the last data", time.Since(transferEnds))
+		}
+		connect(t, l, false)
+	})
+}
