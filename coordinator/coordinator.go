@@ -74,12 +74,11 @@ func New(cfg Config) (*Coordinator, error) {
 	if cfg.DataDir == "" {
 		return nil, errors.New("data directory: required")
 	}
-	own := cfg.Settings
-	if len(cfg.Join) > 0 {
-		own.Snapshots.Dir = "" // the cluster may have an interval for it
-	} else if cfg.Token != "" {
+	if len(cfg.Join) == 0 && cfg.Token != "" {
 		return nil, errors.New("--token requires --join")
 	}
+	own := cfg.Settings
+	own.Snapshots.Dir = "" // the store may have an interval for it
 	if err := own.check(); err != nil {
 		return nil, err
 	}

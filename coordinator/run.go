@@ -299,9 +299,12 @@ func (r *run) register() error {
 	return r.startSnapshots()
 }
 
-// othersListed reports whether the roster has another coordinator.
+// othersListed reports whether the roster has another coordinator. The only coordinator of an external etcd counts only while it leads,
+// because a new data directory must be able to replace a lost one.
 func (r *run) othersListed() bool {
-	return slices.ContainsFunc(r.peers.Members(), func(m peers.Member) bool { return m.ID != r.id })
+	all := r.peers.Members()
+	replaces := r.cfg.Etcd != nil && len(all) == 1 && r.cache.View().Lookup(election.Key) == nil
+	return !replaces && slices.ContainsFunc(all, func(m peers.Member) bool { return m.ID != r.id })
 }
 
 // campaign starts the election. If this coordinator is the only one, it waits until its first term serves.

@@ -27,7 +27,7 @@ import (
 const maxGrace = time.Hour
 
 // Settings are the same on all coordinators, so they are in the store. A coordinator stores a setting when its own value differs from
-// the one at its previous start. At its first start, the defaults count as the previous values.
+// the one at its previous start. At its first start, it stores those that are given.
 type Settings struct {
 	// LeaseTTL is the duration of node leases, from 3 s to 10 min.
 	LeaseTTL time.Duration
@@ -43,6 +43,8 @@ type Settings struct {
 	Snapshots snapshot.Schedule
 	// Alerts lists the receivers of notifications about checks.
 	Alerts alert.Config
+	// Given reports whether the user has set a flag. If it is nil, only values that differ from their defaults count as given.
+	Given func(flag string) bool
 }
 
 // DefaultSettings returns the defaults of the flags.
@@ -70,12 +72,15 @@ func (s *Settings) byFlag() map[string]any {
 	}
 }
 
-// changed returns the settings that differ from their defaults, as JSON by the name of the flag.
+// changed returns the settings that are given or differ from their defaults, as JSON by the name of the flag.
 func (s Settings) changed() map[string]string {
 	values, defaults := map[string]string{}, new(DefaultSettings()).byFlag()
 	for flag, field := range s.byFlag() {
 		value, _ := json.Marshal(field) // never fails
-		if standard, _ := json.Marshal(defaults[flag]); string(value) != string(standard) && string(value) != "[]" {
+		if string(value) == "[]" {
+			value = []byte("null")
+		}
+		if standard, _ := json.Marshal(defaults[flag]); string(value) != string(standard) || s.Given != nil && s.Given(flag) {
 			values[flag] = string(value)
 		}
 	}
@@ -167,8 +172,14 @@ func (r *run) storeSettings(ctx context.Context) error {
 		r.log.Info("the cluster's settings replace this coordinator's values", "flags", inherited)
 	}
 	s, err := r.decode(stored)
-	if err := cmp.Or(err, s.check(), servicenet.CheckStored(s.ServiceCIDR, r.cache.View())); err != nil {
+	if err != nil {
 		return err
+	}
+	if r.othersListed() { // another coordinator may turn snapshots off
+		s.Snapshots.Dir = ""
+	}
+	if err := cmp.Or(s.check(), servicenet.CheckStored(s.ServiceCIDR, r.cache.View())); err != nil {
+		return &RepairError{errors.New("cannot start"), err.Error()}
 	}
 	if previous != nil && maps.Equal(previous, current) {
 		return nil
@@ -213,7 +224,10 @@ func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 // checkJoinSettings fails if a joining coordinator has a flag with another value than the cluster. The argument has hashes.
 func (r *run) checkJoinSettings(given map[string]string) error {
 	stored, err := r.readSettings()
-	ours := hashes(stored.Values)
+	defaults := DefaultSettings()
+	defaults.Given = func(string) bool { return true }
+	ours := hashes(defaults.changed())
+	maps.Copy(ours, hashes(stored.Values))
 	for _, flag := range slices.Sorted(maps.Keys(given)) {
 		if err == nil && given[flag] != ours[flag] {
 			return fmt.Errorf("%w: --%.40s differs from the cluster's setting: leave it out, or change it after the join", peers.ErrRefused, flag)

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/coordinator/election"
 	"github.com/musterhq/muster/coordinator/store"
@@ -67,6 +69,15 @@ func (r *running) nextTerm(t *testing.T, after *term) (next *term) {
 func TestTermEndsInARunningProcessAndTheNextStartsFromNothing(t *testing.T) {
 	r := startInProcess(t, "a", nil)
 	first := r.nextTerm(t, nil)
+	routed := grpc.NewServer()
+	r.router.Register(routed)
+	for service, info := range routed.GetServiceInfo() {
+		for _, m := range info.Methods {
+			if _, ok := first.services["/"+service+"/"+m.Name]; !ok {
+				t.Errorf("the router accepts %s/%s, but the term has no handler for it", service, m.Name)
+			}
+		}
+	}
 	watch := must(r.api.Pods.WatchPods(t.Context(), &musterv1.WatchPodsRequest{}))
 	must(watch.Recv())
 

@@ -35,6 +35,7 @@ type coordinatorFlags struct {
 func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	s.serverFlags.add(f, ":7701", ":7706")
 	s.settings = coordinator.DefaultSettings()
+	s.settings.Given = f.Changed
 	f.StringVar(&s.advertise, "advertise", "",
 		"host at which others reach the coordinator (default: the host of --listen, the default route's address, or the only address)")
 	f.StringVar(&s.listen, "listen", ":7700", "HOST:PORT of the API for clients, agents and other coordinators; port 0 picks a free port")
