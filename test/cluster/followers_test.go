@@ -303,7 +303,8 @@ func testPeerAccess(t *testing.T, g *localGroup) {
 		if allowed && err != nil || !allowed && !strings.Contains(fmt.Sprint(err), "only a coordinator may name another caller") {
 			t.Errorf("%s names an admin: %v", who, err)
 		}
-		if _, err := secrets.ListSecrets(inName(identity.RoleViewer), &musterv1.ListSecretsRequest{}); status.Code(err) != codes.PermissionDenied {
+		_, err = secrets.ListSecrets(inName(identity.RoleViewer), &musterv1.ListSecretsRequest{})
+		if status.Code(err) != codes.PermissionDenied {
 			t.Errorf("%s names a viewer, and lists Secrets: %v, want PermissionDenied", who, err)
 		}
 		conn.Close()
@@ -368,7 +369,8 @@ func (g *localGroup) metrics(i int, path, token string) string {
 }
 
 // ownMetric matches the metrics that describe one coordinator, and not the cluster.
-var ownMetric = regexp.MustCompile(`^(go|process|target|otel)_|^muster_(build|ca|certificate|scraper_certificate|data|disk|store|snapshot)_|` +
+var ownMetric = regexp.MustCompile(`^(go|process|target|otel)_|` +
+	`^muster_(build|ca|certificate|scraper_certificate|data|disk|store|snapshot)_|` +
 	`^muster_coordinator_(is_leader|has_leader|leader_changes_seen_total)$|^muster_failovers_total$`)
 
 // The paused coordinator was the leader, so it also has to drop the cluster's metrics.

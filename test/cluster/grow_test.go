@@ -130,7 +130,8 @@ func (g *localGroup) loseJoinResponse(flags []string) {
 	}
 	req.Csr, err = identity.Request(own.Key, req.GetName())
 	g.noError(err)
-	g.noError(locator.Join(g.t.Context(), g.join, identity.JoinTLS(token), peerv1.PeerService_Join_FullMethodName, req, &peerv1.JoinResponse{}))
+	lost := &peerv1.JoinResponse{}
+	g.noError(locator.Join(g.t.Context(), g.join, identity.JoinTLS(token), peerv1.PeerService_Join_FullMethodName, req, lost))
 	if got := g.listed(1).GetMessage(); got != "has joined, but not started" {
 		g.t.Errorf("the joiner's message is %q", got)
 	}
@@ -209,7 +210,7 @@ func (g *localGroup) replaceAndShrink(t *testing.T, embedded bool) {
 	var left []int
 	g.step(t, "a running follower exits", func(t *testing.T, g *localGroup) {
 		leader, follower, other := g.roles()
-		_, err := g.Try("delete", "coordinator", coordinatorName(follower))
+		_, err := g.Try("delete", "coordinator", coordinatorName(follower), "--ignore-not-found") // the command may be repeated
 		if embedded {
 			if !strings.Contains(fmt.Sprint(err), "--force") {
 				t.Fatalf("got %v, want an error that names --force", err)
@@ -310,7 +311,8 @@ func testUnknownKind(t *testing.T, g *localGroup) {
 	g.noError(err)
 	var revision int64
 	g.await("the record is written", func() bool {
-		revision, err = s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: store.Key{Family: "toasters", Name: "a"}, Value: &spec.Blob{}}}})
+		toaster := store.Write{Key: store.Key{Family: "toasters", Name: "a"}, Value: &spec.Blob{}}
+		revision, err = s.Commit(t.Context(), store.Txn{Then: []store.Write{toaster}})
 		return err == nil
 	})
 	g.noError(s.Close())

@@ -131,7 +131,8 @@ func TestImagePullsOnBusyCoresRestartNoPod(t *testing.T) {
 	g.noError(err)
 	noise := make([]byte, 100<<20)
 	rand.Read(noise)
-	image := imagetest.NewRegistry(t).Push(t, "large:1", imagetest.BusyBox(t, sleepForever, imagetest.File{Name: "noise", Content: string(noise)}))
+	large := imagetest.BusyBox(t, sleepForever, imagetest.File{Name: "noise", Content: string(noise)})
+	image := imagetest.NewRegistry(t).Push(t, "large:1", large)
 	before := g.startLocalMachines()
 	elections := func() (n int) {
 		for i := range 3 {
