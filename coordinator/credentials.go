@@ -65,8 +65,12 @@ func (r *run) loadAuthority() error {
 	if err := trust.CheckFormat(r.starting, local); err != nil {
 		return err
 	}
+	own := r.authority.CA()
 	if err := r.authority.Load(r.starting, local); err != nil {
 		return err
+	}
+	if own.Equal(r.authority.CA()) {
+		r.log.Info("created a new cluster: to join an existing one instead, pass --join", "cluster", r.authority.ClusterID())
 	}
 	r.authority.Follow(r.cache.View)
 	issued, err := r.issueCertificate()

@@ -104,6 +104,9 @@ func rejoinHint(name string) string {
 // join asks the cluster to add this coordinator, and opens the store. It retries until that works or is refused. The key in the
 // request is on disk, so a retry after a crash needs no other use of the token.
 func (r *run) join(ctx context.Context) error {
+	if r.cfg.Token == "" {
+		return &RepairError{errors.New("--join needs --token at the first start"), tokenHint}
+	}
 	token, err := identity.ParseToken(r.cfg.Token)
 	if err != nil {
 		return &RepairError{fmt.Errorf("--token: %w", err), tokenHint}
@@ -135,7 +138,7 @@ func (r *run) join(ctx context.Context) error {
 				return err
 			}
 		}
-		if text := status.Convert(err).Message(); ctx.Err() == nil && repeats.Due(text) {
+		if text := status.Convert(err).Message(); try > 0 && ctx.Err() == nil && repeats.Due(text) {
 			r.log.Warn("not joined yet", "err", text)
 		}
 		if !wake.Sleep(ctx, joinRetry) {

@@ -157,13 +157,14 @@ func (r *run) storeSettings(ctx context.Context) error {
 	}
 	own := r.cfg.Settings.changed()
 	previous, current := stored.Flags[r.directory], hashes(own)
-	var inherited []string
+	var inherited, changed []string
 	for flag := range r.cfg.byFlag() {
 		switch value, set := own[flag]; {
 		case previous[flag] != current[flag] && set:
-			stored.Values[flag] = value
+			stored.Values[flag], changed = value, append(changed, "--"+flag)
 		case previous[flag] != current[flag]:
 			delete(stored.Values, flag)
+			changed = append(changed, "--"+flag+" (back to its default)")
 		case stored.Values[flag] != value:
 			inherited = append(inherited, "--"+flag)
 		}
@@ -194,6 +195,9 @@ func (r *run) storeSettings(ctx context.Context) error {
 	revision, err := r.db.Commit(ctx, store.Swap(settingsKey, stored.revision, &spec.Blob{Data: data}))
 	if err != nil {
 		return fmt.Errorf("store the settings: %w", err)
+	}
+	if slices.Sort(changed); len(changed) > 0 && r.othersListed() {
+		r.log.Info("set flags for all coordinators", "flags", changed)
 	}
 	return r.cache.Wait(ctx, revision)
 }

@@ -97,6 +97,9 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	_, _ = t.endpoints.Wait(ctx), t.dispatch.Wait(ctx)
 	indexing.Wait()
 
+	if len(r.peers.Addresses()) > 1 {
+		t.recorder.Record(spec.ObjectRef{Kind: "Coordinator", Name: r.cfg.Name}, spec.EventNormal, "LeaderElection", r.cfg.Name+" became leader")
+	}
 	spawn(ctx, g, t.leader.Run)
 	r.term.Store(t)
 	wake.Notify(r.firstTerm)

@@ -479,18 +479,20 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 			return fmt.Errorf("renew session %d of node %s: %w", r.GetSession(), node, lease.ErrSessionStale)
 		}
 		ack, err := d.deps.Leases.Renew(node, r.GetSession(), r.GetNumber(), r.GetSynced(), r.GetLongest().AsDuration())
-		if err != nil {
+		switch {
+		case errors.Is(err, lease.ErrUncertain): // either the term ends, or a later renewal gets a response
+		case err != nil:
 			s.cancel(fmt.Errorf("%w: %w", errLease, err))
 			return fmt.Errorf("renew lease of node %s: %w", node, err)
-		}
-		resp := &agentv1.RenewResponse{Number: r.GetNumber(), Ttl: durationpb.New(ack.TTL)}
-		if d.cfg.Coordinators != nil {
-			if all := d.cfg.Coordinators(); !slices.Equal(all, told) {
-				resp.Coordinators, told = all, all
+		default:
+			resp := &agentv1.RenewResponse{Number: r.GetNumber(), Ttl: durationpb.New(ack.TTL)}
+			if d.cfg.Coordinators != nil && !slices.Equal(d.cfg.Coordinators(), told) {
+				told = d.cfg.Coordinators()
+				resp.Coordinators = told
 			}
-		}
-		if err := stream.Send(resp); err != nil {
-			return err
+			if err := stream.Send(resp); err != nil {
+				return err
+			}
 		}
 		if r.GetResults() != nil {
 			if err := d.handleResults(s, r.GetResults()); err != nil {

@@ -4,7 +4,8 @@
 // and any coordinator claims it once it is gone. Both rules only say who tries. Safety rests on three others:
 //
 //   - A claim is conditional on the revision of the key that it replaces, and all writes of a term on the revision of its claim.
-//   - The leader proves twice a second that it still owns the key. Its term ends fence.Certainty after it sent the last good proof.
+//   - The leader proves twice a second that it still owns the key. It acknowledges renewals only for fence.Certainty after it sent
+//     the last good proof.
 //   - A new leader assumes that earlier ones acknowledge renewals for fence.TakeoverWait after its claim was confirmed.
 //
 // An embedded member that has always been alone needs neither proofs nor a wait. Only one process can open its store.

@@ -132,8 +132,33 @@ func TestCutOffLeaderIsUncertainBeforeItsSuccessorsWaitIsOver(t *testing.T) {
 				t.Fatal("b has not taken over")
 			}
 		}
-		if sleep(b.term.Load().Wait * 10 / 11); a.term.Load() != nil {
-			t.Errorf("a still leads after a wait of %v", b.term.Load().Wait)
+		if sleep(b.term.Load().Wait * 10 / 11); a.certain() {
+			t.Errorf("a is still certain after a wait of %v", b.term.Load().Wait)
+		}
+	})
+}
+
+func TestSlowStoreEndsTheTermOnlyIfRaftHasAnotherLeaderOrItLasts(t *testing.T) {
+	bubble(t, true, func(t *testing.T, start func(string) *candidate) {
+		a, first := leader(t, start, "a")
+		stall := func(d time.Duration) (lasted bool) {
+			term := a.term.Load()
+			a.On(func(storetest.Call) storetest.Fault { return storetest.Fault{Refuse: errCut} })
+			if sleep(d); term.Certain() {
+				t.Errorf("certain after %v without a proof", d)
+			}
+			a.On(nil)
+			sleep(time.Second)
+			return term.Certain()
+		}
+		if !stall(4*time.Second) || a.term.Load() != first {
+			t.Error("a short stall has ended the term")
+		}
+		if stall(fence.Certainty + maxDoubt + time.Second) {
+			t.Error("the term has outlasted a long stall")
+		}
+		if a.leads.Store(false); stall(fence.Certainty + time.Millisecond) {
+			t.Error("the term has outlasted its certainty and Raft's leadership")
 		}
 	})
 }

@@ -14,8 +14,13 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// proofInterval is the time between two proofs. Three in a row may fail.
-const proofInterval = fence.Certainty / 4
+const (
+	// proofInterval is the time between two proofs. Three in a row may fail.
+	proofInterval = fence.Certainty / 4
+	// maxDoubt is how long a term outlasts its certainty while its member still leads Raft. A new term would make all agents reconnect
+	// to a machine that is too slow already.
+	maxDoubt = 5 * time.Second
+)
 
 var (
 	errReplaced  = errors.New("the key of the leader has changed")
@@ -80,11 +85,12 @@ func (t *Term) read(ctx context.Context) (int64, error) {
 // keepProving starts a proof at each interval, and returns when the term must end. Proofs overlap, so one that hangs delays no other.
 func (t *Term) keepProving(proofs *sync.WaitGroup) error {
 	for pause := time.Duration(0); wake.Sleep(t.ctx, pause); {
-		if !t.Certain() {
+		left, raft := t.left(), t.elector.cfg.Raft
+		if left <= 0 && !t.elector.alone() && (raft == nil || !raft.Leads() || left <= -maxDoubt) {
 			return errUncertain
 		}
-		if pause = proofInterval; !t.elector.alone() {
-			pause = max(pollInterval, min(pause, t.left()))
+		if pause = proofInterval; left > 0 {
+			pause = min(pause, left)
 		}
 		proofs.Go(t.prove)
 		if t.lease != 0 {
@@ -103,7 +109,10 @@ func (t *Term) prove() {
 	var err error
 	if t.lease == 0 {
 		_, err = t.read(ctx)
-	} else if _, err = t.elector.store.Commit(ctx, t.guard(store.Txn{Then: []store.Write{{Key: absentKey}}})); errors.Is(err, store.ErrConflict) {
+	} else {
+		_, err = t.elector.store.Commit(ctx, t.guard(store.Txn{Then: []store.Write{{Key: absentKey}}}))
+	}
+	if errors.Is(err, store.ErrConflict) {
 		t.end(errReplaced)
 	}
 	for was := t.until.Load(); err == nil && until > was && !t.until.CompareAndSwap(was, until); was = t.until.Load() {

@@ -254,7 +254,8 @@ func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revis
 	return 0, err
 }
 
-// Renew acknowledges a renewal. It does no I/O. If it returns an error, the session must end.
+// Renew acknowledges a renewal. It does no I/O. After ErrUncertain, the renewal only counts as a sign of life, and must
+// get no response. After any other error, the session must end.
 //
 // Pass synced=true once the agent has received all its assignments. maxRemaining is the longest time for which any fenced pod on
 // the node may still run.
@@ -262,9 +263,6 @@ func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRem
 	s := l.slot(node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !l.cfg.Certain() {
-		return Ack{}, fmt.Errorf("node %s session %d: %w", node, session, ErrUncertain)
-	}
 	now := l.cfg.Now()
 	ttl, err := s.grantor.Renew(now, session)
 	if err != nil {
@@ -273,6 +271,9 @@ func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRem
 	// An agent without its assignments cannot run pods, so its renewals do not make the node Ready.
 	if synced {
 		s.lastSeen, s.seen = now, true
+	}
+	if !l.cfg.Certain() {
+		return Ack{}, fmt.Errorf("node %s session %d: %w", node, session, ErrUncertain)
 	}
 	if rec, ok := s.grantor.LowerTTL(maxRemaining); ok && s.lower == nil {
 		_, revision := s.grantor.Record()

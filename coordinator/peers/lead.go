@@ -3,6 +3,7 @@ package peers
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -25,6 +26,8 @@ const (
 	// the others, the leadership must not circle among them. But a hand-over can fail, or an election can undo it.
 	handOverPause, handOverBurst = 30 * time.Second, 3
 )
+
+var errSucceeded = errors.New("another coordinator has begun a later term")
 
 // Followers is the leader's view of the other coordinators during one term. It serves the calls that need the leader, and is safe for
 // concurrent use.
@@ -115,10 +118,12 @@ func (f *Followers) Run(ctx context.Context) error {
 	var working sync.WaitGroup
 	defer working.Wait()
 	defer f.forget(self)
+	// With a hanging disk, the heartbeat of the next leader is all that this one learns.
+	defer context.AfterFunc(self.Context, func() { f.term.End(errSucceeded) })()
 	working.Go(func() { f.supervise(ctx) })
 	req := &peerv1.HeartbeatRequest{Term: self.term, Revision: self.revision, Address: self.Address}
 	for ; ctx.Err() == nil; wake.Sleep(ctx, heartbeatInterval) {
-		if !f.term.Certain() { // the process was paused, and the term is about to end
+		if !f.term.Certain() { // a follower must not pass calls to a leader that may be cut off
 			continue
 		}
 		f.mu.Lock()
@@ -182,15 +187,24 @@ func (f *Followers) count(all []status) (voters, spare int) {
 	return voters, spare - (voters/2 + 1)
 }
 
+// settled is like statuses, but in a new term it waits up to 1 s for the first answers. Until then, all followers would look dead.
+func (f *Followers) settled() []status {
+	for ; ; time.Sleep(10 * time.Millisecond) {
+		if all := f.statuses(); time.Since(f.began) > time.Second || !slices.ContainsFunc(all, func(s status) bool { return !s.reachable }) {
+			return all
+		}
+	}
+}
+
 // List describes all coordinators.
 func (f *Followers) List() *musterv1.ListCoordinatorsResponse {
-	all := f.statuses()
+	all := f.settled()
 	voters, spare := f.count(all)
 	resp := &musterv1.ListCoordinatorsResponse{FailuresTolerated: int32(max(0, spare))}
 	for _, s := range all {
 		c := &musterv1.Coordinator{
 			Name: s.Name, Role: musterv1.CoordinatorRole_COORDINATOR_ROLE_FOLLOWER, Address: s.Address, Version: s.Version,
-			Reachable: s.reachable, Lag: s.lag, Message: f.problem(s, voters), MayStop: spare > 0 || !s.votes || !s.reachable,
+			Reachable: s.reachable, Lag: s.lag, Message: f.problem(s, voters), MayStop: spare > 0 || !s.votes || !s.reachable && spare == 0,
 		}
 		if s.self {
 			c.Role = musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER

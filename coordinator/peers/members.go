@@ -157,7 +157,6 @@ func (f *Followers) ListCoordinators(context.Context, *musterv1.ListCoordinators
 func (f *Followers) DeleteCoordinator(ctx context.Context, req *musterv1.DeleteCoordinatorRequest) (
 	*musterv1.DeleteCoordinatorResponse, error,
 ) {
-	wake.Sleep(ctx, time.Until(f.began.Add(2*heartbeatInterval))) // at first, all followers look dead
 	f.changing.Lock()
 	defer f.changing.Unlock()
 	if err := f.remove(ctx, req.GetName(), req.GetForce()); err != nil {
@@ -170,7 +169,7 @@ func (f *Followers) DeleteCoordinator(ctx context.Context, req *musterv1.DeleteC
 func (f *Followers) remove(ctx context.Context, name string, force bool) error {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	all, raft := f.statuses(), f.deps.Raft
+	all, raft := f.settled(), f.deps.Raft
 	i := slices.IndexFunc(all, func(s status) bool { return s.Name == name })
 	if i < 0 {
 		return store.ErrNotFound
@@ -178,7 +177,7 @@ func (f *Followers) remove(ctx context.Context, name string, force bool) error {
 	gone := all[i]
 	switch voters, spare := f.count(slices.Delete(all, i, i+1)); {
 	case spare < 0:
-		return fmt.Errorf("%w: the others could not serve without it", ErrQuorumRisk)
+		return fmt.Errorf(`%w: too few of the others are running ("muster get coordinators" shows them)`, ErrQuorumRisk)
 	case raft != nil && voters == 2 && gone.votes && gone.reachable && !force:
 		return fmt.Errorf("%w: two voters would be left, and the loss of either would stop the cluster", ErrQuorumRisk)
 	case gone.self:

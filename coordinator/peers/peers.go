@@ -223,7 +223,9 @@ func (p *Peers) forget(l *Leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.leader == l {
-		p.followLocked(nil)
+		if p.followLocked(nil); !l.Self {
+			p.deps.Log.Warn("the leader is silent: without another one, single-instance pods stop when their lease ends", "term", l.term)
+		}
 	}
 }
 

@@ -141,6 +141,9 @@ func (p *Peers) Register(ctx context.Context, s store.Store, self Member) error 
 			return nil // Run reports it
 		}
 		if other, taken := r.find(func(m Member) bool { return m.Name == self.Name && m.ID != self.ID }); taken {
+			if was, ok := r.find(func(m Member) bool { return m.ID == self.ID }); ok {
+				return fmt.Errorf("%w: --name %s belongs to another coordinator: this data directory has --name %s", ErrRefused, self.Name, was.Name)
+			}
 			// A new data directory replaces an old one on an external etcd, if the old coordinator can't be running.
 			if p.deps.Raft != nil || other.Address != self.Address && p.deps.Cache.View().Lookup(election.Key) != nil {
 				return nameTaken(other)

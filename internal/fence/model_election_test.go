@@ -228,13 +228,17 @@ func (t *term) prove() {
 	})
 }
 
-// expire ends the term when its certainty runs out.
+// expire ends the term when its certainty runs out. A term with an even revision gets time to become certain again.
 func (t *term) expire() {
-	if t.dead || t.on.clock() >= t.certainUntil {
+	end := t.certainUntil
+	if t.revision%2 == 0 {
+		end += 5 * second
+	}
+	if t.dead || t.on.clock() >= end {
 		t.end("the certainty ran out")
 		return
 	}
-	t.w.step(&t.of.process, t.on.until(t.certainUntil)-t.w.now, t.expire)
+	t.w.step(&t.of.process, t.on.until(end)-t.w.now, t.expire)
 }
 
 func (t *term) end(cause string) {

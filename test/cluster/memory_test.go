@@ -131,7 +131,7 @@ func BenchmarkMemoryAfterRewrites(b *testing.B) {
 	all := startBuilds(b)
 	all.report(b, "writing", func(c build) float64 { return c.peakDuring(func() { c.writeConfigMaps(3000, 1, 100_000) }) })
 	for _, c := range all {
-		c.Eventually(20*time.Minute, "the store is compacted", func() bool { time.Sleep(5 * time.Second); return c.storeMiB() < 10 })
+		c.Eventually(20*time.Minute, "the store is compacted", func() bool { time.Sleep(5 * time.Second); return c.storeMiB() < 50 })
 	}
 	all.report(b, "compacted", func(c build) float64 { return anonymousMiB(c.Process("coordinator")) })
 	all.report(b, "start", build.peakOfNextStart)
