@@ -51,7 +51,7 @@ const (
 	ErrNotFrozen          Reason = "NOT_FROZEN"           // failover is not frozen, so there is nothing to resume
 	ErrNotDeferred        Reason = "NOT_DEFERRED"         // the Deployment has no deferred restarts, so there is nothing to resume
 	ErrNotLeader          Reason = "NOT_LEADER"           // nothing was done, because the leader has just changed
-	ErrNoQuorum           Reason = "NO_QUORUM"            // nothing was done, because too few coordinators reach each other or the external etcd
+	ErrNoQuorum           Reason = "NO_QUORUM"            // nothing was done, because the cluster has no leader
 	ErrNotRunning         Reason = "NOT_RUNNING"          // the pod or container is not running
 	ErrNoOtherNode        Reason = "NO_OTHER_NODE"        // no other node can run the pod
 	ErrOutcomeUnknown     Reason = "OUTCOME_UNKNOWN"      // the write may have happened

@@ -60,8 +60,9 @@ type Event[T proto.Message] struct {
 // It accepts the request of every Watch method except WatchProbeResults. The request's revision must be 0.
 //
 // If a stream breaks, Watch resumes it without an event, provided that the API can resume it and the same coordinator process, in
-// the same term, accepts a new stream within 1 s. Otherwise it reports Disconnected, and retries without limit after pauses of 50 ms to 2 s. It
-// then lists the objects again, and reports the differences, deletions first, and Synced. For this it keeps all objects in memory.
+// the same term, accepts a new stream within 1 s. Otherwise it reports Disconnected, and retries without limit after pauses of 50 ms
+// to 2 s. It then lists the objects again, and reports the differences, deletions first, and Synced. For this it keeps all
+// objects in memory.
 //
 // An object that was replaced by one with the same name is Deleted and then Added. A probe is not Modified if only its latest
 // attempts or its run length differ. Several changes of an object may be merged into one event.

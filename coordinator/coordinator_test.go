@@ -193,7 +193,8 @@ func TestDefaultNameIsValidForAnyHostName(t *testing.T) {
 }
 
 func TestInvalidNameIsRefusedWithItsFlag(t *testing.T) {
-	if _, err := New(Config{DataDir: t.TempDir(), Settings: DefaultSettings(), Name: "my_host"}); !strings.Contains(fmt.Sprint(err), "--name") {
+	_, err := New(Config{DataDir: t.TempDir(), Settings: DefaultSettings(), Name: "my_host"})
+	if !strings.Contains(fmt.Sprint(err), "--name") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -172,7 +172,7 @@ func (t *term) admit(ctx context.Context, req *peerv1.JoinRequest, check func() 
 	if resp.SecretsKey, err = os.ReadFile(t.secretKey.Path()); err != nil {
 		return nil, err
 	}
-	resp.Certificate, resp.Ca, err = t.tokens.JoinCoordinator(ctx, req.GetTokenId(), req.GetSecret(), req.GetName(), req.GetCsr(), func() error {
+	fits := func() error {
 		switch ours := t.cfg.Etcd; {
 		case ours == nil && req.GetExternalEtcd():
 			return fmt.Errorf("%w: the cluster's etcd is embedded: leave out --etcd-endpoints", peers.ErrRefused)
@@ -186,6 +186,7 @@ func (t *term) admit(ctx context.Context, req *peerv1.JoinRequest, check func() 
 			return err
 		}
 		return check()
-	})
+	}
+	resp.Certificate, resp.Ca, err = t.tokens.JoinCoordinator(ctx, req.GetTokenId(), req.GetSecret(), req.GetName(), req.GetCsr(), fits)
 	return resp, err
 }

@@ -45,7 +45,7 @@ const (
 
 // The reasons for which the coordinator ends a session.
 var (
-	errStopping  = status.Error(codes.Unavailable, "the coordinator is stopping")
+	errStopping  = status.Error(codes.Unavailable, "the coordinator is stopping, or no longer leads")
 	errReplaced  = status.Error(codes.Aborted, "a newer session of this node has opened")
 	errSlow      = status.Error(codes.ResourceExhausted, "the agent does not keep up with its messages")
 	errLocalPods = status.Error(codes.DeadlineExceeded, "the agent did not list its local pods in time")

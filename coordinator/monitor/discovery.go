@@ -16,6 +16,10 @@ func Agents(cache *store.Cache) http.HandlerFunc {
 		Labels  map[string]string `json:"labels"`
 	}
 	return func(w http.ResponseWriter, _ *http.Request) {
+		if cache.View().Revision() == 0 { // after an error, Prometheus keeps its targets
+			http.Error(w, "this coordinator has not read the store yet", http.StatusServiceUnavailable)
+			return
+		}
 		groups := []group{}
 		for _, n := range fleet.Nodes(cache.View()) {
 			if n.Info != nil && n.Info.HTTPAddress != "" {

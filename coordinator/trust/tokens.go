@@ -179,7 +179,9 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 // JoinCoordinator exchanges a coordinator's token for a certificate, and also returns the CA certificate. Both are DER-encoded. It
 // calls check if the token is valid, possibly more than once. If check fails, the token stays unused. A client may retry with the
 // same private key.
-func (a *Authority) JoinCoordinator(ctx context.Context, id, secret, name string, csr []byte, check func() error) (cert, ca []byte, err error) {
+func (a *Authority) JoinCoordinator(
+	ctx context.Context, id, secret, name string, csr []byte, check func() error,
+) (cert, ca []byte, err error) {
 	req, err := parseCSR(csr)
 	if err := cmp.Or(err, checkNodeName(name)); err != nil {
 		return nil, nil, err
@@ -194,7 +196,8 @@ func (a *Authority) JoinCoordinator(ctx context.Context, id, secret, name string
 	}); err != nil {
 		return nil, nil, err
 	}
-	cert, err = a.sign(identity.Principal{Kind: identity.KindCoordinator, Name: name}, coordinatorTemplate(nil), req.PublicKey, coordinatorLife)
+	p := identity.Principal{Kind: identity.KindCoordinator, Name: name}
+	cert, err = a.sign(p, coordinatorTemplate(nil), req.PublicKey, coordinatorLife)
 	return cert, a.ca.Raw, err
 }
 

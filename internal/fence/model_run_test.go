@@ -49,7 +49,7 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 var knownSeeds = map[bug]uint64{
 	bugSealByState: 6015, bugMoveUnchecked: 7418, bugPublishLate: 209611, bugEarlyExtension: 671, bugLostExtension: 2017,
 	bugLeftUnarmed: 1602, bugStartUnarmed: 834, bugEpochUnchecked: 597, bugStoppedForgot: 561, bugOldSessionSet: 534,
-	bugWaitFromRequest: 753, bugCertainFromReply: 4736, bugCertainInSuspend: 214, bugLateClaim: 466, bugUncertain: 130,
+	bugWaitFromRequest: 753, bugCertainFromReply: 2650, bugCertainInSuspend: 214, bugLateClaim: 2853, bugUncertain: 130,
 }
 
 func TestEverySeededBugIsCaught(t *testing.T) {

@@ -43,12 +43,14 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.StringSliceVar(&s.join, "join", nil, "API addresses of the coordinators to join, HOST:PORT; needed only for the first start")
 	f.StringVar(&s.token, "token", "", `join token from "muster token create --role coordinator"; needed only for the first start`)
 	config.Secret(f, "token")
-	f.DurationVar(&s.settings.LeaseTTL, "lease-ttl", s.settings.LeaseTTL, "time for which a node's lease is valid after each renewal, 3s to 10m")
+	f.DurationVar(&s.settings.LeaseTTL, "lease-ttl", s.settings.LeaseTTL,
+		"time for which a node's lease is valid after each renewal, 3s to 10m")
 	f.DurationVar(&s.settings.AgentGrace, "agent-grace", s.settings.AgentGrace,
 		"time before pods move off a node whose agent is down but whose machine is up, 0 to 1h")
 	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default,
 		"IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs")
-	f.DurationVar(&s.settings.Snapshots.Every, "snapshot-every", 0, "interval between automatic snapshots of the store, at least 1s; 0 disables them")
+	f.DurationVar(&s.settings.Snapshots.Every, "snapshot-every", 0,
+		"interval between automatic snapshots of the store, at least 1s; 0 disables them")
 	f.IntVar(&s.settings.Snapshots.Keep, "snapshot-keep", s.settings.Snapshots.Keep,
 		"number of automatic snapshots to keep, at least 1")
 	f.StringVar(&s.settings.Snapshots.Dir, "snapshot-dir", "", "directory for automatic snapshots (default: snapshots in the data directory)")

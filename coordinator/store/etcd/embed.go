@@ -194,8 +194,9 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		}
 		s.ReclaimIfFull(ctx)
 	}
-	space.databaseBytes = func() int64 { return e.Server.Backend().Size() } // a snapshot from another member replaces the backend
-	if space.renewWAL(datadir.ReserveBytes) != nil {                        // the last run may have used most of the reserve, so keep the rest for deletions
+	// A snapshot from another member replaces the backend.
+	space.databaseBytes = func() int64 { return e.Server.Backend().Size() }
+	if space.renewWAL(datadir.ReserveBytes) != nil { // the last run may have used most of the reserve, so keep the rest for deletions
 		space.written = maxUnreserved/2 + 1
 	}
 	space.renew()
