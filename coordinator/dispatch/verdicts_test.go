@@ -86,6 +86,7 @@ func (w *world) storedContainer() spec.ContainerStatus {
 
 // writesDuring returns the number of store transactions during f and the two seconds after it.
 func (w *world) writesDuring(f func()) int64 {
+	synctest.Wait() // the cache may still lack the writes with which the session began
 	before := w.cache.View().Revision()
 	f()
 	time.Sleep(2 * time.Second)

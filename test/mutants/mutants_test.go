@@ -35,7 +35,7 @@ var suites = map[string]struct {
 	},
 	"agent": {run: "Counted"}, "coordinator": {run: "OnlyAnAnswer"},
 	"coordinator/dispatch": {run: "Renewal|OldBinding"}, "coordinator/leader": {run: "Fenced|View"},
-	"coordinator/lease": {run: "Deleted"},
+	"coordinator/lease": {run: "Deleted"}, "coordinator/election": {run: "Deposed|CutOff"},
 }
 
 // mutantTimeout limits the time to build and test one mutant, because a fault may make a test hang.

@@ -146,7 +146,7 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 		"drain":                         "requires at least 1 arg(s)",
 		"drain n1 --grace-period -2":    "at least 0, or -1",
 		"drain n1 --dry-run=client":     "want server",
-		"token create --role king":      "want node, outpost, viewer, editor or admin",
+		"token create --role king":      "want node, outpost, coordinator, viewer, editor or admin",
 		"probe history a --limit 10001": "--limit",
 		"status --timeout -1s":          "must not be negative",
 	} {

@@ -104,7 +104,6 @@ With three coordinators, any one may fail. They share these flags, so a coordina
 To change one for all, change it on any coordinator and restart that one.`,
 		Example: `  muster coordinator --data-dir /var/lib/muster/coordinator --advertise 10.0.0.1
   MUSTER_CONFIG=/var/lib/muster/coordinator/client.yaml muster status
-
   # On two more machines; the token is from "muster token create --role coordinator --uses 2"
   muster coordinator --data-dir /var/lib/muster/coordinator --join 10.0.0.1:7700 --token TOKEN`,
 	}
