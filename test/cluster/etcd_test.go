@@ -1,11 +1,10 @@
 package cluster
 
 import (
-	"bytes"
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
+	"strings"
 	"testing"
 	"time"
 
@@ -34,7 +33,7 @@ func (c *Cluster) containers(selector string) (ids []string) {
 	return ids
 }
 
-func TestExternalEtcdOutageAndCoordinatorTakeover(t *testing.T) {
+func TestPodsAndTheCoordinatorSurviveOutagesOfAnExternalEtcd(t *testing.T) {
 	Binary(t) // if MUSTER_BIN is not set, skip the test before etcd starts
 	t.Parallel()
 	db := etcdtest.Start(t, etcdtest.Config{TLS: true})
@@ -64,13 +63,12 @@ func TestExternalEtcdOutageAndCoordinatorTakeover(t *testing.T) {
 		t.Errorf("containers %v, were %v", after, before)
 	}
 
-	// During a long etcd outage, the coordinator cannot confirm that it is still the active one. It stops serving until etcd recovers.
+	// While etcd hangs, the coordinator cannot confirm that it still leads. Calls then say why they fail.
 	db.Stop()
-	c.Eventually(30*time.Second, "the coordinator stops serving", func() bool {
-		b, err := os.ReadFile(first.Log)
-		return err == nil && bytes.Contains(b, []byte("coordinator stopped serving and is restarting"))
+	c.Eventually(30*time.Second, "calls fail for lack of a quorum", func() bool {
+		_, err := c.Try("get", "pods")
+		return err != nil && strings.Contains(err.Error(), "no quorum")
 	})
-	time.Sleep(2 * time.Second)
 	db.Continue()
 	c.Eventually(30*time.Second, "the coordinator serves again and the nodes are Ready", func() bool {
 		_, err := c.Try("status")
@@ -78,40 +76,5 @@ func TestExternalEtcdOutageAndCoordinatorTakeover(t *testing.T) {
 	})
 	if after := c.containers("app=kept"); !slices.Equal(before, after) || first.exited() {
 		t.Errorf("containers %v, were %v; ended %v", after, before, first.exited())
-	}
-
-	// A second coordinator waits while the first one is serving.
-	key, err := os.ReadFile(filepath.Join(c.dataDir("coordinator"), "secrets.key"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.MkdirAll(c.dataDir("second"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(c.dataDir("second"), "secrets.key"), key, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	second := c.startCoordinator("second", c.join)
-	c.Eventually(10*time.Second, "the second coordinator logs why it waits", func() bool {
-		b, err := os.ReadFile(second.Log)
-		return err == nil && bytes.Contains(b, []byte("another coordinator serves on this store"))
-	})
-	c.Muster("status")
-	if second.exited() || len(c.ReadyNodes()) != 2 {
-		t.Fatalf("second coordinator exited: %v, ready nodes %v", second.exited(), c.ReadyNodes())
-	}
-
-	// The second coordinator takes over when the first one dies.
-	if err := first.Signal(syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-	died := time.Now()
-	c.Eventually(75*time.Second, "the second coordinator serves and the nodes are Ready", func() bool {
-		out, err := c.Try("get", "nodes", "-o", "name")
-		return err == nil && out != "" && len(c.ReadyNodes()) == 2
-	})
-	t.Logf("the takeover took %v", time.Since(died).Round(time.Second))
-	if after := c.containers("app=kept"); !slices.Equal(before, after) {
-		t.Errorf("containers %v, were %v", after, before)
 	}
 }

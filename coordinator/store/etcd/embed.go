@@ -200,8 +200,16 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		space.written = maxUnreserved/2 + 1
 	}
 	space.renew()
-	s.reserve = space
-	return s, nil
+	// A member that learns of its removal stops by itself and closes its database. A read in this process would then crash (seen with
+	// etcd 3.7.5). etcd first waits for its attached goroutines, so this one keeps the database open until Close.
+	s.reserve, s.unused = space, make(chan struct{})
+	e.Server.GoAttach(func() { <-s.unused })
+	select {
+	case <-s.Member().Removed(): // etcd may not have attached it
+		return nil, errors.Join(ErrRemoved, s.Close())
+	default:
+		return s, nil
+	}
 }
 
 // awaitReady waits until a lone member has elected itself.

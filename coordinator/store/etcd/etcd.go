@@ -64,8 +64,9 @@ type Store struct {
 	log    *slog.Logger
 	page   int // largest page size of List
 
-	server   *embed.Etcd // nil for an external etcd
-	reserve  *reserve    // nil for an external etcd
+	server   *embed.Etcd   // nil for an external etcd
+	reserve  *reserve      // nil for an external etcd
+	unused   chan struct{} // closed when the embedded etcd may close its database
 	stopping *atomic.Bool
 	closed   context.Context
 	close    context.CancelFunc
@@ -106,6 +107,7 @@ func (s *Store) Close() error {
 		err = nil // an in-process client returns context.Canceled after a normal close
 	}
 	if s.server != nil {
+		close(s.unused)
 		s.server.Server.HardStop() // Close alone would try for seconds to hand over Raft's leadership, which is the caller's job
 		s.server.Close()
 		_ = s.reserve.renewWAL(0) // etcd has deleted its next segment: take all of that space back for the next start

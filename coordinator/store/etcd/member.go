@@ -71,8 +71,8 @@ func (m *Member) Addresses() (all []string) {
 // DiskFull reports whether the member lives on its reserve of disk space.
 func (m *Member) DiskFull() bool { return m.reserve.short.Load() }
 
-// Removed is closed when etcd stops by itself. It does that when it learns that the member was removed.
-func (m *Member) Removed() <-chan struct{} { return m.server.StopNotify() }
+// Removed is closed when etcd begins to stop by itself. It does that when it learns that the member was removed.
+func (m *Member) Removed() <-chan struct{} { return m.server.StoppingNotify() }
 
 // Handler serves the other members. It trusts every request, so the caller must authenticate them.
 func (m *Member) Handler() http.Handler { return etcdhttp.NewPeerHandler(m.server.Logger(), m.server) }

@@ -4,6 +4,8 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/coordinator/store"
 )
 
 // etcd 3.7.5 derives both IDs from the first member's URL and the cluster's token (api/membership/member.go). It accepts Raft
@@ -22,5 +24,24 @@ func TestFullDiskAloneCausesNoDefragmentation(t *testing.T) {
 	s.ReclaimIfFull(t.Context())
 	if after, _ := os.Stat(databaseFile(s.reserve.dir)); !os.SameFile(before, after) {
 		t.Error("the database was copied")
+	}
+}
+
+func TestMemberThatStopsByItselfCanBeReadUntilItIsClosed(t *testing.T) {
+	s := open(t, t.TempDir(), 0)
+	putBlob(t, s, "kept", 10)
+	local, err := s.Local(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	go s.server.Server.HardStop()
+	<-s.Member().Removed()
+	select {
+	case <-s.server.Server.StopNotify():
+		t.Fatal("etcd has closed its database")
+	case <-time.After(300 * time.Millisecond):
+	}
+	if _, err := local.Get(t.Context(), store.Key{Family: store.Config, Name: "kept"}); err != nil {
+		t.Error(err)
 	}
 }
