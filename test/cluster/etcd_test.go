@@ -58,6 +58,7 @@ func TestPodsAndTheCoordinatorSurviveOutagesOfAnExternalEtcd(t *testing.T) {
 		t.Fatalf("the coordinator exited:\n%s", tail(first.Log))
 	}
 	db.Restart()
+	c.Eventually(30*time.Second, "the coordinator leads again", func() bool { return len(c.ReadyNodes()) == 2 })
 	c.Apply(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"later"},"data":{"a":"b"}}`)
 	if after := c.containers("app=kept"); !slices.Equal(before, after) {
 		t.Errorf("containers %v, were %v", after, before)

@@ -18,6 +18,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -59,6 +61,10 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 	out := clientv3.Config{
 		Endpoints: c.Endpoints, DialTimeout: tryTimeout, Username: c.User,
 		DialKeepAliveTime: 5 * time.Second, DialKeepAliveTimeout: 3 * time.Second, PermitWithoutStream: true,
+		// After a long outage, gRPC's default would leave the cluster without a leader for up to 2 min more.
+		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff: backoff.Config{BaseDelay: retryPause / 10, Multiplier: 2, MaxDelay: retryPause}, MinConnectTimeout: tryTimeout,
+		})},
 	}
 	scheme := ""
 	for _, e := range c.Endpoints {
