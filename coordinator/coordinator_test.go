@@ -20,7 +20,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/proc"
@@ -101,9 +100,8 @@ func TestBridgeAddressIsNotAdvertisedDuringNetworkOutage(t *testing.T) {
 func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		s := memory.New()
-		defer func() { cancel(); synctest.Wait(); _ = s.Close() }()
-		authority, err := trust.Open(ctx, s, nil)
+		defer cancel()
+		authority, err := trust.New(nil)
 		if err != nil {
 			t.Fatal(err)
 		}

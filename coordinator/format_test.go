@@ -42,7 +42,7 @@ func must[T any](v T, err error) T {
 
 // createCluster writes a cluster's CA record with the given format number. 0 leaves the number out, as format 1 does.
 func createCluster(t *testing.T, s store.Store, format int) {
-	must(trust.Open(t.Context(), s, nil))
+	must(0, must(trust.New(nil)).Load(t.Context(), s))
 	rec := must(s.Get(t.Context(), store.Key{Family: store.Config, Name: "ca"}))
 	var fields map[string]any
 	must(0, json.Unmarshal(rec.Value.(*spec.Blob).Data, &fields))

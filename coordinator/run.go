@@ -107,40 +107,28 @@ type run struct {
 // as soon as it can. The others need it for a quorum, and clients must learn that there is none.
 func (r *run) startAndServe(ctx context.Context) error {
 	defer r.cleanUp()
-	only := func(several bool, step func() error) func() error {
-		return func() error {
-			if r.several != several {
-				return nil
-			}
-			return step()
-		}
+	err := runSteps(r.loadCluster, r.listen, r.chooseAddresses, r.loadCredentials, r.joinAndOpenStore, r.buildPeers)
+	if err == nil && r.several {
+		err = runSteps(r.serve, r.loadAuthority, r.buildGossip, r.buildTelemetry, r.startWorkers, r.announce, r.register, r.campaign)
+	} else if err == nil {
+		err = runSteps(r.loadAuthority, r.buildGossip, r.buildTelemetry, r.startWorkers, r.register, r.campaign, r.serve, r.announce)
 	}
-	for _, step := range []func() error{
-		r.loadCluster,
-		r.listen,
-		r.chooseAddresses,
-		r.loadCredentials,
-		r.joinAndOpenStore,
-		r.buildPeers,
-		only(true, r.serve),
-		r.loadAuthority,
-		r.buildGossip,
-		r.buildTelemetry,
-		r.startWorkers,
-		only(true, r.announce),
-		r.register,
-		r.campaign,
-		only(false, r.serve),
-		only(false, r.announce),
-	} {
+	switch {
+	case err == nil:
+		return r.awaitShutdown(ctx)
+	case r.starting.Err() != nil: // a shutdown was requested, or a component has failed
+		return r.stopAndWait()
+	}
+	return errors.Join(err, r.stopAndWait())
+}
+
+func runSteps(steps ...func() error) error {
+	for _, step := range steps {
 		if err := step(); err != nil {
-			if r.starting.Err() != nil {
-				err = nil // a shutdown was requested, or a component has failed
-			}
-			return errors.Join(err, r.stopAndWait())
+			return err
 		}
 	}
-	return r.awaitShutdown(ctx)
+	return nil
 }
 
 func newRun(ctx context.Context, cfg *Config, dir *datadir.Dir) *run {

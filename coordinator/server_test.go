@@ -48,7 +48,10 @@ func (agents) Join(context.Context, *agentv1.JoinRequest) (*agentv1.JoinResponse
 // serveTest runs a server on loopback until the test ends.
 func serveTest(t *testing.T) (address string, authority *trust.Authority) {
 	t.Helper()
-	authority, err := trust.Open(t.Context(), memory.New(), nil)
+	authority, err := trust.New(nil)
+	if err == nil {
+		err = authority.Load(t.Context(), memory.New())
+	}
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,7 +20,10 @@ const testMaxWait = 2 * time.Second
 // until the test calls release().
 func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credentials, release func()) {
 	t.Helper()
-	authority, err := trust.Open(t.Context(), memory.New(), nil)
+	authority, err := trust.New(nil)
+	if err == nil {
+		err = authority.Load(t.Context(), memory.New())
+	}
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,7 +27,7 @@ const (
 	handOverPause, handOverBurst = 30 * time.Second, 3
 )
 
-var errSucceeded = errors.New("another coordinator has begun a later term")
+var errLaterTerm = errors.New("another coordinator has begun a later term")
 
 // Followers is the leader's view of the other coordinators during one term. It serves the calls that need the leader, and is safe for
 // concurrent use.
@@ -119,7 +119,7 @@ func (f *Followers) Run(ctx context.Context) error {
 	defer working.Wait()
 	defer f.forget(self)
 	// With a hanging disk, the heartbeat of the next leader is all that this one learns.
-	defer context.AfterFunc(self.Context, func() { f.term.End(errSucceeded) })()
+	defer context.AfterFunc(self.Context, func() { f.term.End(errLaterTerm) })()
 	working.Go(func() { f.supervise(ctx) })
 	req := &peerv1.HeartbeatRequest{Term: self.term, Revision: self.revision, Address: self.Address}
 	for ; ctx.Err() == nil; wake.Sleep(ctx, heartbeatInterval) {

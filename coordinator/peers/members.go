@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/election"
@@ -38,17 +39,11 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	var m Member
-	locked := false
-	defer func() {
-		if locked {
-			f.changing.Unlock()
-		}
-	}()
+	unlock := func() {}
+	lock := sync.OnceFunc(func() { f.changing.Lock(); unlock = f.changing.Unlock })
+	defer func() { unlock() }()
 	resp, err := f.termDeps.Admit(ctx, req, func() (err error) {
-		if !locked { // only a caller with a valid token may delay other changes
-			f.changing.Lock()
-			locked = true
-		}
+		lock() // only now, because only a caller with a valid token may delay other changes
 		m, err = f.newMember(req)
 		return err
 	})

@@ -100,15 +100,6 @@ func CheckFormat(ctx context.Context, s Store) error {
 	return fmt.Errorf("the store was %w (format %d, this one knows %d)", store.ErrTooNew, r.Format, storeFormat)
 }
 
-// Open is like New followed by Load.
-func Open(ctx context.Context, s Store, now func() time.Time) (*Authority, error) {
-	a, err := New(now)
-	if err == nil {
-		err = a.Load(ctx, s)
-	}
-	return a, err
-}
-
 // New returns an Authority with a new CA. It can only issue certificates before Load. If now is nil, time.Now is used.
 func New(now func() time.Time) (a *Authority, err error) {
 	a = &Authority{now: now, gossip: make([]byte, gossipKeyBytes), isCoordinator: func(string) bool { return false }}

@@ -49,7 +49,7 @@ func (c *clock) add(d time.Duration) {
 func authority(t testing.TB, s Store) (*Authority, *clock) {
 	t.Helper()
 	c := &clock{at: time.Now()}
-	a, err := Open(t.Context(), s, c.now)
+	a, err := load(t.Context(), s, c.now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +111,7 @@ func TestADamagedCAIsAnError(t *testing.T) {
 		if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: caKey, Value: &spec.Blob{Data: []byte(data)}}}}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Open(t.Context(), s, nil); err == nil || !strings.Contains(err.Error(), "damaged") {
+		if _, err := load(t.Context(), s, nil); err == nil || !strings.Contains(err.Error(), "damaged") {
 			t.Errorf("%q: %v", data, err)
 		}
 	}
@@ -691,3 +691,12 @@ type anonymousStream struct {
 }
 
 func (n anonymousStream) Context() context.Context { return n.ctx }
+
+// load returns an Authority with the CA of a store.
+func load(ctx context.Context, s Store, now func() time.Time) (*Authority, error) {
+	a, err := New(now)
+	if err == nil {
+		err = a.Load(ctx, s)
+	}
+	return a, err
+}
