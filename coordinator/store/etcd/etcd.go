@@ -549,21 +549,33 @@ func (s *Store) Revoke(ctx context.Context, id store.LeaseID) error {
 
 // Writable implements store.Store.
 func (s *Store) Writable(ctx context.Context) error {
-	bctx, cancel := s.requestContext(ctx)
-	defer cancel()
-	resp, err := s.client.AlarmList(bctx)
+	alarms, err := s.alarms(ctx)
 	if err != nil {
 		return fmt.Errorf("list alarms: %w", s.mapError(ctx, err, false))
 	}
-	for _, a := range resp.Alarms {
+	for _, a := range alarms {
 		if a.Alarm == etcdserverpb.AlarmType_CORRUPT {
 			return errors.New("etcd reports that its data is corrupt")
 		}
 	}
-	if len(resp.Alarms) > 0 || s.reserve.refusesObjects() {
+	if len(alarms) > 0 || s.reserve.refusesObjects() {
 		return store.ErrFull
 	}
 	return nil
+}
+
+// alarms reads the embedded etcd's own list. The call AlarmList is an entry in Raft's log, so every member syncs its disk for it.
+func (s *Store) alarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, error) {
+	if s.server != nil {
+		return s.server.Server.Alarms(), s.closed.Err()
+	}
+	ctx, cancel := s.requestContext(ctx)
+	defer cancel()
+	resp, err := s.client.AlarmList(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return resp.Alarms, nil
 }
 
 // UsedBytes returns how much of its quota an embedded store uses. Free space inside the database file is normally not counted,

@@ -45,3 +45,18 @@ func TestMemberThatStopsByItselfCanBeReadUntilItIsClosed(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// etcd 3.7.5 proposes every request about alarms to Raft, also one that only lists them (etcdserver/v3_server.go, Alarm). The page
+// asks for the cluster's status every second.
+func TestWritableAddsNothingToTheLog(t *testing.T) {
+	s := open(t, t.TempDir(), 0)
+	before := s.server.Server.CommittedIndex()
+	for range 20 {
+		if err := s.Writable(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if added := s.server.Server.CommittedIndex() - before; added >= 20 {
+		t.Errorf("20 calls added %d entries", added)
+	}
+}
