@@ -298,7 +298,7 @@ func keyOf(object proto.Message) string {
 func withoutAttempts(object proto.Message) proto.Message {
 	if t, ok := object.(*musterv1.CheckTarget); ok {
 		t = proto.CloneOf(t)
-		t.Last, t.Uptime = nil, nil
+		t.Last, t.Uptime, t.History, t.HistoryTime = nil, nil, nil, nil
 		for _, v := range t.GetVotes() {
 			v.Cause = nil
 		}

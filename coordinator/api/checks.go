@@ -10,6 +10,8 @@ import (
 	"sort"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
@@ -141,6 +143,18 @@ func (s *checkService) filter(f *musterv1.CheckTargetFilter) (targetFilter, erro
 
 func targetKey(id verdict.TargetID) string { return sortKey(id.Check.Namespace, id.Check.Name, id.URL) }
 
+func (s *checkService) encode(g *spec.CheckTarget, includeDays bool) *musterv1.CheckTarget {
+	pb := wire.CheckTargetToProto(g)
+	if includeDays {
+		s.deps.Checks.Do(func(t *verdict.Table, now time.Time) {
+			if r := t.History(verdict.TargetID{Check: g.Check, URL: g.Target}, now); r != nil {
+				pb.History, pb.HistoryTime = wire.TargetRecordToProto(&spec.TargetRecord{CreateTime: r.CreateTime, Days: r.Days}), timestamppb.New(now)
+			}
+		})
+	}
+	return pb
+}
+
 func (s *checkService) ListCheckTargets(
 	_ context.Context, req *musterv1.ListCheckTargetsRequest,
 ) (*musterv1.ListCheckTargetsResponse, error) {
@@ -159,7 +173,7 @@ func (s *checkService) ListCheckTargets(
 	}
 	key := func(g *spec.CheckTarget) string { return targetKey(verdict.TargetID{Check: g.Check, URL: g.Target}) }
 	targets, next := truncatePage(targets, key, n)
-	page, next := convertPage(targets, key, next, func(i int) *musterv1.CheckTarget { return wire.CheckTargetToProto(&targets[i]) })
+	page, next := convertPage(targets, key, next, func(i int) *musterv1.CheckTarget { return s.encode(&targets[i], req.GetIncludeDays()) })
 	return &musterv1.ListCheckTargetsResponse{Targets: page, NextPageToken: next}, nil
 }
 
@@ -185,7 +199,7 @@ func (s *checkService) WatchCheckTargets(
 			case !sent[id]:
 				change, sent[id] = musterv1.ChangeType_CHANGE_TYPE_ADDED, true
 			}
-			if err := stream.Send(&musterv1.WatchCheckTargetsResponse{Type: change, Target: wire.CheckTargetToProto(g)}); err != nil {
+			if err := stream.Send(&musterv1.WatchCheckTargetsResponse{Type: change, Target: s.encode(g, req.GetIncludeDays())}); err != nil {
 				return err
 			}
 		}

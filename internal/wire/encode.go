@@ -163,6 +163,7 @@ type encoder interface {
 	checkPhases(spec.CheckPhases) *musterv1.CheckPhases
 	// goverter:map Check.Namespace Namespace
 	// goverter:map Check.Name Check
+	// goverter:ignore History HistoryTime
 	checkTarget(*spec.CheckTarget) *musterv1.CheckTarget
 	targetRecord(*spec.TargetRecord) *musterv1.TargetRecord
 	checkResults([]spec.CheckResult) []*musterv1.CheckResult

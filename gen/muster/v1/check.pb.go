@@ -1845,7 +1845,11 @@ type CheckTarget struct {
 	// The newest attempt that agrees with the verdict. It may be unset.
 	Last *CheckAttempt `protobuf:"bytes,12,opt,name=last,proto3" json:"last,omitempty"`
 	// The share of the measured time of the last 30 days that was not Down, from 0 to 1. It is unset if nothing was measured.
-	Uptime        *float64 `protobuf:"fixed64,13,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
+	Uptime *float64 `protobuf:"fixed64,13,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
+	// The fields create_time and days of the target's history. It is unset unless the request has include_days.
+	History *TargetRecord `protobuf:"bytes,14,opt,name=history,proto3" json:"history,omitempty"`
+	// The time up to which the days of the field "history" are counted, by the coordinator's clock.
+	HistoryTime   *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=history_time,json=historyTime,proto3" json:"history_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1969,6 +1973,20 @@ func (x *CheckTarget) GetUptime() float64 {
 		return *x.Uptime
 	}
 	return 0
+}
+
+func (x *CheckTarget) GetHistory() *TargetRecord {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+func (x *CheckTarget) GetHistoryTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.HistoryTime
+	}
+	return nil
 }
 
 // CheckTransition is a change of a target's verdict, or of whether it is paused.
@@ -2371,7 +2389,9 @@ type ListCheckTargetsRequest struct {
 	// The number of targets per page: by default 500, at most 5000. A page also ends after about 2 MiB.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
-	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageToken string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// If true, each target has its daily counters in the field "history".
+	IncludeDays   bool `protobuf:"varint,4,opt,name=include_days,json=includeDays,proto3" json:"include_days,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2425,6 +2445,13 @@ func (x *ListCheckTargetsRequest) GetPageToken() string {
 		return x.PageToken
 	}
 	return ""
+}
+
+func (x *ListCheckTargetsRequest) GetIncludeDays() bool {
+	if x != nil {
+		return x.IncludeDays
+	}
+	return false
 }
 
 // ListCheckTargetsResponse is the response of ListCheckTargets.
@@ -2486,7 +2513,9 @@ func (x *ListCheckTargetsResponse) GetNextPageToken() string {
 type WatchCheckTargetsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An unset filter selects all targets. A target that stops matching is sent as DELETED.
-	Filter        *CheckTargetFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
+	Filter *CheckTargetFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
+	// If true, each target has its daily counters in the field "history". Their changes alone cause no response.
+	IncludeDays   bool `protobuf:"varint,2,opt,name=include_days,json=includeDays,proto3" json:"include_days,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2526,6 +2555,13 @@ func (x *WatchCheckTargetsRequest) GetFilter() *CheckTargetFilter {
 		return x.Filter
 	}
 	return nil
+}
+
+func (x *WatchCheckTargetsRequest) GetIncludeDays() bool {
+	if x != nil {
+		return x.IncludeDays
+	}
+	return false
 }
 
 // WatchCheckTargetsResponse is one change of a target.
@@ -3913,7 +3949,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04vote\x18\x03 \x01(\x0e2\x0f.muster.v1.VoteR\x04vote\x120\n" +
 	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
 	"\x05cause\x18\x05 \x01(\v2\x17.muster.v1.CheckAttemptR\x05cause\x12\x18\n" +
-	"\amissing\x18\x06 \x01(\tR\amissing\"\xd9\x03\n" +
+	"\amissing\x18\x06 \x01(\tR\amissing\"\xcb\x04\n" +
 	"\vCheckTarget\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x1b\n" +
@@ -3928,7 +3964,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	" \x01(\bR\bflapping\x12)\n" +
 	"\x05votes\x18\v \x03(\v2\x13.muster.v1.NodeVoteR\x05votes\x12+\n" +
 	"\x04last\x18\f \x01(\v2\x17.muster.v1.CheckAttemptR\x04last\x12\x1b\n" +
-	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01B\t\n" +
+	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01\x121\n" +
+	"\ahistory\x18\x0e \x01(\v2\x17.muster.v1.TargetRecordR\ahistory\x12=\n" +
+	"\fhistory_time\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\vhistoryTimeB\t\n" +
 	"\a_uptime\"\xbe\x02\n" +
 	"\x0fCheckTransition\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x121\n" +
@@ -3959,17 +3997,19 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
 	"\x0elabel_selector\x18\x03 \x01(\tR\rlabelSelector\x121\n" +
 	"\averdict\x18\x04 \x01(\x0e2\x17.muster.v1.CheckVerdictR\averdict\x12\x12\n" +
-	"\x04node\x18\x05 \x01(\tR\x04node\"\x8b\x01\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\"\xae\x01\n" +
 	"\x17ListCheckTargetsRequest\x124\n" +
 	"\x06filter\x18\x01 \x01(\v2\x1c.muster.v1.CheckTargetFilterR\x06filter\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x03 \x01(\tR\tpageToken\"t\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\x12!\n" +
+	"\finclude_days\x18\x04 \x01(\bR\vincludeDays\"t\n" +
 	"\x18ListCheckTargetsResponse\x120\n" +
 	"\atargets\x18\x01 \x03(\v2\x16.muster.v1.CheckTargetR\atargets\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"P\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"s\n" +
 	"\x18WatchCheckTargetsRequest\x124\n" +
-	"\x06filter\x18\x01 \x01(\v2\x1c.muster.v1.CheckTargetFilterR\x06filter\"v\n" +
+	"\x06filter\x18\x01 \x01(\v2\x1c.muster.v1.CheckTargetFilterR\x06filter\x12!\n" +
+	"\finclude_days\x18\x02 \x01(\bR\vincludeDays\"v\n" +
 	"\x19WatchCheckTargetsResponse\x12)\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x15.muster.v1.ChangeTypeR\x04type\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.muster.v1.CheckTargetR\x06target\"b\n" +
@@ -4227,69 +4267,71 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	57, // 42: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
 	21, // 43: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
 	19, // 44: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	57, // 45: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	2,  // 46: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	3,  // 47: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	21, // 48: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	57, // 49: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	55, // 50: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	55, // 51: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	57, // 52: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	23, // 53: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	24, // 54: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	19, // 55: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	2,  // 56: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	27, // 57: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	22, // 58: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	27, // 59: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	59, // 60: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	22, // 61: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	25, // 62: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	26, // 63: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	26, // 64: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 65: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	26, // 66: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 67: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	52, // 68: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	5,  // 69: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	52, // 70: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	59, // 71: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	5,  // 72: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	5,  // 73: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 74: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	5,  // 75: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 76: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	60, // 77: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	5,  // 78: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	40, // 79: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	42, // 80: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	44, // 81: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	46, // 82: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	48, // 83: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	50, // 84: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	28, // 85: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	30, // 86: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	32, // 87: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	34, // 88: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	36, // 89: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	38, // 90: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	41, // 91: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	43, // 92: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	45, // 93: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	47, // 94: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	49, // 95: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	51, // 96: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	29, // 97: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	31, // 98: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	33, // 99: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	35, // 100: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	37, // 101: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	39, // 102: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	91, // [91:103] is the sub-list for method output_type
-	79, // [79:91] is the sub-list for method input_type
-	79, // [79:79] is the sub-list for extension type_name
-	79, // [79:79] is the sub-list for extension extendee
-	0,  // [0:79] is the sub-list for field type_name
+	25, // 45: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	57, // 46: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	57, // 47: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	2,  // 48: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	3,  // 49: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	21, // 50: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	57, // 51: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	55, // 52: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	55, // 53: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	57, // 54: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	23, // 55: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	24, // 56: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	19, // 57: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	2,  // 58: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	27, // 59: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	22, // 60: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	27, // 61: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	59, // 62: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	22, // 63: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	25, // 64: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	26, // 65: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	26, // 66: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	5,  // 67: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	26, // 68: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	5,  // 69: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	52, // 70: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	5,  // 71: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	52, // 72: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	59, // 73: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	5,  // 74: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	5,  // 75: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	5,  // 76: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	5,  // 77: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	5,  // 78: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	60, // 79: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	5,  // 80: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	40, // 81: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	42, // 82: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	44, // 83: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	46, // 84: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	48, // 85: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	50, // 86: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	28, // 87: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	30, // 88: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	32, // 89: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	34, // 90: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	36, // 91: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	38, // 92: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	41, // 93: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	43, // 94: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	45, // 95: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	47, // 96: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	49, // 97: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	51, // 98: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	29, // 99: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	31, // 100: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	33, // 101: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	35, // 102: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	37, // 103: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	39, // 104: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	93, // [93:105] is the sub-list for method output_type
+	81, // [81:93] is the sub-list for method input_type
+	81, // [81:81] is the sub-list for extension type_name
+	81, // [81:81] is the sub-list for extension extendee
+	0,  // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
