@@ -3,9 +3,6 @@ package kind
 import (
 	"slices"
 	"strings"
-	"time"
-
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
@@ -27,56 +24,18 @@ var Failover = declareReadOnly(readOnly[*failoverProto]{
 		{"TO", always, func(f *failoverProto) string { return display.OrNone(f.GetTo()) }},
 		{"CAUSE", always, func(f *failoverProto) string { return wire.Text(f.GetCause()) }},
 	}, phaseColumns(), []column[*failoverProto]{
-		{"TOTAL", always, totalCell},
+		{"TOTAL", always, display.FailoverTotal},
 		{"AGE", always, func(f *failoverProto) string { return display.Age(f.GetTime()) }},
 		{"ID", wide, (*failoverProto).GetId},
 	}),
 })
 
-type phase struct {
-	name string
-	took *durationpb.Duration
-}
-
-// phasesOf returns the phases of a failover in chronological order. A phase that was not reached has a nil duration.
-func phasesOf(f *failoverProto) []phase {
-	p := f.GetPhases()
-	return []phase{
-		{"detect", p.GetDetect()}, {"confirm", p.GetConfirm()}, {"fence", p.GetFence()}, {"place", p.GetPlace()},
-		{"deliver", p.GetDeliver()}, {"start", p.GetStart()}, {"ready", p.GetReady()},
-	}
-}
-
 func phaseColumns() (columns []column[*failoverProto]) {
-	for i, p := range phasesOf(nil) {
-		cell := func(f *failoverProto) string { return durationCell(phasesOf(f)[i].took) }
-		columns = append(columns, column[*failoverProto]{strings.ToUpper(p.name), always, cell})
+	for i, p := range display.FailoverPhases(nil) {
+		cell := func(f *failoverProto) string { return display.Exact(display.FailoverPhases(f)[i].Took) }
+		columns = append(columns, column[*failoverProto]{strings.ToUpper(p.Name), always, cell})
 	}
 	return columns
-}
-
-// totalOf returns the total duration of a failover's completed phases, or nil if no phase has completed.
-func totalOf(f *failoverProto) (total *durationpb.Duration) {
-	for _, p := range phasesOf(f) {
-		if p.took != nil {
-			total = durationpb.New(total.AsDuration() + p.took.AsDuration())
-		}
-	}
-	return total
-}
-
-func totalCell(f *failoverProto) string {
-	if p := f.GetPhases(); p.GetDetect() == nil && p.GetConfirm() != nil { // the node was lost before the coordinator started
-		return ">" + durationCell(totalOf(f))
-	}
-	return durationCell(totalOf(f))
-}
-
-func durationCell(d *durationpb.Duration) string {
-	if d == nil {
-		return "-"
-	}
-	return d.AsDuration().Round(time.Millisecond).String()
 }
 
 type failoverJSON struct {
@@ -98,10 +57,10 @@ func failoverValue(f *failoverProto) any {
 	v := failoverJSON{
 		ID: f.GetId(), Node: f.GetFrom(), Cause: wire.Text(f.GetCause()), Class: wire.Text(f.GetClass()),
 		Namespace: f.GetNamespace(), Pod: f.GetPod(), UID: f.GetUid(), From: f.GetFrom(), To: f.GetTo(), Time: display.Timestamp(f.GetTime()),
-		PhasesMS: map[string]*float64{}, TotalMS: display.Millis(totalOf(f)),
+		PhasesMS: map[string]*float64{}, TotalMS: display.Millis(display.FailoverDuration(f)),
 	}
-	for _, p := range phasesOf(f) {
-		v.PhasesMS[p.name] = display.Millis(p.took)
+	for _, p := range display.FailoverPhases(f) {
+		v.PhasesMS[p.Name] = display.Millis(p.Took)
 	}
 	return v
 }

@@ -3,7 +3,6 @@ package kind
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
@@ -27,7 +26,7 @@ var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 	encode:    encodeNode,
 	columns: []column[*musterv1.Node]{
 		nameColumn[*musterv1.Node](),
-		{"STATUS", always, nodeStatus},
+		{"STATUS", always, display.NodeStatus},
 		{"LEASE", always, func(n *musterv1.Node) string { return display.LeaseState(n.GetLease().GetState()) }},
 		{"PODS", always, func(n *musterv1.Node) string { return fmt.Sprint(n.GetPods()) }},
 		{"ISOLATION", always, func(n *musterv1.Node) string { return display.OrNone(wire.Text(n.GetInfo().GetIsolation())) }},
@@ -35,7 +34,7 @@ var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 		{"ADDRESS", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetInfo().GetAddress()) }},
 		{"MEMBER", wide, func(n *musterv1.Node) string { return display.OrNone(wire.Text(n.GetStatus().GetMember())) }},
 		{"SINCE", wide, func(n *musterv1.Node) string { return display.Age(n.GetStatus().GetSince()) }},
-		{"CAUSE", wide, nodeCause},
+		{"CAUSE", wide, func(n *musterv1.Node) string { return display.OrNone(display.NodeCause(n)) }},
 		{"VERSION", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetInfo().GetVersion()) }},
 	},
 })
@@ -54,33 +53,4 @@ func encodeNode(pb *musterv1.Node) (manifest.JSON, error) {
 	return manifest.EncodeNode(node, &manifest.NodeState{
 		Info: *info, Status: *status, Lease: *lease, SessionUp: pb.GetSessionUp(), PodCIDR: pb.GetPodCidr(), Pods: pb.GetPods(),
 	}), nil
-}
-
-func nodeStatus(n *musterv1.Node) string {
-	text := display.NodeVerdict(n.GetStatus().GetVerdict())
-	if n.GetInfo().GetOutpost() {
-		text += ",Outpost"
-	}
-	if n.GetUnschedulable() {
-		text += ",SchedulingDisabled"
-	}
-	if n.GetInfo().GetCannotStart() != "" {
-		text += ",DiskPressure"
-	}
-	if n.GetInfo().GetNetworkUnavailable() != "" {
-		text += ",NetworkUnavailable"
-	}
-	if n.GetInfo().GetShuttingDown() {
-		text += ",Shutdown"
-	}
-	return text
-}
-
-// nodeCause explains a node's verdict. If the node can't start pods, for example because its disk is full, it adds that reason.
-func nodeCause(n *musterv1.Node) string {
-	cause := n.GetStatus().GetCause()
-	if why := n.GetInfo().GetCannotStart(); why != "" {
-		cause = strings.TrimPrefix(cause+"; can't start pods: "+why, "; ")
-	}
-	return display.OrNone(cause)
 }

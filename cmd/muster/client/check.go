@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/prometheus/common/model"
@@ -124,17 +123,8 @@ func resultCells(r *musterv1.CheckResult) []string {
 	a := r.GetAttempt()
 	return []string{
 		a.GetTime().AsTime().Local().Format("15:04:05.000"), r.GetNode(), wire.Text(a.GetOutcome()), display.Latency(a.GetDuration()),
-		r.GetTarget(), attemptText(a),
+		r.GetTarget(), display.CheckAttempt(a),
 	}
-}
-
-// attemptText returns what an attempt saw, such as "Status: got 503, want 2xx at 192.0.2.7".
-func attemptText(a *musterv1.CheckAttempt) string {
-	text := display.CheckReason(a.GetReason(), a.GetMessage())
-	if a.GetAddress() != "" && !strings.Contains(text, a.GetAddress()) {
-		text += " at " + a.GetAddress()
-	}
-	return text
 }
 
 func printResults(o *options, results []*musterv1.CheckResult) error {

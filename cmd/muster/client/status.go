@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
 )
 
 func statusCommand(o *options) *cobra.Command {
@@ -62,7 +63,7 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 		rows = slices.Insert(rows, 3, [2]string{"targets", counts(s.GetCheckTargets())})
 	}
 	if several {
-		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", quorum(s.GetFailuresTolerated())})
+		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", display.Quorum(s.GetFailuresTolerated())})
 	}
 	for _, c := range s.GetCoordinators() {
 		if c.GetMessage() != "" {
@@ -93,17 +94,6 @@ func otherCoordinators(s *musterv1.GetStatusResponse) string {
 		parts = append(parts, c.GetName()+" "+state)
 	}
 	return strings.Join(parts, ", ")
-}
-
-// quorum describes what the loss of more coordinators would mean.
-func quorum(tolerated int32) string {
-	switch tolerated {
-	case 0:
-		return "AT RISK: the loss of one more coordinator can stop the API, failover, alerts and fenced pods"
-	case 1:
-		return "safe: the cluster keeps working if any one coordinator fails"
-	}
-	return fmt.Sprintf("safe: the cluster keeps working if any %d coordinators fail", tolerated)
 }
 
 // counts returns a text such as "2 Lost, 3 Ready". It omits entries whose count is zero.

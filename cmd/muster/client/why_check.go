@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -51,7 +50,7 @@ func whyCheck(ctx context.Context, o *options, c *client, name string) error {
 }
 
 func explainTarget(out io.Writer, t *musterv1.CheckTarget, transitions []*musterv1.CheckTransition) {
-	fmt.Fprintf(out, "%s is %s: %s (since %s, %s ago)\n", t.GetTarget(), display.CheckVerdict(t.GetVerdict()), targetSummary(t),
+	fmt.Fprintf(out, "%s is %s: %s (since %s, %s ago)\n", t.GetTarget(), display.CheckVerdict(t.GetVerdict()), display.TargetSummary(t),
 		clockTime(t.GetSince()), display.Age(t.GetSince()))
 	var rows [][]string
 	for _, v := range t.GetVotes() {
@@ -65,7 +64,7 @@ func explainTarget(out io.Writer, t *musterv1.CheckTarget, transitions []*muster
 		}
 		verb := map[musterv1.Vote]string{musterv1.Vote_VOTE_PASS: "passes", musterv1.Vote_VOTE_WARN: "warns", musterv1.Vote_VOTE_FAIL: "fails"}
 		rows = append(rows, []string{clockTime(v.GetSince()), node,
-			verb[v.GetVote()] + ": " + attemptText(v.GetCause()) + phaseText(v.GetCause())})
+			verb[v.GetVote()] + ": " + display.CheckAttempt(v.GetCause()) + phaseText(v.GetCause())})
 	}
 	if len(rows) > 0 {
 		fmt.Fprint(out, "\n", align(rows, widthsOf(rows)))
@@ -75,25 +74,12 @@ func explainTarget(out io.Writer, t *musterv1.CheckTarget, transitions []*muster
 	}
 }
 
-func targetSummary(t *musterv1.CheckTarget) string {
-	switch t.GetVerdict() {
-	case musterv1.CheckVerdict_CHECK_VERDICT_UP:
-		passing := display.CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN)
-		return fmt.Sprintf("%d of %d nodes pass", passing, len(t.GetVotes()))
-	case musterv1.CheckVerdict_CHECK_VERDICT_DOWN:
-		return fmt.Sprintf("%d of %d nodes fail: %s", display.CountVotes(t, musterv1.Vote_VOTE_FAIL), len(t.GetVotes()),
-			display.OneLine(t.GetMessage()))
-	}
-	return display.OneLine(t.GetMessage())
-}
-
 // phaseText returns a text such as " (connect 9ms, tls 21ms, response 4ms)", or "".
 func phaseText(a *musterv1.CheckAttempt) string {
-	p, parts := a.GetPhases(), []string{}
-	for i, d := range []string{display.Latency(p.GetResolve()), display.Latency(p.GetConnect()), display.Latency(p.GetTls()),
-		display.Latency(p.GetProcessing()), display.Latency(p.GetTransfer())} {
-		if d != "-" && d != "0.0ms" {
-			parts = append(parts, []string{"dns", "connect", "tls", "response", "body"}[i]+" "+d)
+	var parts []string
+	for _, p := range display.CheckPhases(a) {
+		if d := display.Latency(p.Took); d != "-" && d != "0.0ms" {
+			parts = append(parts, p.Name+" "+d)
 		}
 	}
 	if len(parts) == 0 {
@@ -102,25 +88,10 @@ func phaseText(a *musterv1.CheckAttempt) string {
 	return " (" + strings.Join(parts, ", ") + ")"
 }
 
-func targetNotes(t *musterv1.CheckTarget, transitions []*musterv1.CheckTransition) (notes []string) {
-	reached := map[bool]map[string]bool{true: {}, false: {}} // by whether the vote fails
-	for _, v := range t.GetVotes() {
-		if address := v.GetCause().GetAddress(); address != "" && v.GetVote() != musterv1.Vote_VOTE_MISSING {
-			reached[v.GetVote() == musterv1.Vote_VOTE_FAIL][address] = true
-		}
-	}
-	if failing, passing := reached[true], reached[false]; len(failing) > 0 && len(passing) > 0 && !maps.Equal(failing, passing) {
-		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
-		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
-	}
+func targetNotes(t *musterv1.CheckTarget, transitions []*musterv1.CheckTransition) []string {
+	notes := display.TargetNotes(t)
 	if expiry := t.GetLast().GetCertificateExpiry(); expiry != nil {
 		notes = append(notes, fmt.Sprintf("The certificate is valid until %s (%s).", clockTime(expiry), display.DaysLeft(expiry)))
-	}
-	if t.GetPaused() {
-		notes = append(notes, "The check is paused, so it sends no alerts.")
-	}
-	if t.GetFlapping() {
-		notes = append(notes, "The target is flapping: its verdict has changed at least six times in ten minutes.")
 	}
 	if n := len(transitions); n > 0 && transitions[n-1].GetNotifyTime() != nil {
 		notes = append(notes, "A notification was delivered at "+clockTime(transitions[n-1].GetNotifyTime())+".")

@@ -3,8 +3,10 @@ package display
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -62,4 +64,61 @@ func DaysLeft(expiry *timestamppb.Timestamp) string {
 		return "-"
 	}
 	return fmt.Sprint(math.Floor(time.Until(expiry.AsTime()).Hours()/24), "d")
+}
+
+// TargetSummary returns the evidence for a verdict, such as "3 of 3 nodes fail: connection refused".
+func TargetSummary(t *musterv1.CheckTarget) string {
+	switch t.GetVerdict() {
+	case musterv1.CheckVerdict_CHECK_VERDICT_UP:
+		passing := CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN)
+		return fmt.Sprintf("%d of %d nodes pass", passing, len(t.GetVotes()))
+	case musterv1.CheckVerdict_CHECK_VERDICT_DOWN:
+		return fmt.Sprintf("%d of %d nodes fail: %s", CountVotes(t, musterv1.Vote_VOTE_FAIL), len(t.GetVotes()),
+			OneLine(t.GetMessage()))
+	}
+	return OneLine(t.GetMessage())
+}
+
+// CheckAttempt returns what an attempt saw, such as "Status: got 503, want 2xx at 192.0.2.7".
+func CheckAttempt(a *musterv1.CheckAttempt) string {
+	text := CheckReason(a.GetReason(), a.GetMessage())
+	if a.GetAddress() != "" && !strings.Contains(text, a.GetAddress()) {
+		text += " at " + a.GetAddress()
+	}
+	return text
+}
+
+// TargetNotes returns sentences about what is unusual in a target's state.
+func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
+	reached := map[bool]map[string]bool{true: {}, false: {}} // by whether the vote fails
+	for _, v := range t.GetVotes() {
+		if address := v.GetCause().GetAddress(); address != "" && v.GetVote() != musterv1.Vote_VOTE_MISSING {
+			reached[v.GetVote() == musterv1.Vote_VOTE_FAIL][address] = true
+		}
+	}
+	if failing, passing := reached[true], reached[false]; len(failing) > 0 && len(passing) > 0 && !maps.Equal(failing, passing) {
+		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
+		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
+	}
+	if t.GetPaused() {
+		notes = append(notes, "The check is paused, so it sends no alerts.")
+	}
+	if t.GetFlapping() {
+		notes = append(notes, "The target is flapping: its verdict has changed at least six times in ten minutes.")
+	}
+	return notes
+}
+
+// Phase is a part of an attempt or of a failover. Took is nil if the phase was not reached.
+type Phase struct {
+	Name string
+	Took *durationpb.Duration
+}
+
+// CheckPhases returns the phases of an attempt in chronological order.
+func CheckPhases(a *musterv1.CheckAttempt) []Phase {
+	p := a.GetPhases()
+	return []Phase{
+		{"dns", p.GetResolve()}, {"connect", p.GetConnect()}, {"tls", p.GetTls()}, {"response", p.GetProcessing()}, {"body", p.GetTransfer()},
+	}
 }
