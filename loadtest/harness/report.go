@@ -1,34 +1,28 @@
 package harness
 
 import (
-	"embed"
+	_ "embed"
 	"fmt"
 	"html/template"
 	"io"
+
+	"github.com/musterhq/muster/internal/uplot"
 )
 
-// assets contains the shared parts of the report templates, and an unmodified copy of uPlot 1.6.32 from npm
-// (https://github.com/leeoniya/uPlot, MIT).
-//
-//go:embed assets
-var assets embed.FS
-
-func embedded(name string) string {
-	b, _ := assets.ReadFile("assets/" + name) // reading an embedded file can't fail
-	return string(b)
-}
+//go:embed parts.html
+var parts string
 
 // WritePage writes a result as a self-contained HTML page, which includes the plotting library uPlot. The page is an html/template
-// that finds the result in .Result. It may use the templates of assets/parts.html, which need the result's Table method.
+// that finds the result in .Result. It may use the templates of parts.html, which need the result's Table method.
 func WritePage(w io.Writer, page string, result any) error {
-	t, err := template.Must(template.ParseFS(assets, "assets/parts.html")).New("page").Parse(page)
+	t, err := template.Must(template.New("parts").Parse(parts)).New("page").Parse(page)
 	if err != nil {
 		return err
 	}
 	return t.Execute(w, map[string]any{
-		"Result": result, "Licence": embedded("uplot-LICENSE.txt"),
-		"Script": template.JS(embedded("uplot-1.6.32.iife.min.js")), //nolint:gosec // embedded asset
-		"Style":  template.CSS(embedded("uplot-1.6.32.min.css")),    //nolint:gosec // embedded asset
+		"Result": result, "Licence": uplot.License,
+		"Script": template.JS(uplot.Script), //nolint:gosec // embedded asset
+		"Style":  template.CSS(uplot.Style),    //nolint:gosec // embedded asset
 	})
 }
 
