@@ -82,7 +82,7 @@ func configCommand(o *options) *cobra.Command {
 	}
 	role := ""
 	export := &cobra.Command{
-		Use: "export DIR", Short: "Write ca.pem, cert.pem and key.pem for other clients", Args: cobra.ExactArgs(1),
+		Use: "export DIR", Short: "Write ca.pem, cert.pem, key.pem and client.yaml for other clients", Args: cobra.ExactArgs(1),
 		Example: "  muster config export pem\n  grpcurl -cacert pem/ca.pem -cert pem/cert.pem -key pem/key.pem HOST:PORT list\n" +
 			"  muster config export --role viewer /etc/prometheus/muster     # a new read-only certificate",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -161,7 +161,13 @@ func (o *options) export(target clientconfig.Context, dir string) error {
 		return err
 	}
 	defer root.Close()
-	for _, f := range []struct{ name, text string }{{"ca.pem", target.CA}, {"cert.pem", target.Certificate}, {"key.pem", target.Key}} {
+	conf, err := yaml.Marshal(clientconfig.Config{CurrentContext: target.Name, Contexts: []clientconfig.Context{target}})
+	if err != nil {
+		return err
+	}
+	for _, f := range []struct{ name, text string }{
+		{"ca.pem", target.CA}, {"cert.pem", target.Certificate}, {"key.pem", target.Key}, {"client.yaml", string(conf)},
+	} {
 		// Chmod is needed because WriteFile does not change the mode of an existing file. The file keeps its owner.
 		if err := cmp.Or(root.WriteFile(f.name, []byte(f.text), 0o600), root.Chmod(f.name, 0o600)); err != nil {
 			return fmt.Errorf("export to %s: %w", dir, err)
