@@ -46,6 +46,12 @@ var configFiles = []configFile{
 			"Put the join token in /etc/muster/agent.env as MUSTER_AGENT_TOKEN=…, and remove it after the node has joined.",
 		[][2]string{{"data-dir", "/var/lib/muster/agent"}, {"node", "node-1"}, {"join", `["10.0.0.1:7700"]`}},
 	},
+	{
+		"ui",
+		"Settings for \"muster ui --config-file\". The keys are flag names. Commented-out lines show the defaults.\n" +
+			"For a public status page, set public and selector, and remove token-file. See docs/page.md.",
+		[][2]string{{"config", "/var/lib/muster/ui/client.yaml"}, {"token-file", "/var/lib/muster/ui/token"}},
+	},
 }
 
 func (f configFile) path() string {

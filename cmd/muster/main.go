@@ -2,6 +2,7 @@
 //
 //   - client: apply, get, logs and the other commands that use a cluster
 //   - server: coordinator and agent
+//   - ui: the page
 //   - dev: a whole cluster on one machine
 //   - load: loadtest
 //
@@ -23,6 +24,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/cmd/muster/load"
 	"github.com/musterhq/muster/cmd/muster/server"
+	"github.com/musterhq/muster/cmd/muster/ui"
 )
 
 func main() {
@@ -36,7 +38,8 @@ func main() {
 
 func newRoot(env cli.Env) *cobra.Command {
 	return cli.NewRoot(slices.Concat(
-		cli.InGroup(cli.GroupServers, dev.Command(env), server.CoordinatorCommand(env), server.AgentCommand(env), server.SupervisorCommand()),
+		cli.InGroup(cli.GroupServers, dev.Command(env), server.CoordinatorCommand(env), server.AgentCommand(env), ui.Command(env),
+			server.SupervisorCommand()),
 		client.Commands(env),
 		cli.InGroup(cli.GroupCluster, load.Command(env)),
 	)...)

@@ -88,10 +88,12 @@ func TestSystemdUnderstandsTheUnits(t *testing.T) {
 	}
 }
 
-func TestCoordinatorUnitIsHardened(t *testing.T) {
-	// The exposure score ranges from 0 (fully confined) to 100 (unconfined).
-	if out, err := analyze(t, "security", "--offline=true", "--threshold=25", "--no-pager", "coordinator"); err != nil {
-		t.Errorf("%v\n%s", err, out)
+func TestUnitsOfCoordinatorAndPageAreHardened(t *testing.T) {
+	for _, command := range []string{"coordinator", "ui"} {
+		// The exposure score ranges from 0 (fully confined) to 100 (unconfined).
+		if out, err := analyze(t, "security", "--offline=true", "--threshold=25", "--no-pager", command); err != nil {
+			t.Errorf("%s: %v\n%s", command, err, out)
+		}
 	}
 }
 
@@ -119,7 +121,7 @@ func TestUnitsUseInstalledConfigFilesAndDirectories(t *testing.T) {
 			}
 		})
 		dir := "/var/lib/" + strings.Join(u["Service.StateDirectory"], "")
-		if !slices.Contains(f.given, [2]string{"data-dir", dir}) {
+		if !slices.Contains(f.given, [2]string{"data-dir", dir}) && !slices.Contains(f.given, [2]string{"token-file", dir + "/token"}) {
 			t.Errorf("%s: systemd creates %s, and the config file has %v", f.command, dir, f.given)
 		}
 	}
@@ -129,11 +131,11 @@ func TestSystemdRestartsAfterPanicButNotAfterConfigError(t *testing.T) {
 	const panicked = 2 // the exit status after a Go panic
 	for _, f := range configFiles {
 		s := newShell(t)
-		byHand := s.run(f.command)
+		byHand := s.run(f.command, "--log-level=loud")
 		s.env["NOTIFY_SOCKET"] = "/run/systemd/notify"
-		bySystemd := s.run(f.command)
+		bySystemd := s.run(f.command, "--log-level=loud")
 		if byHand.status != cli.ExitUsage || bySystemd.status == panicked || bySystemd.stderr != byHand.stderr {
-			t.Errorf("%s without settings: %+v, under systemd %+v", f.command, byHand, bySystemd)
+			t.Errorf("%s with a bad setting: %+v, under systemd %+v", f.command, byHand, bySystemd)
 		}
 		u := unit(t, f.command)
 		if got, want := u["Service.RestartPreventExitStatus"], strconv.Itoa(bySystemd.status); !slices.Equal(got, []string{want}) ||

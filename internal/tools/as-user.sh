@@ -24,6 +24,6 @@ chmod 755 "$dir"
 chown "$1:$1" "$dir/home" "$dir/tmp"
 cd "$dir/home"
 # These tests of several coordinators take long, and don't depend on the user. The test of a restore stands in for them.
-skip='TestOneCoordinatorGrows|TestGrowingCompletes|TestCoordinatorsAreReplaced'
+skip='TestOneCoordinatorGrows|TestGrowingCompletes|TestCoordinatorsAreReplaced|TestPageSays'
 setpriv --reuid "$1" --regid "$1" --clear-groups env -i CI="${CI:-}" PATH="$PATH" HOME="$dir/home" TMPDIR="$dir/tmp" \
 	MUSTER_BIN="$dir/muster" MUSTER_SAMPLE="$dir/sample" MUSTER_EXAMPLES="$dir/project/deploy/examples" MUSTER_ROOT="$dir/project" MUSTER_ROUNDS="${MUSTER_ROUNDS:-}" "$dir/e2e" -test.timeout 15m -test.parallel 5 -test.skip "$skip"

@@ -4,7 +4,7 @@
 # mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, iproute2 and curl for checks,
-# Chromium to open load tests' reports, and grpcurl, Python and protoc for the examples of the API.
+# Chromium and axe-core for the page and for load tests' reports, and grpcurl, Python and protoc for the examples of the API.
 set -eu
 packages=
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
@@ -19,6 +19,7 @@ need systemd-analyze systemd
 need busybox busybox-static
 need redis-server redis-server
 need node nodejs
+need npm npm
 need chromium "chromium fonts-dejavu-core"
 need prometheus prometheus
 need prometheus-blackbox-exporter prometheus-blackbox-exporter
@@ -42,7 +43,14 @@ if ! command -v grpcurl >/dev/null 2>&1; then
 		GOBIN=/usr/local/bin go install github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3
 	fi
 fi
-[ -n "$packages" ] || exit 0
+# Debian has no axe-core.
+install_axe() {
+	[ -e /usr/local/lib/axe-core/node_modules/axe-core ] || npm install --silent --ignore-scripts --prefix /usr/local/lib/axe-core axe-core@4.14.1
+}
+if [ -z "$packages" ]; then
+	install_axe
+	exit
+fi
 apt-get update -q
 # Debian starts a server when it is installed, unless policy-rc.d forbids it. The tests start their own servers.
 if [ ! -e /usr/sbin/policy-rc.d ]; then
@@ -57,3 +65,4 @@ DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends $pa
 for package in $packages; do
 	case $package in nginx | postfix | prometheus* | redis-server) systemctl disable "$package" ;; esac
 done
+install_axe

@@ -148,7 +148,11 @@ func (s *shell) eventually(what string, done func() bool) {
 // startDev starts "muster dev", and returns the address of its API.
 func (s *shell) startDev(line string) string {
 	output := s.start(line + " --ports free")
-	s.eventually("muster dev", func() bool { return strings.Contains(output(), "muster is ready") })
+	link := regexp.MustCompile(`(?s)muster is ready\n.*its page is at (\S+)\n`)
+	s.eventually("muster dev", func() bool { return link.MatchString(output()) })
+	if r, err := http.Get(link.FindStringSubmatch(output())[1]); err != nil || r.Body.Close() != nil || r.StatusCode != http.StatusOK {
+		s.t.Errorf("the page of muster dev: %v, %v", r, err)
+	}
 	return regexp.MustCompile(`listen=(\S+)`).FindStringSubmatch(output())[1]
 }
 

@@ -303,13 +303,18 @@ func (m *machines) startEtcd(t *testing.T) string {
 	})
 }
 
-// startSimulatedAgents runs the agents of "muster loadtest ingest" in a warm-up that outlasts the test. No other node may exist yet,
-// because it would get their pods.
 func (m *machines) startSimulatedAgents() {
 	m.t.Helper()
 	guard := m.serve(outsideHost, func(conn net.Conn) {
 		fmt.Fprintln(conn, fence.GuardStatus{BootID: "simulated", Agent: fence.AgentRunning, Supervisors: 1}.String())
 	})
+	m.simulate(m.cfg.simulated, 1, time.Second, guard)
+}
+
+// simulate runs the agents of "muster loadtest ingest" in a warm-up that outlasts the test. No other node may exist yet, because it
+// would get their pods.
+func (m *machines) simulate(agents, podsEach int, period time.Duration, guard string) {
+	m.t.Helper()
 	log, err := os.Create(filepath.Join(m.Dir, "simulated.log"))
 	m.noError(err)
 	defer log.Close()
@@ -325,10 +330,10 @@ func (m *machines) startSimulatedAgents() {
 		close(p.done)
 	}()
 	m.noError(json.NewEncoder(job).Encode(map[string]any{
-		"Agents": m.cfg.simulated, "Pods": 1, "Probes": 1, "Period": time.Second, "Warmup": day, "Guard": guard,
-		"ClientConfig": filepath.Join(m.dataDir(outsideHost), "client.yaml"), "CoordinatorPID": 1, // any process will do for the samples
+		"Agents": agents, "Pods": podsEach, "Probes": 1, "Period": period, "Warmup": day, "Guard": guard,
+		"ClientConfig": filepath.Join(m.dataDir(m.clientAt), "client.yaml"), "CoordinatorPID": 1, // any process will do for the samples
 	}))
-	m.await("the simulated agents have their pods", func() bool {
+	m.Eventually(5*time.Minute, "the simulated agents have their pods", func() bool {
 		if p.exited() {
 			m.t.Fatal("the simulated agents have exited")
 		}

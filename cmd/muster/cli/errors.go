@@ -151,11 +151,11 @@ func Explain(err error) string {
 	case codes.Unavailable:
 		if errors.Is(err, clientconfig.ErrCertificate) {
 			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
-				"use the client.yaml in its data directory", server, transportCause(s.Message()))
+				"use the client.yaml in its data directory", server, TransportCause(s.Message()))
 		}
 		return fmt.Sprintf(`cannot reach %s: %s: check that the coordinator is running, start a cluster with "muster dev", or pass --context`,
 			server,
-			transportCause(s.Message()))
+			TransportCause(s.Message()))
 	case codes.DeadlineExceeded:
 		return fmt.Sprintf("timed out waiting for %s: try again, or pass a longer --timeout", server)
 	case codes.Unimplemented:
@@ -169,9 +169,9 @@ func Explain(err error) string {
 	return msg
 }
 
-// transportCause extracts the root cause, such as "connection refused", from a gRPC connection error. gRPC passes on
+// TransportCause extracts the root cause, such as "connection refused", from a gRPC connection error. gRPC passes on
 // the cause only as text. The result is for display only.
-func transportCause(msg string) string {
+func TransportCause(msg string) string {
 	parts := strings.Split(strings.Trim(msg, `"`), ": ")
 	return strings.Trim(parts[len(parts)-1], `"`)
 }

@@ -59,7 +59,8 @@ func Command(env cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "dev", Args: cli.UnknownCommand, Short: "Run a whole cluster on this machine",
 		Long: `Run a coordinator and several agents (node-1, node-2, …) on loopback, each as a separate process.
-The command prints "muster is ready" once all nodes are Ready. Ctrl-C or SIGTERM stops everything, including pods.
+The command prints "muster is ready" once all nodes are Ready, and then the link of the cluster's page.
+Ctrl-C or SIGTERM stops everything, including pods.
 Servers that exit are not restarted, so you can watch a failover with "muster dev kill NAME".
 With --coordinators 3, the cluster also survives the loss of one of coordinator, coordinator-2 and coordinator-3.
 The next start on the same directory brings all servers back.
@@ -114,7 +115,7 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 	f.AddFlagSet(coordinatorFlags)
 	server.ServiceCIDRFlag(f, &serviceCIDR)
 	f.BoolVar(&noContext, "no-context", false, "do not add the cluster to ~/.config/muster/config.yaml")
-	f.StringVar(&ports, "ports", ports, "ports of the first coordinator: default (7700, 7701 and 7706 if available) or free (any free ports)")
+	f.StringVar(&ports, "ports", ports, "ports of the first coordinator and the page: default (7700, 7701, 7706, 7707 if available) or free")
 	cmd.PersistentFlags().StringVar(&cfg.Dir, "data-dir", cfg.Dir, "directory for the cluster's state")
 
 	kill := &cobra.Command{

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"net"
 	"os"
 	"os/exec"
@@ -32,6 +33,7 @@ import (
 
 	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/container/cgroup"
+	"github.com/musterhq/muster/cmd/muster/ui"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
@@ -42,6 +44,9 @@ import (
 
 // ContextName is the name of the cluster's context in the client config.
 const ContextName = "dev"
+
+// tokenFile is the file in the cluster's directory that has the token of the page.
+const tokenFile = "page.token"
 
 // MaxNodes limits the number of nodes. Each node needs a subnet of 127.77.0.0/16.
 const MaxNodes = 100
@@ -60,7 +65,7 @@ type Config struct {
 	AgentFlags []string
 	// CoordinatorFlags are extra arguments for every coordinator.
 	CoordinatorFlags []string
-	// FreePorts makes the first coordinator listen on arbitrary free ports, even if its default ports are available.
+	// FreePorts makes the first coordinator and the page listen on arbitrary free ports, even if their default ports are available.
 	FreePorts bool
 	// Host is the command that starts a simulated host (see simhost.New). If it is set, [Machines] runs each server on a separate
 	// simulated host. Otherwise, all servers use loopback.
@@ -100,7 +105,8 @@ type child struct {
 	done chan struct{}
 }
 
-// New validates cfg and returns a cluster. The cluster writes "muster is ready" to stdout and all other output to stderr.
+// New validates cfg and returns a cluster. The cluster writes "muster is ready" and the link of its page to stdout, and
+// all other output to stderr.
 func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	if cfg.Nodes < 1 || cfg.Nodes > MaxNodes {
 		return nil, fmt.Errorf("--nodes %d: want 1 to %d", cfg.Nodes, MaxNodes)
@@ -230,7 +236,20 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	if err := d.waitForNodes(ctx, musterv1.NewNodeServiceClient(conn)); err != nil {
 		return err
 	}
-	fmt.Fprintln(d.stdout, "muster is ready")
+	page, err := d.newPage(target)
+	if err != nil {
+		return fmt.Errorf("start the page: %w", err)
+	}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	serving.Go(func() {
+		if err := page.Run(ctx); err != nil {
+			d.logf("the page has stopped: %v", err)
+		}
+	})
+	fmt.Fprintf(d.stdout, "muster is ready\nits page is at %s\n", page.Link())
 	if d.cfg.ContextFile == "" {
 		d.logf("use it with MUSTER_CONFIG=%s", d.clientConfig())
 	}
@@ -241,6 +260,18 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 		}
 	}
 	return d.watch(ctx)
+}
+
+// newPage opens the page's port. The token stays the same for a directory, so an open page survives a restart of the cluster.
+func (d *Cluster) newPage(target clientconfig.Context) (_ *ui.Server, err error) {
+	cfg := ui.Config{Site: ContextName}
+	if d.cfg.FreePorts {
+		cfg.Listen = "127.0.0.1:0"
+	}
+	if cfg.Token, err = ui.LoadToken(filepath.Join(d.cfg.Dir, tokenFile)); err != nil {
+		return nil, err
+	}
+	return ui.New(cfg, target, slog.New(slog.NewTextHandler(d.stderr, nil)))
 }
 
 // watch logs the exit of each server. It returns nil when ctx is canceled, and an error when all servers have exited.
@@ -613,7 +644,7 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	if err != nil {
 		return processes, err
 	}
-	for _, name := range append(servers, "client.yaml", "muster.json", "pid", "addresses.json", "lock") {
+	for _, name := range append(servers, "client.yaml", tokenFile, "muster.json", "pid", "addresses.json", "lock") {
 		if err := dirtree.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return processes, err
 		}

@@ -1,0 +1,135 @@
+package ui
+
+import (
+	"crypto/rand"
+	"crypto/subtle"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/internal/atomicfile"
+)
+
+// cookieAge is how long a browser keeps the token after it has opened the link.
+const cookieAge = 90 * day
+
+// Link returns the address of the page, with the token if it needs one.
+func (s *Server) Link() string {
+	u := url.URL{Scheme: "http", Host: s.listener.Addr().String(), Path: "/"}
+	if s.cfg.TLS != nil {
+		u.Scheme = "https"
+	}
+	if host, _, _ := net.SplitHostPort(s.cfg.Listen); s.cfg.ExternalURL != nil {
+		u = *s.cfg.ExternalURL
+	} else if s.address().Addr().IsUnspecified() {
+		u.Host = net.JoinHostPort("localhost", s.port())
+	} else if host != "" {
+		u.Host = net.JoinHostPort(host, s.port())
+	}
+	if !s.cfg.Public {
+		u.RawQuery = "token=" + s.cfg.Token
+	}
+	return u.String()
+}
+
+func (s *Server) address() netip.AddrPort { return s.listener.Addr().(*net.TCPAddr).AddrPort() }
+func (s *Server) port() string            { return strconv.Itoa(int(s.address().Port())) }
+
+// refusal returns the status and the text with which a request is refused, or 0. If the URL has the token, it sets the cookie.
+func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why string) {
+	switch {
+	case !s.ownHost(r):
+		return http.StatusForbidden, `This page is not served under this host name. Start "muster ui" with --external-url to allow it.`
+	case r.Method != http.MethodGet && r.Method != http.MethodHead:
+		w.Header().Set("Allow", "GET, HEAD")
+		return http.StatusMethodNotAllowed, "This page is read-only."
+	case s.cfg.Public:
+		return 0, ""
+	}
+	valid := func(token string) bool { return subtle.ConstantTimeCompare([]byte(token), []byte(s.cfg.Token)) == 1 }
+	name := "muster_" + s.port() // a browser sends its cookies to all ports of a host
+	if valid(r.URL.Query().Get("token")) {
+		secure := r.TLS != nil || s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
+		http.SetCookie(w, &http.Cookie{ // its path is the directory of the URL as the browser sees it
+			Name: name, Value: s.cfg.Token, MaxAge: int(cookieAge.Seconds()), HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode,
+		})
+		return 0, ""
+	}
+	for _, cookie := range r.CookiesNamed(name) {
+		if valid(cookie.Value) {
+			return 0, ""
+		}
+	}
+	if token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); bearer && valid(token) {
+		return 0, ""
+	}
+	w.Header().Set("WWW-Authenticate", "Bearer")
+	return http.StatusUnauthorized, `This page needs a token. Open the link that "muster ui" or "muster dev" has printed.`
+}
+
+// ownHost reports whether a request names this server. Otherwise, a foreign site could point its name here and read the page.
+// A public page that listens on the network accepts every name, unless it has an external URL.
+func (s *Server) ownHost(r *http.Request) bool {
+	host, loopback := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), "."), s.address().Addr().IsLoopback()
+	if ip, err := netip.ParseAddr(host); err == nil {
+		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
+		if ip.IsLoopback() || ip == local.AddrPort().Addr().Unmap() {
+			return true
+		}
+	}
+	listen, _, _ := net.SplitHostPort(s.cfg.Listen)
+	machine, _ := os.Hostname()
+	is := func(name string) bool { return name != "" && strings.EqualFold(host, name) }
+	if u := s.cfg.ExternalURL; u != nil && is(u.Hostname()) || u == nil && s.cfg.Public && !loopback {
+		return true
+	}
+	return is("localhost") || is(listen) || !loopback && is(machine)
+}
+
+var validToken = regexp.MustCompile(`^[A-Za-z0-9._~-]{16,256}$`)
+
+// LoadToken returns the token in a file. If the file does not exist, it creates it with a random token.
+func LoadToken(path string) (string, error) {
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		text = []byte(rand.Text() + "\n")
+		err = atomicfile.Write(path, text, 0o600)
+	}
+	token := strings.TrimSpace(string(text))
+	if err == nil && !validToken.MatchString(token) {
+		err = fmt.Errorf("%s: want 16 to 256 letters, digits and characters of ._~-", path)
+	}
+	return token, err
+}
+
+// loadTLS returns a configuration that reads the certificate again at most every 10 s, so that a renewal needs no restart.
+func loadTLS(certFile, keyFile string, log *slog.Logger) (*tls.Config, error) {
+	current, err := tls.LoadX509KeyPair(certFile, keyFile)
+	var mu sync.Mutex
+	loaded := time.Now()
+	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		if time.Since(loaded) > 10*time.Second {
+			loaded = time.Now()
+			if next, err := tls.LoadX509KeyPair(certFile, keyFile); err != nil {
+				log.Warn("cannot read the certificate again, so the old one stays in use", "err", err)
+			} else {
+				current = next
+			}
+		}
+		return new(current), nil
+	}}, err
+}

@@ -1,0 +1,193 @@
+package ui
+
+import (
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/client"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// refreshInterval is the time between two refreshes of details, for all open views together.
+	refreshInterval = time.Second
+	// A view counts as open for openTime after a request. Its details are dropped after keepTime.
+	openTime, keepTime = 5 * time.Second, 2 * time.Minute
+	// maxViews limits the views whose details are kept, and so the calls that run at once.
+	maxViews = 256
+	// detailTimeout limits the calls for one view. A request waits detailWait for them, and then gets the older details.
+	detailTimeout, detailWait = 5 * time.Second, 500 * time.Millisecond
+	// A view shows maxEvents events, and of a log at most logLines lines and maxLogBytes bytes.
+	maxEvents, logLines, maxLogBytes = 20, 50, 32 << 10
+)
+
+// details is what the view of one object shows in addition to the snapshot. It is never modified after its calls have returned.
+type details struct {
+	Time time.Time
+	// Errors has the error of each part that could not be read, by the name of its field.
+	Errors map[string]error
+
+	Changes   []*musterv1.CheckTransition // newest first
+	Results   []*musterv1.CheckResult
+	Diagnosis *musterv1.PodDiagnosis
+	Probes    []*musterv1.ProbeState
+	Attempts  []*musterv1.ProbeAttempt
+	Events    []*musterv1.Event // newest first
+	Log       string
+}
+
+// parts has a function for each field of details that a view needs. The functions run at the same time.
+type parts map[string]func(context.Context, *client.Client, *details) error
+
+// detailCache shares details among all pages that show the same object. The open views take turns, so the coordinator gets the same
+// number of calls for one view as for many. Only a new view, or a change of an object's state, causes calls out of turn.
+type detailCache struct {
+	client *client.Client
+	// work ends the calls, and running waits for them.
+	work    context.Context
+	running sync.WaitGroup
+
+	mu    sync.Mutex
+	views map[string]*cachedView
+}
+
+type cachedView struct {
+	current *details
+	// version is the state of the object when the last calls began.
+	version        string
+	began, lastUse time.Time
+	// done is closed when those calls have returned.
+	done chan struct{}
+	busy bool
+}
+
+// get returns the details of a view. They are empty if its first calls are still running, or if too many views are open.
+func (c *detailCache) get(ctx context.Context, view, version string, needs parts) *details {
+	c.mu.Lock()
+	open := 0
+	maps.DeleteFunc(c.views, func(_ string, v *cachedView) bool {
+		if time.Since(v.lastUse) < openTime {
+			open++
+			return false
+		}
+		return !v.busy && (time.Since(v.lastUse) > keepTime || len(c.views) >= maxViews)
+	})
+	v := c.views[view]
+	if v == nil && len(c.views) >= maxViews {
+		c.mu.Unlock()
+		return &details{}
+	} else if v == nil {
+		v = &cachedView{current: &details{}}
+		c.views[view] = v
+	}
+	due := version != v.version || time.Since(v.began) >= time.Duration(max(1, open))*refreshInterval
+	if v.lastUse = time.Now(); due && !v.busy && c.work.Err() == nil {
+		v.version, v.began, v.busy, v.done = version, time.Now(), true, make(chan struct{})
+		c.running.Go(func() {
+			d := c.read(needs)
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			v.current, v.busy = d, false
+			close(v.done)
+		})
+	}
+	done, wait := v.done, time.Until(v.began.Add(detailWait))
+	c.mu.Unlock()
+	wake.WaitAtMost(ctx, done, wait)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return v.current
+}
+
+func (c *detailCache) read(needs parts) *details {
+	ctx, cancel := context.WithTimeout(c.work, detailTimeout)
+	defer cancel()
+	d := &details{Errors: map[string]error{}}
+	var mu sync.Mutex
+	var calls sync.WaitGroup
+	for name, read := range needs {
+		calls.Go(func() {
+			err := read(ctx, c.client, d)
+			mu.Lock()
+			defer mu.Unlock()
+			d.Errors[name] = err
+		})
+	}
+	calls.Wait()
+	d.Time = time.Now()
+	return d
+}
+
+func targetParts(t *target) parts {
+	namespace, name, url := t.GetNamespace(), t.GetCheck(), t.GetTarget()
+	return parts{
+		"Changes": func(ctx context.Context, c *client.Client, d *details) error {
+			r, err := c.Checks.GetCheckHistory(ctx, &musterv1.GetCheckHistoryRequest{Namespace: namespace, Name: name, Target: url})
+			d.Changes = r.GetHistory().GetTransitions()
+			slices.Reverse(d.Changes)
+			return err
+		},
+		"Results": func(ctx context.Context, c *client.Client, d *details) error {
+			r, err := c.Checks.ListCheckResults(ctx, &musterv1.ListCheckResultsRequest{Namespace: namespace, Name: name, Target: url, Limit: 200})
+			d.Results = r.GetResults()
+			return err
+		},
+	}
+}
+
+func podParts(p *pod, container string) parts {
+	namespace, name := p.GetMeta().GetNamespace(), p.GetMeta().GetName()
+	return parts{
+		"Events": eventsOf(&musterv1.EventFilter{Namespace: namespace, Kind: "Pod", Name: name}),
+		"Diagnosis": func(ctx context.Context, c *client.Client, d *details) error {
+			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: namespace, Name: name})
+			d.Diagnosis = r.GetDiagnosis()
+			return err
+		},
+		"Probes": func(ctx context.Context, c *client.Client, d *details) error {
+			filter := &musterv1.ProbeFilter{Namespace: namespace, Pod: name}
+			r, err := c.Probes.ListProbes(ctx, &musterv1.ListProbesRequest{Filter: filter, IncludeRecent: true})
+			d.Probes = r.GetProbes()
+			return err
+		},
+		"Attempts": func(ctx context.Context, c *client.Client, d *details) error {
+			r, err := c.Probes.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Namespace: namespace, Pod: name, Limit: 200})
+			d.Attempts = r.GetResults()
+			return err
+		},
+		"Log": func(ctx context.Context, c *client.Client, d *details) error {
+			req := &musterv1.ReadPodLogsRequest{Namespace: namespace, Name: name, Container: container, Tail: new(int32(logLines))}
+			stream, err := c.Pods.ReadPodLogs(ctx, req)
+			var end []byte
+			for err == nil {
+				var r *musterv1.ReadPodLogsResponse
+				r, err = stream.Recv()
+				end = append(end, r.GetData()...)
+				end = end[max(0, len(end)-maxLogBytes):]
+			}
+			if d.Log = strings.ToValidUTF8(string(end), "\uFFFD"); errors.Is(err, io.EOF) {
+				return nil
+			}
+			return err
+		},
+	}
+}
+
+func eventsOf(filter *musterv1.EventFilter) func(context.Context, *client.Client, *details) error {
+	return func(ctx context.Context, c *client.Client, d *details) error {
+		for event, err := range client.List[*musterv1.Event](ctx, c, &musterv1.ListEventsRequest{Filter: filter}) {
+			if err != nil {
+				return err
+			}
+			d.Events = slices.Insert(d.Events[:min(len(d.Events), maxEvents-1)], 0, event)
+		}
+		return nil
+	}
+}

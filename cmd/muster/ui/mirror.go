@@ -1,0 +1,277 @@
+package ui
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/musterhq/muster/client"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// contactInterval is the time between two calls that show whether the cluster answers, and who leads.
+	contactInterval = 400 * time.Millisecond
+	// contactTimeout limits such a call. It is longer than an ordinary election.
+	contactTimeout = 3 * time.Second
+	// listTimeout limits every other poll.
+	listTimeout = time.Minute
+	// buildInterval is the shortest time between two snapshots.
+	buildInterval = 100 * time.Millisecond
+	// maxExplained limits the problems with pods for which the mirror keeps a diagnosis. Each is renewed after diagnosisAge.
+	maxExplained, diagnosisAge = 50, 10 * time.Second
+	// contactSource is the name of the source whose failure means that the cluster can't be reached.
+	contactSource = "coordinators"
+)
+
+var errConnecting = errors.New("connecting")
+
+// mirror keeps a copy of the cluster's state, and publishes it as snapshots. Its calls don't depend on who looks at the page.
+type mirror struct {
+	client  *client.Client
+	cfg     *Config
+	changed chan struct{}
+	// loaded is closed when the first snapshot is complete, or has an error.
+	loaded  chan struct{}
+	current atomic.Pointer[snapshot]
+
+	mu sync.Mutex
+	copied
+}
+
+// copied is the state of the cluster. Its messages are replaced, and never modified.
+type copied struct {
+	checks       map[string]*musterv1.Check
+	targets      map[string]*musterv1.CheckTarget
+	nodes        map[string]*musterv1.Node
+	pods         map[string]*musterv1.Pod
+	deployments  map[string]*musterv1.Deployment
+	diagnoses    map[string]diagnosis // by the pod's UID
+	coordinators *musterv1.ListCoordinatorsResponse
+	status       *musterv1.GetStatusResponse
+	failovers    *musterv1.ListFailoversResponse
+
+	// behind has the sources that are out of date, with the cause. contact is when there was none, or zero.
+	behind  map[string]error
+	contact time.Time
+}
+
+// diagnosis is the summary of "muster why" for a pod whose status was word.
+type diagnosis struct {
+	word, summary string
+	time          time.Time
+}
+
+func newMirror(c *client.Client, cfg *Config) *mirror {
+	m := &mirror{client: c, cfg: cfg, changed: make(chan struct{}, 1), loaded: make(chan struct{})}
+	m.behind = map[string]error{contactSource: errConnecting}
+	m.current.Store(m.snapshot())
+	return m
+}
+
+// run follows the cluster until ctx ends. For the public page, it reads only the selected checks.
+func (m *mirror) run(ctx context.Context) {
+	var group sync.WaitGroup
+	defer group.Wait()
+	start := func(name string, source func(ctx context.Context, name string) (time.Duration, error)) {
+		m.report(name, errConnecting)
+		group.Go(func() {
+			for ctx.Err() == nil {
+				pause, err := source(ctx, name)
+				if m.report(name, err); err != nil {
+					pause = contactInterval
+				}
+				wake.Sleep(ctx, pause)
+			}
+		})
+	}
+	checks := &musterv1.CheckFilter{Namespace: m.cfg.Namespace, LabelSelector: m.cfg.Selector}
+	start("checks", follow(m, &m.checks, &musterv1.WatchChecksRequest{Filter: checks}, objectKey))
+	start("targets", follow(m, &m.targets, &musterv1.WatchCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true}, targetKey))
+	start("uptime", m.pollUptime)
+	if !m.cfg.Public {
+		start("nodes", follow(m, &m.nodes, &musterv1.WatchNodesRequest{}, objectKey))
+		start("pods", follow(m, &m.pods, &musterv1.WatchPodsRequest{}, objectKey))
+		start("deployments", follow(m, &m.deployments, &musterv1.WatchDeploymentsRequest{}, objectKey))
+		start("status", m.pollStatus)
+		group.Go(func() { m.diagnose(ctx) })
+	}
+	start(contactSource, m.pollCoordinators)
+
+	loaded := sync.OnceFunc(func() { close(m.loaded) })
+	for ctx.Err() == nil {
+		began := time.Now()
+		s := m.snapshot()
+		if m.current.Store(s); !errors.Is(s.Stale, errConnecting) {
+			loaded()
+		}
+		wake.Sleep(ctx, min(max(buildInterval, 5*time.Since(began)), 5*buildInterval))
+		wake.WaitAtMost(ctx, m.changed, 2*time.Second) // some states depend on the time
+	}
+}
+
+func (m *mirror) snapshot() *snapshot {
+	m.mu.Lock()
+	c := m.copied
+	c.checks, c.targets, c.nodes, c.pods = maps.Clone(c.checks), maps.Clone(c.targets), maps.Clone(c.nodes), maps.Clone(c.pods)
+	c.deployments, c.behind = maps.Clone(c.deployments), maps.Clone(c.behind)
+	m.mu.Unlock()
+	return newSnapshot(&c, m.cfg.Public, time.Now())
+}
+
+// update changes the state, and asks for a new snapshot.
+func (m *mirror) update(change func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	change()
+	wake.Notify(m.changed)
+}
+
+// report records whether a source is up to date.
+func (m *mirror) report(source string, err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.behind[source] != nil || err != nil {
+		wake.Notify(m.changed)
+	}
+	if m.behind[source] = err; err == nil {
+		delete(m.behind, source)
+	}
+	if len(m.behind) == 0 {
+		m.contact = time.Now()
+	}
+}
+
+func objectKey[T interface{ GetMeta() *musterv1.ObjectMeta }](object T) string {
+	return key(object.GetMeta().GetNamespace(), object.GetMeta().GetName(), "")
+}
+
+func targetKey(t *musterv1.CheckTarget) string {
+	return key(t.GetNamespace(), t.GetCheck(), t.GetTarget())
+}
+
+// key identifies an object, or a target of a check. Only the last part can contain a space.
+func key(namespace, name, target string) string { return namespace + " " + name + " " + target }
+
+// follow returns a source that keeps a map equal to the objects of a watch. The source returns only errors that end the watch.
+func follow[T proto.Message](
+	m *mirror, into *map[string]T, req proto.Message, key func(T) string,
+) func(context.Context, string) (time.Duration, error) {
+	return func(ctx context.Context, name string) (time.Duration, error) {
+		objects := map[string]T{}
+		for event, err := range client.Watch[T](ctx, m.client, req) {
+			switch {
+			case err != nil:
+				return 0, err
+			case event.Type == client.Disconnected:
+				m.report(name, event.Err)
+			case event.Type == client.Synced:
+				m.update(func() { *into = objects })
+				m.report(name, nil)
+			case event.Type == client.Deleted:
+				m.update(func() { delete(objects, key(event.Object)) })
+			default:
+				m.update(func() { objects[key(event.Object)] = event.Object })
+			}
+		}
+		return 0, ctx.Err()
+	}
+}
+
+// store keeps the response of a poll, if it differs from the last one.
+func store[T proto.Message](m *mirror, into *T, response T) {
+	if !proto.Equal(*into, response) { // only the caller writes this field
+		m.update(func() { *into = response })
+	}
+}
+
+func (m *mirror) targetFilter() *musterv1.CheckTargetFilter {
+	return &musterv1.CheckTargetFilter{Namespace: m.cfg.Namespace, LabelSelector: m.cfg.Selector}
+}
+
+func (m *mirror) pollCoordinators(ctx context.Context, _ string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, contactTimeout)
+	defer cancel()
+	r, err := m.client.Coordinators.ListCoordinators(ctx, &musterv1.ListCoordinatorsRequest{})
+	if err == nil {
+		store(m, &m.coordinators, r)
+	}
+	return contactInterval, err
+}
+
+// pollStatus reads the warnings and the failovers. The coordinator counts all pods for it, so the pause grows with their number.
+func (m *mirror) pollStatus(ctx context.Context, _ string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	s, err := m.client.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+	if err != nil {
+		return 0, err
+	}
+	store(m, &m.status, &musterv1.GetStatusResponse{FrozenReason: s.GetFrozenReason(), Writable: s.GetWritable(), Warnings: s.GetWarnings()})
+	failovers, err := m.client.Cluster.ListFailovers(ctx, &musterv1.ListFailoversRequest{})
+	if err == nil {
+		store(m, &m.failovers, failovers)
+	}
+	return time.Second + time.Duration(len(m.current.Load().Pods))*50*time.Microsecond, err
+}
+
+// pollUptime renews what changes without an event of the watch: the latest attempts, the uptime and the daily counters.
+func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	m.mu.Lock()
+	before := maps.Clone(m.targets)
+	m.mu.Unlock()
+	req, pause := &musterv1.ListCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true, PageSize: 5000}, 5*time.Second
+	for listed, err := range client.List[*musterv1.CheckTarget](ctx, m.client, req) {
+		if err != nil {
+			return 0, err
+		}
+		pause += 3 * time.Millisecond
+		m.update(func() { // an event of the watch may be newer than the list, and the next event must not be lost
+			if k := targetKey(listed); before[k] != nil && before[k] == m.targets[k] && sameState(before[k], listed) {
+				m.targets[k] = listed
+			}
+		})
+	}
+	return pause, nil
+}
+
+// sameState reports whether two versions of a target differ at most in what the watch does not report.
+func sameState(a, b *musterv1.CheckTarget) bool {
+	sameVote := func(x, y *musterv1.NodeVote) bool { return x.GetNode() == y.GetNode() && x.GetVote() == y.GetVote() }
+	return a.GetVerdict() == b.GetVerdict() && a.GetReason() == b.GetReason() && a.GetPaused() == b.GetPaused() &&
+		slices.EqualFunc(a.GetVotes(), b.GetVotes(), sameVote)
+}
+
+// diagnose asks why the pods in the first problems are not ready, one pod at a time.
+func (m *mirror) diagnose(ctx context.Context) {
+	for known := map[string]diagnosis{}; wake.Sleep(ctx, 2*buildInterval); {
+		pods, next := m.current.Load().unexplained, map[string]diagnosis{}
+		if len(pods) == 0 {
+			continue
+		}
+		for _, p := range pods {
+			if d := known[p.GetMeta().GetUid()]; d.word == p.State.Word {
+				next[p.GetMeta().GetUid()] = d
+			}
+		}
+		p := slices.MinFunc(pods, func(a, b *pod) int { return next[a.GetMeta().GetUid()].time.Compare(next[b.GetMeta().GetUid()].time) })
+		meta := p.GetMeta()
+		if time.Since(next[meta.GetUid()].time) < diagnosisAge {
+			continue
+		}
+		call, cancel := context.WithTimeout(ctx, contactTimeout)
+		r, _ := m.client.Pods.GetPodDiagnosis(call, &musterv1.GetPodDiagnosisRequest{Namespace: meta.GetNamespace(), Name: meta.GetName()})
+		cancel() // after an error, the problem has the message of the pod's status
+		next[meta.GetUid()], known = diagnosis{p.State.Word, explanation(r.GetDiagnosis()), time.Now()}, next
+		m.update(func() { m.diagnoses = next })
+	}
+}

@@ -1,0 +1,216 @@
+// Package ui implements "muster ui": a read-only page about a cluster, and a public status page. It is a client of the gRPC API.
+//
+// One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots, which say what is wrong
+// (snapshot.go, state.go). A request renders a part of the latest snapshot (views.go, marks.go and the templates in assets). The view
+// of one object adds shared details (details.go). An open page asks for itself again twice a second, and merges what has changed.
+//
+// This file serves HTTP, and access.go decides who gets a response. docs/page.md describes the page for users.
+package ui
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"html/template"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/klauspost/compress/gzhttp"
+
+	"github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// DefaultAddress is where the page listens by default.
+	DefaultAddress = "127.0.0.1:7707"
+	// maxConns limits the open connections. At the limit, idle ones are closed.
+	maxConns = 1000
+	// loadWait is how long the first requests wait for the state of the cluster.
+	loadWait = 3 * time.Second
+	// contentPolicy lets a page load only its own files, and forbids inline scripts and styles.
+	contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; " +
+		"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+)
+
+// Config describes a page.
+type Config struct {
+	// Listen is HOST:PORT. If it is empty, the page uses DefaultAddress, or another port if that one is in use.
+	Listen string
+	// ExternalURL is the address that browsers use, if it differs from Listen. Its path ends with a slash. It may be nil.
+	ExternalURL *url.URL
+	// TLS is nil for plain HTTP.
+	TLS *tls.Config
+	// Token is the secret that a request needs, unless the page is public.
+	Token string
+	// Site is the name at the top. The default is the name of the client's context.
+	Site string
+	// Public selects the status page. It shows the checks that match Selector, in Namespace if that is set.
+	Public              bool
+	Selector, Namespace string
+}
+
+// Server serves a page.
+type Server struct {
+	cfg       Config
+	log       *slog.Logger
+	listener  net.Listener
+	mirror    *mirror
+	details   detailCache
+	templates *template.Template
+	assets    map[string]*response
+}
+
+// New opens the page's port. Call Run, which closes it. The cluster need not be reachable.
+func New(cfg Config, cluster clientconfig.Context, log *slog.Logger) (*Server, error) {
+	c, err := client.New(client.Config{
+		Server: cluster.Server, Coordinators: cluster.Coordinators, Learned: cluster.Learned,
+		CA: []byte(cluster.CA), Certificate: []byte(cluster.Certificate), Key: []byte(cluster.Key),
+	})
+	if err != nil {
+		return nil, fmt.Errorf("context %q: %w", cluster.Name, err)
+	}
+	listener, err := net.Listen("tcp", cmp.Or(cfg.Listen, DefaultAddress))
+	if cfg.Listen == "" && errors.Is(err, syscall.EADDRINUSE) {
+		listener, err = net.Listen("tcp", "127.0.0.1:0")
+	}
+	if err != nil {
+		c.Close()
+		return nil, err
+	}
+	cfg.Site = cmp.Or(cfg.Site, cluster.Name)
+	return newServer(cfg, listener, c, log), nil
+}
+
+func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Logger) *Server {
+	s := &Server{cfg: cfg, log: log, listener: listener, templates: parseTemplates(), assets: assets()}
+	s.mirror, s.details.client, s.details.views = newMirror(c, &s.cfg), c, map[string]*cachedView{}
+	return s
+}
+
+// Run serves until ctx ends. It returns an error only if the port fails.
+func (s *Server) Run(ctx context.Context) error {
+	defer s.mirror.client.Close()
+	var mirroring sync.WaitGroup
+	defer mirroring.Wait()
+	defer s.details.running.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	s.details.work = ctx
+	mirroring.Go(func() { s.mirror.run(ctx) })
+	// The server speaks only HTTP/1, so the limit of connections also limits the requests.
+	server := &http.Server{
+		Handler: gzhttp.GzipHandler(s), MaxHeaderBytes: 32 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
+		ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 2 * time.Minute,
+	}
+	context.AfterFunc(ctx, func() { server.Close() })
+	listener := (&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(s.listener)
+	if s.cfg.TLS != nil {
+		listener = tls.NewListener(listener, s.cfg.TLS)
+	}
+	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+		return err
+	}
+	return nil
+}
+
+// response is a finished body.
+type response struct {
+	contentType, body, etag string
+	missing                 bool
+}
+
+func newResponse(contentType, body string) *response {
+	sum := sha256.Sum256([]byte(body))
+	return &response{contentType: contentType + "; charset=utf-8", body: body, etag: fmt.Sprintf(`W/"%x"`, sum[:12])}
+}
+
+// ServeHTTP implements http.Handler. All links are relative and on one level, so the page works below any path.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	h := w.Header()
+	h.Set("Content-Security-Policy", contentPolicy)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Referrer-Policy", "no-referrer")
+	h.Set("Cache-Control", "private, no-cache")
+	if code, why := s.refusal(w, r); code != 0 {
+		http.Error(w, why, code)
+		return
+	}
+	path := r.URL.Path
+	if u := s.cfg.ExternalURL; u != nil && path+"/" == u.Path {
+		http.Redirect(w, r, u.Path, http.StatusFound)
+		return
+	} else if u != nil {
+		path = strings.TrimPrefix(path, u.Path) // a proxy may have removed it already
+	}
+	resp, err := s.respond(r.Context(), strings.TrimPrefix(path, "/"), r.URL.Query())
+	switch has := r.Header.Get("If-None-Match"); {
+	case err != nil:
+		s.log.Error("cannot render a view", "path", path, "err", err)
+		http.Error(w, "The page has a bug. The log of muster ui has the cause.", http.StatusInternalServerError)
+	case resp == nil:
+		http.NotFound(w, r)
+	case has == resp.etag:
+		h.Set("ETag", resp.etag)
+		w.WriteHeader(http.StatusNotModified)
+	default:
+		h.Set("Content-Type", resp.contentType)
+		if h.Set("ETag", resp.etag); resp.missing && has == "" { // an open page outlives its object without an error
+			w.WriteHeader(http.StatusNotFound)
+		}
+		_, _ = io.WriteString(w, resp.body) // the client has gone
+	}
+}
+
+// respond returns the response for a path without its first slash, or nil if there is none.
+func (s *Server) respond(ctx context.Context, path string, query url.Values) (*response, error) {
+	if asset := s.assets[path]; asset != nil {
+		return asset, nil
+	}
+	wake.WaitAtMost(ctx, s.mirror.loaded, loadWait)
+	v := &view{snapshot: s.mirror.current.Load(), Name: path, Site: s.cfg.Site, Public: s.cfg.Public, Details: &details{}}
+	name, isBadge := strings.CutPrefix(path, "badge/")
+	contentType := "text/html"
+	switch {
+	case v.Public && isBadge:
+		name, svg := strings.CutSuffix(strings.TrimPrefix(name, "default/"), ".svg")
+		i := slices.IndexFunc(v.Checks, func(c *check) bool { return c.Title == name })
+		if !svg || i < 0 {
+			return nil, nil
+		}
+		v.Name, v.Object, contentType, query = "badge", v.Checks[i], "image/svg+xml", nil
+	case v.Public && path == "":
+		v.Name, query = "status", url.Values{"page": query["page"]}
+	case !v.Public && (path == "" || slices.Contains(views, path)):
+		v.Name = cmp.Or(path, "overview")
+		v.selectObject(ctx, &s.details, query)
+	default:
+		return nil, nil
+	}
+	id := fmt.Sprint(path, query.Encode(), v.Details.Time.UnixNano())
+	if resp, cached := v.rendered.Get(id); cached {
+		return resp, nil
+	}
+	v.selectRows(query)
+	var body strings.Builder
+	if err := s.templates.ExecuteTemplate(&body, v.Name, v); err != nil {
+		return nil, err
+	}
+	resp := newResponse(contentType, body.String())
+	resp.missing = v.Name == "missing"
+	v.rendered.Add(id, resp)
+	return resp, nil
+}

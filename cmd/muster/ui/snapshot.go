@@ -1,0 +1,339 @@
+package ui
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+)
+
+const (
+	// publicGrace is how long the public page hides a lost connection. Its visitors need not learn of a takeover.
+	publicGrace = 10 * time.Second
+	// maxRendered limits the responses that a snapshot keeps.
+	maxRendered = 128
+)
+
+// snapshot is everything that the views show, apart from details. It is never modified. Its lists have problems first.
+type snapshot struct {
+	Time     time.Time
+	Headline state // only Level and Word are set
+	// Stale is why the data may be out of date, or nil. Contact is when it was last complete, or zero.
+	Stale       error
+	Unreachable bool
+	Contact     time.Time
+
+	Problems     []*problem
+	Checks       []*check // only on the public page
+	Targets      []*target
+	Nodes        []*node
+	Pods         []*pod
+	Unbound      []*pod
+	Failovers    []*musterv1.Failover // newest first
+	Coordinators *musterv1.ListCoordinatorsResponse
+	// Counts has the number of targets, nodes and pods with each status.
+	Counts map[string][]count
+
+	targets map[string]*target
+	nodes   map[string]*node
+	pods    map[string]*pod
+	// unexplained has one pod for each of the first problems with pods.
+	unexplained []*pod
+	rendered    *lru.Cache[string, *response]
+}
+
+// row has what all kinds of rows have in common.
+type row struct {
+	State state
+	// Title is the object's name, after its namespace unless that is "default".
+	Title  string
+	Labels map[string]string
+	key    string
+}
+
+type (
+	target struct {
+		*musterv1.CheckTarget
+		row
+		Spec *musterv1.CheckSpec
+	}
+	node struct {
+		*musterv1.Node
+		row
+		Bound []*pod
+	}
+	pod struct {
+		*musterv1.Pod
+		row
+	}
+	// check is a row of the public page. A template finds no target, node or reason in it.
+	check struct {
+		row
+		Uptime  *float64
+		targets []*musterv1.CheckTarget
+	}
+)
+
+// problem is one line of the overview. Objects with the same owner and the same trouble share one.
+type problem struct {
+	State state
+	// Kind and Title name the first object, and Of the owner of all Count.
+	Kind, Title, Of string
+	Count           int
+	// Link leads to the first object, and Others to all.
+	Link, Others string
+}
+
+type count struct {
+	State state
+	N     int
+}
+
+func link(view string, query ...string) string {
+	values := url.Values{}
+	for pair := range slices.Chunk(query, 2) {
+		if pair[1] != "" {
+			values.Set(pair[0], pair[1])
+		}
+	}
+	return strings.TrimSuffix("./"+view+"?"+values.Encode(), "?")
+}
+
+func (t *target) Link() string {
+	return link("target", "namespace", t.GetNamespace(), "name", t.GetCheck(), "target", t.GetTarget())
+}
+func (n *node) Link() string { return link("node", "name", n.Title) }
+func (p *pod) Link() string {
+	return link("pod", "namespace", p.GetMeta().GetNamespace(), "name", p.GetMeta().GetName())
+}
+
+func title(namespace, name string) string {
+	if namespace == "" || namespace == "default" {
+		return name
+	}
+	return namespace + "/" + name
+}
+
+func (r *row) base() *row { return r }
+
+// rows converts objects, and returns them by key and in the order of the page.
+func rows[M any, R interface{ base() *row }](objects map[string]M, convert func(M) R) (map[string]R, []R) {
+	byKey, list := make(map[string]R, len(objects)), make([]R, 0, len(objects))
+	for key, object := range objects {
+		r := convert(object)
+		r.base().key, byKey[key], list = key, r, append(list, r)
+	}
+	slices.SortFunc(list, func(x, y R) int {
+		a, b := x.base(), y.base()
+		if order := max(b.State.Level, neutral) - max(a.State.Level, neutral); order != 0 {
+			return int(order)
+		}
+		return strings.Compare(a.key, b.key)
+	})
+	return byKey, list
+}
+
+func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
+	s := &snapshot{Time: now, Contact: c.contact, Coordinators: c.coordinators}
+	s.rendered, _ = lru.New[string, *response](maxRendered) // fails only for a size below 1
+	for _, source := range slices.Sorted(maps.Keys(c.behind)) {
+		if err := c.behind[source]; s.Stale == nil || source == contactSource && !errors.Is(err, errConnecting) {
+			s.Stale, s.Unreachable = err, source == contactSource && !errors.Is(err, errConnecting)
+		}
+	}
+	if public {
+		if now.Sub(c.contact) < publicGrace {
+			s.Stale, s.Unreachable = nil, false
+		}
+		s.addChecks(c)
+		return s
+	}
+	s.targets, s.Targets = rows(c.targets, func(t *musterv1.CheckTarget) *target {
+		check, name := c.checks[key(t.GetNamespace(), t.GetCheck(), "")], title(t.GetNamespace(), t.GetCheck())
+		return &target{t, row{State: targetState(t), Title: name, Labels: check.GetMeta().GetLabels()}, check.GetSpec()}
+	})
+	s.nodes, s.Nodes = rows(c.nodes, func(n *musterv1.Node) *node {
+		return &node{Node: n, row: row{State: nodeState(n), Title: n.GetMeta().GetName(), Labels: n.GetMeta().GetLabels()}}
+	})
+	s.pods, s.Pods = rows(c.pods, func(p *musterv1.Pod) *pod {
+		m, state := p.GetMeta(), podState(p, now)
+		if d := c.diagnoses[m.GetUid()]; d.word == state.Word && d.summary != "" {
+			state.Reason = d.summary
+		}
+		return &pod{p, row{State: state, Title: title(m.GetNamespace(), m.GetName()), Labels: m.GetLabels()}}
+	})
+	for _, p := range s.Pods {
+		if n := s.nodes[key("", p.GetNode(), "")]; n != nil {
+			n.Bound = append(n.Bound, p)
+		} else {
+			s.Unbound = append(s.Unbound, p)
+		}
+	}
+	s.Failovers = slices.Clone(c.failovers.GetFailovers())
+	slices.Reverse(s.Failovers)
+	s.Counts = map[string][]count{"checks": counts(s.Targets), "nodes": counts(s.Nodes), "pods": counts(s.Pods)}
+	s.addProblems(c)
+	return s
+}
+
+func counts[R interface{ base() *row }](list []R) (all []count) {
+	for _, r := range list {
+		s := r.base().State
+		i := slices.IndexFunc(all, func(c count) bool { return c.State.Word == s.Word })
+		if i < 0 {
+			i, all = len(all), append(all, count{State: s})
+		}
+		all[i].N++
+	}
+	return all
+}
+
+// addChecks builds the public page.
+func (s *snapshot) addChecks(c *copied) {
+	targets := map[string][]*musterv1.CheckTarget{}
+	for _, t := range c.targets {
+		k := key(t.GetNamespace(), t.GetCheck(), "")
+		targets[k] = append(targets[k], t)
+	}
+	var h headline
+	_, s.Checks = rows(c.checks, func(pb *musterv1.Check) *check {
+		ch, paused, sum, measured := &check{targets: targets[objectKey(pb)]}, false, 0.0, 0.0
+		for _, t := range ch.targets {
+			if paused = t.GetPaused(); t.Uptime != nil {
+				sum, measured = sum+t.GetUptime(), measured+1
+				ch.Uptime = new(sum / measured)
+			}
+		}
+		ch.Title, ch.State = title(pb.GetMeta().GetNamespace(), pb.GetMeta().GetName()), verdictState(pb.GetStatus().GetVerdict(), paused)
+		return ch
+	})
+	for _, ch := range s.Checks {
+		h.add("service", len(s.Checks), ch.State)
+	}
+	if s.Headline = h.sentence("All services are up"); len(s.Checks) == 0 {
+		s.Headline = state{Level: neutral, Word: "No services are listed"}
+	}
+}
+
+// addProblems builds the overview's list and its headline. Causes come before their effects: the cluster, nodes, targets and pods.
+func (s *snapshot) addProblems(c *copied) {
+	var h headline
+	groups := map[string]*problem{}
+	add := func(total int, p problem) (first bool) {
+		if p.State.Level < unknown {
+			return false
+		}
+		h.add(p.Kind, total, p.State)
+		group := fmt.Sprint(p.Kind, p.State.Word, p.Of)
+		if first = p.Of == "" || groups[group] == nil; first {
+			groups[group], s.Problems = &p, append(s.Problems, &p)
+		}
+		groups[group].Count++
+		return first
+	}
+	if why := c.status.GetFrozenReason(); why != "" {
+		reason := why + `. If the nodes are really down, run "muster resume".`
+		add(0, problem{Title: "Failover", State: state{Level: failing, Word: "Frozen", Reason: reason, claim: "failover is frozen"}})
+	}
+	if c.status != nil && !c.status.GetWritable() {
+		add(0, problem{Title: "Store", State: state{Level: failing, Word: "Read-only", claim: "the store is read-only"}})
+	}
+	for _, w := range c.status.GetWarnings() {
+		add(0, problem{Title: "Cluster", State: state{Level: warning, Word: "Warning", Reason: w, claim: "the cluster has a warning"}})
+	}
+	for _, co := range c.coordinators.GetCoordinators() {
+		state := coordinatorState(co)
+		if state.Level == failing {
+			state.Reason += ". The quorum is " + display.Quorum(c.coordinators.GetFailuresTolerated())
+		}
+		add(len(c.coordinators.GetCoordinators()), problem{Kind: "coordinator", Title: co.GetName(), State: state, Link: link("nodes")})
+	}
+	for _, n := range s.Nodes {
+		add(len(s.Nodes), problem{Kind: "node", Title: n.Title, State: n.State, Link: n.Link()})
+	}
+	for _, t := range problemsOf(s.Targets) {
+		add(len(s.Targets), problem{
+			Kind: "target", Title: t.GetTarget(), Of: "check " + t.Title, State: t.State, Link: t.Link(), Others: link("checks", "q", t.Title),
+		})
+	}
+	for _, p := range problemsOf(s.Pods) {
+		line := problem{Kind: "pod", Title: p.Title, State: p.State, Link: p.Link()}
+		if owner := title(p.GetMeta().GetNamespace(), p.GetMeta().GetOwner().GetName()); p.State.Word == "Unreachable" {
+			line.Of, line.Others = "node "+p.GetNode(), link("node", "name", p.GetNode())
+		} else if p.GetMeta().GetOwner() != nil {
+			line.Of, line.Others = strings.ToLower(p.GetMeta().GetOwner().GetKind())+" "+owner, link("pods", "q", owner)
+		}
+		if add(len(s.Pods), line) && len(s.unexplained) < maxExplained {
+			s.unexplained = append(s.unexplained, p)
+		}
+	}
+	for _, k := range slices.Sorted(maps.Keys(c.deployments)) {
+		name := title(c.deployments[k].GetMeta().GetNamespace(), c.deployments[k].GetMeta().GetName())
+		add(len(c.deployments), problem{Kind: "deployment", Title: name, State: deploymentState(c.deployments[k]), Link: link("pods", "q", name)})
+	}
+	slices.SortStableFunc(s.Problems, func(a, b *problem) int { return int(b.State.Level - a.State.Level) })
+	if s.Headline = h.sentence("Nothing is wrong"); len(s.Problems)+len(s.Targets)+len(s.Pods) == 0 {
+		s.Headline = state{Level: neutral, Word: "There are no checks or pods yet"}
+	}
+}
+
+// problemsOf returns the start of a sorted list, up to the first row that is no problem.
+func problemsOf[R interface{ base() *row }](list []R) []R {
+	if i := slices.IndexFunc(list, func(r R) bool { return r.base().State.Level < unknown }); i >= 0 {
+		return list[:i]
+	}
+	return list
+}
+
+// headline counts problems, and puts them into one sentence.
+type headline []clause
+
+type clause struct {
+	level       level
+	noun, claim string // without a noun, the claim is the whole clause
+	n, total    int
+}
+
+func (h *headline) add(noun string, total int, s state) {
+	if s.Level < unknown {
+		return
+	}
+	i := slices.IndexFunc(*h, func(c clause) bool { return c.noun == noun && c.claim == s.claim })
+	if i < 0 {
+		i, *h = len(*h), append(*h, clause{level: s.Level, noun: noun, claim: s.claim, total: total})
+	}
+	(*h)[i].n++
+}
+
+// sentence returns a text such as "2 of 140 targets are down; 1 of 3 nodes is lost". If something fails, it leaves out the warnings.
+func (h headline) sentence(otherwise string) (s state) {
+	var clauses []string
+	slices.SortStableFunc(h, func(a, b clause) int { return int(b.level - a.level) })
+	for _, c := range h {
+		if s.Level = max(s.Level, c.level); s.Level == failing && c.level != failing {
+			break
+		}
+		switch plural := strings.NewReplacer("is ", "are ", "has ", "have ").Replace(c.claim); {
+		case c.noun == "":
+			clauses = append(clauses, c.claim)
+		case c.total == 1:
+			clauses = append(clauses, fmt.Sprintf("1 %s %s", c.noun, c.claim))
+		case c.n == 1:
+			clauses = append(clauses, fmt.Sprintf("1 of %d %ss %s", c.total, c.noun, c.claim))
+		default:
+			clauses = append(clauses, fmt.Sprintf("%d of %d %ss %s", c.n, c.total, c.noun, plural))
+		}
+	}
+	text := cmp.Or(strings.Join(clauses, "; "), otherwise)
+	s.Word = strings.ToUpper(text[:1]) + text[1:]
+	return s
+}

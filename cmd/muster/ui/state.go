@@ -1,0 +1,232 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// A new pod is not a problem while it is unready for readyTime, or while its containers are being created for startTime.
+const readyTime, startTime = 10 * time.Second, 5 * time.Minute
+
+// level says how much attention something needs. Its name is a class in the style sheet, which gives it a colour and a shape.
+type level int
+
+const (
+	ok      level = iota
+	neutral       // on its way in or out, such as a pod that starts
+	unknown       // this level and the next two are problems
+	warning
+	failing
+)
+
+func (l level) String() string {
+	return [...]string{"ok", "neutral", "unknown", "warning", "failing"}[l]
+}
+
+// state is what the page says about a target, a node, a pod or a coordinator.
+type state struct {
+	Level level
+	// Word is the status in the words of the command line, and Reason the evidence for it.
+	Word, Reason string
+	Since        *timestamppb.Timestamp
+	// claim describes a problem in the headline, such as "is down".
+	claim string
+}
+
+func verdictState(v musterv1.CheckVerdict, paused bool) state {
+	s := state{Level: unknown, Word: display.CheckVerdict(v), claim: "has no verdict"}
+	switch v {
+	case musterv1.CheckVerdict_CHECK_VERDICT_UP:
+		s.Level = ok
+	case musterv1.CheckVerdict_CHECK_VERDICT_WARNING:
+		s.Level, s.claim = warning, "has a warning"
+	case musterv1.CheckVerdict_CHECK_VERDICT_DOWN:
+		s.Level, s.claim = failing, "is down"
+	}
+	if paused {
+		s.Level, s.Word, s.claim = min(s.Level, unknown), s.Word+", paused", "is paused"
+	}
+	return s
+}
+
+func targetState(t *musterv1.CheckTarget) state {
+	s := verdictState(t.GetVerdict(), t.GetPaused())
+	if s.Since = t.GetSince(); s.Level != ok {
+		s.Reason = display.TargetSummary(t)
+	}
+	if t.GetFlapping() && !t.GetPaused() {
+		if s.Word += ", flapping"; s.Level == ok {
+			s.Level, s.claim, s.Reason = warning, "is flapping", "the verdict has changed at least six times in ten minutes"
+		}
+	}
+	return s
+}
+
+func voteState(v *musterv1.NodeVote) state {
+	s := state{Word: wire.Text(v.GetVote()), Reason: display.CheckAttempt(v.GetCause()), Since: v.GetSince()}
+	switch v.GetVote() {
+	case musterv1.Vote_VOTE_PASS:
+		s.Reason = ""
+	case musterv1.Vote_VOTE_WARN:
+		s.Level = warning
+	case musterv1.Vote_VOTE_FAIL:
+		s.Level = failing
+	default:
+		s.Level, s.Word, s.Reason = unknown, "No vote", v.GetMissing()
+	}
+	return s
+}
+
+func outcomeLevel(o musterv1.ProbeOutcome) level {
+	switch o {
+	case musterv1.ProbeOutcome_PROBE_OUTCOME_SUCCESS:
+		return ok
+	case musterv1.ProbeOutcome_PROBE_OUTCOME_WARNING:
+		return warning
+	case musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE:
+		return failing
+	}
+	return unknown
+}
+
+func probeState(p *musterv1.ProbeState) state {
+	s := state{Level: unknown, Word: display.ProbeVerdict(p), Reason: display.ProbeLast(p), Since: p.GetSince()}
+	switch {
+	case p.GetStale():
+	case p.GetVerdict() == musterv1.ProbeResult_PROBE_RESULT_SUCCESS:
+		s.Level = ok
+	case p.GetVerdict() == musterv1.ProbeResult_PROBE_RESULT_FAILURE:
+		s.Level = failing
+	}
+	if p.GetLast() == nil && p.GetErroredReason() == "" {
+		s.Reason = "no attempt yet"
+	}
+	return s
+}
+
+func nodeState(n *musterv1.Node) state {
+	s := state{Level: failing, Word: display.NodeStatus(n), Reason: display.NodeCause(n), Since: n.GetStatus().GetSince()}
+	switch info := n.GetInfo(); n.GetStatus().GetVerdict() {
+	case musterv1.NodeVerdict_NODE_VERDICT_LOST:
+		s.claim = "is lost"
+	case musterv1.NodeVerdict_NODE_VERDICT_UNREACHABLE:
+		s.claim = "is unreachable"
+	case musterv1.NodeVerdict_NODE_VERDICT_AGENT_DOWN:
+		s.claim = "has no agent"
+	case musterv1.NodeVerdict_NODE_VERDICT_READY:
+		s.Level, s.Reason = ok, cmp.Or(info.GetCannotStart(), info.GetNetworkUnavailable())
+		if s.Reason != "" {
+			s.Level, s.claim, s.Since = warning, "can't start pods", nil
+		}
+	default:
+		s.Level, s.claim = unknown, "has no verdict"
+	}
+	return s
+}
+
+func coordinatorState(c *musterv1.Coordinator) state {
+	s := state{Word: wire.Text(c.GetRole()), Reason: c.GetMessage()}
+	if !c.GetReachable() {
+		s.Level, s.Word, s.claim = failing, "Unreachable", "is unreachable"
+	} else if s.Reason != "" {
+		s.Level, s.claim = warning, "has a warning"
+	}
+	return s
+}
+
+func podState(p *musterv1.Pod, now time.Time) state {
+	status, ready := p.GetStatus(), &musterv1.Condition{}
+	for _, c := range status.GetConditions() {
+		if c.GetType() == spec.ConditionReady {
+			ready = c
+		}
+	}
+	s := state{
+		Level: failing, Word: strings.TrimPrefix(display.PodStatus(p), "Pending,"), claim: "is not ready",
+		Since: cmp.Or(p.GetMeta().GetDeleteTime(), ready.GetTransitionTime(), p.GetMeta().GetCreateTime()),
+	}
+	switch age := now.Sub(s.Since.AsTime()); {
+	case s.Word == "Terminating" && age < startTime+p.GetMeta().GetDeleteGrace().AsDuration(),
+		status.GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED:
+		s.Level = neutral
+	case s.Word == "Terminating":
+		s.Level, s.claim = warning, "is slow to stop"
+	case ready.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE:
+		return state{Word: "Ready", Since: s.Since}
+	case strings.HasSuffix(s.Word, "CrashLoopBackOff"):
+		s.Since = nil // the time of the latest crash would make the problem look new
+	case s.Word == "Running":
+		if s.Word = "NotReady"; justStarted(p, now) {
+			s.Level, s.Word = neutral, "Starting"
+		}
+	case slices.Contains([]string{"Pending", "ContainerCreating", "PodInitializing"}, s.Word), isInitProgress(s.Word):
+		if s.Level = neutral; age > startTime {
+			s.Level, s.claim = warning, "is slow to start"
+		}
+	}
+	for _, c := range slices.Concat(status.GetInitContainers(), status.GetContainers()) {
+		s.Reason = cmp.Or(s.Reason, c.GetState().GetWaiting().GetMessage())
+	}
+	s.Reason = cmp.Or(status.GetMessage(), s.Reason, ready.GetMessage())
+	return s
+}
+
+// explanation returns the summary of a diagnosis, with its latest evidence: a failed attempt, or an exit and the last output.
+func explanation(d *musterv1.PodDiagnosis) string {
+	var evidence []string
+	for _, step := range d.GetSteps() {
+		switch {
+		case step.GetAttempt().GetOutcome() == musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE && step.GetAttempt().GetOutput() != "":
+			evidence = []string{display.OneLine(step.GetAttempt().GetOutput())}
+		case step.GetTerminated() != nil && d.GetKind() != musterv1.DiagnosisKind_DIAGNOSIS_KIND_LIVENESS:
+			evidence = []string{step.GetText()}
+		case step.GetKind() == musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_OUTPUT:
+			evidence = append(first(evidence, 1), display.OneLine(step.GetText()))
+		}
+	}
+	switch d.GetKind() {
+	case musterv1.DiagnosisKind_DIAGNOSIS_KIND_HEALTHY, musterv1.DiagnosisKind_DIAGNOSIS_KIND_PENDING,
+		musterv1.DiagnosisKind_DIAGNOSIS_KIND_MOVED, musterv1.DiagnosisKind_DIAGNOSIS_KIND_NODE, musterv1.DiagnosisKind_DIAGNOSIS_KIND_DELETING:
+		evidence = nil // it would be about an earlier problem
+	}
+	return strings.TrimSuffix(fmt.Sprintf("%s: %.300s", d.GetSummary(), strings.Join(evidence, "; ")), ": ")
+}
+
+// isInitProgress reports whether a pod's status has the form "Init:1/2".
+func isInitProgress(word string) bool {
+	_, err := fmt.Sscanf(word, "Init:%d/%d", new(int), new(int))
+	return err == nil
+}
+
+// justStarted reports whether all unready containers are in the first seconds of their first run, or wait for a startup probe in it.
+func justStarted(p *musterv1.Pod, now time.Time) bool {
+	return !slices.ContainsFunc(p.GetStatus().GetContainers(), func(c *musterv1.ContainerStatus) bool {
+		age := now.Sub(c.GetState().GetRunning().GetStartedAt().AsTime())
+		return !c.GetReady() && (c.GetLast().GetTerminated() != nil || c.GetStarted() && age > readyTime || age > startTime)
+	}) && now.Sub(p.GetStatus().GetStartTime().AsTime()) < startTime
+}
+
+// deploymentState reports what the pods of a Deployment don't show: a rollout that is stuck, and restarts that wait for a person.
+func deploymentState(d *musterv1.Deployment) state {
+	for _, c := range d.GetStatus().GetConditions() {
+		s := state{Level: warning, Word: c.GetType(), Reason: c.GetMessage(), Since: c.GetTransitionTime(), claim: "has deferred restarts"}
+		switch holds := c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE; {
+		case c.GetType() == "RestartsDeferred" && holds:
+			return s
+		case c.GetType() == "Progressing" && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_FALSE:
+			s.Word, s.claim = "RolloutStuck", "is stuck in a rollout"
+			return s
+		}
+	}
+	return state{}
+}

@@ -1,0 +1,258 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"embed"
+	"errors"
+	"fmt"
+	"html/template"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/uplot"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+const (
+	// pageRows is the number of rows on a page of a table.
+	pageRows = 100
+	// A page of nodes has about pageSquares pods. A node shows at most nodeSquares.
+	pageSquares, nodeSquares = 400, 120
+	// maxFilter limits the text of a filter, in bytes. The rest is ignored.
+	maxFilter = 256
+)
+
+// files has the templates, the style sheet, the script, and an unmodified copy of Idiomorph 0.8.0 from npm
+// (https://github.com/bigskysoftware/idiomorph, 0BSD).
+//
+//go:embed assets
+var files embed.FS
+
+func file(name string) string {
+	b, _ := files.ReadFile("assets/" + name) // reading an embedded file can't fail
+	return string(b)
+}
+
+// assets returns the responses for the files that a page loads, by path.
+func assets() map[string]*response {
+	return map[string]*response{
+		"page.css": newResponse("text/css", uplot.Style+"\n"+file("page.css")),
+		"page.js":  newResponse("text/javascript", file("idiomorph-0.8.0.min.js")+";\n"+file("page.js")),
+		"uplot.js": newResponse("text/javascript", "/*\n"+uplot.License+"*/\n"+uplot.Script),
+	}
+}
+
+// parseTemplates returns the templates. Each view is the template of its name.
+func parseTemplates() *template.Template {
+	return template.Must(template.New("").Funcs(template.FuncMap{
+		"voteState": voteState, "probeState": probeState, "coordinatorState": coordinatorState, "verdictState": verdictState,
+		"dayBar": dayBar, "historyBar": func(now time.Time, c *check) strip { return dayBar(now, c.targets...) },
+		"nodeLane": nodeLane, "probeLane": probeLane, "laneStart": laneStart, "stack": stack, "durationSeries": durationSeries,
+		"attemptScale": func(votes []*musterv1.NodeVote) time.Duration {
+			return longest(votes, func(v *musterv1.NodeVote) *durationpb.Duration { return v.GetCause().GetDuration() })
+		},
+		"failoverScale": func(list []*musterv1.Failover) time.Duration { return longest(list, display.FailoverDuration) },
+
+		"checkPhases": display.CheckPhases, "failoverPhases": display.FailoverPhases, "failoverTotal": display.FailoverTotal,
+		"latency": display.Latency, "uptime": display.Uptime, "summary": display.TargetSummary, "notes": display.TargetNotes,
+		"certificate": certificate, "labels": display.Labels, "restarts": restarts, "quorum": display.Quorum, "text": wire.Text,
+
+		"link": link, "title": title, "containers": containers, "badge": newBadge, "message": message, "explanation": explanation,
+		"clauses":  func(sentence string) []string { return strings.SplitAfter(sentence, ";") },
+		"less":     func(n int) int { return n - 1 },
+		"squares":  func(pods []*pod) []*pod { return first(pods, nodeSquares) },
+		"percent":  func(x float64) string { return fmt.Sprintf("%.2f%%", x) },
+		"expired":  func(t *timestamppb.Timestamp) bool { return time.Until(t.AsTime()) < 0 },
+		"daysLeft": func(t *timestamppb.Timestamp) int { return int(time.Until(t.AsTime()) / day) },
+		"utc": func(t any) string {
+			if pb, isProto := t.(*timestamppb.Timestamp); isProto {
+				t = pb.AsTime()
+			}
+			return t.(time.Time).UTC().Format("2006-01-02T15:04:05Z")
+		},
+	}).ParseFS(files, "assets/*.html"))
+}
+
+// views has the paths of the views other than the overview.
+var views = []string{"checks", "target", "nodes", "node", "pods", "pod", "failovers"}
+
+// message returns the cause of a failed call.
+func message(err error) string {
+	switch s := status.Convert(err); {
+	case s.Code() == codes.DeadlineExceeded:
+		return "no answer in time"
+	case errors.Is(err, clientconfig.ErrCertificate):
+		return "the certificate of muster ui is not accepted: " + cli.TransportCause(s.Message())
+	case s.Code() == codes.Unavailable && reason.Of(err) == "":
+		return cli.TransportCause(s.Message())
+	default:
+		return s.Message()
+	}
+}
+
+// view is the data of a template.
+type view struct {
+	*snapshot
+	// Name selects the template, and Site is the name of the cluster or of the public page.
+	Name, Site string
+	Public     bool
+	Filter     string
+	Pager      pager
+	// Totals has the lengths of the lists that the overview shortens.
+	Totals map[string]int
+	// Object is the row that the view is about, if any.
+	Object    any
+	Container string
+	Details   *details
+}
+
+// pager describes which part of a list a view shows. The links are empty at the ends.
+type pager struct {
+	First, Last, Total int
+	Previous, Next     string
+}
+
+// paged returns the part of a list that the query's "page" selects. A number beyond the end selects the last page.
+func paged[T any](v *view, list []T, size int, query url.Values) []T {
+	last := max(1, (len(list)+size-1)/size)
+	n, _ := strconv.Atoi(query.Get("page")) // anything else selects the first page
+	n = min(max(n, 1), last)
+	to := func(n int) string {
+		if n < 1 || n > last {
+			return ""
+		}
+		return strings.TrimPrefix(link("", "name", query.Get("name"), "q", v.Filter, "page", strconv.Itoa(n)), "./")
+	}
+	v.Pager = pager{First: (n-1)*size + 1, Last: min(n*size, len(list)), Total: len(list), Previous: to(n - 1), Next: to(n + 1)}
+	return list[v.Pager.First-1 : v.Pager.Last]
+}
+
+// filtered returns the rows that contain every word of the filter, in any case. It searches names, states, labels and more.
+func filtered[R interface{ base() *row }](list []R, filter string, more func(R) string) []R {
+	words := strings.Fields(strings.ToLower(filter))
+	if len(words) == 0 {
+		return list
+	}
+	return slices.DeleteFunc(slices.Clone(list), func(item R) bool {
+		r := item.base()
+		text := strings.ToLower(strings.Join(append(display.Labels(r.Labels), r.Title, r.State.Word, r.State.Reason, more(item)), " "))
+		return slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) })
+	})
+}
+
+func first[T any](list []T, n int) []T { return list[:min(n, len(list))] }
+
+// selectRows narrows the view's lists to the rows that it shows.
+func (v *view) selectRows(query url.Values) {
+	v.snapshot = new(*v.snapshot)
+	v.Filter = strings.ToValidUTF8(string(first([]byte(query.Get("q")), maxFilter)), "")
+	nodesPerPage := min(max(pageSquares*len(v.Nodes)/max(len(v.Pods), 1), 5), pageRows/2)
+	switch v.Name {
+	case "status":
+		v.Checks = paged(v, v.Checks, pageRows, query)
+	case "overview":
+		v.Problems, v.Totals = paged(v, v.Problems, pageRows/2, query), map[string]int{"checks": len(v.Targets), "nodes": len(v.Nodes)}
+		v.Targets, v.Nodes, v.Failovers = first(v.Targets, 8), first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
+	case "checks":
+		v.Targets = paged(v, filtered(v.Targets, v.Filter, (*target).GetTarget), pageRows, query)
+	case "nodes":
+		v.Nodes = paged(v, filtered(v.Nodes, v.Filter, func(n *node) string { return n.GetInfo().GetAddress() }), nodesPerPage, query)
+	case "pods":
+		v.Pods = paged(v, filtered(v.Pods, v.Filter, (*pod).GetNode), pageRows, query)
+	case "failovers":
+		v.Failovers = paged(v, v.Failovers, pageRows/4, query)
+	case "node":
+		v.Pods = paged(v, v.Object.(*node).Bound, pageRows, query)
+	case "pod":
+		other := func(f *musterv1.Failover) bool { return f.GetUid() != v.Object.(*pod).GetMeta().GetUid() }
+		v.Failovers = first(slices.DeleteFunc(slices.Clone(v.Failovers), other), 5)
+	}
+}
+
+// selectObject finds the object of a view, and its details. If the object does not exist, the view becomes "missing".
+func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.Values) {
+	name, id := query.Get("name"), key(cmp.Or(query.Get("namespace"), "default"), query.Get("name"), query.Get("target"))
+	t, n, p := v.targets[id], v.nodes[key("", name, "")], v.pods[id]
+	version := func(s state) string { return fmt.Sprint(s.Word, s.Since.AsTime(), v.Unreachable) }
+	switch {
+	case v.Name == "target" && t != nil:
+		v.Object, v.Details = t, cache.get(ctx, "target "+id, version(t.State), targetParts(t))
+	case v.Name == "node" && n != nil:
+		needs := parts{"Events": eventsOf(&musterv1.EventFilter{Kind: "Node", Name: name})}
+		v.Object, v.Details = n, cache.get(ctx, "node "+name, version(n.State), needs)
+	case v.Name == "pod" && p != nil:
+		if v.Container = query.Get("container"); !slices.Contains(containers(p), v.Container) {
+			v.Container = troubledContainer(p)
+		}
+		v.Object, v.Details = p, cache.get(ctx, "pod "+id+v.Container, version(p.State), podParts(p, v.Container))
+	case v.Name == "target" || v.Name == "node" || v.Name == "pod":
+		v.Name = "missing"
+	}
+}
+
+func containers(p *pod) (names []string) {
+	for _, c := range slices.Concat(p.GetSpec().GetContainers(), p.GetSpec().GetInitContainers()) {
+		names = append(names, c.GetName())
+	}
+	return names
+}
+
+// troubledContainer returns the first container that is neither ready nor done, or else the first of all.
+func troubledContainer(p *pod) string {
+	for _, c := range slices.Concat(p.GetStatus().GetInitContainers(), p.GetStatus().GetContainers()) {
+		if end := c.GetState().GetTerminated(); !c.GetReady() && (end == nil || end.GetExitCode() != 0) {
+			return c.GetName()
+		}
+	}
+	return containers(p)[0]
+}
+
+// certificate returns the earliest expiry that a node has seen, or nil.
+func certificate(t *musterv1.CheckTarget) (expiry *timestamppb.Timestamp) {
+	for _, v := range t.GetVotes() {
+		if seen := v.GetCause().GetCertificateExpiry(); seen != nil && (expiry == nil || seen.AsTime().Before(expiry.AsTime())) {
+			expiry = seen
+		}
+	}
+	return expiry
+}
+
+func restarts(p *pod) (n int32) {
+	for _, c := range slices.Concat(p.GetStatus().GetInitContainers(), p.GetStatus().GetContainers()) {
+		n += c.GetRestarts()
+	}
+	return n
+}
+
+// badge is the data of a check's picture. The widths are in pixels.
+type badge struct {
+	Name, Value, Colour    string
+	NameWidth, ValueWidth  int
+	Width, NameAt, ValueAt int
+}
+
+func newBadge(c *check, stale error) badge {
+	level, value := c.State.Level, strings.TrimSuffix(c.State.Word+" "+display.Uptime(c.Uptime), " -")
+	if stale != nil {
+		level, value = unknown, "Unknown"
+	}
+	colours := [...]string{ok: "#2c7347", unknown: "#6b737d", warning: "#8a5700", failing: "#c01c28"}
+	b := badge{Name: c.Title, Value: value, Colour: colours[level]}
+	b.NameWidth, b.ValueWidth = 7*len(b.Name)+14, 7*len(b.Value)+14
+	b.Width, b.NameAt, b.ValueAt = b.NameWidth+b.ValueWidth, b.NameWidth/2, b.NameWidth+b.ValueWidth/2
+	return b
+}

@@ -1,0 +1,382 @@
+package cluster
+
+import (
+	"crypto/ed25519"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"log"
+	"math/big"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+)
+
+// markup is text from strangers. If the page took it for HTML, it would have an element with the ID "injected".
+const markup = `<b id="injected">bold</b>`
+
+// watchedCluster is three coordinators and four nodes with a web server to check, and a browser that has the page open.
+type watchedCluster struct {
+	*localGroup
+	tab *tab
+	// link has the token, and base is the same URL without it.
+	link, base string
+	site       string
+	broken     *atomic.Bool
+}
+
+// startPage runs "muster ui" with a viewer's credentials, and returns the link that it prints.
+func (c *Cluster) startPage(name string, flags ...string) (link string) {
+	c.t.Helper()
+	credentials := filepath.Join(c.Dir, "viewer")
+	if _, err := os.Stat(credentials); err != nil {
+		c.Muster("config", "export", "--role", "viewer", credentials)
+	}
+	os.Remove(filepath.Join(c.Dir, name+".log"))
+	p := c.start(name, append([]string{"ui", "--config", filepath.Join(credentials, "client.yaml"), "--listen", "127.0.0.1:0"}, flags...)...)
+	c.Eventually(time.Minute, "muster ui prints its link", func() bool {
+		link = regexp.MustCompile(`(?m)^http.*\n`).FindString(tail(p.Log))
+		return link != ""
+	})
+	return strings.TrimSpace(link)
+}
+
+// The steps share one cluster and one tab. With MUSTER_SCREENSHOTS=DIR, the test writes pictures of all views to DIR.
+func TestPageSaysWhatIsWrongAndWhy(t *testing.T) {
+	g := newLocalGroup(t)
+	g.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
+	b := startBrowser(t)
+	if !soak(t) { // in "make soak", the delays of the page count
+		t.Parallel()
+	}
+	g.startFirst()
+	w := &watchedCluster{localGroup: g, broken: &atomic.Bool{}}
+	w.link = g.startPage("page", "--title", "production", "--token-file", filepath.Join(g.Dir, "token"))
+	w.base, _, _ = strings.Cut(w.link, "?")
+	w.tab = b.newTab(w.link)
+	site := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Path == "/shop" && w.broken.Load(), r.URL.Path == "/broken":
+			out.WriteHeader(http.StatusServiceUnavailable)
+		case r.URL.Path == "/slow":
+			time.Sleep(300 * time.Millisecond)
+		}
+	}))
+	defer site.Close()
+	w.site = site.URL
+
+	for _, step := range []struct {
+		name string
+		test func(*testing.T, *watchedCluster)
+	}{
+		{"an empty cluster says how to begin", testEmptyPage},
+		{"a healthy cluster has no problems", testHealthyPage},
+		{"the keyboard reaches the filter and a pod, and an update keeps the focus", testPageWithKeyboard},
+		{"it works behind a proxy below a path", testPageBehindProxy},
+		{"faults show without a reload", testLivePage},
+		{"ten kinds of trouble are explained", testTroubledPage},
+		{"markup appears as text", testMarkupOnPage},
+		{"the public page reveals only names and verdicts", testPublicPage},
+		{"old data is marked, and the page recovers", testStalePage},
+	} {
+		completed := false
+		t.Run(step.name, func(t *testing.T) {
+			sub := *w
+			sub.localGroup, sub.tab = &localGroup{g.in(t), g.listen, g.admin}, w.tab.in(t)
+			step.test(t, &sub)
+			for _, text := range b.consoleErrors() {
+				t.Errorf("console: %s", text)
+			}
+			completed = true
+		})
+		if !completed {
+			return
+		}
+	}
+}
+
+// inspect opens views, given as pairs of a name and a URL. It checks that each fits the window and is accessible.
+func (w *watchedCluster) inspect(state string, views ...string) {
+	w.t.Helper()
+	dir := os.Getenv("MUSTER_SCREENSHOTS")
+	for i, view := range slices.Collect(slices.Chunk(views, 2)) {
+		w.tab.open(view[1])
+		for j, look := range []struct {
+			width  int
+			scheme string
+		}{{1440, "light"}, {360, "dark"}, {1440, "dark"}, {360, "light"}} {
+			if dir == "" && !soak(w.t) && (state != "trouble" || j != i%2) { // axe-core needs much CPU time
+				continue
+			}
+			w.tab.resize(look.width, look.scheme)
+			name := fmt.Sprintf("%s-%s-%d-%s", state, view[0], look.width, look.scheme)
+			if dir != "" {
+				w.tab.picture(filepath.Join(dir, name+".png"))
+			}
+			if width := eval[int](w.tab, "document.documentElement.scrollWidth"); width > look.width {
+				w.t.Errorf("%s is %d pixels wide", name, width)
+			}
+			for _, violation := range w.tab.violations() {
+				w.t.Errorf("%s: %s", name, violation)
+			}
+		}
+	}
+	w.tab.resize(1440, "light")
+}
+
+func (w *watchedCluster) lists() []string {
+	return []string{
+		"overview", w.base, "checks", w.base + "checks", "nodes", w.base + "nodes", "pods", w.base + "pods", "failovers", w.base + "failovers",
+	}
+}
+
+func (w *watchedCluster) targetURL(check, target string) string {
+	return w.base + "target?" + url.Values{"name": {check}, "target": {target}}.Encode()
+}
+
+func testEmptyPage(t *testing.T, w *watchedCluster) {
+	w.tab.await("There are no checks or pods yet", "muster create check", "No node has joined", "coordinator-1")
+	if address := eval[string](w.tab, "location.href"); address != w.base {
+		t.Errorf("the address bar has %s, want no token", address)
+	}
+	w.inspect("empty", w.lists()...)
+}
+
+// shellPod returns a pod that runs a script. The fields of its container and of its spec are in flow style, and end with a comma.
+func shellPod(name, script, container, spec string) string {
+	return fmt.Sprintf("---\napiVersion: v1\nkind: Pod\nmetadata: {name: %s}\n"+
+		"spec: {%s terminationGracePeriodSeconds: 1, containers: [{%s name: main, command: [sh, -c, %q]}]}\n",
+		name, spec, container, script)
+}
+
+// serveTLS starts a web server whose certificate expires after the given time.
+func (w *watchedCluster) serveTLS(left time.Duration) string {
+	public, key, _ := ed25519.GenerateKey(nil)
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(left)}
+	der, err := x509.CreateCertificate(nil, template, template, public, key)
+	w.noError(err)
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	server.TLS = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.StartTLS()
+	w.tab.browser.t.Cleanup(server.Close) // later steps need it too
+	return server.URL + "/"
+}
+
+// These are fields of a check.
+const often, anyCertificate = "periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2, ", "tlsConfig: {insecureSkipVerify: true},"
+
+func testHealthyPage(t *testing.T, w *watchedCluster) {
+	for i := range 4 {
+		w.StartAgent(nodeName(i))
+	}
+	w.growToThree()
+	w.await("four nodes are Ready", func() bool { return len(w.ReadyNodes()) == 4 })
+	secure := w.serveTLS(80 * day)
+	w.Apply(checkManifest("shop", often, w.site+"/shop") + checkManifest("api", often+anyCertificate, secure) +
+		checkManifest("cdn", often, w.site+"/eu", w.site+"/us") + `---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 6
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec: {terminationGracePeriodSeconds: 1, containers: [{name: main, command: [sleep, infinity]}]}
+` + shellPod("db", "echo ready to accept connections; exec sleep infinity",
+		`readinessProbe: {exec: {command: ["true"]}, periodSeconds: 2},`,
+		"affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, preference: "+
+			"{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node-4]}]}}]}},"))
+	w.Muster("label", "check", "shop", "api", "public=true")
+	w.tab.open(w.base)
+	w.tab.await("Nothing is wrong", "4 Up", "4 Ready", "coordinator-3", "The quorum is safe")
+	w.tab.open(w.base + "pods")
+	w.tab.await("7 Ready")
+	w.tab.open(w.targetURL("api", secure))
+	w.tab.await("3 of 3 nodes pass", "valid for 79 more days", "tls ", "public=true")
+	if lanes := eval[int](w.tab, `document.querySelectorAll(".lane svg:has(rect.ok)").length`); lanes != 3 {
+		t.Errorf("%d lanes have a passed attempt, want 3", lanes)
+	}
+	w.tab.open(w.base + "pod?name=db")
+	w.tab.await("readiness of main", "ready to accept connections", "Started")
+	w.inspect("healthy", append(w.lists(),
+		"target", w.targetURL("api", secure), "pod", w.base+"pod?name=db", "node", w.base+"node?name=node-4")...)
+}
+
+func testPageWithKeyboard(t *testing.T, w *watchedCluster) {
+	tabTo := func(selector string) {
+		t.Helper()
+		for n := 0; !eval[bool](w.tab, fmt.Sprintf("document.activeElement.matches(%q)", selector)); n++ {
+			if w.tab.press("Tab"); n > 30 {
+				t.Fatalf("the key Tab does not reach %s", selector)
+			}
+		}
+	}
+	w.tab.open(w.base + "pods")
+	tabTo("#filter")
+	w.tab.call("Input.insertText", object{"text": "DB"}, nil)
+	w.Muster("scale", "deployment", "web", "--replicas", "7")
+	w.tab.await("8 Ready")
+	if typed := eval[string](w.tab, "document.activeElement.value"); typed != "DB" {
+		t.Errorf("after an update, the focused field has %q", typed)
+	}
+	w.tab.press("Enter")
+	w.tab.await("Restarts", "!web-")
+	tabTo("td a[href*='name=db']")
+	w.tab.press("Enter")
+	w.tab.await("Pod db", "End of the log")
+}
+
+func testPageBehindProxy(t *testing.T, w *watchedCluster) {
+	inner, _ := url.Parse(w.base)
+	proxy := httptest.NewServer(http.StripPrefix("/ops/muster", httputil.NewSingleHostReverseProxy(inner)))
+	defer proxy.Close()
+	w.tab.open("about:blank")
+	w.tab.call("Network.clearBrowserCookies", nil, nil)
+	w.tab.open(strings.Replace(w.link, w.base, proxy.URL+"/ops/muster/", 1))
+	w.tab.open(eval[string](w.tab, `document.querySelector(".targets a").href`))
+	w.tab.await("Attempts of each node", "s.") // the script has replaced the times
+	if drawn := eval[bool](w.tab, `document.querySelector("#plot canvas") !== null`); !drawn {
+		t.Error("the plot is missing")
+	}
+	w.tab.open(w.link)
+}
+
+func testLivePage(t *testing.T, w *watchedCluster) {
+	w.tab.open(w.base)
+	eval[any](w.tab, "window.sameDocument = true")
+	shows := func(fault string, inAPI func() bool, texts ...string) {
+		t.Helper()
+		for start := time.Now(); !inAPI(); time.Sleep(20 * time.Millisecond) {
+			if time.Since(start) > time.Minute {
+				t.Fatalf("%s: the API does not show it", fault)
+			}
+		}
+		took := w.tab.await(texts...)
+		if t.Logf("%s: on the page %v after the API", fault, took.Round(time.Millisecond)); took > pick(t, 20*time.Second, 2*time.Second) {
+			t.Error("that is too late")
+		}
+	}
+	w.broken.Store(true)
+	shows("a target fails", func() bool {
+		return pollCall(w.api.Checks.GetCheck, &musterv1.GetCheckRequest{Name: "shop"}).GetCheck().GetStatus().GetDown() == 1
+	}, "1 of 4 targets is down", "got 503")
+
+	w.KillMachine("node-4")
+	shows("a node dies", func() bool {
+		node := pollCall(w.api.Nodes.GetNode, &musterv1.GetNodeRequest{Name: "node-4"}).GetNode()
+		return node.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_LOST
+	}, "1 of 4 nodes is lost", "node node-4")
+	w.tab.await("from node-4 (Lost) to node-", "fence ", "!not ready yet")
+
+	leader, _, _ := w.roles()
+	w.kill(leader)
+	next := ""
+	shows("the leader is killed", func() bool {
+		for _, c := range w.coordinators().GetCoordinators() {
+			if c.GetRole() == musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER {
+				next = c.GetName()
+			}
+		}
+		return next != "" && next != coordinatorName(leader)
+	}, "1 of 3 coordinators is unreachable", "coordinator "+coordinatorName(leader), "AT RISK", "!The data below is old")
+	w.tab.await("Leader " + next)
+	if !eval[bool](w.tab, "window.sameDocument === true") {
+		t.Error("the page was loaded again")
+	}
+}
+
+func testTroubledPage(t *testing.T, w *watchedCluster) {
+	w.Apply(checkManifest("search", often+"warnAfter: 100ms,", w.site+"/slow") +
+		checkManifest("login", often+anyCertificate, w.serveTLS(5*day)) +
+		checkManifest("replicas", often, "tcp://127.0.0.1:1", "tcp://127.0.0.2:1", "tcp://127.0.0.3:1") +
+		checkManifest("office", often+"from: {nodeSelector: {site: office}},", w.site+"/printer") +
+		shellPod("worker", "echo '"+markup+" cannot open the queue'; exit 3", "", "") +
+		shellPod("cache", "exec sleep infinity", fmt.Sprintf("readinessProbe: {exec: {command: [sh, -c, %q]}, periodSeconds: 2},",
+			"echo '"+markup+" still warming up'; exit 1"), "") +
+		shellPod("training", "true", "", "nodeSelector: {gpu: 'true'},") +
+		shellPod("migration", "echo column exists already; exit 1", "", "restartPolicy: Never,"))
+	w.tab.open(w.base)
+	w.tab.await("coordinators is unreachable", "nodes is lost", "4 of 10 targets are down", "got 503", "and 2 more of check replicas",
+		"connection refused", "check search", "certificate expires", "check office", "CrashLoopBackOff", "code 3", "still warming up",
+		"Unschedulable", "nodeSelector", "pod migration")
+	bars := eval[[]string](w.tab, `["shop", "office", "api"].map(name => [...document.querySelectorAll(".targets tr")]
+		.find(row => row.querySelector("a")?.textContent === name).querySelector(".days rect:last-child").className.baseVal)`)
+	if want := []string{"failing", "unknown", "ok"}; !slices.Equal(bars, want) && time.Since(time.Now().Truncate(day)) > 5*time.Minute {
+		t.Errorf("today's marks are %q, want %q", bars, want)
+	}
+	w.inspect("trouble", append(w.lists(), "target", w.targetURL("shop", w.site+"/shop"), "pod", w.base+"pod?name=cache",
+		"crashing-pod", w.base+"pod?name=worker", "node", w.base+"node?name=node-4")...)
+}
+
+func testMarkupOnPage(t *testing.T, w *watchedCluster) {
+	for _, view := range []string{"", "pod?name=worker", "pod?name=cache", "pods?q=" + url.QueryEscape(markup)} {
+		w.tab.open(w.base + view)
+		w.tab.await(markup)
+		time.Sleep(time.Second) // an update parses the text again
+		if eval[bool](w.tab, `document.getElementById("injected") !== null`) {
+			t.Errorf("%q has an element from a stranger", view)
+		}
+	}
+}
+
+func testPublicPage(t *testing.T, w *watchedCluster) {
+	link := w.startPage("public", "--public", "-l", "public=true", "--title", "Example Shop")
+	w.tab.open(link)
+	w.tab.await("1 of 2 services is down", "Down shop", "Up api", "!cdn")
+	page := eval[string](w.tab, "document.documentElement.outerHTML")
+	for _, secret := range []string{"127.0.0.1", "node-", "503", "coordinator", "public=true"} {
+		if strings.Contains(page, secret) {
+			t.Errorf("the page has %q", secret)
+		}
+	}
+	w.inspect("trouble", "public", link)
+	w.Muster("label", "check", "shop", "public-")
+	w.tab.await("All services are up", "!shop")
+	w.inspect("healthy", "public", link)
+	w.tab.open(link + "badge/api.svg")
+	if text := eval[string](w.tab, `[...document.querySelectorAll("text")].map(e => e.textContent).join()`); text != "api,Up 100%" {
+		t.Errorf("the badge has %q", text)
+	}
+	w.tab.open(w.base)
+	w.terminate("public")
+	w.tab.consoleErrors() // a browser asks for the icon of a picture, and Chromium's viewer of pictures uses inline styles
+}
+
+func testStalePage(t *testing.T, w *watchedCluster) {
+	var running []int
+	for i := range 3 {
+		if p := w.Process(coordinatorName(i)); !p.exited() {
+			running = append(running, p.Pid())
+		}
+	}
+	w.signal(syscall.SIGSTOP, running...)
+	w.tab.await("The coordinator can't be reached", "The data below is old", "check shop")
+	w.inspect("stale", "overview", w.base)
+	w.signal(syscall.SIGCONT, running...)
+	w.tab.await("targets are down", "!The data below is old")
+	for _, text := range w.tab.consoleErrors() {
+		t.Errorf("console: %s", text)
+	}
+
+	w.terminate("page")
+	w.tab.await("The server of this page can't be reached", "The data below is old")
+	address, _ := url.Parse(w.base)
+	w.startPage("page", "--listen", address.Host, "--token-file", filepath.Join(w.Dir, "token"))
+	w.tab.await("targets are down", "!The data below is old")
+	w.tab.consoleErrors() // the browser logs each refused connection
+}
