@@ -22,7 +22,7 @@ func WritePage(w io.Writer, page string, result any) error {
 	return t.Execute(w, map[string]any{
 		"Result": result, "Licence": uplot.License,
 		"Script": template.JS(uplot.Script), //nolint:gosec // embedded asset
-		"Style":  template.CSS(uplot.Style),    //nolint:gosec // embedded asset
+		"Style":  template.CSS(uplot.Style), //nolint:gosec // embedded asset
 	})
 }
 
