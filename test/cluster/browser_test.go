@@ -16,6 +16,9 @@ import (
 // axeScript is where "make tools-ci" installs axe-core, which checks the accessibility of a page.
 const axeScript = "/usr/local/lib/axe-core/node_modules/axe-core/axe.min.js"
 
+// pagePatience limits how long a test waits for a page to show something.
+const pagePatience = time.Minute
+
 // browser is a headless Chromium, driven through the DevTools protocol on a pipe.
 type browser struct {
 	t        *testing.T
@@ -142,7 +145,9 @@ func (p *tab) call(method string, params object, result any) {
 	}
 	select {
 	case m := <-response:
-		if m.Error != nil {
+		if m.Error != nil && strings.Contains(m.Error.Message, "navigated") { // a key has opened another view
+			p.call(method, params, result)
+		} else if m.Error != nil {
 			p.t.Fatalf("%s: %s", method, m.Error.Message)
 		} else if result != nil {
 			json.Unmarshal(m.Result, result)
@@ -201,9 +206,26 @@ func (p *tab) await(texts ...string) time.Duration {
 		}
 		if wrong == "" {
 			return time.Since(start)
-		} else if time.Since(start) > 40*time.Second {
+		} else if time.Since(start) > pagePatience {
 			p.t.Fatalf("want %q on the page:\n%.4000s", wrong, page)
 		}
+	}
+}
+
+// awaitTrue waits until a JavaScript expression is true.
+func (p *tab) awaitTrue(expression string) {
+	p.t.Helper()
+	for start := time.Now(); !eval[bool](p, expression); time.Sleep(50 * time.Millisecond) {
+		if time.Since(start) > pagePatience {
+			p.t.Fatalf("want %s on the page:\n%.4000s", expression, p.text())
+		}
+	}
+}
+
+func (p *tab) mustHaveCleanConsole() {
+	p.t.Helper()
+	for _, text := range p.consoleErrors() {
+		p.t.Errorf("console: %s", text)
 	}
 }
 

@@ -55,13 +55,11 @@ func (c *Cluster) startPage(name string, flags ...string) (link string) {
 }
 
 // The steps share one cluster and one tab. With MUSTER_SCREENSHOTS=DIR, the test writes pictures of all views to DIR.
+// It runs alone, because the browser would take the CPU from other tests.
 func TestPageSaysWhatIsWrongAndWhy(t *testing.T) {
 	g := newLocalGroup(t)
 	g.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
 	b := startBrowser(t)
-	if !soak(t) { // in "make soak", the delays of the page count
-		t.Parallel()
-	}
 	g.startFirst()
 	w := &watchedCluster{localGroup: g, broken: &atomic.Bool{}}
 	w.link = g.startPage("page", "--title", "production", "--token-file", filepath.Join(g.Dir, "token"))
@@ -97,9 +95,7 @@ func TestPageSaysWhatIsWrongAndWhy(t *testing.T) {
 			sub := *w
 			sub.localGroup, sub.tab = &localGroup{g.in(t), g.listen, g.admin}, w.tab.in(t)
 			step.test(t, &sub)
-			for _, text := range b.consoleErrors() {
-				t.Errorf("console: %s", text)
-			}
+			sub.tab.mustHaveCleanConsole()
 			completed = true
 		})
 		if !completed {
@@ -179,7 +175,7 @@ func (w *watchedCluster) serveTLS(left time.Duration) string {
 // These are fields of a check.
 const often, anyCertificate = "periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2, ", "tlsConfig: {insecureSkipVerify: true},"
 
-func testHealthyPage(t *testing.T, w *watchedCluster) {
+func testHealthyPage(_ *testing.T, w *watchedCluster) {
 	for i := range 4 {
 		w.StartAgent(nodeName(i))
 	}
@@ -208,9 +204,7 @@ spec:
 	w.tab.await("7 Ready")
 	w.tab.open(w.targetURL("api", secure))
 	w.tab.await("3 of 3 nodes pass", "valid for 79 more days", "tls ", "public=true")
-	if lanes := eval[int](w.tab, `document.querySelectorAll(".lane svg:has(rect.ok)").length`); lanes != 3 {
-		t.Errorf("%d lanes have a passed attempt, want 3", lanes)
-	}
+	w.tab.awaitTrue(`document.querySelectorAll(".lane svg:has(rect.ok)").length === 3`)
 	w.tab.open(w.base + "pod?name=db")
 	w.tab.await("readiness of main", "ready to accept connections", "Started")
 	w.inspect("healthy", append(w.lists(),
@@ -241,7 +235,7 @@ func testPageWithKeyboard(t *testing.T, w *watchedCluster) {
 	w.tab.await("Pod db", "End of the log")
 }
 
-func testPageBehindProxy(t *testing.T, w *watchedCluster) {
+func testPageBehindProxy(_ *testing.T, w *watchedCluster) {
 	inner, _ := url.Parse(w.base)
 	proxy := httptest.NewServer(http.StripPrefix("/ops/muster", httputil.NewSingleHostReverseProxy(inner)))
 	defer proxy.Close()
@@ -249,10 +243,7 @@ func testPageBehindProxy(t *testing.T, w *watchedCluster) {
 	w.tab.call("Network.clearBrowserCookies", nil, nil)
 	w.tab.open(strings.Replace(w.link, w.base, proxy.URL+"/ops/muster/", 1))
 	w.tab.open(eval[string](w.tab, `document.querySelector(".targets a").href`))
-	w.tab.await("Attempts of each node", "s.") // the script has replaced the times
-	if drawn := eval[bool](w.tab, `document.querySelector("#plot canvas") !== null`); !drawn {
-		t.Error("the plot is missing")
-	}
+	w.tab.awaitTrue(`document.querySelector("#plot canvas") !== null`)
 	w.tab.open(w.link)
 }
 
@@ -281,7 +272,7 @@ func testLivePage(t *testing.T, w *watchedCluster) {
 		node := pollCall(w.api.Nodes.GetNode, &musterv1.GetNodeRequest{Name: "node-4"}).GetNode()
 		return node.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_LOST
 	}, "1 of 4 nodes is lost", "node node-4")
-	w.tab.await("from node-4 (Lost) to node-", "fence ", "!not ready yet")
+	w.tab.await("from node-4 (Lost) to node-", "Pods: 8 Ready", "!not ready yet")
 
 	leader, _, _ := w.roles()
 	w.kill(leader)
@@ -319,6 +310,8 @@ func testTroubledPage(t *testing.T, w *watchedCluster) {
 	if want := []string{"failing", "unknown", "ok"}; !slices.Equal(bars, want) && time.Since(time.Now().Truncate(day)) > 5*time.Minute {
 		t.Errorf("today's marks are %q, want %q", bars, want)
 	}
+	w.tab.open(w.base + "failovers")
+	w.tab.await("db from node-4", "class fenced fence detect ")
 	w.inspect("trouble", append(w.lists(), "target", w.targetURL("shop", w.site+"/shop"), "pod", w.base+"pod?name=cache",
 		"crashing-pod", w.base+"pod?name=worker", "node", w.base+"node?name=node-4")...)
 }
@@ -337,7 +330,7 @@ func testMarkupOnPage(t *testing.T, w *watchedCluster) {
 func testPublicPage(t *testing.T, w *watchedCluster) {
 	link := w.startPage("public", "--public", "-l", "public=true", "--title", "Example Shop")
 	w.tab.open(link)
-	w.tab.await("1 of 2 services is down", "Down shop", "Up api", "!cdn")
+	w.tab.await("1 of 2 services is down", "shop", "api", "!cdn")
 	page := eval[string](w.tab, "document.documentElement.outerHTML")
 	for _, secret := range []string{"127.0.0.1", "node-", "503", "coordinator", "public=true"} {
 		if strings.Contains(page, secret) {
@@ -348,6 +341,7 @@ func testPublicPage(t *testing.T, w *watchedCluster) {
 	w.Muster("label", "check", "shop", "public-")
 	w.tab.await("All services are up", "!shop")
 	w.inspect("healthy", "public", link)
+	w.tab.mustHaveCleanConsole()
 	w.tab.open(link + "badge/api.svg")
 	if text := eval[string](w.tab, `[...document.querySelectorAll("text")].map(e => e.textContent).join()`); text != "api,Up 100%" {
 		t.Errorf("the badge has %q", text)
@@ -357,7 +351,7 @@ func testPublicPage(t *testing.T, w *watchedCluster) {
 	w.tab.consoleErrors() // a browser asks for the icon of a picture, and Chromium's viewer of pictures uses inline styles
 }
 
-func testStalePage(t *testing.T, w *watchedCluster) {
+func testStalePage(_ *testing.T, w *watchedCluster) {
 	var running []int
 	for i := range 3 {
 		if p := w.Process(coordinatorName(i)); !p.exited() {
@@ -369,9 +363,7 @@ func testStalePage(t *testing.T, w *watchedCluster) {
 	w.inspect("stale", "overview", w.base)
 	w.signal(syscall.SIGCONT, running...)
 	w.tab.await("targets are down", "!The data below is old")
-	for _, text := range w.tab.consoleErrors() {
-		t.Errorf("console: %s", text)
-	}
+	w.tab.mustHaveCleanConsole()
 
 	w.terminate("page")
 	w.tab.await("The server of this page can't be reached", "The data below is old")

@@ -83,14 +83,16 @@ func measurePage(t *testing.T, nodes, podsPerNode, targets int) map[string]pageC
 		var cost pageCost
 		var responses, loads []time.Duration
 		for i := range 9 {
-			unique := fmt.Sprint(view, "&uncached=", i)
-			loads = append(loads, tab.open(unique+"a"))
-			cost.bytes, cost.response = get(unique)
+			loads = append(loads, tab.open(fmt.Sprint(view, "&uncached=", i)))
+		}
+		tab.open("about:blank")
+		time.Sleep(time.Second) // the browser is still busy
+		for i := range 9 {
+			cost.bytes, cost.response = get(fmt.Sprint(view, "&again=", i))
 			responses = append(responses, cost.response)
 		}
 		costs[name] = pageCost{cost.bytes, slices.Sorted(slices.Values(responses))[4], slices.Sorted(slices.Values(loads))[4]}
 	}
-	tab.open("about:blank")
 
 	// Each of the pages shows another pod, which is the most expensive view.
 	cores := func(pages int) (coordinator, page float64) {

@@ -106,12 +106,12 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 	}
 	if s.Token = rand.Text(); s.tokenFile != "" {
 		if s.Token, err = LoadToken(s.tokenFile); err != nil {
-			return fmt.Errorf("--token-file: %w", err)
+			return cli.Usagef("--token-file: %w", err)
 		}
 	}
 	if s.certFile != "" {
 		if s.TLS, err = loadTLS(s.certFile, s.keyFile, log); err != nil {
-			return fmt.Errorf("--tls-cert-file and --tls-key-file: %w", err)
+			return cli.Usagef("--tls-cert-file and --tls-key-file: %w", err)
 		}
 	}
 	if s.Public {

@@ -69,6 +69,7 @@ type cachedView struct {
 }
 
 // get returns the details of a view. They are empty if its first calls are still running, or if too many views are open.
+// Without needs, it makes no calls. If all calls fail, the older details stay.
 func (c *detailCache) get(ctx context.Context, view, version string, needs parts) *details {
 	c.mu.Lock()
 	open := 0
@@ -88,13 +89,15 @@ func (c *detailCache) get(ctx context.Context, view, version string, needs parts
 		c.views[view] = v
 	}
 	due := version != v.version || time.Since(v.began) >= time.Duration(max(1, open))*refreshInterval
-	if v.lastUse = time.Now(); due && !v.busy && c.work.Err() == nil {
+	if v.lastUse = time.Now(); due && needs != nil && !v.busy && c.work.Err() == nil {
 		v.version, v.began, v.busy, v.done = version, time.Now(), true, make(chan struct{})
 		c.running.Go(func() {
 			d := c.read(needs)
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			v.current, v.busy = d, false
+			if v.busy = false; v.current.Time.IsZero() || slices.Contains(slices.Collect(maps.Values(d.Errors)), nil) {
+				v.current = d
+			}
 			close(v.done)
 		})
 	}

@@ -3,6 +3,7 @@ package ui
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -37,6 +38,7 @@ var errConnecting = errors.New("connecting")
 type mirror struct {
 	client  *client.Client
 	cfg     *Config
+	log     *slog.Logger
 	changed chan struct{}
 	// loaded is closed when the first snapshot is complete, or has an error.
 	loaded  chan struct{}
@@ -69,8 +71,8 @@ type diagnosis struct {
 	time          time.Time
 }
 
-func newMirror(c *client.Client, cfg *Config) *mirror {
-	m := &mirror{client: c, cfg: cfg, changed: make(chan struct{}, 1), loaded: make(chan struct{})}
+func newMirror(c *client.Client, cfg *Config, log *slog.Logger) *mirror {
+	m := &mirror{client: c, cfg: cfg, log: log, changed: make(chan struct{}, 1), loaded: make(chan struct{})}
 	m.behind = map[string]error{contactSource: errConnecting}
 	m.current.Store(m.snapshot())
 	return m
@@ -109,11 +111,23 @@ func (m *mirror) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		began := time.Now()
 		s := m.snapshot()
-		if m.current.Store(s); !errors.Is(s.Stale, errConnecting) {
+		if m.logChanges(m.current.Swap(s), s); !errors.Is(s.Stale, errConnecting) {
 			loaded()
 		}
 		wake.Sleep(ctx, min(max(buildInterval, 5*time.Since(began)), 5*buildInterval))
 		wake.WaitAtMost(ctx, m.changed, 2*time.Second) // some states depend on the time
+	}
+}
+
+func (m *mirror) logChanges(was, now *snapshot) {
+	switch {
+	case now.Unreachable && !was.Unreachable:
+		m.log.Warn("cannot reach the coordinator", "err", now.Stale)
+	case was.Unreachable && !now.Unreachable:
+		m.log.Info("the coordinator answers again")
+	}
+	if m.cfg.Public && was.Contact.IsZero() && !now.Contact.IsZero() && len(now.Checks) == 0 {
+		m.log.Warn("no check matches the selector", "selector", m.cfg.Selector)
 	}
 }
 

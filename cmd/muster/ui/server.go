@@ -97,7 +97,7 @@ func New(cfg Config, cluster clientconfig.Context, log *slog.Logger) (*Server, e
 
 func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Logger) *Server {
 	s := &Server{cfg: cfg, log: log, listener: listener, templates: parseTemplates(), assets: assets()}
-	s.mirror, s.details.client, s.details.views = newMirror(c, &s.cfg), c, map[string]*cachedView{}
+	s.mirror, s.details.client, s.details.views = newMirror(c, &s.cfg, log), c, map[string]*cachedView{}
 	return s
 }
 
@@ -150,7 +150,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	path := r.URL.Path
-	if u := s.cfg.ExternalURL; u != nil && path+"/" == u.Path {
+	if u := s.cfg.ExternalURL; u != nil && path+"/" == u.Path && !slices.Contains(views, strings.Trim(path, "/")) {
 		http.Redirect(w, r, u.Path, http.StatusFound)
 		return
 	} else if u != nil {
@@ -187,11 +187,14 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 	switch {
 	case v.Public && isBadge:
 		name, svg := strings.CutSuffix(strings.TrimPrefix(name, "default/"), ".svg")
-		i := slices.IndexFunc(v.Checks, func(c *check) bool { return c.Title == name })
-		if !svg || i < 0 {
+		if i := slices.IndexFunc(v.Checks, func(c *check) bool { return c.Title == name }); svg && i >= 0 {
+			v.Object = v.Checks[i]
+		} else if svg && v.Contact.IsZero() { // the check may exist
+			v.Object, path = &check{row: row{Title: "status"}}, "badge/"
+		} else {
 			return nil, nil
 		}
-		v.Name, v.Object, contentType, query = "badge", v.Checks[i], "image/svg+xml", nil
+		v.Name, contentType, query = "badge", "image/svg+xml", nil
 	case v.Public && path == "":
 		v.Name, query = "status", url.Values{"page": query["page"]}
 	case !v.Public && (path == "" || slices.Contains(views, path)):
@@ -200,7 +203,7 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 	default:
 		return nil, nil
 	}
-	id := fmt.Sprint(path, query.Encode(), v.Details.Time.UnixNano())
+	id := fmt.Sprintln(path, query.Encode(), v.Details.Time.UnixNano())
 	if resp, cached := v.rendered.Get(id); cached {
 		return resp, nil
 	}

@@ -188,7 +188,7 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 func counts[R interface{ base() *row }](list []R) (all []count) {
 	for _, r := range list {
 		s := r.base().State
-		i := slices.IndexFunc(all, func(c count) bool { return c.State.Word == s.Word })
+		i := slices.IndexFunc(all, func(c count) bool { return c.State.Word == s.Word && c.State.Level == s.Level })
 		if i < 0 {
 			i, all = len(all), append(all, count{State: s})
 		}
@@ -214,6 +214,7 @@ func (s *snapshot) addChecks(c *copied) {
 			}
 		}
 		ch.Title, ch.State = title(pb.GetMeta().GetNamespace(), pb.GetMeta().GetName()), verdictState(pb.GetStatus().GetVerdict(), paused)
+		ch.State.Since = pb.GetStatus().GetSince()
 		return ch
 	})
 	for _, ch := range s.Checks {
@@ -233,7 +234,7 @@ func (s *snapshot) addProblems(c *copied) {
 			return false
 		}
 		h.add(p.Kind, total, p.State)
-		group := fmt.Sprint(p.Kind, p.State.Word, p.Of)
+		group := key(p.Kind, p.State.Word, p.Of)
 		if first = p.Of == "" || groups[group] == nil; first {
 			groups[group], s.Problems = &p, append(s.Problems, &p)
 		}

@@ -18,6 +18,9 @@ import (
 // A new pod is not a problem while it is unready for readyTime, or while its containers are being created for startTime.
 const readyTime, startTime = 10 * time.Second, 5 * time.Minute
 
+// restartTime is how long a pod has a warning after a restart. Otherwise a pod that keeps crashing would look healthy most of the time.
+const restartTime = 2 * time.Minute
+
 // level says how much attention something needs. Its name is a class in the style sheet, which gives it a colour and a shape.
 type level int
 
@@ -158,14 +161,14 @@ func podState(p *musterv1.Pod, now time.Time) state {
 	switch age := now.Sub(s.Since.AsTime()); {
 	case s.Word == "Terminating" && age < startTime+p.GetMeta().GetDeleteGrace().AsDuration(),
 		status.GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED:
-		s.Level = neutral
+		return state{Level: neutral, Word: s.Word, Since: s.Since}
 	case s.Word == "Terminating":
 		s.Level, s.claim = warning, "is slow to stop"
 	case ready.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE:
-		return state{Word: "Ready", Since: s.Since}
+		s.Level, s.Word = ok, "Ready"
 	case strings.HasSuffix(s.Word, "CrashLoopBackOff"):
 		s.Since = nil // the time of the latest crash would make the problem look new
-	case s.Word == "Running":
+	case s.Word == "Running", s.Word == "Completed": // the latter if only some containers have finished
 		if s.Word = "NotReady"; justStarted(p, now) {
 			s.Level, s.Word = neutral, "Starting"
 		}
@@ -174,11 +177,23 @@ func podState(p *musterv1.Pod, now time.Time) state {
 			s.Level, s.claim = warning, "is slow to start"
 		}
 	}
-	for _, c := range slices.Concat(status.GetInitContainers(), status.GetContainers()) {
+	for _, c := range containerStatuses(p) {
 		s.Reason = cmp.Or(s.Reason, c.GetState().GetWaiting().GetMessage())
+		if end := c.GetLast().GetTerminated(); s.Level < unknown && end != nil && now.Sub(end.GetFinishedAt().AsTime()) < restartTime {
+			s.Level, s.Word, s.claim, s.Since = warning, s.Word+", restarted", "has just restarted", end.GetFinishedAt()
+		}
 	}
 	s.Reason = cmp.Or(status.GetMessage(), s.Reason, ready.GetMessage())
 	return s
+}
+
+func containerStatuses(p *musterv1.Pod) []*musterv1.ContainerStatus {
+	return slices.Concat(p.GetStatus().GetInitContainers(), p.GetStatus().GetContainers())
+}
+
+// finished reports whether a container has exited without an error.
+func finished(c *musterv1.ContainerStatus) bool {
+	return c.GetState().GetTerminated() != nil && c.GetState().GetTerminated().GetExitCode() == 0
 }
 
 // explanation returns the summary of a diagnosis, with its latest evidence: a failed attempt, or an exit and the last output.
@@ -210,10 +225,12 @@ func isInitProgress(word string) bool {
 
 // justStarted reports whether all unready containers are in the first seconds of their first run, or wait for a startup probe in it.
 func justStarted(p *musterv1.Pod, now time.Time) bool {
-	return !slices.ContainsFunc(p.GetStatus().GetContainers(), func(c *musterv1.ContainerStatus) bool {
+	late := func(c *musterv1.ContainerStatus) bool {
 		age := now.Sub(c.GetState().GetRunning().GetStartedAt().AsTime())
 		return !c.GetReady() && (c.GetLast().GetTerminated() != nil || c.GetStarted() && age > readyTime || age > startTime)
-	}) && now.Sub(p.GetStatus().GetStartTime().AsTime()) < startTime
+	}
+	return now.Sub(p.GetStatus().GetStartTime().AsTime()) < startTime && !slices.ContainsFunc(p.GetStatus().GetContainers(), late) &&
+		!slices.ContainsFunc(p.GetStatus().GetInitContainers(), func(c *musterv1.ContainerStatus) bool { return !finished(c) && late(c) })
 }
 
 // deploymentState reports what the pods of a Deployment don't show: a rollout that is stuck, and restarts that wait for a person.

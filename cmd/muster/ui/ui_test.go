@@ -231,7 +231,7 @@ func TestAcceptedHostsAndPathsFollowTheFlags(t *testing.T) {
 		{Config{Public: true, Listen: "0.0.0.0:7707"}, map[string]int{"status.example/": 200}},
 		{Config{Public: true, Listen: "0.0.0.0:7707", ExternalURL: external}, map[string]int{"status.example/": 403, "ops.example/muster/": 200}},
 		{Config{ExternalURL: external}, map[string]int{"ops.example/muster/pods": 200, "ops.example/pods": 200, "ops.example/muster": 302}},
-		{Config{ExternalURL: &url.URL{Host: "ops.example", Path: "/pods/"}}, map[string]int{"ops.example/pods/pods": 200}},
+		{Config{ExternalURL: &url.URL{Host: "ops.example", Path: "/pods/"}}, map[string]int{"ops.example/pods/pods": 200, "ops.example/pods": 200}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newCluster(1, "x").start(t, c.cfg)
@@ -294,6 +294,8 @@ func TestPublicPageReadsAndShowsNothingButChecks(t *testing.T) {
 		time.Sleep(publicGrace)
 		shows("", "The current status is not known")
 		shows("badge/n001.svg", "n001: Unknown")
+		s = f.start(t, Config{Public: true})
+		shows("badge/n001.svg", "status: Unknown")
 	})
 }
 
@@ -348,6 +350,20 @@ func TestPageSaysThatItsDataIsOldAndRecovers(t *testing.T) {
 	})
 }
 
+func TestOpenPodKeepsItsEvidenceWhileTheCoordinatorIsDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(1, "evidence")
+		s := f.start(t, Config{})
+		for range 100 {
+			if body := get(s, "pod?name=n000").Body.String(); !strings.Contains(body, "<pre>evidence") {
+				t.Fatalf("the log is gone:\n%s", body)
+			}
+			f.setDown(true)
+			time.Sleep(300 * time.Millisecond)
+		}
+	})
+}
+
 func TestListsArePagedAndFiltered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newCluster(250, "Blue").start(t, Config{})
@@ -377,6 +393,9 @@ func TestUnchangedViewIsNotSentAgainAndAMissingObjectIsNoErrorForAnOpenPage(t *t
 		if w := get(s, "", "If-None-Match", etag); w.Code != http.StatusNotModified {
 			t.Errorf("status %d, want 304", w.Code)
 		}
+		if get(s, "pod?sq=n0"); get(s, "pods?q=n0").Code != http.StatusOK {
+			t.Error("a view got the response of another")
+		}
 		if opened, polled := get(s, "pod?name=gone"), get(s, "pod?name=gone", "If-None-Match", etag); opened.Code != 404 || polled.Code != 200 {
 			t.Errorf("a missing pod has the statuses %d and %d", opened.Code, polled.Code)
 		}
@@ -402,9 +421,16 @@ func TestPodIsAProblemOnlyAfterItsTimeToStart(t *testing.T) {
 		waiting := func(reason string) string {
 			return `node: "a" status {phase: 1 containers {state {waiting {reason: "` + reason + `"}}}}`
 		}
+		const restarted = "ready: true last {terminated {finished_at {seconds: 946684800}}}} conditions {type: 'Ready' status: 1"
+		const sidecar = "ready: true} conditions {type: 'Initialized' status: 1} " +
+			"init_containers {started: true state {running {started_at {seconds: 946684800}}}"
+		const oneHasFinished = "ready: true} containers {state {terminated {reason: 'Completed'}}"
 		cases := map[string][3]string{ // after 5 s, a minute and ten minutes
-			running("started: true"): {"neutral Starting", "failing NotReady", "failing NotReady"},
-			running(""):              {"neutral Starting", "neutral Starting", "failing NotReady"},
+			running(restarted):                              {"warning Ready, restarted", "warning Ready, restarted", "ok Ready"},
+			running(sidecar):                                {"neutral Starting", "failing NotReady", "failing NotReady"},
+			running(oneHasFinished):                         {"failing NotReady", "failing NotReady", "failing NotReady"},
+			running("started: true"):                        {"neutral Starting", "failing NotReady", "failing NotReady"},
+			running(""):                                     {"neutral Starting", "neutral Starting", "failing NotReady"},
 			running("last {terminated {exit_code: 1}}"):     {"failing NotReady", "failing NotReady", "failing NotReady"},
 			waiting("ContainerCreating"):                    {"neutral ContainerCreating", "neutral ContainerCreating", "warning ContainerCreating"},
 			waiting("ErrImagePull"):                         {"failing ErrImagePull", "failing ErrImagePull", "failing ErrImagePull"},

@@ -177,28 +177,37 @@ func (v *view) selectRows(query url.Values) {
 		v.Failovers = paged(v, v.Failovers, pageRows/4, query)
 	case "node":
 		v.Pods = paged(v, v.Object.(*node).Bound, pageRows, query)
+		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetFrom() == v.Object.(*node).Title })
 	case "pod":
-		other := func(f *musterv1.Failover) bool { return f.GetUid() != v.Object.(*pod).GetMeta().GetUid() }
-		v.Failovers = first(slices.DeleteFunc(slices.Clone(v.Failovers), other), 5)
+		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetUid() == v.Object.(*pod).GetMeta().GetUid() })
 	}
+}
+
+func (v *view) selectFailovers(match func(*musterv1.Failover) bool) {
+	v.Failovers = first(slices.DeleteFunc(slices.Clone(v.Failovers), func(f *musterv1.Failover) bool { return !match(f) }), 10)
 }
 
 // selectObject finds the object of a view, and its details. If the object does not exist, the view becomes "missing".
 func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.Values) {
 	name, id := query.Get("name"), key(cmp.Or(query.Get("namespace"), "default"), query.Get("name"), query.Get("target"))
 	t, n, p := v.targets[id], v.nodes[key("", name, "")], v.pods[id]
-	version := func(s state) string { return fmt.Sprint(s.Word, s.Since.AsTime(), v.Unreachable) }
+	get := func(view string, s state, needs parts) *details {
+		if v.Unreachable {
+			needs = nil
+		}
+		return cache.get(ctx, view, fmt.Sprint(s.Word, s.Since.AsTime()), needs)
+	}
 	switch {
 	case v.Name == "target" && t != nil:
-		v.Object, v.Details = t, cache.get(ctx, "target "+id, version(t.State), targetParts(t))
+		v.Object, v.Details = t, get("target "+id, t.State, targetParts(t))
 	case v.Name == "node" && n != nil:
 		needs := parts{"Events": eventsOf(&musterv1.EventFilter{Kind: "Node", Name: name})}
-		v.Object, v.Details = n, cache.get(ctx, "node "+name, version(n.State), needs)
+		v.Object, v.Details = n, get("node "+name, n.State, needs)
 	case v.Name == "pod" && p != nil:
 		if v.Container = query.Get("container"); !slices.Contains(containers(p), v.Container) {
 			v.Container = troubledContainer(p)
 		}
-		v.Object, v.Details = p, cache.get(ctx, "pod "+id+v.Container, version(p.State), podParts(p, v.Container))
+		v.Object, v.Details = p, get("pod "+id+v.Container, p.State, podParts(p, v.Container))
 	case v.Name == "target" || v.Name == "node" || v.Name == "pod":
 		v.Name = "missing"
 	}
@@ -213,8 +222,8 @@ func containers(p *pod) (names []string) {
 
 // troubledContainer returns the first container that is neither ready nor done, or else the first of all.
 func troubledContainer(p *pod) string {
-	for _, c := range slices.Concat(p.GetStatus().GetInitContainers(), p.GetStatus().GetContainers()) {
-		if end := c.GetState().GetTerminated(); !c.GetReady() && (end == nil || end.GetExitCode() != 0) {
+	for _, c := range containerStatuses(p.Pod) {
+		if !c.GetReady() && !finished(c) {
 			return c.GetName()
 		}
 	}
@@ -224,7 +233,8 @@ func troubledContainer(p *pod) string {
 // certificate returns the earliest expiry that a node has seen, or nil.
 func certificate(t *musterv1.CheckTarget) (expiry *timestamppb.Timestamp) {
 	for _, v := range t.GetVotes() {
-		if seen := v.GetCause().GetCertificateExpiry(); seen != nil && (expiry == nil || seen.AsTime().Before(expiry.AsTime())) {
+		seen := v.GetCause().GetCertificateExpiry()
+		if v.GetVote() != musterv1.Vote_VOTE_MISSING && seen != nil && (expiry == nil || seen.AsTime().Before(expiry.AsTime())) {
 			expiry = seen
 		}
 	}
@@ -232,7 +242,7 @@ func certificate(t *musterv1.CheckTarget) (expiry *timestamppb.Timestamp) {
 }
 
 func restarts(p *pod) (n int32) {
-	for _, c := range slices.Concat(p.GetStatus().GetInitContainers(), p.GetStatus().GetContainers()) {
+	for _, c := range containerStatuses(p.Pod) {
 		n += c.GetRestarts()
 	}
 	return n

@@ -93,6 +93,7 @@
       [lastContact, clockOffset] = [Date.now(), Math.abs(offset) > 5000 ? offset : 0];
     } catch (error) {
       problem = error.message === "401" ? "The token has changed. Open the new link of muster ui." :
+        /^\d+$/.test(error.message) ? `The server of this page responds with the status ${error.message}.` :
         "The server of this page can't be reached. This page recovers by itself.";
       problem += ` The data below is old: it is from ${clock(lastContact)}.`;
       [document.title, etag] = ["Not connected", '"none"'];
