@@ -231,7 +231,7 @@ func TestAcceptedHostsAndPathsFollowTheFlags(t *testing.T) {
 		{Config{Public: true, Listen: "0.0.0.0:7707"}, map[string]int{"status.example/": 200}},
 		{Config{Public: true, Listen: "0.0.0.0:7707", ExternalURL: external}, map[string]int{"status.example/": 403, "ops.example/muster/": 200}},
 		{Config{ExternalURL: external}, map[string]int{"ops.example/muster/pods": 200, "ops.example/pods": 200, "ops.example/muster": 302}},
-		{Config{ExternalURL: &url.URL{Host: "ops.example", Path: "/pods/"}}, map[string]int{"ops.example/pods/pods": 200, "ops.example/pods": 200}},
+		{Config{ExternalURL: &url.URL{Host: "ops.example", Path: "/pods/"}}, map[string]int{"localhost/pods/pods": 200, "localhost/pods": 200}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newCluster(1, "x").start(t, c.cfg)
