@@ -207,6 +207,7 @@ func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 	for {
 		found, err := find()
 		if err != nil || len(found) == 0 {
+			awaitExit(ctx, seen)
 			return len(seen), err
 		}
 		var left []string
@@ -219,6 +220,21 @@ func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 		}
 		if !wake.Sleep(ctx, 5*time.Millisecond) {
 			return len(seen), fmt.Errorf("processes %s did not exit: %w", strings.Join(left, ", "), ctx.Err())
+		}
+	}
+}
+
+// awaitExit waits up to 2 s until all threads of the killed processes have exited. A dying process loses its command line, and can
+// become a zombie, while its last thread still has its locks and ports.
+func awaitExit(ctx context.Context, killed map[processID]bool) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	exited := func(id processID) bool {
+		s, err := proc.ReadStat(id.pid)
+		return err != nil || s.StartTime != id.start || s.Dead() && len(proc.Numbered(fmt.Sprintf("/proc/%d/task", id.pid))) <= 1
+	}
+	for id := range killed {
+		for !exited(id) && wake.Sleep(ctx, 5*time.Millisecond) {
 		}
 	}
 }
