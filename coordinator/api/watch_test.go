@@ -31,8 +31,11 @@ func (w *fixture) putObject(k *kind.Kind, name, text string) spec.Object {
 	}
 	*object.ObjectMeta() = m
 	w.put(store.Key{Family: store.Family(k.Family), Namespace: m.Namespace, Name: name}, object)
-	if k == kind.Endpoints { // they are shown only with their Service
+	if k == kind.Endpoints { // they are shown differently until their table has the Service
 		w.putObject(kind.Service, name, text)
+		for applied := int64(0); applied < w.cache.View().Revision(); runtime.Gosched() {
+			_, applied = w.endpoints.List(func(*spec.Meta) bool { return false })
+		}
 	}
 	return object
 }
