@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/election"
@@ -39,11 +38,17 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	var m Member
-	unlock := func() {}
-	lock := sync.OnceFunc(func() { f.changing.Lock(); unlock = f.changing.Unlock })
-	defer func() { unlock() }()
+	locked := false
+	defer func() {
+		if locked {
+			f.changing.Unlock()
+		}
+	}()
 	resp, err := f.termDeps.Admit(ctx, req, func() (err error) {
-		lock() // only now, because only a caller with a valid token may delay other changes
+		if !locked { // only a caller with a valid token may delay other changes
+			f.changing.Lock()
+			locked = true
+		}
 		m, err = f.newMember(req)
 		return err
 	})
