@@ -45,7 +45,7 @@ With --public, serve a status page that needs no token. It shows only the names,
 	f := cmd.Flags()
 	f.StringVar(&s.cluster.File, "config", "", "client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)")
 	f.StringVar(&s.cluster.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
-	f.StringVar(&s.Listen, "listen", "", "HOST:PORT of the page; port 0 picks a free port (default: "+DefaultAddress+" if it is free)")
+	f.StringVar(&s.Listen, "listen", "", "HOST:PORT of the page; port 0 picks a free port (default: "+defaultAddress+" if it is free)")
 	f.StringVar(&s.externalURL, "external-url", "", "URL under which browsers reach the page, if it has another host name or a path")
 	f.StringVar(&s.tokenFile, "token-file", "", "file that keeps the token across restarts; it is created if missing (default: a new token)")
 	f.StringVar(&s.certFile, "tls-cert-file", "", "serve HTTPS with this PEM certificate chain; a renewal needs no restart")

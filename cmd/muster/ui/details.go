@@ -95,9 +95,11 @@ func (c *detailCache) get(ctx context.Context, view, version string, needs parts
 			d := c.read(needs)
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			if v.busy = false; v.current.Time.IsZero() || slices.Contains(slices.Collect(maps.Values(d.Errors)), nil) {
+			anySucceeded := slices.Contains(slices.Collect(maps.Values(d.Errors)), nil)
+			if anySucceeded || v.current.Time.IsZero() {
 				v.current = d
 			}
+			v.busy = false
 			close(v.done)
 		})
 	}

@@ -58,7 +58,7 @@ func dayBar(now time.Time, targets ...*musterv1.CheckTarget) strip {
 	for i := range barDays {
 		m := mark{Level: ok, X: float64(i) * 100 / barDays, Width: 100.0 / barDays, Title: "no outage"}
 		if down[i] > 0 {
-			share := min(1, down[i].Seconds()/max(measured[i], down[i]).Seconds())
+			share := down[i].Seconds() / max(measured[i], down[i]).Seconds()
 			m.Level, m.Title = failing, start.Add(time.Duration(i)*day).UTC().Format(time.DateOnly)+": "+display.Uptime(new(1-share))+" up"
 			if outages++; share < minorOutage {
 				m.Level = warning
@@ -82,7 +82,6 @@ func dayBar(now time.Time, targets ...*musterv1.CheckTarget) strip {
 // attempt is an attempt of a check or of a probe.
 type attempt interface {
 	GetTime() *timestamppb.Timestamp
-	GetDuration() *durationpb.Duration
 	GetOutcome() musterv1.ProbeOutcome
 }
 

@@ -22,7 +22,7 @@ const (
 	contactInterval = 400 * time.Millisecond
 	// contactTimeout limits such a call. It is longer than an ordinary election.
 	contactTimeout = 3 * time.Second
-	// listTimeout limits every other poll.
+	// listTimeout limits the other polls.
 	listTimeout = time.Minute
 	// buildInterval is the shortest time between two snapshots.
 	buildInterval = 100 * time.Millisecond
@@ -60,7 +60,7 @@ type copied struct {
 	status       *musterv1.GetStatusResponse
 	failovers    *musterv1.ListFailoversResponse
 
-	// behind has the sources that are out of date, with the cause. contact is when there was none, or zero.
+	// behind has the sources that are out of date, with the cause. contact is when all sources were last current, or zero.
 	behind  map[string]error
 	contact time.Time
 }

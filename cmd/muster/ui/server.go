@@ -35,8 +35,8 @@ import (
 )
 
 const (
-	// DefaultAddress is where the page listens by default.
-	DefaultAddress = "127.0.0.1:7707"
+	// defaultAddress is where the page listens by default.
+	defaultAddress = "127.0.0.1:7707"
 	// maxConns limits the open connections. At the limit, idle ones are closed.
 	maxConns = 1000
 	// loadWait is how long the first requests wait for the state of the cluster.
@@ -48,7 +48,7 @@ const (
 
 // Config describes a page.
 type Config struct {
-	// Listen is HOST:PORT. If it is empty, the page uses DefaultAddress, or another port if that one is in use.
+	// Listen is HOST:PORT. If it is empty, the page uses defaultAddress, or another port if that one is in use.
 	Listen string
 	// ExternalURL is the address that browsers use, if it differs from Listen. Its path ends with a slash. It may be nil.
 	ExternalURL *url.URL
@@ -83,7 +83,7 @@ func New(cfg Config, cluster clientconfig.Context, log *slog.Logger) (*Server, e
 	if err != nil {
 		return nil, fmt.Errorf("context %q: %w", cluster.Name, err)
 	}
-	listener, err := net.Listen("tcp", cmp.Or(cfg.Listen, DefaultAddress))
+	listener, err := net.Listen("tcp", cmp.Or(cfg.Listen, defaultAddress))
 	if cfg.Listen == "" && errors.Is(err, syscall.EADDRINUSE) {
 		listener, err = net.Listen("tcp", "127.0.0.1:0")
 	}
@@ -168,10 +168,11 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNotModified)
 	default:
 		h.Set("Content-Type", resp.contentType)
-		if h.Set("ETag", resp.etag); resp.missing && has == "" { // an open page outlives its object without an error
+		h.Set("ETag", resp.etag)
+		if resp.missing && has == "" { // a poll gets 200, because the browser would log each 404 as an error
 			w.WriteHeader(http.StatusNotFound)
 		}
-		_, _ = io.WriteString(w, resp.body) // the client has gone
+		_, _ = io.WriteString(w, resp.body) // fails only if the client has gone
 	}
 }
 

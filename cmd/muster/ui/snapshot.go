@@ -86,7 +86,7 @@ type (
 // problem is one line of the overview. Objects with the same owner and the same trouble share one.
 type problem struct {
 	State state
-	// Kind and Title name the first object, and Of the owner of all Count.
+	// Kind and Title name the first object. Of names what the objects belong to, such as "check shop", and Count is their number.
 	Kind, Title, Of string
 	Count           int
 	// Link leads to the first object, and Others to all.
@@ -145,10 +145,10 @@ func rows[M any, R interface{ base() *row }](objects map[string]M, convert func(
 func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	s := &snapshot{Time: now, Contact: c.contact, Coordinators: c.coordinators}
 	s.rendered, _ = lru.New[string, *response](maxRendered) // fails only for a size below 1
-	for _, source := range slices.Sorted(maps.Keys(c.behind)) {
-		if err := c.behind[source]; s.Stale == nil || source == contactSource && !errors.Is(err, errConnecting) {
-			s.Stale, s.Unreachable = err, source == contactSource && !errors.Is(err, errConnecting)
-		}
+	if err := c.behind[contactSource]; err != nil && !errors.Is(err, errConnecting) {
+		s.Stale, s.Unreachable = err, true
+	} else if len(c.behind) > 0 {
+		s.Stale = c.behind[slices.Min(slices.Collect(maps.Keys(c.behind)))] // always the same source, so that the text is stable
 	}
 	if public {
 		if now.Sub(c.contact) < publicGrace {

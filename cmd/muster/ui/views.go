@@ -73,7 +73,7 @@ func parseTemplates() *template.Template {
 
 		"link": link, "title": title, "containers": containers, "badge": newBadge, "message": message, "explanation": explanation,
 		"clauses":  func(sentence string) []string { return strings.SplitAfter(sentence, ";") },
-		"less":     func(n int) int { return n - 1 },
+		"minusOne": func(n int) int { return n - 1 },
 		"squares":  func(pods []*pod) []*pod { return first(pods, nodeSquares) },
 		"percent":  func(x float64) string { return fmt.Sprintf("%.2f%%", x) },
 		"expired":  func(t *timestamppb.Timestamp) bool { return time.Until(t.AsTime()) < 0 },
