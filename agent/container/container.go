@@ -256,6 +256,8 @@ type ContainerConfig struct {
 	Image string
 	// ImageVolumes lists absolute paths in the image that stay writable even if ReadOnlyRoot is true.
 	ImageVolumes []string
+	// Hosts, if not empty, replaces the content of the pod's /etc/hosts, which all its containers share.
+	Hosts string
 	// StopSignal is the number of the signal that stops the container; 0 means SIGTERM.
 	StopSignal int
 	// TerminationMessagePath is the file to which the container can write its termination message (Container.Message). It is

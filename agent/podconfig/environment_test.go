@@ -64,7 +64,7 @@ func TestHostnameOverrideIsValidatedAndReplacesHostname(t *testing.T) {
 		if !c.valid {
 			continue
 		}
-		if cfg, _ := configOf(t, p, nil); !slices.Contains(cfg.Env, "HOSTNAME="+c.name) {
+		if cfg, _ := configOf(t, p, nil); !slices.Contains(cfg.Env, "HOSTNAME="+c.name[:min(len(c.name), 63)]) {
 			t.Errorf("got the environment %q, want HOSTNAME=%s", cfg.Env, c.name)
 		}
 	}

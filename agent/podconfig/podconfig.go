@@ -3,7 +3,8 @@
 // for users. The package starts nothing and keeps no state per pod: agent/runner decides when a configuration is needed.
 //
 // Start with [Builder.Sandbox] and [Builder.Container]. environment.go has the variables, configs.go the ConfigMaps, Secrets and
-// downward API, image.go the defaults of an image, security.go the users and privileges, volumes.go the mounts, and limits.go the limits.
+// downward API, image.go the defaults of an image, security.go the users and privileges, volumes.go the mounts, limits.go the limits,
+// and hosts.go the host name and /etc/hosts.
 package podconfig
 
 import (
@@ -129,6 +130,9 @@ func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 			return cfg, nil, fmt.Errorf("lifecycle.stopSignal: %w", err)
 		}
 	}
+	if cfg.Hosts, err = hosts(pod, nodeHosts); err != nil {
+		return cfg, nil, err
+	}
 	env := newEnvironment("MUSTER_POD_DIR=" + container.PodDirInImage)
 	if img == nil {
 		env = newEnvironment("PATH="+b.Node.Path, "HOME="+pod.Dirs.Home, "TMPDIR="+pod.Dirs.Tmp, "MUSTER_POD_DIR="+pod.Dirs.Pod)
@@ -179,5 +183,3 @@ func (b *Builder) applyHost(cfg *container.ContainerConfig, p *spec.Pod, sc *spe
 	cfg.Env, cfg.WorkingDir = env.list, cmp.Or(cfg.WorkingDir, "/")
 	return b.applyHostUser(cfg, &p.Spec.Security, &sc.Security)
 }
-
-func hostname(p *spec.Pod) string { return cmp.Or(p.Spec.HostnameOverride, p.Spec.Hostname, p.Name) }

@@ -11,6 +11,11 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	m.Field("restartPolicy", &s.RestartPolicy)
 	m.emit(JSON{"restartPolicy": spec.RestartAlways})
 	m.Field("hostname", &s.Hostname)
+	m.Field("subdomain", &s.Subdomain)
+	List(m, "hostAliases", &s.HostAliases, func(m *Mapper, a *spec.HostAlias) {
+		m.Field("ip", &a.IP)
+		m.Field("hostnames", &a.Hostnames)
+	})
 	m.Field("hostnameOverride", &s.HostnameOverride)
 	m.Field("hostNetwork", &s.HostNetwork)
 	m.Field("hostPID", &s.HostPID)

@@ -100,7 +100,7 @@ func restrictValue(t *rapid.T, value any) {
 	case *spec.EndpointPort:
 		v.Protocol = cmp.Or(v.Protocol, "TCP")
 	case *spec.Endpoint:
-		v.Pod, v.PodUID = "", ""
+		v.Pod, v.PodUID, v.HostnameIsAlias = "", "", false
 	case *spec.Endpoints:
 		var ordered []spec.Endpoint
 		for _, s := range groupByPorts(v.Endpoints) {

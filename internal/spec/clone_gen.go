@@ -307,6 +307,13 @@ func (c *generatedCopier) podSpec(source PodSpec) PodSpec {
 		}
 	}
 	specPodSpec.Hostname = source.Hostname
+	specPodSpec.Subdomain = source.Subdomain
+	if source.HostAliases != nil {
+		specPodSpec.HostAliases = make([]HostAlias, len(source.HostAliases))
+		for m := 0; m < len(source.HostAliases); m++ {
+			specPodSpec.HostAliases[m] = c.specHostAliasToSpecHostAlias(source.HostAliases[m])
+		}
+	}
 	specPodSpec.HostnameOverride = source.HostnameOverride
 	specPodSpec.ShareProcessNamespace = source.ShareProcessNamespace
 	specPodSpec.HostNetwork = source.HostNetwork
@@ -318,20 +325,20 @@ func (c *generatedCopier) podSpec(source PodSpec) PodSpec {
 	specPodSpec.Affinity = c.specAffinityToSpecAffinity(source.Affinity)
 	if source.Tolerations != nil {
 		specPodSpec.Tolerations = make([]Toleration, len(source.Tolerations))
-		for m := 0; m < len(source.Tolerations); m++ {
-			specPodSpec.Tolerations[m] = c.specTolerationToSpecToleration(source.Tolerations[m])
+		for n := 0; n < len(source.Tolerations); n++ {
+			specPodSpec.Tolerations[n] = c.specTolerationToSpecToleration(source.Tolerations[n])
 		}
 	}
 	if source.TopologySpreadConstraints != nil {
 		specPodSpec.TopologySpreadConstraints = make([]SpreadConstraint, len(source.TopologySpreadConstraints))
-		for n := 0; n < len(source.TopologySpreadConstraints); n++ {
-			specPodSpec.TopologySpreadConstraints[n] = c.specSpreadConstraintToSpecSpreadConstraint(source.TopologySpreadConstraints[n])
+		for o := 0; o < len(source.TopologySpreadConstraints); o++ {
+			specPodSpec.TopologySpreadConstraints[o] = c.specSpreadConstraintToSpecSpreadConstraint(source.TopologySpreadConstraints[o])
 		}
 	}
 	if source.ImagePullSecrets != nil {
 		specPodSpec.ImagePullSecrets = make([]string, len(source.ImagePullSecrets))
-		for o := 0; o < len(source.ImagePullSecrets); o++ {
-			specPodSpec.ImagePullSecrets[o] = source.ImagePullSecrets[o]
+		for p := 0; p < len(source.ImagePullSecrets); p++ {
+			specPodSpec.ImagePullSecrets[p] = source.ImagePullSecrets[p]
 		}
 	}
 	specPodSpec.DisableServiceLinks = source.DisableServiceLinks
@@ -569,6 +576,17 @@ func (c *generatedCopier) specHeaderToSpecHeader(source Header) Header {
 	specHeader.Name = source.Name
 	specHeader.Value = source.Value
 	return specHeader
+}
+func (c *generatedCopier) specHostAliasToSpecHostAlias(source HostAlias) HostAlias {
+	var specHostAlias HostAlias
+	specHostAlias.IP = source.IP
+	if source.Hostnames != nil {
+		specHostAlias.Hostnames = make([]string, len(source.Hostnames))
+		for i := 0; i < len(source.Hostnames); i++ {
+			specHostAlias.Hostnames[i] = source.Hostnames[i]
+		}
+	}
+	return specHostAlias
 }
 func (c *generatedCopier) specMetaToSpecMeta(source Meta) Meta {
 	var specMeta Meta

@@ -6,13 +6,46 @@ import (
 	"strings"
 )
 
+// ClusterDomain is the cluster's DNS domain.
+const ClusterDomain = "cluster.local"
+
+// Kubernetes' limits for a pod's resolv.conf: the name servers, the search domains, and the bytes of these domains with the spaces
+// between them.
 const (
-	maxNameservers = 3
-	maxSearches    = 32
-	maxDNSOptions  = 32
+	MaxNameservers = 3
+	MaxSearches    = 32
+	MaxSearchBytes = 2048
 )
 
+const (
+	maxDNSOptions  = 32
+	maxHostAliases = 1024
+)
+
+// isPlainIP reports whether s is an IP address in a form that Kubernetes accepts: without a zone, and not IPv4 within IPv6.
+func isPlainIP(s string) bool {
+	ip, err := netip.ParseAddr(s)
+	return err == nil && ip.Zone() == "" && !ip.Is4In6()
+}
+
+func (c *checker) hosts(at string, s *PodSpec) {
+	if s.Subdomain != "" {
+		c.syntax(at+".subdomain", s.Subdomain, checkDNSLabel)
+	}
+	c.atMost(at+".hostAliases", len(s.HostAliases), maxHostAliases)
+	for i, a := range s.HostAliases {
+		at := fmt.Sprintf("%s.hostAliases[%d]", at, i)
+		if !isPlainIP(a.IP) {
+			c.add(at+".ip", Invalid, a.IP, "must be a valid IP address")
+		}
+		for j, name := range a.Hostnames {
+			c.syntax(fmt.Sprintf("%s.hostnames[%d]", at, j), name, checkSubdomain)
+		}
+	}
+}
+
 func (c *checker) dns(at string, s *PodSpec) {
+	c.hosts(at, s)
 	switch s.DNSPolicy {
 	case "", DNSClusterFirst, DNSClusterFirstWithHostNet, DNSDefault:
 	case DNSNone:
@@ -26,13 +59,16 @@ func (c *checker) dns(at string, s *PodSpec) {
 		return
 	}
 	at += ".dnsConfig"
-	c.atMost(at+".nameservers", len(s.DNS.Nameservers), maxNameservers)
+	c.atMost(at+".nameservers", len(s.DNS.Nameservers), MaxNameservers)
 	for i, n := range s.DNS.Nameservers {
-		if _, err := netip.ParseAddr(n); err != nil {
+		if !isPlainIP(n) {
 			c.add(fmt.Sprintf("%s.nameservers[%d]", at, i), Invalid, n, "must be a valid IP address")
 		}
 	}
-	c.atMost(at+".searches", len(s.DNS.Searches), maxSearches)
+	c.atMost(at+".searches", len(s.DNS.Searches), MaxSearches)
+	if n := len(strings.Join(s.DNS.Searches, " ")); n > MaxSearchBytes {
+		c.add(at+".searches", Invalid, n, fmt.Sprintf("must not have more than %d characters, including spaces", MaxSearchBytes))
+	}
 	for i, n := range s.DNS.Searches {
 		if why := checkSubdomain(strings.TrimSuffix(strings.ReplaceAll(n, "_", "-"), ".")); n != "." && why != "" {
 			c.add(fmt.Sprintf("%s.searches[%d]", at, i), Invalid, n, why)
@@ -66,6 +102,14 @@ type DNSConfig struct {
 	Searches []string
 	// Options lists up to 32 resolver options.
 	Options []DNSOption
+}
+
+// HostAlias is a line in a pod's /etc/hosts.
+type HostAlias struct {
+	// IP is an IPv4 or IPv6 address.
+	IP string
+	// Hostnames lists the names of the address. Each is a DNS subdomain.
+	Hostnames []string
 }
 
 // DNSOption is a resolver option such as ndots. Value may be empty.

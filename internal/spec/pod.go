@@ -44,6 +44,10 @@ type PodSpec struct {
 	ReadinessGates []string
 	// Hostname defaults to the pod's name.
 	Hostname string
+	// Subdomain is an optional DNS label. The pod's full name is then HOSTNAME.SUBDOMAIN.NAMESPACE.svc.cluster.local.
+	Subdomain string `json:",omitzero"`
+	// HostAliases lists up to 1024 additional lines for the pod's /etc/hosts.
+	HostAliases []HostAlias `json:",omitempty"`
 	// HostnameOverride replaces Hostname inside the pod, but not in DNS records. It may contain dots.
 	HostnameOverride string `json:",omitzero"`
 	// ShareProcessNamespace puts all containers into one PID namespace.

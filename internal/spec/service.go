@@ -109,6 +109,8 @@ type Endpoint struct {
 	Ready bool
 	// Pod, PodUID, Hostname and Node describe the pod that has this address.
 	Pod, PodUID, Hostname, Node string
+	// HostnameIsAlias means that SRV and PTR records name the endpoint by its address with dashes, although Hostname resolves too.
+	HostnameIsAlias bool `json:",omitzero"`
 	// Ports lists the Service's ports that this endpoint serves.
 	Ports []EndpointPort
 }
@@ -122,7 +124,7 @@ type EndpointPort struct {
 // Equal reports whether all fields of e and o are equal.
 func (e Endpoint) Equal(o Endpoint) bool {
 	return slices.Equal(e.Ports, o.Ports) && e.IP == o.IP && e.Ready == o.Ready &&
-		e.Pod == o.Pod && e.PodUID == o.PodUID && e.Hostname == o.Hostname && e.Node == o.Node
+		e.Pod == o.Pod && e.PodUID == o.PodUID && e.Hostname == o.Hostname && e.HostnameIsAlias == o.HostnameIsAlias && e.Node == o.Node
 }
 
 // DefaultService sets the defaults of unset fields.

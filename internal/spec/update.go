@@ -43,7 +43,7 @@ var kubernetesNames = map[string]string{
 	"EnvFrom.Kind": "", "EnvFrom.Name": "", "EnvFrom.Optional": "",
 	"ResourceRef.Container": "containerName", "ResourceRef.DivisorMilli": "divisor", "Volume.Files": "",
 	"FileItem.FieldPath": "fieldRef.fieldPath", "FileItem.Resource": "resourceFieldRef",
-	"PodSpec.DNSPolicy": "dnsPolicy", "PodSpec.DNS": "dnsConfig",
+	"PodSpec.DNSPolicy": "dnsPolicy", "PodSpec.DNS": "dnsConfig", "HostAlias.IP": "ip",
 	"EmptyDir.Memory": "medium", "Mount.Volume": "name", "Mount.Path": "mountPath",
 	"Probe.Handler": "", "Probe.InitialDelay": "initialDelaySeconds", "Probe.Period": "periodSeconds", "Probe.Timeout": "timeoutSeconds",
 	"Probe.TerminationGrace": "terminationGracePeriodSeconds",

@@ -794,6 +794,7 @@ func (c *decoding) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint, context 
 		specEndpoint.PodUID = (*source).PodUid
 		specEndpoint.Hostname = (*source).Hostname
 		specEndpoint.Node = (*source).Node
+		specEndpoint.HostnameIsAlias = (*source).HostnameIsAlias
 		if (*source).Ports != nil {
 			specEndpoint.Ports = make([]spec.EndpointPort, len((*source).Ports))
 			for i := 0; i < len((*source).Ports); i++ {
@@ -894,6 +895,14 @@ func (c *decoding) pMusterv1GrpcCheckToPSpecGRPCCheck(source *v1.GrpcCheck) *spe
 		pSpecGRPCCheck = &specGRPCCheck
 	}
 	return pSpecGRPCCheck
+}
+func (c *decoding) pMusterv1HostAliasToSpecHostAlias(source *v1.HostAlias) spec.HostAlias {
+	var specHostAlias spec.HostAlias
+	if source != nil {
+		specHostAlias.IP = (*source).Ip
+		specHostAlias.Hostnames = (*source).Hostnames
+	}
+	return specHostAlias
 }
 func (c *decoding) pMusterv1HostPolicyToSpecHostPolicy(source *v1.HostPolicy) spec.HostPolicy {
 	var specHostPolicy spec.HostPolicy
@@ -1310,6 +1319,13 @@ func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 		specPodSpec.NodeSelector = (*source).NodeSelector
 		specPodSpec.ReadinessGates = (*source).ReadinessGates
 		specPodSpec.Hostname = (*source).Hostname
+		specPodSpec.Subdomain = (*source).Subdomain
+		if (*source).HostAliases != nil {
+			specPodSpec.HostAliases = make([]spec.HostAlias, len((*source).HostAliases))
+			for l := 0; l < len((*source).HostAliases); l++ {
+				specPodSpec.HostAliases[l] = c.pMusterv1HostAliasToSpecHostAlias((*source).HostAliases[l])
+			}
+		}
 		specPodSpec.HostnameOverride = (*source).HostnameOverride
 		specPodSpec.ShareProcessNamespace = (*source).ShareProcessNamespace
 		specPodSpec.HostNetwork = (*source).HostNetwork
@@ -1321,14 +1337,14 @@ func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 		specPodSpec.Affinity = c.pMusterv1AffinityToSpecAffinity((*source).Affinity, context)
 		if (*source).Tolerations != nil {
 			specPodSpec.Tolerations = make([]spec.Toleration, len((*source).Tolerations))
-			for l := 0; l < len((*source).Tolerations); l++ {
-				specPodSpec.Tolerations[l] = c.toleration(context, (*source).Tolerations[l])
+			for m := 0; m < len((*source).Tolerations); m++ {
+				specPodSpec.Tolerations[m] = c.toleration(context, (*source).Tolerations[m])
 			}
 		}
 		if (*source).TopologySpreadConstraints != nil {
 			specPodSpec.TopologySpreadConstraints = make([]spec.SpreadConstraint, len((*source).TopologySpreadConstraints))
-			for m := 0; m < len((*source).TopologySpreadConstraints); m++ {
-				specPodSpec.TopologySpreadConstraints[m] = c.spreadConstraint(context, (*source).TopologySpreadConstraints[m])
+			for n := 0; n < len((*source).TopologySpreadConstraints); n++ {
+				specPodSpec.TopologySpreadConstraints[n] = c.spreadConstraint(context, (*source).TopologySpreadConstraints[n])
 			}
 		}
 		specPodSpec.ImagePullSecrets = (*source).ImagePullSecrets
@@ -2439,10 +2455,17 @@ func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.NodeSelector = source.NodeSelector
 	musterv1PodSpec.ReadinessGates = source.ReadinessGates
 	musterv1PodSpec.Hostname = source.Hostname
+	musterv1PodSpec.Subdomain = source.Subdomain
+	if source.HostAliases != nil {
+		musterv1PodSpec.HostAliases = make([]*v1.HostAlias, len(source.HostAliases))
+		for k := 0; k < len(source.HostAliases); k++ {
+			musterv1PodSpec.HostAliases[k] = c.specHostAliasToPMusterv1HostAlias(source.HostAliases[k])
+		}
+	}
 	if source.InitContainers != nil {
 		musterv1PodSpec.InitContainers = make([]*v1.Container, len(source.InitContainers))
-		for k := 0; k < len(source.InitContainers); k++ {
-			musterv1PodSpec.InitContainers[k] = c.container(source.InitContainers[k])
+		for l := 0; l < len(source.InitContainers); l++ {
+			musterv1PodSpec.InitContainers[l] = c.container(source.InitContainers[l])
 		}
 	}
 	musterv1PodSpec.ShareProcessNamespace = source.ShareProcessNamespace
@@ -2455,14 +2478,14 @@ func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.Affinity = encodeAffinity(source.Affinity)
 	if source.Tolerations != nil {
 		musterv1PodSpec.Tolerations = make([]*v1.Toleration, len(source.Tolerations))
-		for l := 0; l < len(source.Tolerations); l++ {
-			musterv1PodSpec.Tolerations[l] = c.toleration(source.Tolerations[l])
+		for m := 0; m < len(source.Tolerations); m++ {
+			musterv1PodSpec.Tolerations[m] = c.toleration(source.Tolerations[m])
 		}
 	}
 	if source.TopologySpreadConstraints != nil {
 		musterv1PodSpec.TopologySpreadConstraints = make([]*v1.TopologySpreadConstraint, len(source.TopologySpreadConstraints))
-		for m := 0; m < len(source.TopologySpreadConstraints); m++ {
-			musterv1PodSpec.TopologySpreadConstraints[m] = c.spreadConstraint(source.TopologySpreadConstraints[m])
+		for n := 0; n < len(source.TopologySpreadConstraints); n++ {
+			musterv1PodSpec.TopologySpreadConstraints[n] = c.spreadConstraint(source.TopologySpreadConstraints[n])
 		}
 	}
 	musterv1PodSpec.ImagePullSecrets = source.ImagePullSecrets
@@ -2770,6 +2793,7 @@ func (c *encoding) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v1.End
 	musterv1Endpoint.PodUid = source.PodUID
 	musterv1Endpoint.Node = source.Node
 	musterv1Endpoint.Hostname = source.Hostname
+	musterv1Endpoint.HostnameIsAlias = source.HostnameIsAlias
 	if source.Ports != nil {
 		musterv1Endpoint.Ports = make([]*v1.EndpointPort, len(source.Ports))
 		for i := 0; i < len(source.Ports); i++ {
@@ -2822,6 +2846,12 @@ func (c *encoding) specHeaderToPMusterv1HttpHeader(source spec.Header) *v1.HttpH
 	musterv1HttpHeader.Name = source.Name
 	musterv1HttpHeader.Value = source.Value
 	return &musterv1HttpHeader
+}
+func (c *encoding) specHostAliasToPMusterv1HostAlias(source spec.HostAlias) *v1.HostAlias {
+	var musterv1HostAlias v1.HostAlias
+	musterv1HostAlias.Ip = source.IP
+	musterv1HostAlias.Hostnames = source.Hostnames
+	return &musterv1HostAlias
 }
 func (c *encoding) specHostPolicyToPMusterv1HostPolicy(source spec.HostPolicy) *v1.HostPolicy {
 	var musterv1HostPolicy v1.HostPolicy

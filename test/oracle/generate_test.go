@@ -227,6 +227,13 @@ func (t draw) podSpec() corev1.PodSpec {
 	if t.chance(20) {
 		s.TopologySpreadConstraints = many(t, 2, func(int) corev1.TopologySpreadConstraint { return t.spread() })
 	}
+	s.Subdomain = pick(t, []string{"", "db"}, []string{"Db", "a.b", strings.Repeat("s", 64)})
+	s.HostAliases = many(t, 2, func(int) corev1.HostAlias {
+		return corev1.HostAlias{
+			IP:        pick(t, []string{"192.0.2.1", "2001:db8::1"}, []string{"", "db", "192.0.2.01", "fe80::1%eth0", "::ffff:192.0.2.1"}),
+			Hostnames: many(t, 2, func(int) string { return pick(t, []string{"db", "db.example"}, []string{"", "a b", "Db"}) }),
+		}
+	})
 	s.DNSPolicy = pick(t, []corev1.DNSPolicy{"", "", "ClusterFirst", "Default", "ClusterFirstWithHostNet", "None"}, []corev1.DNSPolicy{"none"})
 	if s.DNSPolicy == corev1.DNSNone || t.chance(15) {
 		s.DNSConfig = t.dns()

@@ -83,6 +83,11 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 	if cfg.Image, err = r.image(p, c); err != nil {
 		return cfg, err
 	}
+	if c.Hosts != "" {
+		if err := p.writeEtc("hosts", c.Hosts); err != nil {
+			return cfg, err
+		}
+	}
 	if r.isolation != supervisor.IsolationNone {
 		cfg.Mounts = append(p.etcMounts(c.Image != ""), p.shmMount(c.Image != "")...)
 		cfg.TerminationLog = c.TerminationMessagePath

@@ -69,24 +69,17 @@ func (p *pod) chown(path string, gid int) error {
 // etcDir is the subdirectory of a pod's directory that contains etcFiles.
 const etcDir = "etc"
 
-// writeEtc generates the pod's etcFiles.
-func (p *pod) writeEtc(resolv string) error {
-	dir := filepath.Join(p.dir, etcDir)
-	if err := os.Mkdir(dir, 0o711); err != nil {
+// writeEtc sets the content of one of the pod's etcFiles. It overwrites the file in place and truncates it last, because running
+// containers have mounted it and must never find it empty.
+func (p *pod) writeEtc(name, text string) error {
+	path := filepath.Join(p.dir, etcDir, name)
+	_ = os.Chmod(path, 0o644) // a container may have made the file read-only
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o644)
+	if err != nil {
 		return err
 	}
-	files := map[string]string{"resolv.conf": resolv}
-	if name := p.rec.Hostname; name != "" {
-		files["hosts"] = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n" + p.rec.IP + "\t" + name + "\n"
-		files["hostname"] = name + "\n"
-	}
-	for name, text := range files {
-		path := filepath.Join(dir, name)
-		if err := cmp.Or(os.WriteFile(path, []byte(text), 0o644), p.chown(path, -1)); err != nil {
-			return err
-		}
-	}
-	return nil
+	_, err = f.WriteString(text)
+	return cmp.Or(err, f.Truncate(int64(len(text))), f.Chmod(0o644), f.Close(), p.chown(path, -1))
 }
 
 // makeVolume prepares a volume for a new sandbox. An emptyDir from an earlier sandbox stays as it is. Its owner and mode must not be
@@ -157,8 +150,13 @@ func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 	if resolv == "" && r.cfg.NodeResolv != nil {
 		resolv = r.cfg.NodeResolv(cfg.OwnNetwork)
 	}
-	if err := p.writeEtc(resolv); err != nil {
+	if err := cmp.Or(os.Mkdir(filepath.Join(p.dir, etcDir), 0o711), p.writeEtc("resolv.conf", resolv)); err != nil {
 		return err
+	}
+	if cfg.Hostname != "" {
+		if err := p.writeEtc("hostname", cfg.Hostname+"\n"); err != nil {
+			return err
+		}
 	}
 	epoch := []byte(strconv.FormatInt(p.ref.Epoch, 10) + "\n")
 	if err := os.WriteFile(filepath.Join(d.Pod, "epoch"), epoch, 0o644); err != nil { //nolint:gosec // any user of the pod reads it

@@ -130,7 +130,7 @@ func TestUserNamespaceHasAllIDsOfAnImageAndNoOthers(t *testing.T) {
 	})
 	b.needs("full")
 	b.expect(`cat /proc/self/uid_map /proc/self/gid_map`, "0 2000000000 65536 0 2000000000 65536")
-	b.expect(`stat -c %u:%g / /bin/busybox /etc/hosts /dev /dev/shm; may chown 65535 /bin; may chown 65536 /bin; su app -c 'id -u'`,
+	b.expect(`stat -c %u:%g / /bin/busybox /etc/resolv.conf /dev /dev/shm; may chown 65535 /bin; may chown 65536 /bin; su app -c 'id -u'`,
 		"0:0 0:0 0:0 0:0 0:0 yes no 1000")
 	if err := b.WriteFiles(b.ctx, b.ref, "secret", []container.File{{Path: "key", Data: []byte("text"), Mode: 0o440}}); err != nil {
 		t.Fatal(err)

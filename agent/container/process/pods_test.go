@@ -105,7 +105,7 @@ func TestContainersOfAPodShareItsNamespacesAndOthersDoNot(t *testing.T) {
 	const show = "readlink /proc/self/ns/net /proc/self/ns/uts /proc/self/ns/ipc; hostname; cat /etc/hostname; tail -n 1 /etc/hosts"
 	own := func(c *container.PodConfig) { c.OwnNetwork = true }
 	ref, other := b.addPod(own), b.addPod(own)
-	first, second := b.runIn(ref, "a", show), b.runIn(ref, "b", show)
+	first, second := b.runIn(ref, "a", show, withHosts("127.0.0.1\tshared-host\n")), b.runIn(ref, "b", show)
 	if first != second || !strings.HasSuffix(first, "\nshared-host\nshared-host\n127.0.0.1\tshared-host\n") {
 		t.Errorf("two containers of a pod see\n%s and\n%s", first, second)
 	}
@@ -146,7 +146,7 @@ func TestEtcFilesArePrivateToPod(t *testing.T) {
 	if got := b.runIn(b.ref, "a", "cat /etc/resolv.conf"); got != string(before) {
 		t.Errorf("the container has %q, the host has %q", got, before)
 	}
-	b.runIn(b.ref, "b", "for f in hosts hostname resolv.conf; do echo '# mine' >> /etc/$f; done")
+	b.runIn(b.ref, "b", "for f in hosts hostname resolv.conf; do echo '# mine' >> /etc/$f; done", withHosts("::1 localhost\n"))
 	if got := b.runIn(b.ref, "c", "grep -c mine /etc/hosts /etc/hostname /etc/resolv.conf"); strings.Count(got, ":1") != 3 {
 		t.Errorf("another container of the pod sees %q", got)
 	}
@@ -155,6 +155,13 @@ func TestEtcFilesArePrivateToPod(t *testing.T) {
 			t.Errorf("the machine's /etc/%s was written", name)
 		}
 	}
+	if got := b.runIn(b.ref, "d", "cat /etc/hosts", withHosts("::1 a\n")); got != "::1 a\n" {
+		t.Errorf("the start of a container left /etc/hosts as %q", got)
+	}
+}
+
+func withHosts(text string) func(*container.ContainerConfig) {
+	return func(c *container.ContainerConfig) { c.Hosts = text }
 }
 
 func TestSharedMemoryIsPrivateAndWritable(t *testing.T) {

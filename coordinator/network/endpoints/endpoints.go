@@ -347,6 +347,7 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 		return backend{}, false
 	}
 	e := m.endpoint
+	e.HostnameIsAlias = m.spec.Hostname == "" || m.spec.Subdomain != s.Name // in Kubernetes, such an endpoint has no host name
 	e.Ready = e.Ready || s.Spec.PublishNotReady
 	for i := range s.Spec.Ports {
 		p := &s.Spec.Ports[i]

@@ -1255,6 +1255,11 @@ type PodSpec struct {
 	ReadinessGates []string `protobuf:"bytes,6,rep,name=readiness_gates,json=readinessGates,proto3" json:"readiness_gates,omitempty"`
 	// The host name, a DNS-1123 label. It defaults to the pod's name.
 	Hostname string `protobuf:"bytes,7,opt,name=hostname,proto3" json:"hostname,omitempty"`
+	// An optional DNS-1123 label. The pod's full name is then HOSTNAME.SUBDOMAIN.NAMESPACE.svc.cluster.local. Other pods
+	// can resolve that name if a Service with the name SUBDOMAIN selects the pod.
+	Subdomain string `protobuf:"bytes,60,opt,name=subdomain,proto3" json:"subdomain,omitempty"`
+	// Up to 1024 additional lines for the pod's /etc/hosts.
+	HostAliases []*HostAlias `protobuf:"bytes,61,rep,name=host_aliases,json=hostAliases,proto3" json:"host_aliases,omitempty"`
 	// Containers that run in order before the regular containers. An init container with restart_policy ALWAYS is a
 	// sidecar. A sidecar keeps running, and the next container waits only until the sidecar has started. A pod has at
 	// most 64 containers in total.
@@ -1368,6 +1373,20 @@ func (x *PodSpec) GetHostname() string {
 		return x.Hostname
 	}
 	return ""
+}
+
+func (x *PodSpec) GetSubdomain() string {
+	if x != nil {
+		return x.Subdomain
+	}
+	return ""
+}
+
+func (x *PodSpec) GetHostAliases() []*HostAlias {
+	if x != nil {
+		return x.HostAliases
+	}
+	return nil
 }
 
 func (x *PodSpec) GetInitContainers() []*Container {
@@ -1532,6 +1551,61 @@ func (x *DnsConfig) GetOptions() []*DnsOption {
 	return nil
 }
 
+// HostAlias is a line in a pod's /etc/hosts.
+type HostAlias struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An IPv4 or IPv6 address.
+	Ip string `protobuf:"bytes,1,opt,name=ip,proto3" json:"ip,omitempty"`
+	// The names of the address, each a DNS-1123 subdomain.
+	Hostnames     []string `protobuf:"bytes,2,rep,name=hostnames,proto3" json:"hostnames,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostAlias) Reset() {
+	*x = HostAlias{}
+	mi := &file_muster_v1_pod_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostAlias) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostAlias) ProtoMessage() {}
+
+func (x *HostAlias) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_pod_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostAlias.ProtoReflect.Descriptor instead.
+func (*HostAlias) Descriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *HostAlias) GetIp() string {
+	if x != nil {
+		return x.Ip
+	}
+	return ""
+}
+
+func (x *HostAlias) GetHostnames() []string {
+	if x != nil {
+		return x.Hostnames
+	}
+	return nil
+}
+
 // DnsOption is an option of a resolver.
 type DnsOption struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1545,7 +1619,7 @@ type DnsOption struct {
 
 func (x *DnsOption) Reset() {
 	*x = DnsOption{}
-	mi := &file_muster_v1_pod_proto_msgTypes[3]
+	mi := &file_muster_v1_pod_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1631,7 @@ func (x *DnsOption) String() string {
 func (*DnsOption) ProtoMessage() {}
 
 func (x *DnsOption) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[3]
+	mi := &file_muster_v1_pod_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1644,7 @@ func (x *DnsOption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsOption.ProtoReflect.Descriptor instead.
 func (*DnsOption) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DnsOption) GetName() string {
@@ -1608,7 +1682,7 @@ type PodSecurity struct {
 
 func (x *PodSecurity) Reset() {
 	*x = PodSecurity{}
-	mi := &file_muster_v1_pod_proto_msgTypes[4]
+	mi := &file_muster_v1_pod_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1620,7 +1694,7 @@ func (x *PodSecurity) String() string {
 func (*PodSecurity) ProtoMessage() {}
 
 func (x *PodSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[4]
+	mi := &file_muster_v1_pod_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1633,7 +1707,7 @@ func (x *PodSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodSecurity.ProtoReflect.Descriptor instead.
 func (*PodSecurity) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PodSecurity) GetRunAsUser() int64 {
@@ -1705,7 +1779,7 @@ type ContainerSecurity struct {
 
 func (x *ContainerSecurity) Reset() {
 	*x = ContainerSecurity{}
-	mi := &file_muster_v1_pod_proto_msgTypes[5]
+	mi := &file_muster_v1_pod_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1717,7 +1791,7 @@ func (x *ContainerSecurity) String() string {
 func (*ContainerSecurity) ProtoMessage() {}
 
 func (x *ContainerSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[5]
+	mi := &file_muster_v1_pod_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1730,7 +1804,7 @@ func (x *ContainerSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerSecurity.ProtoReflect.Descriptor instead.
 func (*ContainerSecurity) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ContainerSecurity) GetRunAsUser() int64 {
@@ -1844,7 +1918,7 @@ type Container struct {
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_muster_v1_pod_proto_msgTypes[6]
+	mi := &file_muster_v1_pod_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1930,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[6]
+	mi := &file_muster_v1_pod_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1943,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Container) GetName() string {
@@ -2043,7 +2117,7 @@ type EnvFrom struct {
 
 func (x *EnvFrom) Reset() {
 	*x = EnvFrom{}
-	mi := &file_muster_v1_pod_proto_msgTypes[7]
+	mi := &file_muster_v1_pod_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2055,7 +2129,7 @@ func (x *EnvFrom) String() string {
 func (*EnvFrom) ProtoMessage() {}
 
 func (x *EnvFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[7]
+	mi := &file_muster_v1_pod_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2068,7 +2142,7 @@ func (x *EnvFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvFrom.ProtoReflect.Descriptor instead.
 func (*EnvFrom) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *EnvFrom) GetPrefix() string {
@@ -2116,7 +2190,7 @@ type KeyReference struct {
 
 func (x *KeyReference) Reset() {
 	*x = KeyReference{}
-	mi := &file_muster_v1_pod_proto_msgTypes[8]
+	mi := &file_muster_v1_pod_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2128,7 +2202,7 @@ func (x *KeyReference) String() string {
 func (*KeyReference) ProtoMessage() {}
 
 func (x *KeyReference) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[8]
+	mi := &file_muster_v1_pod_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2141,7 +2215,7 @@ func (x *KeyReference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyReference.ProtoReflect.Descriptor instead.
 func (*KeyReference) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KeyReference) GetKind() ConfigKind {
@@ -2189,7 +2263,7 @@ type ResourceReference struct {
 
 func (x *ResourceReference) Reset() {
 	*x = ResourceReference{}
-	mi := &file_muster_v1_pod_proto_msgTypes[9]
+	mi := &file_muster_v1_pod_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2201,7 +2275,7 @@ func (x *ResourceReference) String() string {
 func (*ResourceReference) ProtoMessage() {}
 
 func (x *ResourceReference) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[9]
+	mi := &file_muster_v1_pod_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2214,7 +2288,7 @@ func (x *ResourceReference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceReference.ProtoReflect.Descriptor instead.
 func (*ResourceReference) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ResourceReference) GetContainer() string {
@@ -2256,7 +2330,7 @@ type Lifecycle struct {
 
 func (x *Lifecycle) Reset() {
 	*x = Lifecycle{}
-	mi := &file_muster_v1_pod_proto_msgTypes[10]
+	mi := &file_muster_v1_pod_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2268,7 +2342,7 @@ func (x *Lifecycle) String() string {
 func (*Lifecycle) ProtoMessage() {}
 
 func (x *Lifecycle) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[10]
+	mi := &file_muster_v1_pod_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2281,7 +2355,7 @@ func (x *Lifecycle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lifecycle.ProtoReflect.Descriptor instead.
 func (*Lifecycle) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Lifecycle) GetPostStart() *Hook {
@@ -2322,7 +2396,7 @@ type Hook struct {
 
 func (x *Hook) Reset() {
 	*x = Hook{}
-	mi := &file_muster_v1_pod_proto_msgTypes[11]
+	mi := &file_muster_v1_pod_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2408,7 @@ func (x *Hook) String() string {
 func (*Hook) ProtoMessage() {}
 
 func (x *Hook) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[11]
+	mi := &file_muster_v1_pod_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2421,7 @@ func (x *Hook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hook.ProtoReflect.Descriptor instead.
 func (*Hook) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Hook) GetHandler() isHook_Handler {
@@ -2420,7 +2494,7 @@ type SleepAction struct {
 
 func (x *SleepAction) Reset() {
 	*x = SleepAction{}
-	mi := &file_muster_v1_pod_proto_msgTypes[12]
+	mi := &file_muster_v1_pod_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2432,7 +2506,7 @@ func (x *SleepAction) String() string {
 func (*SleepAction) ProtoMessage() {}
 
 func (x *SleepAction) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[12]
+	mi := &file_muster_v1_pod_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2445,7 +2519,7 @@ func (x *SleepAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SleepAction.ProtoReflect.Descriptor instead.
 func (*SleepAction) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SleepAction) GetDuration() *durationpb.Duration {
@@ -2470,7 +2544,7 @@ type RestartRule struct {
 
 func (x *RestartRule) Reset() {
 	*x = RestartRule{}
-	mi := &file_muster_v1_pod_proto_msgTypes[13]
+	mi := &file_muster_v1_pod_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2482,7 +2556,7 @@ func (x *RestartRule) String() string {
 func (*RestartRule) ProtoMessage() {}
 
 func (x *RestartRule) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[13]
+	mi := &file_muster_v1_pod_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2495,7 +2569,7 @@ func (x *RestartRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartRule.ProtoReflect.Descriptor instead.
 func (*RestartRule) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RestartRule) GetAction() RestartAction {
@@ -2539,7 +2613,7 @@ type EnvVar struct {
 
 func (x *EnvVar) Reset() {
 	*x = EnvVar{}
-	mi := &file_muster_v1_pod_proto_msgTypes[14]
+	mi := &file_muster_v1_pod_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2551,7 +2625,7 @@ func (x *EnvVar) String() string {
 func (*EnvVar) ProtoMessage() {}
 
 func (x *EnvVar) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[14]
+	mi := &file_muster_v1_pod_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2564,7 +2638,7 @@ func (x *EnvVar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVar.ProtoReflect.Descriptor instead.
 func (*EnvVar) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *EnvVar) GetName() string {
@@ -2620,7 +2694,7 @@ type ContainerPort struct {
 
 func (x *ContainerPort) Reset() {
 	*x = ContainerPort{}
-	mi := &file_muster_v1_pod_proto_msgTypes[15]
+	mi := &file_muster_v1_pod_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2706,7 @@ func (x *ContainerPort) String() string {
 func (*ContainerPort) ProtoMessage() {}
 
 func (x *ContainerPort) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[15]
+	mi := &file_muster_v1_pod_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2719,7 @@ func (x *ContainerPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerPort.ProtoReflect.Descriptor instead.
 func (*ContainerPort) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ContainerPort) GetName() string {
@@ -2689,7 +2763,7 @@ type ResourceList struct {
 
 func (x *ResourceList) Reset() {
 	*x = ResourceList{}
-	mi := &file_muster_v1_pod_proto_msgTypes[16]
+	mi := &file_muster_v1_pod_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2701,7 +2775,7 @@ func (x *ResourceList) String() string {
 func (*ResourceList) ProtoMessage() {}
 
 func (x *ResourceList) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[16]
+	mi := &file_muster_v1_pod_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2714,7 +2788,7 @@ func (x *ResourceList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceList.ProtoReflect.Descriptor instead.
 func (*ResourceList) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ResourceList) GetMilliCpu() int64 {
@@ -2750,7 +2824,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_muster_v1_pod_proto_msgTypes[17]
+	mi := &file_muster_v1_pod_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2762,7 +2836,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[17]
+	mi := &file_muster_v1_pod_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2775,7 +2849,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Volume) GetName() string {
@@ -2829,7 +2903,7 @@ type FilesVolume struct {
 
 func (x *FilesVolume) Reset() {
 	*x = FilesVolume{}
-	mi := &file_muster_v1_pod_proto_msgTypes[18]
+	mi := &file_muster_v1_pod_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2841,7 +2915,7 @@ func (x *FilesVolume) String() string {
 func (*FilesVolume) ProtoMessage() {}
 
 func (x *FilesVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[18]
+	mi := &file_muster_v1_pod_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2854,7 +2928,7 @@ func (x *FilesVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilesVolume.ProtoReflect.Descriptor instead.
 func (*FilesVolume) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{18}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *FilesVolume) GetKind() FilesKind {
@@ -2896,7 +2970,7 @@ type FileSource struct {
 
 func (x *FileSource) Reset() {
 	*x = FileSource{}
-	mi := &file_muster_v1_pod_proto_msgTypes[19]
+	mi := &file_muster_v1_pod_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2908,7 +2982,7 @@ func (x *FileSource) String() string {
 func (*FileSource) ProtoMessage() {}
 
 func (x *FileSource) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[19]
+	mi := &file_muster_v1_pod_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2921,7 +2995,7 @@ func (x *FileSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileSource.ProtoReflect.Descriptor instead.
 func (*FileSource) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{19}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FileSource) GetKind() FilesKind {
@@ -2971,7 +3045,7 @@ type FileItem struct {
 
 func (x *FileItem) Reset() {
 	*x = FileItem{}
-	mi := &file_muster_v1_pod_proto_msgTypes[20]
+	mi := &file_muster_v1_pod_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2983,7 +3057,7 @@ func (x *FileItem) String() string {
 func (*FileItem) ProtoMessage() {}
 
 func (x *FileItem) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[20]
+	mi := &file_muster_v1_pod_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2996,7 +3070,7 @@ func (x *FileItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileItem.ProtoReflect.Descriptor instead.
 func (*FileItem) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{20}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FileItem) GetKey() string {
@@ -3047,7 +3121,7 @@ type EmptyDir struct {
 
 func (x *EmptyDir) Reset() {
 	*x = EmptyDir{}
-	mi := &file_muster_v1_pod_proto_msgTypes[21]
+	mi := &file_muster_v1_pod_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3059,7 +3133,7 @@ func (x *EmptyDir) String() string {
 func (*EmptyDir) ProtoMessage() {}
 
 func (x *EmptyDir) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[21]
+	mi := &file_muster_v1_pod_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3072,7 +3146,7 @@ func (x *EmptyDir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EmptyDir.ProtoReflect.Descriptor instead.
 func (*EmptyDir) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{21}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *EmptyDir) GetMemory() bool {
@@ -3106,7 +3180,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_muster_v1_pod_proto_msgTypes[22]
+	mi := &file_muster_v1_pod_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3118,7 +3192,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[22]
+	mi := &file_muster_v1_pod_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3131,7 +3205,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{22}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -3191,7 +3265,7 @@ type PodStatus struct {
 
 func (x *PodStatus) Reset() {
 	*x = PodStatus{}
-	mi := &file_muster_v1_pod_proto_msgTypes[23]
+	mi := &file_muster_v1_pod_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3203,7 +3277,7 @@ func (x *PodStatus) String() string {
 func (*PodStatus) ProtoMessage() {}
 
 func (x *PodStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[23]
+	mi := &file_muster_v1_pod_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3216,7 +3290,7 @@ func (x *PodStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodStatus.ProtoReflect.Descriptor instead.
 func (*PodStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{23}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PodStatus) GetPhase() PodPhase {
@@ -3317,7 +3391,7 @@ type ContainerStatus struct {
 
 func (x *ContainerStatus) Reset() {
 	*x = ContainerStatus{}
-	mi := &file_muster_v1_pod_proto_msgTypes[24]
+	mi := &file_muster_v1_pod_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3329,7 +3403,7 @@ func (x *ContainerStatus) String() string {
 func (*ContainerStatus) ProtoMessage() {}
 
 func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[24]
+	mi := &file_muster_v1_pod_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3342,7 +3416,7 @@ func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerStatus.ProtoReflect.Descriptor instead.
 func (*ContainerStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{24}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ContainerStatus) GetName() string {
@@ -3425,7 +3499,7 @@ type ContainerState struct {
 
 func (x *ContainerState) Reset() {
 	*x = ContainerState{}
-	mi := &file_muster_v1_pod_proto_msgTypes[25]
+	mi := &file_muster_v1_pod_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3437,7 +3511,7 @@ func (x *ContainerState) String() string {
 func (*ContainerState) ProtoMessage() {}
 
 func (x *ContainerState) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[25]
+	mi := &file_muster_v1_pod_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3450,7 +3524,7 @@ func (x *ContainerState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerState.ProtoReflect.Descriptor instead.
 func (*ContainerState) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{25}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ContainerState) GetState() isContainerState_State {
@@ -3525,7 +3599,7 @@ type ContainerWaiting struct {
 
 func (x *ContainerWaiting) Reset() {
 	*x = ContainerWaiting{}
-	mi := &file_muster_v1_pod_proto_msgTypes[26]
+	mi := &file_muster_v1_pod_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3611,7 @@ func (x *ContainerWaiting) String() string {
 func (*ContainerWaiting) ProtoMessage() {}
 
 func (x *ContainerWaiting) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[26]
+	mi := &file_muster_v1_pod_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3624,7 @@ func (x *ContainerWaiting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerWaiting.ProtoReflect.Descriptor instead.
 func (*ContainerWaiting) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{26}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ContainerWaiting) GetReason() string {
@@ -3578,7 +3652,7 @@ type ContainerRunning struct {
 
 func (x *ContainerRunning) Reset() {
 	*x = ContainerRunning{}
-	mi := &file_muster_v1_pod_proto_msgTypes[27]
+	mi := &file_muster_v1_pod_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3590,7 +3664,7 @@ func (x *ContainerRunning) String() string {
 func (*ContainerRunning) ProtoMessage() {}
 
 func (x *ContainerRunning) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[27]
+	mi := &file_muster_v1_pod_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3603,7 +3677,7 @@ func (x *ContainerRunning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerRunning.ProtoReflect.Descriptor instead.
 func (*ContainerRunning) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{27}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ContainerRunning) GetStartedAt() *timestamppb.Timestamp {
@@ -3636,7 +3710,7 @@ type ContainerTerminated struct {
 
 func (x *ContainerTerminated) Reset() {
 	*x = ContainerTerminated{}
-	mi := &file_muster_v1_pod_proto_msgTypes[28]
+	mi := &file_muster_v1_pod_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +3722,7 @@ func (x *ContainerTerminated) String() string {
 func (*ContainerTerminated) ProtoMessage() {}
 
 func (x *ContainerTerminated) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[28]
+	mi := &file_muster_v1_pod_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +3735,7 @@ func (x *ContainerTerminated) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerTerminated.ProtoReflect.Descriptor instead.
 func (*ContainerTerminated) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{28}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ContainerTerminated) GetExitCode() int32 {
@@ -3726,7 +3800,7 @@ type GetPodRequest struct {
 
 func (x *GetPodRequest) Reset() {
 	*x = GetPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[29]
+	mi := &file_muster_v1_pod_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3738,7 +3812,7 @@ func (x *GetPodRequest) String() string {
 func (*GetPodRequest) ProtoMessage() {}
 
 func (x *GetPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[29]
+	mi := &file_muster_v1_pod_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3751,7 +3825,7 @@ func (x *GetPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodRequest.ProtoReflect.Descriptor instead.
 func (*GetPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{29}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetPodRequest) GetNamespace() string {
@@ -3779,7 +3853,7 @@ type GetPodResponse struct {
 
 func (x *GetPodResponse) Reset() {
 	*x = GetPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[30]
+	mi := &file_muster_v1_pod_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3791,7 +3865,7 @@ func (x *GetPodResponse) String() string {
 func (*GetPodResponse) ProtoMessage() {}
 
 func (x *GetPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[30]
+	mi := &file_muster_v1_pod_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3804,7 +3878,7 @@ func (x *GetPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodResponse.ProtoReflect.Descriptor instead.
 func (*GetPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{30}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetPodResponse) GetPod() *Pod {
@@ -3831,7 +3905,7 @@ type PodFilter struct {
 
 func (x *PodFilter) Reset() {
 	*x = PodFilter{}
-	mi := &file_muster_v1_pod_proto_msgTypes[31]
+	mi := &file_muster_v1_pod_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3843,7 +3917,7 @@ func (x *PodFilter) String() string {
 func (*PodFilter) ProtoMessage() {}
 
 func (x *PodFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[31]
+	mi := &file_muster_v1_pod_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3856,7 +3930,7 @@ func (x *PodFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodFilter.ProtoReflect.Descriptor instead.
 func (*PodFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PodFilter) GetNamespace() string {
@@ -3902,7 +3976,7 @@ type ListPodsRequest struct {
 
 func (x *ListPodsRequest) Reset() {
 	*x = ListPodsRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[32]
+	mi := &file_muster_v1_pod_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3914,7 +3988,7 @@ func (x *ListPodsRequest) String() string {
 func (*ListPodsRequest) ProtoMessage() {}
 
 func (x *ListPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[32]
+	mi := &file_muster_v1_pod_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3927,7 +4001,7 @@ func (x *ListPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodsRequest.ProtoReflect.Descriptor instead.
 func (*ListPodsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListPodsRequest) GetFilter() *PodFilter {
@@ -3966,7 +4040,7 @@ type ListPodsResponse struct {
 
 func (x *ListPodsResponse) Reset() {
 	*x = ListPodsResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[33]
+	mi := &file_muster_v1_pod_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3978,7 +4052,7 @@ func (x *ListPodsResponse) String() string {
 func (*ListPodsResponse) ProtoMessage() {}
 
 func (x *ListPodsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[33]
+	mi := &file_muster_v1_pod_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3991,7 +4065,7 @@ func (x *ListPodsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodsResponse.ProtoReflect.Descriptor instead.
 func (*ListPodsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListPodsResponse) GetPods() []*Pod {
@@ -4028,7 +4102,7 @@ type WatchPodsRequest struct {
 
 func (x *WatchPodsRequest) Reset() {
 	*x = WatchPodsRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[34]
+	mi := &file_muster_v1_pod_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4040,7 +4114,7 @@ func (x *WatchPodsRequest) String() string {
 func (*WatchPodsRequest) ProtoMessage() {}
 
 func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[34]
+	mi := &file_muster_v1_pod_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4053,7 +4127,7 @@ func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WatchPodsRequest) GetFilter() *PodFilter {
@@ -4085,7 +4159,7 @@ type WatchPodsResponse struct {
 
 func (x *WatchPodsResponse) Reset() {
 	*x = WatchPodsResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[35]
+	mi := &file_muster_v1_pod_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4097,7 +4171,7 @@ func (x *WatchPodsResponse) String() string {
 func (*WatchPodsResponse) ProtoMessage() {}
 
 func (x *WatchPodsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[35]
+	mi := &file_muster_v1_pod_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4110,7 +4184,7 @@ func (x *WatchPodsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsResponse.ProtoReflect.Descriptor instead.
 func (*WatchPodsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WatchPodsResponse) GetType() ChangeType {
@@ -4147,7 +4221,7 @@ type CreatePodRequest struct {
 
 func (x *CreatePodRequest) Reset() {
 	*x = CreatePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[36]
+	mi := &file_muster_v1_pod_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4159,7 +4233,7 @@ func (x *CreatePodRequest) String() string {
 func (*CreatePodRequest) ProtoMessage() {}
 
 func (x *CreatePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[36]
+	mi := &file_muster_v1_pod_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4172,7 +4246,7 @@ func (x *CreatePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreatePodRequest.ProtoReflect.Descriptor instead.
 func (*CreatePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CreatePodRequest) GetPod() *Pod {
@@ -4203,7 +4277,7 @@ type CreatePodResponse struct {
 
 func (x *CreatePodResponse) Reset() {
 	*x = CreatePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[37]
+	mi := &file_muster_v1_pod_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4215,7 +4289,7 @@ func (x *CreatePodResponse) String() string {
 func (*CreatePodResponse) ProtoMessage() {}
 
 func (x *CreatePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[37]
+	mi := &file_muster_v1_pod_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4228,7 +4302,7 @@ func (x *CreatePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreatePodResponse.ProtoReflect.Descriptor instead.
 func (*CreatePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CreatePodResponse) GetPod() *Pod {
@@ -4260,7 +4334,7 @@ type UpdatePodRequest struct {
 
 func (x *UpdatePodRequest) Reset() {
 	*x = UpdatePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[38]
+	mi := &file_muster_v1_pod_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4272,7 +4346,7 @@ func (x *UpdatePodRequest) String() string {
 func (*UpdatePodRequest) ProtoMessage() {}
 
 func (x *UpdatePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[38]
+	mi := &file_muster_v1_pod_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4285,7 +4359,7 @@ func (x *UpdatePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePodRequest.ProtoReflect.Descriptor instead.
 func (*UpdatePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *UpdatePodRequest) GetPod() *Pod {
@@ -4324,7 +4398,7 @@ type UpdatePodResponse struct {
 
 func (x *UpdatePodResponse) Reset() {
 	*x = UpdatePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[39]
+	mi := &file_muster_v1_pod_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4336,7 +4410,7 @@ func (x *UpdatePodResponse) String() string {
 func (*UpdatePodResponse) ProtoMessage() {}
 
 func (x *UpdatePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[39]
+	mi := &file_muster_v1_pod_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4349,7 +4423,7 @@ func (x *UpdatePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePodResponse.ProtoReflect.Descriptor instead.
 func (*UpdatePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *UpdatePodResponse) GetPod() *Pod {
@@ -4393,7 +4467,7 @@ type DeletePodRequest struct {
 
 func (x *DeletePodRequest) Reset() {
 	*x = DeletePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[40]
+	mi := &file_muster_v1_pod_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4405,7 +4479,7 @@ func (x *DeletePodRequest) String() string {
 func (*DeletePodRequest) ProtoMessage() {}
 
 func (x *DeletePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[40]
+	mi := &file_muster_v1_pod_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4418,7 +4492,7 @@ func (x *DeletePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePodRequest.ProtoReflect.Descriptor instead.
 func (*DeletePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeletePodRequest) GetNamespace() string {
@@ -4467,7 +4541,7 @@ type DeletePodResponse struct {
 
 func (x *DeletePodResponse) Reset() {
 	*x = DeletePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[41]
+	mi := &file_muster_v1_pod_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4479,7 +4553,7 @@ func (x *DeletePodResponse) String() string {
 func (*DeletePodResponse) ProtoMessage() {}
 
 func (x *DeletePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[41]
+	mi := &file_muster_v1_pod_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4492,7 +4566,7 @@ func (x *DeletePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePodResponse.ProtoReflect.Descriptor instead.
 func (*DeletePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DeletePodResponse) GetPod() *Pod {
@@ -4519,7 +4593,7 @@ type MovePodRequest struct {
 
 func (x *MovePodRequest) Reset() {
 	*x = MovePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[42]
+	mi := &file_muster_v1_pod_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4531,7 +4605,7 @@ func (x *MovePodRequest) String() string {
 func (*MovePodRequest) ProtoMessage() {}
 
 func (x *MovePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[42]
+	mi := &file_muster_v1_pod_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4544,7 +4618,7 @@ func (x *MovePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovePodRequest.ProtoReflect.Descriptor instead.
 func (*MovePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MovePodRequest) GetNamespace() string {
@@ -4579,7 +4653,7 @@ type MovePodResponse struct {
 
 func (x *MovePodResponse) Reset() {
 	*x = MovePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[43]
+	mi := &file_muster_v1_pod_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4591,7 +4665,7 @@ func (x *MovePodResponse) String() string {
 func (*MovePodResponse) ProtoMessage() {}
 
 func (x *MovePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[43]
+	mi := &file_muster_v1_pod_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4604,7 +4678,7 @@ func (x *MovePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovePodResponse.ProtoReflect.Descriptor instead.
 func (*MovePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MovePodResponse) GetPod() *Pod {
@@ -4639,7 +4713,7 @@ type ReadPodLogsRequest struct {
 
 func (x *ReadPodLogsRequest) Reset() {
 	*x = ReadPodLogsRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[44]
+	mi := &file_muster_v1_pod_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4651,7 +4725,7 @@ func (x *ReadPodLogsRequest) String() string {
 func (*ReadPodLogsRequest) ProtoMessage() {}
 
 func (x *ReadPodLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[44]
+	mi := &file_muster_v1_pod_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4664,7 +4738,7 @@ func (x *ReadPodLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadPodLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadPodLogsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReadPodLogsRequest) GetNamespace() string {
@@ -4734,7 +4808,7 @@ type ReadPodLogsResponse struct {
 
 func (x *ReadPodLogsResponse) Reset() {
 	*x = ReadPodLogsResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[45]
+	mi := &file_muster_v1_pod_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4746,7 +4820,7 @@ func (x *ReadPodLogsResponse) String() string {
 func (*ReadPodLogsResponse) ProtoMessage() {}
 
 func (x *ReadPodLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[45]
+	mi := &file_muster_v1_pod_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4759,7 +4833,7 @@ func (x *ReadPodLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadPodLogsResponse.ProtoReflect.Descriptor instead.
 func (*ReadPodLogsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReadPodLogsResponse) GetData() []byte {
@@ -4782,7 +4856,7 @@ type TerminalSize struct {
 
 func (x *TerminalSize) Reset() {
 	*x = TerminalSize{}
-	mi := &file_muster_v1_pod_proto_msgTypes[46]
+	mi := &file_muster_v1_pod_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4794,7 +4868,7 @@ func (x *TerminalSize) String() string {
 func (*TerminalSize) ProtoMessage() {}
 
 func (x *TerminalSize) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[46]
+	mi := &file_muster_v1_pod_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4807,7 +4881,7 @@ func (x *TerminalSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TerminalSize.ProtoReflect.Descriptor instead.
 func (*TerminalSize) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *TerminalSize) GetColumns() uint32 {
@@ -4847,7 +4921,7 @@ type ExecStart struct {
 
 func (x *ExecStart) Reset() {
 	*x = ExecStart{}
-	mi := &file_muster_v1_pod_proto_msgTypes[47]
+	mi := &file_muster_v1_pod_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4859,7 +4933,7 @@ func (x *ExecStart) String() string {
 func (*ExecStart) ProtoMessage() {}
 
 func (x *ExecStart) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[47]
+	mi := &file_muster_v1_pod_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4872,7 +4946,7 @@ func (x *ExecStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecStart.ProtoReflect.Descriptor instead.
 func (*ExecStart) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ExecStart) GetNamespace() string {
@@ -4942,7 +5016,7 @@ type ExecPodRequest struct {
 
 func (x *ExecPodRequest) Reset() {
 	*x = ExecPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[48]
+	mi := &file_muster_v1_pod_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4954,7 +5028,7 @@ func (x *ExecPodRequest) String() string {
 func (*ExecPodRequest) ProtoMessage() {}
 
 func (x *ExecPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[48]
+	mi := &file_muster_v1_pod_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4967,7 +5041,7 @@ func (x *ExecPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecPodRequest.ProtoReflect.Descriptor instead.
 func (*ExecPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ExecPodRequest) GetInput() isExecPodRequest_Input {
@@ -5063,7 +5137,7 @@ type ExecPodResponse struct {
 
 func (x *ExecPodResponse) Reset() {
 	*x = ExecPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[49]
+	mi := &file_muster_v1_pod_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5075,7 +5149,7 @@ func (x *ExecPodResponse) String() string {
 func (*ExecPodResponse) ProtoMessage() {}
 
 func (x *ExecPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[49]
+	mi := &file_muster_v1_pod_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5088,7 +5162,7 @@ func (x *ExecPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecPodResponse.ProtoReflect.Descriptor instead.
 func (*ExecPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExecPodResponse) GetOutput() isExecPodResponse_Output {
@@ -5191,7 +5265,7 @@ type EvictPodRequest struct {
 
 func (x *EvictPodRequest) Reset() {
 	*x = EvictPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[50]
+	mi := &file_muster_v1_pod_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5203,7 +5277,7 @@ func (x *EvictPodRequest) String() string {
 func (*EvictPodRequest) ProtoMessage() {}
 
 func (x *EvictPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[50]
+	mi := &file_muster_v1_pod_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5216,7 +5290,7 @@ func (x *EvictPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictPodRequest.ProtoReflect.Descriptor instead.
 func (*EvictPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{50}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *EvictPodRequest) GetNamespace() string {
@@ -5281,7 +5355,7 @@ type EvictPodResponse struct {
 
 func (x *EvictPodResponse) Reset() {
 	*x = EvictPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[51]
+	mi := &file_muster_v1_pod_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5293,7 +5367,7 @@ func (x *EvictPodResponse) String() string {
 func (*EvictPodResponse) ProtoMessage() {}
 
 func (x *EvictPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[51]
+	mi := &file_muster_v1_pod_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5306,7 +5380,7 @@ func (x *EvictPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictPodResponse.ProtoReflect.Descriptor instead.
 func (*EvictPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{51}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *EvictPodResponse) GetPod() *Pod {
@@ -5338,7 +5412,7 @@ type PortForwardStart struct {
 
 func (x *PortForwardStart) Reset() {
 	*x = PortForwardStart{}
-	mi := &file_muster_v1_pod_proto_msgTypes[52]
+	mi := &file_muster_v1_pod_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5350,7 +5424,7 @@ func (x *PortForwardStart) String() string {
 func (*PortForwardStart) ProtoMessage() {}
 
 func (x *PortForwardStart) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[52]
+	mi := &file_muster_v1_pod_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5363,7 +5437,7 @@ func (x *PortForwardStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardStart.ProtoReflect.Descriptor instead.
 func (*PortForwardStart) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{52}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PortForwardStart) GetNamespace() string {
@@ -5404,7 +5478,7 @@ type PortForwardPodRequest struct {
 
 func (x *PortForwardPodRequest) Reset() {
 	*x = PortForwardPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[53]
+	mi := &file_muster_v1_pod_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5416,7 +5490,7 @@ func (x *PortForwardPodRequest) String() string {
 func (*PortForwardPodRequest) ProtoMessage() {}
 
 func (x *PortForwardPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[53]
+	mi := &file_muster_v1_pod_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5429,7 +5503,7 @@ func (x *PortForwardPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardPodRequest.ProtoReflect.Descriptor instead.
 func (*PortForwardPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{53}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PortForwardPodRequest) GetInput() isPortForwardPodRequest_Input {
@@ -5508,7 +5582,7 @@ type PortForwardPodResponse struct {
 
 func (x *PortForwardPodResponse) Reset() {
 	*x = PortForwardPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[54]
+	mi := &file_muster_v1_pod_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5520,7 +5594,7 @@ func (x *PortForwardPodResponse) String() string {
 func (*PortForwardPodResponse) ProtoMessage() {}
 
 func (x *PortForwardPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[54]
+	mi := &file_muster_v1_pod_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5533,7 +5607,7 @@ func (x *PortForwardPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardPodResponse.ProtoReflect.Descriptor instead.
 func (*PortForwardPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{54}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PortForwardPodResponse) GetOutput() isPortForwardPodResponse_Output {
@@ -5610,7 +5684,7 @@ type GetPodDiagnosisRequest struct {
 
 func (x *GetPodDiagnosisRequest) Reset() {
 	*x = GetPodDiagnosisRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[55]
+	mi := &file_muster_v1_pod_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5622,7 +5696,7 @@ func (x *GetPodDiagnosisRequest) String() string {
 func (*GetPodDiagnosisRequest) ProtoMessage() {}
 
 func (x *GetPodDiagnosisRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[55]
+	mi := &file_muster_v1_pod_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5635,7 +5709,7 @@ func (x *GetPodDiagnosisRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodDiagnosisRequest.ProtoReflect.Descriptor instead.
 func (*GetPodDiagnosisRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{55}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GetPodDiagnosisRequest) GetNamespace() string {
@@ -5670,7 +5744,7 @@ type GetPodDiagnosisResponse struct {
 
 func (x *GetPodDiagnosisResponse) Reset() {
 	*x = GetPodDiagnosisResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[56]
+	mi := &file_muster_v1_pod_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5682,7 +5756,7 @@ func (x *GetPodDiagnosisResponse) String() string {
 func (*GetPodDiagnosisResponse) ProtoMessage() {}
 
 func (x *GetPodDiagnosisResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[56]
+	mi := &file_muster_v1_pod_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5695,7 +5769,7 @@ func (x *GetPodDiagnosisResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodDiagnosisResponse.ProtoReflect.Descriptor instead.
 func (*GetPodDiagnosisResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{56}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetPodDiagnosisResponse) GetDiagnosis() *PodDiagnosis {
@@ -5732,7 +5806,7 @@ type PodDiagnosis struct {
 
 func (x *PodDiagnosis) Reset() {
 	*x = PodDiagnosis{}
-	mi := &file_muster_v1_pod_proto_msgTypes[57]
+	mi := &file_muster_v1_pod_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5744,7 +5818,7 @@ func (x *PodDiagnosis) String() string {
 func (*PodDiagnosis) ProtoMessage() {}
 
 func (x *PodDiagnosis) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[57]
+	mi := &file_muster_v1_pod_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5757,7 +5831,7 @@ func (x *PodDiagnosis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodDiagnosis.ProtoReflect.Descriptor instead.
 func (*PodDiagnosis) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{57}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PodDiagnosis) GetPod() *ObjectReference {
@@ -5850,7 +5924,7 @@ type DiagnosisStep struct {
 
 func (x *DiagnosisStep) Reset() {
 	*x = DiagnosisStep{}
-	mi := &file_muster_v1_pod_proto_msgTypes[58]
+	mi := &file_muster_v1_pod_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5862,7 +5936,7 @@ func (x *DiagnosisStep) String() string {
 func (*DiagnosisStep) ProtoMessage() {}
 
 func (x *DiagnosisStep) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[58]
+	mi := &file_muster_v1_pod_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5875,7 +5949,7 @@ func (x *DiagnosisStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosisStep.ProtoReflect.Descriptor instead.
 func (*DiagnosisStep) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{58}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DiagnosisStep) GetTime() *timestamppb.Timestamp {
@@ -5945,7 +6019,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x14.muster.v1.PodStatusR\x06status\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x03R\x05epoch\x12?\n" +
-	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\x92\t\n" +
+	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xe9\t\n" +
 	"\aPodSpec\x124\n" +
 	"\n" +
 	"containers\x18\x01 \x03(\v2\x14.muster.v1.ContainerR\n" +
@@ -5955,7 +6029,9 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x11termination_grace\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x10terminationGrace\x12I\n" +
 	"\rnode_selector\x18\x05 \x03(\v2$.muster.v1.PodSpec.NodeSelectorEntryR\fnodeSelector\x12'\n" +
 	"\x0freadiness_gates\x18\x06 \x03(\tR\x0ereadinessGates\x12\x1a\n" +
-	"\bhostname\x18\a \x01(\tR\bhostname\x12=\n" +
+	"\bhostname\x18\a \x01(\tR\bhostname\x12\x1c\n" +
+	"\tsubdomain\x18< \x01(\tR\tsubdomain\x127\n" +
+	"\fhost_aliases\x18= \x03(\v2\x14.muster.v1.HostAliasR\vhostAliases\x12=\n" +
 	"\x0finit_containers\x18\b \x03(\v2\x14.muster.v1.ContainerR\x0einitContainers\x126\n" +
 	"\x17share_process_namespace\x18\t \x01(\bR\x15shareProcessNamespace\x12!\n" +
 	"\fhost_network\x18\n" +
@@ -5979,7 +6055,10 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\tDnsConfig\x12 \n" +
 	"\vnameservers\x18\x01 \x03(\tR\vnameservers\x12\x1a\n" +
 	"\bsearches\x18\x02 \x03(\tR\bsearches\x12.\n" +
-	"\aoptions\x18\x03 \x03(\v2\x14.muster.v1.DnsOptionR\aoptions\"5\n" +
+	"\aoptions\x18\x03 \x03(\v2\x14.muster.v1.DnsOptionR\aoptions\"9\n" +
+	"\tHostAlias\x12\x0e\n" +
+	"\x02ip\x18\x01 \x01(\tR\x02ip\x12\x1c\n" +
+	"\thostnames\x18\x02 \x03(\tR\thostnames\"5\n" +
 	"\tDnsOption\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\"\xb4\x02\n" +
@@ -6463,7 +6542,7 @@ func file_muster_v1_pod_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_pod_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
-var file_muster_v1_pod_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_muster_v1_pod_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_muster_v1_pod_proto_goTypes = []any{
 	(FailoverClass)(0),               // 0: muster.v1.FailoverClass
 	(RestartPolicy)(0),               // 1: muster.v1.RestartPolicy
@@ -6486,211 +6565,213 @@ var file_muster_v1_pod_proto_goTypes = []any{
 	(*Pod)(nil),                      // 18: muster.v1.Pod
 	(*PodSpec)(nil),                  // 19: muster.v1.PodSpec
 	(*DnsConfig)(nil),                // 20: muster.v1.DnsConfig
-	(*DnsOption)(nil),                // 21: muster.v1.DnsOption
-	(*PodSecurity)(nil),              // 22: muster.v1.PodSecurity
-	(*ContainerSecurity)(nil),        // 23: muster.v1.ContainerSecurity
-	(*Container)(nil),                // 24: muster.v1.Container
-	(*EnvFrom)(nil),                  // 25: muster.v1.EnvFrom
-	(*KeyReference)(nil),             // 26: muster.v1.KeyReference
-	(*ResourceReference)(nil),        // 27: muster.v1.ResourceReference
-	(*Lifecycle)(nil),                // 28: muster.v1.Lifecycle
-	(*Hook)(nil),                     // 29: muster.v1.Hook
-	(*SleepAction)(nil),              // 30: muster.v1.SleepAction
-	(*RestartRule)(nil),              // 31: muster.v1.RestartRule
-	(*EnvVar)(nil),                   // 32: muster.v1.EnvVar
-	(*ContainerPort)(nil),            // 33: muster.v1.ContainerPort
-	(*ResourceList)(nil),             // 34: muster.v1.ResourceList
-	(*Volume)(nil),                   // 35: muster.v1.Volume
-	(*FilesVolume)(nil),              // 36: muster.v1.FilesVolume
-	(*FileSource)(nil),               // 37: muster.v1.FileSource
-	(*FileItem)(nil),                 // 38: muster.v1.FileItem
-	(*EmptyDir)(nil),                 // 39: muster.v1.EmptyDir
-	(*VolumeMount)(nil),              // 40: muster.v1.VolumeMount
-	(*PodStatus)(nil),                // 41: muster.v1.PodStatus
-	(*ContainerStatus)(nil),          // 42: muster.v1.ContainerStatus
-	(*ContainerState)(nil),           // 43: muster.v1.ContainerState
-	(*ContainerWaiting)(nil),         // 44: muster.v1.ContainerWaiting
-	(*ContainerRunning)(nil),         // 45: muster.v1.ContainerRunning
-	(*ContainerTerminated)(nil),      // 46: muster.v1.ContainerTerminated
-	(*GetPodRequest)(nil),            // 47: muster.v1.GetPodRequest
-	(*GetPodResponse)(nil),           // 48: muster.v1.GetPodResponse
-	(*PodFilter)(nil),                // 49: muster.v1.PodFilter
-	(*ListPodsRequest)(nil),          // 50: muster.v1.ListPodsRequest
-	(*ListPodsResponse)(nil),         // 51: muster.v1.ListPodsResponse
-	(*WatchPodsRequest)(nil),         // 52: muster.v1.WatchPodsRequest
-	(*WatchPodsResponse)(nil),        // 53: muster.v1.WatchPodsResponse
-	(*CreatePodRequest)(nil),         // 54: muster.v1.CreatePodRequest
-	(*CreatePodResponse)(nil),        // 55: muster.v1.CreatePodResponse
-	(*UpdatePodRequest)(nil),         // 56: muster.v1.UpdatePodRequest
-	(*UpdatePodResponse)(nil),        // 57: muster.v1.UpdatePodResponse
-	(*DeletePodRequest)(nil),         // 58: muster.v1.DeletePodRequest
-	(*DeletePodResponse)(nil),        // 59: muster.v1.DeletePodResponse
-	(*MovePodRequest)(nil),           // 60: muster.v1.MovePodRequest
-	(*MovePodResponse)(nil),          // 61: muster.v1.MovePodResponse
-	(*ReadPodLogsRequest)(nil),       // 62: muster.v1.ReadPodLogsRequest
-	(*ReadPodLogsResponse)(nil),      // 63: muster.v1.ReadPodLogsResponse
-	(*TerminalSize)(nil),             // 64: muster.v1.TerminalSize
-	(*ExecStart)(nil),                // 65: muster.v1.ExecStart
-	(*ExecPodRequest)(nil),           // 66: muster.v1.ExecPodRequest
-	(*ExecPodResponse)(nil),          // 67: muster.v1.ExecPodResponse
-	(*EvictPodRequest)(nil),          // 68: muster.v1.EvictPodRequest
-	(*EvictPodResponse)(nil),         // 69: muster.v1.EvictPodResponse
-	(*PortForwardStart)(nil),         // 70: muster.v1.PortForwardStart
-	(*PortForwardPodRequest)(nil),    // 71: muster.v1.PortForwardPodRequest
-	(*PortForwardPodResponse)(nil),   // 72: muster.v1.PortForwardPodResponse
-	(*GetPodDiagnosisRequest)(nil),   // 73: muster.v1.GetPodDiagnosisRequest
-	(*GetPodDiagnosisResponse)(nil),  // 74: muster.v1.GetPodDiagnosisResponse
-	(*PodDiagnosis)(nil),             // 75: muster.v1.PodDiagnosis
-	(*DiagnosisStep)(nil),            // 76: muster.v1.DiagnosisStep
-	nil,                              // 77: muster.v1.PodSpec.NodeSelectorEntry
-	(*ObjectMeta)(nil),               // 78: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),      // 79: google.protobuf.Duration
-	(*Affinity)(nil),                 // 80: muster.v1.Affinity
-	(*Toleration)(nil),               // 81: muster.v1.Toleration
-	(*TopologySpreadConstraint)(nil), // 82: muster.v1.TopologySpreadConstraint
-	(*Probe)(nil),                    // 83: muster.v1.Probe
-	(*ExecAction)(nil),               // 84: muster.v1.ExecAction
-	(*HttpGetAction)(nil),            // 85: muster.v1.HttpGetAction
-	(*Condition)(nil),                // 86: muster.v1.Condition
-	(*timestamppb.Timestamp)(nil),    // 87: google.protobuf.Timestamp
-	(ChangeType)(0),                  // 88: muster.v1.ChangeType
-	(WriteResult)(0),                 // 89: muster.v1.WriteResult
-	(*ObjectReference)(nil),          // 90: muster.v1.ObjectReference
-	(*ProbeAttempt)(nil),             // 91: muster.v1.ProbeAttempt
+	(*HostAlias)(nil),                // 21: muster.v1.HostAlias
+	(*DnsOption)(nil),                // 22: muster.v1.DnsOption
+	(*PodSecurity)(nil),              // 23: muster.v1.PodSecurity
+	(*ContainerSecurity)(nil),        // 24: muster.v1.ContainerSecurity
+	(*Container)(nil),                // 25: muster.v1.Container
+	(*EnvFrom)(nil),                  // 26: muster.v1.EnvFrom
+	(*KeyReference)(nil),             // 27: muster.v1.KeyReference
+	(*ResourceReference)(nil),        // 28: muster.v1.ResourceReference
+	(*Lifecycle)(nil),                // 29: muster.v1.Lifecycle
+	(*Hook)(nil),                     // 30: muster.v1.Hook
+	(*SleepAction)(nil),              // 31: muster.v1.SleepAction
+	(*RestartRule)(nil),              // 32: muster.v1.RestartRule
+	(*EnvVar)(nil),                   // 33: muster.v1.EnvVar
+	(*ContainerPort)(nil),            // 34: muster.v1.ContainerPort
+	(*ResourceList)(nil),             // 35: muster.v1.ResourceList
+	(*Volume)(nil),                   // 36: muster.v1.Volume
+	(*FilesVolume)(nil),              // 37: muster.v1.FilesVolume
+	(*FileSource)(nil),               // 38: muster.v1.FileSource
+	(*FileItem)(nil),                 // 39: muster.v1.FileItem
+	(*EmptyDir)(nil),                 // 40: muster.v1.EmptyDir
+	(*VolumeMount)(nil),              // 41: muster.v1.VolumeMount
+	(*PodStatus)(nil),                // 42: muster.v1.PodStatus
+	(*ContainerStatus)(nil),          // 43: muster.v1.ContainerStatus
+	(*ContainerState)(nil),           // 44: muster.v1.ContainerState
+	(*ContainerWaiting)(nil),         // 45: muster.v1.ContainerWaiting
+	(*ContainerRunning)(nil),         // 46: muster.v1.ContainerRunning
+	(*ContainerTerminated)(nil),      // 47: muster.v1.ContainerTerminated
+	(*GetPodRequest)(nil),            // 48: muster.v1.GetPodRequest
+	(*GetPodResponse)(nil),           // 49: muster.v1.GetPodResponse
+	(*PodFilter)(nil),                // 50: muster.v1.PodFilter
+	(*ListPodsRequest)(nil),          // 51: muster.v1.ListPodsRequest
+	(*ListPodsResponse)(nil),         // 52: muster.v1.ListPodsResponse
+	(*WatchPodsRequest)(nil),         // 53: muster.v1.WatchPodsRequest
+	(*WatchPodsResponse)(nil),        // 54: muster.v1.WatchPodsResponse
+	(*CreatePodRequest)(nil),         // 55: muster.v1.CreatePodRequest
+	(*CreatePodResponse)(nil),        // 56: muster.v1.CreatePodResponse
+	(*UpdatePodRequest)(nil),         // 57: muster.v1.UpdatePodRequest
+	(*UpdatePodResponse)(nil),        // 58: muster.v1.UpdatePodResponse
+	(*DeletePodRequest)(nil),         // 59: muster.v1.DeletePodRequest
+	(*DeletePodResponse)(nil),        // 60: muster.v1.DeletePodResponse
+	(*MovePodRequest)(nil),           // 61: muster.v1.MovePodRequest
+	(*MovePodResponse)(nil),          // 62: muster.v1.MovePodResponse
+	(*ReadPodLogsRequest)(nil),       // 63: muster.v1.ReadPodLogsRequest
+	(*ReadPodLogsResponse)(nil),      // 64: muster.v1.ReadPodLogsResponse
+	(*TerminalSize)(nil),             // 65: muster.v1.TerminalSize
+	(*ExecStart)(nil),                // 66: muster.v1.ExecStart
+	(*ExecPodRequest)(nil),           // 67: muster.v1.ExecPodRequest
+	(*ExecPodResponse)(nil),          // 68: muster.v1.ExecPodResponse
+	(*EvictPodRequest)(nil),          // 69: muster.v1.EvictPodRequest
+	(*EvictPodResponse)(nil),         // 70: muster.v1.EvictPodResponse
+	(*PortForwardStart)(nil),         // 71: muster.v1.PortForwardStart
+	(*PortForwardPodRequest)(nil),    // 72: muster.v1.PortForwardPodRequest
+	(*PortForwardPodResponse)(nil),   // 73: muster.v1.PortForwardPodResponse
+	(*GetPodDiagnosisRequest)(nil),   // 74: muster.v1.GetPodDiagnosisRequest
+	(*GetPodDiagnosisResponse)(nil),  // 75: muster.v1.GetPodDiagnosisResponse
+	(*PodDiagnosis)(nil),             // 76: muster.v1.PodDiagnosis
+	(*DiagnosisStep)(nil),            // 77: muster.v1.DiagnosisStep
+	nil,                              // 78: muster.v1.PodSpec.NodeSelectorEntry
+	(*ObjectMeta)(nil),               // 79: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),      // 80: google.protobuf.Duration
+	(*Affinity)(nil),                 // 81: muster.v1.Affinity
+	(*Toleration)(nil),               // 82: muster.v1.Toleration
+	(*TopologySpreadConstraint)(nil), // 83: muster.v1.TopologySpreadConstraint
+	(*Probe)(nil),                    // 84: muster.v1.Probe
+	(*ExecAction)(nil),               // 85: muster.v1.ExecAction
+	(*HttpGetAction)(nil),            // 86: muster.v1.HttpGetAction
+	(*Condition)(nil),                // 87: muster.v1.Condition
+	(*timestamppb.Timestamp)(nil),    // 88: google.protobuf.Timestamp
+	(ChangeType)(0),                  // 89: muster.v1.ChangeType
+	(WriteResult)(0),                 // 90: muster.v1.WriteResult
+	(*ObjectReference)(nil),          // 91: muster.v1.ObjectReference
+	(*ProbeAttempt)(nil),             // 92: muster.v1.ProbeAttempt
 }
 var file_muster_v1_pod_proto_depIdxs = []int32{
-	78,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
+	79,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
 	19,  // 1: muster.v1.Pod.spec:type_name -> muster.v1.PodSpec
-	41,  // 2: muster.v1.Pod.status:type_name -> muster.v1.PodStatus
+	42,  // 2: muster.v1.Pod.status:type_name -> muster.v1.PodStatus
 	0,   // 3: muster.v1.Pod.failover_class:type_name -> muster.v1.FailoverClass
-	24,  // 4: muster.v1.PodSpec.containers:type_name -> muster.v1.Container
-	35,  // 5: muster.v1.PodSpec.volumes:type_name -> muster.v1.Volume
+	25,  // 4: muster.v1.PodSpec.containers:type_name -> muster.v1.Container
+	36,  // 5: muster.v1.PodSpec.volumes:type_name -> muster.v1.Volume
 	1,   // 6: muster.v1.PodSpec.restart_policy:type_name -> muster.v1.RestartPolicy
-	79,  // 7: muster.v1.PodSpec.termination_grace:type_name -> google.protobuf.Duration
-	77,  // 8: muster.v1.PodSpec.node_selector:type_name -> muster.v1.PodSpec.NodeSelectorEntry
-	24,  // 9: muster.v1.PodSpec.init_containers:type_name -> muster.v1.Container
-	22,  // 10: muster.v1.PodSpec.security:type_name -> muster.v1.PodSecurity
-	2,   // 11: muster.v1.PodSpec.dns_policy:type_name -> muster.v1.DnsPolicy
-	20,  // 12: muster.v1.PodSpec.dns_config:type_name -> muster.v1.DnsConfig
-	80,  // 13: muster.v1.PodSpec.affinity:type_name -> muster.v1.Affinity
-	81,  // 14: muster.v1.PodSpec.tolerations:type_name -> muster.v1.Toleration
-	82,  // 15: muster.v1.PodSpec.topology_spread_constraints:type_name -> muster.v1.TopologySpreadConstraint
-	21,  // 16: muster.v1.DnsConfig.options:type_name -> muster.v1.DnsOption
-	3,   // 17: muster.v1.PodSecurity.seccomp:type_name -> muster.v1.SeccompProfile
-	3,   // 18: muster.v1.ContainerSecurity.seccomp:type_name -> muster.v1.SeccompProfile
-	32,  // 19: muster.v1.Container.env:type_name -> muster.v1.EnvVar
-	33,  // 20: muster.v1.Container.ports:type_name -> muster.v1.ContainerPort
-	34,  // 21: muster.v1.Container.requests:type_name -> muster.v1.ResourceList
-	34,  // 22: muster.v1.Container.limits:type_name -> muster.v1.ResourceList
-	40,  // 23: muster.v1.Container.mounts:type_name -> muster.v1.VolumeMount
-	83,  // 24: muster.v1.Container.liveness:type_name -> muster.v1.Probe
-	83,  // 25: muster.v1.Container.readiness:type_name -> muster.v1.Probe
-	83,  // 26: muster.v1.Container.startup:type_name -> muster.v1.Probe
-	1,   // 27: muster.v1.Container.restart_policy:type_name -> muster.v1.RestartPolicy
-	31,  // 28: muster.v1.Container.restart_rules:type_name -> muster.v1.RestartRule
-	23,  // 29: muster.v1.Container.security:type_name -> muster.v1.ContainerSecurity
-	25,  // 30: muster.v1.Container.env_from:type_name -> muster.v1.EnvFrom
-	28,  // 31: muster.v1.Container.lifecycle:type_name -> muster.v1.Lifecycle
-	4,   // 32: muster.v1.Container.image_pull_policy:type_name -> muster.v1.PullPolicy
-	5,   // 33: muster.v1.Container.termination_message_policy:type_name -> muster.v1.TerminationMessagePolicy
-	6,   // 34: muster.v1.EnvFrom.kind:type_name -> muster.v1.ConfigKind
-	6,   // 35: muster.v1.KeyReference.kind:type_name -> muster.v1.ConfigKind
-	7,   // 36: muster.v1.ResourceReference.resource:type_name -> muster.v1.ContainerResource
-	29,  // 37: muster.v1.Lifecycle.post_start:type_name -> muster.v1.Hook
-	29,  // 38: muster.v1.Lifecycle.pre_stop:type_name -> muster.v1.Hook
-	84,  // 39: muster.v1.Hook.exec:type_name -> muster.v1.ExecAction
-	85,  // 40: muster.v1.Hook.http_get:type_name -> muster.v1.HttpGetAction
-	30,  // 41: muster.v1.Hook.sleep:type_name -> muster.v1.SleepAction
-	79,  // 42: muster.v1.SleepAction.duration:type_name -> google.protobuf.Duration
-	8,   // 43: muster.v1.RestartRule.action:type_name -> muster.v1.RestartAction
-	26,  // 44: muster.v1.EnvVar.key:type_name -> muster.v1.KeyReference
-	27,  // 45: muster.v1.EnvVar.resource:type_name -> muster.v1.ResourceReference
-	9,   // 46: muster.v1.ContainerPort.protocol:type_name -> muster.v1.Protocol
-	10,  // 47: muster.v1.Volume.host_path_type:type_name -> muster.v1.HostPathType
-	39,  // 48: muster.v1.Volume.empty_dir:type_name -> muster.v1.EmptyDir
-	36,  // 49: muster.v1.Volume.files:type_name -> muster.v1.FilesVolume
-	11,  // 50: muster.v1.FilesVolume.kind:type_name -> muster.v1.FilesKind
-	37,  // 51: muster.v1.FilesVolume.sources:type_name -> muster.v1.FileSource
-	11,  // 52: muster.v1.FileSource.kind:type_name -> muster.v1.FilesKind
-	38,  // 53: muster.v1.FileSource.items:type_name -> muster.v1.FileItem
-	27,  // 54: muster.v1.FileItem.resource:type_name -> muster.v1.ResourceReference
-	12,  // 55: muster.v1.PodStatus.phase:type_name -> muster.v1.PodPhase
-	86,  // 56: muster.v1.PodStatus.conditions:type_name -> muster.v1.Condition
-	87,  // 57: muster.v1.PodStatus.start_time:type_name -> google.protobuf.Timestamp
-	42,  // 58: muster.v1.PodStatus.containers:type_name -> muster.v1.ContainerStatus
-	13,  // 59: muster.v1.PodStatus.fence:type_name -> muster.v1.FenceMode
-	42,  // 60: muster.v1.PodStatus.init_containers:type_name -> muster.v1.ContainerStatus
-	43,  // 61: muster.v1.ContainerStatus.state:type_name -> muster.v1.ContainerState
-	43,  // 62: muster.v1.ContainerStatus.last:type_name -> muster.v1.ContainerState
-	44,  // 63: muster.v1.ContainerState.waiting:type_name -> muster.v1.ContainerWaiting
-	45,  // 64: muster.v1.ContainerState.running:type_name -> muster.v1.ContainerRunning
-	46,  // 65: muster.v1.ContainerState.terminated:type_name -> muster.v1.ContainerTerminated
-	87,  // 66: muster.v1.ContainerRunning.started_at:type_name -> google.protobuf.Timestamp
-	87,  // 67: muster.v1.ContainerTerminated.started_at:type_name -> google.protobuf.Timestamp
-	87,  // 68: muster.v1.ContainerTerminated.finished_at:type_name -> google.protobuf.Timestamp
-	18,  // 69: muster.v1.GetPodResponse.pod:type_name -> muster.v1.Pod
-	49,  // 70: muster.v1.ListPodsRequest.filter:type_name -> muster.v1.PodFilter
-	18,  // 71: muster.v1.ListPodsResponse.pods:type_name -> muster.v1.Pod
-	49,  // 72: muster.v1.WatchPodsRequest.filter:type_name -> muster.v1.PodFilter
-	88,  // 73: muster.v1.WatchPodsResponse.type:type_name -> muster.v1.ChangeType
-	18,  // 74: muster.v1.WatchPodsResponse.pod:type_name -> muster.v1.Pod
-	18,  // 75: muster.v1.CreatePodRequest.pod:type_name -> muster.v1.Pod
-	18,  // 76: muster.v1.CreatePodResponse.pod:type_name -> muster.v1.Pod
-	18,  // 77: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
-	18,  // 78: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
-	89,  // 79: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
-	79,  // 80: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
-	18,  // 81: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
-	18,  // 82: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
-	79,  // 83: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
-	64,  // 84: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
-	65,  // 85: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
-	64,  // 86: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
-	79,  // 87: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
-	18,  // 88: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
-	14,  // 89: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
-	70,  // 90: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
-	75,  // 91: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
-	90,  // 92: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
-	15,  // 93: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
-	76,  // 94: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
-	87,  // 95: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
-	87,  // 96: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
-	87,  // 97: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
-	16,  // 98: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
-	91,  // 99: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
-	46,  // 100: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
-	17,  // 101: muster.v1.DiagnosisStep.phase:type_name -> muster.v1.FailoverPhase
-	79,  // 102: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
-	47,  // 103: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
-	50,  // 104: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
-	52,  // 105: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
-	54,  // 106: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
-	56,  // 107: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
-	58,  // 108: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
-	60,  // 109: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
-	62,  // 110: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
-	66,  // 111: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
-	68,  // 112: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
-	71,  // 113: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
-	73,  // 114: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
-	48,  // 115: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
-	51,  // 116: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
-	53,  // 117: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
-	55,  // 118: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
-	57,  // 119: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
-	59,  // 120: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
-	61,  // 121: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
-	63,  // 122: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
-	67,  // 123: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
-	69,  // 124: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
-	72,  // 125: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
-	74,  // 126: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
-	115, // [115:127] is the sub-list for method output_type
-	103, // [103:115] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	80,  // 7: muster.v1.PodSpec.termination_grace:type_name -> google.protobuf.Duration
+	78,  // 8: muster.v1.PodSpec.node_selector:type_name -> muster.v1.PodSpec.NodeSelectorEntry
+	21,  // 9: muster.v1.PodSpec.host_aliases:type_name -> muster.v1.HostAlias
+	25,  // 10: muster.v1.PodSpec.init_containers:type_name -> muster.v1.Container
+	23,  // 11: muster.v1.PodSpec.security:type_name -> muster.v1.PodSecurity
+	2,   // 12: muster.v1.PodSpec.dns_policy:type_name -> muster.v1.DnsPolicy
+	20,  // 13: muster.v1.PodSpec.dns_config:type_name -> muster.v1.DnsConfig
+	81,  // 14: muster.v1.PodSpec.affinity:type_name -> muster.v1.Affinity
+	82,  // 15: muster.v1.PodSpec.tolerations:type_name -> muster.v1.Toleration
+	83,  // 16: muster.v1.PodSpec.topology_spread_constraints:type_name -> muster.v1.TopologySpreadConstraint
+	22,  // 17: muster.v1.DnsConfig.options:type_name -> muster.v1.DnsOption
+	3,   // 18: muster.v1.PodSecurity.seccomp:type_name -> muster.v1.SeccompProfile
+	3,   // 19: muster.v1.ContainerSecurity.seccomp:type_name -> muster.v1.SeccompProfile
+	33,  // 20: muster.v1.Container.env:type_name -> muster.v1.EnvVar
+	34,  // 21: muster.v1.Container.ports:type_name -> muster.v1.ContainerPort
+	35,  // 22: muster.v1.Container.requests:type_name -> muster.v1.ResourceList
+	35,  // 23: muster.v1.Container.limits:type_name -> muster.v1.ResourceList
+	41,  // 24: muster.v1.Container.mounts:type_name -> muster.v1.VolumeMount
+	84,  // 25: muster.v1.Container.liveness:type_name -> muster.v1.Probe
+	84,  // 26: muster.v1.Container.readiness:type_name -> muster.v1.Probe
+	84,  // 27: muster.v1.Container.startup:type_name -> muster.v1.Probe
+	1,   // 28: muster.v1.Container.restart_policy:type_name -> muster.v1.RestartPolicy
+	32,  // 29: muster.v1.Container.restart_rules:type_name -> muster.v1.RestartRule
+	24,  // 30: muster.v1.Container.security:type_name -> muster.v1.ContainerSecurity
+	26,  // 31: muster.v1.Container.env_from:type_name -> muster.v1.EnvFrom
+	29,  // 32: muster.v1.Container.lifecycle:type_name -> muster.v1.Lifecycle
+	4,   // 33: muster.v1.Container.image_pull_policy:type_name -> muster.v1.PullPolicy
+	5,   // 34: muster.v1.Container.termination_message_policy:type_name -> muster.v1.TerminationMessagePolicy
+	6,   // 35: muster.v1.EnvFrom.kind:type_name -> muster.v1.ConfigKind
+	6,   // 36: muster.v1.KeyReference.kind:type_name -> muster.v1.ConfigKind
+	7,   // 37: muster.v1.ResourceReference.resource:type_name -> muster.v1.ContainerResource
+	30,  // 38: muster.v1.Lifecycle.post_start:type_name -> muster.v1.Hook
+	30,  // 39: muster.v1.Lifecycle.pre_stop:type_name -> muster.v1.Hook
+	85,  // 40: muster.v1.Hook.exec:type_name -> muster.v1.ExecAction
+	86,  // 41: muster.v1.Hook.http_get:type_name -> muster.v1.HttpGetAction
+	31,  // 42: muster.v1.Hook.sleep:type_name -> muster.v1.SleepAction
+	80,  // 43: muster.v1.SleepAction.duration:type_name -> google.protobuf.Duration
+	8,   // 44: muster.v1.RestartRule.action:type_name -> muster.v1.RestartAction
+	27,  // 45: muster.v1.EnvVar.key:type_name -> muster.v1.KeyReference
+	28,  // 46: muster.v1.EnvVar.resource:type_name -> muster.v1.ResourceReference
+	9,   // 47: muster.v1.ContainerPort.protocol:type_name -> muster.v1.Protocol
+	10,  // 48: muster.v1.Volume.host_path_type:type_name -> muster.v1.HostPathType
+	40,  // 49: muster.v1.Volume.empty_dir:type_name -> muster.v1.EmptyDir
+	37,  // 50: muster.v1.Volume.files:type_name -> muster.v1.FilesVolume
+	11,  // 51: muster.v1.FilesVolume.kind:type_name -> muster.v1.FilesKind
+	38,  // 52: muster.v1.FilesVolume.sources:type_name -> muster.v1.FileSource
+	11,  // 53: muster.v1.FileSource.kind:type_name -> muster.v1.FilesKind
+	39,  // 54: muster.v1.FileSource.items:type_name -> muster.v1.FileItem
+	28,  // 55: muster.v1.FileItem.resource:type_name -> muster.v1.ResourceReference
+	12,  // 56: muster.v1.PodStatus.phase:type_name -> muster.v1.PodPhase
+	87,  // 57: muster.v1.PodStatus.conditions:type_name -> muster.v1.Condition
+	88,  // 58: muster.v1.PodStatus.start_time:type_name -> google.protobuf.Timestamp
+	43,  // 59: muster.v1.PodStatus.containers:type_name -> muster.v1.ContainerStatus
+	13,  // 60: muster.v1.PodStatus.fence:type_name -> muster.v1.FenceMode
+	43,  // 61: muster.v1.PodStatus.init_containers:type_name -> muster.v1.ContainerStatus
+	44,  // 62: muster.v1.ContainerStatus.state:type_name -> muster.v1.ContainerState
+	44,  // 63: muster.v1.ContainerStatus.last:type_name -> muster.v1.ContainerState
+	45,  // 64: muster.v1.ContainerState.waiting:type_name -> muster.v1.ContainerWaiting
+	46,  // 65: muster.v1.ContainerState.running:type_name -> muster.v1.ContainerRunning
+	47,  // 66: muster.v1.ContainerState.terminated:type_name -> muster.v1.ContainerTerminated
+	88,  // 67: muster.v1.ContainerRunning.started_at:type_name -> google.protobuf.Timestamp
+	88,  // 68: muster.v1.ContainerTerminated.started_at:type_name -> google.protobuf.Timestamp
+	88,  // 69: muster.v1.ContainerTerminated.finished_at:type_name -> google.protobuf.Timestamp
+	18,  // 70: muster.v1.GetPodResponse.pod:type_name -> muster.v1.Pod
+	50,  // 71: muster.v1.ListPodsRequest.filter:type_name -> muster.v1.PodFilter
+	18,  // 72: muster.v1.ListPodsResponse.pods:type_name -> muster.v1.Pod
+	50,  // 73: muster.v1.WatchPodsRequest.filter:type_name -> muster.v1.PodFilter
+	89,  // 74: muster.v1.WatchPodsResponse.type:type_name -> muster.v1.ChangeType
+	18,  // 75: muster.v1.WatchPodsResponse.pod:type_name -> muster.v1.Pod
+	18,  // 76: muster.v1.CreatePodRequest.pod:type_name -> muster.v1.Pod
+	18,  // 77: muster.v1.CreatePodResponse.pod:type_name -> muster.v1.Pod
+	18,  // 78: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
+	18,  // 79: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
+	90,  // 80: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
+	80,  // 81: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 82: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
+	18,  // 83: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
+	80,  // 84: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
+	65,  // 85: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
+	66,  // 86: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
+	65,  // 87: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
+	80,  // 88: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 89: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
+	14,  // 90: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
+	71,  // 91: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
+	76,  // 92: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
+	91,  // 93: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
+	15,  // 94: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
+	77,  // 95: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
+	88,  // 96: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
+	88,  // 97: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
+	88,  // 98: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
+	16,  // 99: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
+	92,  // 100: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
+	47,  // 101: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
+	17,  // 102: muster.v1.DiagnosisStep.phase:type_name -> muster.v1.FailoverPhase
+	80,  // 103: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
+	48,  // 104: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
+	51,  // 105: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
+	53,  // 106: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
+	55,  // 107: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
+	57,  // 108: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
+	59,  // 109: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
+	61,  // 110: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
+	63,  // 111: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
+	67,  // 112: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
+	69,  // 113: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
+	72,  // 114: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
+	74,  // 115: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
+	49,  // 116: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
+	52,  // 117: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
+	54,  // 118: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
+	56,  // 119: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
+	58,  // 120: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
+	60,  // 121: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
+	62,  // 122: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
+	64,  // 123: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
+	68,  // 124: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
+	70,  // 125: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
+	73,  // 126: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
+	75,  // 127: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
+	116, // [116:128] is the sub-list for method output_type
+	104, // [104:116] is the sub-list for method input_type
+	104, // [104:104] is the sub-list for extension type_name
+	104, // [104:104] is the sub-list for extension extendee
+	0,   // [0:104] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_pod_proto_init() }
@@ -6701,38 +6782,38 @@ func file_muster_v1_pod_proto_init() {
 	file_muster_v1_meta_proto_init()
 	file_muster_v1_placement_proto_init()
 	file_muster_v1_probe_proto_init()
-	file_muster_v1_pod_proto_msgTypes[4].OneofWrappers = []any{}
 	file_muster_v1_pod_proto_msgTypes[5].OneofWrappers = []any{}
-	file_muster_v1_pod_proto_msgTypes[11].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[6].OneofWrappers = []any{}
+	file_muster_v1_pod_proto_msgTypes[12].OneofWrappers = []any{
 		(*Hook_Exec)(nil),
 		(*Hook_HttpGet)(nil),
 		(*Hook_Sleep)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[20].OneofWrappers = []any{}
-	file_muster_v1_pod_proto_msgTypes[25].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[21].OneofWrappers = []any{}
+	file_muster_v1_pod_proto_msgTypes[26].OneofWrappers = []any{
 		(*ContainerState_Waiting)(nil),
 		(*ContainerState_Running)(nil),
 		(*ContainerState_Terminated)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[44].OneofWrappers = []any{}
-	file_muster_v1_pod_proto_msgTypes[48].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[45].OneofWrappers = []any{}
+	file_muster_v1_pod_proto_msgTypes[49].OneofWrappers = []any{
 		(*ExecPodRequest_Start)(nil),
 		(*ExecPodRequest_Stdin)(nil),
 		(*ExecPodRequest_StdinClosed)(nil),
 		(*ExecPodRequest_Size)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[49].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[50].OneofWrappers = []any{
 		(*ExecPodResponse_Container)(nil),
 		(*ExecPodResponse_Stdout)(nil),
 		(*ExecPodResponse_Stderr)(nil),
 		(*ExecPodResponse_ExitCode)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[53].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[54].OneofWrappers = []any{
 		(*PortForwardPodRequest_Start)(nil),
 		(*PortForwardPodRequest_Data)(nil),
 		(*PortForwardPodRequest_DataClosed)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[54].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[55].OneofWrappers = []any{
 		(*PortForwardPodResponse_Connected)(nil),
 		(*PortForwardPodResponse_Data)(nil),
 		(*PortForwardPodResponse_DataClosed)(nil),
@@ -6743,7 +6824,7 @@ func file_muster_v1_pod_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_pod_proto_rawDesc), len(file_muster_v1_pod_proto_rawDesc)),
 			NumEnums:      18,
-			NumMessages:   60,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

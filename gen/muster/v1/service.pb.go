@@ -526,6 +526,9 @@ type Endpoint struct {
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	// The endpoint's DNS label within the Service's domain.
 	Hostname string `protobuf:"bytes,6,opt,name=hostname,proto3" json:"hostname,omitempty"`
+	// True if hostname is only an alias. SRV and PTR records then use the address with dashes as the label. It is false
+	// for a pod that sets "hostname" and has the Service's name as its "subdomain".
+	HostnameIsAlias bool `protobuf:"varint,20,opt,name=hostname_is_alias,json=hostnameIsAlias,proto3" json:"hostname_is_alias,omitempty"`
 	// The Service's ports that this endpoint serves.
 	Ports         []*EndpointPort `protobuf:"bytes,7,rep,name=ports,proto3" json:"ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -602,6 +605,13 @@ func (x *Endpoint) GetHostname() string {
 		return x.Hostname
 	}
 	return ""
+}
+
+func (x *Endpoint) GetHostnameIsAlias() bool {
+	if x != nil {
+		return x.HostnameIsAlias
+	}
+	return false
 }
 
 func (x *Endpoint) GetPorts() []*EndpointPort {
@@ -2054,14 +2064,15 @@ const file_muster_v1_service_proto_rawDesc = "" +
 	"\tnode_port\x18\x05 \x01(\x05R\bnodePort\"i\n" +
 	"\tEndpoints\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x121\n" +
-	"\tendpoints\x18\x02 \x03(\v2\x13.muster.v1.EndpointR\tendpoints\"\xba\x01\n" +
+	"\tendpoints\x18\x02 \x03(\v2\x13.muster.v1.EndpointR\tendpoints\"\xe6\x01\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02ip\x18\x01 \x01(\tR\x02ip\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\bR\x05ready\x12\x10\n" +
 	"\x03pod\x18\x03 \x01(\tR\x03pod\x12\x17\n" +
 	"\apod_uid\x18\x04 \x01(\tR\x06podUid\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x12\x1a\n" +
-	"\bhostname\x18\x06 \x01(\tR\bhostname\x12-\n" +
+	"\bhostname\x18\x06 \x01(\tR\bhostname\x12*\n" +
+	"\x11hostname_is_alias\x18\x14 \x01(\bR\x0fhostnameIsAlias\x12-\n" +
 	"\x05ports\x18\a \x03(\v2\x17.muster.v1.EndpointPortR\x05ports\"g\n" +
 	"\fEndpointPort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
