@@ -505,7 +505,14 @@ func testDamagedDirectories(t *testing.T, g *localGroup) {
 func testMetricsWithoutQuorum(t *testing.T, g *localGroup) {
 	leader, follower, other := g.roles()
 	token := g.token("--role", "viewer")
-	g.awaitCaches(pollCall(g.api.Cluster.GetStatus, &musterv1.GetStatusRequest{}).GetRevision())
+	// etcd 3.7 writes to disk that an entry is committed only with the next entry (wal.Save). A member that is killed before that
+	// needs a quorum to apply the entry again. So another write must follow, when all members have applied the token.
+	for _, name := range []string{"applies-token", "saves-token"} {
+		g.mustWrite(leader, name)
+		status, err := callWithin(looseBound, g.api.Cluster.GetStatus, &musterv1.GetStatusRequest{})
+		g.noError(err)
+		g.awaitCaches(status.GetRevision())
+	}
 	mustReportNoLeader := func(i int) {
 		t.Helper()
 		g.await(coordinatorName(i)+" reports that it has no leader", func() bool {
