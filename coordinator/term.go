@@ -80,6 +80,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if err := t.buildLeases(); err != nil {
 		return err
 	}
+	t.gossip.Rejoin() // a partition may have preceded this term
 	t.buildFollowers()
 	g, ctx := errgroup.WithContext(ctx)
 	spawn(ctx, g, t.followers.Run, func(ctx context.Context) error { elected.End(awaitChange(ctx)); return nil })

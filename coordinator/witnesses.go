@@ -53,7 +53,7 @@ func memberStates(m *membership.Membership) func() map[string]string {
 // ringSeed is the hash seed that chooseWitnesses uses to place member names on a hash ring.
 var ringSeed = maphash.MakeSeed()
 
-// chooseWitnesses selects live agents to check a silent node, up to the given limit. It prefers agents outside the node's zone.
+// chooseWitnesses selects agents to check a silent node, up to the given limit. It prefers agents outside the node's zone.
 //
 // The choice uses consistent hashing of the node's name and the round number. This spreads the checks over many agents after a
 // large outage. It also keeps the choice stable while other members join or leave.
@@ -76,7 +76,7 @@ func chooseWitnesses(node, zone string, round int, members []membership.Member, 
 	var chosen []candidate
 	for i := range members {
 		m := &members[i]
-		if m.Name == node || m.State != membership.Alive || m.Meta.Role != membership.Agent {
+		if m.Name == node || m.Meta.Role != membership.Agent {
 			continue
 		}
 		c := candidate{m.Meta.Zone == zone, maphash.String(ringSeed, m.Name) - start, m}
@@ -101,6 +101,11 @@ func independentMembers(members []membership.Member, guardAddress string, local 
 	return slices.DeleteFunc(members, func(m membership.Member) bool { return local(m.Address) })
 }
 
+// liveMembers removes the members that are not Alive and have not been revived, in place.
+func liveMembers(members []membership.Member, revived map[string]bool) []membership.Member {
+	return slices.DeleteFunc(members, func(m membership.Member) bool { return m.State != membership.Alive && !revived[m.Name] })
+}
+
 // askWitnesses returns a leader.WitnessChecker that uses gossip members as witnesses. The checker queries the witnesses in
 // parallel and waits up to 1.5 s.
 func askWitnesses(m *membership.Membership, local func(address string) bool) leader.WitnessChecker {
@@ -110,7 +115,7 @@ func askWitnesses(m *membership.Membership, local func(address string) bool) lea
 		var wg sync.WaitGroup
 		var answered atomic.Int32
 		n := q.Node
-		all := independentMembers(m.Members(), n.Info.GuardAddress, local)
+		all := independentMembers(liveMembers(m.Members(), q.Revived), n.Info.GuardAddress, local)
 		for _, member := range chooseWitnesses(n.Name, n.Label("topology.kubernetes.io/zone"), q.Round, all, q.Max) {
 			if q.Answered[member.Name] {
 				answered.Add(1)

@@ -18,7 +18,6 @@ func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 			Name: fmt.Sprint("n", i), State: membership.Alive, Meta: membership.Meta{Role: membership.Agent, Zone: fmt.Sprint("zone", i%3)},
 		})
 	}
-	members[1].State = membership.Dead
 	asked, same := map[string]int{}, 0
 	for i := 0; i < 300; i += 3 { // every third node is in zone0
 		node := fmt.Sprint("n", i)
@@ -27,7 +26,7 @@ func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 			t.Fatalf("%d witnesses, want 15", len(chosen))
 		}
 		for _, m := range chosen {
-			if asked[m.Name]++; m.Meta.Zone == "zone0" || m.State != membership.Alive {
+			if asked[m.Name]++; m.Meta.Zone == "zone0" {
 				t.Errorf("%s was chosen as a witness for %s", m.Name, node)
 			}
 		}
@@ -47,8 +46,18 @@ func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 			t.Errorf("%s is a witness for %d of 100 nodes", name, n)
 		}
 	}
-	if all := chooseWitnesses("n0", "zone0", 0, members, 1000); len(all) != 298 {
-		t.Errorf("%d witnesses, want 298", len(all))
+	if all := chooseWitnesses("n0", "zone0", 0, members, 1000); len(all) != 299 {
+		t.Errorf("%d witnesses, want 299", len(all))
+	}
+}
+
+func TestANodeInSessionIsAWitnessWhateverGossipSays(t *testing.T) {
+	members := []membership.Member{
+		{Name: "alive", State: membership.Alive}, {Name: "dead", State: membership.Dead}, {Name: "healed", State: membership.Dead},
+	}
+	got := liveMembers(members, map[string]bool{"healed": true})
+	if len(got) != 2 || got[0].Name != "alive" || got[1].Name != "healed" {
+		t.Errorf("the possible witnesses are %v, want alive and healed", got)
 	}
 }
 

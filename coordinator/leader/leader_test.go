@@ -41,6 +41,8 @@ type world struct {
 	witnesses []string
 	// witnessAsked counts how often each witness was asked about each node.
 	witnessAsked map[string]int
+	// revived is WitnessRequest.Revived of the last request.
+	revived map[string]bool
 	// hearing is the name of the only witness that can reach the agents.
 	hearing string
 	// guardAsked counts how often each guard was contacted. The key is the guard's address.
@@ -98,6 +100,7 @@ func (w *world) totalChecks() (n int) {
 func (w *world) witness(_ context.Context, q WitnessRequest, heard func(failover.Witness)) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.revived = q.Revived
 	for _, member := range w.witnesses {
 		if !q.Answered[member] {
 			w.witnessAsked[member+" about "+q.Node.Name]++
@@ -321,6 +324,18 @@ func TestAFastPodLeavesALostNodeAtOnceWithItsPhasesRecorded(t *testing.T) {
 		if len(w.moved) != 1 || w.moved[0].From != from || w.moved[0].Phases.Detect < 0 ||
 			w.moved[0].Phases.Ready < 0 || w.moved[0].Phases.Fence != 0 {
 			t.Errorf("failovers %+v, want one with all phases and no fence wait", w.moved)
+		}
+	})
+}
+
+func TestNodesThatRenewCanBeWitnessesWithoutGossip(t *testing.T) {
+	lead(t, 3, func(w *world) { // its gossip has no members
+		w.kill("n1")
+		time.Sleep(3500 * time.Millisecond)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if len(w.revived) != 2 || !w.revived["n0"] || !w.revived["n2"] {
+			t.Errorf("the possible witnesses are %v, want n0 and n2", w.revived)
 		}
 	})
 }

@@ -179,7 +179,12 @@ func (t *loop) startCheck(now time.Duration, n *fleet.Node, witnesses int) bool 
 	}
 	check.running, check.last = true, now
 	node := *n
-	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}}
+	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}, Revived: map[string]bool{}}
+	for i := range t.signals {
+		if s := &t.signals[i]; s.Member != "alive" && s.OnTime(now) {
+			q.Revived[s.Node] = true
+		}
+	}
 	frozen := t.plan.Frozen != ""
 	// While failover is frozen, many nodes are checked, each by many witnesses. To reduce the load, do not ask a witness again
 	// while its last report is still valid.

@@ -48,8 +48,8 @@ const (
 	maxDeparted = 10_000
 )
 
-// ErrNotMember means that there is no such member, or that it is not alive.
-var ErrNotMember = errors.New("not a live member")
+// ErrNotMember means that there is no such member.
+var ErrNotMember = errors.New("not a member")
 
 // State is a member's liveness according to gossip.
 type State string
@@ -268,7 +268,8 @@ func (m *Membership) Rejoin() {
 	wake.Notify(m.rejoin)
 }
 
-// keepJoined joins the cluster through the seed addresses, at startup and whenever no seed is alive.
+// keepJoined joins the cluster through the seed addresses at startup, and keeps trying each seed that is not a live member. One live
+// seed is not enough, because both sides of a partition may have one.
 //
 // This member may have restarted at a new address. Peers reject that address until they have declared the old one dead. So
 // keepJoined repeats even a successful join for about 30 s, with backoff.
@@ -276,12 +277,15 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 	pause, seedWasAlive := minRejoin, false
 	for {
 		seeds := m.seeds()
-		seedAlive := m.hasLiveSeed(seeds)
+		missing := m.missing(seeds)
+		seedAlive := len(seeds) == 0 || len(missing) < len(seeds)
 		if seedWasAlive && !seedAlive {
 			pause = minRejoin
 		}
-		seedWasAlive = seedAlive
-		if !seedAlive || pause < maxRejoin {
+		if seedWasAlive = seedAlive; pause == maxRejoin {
+			seeds = missing
+		}
+		if len(seeds) > 0 {
 			rand.Shuffle(len(seeds), func(i, j int) { seeds[i], seeds[j] = seeds[j], seeds[i] })
 			seeds = seeds[:min(len(seeds), maxSeeds)]
 			if _, err := list.Join(seeds); err != nil {
@@ -308,16 +312,17 @@ func (m *Membership) seeds() []string {
 	return slices.DeleteFunc(slices.Clone(m.cfg.Seeds()), func(s string) bool { return s == m.addr })
 }
 
-// hasLiveSeed reports whether a live member has one of the given addresses. It also returns true if the list is empty.
-func (m *Membership) hasLiveSeed(seeds []string) bool {
+// missing returns the addresses at which there is no live member.
+func (m *Membership) missing(addresses []string) []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	addresses = slices.Clone(addresses)
 	for _, member := range m.members {
-		if member.State == Alive && slices.Contains(seeds, member.Address) {
-			return true
+		if i := slices.Index(addresses, member.Address); i >= 0 && member.State == Alive {
+			addresses = slices.Delete(addresses, i, i+1)
 		}
 	}
-	return len(seeds) == 0
+	return addresses
 }
 
 // State returns the current state of the named member, or "" if it is unknown.

@@ -278,6 +278,43 @@ func TestAPartitionHealsByItself(t *testing.T) {
 	}
 }
 
+// Each of three machines has a coordinator and an agent, so both sides of a partition have a live seed.
+func TestAPartitionHealsWhenBothSidesHaveSeeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		seeds := []string{"10.0.0.1:7702", "10.0.0.1:7706", "10.0.0.2:7702", "10.0.0.2:7706", "10.0.0.3:7702", "10.0.0.3:7706"}
+		var all []*member
+		for i, address := range seeds {
+			all = append(all, c.start(fmt.Sprint("m", i), address, func(cfg *Config) { cfg.Seeds = func() []string { return seeds } }))
+		}
+		allAlive := func() bool {
+			return !slices.ContainsFunc(all, func(m *member) bool {
+				return slices.ContainsFunc(all, func(other *member) bool { return m.state(other.cfg.Name) != Alive })
+			})
+		}
+		until(t, 5*time.Second, "all are alive", allAlive)
+		c.net.Cut(func(a, b string) bool { return strings.HasPrefix(a, "10.0.0.1:") != strings.HasPrefix(b, "10.0.0.1:") })
+		time.Sleep(3 * time.Minute)
+		if allAlive() {
+			t.Fatal("nobody has noticed the partition")
+		}
+		c.net.Cut(nil)
+		t.Logf("healed %v after the network", until(t, 2*time.Minute, "all are alive again", allAlive))
+	})
+}
+
+func TestAWitnessAnswersBeforeGossipHasRecovered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, ms := startFive(t)
+		c.net.Isolate("10.0.0.2:7702")
+		until(t, time.Minute, "both are dead to each other", func() bool { return ms[0].state("n1") == Dead && ms[1].state("c") == Dead })
+		c.net.Cut(nil)
+		if got, err := ms[0].Ask(t.Context(), "n1", Request{Node: "n4", Gossip: "10.0.0.5:7702"}); err != nil || !got.Agent {
+			t.Errorf("n1 sees %+v, %v, want the agent", got, err)
+		}
+	})
+}
+
 func TestRejoinRecoversWithinSecondsAfterPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := newCluster(t)

@@ -117,12 +117,13 @@ func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 
 // Ask sends a request to another member, called the witness. The witness runs Check, which takes up to 600 ms, and Ask returns
 // the result. Ask blocks until the response arrives or ctx is done. Its errors include ErrNotMember, ErrBusy and ErrNoAnswer.
+// The witness may be Dead, because that state outlasts a partition.
 func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachability, error) {
 	witness, ok := m.Member(member)
 	m.mu.Lock()
 	list := m.list
 	m.mu.Unlock()
-	if !ok || witness.State != Alive || list == nil {
+	if !ok || list == nil {
 		return Reachability{}, fmt.Errorf("ask %s: %w", member, ErrNotMember)
 	}
 	id, answer, err := m.exchange.open()
