@@ -9,7 +9,7 @@ import (
 )
 
 func TestHeadlessServiceWarnsThatPortsAreNotTranslated(t *testing.T) {
-	for target, want := range map[spec.PortRef]bool{{Number: 80}: false, {Number: 8080}: true, {Name: "http"}: true} {
+	for target, want := range map[spec.PortRef]bool{{Number: 80}: false, {Number: 8080}: true, {Name: "http"}: false} {
 		s := &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "web"}}
 		s.Spec.ClusterIP, s.Spec.Ports = spec.ClusterIPNone, []spec.ServicePort{{Port: 80, Target: target}}
 		spec.DefaultService(s)

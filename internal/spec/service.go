@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -196,9 +195,10 @@ func ValidateService(s *Service) []FieldError {
 		default:
 			nodePorts[n] = true
 		}
-		if s.Spec.ClusterIP == ClusterIPNone && p.Target != (PortRef{Number: p.Port}) {
-			c.warn(at+".targetPort", fmt.Sprintf("clients have to dial port %s: a headless Service does not translate port %d",
-				cmp.Or(p.Target.Name, strconv.Itoa(int(p.Target.Number))), p.Port))
+		// Only the pods know the number of a named port, and it usually equals the Service's port.
+		if s.Spec.ClusterIP == ClusterIPNone && p.Target.Name == "" && p.Target.Number != p.Port {
+			c.warn(at+".targetPort",
+				fmt.Sprintf("clients have to dial port %d: a headless Service does not translate port %d", p.Target.Number, p.Port))
 		}
 	}
 	return c.errs
