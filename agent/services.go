@@ -74,7 +74,7 @@ func (s *services) update(u spec.ServiceUpdate) {
 	for name, route := range u.Services {
 		// A node with a loopback address can't forward Service traffic to other machines. If the Service has endpoints on other
 		// machines, hide its cluster IP from DNS, so that clients dial the endpoints directly.
-		if s.loopback && route != nil && slices.ContainsFunc(route.Endpoints, onOtherMachine) {
+		if s.loopback && route != nil && slices.ContainsFunc(slices.Concat(route.Endpoints, route.Terminating), onOtherMachine) {
 			direct := *route
 			direct.ClusterIP, u.Services[name] = netip.Addr{}, &direct
 		}

@@ -108,6 +108,19 @@ func TestServiceNamesResolveToReadyPods(t *testing.T) {
 	}
 }
 
+func TestNameWithoutAWorkingClusterIPFallsBackToTerminatingPods(t *testing.T) {
+	for want, ready := range map[string][]spec.Endpoint{"10.77.1.3": nil, "10.77.2.3": {endpoint("10.77.2.3", "new")}} {
+		names, reply := NewNames(), new(dns.Msg)
+		names.Update(spec.ServiceUpdate{Full: true, Services: map[spec.ObjectName]*spec.ServiceRoute{{Namespace: "shop", Name: "web"}: {
+			ClusterIP: netip.MustParseAddr("10.96.0.1"), Endpoints: ready, Terminating: []spec.Endpoint{endpoint("10.77.1.3", "old")},
+		}}})
+		names.answer(dns.Question{Name: "web.shop.svc.cluster.local.", Qtype: dns.TypeA}, reply, noShuffle)
+		if got := summary(reply); got != "NOERROR; web.shop.svc.cluster.local. 1 IN A "+want {
+			t.Errorf("got %s, want only %s", got, want)
+		}
+	}
+}
+
 func TestServfailBeforeFirstUpdate(t *testing.T) {
 	names := NewNames()
 	reply := new(dns.Msg)

@@ -175,6 +175,9 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	f := lookupResult{service: service + "." + namespace + "." + services, alias: route.ExternalName}
 	f.virtual = n.virtual && route.ClusterIP.IsValid()
 	endpoints := route.Endpoints
+	if len(endpoints) == 0 { // where cluster IPs don't work, DNS replaces the proxy; a headless Service has no terminating endpoints
+		endpoints = route.Terminating
+	}
 	if f.virtual {
 		endpoints = []spec.Endpoint{{IP: route.ClusterIP.String()}}
 		for _, p := range route.Ports {

@@ -27,7 +27,10 @@ type ServiceRoute struct {
 	// Endpoints lists the ready endpoints, sorted by address. Their Pod and PodUID fields are not set. Their Node field may be
 	// empty if a user wrote the endpoints.
 	Endpoints []Endpoint
-	// Unreachable counts the pods that are missing from Endpoints because their nodes do not answer.
+	// Terminating lists the terminating pods that still pass their readiness probes, in the same form as Endpoints. As in
+	// kube-proxy, they get traffic only if no ready endpoint can. The list is empty for a Service without a cluster IP.
+	Terminating []Endpoint
+	// Unreachable counts the pods that are missing from both lists because their nodes do not answer.
 	Unreachable int32
 	// Affinity is how long an idle client remains assigned to the same endpoint. A value of 0 disables session affinity.
 	Affinity time.Duration

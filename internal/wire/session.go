@@ -34,7 +34,7 @@ func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.Na
 	policy := map[bool]musterv1.TrafficPolicy{true: musterv1.TrafficPolicy_TRAFFIC_POLICY_LOCAL}
 	pb := &agentv1.NamedService{
 		Key: &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name}, Endpoints: enc.endpointList(r.Endpoints),
-		Unreachable: r.Unreachable,
+		Terminating: enc.endpointList(r.Terminating), Unreachable: r.Unreachable,
 		Spec: &musterv1.ServiceSpec{
 			ExternalName: r.ExternalName, SessionAffinitySeconds: int32(r.Affinity / time.Second),
 			InternalTrafficPolicy: policy[r.InternalLocal], ExternalTrafficPolicy: policy[r.ExternalLocal],
@@ -57,6 +57,7 @@ func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.Ser
 	// The parser's error is ignored, so that one Service cannot end the session. An unknown protocol in an endpoint matches no port.
 	r := &spec.ServiceRoute{
 		ExternalName: s.GetExternalName(), Endpoints: dec.endpointList(&parser{}, pb.GetEndpoints()), Unreachable: pb.GetUnreachable(),
+		Terminating:   dec.endpointList(&parser{}, pb.GetTerminating()),
 		Affinity:      time.Duration(s.GetSessionAffinitySeconds()) * time.Second,
 		InternalLocal: localOnly(s.GetInternalTrafficPolicy()), ExternalLocal: localOnly(s.GetExternalTrafficPolicy()),
 	}

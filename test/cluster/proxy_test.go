@@ -134,6 +134,57 @@ spec:
 	}
 }
 
+func TestOnHostsLastPodServesUntilItsReplacementIsReady(t *testing.T) {
+	Binary(t)
+	t.Parallel()
+	c := proxyCluster{Start(t, 2, OnHosts(t, 2), WithLease(30*time.Second, 30*time.Second))}
+	c.Apply(`apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {clusterIP: 10.96.0.10, selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      terminationGracePeriodSeconds: 60
+      containers:
+      - name: web
+        command: [` + sample(t) + `, web]
+        readinessProbe: {tcpSocket: {port: 8080}, initialDelaySeconds: 1, periodSeconds: 1}
+        lifecycle: {preStop: {sleep: {seconds: 50}}}
+`)
+	ready := func() string {
+		return strings.TrimSpace(c.Muster("get", "endpoints", "web", "-o", "jsonpath={.subsets[*].addresses[*].targetRef.name}"))
+	}
+	get := func() error {
+		for _, node := range []string{"node-1", "node-2"} {
+			conn, err := c.dialFrom(node, "10.96.0.10:80")
+			if err == nil {
+				err = errors.Join(getOver(conn), conn.Close())
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	c.Eventually(30*time.Second, "the Service answers", func() bool { return get() == nil })
+	old := ready()
+	c.Muster("delete", "pod", old, "--wait=false")
+	c.Eventually(30*time.Second, "another pod is ready", func() bool {
+		if err := get(); err != nil {
+			t.Fatalf("while the last pod terminates: %v", err)
+		}
+		pod := ready()
+		return pod != "" && pod != old
+	})
+}
+
 // watchRules returns two functions that inspect a node's nftables maps for Services. The first function reads the checksum of the
 // maps, and the second counts their endpoints.
 func (c proxyCluster) watchRules(node string) (checksum func() string, endpoints func() int) {

@@ -49,12 +49,9 @@ func (c *Config) frontendsOf(s *spec.ServiceRoute) map[frontend]backend {
 			protocol = unix.IPPROTO_UDP
 		}
 		add := func(addr netip.Addr, number int32, localOnly bool) {
-			b := backend{affinity: s.Affinity, unreachable: s.Unreachable > 0}
-			for _, e := range s.Endpoints {
-				ip, _ := netip.ParseAddr(e.IP)
-				if target, ok := e.TargetPort(port); ok && ip.Is4() && (!localOnly || e.Node == c.Node || c.loopback()) {
-					b.endpoints = append(b.endpoints, netip.AddrPortFrom(ip, uint16(target)))
-				}
+			b := backend{endpoints: c.targets(s.Endpoints, port, localOnly), affinity: s.Affinity, unreachable: s.Unreachable > 0}
+			if len(b.endpoints) == 0 { // like kube-proxy, decide for each port and traffic policy
+				b.endpoints = c.targets(s.Terminating, port, localOnly)
 			}
 			out[frontend{addr, protocol, uint16(number)}] = b
 		}
@@ -65,6 +62,17 @@ func (c *Config) frontendsOf(s *spec.ServiceRoute) map[frontend]backend {
 		add(anyClient, port.NodePort, false)
 		if s.ExternalLocal || c.IsPod == nil { // without a pod network, external clients reach only local endpoints
 			add(externalClient, port.NodePort, true)
+		}
+	}
+	return out
+}
+
+// targets returns the addresses at which the endpoints serve a port. If localOnly is true, it skips the endpoints of other nodes.
+func (c *Config) targets(endpoints []spec.Endpoint, port spec.RoutePort, localOnly bool) (out []netip.AddrPort) {
+	for _, e := range endpoints {
+		ip, _ := netip.ParseAddr(e.IP)
+		if target, ok := e.TargetPort(port); ok && ip.Is4() && (!localOnly || e.Node == c.Node || c.loopback()) {
+			out = append(out, netip.AddrPortFrom(ip, uint16(target)))
 		}
 	}
 	return out

@@ -95,6 +95,28 @@ func TestLocalPoliciesUseTheNodesOwnEndpoints(t *testing.T) {
 	c.n1.mustReach(nodePort1, c.c)
 }
 
+func TestTerminatingPodsGetTrafficOnlyIfNoReadyPodCan(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	route := func(local bool, ready ...*machine) *spec.ServiceRoute {
+		s := service(clusterIP, ready...)
+		s.Terminating, s.InternalLocal, s.ExternalLocal = service(clusterIP, c.a).Endpoints, local, local
+		return s
+	}
+	c.set(route(false))
+	c.c.mustReach(web, c.a)
+	c.outside.mustReach(nodePort2, c.a)
+
+	c.set(route(false, c.c))
+	c.b.mustReach(web, c.c)
+	c.outside.mustReach(nodePort1, c.c)
+
+	c.set(route(true, c.c))
+	c.b.mustReach(web, c.a)
+	c.outside.mustReach(nodePort1, c.a)
+	c.outside.mustReach(nodePort2, c.c)
+}
+
 func sticky(timeout time.Duration, endpoints ...*machine) *spec.ServiceRoute {
 	s := service(clusterIP, endpoints...)
 	s.Affinity = timeout

@@ -2,8 +2,9 @@
 // have not succeeded or failed. A Service without a selector uses the Endpoints object that a user has stored, or the targets of the
 // check that its annotation names.
 //
-// Normally only ready pods get traffic. A Service without ready pods keeps using the pods on unreachable nodes, because the fault
-// may be in the coordinator's own network.
+// Normally only ready pods get traffic. A Service without ready pods uses its terminating pods that still pass their readiness
+// probes, if it has a cluster IP. Without such pods it keeps using the pods on unreachable nodes, because the fault may be in the
+// coordinator's own network.
 //
 // Computed endpoints are not stored. Table derives them incrementally from Services, pods and node verdicts. No extra write is
 // therefore needed to stop the traffic to a pod that becomes unready, is deleted or loses its node.
@@ -37,10 +38,17 @@ type member struct {
 
 type backend struct {
 	spec.Endpoint
-	// unreachable is true if the pod is unready only because its node does not respond.
+	fallback
+}
+
+// fallback says why a pod that has reported itself as ready is not a ready endpoint.
+type fallback struct {
+	// terminating is true if the only reason is that the pod is being deleted or must leave its node.
+	terminating bool
+	// unreachable is true if the pod's node does not respond.
 	unreachable bool
 	// lastResort is true if the pod still gets traffic when its Service has no ready pods. It is set if the pod's node is
-	// Unreachable or its failover is frozen.
+	// Unreachable or its failover is frozen, unless the pod is terminating.
 	lastResort bool
 }
 
@@ -171,9 +179,11 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 		IP: st.PodIP, Ready: st.Ready() && !p.Deleting() && p.Stop == nil, Pod: p.Name, PodUID: p.UID, Hostname: hostname, Node: p.Node(),
 	}
 	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: m.node})
-	if ok && m.endpoint.Ready && (node.PodsNotReady || failover.Silent(node)) {
+	if ok && st.Ready() && (node.PodsNotReady || failover.Silent(node)) {
+		m.endpoint.lastResort = m.endpoint.Ready && (node.Verdict == spec.VerdictUnreachable || node.Frozen)
 		m.endpoint.Ready, m.endpoint.unreachable = false, true
-		m.endpoint.lastResort = node.Verdict == spec.VerdictUnreachable || node.Frozen
+	} else {
+		m.endpoint.terminating = st.Ready() && !m.endpoint.Ready
 	}
 	return m
 }
@@ -238,7 +248,7 @@ func (e *entry) updatePod(pod string, m *member, revision int64) bool {
 	was, had := e.members[pod]
 	is, has := endpoint(e.service, m)
 	switch {
-	case !has && !had || has && had && is.Equal(was.Endpoint) && is.unreachable == was.unreachable && is.lastResort == was.lastResort:
+	case !has && !had || has && had && is.Equal(was.Endpoint) && is.fallback == was.fallback:
 		return false
 	case has:
 		e.members[pod] = is
@@ -402,12 +412,18 @@ func (e *entry) newRoute() *spec.ServiceRoute {
 		InternalLocal: s.InternalPolicy == spec.TrafficLocal, ExternalLocal: s.ExternalPolicy == spec.TrafficLocal,
 	}
 	all, _ := e.endpoints()
-	anyReady := slices.ContainsFunc(all.Endpoints, func(x spec.Endpoint) bool { return x.Ready })
+	serving := func(x spec.Endpoint) bool { return x.Ready || e.members[x.Pod].terminating && s.NeedsAddress() }
+	anyServing := slices.ContainsFunc(all.Endpoints, serving)
 	for _, x := range all.Endpoints {
-		if x.Ready || !anyReady && e.members[x.Pod].lastResort {
-			x.Ready, x.Pod, x.PodUID = true, "", ""
-			r.Endpoints = append(r.Endpoints, x)
-		} else if e.members[x.Pod].unreachable {
+		sent := x
+		sent.Pod, sent.PodUID = "", ""
+		switch {
+		case x.Ready || !anyServing && e.members[x.Pod].lastResort:
+			sent.Ready = true
+			r.Endpoints = append(r.Endpoints, sent)
+		case serving(x):
+			r.Terminating = append(r.Terminating, sent)
+		case e.members[x.Pod].unreachable:
 			r.Unreachable++
 		}
 	}

@@ -354,3 +354,47 @@ func TestServiceWithACheckRoutesToItsPassingTargets(t *testing.T) {
 		t.Error("the Service follows the check without the annotation")
 	}
 }
+
+func TestTerminatingPodIsRoutedSeparatelyWhileItServes(t *testing.T) {
+	for reason, terminate := range map[string]func(w *world, p *spec.Pod, epoch int64) int64{
+		"deleted": func(w *world, p *spec.Pod, _ int64) int64 {
+			p.DeleteTime = time.Now()
+			return w.put(store.PodKey(p.Key()), p)
+		},
+		"moved": func(w *world, p *spec.Pod, epoch int64) int64 { return w.put(store.StopKey(p.Key()), &spec.Stop{Epoch: epoch}) },
+	} {
+		t.Run(reason, func(t *testing.T) {
+			w, labels := newWorld(t), map[string]string{"app": "web"}
+			defer w.stop()
+			service := func(s spec.ServiceSpec) int64 {
+				s.Selector = labels
+				return w.put(serviceKey("web"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "web"}, Spec: s})
+			}
+			node := func(name string, s spec.NodeStatus) int64 { return w.put(store.Key{Family: store.NodeStatus, Name: name}, &s) }
+			check := func(when string, revision int64, terminating int, ready ...string) {
+				t.Helper()
+				w.checkRoutes(revision, ready...)
+				if got := w.table.Route(name("web")).Terminating; len(got) != terminating {
+					t.Errorf("%s: terminating endpoints = %v, want %d", when, got, terminating)
+				}
+			}
+			silent := spec.NodeStatus{Verdict: spec.VerdictUnreachable, UnreachableReason: spec.RenewalsLate}
+			service(spec.ServiceSpec{ClusterIP: "10.96.0.1"})
+			p, epoch := w.pod("old", labels), w.bind("old", "n1")
+			w.report("old", epoch, "10.0.0.1", true, spec.PhaseRunning)
+			check("it terminates", terminate(w, p.Clone(), epoch), 1)
+			w.waitForEndpoints("web", "!10.0.0.1")
+			check("headless", service(spec.ServiceSpec{ClusterIP: spec.ClusterIPNone}), 0)
+			check("all are published", service(spec.ServiceSpec{ClusterIP: "10.96.0.1", PublishNotReady: true}), 0, "10.0.0.1")
+			service(spec.ServiceSpec{ClusterIP: "10.96.0.1"})
+			check("its node is silent", node("n1", silent), 0)
+			check("its node is lost", node("n1", spec.NodeStatus{Verdict: spec.VerdictLost, PodsNotReady: true, Frozen: true}), 0)
+			w.pod("new", labels)
+			w.report("new", w.bind("new", "n2"), "10.0.0.2", true, spec.PhaseRunning)
+			check("another pod is ready", node("n1", spec.NodeStatus{}), 1, "10.0.0.2")
+			check("the other pod's node is silent", node("n2", silent), 1)
+			w.report("old", epoch, "10.0.0.1", false, spec.PhaseRunning)
+			check("its probe fails", node("n2", silent), 0, "10.0.0.2")
+		})
+	}
+}

@@ -2560,7 +2560,10 @@ type NamedService struct {
 	// The Service's spec without selector and target ports.
 	Spec *v1.ServiceSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The number of pods that are left out of the endpoint list because their nodes are unreachable.
-	Unreachable   int32 `protobuf:"varint,5,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
+	Unreachable int32 `protobuf:"varint,5,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
+	// The terminating pods that still pass their readiness probes, sorted by address. They get traffic only if no ready endpoint can.
+	// The list is empty for a Service without a cluster IP.
+	Terminating   []*v1.Endpoint `protobuf:"bytes,6,rep,name=terminating,proto3" json:"terminating,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2628,6 +2631,13 @@ func (x *NamedService) GetUnreachable() int32 {
 		return x.Unreachable
 	}
 	return 0
+}
+
+func (x *NamedService) GetTerminating() []*v1.Endpoint {
+	if x != nil {
+		return x.Terminating
+	}
+	return nil
 }
 
 // Configs contains the ConfigMaps and Secrets that the node's pods use. They are sent before the assignments that need them.
@@ -4916,13 +4926,14 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2\x1d.muster.agent.v1.NamedServiceR\bservices\x124\n" +
 	"\aremoved\x18\x03 \x03(\v2\x1a.muster.agent.v1.ObjectKeyR\aremoved\x12\x12\n" +
 	"\x04more\x18\x04 \x01(\bR\x04more\x12\x12\n" +
-	"\x04cidr\x18\x05 \x01(\tR\x04cidr\"\xec\x01\n" +
+	"\x04cidr\x18\x05 \x01(\tR\x04cidr\"\xa3\x02\n" +
 	"\fNamedService\x12,\n" +
 	"\x03key\x18\x01 \x01(\v2\x1a.muster.agent.v1.ObjectKeyR\x03key\x121\n" +
 	"\tendpoints\x18\x02 \x03(\v2\x13.muster.v1.EndpointR\tendpoints\x12-\n" +
 	"\x05ports\x18\x03 \x03(\v2\x17.muster.v1.EndpointPortR\x05ports\x12*\n" +
 	"\x04spec\x18\x04 \x01(\v2\x16.muster.v1.ServiceSpecR\x04spec\x12 \n" +
-	"\vunreachable\x18\x05 \x01(\x05R\vunreachable\"\xa0\x01\n" +
+	"\vunreachable\x18\x05 \x01(\x05R\vunreachable\x125\n" +
+	"\vterminating\x18\x06 \x03(\v2\x13.muster.v1.EndpointR\vterminating\"\xa0\x01\n" +
 	"\aConfigs\x12\x12\n" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x127\n" +
 	"\aobjects\x18\x02 \x03(\v2\x1d.muster.agent.v1.ConfigObjectR\aobjects\x124\n" +
@@ -5226,63 +5237,64 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	70,  // 56: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
 	71,  // 57: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
 	72,  // 58: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	31,  // 59: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	32,  // 60: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	32,  // 61: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	56,  // 62: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	73,  // 63: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
-	41,  // 64: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	42,  // 65: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	40,  // 66: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	43,  // 67: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	39,  // 68: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	36,  // 69: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	35,  // 70: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38,  // 71: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	59,  // 72: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	64,  // 73: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	61,  // 74: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	74,  // 75: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	75,  // 76: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	59,  // 77: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	64,  // 78: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	61,  // 79: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	59,  // 80: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	76,  // 81: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	64,  // 82: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	75,  // 83: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	75,  // 84: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	46,  // 85: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	47,  // 86: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	45,  // 87: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	37,  // 88: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	61,  // 89: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	61,  // 90: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	47,  // 91: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	77,  // 92: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	76,  // 93: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	64,  // 94: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	9,   // 95: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	64,  // 96: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,   // 97: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,   // 98: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	53,  // 99: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,   // 100: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	51,  // 101: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	44,  // 102: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	48,  // 103: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,   // 104: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,   // 105: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	54,  // 106: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	14,  // 107: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	52,  // 108: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	50,  // 109: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	49,  // 110: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	104, // [104:111] is the sub-list for method output_type
-	97,  // [97:104] is the sub-list for method input_type
-	97,  // [97:97] is the sub-list for extension type_name
-	97,  // [97:97] is the sub-list for extension extendee
-	0,   // [0:97] is the sub-list for field type_name
+	70,  // 59: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	31,  // 60: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	32,  // 61: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	32,  // 62: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	56,  // 63: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	73,  // 64: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	41,  // 65: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	42,  // 66: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	40,  // 67: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	43,  // 68: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	39,  // 69: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	36,  // 70: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	35,  // 71: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38,  // 72: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	59,  // 73: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	64,  // 74: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	61,  // 75: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	74,  // 76: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	75,  // 77: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	59,  // 78: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	64,  // 79: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	61,  // 80: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	59,  // 81: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	76,  // 82: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	64,  // 83: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	75,  // 84: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	75,  // 85: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	46,  // 86: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	47,  // 87: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	45,  // 88: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	37,  // 89: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	61,  // 90: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	61,  // 91: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	47,  // 92: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	77,  // 93: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	76,  // 94: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	64,  // 95: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	9,   // 96: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	64,  // 97: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	0,   // 98: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,   // 99: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	53,  // 100: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,   // 101: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	51,  // 102: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	44,  // 103: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	48,  // 104: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,   // 105: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,   // 106: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	54,  // 107: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	14,  // 108: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	52,  // 109: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	50,  // 110: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	49,  // 111: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	105, // [105:112] is the sub-list for method output_type
+	98,  // [98:105] is the sub-list for method input_type
+	98,  // [98:98] is the sub-list for extension type_name
+	98,  // [98:98] is the sub-list for extension extendee
+	0,   // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
