@@ -674,8 +674,9 @@ func usage(t *testing.T, s *suite) {
 	calm := s.mustMeasure(t, idle.ID)
 	last := s.until(t, busy.ID, func(u container.Usage) bool { return u.CPU-first.CPU >= 300*time.Millisecond })
 	// The busy loop uses at most one core. The tolerance allows for the init process's CPU time and for rounding to 10 ms clock ticks.
-	if took := last.At.Sub(first.At); last.CPU-first.CPU > took+100*time.Millisecond {
-		t.Errorf("%v of CPU time within %v", last.CPU-first.CPU, took)
+	// At is when a measurement began. On a busy machine it can take long, so last.At is no upper bound.
+	if took := time.Since(first.At); !last.At.After(first.At) || last.CPU-first.CPU > took+100*time.Millisecond {
+		t.Errorf("usage went from %+v to %+v within %v", first, last, took)
 	}
 	if u := s.mustMeasure(t, idle.ID); u.CPU < calm.CPU || u.CPU-calm.CPU > 100*time.Millisecond || u.MemoryBytes >= 32<<20 {
 		t.Errorf("usage of the idle container went from %+v to %+v", calm, u)
