@@ -143,9 +143,9 @@ func (b *Builder) field(p *spec.Pod, ip, path string) (string, error) {
 		return p.UID, nil
 	case "spec.nodeName":
 		return b.Node.Name, nil
-	case "status.podIP":
+	case "status.podIP", "status.podIPs":
 		return ip, nil
-	case "status.hostIP":
+	case "status.hostIP", "status.hostIPs":
 		return b.HostIP(), nil
 	}
 	for prefix, values := range map[string]map[string]string{"metadata.labels": p.Labels, "metadata.annotations": p.Annotations} {
@@ -159,7 +159,8 @@ func (b *Builder) field(p *spec.Pod, ip, path string) (string, error) {
 }
 
 // ExpandProbe returns the container's probe of the given kind, or nil if there is no such probe. In an exec command, it replaces
-// $(NAME) with the value of that environment variable. Only variables with a literal value are replaced.
+// $(NAME) with the value of that environment variable. As in the kubelet (ExpandContainerCommandOnlyStatic), a variable with
+// valueFrom counts as empty.
 func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	p := sc.Probe(kind)
 	if p == nil || p.Exec == nil || !slices.ContainsFunc(p.Exec.Command, func(s string) bool { return strings.Contains(s, "$") }) {
@@ -168,7 +169,7 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	get := func(name string) (string, bool) {
 		for _, v := range slices.Backward(sc.Env) {
 			if v.Name == name {
-				return v.Value, v.FieldPath == "" && v.Key == nil && v.Resource == nil
+				return v.Value, true
 			}
 		}
 		return "", false

@@ -77,7 +77,7 @@ func TestLocalEnvironmentExpandsKnownVariables(t *testing.T) {
 			{Name: "NODE", FieldPath: "spec.nodeName"}, {Name: "MUSTER_EPOCH", Value: "1"}, {Name: "HOME", Value: "/data"},
 			{Name: "TERM", Key: &spec.KeyRef{}}, {Name: "CPUS", Resource: &spec.ResourceRef{}},
 		},
-		Liveness: &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"get", "$(PORT)", "$(IP)"}}}},
+		Liveness: &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"get", "$(PORT)", "$(IP)", "$(NOPE)"}}}},
 	}
 	env, missing := LocalEnvironment(sc, []string{"HOME=/root", "TERM=dumb"},
 		func(path string) (string, bool) { return "127.0.0.1", path == "status.podIP" })
@@ -90,7 +90,7 @@ func TestLocalEnvironmentExpandsKnownVariables(t *testing.T) {
 	if ExpandProbe(sc, spec.Readiness) != nil {
 		t.Error("got a probe that the container does not declare")
 	}
-	if got := ExpandProbe(sc, spec.Liveness).Exec.Command; !slices.Equal(got, []string{"get", "80", "$(IP)"}) {
+	if got := ExpandProbe(sc, spec.Liveness).Exec.Command; !slices.Equal(got, []string{"get", "80", "", "$(NOPE)"}) {
 		t.Errorf("3.2.1: asked %q", got)
 	}
 }

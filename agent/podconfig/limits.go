@@ -30,16 +30,10 @@ func podLimit(s *spec.PodSpec, of func(spec.ResourceList) int64) int64 {
 // oomScoreAdj returns a container's oom_score_adj by the kubelet's rules (GetContainerOOMScoreAdjust in pkg/kubelet/qos). In a pod of
 // the QoS class Guaranteed it is -997, and in the class BestEffort 1000. Otherwise it falls from 999 to 3 as the memory request grows.
 func oomScoreAdj(s *spec.PodSpec, c *spec.Container, capacityBytes int64) int {
-	guaranteed, bestEffort := true, true
-	for _, o := range s.AllContainers() {
-		requests, limits := o.Resources.Requests, o.Resources.Limits
-		guaranteed = guaranteed && requests == limits && limits.MilliCPU > 0 && limits.MemoryBytes > 0
-		bestEffort = bestEffort && requests == limits && limits == spec.ResourceList{}
-	}
-	switch {
-	case guaranteed:
+	switch s.QOSClass() {
+	case spec.QOSGuaranteed:
 		return -997
-	case bestEffort:
+	case spec.QOSBestEffort:
 		return 1000
 	}
 	request := c.Resources.Requests.MemoryBytes

@@ -22,7 +22,7 @@ var kubernetesDefaults = map[string]string{
 }
 
 // withoutDefault lists the unsupported fields that have no default value, so muster rejects every value. Volume sources are not listed.
-var withoutDefault = strings.Fields("activeDeadlineSeconds schedulingGroup fileKeyRef tcpSocket localhostProfile defaultUser user")
+var withoutDefault = strings.Fields("activeDeadlineSeconds fileKeyRef localhostProfile")
 
 // This test fails if Kubernetes adds a field and muster rejects the field's default value. Either accept that value, or add the
 // field to withoutDefault.
@@ -46,7 +46,7 @@ func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 				if err := json.Unmarshal([]byte(j), v.Addr().Interface()); err != nil {
 					t.Fatal(key, err)
 				}
-			} else if v.Kind() == reflect.Pointer {
+			} else if v.Kind() == reflect.Pointer && v.Type().Elem().Kind() != reflect.String { // see TestEmptyFieldEqualsAbsentField
 				v.Set(reflect.New(v.Type().Elem()))
 			} else if v.Kind() == reflect.Slice {
 				v.Set(reflect.MakeSlice(v.Type(), 0, 0))

@@ -70,10 +70,7 @@ func mapCapabilities(m *Mapper, field string, names *[]string) {
 }
 
 func mapRestartRules(m *Mapper, c *spec.Container, isInit bool) {
-	if m.Field("restartPolicy", &c.RestartPolicy) && c.RestartPolicy == "" {
-		m.fail("restartPolicy", spec.NotSupported, "", `supported values: "Always", "OnFailure", "Never"`)
-		c.RestartPolicy = spec.RestartNever
-	}
+	m.Field("restartPolicy", &c.RestartPolicy)
 	List(m, "restartPolicyRules", &c.RestartRules, func(m *Mapper, r *spec.RestartRule) {
 		m.Field("action", &r.Action)
 		codes, operator := m.Object("exitCodes"), ""
@@ -132,7 +129,9 @@ func decodeResourceList(m *Mapper, field string, out *spec.ResourceList) (given 
 			out.MemoryBytes = m.amount(path, given[name], 0, maxMemory)
 		case corev1.ResourceEphemeralStorage: // mapResources handles it
 		default:
-			m.decoder.notBuilt(join(m.path, path))
+			if q := given[name]; !q.IsZero() {
+				m.decoder.notBuilt(join(m.path, path))
+			}
 		}
 	}
 	return given

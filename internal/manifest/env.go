@@ -85,7 +85,7 @@ func mapFieldRef(m *Mapper, fieldPath *string) {
 	}
 	ref.Field("fieldPath", fieldPath)
 	missing := *fieldPath == ""
-	if ref.Field("apiVersion", &version) && version != "" && version != "v1" {
+	if ref.Field("apiVersion", &version) && version != "v1" {
 		ref.fail("apiVersion", spec.NotSupported, version, `supported values: "v1"`)
 		*fieldPath = "" // clear the path to skip its validation, which knows only the paths of v1
 	}

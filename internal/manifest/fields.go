@@ -42,18 +42,20 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 	}
 }
 
-// acceptedValues lists, as JSON, the values that Decode accepts in unsupported fields. These values match muster's fixed
-// behavior, and most of them are Kubernetes' defaults.
+// acceptedValues lists, as JSON, the values that Decode accepts without a message in unsupported and ignored fields. These values
+// match muster's fixed behavior, and most of them are Kubernetes' defaults.
 //
 // Each key is a suffix of a field's path. If the field is a list, each item is compared with the values. The zero value of a
-// non-pointer field is always accepted.
+// non-pointer field is always accepted, and so is an object without values.
 var acceptedValues = map[string][]string{
 	"spec.hostUsers":           {`true`},
 	"spec.os":                  {`{"name":"linux"}`},
 	"spec.priority":            {`0`},
-	"spec.resources":           {`{}`},
-	"spec.runtimeClassName":    {`""`},
 	"spec.setHostnameAsFQDN":   {`false`},
+	"spec.schedulerName":       {`"default-scheduler"`},
+	"spec.preemptionPolicy":    {`"PreemptLowerPriority"`, `"Never"`}, // all pods have the same priority
+	"defaultUser":              {`0`},
+	"items.user":               {`0`},
 	"emptyDir.mode":            {`511`},
 	"ports.hostIP":             {`"0.0.0.0"`},
 	"mountPropagation":         {`"None"`},
@@ -63,9 +65,8 @@ var acceptedValues = map[string][]string{
 	"privileged":               {`false`},
 	"procMount":                {`"Default"`},
 	"seLinuxChangePolicy":      {`"MountOption"`, `"Recursive"`}, // both values behave the same unless seLinuxOptions is set
-	"seLinuxOptions":           {`{}`},
 	"supplementalGroupsPolicy": {`"Merge"`},
-	"windowsOptions":           {`{}`, `{"hostProcess":false}`},
+	"windowsOptions":           {`{"hostProcess":false}`},
 	"spec.ipFamilies":          {`"IPv4"`},
 	"spec.ipFamilyPolicy":      {`"SingleStack"`, `"PreferDualStack"`},
 	"resizePolicy": {
@@ -91,7 +92,9 @@ func (d *decoder) walk(path, pattern string, v reflect.Value, table fieldTable) 
 		switch table[key] {
 		case supported:
 		case ignored:
-			d.warn(at, "ignored: muster does not use this field")
+			if !isAccepted(key, fv) {
+				d.warn(at, "ignored: muster does not use this field")
+			}
 		case nested:
 			d.walkNested(at, key, fv, table)
 		default:
@@ -141,6 +144,9 @@ func isAccepted(key string, v reflect.Value) bool {
 		}
 		return true
 	}
+	if isBlank(v) && !source.MatchString(key) {
+		return true
+	}
 	for suffix, values := range acceptedValues {
 		if strings.HasSuffix("."+key, "."+suffix) {
 			j, err := json.Marshal(v.Interface())
@@ -148,6 +154,18 @@ func isAccepted(key string, v reflect.Value) bool {
 		}
 	}
 	return false
+}
+
+// source matches the fields that select where a volume or a variable comes from. Even an empty object makes that choice.
+var source = regexp.MustCompile(`\.(volumes|sources|valueFrom)\.\w+$`)
+
+// isBlank reports whether v is empty, or an object in which all fields are blank.
+func isBlank(v reflect.Value) bool {
+	object := reflect.Indirect(v)
+	if object.Kind() != reflect.Struct || reflect.PointerTo(object.Type()).Implements(unmarshaler) { // a time or a quantity is one value
+		return isEmpty(v)
+	}
+	return !slices.ContainsFunc(jsonFields(object.Type()), func(f field) bool { return !isBlank(object.FieldByIndex(f.index)) })
 }
 
 // isVolumeSource reports whether two error paths belong to the same volume. sourcePath must name the volume's source, such as nfs,

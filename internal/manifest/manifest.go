@@ -5,7 +5,8 @@
 // service.go and similar files. forms.go registers the kinds.
 //
 // Decode never drops a field silently. A field that Kubernetes has but muster lacks is an error, or a warning if it is safe to
-// ignore (fields.go). An unknown field is an error that suggests the closest known name (strict.go).
+// ignore (fields.go). An unknown field is an error that suggests the closest known name (strict.go). An empty
+// field counts as absent (empty.go).
 package manifest
 
 import (
@@ -156,7 +157,7 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 	_, hasItems := fields["items"]
 	typed := isList && itemKind != "" && hasItems
 	if !typed && (kind != "List" || fields["apiVersion"] != "v1") {
-		d.decode(j, fields)
+		d.decode(fields)
 		d.reportOmitted()
 		return []Object{*o}, false
 	}
@@ -180,16 +181,14 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 			if typed && fields["kind"] == nil && fields["apiVersion"] == nil { // Kubernetes omits both fields in lists such as PodList
 				fields["kind"], fields["apiVersion"] = itemKind, list.APIVersion
 			}
-			d.decode(raw.Raw, fields)
+			d.decode(fields)
 		} else {
 			d.add("", spec.Invalid, nil, "an item is an object with apiVersion, kind and metadata")
 		}
 		objects = append(objects, *item)
 	}
-	if len(objects) == 0 && typed {
+	if len(objects) == 0 {
 		d.warn("items", "the list is empty")
-	} else if len(objects) == 0 {
-		d.add("items", spec.Required, nil, "")
 	}
 	d.reportOmitted()
 	if len(o.Errors) > 0 {
@@ -271,19 +270,21 @@ func (d *decoder) identify(fields map[string]any) bool {
 // coordinator knows the value of --allow-probe-host.
 var AnyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
 
-// decode converts one object, given both as JSON text and as parsed fields.
-func (d *decoder) decode(j []byte, fields map[string]any) {
+// decode converts one object.
+func (d *decoder) decode(fields map[string]any) {
 	if d.object.StoredKind = d.identify(fields); !d.object.StoredKind {
 		return
 	}
+	form := formOf(d.object.Kind)
 	if d.opts.KeepServerFields {
-		if d.object.ServerFields = takeServerFields(fields); len(d.object.ServerFields) > 0 {
-			var err error
-			if j, err = json.Marshal(fields); err != nil {
-				d.add("", spec.Invalid, nil, err.Error())
-				return
-			}
-		}
+		d.object.ServerFields = takeServerFields(fields)
 	}
-	formOf(d.object.Kind).decode(d, j, fields)
+	dropEmpty(fields, form.schema)
+	d.dropAdmitted(fields)
+	j, err := json.Marshal(fields)
+	if err != nil {
+		d.add("", spec.Invalid, nil, err.Error())
+		return
+	}
+	form.decode(d, j, fields)
 }

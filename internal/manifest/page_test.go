@@ -107,7 +107,8 @@ func generated() string {
 		}
 	}
 	b.WriteString("\n### Accepted values of refused fields\n\n" +
-		"Empty lists are accepted too, and so are `false` and `\"\"` where they are the default.\n\n")
+		"These values cause no error and no warning. Neither do [empty values](#empty-values), or `false` and `0` " +
+		"where they are the default.\n\n")
 	b.WriteString("| field | values |\n|---|---|\n")
 	for _, field := range slices.Sorted(maps.Keys(acceptedValues)) {
 		fmt.Fprintf(&b, "| `%s` | `%s` |\n", field, strings.Join(acceptedValues[field], "`, `"))

@@ -144,6 +144,9 @@ func restrictValue(t *rapid.T, value any) {
 		if keepOne(t, &v.HostPath, &v.EmptyDir, &v.Files); v.HostPath == "" {
 			v.HostPathType = ""
 		}
+		if *v == (spec.Volume{Name: v.Name}) {
+			v.EmptyDir = &spec.EmptyDir{}
+		}
 	case *spec.Files:
 		if v.Kind = spec.FilesProjected; len(v.Sources) == 1 {
 			v.Kind = pick(spec.FilesProjected, v.Sources[0].Kind)

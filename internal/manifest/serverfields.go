@@ -2,6 +2,7 @@ package manifest
 
 import (
 	"encoding/json"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -23,7 +24,7 @@ type ServerField struct {
 	Value any
 }
 
-// takeServerFields removes the server-set fields from object and returns them in the order of serverPaths.
+// takeServerFields removes the server-set fields from object and returns those with a value, in the order of serverPaths.
 func takeServerFields(object map[string]any) []ServerField {
 	kind, _ := object["kind"].(string)
 	var taken []ServerField
@@ -34,11 +35,10 @@ func takeServerFields(object map[string]any) []ServerField {
 			name = last
 		}
 		v, ok := parent[name]
-		if !ok || v == nil {
-			continue
-		}
 		delete(parent, name)
-		taken = append(taken, ServerField{path, normalize(v)})
+		if ok && v != nil && !isEmpty(reflect.ValueOf(v)) {
+			taken = append(taken, ServerField{path, normalize(v)})
+		}
 	}
 	return taken
 }

@@ -139,3 +139,27 @@ func TestInvalidSecretDataIsRejectedWithoutShowingIt(t *testing.T) {
 		}
 	}
 }
+
+func TestPodStatusHasQOSClassAndHostIPs(t *testing.T) {
+	for resources, class := range map[string]string{
+		"{}": "BestEffort", "{requests: {cpu: 1}}": "Burstable", "{limits: {cpu: 1}}": "Burstable", "{limits: {cpu: 1, memory: 1Gi}}": "Guaranteed",
+	} {
+		p := decodeOne(t, minimalPod+"    resources: "+resources+"\n", Options{}).Value.(*spec.Pod)
+		spec.DefaultPod(p)
+		got := normalize(EncodePod(p, &PodState{Status: spec.PodStatus{HostIP: "192.0.2.1"}}))
+		if Lookup(got, "status.qosClass") != class || fmt.Sprint(Lookup(got, "status.hostIPs")) != "[map[ip:192.0.2.1]]" {
+			t.Errorf("%s: %v, want the class %s", resources, Lookup(got, "status"), class)
+		}
+	}
+}
+
+func TestRelativeMountPathStartsAtTheRoot(t *testing.T) {
+	o := decodeOne(t, minimalPod+"    volumeMounts: [{name: v, mountPath: data}]\n  volumes: [{name: v}]\n", Options{})
+	if o.Failed() {
+		t.Fatal(lines(o.Errors))
+	}
+	p := o.Value.(*spec.Pod)
+	if spec.DefaultPod(p); p.Spec.Containers[0].Mounts[0].Path != "/data" {
+		t.Error(p.Spec.Containers[0].Mounts)
+	}
+}

@@ -21,14 +21,16 @@ func EncodePod(p *spec.Pod, state *PodState) JSON {
 	s := &state.Status
 	status := nonEmpty(JSON{
 		"phase": cmp.Or(s.Phase, spec.PhasePending), "reason": s.Reason, "message": s.Message,
-		"podIP": s.PodIP, "hostIP": s.HostIP, "startTime": timestamp(s.StartTime),
+		"podIP": s.PodIP, "hostIP": s.HostIP, "startTime": timestamp(s.StartTime), "qosClass": p.Spec.QOSClass(),
 		"conditions":            each(s.Conditions, encodeCondition),
 		"initContainerStatuses": each(s.InitContainers, encodeContainerStatus),
 		"containerStatuses":     each(s.Containers, encodeContainerStatus),
 		"muster":                WithOptional(JSON{"failover": state.Class}, JSON{"epoch": state.Epoch, "fence": s.Fence}),
 	})
-	if s.PodIP != "" {
-		status["podIPs"] = []JSON{{"ip": s.PodIP}}
+	for name, ip := range map[string]string{"podIPs": s.PodIP, "hostIPs": s.HostIP} {
+		if ip != "" {
+			status[name] = []JSON{{"ip": ip}}
+		}
 	}
 	pod := PodForm.Encode(p)
 	pod["spec"], pod["status"] = WithOptional(pod["spec"].(JSON), JSON{"nodeName": state.Node}), status

@@ -207,7 +207,7 @@ func jsonFields(t reflect.Type) (fields []field) {
 	for f := range t.Fields() {
 		switch name, _, _ := strings.Cut(f.Tag.Get("json"), ","); {
 		case name == "-" || !f.IsExported():
-		case name == "" && f.Anonymous:
+		case name == "" && f.Anonymous && f.Type.Kind() == reflect.Struct:
 			for _, inner := range jsonFields(f.Type) {
 				fields = append(fields, field{inner.name, slices.Concat(f.Index, inner.index)})
 			}

@@ -34,10 +34,13 @@ func mapVolume(m *Mapper, v *spec.Volume) {
 		mapFiles(m, v.Files)
 	}
 	Optional(m, "emptyDir", &v.EmptyDir, mapEmptyDir)
+	if m.has("name") && len(m.object) == 1 { // Kubernetes' default for a volume without a source
+		v.EmptyDir = &spec.EmptyDir{}
+	}
 }
 
 func mapEmptyDir(m *Mapper, e *spec.EmptyDir) {
-	if medium := ""; m.Field("medium", &medium) && medium != "" {
+	if medium := ""; m.Field("medium", &medium) {
 		if e.Memory = medium == "Memory"; !e.Memory {
 			m.fail("medium", spec.NotSupported, medium, `supported values: "", "Memory"`)
 		}

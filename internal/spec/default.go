@@ -55,6 +55,11 @@ func defaultPodSpec(s *PodSpec) {
 	defaultPlacement(s)
 	for _, c := range s.AllContainers() {
 		c.clearDefaults()
+		for j := range c.Mounts {
+			if m := &c.Mounts[j]; m.Path != "" && m.Path[0] != '/' { // the kubelet's makeMounts does the same
+				m.Path = "/" + m.Path
+			}
+		}
 		for j := range c.Ports {
 			c.Ports[j].Protocol = cmp.Or(c.Ports[j].Protocol, "TCP")
 			if s.HostNetwork && c.Ports[j].HostPort == 0 {

@@ -182,7 +182,7 @@ type EnvVar struct {
 	Name  string
 	Value string
 	// FieldPath is one of metadata.{name,namespace,uid,labels['…'],annotations['…']}, spec.nodeName,
-	// status.{podIP,hostIP}.
+	// status.{podIP,podIPs,hostIP,hostIPs}.
 	FieldPath string
 	Key       *KeyRef      `json:",omitzero"`
 	Resource  *ResourceRef `json:",omitzero"`
@@ -342,6 +342,31 @@ func (s *PodSpec) Peak(of func(*Container) int64) int64 {
 		sum += of(&s.Containers[i])
 	}
 	return max(highest, sum)
+}
+
+// Kubernetes' quality of service classes.
+const (
+	QOSGuaranteed = "Guaranteed"
+	QOSBurstable  = "Burstable"
+	QOSBestEffort = "BestEffort"
+)
+
+// QOSClass returns the class of a pod after defaulting. It is QOSGuaranteed if every container has limits for CPU and memory that equal its
+// requests, and QOSBestEffort if no container has a request or a limit.
+func (s *PodSpec) QOSClass() string {
+	guaranteed, bestEffort := true, true
+	for _, c := range s.AllContainers() {
+		requests, limits := c.Resources.Requests, c.Resources.Limits
+		guaranteed = guaranteed && requests == limits && limits.MilliCPU > 0 && limits.MemoryBytes > 0
+		bestEffort = bestEffort && requests == limits && limits == ResourceList{}
+	}
+	switch {
+	case guaranteed:
+		return QOSGuaranteed
+	case bestEffort:
+		return QOSBestEffort
+	}
+	return QOSBurstable
 }
 
 // HostPort is a port of the node.

@@ -491,7 +491,7 @@ func (c *checker) env(at string, e *EnvVar) {
 	}
 	if e.FieldPath != "" {
 		c.fieldPath(at+".valueFrom.fieldRef", e.FieldPath, []string{"metadata.name", "metadata.namespace", "metadata.uid",
-			"spec.nodeName", "status.podIP", "status.hostIP"}, []string{"metadata.labels", "metadata.annotations"})
+			"spec.nodeName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"}, []string{"metadata.labels", "metadata.annotations"})
 	}
 }
 
@@ -513,7 +513,7 @@ func (c *checker) fieldPath(at, p string, supported, others []string) {
 	}
 	kind := Invalid
 	switch {
-	case p == "spec.serviceAccountName", p == "status.hostIPs", p == "status.podIPs":
+	case p == "spec.serviceAccountName":
 		kind = NotBuilt
 	case slices.Contains(others, p):
 		kind = NotSupported
@@ -598,8 +598,6 @@ func (c *checker) mount(at string, m *Mount, volumes map[string]bool, paths map[
 	switch {
 	case m.Path == "":
 		c.add(at+".mountPath", Required, nil, "")
-	case !path.IsAbs(m.Path):
-		c.add(at+".mountPath", Invalid, m.Path, "must be an absolute path")
 	case path.Clean(m.Path) == "/" || slices.Contains(strings.Split(m.Path, "/"), ".."):
 		c.add(at+".mountPath", Invalid, m.Path, "must be below / and must not contain '..'")
 	}

@@ -394,7 +394,6 @@ func TestPodErrorsNameTheField(t *testing.T) {
 				`spec.volumes[0].hostPath.path: Invalid value: "srv": must be an absolute path`,
 				`spec.volumes[0].hostPath.type: Unsupported value: "Tape": supported values: "", "Directory", "DirectoryOrCreate", ` +
 					`"File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice"`,
-				c + `volumeMounts[0].mountPath: Invalid value: "srv": must be an absolute path`,
 			}},
 		{"mount of an unknown volume", hostPath(spec.Volume{Name: "v", HostPath: "/v"}, spec.Mount{Volume: "w"}), []string{
 			c + `volumeMounts[0].name: Not found: "w"`, c + "volumeMounts[0].mountPath: Required value",

@@ -22,7 +22,7 @@ var differences = []difference{
 	{false, "*.image", spec.Required, "a container without an image runs a command of the node"},
 	{true, "*.command", spec.Required, "the same"},
 	{true, "spec.terminationGracePeriodSeconds", spec.Invalid, "Kubernetes treats a negative value as 1 s, but it is always a mistake"},
-	{true, "*.volumeMounts.mountPath", spec.Invalid, "a relative path, one with .. and / itself are refused before anything is mounted there"},
+	{true, "*.volumeMounts.mountPath", spec.Invalid, "muster refuses /, a path with .., and \"data\" together with \"/data\""},
 	{true, "*.resources.requests[cpu]", spec.NotBuilt, "muster does not support a request of 0 together with a limit"},
 	{true, "*.resources.requests[memory]", spec.NotBuilt, "the same"},
 	{true, "*.defaultMode", spec.NotBuilt, "muster does not support a mode of 0"},
@@ -85,8 +85,9 @@ func isIntended(ours bool, f FieldError) bool {
 }
 
 var (
-	volume = regexp.MustCompile(`^spec\.volumes\[[0-9]+\]`)
-	owner  = regexp.MustCompile(`^(spec\.volumes\[[0-9]+\]|.*\.env\[[0-9]+\]\.valueFrom|.*\.envFrom)`)
+	volume    = regexp.MustCompile(`^spec\.volumes\[[0-9]+\]`)
+	emptyEnum = regexp.MustCompile(`\.(protocol|mode): Unsupported value: "":`)
+	owner     = regexp.MustCompile(`^(spec\.volumes\[[0-9]+\]|.*\.env\[[0-9]+\]\.valueFrom|.*\.envFrom)`)
 )
 
 // Compare compares Kubernetes' errors for a pod (wanted) with muster's errors (got). It returns the errors that only Kubernetes
@@ -110,8 +111,7 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 			return true
 		}
 		switch {
-		case f.Path == "" && f.Kind == spec.TooLong, strings.HasSuffix(f.text, `Unsupported value: "": supported values: "HTTP1", "HTTP2"`),
-			strings.HasSuffix(f.text, `Unsupported value: "": supported values: "Plaintext", "TLS"`):
+		case f.Path == "" && f.Kind == spec.TooLong, emptyEnum.MatchString(f.text):
 			// Unlike Kubernetes, muster ends a long error list with a TooLong error. It also treats an empty enum value as
 			// unset.
 			return true

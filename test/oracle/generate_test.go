@@ -299,11 +299,11 @@ func (t draw) container(name string, initial bool) corev1.Container {
 	}
 	if initial {
 		c.RestartPolicy = maybe(t, 60, func() corev1.ContainerRestartPolicy {
-			return pick(t, []corev1.ContainerRestartPolicy{"Always", "Always", "OnFailure", "Never"}, []corev1.ContainerRestartPolicy{"always", ""})
+			return pick(t, []corev1.ContainerRestartPolicy{"Always", "Always", "OnFailure", "Never"}, []corev1.ContainerRestartPolicy{"always"})
 		})
 	} else {
 		c.RestartPolicy = maybe(t, 30, func() corev1.ContainerRestartPolicy {
-			return pick(t, []corev1.ContainerRestartPolicy{"Always", "OnFailure", "Never"}, []corev1.ContainerRestartPolicy{"always", ""})
+			return pick(t, []corev1.ContainerRestartPolicy{"Always", "OnFailure", "Never"}, []corev1.ContainerRestartPolicy{"always"})
 		})
 	}
 	if c.RestartPolicy != nil && t.chance(50) || t.chance(1) {
@@ -476,7 +476,7 @@ func (t draw) fieldRef() *corev1.ObjectFieldSelector {
 		APIVersion: pick(t, []string{"", "v1"}, []string{"v2"}),
 		FieldPath: pick(t,
 			[]string{"metadata.name", "metadata.namespace", "metadata.uid", "metadata.labels['app']", "metadata.annotations['example.com/x']",
-				"spec.nodeName", "status.podIP", "status.hostIP"}, []string{
+				"spec.nodeName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"}, []string{
 				"", "spec.containers", "metadata.labels", "metadata.labels['a b']", "metadata.labels['']", "metadata.labels[app]",
 			}),
 	}

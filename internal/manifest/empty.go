@@ -1,0 +1,87 @@
+package manifest
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// This file removes what tools write into manifests without meaning anything: empty values, and the API server's own additions.
+
+// dropEmpty removes the empty fields from the JSON value v, which is meant for the type t. The mappings therefore can't tell an empty
+// field from an absent one.
+//
+// An empty object stays, because "emptyDir: {}" and "selector: {}" have a meaning. So do the items of a list, the values of a map of
+// strings, unknown fields and values of the wrong type.
+func dropEmpty(v any, t reflect.Type) {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	drop := func(object JSON, name string, t reflect.Type) {
+		if isEmptyValue(object[name], t) {
+			delete(object, name)
+		} else {
+			dropEmpty(object[name], t)
+		}
+	}
+	switch object, _ := v.(JSON); {
+	case t.Kind() == reflect.Slice:
+		list, _ := v.([]any)
+		for _, item := range list {
+			dropEmpty(item, t.Elem())
+		}
+	case t.Kind() == reflect.Map && t.Elem().Kind() == reflect.Struct: // quantities
+		for name := range object {
+			drop(object, name, t.Elem())
+		}
+	case t.Kind() == reflect.Struct:
+		for _, f := range jsonFields(t) {
+			if _, given := object[f.name]; given {
+				drop(object, f.name, t.FieldByIndex(f.index).Type)
+			}
+		}
+	}
+}
+
+// isEmptyValue reports whether v is null, or the empty string or list in a field of the type t that takes strings or lists.
+func isEmptyValue(v any, t reflect.Type) bool {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	if list, ok := v.([]any); ok {
+		return len(list) == 0 && t.Kind() == reflect.Slice
+	}
+	return v == nil || v == "" && (t.Kind() == reflect.String || reflect.PointerTo(t).Implements(unmarshaler))
+}
+
+// dropAdmitted removes two things that Kubernetes leaves in a pod that it has stored: the prefix of a generated name, and the
+// volume with the ServiceAccount's token, which its admission plugin adds to every pod.
+func (d *decoder) dropAdmitted(object JSON) {
+	if meta, _ := object["metadata"].(JSON); meta["name"] != nil && meta["generateName"] != nil {
+		delete(meta, "generateName")
+	}
+	pod, _ := object["spec"].(JSON)
+	volumes, _ := pod["volumes"].([]any)
+	at := slices.IndexFunc(volumes, func(v any) bool {
+		name, _ := Lookup(v, "name").(string)
+		sources, _ := Lookup(v, "projected.sources").([]any)
+		return strings.HasPrefix(name, "kube-api-access-") && len(sources) > 0 && Lookup(sources[0], "serviceAccountToken") != nil
+	})
+	if at < 0 {
+		return
+	}
+	name := Lookup(volumes[at], "name").(string)
+	d.warn("spec.volumes", "the volume "+name+" "+noAPI)
+	remove := func(parent any, field string) {
+		if list, ok := Lookup(parent, field).([]any); ok {
+			parent.(JSON)[field] = slices.DeleteFunc(list, func(item any) bool { return Lookup(item, "name") == name })
+		}
+	}
+	remove(pod, "volumes")
+	for _, field := range []string{"initContainers", "containers"} {
+		containers, _ := pod[field].([]any)
+		for _, c := range containers {
+			remove(c, "volumeMounts")
+		}
+	}
+}
