@@ -134,7 +134,7 @@ linters:
           files: ["${base-path}/agent/container/**", "!$test"]
           deny:
             - pkg: github.com/musterhq/muster/agent/dns
-              desc: the runtime gets the node's resolv.conf through its Config
+              desc: the runtime gets a pod's resolv.conf through its PodConfig
         runner:
           files: ["${base-path}/agent/podconfig/*.go", "${base-path}/agent/container/**", "${base-path}/cmd/muster/client/**"]
           deny:

@@ -263,7 +263,7 @@ func (a *Agent) buildRunner(context.Context) error {
 		HostPathAllow: a.cfg.HostPathAllow, HostPolicy: a.hostPolicy(), MusterDirs: hidden, ServerStopped: machine.Stopped,
 		RefuseImages: a.images.refusal(), Isolation: a.runtimeInfo.Isolation, PodNetwork: a.podNet != nil, PodPIDs: a.cfg.PodPIDs,
 		Capacity: a.capacity.ResourceList, Allocatable: a.allocatable.ResourceList, AllocatablePIDs: a.allocatable.PIDs,
-		DNS: a.dnsAddress, Resolv: resolvConf(a.dns, a.podNet, dns.NodeResolv),
+		DNS: a.dnsAddress, Resolv: func(p *spec.Pod) string { return a.resolvConf(p, a.dns.Bound(), dns.NodeResolv) },
 	}
 	a.runner, err = runner.New(runner.Config{
 		Node: node, StateDir: a.path("state/pods"), HostIP: a.address.String(), HostAddress: a.podNet == nil && a.guard.Info().Node == 0,

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"net/netip"
+	"strings"
 
 	"github.com/musterhq/muster/agent/dns"
-	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/agent/network/proxy"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
@@ -49,17 +49,19 @@ func (a *Agent) dnsAddress() string {
 	return ""
 }
 
-// resolvConf returns a function that generates a pod's /etc/resolv.conf. The last argument provides the node's own resolv.conf.
-// It is usually dns.NodeResolv.
-func resolvConf(server *dns.Server, podNet *hostgw.Network, nodeResolv func(ownNetwork bool) string) func(*spec.Pod) string {
-	return func(p *spec.Pod) string {
-		at := ""
-		switch bound := server.Bound(); {
-		case podNet != nil:
-			at = podNet.Gateway().String() // the gateway exists, because pods start only after the node has a pod CIDR
-		case bound.Port() == dns.Port:
-			at = bound.Addr().String()
-		}
-		return dns.ResolvConf(p, at, nodeResolv(podNet != nil && !p.Spec.HostNetwork))
+// resolvConf returns a pod's /etc/resolv.conf. server is the address of the DNS server, and nodeResolv is usually dns.NodeResolv.
+func (a *Agent) resolvConf(p *spec.Pod, server netip.AddrPort, nodeResolv func(ownNetwork bool) string) string {
+	at := ""
+	switch {
+	case a.podNet != nil:
+		at = a.podNet.Gateway().String() // the gateway exists, because pods start only after the node has a pod CIDR
+	case server.Port() == dns.Port:
+		at = server.Addr().String()
 	}
+	text, omitted := dns.ResolvConf(p, at, nodeResolv(a.podNet != nil && !p.Spec.HostNetwork))
+	if len(omitted) > 0 {
+		a.events.Record(spec.ObjectRef{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}, spec.EventWarning, "DNSConfigForming",
+			"resolv.conf has room for 3 name servers and 32 search domains of 2048 characters in total. Omitted: "+strings.Join(omitted, " "))
+	}
+	return text
 }

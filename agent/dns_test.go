@@ -1,9 +1,9 @@
 package agent
 
 import (
+	"net/netip"
 	"testing"
 
-	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -29,7 +29,7 @@ func TestDNSDefaultUsesResolversReachableFromPod(t *testing.T) {
 				HostNetwork: c.hostNetwork, DNSPolicy: spec.DNSDefault, DNS: &spec.DNSConfig{Options: []spec.DNSOption{{Name: "edns0"}}},
 			},
 		}
-		if got := resolvConf(&dns.Server{}, c.podNet, node)(p); got != c.want {
+		if got := (&Agent{podNet: c.podNet}).resolvConf(p, netip.AddrPort{}, node); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/container/process"
-	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/image"
 	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/supervisor"
@@ -56,7 +55,7 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		a.log.Warn("no cgroups are available: pods run without CPU, memory and process limits")
 	}
 	cfg := process.Config{
-		DataDir: a.dir.Path(), SupervisorArgv: a.supervisorArgv, Note: a.supervisorNote, NodeResolv: dns.NodeResolv,
+		DataDir: a.dir.Path(), SupervisorArgv: a.supervisorArgv, Note: a.supervisorNote,
 		Fence: a.guard, Cgroups: groups, TimerSlack: a.cfg.TimerSlack, UserNamespaces: !a.cfg.AllowPrivilegedPods, Log: a.log,
 	}
 	if a.podNet != nil {

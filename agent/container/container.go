@@ -187,7 +187,7 @@ type PodConfig struct {
 	// UserNamespace gives the pod a user namespace, so that root in a container is unprivileged on the node. It applies only to
 	// containers that run from an image. The option requires IsolationFull and cannot be combined with HostPID.
 	UserNamespace bool
-	// Resolv is the content of the pod's /etc/resolv.conf. If it is empty, the node's configuration is used.
+	// Resolv is the content of the pod's /etc/resolv.conf.
 	Resolv string
 	// Volumes are directories that containers mount by name.
 	Volumes []PodVolume

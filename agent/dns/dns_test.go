@@ -75,14 +75,14 @@ func TestServiceNamesResolveToReadyPods(t *testing.T) {
 		"six-a.six.six.svc.cluster.local. AAAA": "NOERROR; six-a.six.six.svc.cluster.local. 1 IN AAAA fd00::1",
 		"web-b.web.shop.svc.cluster.local. A":   "NOERROR; web-b.web.shop.svc.cluster.local. 1 IN A 10.77.2.3",
 		"web-c.web.shop.svc.cluster.local. A":   "NXDOMAIN",
-		"empty.shop.svc.cluster.local. A":       "NOERROR",
+		"empty.shop.svc.cluster.local. A":       "NXDOMAIN",
 		"gone.shop.svc.cluster.local. A":        "NXDOMAIN",
 		"web.other.svc.cluster.local. A":        "NXDOMAIN",
 		"shop.svc.cluster.local. A":             "NOERROR",
 		"other.svc.cluster.local. A":            "NXDOMAIN",
 		"svc.cluster.local. A":                  "NOERROR",
 		"cluster.local. A":                      "NOERROR",
-		"pod.cluster.local. A":                  "NXDOMAIN",
+		"pod.cluster.local. A":                  "NOERROR",
 		"a.b.c.web.shop.svc.cluster.local. A":   "NXDOMAIN",
 		"_http._tcp.web.shop.svc.cluster.local. SRV": "NOERROR; _http._tcp.web.shop.svc.cluster.local. 1 IN SRV 0 100 8080 " +
 			"web-a.web.shop.svc.cluster.local.; _http._tcp.web.shop.svc.cluster.local. 1 IN SRV 0 100 8081 " +
@@ -134,16 +134,16 @@ func TestReverseLookupFollowsEndpoints(t *testing.T) {
 	names := NewNames()
 	names.Update(shop())
 	ip := netip.MustParseAddr("10.77.2.3")
-	if got := names.host(ip); got != "web-b.web.shop.svc.cluster.local." {
+	if got := strings.Join(names.hostNames(ip), " "); got != "web-b.web.shop.svc.cluster.local." {
 		t.Errorf("%s is %q", ip, got)
 	}
 	web := spec.ObjectName{Namespace: "shop", Name: "web"}
 	names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{web: headless(endpoint("10.77.1.3", "web-a"))}})
-	if got := names.host(ip); got != "" {
+	if got := names.hostNames(ip); len(got) > 0 {
 		t.Errorf("%s is still %q", ip, got)
 	}
 	names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{web: nil}})
-	if got := names.host(netip.MustParseAddr("10.77.1.3")); got != "" {
+	if got := names.hostNames(netip.MustParseAddr("10.77.1.3")); len(got) > 0 {
 		t.Errorf("after the Service was removed: %q", got)
 	}
 	for name, want := range map[string]string{
@@ -181,6 +181,11 @@ func TestIncrementalUpdatesEqualFullUpdate(t *testing.T) {
 		}
 		full := NewNames()
 		full.Update(spec.ServiceUpdate{Full: true, Services: want})
+		for last := range byte(6) {
+			if ip := netip.AddrFrom4([4]byte{10, 0, 0, last}); !slices.Equal(names.hostNames(ip), full.hostNames(ip)) {
+				t.Fatalf("%s: %q, want %q", ip, names.hostNames(ip), full.hostNames(ip))
+			}
+		}
 		for _, namespace := range []string{"a", "b"} {
 			for _, service := range []string{"x", "y", "z"} {
 				q := dns.Question{Name: service + "." + namespace + ".svc.cluster.local.", Qtype: dns.TypeA, Qclass: dns.ClassINET}
@@ -650,52 +655,6 @@ func TestTheCacheIsBounded(t *testing.T) {
 	}
 }
 
-func TestResolvConfFollowsThePodsPolicy(t *testing.T) {
-	const node = "nameserver 192.0.2.1\nsearch example.org\noptions timeout:1\n"
-	const cluster = "nameserver 10.77.1.1\nsearch shop.svc.cluster.local svc.cluster.local cluster.local example.org\noptions ndots:5\n"
-	for name, c := range map[string]struct {
-		spec   spec.PodSpec
-		server string
-		want   string
-	}{
-		"the default":                      {spec.PodSpec{}, "10.77.1.1", cluster},
-		"the default without a DNS server": {spec.PodSpec{}, "", ""},
-		"hostNetwork":                      {spec.PodSpec{HostNetwork: true}, "10.77.1.1", ""},
-		"hostNetwork with ClusterFirstWithHostNet": {
-			spec.PodSpec{HostNetwork: true, DNSPolicy: spec.DNSClusterFirstWithHostNet}, "10.77.1.1", cluster,
-		},
-		"policy Default": {spec.PodSpec{DNSPolicy: spec.DNSDefault}, "10.77.1.1", ""},
-		"policy Default with dnsConfig": {
-			spec.PodSpec{DNSPolicy: spec.DNSDefault, DNS: &spec.DNSConfig{Nameservers: []string{"192.0.2.9"}}}, "10.77.1.1",
-			"nameserver 192.0.2.1\nnameserver 192.0.2.9\nsearch example.org\n",
-		},
-		"none": {
-			spec.PodSpec{
-				DNSPolicy: spec.DNSNone, DNS: &spec.DNSConfig{
-					Nameservers: []string{"192.0.2.9"}, Searches: []string{"a.b"}, Options: []spec.DNSOption{{Name: "edns0"}},
-				},
-			},
-			"10.77.1.1", "nameserver 192.0.2.9\nsearch a.b\noptions edns0\n",
-		},
-		"ClusterFirst with dnsConfig": {
-			spec.PodSpec{
-				DNS: &spec.DNSConfig{
-					Nameservers: []string{"10.77.1.1", "192.0.2.9"}, Searches: []string{"a.b", "cluster.local"},
-					Options: []spec.DNSOption{{Name: "ndots", Value: "2"}, {Name: "edns0"}},
-				},
-			},
-			"10.77.1.1",
-			"nameserver 10.77.1.1\nnameserver 192.0.2.9\n" +
-				"search shop.svc.cluster.local svc.cluster.local cluster.local example.org a.b\noptions ndots:2 edns0\n",
-		},
-	} {
-		p := &spec.Pod{Meta: spec.Meta{Namespace: "shop", Name: "p"}, Spec: c.spec}
-		if got := ResolvConf(p, c.server, node); got != c.want {
-			t.Errorf("%s:\n%s\nwant:\n%s", name, got, c.want)
-		}
-	}
-}
-
 func virtualWeb() *spec.ServiceRoute {
 	return &spec.ServiceRoute{
 		ClusterIP: netip.MustParseAddr("10.96.0.7"), Ports: []spec.RoutePort{{Name: "http", Protocol: "TCP", Port: 80, DirectPort: 8080}},
@@ -728,6 +687,47 @@ func TestVirtualAddressesAndAliasesResolve(t *testing.T) {
 		s.names.SetVirtual(tc.virtual)
 		if got := strings.NewReplacer(suffix, "", " 1 IN", "").Replace(summary(ask(t, "udp", at, tc.name+suffix, tc.kind, nil))); got != tc.want {
 			t.Errorf("%+v: %s", tc, got)
+		}
+	}
+}
+
+func TestKubernetesNamesOfPodsResolve(t *testing.T) {
+	const suffix = ".cluster.local."
+	alias := func(e spec.Endpoint) spec.Endpoint { e.HostnameIsAlias = true; return e }
+	s, at := serve(t, Config{}, nil)
+	s.names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{
+		{Namespace: "v", Name: "db"}: headless(
+			endpoint("10.0.0.1", "main", "sql TCP 5432"), alias(endpoint("10.0.0.2", "main")), alias(endpoint("10.0.0.3", "db-x7"))),
+		{Namespace: "v", Name: "all"}: headless(alias(spec.Endpoint{
+			IP: "10.0.0.1", Hostname: strings.Repeat("n", 100), Ports: []spec.EndpointPort{{Protocol: "TCP", Port: 80}},
+		})),
+	}})
+	for question, want := range map[string]string{
+		"10-1-2-3.v.pod A":          "NOERROR; 10-1-2-3.v.pod A 10.1.2.3",
+		"10-1-2-3.v.pod AAAA":       "NOERROR",
+		"fd00--1.v.pod AAAA":        "NOERROR; fd00--1.v.pod AAAA fd00::1",
+		"v.pod A":                   "NOERROR",
+		"10-1-2.v.pod A":            "NXDOMAIN",
+		"10-1-2-256.v.pod A":        "NXDOMAIN",
+		"10-1-2-3.a.v.pod A":        "NXDOMAIN",
+		"main.db.v.svc A":           "NOERROR; main.db.v.svc A 10.0.0.1",
+		"db-x7.db.v.svc A":          "NOERROR; db-x7.db.v.svc A 10.0.0.3",
+		"10-0-0-1.db.v.svc A":       "NOERROR; 10-0-0-1.db.v.svc A 10.0.0.1",
+		"10-0-0-3.db.v.svc A":       "NOERROR; 10-0-0-3.db.v.svc A 10.0.0.3",
+		"10-0-0-4.db.v.svc A":       "NXDOMAIN",
+		"_sql._tcp.db.v.svc SRV":    "NOERROR; _sql._tcp.db.v.svc SRV 0 100 5432 main.db.v.svc; main.db.v.svc A 10.0.0.1",
+		"all.v.svc SRV":             "NOERROR; all.v.svc SRV 0 100 80 10-0-0-1.all.v.svc; 10-0-0-1.all.v.svc A 10.0.0.1",
+		"dns-version TXT":           `NOERROR; dns-version TXT "1.1.0"`,
+		"1.0.0.10.in-addr.arpa PTR": "NOERROR; 1.0.0.10.in-addr.arpa. PTR main.db.v.svc; 1.0.0.10.in-addr.arpa. PTR 10-0-0-1.all.v.svc",
+		"3.0.0.10.in-addr.arpa PTR": "NOERROR; 3.0.0.10.in-addr.arpa. PTR 10-0-0-3.db.v.svc",
+	} {
+		name, kind, _ := strings.Cut(question, " ")
+		if kind != "PTR" {
+			name += suffix
+		}
+		reply := ask(t, "udp", at, dns.Fqdn(name), dns.StringToType[kind], nil)
+		if got := strings.NewReplacer(suffix, "", " 1 IN", "").Replace(summary(reply)); got != want {
+			t.Errorf("%s\n got %s\nwant %s", question, got, want)
 		}
 	}
 }

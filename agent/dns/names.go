@@ -2,17 +2,18 @@
 // others to the node's resolvers. The type [Names] stores the cluster's Services, and keeps them while the coordinator is
 // unreachable.
 //
-// These names exist below svc.cluster.local:
+// These names exist below cluster.local, as in Kubernetes' DNS specification and with CoreDNS' usual settings:
 //
-//	NAME.NAMESPACE                  a Service's cluster IP, or its ready pods if it has no working cluster IP
-//	POD.NAME.NAMESPACE              one pod of the Service
-//	_PORT._PROTOCOL.NAME.NAMESPACE  the SRV records of a named port
+//	NAME.NAMESPACE.svc                  a Service's cluster IP, or its ready pods if it has no working cluster IP
+//	HOST.NAME.NAMESPACE.svc             one pod of the Service, by its host name or by its address with dashes
+//	_PORT._PROTOCOL.NAME.NAMESPACE.svc  the SRV records of a named port
+//	A-B-C-D.NAMESPACE.pod               the address A.B.C.D, even if no pod has it
+//	dns-version                         the version of the specification, as a TXT record
 //
 // The package also generates a pod's resolv.conf (resolv.go) and its Service environment variables (links.go).
 package dns
 
 import (
-	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
@@ -23,12 +24,12 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Domain is the cluster's DNS domain.
-const Domain = "cluster.local."
-
 const (
-	zone     = Domain
+	zone     = spec.ClusterDomain + "."
 	services = "svc." + zone
+	pods     = "pod." + zone
+	// versionName has a TXT record with the version of Kubernetes' DNS specification.
+	versionName, specVersion = "dns-version." + zone, "1.1.0"
 	// ttl is the TTL of cluster records in seconds. It is short so that clients quickly stop using a pod that is no longer ready.
 	ttl = 1
 )
@@ -42,13 +43,13 @@ type Names struct {
 	virtual bool
 	// Services are keyed by namespace and then by name.
 	all map[string]map[string]*spec.ServiceRoute
-	// hosts maps addresses to names, for PTR queries.
-	hosts map[netip.Addr]string
+	// hosts maps addresses to names, for PTR queries. A pod has a name in each of its Services.
+	hosts map[netip.Addr][]string
 }
 
 // NewNames returns an empty Names. Queries fail with SERVFAIL until Update has received the full list of Services.
 func NewNames() *Names {
-	return &Names{all: map[string]map[string]*spec.ServiceRoute{}, hosts: map[netip.Addr]string{}}
+	return &Names{all: map[string]map[string]*spec.ServiceRoute{}, hosts: map[netip.Addr][]string{}}
 }
 
 // SetVirtual sets whether cluster IPs work on this node. If they do not, all Services resolve like headless Services.
@@ -63,7 +64,7 @@ func (n *Names) Update(u spec.ServiceUpdate) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if u.Full {
-		n.all, n.hosts, n.known = map[string]map[string]*spec.ServiceRoute{}, map[netip.Addr]string{}, true
+		n.all, n.hosts, n.known = map[string]map[string]*spec.ServiceRoute{}, map[netip.Addr][]string{}, true
 	}
 	for name, route := range u.Services {
 		n.setLocked(name, route)
@@ -74,12 +75,8 @@ func (n *Names) Update(u spec.ServiceUpdate) {
 func (n *Names) setLocked(name spec.ObjectName, route *spec.ServiceRoute) {
 	namespace, service := strings.ToLower(name.Namespace), strings.ToLower(name.Name)
 	full := service + "." + namespace + "." + services
-	old := cmp.Or(n.all[namespace][service], &spec.ServiceRoute{})
-	if n.hosts[old.ClusterIP] == full {
-		delete(n.hosts, old.ClusterIP)
-	}
-	for _, e := range old.Endpoints {
-		if ip, err := netip.ParseAddr(e.IP); err == nil && strings.HasSuffix(n.hosts[ip], "."+full) {
+	for ip, host := range hostsOf(n.all[namespace][service], full) {
+		if n.hosts[ip] = slices.DeleteFunc(n.hosts[ip], func(h string) bool { return h == host }); len(n.hosts[ip]) == 0 {
 			delete(n.hosts, ip)
 		}
 	}
@@ -93,19 +90,39 @@ func (n *Names) setLocked(name spec.ObjectName, route *spec.ServiceRoute) {
 		n.all[namespace] = map[string]*spec.ServiceRoute{}
 	}
 	n.all[namespace][service] = route
-	if route.ClusterIP.IsValid() {
-		n.hosts[route.ClusterIP] = full
-	}
-	for _, e := range route.Endpoints {
-		if ip, err := netip.ParseAddr(e.IP); err == nil {
-			n.hosts[ip] = hostLabel(e) + "." + full
-		}
+	for ip, host := range hostsOf(route, full) {
+		n.hosts[ip] = append(n.hosts[ip], host)
 	}
 }
 
-// hostLabel returns an endpoint's hostname as one lower-case DNS label. If the endpoint has no hostname, its IP address is used.
+// hostsOf returns the PTR records of the Service with the given DNS name. route may be nil.
+func hostsOf(route *spec.ServiceRoute, service string) map[netip.Addr]string {
+	hosts := map[netip.Addr]string{}
+	if route == nil {
+		return hosts
+	}
+	if route.ClusterIP.IsValid() {
+		hosts[route.ClusterIP] = service
+	}
+	for _, e := range route.Endpoints {
+		if ip, err := netip.ParseAddr(e.IP); err == nil {
+			hosts[ip] = hostLabel(e) + "." + service
+		}
+	}
+	return hosts
+}
+
+// hostLabel returns the DNS label of an endpoint in SRV and PTR records.
 func hostLabel(e spec.Endpoint) string {
-	return strings.ToLower(strings.ReplaceAll(cmp.Or(e.Hostname, e.IP), ".", "-"))
+	if e.Hostname == "" || e.HostnameIsAlias {
+		return dashed(e.IP)
+	}
+	return dashed(e.Hostname)
+}
+
+// dashed turns an address or a host name into one lower-case DNS label.
+func dashed(s string) string {
+	return strings.ToLower(strings.ReplaceAll(strings.ReplaceAll(s, ".", "-"), ":", "-"))
 }
 
 // inClusterDomain reports whether a lower-case name is in the cluster domain.
@@ -158,9 +175,12 @@ type port struct {
 
 // lookupLocked looks up a name in the cluster domain and reports whether it exists.
 func (n *Names) lookupLocked(name string) (lookupResult, bool) {
+	if rest, ok := strings.CutSuffix(name, "."+pods); ok {
+		return lookupPod(strings.Split(rest, "."))
+	}
 	rest, ok := strings.CutSuffix(name, "."+services)
 	if !ok {
-		return lookupResult{}, name == zone || name == services
+		return lookupResult{}, name == zone || name == services || name == pods || name == versionName
 	}
 	labels := strings.Split(rest, ".")
 	namespace := labels[len(labels)-1]
@@ -186,18 +206,24 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	}
 	switch host := labels[:len(labels)-2]; len(host) {
 	case 0:
-		f.addresses, f.ports = endpoints, portsOf(endpoints, func(p spec.EndpointPort) bool { return p.Name != "" })
-		return f, true
+		f.addresses, f.ports = endpoints, portsOf(endpoints, func(spec.EndpointPort) bool { return true })
+		return f, len(endpoints) > 0 || route.ClusterIP.IsValid() || f.alias != "" // a headless Service needs a ready pod
 	case 1:
 		// A name such as _tcp.SERVICE has no DNS records. It exists only if there is an SRV name below it, such as
 		// _http._tcp.SERVICE.
 		if protocol, ok := strings.CutPrefix(host[0], "_"); ok {
 			return f, len(portsOf(endpoints, func(p spec.EndpointPort) bool { return p.Name != "" && strings.EqualFold(p.Protocol, protocol) })) > 0
 		}
+		var aliased []spec.Endpoint
 		for _, e := range route.Endpoints {
 			if hostLabel(e) == host[0] {
 				f.addresses = append(f.addresses, e)
+			} else if dashed(e.IP) == host[0] || dashed(e.Hostname) == host[0] {
+				aliased = append(aliased, e)
 			}
+		}
+		if len(f.addresses) == 0 {
+			f.addresses = aliased
 		}
 		return f, len(f.addresses) > 0
 	case 2:
@@ -212,6 +238,16 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 		return f, len(f.ports) > 0
 	}
 	return lookupResult{}, false
+}
+
+// lookupPod looks up the labels below pod.cluster.local. Like CoreDNS with "pods insecure", it takes the address from the name.
+func lookupPod(labels []string) (lookupResult, bool) {
+	for _, separator := range []string{".", ":"} {
+		if ip, err := netip.ParseAddr(strings.ReplaceAll(labels[0], "-", separator)); err == nil && len(labels) == 2 {
+			return lookupResult{addresses: []spec.Endpoint{{IP: ip.String()}}}, true
+		}
+	}
+	return lookupResult{}, len(labels) == 1 // a namespace
 }
 
 func portsOf(endpoints []spec.Endpoint, which func(spec.EndpointPort) bool) (all []port) {
@@ -252,6 +288,10 @@ func (f *lookupResult) records(q dns.Question, shuffle func(n int, swap func(i, 
 				answer = append(answer, rr)
 			}
 		}
+	case dns.TypeTXT:
+		if strings.EqualFold(q.Name, versionName) {
+			answer = append(answer, &dns.TXT{Hdr: header(q.Name, dns.TypeTXT), Txt: []string{specVersion}})
+		}
 	case dns.TypeSRV:
 		for _, p := range f.ports {
 			target := f.service
@@ -269,11 +309,20 @@ func (f *lookupResult) records(q dns.Question, shuffle func(n int, swap func(i, 
 	return answer, extra
 }
 
-// host returns the DNS name of the Service or endpoint that has the given address, or "" if there is none.
-func (n *Names) host(ip netip.Addr) string {
+// hostNames returns the DNS names of the Service or the endpoints that have the given address. Programs use only the first one, so
+// host names come before addresses with dashes.
+func (n *Names) hostNames(ip netip.Addr) []string {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return n.hosts[ip]
+	var named, unnamed []string
+	for _, host := range slices.Sorted(slices.Values(n.hosts[ip])) {
+		if strings.HasPrefix(host, dashed(ip.String())+".") {
+			unnamed = append(unnamed, host)
+		} else {
+			named = append(named, host)
+		}
+	}
+	return append(named, unnamed...)
 }
 
 // reverse returns the IPv4 address of a name in in-addr.arpa, or the zero Addr for any other name.

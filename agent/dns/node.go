@@ -1,11 +1,9 @@
 package dns
 
 import (
-	"bufio"
-	"bytes"
 	"net/netip"
 	"os"
-	"strings"
+	"slices"
 )
 
 // hostResolv lists the host's resolver configuration files. On a host with systemd-resolved, the first file points to a local
@@ -28,7 +26,7 @@ func nodeResolv(files []string, ownNetwork bool) string {
 		if i == 0 {
 			first = string(text)
 		}
-		if !ownNetwork || reachable(text) {
+		if !ownNetwork || reachable(string(text)) {
 			return string(text)
 		}
 	}
@@ -36,15 +34,9 @@ func nodeResolv(files []string, ownNetwork bool) string {
 }
 
 // reachable reports whether a resolv.conf lists at least one name server with a non-loopback address.
-func reachable(resolv []byte) bool {
-	for lines := bufio.NewScanner(bytes.NewReader(resolv)); lines.Scan(); {
-		words := strings.Fields(lines.Text())
-		if len(words) < 2 || words[0] != "nameserver" {
-			continue
-		}
-		if addr, err := netip.ParseAddr(words[1]); err == nil && !addr.IsLoopback() {
-			return true
-		}
-	}
-	return false
+func reachable(resolv string) bool {
+	return slices.ContainsFunc(parseResolv(resolv).servers, func(server string) bool {
+		addr, err := netip.ParseAddr(server)
+		return err == nil && !addr.IsLoopback()
+	})
 }

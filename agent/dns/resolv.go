@@ -4,88 +4,86 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/miekg/dns"
-
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The limits of resolv.conf: the number of search domains, their total length, and the number of name servers.
-const (
-	maxSearches   = 32
-	maxSearchText = 2048
-	maxServers    = 3
-)
+// maxDomain limits the length of a search domain. Some versions of glibc abort at a longer one.
+const maxDomain = 253
 
-// ResolvConf returns the content of a pod's /etc/resolv.conf, or "" if the pod should use the node's resolv.conf unchanged.
-//
-// The argument server is the IP address of the cluster's DNS server. Pass "" if that server does not listen on port 53, because
-// resolv.conf cannot specify a port. The argument node is the content of the node's resolv.conf.
-func ResolvConf(p *spec.Pod, server, node string) string {
-	s := &p.Spec
-	cluster := s.ClusterDNS() && server != ""
-	if !cluster && s.DNS == nil && s.DNSPolicy != spec.DNSNone {
-		return ""
-	}
-	var servers, searches []string
-	var options []spec.DNSOption
-	if s.DNSPolicy != spec.DNSNone {
-		nodeConf, err := dns.ClientConfigFromReader(strings.NewReader(node))
-		if err != nil {
-			nodeConf = &dns.ClientConfig{}
-		}
-		if cluster {
-			domain := strings.TrimSuffix(Domain, ".")
-			searches = []string{p.Namespace + ".svc." + domain, "svc." + domain, domain}
-			servers, options = []string{server}, []spec.DNSOption{{Name: "ndots", Value: "5"}}
-		} else {
-			servers = nodeConf.Servers
-		}
-		// systemd-resolved writes the domain ".", with which musl 1.2.3 finds no outside name.
-		searches = append(searches, slices.DeleteFunc(nodeConf.Search, func(domain string) bool { return domain == "." })...)
-	}
-	if d := s.DNS; d != nil {
-		servers, searches = append(servers, d.Nameservers...), append(searches, d.Searches...)
-		for _, o := range d.Options {
-			options = slices.DeleteFunc(options, func(had spec.DNSOption) bool { return had.Name == o.Name })
-			options = append(options, o)
+// resolv is the part of a resolv.conf that the kubelet passes to pods.
+type resolv struct{ servers, searches, options []string }
+
+// parseResolv reads a resolv.conf as the kubelet does. The last line "search" wins, and the lines "domain" and "sortlist" are ignored.
+func parseResolv(text string) (r resolv) {
+	for line := range strings.Lines(text) {
+		switch words := strings.Fields(line); {
+		case len(words) > 1 && words[0] == "nameserver":
+			r.servers = append(r.servers, words[1])
+		case len(words) > 0 && words[0] == "search":
+			r.searches = nil
+			for _, domain := range words[1:] {
+				if domain != "." { // systemd-resolved writes ".", with which musl 1.2.3 finds no outside name
+					r.searches = append(r.searches, strings.TrimSuffix(domain, "."))
+				}
+			}
+		case len(words) > 0 && words[0] == "options":
+			for _, option := range words[1:] {
+				r.setOption(option)
+			}
 		}
 	}
-	return formatResolv(unique(servers), unique(searches), options)
+	return r
 }
 
-func unique(all []string) (out []string) {
+// setOption adds "NAME" or "NAME:VALUE", and removes an earlier option of that name.
+func (r *resolv) setOption(option string) {
+	name, _, _ := strings.Cut(option, ":")
+	r.options = append(slices.DeleteFunc(r.options, func(o string) bool { return strings.HasPrefix(o+":", name+":") }), option)
+}
+
+// ResolvConf returns the content of a pod's /etc/resolv.conf. omitted lists the name servers and search domains that exceed
+// Kubernetes' limits.
+//
+// The argument server is the IP address of the cluster's DNS server. Pass "" if that server does not listen on port 53, because
+// resolv.conf cannot specify a port. The pod then gets the node's resolvers. The argument node is the content of the node's resolv.conf.
+func ResolvConf(p *spec.Pod, server, node string) (text string, omitted []string) {
+	r := parseResolv(node)
+	switch {
+	case p.Spec.DNSPolicy == spec.DNSNone:
+		r = resolv{}
+	case p.Spec.ClusterDNS() && server != "":
+		searches := []string{p.Namespace + ".svc." + spec.ClusterDomain, "svc." + spec.ClusterDomain, spec.ClusterDomain}
+		r = resolv{servers: []string{server}, searches: append(searches, r.searches...), options: []string{"ndots:5"}}
+	}
+	if d := p.Spec.DNS; d != nil {
+		r.servers, r.searches = append(r.servers, d.Nameservers...), append(r.searches, d.Searches...)
+		for _, o := range d.Options {
+			r.setOption(strings.TrimSuffix(o.Name+":"+o.Value, ":"))
+		}
+	}
+	servers, searches := firstUnique(r.servers, spec.MaxNameservers), firstUnique(r.searches, spec.MaxSearches)
+	searches = slices.DeleteFunc(searches, func(domain string) bool { return len(domain) > maxDomain })
+	for len(strings.Join(searches, " ")) > spec.MaxSearchBytes {
+		searches = searches[:len(searches)-1]
+	}
+	omitted = slices.DeleteFunc(slices.Concat(r.servers, r.searches), func(s string) bool {
+		return slices.Contains(servers, s) || slices.Contains(searches, s)
+	})
+	lines := func(keyword, separator string, values []string) string {
+		if len(values) == 0 {
+			return ""
+		}
+		return keyword + strings.Join(values, separator) + "\n"
+	}
+	return lines("search ", " ", searches) + lines("nameserver ", "\nnameserver ", servers) + lines("options ", " ", r.options), omitted
+}
+
+// firstUnique returns the first n different values.
+func firstUnique(all []string, n int) (out []string) {
 	for _, s := range all {
-		if !slices.Contains(out, s) {
+		if len(out) < n && !slices.Contains(out, s) {
 			out = append(out, s)
 		}
 	}
 	return out
-}
-
-func formatResolv(servers, searches []string, options []spec.DNSOption) string {
-	var b strings.Builder
-	for _, s := range servers[:min(len(servers), maxServers)] {
-		b.WriteString("nameserver " + s + "\n")
-	}
-	line, n := "", 0
-	for _, s := range searches[:min(len(searches), maxSearches)] {
-		if n += len(s) + 1; n > maxSearchText {
-			break
-		}
-		line += " " + s
-	}
-	if line != "" {
-		b.WriteString("search" + line + "\n")
-	}
-	line = ""
-	for _, o := range options {
-		line += " " + o.Name
-		if o.Value != "" {
-			line += ":" + o.Value
-		}
-	}
-	if line != "" {
-		b.WriteString("options" + line + "\n")
-	}
-	return b.String()
 }

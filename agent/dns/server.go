@@ -302,9 +302,11 @@ func (s *Server) resolve(ctx context.Context, c *client, question, reply *dns.Ms
 		return
 	}
 	if ip := reverse(name); ip.IsValid() && q.Qtype == dns.TypePTR {
-		if host := s.names.host(ip); host != "" {
-			reply.Authoritative = true
-			reply.Answer = []dns.RR{&dns.PTR{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypePTR, Class: dns.ClassINET, Ttl: ttl}, Ptr: host}}
+		if hosts := s.names.hostNames(ip); len(hosts) > 0 {
+			header := dns.RR_Header{Name: q.Name, Rrtype: dns.TypePTR, Class: dns.ClassINET, Ttl: ttl}
+			for _, host := range hosts {
+				reply.Authoritative, reply.Answer = true, append(reply.Answer, &dns.PTR{Hdr: header, Ptr: host})
+			}
 			return
 		}
 	}

@@ -55,7 +55,7 @@ type Node struct {
 	PodPIDs int64
 	// DNS returns the HOST:PORT of the agent's DNS server, or "" while it is not listening. It may be nil.
 	DNS func() string
-	// Resolv returns the content of a pod's /etc/resolv.conf, or "" to use the node's file. It may be nil.
+	// Resolv returns the content of a pod's /etc/resolv.conf. It may be nil.
 	Resolv func(*spec.Pod) string
 }
 

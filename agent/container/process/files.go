@@ -146,11 +146,7 @@ func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 			return err
 		}
 	}
-	resolv := cfg.Resolv
-	if resolv == "" && r.cfg.NodeResolv != nil {
-		resolv = r.cfg.NodeResolv(cfg.OwnNetwork)
-	}
-	if err := cmp.Or(os.Mkdir(filepath.Join(p.dir, etcDir), 0o711), p.writeEtc("resolv.conf", resolv)); err != nil {
+	if err := cmp.Or(os.Mkdir(filepath.Join(p.dir, etcDir), 0o711), p.writeEtc("resolv.conf", cfg.Resolv)); err != nil {
 		return err
 	}
 	if cfg.Hostname != "" {

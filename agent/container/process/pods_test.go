@@ -139,12 +139,12 @@ func TestEtcFilesArePrivateToPod(t *testing.T) {
 	if info, err := b.Info(b.ctx); err != nil || info.Isolation == "none" {
 		t.Skip("there are no mount namespaces")
 	}
-	before, err := os.ReadFile("/etc/resolv.conf")
-	if err != nil {
+	if _, err := os.Stat("/etc/resolv.conf"); err != nil {
 		t.Skip("this machine has no /etc/resolv.conf")
 	}
-	if got := b.runIn(b.ref, "a", "cat /etc/resolv.conf"); got != string(before) {
-		t.Errorf("the container has %q, the host has %q", got, before)
+	const resolv = "nameserver 192.0.2.53\n"
+	if got := b.runIn(b.addPod(func(c *container.PodConfig) { c.Resolv = resolv }), "a", "cat /etc/resolv.conf"); got != resolv {
+		t.Errorf("the container has %q, want %q", got, resolv)
 	}
 	b.runIn(b.ref, "b", "for f in hosts hostname resolv.conf; do echo '# mine' >> /etc/$f; done", withHosts("::1 localhost\n"))
 	if got := b.runIn(b.ref, "c", "grep -c mine /etc/hosts /etc/hostname /etc/resolv.conf"); strings.Count(got, ":1") != 3 {

@@ -54,8 +54,6 @@ type Config struct {
 	Note string
 	// Network connects pods to the pod network. If it is nil, pods with OwnNetwork are refused.
 	Network Network
-	// NodeResolv returns the /etc/resolv.conf of a pod without PodConfig.Resolv. If it is nil, such a pod gets an empty file.
-	NodeResolv func(ownNetwork bool) string
 	// Images is the image store. If it is nil, containers can run only host programs. Start the store's garbage collection only
 	// after New has returned, because New protects the images of existing pods from removal.
 	Images ImageStore

@@ -14,7 +14,6 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
-	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
@@ -28,8 +27,7 @@ func TestMain(m *testing.M) {
 func start(t testing.TB, dir string, change ...func(*process.Config)) *process.Runtime {
 	t.Helper()
 	cfg := process.Config{
-		NodeResolv: dns.NodeResolv,
-		DataDir:    dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)},
+		DataDir: dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)},
 		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}
 	for _, c := range change {

@@ -358,6 +358,9 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 	}
 	e := m.endpoint
 	e.HostnameIsAlias = m.spec.Hostname == "" || m.spec.Subdomain != s.Name // in Kubernetes, such an endpoint has no host name
+	if m.spec.Subdomain != "" && m.spec.Subdomain != s.Name {
+		e.Hostname = ""
+	}
 	e.Ready = e.Ready || s.Spec.PublishNotReady
 	for i := range s.Spec.Ports {
 		p := &s.Spec.Ports[i]
