@@ -1,12 +1,13 @@
 package image
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"io"
 	"os"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
@@ -15,14 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-const (
-	// parallelDownloads limits the downloads that one pull runs at a time, like containerd's default.
-	parallelDownloads = 3
-	// A failed download is retried. Otherwise one broken connection would fail the pull and discard the layers that it has
-	// already downloaded.
-	downloadAttempts = 3
-	retryDelay       = 200 * time.Millisecond
-)
+// parallelDownloads limits the downloads that one pull runs at a time, like containerd's default.
+const parallelDownloads = 3
 
 // downloadKey identifies a download that several pulls can share. It includes the registry, so that a slow registry can't delay
 // pulls from other registries.
@@ -39,8 +34,9 @@ type download struct {
 	// session is the registry connection of the pull that started the download.
 	session *registry.Session
 	// keys contains the access keys of the pull that started the download. They determine which pulls may share it.
-	keys     access
-	cancel   context.CancelFunc
+	keys   access
+	cancel context.CancelFunc
+	// received is the number of bytes in file.
 	received atomic.Int64
 	// pulls counts the pulls that use the download. It is guarded by Store.mu.
 	pulls int
@@ -79,36 +75,38 @@ func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 	ctx, cancel := context.WithCancel(context.Background())
 	d := &download{key: key, session: p.session, keys: p.keys, cancel: cancel, pulls: 1, done: make(chan struct{})}
 	s.downloads[key] = append(s.downloads[key], d)
+	s.resumeLocked(d)
 	p.queue.add(ctx, func() {
 		defer close(d.done)
-		if d.file, d.err = s.tempFile(); d.err != nil {
-			return
-		}
-		for attempt := 1; ; attempt++ {
-			if d.err = d.fetch(ctx, s.layersDir, blob); !registry.IsTemporary(d.err) || attempt == downloadAttempts {
+		resumed := d.file != nil
+		if !resumed {
+			if d.file, d.err = s.tempFile(); d.err != nil {
 				return
 			}
-			wake.Sleep(ctx, retryDelay)
+		}
+		if d.err = d.fetch(ctx, s.layersDir, blob); resumed && errors.Is(d.err, errMismatch) {
+			d.received.Store(0) // the wrong bytes may be from another server
+			d.err = d.fetch(ctx, s.layersDir, blob)
 		}
 	})
 	return d
 }
 
+// fetch downloads the part of the blob that d.file lacks, and verifies the whole blob.
 func (d *download) fetch(ctx context.Context, dir string, blob v1.Descriptor) error {
-	// A retry overwrites the bytes that were already received, so those bytes need no additional space.
-	if err := unpack.CheckSpace(dir, blob.Size-d.received.Swap(0)); err != nil {
+	start := d.received.Load()
+	if err := cmp.Or(ctx.Err(), unpack.CheckSpace(dir, blob.Size-start)); err != nil {
 		return err
 	}
-	body, err := d.session.Blob(ctx, blob.Digest.String())
-	if err != nil {
-		return err
-	}
+	body := d.session.BlobFrom(ctx, blob.Digest.String(), start, blob.Size)
 	defer body.Close()
-	return copyVerified(io.MultiWriter(&unpack.SpaceGuard{Dir: dir}, io.NewOffsetWriter(d.file, 0), d), body, blob)
+	rest := io.TeeReader(body, io.MultiWriter(&unpack.SpaceGuard{Dir: dir}, io.NewOffsetWriter(d.file, start), d))
+	return verify(io.MultiReader(io.NewSectionReader(d.file, 0, start), rest), blob)
 }
 
 // leaveDownload records that one image pull no longer needs d, which may be nil. It cancels the download if no other pull needs it.
-func (s *Store) leaveDownload(d *download) {
+// If keep is true, the received bytes stay for a later pull.
+func (s *Store) leaveDownload(d *download, keep bool) {
 	if d == nil {
 		return
 	}
@@ -124,7 +122,7 @@ func (s *Store) leaveDownload(d *download) {
 	s.mu.Unlock()
 	d.cancel()
 	<-d.done
-	if d.file != nil {
+	if d.file != nil && (!keep || !s.keepDownload(d)) {
 		d.file.Close()
 	}
 }

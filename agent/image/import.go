@@ -190,7 +190,7 @@ func (img archivedImage) openLayer(a *archive, i int, want v1.Descriptor) (unpac
 	if err != nil {
 		return blob, err
 	}
-	return blob, copyVerified(io.Discard, blob.Reader(), want)
+	return blob, verify(blob.Reader(), want)
 }
 
 func (s *Store) importImage(ctx context.Context, a *archive, img archivedImage, ref registry.Reference) (container.Image, error) {

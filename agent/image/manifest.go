@@ -31,6 +31,7 @@ const (
 var (
 	errTooManyLayers = fmt.Errorf("the image has too many layers; the limit is %d", maxLayers)
 	errPlatform      = errors.New("no image for this node's platform linux/" + runtime.GOARCH)
+	errMismatch      = errors.New("mismatch")
 )
 
 // source provides manifests and blobs from a registry or an archive. The returned content is not verified, so the caller must
@@ -213,12 +214,19 @@ func readDocument(r io.Reader) ([]byte, error) {
 	return data, err
 }
 
-// copyVerified copies a blob, and fails unless it has the expected size and digest.
-func copyVerified(w io.Writer, r io.Reader, want v1.Descriptor) error {
+// verify reads a blob, and fails with errMismatch unless it has the expected size and digest.
+func verify(r io.Reader, want v1.Descriptor) error {
 	hash := sha256.New()
-	n, err := io.CopyBuffer(io.MultiWriter(w, hash), io.LimitReader(r, want.Size+1), make([]byte, min(want.Size+1, 256<<10)))
-	if got := fmt.Sprintf("sha256:%x", hash.Sum(nil)); err == nil && (n != want.Size || got != want.Digest.String()) {
-		return fmt.Errorf("digest mismatch: got %s (%d bytes), want %s (%d bytes)", got, n, want.Digest, want.Size)
+	n, err := io.CopyBuffer(hash, io.LimitReader(r, want.Size+1), make([]byte, min(want.Size+1, 256<<10)))
+	switch got := fmt.Sprintf("sha256:%x", hash.Sum(nil)); {
+	case err != nil:
+		return err
+	case n > want.Size:
+		return fmt.Errorf("size %w: %s has more than the %d bytes that the manifest lists", errMismatch, want.Digest, want.Size)
+	case n < want.Size:
+		return fmt.Errorf("size %w: %s has %d bytes, but the manifest lists %d", errMismatch, want.Digest, n, want.Size)
+	case got != want.Digest.String():
+		return fmt.Errorf("digest %w: got %s, want %s", errMismatch, got, want.Digest)
 	}
-	return err
+	return nil
 }

@@ -3,8 +3,10 @@ package image
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
@@ -52,6 +54,8 @@ type pull struct {
 	queue     downloadQueue
 	// finished is the pull's progress, counting only the layers that are already unpacked.
 	finished container.PullProgress
+	// interrupted is true if a download has failed, and neither the content nor the disk was at fault. The next pull can continue.
+	interrupted bool
 }
 
 func (p *pull) run(ctx context.Context, version string) (_ container.Image, err error) {
@@ -70,12 +74,18 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 		return container.Image{}, err
 	}
 	layers := s.retainChain(p.meta.diffIDs)
-	defer s.release(layers)
+	s.release(s.takeKept(layers))
+	defer func() {
+		if p.interrupted {
+			s.keepLayers(layers)
+		}
+		s.release(layers)
+	}()
 	missing := p.startDownloads(layers)
 	defer func() {
 		// Cancel in reverse order. Otherwise each cancellation would let the next queued download start.
 		for _, d := range slices.Backward(p.downloads) {
-			s.leaveDownload(d)
+			s.leaveDownload(d, p.interrupted)
 		}
 	}()
 	for _, i := range missing {
@@ -83,7 +93,7 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 		if err := p.fetchTop(ctx, layers[:i+1]); err != nil {
 			return container.Image{}, fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)
 		}
-		s.leaveDownload(p.downloads[i])
+		s.leaveDownload(p.downloads[i], false)
 		p.downloads[i] = nil
 		p.finished.Layers++
 		p.finished.Bytes += p.meta.blobs[i].Size
@@ -137,6 +147,7 @@ func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
 				return s.unpackTop(ctx, chain, unpack.Blob{File: d.file, Size: blob.Size}, diffID, d.keys)
 			}
 			if d.session.Equal(p.session) {
+				p.interrupted = !errors.Is(d.err, errMismatch) && !errors.Is(d.err, syscall.ENOSPC)
 				return d.err
 			}
 			// Another pull started the failed download, and used a different server, repository or credential. Retry with this
@@ -144,7 +155,7 @@ func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
 			s.mu.Lock()
 			p.downloads[i] = p.joinDownloadLocked(blob)
 			s.mu.Unlock()
-			s.leaveDownload(d)
+			s.leaveDownload(d, false)
 		}
 	}
 }

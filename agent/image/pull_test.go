@@ -176,7 +176,7 @@ func TestPrivateLayerIsSharedOnlyAfterProof(t *testing.T) {
 	copied := public.Push(t, "copy:1", source)
 	answer(public, layerDigest(source, 0), nil)
 	_, err = s.Pull(t.Context(), copied, nil, nil)
-	wantError(t, err, "digest mismatch")
+	wantError(t, err, "size mismatch")
 
 	public.SetHook(nil)
 	equal(t, "ID of a true copy", pullImage(t, s, copied).ID, img.ID)
@@ -261,20 +261,4 @@ func TestCancelledPullLeavesNothing(t *testing.T) {
 	})
 	wantIs(t, err, context.Canceled)
 	wantEmpty(t, s)
-}
-
-func TestBrokenDownloadIsRetried(t *testing.T) {
-	t.Parallel()
-	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "text")
-	digest := layerDigest(img, 0)
-	reg.SetHook(func(w http.ResponseWriter, r *http.Request) bool {
-		if !strings.HasSuffix(r.URL.Path, digest) || reg.Requests(digest) > 1 {
-			return false
-		}
-		w.Header().Set("Content-Length", "100")
-		io.WriteString(w, "part")
-		return true
-	})
-	pullImage(t, s, reg.Push(t, "app:1", img))
-	equal(t, "downloads", reg.Requests(digest), 2)
 }

@@ -125,9 +125,11 @@ func (s *Store) CollectIfFull() {
 	}
 }
 
-// collect deletes unused images until the disk usage is at most targetPercent. It reports whether it deleted any image.
+// collect deletes unused images until the disk usage is at most targetPercent. It first deletes the work of interrupted pulls.
+// It reports whether it deleted anything.
 func (s *Store) collect(targetPercent float64) bool {
 	var images, freedBytes int64
+	dropped := s.dropKept(0)
 	for percent, _ := s.diskUse(); percent > targetPercent; percent, _ = s.diskUse() {
 		rec := s.dropLeastRecentlyUsed()
 		if rec == nil {
@@ -145,7 +147,7 @@ func (s *Store) collect(targetPercent float64) bool {
 		s.cfg.Log.Info("deleted unused images", "images", images, "freed_bytes", freedBytes)
 		s.cfg.Event(false, "ImagesCollected", fmt.Sprintf("Disk space is low: deleted %d unused image(s), %d MiB", images, freedBytes>>20))
 	}
-	return images > 0
+	return images > 0 || dropped
 }
 
 // dropLeastRecentlyUsed removes the least recently used image from s.index and returns it. It skips images that are imported, in

@@ -68,6 +68,9 @@ type Store struct {
 	// layers contains every layer that a stored image or a running pull needs. The key is layer.ChainID.
 	layers    map[string]*layer
 	downloads map[downloadKey][]*download
+	// keptLayers and keptDownloads are the work of interrupted pulls (see kept.go). Each has the time at which it was kept.
+	keptLayers    map[*layer]time.Time
+	keptDownloads map[*download]time.Time
 }
 
 var _ container.Images = (*Store)(nil)
@@ -91,6 +94,7 @@ func New(cfg Config) (*Store, error) {
 	s := &Store{
 		cfg: cfg, layersDir: filepath.Join(cfg.Dir, "layers"), registry: client, changes: make(chan struct{}, 1),
 		layers: map[string]*layer{}, downloads: map[downloadKey][]*download{},
+		keptLayers: map[*layer]time.Time{}, keptDownloads: map[*download]time.Time{},
 	}
 	err = cmp.Or(os.MkdirAll(s.layersDir, 0o755), os.Chmod(cfg.Dir, 0o700), os.Chmod(s.layersDir, 0o755), os.MkdirAll(s.importDir(), 0o755))
 	if err == nil {
@@ -109,6 +113,7 @@ func (s *Store) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.watchImports(ctx) })
 	for wake.Sleep(ctx, collectInterval) {
+		s.dropKept(keepFor)
 		s.CollectIfFull()
 		s.flush()
 	}

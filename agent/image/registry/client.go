@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -25,6 +26,9 @@ import (
 // maxSecrets limits how many of a pod's image pull credentials are tried on each registry server.
 const maxSecrets = 32
 
+// minBytesPerSecond is the minimum speed of a response. Even a modem carries three parallel downloads at this speed.
+const minBytesPerSecond = 1024
+
 // Config has a node's registry settings. All are optional.
 type Config struct {
 	// HostsDir is a directory like containerd's certs.d. It is read again for each pull.
@@ -34,20 +38,37 @@ type Config struct {
 	// Insecure lists the servers that may use plain HTTP or an untrusted certificate. An entry is HOST:PORT, or just HOST to
 	// allow all ports.
 	Insecure []string
-	// StallTimeout ends a request that receives no data for this long. The default is one minute.
+	// StallTimeout ends a request that receives no data, or less than 1 KiB per second, for this long. The default is one minute.
 	StallTimeout time.Duration
+	// RetryDelay is the pause after a request that brought no data. It grows with each further one. The default is 500 ms.
+	RetryDelay time.Duration
+}
+
+// minBytes returns the number of bytes that must arrive within each StallTimeout.
+func (c *Config) minBytes() int64 { return int64(c.StallTimeout.Seconds() * minBytesPerSecond) }
+
+// timeoutError returns the error for a server that has sent only the given number of bytes within StallTimeout.
+func (c *Config) timeoutError(received int64) error {
+	if received == 0 {
+		return fmt.Errorf("%w: the registry sent no data for %v", errStalled, c.StallTimeout)
+	}
+	return fmt.Errorf("%w: the registry is too slow: it sent less than %d bytes per second for %v",
+		errStalled, minBytesPerSecond, c.StallTimeout)
 }
 
 // Client connects to image registries and their mirrors. It is safe for concurrent use.
 type Client struct {
 	cfg   Config
 	proxy func(*url.URL) (*url.URL, error)
+
+	mu     sync.Mutex
+	pauses map[sessionKey]pause
 }
 
 // New validates the settings and their files. It reads HTTPS_PROXY, HTTP_PROXY and NO_PROXY from the environment.
 func New(cfg Config) (*Client, error) {
-	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, time.Minute)
-	c := &Client{cfg: cfg, proxy: httpproxy.FromEnvironment().ProxyFunc()}
+	cfg.StallTimeout, cfg.RetryDelay = cmp.Or(cfg.StallTimeout, time.Minute), cmp.Or(cfg.RetryDelay, 500*time.Millisecond)
+	c := &Client{cfg: cfg, proxy: httpproxy.FromEnvironment().ProxyFunc(), pauses: map[sessionKey]pause{}}
 	for _, host := range cfg.Insecure {
 		if m := referencePattern().FindStringSubmatch(host + "/name:tag"); m == nil || m[1] != host {
 			return nil, fmt.Errorf("--insecure-registry %q: want HOST or HOST:PORT", host)
@@ -112,7 +133,7 @@ func plainHTTPError(host string) error {
 // tag or digest. Mirrors are tried before the registry.
 //
 // On each server, Try first uses the pod's pull secrets, then the node's credentials, and then anonymous access. It tries the
-// next credential only after an HTTP error below 500. After other errors, it skips to the next server.
+// next credential only after an HTTP error below 500 without Retry-After. After other errors, it skips to the next server.
 //
 // Try stops early on syscall.ENOSPC. If all servers fail, the error lists each failure.
 func (c *Client) Try(
@@ -155,7 +176,11 @@ type attempts struct {
 func (a attempts) tryEndpoints(ctx context.Context, endpoints []endpoint, try func(*Session) error) error {
 	failures := errors.New(`hosts.toml needs servers with the capabilities "pull" and "resolve"`)
 	for i, e := range endpoints {
-		err := a.tryCredentials(e, try)
+		wait := maxMirrorWait
+		if i == len(endpoints)-1 {
+			wait = maxWait
+		}
+		err := a.tryCredentials(e, wait, try)
 		if err == nil || errors.Is(err, syscall.ENOSPC) {
 			return err
 		}
@@ -173,7 +198,7 @@ func (a attempts) tryEndpoints(ctx context.Context, endpoints []endpoint, try fu
 	return failures
 }
 
-func (a attempts) tryCredentials(e endpoint, try func(*Session) error) error {
+func (a attempts) tryCredentials(e endpoint, wait time.Duration, try func(*Session) error) error {
 	transport := &http.Transport{
 		Proxy:                  func(r *http.Request) (*url.URL, error) { return a.client.proxy(r.URL) },
 		DialContext:            (&net.Dialer{Timeout: e.dialTimeout}).DialContext,
@@ -189,13 +214,13 @@ func (a attempts) tryCredentials(e endpoint, try func(*Session) error) error {
 	secrets = secrets[:min(len(secrets), maxSecrets)]
 	var refusal error
 	for i, cred := range slices.Concat(secrets, a.node.lookup(e.url.Host, a.ref.Path), keyring{{}}) {
-		s := &Session{client: a.client, ref: a.ref, endpoint: e, transport: transport, auth: cred.auth}
+		s := &Session{client: a.client, ref: a.ref, endpoint: e, transport: transport, auth: cred.auth, maxWait: wait}
 		if i < len(secrets) {
 			s.SecretID = cred.id(a.ref.Host)
 		}
 		err := try(s)
 		status, ok := errors.AsType[*statusError](err)
-		if !ok || status.code >= http.StatusInternalServerError {
+		if !ok || status.code >= http.StatusInternalServerError || !status.retryAt.IsZero() {
 			return err
 		}
 		// Prefer any other error to "unauthorized". For example, if one credential is rejected and another gets "not found", the

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -175,6 +176,37 @@ func proxyTo(t *testing.T, target *httptest.Server) {
 	for name, value := range map[string]string{"https_proxy": proxy.URL, "http_proxy": proxy.URL, "no_proxy": ""} {
 		t.Setenv(name, value)
 		t.Setenv(strings.ToUpper(name), value)
+	}
+}
+
+func TestTokenServiceAtAPrivateAddressNeedsAPrivateRegistry(t *testing.T) {
+	const host = "registry.example.com"
+	var realm string
+	_, server := serve(t, &tls.Config{}, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Path == "/token":
+			io.WriteString(w, `{"token": "t"}`)
+		case r.Header.Get("Authorization") == "":
+			w.Header().Set("WWW-Authenticate", `Bearer realm="https://`+realm+`/token"`)
+			w.WriteHeader(http.StatusUnauthorized)
+		default:
+			echo(w, r)
+		}
+	})
+	proxyTo(t, server)
+	original := lookupIP
+	defer func() { lookupIP = original }()
+	for _, c := range []struct{ registry, realm, flag, want string }{
+		{"10.0.0.5", "10.0.0.5", host, "served"},
+		{"10.0.0.5", "192.168.0.1:5001", host, "served"},
+		{"10.0.0.5", "169.254.0.1", host, "--insecure-registry 169.254.0.1"},
+		{"127.0.0.1", "169.254.0.1", host, "--insecure-registry 169.254.0.1"},
+		{"192.0.2.1", "10.0.0.5", host, "--insecure-registry 10.0.0.5"},
+		{"192.0.2.1", "10.0.0.5", "10.0.0.5", "served"},
+	} {
+		realm = c.realm
+		lookupIP = func(context.Context, string, string) ([]net.IP, error) { return []net.IP{net.ParseIP(c.registry)}, nil }
+		expect(t, Config{Insecure: []string{host, c.flag}}, host, c.want)
 	}
 }
 

@@ -4,17 +4,16 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
-	"syscall"
+	"time"
 
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 )
 
 var (
-	errStalled   = errors.New("timeout: the registry sent no data")
+	errStalled   = errors.New("timeout")
 	errDowngrade = errors.New("redirect from HTTPS to HTTP")
 )
 
@@ -24,6 +23,8 @@ type statusError struct {
 	// detail is the server's own message, if any.
 	detail    string
 	anonymous bool
+	// retryAt is the time before which the server wants no request, or zero if it has sent no Retry-After.
+	retryAt time.Time
 }
 
 func (e *statusError) Error() string {
@@ -32,6 +33,8 @@ func (e *statusError) Error() string {
 		answer += fmt.Sprintf(": %.200q", e.detail)
 	}
 	switch {
+	case !e.retryAt.IsZero():
+		return "the registry answered " + answer + "; because of Retry-After, it gets no request before " + e.retryAt.UTC().Format(time.RFC3339)
 	case e.code == http.StatusNotFound:
 		return "not found in the registry (" + answer + ")"
 	case isUnauthorized(e) && e.anonymous:
@@ -47,10 +50,11 @@ func isUnauthorized(err error) bool {
 	return ok && (status.code == http.StatusUnauthorized || status.code == http.StatusForbidden)
 }
 
-// IsTemporary reports whether a request failed because of a broken connection or a server error.
-func IsTemporary(err error) bool {
+// isTemporary reports whether a failed request may succeed if it is repeated soon.
+func isTemporary(err error) bool {
 	status, ok := errors.AsType[*statusError](err)
-	return ok && status.code >= http.StatusInternalServerError || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+	return !ok || status.retryAt.IsZero() &&
+		(status.code >= http.StatusInternalServerError || status.code == http.StatusTooManyRequests || status.code == http.StatusRequestTimeout)
 }
 
 // explain rewrites a request's error for users. It drops response bodies and URLs, which may contain secrets.

@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -42,6 +43,8 @@ type Session struct {
 	endpoint  endpoint
 	transport http.RoundTripper
 	auth      authn.AuthConfig
+	// maxWait is the longest pause from a Retry-After header that a request waits for.
+	maxWait time.Duration
 
 	mu sync.Mutex
 	// scheme is "https" or "http". It is empty until the server has answered a request.
@@ -49,20 +52,26 @@ type Session struct {
 	authorization string
 }
 
-// Equal reports whether two sessions use the same server, repository and credential.
-func (s *Session) Equal(other *Session) bool {
-	return s.endpoint.url == other.endpoint.url && s.ref.Repository() == other.ref.Repository() && s.auth == other.auth
+type sessionKey struct {
+	server     url.URL
+	repository string
+	auth       authn.AuthConfig
 }
+
+func (s *Session) key() sessionKey { return sessionKey{s.endpoint.url, s.ref.Repository(), s.auth} }
+
+// Equal reports whether two sessions use the same server, repository and credential.
+func (s *Session) Equal(other *Session) bool { return s.key() == other.key() }
 
 // Resolve returns the digest of a manifest. It tries HEAD first, which Docker Hub does not count as a pull.
 func (s *Session) Resolve(ctx context.Context, version string) (string, error) {
-	resp, err := s.request(ctx, http.MethodHead, "manifests", version)
+	resp, err := s.request(ctx, http.MethodHead, "manifests", version, "")
 	if err == nil {
 		resp.Body.Close()
 		if digest, err := v1.NewHash(resp.Header.Get("Docker-Content-Digest")); err == nil {
 			return digest.String(), nil
 		}
-	} else if _, answered := errors.AsType[*statusError](err); !answered || isUnauthorized(err) {
+	} else if status, answered := errors.AsType[*statusError](err); !answered || isUnauthorized(err) || !status.retryAt.IsZero() {
 		return "", err
 	}
 	body, err := s.Manifest(ctx, version)
@@ -76,36 +85,28 @@ func (s *Session) Resolve(ctx context.Context, version string) (string, error) {
 
 // Manifest opens the image manifest or multi-platform index with the given tag or digest.
 func (s *Session) Manifest(ctx context.Context, version string) (io.ReadCloser, error) {
-	return s.open(ctx, "manifests", version)
-}
-
-// Blob opens the image layer or image configuration with the given digest.
-func (s *Session) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
-	return s.open(ctx, "blobs", digest)
-}
-
-func (s *Session) open(ctx context.Context, kind, id string) (io.ReadCloser, error) {
-	resp, err := s.request(ctx, http.MethodGet, kind, id)
+	resp, err := s.request(ctx, http.MethodGet, "manifests", version, "")
 	if err != nil {
 		return nil, err
 	}
 	return resp.Body, nil
 }
 
-// request sends a request to the registry, and fails unless the response has status 200. If the server answers 401, request
-// authenticates and tries again. An expired token is renewed in the same way.
-func (s *Session) request(ctx context.Context, method, kind, id string) (*http.Response, error) {
+// requestOnce sends a request to the registry, and fails unless the response has status 200 or 206. byteRange is the value of the
+// Range header, or empty. If the server answers 401, requestOnce authenticates and tries again. An expired token is renewed in the
+// same way.
+func (s *Session) requestOnce(ctx context.Context, method, kind, id, byteRange string) (*http.Response, error) {
 	u := s.endpoint.url.JoinPath(s.ref.Path, kind, id)
 	if canonicalHost(u.Host) != canonicalHost(s.ref.Host) {
 		u.RawQuery = url.Values{"ns": {s.ref.Host}}.Encode() // a mirror may serve several registries
 	}
-	resp, err := s.send(ctx, method, u)
+	resp, err := s.send(ctx, method, u, byteRange)
 	if err == nil && resp.StatusCode == http.StatusUnauthorized {
 		resp.Body.Close()
 		resp, err = s.authenticate(ctx, resp)
 	}
 	if err == nil {
-		if err = transport.CheckError(resp, http.StatusOK); err == nil {
+		if err = transport.CheckError(resp, http.StatusOK, http.StatusPartialContent); err == nil {
 			return resp, nil
 		}
 		resp.Body.Close()
@@ -114,18 +115,18 @@ func (s *Session) request(ctx context.Context, method, kind, id string) (*http.R
 }
 
 // send sends a request to the URL u. It falls back from HTTPS to HTTP if that is necessary and allowed, and updates u.Scheme.
-func (s *Session) send(ctx context.Context, method string, u *url.URL) (*http.Response, error) {
+func (s *Session) send(ctx context.Context, method string, u *url.URL, byteRange string) (*http.Response, error) {
 	s.mu.Lock()
 	scheme, authorization := s.scheme, s.authorization
 	s.mu.Unlock()
 	u.Scheme = cmp.Or(scheme, u.Scheme)
-	resp, err := s.follow(ctx, method, u, authorization)
+	resp, err := s.follow(ctx, method, u, authorization, byteRange)
 	if scheme != "" {
 		return resp, err
 	}
 	if err != nil && s.endpoint.httpFallback && lacksTLS(err) {
 		u.Scheme = "http"
-		resp, err = s.follow(ctx, method, u, "")
+		resp, err = s.follow(ctx, method, u, "", byteRange)
 	}
 	if err == nil {
 		s.mu.Lock()
@@ -144,12 +145,15 @@ func lacksTLS(err error) bool {
 }
 
 // follow sends a request and follows its redirects. It sends the Authorization header only to the host and port of the original URL.
-func (s *Session) follow(ctx context.Context, method string, u *url.URL, authorization string) (*http.Response, error) {
+func (s *Session) follow(ctx context.Context, method string, u *url.URL, authorization, byteRange string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, u.String(), nil)
 	if err != nil {
 		return nil, err
 	}
 	req.Header.Set("Accept", acceptedTypes)
+	if byteRange != "" {
+		req.Header.Set("Range", byteRange)
+	}
 	client := http.Client{Transport: roundTripper(func(req *http.Request) (*http.Response, error) {
 		if authorization != "" && sameOrigin(req.URL, u) {
 			req = req.Clone(ctx)
@@ -194,7 +198,7 @@ func (s *Session) authenticate(ctx context.Context, resp *http.Response) (*http.
 		s.scheme, s.authorization = u.Scheme, authorization
 		s.mu.Unlock()
 	}
-	return s.follow(ctx, resp.Request.Method, u, authorization)
+	return s.follow(ctx, resp.Request.Method, u, authorization, resp.Request.Header.Get("Range"))
 }
 
 var challengeParameter = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`(\w+)\s*=\s*(?:"([^"]*)"|([^\s,]*))`) })
@@ -219,7 +223,11 @@ func (s *Session) fetchToken(ctx context.Context, server *url.URL, auth authn.Au
 	// registry. In private networks, the token service often has a different address. To allow this, give the library the token
 	// service's host as if it were the registry's host.
 	trusted := server.Host
-	if realm, err := url.Parse(challenge["realm"]); err == nil && (isLoopback(server) || isPrivate(server) && isPrivate(realm)) {
+	if realm, err := url.Parse(challenge["realm"]); err == nil && realm.Host != server.Host && isInternal(realm) {
+		if !isLoopback(server) && !s.client.isInsecure(realm) && !inSameNetwork(ctx, server, realm) {
+			return "", fmt.Errorf("the registry is not known to be in a private network, but its token service %.100q is; "+
+				"to allow that, start the agent with --insecure-registry %.100[1]s", realm.Host)
+		}
 		trusted = realm.Host
 	}
 	host, err := name.NewRegistry(trusted)
@@ -238,14 +246,31 @@ func (s *Session) fetchToken(ctx context.Context, server *url.URL, auth authn.Au
 	return cmp.Or(token.AccessToken, token.Token), nil
 }
 
-func isPrivate(u *url.URL) bool { return net.ParseIP(u.Hostname()).IsPrivate() }
+// isInternal reports whether a URL's host is an IP address that can't be on the internet.
+func isInternal(u *url.URL) bool {
+	ip := net.ParseIP(u.Hostname())
+	return ip != nil && (ip.IsPrivate() || !ip.IsGlobalUnicast())
+}
+
+// inSameNetwork reports whether a server has a private or loopback address that suits its token service. It resolves the
+// server's name, because a registry is often set up with its address and used by its name.
+func inSameNetwork(ctx context.Context, server, realm *url.URL) bool {
+	addresses, _ := lookupIP(ctx, "ip", server.Hostname())
+	private := net.ParseIP(realm.Hostname()).IsPrivate()
+	return slices.ContainsFunc(addresses, func(ip net.IP) bool {
+		return ip.IsPrivate() && private || ip.IsLoopback() && (private || isLoopback(realm))
+	})
+}
+
+// lookupIP is replaced in tests.
+var lookupIP = net.DefaultResolver.LookupIP
 
 type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(req *http.Request) (*http.Response, error) { return f(req) }
 
 // roundTrip sends one HTTP request. All requests go through it, including redirects and token requests. It enforces HTTPS and
-// Config.StallTimeout.
+// Config.StallTimeout, and records Retry-After.
 func (s *Session) roundTrip(req *http.Request) (*http.Response, error) {
 	if req.URL.Scheme != "https" {
 		if req.Response != nil && req.Response.Request.URL.Scheme == "https" && !s.client.isInsecure(req.URL) {
@@ -256,8 +281,8 @@ func (s *Session) roundTrip(req *http.Request) (*http.Response, error) {
 		}
 	}
 	ctx, cancel := context.WithCancelCause(req.Context())
-	timeout := s.client.cfg.StallTimeout
-	timer := time.AfterFunc(timeout, func() { cancel(fmt.Errorf("%w for %v", errStalled, timeout)) })
+	cfg := &s.client.cfg
+	timer := time.AfterFunc(cfg.StallTimeout, func() { cancel(cfg.timeoutError(0)) })
 	defer timer.Stop()
 	req = req.Clone(ctx)
 	req.Header.Set("User-Agent", "muster")
@@ -269,22 +294,31 @@ func (s *Session) roundTrip(req *http.Request) (*http.Response, error) {
 		cancel(nil)
 		return nil, err
 	}
-	resp.Body = &timedBody{body: resp.Body, timer: timer, timeout: timeout, cancel: cancel}
+	s.recordPause(resp)
+	resp.Body = &timedBody{body: resp.Body, cfg: cfg, cancel: cancel}
 	return resp, nil
 }
 
-// timedBody is a response body whose reads fail if no data arrives within Config.StallTimeout.
+// timedBody is a response body whose reads fail if too little data arrives within Config.StallTimeout. Only the time in Read counts,
+// so a slow disk is not blamed on the server.
 type timedBody struct {
-	body    io.ReadCloser
-	timer   *time.Timer
-	timeout time.Duration
-	cancel  context.CancelCauseFunc
+	body   io.ReadCloser
+	cfg    *Config
+	cancel context.CancelCauseFunc
+	// received and waited are the bytes and the time since the body last reached the minimum.
+	received int64
+	waited   time.Duration
 }
 
 func (b *timedBody) Read(p []byte) (int, error) {
-	b.timer.Reset(b.timeout)
-	defer b.timer.Stop()
-	return b.body.Read(p)
+	begun, received := time.Now(), b.received
+	timer := time.AfterFunc(b.cfg.StallTimeout-b.waited, func() { b.cancel(b.cfg.timeoutError(received)) })
+	n, err := b.body.Read(p)
+	timer.Stop()
+	if b.received, b.waited = b.received+int64(n), b.waited+time.Since(begun); b.received >= b.cfg.minBytes() {
+		b.received, b.waited = 0, 0
+	}
+	return n, err
 }
 
 func (b *timedBody) Close() error {

@@ -1,0 +1,96 @@
+package registry
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// maxRetryAfter limits the pause that a server can demand, so that one wrong header can't block an image for days.
+	maxRetryAfter = 15 * time.Minute
+	// maxWait is the longest pause that a pull waits for. With a longer pause the pull fails, so that the user sees the reason.
+	maxWait = 30 * time.Second
+	// maxMirrorWait replaces maxWait if another server remains to be tried.
+	maxMirrorWait = 2 * time.Second
+)
+
+// pause is the demand of a Retry-After header. It applies to all sessions that are Equal, also those of later pulls.
+type pause struct {
+	// code is the status of the response.
+	code  int
+	until time.Time
+}
+
+// retryAfter returns the pause that a response with status 429 or 503 demands (RFC 9110, section 10.2.3), at most maxRetryAfter.
+// It returns false if there is no valid demand.
+func retryAfter(resp *http.Response) (time.Duration, bool) {
+	if resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusServiceUnavailable {
+		return 0, false
+	}
+	value := resp.Header.Get("Retry-After")
+	if seconds, err := strconv.ParseUint(value, 10, 32); err == nil || errors.Is(err, strconv.ErrRange) {
+		return min(time.Duration(seconds)*time.Second, maxRetryAfter), true
+	}
+	until, err := http.ParseTime(value)
+	now, dateErr := http.ParseTime(resp.Header.Get("Date")) // the server's clock may differ from the node's
+	if dateErr != nil {
+		now = time.Now()
+	}
+	return min(until.Sub(now), maxRetryAfter), err == nil
+}
+
+// recordPause stores the pause that a response demands, if any.
+func (s *Session) recordPause(resp *http.Response) {
+	delay, ok := retryAfter(resp)
+	if !ok {
+		return
+	}
+	c, now := s.client, time.Now()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.pauses, func(_ sessionKey, p pause) bool { return p.until.Before(now) })
+	if until := now.Add(max(delay, c.cfg.RetryDelay)); until.After(c.pauses[s.key()].until) {
+		c.pauses[s.key()] = pause{resp.StatusCode, until}
+	}
+}
+
+// pause returns the session's latest pause. It may have ended already.
+func (s *Session) pause() pause {
+	s.client.mu.Lock()
+	defer s.client.mu.Unlock()
+	return s.client.pauses[s.key()]
+}
+
+// request is like requestOnce, but honours Retry-After: it waits for a short pause and tries again. During a long pause, it fails
+// without sending anything.
+func (s *Session) request(ctx context.Context, method, kind, id, byteRange string) (*http.Response, error) {
+	var refusal *statusError
+	for attempts := 0; ; {
+		p := s.pause()
+		wait := time.Until(p.until)
+		switch {
+		case wait > s.maxWait || attempts == maxAttempts:
+			if refusal == nil {
+				refusal = &statusError{code: p.code}
+			}
+			refusal.retryAt = p.until
+			return nil, refusal
+		case wait > 0:
+			if !wake.Sleep(ctx, wait) {
+				return nil, ctx.Err()
+			}
+			continue // a parallel request may have extended the pause
+		}
+		attempts++
+		resp, err := s.requestOnce(ctx, method, kind, id, byteRange)
+		if next := s.pause(); !errors.As(err, &refusal) || next == p || next.code != refusal.code {
+			return resp, err
+		}
+	}
+}
