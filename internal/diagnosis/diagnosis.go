@@ -36,8 +36,8 @@ type Input struct {
 	Probes []spec.ProbeState
 	// Changes lists the stored changes of the pod's verdicts, oldest first.
 	Changes []spec.VerdictChange
-	// LimitHits lists the pod's events for which spec.Event.IsLimitHit is true, in any order.
-	LimitHits []spec.Event
+	// Warnings lists the pod's events for which spec.Event.IsLimitHit or IsDenial is true, in any order.
+	Warnings []spec.Event
 	// Histories contains the recent history of each container. It is empty unless FromAgent is true.
 	Histories []spec.ContainerHistory
 	// FromAgent is true if the agent of the pod's node supplied Histories.
@@ -126,7 +126,7 @@ func Diagnose(f *Input) Diagnosis {
 	t := &builder{Input: f, out: Diagnosis{Pod: f.Pod.Key(), UID: f.Pod.UID, Node: f.Node, FromAgent: f.FromAgent, Time: f.Now}}
 	t.build()
 	t.addChanges()
-	t.addLimitHits()
+	t.addWarnings()
 	if n := len(t.out.Steps); n > MaxSteps {
 		t.out.Steps = t.out.Steps[n-MaxSteps:]
 		t.note("%d earlier steps are omitted", n-MaxSteps)
@@ -170,15 +170,17 @@ func (t *builder) addChanges() {
 	}
 }
 
-// addLimitHits inserts the limits that the pod has hit into the timeline. A pod can survive them, so its status may show nothing.
-func (t *builder) addLimitHits() {
-	for _, e := range slices.SortedFunc(slices.Values(t.LimitHits), func(a, b spec.Event) int { return a.LastTime.Compare(b.LastTime) }) {
+// addWarnings inserts limit hits and denials into the timeline. A pod can survive them, so its status may show nothing.
+func (t *builder) addWarnings() {
+	for _, e := range slices.SortedFunc(slices.Values(t.Warnings), func(a, b spec.Event) int { return a.LastTime.Compare(b.LastTime) }) {
 		_, name, _ := strings.Cut(strings.TrimSuffix(e.Involved.FieldPath, "}"), "{")
 		if t.Container != "" && name != "" && name != t.Container || e.Reason == spec.ReasonOOMKilled && t.out.Kind == OOMKilled {
 			continue
 		}
 		t.insert(Step{Time: e.LastTime, Kind: State, Container: name, Text: e.Message})
-		if t.out.Kind == Healthy {
+		if t.out.Kind == Healthy && e.IsDenial() {
+			t.conclude(Healthy, e.LastTime, "the pod is ready, but it lacks a permission ("+e.Reason+")")
+		} else if t.out.Kind == Healthy {
 			t.conclude(Healthy, e.LastTime, "the pod is ready, but it has hit a limit ("+e.Reason+")")
 		}
 	}

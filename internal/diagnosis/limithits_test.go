@@ -16,7 +16,7 @@ func TestReadyPodShowsTheLimitsThatItHasHit(t *testing.T) {
 	in := Input{
 		Now: at(9), Node: "n", FromAgent: true, Pod: &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Name: "a"}, {Name: "b"}}}},
 		Status: spec.PodStatus{StartTime: at(0), Containers: []spec.ContainerStatus{running("a"), running("b")}},
-		LimitHits: []spec.Event{
+		Warnings: []spec.Event{
 			{Reason: spec.ReasonOOMKilled, Message: "memory", LastTime: at(5), Involved: spec.ObjectRef{FieldPath: "spec.containers{a}"}},
 			{Reason: spec.ReasonPIDLimitReached, Message: "pids", LastTime: at(3)},
 		},

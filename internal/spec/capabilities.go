@@ -21,8 +21,8 @@ const allCapabilities = "ALL"
 // CapabilitySet is a bit mask in which bit n represents capability number n.
 type CapabilitySet uint64
 
-// capabilitySet converts names to a set. It skips unknown names, which validation rejects.
-func capabilitySet(names []string) (set CapabilitySet) {
+// CapabilitiesOf converts names to a set, and "ALL" to the full set. It skips unknown names, which validation rejects.
+func CapabilitiesOf(names []string) (set CapabilitySet) {
 	for _, name := range names {
 		if name == allCapabilities {
 			return 1<<len(capabilityNames) - 1
@@ -37,9 +37,9 @@ func capabilitySet(names []string) (set CapabilitySet) {
 // EffectiveCapabilities returns a container's capability bounding set. It starts with DefaultCapabilities, and first handles the
 // wildcard "ALL" in both lists. It then applies the rest of the add list, and finally the rest of the drop list.
 func EffectiveCapabilities(add, drop []string) CapabilitySet {
-	set := capabilitySet(DefaultCapabilities)
+	set := CapabilitiesOf(DefaultCapabilities)
 	if slices.Contains(add, allCapabilities) {
-		set = capabilitySet(add)
+		set = CapabilitiesOf(add)
 	}
 	named := func(names []string) []string {
 		return slices.DeleteFunc(slices.Clone(names), func(n string) bool { return n == allCapabilities })
@@ -47,7 +47,7 @@ func EffectiveCapabilities(add, drop []string) CapabilitySet {
 	if slices.Contains(drop, allCapabilities) {
 		set = 0
 	}
-	return (set | capabilitySet(named(add))) &^ capabilitySet(named(drop))
+	return (set | CapabilitiesOf(named(add))) &^ CapabilitiesOf(named(drop))
 }
 
 func (c *checker) capabilities(at string, names []string) {

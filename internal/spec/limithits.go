@@ -12,3 +12,14 @@ const (
 func (e *Event) IsLimitHit() bool {
 	return e.Reason == ReasonOOMKilled || e.Reason == ReasonPIDLimitReached || e.Reason == ReasonLogThrottled || e.Reason == ReasonDNSThrottled
 }
+
+// The reasons of the warning events that report that a node denies something to a container, which starts anyway.
+const (
+	ReasonHostPathDenied = "HostPathDenied"
+	ReasonRightNotGiven  = "RightNotGiven"
+)
+
+// IsDenial reports whether the event says that the node denies something to a container.
+func (e *Event) IsDenial() bool {
+	return e.Reason == ReasonHostPathDenied || e.Reason == ReasonRightNotGiven
+}

@@ -43,10 +43,12 @@ type NodeInfo struct {
 	NoSpaceFor []string
 	// PrivilegedPods is true if the node accepts privileged pods (see PodSpec.Privilege) and lets pods mount any host path.
 	PrivilegedPods bool
-	// HostPathAllow lists the directory trees that pods may mount if PrivilegedPods is false.
+	// HostPathAllow lists the files and directory trees that pods may mount if PrivilegedPods is false.
 	HostPathAllow []string
 	// HostPolicy restricts the containers that run a host program.
 	HostPolicy HostPolicy
+	// MissingCapabilities lists the capabilities that the agent lacks, and so can't give to containers. The names have no CAP_ prefix.
+	MissingCapabilities []string `json:",omitempty"`
 	// CheckHandlers lists the handlers with which the node probes targets. It is empty if checks are turned off.
 	CheckHandlers []CheckHandler
 	// Outpost is true for a node that only probes the targets of checks. It has no pods and never counts in a failover decision.

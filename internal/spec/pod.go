@@ -96,8 +96,8 @@ type ContainerSecurity struct {
 	// ReadOnlyRootFilesystem makes all paths read-only, except for volumes and the pod's directory. If the container runs a host
 	// program, /tmp also stays writable.
 	ReadOnlyRootFilesystem bool
-	// AllowPrivilegeEscalation defaults to true. If it is false, the container runs with no_new_privs. Nodes that forbid
-	// privileged pods always set no_new_privs.
+	// AllowPrivilegeEscalation is false if the container runs with no_new_privs. The default is true on nodes that allow privileged
+	// pods, and false on other nodes.
 	AllowPrivilegeEscalation *bool
 	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. It defaults to the pod's setting.
 	Seccomp string

@@ -27,7 +27,7 @@ const unprivilegedCapability = "NET_BIND_SERVICE"
 // capability other than NET_BIND_SERVICE. hostPath volumes are checked separately, against each node's allow list.
 //
 // runImages means that the node runs containers from their images, in a user namespace. Such a container may use user or group 0
-// and DefaultCapabilities without being privileged.
+// and DefaultCapabilities without being privileged. Some of them have no effect there: see NodeRights.
 func (s *PodSpec) Privilege(runImages bool) string {
 	switch {
 	case s.HostNetwork:

@@ -455,6 +455,7 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeInfo) *spec.NodeInfo
 		specNodeInfo.PrivilegedPods = (*source).PrivilegedPods
 		specNodeInfo.HostPathAllow = (*source).HostPathAllow
 		specNodeInfo.HostPolicy = c.pMusterv1HostPolicyToSpecHostPolicy((*source).HostPolicy)
+		specNodeInfo.MissingCapabilities = (*source).MissingCapabilities
 		specNodeInfo.CheckHandlers = decodeCheckHandlers((*source).CheckHandlers)
 		specNodeInfo.Outpost = (*source).Outpost
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
@@ -2176,6 +2177,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
 			}
 		}
 		musterv1NodeInfo.Outpost = (*source).Outpost
+		musterv1NodeInfo.MissingCapabilities = (*source).MissingCapabilities
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo

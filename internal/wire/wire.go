@@ -10,8 +10,10 @@
 package wire
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
@@ -136,6 +138,9 @@ func NodeInfoFromProto(pb *musterv1.NodeInfo) (*spec.NodeInfo, error) {
 	}
 	if n := max(len(policy.GetUsers()), len(policy.GetGroups())); n > spec.MaxHostIDs {
 		return nil, fmt.Errorf("host_policy: a list of %d, at most %d", n, spec.MaxHostIDs)
+	}
+	if names := pb.GetMissingCapabilities(); len(names) > 64 || len(strings.Join(names, "")) > 1<<10 {
+		return nil, errors.New("missing_capabilities: at most 64 names and 1 KiB")
 	}
 	return parse(pb, dec.nodeInfo)
 }

@@ -96,6 +96,8 @@ func (n *node) filterStatic(p *Pod) reason {
 		return networkUnavailable
 	case p.Needs&n.Lacks != 0:
 		return missing[bits.TrailingZeros8(uint8(p.Needs&n.Lacks))]
+	case n.Rights.Refusal(p.Rights) != "":
+		return noRight
 	case n.noSpaceFor(p) != "":
 		return noImageSpace
 	case !n.AnyHostPath && slices.ContainsFunc(p.HostPaths, n.forbidsHostPath):

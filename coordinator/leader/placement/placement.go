@@ -78,6 +78,8 @@ type Node struct {
 	HostPaths []string
 	// HostPolicy restricts the containers that run a host program.
 	HostPolicy spec.HostPolicy
+	// Rights are the rights that the node can give to containers.
+	Rights spec.NodeRights
 	// ReservedPorts are not available as host ports.
 	ReservedPorts spec.ReservedPorts
 	// LacksNetwork is true if the node uses the pod network but has no pod CIDR yet.
@@ -125,6 +127,8 @@ type Pod struct {
 	HostPorts   []spec.HostPort
 	// RunAs is checked against the HostPolicy of each node.
 	RunAs []spec.RunAs
+	// Rights are the rights that the manifest requests.
+	Rights []spec.Right
 	// Affinity is nil if the pod has no affinity rules.
 	Affinity    *spec.Affinity
 	Tolerations []spec.Toleration
@@ -145,7 +149,7 @@ func PodOf(p *spec.Pod) Pod {
 	out := Pod{
 		Name: p.Key(), Labels: p.Labels, Requests: s.Requests(), Selector: s.NodeSelector, HostNetwork: s.HostNetwork, HostPorts: s.HostPorts(),
 		Privilege: cmp.Or(s.Privilege(true), s.Privilege(false)), HostPaths: s.HostPaths(), Affinity: affinityOf(s), Tolerations: s.Tolerations,
-		Spread: s.TopologySpreadConstraints, RunAs: s.RunAs(),
+		Spread: s.TopologySpreadConstraints, RunAs: s.RunAs(), Rights: s.Rights(),
 	}
 	privilege := Privilege
 	if s.Privilege(true) == "" {

@@ -24,6 +24,7 @@ const (
 	notRoot
 	noPrivilege
 	noCommand
+	noRight
 	noImageSpace
 	noHostPath
 	noHostPorts
@@ -85,7 +86,7 @@ const (
 
 // nodeSpecific reports whether the message for r includes details of the rejected node.
 func (r reason) nodeSpecific() bool {
-	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace || r == hostRefused || r == portReserved
+	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace || r == hostRefused || r == portReserved || r == noRight
 }
 
 // text describes the reason in a few words. The node n is required only if r.nodeSpecific returns true, and may otherwise be nil.
@@ -93,6 +94,8 @@ func (r reason) text(n *node, p *Pod) string {
 	switch {
 	case r == noPrivilege:
 		return texts[r] + " for " + p.Privilege
+	case r == noRight:
+		return n.Rights.Refusal(p.Rights)
 	case r == cannotStart:
 		return "can't start pods: " + n.CannotStart
 	case r == noImages && n.NoImages != "":

@@ -177,6 +177,13 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 			w.num(id)
 		}
 	}
+	w.num(int64(len(p.Rights)))
+	for _, r := range p.Rights {
+		w.text(r.Field)
+		w.num(int64(r.Kind))
+		w.num(int64(r.Capability))
+		w.bool(r.HasImage)
+	}
 	w.list(p.HostPaths)
 	w.list(p.Images)
 	w.bool(p.NeverPull)

@@ -584,9 +584,9 @@ type NodeInfo struct {
 	Network NetworkMode `protobuf:"varint,38,opt,name=network,proto3,enum=muster.v1.NetworkMode" json:"network,omitempty"`
 	// Whether the node allows privileged pods. Such pods may use UID or GID 0, use host namespaces, have capabilities
 	// other than NET_BIND_SERVICE, and mount any host path. A container that runs from an image needs no privilege for
-	// UID 0, GID 0 or the default capabilities.
+	// UID 0, GID 0 or the default capabilities other than AUDIT_WRITE, MKNOD and NET_RAW.
 	PrivilegedPods bool `protobuf:"varint,19,opt,name=privileged_pods,json=privilegedPods,proto3" json:"privileged_pods,omitempty"`
-	// Up to 256 directory trees that pods may mount if privileged_pods is false.
+	// Up to 256 files and directory trees that pods may mount if privileged_pods is false.
 	HostPathAllow []string `protobuf:"bytes,20,rep,name=host_path_allow,json=hostPathAllow,proto3" json:"host_path_allow,omitempty"`
 	// Why the node cannot start pods, for example because its disk is full. It is normally empty. Running pods are not affected.
 	CannotStart string `protobuf:"bytes,21,opt,name=cannot_start,json=cannotStart,proto3" json:"cannot_start,omitempty"`
@@ -612,9 +612,12 @@ type NodeInfo struct {
 	// The handlers with which the node probes the targets of checks. It is empty if checks are turned off.
 	CheckHandlers []CheckHandler `protobuf:"varint,45,rep,packed,name=check_handlers,json=checkHandlers,proto3,enum=muster.v1.CheckHandler" json:"check_handlers,omitempty"`
 	// Whether the node only probes the targets of checks. It has no pods, and never counts in a failover decision.
-	Outpost       bool `protobuf:"varint,46,opt,name=outpost,proto3" json:"outpost,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Outpost bool `protobuf:"varint,46,opt,name=outpost,proto3" json:"outpost,omitempty"`
+	// The capabilities that the agent lacks, and so can't give to containers. The names have no CAP_ prefix. An agent that is
+	// not root reports "ALL". The list has at most 64 names.
+	MissingCapabilities []string `protobuf:"bytes,47,rep,name=missing_capabilities,json=missingCapabilities,proto3" json:"missing_capabilities,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *NodeInfo) Reset() {
@@ -869,6 +872,13 @@ func (x *NodeInfo) GetOutpost() bool {
 		return x.Outpost
 	}
 	return false
+}
+
+func (x *NodeInfo) GetMissingCapabilities() []string {
+	if x != nil {
+		return x.MissingCapabilities
+	}
+	return nil
 }
 
 // ReservedPorts lists the ports that are in use on a node. Each list is sorted, and has the 256 lowest ports at most.
@@ -1853,7 +1863,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xbd\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xf0\n" +
 	"\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
@@ -1889,7 +1899,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\vhost_policy\x18\" \x01(\v2\x15.muster.v1.HostPolicyR\n" +
 	"hostPolicy\x12>\n" +
 	"\x0echeck_handlers\x18- \x03(\x0e2\x17.muster.v1.CheckHandlerR\rcheckHandlers\x12\x18\n" +
-	"\aoutpost\x18. \x01(\bR\aoutpost\x1a9\n" +
+	"\aoutpost\x18. \x01(\bR\aoutpost\x121\n" +
+	"\x14missing_capabilities\x18/ \x03(\tR\x13missingCapabilities\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +

@@ -585,7 +585,7 @@ func (Protocol) EnumDescriptor() ([]byte, []int) {
 type HostPathType int32
 
 const (
-	// Nothing is checked.
+	// Any type of file. A missing path is created as a directory.
 	HostPathType_HOST_PATH_TYPE_UNSPECIFIED HostPathType = 0
 	// A directory.
 	HostPathType_HOST_PATH_TYPE_DIRECTORY HostPathType = 1
@@ -1768,8 +1768,8 @@ type ContainerSecurity struct {
 	// If true, the container's file system is read-only. Volumes stay writable, as does the directory that muster creates
 	// for the pod. If the container runs a host program instead of an image, /tmp also stays writable.
 	ReadOnlyRootFilesystem bool `protobuf:"varint,6,opt,name=read_only_root_filesystem,json=readOnlyRootFilesystem,proto3" json:"read_only_root_filesystem,omitempty"`
-	// If false, set-user-ID programs cannot gain privileges. The default is true. A node that does not allow privileged
-	// pods always acts as if it were false.
+	// If false, set-user-ID programs cannot gain privileges. The default is true on a node that allows privileged
+	// pods, and false on other nodes. If it is set to true, the pod gets a node on which such programs work.
 	AllowPrivilegeEscalation *bool `protobuf:"varint,7,opt,name=allow_privilege_escalation,json=allowPrivilegeEscalation,proto3,oneof" json:"allow_privilege_escalation,omitempty"`
 	// The seccomp profile. It defaults to the pod's setting.
 	Seccomp       SeccompProfile `protobuf:"varint,9,opt,name=seccomp,proto3,enum=muster.v1.SeccompProfile" json:"seccomp,omitempty"`
