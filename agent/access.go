@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -18,6 +20,8 @@ func (c *Config) checkAccess() error {
 	switch {
 	case slices.ContainsFunc(c.HostPortAllow, func(port int32) bool { return port < 1 || port > math.MaxUint16 }):
 		return fmt.Errorf("--host-port-allow %v: want ports from 1 to 65535", c.HostPortAllow)
+	case slices.ContainsFunc(c.HostPathAllow, func(path string) bool { return !filepath.IsAbs(path) }):
+		return fmt.Errorf("--host-path-allow %q: want absolute paths", c.HostPathAllow)
 	case badIDs(c.HostUserAllow) || badIDs(c.HostGroupAllow):
 		return fmt.Errorf("--host-user-allow, --host-group-allow: want fewer than %d IDs each, from 1 to %d", spec.MaxHostIDs, math.MaxInt32)
 	case len(c.HostUserAllow)+len(c.HostGroupAllow) > 0 && os.Geteuid() != 0:
@@ -30,7 +34,7 @@ func (c *Config) checkAccess() error {
 
 // hostPolicy returns the node's policy for containers that run a host program.
 func (a *Agent) hostPolicy() spec.HostPolicy {
-	if a.cfg.AllowPrivilegedPods {
+	if a.cfg.AllowPrivilegedPods && os.Geteuid() == 0 { // other agents can't switch users
 		return spec.HostPolicy{RequireImage: a.cfg.RequireImage}
 	}
 	uid, gid := a.uid, a.gid
@@ -41,4 +45,12 @@ func (a *Agent) hostPolicy() spec.HostPolicy {
 		RequireImage: a.cfg.RequireImage,
 		Users:        append([]int64{int64(uid)}, a.cfg.HostUserAllow...), Groups: append([]int64{int64(gid)}, a.cfg.HostGroupAllow...),
 	}
+}
+
+// missingCapabilities returns the capabilities that the agent can't give to containers. An agent in a container usually lacks some.
+func missingCapabilities() []string {
+	if os.Geteuid() != 0 {
+		return []string{"ALL"}
+	}
+	return spec.CapabilitySet(^proc.Capabilities()).Names()
 }

@@ -55,7 +55,7 @@ type Config struct {
 	RunAs string
 	// AllowPrivilegedPods lets pods request privileges and mount any host path.
 	AllowPrivilegedPods bool
-	// HostPathAllow lists the directories below which any pod may mount host paths.
+	// HostPathAllow lists the files and directory trees that any pod may mount. The paths are absolute.
 	HostPathAllow []string
 	// HostPortAllow lists the ports that host ports and node ports may take from a program of the node. It never applies to muster's ports.
 	HostPortAllow []int32

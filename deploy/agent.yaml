@@ -56,7 +56,7 @@ join: ["10.0.0.1:7700"]
 # group IDs, other than that of --run-as, for containers without an image
 #host-group-allow: []
 
-# host directories that any pod may mount as a hostPath, with their subdirectories
+# host files and directories that any pod may mount as a hostPath, with their subdirectories
 #host-path-allow: []
 
 # ports that host ports and node ports may take from a program of the node

@@ -211,9 +211,10 @@ type File struct {
 // keeps its content, owner and mode.
 type PodVolume struct {
 	Name string
-	// Files is true if the volume is written only by Runtime.WriteFiles. The directory then has mode 0755, and is empty in each
-	// new sandbox.
+	// Files is true if the volume is written only by Runtime.WriteFiles. It is then empty in each new sandbox.
 	Files bool
+	// Sticky adds the sticky bit to the mode. Under the kubelet, the volumes that it keeps on a tmpfs have that bit.
+	Sticky bool
 	// Memory is true if the volume is stored in memory, on a tmpfs. A reboot empties it.
 	Memory bool
 	// SizeLimit is in bytes, and 0 means unlimited. The kernel enforces it for a memory volume. For a disk volume, the caller

@@ -133,7 +133,7 @@ func TestFailureHintNamesWhatTheNodeLacks(t *testing.T) {
 	} {
 		p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Ports: []spec.Port{{Number: tt.port}}}}}}
 		b := &Builder{Node: tt.node, RunsImages: true}
-		if got := b.FailureHint(p, tt.uid); !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
+		if got := b.FailureHint(p, &container.ContainerConfig{UID: tt.uid}); !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 			t.Errorf("isolation %s, user %d, port %d: got %q, want %q", tt.node.Isolation, tt.uid, tt.port, got, tt.want)
 		}
 	}

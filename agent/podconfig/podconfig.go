@@ -4,7 +4,7 @@
 //
 // Start with [Builder.Sandbox] and [Builder.Container]. environment.go has the variables, configs.go the ConfigMaps, Secrets and
 // downward API, image.go the defaults of an image, security.go the users and privileges, volumes.go the mounts, limits.go the limits,
-// and hosts.go the host name and /etc/hosts.
+// hostpath.go the host paths, and hosts.go the host name and /etc/hosts.
 package podconfig
 
 import (
@@ -29,8 +29,10 @@ type Node struct {
 	RunAsUID, RunAsGID int
 	// AllowPrivileged lets pods request privileges (see spec.PodSpec.Privilege) and mount any hostPath.
 	AllowPrivileged bool
-	// HostPathAllow lists the directories below which pods may mount a hostPath without AllowPrivileged.
+	// HostPathAllow lists the files and directory trees that pods may mount as a hostPath without AllowPrivileged.
 	HostPathAllow []string
+	// MissingCapabilities is as in spec.NodeInfo.
+	MissingCapabilities []string
 	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
 	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
 	MusterDirs func() []string
@@ -104,7 +106,7 @@ type Pod struct {
 // Container returns the configuration of one of the pod's containers. img is nil if the container runs a host command. skipped lists
 // the envFrom keys that cannot be used as environment variables. The caller sets cfg.Attempt.
 //
-// Container creates a missing hostPath if the volume's type asks for that. It changes nothing else on the host.
+// Container creates a missing hostPath if the volume's type allows that. It changes nothing else on the host.
 func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 	cfg container.ContainerConfig, skipped []string, err error,
 ) {

@@ -99,7 +99,7 @@ func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 		"not allowed": {volume(dir, "", dir), nil, "needs --host-path-allow"},
 		"dots":        {volume(dir+"/../x", "", dir+"/../x"), privileged, "must be an absolute path"},
 		"escaping symlink": {volume(outside, "", outside), func(b *Builder) { b.Node.HostPathAllow = []string{dir + "/allowed"} },
-			"path escapes from parent"},
+			"a symbolic link leads to /etc, which needs --host-path-allow"},
 		"sibling with the same prefix": {volume(dir+"/allowed-not", "DirectoryOrCreate", dir+"/allowed-not"), func(b *Builder) {
 			b.Node.HostPathAllow = []string{dir + "/allowed"}
 		},

@@ -25,7 +25,9 @@ func (b *Builder) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.
 	}
 	cfg.AddCapabilities, cfg.DropCapabilities = cs.AddCapabilities, cs.DropCapabilities
 	cfg.ReadOnlyRoot = cs.ReadOnlyRootFilesystem
-	cfg.NoNewPrivileges = !b.Node.AllowPrivileged || cs.AllowPrivilegeEscalation != nil && !*cs.AllowPrivilegeEscalation
+	// In the pod's user namespace, a set-user-ID program gives no more than runAsUser: 0.
+	harmless := b.Node.AllowPrivileged || sc.Image != "" && b.userNamespace(p)
+	cfg.NoNewPrivileges = !harmless || !*cmp.Or(cs.AllowPrivilegeEscalation, &b.Node.AllowPrivileged)
 	cfg.SeccompDefault = cmp.Or(cs.Seccomp, ps.Seccomp) == spec.SeccompRuntimeDefault
 	if b.Node.Isolation == container.IsolationNone && cfg.ReadOnlyRoot {
 		return errors.New("readOnlyRootFilesystem needs mount namespaces, which are not available on this node")
@@ -169,11 +171,42 @@ func (b *Builder) refusePrivileges(p *spec.Pod) error {
 	return nil
 }
 
+// Warnings returns the events to record when a container starts with cfg, the result of Container. Only Reason and Message are set.
+//
+// Placement keeps a pod away from a node that can't give its rights. The pod may have been placed before an upgrade or a change of
+// settings. It then gets a warning and keeps working as before, because a right without effect does no harm.
+func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) (all []spec.Event) {
+	info := spec.NodeInfo{PrivilegedPods: b.Node.AllowPrivileged, Isolation: b.Node.Isolation, MissingCapabilities: b.Node.MissingCapabilities}
+	rights := info.Rights()
+	rights.RunImages, rights.SharedNetwork = b.RunsImages, !b.Node.PodNetwork
+	if why := rights.Refusal(p.Spec.Rights()); why != "" && sc.Name == p.Spec.AllContainers()[0].Name {
+		all = append(all, spec.Event{Reason: spec.ReasonRightNotGiven, Message: "A requested right has no effect: the pod is on a node " + why})
+	}
+	for i, m := range cfg.Mounts {
+		f := b.foreign(p, cfg, m)
+		if f == nil || f.denied == "" {
+			continue
+		}
+		text := fmt.Sprintf("The container can't %s volume %q from its user namespace: %s. To allow it, %s",
+			f.denied, sc.Mounts[i].Volume, f.owner, f.remedy)
+		if !m.ReadOnly {
+			text += ". If the container only reads, set readOnly: true"
+		}
+		all = append(all, spec.Event{Reason: spec.ReasonHostPathDenied, Message: text})
+	}
+	return all
+}
+
 // FailureHint returns advice about a restriction of this node that may make the container's image fail. It returns "" if no known
-// restriction applies. uid is the container's user.
-func (b *Builder) FailureHint(p *spec.Pod, uid int) string {
+// restriction applies. cfg is the result of Container.
+func (b *Builder) FailureHint(p *spec.Pod, cfg *container.ContainerConfig) string {
+	for _, m := range cfg.Mounts {
+		if f := b.foreign(p, cfg, m); f != nil && f.denied == "" && !m.ReadOnly && cfg.UID == 0 && b.userNamespace(p) {
+			return "The container's root can't chown or chmod a hostPath, because " + f.owner + ": if it failed for that reason, " + f.remedy
+		}
+	}
 	switch {
-	case uid == 0 && b.Node.Isolation == container.IsolationUser:
+	case cfg.UID == 0 && b.Node.Isolation == container.IsolationUser:
 		return "The container starts as root, but under a non-root agent it can't switch users or chown files: " +
 			"if it failed for that reason, set securityContext.runAsUser or run the agent as root"
 	case !slices.ContainsFunc(p.Spec.Ports(), func(port spec.Port) bool { return port.Number < 1024 }):

@@ -159,3 +159,31 @@ func TestAgentEnforcesItsPolicyForHostPrograms(t *testing.T) {
 		}
 	}
 }
+
+func TestImageOnADefaultNodeCanEscalateOnlyOnRequest(t *testing.T) {
+	for _, request := range []*bool{nil, new(false), new(true)} {
+		p := pod("u1")
+		p.Spec.Containers[0].Image, p.Spec.Containers[0].Security.AllowPrivilegeEscalation = "app", request
+		for _, runsImages := range []bool{false, true} {
+			cfg, refused := configOf(t, p, func(b *Builder) { b.RunsImages = runsImages })
+			if want := runsImages && request != nil && *request; refused != "" || cfg.NoNewPrivileges == want {
+				t.Errorf("request %v, images %v: no_new_privs is %v, %s", request != nil && *request, runsImages, cfg.NoNewPrivileges, refused)
+			}
+		}
+	}
+}
+
+// An older coordinator may have placed the pod.
+func TestContainerStartsWithAWarningIfARightHasNoEffect(t *testing.T) {
+	p := pod("u1")
+	c := &p.Spec.Containers[0]
+	c.Image, c.Security.AddCapabilities = "app", []string{"NET_RAW"}
+	for _, privileged := range []bool{false, true} {
+		var builder *Builder
+		cfg, refused := configOf(t, p, func(b *Builder) { builder, b.RunsImages, b.Node.AllowPrivileged = b, true, privileged })
+		got := builder.Warnings(p, c, &cfg)
+		if warns := len(got) == 1 && strings.Contains(got[0].Message, "NET_RAW"); refused != "" || warns == privileged {
+			t.Errorf("privileged %v: refused with %q, warnings %v", privileged, refused, got)
+		}
+	}
+}

@@ -2,16 +2,11 @@ package podconfig
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -34,7 +29,9 @@ func (b *Builder) volumes(p *spec.Pod) (all []container.PodVolume) {
 			gid = int(*g)
 		}
 		if v.Files != nil {
-			all = append(all, container.PodVolume{Name: v.Name, Files: true, Memory: secretsInMemory && v.Files.HasSecret(), GID: gid})
+			all = append(all, container.PodVolume{
+				Name: v.Name, Files: true, Memory: secretsInMemory && v.Files.HasSecret(), Sticky: v.Files.Kind != spec.FilesConfigMap, GID: gid,
+			})
 			continue
 		}
 		size := v.EmptyDir.SizeLimit
@@ -44,7 +41,7 @@ func (b *Builder) volumes(p *spec.Pod) (all []container.PodVolume) {
 		if v.EmptyDir.Memory && limit > 0 && (size == 0 || size > limit) {
 			size = limit
 		}
-		all = append(all, container.PodVolume{Name: v.Name, Memory: v.EmptyDir.Memory, SizeLimit: size, GID: gid})
+		all = append(all, container.PodVolume{Name: v.Name, Memory: v.EmptyDir.Memory, Sticky: v.EmptyDir.Memory, SizeLimit: size, GID: gid})
 	}
 	return all
 }
@@ -81,130 +78,4 @@ func (b *Builder) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount
 		}
 	}
 	return out, nil
-}
-
-// fileSystem gives access either to all files of the host (hostFiles) or to one allowed directory (*os.Root). In the second case,
-// symbolic links cannot lead out of the directory.
-type fileSystem interface {
-	Stat(name string) (fs.FileInfo, error)
-	MkdirAll(name string, perm fs.FileMode) error
-	OpenFile(name string, flag int, perm fs.FileMode) (*os.File, error)
-}
-
-type hostFiles struct{}
-
-func (hostFiles) Stat(name string) (fs.FileInfo, error)        { return os.Stat(name) }
-func (hostFiles) MkdirAll(name string, perm fs.FileMode) error { return os.MkdirAll(name, perm) }
-func (hostFiles) OpenFile(name string, flag int, perm fs.FileMode) (*os.File, error) {
-	return os.OpenFile(name, flag, perm)
-}
-
-// hostPath checks or creates a hostPath volume. The second result is the --host-path-allow directory that contains the volume, or
-// "" if the node allows all paths. The mount must stay inside that directory.
-func (b *Builder) hostPath(v *spec.Volume, mapped bool) (path, within string, err error) {
-	if !filepath.IsAbs(v.HostPath) || filepath.Clean(v.HostPath) != strings.TrimSuffix(v.HostPath, "/") && v.HostPath != "/" {
-		return "", "", errors.New("must be an absolute path without . and ..")
-	}
-	path = filepath.Clean(v.HostPath)
-	if b.Node.AllowPrivileged {
-		return path, "", checkHostPath(hostFiles{}, path, v.HostPathType)
-	}
-	within, name := b.allowed(path)
-	if within == "" {
-		return "", "", errors.New("not allowed on this node: needs --host-path-allow for this path, or --allow-privileged-pods")
-	}
-	if b.Node.MusterDirs != nil {
-		for _, dir := range b.Node.MusterDirs() {
-			if rel, err := filepath.Rel(dir, path); err == nil && filepath.IsLocal(rel) && datadir.Is(dir) {
-				return "", "", errors.New("belongs to muster, so it needs --allow-privileged-pods on this node")
-			}
-		}
-	}
-	root, err := os.OpenRoot(within)
-	if err != nil {
-		return "", "", err
-	}
-	defer root.Close()
-	_, err = root.Lstat(name)
-	created := errors.Is(err, fs.ErrNotExist)
-	if err = checkHostPath(root, name, v.HostPathType); err == nil && created && mapped {
-		err = root.Lchown(name, container.FirstMappedID, container.FirstMappedID) // give the new path to the container's root user
-	}
-	return path, within, err
-}
-
-// allowed returns the outermost --host-path-allow directory that contains the path. It also returns the path relative to that directory.
-func (b *Builder) allowed(path string) (within, name string) {
-	for _, dir := range WithResolvedPaths(b.Node.HostPathAllow) {
-		rel, err := filepath.Rel(dir, path)
-		if err == nil && filepath.IsLocal(rel) && (within == "" || len(dir) < len(within)) {
-			within, name = dir, rel
-		}
-	}
-	return within, name
-}
-
-func checkHostPath(on fileSystem, path, kind string) error {
-	info, err := on.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		switch kind {
-		case "DirectoryOrCreate":
-			err = on.MkdirAll(path, 0o755)
-		case "FileOrCreate":
-			var f *os.File
-			if f, err = on.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644); err == nil {
-				err = f.Close()
-			}
-		}
-		if err == nil {
-			info, err = on.Stat(path)
-		}
-	}
-	if err != nil {
-		return err
-	}
-	mode := info.Mode()
-	ok, want := true, ""
-	switch kind {
-	case "":
-	case "Directory", "DirectoryOrCreate":
-		ok, want = mode.IsDir(), "directory"
-	case "File", "FileOrCreate":
-		ok, want = mode.IsRegular(), "file"
-	case "Socket":
-		ok, want = mode&fs.ModeSocket != 0, "socket"
-	case "CharDevice":
-		ok, want = mode&fs.ModeCharDevice != 0, "character device"
-	case "BlockDevice":
-		ok, want = mode.Type() == fs.ModeDevice, "block device"
-	default:
-		return fmt.Errorf("type %s is not supported", kind)
-	}
-	if !ok {
-		return errors.New("is not a " + want)
-	}
-	return nil
-}
-
-// resolve resolves symbolic links in the longest existing prefix of path.
-func resolve(path string) string {
-	if real, err := filepath.EvalSymlinks(path); err == nil {
-		return real
-	}
-	if path == "/" {
-		return path
-	}
-	return filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
-}
-
-// WithResolvedPaths returns the given directories. If the path of a directory contains symbolic links, the result also includes
-// the resolved path.
-func WithResolvedPaths(allow []string) (all []string) {
-	for _, dir := range allow {
-		all = append(all, filepath.Clean(dir))
-		if real := resolve(dir); real != all[len(all)-1] {
-			all = append(all, real)
-		}
-	}
-	return all
 }

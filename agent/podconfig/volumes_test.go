@@ -81,3 +81,16 @@ func TestCreatedHostPathBelongsToTheImagesRoot(t *testing.T) {
 		}
 	}
 }
+
+func TestVolumesThatTheKubeletKeepsInMemoryAreSticky(t *testing.T) {
+	p := &spec.Pod{Spec: spec.PodSpec{Volumes: []spec.Volume{
+		{Name: "disk", EmptyDir: &spec.EmptyDir{}}, {Name: "config", Files: &spec.Files{Kind: spec.FilesConfigMap}},
+		{Name: "memory", EmptyDir: &spec.EmptyDir{Memory: true}}, {Name: "secret", Files: &spec.Files{Kind: spec.FilesSecret}},
+		{Name: "downward", Files: &spec.Files{Kind: spec.FilesDownwardAPI}}, {Name: "projected", Files: &spec.Files{Kind: spec.FilesProjected}},
+	}}}
+	for i, v := range new(Builder).volumes(p) {
+		if v.Sticky != (i >= 2) {
+			t.Errorf("%s: sticky is %v", v.Name, v.Sticky)
+		}
+	}
+}

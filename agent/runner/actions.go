@@ -274,8 +274,11 @@ func (a *action) start(ctx context.Context) (c container.Container, hint string,
 			return c, "", err
 		}
 	}
+	for _, e := range r.builder.Warnings(w.Pod, sc, &cfg) {
+		a.event(spec.EventWarning, e.Reason, "%s", e.Message)
+	}
 	if img != nil {
-		hint = r.builder.FailureHint(w.Pod, cfg.UID)
+		hint = r.builder.FailureHint(w.Pod, &cfg)
 	}
 	if w.Pod.Spec.RestartPolicy == spec.RestartNever {
 		if err := r.save(ctx, pe); err != nil {

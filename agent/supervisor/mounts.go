@@ -224,7 +224,7 @@ func cloneTree(m *Mount) (int, error) {
 	}
 	defer unix.Close(fd)
 	if m.SubPath != "" {
-		sub, err := openSubPath(fd, m.SubPath)
+		sub, err := openSubPath(fd, m.SubPath, func(volume uint32) uint32 { return volume & 0o3777 })
 		if err != nil {
 			return -1, errors.New("subPath " + m.SubPath + ": " + err.Error())
 		}
@@ -271,7 +271,7 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	if !m.isDir {
 		dir, file = filepath.Split(dir)
 	}
-	fd, err := openSubPath(earlier[i].tree, filepath.Clean(dir))
+	fd, err := openSubPath(earlier[i].tree, filepath.Clean(dir), func(volume uint32) uint32 { return 0o755 | volume&unix.S_ISGID })
 	if err == nil {
 		defer unix.Close(fd)
 		if file != "" {
@@ -290,8 +290,9 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 // beneath contains the options that make openat2 fail if a path leads out of the starting directory.
 var beneath = unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_MAGICLINKS}
 
-// openSubPath opens path below dir, and fails if a symlink escapes from dir. Missing directories are created with the mode of dir.
-func openSubPath(dir int, path string) (int, error) {
+// openSubPath opens path below dir, and fails if a symlink escapes from dir. It creates missing directories. The function mode
+// derives their mode from that of dir.
+func openSubPath(dir int, path string, mode func(uint32) uint32) (int, error) {
 	fd, err := unix.Openat2(dir, path, &beneath)
 	if !errors.Is(err, unix.ENOENT) {
 		return fd, err
@@ -310,7 +311,7 @@ func openSubPath(dir int, path string) (int, error) {
 		}
 		next, err := unix.Openat2(at, name, &beneath)
 		if errors.Is(err, unix.ENOENT) {
-			next, err = makeDir(at, name, st.Mode&0o2777)
+			next, err = makeDir(at, name, mode(st.Mode))
 		}
 		unix.Close(at)
 		if err != nil {

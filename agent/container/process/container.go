@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/seccomp"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -89,7 +90,7 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 		}
 	}
 	if r.isolation != supervisor.IsolationNone {
-		cfg.Mounts = append(p.etcMounts(c.Image != ""), p.shmMount(c.Image != "")...)
+		cfg.Mounts = append(p.etcMounts(c.Image != "", c.ReadOnlyRoot), p.shmMount(c.Image != "")...)
 		cfg.TerminationLog = c.TerminationMessagePath
 	}
 	for _, m := range c.Mounts {
@@ -136,7 +137,8 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	bounding := r.boundingSet(c)
 	cfg.DropCapabilities = ^uint64(bounding)
 	if c.UID > 0 && r.isolation != supervisor.IsolationUser {
-		cfg.AmbientCapabilities = uint64(bounding & spec.EffectiveCapabilities(c.AddCapabilities, []string{"ALL"}))
+		// Unlike under the kubelet, a user other than root gets the added capabilities (decision 63).
+		cfg.AmbientCapabilities = uint64(bounding&spec.CapabilitiesOf(c.AddCapabilities)) & proc.Capabilities()
 	}
 	return nil
 }

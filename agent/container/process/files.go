@@ -25,11 +25,11 @@ func (p *pod) volumeDir(name string) string {
 var etcFiles = []string{"hosts", "hostname", "resolv.conf"}
 
 // etcMounts returns the mounts for the files in etcFiles. If the container runs a host program, a file is mounted only if it also
-// exists in the host's /etc.
-func (p *pod) etcMounts(inImage bool) (all []supervisor.Mount) {
+// exists in the host's /etc. As under the kubelet, /etc/hosts stays writable under a read-only root.
+func (p *pod) etcMounts(inImage, readOnlyRoot bool) (all []supervisor.Mount) {
 	for _, name := range etcFiles {
 		if own := filepath.Join(p.dir, etcDir, name); exists(own) && (inImage || exists("/etc/"+name)) {
-			all = append(all, supervisor.Mount{Source: own, Target: "/etc/" + name})
+			all = append(all, supervisor.Mount{Source: own, Target: "/etc/" + name, ReadOnly: readOnlyRoot && name != "hosts"})
 		}
 	}
 	return all
@@ -87,15 +87,17 @@ func (p *pod) writeEtc(name, text string) error {
 func (p *pod) makeVolume(v container.PodVolume) error {
 	dir := p.volumeDir(v.Name)
 	if v.Files || !exists(dir) {
-		mode := fs.FileMode(0o777) // the mode of an emptyDir in Kubernetes
-		switch {
-		case v.Files:
-			mode = 0o755
-		case v.GID >= 0:
+		mode := fs.FileMode(0o777) // the mode of a volume in Kubernetes
+		if v.Sticky {
+			mode |= fs.ModeSticky
+		}
+		if v.GID >= 0 {
 			mode |= fs.ModeSetgid // new files inherit the group
 		}
 		next := dir + ".new" // a crash must not leave a volume with the wrong owner or mode
-		if err := cmp.Or(dirtree.RemoveAll(dir), os.MkdirAll(next, 0o711), p.chown(next, v.GID), os.Chmod(next, mode)); err != nil {
+		// Only the mode of the parent keeps the node's users from writing to a volume.
+		private := cmp.Or(os.MkdirAll(next, 0o700), os.Chmod(filepath.Dir(dir), 0o700))
+		if err := cmp.Or(private, dirtree.RemoveAll(dir), p.chown(next, v.GID), os.Chmod(next, mode)); err != nil {
 			return err
 		}
 		if err := os.Rename(next, dir); err != nil {

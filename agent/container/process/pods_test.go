@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 // addPod creates another pod on the fixture's runtime.
@@ -556,6 +557,7 @@ func testCapabilities(t *testing.T, b *fixture) {
 		bind  = 1 << 10
 		admin = 1 << 21
 	)
+	all := proc.Capabilities() & uint64(spec.CapabilitiesOf([]string{"ALL"}))
 	for i, x := range []struct {
 		name                string
 		uid                 int
@@ -569,6 +571,7 @@ func testCapabilities(t *testing.T, b *fixture) {
 		{"all dropped but one", -1, []string{"NET_BIND_SERVICE"}, []string{"ALL"}, bind, bind, 0},
 		{"as another user", 1234, nil, nil, usual, 0, 0},
 		{"added for another user", 1234, []string{"NET_BIND_SERVICE"}, []string{"ALL"}, bind, bind, bind},
+		{"all for another user", 1234, []string{"ALL"}, nil, all, all, all},
 	} {
 		started := time.Now()
 		got := b.runIn(b.ref, "c"+strconv.Itoa(i), show, func(c *container.ContainerConfig) {

@@ -78,7 +78,7 @@ func project(root *os.Root, files []container.File) error {
 	if err := root.RemoveAll(newDataLink); err != nil {
 		return err
 	}
-	if err := root.Symlink(next, newDataLink); err != nil {
+	if err := cmp.Or(root.Symlink(next, newDataLink), adopt(root, newDataLink)); err != nil {
 		return err
 	}
 	if err := root.Rename(newDataLink, dataLink); err != nil {
@@ -87,38 +87,34 @@ func project(root *os.Root, files []container.File) error {
 	return updateLinks(root, next, files)
 }
 
-// writeDataDir creates dir and writes the files to it. They get the owner and group of the volume's directory.
+// writeDataDir creates dir and writes the files to it.
 func writeDataDir(root *os.Root, dir string, files []container.File) error {
-	info, err := root.Stat(".")
-	if err != nil {
-		return err
-	}
-	owner := info.Sys().(*syscall.Stat_t)
 	if err := root.Mkdir(dir, 0o755); err != nil {
-		return err
-	}
-	if err := root.Chmod(dir, 0o755); err != nil {
 		return err
 	}
 	for i := range files {
 		f := &files[i]
 		at := filepath.Join(dir, f.Path)
-		if parent := filepath.Dir(at); parent != dir {
-			if err := root.MkdirAll(parent, 0o755); err != nil {
-				return err
-			}
-		}
-		if err := root.WriteFile(at, f.Data, 0o600); err != nil {
-			return err
-		}
-		if err := root.Lchown(at, int(owner.Uid), int(owner.Gid)); err != nil {
-			return err
-		}
-		if err := root.Chmod(at, f.Mode.Perm()); err != nil {
+		if err := cmp.Or(root.MkdirAll(filepath.Dir(at), 0o755), root.WriteFile(at, f.Data, 0o600), root.Chmod(at, f.Mode.Perm())); err != nil {
 			return err
 		}
 	}
-	return nil
+	return fs.WalkDir(root.FS(), dir, func(path string, _ fs.DirEntry, err error) error { return cmp.Or(err, adopt(root, path)) })
+}
+
+// adopt gives a file, link or directory the owner and group of its volume. A directory also gets its mode, whatever the umask.
+func adopt(root *os.Root, path string) error {
+	volume, err := root.Stat(".")
+	if err != nil {
+		return err
+	}
+	if info, err := root.Lstat(path); err == nil && info.IsDir() {
+		if err := root.Chmod(path, 0o755|volume.Mode()&fs.ModeSetgid); err != nil {
+			return err
+		}
+	}
+	owner := volume.Sys().(*syscall.Stat_t)
+	return root.Lchown(path, int(owner.Uid), int(owner.Gid))
 }
 
 // hasExactly reports whether dir contains the given files and no others.
@@ -153,7 +149,7 @@ func updateLinks(root *os.Root, data string, files []container.File) error {
 			continue
 		}
 		wanted[top] = true
-		if err := root.Symlink(filepath.Join(dataLink, top), top); err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := cmp.Or(root.Symlink(filepath.Join(dataLink, top), top), adopt(root, top)); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}

@@ -86,7 +86,7 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.BoolVar(&cfg.AllowPrivilegedPods, "allow-privileged-pods", false,
 		"allow any user and group, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and setuid programs in pods")
 	f.StringSliceVar(&cfg.HostPathAllow, "host-path-allow", nil,
-		"host directories that any pod may mount as a hostPath, with their subdirectories")
+		"host files and directories that any pod may mount as a hostPath, with their subdirectories")
 	f.Int32SliceVar(&cfg.HostPortAllow, "host-port-allow", nil, "ports that host ports and node ports may take from a program of the node")
 	f.Int64SliceVar(&cfg.HostUserAllow, "host-user-allow", nil, "user IDs, other than that of --run-as, for containers without an image")
 	f.Int64SliceVar(&cfg.HostGroupAllow, "host-group-allow", nil, "group IDs, other than that of --run-as, for containers without an image")

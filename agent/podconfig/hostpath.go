@@ -1,0 +1,289 @@
+package podconfig
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// hostPathTypes has the file type that each type of hostPath requires, and its name.
+var hostPathTypes = map[string]struct {
+	mode fs.FileMode
+	name string
+}{
+	"Directory": {fs.ModeDir, "directory"}, "DirectoryOrCreate": {fs.ModeDir, "directory"}, "File": {0, "file"}, "FileOrCreate": {0, "file"},
+	"Socket": {fs.ModeSocket, "socket"}, "CharDevice": {fs.ModeDevice | fs.ModeCharDevice, "character device"},
+	"BlockDevice": {fs.ModeDevice, "block device"},
+}
+
+// hostPath checks or creates a hostPath volume, and returns the fields Source and Within of its mount. If mapped is true, a new path
+// belongs to the root of the pod's user namespace.
+func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, err error) {
+	if !filepath.IsAbs(v.HostPath) || slices.Contains(strings.Split(v.HostPath, "/"), "..") {
+		return "", "", errors.New("must be an absolute path without ..")
+	}
+	want, known := hostPathTypes[v.HostPathType]
+	if !known && v.HostPathType != "" {
+		return "", "", fmt.Errorf("type %s is not supported", v.HostPathType)
+	}
+	source = filepath.Clean(v.HostPath)
+	real, _ := resolve(source)
+	if real == "" {
+		return "", "", unix.ELOOP
+	}
+	if !b.Node.AllowPrivileged {
+		if within, err = b.allowed(source, real); err != nil {
+			return "", "", err
+		}
+		if b.Node.Isolation != container.IsolationNone { // without mounts, the container uses the path as it is written
+			source = real
+		}
+	}
+	info, err := os.Stat(source)
+	// Without a type, containerd and CRI-O create a directory.
+	if errors.Is(err, fs.ErrNotExist) && (!known || strings.HasSuffix(v.HostPathType, "OrCreate")) {
+		err = create(real, cmp.Or(within, filepath.Dir(real)), v.HostPathType != "FileOrCreate", mapped)
+		if err == nil || errors.Is(err, fs.ErrExist) { // another pod may have been faster
+			info, err = os.Stat(source)
+		}
+	}
+	if err == nil && known && info.Mode().Type() != want.mode {
+		err = errors.New("is not a " + want.name)
+	}
+	return source, within, err
+}
+
+// allowed fails unless the node allows a path, which resolves to real. It returns the outermost allowed directory above real. The result
+// is "" if there is none, because real is itself an entry of --host-path-allow. No pod can then replace it with a link.
+func (b *Builder) allowed(path, real string) (within string, err error) {
+	for _, entry := range resolveAllowed(b.Node.HostPathAllow) {
+		if contains(entry, real) && (within == "" || len(entry) < len(within)) {
+			within = entry
+		}
+	}
+	switch {
+	case within == "" && real != path:
+		return "", fmt.Errorf("a symbolic link leads to %s, which needs --host-path-allow on this node, or --allow-privileged-pods", real)
+	case within == "":
+		return "", errors.New("not allowed on this node: needs --host-path-allow for this path, or --allow-privileged-pods")
+	case b.Node.MusterDirs != nil && slices.ContainsFunc(b.Node.MusterDirs(), func(dir string) bool {
+		dir, _ = resolve(dir)
+		return contains(dir, real) && datadir.Is(dir)
+	}):
+		return "", errors.New("belongs to muster, so it needs --allow-privileged-pods on this node")
+	case within == real:
+		return "", nil
+	}
+	return within, nil
+}
+
+// create creates a directory with its parents, or an empty file. No link can lead it out of top, which is a directory above path.
+func create(path, top string, isDir, mapped bool) error {
+	if isDir {
+		if err := os.MkdirAll(top, 0o755); err != nil {
+			return err
+		}
+	}
+	root, err := os.OpenRoot(top)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	name, flags := strings.TrimLeft(strings.TrimPrefix(path, top), "/"), os.O_CREATE|os.O_EXCL
+	if isDir {
+		flags, err = unix.O_DIRECTORY, cmp.Or(root.MkdirAll(filepath.Dir(name), 0o755), root.Mkdir(name, 0o755))
+	}
+	if err != nil {
+		return err
+	}
+	f, err := root.OpenFile(name, flags, 0o644)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	// A pod that mounts the parent could have put another directory in the place of the new one. That directory must keep its owner.
+	if _, err := f.Readdirnames(1); !mapped || isDir && (err != io.EOF || !isAt(f, root, name)) {
+		return nil
+	}
+	return f.Chown(container.FirstMappedID, container.FirstMappedID)
+}
+
+// isAt reports whether name is the open file f, and not a link to it.
+func isAt(f *os.File, root *os.Root, name string) bool {
+	opened, _ := f.Stat()
+	found, _ := root.Lstat(name)
+	return os.SameFile(opened, found)
+}
+
+// contains reports whether path is dir or lies below it. Both must be clean and absolute.
+func contains(dir, path string) bool {
+	return path == dir || dir == "/" || dir != "" && strings.HasPrefix(path, dir+"/")
+}
+
+// maxLinks limits the symbolic links in one path, as Linux does.
+const maxLinks = 40
+
+// resolve follows the symbolic links in an absolute path, which need not exist. It also returns the directory of each link. real is "" if
+// the path has too many links.
+func resolve(path string) (real string, linkDirs []string) {
+	real = "/"
+	for rest := path; rest != ""; {
+		var name string
+		name, rest, _ = strings.Cut(rest, "/")
+		next := filepath.Join(real, name)
+		target, err := os.Readlink(next)
+		if err != nil {
+			real = next
+			continue
+		}
+		if len(linkDirs) == maxLinks {
+			return "", nil
+		}
+		if linkDirs, rest = append(linkDirs, real), target+"/"+rest; filepath.IsAbs(target) {
+			real = "/"
+		}
+	}
+	return real, linkDirs
+}
+
+// resolveAllowed resolves the entries of --host-path-allow. It omits an entry with a link that a pod could have made or moved. Otherwise a
+// pod that mounts /srv could allow any path, if /srv/data is an entry too.
+func resolveAllowed(allow []string) (trusted []string) {
+	all, linkDirs := make([]string, len(allow)), make([][]string, len(allow))
+	for i, entry := range allow {
+		all[i], linkDirs[i] = resolve(entry)
+	}
+	podsCanChange := func(dir string) bool {
+		for ; slices.ContainsFunc(all, func(entry string) bool { return contains(entry, dir) }); dir = filepath.Dir(dir) {
+			if st := new(unix.Stat_t); unix.Lstat(dir, st) != nil || st.Uid != 0 || st.Mode&0o022 != 0 {
+				return true
+			}
+			if dir == "/" {
+				break
+			}
+		}
+		return false
+	}
+	for i, real := range all {
+		if real != "" && !slices.ContainsFunc(linkDirs[i], podsCanChange) {
+			trusted = append(trusted, real)
+		}
+	}
+	return trusted
+}
+
+// WithResolvedPaths returns the entries of --host-path-allow as they are written, and also with their symbolic links resolved.
+func WithResolvedPaths(allow []string) []string {
+	all := resolveAllowed(allow)
+	for _, entry := range allow {
+		all = append(all, filepath.Clean(entry))
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// unmappedFileSystems lists the usual file systems without ID-mapped mounts, by their numbers in statfs(2).
+var unmappedFileSystems = []uint32{
+	unix.NFS_SUPER_MAGIC, unix.CIFS_SUPER_MAGIC, unix.SMB2_SUPER_MAGIC, unix.V9FS_MAGIC, unix.FUSE_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC,
+	unix.RAMFS_MAGIC,
+}
+
+// foreignPath is a mounted host path whose owner or group does not exist in the container's user namespace.
+type foreignPath struct {
+	// owner and remedy are parts of a sentence for the user.
+	owner, remedy string
+	// denied is "read" or "write to" if the path's mode denies that access, and otherwise empty.
+	denied string
+}
+
+// foreign returns nil unless m is a host path on which the container's user namespace has an effect.
+func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
+	oneUser, st := b.Node.Isolation == container.IsolationUser, new(unix.Stat_t)
+	if m.Source == "" || !oneUser && (cfg.Image == "" || !b.userNamespace(p)) {
+		return nil
+	}
+	source, _ := resolve(m.Source)
+	path, _ := resolve(filepath.Join(source, m.SubPath))
+	if !contains(source, path) || unix.Stat(path, st) != nil { // the runtime refuses or creates such a subPath
+		return nil
+	}
+	access, need := "write to", uint32(unix.W_OK)
+	if m.ReadOnly && st.Mode&unix.S_IFMT != unix.S_IFSOCK { // a connection needs write permission, even on a read-only mount
+		access, need = "read", unix.R_OK
+	}
+	if st.Mode&unix.S_IFMT == unix.S_IFDIR {
+		need |= unix.X_OK
+	}
+	uid, gid := os.Geteuid(), os.Getegid()
+	foreign, permitted := int(st.Uid) != uid, !errors.Is(unix.Access(path, need), unix.EACCES)
+	if !oneUser {
+		var disk unix.Statfs_t
+		ids := diskIDs{shifted: unix.Statfs(path, &disk) == nil && slices.Contains(unmappedFileSystems, uint32(disk.Type))}
+		_, noACL := unix.Getxattr(path, "system.posix_acl_access", nil) // an ACL may permit more than the mode
+		uid, gid = ids.of(cfg.UID), ids.of(cfg.GID)
+		foreign, permitted = !ids.has(st.Uid) || !ids.has(st.Gid), noACL == nil || ids.permits(cfg, st, need)
+	}
+	if !foreign {
+		return nil
+	}
+	out := &foreignPath{
+		owner:  fmt.Sprintf("%s belongs to %s on the node", path, ownerText(st)),
+		remedy: fmt.Sprintf(`run "chown %d:%d %s" on the node`, uid, gid, path),
+	}
+	if !permitted {
+		out.denied = access
+	}
+	return out
+}
+
+func ownerText(st *unix.Stat_t) string {
+	if st.Uid == 0 {
+		return fmt.Sprintf("root (owner 0:%d, mode %04o)", st.Gid, st.Mode&0o7777)
+	}
+	return fmt.Sprintf("user %d (owner %[1]d:%d, mode %04o)", st.Uid, st.Gid, st.Mode&0o7777)
+}
+
+// diskIDs relates the IDs of a pod's user namespace to the IDs in a host path. Only root differs, unless the file system has no ID-mapped
+// mounts. All IDs are then shifted. The supervisor's hostPathMap defines the mapping.
+type diskIDs struct{ shifted bool }
+
+// of returns the ID on disk of a container's ID.
+func (d diskIDs) of(id int) int {
+	if d.shifted || id == 0 {
+		return container.FirstMappedID + id
+	}
+	return id
+}
+
+// has reports whether an ID on disk exists in the user namespace.
+func (d diskIDs) has(onDisk uint32) bool {
+	id := int(onDisk % container.FirstMappedID)
+	return id < container.MappedIDs && d.of(id) == int(onDisk)
+}
+
+// permits reports whether a foreign file's mode has the permission bits that the container needs. Capabilities have no effect on such a file.
+func (d diskIDs) permits(cfg *container.ContainerConfig, st *unix.Stat_t, need uint32) bool {
+	unknown := func(id uint32) bool { return !d.shifted && id != 0 && !d.has(id) }
+	mode := st.Mode
+	switch {
+	case need&unix.W_OK != 0 && (unknown(st.Uid) || unknown(st.Gid)): // the kernel denies writes to a file that the mount can't map
+		return false
+	case int(st.Uid) == d.of(cfg.UID):
+		mode >>= 6
+	case slices.ContainsFunc(cfg.Groups, func(g int) bool { return int(st.Gid) == d.of(g) }):
+		mode >>= 3
+	}
+	return mode&need == need
+}
