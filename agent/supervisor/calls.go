@@ -22,14 +22,7 @@ type plannedSyscall struct {
 	op   string
 	trap uintptr
 	args [5]uintptr
-	// tolerate is an error that counts as success.
-	tolerate syscall.Errno
-	// condition makes the next system call depend on this one. If this call fails, the next is skipped and no error is reported.
-	condition bool
 }
-
-// failTrap is used in place of a system call number. A call with this number always fails.
-const failTrap = ^uintptr(0)
 
 // The kernel's signal set has one bit for each of 64 signals.
 const (
@@ -38,7 +31,7 @@ const (
 )
 
 // add appends a system call. op describes it in error messages. Each argument must be an int, a string or an unsafe.Pointer.
-func (c *syscallList) add(op string, trap uintptr, args ...any) *plannedSyscall {
+func (c *syscallList) add(op string, trap uintptr, args ...any) {
 	call := plannedSyscall{op: op, trap: trap}
 	for i, arg := range args {
 		var p unsafe.Pointer
@@ -55,18 +48,9 @@ func (c *syscallList) add(op string, trap uintptr, args ...any) *plannedSyscall 
 		call.args[i] = uintptr(p)
 	}
 	c.calls = append(c.calls, call)
-	return &c.calls[len(c.calls)-1]
 }
 
 func cString(s string) unsafe.Pointer { return unsafe.Pointer(unsafe.StringData(s + "\x00")) }
-
-func cStrings(all []string) unsafe.Pointer {
-	list := make([]unsafe.Pointer, len(all)+1)
-	for i, s := range all {
-		list[i] = cString(s)
-	}
-	return unsafe.Pointer(&list[0])
-}
 
 func (c *syscallList) blockSignals(set uint64) {
 	c.add("set the signal mask", unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, unsafe.Pointer(&set), 0, signalSetSize)
@@ -91,7 +75,7 @@ func (c *syscallList) closeOthers(keep ...int) {
 		if next < fd {
 			c.add("close descriptors", unix.SYS_CLOSE_RANGE, next, fd-1)
 		}
-		next = fd + 1
+		next = max(next, fd+1)
 	}
 }
 
@@ -102,8 +86,5 @@ type childFailure struct {
 }
 
 func (f *childFailure) String() string {
-	if f.errno == 0 {
-		return unix.ByteSliceToString(f.op[:])
-	}
 	return unix.ByteSliceToString(f.op[:]) + ": " + f.errno.Error()
 }

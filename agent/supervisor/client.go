@@ -171,7 +171,7 @@ func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error)
 
 // Close closes the connection, which kills the command if it is still running.
 func (e *ExecConn) Close() error {
-	// The server must see the end before the command's terminal hangs up. Closing alone has no effect while a forked child of this
+	// The supervisor must see the end before the command's terminal hangs up. Closing alone has no effect while a forked child of this
 	// process has a copy of the descriptor.
 	_ = e.conn.CloseWrite()
 	return e.conn.Close()

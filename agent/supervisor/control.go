@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"os"
@@ -10,24 +11,37 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// These are the packet types of a container's control socket. The type is the packet's first byte. The socket connects the
-// supervisor with the container's helper processes (see doc.go). Packets from the init process and the exec server are untrusted,
-// because both run inside the container.
+// These are the packet types of a container's control socket, and of the socket of each exec. The type is the packet's first byte.
+// The sockets connect the supervisor with the container's helper processes (see doc.go). Their packets are untrusted, because they
+// have the container's user.
 const (
-	ctlForked  = 'F' // from the init process: it has started and now waits for ctlGo
-	ctlGo      = 'G' // to the init process: start the container's command
-	ctlMain    = 'M' // from the container's main process, just before exec: reports its PID
-	ctlStarted = 'S' // from the setup process: the command is running
-	ctlRefused = 'R' // from the setup process: the start failed; the error message follows
-	ctlConn    = 'C' // to the exec server: serve the connection whose descriptor comes with this packet
-	ctlExited  = 'X' // from the init process: the command exited; see exitPacket
-	maxCtl     = 1 << 10
+	ctlForked     = 'F' // from the init process: it has started and now waits for ctlGo
+	ctlGo         = 'G' // to the init process: start the container's command
+	ctlStarted    = 'S' // from the setup process: the command is running
+	ctlRefused    = 'R' // from the setup process: the start failed; the error message follows
+	ctlExec       = 'C' // to the init process: start an exec; the packet comes with execFiles
+	ctlMain       = 'M' // from a command's process, just before execve: reports its PID
+	ctlBadDir     = 'D' // a resultPacket with an errno: the working directory is unusable
+	ctlBadCommand = 'B' // a resultPacket with an errno: the command did not start
+	ctlExited     = 'X' // a resultPacket with a wait status: the command exited
+	maxCtl        = 1 << 10
 )
 
-// These are the file descriptors of the process that sets up a container. The container's init process inherits the first two.
+// resultPacket is the layout of the packets that report how a command has ended.
+type resultPacket struct {
+	kind  byte
+	value uint32
+	usage syscall.Rusage
+}
+
+// execFiles lists the descriptors of a ctlExec packet in order. stdin is optional, and defaults to /dev/null.
+type execFiles struct{ socket, command, stdout, stderr, stdin int32 }
+
+// These are the file descriptors of the process that sets up a container. The container's init process keeps the first.
 const (
 	initCtlFD = 3 + iota
 	initConfFD
+	podPIDsFD // the PID namespace that the pod's containers share, if they do
 	podUsersFD
 	hostPathUsersFD
 )
@@ -35,8 +49,7 @@ const (
 // killTimeout is how long to wait for killed processes to exit.
 const killTimeout = 5 * time.Second
 
-// initConfig configures the process that sets up a container, and the process that serves the container's exec requests. The
-// supervisor passes the configuration in a memfd.
+// initConfig configures the process that sets up a container. The supervisor passes it in a memfd.
 type initConfig struct {
 	StartConfig
 	isolation     Isolation
@@ -68,6 +81,11 @@ func (c *initConfig) read() error {
 	return unmarshal(b, c)
 }
 
+// command returns a command with the container's working directory and timer slack.
+func (c *initConfig) command(argv, env []string) *command {
+	return &command{argv: argv, env: env, dir: c.WorkingDir, slack: c.slack}
+}
+
 type exitStatus struct {
 	code, signal int32
 	cpu          time.Duration
@@ -88,68 +106,53 @@ func sendControl(kind byte, text string) {
 	unix.Send(initCtlFD, append([]byte{kind}, text...), unix.MSG_NOSIGNAL)
 }
 
-// controlPacket is a packet received on the control socket.
+// controlPair returns a pair of sockets. The first is for the supervisor, and reports the sender of each packet.
+func controlPair() ([2]int, error) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	if err == nil {
+		unix.SetsockoptInt(pair[0], unix.SOL_SOCKET, unix.SO_PASSCRED, 1)
+	}
+	return pair, os.NewSyscallError("socketpair", err)
+}
+
+// controlPacket is a packet that the supervisor has received.
 type controlPacket struct {
 	kind byte
-	body []byte
-	// fd is the file descriptor that came with the packet, or -1. It is always -1 on a socket with SO_PASSCRED.
-	fd int
-	// sender is the PID of the sending process. It is set only on a socket with SO_PASSCRED.
+	// data is the whole packet, including its type.
+	data []byte
+	// sender is the PID of the sending process.
 	sender int
 }
 
-// readControl reads one packet into buf. It fails with io.EOF once the other end is closed.
-func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) {
-	// The supervisor must not receive file descriptors from a container, because even closing one could block. Its socket has
-	// SO_PASSCRED, so the sender's credentials fill this buffer and the kernel drops any descriptor.
+func (p *controlPacket) result() (r resultPacket) {
+	copy(bytesOf(&r), p.data)
+	return r
+}
+
+// exitStatus decodes a ctlExited packet.
+func (p *controlPacket) exitStatus() exitStatus {
+	r := p.result()
+	return statusOf(syscall.WaitStatus(r.value), &r.usage)
+}
+
+// readControl reads one packet into buf. It fails with EAGAIN if none has arrived, and with io.EOF once the other end is closed.
+func readControl(fd int, buf []byte) (p controlPacket, err error) {
+	// The supervisor must not receive file descriptors from a container, because even closing one could block. The sender's
+	// credentials fill this buffer, so the kernel drops any descriptor.
 	var oob [unix.SizeofCmsghdr + unix.SizeofUcred]byte
 	var n, oobn int
-	rerr := conn.Read(func(fd uintptr) bool {
-		// ECONNRESET means that the peer exited before it had read all our packets. Retry, because the peer's own packets can
-		// still be read.
-		for err = unix.ECONNRESET; errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.EINTR); {
-			n, oobn, _, _, err = syscall.Recvmsg(int(fd), buf, oob[:], unix.MSG_CMSG_CLOEXEC)
-		}
-		return !errors.Is(err, unix.EAGAIN)
-	})
-	if err = errors.Join(rerr, err); err != nil {
-		return p, err
+	// ECONNRESET means that the peer exited before it had read all our packets. Retry, because the peer's own packets can still be read.
+	for err = unix.ECONNRESET; errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.EINTR); {
+		n, oobn, _, _, err = syscall.Recvmsg(fd, buf, oob[:], unix.MSG_DONTWAIT)
 	}
-	fd := takeFD(oob[:oobn])
-	if n == 0 {
-		unix.Close(fd)
-		return p, io.EOF
+	if err != nil || n == 0 {
+		return p, cmp.Or(err, io.EOF)
 	}
-	p = controlPacket{kind: buf[0], body: buf[1:n], fd: fd}
+	p = controlPacket{kind: buf[0], data: buf[:n]}
 	if messages, _ := unix.ParseSocketControlMessage(oob[:oobn]); len(messages) > 0 {
 		if sender, err := unix.ParseUnixCredentials(&messages[0]); err == nil {
 			p.sender = int(sender.Pid)
 		}
 	}
 	return p, nil
-}
-
-// takeFD returns the first file descriptor in a socket control message, or -1. It marks that descriptor close-on-exec and closes
-// all others.
-func takeFD(oob []byte) int {
-	msgs, err := unix.ParseSocketControlMessage(oob)
-	if err != nil {
-		return -1
-	}
-	fd := -1
-	for i := range msgs {
-		fds, err := unix.ParseUnixRights(&msgs[i])
-		if err != nil {
-			continue
-		}
-		for _, f := range fds {
-			unix.CloseOnExec(f)
-			if fd < 0 {
-				fd = f
-			} else {
-				unix.Close(f)
-			}
-		}
-	}
-	return fd
 }

@@ -9,20 +9,21 @@ import (
 )
 
 func TestSupervisorReceivesNoDescriptorFromAContainer(t *testing.T) {
-	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
+	pair, err := controlPair()
+	var pipe [2]int
+	if err = errors.Join(err, unix.Pipe2(pipe[:], unix.O_CLOEXEC|unix.O_NONBLOCK)); err != nil {
 		t.Fatal(err)
 	}
-	own := os.NewFile(uintptr(pair[0]), "control")
-	defer own.Close()
+	defer unix.Close(pair[0])
 	defer unix.Close(pair[1])
-	conn, err := own.SyscallConn()
-	err = errors.Join(err, unix.SetsockoptInt(pair[0], unix.SOL_SOCKET, unix.SO_PASSCRED, 1),
-		unix.Sendmsg(pair[1], []byte{ctlMain}, unix.UnixRights(unix.Stdin), nil, 0))
-	if err != nil {
+	defer unix.Close(pipe[0])
+	if err := errors.Join(unix.Sendmsg(pair[1], []byte{ctlMain}, unix.UnixRights(pipe[1]), nil, 0), unix.Close(pipe[1])); err != nil {
 		t.Fatal(err)
 	}
-	if p, err := readControl(conn, make([]byte, 1)); err != nil || p.fd >= 0 || p.sender != os.Getpid() {
-		t.Errorf("got %+v, %v; want this process as the sender, and no descriptor", p, err)
+	if p, err := readControl(pair[0], make([]byte, 1)); err != nil || p.sender != os.Getpid() {
+		t.Errorf("got %+v, %v; want this process as the sender", p, err)
+	}
+	if n, err := unix.Poll([]unix.PollFd{{Fd: int32(pipe[0])}}, 10_000); n != 1 && !errors.Is(err, unix.EINTR) {
+		t.Errorf("the descriptor that was sent is still open: %v", err)
 	}
 }

@@ -9,12 +9,14 @@
 //	supervisor            serves the agent; runs outside the pod's PID namespace (pod.go, instance.go)
 //	 ├─ holder            PID 1 of the pod; when it dies, the kernel kills the whole pod (holder.go)
 //	 ├─ setup             creates a container's mounts, forks its init, and exits (setup.go, mounts.go, image.go)
-//	 └─ init              PID 1 of a container, with the container's user, privileges and limits (init.go)
-//	     ├─ command       the container's main process; when it exits, all its other processes are killed
-//	     └─ exec server   runs probes, hooks and "muster exec"; started on first use (exec.go)
+//	 └─ init              forks into the container; has its user, privileges and limits, but is invisible to it (init.go)
+//	     ├─ pause         PID 1 of a container without an image
+//	     ├─ command       the main process, and PID 1 in an image; when it exits, the container's other processes are killed
+//	     └─ execs         probes, hooks and "muster exec" (exec.go)
 //
-// Pods of a non-root agent have no holder. Their inits die with the supervisor. Without namespaces, an init is an ordinary
-// process that acts as a subreaper. See [Isolation] for the guarantees of each mode.
+// Each init is PID 1 of a namespace between the pod's and the container's. If the containers share the pod's namespace, the inits
+// run outside it. Pods of a non-root agent have no holder. Their inits die with the supervisor. Without namespaces, an init is an
+// ordinary process that acts as a subreaper. See [Isolation] for the guarantees of each mode.
 //
 // A supervisor must start in milliseconds and use less than a megabyte of memory. This package therefore avoids large imports
 // such as net/http, crypto and encoding/gob.

@@ -2,163 +2,48 @@ package supervisor
 
 import (
 	"bufio"
-	"cmp"
 	"errors"
+	"io"
 	"iter"
 	"os"
-	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"syscall"
+	"sync/atomic"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/proc"
 )
 
-// maxExecs limits the concurrent exec connections of one container. Further connections are refused.
-const maxExecs = 64
+// An exec is a probe, a hook or "muster exec". The supervisor serves the request, and the container's init process forks the
+// command. That process already has the container's namespaces, limits and privileges, so an exec costs only a fork.
+
+const (
+	// maxExecs limits the concurrent exec connections of one container. Further connections are refused.
+	maxExecs = 64
+	// maxDrains limits the output pipes of one container that are read for background jobs. Further pipes are closed.
+	maxDrains = 2 * maxExecs
+)
 
 // envExec is the environment variable that marks an exec command and its descendants, so that all of them can be found and killed.
 const envExec = "MUSTER_EXEC"
 
-// execServer runs probes, hooks and "muster exec" in a container. It is a child of the container's init process, so it already
-// has the container's namespaces, limits and privileges. Running a command therefore costs only a fork.
-type execServer struct {
-	conf initConfig
+// execSeq numbers the execs of this supervisor.
+var execSeq atomic.Int64
 
-	mu      sync.Mutex
-	execs   int
-	execSeq int
-}
-
-// runExecServer runs commands inside a container. The requests arrive on connections that the supervisor passes to this process.
-// If the supervisor exits, runExecServer kills the container.
-func runExecServer() int {
-	p := &execServer{}
-	unix.SetNonblock(initCtlFD, true)
-	ctl, err := os.NewFile(initCtlFD, "control").SyscallConn()
-	if err != nil || p.conf.read() != nil {
-		return 1
-	}
-	resetSIGCHLD()
-	for {
-		packet, err := readControl(ctl, make([]byte, 1))
-		if err != nil {
-			break
-		}
-		if packet.fd >= 0 {
-			go p.serve(packet.fd)
-		}
-	}
-	// The supervisor has exited. If the container has no PID namespace, its processes would keep running, so kill them here. Kill
-	// the init process last, because orphans can be found only while they are its descendants.
-	init := os.Getppid()
-	// If the init process has already exited, Getppid returns an unrelated process. Compare the process groups to detect this.
-	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() {
-		unix.Kill(init, unix.SIGSTOP)
-		killUntilNone(killTimeout, func() iter.Seq[int] { return descendants(init) })
-		unix.Kill(init, unix.SIGKILL)
-	}
-	return 1
-}
-
-// resetSIGCHLD restores the default action of SIGCHLD, which discards the signal. Go's handler would needlessly wake the main
-// thread after every exec.
-func resetSIGCHLD() {
-	var defaultAction [4]uintptr // a struct sigaction: handler, flags, restorer, mask
-	// Ignore a failure: Go's handler then stays installed, which only costs some CPU time.
-	_, _, _ = syscall.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGCHLD), uintptr(unsafe.Pointer(&defaultAction)), 0, 8, 0, 0)
-}
-
-// fork starts a command in the container's working directory.
-func (p *execServer) fork(argv, env []string, files [3]uintptr, sys *syscall.SysProcAttr) (int, error) {
-	c := &p.conf
-	if len(argv) == 0 {
-		return 0, errors.New("no command")
-	}
-	dir := cmp.Or(c.WorkingDir, "/")
-	path, err := lookPath(argv[0], dir, env)
-	if err != nil {
-		return 0, err
-	}
-	// Timer slack is set per thread, and a child inherits it from the thread that forks.
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(c.slack), 0, 0, 0)
-	pid, err := syscall.ForkExec(path, argv, &syscall.ProcAttr{Dir: dir, Env: env, Files: files[:], Sys: sys})
-	if err != nil {
-		if serr := unix.Access(dir+"/", unix.X_OK); serr != nil {
-			return 0, errors.New("working directory " + dir + ": " + serr.Error())
-		}
-		return 0, errors.New("exec " + strconv.Quote(argv[0]) + ": " + err.Error())
-	}
-	return pid, nil
-}
-
-const notInPath = ": executable file not found in $PATH"
-
-// searchPath returns the candidate files for a command name, in PATH order. Relative PATH entries are resolved against dir.
-func searchPath(name, dir string, env []string) (files []string) {
-	for _, e := range env {
-		if path, ok := strings.CutPrefix(e, "PATH="); ok {
-			files = filepath.SplitList(path)
-		}
-	}
-	for i, d := range files {
-		if !filepath.IsAbs(d) {
-			d = filepath.Join(dir, d)
-		}
-		files[i] = filepath.Join(d, name)
-	}
-	return files
-}
-
-// lookPath is like exec.LookPath, but uses the given working directory and environment.
-func lookPath(name, dir string, env []string) (string, error) {
-	if strings.Contains(name, "/") {
-		return name, nil // the kernel resolves a relative path against the working directory
-	}
-	for _, file := range searchPath(name, dir, env) {
-		if fi, err := os.Stat(file); err == nil && !fi.IsDir() && unix.Access(file, unix.X_OK) == nil {
-			return file, nil
-		}
-	}
-	return "", errors.New("exec " + strconv.Quote(name) + notInPath)
-}
-
-// serve handles the ExecRequests on one connection from the agent, one at a time. If the connection closes, the running command
-// is killed.
-func (p *execServer) serve(fd int) {
-	unix.SetNonblock(fd, true)
-	conn := os.NewFile(uintptr(fd), "exec")
-	defer conn.Close()
-	p.mu.Lock()
-	busy := p.execs >= maxExecs
-	if !busy {
-		p.execs++
-	}
-	p.mu.Unlock()
-	if busy {
-		writeFrame(conn, msgError, errorBody(newError(CodeOther, "more than "+strconv.Itoa(maxExecs)+" execs at a time")))
+// serveExecs handles the ExecRequests on one connection from the agent, one at a time. If the connection closes, the running
+// command is killed.
+func (in *instance) serveExecs(conn *os.File) {
+	raw, err := conn.SyscallConn()
+	var fd int
+	if err != nil || raw.Control(func(f uintptr) { fd = int(f) }) != nil || writeFrame(conn, msgOK, nil) != nil {
 		return
 	}
-	defer func() {
-		p.mu.Lock()
-		p.execs--
-		p.mu.Unlock()
-	}()
-	if writeFrame(conn, msgOK, nil) != nil {
-		return
-	}
-	in := bufio.NewReaderSize(conn, 2048)
+	requests := bufio.NewReaderSize(conn, 2048)
 	for {
-		f, err := readFrame(in)
+		f, err := readFrame(requests)
 		if err != nil {
 			return
 		}
@@ -167,9 +52,9 @@ func (p *execServer) serve(fd int) {
 			var reply ExecReply
 			switch f.kind {
 			case reqExec:
-				reply, err = p.exec(&req, fd)
+				reply, err = in.exec(&req, fd)
 			case reqInteract:
-				reply, err = p.interact(&req, conn, fd)
+				reply, err = in.interact(&req, conn, fd)
 			default:
 				err = newError(CodeUnsupported, "unknown request "+strconv.Itoa(int(f.kind)))
 			}
@@ -191,59 +76,104 @@ func (p *execServer) serve(fd int) {
 const outputPollDelay = 20 * time.Millisecond
 
 // exec runs a command and captures its output. It returns when the command exits, even if a child process keeps the pipes open.
-func (p *execServer) exec(req *ExecRequest, conn int) (ExecReply, error) {
-	start := time.Now()
+func (in *instance) exec(req *ExecRequest, conn int) (ExecReply, error) {
 	var out, errs capture
-	if err := out.open(req.OutputLimit); err != nil {
-		return ExecReply{}, err
+	for _, c := range []*capture{&out, &errs} {
+		if err := c.open(req.OutputLimit); err != nil {
+			return ExecReply{}, err
+		}
+		defer in.release(c)
+		if in.conf.isolation != IsolationUser { // let the command open /dev/stdout
+			unix.Fchown(c.w, in.conf.nodeID(in.conf.UID), in.conf.nodeID(in.conf.GID))
+		}
 	}
-	defer out.close()
-	if err := errs.open(req.OutputLimit); err != nil {
-		return ExecReply{}, err
-	}
-	defer errs.close()
-	run := execProcess{marker: p.newMarker(), pidfd: -1, conn: conn, timeout: req.Timeout, outputs: []*capture{&out, &errs}, start: start}
-	env := mergeEnv(p.conf.Env, append(slices.Clip(req.Env), run.marker))
-	sys := &syscall.SysProcAttr{Setsid: true, PidFD: &run.pidfd}
-	var err error
-	run.pid, err = p.fork(req.Argv, env, [3]uintptr{0, uintptr(out.w), uintptr(errs.w)}, sys)
+	run, err := in.startExec(req, conn, out.w, errs.w)
+	unix.Close(out.w)
+	unix.Close(errs.w)
+	out.w, errs.w = -1, -1
 	if err != nil {
-		return ExecReply{}, newError(CodeCannotStart, err.Error())
+		return ExecReply{}, err
 	}
-	out.closeWriter()
-	errs.closeWriter()
-	reply, err := p.wait(&run)
+	reply, err := run.wait(&out, &errs)
 	reply.Stdout, reply.Stderr = out.data, errs.data
 	return reply, err
 }
 
-// newMarker returns the environment variable envExec with a unique value, as NAME=VALUE.
-func (p *execServer) newMarker() string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.execSeq++
-	return envExec + "=" + strconv.Itoa(os.Getpid()) + "-" + strconv.Itoa(p.execSeq)
+// release closes an output pipe. If a background job still has the pipe, release first discards the job's output until it ends.
+// Otherwise, the job would die of SIGPIPE at its next write.
+func (in *instance) release(c *capture) {
+	unix.Close(c.w)
+	if c.ended {
+		unix.Close(c.r)
+		return
+	}
+	pipe := os.NewFile(uintptr(c.r), "output")
+	go func() {
+		if in.drains.Add(1) <= maxDrains {
+			io.Copy(io.Discard, pipe)
+		}
+		in.drains.Add(-1)
+		pipe.Close()
+	}()
 }
 
-// execProcess is a running command, such as an exec probe, that execServer has started in the container.
+// execProcess is a command, such as an exec probe, that the init process was asked to start.
 type execProcess struct {
-	pid, pidfd int
-	marker     string
-	conn       int // the command is killed if this connection closes
-	timeout    time.Duration
-	outputs    []*capture
-	start      time.Time
+	in      *instance
+	command *command
+	// socket receives the packets about the command. It hangs up after the last one.
+	socket  int
+	marker  string
+	conn    int // the command is killed if this connection closes
+	timeout time.Duration
+	start   time.Time
+}
+
+// startExec sends a command to the init process. streams has stdout, stderr and optionally stdin, which the caller must close.
+func (in *instance) startExec(req *ExecRequest, conn int, streams ...int) (*execProcess, error) {
+	run := &execProcess{in: in, conn: conn, timeout: req.Timeout, start: time.Now()}
+	run.marker = envExec + "=" + in.rec.Instance + "-" + strconv.FormatInt(execSeq.Add(1), 10)
+	run.command = in.conf.command(req.Argv, mergeEnv(in.conf.Env, append(slices.Clip(req.Env), run.marker)))
+	run.command.tty = req.TTY
+	file, err := run.command.file()
+	if err != nil {
+		return nil, newError(CodeCannotStart, err.Error())
+	}
+	defer unix.Close(file)
+	pair, err := controlPair()
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(pair[1])
+	run.socket = pair[0]
+	ctl, err := in.ctl.SyscallConn()
+	if err == nil {
+		err = io.ErrClosedPipe
+		ctl.Control(func(fd uintptr) { // do not block, because the init process may be stuck
+			files := unix.UnixRights(append([]int{pair[1], file}, streams...)...)
+			err = unix.Sendmsg(int(fd), []byte{ctlExec}, files, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+		})
+	}
+	if err == nil {
+		return run, nil
+	}
+	unix.Close(run.socket)
+	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.ETOOMANYREFS) {
+		return nil, newError(CodeTimeout, "the container's init does not answer")
+	}
+	return nil, in.errEnded()
+}
+
+func (in *instance) errEnded() error {
+	return newError(CodeNotRunning, "container "+in.rec.Name+" has ended")
 }
 
 // wait collects a command's output until it exits. It kills the command if it times out or the connection closes.
-func (p *execServer) wait(run *execProcess) (ExecReply, error) {
-	defer unix.Close(run.pidfd)
-	if run.start.IsZero() {
-		run.start = time.Now()
-	}
+func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
+	defer unix.Close(run.socket)
 	wait := make([]unix.PollFd, 0, 4)
-	wait = append(wait, unix.PollFd{Fd: int32(run.pidfd), Events: unix.POLLIN}, unix.PollFd{Fd: int32(run.conn), Events: unix.POLLRDHUP})
-	for _, c := range run.outputs {
+	wait = append(wait, unix.PollFd{Fd: int32(run.socket), Events: unix.POLLRDHUP}, unix.PollFd{Fd: int32(run.conn), Events: unix.POLLRDHUP})
+	for _, c := range outputs {
 		wait = append(wait, unix.PollFd{Fd: int32(c.r), Events: unix.POLLIN})
 	}
 	for polled := 2; wait[0].Revents == 0; polled = len(wait) {
@@ -259,67 +189,69 @@ func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 		}
 		n, err := unix.Ppoll(wait[:polled], limit, nil)
 		if err != nil && err != unix.EINTR {
-			p.killExec(run.pid, run.marker)
+			run.kill()
 			return ExecReply{}, os.NewSyscallError("ppoll", err)
 		}
-		if n > 0 && wait[0].Revents != 0 && wait[1].Revents == 0 {
-			break
-		}
 		// Kill the command if it has timed out or the connection has closed. A timeout counts only if the poll started after the
-		// deadline. This last poll detects a command that exited while the exec server was stalled.
+		// deadline. This last poll detects a command that exited while the supervisor was stalled.
 		if n == 0 && run.timeout > 0 && left <= 0 || n > 0 && wait[1].Revents != 0 {
-			p.killExec(run.pid, run.marker)
-			go syscall.Wait4(run.pid, nil, 0, nil) // reap in the background, because the command may be stuck in uninterruptible I/O
+			run.kill()
 			return ExecReply{}, newError(CodeTimeout, "command did not end within "+run.timeout.String())
 		}
-		for i, c := range run.outputs {
-			if f := &wait[2+i]; n > 0 && f.Revents != 0 && c.drain() == 0 {
-				f.Fd = -1 // EOF, so stop polling this pipe
+		for i, c := range outputs {
+			if f := &wait[2+i]; n > 0 && f.Revents != 0 && c.drain() {
+				f.Fd = -1
 			}
 		}
 	}
-	var ws syscall.WaitStatus
-	var ru syscall.Rusage
-	for {
-		if _, err := syscall.Wait4(run.pid, &ws, 0, &ru); err == nil {
-			break
-		} else if !errors.Is(err, syscall.EINTR) {
-			return ExecReply{}, os.NewSyscallError("wait", err)
-		}
-	}
-	for _, c := range run.outputs {
+	for _, c := range outputs {
 		c.drain()
 	}
-	s := statusOf(ws, &ru)
-	return ExecReply{ExitCode: s.code, Duration: time.Since(run.start), CPU: s.cpu}, nil
+	_, status, err := run.read()
+	return ExecReply{ExitCode: status.code, Duration: time.Since(run.start), CPU: status.cpu}, err
 }
 
-// killExec kills a command, its descendants, and the processes in its Unix session. It also kills all processes that have the
-// given marker in their environment. It cannot find a daemon that has detached itself and replaced its environment. Such a daemon
-// runs until the container exits.
-func (p *execServer) killExec(pid int, marker string) {
-	unix.Kill(-pid, unix.SIGKILL)
+// read returns what the packets on the command's socket report. pid is 0 if the command has not started.
+func (run *execProcess) read() (pid int, status exitStatus, err error) {
+	var buf resultPacket
+	for range 2 { // ctlMain and the result
+		switch packet, _ := readControl(run.socket, bytesOf(&buf)); packet.kind {
+		case ctlMain:
+			pid = packet.sender
+		case ctlBadDir, ctlBadCommand:
+			return pid, status, run.command.startError(&packet)
+		case ctlExited:
+			return pid, packet.exitStatus(), nil
+		}
+	}
+	return pid, status, run.in.errEnded()
+}
+
+// kill kills the command, its descendants, and the processes in its Unix session. It also kills all processes that have the
+// command's marker in their environment. It cannot find a daemon that has detached itself and replaced its environment. Such a
+// daemon runs until the container exits.
+func (run *execProcess) kill() {
+	unix.Shutdown(run.socket, unix.SHUT_RD) // if the command has not started yet, it never will
+	pid, _, _ := run.read()
+	if pid == 0 {
+		return
+	}
 	killUntilNone(killTimeout, func() iter.Seq[int] {
-		in := map[int]bool{pid: true}
-		for m := range FindByEnv(killTimeout/10, marker) {
-			in[m] = true
+		pids := run.in.cgroupProcesses()
+		if pids == nil {
+			pids = proc.PIDs()
 		}
-		all := proc.Stats()
-		for grown := true; grown; {
-			grown = false
-			for _, s := range all {
-				if !in[s.PID] && (in[s.PPID] || s.Session == pid) {
-					in[s.PID], grown = true, true
-				}
+		var all []proc.Stat
+		marked := map[int]bool{}
+		for _, p := range pids {
+			if s, err := proc.ReadStat(p); err == nil {
+				all, marked[p] = append(all, s), s.Session == pid
 			}
 		}
-		var out []int
-		for _, s := range all {
-			if in[s.PID] && !s.Dead() {
-				out = append(out, s.PID)
-			}
+		for p := range findByEnv(pids, killTimeout/10, run.marker) {
+			marked[p] = true
 		}
-		return slices.Values(out)
+		return slices.Values(descendants(all, marked))
 	})
 }
 
@@ -346,6 +278,7 @@ type capture struct {
 	r, w  int
 	limit int
 	data  []byte
+	ended bool // all writers have closed the pipe
 }
 
 func (c *capture) open(limit int) error {
@@ -358,37 +291,16 @@ func (c *capture) open(limit int) error {
 	return nil
 }
 
-func (c *capture) closeWriter() {
-	if c.w >= 0 {
-		unix.Close(c.w)
-		c.w = -1
-	}
-}
-
-func (c *capture) close() {
-	c.closeWriter()
-	unix.Close(c.r)
-}
-
-// drain reads the available output without blocking, and stops after 64 KiB, the capacity of a pipe. It returns the number of bytes read.
-func (c *capture) drain() int {
+// drain reads the available output without blocking, and stops after 64 KiB, the capacity of a pipe. It returns c.ended.
+func (c *capture) drain() bool {
 	var buf [4096]byte
-	total := 0
-	for total < 64<<10 {
+	for total := 0; total < 64<<10 && !c.ended; {
 		n, err := unix.Read(c.r, buf[:])
-		if err == unix.EINTR {
-			continue
-		}
-		if err != nil || n <= 0 {
+		if err != nil {
 			break
 		}
-		total += n
-		if room := c.limit - len(c.data); room > 0 {
-			c.data = append(c.data, buf[:min(n, room)]...)
-		}
-		if n < len(buf) {
-			break
-		}
+		total, c.ended = total+n, n == 0
+		c.data = append(c.data, buf[:min(n, max(c.limit-len(c.data), 0))]...)
 	}
-	return total
+	return c.ended
 }

@@ -3,9 +3,7 @@ package supervisor
 import (
 	"net"
 	"os"
-	"os/exec"
 	"runtime"
-	"syscall"
 	"testing"
 	"time"
 	"unsafe"
@@ -13,21 +11,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestStalledExecServerReportsNoFalseTimeout(t *testing.T) {
+func TestStalledSupervisorReportsNoFalseTimeout(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	const timeout = time.Second
 	var out capture
 	if err := out.open(0); err != nil {
 		t.Fatal(err)
 	}
-	defer out.close()
-	run := execProcess{marker: "MUSTER_TEST_MARK=late", pidfd: -1, timeout: timeout, outputs: []*capture{&out}}
-	cmd := exec.Command("sleep", "0.05")
-	cmd.SysProcAttr = &syscall.SysProcAttr{PidFD: &run.pidfd}
-	if err := cmd.Start(); err != nil {
+	defer unix.Close(out.r)
+	defer unix.Close(out.w)
+	pair, err := controlPair()
+	if err != nil {
 		t.Fatal(err)
 	}
-	run.pid = cmd.Process.Pid
+	defer unix.Close(pair[1])
+	run := execProcess{in: new(instance), socket: pair[0], timeout: timeout, start: time.Now()}
 	var ends [2]int
 	if err := unix.Pipe2(ends[:], unix.O_CLOEXEC); err != nil {
 		t.Fatal(err)
@@ -45,20 +43,21 @@ func TestStalledExecServerReportsNoFalseTimeout(t *testing.T) {
 	defer unix.Close(over)
 	away := make(chan struct{})
 	defer func() { <-away }()
-	time.AfterFunc(outputPollDelay/4, func() { // by this time, execServer.wait is polling for the command's exit
+	time.AfterFunc(outputPollDelay/4, func() { // by this time, execProcess.wait is polling for the command's exit
 		defer close(away)
-		// Stall the exec server. With GOMAXPROCS=1, no other goroutine can run while a raw system call blocks.
-		unix.RawSyscall6(unix.SYS_WAITID, unix.P_PIDFD, uintptr(run.pidfd), 0, unix.WEXITED|unix.WNOWAIT, 0, 0)
+		// Stall the supervisor. With GOMAXPROCS=1, no other goroutine can run while a raw system call blocks.
+		new(initState).send(uintptr(pair[1]), ctlExited, 0)
+		raw(unix.SYS_SHUTDOWN, uintptr(pair[1]), unix.SHUT_WR, 0, 0, 0)
 		var times uint64
 		unix.RawSyscall(unix.SYS_READ, uintptr(over), uintptr(unsafe.Pointer(&times)), unsafe.Sizeof(times))
 	})
-	if reply, err := new(execServer).wait(&run); err != nil || reply.ExitCode != 0 {
+	if reply, err := run.wait(&out); err != nil || reply.ExitCode != 0 {
 		t.Errorf("got %+v, %v", reply, err)
 	}
 }
 
 // A child process has copies of all descriptors between fork and execve, and close(2) ends a connection only with the last copy.
-func TestCloseReachesTheExecServerDespiteACopyOfTheDescriptor(t *testing.T) {
+func TestCloseReachesTheSupervisorDespiteACopyOfTheDescriptor(t *testing.T) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)

@@ -24,12 +24,23 @@ type holder struct {
 	supervisorNS int // descriptor of the supervisor's PID namespace
 }
 
-// fork calls start(), which must create a process. That process runs in the pod's PID namespace. Call fork only on the main thread.
+// pausePath and pauseName are the command line and the name of a PID 1 that containers can see, as in Kubernetes.
+const (
+	pausePath = "/" + pauseName
+	pauseName = "pause"
+)
+
+// fork calls start(), which must create a container's setup process. Call fork only on the main thread.
+//
+// The process runs in the pod's PID namespace, unless the containers share that namespace and would see it there.
 func (h *holder) fork(self []string, shared bool, start func() (int, error)) (int, error) {
 	if h.pid == 0 {
 		if err := h.open(self, shared); err != nil {
 			return 0, err
 		}
+	}
+	if shared {
+		return start()
 	}
 	if err := unix.Setns(h.podNS, unix.CLONE_NEWPID); err != nil {
 		return 0, os.NewSyscallError("enter the pod's PID namespace", err)
@@ -55,7 +66,11 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	}
 	// Start the holder, which is PID 1 of the pod's PID namespace. If the containers share the namespace, the holder must reap
 	// orphans. Otherwise it has no work, so ptrace keeps it stopped to save memory.
-	h.pid, h.lifeline, err = startHolder(self, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
+	argv := holdArgv(self)
+	if shared {
+		argv = []string{pausePath}
+	}
+	h.pid, h.lifeline, err = startHolder(argv, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
 	if err != nil {
 		return errors.New("start the holder of the PID namespace: " + err.Error())
 	}
@@ -63,18 +78,19 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	return os.NewSyscallError("open the pod's PID namespace", err)
 }
 
+func holdArgv(self []string) []string { return append(slices.Clip(self), "hold") }
+
 // startHolder starts a process that only keeps new namespaces alive. The process dies when the calling thread exits.
 //
 // If sys.Ptrace is true, the process stays paused before its first instruction. This saves the startup time and memory of a Go
 // runtime. If sys.Ptrace is false or ptrace is forbidden, the process runs until the returned descriptor is closed.
-func startHolder(self []string, sys *syscall.SysProcAttr) (pid, lifeline int, err error) {
+func startHolder(argv []string, sys *syscall.SysProcAttr) (pid, lifeline int, err error) {
 	var pipe [2]int
 	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
 		return 0, -1, os.NewSyscallError("pipe", err)
 	}
 	defer unix.Close(pipe[0])
 	sys.Setsid, sys.Pdeathsig = true, syscall.SIGKILL
-	argv := append(slices.Clip(self), "hold")
 	attr := &syscall.ProcAttr{Files: slices.Repeat([]uintptr{uintptr(pipe[0])}, 3), Env: RuntimeEnv, Sys: sys}
 	if pid, err = syscall.ForkExec(selfExe, argv, attr); err != nil && sys.Ptrace {
 		sys.Ptrace = false
@@ -117,6 +133,7 @@ func (p *pod) killHolder() {
 func runHolder() int {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals)
+	os.WriteFile("/proc/self/comm", []byte(pauseName), 0)
 	go func() {
 		var b [1]byte
 		for {

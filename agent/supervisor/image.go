@@ -61,7 +61,7 @@ func imageMounts(c *initConfig) error {
 	if err := reopenStdin(); err != nil {
 		return err
 	}
-	// The init process later mounts the container's own /proc. In a user namespace, the kernel allows that only if a /proc is
+	// The container's first process later mounts the container's own /proc. In a user namespace, the kernel allows that only if a /proc is
 	// already visible. So mount the host's /proc now; the new mount will cover it.
 	return attachTree(proc, "/proc")
 }

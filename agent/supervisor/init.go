@@ -13,24 +13,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The init process is PID 1 of a container. It starts the command, forwards signals to it, reaps orphans, and reports the
-// command's exit. On the first exec request, it starts the exec server, which runs additional commands in the container.
+// The init process starts a container's main process and its execs, and reports their exits. It has the container's user,
+// privileges, limits and mounts, and its children inherit them. But the container can't see it: only its children are in the
+// container's PID namespace.
 //
 // The init process is forked in runSetup, and does not call execve(2) afterwards. It therefore has no working Go runtime, and it
-// discards the memory that it has inherited. The functions marked nosplit run in this process. They must not allocate, lock,
-// store pointers or use global variables.
+// discards the memory that it has inherited. The functions marked nosplit run in this process and its children. They must not
+// allocate, lock, store pointers or use global variables.
 
-// initPlan lists the system calls that a container's init process makes before it enters its main loop.
+// initPlan lists the system calls that start a container. The init process forks its first child while it still has privileges,
+// because only a process in the container's PID namespace can mount the container's /proc.
 type initPlan struct {
 	// flags are for clone(2).
 	flags uintptr
-	// confine lists the calls with which the init process isolates itself, before it forks.
+	// enter runs in the init process before it forks.
+	enter syscallList
+	// mounts runs in the first child.
+	mounts syscallList
+	// confine drops the privileges. It runs in both processes.
 	confine syscallList
-	// command lists the system calls that execute the container's command after the fork.
-	command syscallList
-	// commandIsInit makes the container's command run as PID 1. muster's init process then runs as a child of the command, and only
-	// starts the exec server.
-	commandIsInit bool
+	// pause is empty if the first child is the main process. Otherwise, the first child runs these calls and stays as a pause
+	// process (see becomePause). The init process runs awaitPause, and then forks the main process.
+	pause, awaitPause syscallList
+	// pauseReady is a pipe that the pause process closes after it has mounted /proc.
+	pauseReady [2]int
+	// command runs in the main process, before it executes commandFile.
+	command     syscallList
+	commandFile int
 	// report is a pipe through which the forked processes send a childFailure to the process that sets up the container. If the
 	// command starts successfully, the pipe closes without any data.
 	report  [2]int
@@ -39,61 +48,63 @@ type initPlan struct {
 
 // initState contains all data that the main loop of a container's init process uses. It lives in a separate mapping outside the Go heap.
 type initState struct {
-	// main is the PID of the container's command, or 0 if initPlan.commandIsInit is set.
-	// server is the PID of the exec server, or 0 if none is running.
-	main, server uintptr
-	// program, argv and env are the arguments of execveat(2). They start the server that runs exec requests in the container.
-	program, argv, env uintptr
+	// children has the PID of each child. The index is the socket on which the child's exit is reported: initCtlFD for the main process.
+	children [4 * maxExecs]int32
+	// signalTo is the PID to which signals are forwarded.
+	signalTo uintptr
+	// null is a descriptor of the container's /dev/null.
+	null int32
+	// cleanup is the file of a command that replaces the init process when the supervisor has exited, or -1.
+	cleanup int
 	// events lists the polled descriptors: a signalfd and the control socket.
-	events   [2]unix.PollFd
-	signal   unix.SignalfdSiginfo
-	exit     exitPacket
-	pause    unix.Timespec
-	zero     uint64 // used as both an empty C string and an empty signal set
-	pageSize uintptr
+	events [2]unix.PollFd
+	signal unix.SignalfdSiginfo
+	// message receives a ctlExec packet into kind and request.
+	message unix.Msghdr
+	vector  unix.Iovec
+	kind    byte
+	request struct {
+		header unix.Cmsghdr
+		files  execFiles
+	}
+	result resultPacket
+	// title has the addresses of the first and last byte of the command line.
+	title     [2]uintptr
+	noSignals uint64
+	pageSize  uintptr
 	// garbage lists the address ranges that the init process frees after it is forked. They contain the parent's Go heap and
 	// runtime data.
 	garbage [32][2]uintptr
 }
 
-// exitPacket is the layout of a ctlExited packet. status is the command's wait status.
-type exitPacket struct {
-	kind   [4]byte
-	status uint32
-}
-
 // newInitState allocates an initState in a new memory mapping. maps is the content of /proc/self/maps, read before this call. The
 // init process later frees all anonymous memory that maps lists, so maps must not list the new mapping.
-func newInitState(server *program, maps string) (*initState, error) {
-	lists := slices.Concat(server.argv, []string{""}, server.env, []string{""}) // "" becomes a null pointer
-	const word = int(unsafe.Sizeof(uintptr(0)))
-	head := int(unsafe.Sizeof(initState{}))
-	text := head + word*len(lists)
-	memory, err := unix.Mmap(-1, 0, text+len(strings.Join(lists, "\x00")), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
+func newInitState(maps string) (*initState, error) {
+	memory, err := unix.Mmap(-1, 0, int(unsafe.Sizeof(initState{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
 		return nil, os.NewSyscallError("mmap", err)
-	}
-	pointers := unsafe.Slice((*uintptr)(unsafe.Pointer(&memory[head])), len(lists))
-	for i, s := range lists {
-		if s != "" {
-			pointers[i] = address(&memory[text])
-			text += copy(memory[text:], s) + 1
-		}
 	}
 	signals, err := unix.Signalfd(-1, &unix.Sigset_t{Val: [16]uint64{allSignals}}, unix.SFD_CLOEXEC|unix.SFD_NONBLOCK)
 	if err != nil {
 		return nil, os.NewSyscallError("signalfd", err)
 	}
+	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, os.NewSyscallError("open "+os.DevNull, err)
+	}
 	s := (*initState)(unsafe.Pointer(&memory[0]))
+	last := os.Args[len(os.Args)-1] // Go does not copy the arguments, so these strings are the command line itself
 	*s = initState{
-		program: uintptr(server.fd), argv: address(&pointers[0]), env: address(&pointers[len(server.argv)+1]),
-		events: [2]unix.PollFd{{Fd: int32(signals), Events: unix.POLLIN}, {Fd: initCtlFD, Events: unix.POLLIN}},
-		exit:   exitPacket{kind: [4]byte{ctlExited}}, pause: unix.Timespec{Nsec: 100e6}, pageSize: uintptr(os.Getpagesize()),
+		null: int32(null), cleanup: -1, pageSize: uintptr(os.Getpagesize()),
+		events:  [2]unix.PollFd{{Fd: int32(signals), Events: unix.POLLIN}, {Fd: initCtlFD, Events: unix.POLLIN}},
+		message: unix.Msghdr{Iov: &s.vector, Iovlen: 1, Control: (*byte)(unsafe.Pointer(&s.request))},
+		vector:  unix.Iovec{Base: &s.kind, Len: 1},
+		title:   [2]uintptr{address(unsafe.StringData(os.Args[0])), address(unsafe.StringData(last)) + uintptr(len(last))},
 	}
 	ranges := anonymousRanges(maps)
 	// With glibc, exclude nothing from the fork, because the kernel writes the child's thread data into one of these ranges.
 	if !isDynamic(maps) {
-		ranges = excludeFromFork(ranges, address(server))
+		ranges = excludeFromFork(ranges, address(unsafe.StringData(maps)))
 	}
 	copy(s.garbage[:], ranges)
 	return s, nil
@@ -137,8 +148,9 @@ func (p *initPlan) start(s *initState) error {
 		return os.NewSyscallError("start the init", errno)
 	}
 	unix.Close(p.report[1])
+	unix.Close(p.pauseReady[1])
 	f := &p.failure
-	if n, _ := unix.Read(p.report[0], unsafe.Slice((*byte)(unsafe.Pointer(f)), unsafe.Sizeof(*f))); n > 0 {
+	if n, _ := unix.Read(p.report[0], bytesOf(f)); n > 0 {
 		return errors.New(f.String())
 	}
 	return nil
@@ -153,18 +165,68 @@ func (p *initPlan) fork(s *initState) syscall.Errno {
 	if pid, errno := raw(unix.SYS_CLONE, p.flags|uintptr(unix.SIGCHLD), 0, 0, 0, 0); pid != 0 {
 		return errno
 	}
+	p.run(&p.enter)
+	pid := p.forkChild(s)
+	if pid == 0 {
+		p.run(&p.mounts)
+	}
 	p.run(&p.confine)
-	pid, errno := raw(unix.SYS_CLONE, uintptr(unix.SIGCHLD), 0, 0, 0, 0)
+	if len(p.pause.calls) > 0 && pid != 0 {
+		p.run(&p.awaitPause)
+		pid = p.forkChild(s)
+	} else if len(p.pause.calls) > 0 {
+		s.becomePause()
+		p.run(&p.pause)
+		s.serve()
+	}
+	if pid == 0 {
+		p.run(&p.command)
+		s.execute(uintptr(p.commandFile), initCtlFD)
+	}
+	s.signalTo, s.children[initCtlFD] = pid, int32(pid)
+	raw(unix.SYS_CLOSE, uintptr(p.commandFile), 0, 0, 0, 0)
+	raw(unix.SYS_CLOSE, uintptr(p.report[1]), 0, 0, 0, 0)
+	s.serve()
+	return 0
+}
+
+//go:nosplit
+//go:norace
+func (p *initPlan) forkChild(s *initState) uintptr {
+	pid, errno := s.forkHidden()
 	if errno != 0 {
 		p.fail("start the command", errno)
 	}
-	if s.main = pid; (pid == 0) != p.commandIsInit {
-		p.run(&p.command) // does not return
+	return pid
+}
+
+// forkHidden forks a child whose command line is empty. The container sees the child from now on, and "pgrep -f" must not match
+// it. If the last byte of a command line is not zero, the kernel shows only the text before the first zero.
+//
+//go:nosplit
+//go:norace
+func (s *initState) forkHidden() (uintptr, syscall.Errno) {
+	first, last := at[byte](s.title[0]), at[byte](s.title[1])
+	saved := *first
+	*first, *last = 0, ' '
+	pid, errno := raw(unix.SYS_CLONE, uintptr(unix.SIGCHLD), 0, 0, 0, 0)
+	if pid != 0 {
+		*first, *last = saved, 0
 	}
-	raw(unix.SYS_CLOSE, uintptr(p.report[1]), 0, 0, 0, 0)
-	s.discardGarbage()
-	for {
-		s.handleEvent()
+	return pid, errno
+}
+
+// becomePause prepares the first child to be PID 1 of a container without an image. It reaps orphans and forwards signals to
+// the main process, so that a program of the host behaves as it does on the host.
+//
+//go:nosplit
+//go:norace
+func (s *initState) becomePause() {
+	const mainPID = 2
+	s.signalTo, s.events[1].Fd = mainPID, -1
+	const title = pausePath + "\x00"
+	for i := range len(title) {
+		*at[byte](s.title[0] + uintptr(i)) = title[i]
 	}
 }
 
@@ -173,16 +235,9 @@ func (p *initPlan) fork(s *initState) syscall.Errno {
 //go:nosplit
 //go:norace
 func (p *initPlan) run(c *syscallList) {
-	for i := 0; i < len(c.calls); i++ {
+	for i := range c.calls {
 		call := &c.calls[i]
-		if call.trap == failTrap {
-			p.fail(call.op, 0)
-		}
-		switch _, errno := raw(call.trap, call.args[0], call.args[1], call.args[2], call.args[3], call.args[4]); {
-		case errno == 0, errno == call.tolerate:
-		case call.condition:
-			i++
-		default:
+		if _, errno := raw(call.trap, call.args[0], call.args[1], call.args[2], call.args[3], call.args[4]); errno != 0 {
 			p.fail(call.op, errno)
 		}
 	}
@@ -218,70 +273,116 @@ func (s *initState) discardGarbage() {
 	}
 }
 
-// handleEvent waits for a signal and handles it. If no exec server is running, it also watches the control socket, and starts the
-// exec server when a packet arrives.
+// serve is the main loop of the init process and the pause process. It does not return.
 //
 //go:nosplit
 //go:norace
-func (s *initState) handleEvent() {
-	events := uintptr(1)
-	if s.events[1].Revents = 0; s.server == 0 {
-		events = 2
-	}
-	raw(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&s.events)), events, 0, 0, 0)
-	_, errno := raw(unix.SYS_READ, uintptr(s.events[0].Fd), uintptr(unsafe.Pointer(&s.signal)), unsafe.Sizeof(s.signal), 0, 0)
-	switch {
-	case errno == 0 && s.signal.Signo == uint32(unix.SIGCHLD):
-		s.reap()
-	case errno == 0 && s.main != 0:
-		raw(unix.SYS_KILL, s.main, uintptr(s.signal.Signo), 0, 0, 0)
-	}
-	if s.events[1].Revents != 0 {
-		s.startServer()
-	}
-}
-
-//go:nosplit
-//go:norace
-func (s *initState) reap() {
-	const anyChild = ^uintptr(0)
+func (s *initState) serve() {
+	s.discardGarbage()
 	for {
-		switch pid, errno := raw(unix.SYS_WAIT4, anyChild, uintptr(unsafe.Pointer(&s.exit.status)), unix.WNOHANG, 0, 0); {
-		case errno != 0 || pid == 0:
-			return
-		case pid == s.main:
-			raw(unix.SYS_WRITE, initCtlFD, uintptr(unsafe.Pointer(&s.exit)), unsafe.Sizeof(s.exit), 0, 0)
-			raw(unix.SYS_EXIT_GROUP, 0, 0, 0, 0, 0)
-		case pid == s.server:
-			s.serverFailed()
+		raw(unix.SYS_PPOLL, address(&s.events), uintptr(len(s.events)), 0, 0, 0)
+		if s.events[0].Revents != 0 {
+			s.handleSignal()
+		}
+		if s.events[1].Revents != 0 {
+			s.handleRequest()
 		}
 	}
 }
 
 //go:nosplit
 //go:norace
-func (s *initState) startServer() {
-	pid, errno := raw(unix.SYS_CLONE, uintptr(unix.SIGCHLD), 0, 0, 0, 0)
-	if s.server = pid; errno != 0 {
-		s.serverFailed()
-	} else if pid == 0 {
-		zero := uintptr(unsafe.Pointer(&s.zero))
-		raw(unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, zero, 0, signalSetSize, 0)
-		raw(unix.SYS_DUP3, 0, 1, 0, 0, 0) // keep the exec server's output out of the container's log
-		raw(unix.SYS_DUP3, 0, 2, 0, 0, 0)
-		raw(unix.SYS_EXECVEAT, s.program, zero, s.argv, s.env, unix.AT_EMPTY_PATH)
-		raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
+func (s *initState) handleSignal() {
+	switch _, errno := raw(unix.SYS_READ, uintptr(s.events[0].Fd), address(&s.signal), unsafe.Sizeof(s.signal), 0, 0); {
+	case errno != 0:
+	case s.signal.Signo == uint32(unix.SIGCHLD):
+		s.reap()
+	default:
+		raw(unix.SYS_KILL, s.signalTo, uintptr(s.signal.Signo), 0, 0, 0)
 	}
 }
 
-// serverFailed records that the exec server is not running, and sleeps briefly before it can be started again. The pause avoids a
-// busy loop in a container that has reached its memory or PID limit.
+// reap reports the exits of children. When the main process has exited, the init process exits too.
 //
 //go:nosplit
 //go:norace
-func (s *initState) serverFailed() {
-	s.server = 0
-	raw(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&s.pause)), 0, 0, 0, 0)
+func (s *initState) reap() {
+	const anyChild = ^uintptr(0)
+	for {
+		pid, errno := raw(unix.SYS_WAIT4, anyChild, address(&s.result.value), unix.WNOHANG, address(&s.result.usage), 0)
+		if errno != 0 || pid == 0 {
+			return
+		}
+		for socket := range uintptr(len(s.children)) {
+			if s.children[socket] != int32(pid) {
+				continue
+			}
+			if s.send(socket, ctlExited, s.result.value); socket == initCtlFD {
+				raw(unix.SYS_EXIT_GROUP, 0, 0, 0, 0, 0)
+			}
+			s.children[socket] = 0
+			hangUp(socket)
+		}
+	}
+}
+
+// handleRequest receives a ctlExec packet and starts its command.
+//
+//go:nosplit
+//go:norace
+func (s *initState) handleRequest() {
+	f := &s.request.files
+	*f = execFiles{-1, -1, -1, -1, -1}
+	s.message.Controllen = uint64(unsafe.Sizeof(s.request))
+	if n, _ := raw(unix.SYS_RECVMSG, initCtlFD, address(&s.message), unix.MSG_CMSG_CLOEXEC, 0, 0); n == 0 { // the supervisor has exited
+		if s.cleanup >= 0 {
+			s.execute(uintptr(s.cleanup), noSocket)
+		}
+		raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
+	}
+	socket, pid, errno := uintptr(f.socket), uintptr(0), unix.EMFILE
+	if socket < uintptr(len(s.children)) {
+		if pid, errno = s.forkHidden(); errno == 0 {
+			s.children[socket] = int32(pid)
+		}
+	}
+	if errno != 0 {
+		s.send(socket, ctlBadCommand, uint32(errno))
+		hangUp(socket)
+	} else if pid == 0 {
+		if f.stdin < 0 {
+			f.stdin = s.null
+		}
+		for to, from := range [...]int32{f.stdin, f.stdout, f.stderr} {
+			_, errno = raw(unix.SYS_DUP3, uintptr(from), uintptr(to), 0, 0, 0)
+			s.check(socket, ctlBadCommand, errno)
+		}
+		s.execute(uintptr(f.command), socket)
+	}
+	for _, fd := range [...]int32{f.command, f.stdin, f.stdout, f.stderr} {
+		raw(unix.SYS_CLOSE, uintptr(fd), 0, 0, 0, 0)
+	}
+}
+
+// noSocket is passed instead of a socket if there is no receiver for packets.
+const noSocket = ^uintptr(0)
+
+//go:nosplit
+//go:norace
+func (s *initState) send(socket uintptr, kind byte, value uint32) (errno syscall.Errno) {
+	if s.result.kind, s.result.value = kind, value; socket != noSocket {
+		_, errno = raw(unix.SYS_SENDTO, socket, address(&s.result), unsafe.Sizeof(s.result), unix.MSG_NOSIGNAL, 0)
+	}
+	return errno
+}
+
+// hangUp ends an exec's socket. Closing alone has no effect while a child that is still starting has a copy of the descriptor.
+//
+//go:nosplit
+//go:norace
+func hangUp(socket uintptr) {
+	raw(unix.SYS_SHUTDOWN, socket, unix.SHUT_WR, 0, 0, 0)
+	raw(unix.SYS_CLOSE, socket, 0, 0, 0, 0)
 }
 
 //go:nosplit
@@ -291,4 +392,12 @@ func raw(trap, a1, a2, a3, a4, a5 uintptr) (uintptr, syscall.Errno) {
 	return result, errno
 }
 
+//go:nosplit
 func address[T any](p *T) uintptr { return uintptr(unsafe.Pointer(p)) }
+
+// at is the inverse of address, for memory outside the Go heap.
+//
+//go:nosplit
+func at[T any](address uintptr) *T { return (*T)(unsafe.Add(nil, address)) }
+
+func bytesOf[T any](p *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(p)), unsafe.Sizeof(*p)) }

@@ -2,17 +2,17 @@ package supervisor
 
 import (
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -26,6 +26,10 @@ type instance struct {
 	rec ContainerRecord
 	ctl *net.UnixConn
 	log *logFile
+	// conf is set before the instance starts, and does not change afterwards.
+	conf *initConfig
+	// execs counts the exec connections, and drains counts the output pipes that background jobs of execs keep open.
+	execs, drains atomic.Int32
 	// oomFile is the cgroup file that counts OOM kills.
 	oomFile string
 	// oomBefore is the value of the cgroup's OOM kill counter when this container instance started.
@@ -114,20 +118,17 @@ func (in *instance) launch(cfg StartConfig) error {
 		opened = nil
 	}
 	defer closeOpened()
-	conffd, err := unix.MemfdCreate("muster-init", unix.MFD_CLOEXEC)
+	in.conf = conf
+	conffd, err := memoryFile(marshal(conf))
 	if err != nil {
-		return os.NewSyscallError("memfd_create", err)
-	}
-	opened = append(opened, conffd)
-	if err := writeAll(conffd, marshal(conf)); err != nil {
 		return err
 	}
-	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	opened = append(opened, conffd)
+	pair, err := controlPair()
 	if err != nil {
-		return os.NewSyscallError("socketpair", err)
+		return err
 	}
 	opened = append(opened, pair[1])
-	unix.SetsockoptInt(pair[0], unix.SOL_SOCKET, unix.SO_PASSCRED, 1)
 	f := os.NewFile(uintptr(pair[0]), "control")
 	c, err := net.FileConn(f)
 	f.Close()
@@ -196,20 +197,25 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 	}
 	defer unix.Close(null)
 	attr := &syscall.ProcAttr{
-		Files: append([]uintptr{uintptr(null), uintptr(out[0]), uintptr(out[1]), uintptr(ctlfd), uintptr(conffd)}, users...),
+		Files: append([]uintptr{uintptr(null), uintptr(out[0]), uintptr(out[1]), uintptr(ctlfd), uintptr(conffd), uintptr(null)}, users...),
 		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. Without it, a busy Go runtime wakes every 20 µs,
-	// which doubles the exec server's CPU time per command. The container's own commands use p.slack instead.
+	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. Without it, a busy Go runtime wakes every 20 µs.
+	// The container's own commands use p.slack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
-	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID, in.rec.Name)
+	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.fenced || p.removing {
 		return newError(CodeFenced, "lease expired")
 	}
-	start := func() (int, error) { return syscall.ForkExec(selfExe, argv, attr) }
+	start := func() (int, error) {
+		if p.rec.pids() == pidsOfPod {
+			attr.Files[podPIDsFD] = uintptr(p.holder.podNS)
+		}
+		return syscall.ForkExec(selfExe, argv, attr)
+	}
 	if p.rec.Isolation == IsolationFull && p.rec.Contained() {
 		in.setup, err = p.holder.fork(p.self, p.rec.SharePID, start)
 	} else {
@@ -254,9 +260,12 @@ func (in *instance) listen() {
 		return
 	}
 	buf := make([]byte, maxCtl)
-	for i := range 4 { // a container normally sends at most four control packets; the limit stops it from flooding the socket
-		packet, err := readControl(conn, buf)
-		if err != nil {
+	for i := range 5 { // a container sends at most five control packets; the limit stops it from flooding the socket
+		var packet controlPacket
+		if conn.Read(func(fd uintptr) bool {
+			packet, err = readControl(int(fd), buf)
+			return !errors.Is(err, unix.EAGAIN)
+		}) != nil || err != nil {
 			return
 		}
 		switch packet.kind {
@@ -274,11 +283,12 @@ func (in *instance) listen() {
 		case ctlStarted:
 			in.finishStart(nil)
 		case ctlRefused:
-			in.finishStart(newError(CodeCannotStart, strings.ToValidUTF8(string(packet.body), "?")))
+			in.finishStart(newError(CodeCannotStart, strings.ToValidUTF8(string(packet.data[1:]), "?")))
+		case ctlBadDir, ctlBadCommand:
+			in.finishStart(in.conf.command(in.conf.Argv, nil).startError(&packet))
 		case ctlExited:
-			status := binary.NativeEndian.Uint32(buf[unsafe.Offsetof(exitPacket{}.status):])
 			p.mu.Lock()
-			in.status, in.statusReported = statusOf(syscall.WaitStatus(status), &syscall.Rusage{}), true
+			in.status, in.statusReported = packet.exitStatus(), true
 			p.mu.Unlock()
 		}
 	}
@@ -385,11 +395,8 @@ func (in *instance) termLocked() {
 		defer unix.Close(fd)
 		if st, err := proc.ReadStat(in.main); err == nil && st.PPID == in.pid {
 			unix.PidfdSendSignal(fd, in.stopSignal, nil, 0)
-			return
 		}
 	}
-	// The container's command has exited, or is itself the init process. In both cases, signal the init process.
-	unix.Kill(in.pid, in.stopSignal)
 }
 
 // kill kills the container's init process. If the container has its own PID namespace, the kernel then kills its other processes.
@@ -424,13 +431,30 @@ func (in *instance) prune() error {
 	return err
 }
 
-func writeAll(fd int, b []byte) error {
-	for off := 0; off < len(b); {
-		n, err := unix.Pwrite(fd, b[off:], int64(off))
-		if err != nil {
-			return os.NewSyscallError("write", err)
-		}
-		off += n
+// cgroupProcesses returns the PIDs in the container's cgroup. It returns nil if the container has no cgroup.
+func (in *instance) cgroupProcesses() (pids []int) {
+	if len(in.conf.Cgroups) == 0 {
+		return nil
 	}
-	return nil
+	text, _ := os.ReadFile(in.conf.Cgroups[0])
+	for field := range strings.FieldsSeq(string(text)) {
+		if pid, err := strconv.Atoi(field); err == nil && pid > 0 {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// membersLocked returns the processes of a running container in a shared PID namespace. Their parents don't identify them, because
+// all orphans go to the holder. Without a cgroup, they are the candidates that have the container's mount namespace.
+func (in *instance) membersLocked(candidates []int) []int {
+	if pids := in.cgroupProcesses(); pids != nil {
+		return pids
+	}
+	mounts := func(pid int) string {
+		link, _ := os.Readlink("/proc/" + strconv.Itoa(pid) + "/ns/mnt")
+		return link
+	}
+	own := mounts(in.pid)
+	return slices.DeleteFunc(slices.Clone(candidates), func(pid int) bool { return mounts(pid) != own })
 }

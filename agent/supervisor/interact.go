@@ -4,20 +4,18 @@ import (
 	"context"
 	"errors"
 	"os"
-	"slices"
 	"strconv"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 )
 
 // numStreams is the number of file descriptors passed for an interactive command: stdin, stdout and stderr. The client sends them
-// with a one-byte message after the exec server has accepted the request.
+// with a one-byte message after the supervisor has accepted the request.
 const numStreams = 3
 
 // interact runs a command with the standard streams that the client sends, and returns when the command exits. If the connection
 // closes, the command and its descendants are killed.
-func (p *execServer) interact(req *ExecRequest, conn *os.File, connFD int) (ExecReply, error) {
+func (in *instance) interact(req *ExecRequest, conn *os.File, connFD int) (ExecReply, error) {
 	if err := writeFrame(conn, msgOK, nil); err != nil {
 		return ExecReply{}, err
 	}
@@ -25,17 +23,14 @@ func (p *execServer) interact(req *ExecRequest, conn *os.File, connFD int) (Exec
 	if err != nil {
 		return ExecReply{}, err
 	}
-	run := execProcess{marker: p.newMarker(), pidfd: -1, conn: connFD, timeout: req.Timeout}
-	sys := &syscall.SysProcAttr{Setsid: true, Setctty: req.TTY, PidFD: &run.pidfd}
-	env := mergeEnv(p.conf.Env, append(slices.Clip(req.Env), run.marker))
-	run.pid, err = p.fork(req.Argv, env, [3]uintptr{uintptr(files[0]), uintptr(files[1]), uintptr(files[2])}, sys)
+	run, err := in.startExec(req, connFD, files[1], files[2], files[0])
 	for _, fd := range files {
 		unix.Close(fd) // so that the client sees EOF when the command exits
 	}
 	if err != nil {
-		return ExecReply{}, newError(CodeCannotStart, err.Error())
+		return ExecReply{}, err
 	}
-	return p.wait(&run)
+	return run.wait()
 }
 
 // receiveStreams receives the descriptors for stdin, stdout and stderr.

@@ -15,19 +15,22 @@ func init() {
 	if len(os.Args) > 1 && os.Args[1] == Subcommand {
 		runtime.LockOSThread()
 	}
+	if len(os.Args) == 1 && os.Args[0] == pausePath { // this command line has no room for a subcommand
+		os.Exit(runHolder())
+	}
 }
 
 // Main runs a subcommand of the supervisor binary and returns its exit status. self is the part of the command line before args,
 // such as {"muster", "pod-supervisor"}. Child processes execute /proc/self/exe with the same prefix.
 //
 //	pod DATA POD_DIR            supervise a pod; report "ok" or an error on file descriptor 3
-//	init DATA POD_UID NAME      set up a container instance and fork its init process
-//	exec DATA POD_UID NAME      serve requests to run commands in a container
+//	init DATA POD_UID           set up a container instance and fork its init process
+//	cleanup                     kill all descendants; replaces an init process whose supervisor has exited
 //	hold                        keep a pod's namespace alive
 //	image DIR ISOLATION ID IDS  test whether images can run; see TryImageCommand
 //	isolation                   print the best available isolation: full, user or none
 //
-// The arguments of "init" and "exec" only identify the process in ps output.
+// The arguments of "init" only identify the process in ps output.
 //
 // Main must be called on the main goroutine. The program must have called runtime.LockOSThread during package initialization.
 func Main(self, args []string) int {
@@ -35,12 +38,12 @@ func Main(self, args []string) int {
 	switch {
 	case len(args) == 3 && args[0] == "pod":
 		return runPod(self, args[1], args[2])
-	case len(args) == 4 && args[0] == "exec":
-		return runExecServer()
+	case len(args) == 1 && args[0] == "cleanup":
+		return runCleanup()
 	case len(args) == 1 && args[0] == "hold":
 		return runHolder()
-	case len(args) == 4 && args[0] == "init":
-		return runSetup(self, args[1:])
+	case len(args) == 3 && args[0] == "init":
+		return runSetup(self)
 	case len(args) == 5 && args[0] == "image":
 		first, _ := strconv.Atoi(args[3])
 		size, _ := strconv.Atoi(args[4])

@@ -177,3 +177,28 @@ func FetchPage(ctx context.Context, dataDir string) (*MappedPage, error) {
 	}
 	return p, err
 }
+
+// takeFD returns the first file descriptor in a socket control message, or -1. It marks that descriptor close-on-exec and closes
+// all others.
+func takeFD(oob []byte) int {
+	msgs, err := unix.ParseSocketControlMessage(oob)
+	if err != nil {
+		return -1
+	}
+	fd := -1
+	for i := range msgs {
+		fds, err := unix.ParseUnixRights(&msgs[i])
+		if err != nil {
+			continue
+		}
+		for _, f := range fds {
+			unix.CloseOnExec(f)
+			if fd < 0 {
+				fd = f
+			} else {
+				unix.Close(f)
+			}
+		}
+	}
+	return fd
+}

@@ -221,10 +221,22 @@ func (p *pod) orphans() iter.Seq[int] {
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
 	}
+	var adopted []int
+	for _, s := range all {
+		if s.PPID == p.holder.pid && p.holder.pid > 0 {
+			adopted = append(adopted, s.PID)
+		}
+	}
+	spared := map[int]bool{}
 	for _, in := range p.newest {
 		// Skip the processes of a starting container. They would look like orphans until its init process is in p.children.
 		if in.starting {
 			all = slices.DeleteFunc(all, func(s proc.Stat) bool { return s.Session == in.setup })
+		}
+		if in.pid != 0 && len(adopted) > 0 {
+			for _, pid := range in.membersLocked(adopted) {
+				spared[pid] = true
+			}
 		}
 	}
 	in := map[int]bool{}
@@ -232,7 +244,7 @@ func (p *pod) orphans() iter.Seq[int] {
 	for grown := true; grown; {
 		grown = false
 		for _, s := range all {
-			if !in[s.PID] && !s.Dead() && p.children[s.PID] == nil && !above[s.PID] && (above[s.PPID] || in[s.PPID]) {
+			if !in[s.PID] && !spared[s.PID] && !s.Dead() && p.children[s.PID] == nil && !above[s.PID] && (above[s.PPID] || in[s.PPID]) {
 				in[s.PID], grown = true, true
 				out = append(out, s.PID)
 			}
@@ -305,7 +317,7 @@ func (p *pod) serve(c *net.UnixConn) {
 			os.Exit(0)
 		case reqAttach:
 			if err = p.attach(f.body, c); err == nil {
-				return // the exec server now owns the connection
+				return // another goroutine now serves the connection
 			}
 		case reqWatch:
 			p.watch(c)
@@ -543,7 +555,7 @@ func (p *pod) remove() {
 	p.killHolder()
 }
 
-// attach passes the connection to the instance's exec server. If the instance is still starting, attach waits for it.
+// attach starts to serve exec requests for an instance on the connection. If the instance is still starting, attach waits for it.
 func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	in, req, err := p.find(b)
 	if err != nil {
@@ -555,35 +567,27 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	}
 	select {
 	case <-in.done:
-		return newError(CodeNotRunning, "container "+req.name+" has ended")
+		return in.errEnded()
 	default:
 	}
 	if in.startErr != nil { // in.ctl may be nil
 		return newError(CodeNotRunning, "container "+req.name+" did not start")
 	}
-	rc, err := c.SyscallConn()
+	// Serve a copy of the connection, which does not count against maxConns. Otherwise, execs could keep the agent from connecting
+	// to stop the container.
+	conn, err := c.File()
 	if err != nil {
 		return err
 	}
-	ctl, err := in.ctl.SyscallConn()
-	if err != nil {
-		return err
+	if in.execs.Add(1) > maxExecs {
+		in.execs.Add(-1)
+		conn.Close()
+		return newError(CodeOther, "more than "+strconv.Itoa(maxExecs)+" execs at a time")
 	}
-	// Send without blocking, because the exec server may be stuck. With a blocking send, each exec probe would keep a connection
-	// to the supervisor open. After maxConns such probes, the agent could not connect to stop the container.
-	serr := net.ErrClosed
-	if err := rc.Control(func(fd uintptr) {
-		ctl.Control(func(to uintptr) {
-			serr = unix.Sendmsg(int(to), []byte{ctlConn}, unix.UnixRights(int(fd)), nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
-		})
-	}); err != nil {
-		return err
-	}
-	if errors.Is(serr, unix.EAGAIN) {
-		return newError(CodeTimeout, "the container's exec server does not answer")
-	}
-	if serr != nil {
-		return newError(CodeNotRunning, "container "+req.name+" has ended")
-	}
+	go func() {
+		in.serveExecs(conn)
+		in.execs.Add(-1)
+		conn.Close()
+	}()
 	return nil
 }

@@ -28,25 +28,29 @@ func CloseInheritedOnExec() {
 	}
 }
 
-// descendants returns the live descendants of root, excluding the calling process.
-func descendants(root int) iter.Seq[int] {
-	all := proc.Stats()
-	below := map[int]bool{root: true}
+// descendants returns the live processes in all that are marked, or that descend from a marked process. It marks them too.
+func descendants(all []proc.Stat, marked map[int]bool) (pids []int) {
 	for grown := true; grown; {
 		grown = false
 		for _, s := range all {
-			if below[s.PPID] && !below[s.PID] {
-				below[s.PID], grown = true, true
+			if marked[s.PPID] && !marked[s.PID] {
+				marked[s.PID], grown = true, true
 			}
 		}
 	}
-	var out []int
 	for _, s := range all {
-		if below[s.PID] && s.PID != root && s.PID != os.Getpid() && !s.Dead() {
-			out = append(out, s.PID)
+		if marked[s.PID] && s.PID != os.Getpid() && !s.Dead() {
+			pids = append(pids, s.PID)
 		}
 	}
-	return slices.Values(out)
+	return pids
+}
+
+// runCleanup kills all descendants of this process. It replaces the init process of a container without a PID namespace when the
+// supervisor has exited. The init process is a subreaper, so the descendants include daemons.
+func runCleanup() int {
+	killUntilNone(killTimeout, func() iter.Seq[int] { return slices.Values(descendants(proc.Stats(), map[int]bool{os.Getpid(): true})) })
+	return 1
 }
 
 // killUntilNone repeatedly calls find and kills the processes that it returns. It reports whether all were gone within the time
@@ -73,19 +77,19 @@ func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 	}
 }
 
-// maxEnviron limits how many bytes FindByEnv reads from a process's environment.
+// maxEnviron limits how many bytes findByEnv reads from a process's environment.
 const maxEnviron = 256 << 10
 
-// FindByEnv yields the live processes whose /proc/PID/environ contains any of the given NAME=VALUE entries. It cannot find
+// findByEnv yields the live processes among pids whose /proc/PID/environ contains any of the given NAME=VALUE entries. It cannot find
 // processes that have replaced their environment, or processes that the caller may not inspect.
 //
 // A process has no environment while it is in execve. This usually lasts microseconds, but longer if the process waits for CPU or
-// disk. FindByEnv first yields all other matches, and then checks such a process again until the timeout expires.
-func FindByEnv(timeout time.Duration, want ...string) iter.Seq[int] {
+// disk. findByEnv first yields all other matches, and then checks such a process again until the timeout expires.
+func findByEnv(pids []int, timeout time.Duration, want ...string) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		buf := make([]byte, maxEnviron)
 		self := os.Getpid()
-		pending := proc.PIDs()
+		pending := slices.Clone(pids)
 		for end, wait := time.Now().Add(timeout), 100*time.Microsecond; ; wait *= 2 {
 			again := pending[:0]
 			for _, pid := range pending {
@@ -155,6 +159,6 @@ func KillPod(ctx context.Context, pod PodRecord, limit time.Duration) bool {
 		if ctx.Err() != nil {
 			return func(func(int) bool) {} // stop searching
 		}
-		return FindByEnv(limit/10, EnvPodDir+"="+pod.WorkDir, EnvSandbox+"="+pod.WorkDir)
+		return findByEnv(proc.PIDs(), limit/10, EnvPodDir+"="+pod.WorkDir, EnvSandbox+"="+pod.WorkDir)
 	}) && ctx.Err() == nil
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/proc"
 )
 
 func TestFindByEnvFindsProcessDuringExec(t *testing.T) {
@@ -26,7 +28,7 @@ func TestFindByEnvFindsProcessDuringExec(t *testing.T) {
 	const scans = 500
 	missed := 0
 	for range scans {
-		if !slices.Equal(slices.Collect(FindByEnv(time.Minute, mark)), []int{cmd.Process.Pid}) {
+		if !slices.Equal(slices.Collect(findByEnv(proc.PIDs(), time.Minute, mark)), []int{cmd.Process.Pid}) {
 			missed++
 		}
 	}

@@ -5,10 +5,8 @@ import (
 	"cmp"
 	"errors"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -19,14 +17,10 @@ import (
 // maxOpenFiles is a container's limit of open files, unless the agent's hard limit is lower. It is the usual limit under Docker.
 const maxOpenFiles = 1 << 20
 
-// initPrograms lists image entrypoints that must run as PID 1. For example, s6-overlay's /init refuses to run otherwise.
-var initPrograms = []string{"init", "s6-svscan", "tini", "tini-static"}
-
 // runSetup creates a container's mounts, starts the container's init process as a child of the supervisor, and exits. All
-// privileged work happens here. Code in the container could take control of the init process, so that process gets no extra
-// privileges.
-func runSetup(self, args []string) int {
-	if err := setUp(slices.Concat(self, []string{"exec"}, args)); err != nil {
+// privileged work happens here. The init process keeps no extra privileges, because every exec inherits what it has.
+func runSetup(self []string) int {
+	if err := setUp(self); err != nil {
 		text := err.Error()
 		sendControl(ctlRefused, text[:min(len(text), maxCtl-1)])
 		return 1
@@ -35,7 +29,7 @@ func runSetup(self, args []string) int {
 	return 0
 }
 
-func setUp(serverArgv []string) error {
+func setUp(self []string) error {
 	var c initConfig
 	if err := c.read(); err != nil {
 		return err
@@ -44,91 +38,95 @@ func setUp(serverArgv []string) error {
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.Itoa(c.OOMScoreAdj)), 0); err != nil && !errors.Is(err, unix.EACCES) {
 		return err
 	}
-	// Open the host's files first, because the mounts may hide them.
-	maps, err := proc.ReadFile("/proc/self/maps")
-	if err != nil {
-		return err
-	}
-	server, err := openProgram(serverArgv, maps, c.Image != nil)
-	if err != nil {
-		return errors.New("open the exec server's program: " + err.Error())
-	}
-	state, err := newInitState(server, maps)
+	maps, err := proc.ReadFile("/proc/self/maps") // read it first, because the mounts may hide /proc
 	if err != nil {
 		return err
 	}
 	plan := &initPlan{flags: unix.CLONE_PARENT}
-	if err := unix.Pipe2(plan.report[:], unix.O_CLOEXEC); err != nil {
+	if plan.commandFile, err = c.command(c.Argv, c.Env).file(); err != nil {
+		return err
+	}
+	if err := cmp.Or(unix.Pipe2(plan.report[:], unix.O_CLOEXEC), unix.Pipe2(plan.pauseReady[:], unix.O_CLOEXEC)); err != nil {
 		return os.NewSyscallError("pipe", err)
 	}
-	init := &plan.confine
-	init.calls = make([]plannedSyscall, 0, 160)
-	init.blockSignals(allSignals)
-	init.resetSignals()
-	c.chownOutput(init)
-	for _, step := range []func(*syscallList) error{c.joinCgroups, c.isolate, c.confine} {
-		if err := step(init); err != nil {
+	plan.enter.calls = make([]plannedSyscall, 0, 90)
+	plan.enter.blockSignals(allSignals)
+	plan.enter.resetSignals()
+	c.chownOutput(&plan.enter)
+	if err := c.joinCgroups(&plan.enter); err != nil {
+		return err
+	}
+	if err := c.isolate(plan); err != nil {
+		return err
+	}
+	if err := c.confine(&plan.confine); err != nil {
+		return err
+	}
+	state, err := newInitState(maps)
+	if err != nil {
+		return err
+	}
+	if c.pids == pidsOfNode {
+		cleanup := command{argv: slices.Concat([]string{selfExe}, self[1:], []string{"cleanup"}), env: os.Environ()}
+		if state.cleanup, err = cleanup.file(); err != nil {
 			return err
 		}
 	}
-	// Close all descriptors of host directories before the container can reach them through /proc/1/fd.
-	init.closeOthers(append(server.inherited, server.fd, int(state.events[0].Fd), plan.report[1])...)
-	init.add("allow access to /proc/1", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 1)
-	if err := c.planCommand(&plan.command, plan.report[1]); err != nil {
-		return err
-	}
-	c.planStart(plan)
+	c.planPIDs(plan)
+	c.planStart(plan, state)
 	return plan.start(state)
 }
 
-// planStart adds the last system calls that the init process makes before the command starts. The init process first configures
-// whether it dies with the supervisor. Then it waits until the supervisor allows the command to start.
-func (c *initConfig) planStart(plan *initPlan) {
-	init := &plan.confine
-	if c.pids == pidsOfContainer {
+// planPIDs selects the PID namespace of the init process's children, and what happens to them when the supervisor dies. The init
+// process then waits until the supervisor allows the command to start.
+func (c *initConfig) planPIDs(plan *initPlan) {
+	init := &plan.enter
+	switch c.pids {
+	case pidsOfContainer:
+		// The init process is PID 1 of a namespace around the container's, so the container dies with it. Switching the user clears
+		// the parent death signal. That happens only with IsolationFull, where the holder's death kills the container anyway.
 		plan.flags |= unix.CLONE_NEWPID
-		// The container must die with the supervisor. A command that runs as PID 1 could disable the parent death signal, as
-		// "tini -p" does. Allow it to be PID 1 only with IsolationFull, where the holder's death kills the container anyway.
-		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
-	} else { // the init process must outlive the supervisor, so that the container's processes can still be found and killed
+		init.add("make a PID namespace", unix.SYS_UNSHARE, unix.CLONE_NEWPID)
+	case pidsOfPod:
+		init.add("enter the pod's PID namespace", unix.SYS_SETNS, podPIDsFD, unix.CLONE_NEWPID)
+	case pidsOfNode: // the init process must outlive the supervisor, so that it can kill the container's processes; see runCleanup
 		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
+	}
+	if c.pids != pidsOfContainer {
+		plan.command.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
 	}
 	init.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlForked)), 1)
 	init.add("wait for the supervisor", unix.SYS_READ, initCtlFD, unsafe.Pointer(new(byte)), 1)
 }
 
-// planCommand adds the system calls that execute the container's command.
-func (c *initConfig) planCommand(main *syscallList, report int) error {
-	if len(c.Argv) == 0 {
-		return errors.New("no command")
+// planStart adds the system calls that keep muster's descriptors, memory and names from the container. The container sees each
+// child of the init process for a moment before the child executes its command.
+func (c *initConfig) planStart(plan *initPlan, s *initState) {
+	signals := int(s.events[0].Fd)
+	keep := []int{initCtlFD, plan.commandFile, plan.report[1], signals, int(s.null), s.cleanup}
+	// Only a non-root agent needs access to the init process, to find it by its environment when there is no PID namespace.
+	dumpable := 0
+	if c.pids == pidsOfNode && c.isolation != IsolationFull {
+		dumpable = 1
 	}
-	name, dir := c.Argv[0], cmp.Or(c.WorkingDir, "/")
-	op := "exec " + strconv.Quote(name)
-	if slices.ContainsFunc(slices.Concat(c.Argv, c.Env), func(s string) bool { return strings.ContainsRune(s, 0) }) {
-		return errors.New(op + ": an argument or a variable has a zero byte")
+	plan.enter.add("set the process name", unix.SYS_PRCTL, unix.PR_SET_NAME, "-")
+	for _, calls := range []*syscallList{&plan.enter, &plan.confine} { // switching the user resets the flag
+		calls.add("protect the init process", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, dumpable)
 	}
-	main.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlMain)), 1)
-	main.closeOthers(report)
-	main.add("start a session", unix.SYS_SETSID)
-	main.add("set timer slack", unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, c.slack)
-	if c.pids != pidsOfContainer {
-		main.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
+	unix.CloseOnExec(initCtlFD)
+	if c.Image == nil && c.pids == pidsOfContainer {
+		ready := plan.pauseReady
+		keep = append(keep, ready[:]...)
+		plan.pause.add("set the process name", unix.SYS_PRCTL, unix.PR_SET_NAME, pauseName)
+		plan.pause.closeOthers(signals, ready[1])
+		plan.pause.add("allow access to /proc/1", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 1)
+		plan.pause.closeOthers(signals)
+		plan.awaitPause.add("close a pipe", unix.SYS_CLOSE, ready[1])
+		plan.awaitPause.add("wait for process 1", unix.SYS_READ, ready[0], unsafe.Pointer(new(byte)), 1)
+		plan.awaitPause.add("close a pipe", unix.SYS_CLOSE, ready[0])
 	}
-	main.add("working directory "+dir, unix.SYS_CHDIR, dir)
-	main.blockSignals(0)
-	argv, env := cStrings(c.Argv), cStrings(c.Env)
-	if strings.Contains(name, "/") {
-		main.add(op, unix.SYS_EXECVE, name, argv, env)
-		return nil
-	}
-	for _, file := range searchPath(name, dir, c.Env) {
-		main.add("", unix.SYS_FACCESSAT, unix.AT_FDCWD, file, unix.X_OK).condition = true
-		// A directory passes the check above, but execve fails with EACCES. Continue the search in that case.
-		main.add(op, unix.SYS_EXECVE, file, argv, env).tolerate = unix.EACCES
-	}
-	main.add(op+notInPath, failTrap)
-	return nil
+	plan.confine.closeOthers(keep...)
 }
 
 // chownOutput lets the container open /dev/stdout and /dev/stderr, even after its entrypoint has switched to another user.
@@ -139,9 +137,9 @@ func (c *initConfig) chownOutput(child *syscallList) {
 	}
 }
 
-// isolate sets the container's hostname and creates its mounts. /proc is mounted later by the container's init process, because
+// isolate sets the container's hostname and creates its mounts. /proc is mounted later by the container's first process, because
 // the calling process is outside the container's PID namespace.
-func (c *initConfig) isolate(child *syscallList) error {
+func (c *initConfig) isolate(plan *initPlan) error {
 	if err := os.Chdir("/"); err != nil {
 		return err
 	}
@@ -166,13 +164,13 @@ func (c *initConfig) isolate(child *syscallList) error {
 	}
 	// Mount a new /proc, unless the container is in the host's PID namespace and the agent is not root. The kernel forbids that case.
 	if c.pids != pidsOfNode || c.isolation == IsolationFull {
-		child.add("mount /proc", unix.SYS_MOUNT, "proc", "/proc", "proc", noExecFlags, 0)
+		plan.mounts.add("mount /proc", unix.SYS_MOUNT, "proc", "/proc", "proc", noExecFlags, 0)
 	}
 	if c.Image == nil {
 		return hostMounts(c)
 	}
-	child.protectProc()
-	child.add("make a cgroup namespace", unix.SYS_UNSHARE, unix.CLONE_NEWCGROUP)
+	plan.mounts.protectProc()
+	plan.enter.add("make a cgroup namespace", unix.SYS_UNSHARE, unix.CLONE_NEWCGROUP)
 	// Join a new keyring so that the container cannot use the agent's keys. An error means that keyrings are unavailable.
 	unix.KeyctlInt(unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0, 0, 0)
 	return c.Image.asRoot(func() error { return imageMounts(c) })
@@ -263,51 +261,6 @@ func (c *initConfig) setCapabilities(child *syscallList) error {
 		}
 	}
 	return nil
-}
-
-// program is an open executable with its arguments.
-type program struct {
-	fd        int
-	argv, env []string
-	inherited []int
-}
-
-// openProgram opens the running binary, so that it can still be executed after pivot_root. In a cgo build, it also opens the
-// host's dynamic loader and libraries, because the container image lacks them. Their paths come from the maps argument, which
-// must be the content of /proc/self/maps.
-func openProgram(argv []string, maps string, inImage bool) (p *program, err error) {
-	p = &program{argv: argv, env: os.Environ()}
-	p.inherit(initCtlFD)
-	p.inherit(initConfFD)
-	if p.fd, err = unix.Open(selfExe, unix.O_PATH|unix.O_CLOEXEC, 0); err != nil || !inImage || !isDynamic(maps) {
-		return p, err
-	}
-	var preload []string
-	for line := range strings.Lines(maps) {
-		f := strings.Fields(line)
-		if len(f) != 6 || f[1] != "r-xp" || !strings.Contains(filepath.Base(f[5]), ".so") {
-			continue
-		}
-		fd, err := readOnlyTree(f[5])
-		if err != nil {
-			return nil, err
-		}
-		if strings.HasPrefix(filepath.Base(f[5]), "ld-") {
-			p.argv = slices.Insert(p.argv, 1, p.inherit(p.fd))
-			p.fd = fd
-		} else {
-			preload = append(preload, p.inherit(fd))
-		}
-	}
-	p.env = append(p.env, "LD_PRELOAD="+strings.Join(preload, ":"))
-	return p, nil
-}
-
-// inherit keeps fd open across exec, and returns the path by which the program can open it.
-func (p *program) inherit(fd int) string {
-	unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0)
-	p.inherited = append(p.inherited, fd)
-	return fdPath(fd)
 }
 
 func fdPath(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }

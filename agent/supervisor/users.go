@@ -91,7 +91,7 @@ func newUserNamespaceOf(owner int, self []string, ids []syscall.SysProcIDMap) (f
 
 // newUserNamespace returns a descriptor of a user namespace without processes.
 func newUserNamespace(self []string, ids []syscall.SysProcIDMap) (int, error) {
-	pid, lifeline, err := startHolder(self, &syscall.SysProcAttr{
+	pid, lifeline, err := startHolder(holdArgv(self), &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids, GidMappingsEnableSetgroups: true, Ptrace: true,
 	})
 	if err != nil {

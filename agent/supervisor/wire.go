@@ -53,7 +53,7 @@ const (
 	CodeUnsupported = 7
 )
 
-// Error is an error response from a supervisor or an exec server.
+// Error is an error response from a supervisor.
 type Error struct {
 	Code int
 	Text string

@@ -41,6 +41,9 @@ type realServer struct {
 	stopLog string
 }
 
+// killed is the exit code of a server without a handler for its stop signal. As process 1, it ignores the signal.
+const killed = 128 + int(syscall.SIGKILL)
+
 func realServers(hostPath string) []realServer {
 	get := func(port int) string {
 		return fmt.Sprintf(`exec 3<>/dev/tcp/$HOSTNAME/%d && printf 'GET /?test HTTP/1.0\r\n\r\n' >&3 && cat <&3`, port)
@@ -67,7 +70,7 @@ func realServers(hostPath string) []realServer {
 			answer: "heap=192Mi cpus=1\n", // the JVM takes a quarter of the memory limit
 		},
 		{
-			name: "python", image: "python", port: 8080, request: get(8080), logged: "GET /?test", exitCode: terminated,
+			name: "python", image: "python", port: 8080, request: get(8080), logged: "GET /?test", exitCode: killed,
 			answer: "www-data computed 45",
 		},
 	}
@@ -89,6 +92,9 @@ spec:
 `, s.name, registry, s.image, s.port)
 	if s.volume != "" {
 		text += fmt.Sprintf("    volumeMounts: [{name: data, mountPath: %s}]\n  volumes: [{name: data, %s}]\n", s.dataPath, s.volume)
+	}
+	if s.exitCode == killed {
+		text += "  terminationGracePeriodSeconds: 1\n"
 	}
 	return text
 }

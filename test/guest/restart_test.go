@@ -57,7 +57,7 @@ func rebootStopsPodsInOrderAndKeepsData(g guest) {
 			moment, outsideIP)
 	}
 	g.apply(webService)
-	g.start(pod{name: "idle", class: "fast", grace: 300, script: "exec sleep infinity"},
+	g.start(pod{name: "idle", class: "fast", grace: 300, script: "trap exit TERM; sleep infinity & wait"},
 		pod{name: "stubborn", grace: 3, script: "trap '' TERM; exec sleep infinity"},
 		pod{
 			name: "web", grace: 60,

@@ -16,7 +16,7 @@ import (
 
 // programs lists the commands that the tests in containertest.Run start. newFake simulates each command based on its name.
 var programs = containertest.Programs{
-	Forever: []string{"forever"}, IgnoreTerm: []string{"stubborn"}, Fill: []string{"fill"},
+	Forever: []string{"forever"}, IgnoreTerm: []string{"stubborn"}, HandleTerm: []string{"polite"}, Fill: []string{"fill"},
 	Exit3: []string{"exit3"}, Missing: []string{"missing"},
 	Write: []string{"write"}, Read: []string{"read"}, Hostname: []string{"hostname"},
 	WhoAmI: []string{"whoami"}, Processes: []string{"processes"},
@@ -33,6 +33,8 @@ func newFake(*testing.T) (container.Runtime, containertest.Programs) {
 		switch c.Argv[0] {
 		case "stubborn":
 			return containertest.Behaviour{TermTakes: -1, Output: []string{"ready"}}
+		case "polite":
+			return containertest.Behaviour{Output: []string{"ready"}}
 		case "fill":
 			return succeedsIf(func(in *containertest.Inside) bool { return in.Write("/volume/a", strings.Repeat("x", 100_000)) })
 		case "write":

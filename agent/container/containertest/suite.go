@@ -14,10 +14,12 @@ import (
 
 // Programs lists the commands that the suite runs. Each runtime's test supplies versions that work on that runtime.
 type Programs struct {
-	// Forever runs until SIGTERM kills it.
+	// Forever runs until it is killed.
 	Forever []string
 	// IgnoreTerm prints the line "ready" once it ignores SIGTERM, and then runs until it is killed.
 	IgnoreTerm []string
+	// HandleTerm prints the line "ready" once it has a handler for SIGTERM. The handler exits with 143.
+	HandleTerm []string
 	// Fill writes between 64 and 200 KiB to the directory /volume and exits with 0.
 	Fill []string
 	// Write writes the line "kept" to /volume/file, and Read prints that file. Both exit with a nonzero code on failure.
@@ -52,6 +54,7 @@ type Programs struct {
 var Shell = Programs{
 	Forever:    []string{"/bin/sh", "-c", "sleep 3600 & wait"},
 	IgnoreTerm: []string{"/bin/sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"},
+	HandleTerm: []string{"/bin/sh", "-c", "trap 'exit 143' TERM; echo ready; while :; do sleep 0.05; done"},
 	Fill:       []string{"/bin/sh", "-c", "mkdir -p /volume/a/b && head -c 100000 /dev/zero > /volume/a/b/c && ln /volume/a/b/c /volume/d"},
 	Write:      []string{"/bin/sh", "-c", "echo kept > /volume/file"},
 	Read:       []string{"/bin/sh", "-c", "exec cat /volume/file 2>/dev/null"},
@@ -197,10 +200,10 @@ func (s *suite) list(t *testing.T) container.Pod {
 	}
 }
 
-// runIgnoringTerm starts a container and waits until it ignores SIGTERM.
-func (s *suite) runIgnoringTerm(t *testing.T) container.Container {
+// runUntilReady starts a container and waits until it has printed "ready".
+func (s *suite) runUntilReady(t *testing.T, argv []string) container.Container {
 	t.Helper()
-	c := s.run(t, "main", 0, s.IgnoreTerm)
+	c := s.run(t, "main", 0, argv)
 	for {
 		var b bytes.Buffer
 		if err := s.Logs(s.ctx, c.ID, container.LogOptions{Tail: -1}, &b); err != nil {
@@ -334,7 +337,7 @@ func cannotStart(t *testing.T, s *suite) {
 
 func stopGracefully(t *testing.T, s *suite) {
 	s.pod(t)
-	c := s.run(t, "main", 0, s.Forever)
+	c := s.runUntilReady(t, s.HandleTerm)
 	start := time.Now()
 	if err := s.StopContainer(s.ctx, c.ID, 30*time.Second); err != nil {
 		t.Fatal(err)
@@ -342,14 +345,14 @@ func stopGracefully(t *testing.T, s *suite) {
 	if took := time.Since(start); took > 10*time.Second {
 		t.Errorf("took %v of a grace of 30s", took)
 	}
-	if got := s.list(t).Containers[0]; got.Running || got.ExitCode != 143 || got.Signal != 15 || got.Reason != "Error" {
+	if got := s.list(t).Containers[0]; got.Running || got.ExitCode != 143 || got.Reason != "Error" {
 		t.Errorf("got %+v, want ended by SIGTERM", got)
 	}
 }
 
 func stopStubborn(t *testing.T, s *suite) {
 	s.pod(t)
-	c := s.runIgnoringTerm(t)
+	c := s.runUntilReady(t, s.IgnoreTerm)
 	start := time.Now()
 	if err := s.StopContainer(s.ctx, c.ID, 300*time.Millisecond); err != nil {
 		t.Fatal(err)
@@ -364,7 +367,7 @@ func stopStubborn(t *testing.T, s *suite) {
 
 func stopShortened(t *testing.T, s *suite) {
 	s.pod(t)
-	c := s.runIgnoringTerm(t)
+	c := s.runUntilReady(t, s.IgnoreTerm)
 	first := make(chan error, 1)
 	go func() { first <- s.StopContainer(s.ctx, c.ID, time.Hour) }()
 	if err := s.StopContainer(s.ctx, c.ID, 100*time.Millisecond); err != nil {
@@ -401,7 +404,7 @@ func removePod(t *testing.T, s *suite) {
 		t.Errorf("unknown pod: %v", err)
 	}
 	s.pod(t)
-	c := s.runIgnoringTerm(t)
+	c := s.runUntilReady(t, s.IgnoreTerm)
 	if err := s.RemovePod(s.ctx, container.PodRef{UID: ref.UID, Epoch: 41}); err != nil {
 		t.Errorf("other epoch: %v", err)
 	}
@@ -550,7 +553,7 @@ func logsFollowed(t *testing.T, s *suite) {
 	c := s.run(t, "main", 0, s.Forever)
 	done := make(chan error, 1)
 	go func() { done <- s.Logs(s.ctx, c.ID, container.LogOptions{Tail: -1, Follow: true}, &bytes.Buffer{}) }()
-	if err := s.StopContainer(s.ctx, c.ID, 10*time.Second); err != nil {
+	if err := s.StopContainer(s.ctx, c.ID, 0); err != nil {
 		t.Fatal(err)
 	}
 	select {
@@ -573,7 +576,7 @@ func changes(t *testing.T, s *suite) {
 			drained = true
 		}
 	}
-	if err := s.StopContainer(s.ctx, c.ID, 10*time.Second); err != nil {
+	if err := s.StopContainer(s.ctx, c.ID, 0); err != nil {
 		t.Fatal(err)
 	}
 	select {

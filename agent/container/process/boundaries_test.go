@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -82,15 +83,10 @@ func TestContainerStopsAfterManyUnansweredExecs(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
 	c := b.sh("sleep 3600")
-	b.exec(c.ID, "cd $MUSTER_POD_DIR; (until test -e go; do sleep 0.01; done; kill -STOP $PPID; touch stopped) &")
-	if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
+	if err := syscall.Kill(b.initPID(), syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	b.until("the exec server to be suspended", func() bool {
-		_, err := os.Stat(filepath.Join(b.Dirs(b.ref).Pod, "stopped"))
-		return err == nil
-	})
-	for range 800 { // enough to fill the exec server's socket buffer and reach the supervisor's connection limit
+	for range 800 { // enough to fill the init's socket buffer and reach the supervisor's connection limit
 		ctx, cancel := context.WithTimeout(b.ctx, 2*time.Millisecond)
 		b.Exec(ctx, c.ID, container.ExecConfig{Argv: []string{"true"}})
 		cancel()

@@ -243,8 +243,8 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 		return supervisor.ExecReply{}, p.execError(ctx, err)
 	}
 	reply, err := conn.Exec(bounded, req)
-	// EPIPE means that the process that serves exec requests in the container has exited. The container's init process restarts
-	// it, so reconnect.
+	// Under older supervisors, a process in the container serves exec requests. EPIPE means that it has exited. It is restarted, so
+	// reconnect.
 	if errors.Is(err, unix.EPIPE) {
 		conn.Close()
 		if conn, err = p.client.Attach(bounded, name, instance); err != nil {
@@ -271,7 +271,7 @@ func (p *pod) execError(ctx context.Context, err error) error {
 	case answered:
 		return p.translate(err)
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("the container's exec server does not answer: %w", container.ErrTimeout)
+		return fmt.Errorf("the pod's supervisor does not answer: %w", container.ErrTimeout)
 	}
 	return fmt.Errorf("%w: %w", container.ErrNotRunning, err)
 }

@@ -2,8 +2,10 @@ package process_test
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/imagetest"
+	"github.com/musterhq/muster/agent/supervisor"
 )
 
 // docs/pods.md compares muster's containers with those of runc. The tests in this file check the claims in that comparison.
@@ -53,7 +56,7 @@ func TestStandardStreamsCanBeOpenedByName(t *testing.T) {
 func TestProcess1BelongsToTheContainersUser(t *testing.T) {
 	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		for _, user := range []func(*container.ContainerConfig){asUser, func(*container.ContainerConfig) {}} {
-			c := b.sh("trap 'echo reloaded' HUP; echo ready; while :; do sleep 0.01; done", user)
+			c := b.sh("trap 'echo reloaded' HUP; trap 'exit 143' TERM; echo ready; while :; do sleep 0.01; done", user)
 			b.until("the trap", func() bool { return b.log(c.ID) == "ready\n" })
 			if got := b.exec(c.ID, "kill -0 1 && echo note > /proc/1/fd/1 && kill -HUP 1"); got != "" {
 				t.Fatal(got)
@@ -180,30 +183,107 @@ func TestStopSignalReachesACommandThatSwitchedItsUser(t *testing.T) {
 	}
 }
 
-func TestInitOfAnImageIsProcess1(t *testing.T) {
+func TestCommandOfAnImageIsProcess1(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, userNamespace)
-	init := imagetest.File{Name: "init", Mode: 0o755, Content: "#!/bin/sh\ntrap 'exit 5' TERM; echo $$; while :; do sleep 0.01; done"}
-	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, init))
-	c := b.sh("", func(c *container.ContainerConfig) { c.Argv = []string{"/init"} })
-	b.until("the PID in the log", func() bool { return b.log(c.ID) != "" })
-	want := os.Geteuid() == 0 // without root, fencing requires muster's own init process to be PID 1
-	if pid, name := b.log(c.ID), b.exec(c.ID, "cat /proc/1/comm"); (pid == "1\n") != want || (name == "init\n") != want {
-		t.Errorf("the container's PID is %q, and an exec sees %q as process 1", pid, name)
+	b.expect(`printf '#!/bin/sh\necho $$ $PPID' > /init; chmod +x /init; exec /init`, "1 0")
+	b.expect(`kill -9 $$; kill -USR1 1; (sleep 9 & echo $! > /pid); grep PPid /proc/$(cat /pid)/status`, "PPid: 1")
+
+	sleep := unique()
+	c := b.sh("exec /bin/sleep " + sleep)
+	b.until("the command", func() bool { return running("/bin/sleep", sleep) == 1 })
+	orphan := b.exec(c.ID, "sleep 3600 >/dev/null 2>&1 & printf $!")
+	if got := b.exec(c.ID, "grep PPid /proc/"+orphan+"/status; echo $PPID"); got != "PPid:\t1\n0\n" {
+		t.Errorf("the parents of an orphan and of an exec are %q, want 1 and 0", got)
 	}
-	if err := b.StopContainer(b.ctx, c.ID, 20*time.Second); err != nil || b.find(c.ID).ExitCode != 5 {
-		t.Errorf("exited with %+v, %v; want exit code 5", b.find(c.ID), err)
+	if err := b.StopContainer(b.ctx, c.ID, 100*time.Millisecond); err != nil || b.find(c.ID).ExitCode != 137 {
+		t.Errorf("without a handler, the command ended with %+v, %v; want exit code 137", b.find(c.ID), err)
 	}
 }
 
-func TestExecWorksAfterItsServerWasKilled(t *testing.T) {
+func TestContainerSeesNoProcessOfMuster(t *testing.T) {
+	// The script lists the name and command line of all processes but itself, without forking.
+	const list = `for p in /proc/[0-9]*; do [ $p = /proc/$$ ] || { read n < $p/comm; read c < $p/cmdline; echo $n $c; }; done`
+	for name, c := range map[string]struct {
+		image, shared bool
+		want          string
+	}{
+		"Image":       {true, false, "sleep sleep3600\n"},
+		"Host":        {false, false, "pause /pause\nsleep sleep3600\n"},
+		"SharedImage": {true, true, "pause /pause\nsleep sleep3600\n"},
+		"SharedHost":  {false, true, "pause /pause\nsleep sleep3600\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := newImageFixture(t, func(p *container.PodConfig) { userNamespace(p); p.SharePID = c.shared && os.Geteuid() == 0 })
+			if c.shared {
+				b.needs("full")
+			}
+			if !c.image {
+				b.image = ""
+			}
+			id := b.sh("", func(c *container.ContainerConfig) { c.Argv = []string{"sleep", "3600"} }).ID
+			var got string
+			defer func() { t.Logf("the container sees %q", got) }()
+			b.until("only the expected processes", func() bool {
+				got = b.exec(id, list)
+				return slices.Equal(slices.Sorted(strings.Lines(got)), slices.Collect(strings.Lines(c.want)))
+			})
+		})
+	}
+}
+
+// The container sees an exec's process from its fork on. The test stretches that moment with a long search in PATH.
+func TestStartingExecRevealsNothingOfMuster(t *testing.T) {
+	t.Parallel()
+	b := newImageFixture(t, userNamespace)
+	c := b.sh(`while :; do for p in /proc/[0-9]*; do
+		[ $p != /proc/1 ] && kill -STOP ${p#/proc/} || continue
+		until grep -q '^State:.[TZ]' $p/status || [ ! -e $p ]; do :; done
+		if grep -q '^State:.T' $p/status; then
+			echo "$(cat $p/comm $p/cmdline $p/environ | tr -d '\0')" $(readlink $p/exe; readlink $p/fd/1) end; exec sleep 3600
+		fi
+	done; done 2>/dev/null`)
+	slow := container.ExecConfig{Argv: []string{"missing"}, Env: []string{"PATH=" + strings.Repeat("/bin/../x:", 50_000)}, Timeout: time.Second}
+	b.until("the container to catch an exec", func() bool {
+		b.Exec(b.ctx, c.ID, slow) // fails in any case
+		return b.log(c.ID) != ""
+	})
+	if got := b.log(c.ID); got != "- end\n" {
+		t.Errorf("the container sees %q, want only the name -", got)
+	}
+}
+
+func TestExecHasTheRightsAndNamespacesOfTheCommand(t *testing.T) {
 	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
-		c := b.sh("cd $MUSTER_POD_DIR; until test -e go; do sleep 0.01; done; p=$(cat server); kill -9 $p; " +
-			"while test -e /proc/$p; do sleep 0.01; done; echo killed; sleep 3600")
-		b.exec(c.ID, "echo $PPID > $MUSTER_POD_DIR/server")
-		if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
-			t.Fatal(err)
+		const script = `grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp|Sig(Blk|Ign)|Umask)' /proc/self/status; cat /proc/self/limits /proc/self/cgroup
+			for n in /proc/self/ns/*; do readlink $n; done; echo end`
+		confined := func(c *container.ContainerConfig) {
+			c.Name, c.NoNewPrivileges, c.SeccompDefault = "confined", true, true
 		}
+		for _, change := range [][]func(*container.ContainerConfig){nil, {confined, asUser}} {
+			c := b.sh(script+"; exec sleep 3600", change...)
+			b.until("the output", func() bool { return strings.HasSuffix(b.log(c.ID), "end\n") })
+			if got := b.exec(c.ID, script); got != b.log(c.ID) {
+				t.Errorf("an exec has\n%s\nthe command has\n%s", got, b.log(c.ID))
+			}
+		}
+	})
+}
+
+func TestHostCommandEndsAtSIGTERMWithoutAHandler(t *testing.T) {
+	t.Parallel()
+	eachMode(t, func(t *testing.T, b *fixture) {
+		c := b.sh("exec sleep 3600")
+		if err := b.StopContainer(b.ctx, c.ID, time.Minute); err != nil || b.find(c.ID).Signal != int32(syscall.SIGTERM) {
+			t.Errorf("got %+v, %v", b.find(c.ID), err)
+		}
+	})
+}
+
+func TestExecWorksAfterTheContainerHasKilledAllItCan(t *testing.T) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
+		c := b.sh("sleep 3600 & kill -9 -1; echo killed; exec sleep 3600")
 		b.until("the kill", func() bool { return b.log(c.ID) == "killed\n" })
 		if got := b.exec(c.ID, "echo again"); got != "again\n" {
 			t.Errorf("got %q", got)
@@ -211,13 +291,60 @@ func TestExecWorksAfterItsServerWasKilled(t *testing.T) {
 	})
 }
 
-func TestInitKeepsAlmostNoMemory(t *testing.T) {
+// runc 1.1 reports a start, prints "exec PATH: CAUSE" and exits with 1.
+func TestUnusableProgramStartsAndExitsWith1(t *testing.T) {
+	t.Parallel()
+	b := newImageFixture(t, userNamespace)
+	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{},
+		imagetest.File{Name: "bin/plain", Mode: 0o755, Content: "echo hello"}, imagetest.File{Name: "bin/orphan", Mode: 0o755, Content: "#!/none"}))
+	other := b.sh("sleep 3600", func(c *container.ContainerConfig) { c.Name = "other" })
+	for name, want := range map[string]string{
+		"plain": "exec /bin/plain: exec format error\n", "orphan": "exec /bin/orphan: no such file or directory\n",
+	} {
+		c := b.sh("", func(c *container.ContainerConfig) { c.Argv = []string{name} })
+		b.until("the exit", func() bool { return !b.find(c.ID).Running })
+		if got := b.find(c.ID); got.ExitCode != 1 || got.Reason != "Error" || b.log(c.ID) != want {
+			t.Errorf("got %+v with the log %q, want exit code 1 and %q", got, b.log(c.ID), want)
+		}
+		if r, err := b.Exec(b.ctx, other.ID, container.ExecConfig{Argv: []string{name}}); err != nil || r.ExitCode != 1 || string(r.Stderr) != want {
+			t.Errorf("exec: %+v, %v; want exit code 1 and %q", r, err, want)
+		}
+	}
+}
+
+func TestBackgroundJobOfAHookKeepsItsOutput(t *testing.T) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
+		c := b.sh("cd $MUSTER_POD_DIR; until test -e done; do sleep 0.01; done")
+		b.exec(c.ID, "cd $MUSTER_POD_DIR; (until test -e go; do sleep 0.01; done; seq 50000 && echo more >&2 && touch done) &")
+		if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
+			t.Fatal(err)
+		}
+		b.until("the job's end", func() bool { return !b.find(c.ID).Running })
+	})
+}
+
+// initPID returns the PID of the init process of the pod's only container.
+func (b *fixture) initPID() int {
+	b.t.Helper()
+	client := supervisor.Client{Dir: filepath.Join(b.dir, "pods", b.ref.UID+"-7")}
+	state, err := client.State(b.ctx)
+	if err != nil || state.Containers[0].PID == 0 {
+		b.t.Fatalf("got %+v, %v", state, err)
+	}
+	return state.Containers[0].PID
+}
+
+func TestInitAndPauseKeepAlmostNoMemory(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
 	b.needs("user")
-	c := b.sh("sleep 3600")
-	kib, err := strconv.Atoi(strings.TrimSpace(b.exec(c.ID, "grep ^Anonymous /proc/1/smaps_rollup | tr -cd 0-9")))
-	if pages := kib << 10 / os.Getpagesize(); err != nil || pages > 40 {
-		t.Errorf("the init has %d pages, %v; a Go runtime has more than 100", pages, err)
+	pause := b.exec(b.sh("sleep 3600").ID, "cat /proc/1/smaps_rollup")
+	init, err := os.ReadFile("/proc/" + strconv.Itoa(b.initPID()) + "/smaps_rollup")
+	for name, text := range map[string]string{"init": string(init), "pause": pause} {
+		var kib int
+		_, rest, _ := strings.Cut(text, "Anonymous:")
+		if fmt.Sscan(rest, &kib); kib == 0 || kib<<10/os.Getpagesize() > 40 {
+			t.Errorf("%s has %d KiB, %v; a Go runtime has more than 100 pages", name, kib, err)
+		}
 	}
 }

@@ -57,7 +57,6 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 		n, _ := podProcesses(t, b.ref.UID)
 		return slices.Contains(n, "sleep 1000000 ")
 	})
-	b.exec(main.ID, "true") // start the exec server before counting the processes
 	before := living()
 	ctx := t.Context()
 	kinds := []struct {

@@ -22,7 +22,7 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	if err != nil {
 		return 0, fmt.Errorf("exec: %w", err)
 	}
-	// Use a new connection, because the container's exec server runs only one command per connection at a time.
+	// Use a new connection, because the supervisor runs only one command per connection at a time.
 	conn, err := p.client.Attach(ctx, name, instance)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", name, p.execError(ctx, err))

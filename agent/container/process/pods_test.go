@@ -501,16 +501,14 @@ func TestContainersRunWithTheirGroupsAndWithoutNewPrivileges(t *testing.T) {
 	if got := b.log(c.ID); got != want+"\n" {
 		t.Errorf("a container has %q, want %q", got, want)
 	}
-	for range 5 { // repeat, because the exec server may fork from different threads
-		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/sh", "-c", show}, Env: []string{"PATH=/usr/bin:/bin"}})
-		if err != nil || string(res.Stdout) != want+"\n" {
-			t.Errorf("the command of a probe or a hook has %q, %v, want %q", res.Stdout, err, want)
-		}
-		for _, tty := range []bool{false, true} {
-			_, out, err := b.interact(b.ctx, c.ID, show, func(c *container.Interaction) { c.TTY = tty })
-			if err != nil || strings.TrimRight(out, "\r\n") != want {
-				t.Errorf("an interactive command, terminal %v, has %q, %v, want %q", tty, out, err, want)
-			}
+	res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/sh", "-c", show}, Env: []string{"PATH=/usr/bin:/bin"}})
+	if err != nil || string(res.Stdout) != want+"\n" {
+		t.Errorf("the command of a probe or a hook has %q, %v, want %q", res.Stdout, err, want)
+	}
+	for _, tty := range []bool{false, true} {
+		_, out, err := b.interact(b.ctx, c.ID, show, func(c *container.Interaction) { c.TTY = tty })
+		if err != nil || strings.TrimRight(out, "\r\n") != want {
+			t.Errorf("an interactive command, terminal %v, has %q, %v, want %q", tty, out, err, want)
 		}
 	}
 	if os.Geteuid() != 0 {
@@ -593,13 +591,11 @@ func testCapabilities(t *testing.T, b *fixture) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // repeat, because the exec server may fork from different threads
-		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
-			Argv: []string{"/bin/grep", "CapBnd", "/proc/self/status"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10,
-		})
-		if err != nil || !strings.Contains(string(res.Stdout), "0000000000000000") {
-			t.Errorf("exec: %v, %q", err, res.Stdout)
-		}
+	res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
+		Argv: []string{"/bin/grep", "CapBnd", "/proc/self/status"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10,
+	})
+	if err != nil || !strings.Contains(string(res.Stdout), "0000000000000000") {
+		t.Errorf("exec: %v, %q", err, res.Stdout)
 	}
 }
 
@@ -627,9 +623,9 @@ func TestSharedPIDNamespaceShowsOnlyThePod(t *testing.T) {
 	pid := strings.TrimSpace(b.log(c.ID))
 	const show = "tr '\\0' ' ' < /proc/"
 	got := b.runIn(b.ref, "second", show+pid+"/cmdline; echo; "+show+"1/cmdline; echo; ls /proc | grep -c '^[0-9]'; "+
-		"grep -q hold /proc/1/cmdline && { kill 1; kill -9 1; kill -TERM "+pid+"; }")
+		"grep -q pause /proc/1/cmdline && { kill 1; kill -9 1; kill -TERM "+pid+"; }")
 	lines := strings.Split(got, "\n")
-	if n, _ := strconv.Atoi(lines[2]); lines[0] != "sleep "+sleep+" " || !strings.HasSuffix(lines[1], " hold ") || n < 4 || n > 12 {
+	if n, _ := strconv.Atoi(lines[2]); lines[0] != "sleep "+sleep+" " || lines[1] != "/pause " || n < 3 || n > 12 {
 		t.Errorf("the second container sees %q", got)
 	}
 	b.until("the signalled process to exit", func() bool { return !b.find(c.ID).Running })
@@ -638,6 +634,25 @@ func TestSharedPIDNamespaceShowsOnlyThePod(t *testing.T) {
 	}
 	if b.sh("sleep 3600"); b.listedPod().Dead {
 		t.Error("the pod has died of signals to PID 1")
+	}
+}
+
+func TestExitInASharedPIDNamespaceKillsOnlyTheContainersDaemons(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		t.Skip("a shared PID namespace needs root")
+	}
+	groups := cgroups(t)
+	for _, change := range [][]func(*process.Config){nil, {func(c *process.Config) { c.Cgroups = groups(c.DataDir) }}} {
+		b := newFixtureOf(t, sharePID, change...)
+		b.removeOnCleanup()
+		stays, ends := unique(), unique()
+		b.sh(daemonise(stays)+"sleep 3600", func(c *container.ContainerConfig) { c.Name = "other" })
+		c := b.sh(daemonise(ends) + "sleep 3600")
+		b.until("both daemons", func() bool { return running("sleep", stays)+running("sleep", ends) == 2 })
+		if err := b.StopContainer(b.ctx, c.ID, time.Minute); err != nil || running("sleep", stays) != 1 || running("sleep", ends) != 0 {
+			t.Errorf("%v; the other container has %d daemons, and the stopped one has %d", err, running("sleep", stays), running("sleep", ends))
+		}
 	}
 }
 
@@ -657,7 +672,7 @@ func TestKilledHolderIsRestarted(t *testing.T) {
 	for _, f := range files {
 		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(f)))
 		line, _ := os.ReadFile(filepath.Join(filepath.Dir(f), "cmdline"))
-		if st, err := proc.ReadStat(pid); err == nil && st.PPID == b.supervisor().PID && strings.HasSuffix(string(line), "\x00hold\x00") {
+		if st, err := proc.ReadStat(pid); err == nil && st.PPID == b.supervisor().PID && string(line) == "/pause\x00" {
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 				t.Error(err)
 			}
@@ -667,7 +682,7 @@ func TestKilledHolderIsRestarted(t *testing.T) {
 	if n := running("sleep", sleep); n != 0 {
 		t.Errorf("%d processes outlive their namespace", n)
 	}
-	if got := b.runIn(b.ref, "again", "tr '\\0' ' ' < /proc/1/cmdline"); !strings.HasSuffix(strings.TrimSpace(got), " hold") {
+	if got := b.runIn(b.ref, "again", "tr '\\0' ' ' < /proc/1/cmdline"); strings.TrimSpace(got) != "/pause" {
 		t.Errorf("the next container: %q", got)
 	}
 }
@@ -714,13 +729,11 @@ func TestSeccompAppliesToContainerAndExecs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // repeat, because the exec server may fork from different threads
-		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
-			Argv: []string{"/bin/sh", "-c", show}, Env: []string{"PATH=/usr/bin:/bin"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10,
-		})
-		if err != nil || string(res.Stdout) != "Seccomp:\t2\nrefused\n" {
-			t.Errorf("exec: %v, %q", err, res.Stdout)
-		}
+	res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
+		Argv: []string{"/bin/sh", "-c", show}, Env: []string{"PATH=/usr/bin:/bin"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10,
+	})
+	if err != nil || string(res.Stdout) != "Seccomp:\t2\nrefused\n" {
+		t.Errorf("exec: %v, %q", err, res.Stdout)
 	}
 	if got := b.runIn(b.ref, "free", "grep ^Seccomp: /proc/self/status"); got != "Seccomp:\t0\n" {
 		t.Errorf("a container without a seccomp profile: %q", got)

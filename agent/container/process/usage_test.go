@@ -1,6 +1,7 @@
 package process_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -24,11 +25,14 @@ func TestUsageIncludesExitedProcesses(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{
 		"child": "sh -c '" + burn + "'; exec sleep 1000",
-		// The container's init process reaps orphans, so their CPU time is added to that process.
+		// The init or pause process reaps orphans, so their CPU time is added to that process.
 		"orphan": "(setsid sh -c '" + burn + "' &); exec sleep 1000",
 	} {
 		t.Run(name, func(t *testing.T) {
 			eachMode(t, func(t *testing.T, b *fixture) {
+				if strings.HasSuffix(t.Name(), "orphan/SharedPIDs") {
+					return // the pod's PID 1 reaps the orphan, so only a cgroup can count its time
+				}
 				c := b.sh(script)
 				b.until("the CPU time", func() bool { return b.usage(c.ID).CPU >= 100*time.Millisecond })
 				high := time.Duration(0)
