@@ -39,8 +39,9 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-14s %s\n", $$1, $$2 }' Makefile
 
 .PHONY: build
-build: ## build bin/muster, with the supervisor binary embedded
+build: ## build bin/muster, with the binaries of the supervisor and the DNS server embedded
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
+	go build -ldflags '-s -w' -o agent/supervisor/embedded/dns ./cmd/muster-dns
 	go build -ldflags '-s -w -X github.com/musterhq/muster/internal/version.build=$(COMMIT:%=+%)' -tags supervisor_embedded -o $(out) ./cmd/muster
 
 .PHONY: sample

@@ -26,6 +26,7 @@ import (
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/dns"
+	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/lease"
@@ -88,7 +89,7 @@ type Agent struct {
 	listener       net.Listener
 	metrics        *telemetry.Metrics
 	services       *services
-	dns            *dns.Server
+	dns            *daemon.Client
 	attempter      *attempt.Attempter
 	reports        *runner.ProbeReports
 	results        *session.Results
@@ -102,8 +103,8 @@ type Agent struct {
 	https          *telemetry.HTTPS
 }
 
-// Run builds the agent's parts and serves until ctx ends or a part fails. Pods, their supervisors and the guard keep running afterwards,
-// unless the machine shuts down. Call it only once.
+// Run builds the agent's parts and serves until ctx ends or a part fails. Pods, their supervisors, the guard and the DNS server keep
+// running afterwards, unless the machine shuts down. Call it only once.
 func (a *Agent) Run(ctx context.Context) error {
 	defer a.cleanUp()
 	// The order matters: each function may use only the components that earlier functions have built.

@@ -80,7 +80,8 @@ type Config struct {
 	// ShutdownGracePeriod limits the grace period of pods when systemd shuts the machine down. If it is zero, the agent leaves the pods
 	// running, as it does at any other stop.
 	ShutdownGracePeriod time.Duration
-	// Program is the path of this executable. If no supervisor binary is embedded, the agent starts this executable as the supervisor.
+	// Program is the path of this executable. If no supervisor binary is embedded, the agent starts this executable as the supervisor
+	// and as the DNS server.
 	Program string
 	// OpenMetrics, if true, lets clients read the metrics and health endpoints without authentication.
 	OpenMetrics bool

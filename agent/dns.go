@@ -7,30 +7,41 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/agent/dns"
+	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/network/proxy"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// buildServices builds the Service proxy and the DNS server. The server answers only this machine and the cluster's pods.
+// buildServices builds the Service proxy and the client that runs the DNS server.
 func (a *Agent) buildServices(context.Context) error {
 	cfg := proxy.Config{Cluster: identity.CAHash(a.cert.creds.CA), Node: a.cfg.Node, Address: a.address.IP}
 	cfg.Conflict = func(s spec.ObjectName, why string) {
 		a.nodeEvent(true, "NodePortConflict", "A node port of service "+s.String()+" is closed on this node: "+why)
 	}
 	a.services = newServices(cfg, a.podNet, dns.NewNames(), a.infoChanged, a.log)
-	a.dns = dns.New(dns.Config{Throttled: a.dnsThrottled, Allow: func(from netip.Addr) bool {
-		return from.IsLoopback() || from == a.address.IP() || a.podNet != nil && a.podNet.Has(from)
-	}}, a.services.names, a.log)
-	if a.podNet != nil {
-		a.dns.Listen(dns.Address{IP: a.podNet.Gateway()})
-		return nil
+	server := daemon.Config{
+		DataDir: a.dir.Path(), Program: a.dnsProgram(), Names: a.services.names, Clients: a.dnsClients, Throttled: a.dnsThrottled,
 	}
-	// Without a pod network, the DNS server listens on one of the loopback addresses reserved for this node. It uses a free port
-	// if port 53 is not available.
-	number := cmp.Or(a.guard.Info().Node, 255)
-	a.dns.Listen(dns.Address{IP: netip.AddrFrom4([4]byte{127, 77, byte(number), 53}), AnyPort: true})
+	if a.podNet != nil {
+		server.Address = a.podNet.Gateway
+	} else {
+		// Without a pod network, the DNS server listens on one of the loopback addresses reserved for this node.
+		ip := netip.AddrFrom4([4]byte{127, 77, byte(cmp.Or(a.guard.Info().Node, 255)), 53})
+		server.Address, server.AnyPort = func() netip.Addr { return ip }, true
+	}
+	a.dns = daemon.NewClient(server, a.log)
 	return nil
+}
+
+// dnsClients returns the addresses of this machine and of the cluster's pods.
+func (a *Agent) dnsClients() []netip.Prefix {
+	ip := a.address.IP()
+	clients := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.PrefixFrom(ip, ip.BitLen())}
+	if a.podNet != nil {
+		clients = append(clients, a.podNet.Prefixes()...)
+	}
+	return clients
 }
 
 // dnsThrottled records an event about the pod that has hit a limit of the DNS server. Pods without their own network share the node's

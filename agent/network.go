@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 
-	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/agent/session"
@@ -48,7 +47,7 @@ func (a *Agent) updateNetwork(n session.Network) {
 	if err := a.podNet.Set(c); err != nil {
 		a.log.Error("cannot update the pod network", "err", err)
 	}
-	a.dns.Listen(dns.Address{IP: a.podNet.Gateway()})
+	a.dns.Refresh()
 }
 
 // reportNetwork records a problem of the pod network as a node event. An empty problem means that the network has recovered.

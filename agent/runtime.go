@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -20,6 +21,16 @@ import (
 func (a *Agent) findSupervisor(context.Context) (err error) {
 	a.supervisorArgv, a.supervisorNote, err = process.SupervisorArgv(a.dir.Path(), []string{a.cfg.Program, supervisor.Subcommand})
 	return err
+}
+
+// dnsProgram returns the executable of the DNS server.
+func (a *Agent) dnsProgram() string {
+	path, err := process.InstallDNS(a.dir.Path())
+	if err != nil { // the agent must start even if the disk is full
+		a.log.Warn("cannot install the DNS server's binary, so the server needs more memory", "err", err)
+		return a.cfg.Program
+	}
+	return cmp.Or(path, a.cfg.Program)
 }
 
 // observedStore is an image store that reports the result of every pull.

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 
 	"github.com/musterhq/muster/agent/dns"
+	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/agent/network/proxy"
@@ -102,8 +103,8 @@ func (s *services) leave() {
 // ErrNoIdentity means that a data directory contains no readable agent identity, for example because its agent never joined a cluster.
 var ErrNoIdentity = errors.New("the data directory contains no agent identity")
 
-// CleanNetwork removes the links, routes and nftables rules that a stopped agent has left behind. dataDir is that agent's data
-// directory. It fails if the agent is still running.
+// CleanNetwork removes the links, routes, nftables rules and DNS server that a stopped agent has left behind. dataDir is that
+// agent's data directory. It fails if the agent is still running.
 func CleanNetwork(dataDir string) error {
 	creds, err := identity.Load(filepath.Join(dataDir, identityFile))
 	id, idErr := lease.DataDirID(dataDir)
@@ -113,8 +114,8 @@ func CleanNetwork(dataDir string) error {
 	if pid, _ := datadir.Holder(dataDir); pid != 0 {
 		return fmt.Errorf("the agent of %s is running as process %d: stop it first", dataDir, pid)
 	}
-	if !hostgw.Permitted() {
-		return nil // an unprivileged agent creates no links, routes or rules
+	if err := daemon.Stop(dataDir); err != nil || !hostgw.Permitted() {
+		return err // an unprivileged agent creates no links, routes or rules
 	}
 	podNet := hostgw.Config{ID: id, Path: filepath.Join(dataDir, "network")}
 	return errors.Join(proxy.Clean(identity.CAHash(creds.CA), ""), hostgw.Clean(podNet))

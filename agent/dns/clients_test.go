@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+	"golang.org/x/net/bpf"
+	"golang.org/x/net/ipv4"
 )
 
 const (
@@ -24,6 +26,7 @@ const (
 // limitedServer is a server whose resolver answers for example.org, and never for other names.
 type limitedServer struct {
 	*Server
+	at      string
 	t       *testing.T
 	waiting atomic.Int64
 	reports chan string
@@ -36,7 +39,7 @@ func serveLimited(t *testing.T) *limitedServer {
 	}
 	l := &limitedServer{t: t, reports: make(chan string, 100)}
 	report := func(from netip.Addr, message string) { l.reports <- from.String() + ": " + message }
-	l.Server, _ = serve(t, Config{Resolv: file, Throttled: report}, func(s *Server) {
+	l.Server, l.at = serve(t, Config{Resolv: file, Throttled: report}, func(s *Server) {
 		s.forward.exchange = func(ctx context.Context, m *dns.Msg, network, _ string) (*dns.Msg, error) {
 			if m.Question[0].Name == "example.org." {
 				return address(60)(m, network)
@@ -52,7 +55,7 @@ func serveLimited(t *testing.T) *limitedServer {
 func (l *limitedServer) dial(network, from string) *dns.Conn {
 	l.t.Helper()
 	local := map[string]net.Addr{"udp": &net.UDPAddr{IP: net.ParseIP(from)}, "tcp": &net.TCPAddr{IP: net.ParseIP(from)}}[network]
-	c, err := (&net.Dialer{LocalAddr: local}).Dial(network, l.Bound().String())
+	c, err := (&net.Dialer{LocalAddr: local}).Dial(network, l.at)
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -176,7 +179,7 @@ func TestKernelDropsOnlyThePacketsOfMutedAddresses(t *testing.T) {
 		c.Write([]byte(text))
 	}
 	synctest.Test(t, func(t *testing.T) {
-		New(Config{}, nil, nil).mute(conn, netip.MustParseAddr(guiltyPod).As4(), true)
+		New(Config{}, nil).mute(conn, netip.MustParseAddr(guiltyPod).As4(), true)
 		send(guiltyPod, "muted")
 		send(otherPod, "other")
 		time.Sleep(muteTime)
@@ -190,4 +193,19 @@ func TestKernelDropsOnlyThePacketsOfMutedAddresses(t *testing.T) {
 			t.Errorf("got %q, %v; want %q", b, err, want)
 		}
 	}
+}
+
+func TestServerUnmutesWhatAnEarlierServerHasMuted(t *testing.T) {
+	packets, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 77, 250, 54)})
+	conns, tcpErr := net.Listen("tcp4", "127.77.250.54:0")
+	if err != nil || tcpErr != nil {
+		t.Fatal(err, tcpErr)
+	}
+	dropAll, _ := bpf.Assemble([]bpf.Instruction{bpf.RetConstant{Val: 0}})
+	if err := ipv4.NewPacketConn(packets).SetBPF(dropAll); err != nil {
+		t.Fatal(err)
+	}
+	go New(Config{}, NewNames()).Serve(t.Context(), packets, conns)
+	ask(t, "tcp", conns.Addr().String(), webService, dns.TypeA, nil) // waits until the server runs
+	ask(t, "udp", packets.LocalAddr().String(), webService, dns.TypeA, nil)
 }

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -160,12 +160,16 @@ func TestIncrementalUpdatesEqualFullUpdate(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		names, want := NewNames(), map[spec.ObjectName]*spec.ServiceRoute{}
 		names.Update(spec.ServiceUpdate{Full: true})
+		copied := NewNames()
 		name := rapid.Custom(func(t *rapid.T) spec.ObjectName {
 			return spec.ObjectName{
 				Namespace: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "namespace"), Name: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "name"),
 			}
 		})
 		for range rapid.IntRange(1, 20).Draw(t, "changes") {
+			if rapid.Bool().Draw(t, "copied") {
+				copied.Apply(names.Take(false))
+			}
 			n := name.Draw(t, "service")
 			if rapid.Bool().Draw(t, "removed") {
 				delete(want, n)
@@ -178,6 +182,9 @@ func TestIncrementalUpdatesEqualFullUpdate(t *testing.T) {
 			}
 			want[n] = headless(all...)
 			names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{n: want[n]}})
+		}
+		if copied.Apply(names.Take(false)); !reflect.DeepEqual(copied.all, names.all) {
+			t.Fatalf("the copy has %v, want %v", copied.all, names.all)
 		}
 		full := NewNames()
 		full.Update(spec.ServiceUpdate{Full: true, Services: want})
@@ -200,7 +207,44 @@ func TestIncrementalUpdatesEqualFullUpdate(t *testing.T) {
 	})
 }
 
-// serve runs a server on a loopback address until the test ends.
+// running is a server on a loopback address.
+type running struct {
+	*Server
+	at string
+	// stop returns the result of Serve.
+	stop func() error
+}
+
+// start runs s until stop is called.
+func start(s *Server) (*running, error) {
+	var packets net.PacketConn
+	var conns net.Listener
+	err := errors.New("no port")
+	for try := 0; try < 10 && err != nil; try++ { // the TCP port may be taken
+		if packets, err = net.ListenPacket("udp4", "127.77.250.53:0"); err == nil {
+			if conns, err = net.Listen("tcp4", packets.LocalAddr().String()); err != nil {
+				packets.Close()
+			}
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error, 1)
+	go func() { done <- s.Serve(ctx, packets.(*net.UDPConn), conns) }()
+	return &running{s, conns.Addr().String(), func() error {
+		cancel()
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(20 * time.Second):
+			return errors.New("the server is still running 20 s after it was stopped")
+		}
+	}}, nil
+}
+
+// serve runs a server until the test ends.
 func serve(t *testing.T, cfg Config, change func(*Server)) (*Server, string) {
 	t.Helper()
 	names := NewNames()
@@ -208,25 +252,20 @@ func serve(t *testing.T, cfg Config, change func(*Server)) (*Server, string) {
 	if cfg.Resolv == "" {
 		cfg.Resolv = filepath.Join(t.TempDir(), "none")
 	}
-	s := New(cfg, names, slog.New(slog.DiscardHandler))
-	if change != nil {
+	s := New(cfg, names)
+	if s.drain = 0; change != nil {
 		change(s)
 	}
-	ctx, stop := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- s.Run(ctx) }()
+	r, err := start(s)
+	if err != nil {
+		t.Fatal(err)
+	}
 	t.Cleanup(func() {
-		stop()
-		if err := <-done; err != nil {
-			t.Errorf("Run: %v", err)
+		if err := r.stop(); err != nil {
+			t.Error(err)
 		}
 	})
-	s.Listen(Address{IP: netip.MustParseAddr("127.77.250.53"), AnyPort: true})
-	<-s.Tried()
-	if !s.Bound().IsValid() {
-		t.Fatal("the server is not listening")
-	}
-	return s, s.Bound().String()
+	return s, r.at
 }
 
 func ask(t *testing.T, network, at, name string, kind uint16, change func(*dns.Msg)) *dns.Msg {
@@ -292,25 +331,17 @@ func size(m *dns.Msg) int {
 	return m.Len()
 }
 
-func TestRunStopsIfCancelledDuringStartup(t *testing.T) {
+func TestServeStopsIfCancelledDuringStartup(t *testing.T) {
 	var starts errgroup.Group
 	for range 8 { // run concurrently, so that startups are preempted at different points
 		starts.Go(func() error {
 			for range 500 {
-				s := New(Config{Resolv: "/none"}, NewNames(), slog.New(slog.DiscardHandler))
-				ctx, stop := context.WithCancel(t.Context())
-				done := make(chan error, 1)
-				go func() { done <- s.Run(ctx) }()
-				s.Listen(Address{IP: netip.MustParseAddr("127.77.252.53"), AnyPort: true})
-				<-s.Tried()
-				stop()
-				select {
-				case err := <-done:
-					if err != nil {
-						return err
-					}
-				case <-time.After(20 * time.Second):
-					return errors.New("the server is still running 20 s after it was stopped")
+				r, err := start(New(Config{Resolv: "/none"}, NewNames()))
+				if err != nil {
+					return err
+				}
+				if err := r.stop(); err != nil {
+					return err
 				}
 			}
 			return nil
@@ -321,41 +352,80 @@ func TestRunStopsIfCancelledDuringStartup(t *testing.T) {
 	}
 }
 
-// checkStops runs a server with a fake upstream resolver, runs the callback, and checks that the server then shuts down.
-func checkStops(t *testing.T, exchange func(context.Context, *dns.Msg, string, string) (*dns.Msg, error), use func(s *Server)) {
+// startWithUpstream starts a server with a fake upstream resolver.
+func startWithUpstream(
+	t *testing.T, drain time.Duration, exchange func(context.Context, *dns.Msg, string, string) (*dns.Msg, error),
+) *running {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "resolv.conf")
 	if err := os.WriteFile(file, []byte("nameserver 192.0.2.53\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := New(Config{Resolv: file}, NewNames(), slog.New(slog.DiscardHandler))
-	s.forward.exchange = exchange
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	done := make(chan error, 1)
-	go func() { done <- s.Run(ctx) }()
-	s.Listen(Address{IP: netip.MustParseAddr("127.77.249.53"), AnyPort: true})
-	<-s.Tried()
-	use(s)
-	stop()
-	select {
-	case err := <-done:
-		if err != nil {
-			t.Error(err)
-		}
-	case <-time.After(20 * time.Second):
-		t.Error("the server is still running 20 s after it was stopped")
+	s := New(Config{Resolv: file}, NewNames())
+	s.forward.exchange, s.drain = exchange, drain
+	r, err := start(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+// checkStops runs the callback with the address of a server, and checks that the server then shuts down.
+func checkStops(t *testing.T, exchange func(context.Context, *dns.Msg, string, string) (*dns.Msg, error), use func(at string)) {
+	t.Helper()
+	r := startWithUpstream(t, 0, exchange)
+	use(r.at)
+	if err := r.stop(); err != nil {
+		t.Error(err)
 	}
 }
 
-func TestRunStopsWhileUpstreamHangs(t *testing.T) {
+func TestStoppingServerFinishesItsQueriesAndConnections(t *testing.T) {
+	asked, release := make(chan struct{}, 3), make(chan struct{})
+	r := startWithUpstream(t, time.Hour, func(ctx context.Context, m *dns.Msg, network, _ string) (*dns.Msg, error) {
+		asked <- struct{}{}
+		<-release
+		reply, _ := address(0)(m, network)
+		return reply, ctx.Err()
+	})
+	question := new(dns.Msg).SetQuestion("example.org.", dns.TypeA)
+	var clients []*dns.Conn
+	for i, network := range []string{"tcp", "tcp", "udp"} { // the first client sends its query only after the stop
+		c, err := dns.Dial(network, r.at)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if clients = append(clients, c); i > 0 && c.WriteMsg(question) == nil {
+			<-asked
+		}
+	}
+	stopped := make(chan error)
+	go func() { stopped <- r.stop() }()
+	for c, err := net.Dial("tcp", r.at); err == nil; c, err = net.Dial("tcp", r.at) { // until the server stops accepting
+		c.Close()
+	}
+	close(release)
+	clients[0].WriteMsg(question)
+	for i, c := range clients {
+		c.SetDeadline(time.Now().Add(20 * time.Second))
+		if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
+			t.Errorf("client %d got %v, %v", i, m, err)
+		}
+		c.Close()
+	}
+	if err := <-stopped; err != nil {
+		t.Error(err)
+	}
+}
+
+func TestServeStopsWhileUpstreamHangs(t *testing.T) {
 	asked := make(chan struct{})
 	checkStops(t, func(ctx context.Context, _ *dns.Msg, _, _ string) (*dns.Msg, error) {
 		close(asked)
 		<-ctx.Done()
 		return nil, ctx.Err()
-	}, func(s *Server) {
-		c, err := dns.Dial("udp", s.Bound().String())
+	}, func(at string) {
+		c, err := dns.Dial("udp", at)
 		if err == nil {
 			defer c.Close()
 			err = c.WriteMsg(new(dns.Msg).SetQuestion("example.org.", dns.TypeA))
@@ -399,7 +469,7 @@ func TestUpstreamQueryHonorsCancellation(t *testing.T) {
 	}
 }
 
-func TestRunStopsWhileClientIsNotReading(t *testing.T) {
+func TestServeStopsWhileClientIsNotReading(t *testing.T) {
 	var asked atomic.Int64
 	long := func(_ context.Context, m *dns.Msg, _, _ string) (*dns.Msg, error) {
 		asked.Add(1)
@@ -411,8 +481,8 @@ func TestRunStopsWhileClientIsNotReading(t *testing.T) {
 		}
 		return r, nil
 	}
-	checkStops(t, long, func(s *Server) {
-		c, err := net.Dial("tcp", s.Bound().String())
+	checkStops(t, long, func(at string) {
+		c, err := net.Dial("tcp", at)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -481,31 +551,6 @@ func TestDisallowedClientsGetNoResponse(t *testing.T) {
 	client := dns.Client{Timeout: 200 * time.Millisecond}
 	if m, _, err := client.Exchange(new(dns.Msg).SetQuestion("web.shop.svc.cluster.local.", dns.TypeA), at); err == nil {
 		t.Errorf("a disallowed client got a response: %v", m)
-	}
-}
-
-func TestListenChangesAddress(t *testing.T) {
-	s, first := serve(t, Config{}, nil)
-	s.Listen(Address{IP: netip.MustParseAddr("127.77.251.53"), AnyPort: true})
-	for end := time.Now().Add(10 * time.Second); s.Bound().Addr().String() != "127.77.251.53"; {
-		if time.Now().After(end) {
-			t.Fatalf("the server listens on %s, want it to have left %s", s.Bound(), first)
-		}
-		<-time.After(time.Millisecond)
-	}
-	ask(t, "udp", s.Bound().String(), "web.shop.svc.cluster.local.", dns.TypeA, nil)
-	// A second server on the same IP address falls back to another port.
-	other, at := serve(t, Config{}, nil)
-	other.Listen(Address{IP: s.Bound().Addr(), AnyPort: true})
-	_ = at
-	for end := time.Now().Add(10 * time.Second); other.Bound().Addr() != s.Bound().Addr(); {
-		if time.Now().After(end) {
-			t.Fatalf("the second server listens on %s", other.Bound())
-		}
-		<-time.After(time.Millisecond)
-	}
-	if other.Bound().Port() == s.Bound().Port() {
-		t.Errorf("both servers listen on %s", s.Bound())
 	}
 }
 
@@ -583,7 +628,7 @@ func TestResolvConfIsReloadedAfterReadError(t *testing.T) {
 
 // lookUp resolves an outside name through a server that uses f.
 func lookUp(t *testing.T, f *forwarder, question *dns.Msg) (*dns.Msg, error) {
-	s := New(Config{}, NewNames(), slog.New(slog.DiscardHandler))
+	s := New(Config{}, NewNames())
 	s.forward = f
 	return s.lookUp(t.Context(), s.client(&net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}), question)
 }

@@ -1,6 +1,6 @@
 // Package dns is the DNS server for a node's pods. [Server] answers queries for the cluster domain itself, and forwards all
 // others to the node's resolvers. The type [Names] stores the cluster's Services, and keeps them while the coordinator is
-// unreachable.
+// unreachable. The package daemon runs the server in its own process.
 //
 // These names exist below cluster.local, as in Kubernetes' DNS specification and with CoreDNS' usual settings:
 //
@@ -22,6 +22,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -45,11 +46,18 @@ type Names struct {
 	all map[string]map[string]*spec.ServiceRoute
 	// hosts maps addresses to names, for PTR queries. A pod has a name in each of its Services.
 	hosts map[netip.Addr][]string
+	// pending has the changes for Take. If replaced is true, Take returns all Services instead.
+	pending  map[spec.ObjectName]*spec.ServiceRoute
+	replaced bool
+	changed  chan struct{}
 }
 
 // NewNames returns an empty Names. Queries fail with SERVFAIL until Update has received the full list of Services.
 func NewNames() *Names {
-	return &Names{all: map[string]map[string]*spec.ServiceRoute{}, hosts: map[netip.Addr][]string{}}
+	return &Names{
+		all: map[string]map[string]*spec.ServiceRoute{}, hosts: map[netip.Addr][]string{},
+		pending: map[spec.ObjectName]*spec.ServiceRoute{}, changed: make(chan struct{}, 1),
+	}
 }
 
 // SetVirtual sets whether cluster IPs work on this node. If they do not, all Services resolve like headless Services.
@@ -57,6 +65,7 @@ func (n *Names) SetVirtual(works bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.virtual = works
+	wake.Notify(n.changed)
 }
 
 // Update adds, replaces or removes the Services in u. Its cost does not depend on the number of other Services.
@@ -64,11 +73,21 @@ func (n *Names) Update(u spec.ServiceUpdate) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if u.Full {
-		n.all, n.hosts, n.known = map[string]map[string]*spec.ServiceRoute{}, map[netip.Addr][]string{}, true
+		n.resetLocked()
 	}
 	for name, route := range u.Services {
 		n.setLocked(name, route)
+		n.pending[name] = route
 	}
+	wake.Notify(n.changed)
+}
+
+// resetLocked removes all Services, before the full list is stored.
+func (n *Names) resetLocked() {
+	n.known, n.replaced = true, true
+	clear(n.all)
+	clear(n.hosts)
+	clear(n.pending)
 }
 
 // setLocked adds or replaces a Service. If route is nil, it removes the Service.

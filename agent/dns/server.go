@@ -3,26 +3,19 @@ package dns
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"net"
 	"net/netip"
-	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/miekg/dns"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
-	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/connlimit"
-	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -31,8 +24,8 @@ const (
 	// maxForwards limits the queries of all clients that wait for an upstream resolver. Further ones get SERVFAIL. Cluster names and
 	// cached names need no resolver. See clients.go for the limits of one client.
 	maxForwards = 1024
-	// rebindInterval is the delay before retrying after a failure to listen.
-	rebindInterval = 5 * time.Second
+	// drainTime is how long a stopping server may take to answer the queries that it has read. Clients give up after that time.
+	drainTime = 5 * time.Second
 	// maxUDP is the largest UDP response in bytes. This size avoids IP fragmentation.
 	maxUDP = 1232
 	// tcpIdle is the read and write timeout of a TCP connection.
@@ -58,182 +51,58 @@ type Server struct {
 	cfg      Config
 	names    *Names
 	forward  *forwarder
-	log      *slog.Logger
 	forwards *semaphore.Weighted
 	clients  *lru.Cache[netip.Addr, *client]
+	drain    time.Duration
 
-	// tried is closed after the first attempt to listen.
-	tried chan struct{}
-
-	mu      sync.Mutex
-	muted   map[[4]byte]bool
-	wanted  Address
-	changed chan struct{}
-	bound   netip.AddrPort // invalid while the server is not listening
+	mu    sync.Mutex
+	muted map[[4]byte]bool
 }
 
-// Address selects where a Server listens.
-type Address struct {
-	// IP is the address to listen on. It does not have to be assigned to an interface yet. The zero value stops the listener.
-	IP netip.Addr
-	// AnyPort allows a fallback to a free port if port 53 is unavailable.
-	AnyPort bool
-}
-
-// New returns a server. It starts serving once both Run and Listen have been called.
-func New(cfg Config, names *Names, log *slog.Logger) *Server {
+// New returns a server that answers with the given names.
+func New(cfg Config, names *Names) *Server {
 	cfg.Resolv = cmp.Or(cfg.Resolv, "/etc/resolv.conf")
 	clients, _ := lru.New[netip.Addr, *client](maxClients) // fails only if the size is not positive
 	return &Server{
-		cfg: cfg, names: names, forward: newForwarder(cfg.Resolv), log: log, forwards: semaphore.NewWeighted(maxForwards), clients: clients,
-		changed: make(chan struct{}, 1), tried: make(chan struct{}), muted: map[[4]byte]bool{},
+		cfg: cfg, names: names, forward: newForwarder(cfg.Resolv), forwards: semaphore.NewWeighted(maxForwards), clients: clients,
+		drain: drainTime, muted: map[[4]byte]bool{},
 	}
 }
 
-// Listen sets the listen address. Run applies the change asynchronously.
-func (s *Server) Listen(a Address) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.wanted == a {
-		return
-	}
-	s.wanted = a
-	wake.Notify(s.changed)
-}
+// Serve answers queries on two IPv4 sockets until ctx is done. It then stops reading from them, finishes its queries and TCP
+// connections within 5 s, and closes the sockets. No query is lost if another process serves the same sockets.
+func (s *Server) Serve(ctx context.Context, packets *net.UDPConn, conns net.Listener) error {
+	s.forward.exclude(packets.LocalAddr().(*net.UDPAddr).AddrPort())
+	_ = packets.SetReadBuffer(receiveBuffer) // the kernel caps it at net.core.rmem_max
+	// An earlier server may have left addresses muted on this socket. It can do so until it has stopped.
+	resetFilter := func() { s.mute(packets, [4]byte{}, false) }
+	resetFilter()
+	defer time.AfterFunc(drainTime, resetFilter).Stop()
 
-func (s *Server) isWanted(a Address) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.wanted == a
-}
-
-// Bound returns the current listen address, or the zero value if the server is not listening.
-func (s *Server) Bound() netip.AddrPort {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.bound
-}
-
-// Tried returns a channel that is closed after the first attempt to listen.
-func (s *Server) Tried() <-chan struct{} { return s.tried }
-
-func (s *Server) setBound(a netip.AddrPort) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.bound = a
-	s.forward.exclude(a)
-}
-
-// Run serves queries until ctx is done.
-func (s *Server) Run(ctx context.Context) error {
-	lastErr := ""
-	for ctx.Err() == nil {
-		s.mu.Lock()
-		at := s.wanted
-		s.mu.Unlock()
-		if !at.IP.IsValid() {
-			wake.Wait(ctx, s.changed)
-			continue
-		}
-		err := s.serve(ctx, at)
-		s.setBound(netip.AddrPort{})
-		if err == nil || ctx.Err() != nil {
-			continue
-		}
-		if text := err.Error(); text != lastErr {
-			lastErr = text
-			s.log.Warn("cannot serve DNS", "address", at.IP.String(), "err", err)
-		}
-		wake.WaitAtMost(ctx, s.changed, rebindInterval)
-	}
-	return nil
-}
-
-// serve answers queries on one address. It returns when Listen sets another address or ctx is done.
-func (s *Server) serve(ctx context.Context, at Address) error {
-	packets, conns, err := bind(ctx, at)
-	if err == nil {
-		bound := packets.LocalAddr().(*net.UDPAddr).AddrPort()
-		s.setBound(netip.AddrPortFrom(bound.Addr().Unmap(), bound.Port()))
-	}
-	select {
-	case <-s.tried:
-	default:
-		close(s.tried)
-	}
-	if err != nil {
-		return err
-	}
-	s.log.Info("serving DNS", "address", packets.LocalAddr().String())
-	serving, stop := context.WithCancel(ctx)
-	defer stop()
-	g, serving := errgroup.WithContext(serving)
+	serving, abort := context.WithCancel(context.WithoutCancel(ctx))
+	defer abort()
+	g, ctx := errgroup.WithContext(ctx)
+	context.AfterFunc(ctx, func() {
+		conns.Close() // dns.Server.Shutdown would also drop the connections whose query has not arrived yet
+		time.AfterFunc(s.drain, abort)
+	})
 	handler := dns.HandlerFunc(func(w dns.ResponseWriter, question *dns.Msg) { s.answer(serving, w, question) })
-	for _, server := range []*dns.Server{
-		{PacketConn: packets, Handler: handler, UDPSize: dns.DefaultMsgSize},
-		{
-			Listener: &listener{(&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(clientListener{conns, s}), serving}, Handler: handler,
-			IdleTimeout: func() time.Duration { return tcpIdle }, ReadTimeout: tcpIdle, MaxTCPQueries: maxQueries,
-		},
-	} {
+	udp := &dns.Server{PacketConn: packets, Handler: handler, UDPSize: dns.DefaultMsgSize}
+	udp.NotifyStartedFunc = func() { context.AfterFunc(ctx, func() { _ = udp.Shutdown() }) } // Shutdown fails before the start
+	tcp := &dns.Server{
+		Listener: &listener{(&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(clientListener{conns, s}), serving}, Handler: handler,
+		IdleTimeout: func() time.Duration { return tcpIdle }, ReadTimeout: tcpIdle, MaxTCPQueries: maxQueries,
+	}
+	for _, server := range []*dns.Server{udp, tcp} {
 		server.DecorateReader = func(r dns.Reader) dns.Reader { return reader{r, s} }
 		g.Go(func() error {
-			// Shutdown works only after the server has started.
-			server.NotifyStartedFunc = func() { context.AfterFunc(serving, func() { _ = server.Shutdown() }) }
-			if err := server.ActivateAndServe(); serving.Err() == nil {
+			if err := server.ActivateAndServe(); ctx.Err() == nil {
 				return err
 			}
 			return nil
 		})
 	}
-	g.Go(func() error {
-		for serving.Err() == nil && s.isWanted(at) {
-			wake.Wait(serving, s.changed)
-		}
-		stop()
-		return nil
-	})
-	err = g.Wait()
-	packets.Close()
-	conns.Close()
-	return err
-}
-
-// bind listens on the same port for UDP and TCP.
-func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error) {
-	// Use IP_FREEBIND, because the address may belong to a network interface that does not exist yet.
-	free := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
-		var err error
-		if cerr := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_FREEBIND, 1) }); cerr != nil {
-			return cerr
-		}
-		return err
-	}}
-	both := func(port uint16) (net.PacketConn, net.Listener, error) {
-		packets, err := free.ListenPacket(ctx, "udp4", netip.AddrPortFrom(at.IP, port).String())
-		if err != nil {
-			return nil, nil, err
-		}
-		_ = packets.(*net.UDPConn).SetReadBuffer(receiveBuffer) // the kernel caps it at net.core.rmem_max
-		udpPort := packets.LocalAddr().(*net.UDPAddr).Port
-		conns, err := free.Listen(ctx, "tcp4", net.JoinHostPort(at.IP.String(), strconv.Itoa(udpPort)))
-		if err != nil {
-			packets.Close()
-			return nil, nil, err
-		}
-		return packets, conns, nil
-	}
-	packets, conns, err := both(Port)
-	for range 10 { // the kernel picks a free UDP port, but the same TCP port may be taken, so retry
-		if err == nil || !at.AnyPort {
-			break
-		}
-		packets, conns, err = both(0)
-	}
-	if err != nil {
-		return nil, nil, fmt.Errorf("listen for DNS queries at %s: %w", at.IP, err)
-	}
-	return packets, conns, nil
+	return g.Wait()
 }
 
 // listener prevents a client that does not read from blocking the shutdown. It closes a connection when a write times out, and
@@ -313,9 +182,6 @@ func (s *Server) resolve(ctx context.Context, c *client, question, reply *dns.Ms
 	answer, err := s.lookUp(ctx, c, question)
 	if err != nil {
 		reply.Rcode = dns.RcodeServerFailure
-		if !errors.Is(err, errNoUpstream) {
-			s.log.Debug("upstream DNS query failed", "name", name, "err", err)
-		}
 		return
 	}
 	reply.Rcode, reply.Answer, reply.Ns = answer.Rcode, append(reply.Answer, answer.Answer...), answer.Ns

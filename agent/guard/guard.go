@@ -232,6 +232,18 @@ func liveSupervisors() (alive []supervisor.ProcessRecord) {
 	return alive
 }
 
+// InUse reports whether the guard or a supervisor of a data directory is alive.
+func InUse(dataDir string) bool {
+	if rec, err := supervisor.ReadProcessRecord(filepath.Join(dataDir, guardFile)); err == nil && rec.Alive() {
+		return true
+	}
+	pods, _ := os.ReadDir(filepath.Join(dataDir, podsDir)) // the directory may not exist
+	return slices.ContainsFunc(pods, func(pod os.DirEntry) bool {
+		rec, err := supervisor.ReadSupervisorRecord(filepath.Join(dataDir, podsDir, pod.Name()))
+		return err == nil && rec.Alive()
+	})
+}
+
 // watch is the guard's main loop. It periodically calls enforce to kill fenced pods whose lease has expired. It returns the exit
 // status when the guard is stopped or no longer needed.
 func (s *server) watch(stop <-chan os.Signal) int {

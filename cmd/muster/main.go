@@ -39,7 +39,7 @@ func main() {
 func newRoot(env cli.Env) *cobra.Command {
 	return cli.NewRoot(slices.Concat(
 		cli.InGroup(cli.GroupServers, dev.Command(env), server.CoordinatorCommand(env), server.AgentCommand(env), ui.Command(env),
-			server.SupervisorCommand()),
+			server.SupervisorCommand(), server.DNSCommand()),
 		client.Commands(env),
 		cli.InGroup(cli.GroupCluster, load.Command(env)),
 	)...)

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs the missing system dependencies of the tests: a C compiler for the race detector, git for
+# Installs the missing system dependencies of the tests: a C compiler for the race detector, musl as a second resolver, git for
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
 # mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
@@ -9,6 +9,7 @@ set -eu
 packages=
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
 need gcc "gcc libc6-dev"
+need musl-gcc musl-tools
 need git git
 need nft nftables
 need mkfs.ext4 e2fsprogs

@@ -142,14 +142,23 @@ func SupervisorArgv(dataDir string, fallback []string) (argv []string, note stri
 	if len(embedded.Binary) == 0 {
 		return fallback, "this build has no embedded supervisor binary, so each pod needs more memory and CPU (use make build)", nil
 	}
-	path, err := install(filepath.Join(dataDir, "bin"), embedded.Binary)
+	path, err := install(filepath.Join(dataDir, "bin"), "supervisor-", embedded.Binary)
 	if err != nil {
 		return nil, "", fmt.Errorf("write supervisor to data directory %s: %w", dataDir, err)
 	}
 	return []string{path}, "", nil
 }
 
-func install(bin string, binary []byte) (string, error) {
+// InstallDNS installs the embedded DNS server as SupervisorArgv installs the supervisor, and returns its path. The path is "" if no
+// binary is embedded.
+func InstallDNS(dataDir string) (string, error) {
+	if len(embedded.DNS) == 0 {
+		return "", nil
+	}
+	return install(filepath.Join(dataDir, "bin"), "dns-", embedded.DNS)
+}
+
+func install(bin, prefix string, binary []byte) (string, error) {
 	if err := os.MkdirAll(bin, 0o755); err != nil {
 		return "", err
 	}
@@ -161,7 +170,7 @@ func install(bin string, binary []byte) (string, error) {
 		return "", errors.New("it is mounted noexec: choose a data directory from which programs may be executed")
 	}
 	sum := sha256.Sum256(binary)
-	path := filepath.Join(bin, "supervisor-"+hex.EncodeToString(sum[:]))
+	path := filepath.Join(bin, prefix+hex.EncodeToString(sum[:]))
 	if have, err := os.ReadFile(path); err != nil || !bytes.Equal(have, binary) {
 		if err := atomicfile.WriteDurable(path, binary, 0o755); err != nil {
 			return "", err
@@ -170,11 +179,11 @@ func install(bin string, binary []byte) (string, error) {
 	if err := os.Chmod(path, 0o755); err != nil { // override the umask, because all users must be able to run the binary
 		return "", err
 	}
-	return path, removeUnusedBinaries(bin, path)
+	return path, removeUnusedBinaries(bin, prefix, path)
 }
 
-// removeUnusedBinaries removes the supervisor binaries that no process is running, but always keeps the current binary.
-func removeUnusedBinaries(bin, current string) error {
+// removeUnusedBinaries removes the binaries with a prefix that no process is running, but always keeps the current binary.
+func removeUnusedBinaries(bin, prefix, current string) error {
 	entries, err := os.ReadDir(bin)
 	if err != nil {
 		return err
@@ -182,7 +191,7 @@ func removeUnusedBinaries(bin, current string) error {
 	var used map[string]bool
 	for _, e := range entries {
 		path := filepath.Join(bin, e.Name())
-		if path == current || !strings.HasPrefix(e.Name(), "supervisor-") {
+		if path == current || !strings.HasPrefix(e.Name(), prefix) {
 			continue
 		}
 		if used == nil {

@@ -22,7 +22,7 @@ func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	old, err := install(bin, program)
+	old, err := install(bin, "supervisor-", program)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,11 +31,11 @@ func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cmd.Process.Kill()
-	unused, err := install(bin, []byte("of another version"))
+	unused, err := install(bin, "supervisor-", []byte("of another version"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	current, err := install(bin, []byte("of this version"))
+	current, err := install(bin, "supervisor-", []byte("of this version"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
 	if err != nil || before.Mode().Perm() != 0o755 {
 		t.Fatalf("%v, %v", before, err)
 	}
-	if again, err := install(bin, []byte("of this version")); err != nil || again != current {
+	if again, err := install(bin, "supervisor-", []byte("of this version")); err != nil || again != current {
 		t.Errorf("got %s, %v; want %s", again, err, current)
 	}
 	if after, err := os.Stat(current); err != nil || !os.SameFile(before, after) {
@@ -58,7 +58,7 @@ func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
 	if err := os.WriteFile(current, []byte("torn"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := install(bin, []byte("of this version")); err != nil {
+	if _, err := install(bin, "supervisor-", []byte("of this version")); err != nil {
 		t.Fatal(err)
 	}
 	if b, err := os.ReadFile(current); err != nil || string(b) != "of this version" {
@@ -66,7 +66,7 @@ func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
 	}
 	cmd.Process.Kill()
 	cmd.Wait()
-	if _, err := install(bin, []byte("of this version")); err != nil {
+	if _, err := install(bin, "supervisor-", []byte("of this version")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(old); err == nil {
@@ -83,7 +83,7 @@ func TestInstallRejectsNoexecDirectory(t *testing.T) {
 		t.Skip("this root may not mount: " + err.Error())
 	}
 	defer unix.Unmount(dir, 0)
-	_, err := install(filepath.Join(dir, "bin"), []byte("x"))
+	_, err := install(filepath.Join(dir, "bin"), "supervisor-", []byte("x"))
 	if err == nil || !strings.Contains(err.Error(), "mounted noexec") || strings.Contains(err.Error(), "\n") {
 		t.Errorf("got %v", err)
 	}

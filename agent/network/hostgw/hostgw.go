@@ -301,6 +301,20 @@ func (n *Network) Has(ip netip.Addr) bool {
 	return c.Own.Contains(ip) || c.All.Contains(ip) || slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Pods.Contains(ip) })
 }
 
+// Prefixes returns the addresses for which Has is true.
+func (n *Network) Prefixes() []netip.Prefix {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	c := &n.state.Cluster
+	all := []netip.Prefix{c.Own, c.All}
+	for _, o := range c.Nodes {
+		if !c.All.Contains(o.Pods.Addr()) || o.Pods.Bits() < c.All.Bits() {
+			all = append(all, o.Pods)
+		}
+	}
+	return all
+}
+
 // AllowsProbeHost reports whether ip is in Cluster.ProbeHosts.
 func (n *Network) AllowsProbeHost(ip netip.Addr) bool {
 	n.mu.Lock()

@@ -1,4 +1,4 @@
-// Package embedded embeds the small supervisor binary in the muster binary. This requires the build tag supervisor_embedded and a
-// prebuilt file "supervisor" in this directory; "make build" provides both. Without the tag, muster runs its own executable as
-// the supervisor.
+// Package embedded embeds the small binaries of the supervisor and the DNS server in the muster binary. This requires the build tag
+// supervisor_embedded and the prebuilt files "supervisor" and "dns" in this directory; "make build" provides them. Without the tag,
+// muster runs its own executable instead.
 package embedded

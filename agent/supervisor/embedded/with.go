@@ -8,3 +8,8 @@ import _ "embed"
 //
 //go:embed supervisor
 var Binary []byte
+
+// DNS is the executable built from cmd/muster-dns.
+//
+//go:embed dns
+var DNS []byte

@@ -2,5 +2,5 @@
 
 package embedded
 
-// Binary is empty, because this build does not embed the supervisor.
-var Binary []byte
+// Binary and DNS are empty, because this build embeds no executables.
+var Binary, DNS []byte

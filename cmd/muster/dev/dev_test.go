@@ -508,6 +508,7 @@ func TestRoleIsDerivedFromCommandLine(t *testing.T) {
 		{"muster pod-supervisor pod /d/node-1 /d/node-1/pods/x", rolePod},
 		{"/d/node-1/bin/supervisor-abc init /d/node-1 uid main", rolePod},
 		{"/d/node-1/bin/supervisor-abc guard /d/node-1 :7704", roleGuard},
+		{"muster dns-server /d/node-1", roleDNS},
 		{"muster pod-supervisor guard /d/node-1 :7704", roleGuard},
 		{"tail -f /d/node-1/log", roleNone},
 		{"vi pod /d/node-2", roleNone},

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/wake"
@@ -33,6 +34,7 @@ type role int
 const (
 	roleNone role = iota
 	roleServer
+	roleDNS // before the guard, which reserves its address
 	roleGuard
 	rolePod // supervisors and container init processes
 	roleContainer
@@ -78,6 +80,8 @@ func (p process) role(c dirSet) role {
 		switch {
 		case i >= 1 && i <= 2 && next && a == "guard":
 			return roleGuard
+		case i == 1 && next && a == daemon.Subcommand:
+			return roleDNS
 		case i >= 1 && i <= 2 && next && (a == "pod" || a == "hold" || a == "init" || a == "exec"):
 			return rolePod
 		case i == 1 && (a == "agent" || a == "coordinator"):

@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/checks/handler"
+	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/server/config"
@@ -230,5 +231,13 @@ func SupervisorCommand() *cobra.Command {
 		Run: func(_ *cobra.Command, args []string) {
 			os.Exit(guard.RunSupervisorBinary(self, args))
 		},
+	}
+}
+
+// DNSCommand returns a hidden command that acts as a node's DNS server, in builds that do not embed the separate binary.
+func DNSCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: daemon.Subcommand, Hidden: true, DisableFlagParsing: true,
+		Run: func(_ *cobra.Command, args []string) { os.Exit(daemon.Main(append([]string{daemon.Subcommand}, args...))) },
 	}
 }

@@ -1,0 +1,346 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/dns"
+	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// pingInterval is the longest time between two requests. It also limits the delay of a call of Config.Throttled.
+	pingInterval = 2 * time.Second
+	// replyTimeout is how long a server may take to reply. It is long, because a server that is wrongly killed loses queries.
+	replyTimeout = 5 * time.Second
+	// retryInterval is the shortest time between two attempts to start a server.
+	retryInterval = time.Second
+)
+
+// Config configures a Client. All fields but AnyPort are required.
+type Config struct {
+	// DataDir is the absolute path of the agent's data directory.
+	DataDir string
+	// Program is the absolute path of an executable that passes its arguments to Main. A server with another executable is replaced.
+	Program string
+	// Names has the records to serve. Until it has all Services, the server keeps the records of an earlier agent.
+	Names *dns.Names
+	// Address returns the IPv4 address to listen on, which need not be on an interface yet. The zero value stops the server.
+	Address func() netip.Addr
+	// AnyPort allows a free port if port 53 is unavailable.
+	AnyPort bool
+	// Clients returns the addresses that may send queries.
+	Clients func() []netip.Prefix
+	// Throttled is called when a client has sent too many queries. message describes the limit to the user.
+	Throttled func(client netip.Addr, message string)
+}
+
+// Client keeps a server running and up to date. It is safe for concurrent use.
+type Client struct {
+	cfg       Config
+	log       *slog.Logger
+	changed   chan struct{}
+	tried     chan struct{}
+	markTried func()
+	// inherited has the records of an earlier agent, until Config.Names has its own.
+	inherited *dns.Records
+
+	mu      sync.Mutex
+	sockets *sockets // nil if none are bound; only Run changes them
+}
+
+// NewClient returns a client. Run starts the server.
+func NewClient(cfg Config, log *slog.Logger) *Client {
+	c := &Client{cfg: cfg, log: log, changed: make(chan struct{}, 1), tried: make(chan struct{})}
+	c.markTried = sync.OnceFunc(func() { close(c.tried) })
+	return c
+}
+
+// Refresh makes Run call Config.Address and Config.Clients again.
+func (c *Client) Refresh() { wake.Notify(c.changed) }
+
+// Tried returns a channel that is closed after the first attempt to listen.
+func (c *Client) Tried() <-chan struct{} { return c.tried }
+
+// Bound returns the server's address, or the zero value if it has none. Queries to that address wait while a server starts.
+func (c *Client) Bound() netip.AddrPort {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.sockets.address()
+}
+
+func (c *Client) setSockets(s *sockets) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.sockets.close()
+	c.sockets = s
+}
+
+// Run adopts or starts a server, and replaces it if it exits, hangs or is outdated. It logs failures and retries. The server keeps
+// running after ctx is done.
+func (c *Client) Run(ctx context.Context) error {
+	defer c.setSockets(nil)
+	for last := ""; ctx.Err() == nil; {
+		start := time.Now()
+		err := c.serve(ctx)
+		if err == nil || ctx.Err() != nil {
+			continue
+		}
+		if err.Error() != last || time.Since(start) > retryInterval {
+			last = err.Error()
+			c.log.Warn("the DNS server has failed", "err", err)
+		}
+		wake.Sleep(ctx, max(retryInterval-time.Since(start), 50*time.Millisecond)) // a killed server needs a moment to free its port
+	}
+	return nil
+}
+
+// serve sets up one server and updates it. It returns nil if the address has changed.
+func (c *Client) serve(ctx context.Context) error {
+	l, err := c.adopt(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { l.close() }()
+	ip, before := c.cfg.Address(), c.Bound()
+	err = c.listen(ip)
+	if c.markTried(); !c.Bound().IsValid() {
+		l.close()
+		if err = cmp.Or(err, Stop(c.cfg.DataDir)); err == nil {
+			wake.Wait(ctx, c.changed)
+		}
+		return err
+	}
+	if usable := l != nil && c.Bound() == before; !usable || l.runsOtherThan(c.cfg.Program) {
+		switch next, err := c.launch(ctx); {
+		case err == nil:
+			l.close() // the old server then exits
+			l = next
+		case usable:
+			c.log.Warn("cannot start a new DNS server, so the old one continues", "err", err)
+		default:
+			return fmt.Errorf("start %s: %w", c.cfg.Program, err)
+		}
+	}
+	c.log.Info("serving DNS", "address", c.Bound().String(), "pid", l.process.Pid)
+	for all := true; c.cfg.Address() == ip; all = false {
+		if err := c.update(l, all); err != nil {
+			return err
+		}
+		select {
+		case <-c.cfg.Names.Changed():
+		case <-c.changed:
+		case <-time.After(pingInterval):
+		case <-l.replies: // closed: the server has exited, or ctx is done
+			return l.err
+		}
+	}
+	return nil
+}
+
+// listen binds the sockets, unless it has them for ip already. It prefers port 53.
+func (c *Client) listen(ip netip.Addr) error {
+	if c.Bound().Addr() != ip {
+		c.setSockets(nil)
+	}
+	if !ip.IsValid() || c.Bound().Port() == dns.Port {
+		return nil
+	}
+	s, err := bind(ip, dns.Port)
+	if err != nil && c.cfg.AnyPort && !c.Bound().IsValid() {
+		s, err = bind(ip, 0)
+	}
+	if err == nil {
+		c.setSockets(s)
+	}
+	return err
+}
+
+// update sends one request, with all records or with the changed ones.
+func (c *Client) update(l *link, all bool) error {
+	records := c.cfg.Names.Take(all)
+	if records != nil {
+		c.inherited = nil
+	} else if all {
+		records = c.inherited
+	}
+	_ = l.conn.SetWriteDeadline(time.Now().Add(replyTimeout))
+	if err := json.NewEncoder(l.conn).Encode(request{Clients: c.cfg.Clients(), Records: records}); err != nil {
+		return err
+	}
+	r, err := l.next()
+	for _, t := range r.Throttled {
+		c.cfg.Throttled(t.Client, t.Message)
+	}
+	return err
+}
+
+// adopt connects to a running server, and takes copies of its sockets and records. It returns nil if there is no server. It kills
+// a server that does not reply.
+func (c *Client) adopt(ctx context.Context) (*link, error) {
+	conn, err := supervisor.Dial(ctx, c.cfg.DataDir, socketFile)
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	process, err := peer(conn)
+	if err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	s, err := receiveSockets(conn)
+	stop()
+	l := newLink(ctx, conn, process)
+	var first reply
+	if err == nil {
+		c.setSockets(s)
+		first, err = l.next()
+	}
+	if err != nil {
+		if ctx.Err() == nil {
+			_ = process.Kill() // it may have exited
+		}
+		l.close()
+		return nil, err
+	}
+	c.inherited = cmp.Or(first.Records, c.inherited)
+	return l, nil
+}
+
+// peer returns the process that listens at the other end of conn.
+func peer(conn *net.UnixConn) (*os.Process, error) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	cred := &unix.Ucred{}
+	_ = raw.Control(func(fd uintptr) { cred, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }) // else Pid stays 0
+	if err != nil || cred.Pid <= 0 {
+		return nil, cmp.Or(err, errors.New("the server runs in another PID namespace"))
+	}
+	return os.FindProcess(int(cred.Pid))
+}
+
+func receiveSockets(conn *net.UnixConn) (*sockets, error) {
+	_ = conn.SetReadDeadline(time.Now().Add(replyTimeout))
+	defer conn.SetReadDeadline(time.Time{})
+	rights := make([]byte, unix.CmsgSpace(2*4))
+	_, n, _, _, err := conn.ReadMsgUnix(make([]byte, 1), rights)
+	if err != nil {
+		return nil, err
+	}
+	if messages, _ := unix.ParseSocketControlMessage(rights[:n]); len(messages) == 1 {
+		if fds, _ := unix.ParseUnixRights(&messages[0]); len(fds) == 2 {
+			return &sockets{fds[0], fds[1]}, nil
+		}
+	}
+	return nil, errors.New("the server sent no sockets")
+}
+
+// launch starts a detached server with the client's sockets, and waits until it has the records.
+func (c *Client) launch(ctx context.Context) (*link, error) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	own := os.NewFile(uintptr(pair[0]), "server")
+	defer own.Close()
+	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
+	pid := 0
+	if err == nil {
+		defer null.Close()
+		pid, err = syscall.ForkExec(c.cfg.Program, []string{c.cfg.Program, Subcommand, c.cfg.DataDir}, &syscall.ProcAttr{
+			Dir: "/", Env: []string{"GOMAXPROCS=2"}, Sys: &syscall.SysProcAttr{Setsid: true},
+			Files: append(slices.Repeat([]uintptr{null.Fd()}, 3), uintptr(c.sockets.udp), uintptr(c.sockets.tcp), uintptr(pair[1])),
+		})
+	}
+	if unix.Close(pair[1]); err != nil {
+		return nil, err
+	}
+	process, _ := os.FindProcess(pid) // does not fail on Linux
+	go process.Wait()                 // reap the server if it exits before this process
+	conn, err := net.FileConn(own)
+	if err != nil {
+		return nil, err // the server exits when own is closed
+	}
+	l := newLink(ctx, conn, process)
+	if err := c.update(l, true); err != nil {
+		if ctx.Err() == nil {
+			_ = process.Kill() // it may have exited
+		}
+		l.close()
+		return nil, err
+	}
+	return l, nil
+}
+
+// link is a connection to a server.
+type link struct {
+	conn    net.Conn
+	process *os.Process
+	// replies is closed when the connection ends. err is then the reason.
+	replies chan reply
+	err     error
+}
+
+// newLink starts to read replies. The connection ends with ctx.
+func newLink(ctx context.Context, conn net.Conn, process *os.Process) *link {
+	l := &link{conn: conn, process: process, replies: make(chan reply)}
+	go func() {
+		defer close(l.replies)
+		defer context.AfterFunc(ctx, func() { conn.Close() })()
+		for replies := json.NewDecoder(conn); ; {
+			var r reply
+			if err := replies.Decode(&r); err != nil || r.Err != "" {
+				l.err = fmt.Errorf("the connection to process %d has ended: %w", process.Pid, cmp.Or(err, errors.New(r.Err)))
+				return
+			}
+			l.replies <- r
+		}
+	}()
+	return l
+}
+
+// next waits for the next reply.
+func (l *link) next() (reply, error) {
+	select {
+	case r, ok := <-l.replies:
+		if !ok {
+			return r, l.err
+		}
+		return r, nil
+	case <-time.After(replyTimeout):
+		return reply{}, fmt.Errorf("process %d has not replied for %v", l.process.Pid, replyTimeout)
+	}
+}
+
+// runsOtherThan reports whether the server's executable differs from program, as it does after an upgrade.
+func (l *link) runsOtherThan(program string) bool {
+	running, err := os.Stat(fmt.Sprintf("/proc/%d/exe", l.process.Pid))
+	wanted, wantedErr := os.Stat(program)
+	return err == nil && wantedErr == nil && !os.SameFile(running, wanted)
+}
+
+// close ends the connection, but not the server. l may be nil or closed.
+func (l *link) close() {
+	if l != nil {
+		l.conn.Close()
+		for range l.replies { //nolint:revive // wait for the reader
+		}
+	}
+}

@@ -1,0 +1,63 @@
+package daemon
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+)
+
+// sockets is a UDP and a TCP socket with the same address. They are plain descriptors, because the agent never reads from them: with
+// a net.Conn, each query would wake the agent.
+type sockets struct{ udp, tcp int }
+
+// bind listens on a port of ip. With port 0, it chooses a free one.
+func bind(ip netip.Addr, port uint16) (s *sockets, err error) {
+	for range 10 { // the kernel picks a free UDP port, but the same TCP port may be taken, so retry
+		s = &sockets{-1, -1}
+		if s.udp, err = bindOne(unix.SOCK_DGRAM, netip.AddrPortFrom(ip, port)); err == nil {
+			s.tcp, err = bindOne(unix.SOCK_STREAM, s.address())
+		}
+		if err == nil {
+			return s, nil
+		}
+		if s.close(); port != 0 {
+			break
+		}
+	}
+	return nil, fmt.Errorf("listen for DNS queries at %s: %w", ip, err)
+}
+
+// bindOne returns a socket that the caller must close, even after an error.
+func bindOne(kind int, at netip.AddrPort) (int, error) {
+	fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return -1, err
+	}
+	// Use IP_FREEBIND, because the address may belong to a network interface that does not exist yet.
+	err = unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1)
+	to := &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}
+	if kind == unix.SOCK_DGRAM {
+		return fd, cmp.Or(err, unix.Bind(fd, to))
+	}
+	return fd, cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.Bind(fd, to), unix.Listen(fd, unix.SOMAXCONN))
+}
+
+// address returns the zero value if s is nil.
+func (s *sockets) address() netip.AddrPort {
+	if s != nil {
+		name, _ := unix.Getsockname(s.udp) // nil after an error
+		if at, ok := name.(*unix.SockaddrInet4); ok {
+			return netip.AddrPortFrom(netip.AddrFrom4(at.Addr), uint16(at.Port))
+		}
+	}
+	return netip.AddrPort{}
+}
+
+func (s *sockets) close() {
+	if s != nil {
+		unix.Close(s.udp)
+		unix.Close(s.tcp)
+	}
+}
