@@ -97,6 +97,9 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 			if ready.Reason != want {
 				t.Errorf("Ready %+v, want reason %q", ready, want)
 			}
+			if c := condition(w.plan.Status, spec.ConditionPodReadyToStart); (c.Status == spec.ConditionTrue) != tt.again {
+				t.Errorf("%+v, want False only for a finished pod", c)
+			}
 		})
 	}
 }

@@ -148,7 +148,7 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 		st.Conditions = append(st.Conditions, c)
 	}
 	set(spec.ConditionPodScheduled, spec.ConditionTrue, "", "")
-	if s.Exists && !s.Dead {
+	if s.Exists && !s.Dead && !st.Phase.Final() {
 		set(spec.ConditionPodReadyToStart, spec.ConditionTrue, "", "")
 	} else {
 		set(spec.ConditionPodReadyToStart, spec.ConditionFalse, "PodSandboxNotReady", "")
