@@ -70,7 +70,9 @@ func (c *checker) dns(at string, s *PodSpec) {
 		c.add(at+".searches", Invalid, n, fmt.Sprintf("must not have more than %d characters, including spaces", MaxSearchBytes))
 	}
 	for i, n := range s.DNS.Searches {
-		if why := checkSubdomain(strings.TrimSuffix(strings.ReplaceAll(n, "_", "-"), ".")); n != "." && why != "" {
+		// Kubernetes allows underscores inside a label, and one at its start.
+		plain := strings.NewReplacer("._", ".", "_", "-").Replace("." + strings.TrimSuffix(n, "."))[1:]
+		if why := checkSubdomain(plain); n != "." && why != "" {
 			c.add(fmt.Sprintf("%s.searches[%d]", at, i), Invalid, n, why)
 		}
 	}
