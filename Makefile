@@ -26,6 +26,8 @@ IMAGES ?= .cache/images
 # Where the disks of test-guest are cached, and its architectures.
 GUESTS ?= .cache/guests
 GUEST_ARCH ?= amd64 arm64
+# Where the programs of the reference node of compare are cached.
+KUBELET ?= .cache/kubelet
 # The file that build writes.
 out := bin/muster
 # The commit in "muster version". Set it by hand to build without a Git checkout.
@@ -85,7 +87,7 @@ model: ## check the fence's model with 300,000 seeded histories, and the verdict
 soak: build ## run the long versions of the tests, with 20 rounds of each failure
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
-	if [ "$$(id -u)" = 0 ]; then $(MAKE) soak-images test-guest; else echo 'not root: skipping soak-images and test-guest'; fi
+	if [ "$$(id -u)" = 0 ]; then $(MAKE) compare soak-images test-guest; else echo 'not root: skipping compare, soak-images and test-guest'; fi
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
 	$(MAKE) fuzz MUSTER_FUZZ=10m
@@ -115,6 +117,18 @@ crosscheck: ## compare cgroup handling with containerd/cgroups
 .PHONY: oracle
 oracle: ## compare defaulting and validation of generated pods with Kubernetes
 	cd test/oracle && go vet ./... && go test -count=1 -v -timeout 1h -rapid.checks=$${MUSTER_ORACLE_PODS:-3000} -rapid.seed=$${MUSTER_ORACLE_SEED:-1} ./...
+
+$(KUBELET)/built: internal/tools/kubelet.sh
+	$< $(KUBELET)
+	touch $@
+
+.PHONY: compare
+compare: build $(KUBELET)/built ## as root: run generated pods under a real kubelet and under muster, and compare them (needs micromamba)
+	MUSTER_KUBELET=$(abspath $(KUBELET))/bin MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 1h ./test/compare
+
+.PHONY: compare-recorded
+compare-recorded: build ## as root: compare muster with the kubelet's recorded reports
+	MUSTER_KUBELET=recorded MUSTER_BIN=$(CURDIR)/bin/muster go test -vet=off -count=1 -timeout 20m -run AsUnderTheKubelet ./test/compare
 
 .PHONY: mutants
 mutants: ## check that the tests catch bugs injected into the probe rules and the fence

@@ -1,0 +1,16 @@
+#!/bin/sh
+# kubelet.sh DIR puts the programs of a Kubernetes node into DIR/bin, for "make compare". It installs nothing, so no server starts.
+# It needs Debian 12 and micromamba.
+set -eu
+kubernetes=1.34.3
+mkdir -p "$1/bin"
+cd "$1"
+# The patterns allow Debian's security updates.
+apt-get download 'containerd=1.6.20*' 'runc=1.1.5*' 'containernetworking-plugins=1.1.1*' 'etcd-server=3.4.23*'
+for package in *.deb; do
+	dpkg -x "$package" debian
+	rm "$package"
+done
+micromamba create -q -y -p "$PWD/conda" --override-channels -c conda-forge kubernetes-node=$kubernetes kubernetes-server=$kubernetes
+cd bin
+ln -sf ../debian/usr/bin/* ../debian/usr/lib/cni/* ../conda/bin/kubelet ../conda/bin/kube-apiserver .
