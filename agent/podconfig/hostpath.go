@@ -204,8 +204,9 @@ var unmappedFileSystems = []uint32{
 type foreignPath struct {
 	// owner and remedy are parts of a sentence for the user.
 	owner, remedy string
-	// denied is "read" or "write to" if the path's mode denies that access, and otherwise empty.
+	// denied is "read", "write to" or "connect to" if the path's mode denies that access, and otherwise empty.
 	denied string
+	isDir  bool
 }
 
 // foreign returns nil unless m is a host path on which the container's user namespace has an effect.
@@ -219,11 +220,14 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	if !contains(source, path) || unix.Stat(path, st) != nil { // the runtime refuses or creates such a subPath
 		return nil
 	}
-	access, need := "write to", uint32(unix.W_OK)
-	if m.ReadOnly && st.Mode&unix.S_IFMT != unix.S_IFSOCK { // a connection needs write permission, even on a read-only mount
-		access, need = "read", unix.R_OK
+	out := &foreignPath{denied: "write to", isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}
+	need := uint32(unix.W_OK)
+	if st.Mode&unix.S_IFMT == unix.S_IFSOCK { // a connection needs write permission, even on a read-only mount
+		out.denied = "connect to"
+	} else if m.ReadOnly {
+		out.denied, need = "read", unix.R_OK
 	}
-	if st.Mode&unix.S_IFMT == unix.S_IFDIR {
+	if out.isDir {
 		need |= unix.X_OK
 	}
 	uid, gid := os.Geteuid(), os.Getegid()
@@ -233,26 +237,24 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 		ids := diskIDs{shifted: unix.Statfs(path, &disk) == nil && slices.Contains(unmappedFileSystems, uint32(disk.Type))}
 		_, noACL := unix.Getxattr(path, "system.posix_acl_access", nil) // an ACL may permit more than the mode
 		uid, gid = ids.of(cfg.UID), ids.of(cfg.GID)
-		foreign, permitted = !ids.has(st.Uid) || !ids.has(st.Gid), noACL == nil || ids.permits(cfg, st, need)
+		foreign, permitted = !ids.has(st.Uid) || !ids.has(st.Gid), noACL == nil || ids.permits(cfg.UID, cfg.Groups, st, need)
+		if group := int(st.Gid % container.FirstMappedID); ids.has(st.Gid) && !permitted && ids.permits(cfg.UID, []int{group}, st, need) {
+			out.remedy = fmt.Sprintf("add %d to supplementalGroups, or ", group)
+		}
 	}
 	if !foreign {
 		return nil
 	}
-	out := &foreignPath{
-		owner:  fmt.Sprintf("%s belongs to %s on the node", path, ownerText(st)),
-		remedy: fmt.Sprintf(`run "chown %d:%d %s" on the node`, uid, gid, path),
+	if permitted {
+		out.denied = ""
 	}
-	if !permitted {
-		out.denied = access
+	user := "root"
+	if st.Uid != 0 {
+		user = fmt.Sprint("user ", st.Uid)
 	}
+	out.owner = fmt.Sprintf("%s belongs to %s (owner %d:%d, mode %04o) on the node", path, user, st.Uid, st.Gid, st.Mode&0o7777)
+	out.remedy += fmt.Sprintf(`run "chown %d:%d %s" on the node`, uid, gid, path)
 	return out
-}
-
-func ownerText(st *unix.Stat_t) string {
-	if st.Uid == 0 {
-		return fmt.Sprintf("root (owner 0:%d, mode %04o)", st.Gid, st.Mode&0o7777)
-	}
-	return fmt.Sprintf("user %d (owner %[1]d:%d, mode %04o)", st.Uid, st.Gid, st.Mode&0o7777)
 }
 
 // diskIDs relates the IDs of a pod's user namespace to the IDs in a host path. Only root differs, unless the file system has no ID-mapped
@@ -273,16 +275,16 @@ func (d diskIDs) has(onDisk uint32) bool {
 	return id < container.MappedIDs && d.of(id) == int(onDisk)
 }
 
-// permits reports whether a foreign file's mode has the permission bits that the container needs. Capabilities have no effect on such a file.
-func (d diskIDs) permits(cfg *container.ContainerConfig, st *unix.Stat_t, need uint32) bool {
+// permits reports whether a foreign file's mode gives a container's user the bits in need. Capabilities have no effect on such a file.
+func (d diskIDs) permits(user int, groups []int, st *unix.Stat_t, need uint32) bool {
 	unknown := func(id uint32) bool { return !d.shifted && id != 0 && !d.has(id) }
 	mode := st.Mode
 	switch {
 	case need&unix.W_OK != 0 && (unknown(st.Uid) || unknown(st.Gid)): // the kernel denies writes to a file that the mount can't map
 		return false
-	case int(st.Uid) == d.of(cfg.UID):
+	case int(st.Uid) == d.of(user):
 		mode >>= 6
-	case slices.ContainsFunc(cfg.Groups, func(g int) bool { return int(st.Gid) == d.of(g) }):
+	case slices.ContainsFunc(groups, func(g int) bool { return int(st.Gid) == d.of(g) }):
 		mode >>= 3
 	}
 	return mode&need == need

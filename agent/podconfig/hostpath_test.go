@@ -134,6 +134,7 @@ func TestWarningNamesTheOwnerOfAHostPathAndTheRemedy(t *testing.T) {
 		"another user":               {mode: 0o775, user: 999, warning: `"chown 999:2000000000 DIR"`},
 		"only the group is root":     {uid: 1000, mode: 0o755, warning: "belongs to user 1000"},
 		"an owner above the range":   {uid: 70000, mode: 0o777, warning: "belongs to user 70000"},
+		"another group":              {gid: 50, mode: 0o770, warning: `add 50 to supplementalGroups, or run "chown`},
 		"private":                    {mode: 0o700, readOnly: true, warning: "can't read"},
 		"writable for all":           {mode: 0o777, hint: "chown 2000000000:2000000000 DIR"},
 		"read-only":                  {mode: 0o755, readOnly: true},
@@ -174,5 +175,22 @@ func TestWarningUnderANonRootAgentNamesItsUser(t *testing.T) {
 	got := b.Warnings(p, &p.Spec.Containers[0], &container.ContainerConfig{Mounts: []container.Mount{{Source: "/usr"}}})
 	if denied := len(got) == 1 && strings.Contains(got[0].Message, "/usr belongs to root"); denied != (os.Geteuid() != 0) {
 		t.Errorf("user %d gets %v", os.Geteuid(), got)
+	}
+}
+
+func TestSocketOfRootGetsAWarningEvenIfItIsReadOnly(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("the socket must belong to root")
+	}
+	path := tree(t) + "/s"
+	socket, err := net.Listen("unix", path)
+	if err := errors.Join(err, os.Chmod(path, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	defer socket.Close()
+	p, b := mounting(path, "Socket"), &Builder{Node: Node{Isolation: container.IsolationFull}, RunsImages: true}
+	cfg := &container.ContainerConfig{Image: "app", Mounts: []container.Mount{{Source: path, ReadOnly: true}}}
+	if got := b.Warnings(p, &p.Spec.Containers[0], cfg); len(got) != 1 || !strings.Contains(got[0].Message, "can't connect to") {
+		t.Errorf("got %v", got)
 	}
 }

@@ -179,7 +179,7 @@ func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, cfg *container.Conta
 	info := spec.NodeInfo{PrivilegedPods: b.Node.AllowPrivileged, Isolation: b.Node.Isolation, MissingCapabilities: b.Node.MissingCapabilities}
 	rights := info.Rights()
 	rights.RunImages, rights.SharedNetwork = b.RunsImages, !b.Node.PodNetwork
-	if why := rights.Refusal(p.Spec.Rights()); why != "" && sc.Name == p.Spec.AllContainers()[0].Name {
+	if why := rights.Refusal(p.Spec.Rights()); why != "" {
 		all = append(all, spec.Event{Reason: spec.ReasonRightNotGiven, Message: "A requested right has no effect: the pod is on a node " + why})
 	}
 	for i, m := range cfg.Mounts {
@@ -189,7 +189,7 @@ func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, cfg *container.Conta
 		}
 		text := fmt.Sprintf("The container can't %s volume %q from its user namespace: %s. To allow it, %s",
 			f.denied, sc.Mounts[i].Volume, f.owner, f.remedy)
-		if !m.ReadOnly {
+		if f.denied == "write to" {
 			text += ". If the container only reads, set readOnly: true"
 		}
 		all = append(all, spec.Event{Reason: spec.ReasonHostPathDenied, Message: text})
@@ -201,7 +201,7 @@ func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, cfg *container.Conta
 // restriction applies. cfg is the result of Container.
 func (b *Builder) FailureHint(p *spec.Pod, cfg *container.ContainerConfig) string {
 	for _, m := range cfg.Mounts {
-		if f := b.foreign(p, cfg, m); f != nil && f.denied == "" && !m.ReadOnly && cfg.UID == 0 && b.userNamespace(p) {
+		if f := b.foreign(p, cfg, m); f != nil && f.isDir && f.denied == "" && !m.ReadOnly && cfg.UID == 0 && b.userNamespace(p) {
 			return "The container's root can't chown or chmod a hostPath, because " + f.owner + ": if it failed for that reason, " + f.remedy
 		}
 	}

@@ -36,3 +36,13 @@ func TestReadyPodShowsTheLimitsThatItHasHit(t *testing.T) {
 		}
 	}
 }
+
+func TestReadyPodShowsWhatItsNodeDenies(t *testing.T) {
+	d := Diagnose(&Input{
+		Node: "n", Pod: &spec.Pod{}, Warnings: []spec.Event{{Reason: spec.ReasonHostPathDenied, Message: "remedy"}},
+	})
+	hasRemedy := slices.ContainsFunc(d.Steps, func(s Step) bool { return s.Text == "remedy" })
+	if want := "the pod is ready, but it lacks a permission (HostPathDenied)"; d.Summary != want || !hasRemedy {
+		t.Errorf("got %q with %v, want %q and the event's message", d.Summary, d.Steps, want)
+	}
+}

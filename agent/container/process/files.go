@@ -95,20 +95,22 @@ func (p *pod) makeVolume(v container.PodVolume) error {
 			mode |= fs.ModeSetgid // new files inherit the group
 		}
 		next := dir + ".new" // a crash must not leave a volume with the wrong owner or mode
-		// Only the mode of the parent keeps the node's users from writing to a volume.
-		private := cmp.Or(os.MkdirAll(next, 0o700), os.Chmod(filepath.Dir(dir), 0o700))
-		if err := cmp.Or(private, dirtree.RemoveAll(dir), p.chown(next, v.GID), os.Chmod(next, mode)); err != nil {
+		if err := cmp.Or(dirtree.RemoveAll(dir), os.MkdirAll(next, 0o700), p.chown(next, v.GID), os.Chmod(next, mode)); err != nil {
 			return err
 		}
 		if err := os.Rename(next, dir); err != nil {
 			return err
 		}
 	}
+	// Only this mode keeps the node's users from a volume's files. An older agent may have created the directory.
+	if err := os.Chmod(filepath.Dir(dir), 0o700); err != nil {
+		return err
+	}
 	switch {
 	case v.Memory && v.Files:
 		p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(supervisor.VolumesDir, v.Name), Size: v.SizeLimit})
 	case v.Memory && !isMountPoint(dir):
-		return supervisor.MountMemory(dir, v.SizeLimit) // in the agent's mount namespace, so that it outlives the supervisor
+		return supervisor.MountMemory(dir, v.SizeLimit, 0) // in the agent's mount namespace, so that it outlives the supervisor
 	}
 	return nil
 }
