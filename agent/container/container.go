@@ -182,6 +182,9 @@ type PodConfig struct {
 	OwnNetwork bool
 	// HostNetwork, HostPID and HostIPC use the node's namespaces instead of the pod's own.
 	HostNetwork, HostPID, HostIPC bool
+	// Sysctls are set in this order, each as "net.ipv4.NAME=VALUE" or "kernel.shm_rmid_forced=VALUE". The pod must have its own network
+	// or IPC namespace for them.
+	Sysctls []string
 	// SharePID puts all containers into one PID namespace.
 	SharePID bool
 	// UserNamespace gives the pod a user namespace, so that root in a container is unprivileged on the node. It applies only to

@@ -344,6 +344,7 @@ func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 	if s.Known && !m.stopped {
 		m.observe(now, &w, &s)
 		m.failInterrupted(&w, &s)
+		m.enforceDeadline(now, &w, &plan)
 		m.reportHints()
 		m.markResets(&w)
 		m.markEnding(&w)
@@ -351,6 +352,8 @@ func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 		case w.stopping():
 			m.planStop(now, &w, &s, &plan)
 		case m.status.Phase.Final():
+		case m.evictedReason == ReasonDeadlineExceeded:
+			m.planDeadline(now, &w, &plan)
 		case m.evictedMessage != "":
 			m.planEviction(now, &w, &plan)
 		default:

@@ -82,6 +82,8 @@ const (
 	ReasonStartError = "StartError"
 	// ReasonEvicted means that the node has terminated the pod.
 	ReasonEvicted = "Evicted"
+	// ReasonDeadlineExceeded means that the pod was active for longer than its activeDeadlineSeconds.
+	ReasonDeadlineExceeded = "DeadlineExceeded"
 	// ReasonRestartDeferred is the event reason for a deferred restart.
 	ReasonRestartDeferred = "RestartDeferred"
 	// ReasonNodeShutdown means that the pod is not ready because its node shuts down.

@@ -89,7 +89,9 @@ func (b *Builder) Sandbox(p *spec.Pod, ref container.PodRef) (container.PodConfi
 	if b.Node.Resolv != nil {
 		cfg.Resolv = b.Node.Resolv(p)
 	}
-	return cfg, nil
+	var err error
+	cfg.Sysctls, err = b.sysctls(p)
+	return cfg, err
 }
 
 // Pod is a pod whose sandbox exists.

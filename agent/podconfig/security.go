@@ -101,7 +101,27 @@ func podGroups(ps *spec.PodSecurity) (groups []int) {
 
 // userNamespace reports whether the pod gets a user namespace. Containers that run a host program do not use that namespace.
 func (b *Builder) userNamespace(p *spec.Pod) bool {
-	return b.RunsImages && p.Spec.HasImage() && b.Node.Isolation == container.IsolationFull && !b.Node.AllowPrivileged
+	return b.RunsImages && p.Spec.HasImage() && b.Node.Isolation == container.IsolationFull && (!b.Node.AllowPrivileged || p.Spec.OwnUsers())
+}
+
+// sysctls returns the pod's kernel parameters for container.PodConfig.
+func (b *Builder) sysctls(p *spec.Pod) (all []string, err error) {
+	for _, s := range p.Spec.Security.Sysctls {
+		switch {
+		case !s.Safe(): // a newer coordinator may allow more
+			return nil, fmt.Errorf("sysctl %s: this agent does not support it", s.Name)
+		case s.OfNetwork() && !b.Node.PodNetwork:
+			return nil, fmt.Errorf("sysctl %s: this node has no pod network", s.Name)
+		case s.Dotted() == "net.ipv4.ping_group_range" && b.userNamespace(p):
+			// The supervisor writes the value outside the user namespace, where the pod's groups have other IDs.
+			var low, high int64
+			if _, err := fmt.Sscan(s.Value, &low, &high); err == nil && 0 <= low && low <= min(high, container.MappedIDs-1) {
+				s.Value = fmt.Sprint(container.FirstMappedID+low, container.FirstMappedID+min(high, container.MappedIDs-1))
+			}
+		}
+		all = append(all, s.Dotted()+"="+s.Value)
+	}
+	return all, nil
 }
 
 // refuseUnmapped fails if the container uses a user or group ID that does not exist in the pod's user namespace.
@@ -160,9 +180,14 @@ func (b *Builder) groupOf(uid int) int {
 	return os.Getegid()
 }
 
-// refusePrivileges fails if the pod requests a privilege that this node does not allow.
+// refusePrivileges fails if the pod requests a privilege that this node does not allow, or a user namespace that it can't provide.
 func (b *Builder) refusePrivileges(p *spec.Pod) error {
-	if b.Node.AllowPrivileged {
+	switch {
+	case p.Spec.OwnUsers() && !b.RunsImages:
+		return errors.New("spec.hostUsers: false: needs --images=run on this node")
+	case p.Spec.NodeUsers() && b.Node.Isolation == container.IsolationUser:
+		return errors.New("spec.hostUsers: true: needs a root agent on this node")
+	case b.Node.AllowPrivileged:
 		return nil
 	}
 	if what := p.Spec.Privilege(b.RunsImages); what != "" {

@@ -94,6 +94,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	if pe.machine == nil { // the pod is new, or the agent has so far seen only its sandbox
 		pe.class, pe.restarts, pe.failover, pe.restored = a.Class, a.Restarts, a.Failover, a.Restored
 		pe.machine = pod.New(a.Pod, nil, a.Restarts, true)
+		pe.machine.AssumeStartTime(a.StartTime)
 		if a.MayHaveStarted {
 			pe.machine.AssumeStarted()
 		}

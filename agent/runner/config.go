@@ -178,6 +178,8 @@ type Assignment struct {
 	Failover bool
 	// Restored means that a restore gave the pod this epoch without moving it. The pod keeps the volumes of its earlier epoch.
 	Restored bool
+	// StartTime is when the pod's active deadline began to count, on any node. It is zero if that has not happened.
+	StartTime time.Time
 }
 
 // Assignments is either the complete list of a node's pods or a change to that list.

@@ -118,6 +118,9 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) er
 			LimitRestarts: a.GetLimitRestarts(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
 			Restored: a.GetRestored(),
 		})
+		if start := a.GetStartTime(); start != nil {
+			set.Assigned[len(set.Assigned)-1].StartTime = start.AsTime()
+		}
 		handle := a.GetFirstProbeHandle()
 		for _, c := range pod.Spec.AllContainers() {
 			for _, kind := range spec.ProbeKinds {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -38,7 +39,27 @@ func enterNamespaces(rec *PodRecord) error {
 			return err
 		}
 	}
+	if err := setSysctls(rec.Sysctls, flags); err != nil {
+		return err
+	}
 	return mountMemoryDirs(rec.Memory)
+}
+
+// setSysctls sets the parameters of PodRecord.Sysctls. flags are the namespaces that the calling thread has just created. A parameter of
+// any other namespace is an error, because it would change the node.
+func setSysctls(all []string, flags int) error {
+	for _, s := range all {
+		name, value, _ := strings.Cut(s, "=")
+		path := strings.ReplaceAll(name, ".", "/")
+		if (flags&unix.CLONE_NEWNET == 0 || !strings.HasPrefix(path, "net/ipv4/")) &&
+			(flags&unix.CLONE_NEWIPC == 0 || path != "kernel/shm_rmid_forced") {
+			return errors.New("sysctl " + name + ": the pod shares this parameter with the node")
+		}
+		if err := os.WriteFile("/proc/sys/"+path, []byte(value), 0); err != nil {
+			return errors.New("set sysctl " + name + " to " + strconv.Quote(value) + ": " + err.Error())
+		}
+	}
+	return nil
 }
 
 // allowLowPortsAndPing lets all users in the pod's network namespace bind ports below 1024 and use ping, as containerd 2 does. Even

@@ -65,6 +65,8 @@ type PodRecord struct {
 	UserNamespace bool
 	// Memory lists the tmpfs directories that end with the supervisor.
 	Memory []MemoryDir
+	// Sysctls are kernel parameters of the pod's own namespaces, each as "NAME=VALUE" with dots in NAME. They apply only with IsolationFull.
+	Sysctls []string
 }
 
 // pidNamespace selects the PID namespace of a container's processes.
@@ -258,6 +260,9 @@ func (p *PodRecord) Write(dir string) error {
 	l.bool("hostpid", p.HostPID)
 	l.bool("sharepid", p.SharePID)
 	l.bool("usernamespace", p.UserNamespace)
+	for i, s := range p.Sysctls {
+		l.str("sysctl"+strconv.Itoa(i), s)
+	}
 	for i, m := range p.Memory {
 		l.str("memory"+strconv.Itoa(i), m.Path+":"+strconv.FormatInt(m.Size, 10))
 	}
@@ -275,6 +280,9 @@ func ReadPodRecord(dir string) (PodRecord, error) {
 		FenceSlot: int(r.int("slot")), Grace: time.Duration(r.int("grace")), Created: r.time("created"),
 		Isolation: Isolation(r["isolation"]), WorkDir: r["workdir"], OwnNetwork: r.int("ownnetwork") != 0, HostIPC: r.int("hostipc") != 0,
 		HostPID: r.int("hostpid") != 0, SharePID: r.int("sharepid") != 0, UserNamespace: r.int("usernamespace") != 0,
+	}
+	for i := 0; r["sysctl"+strconv.Itoa(i)] != ""; i++ {
+		p.Sysctls = append(p.Sysctls, r["sysctl"+strconv.Itoa(i)])
 	}
 	for i := 0; ; i++ {
 		path, size, ok := strings.Cut(r["memory"+strconv.Itoa(i)], ":")

@@ -126,6 +126,8 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrNotBound)
 	case counted.Phase.Final():
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrFinished)
+	case p.Spec.NodeName != "" && !p.RunsOnce():
+		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrPinned)
 	case n.Verdict() == spec.VerdictLost && p.StayReason() != "", p.RunsOnce() && fleet.Orphaned(v, p):
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrSecondInstanceRisk)
 	case n.Verdict() == spec.VerdictLost:

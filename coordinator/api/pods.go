@@ -160,15 +160,23 @@ func affectedPods(v *store.View, c store.Change) []spec.ObjectName {
 
 // pods returns the implementation of Create and Update for pods. The other methods are implemented by podService.
 func (a *API) pods() *resource {
-	return &resource{API: a, kind: kind.Pod, beforeWrite: a.warnIfUnschedulable, afterWrite: a.completePodResponse}
+	return &resource{API: a, kind: kind.Pod, beforeWrite: a.preparePod, afterWrite: a.completePodResponse}
 }
 
-func (a *API) warnIfUnschedulable(req kind.Request, old, pod spec.Object, resp *kind.Response) {
-	if old != nil || req.ValidateOnly {
-		return
-	}
-	if why := a.deps.Leader.Explain(pod.(*spec.Pod)); why != "" {
-		resp.Warnings = append(resp.Warnings, why)
+// preparePod warns if a new pod fits on no node. In an update, it drops a nodeName that only repeats the scheduler's choice, because
+// Kubernetes accepts such an update.
+func (a *API) preparePod(req kind.Request, old, object spec.Object, resp *kind.Response) {
+	pod := object.(*spec.Pod)
+	if old == nil && !req.ValidateOnly {
+		if why := a.deps.Leader.Explain(pod); why != "" {
+			resp.Warnings = append(resp.Warnings, why)
+		}
+	} else if old != nil && pod.Spec.NodeName != "" {
+		if p, ok := fleet.LookupPod(a.deps.Cache.View(), pod.Key()); ok && p.Spec.NodeName == "" && p.Node() == pod.Spec.NodeName {
+			pod.Spec.NodeName = ""
+			resp.Warnings = append(resp.Warnings, "spec.nodeName: ignored: the pod is on that node, but can still move; "+
+				"to keep it there, delete it and apply it again")
+		}
 	}
 }
 

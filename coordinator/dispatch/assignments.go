@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -116,6 +118,9 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	}
 	if p.Stop != nil {
 		a.Stop, a.StopReason = true, wire.Enum[musterv1.StopReason](p.Stop.Reason)
+	}
+	if r := p.Reported; p.Spec.ActiveDeadline > 0 && r != nil && r.UID == p.UID && !r.Status.StartTime.IsZero() {
+		a.StartTime = timestamppb.New(r.Status.StartTime)
 	}
 	switch now := p.Current(); {
 	case now != nil:

@@ -12,13 +12,15 @@ import (
 // StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if no consent is needed.
 //
 // A pod needs consent if its failover class is "stay". It also needs consent if it must not run twice, but was not bound as
-// "fenced". Such a pod keeps running after the node's lease has expired.
+// "fenced". Such a pod keeps running after the node's lease has expired. A pod with a nodeName can't leave at all.
 func (p *Pod) StayReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {
 	case p.RunsOnce() && (current != spec.Fenced || class == spec.Stay):
 		return fmt.Sprintf("the pod has restartPolicy Never and may still run: \"muster move %s --accept-risk -n %s\" marks it as Failed, "+
 			"once you know that it no longer runs", p.Name, p.Namespace)
+	case p.Spec.NodeName != "" && !p.RunsOnce():
+		return "the pod has spec.nodeName, so it waits for node " + p.Node() + " and never moves"
 	case len(p.LocalData()) > 0:
 		why = "the pod's failover class is stay, and a move leaves its data in " + strings.Join(p.LocalData(), ", ") + " behind"
 	case class == spec.Stay:

@@ -14,6 +14,9 @@ import (
 // ErrNoOtherNode means that a pod without an owner was not evicted, because it fits on no other node.
 var ErrNoOtherNode = errors.New("fits on no other node")
 
+// ErrPinned is the case of ErrNoOtherNode in which the pod names its node.
+var ErrPinned = fmt.Errorf("%w, because it has spec.nodeName: delete it to stop it", ErrNoOtherNode)
+
 // Evict asks the agent to stop a pod that has no owner. The pod is then bound to another node. The conditions and writes in
 // extraTxn become part of the same transaction. The caller must have checked the disruption budgets and that the pod fits
 // elsewhere.
@@ -66,6 +69,10 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 		return err
 	}
 	n, _ := fleet.LookupNode(v, p.Node())
+	// For a pod that runs once on a lost node, Move only marks it as Failed.
+	if p.Spec.NodeName != "" && (!p.RunsOnce() || n.Verdict() != spec.VerdictLost) {
+		return fmt.Errorf("pod %s %w", name, ErrPinned)
+	}
 	if n.Verdict() == spec.VerdictLost {
 		stays := p.StayReason() != ""
 		if !stays && l.waitReason(p.Pod) == "" {

@@ -14,7 +14,7 @@ import (
 // kubernetesDefaults maps field names to their documented Kubernetes defaults, as JSON. Fields that default to the zero value are
 // omitted.
 var kubernetesDefaults = map[string]string{
-	"hostUsers": `true`, "os": `{"name":"linux"}`, "procMount": `"Default"`, "mountPropagation": `"None"`, "mode": `511`,
+	"os": `{"name":"linux"}`, "procMount": `"Default"`, "mountPropagation": `"None"`, "mode": `511`,
 	"recursiveReadOnly": `"Disabled"`, "fsGroupChangePolicy": `"Always"`, "supplementalGroupsPolicy": `"Merge"`, "hostIP": `"0.0.0.0"`,
 	"seLinuxChangePolicy": `"MountOption"`, "resizePolicy": `[{"resourceName":"cpu","restartPolicy":"NotRequired"}]`,
 	"ipFamilyPolicy": `"SingleStack"`, "ipFamilies": `["IPv4"]`,

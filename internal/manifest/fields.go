@@ -48,7 +48,6 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 // Each key is a suffix of a field's path. If the field is a list, each item is compared with the values. The zero value of a
 // non-pointer field is always accepted, and so is an object without values.
 var acceptedValues = map[string][]string{
-	"spec.hostUsers":           {`true`},
 	"spec.os":                  {`{"name":"linux"}`},
 	"spec.priority":            {`0`},
 	"spec.setHostnameAsFQDN":   {`false`},

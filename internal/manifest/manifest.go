@@ -47,8 +47,8 @@ type Options struct {
 	// because the pod could not work without the volume.
 	IgnoreUnsupported bool
 	// KeepServerFields moves the fields that only the server may set to Object.ServerFields. The caller can then compare them
-	// with the live object. Without this option, most of these fields cause warnings, but spec.nodeName and
-	// metadata.ownerReferences cause errors.
+	// with the live object. Without this option, most of these fields cause warnings, but metadata.ownerReferences
+	// causes an error.
 	KeepServerFields bool
 }
 

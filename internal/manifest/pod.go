@@ -20,6 +20,12 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	m.Field("hostNetwork", &s.HostNetwork)
 	m.Field("hostPID", &s.HostPID)
 	m.Field("hostIPC", &s.HostIPC)
+	m.Field("hostUsers", &s.HostUsers)
+	m.Field("nodeName", &s.NodeName)
+	// Reject an explicit zero here, because validation takes zero for an unset field.
+	if m.seconds("activeDeadlineSeconds", &s.ActiveDeadline) && m.object["activeDeadlineSeconds"] == int64(0) {
+		m.fail("activeDeadlineSeconds", spec.Invalid, 0, spec.DeadlineRange)
+	}
 	m.Field("shareProcessNamespace", &s.ShareProcessNamespace)
 	m.Field("dnsPolicy", &s.DNSPolicy)
 	Optional(m, "dnsConfig", &s.DNS, mapDNSConfig)
@@ -58,6 +64,10 @@ func mapPodSecurity(m *Mapper, s *spec.PodSecurity) {
 	m.Field("runAsNonRoot", &s.RunAsNonRoot)
 	m.Field("supplementalGroups", &s.SupplementalGroups)
 	m.Field("fsGroup", &s.FSGroup)
+	List(m, "sysctls", &s.Sysctls, func(m *Mapper, c *spec.Sysctl) {
+		m.Field("name", &c.Name)
+		m.Field("value", &c.Value)
+	})
 	mapSeccomp(m, &s.Seccomp)
 }
 

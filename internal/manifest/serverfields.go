@@ -7,14 +7,10 @@ import (
 	"strings"
 )
 
-// serverPaths lists the fields that the coordinator sets, for each kind. These fields appear in the output of "get -o yaml". The
-// entry with the key "" applies to all kinds.
-var serverPaths = map[string][]string{
-	"": {
-		"metadata.uid", "metadata.resourceVersion", "metadata.creationTimestamp", "metadata.generation",
-		"metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.ownerReferences", "status",
-	},
-	"Pod": {"spec.nodeName"},
+// serverPaths lists the fields that the coordinator sets. These fields appear in the output of "get -o yaml".
+var serverPaths = []string{
+	"metadata.uid", "metadata.resourceVersion", "metadata.creationTimestamp", "metadata.generation",
+	"metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.ownerReferences", "status",
 }
 
 // ServerField is a field in a manifest that only the coordinator may set, such as metadata.uid.
@@ -26,9 +22,13 @@ type ServerField struct {
 
 // takeServerFields removes the server-set fields from object and returns those with a value, in the order of serverPaths.
 func takeServerFields(object map[string]any) []ServerField {
-	kind, _ := object["kind"].(string)
+	paths := serverPaths
+	// The output of "get" shows the scheduler's choice as spec.nodeName too. Applying that output must not tie the pod to the node.
+	if node, _ := Lookup(object, "status.muster.chosenNode").(string); node != "" && Lookup(object, "spec.nodeName") == node {
+		paths = append(slices.Clip(paths), "spec.nodeName")
+	}
 	var taken []ServerField
-	for _, path := range slices.Concat(serverPaths[""], serverPaths[kind]) {
+	for _, path := range paths {
 		parent, name := object, path
 		if at, last, deep := strings.Cut(path, "."); deep {
 			parent, _ = object[at].(map[string]any)

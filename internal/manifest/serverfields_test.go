@@ -25,7 +25,7 @@ metadata:
 spec:
   nodeName: n1
   containers: [{name: c, command: [x]}]
-status: {phase: Running, muster: {epoch: 5}}
+status: {phase: Running, muster: {epoch: 5, chosenNode: n1}}
 `
 
 func TestServerFieldsAreKeptForComparison(t *testing.T) {
@@ -35,7 +35,7 @@ func TestServerFieldsAreKeptForComparison(t *testing.T) {
 	}
 	var live any
 	text := `{"metadata":{"uid":"u1","resourceVersion":"8","generation":1},"spec":{"nodeName":"n1"},` +
-		`"status":{"phase":"Running","muster":{"epoch":5}}}`
+		`"status":{"phase":"Running","muster":{"epoch":5,"chosenNode":"n1"}}}`
 	if err := json.Unmarshal([]byte(text), &live); err != nil {
 		t.Fatal(err)
 	}
@@ -57,20 +57,24 @@ func TestServerFieldsAreReportedByDefault(t *testing.T) {
 	if err != nil || !objects[0].Failed() || objects[0].ServerFields != nil {
 		t.Fatalf("%v, %+v", err, objects)
 	}
-	if got := strings.Join(lines(objects[0].Errors), "\n"); !strings.Contains(got, "spec.nodeName: Not built yet") ||
+	if got := strings.Join(lines(objects[0].Errors), "\n"); !strings.Contains(got, "metadata.ownerReferences: Not built yet") ||
 		!strings.Contains(got, "status.muster: ") {
 		t.Error(got)
 	}
 }
 
-func TestNodeNameIsAServerFieldOnlyForPods(t *testing.T) {
-	text := strings.NewReplacer("kind: Pod", "kind: Deployment", "apiVersion: v1", "apiVersion: apps/v1").Replace(printed)
-	objects, err := Decode([]byte(text), "test", Options{KeepServerFields: true})
-	if err != nil || !objects[0].Failed() {
-		t.Fatalf("%v, %+v", err, objects)
-	}
-	if got := strings.Join(lines(objects[0].Errors), "\n"); !strings.Contains(got, "spec.nodeName: Invalid value: unknown field") {
-		t.Error(got)
+func TestPrintedPodKeepsOnlyTheNodeNameOfItsManifest(t *testing.T) {
+	for _, given := range []string{"", "n1"} {
+		p := decodeOne(t, minimalPod, Options{}).Value.(*spec.Pod)
+		spec.DefaultPod(p)
+		p.Spec.NodeName = given
+		text, err := json.Marshal(EncodePod(p, &PodState{Node: "n1"}))
+		if err != nil || !strings.Contains(string(text), `"nodeName":"n1"`) {
+			t.Fatalf("%s, %v", text, err)
+		}
+		if got := decodeOne(t, string(text), Options{KeepServerFields: true}).Value.(*spec.Pod).Spec.NodeName; got != given {
+			t.Errorf("nodeName %q, want %q", got, given)
+		}
 	}
 }
 

@@ -18,14 +18,17 @@ type PodState struct {
 
 // EncodePod returns the Kubernetes form of a pod with its node and status.
 func EncodePod(p *spec.Pod, state *PodState) JSON {
-	s := &state.Status
+	s, own := &state.Status, WithOptional(JSON{"failover": state.Class}, JSON{"epoch": state.Epoch, "fence": state.Status.Fence})
+	if p.Spec.NodeName == "" {
+		WithOptional(own, JSON{"chosenNode": state.Node}) // see takeServerFields
+	}
 	status := nonEmpty(JSON{
 		"phase": cmp.Or(s.Phase, spec.PhasePending), "reason": s.Reason, "message": s.Message,
 		"podIP": s.PodIP, "hostIP": s.HostIP, "startTime": timestamp(s.StartTime), "qosClass": p.Spec.QOSClass(),
 		"conditions":            each(s.Conditions, encodeCondition),
 		"initContainerStatuses": each(s.InitContainers, encodeContainerStatus),
 		"containerStatuses":     each(s.Containers, encodeContainerStatus),
-		"muster":                WithOptional(JSON{"failover": state.Class}, JSON{"epoch": state.Epoch, "fence": s.Fence}),
+		"muster":                own,
 	})
 	for name, ip := range map[string]string{"podIPs": s.PodIP, "hostIPs": s.HostIP} {
 		if ip != "" {

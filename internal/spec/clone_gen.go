@@ -342,6 +342,12 @@ func (c *generatedCopier) podSpec(source PodSpec) PodSpec {
 		}
 	}
 	specPodSpec.DisableServiceLinks = source.DisableServiceLinks
+	specPodSpec.NodeName = source.NodeName
+	specPodSpec.ActiveDeadline = c.timeDurationToTimeDuration(source.ActiveDeadline)
+	if source.HostUsers != nil {
+		xbool := *source.HostUsers
+		specPodSpec.HostUsers = &xbool
+	}
 	return specPodSpec
 }
 func (c *generatedCopier) secret(source *Secret) *Secret {
@@ -699,6 +705,12 @@ func (c *generatedCopier) specPodSecurityToSpecPodSecurity(source PodSecurity) P
 		specPodSecurity.FSGroup = &xint643
 	}
 	specPodSecurity.Seccomp = source.Seccomp
+	if source.Sysctls != nil {
+		specPodSecurity.Sysctls = make([]Sysctl, len(source.Sysctls))
+		for j := 0; j < len(source.Sysctls); j++ {
+			specPodSecurity.Sysctls[j] = c.specSysctlToSpecSysctl(source.Sysctls[j])
+		}
+	}
 	return specPodSecurity
 }
 func (c *generatedCopier) specPodTemplateToSpecPodTemplate(source PodTemplate) PodTemplate {
@@ -843,6 +855,12 @@ func (c *generatedCopier) specStrategyToSpecStrategy(source Strategy) Strategy {
 	specStrategy.MaxSurge = c.pSpecIntOrPercentToPSpecIntOrPercent(source.MaxSurge)
 	specStrategy.MaxUnavailable = c.pSpecIntOrPercentToPSpecIntOrPercent(source.MaxUnavailable)
 	return specStrategy
+}
+func (c *generatedCopier) specSysctlToSpecSysctl(source Sysctl) Sysctl {
+	var specSysctl Sysctl
+	specSysctl.Name = source.Name
+	specSysctl.Value = source.Value
+	return specSysctl
 }
 func (c *generatedCopier) specTolerationToSpecToleration(source Toleration) Toleration {
 	var specToleration Toleration

@@ -68,6 +68,12 @@ type PodSpec struct {
 	// DisableServiceLinks omits the environment variables that describe the namespace's Services. It is the negation of
 	// Kubernetes' enableServiceLinks.
 	DisableServiceLinks bool `json:",omitzero"`
+	// NodeName is the only node on which the pod may run, or empty. Unlike in Kubernetes, the node must also pass placement's other filters.
+	NodeName string `json:",omitzero"`
+	// ActiveDeadline is how long after its first PodStatus.StartTime the pod is stopped and fails. Zero means no limit.
+	ActiveDeadline time.Duration `json:",omitzero"`
+	// HostUsers requests the node's user namespace if it is true, and another one if it is false. With nil, the node decides.
+	HostUsers *bool `json:",omitzero"`
 }
 
 // PodSecurity is a pod's security context. Containers may override it with ContainerSecurity.
@@ -83,6 +89,8 @@ type PodSecurity struct {
 	FSGroup *int64
 	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. An empty value means SeccompUnconfined.
 	Seccomp string
+	// Sysctls are set in this order, in the pod's own namespaces.
+	Sysctls []Sysctl `json:",omitempty"`
 }
 
 // ContainerSecurity is a container's security context.
@@ -250,12 +258,12 @@ const (
 	Fast FailoverClass = "fast"
 	// Fenced pods move once the old instance is guaranteed to be dead. This is the default for bare pods.
 	Fenced FailoverClass = "fenced"
-	// Stay pods move only at a user's request. This is the default for bare pods with a writable hostPath.
+	// Stay pods move only at a user's request. This is the default for bare pods with a writable hostPath or a NodeName.
 	Stay FailoverClass = "stay"
 )
 
 // FailoverClass returns the class for the pod's next binding, as set by AnnotationFailover. The default is Fast for a pod that
-// has an owner, such as a Deployment. For other pods it is Stay if they have a writable hostPath, and Fenced otherwise.
+// has an owner, such as a Deployment. For other pods it is Stay if they have a writable hostPath or a NodeName, and Fenced otherwise.
 func (p *Pod) FailoverClass() FailoverClass {
 	switch c := FailoverClass(p.Annotations[AnnotationFailover]); c {
 	case Fast, Fenced, Stay:
@@ -264,16 +272,17 @@ func (p *Pod) FailoverClass() FailoverClass {
 	if p.Owner != nil {
 		return Fast
 	}
-	if len(p.Spec.WritableHostPaths()) > 0 {
+	if len(p.Spec.WritableHostPaths()) > 0 || p.Spec.NodeName != "" {
 		return Stay
 	}
 	return Fenced
 }
 
 // LocalData describes the data that the pod may leave behind only if a user asks for it: the writable hostPath volumes and the emptyDir
-// volumes of a pod with the class Stay. A user who chooses another class declares that the data is shared or unimportant.
+// volumes of a pod with the class Stay. A user who chooses another class declares that the data is shared or unimportant. A pod with a
+// NodeName never leaves.
 func (p *Pod) LocalData() []string {
-	if p.FailoverClass() != Stay {
+	if p.FailoverClass() != Stay || p.Spec.NodeName != "" {
 		return nil
 	}
 	all := p.Spec.WritableHostPaths()
@@ -420,6 +429,8 @@ func (s *PodSpec) NeedsRoot() string {
 		return "spec.shareProcessNamespace"
 	case s.HostIPC:
 		return "spec.hostIPC"
+	case len(s.Security.Sysctls) > 0:
+		return "spec.securityContext.sysctls"
 	}
 	for i, v := range s.Volumes {
 		if v.EmptyDir != nil && v.EmptyDir.Memory {

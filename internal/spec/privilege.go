@@ -36,6 +36,8 @@ func (s *PodSpec) Privilege(runImages bool) string {
 		return "spec.hostPID"
 	case s.HostIPC:
 		return "spec.hostIPC"
+	case runImages && s.NodeUsers() && s.HasImage():
+		return "spec.hostUsers: true"
 	case runImages && !slices.ContainsFunc(s.AllContainers(), func(c *Container) bool { return c.Image == "" }):
 		// Every container runs in a user namespace, so user or group 0 in the pod's security context is harmless.
 	case isRoot(s.Security.RunAsUser):

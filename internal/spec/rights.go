@@ -34,6 +34,8 @@ type Right struct {
 	Field string
 	// HasImage is true if the container specifies an image.
 	HasImage bool
+	// OwnUsers is true if the pod sets hostUsers to false.
+	OwnUsers bool
 	// Kind says what the right needs of a node.
 	Kind rightKind
 	// Capability is empty unless the right is one named capability.
@@ -49,7 +51,7 @@ func (s *PodSpec) Rights() (all []Right) {
 			list, i = "containers", i-len(s.InitContainers)
 		}
 		add := func(kind rightKind, capability CapabilitySet, ofPod bool, field string, value any) {
-			r := Right{HasImage: c.Image != "", Kind: kind, Capability: capability}
+			r := Right{HasImage: c.Image != "", OwnUsers: s.OwnUsers(), Kind: kind, Capability: capability}
 			if slices.ContainsFunc(all, func(other Right) bool { other.Field = ""; return other == r }) {
 				return
 			}
@@ -137,7 +139,10 @@ func (n NodeRights) Refusal(rights []Right) string {
 
 // lack names what the node lacks for a right, or returns "".
 func (n NodeRights) lack(r Right) string {
-	const privilege = "--allow-privileged-pods"
+	privilege := "--allow-privileged-pods"
+	if r.OwnUsers {
+		privilege = "the node's users (spec.hostUsers is false)"
+	}
 	inImage := r.HasImage && n.RunImages
 	switch {
 	case n.OneUser || n.MissingCapabilities&setGID != 0:
@@ -145,7 +150,7 @@ func (n NodeRights) lack(r Right) string {
 		if r.Kind != rightHighID && (r.Kind != rightFSGroup || !inImage) {
 			return "a root agent"
 		}
-	case n.Unprivileged && inImage: // the container runs in its pod's user namespace
+	case (n.Unprivileged || r.OwnUsers) && inImage: // the container runs in its pod's user namespace
 		if r.Kind == rightOnNode || r.Kind == rightHighID || r.Kind == rightHighGroup {
 			return privilege
 		}

@@ -3,6 +3,7 @@ package spec
 import (
 	"fmt"
 	"math"
+	"slices"
 )
 
 // maxGroups limits the supplemental groups of a pod.
@@ -18,6 +19,25 @@ func (c *checker) podSecurity(at string, s *PodSecurity) {
 		c.id(fmt.Sprintf("%s.supplementalGroups[%d]", at, i), &s.SupplementalGroups[i])
 	}
 }
+
+// hostUsers rejects the node's other namespaces in a pod that requests its own user namespace. It also rejects host programs,
+// which need the node's users for the node's files.
+func (c *checker) hostUsers(at string, s *PodSpec) {
+	for i, shared := range []bool{s.HostNetwork, s.HostPID, s.HostIPC} {
+		if shared && s.OwnUsers() {
+			c.add(at+[]string{".hostNetwork", ".hostPID", ".hostIPC"}[i], Forbidden, nil, "when `hostUsers` is false")
+		}
+	}
+	if s.OwnUsers() && slices.ContainsFunc(s.AllContainers(), func(k *Container) bool { return k.Image == "" }) {
+		c.add(at+".hostUsers", Forbidden, nil, "may be false only if every container has an image")
+	}
+}
+
+// OwnUsers reports whether the pod sets hostUsers to false.
+func (s *PodSpec) OwnUsers() bool { return s.HostUsers != nil && !*s.HostUsers }
+
+// NodeUsers reports whether the pod sets hostUsers to true.
+func (s *PodSpec) NodeUsers() bool { return s.HostUsers != nil && *s.HostUsers }
 
 func (c *checker) containerSecurity(at string, s *ContainerSecurity) {
 	c.id(at+".runAsUser", s.RunAsUser)

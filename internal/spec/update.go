@@ -12,10 +12,14 @@ import (
 const maxUpdateErrors = 10
 
 // ValidatePodUpdate rejects changes to the spec of an existing pod and reports the first ten fields that differ. Lists are
-// compared by position, and an empty list equals a nil list.
+// compared by position, and an empty list equals a nil list. As in Kubernetes, an update may set or shorten ActiveDeadline.
 func ValidatePodUpdate(old, pod *Pod) []FieldError {
+	was := old.Spec
+	if limit := pod.Spec.ActiveDeadline; limit != 0 && (was.ActiveDeadline == 0 || limit < was.ActiveDeadline) {
+		was.ActiveDeadline = limit
+	}
 	var d changes
-	d.compare("spec", reflect.ValueOf(old.Spec), reflect.ValueOf(pod.Spec))
+	d.compare("spec", reflect.ValueOf(was), reflect.ValueOf(pod.Spec))
 	var errs []FieldError
 	for _, path := range d.paths {
 		errs = append(errs, FieldError{Path: path, Kind: Forbidden, Message: "a pod's spec cannot change while it exists", Immutable: true})
@@ -27,7 +31,8 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 // first letter. A value in brackets, such as "[cpu]", is a map key. An empty value means that the field adds nothing to the path.
 var kubernetesNames = map[string]string{
 	"PodSpec.TerminationGrace": "terminationGracePeriodSeconds", "PodSpec.Security": "securityContext",
-	"PodSecurity.FSGroup": "fsGroup", "PodSecurity.Seccomp": "seccompProfile.type",
+	"PodSpec.ActiveDeadline": "activeDeadlineSeconds",
+	"PodSecurity.FSGroup":    "fsGroup", "PodSecurity.Seccomp": "seccompProfile.type",
 	"Container.Security": "securityContext", "ContainerSecurity.Seccomp": "seccompProfile.type",
 	"ContainerSecurity.AddCapabilities": "capabilities.add", "ContainerSecurity.DropCapabilities": "capabilities.drop",
 	"Container.Mounts": "volumeMounts", "Container.Liveness": "livenessProbe", "Container.Readiness": "readinessProbe",

@@ -3,6 +3,7 @@ package spec
 import (
 	"fmt"
 	"maps"
+	"math"
 	"net/netip"
 	"path"
 	"regexp"
@@ -122,6 +123,9 @@ const (
 	minTimeout      = time.Millisecond
 )
 
+// DeadlineRange is the message about an activeDeadlineSeconds that is out of range.
+const DeadlineRange = "must be between 1 and 2147483647, inclusive"
+
 // checker collects field errors. Each method validates one part of an object. The parameter "at" is that part's Kubernetes field path.
 type checker struct {
 	opts Options
@@ -189,7 +193,7 @@ func ValidatePod(p *Pod, opts Options) []FieldError {
 	if _, bad := SplitWarnings(c.errs); len(bad) > 0 {
 		return c.errs // the failover class depends on the volumes and mounts, which may be invalid or too many
 	}
-	if paths := p.Spec.WritableHostPaths(); p.FailoverClass() == Stay && p.Annotations[AnnotationFailover] == "" {
+	if paths := p.Spec.WritableHostPaths(); len(p.LocalData()) > 0 && p.Annotations[AnnotationFailover] == "" {
 		c.warn("spec.volumes", "the pod writes to the hostPath "+strings.Join(paths, ", ")+", so its failover class is stay: it waits "+
 			"if its node is lost. Confirm this with the annotation \""+AnnotationFailover+": stay\", or use \"fenced\" if all nodes share the data")
 	}
@@ -228,6 +232,9 @@ func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c.failover("spec.template.metadata.annotations", t.Annotations)
 	c.noRestartLimit("spec.template.metadata.annotations", t.Annotations)
 	c.oneOf("spec.template.spec.restartPolicy", string(t.Spec.RestartPolicy), string(RestartAlways))
+	if t.Spec.ActiveDeadline != 0 {
+		c.add("spec.template.spec.activeDeadlineSeconds", Forbidden, nil, "activeDeadlineSeconds in a Deployment is not supported")
+	}
 	c.podSpec("spec.template.spec", &t.Spec)
 	return c.errs
 }
@@ -328,6 +335,14 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 	if s.ShareProcessNamespace && s.HostPID {
 		c.add(at+".shareProcessNamespace", Invalid, true, "must not be set together with hostPID")
 	}
+	if d := s.ActiveDeadline; d != 0 && (d < time.Second || d > math.MaxInt32*time.Second) {
+		c.add(at+".activeDeadlineSeconds", Invalid, seconds(d), DeadlineRange)
+	}
+	if s.NodeName != "" {
+		c.syntax(at+".nodeName", s.NodeName, CheckNodeName)
+	}
+	c.hostUsers(at, s)
+	c.sysctls(at+".securityContext.sysctls", s)
 	c.labels(at+".nodeSelector", s.NodeSelector)
 	placementChecker{c}.placement(at, s)
 	if s.Hostname != "" {

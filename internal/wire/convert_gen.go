@@ -1101,6 +1101,12 @@ func (c *decoding) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity,
 		specPodSecurity.SupplementalGroups = (*source).SupplementalGroups
 		specPodSecurity.FSGroup = (*source).FsGroup
 		specPodSecurity.Seccomp = decodeSeccompProfile(context, (*source).Seccomp)
+		if (*source).Sysctls != nil {
+			specPodSecurity.Sysctls = make([]spec.Sysctl, len((*source).Sysctls))
+			for i := 0; i < len((*source).Sysctls); i++ {
+				specPodSecurity.Sysctls[i] = c.pMusterv1SysctlToSpecSysctl((*source).Sysctls[i])
+			}
+		}
 	}
 	return specPodSecurity
 }
@@ -1207,6 +1213,14 @@ func (c *decoding) pMusterv1SleepActionToPSpecSleepAction(source *v1.SleepAction
 		pSpecSleepAction = &specSleepAction
 	}
 	return pSpecSleepAction
+}
+func (c *decoding) pMusterv1SysctlToSpecSysctl(source *v1.Sysctl) spec.Sysctl {
+	var specSysctl spec.Sysctl
+	if source != nil {
+		specSysctl.Name = (*source).Name
+		specSysctl.Value = (*source).Value
+	}
+	return specSysctl
 }
 func (c *decoding) pMusterv1TaintToSpecTaint(source *v1.Taint, context *parser) spec.Taint {
 	var specTaint spec.Taint
@@ -1350,6 +1364,9 @@ func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 		}
 		specPodSpec.ImagePullSecrets = (*source).ImagePullSecrets
 		specPodSpec.DisableServiceLinks = (*source).DisableServiceLinks
+		specPodSpec.NodeName = (*source).NodeName
+		specPodSpec.ActiveDeadline = decodeDuration(context, (*source).ActiveDeadline)
+		specPodSpec.HostUsers = (*source).HostUsers
 	}
 	return specPodSpec
 }
@@ -2434,6 +2451,12 @@ func (c *encoding) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
 		musterv1PodSecurity.SupplementalGroups = (*source).SupplementalGroups
 		musterv1PodSecurity.FsGroup = (*source).FSGroup
 		musterv1PodSecurity.Seccomp = encodeSeccompProfile((*source).Seccomp)
+		if (*source).Sysctls != nil {
+			musterv1PodSecurity.Sysctls = make([]*v1.Sysctl, len((*source).Sysctls))
+			for i := 0; i < len((*source).Sysctls); i++ {
+				musterv1PodSecurity.Sysctls[i] = c.specSysctlToPMusterv1Sysctl((*source).Sysctls[i])
+			}
+		}
 		pMusterv1PodSecurity = &musterv1PodSecurity
 	}
 	return pMusterv1PodSecurity
@@ -2493,6 +2516,9 @@ func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.ImagePullSecrets = source.ImagePullSecrets
 	musterv1PodSpec.DisableServiceLinks = source.DisableServiceLinks
 	musterv1PodSpec.HostnameOverride = source.HostnameOverride
+	musterv1PodSpec.NodeName = source.NodeName
+	musterv1PodSpec.ActiveDeadline = unsetIfZero(source.ActiveDeadline)
+	musterv1PodSpec.HostUsers = source.HostUsers
 	return &musterv1PodSpec
 }
 func (c *encoding) podStatus(source spec.PodStatus) *v1.PodStatus {
@@ -2963,6 +2989,12 @@ func (c *encoding) specStrategyToPMusterv1DeploymentStrategy(source spec.Strateg
 	musterv1DeploymentStrategy.MaxSurge = encodeIntOrPercent(source.MaxSurge)
 	musterv1DeploymentStrategy.MaxUnavailable = encodeIntOrPercent(source.MaxUnavailable)
 	return &musterv1DeploymentStrategy
+}
+func (c *encoding) specSysctlToPMusterv1Sysctl(source spec.Sysctl) *v1.Sysctl {
+	var musterv1Sysctl v1.Sysctl
+	musterv1Sysctl.Name = source.Name
+	musterv1Sysctl.Value = source.Value
+	return &musterv1Sysctl
 }
 func (c *encoding) specTaintToPMusterv1Taint(source spec.Taint) *v1.Taint {
 	var musterv1Taint v1.Taint

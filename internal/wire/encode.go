@@ -37,6 +37,7 @@ type encoder interface {
 	// goverter:ignore Status Node Epoch FailoverClass
 	pod(*spec.Pod) *musterv1.Pod
 	// goverter:map DNS DnsConfig
+	// goverter:map ActiveDeadline | unsetIfZero
 	podSpec(spec.PodSpec) *musterv1.PodSpec
 	// goverter:autoMap Resources
 	// goverter:map Resources.EphemeralStorageLimit EphemeralStorageLimitBytes

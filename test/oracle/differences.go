@@ -21,6 +21,8 @@ type difference struct {
 var differences = []difference{
 	{false, "*.image", spec.Required, "a container without an image runs a command of the node"},
 	{true, "*.command", spec.Required, "the same"},
+	{true, "spec.hostUsers", spec.Forbidden, "a container without an image needs the node's users"},
+	{true, "*.sysctls.name", spec.NotSupported, "Kubernetes stores a pod with an unsafe sysctl, and the kubelet rejects it"},
 	{true, "spec.terminationGracePeriodSeconds", spec.Invalid, "Kubernetes treats a negative value as 1 s, but it is always a mistake"},
 	{true, "*.volumeMounts.mountPath", spec.Invalid, "muster refuses /, a path with .., and \"data\" together with \"/data\""},
 	{true, "*.resources.requests[cpu]", spec.NotBuilt, "muster does not support a request of 0 together with a limit"},
@@ -44,6 +46,7 @@ var pathRewrites = []struct {
 	ours *regexp.Regexp
 	as   string
 }{
+	{regexp.MustCompile(`^spec\.host(PID|IPC)$`), "spec.Host$1"},
 	{regexp.MustCompile(`(\.envFrom)\[[0-9]+\]$`), "$1"},
 	{regexp.MustCompile(`(\.volumeMounts)\[[0-9]+\](\.subPath)$`), "$1$2"},
 	{regexp.MustCompile(`(\.namespace)s\[[0-9]+\]$`), "$1"},

@@ -90,6 +90,12 @@ func repair(s *corev1.PodSpec) {
 	if s.HostPID {
 		s.ShareProcessNamespace = nil
 	}
+	if s.HostNetwork || s.HostPID || s.HostIPC {
+		s.HostUsers = nil
+		if s.SecurityContext != nil {
+			s.SecurityContext.Sysctls = nil
+		}
+	}
 	grace := int64(30)
 	if g := s.TerminationGracePeriodSeconds; g != nil {
 		grace = *g
@@ -201,6 +207,9 @@ func (t draw) podSpec() corev1.PodSpec {
 		HostNetwork:   t.chance(12), HostPID: t.chance(12), HostIPC: t.chance(12),
 	}
 	s.TerminationGracePeriodSeconds = maybe(t, 30, func() int64 { return pick(t, []int64{0, 1, 30, 3600}, []int64{-1, -30}) })
+	s.NodeName = pick(t, []string{"", "", "node-1", "a.b"}, []string{"Node", "a_b", strings.Repeat("n", 254)})
+	s.ActiveDeadlineSeconds = maybe(t, 20, func() int64 { return pick(t, []int64{1, 600, 1<<31 - 1}, []int64{0, -1, 1 << 31}) })
+	s.HostUsers = maybe(t, 25, func() bool { return t.chance(50) })
 	s.ShareProcessNamespace = maybe(t, 20, func() bool { return t.chance(60) })
 	if t.chance(20) {
 		s.NodeSelector = map[string]string{
@@ -547,6 +556,11 @@ func (t draw) podSecurity() *corev1.PodSecurityContext {
 		RunAsUser: maybe(t, 40, t.id), RunAsGroup: maybe(t, 40, t.id), RunAsNonRoot: maybe(t, 30, func() bool { return t.chance(50) }),
 		FSGroup: maybe(t, 40, t.id),
 	}
+	s.Sysctls = many(t, 2, func(i int) corev1.Sysctl {
+		right := [][]string{{"net.ipv4.tcp_syncookies", "net/ipv4/tcp_rmem"}, {"kernel.shm_rmid_forced", "net.ipv4.ping_group_range"}}[i]
+		odd := []string{"", "Net.a", "a..b", "../a", "net.ipv4.tcp_syncookies", "net.core.somaxconn", strings.Repeat("s", 254)}
+		return corev1.Sysctl{Name: pick(t, right, odd), Value: pick(t, []string{"1", ""}, nil)}
+	})
 	if t.chance(40) {
 		s.SupplementalGroups = many(t, 2, func(int) int64 { return t.id() })
 	}

@@ -140,6 +140,7 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 		UID: cfg.UID, Epoch: cfg.Epoch, Namespace: cfg.Namespace, Name: cfg.Name, Hostname: cfg.Hostname, IP: cfg.IP,
 		FenceSlot: cfg.FenceSlot, Grace: cfg.Grace, Created: time.Now(), Isolation: r.isolation, WorkDir: r.Dirs(cfg.PodRef).Pod,
 		OwnNetwork: cfg.OwnNetwork, HostIPC: cfg.HostIPC, HostPID: cfg.HostPID, SharePID: cfg.SharePID, UserNamespace: cfg.UserNamespace,
+		Sysctls: cfg.Sysctls,
 	}
 	if err := r.checkSupported(&cfg); err != nil {
 		return err
@@ -187,6 +188,7 @@ func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 		{cfg.SharePID && !full, "a shared PID namespace"},
 		{cfg.UserNamespace && (!full || cfg.HostPID), "a pod user namespace"},
 		{cfg.HostIPC && !full, "hostIPC"},
+		{len(cfg.Sysctls) > 0 && !full, "sysctls"},
 	} {
 		if x.bad {
 			return fmt.Errorf("%s: %w with isolation %s", x.what, container.ErrUnsupported, r.isolation)

@@ -18,13 +18,10 @@ import (
 // podLink is the name of the interface inside a pod.
 const podLink = "eth0"
 
-// podSysctls are set in each pod's network namespace. They disable ICMP redirects, so that the node stays the only gateway. They
-// also allow non-root users to bind any port and to use ping.
+// podSysctls are set in each pod's network namespace. They disable ICMP redirects, so that the node stays the only gateway.
 var podSysctls = map[string]string{
 	"/proc/sys/net/ipv4/conf/all/accept_redirects":             "0",
 	"/proc/sys/net/ipv4/conf/" + podLink + "/accept_redirects": "0",
-	"/proc/sys/net/ipv4/ip_unprivileged_port_start":            "0",
-	"/proc/sys/net/ipv4/ping_group_range":                      "0 2147483647",
 }
 
 // bridge identifies the bridge to which pods' links are attached.

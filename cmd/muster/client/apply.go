@@ -350,8 +350,8 @@ func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 }
 
 // checkServerFields checks the manifest for fields that only the server may set, such as metadata.uid. If such a field differs from
-// the live object, it returns a warning. For spec.nodeName and metadata.ownerReferences it returns an error instead, unless x.lenient
-// is set. Users expect these two fields to take effect.
+// the live object, it returns a warning. For metadata.ownerReferences it returns an error instead, unless x.lenient is set. Users
+// expect this field to take effect.
 func (x object) checkServerFields(ctx context.Context, c *client) (warnings []string, err error) {
 	if len(x.serverFields) == 0 {
 		return nil, nil
@@ -366,15 +366,15 @@ func (x object) checkServerFields(ctx context.Context, c *client) (warnings []st
 	case !isCode(err, codes.NotFound):
 		return nil, err
 	}
-	var rejected []string
+	var rejected error
 	for _, claim := range x.serverFields {
 		is := manifest.Lookup(live, claim.Path)
-		isRequest := claim.Path == "spec.nodeName" || claim.Path == "metadata.ownerReferences"
+		isRequest := claim.Path == "metadata.ownerReferences"
 		switch {
 		case reflect.DeepEqual(is, claim.Value):
 		case isRequest && !x.lenient:
 			f := spec.FieldError{Path: claim.Path, Kind: spec.NotBuilt, Message: "leave it out"}
-			rejected = append(rejected, f.String())
+			rejected = errors.New(f.String())
 		case isRequest:
 			warnings = append(warnings, claim.Path+": ignored: not built yet")
 		case is == nil:
@@ -383,8 +383,5 @@ func (x object) checkServerFields(ctx context.Context, c *client) (warnings []st
 			warnings = append(warnings, claim.Path+": ignored: the live object has a different value")
 		}
 	}
-	if len(rejected) > 0 {
-		return warnings, errors.New(strings.Join(rejected, "\n"))
-	}
-	return warnings, nil
+	return warnings, rejected
 }

@@ -135,12 +135,8 @@ func TestOutputOfGetAppliesWithoutWarnings(t *testing.T) {
 		t.Errorf("with another status: %+v", a)
 	}
 	a = s.runWith(strings.Replace(text, "nodeName: n1", "nodeName: n2", 1), "apply", "-f", "-")
-	if a.status != 1 || a.stdout != "" || a.stderr != "stdin:document 1: pod/web: spec.nodeName: Not built yet: leave it out\n" {
+	if a.status != 1 || a.stdout != "" || !strings.Contains(a.stderr, "--replace") {
 		t.Errorf("with another node: %+v", a)
-	}
-	a = s.runWith(strings.Replace(text, "nodeName: n1", "nodeName: n2", 1), "apply", "-f", "-", "--ignore-unsupported")
-	if a.status != 0 || !strings.Contains(a.stderr, "warning: spec.nodeName: ignored: not built yet\n") {
-		t.Errorf("with another node, ignored: %+v", a)
 	}
 }
 

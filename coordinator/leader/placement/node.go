@@ -82,6 +82,8 @@ func (n *node) share(milliCPU, memoryBytes int64) int64 {
 // filterStatic applies the filters that do not depend on other pods. It returns the first reason for rejecting the node, if any.
 func (n *node) filterStatic(p *Pod) reason {
 	switch {
+	case p.NodeName != "" && p.NodeName != n.Name:
+		return notNamed
 	case !n.Ready:
 		return notReady
 	case n.ShuttingDown:
@@ -95,7 +97,7 @@ func (n *node) filterStatic(p *Pod) reason {
 	case n.NetworkUnavailable && !p.HostNetwork:
 		return networkUnavailable
 	case p.Needs&n.Lacks != 0:
-		return missing[bits.TrailingZeros8(uint8(p.Needs&n.Lacks))]
+		return missing[bits.TrailingZeros16(uint16(p.Needs&n.Lacks))]
 	case n.Rights.Refusal(p.Rights) != "":
 		return noRight
 	case n.noSpaceFor(p) != "":

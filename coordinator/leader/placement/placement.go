@@ -10,12 +10,13 @@ package placement
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/musterhq/muster/internal/spec"
 )
 
 // Need is a set of features that only some nodes provide.
-type Need uint8
+type Need uint16
 
 // The node features that a pod may need.
 const (
@@ -33,6 +34,12 @@ const (
 	// RunImages means that the node runs containers from their images. Other nodes can only run a container's command as a host
 	// program, so the container must specify a command.
 	RunImages
+	// NodeUsers means that containers can run in the node's user namespace.
+	NodeUsers
+	// OwnUsers means that containers can run in a user namespace other than the node's.
+	OwnUsers
+	// PodNetwork means that each pod gets a network namespace.
+	PodNetwork
 )
 
 // MissingFeatures returns the features that pods may need but the node does not provide.
@@ -41,6 +48,7 @@ func MissingFeatures(f *spec.NodeInfo) (lacks Need) {
 		Images: f.Images == spec.ImagesRun || f.Images == spec.ImagesIgnore, RunImages: f.Images == spec.ImagesRun,
 		Mounts: f.Isolation != "none", Root: f.Isolation == "full",
 		Privilege: f.PrivilegedPods, ImageRoot: f.PrivilegedPods || f.Images == spec.ImagesRun,
+		NodeUsers: f.Isolation != "user", OwnUsers: f.Images == spec.ImagesRun, PodNetwork: f.Network == spec.NetworkHostGW,
 	} {
 		if !has {
 			lacks |= need
@@ -117,6 +125,8 @@ type Pod struct {
 	Requests spec.ResourceList
 	Owner    string
 	Selector map[string]string
+	// NodeName is the only node that the pod accepts, or "".
+	NodeName string
 	Needs    Need
 	// Privilege is the path of the first manifest field that needs a privilege, such as running as root. It is used to explain
 	// why the pod does not fit.
@@ -149,7 +159,7 @@ func PodOf(p *spec.Pod) Pod {
 	out := Pod{
 		Name: p.Key(), Labels: p.Labels, Requests: s.Requests(), Selector: s.NodeSelector, HostNetwork: s.HostNetwork, HostPorts: s.HostPorts(),
 		Privilege: cmp.Or(s.Privilege(true), s.Privilege(false)), HostPaths: s.HostPaths(), Affinity: affinityOf(s), Tolerations: s.Tolerations,
-		Spread: s.TopologySpreadConstraints, RunAs: s.RunAs(), Rights: s.Rights(),
+		Spread: s.TopologySpreadConstraints, RunAs: s.RunAs(), Rights: s.Rights(), NodeName: s.NodeName,
 	}
 	privilege := Privilege
 	if s.Privilege(true) == "" {
@@ -157,6 +167,7 @@ func PodOf(p *spec.Pod) Pod {
 	}
 	for need, has := range map[Need]bool{
 		Images: s.HasImage(), Mounts: s.NeedsMounts(), Root: s.NeedsRoot() != "", privilege: out.Privilege != "",
+		NodeUsers: s.NodeUsers(), OwnUsers: s.OwnUsers(), PodNetwork: slices.ContainsFunc(s.Security.Sysctls, spec.Sysctl.OfNetwork),
 	} {
 		if has {
 			out.Needs |= need

@@ -13,6 +13,7 @@ type reason int
 // These are the reasons for rejecting a node, in the order in which the filters run. Long-term reasons come before temporary reasons.
 const (
 	fits reason = iota
+	notNamed
 	notReady
 	shuttingDown
 	cannotStart
@@ -24,6 +25,9 @@ const (
 	notRoot
 	noPrivilege
 	noCommand
+	noNodeUsers
+	noOwnUsers
+	noPodNetwork
 	noRight
 	noImageSpace
 	noHostPath
@@ -69,12 +73,15 @@ var texts = [reasons]string{
 	existingAntiAffinity: "excluded by the anti-affinity of existing pods",
 	affinityUnmet:        "not matched by pod affinity",
 	noCommand:            "ignoring images (--images=ignore) while a container has no command",
+	noNodeUsers:          "without a root agent for spec.hostUsers: true",
+	noOwnUsers:           "without --images=run for spec.hostUsers: false",
+	noPodNetwork:         "without a pod network for spec.securityContext.sysctls",
 	noDomain:             "without the labels of topologySpreadConstraints",
 	skewed:               "beyond maxSkew of topologySpreadConstraints",
 }
 
 // missing lists the reasons for rejecting a node that lacks a feature. The index is the feature's bit position in a Need value.
-var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege, noPrivilege, noCommand}
+var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege, noPrivilege, noCommand, noNodeUsers, noOwnUsers, noPodNetwork}
 
 // These constants limit the length of the message that explains why a pod does not fit.
 const (
@@ -92,6 +99,8 @@ func (r reason) nodeSpecific() bool {
 // text describes the reason in a few words. The node n is required only if r.nodeSpecific returns true, and may otherwise be nil.
 func (r reason) text(n *node, p *Pod) string {
 	switch {
+	case r == notNamed:
+		return "other than spec.nodeName " + p.NodeName
 	case r == noPrivilege:
 		return texts[r] + " for " + p.Privilege
 	case r == noRight:

@@ -159,6 +159,7 @@ func (w *keyWriter) spread(all []spec.SpreadConstraint) {
 func (w *keyWriter) shape(p *Pod, interPod bool) {
 	w.b = w.b[:0]
 	w.text(p.Owner)
+	w.text(p.NodeName)
 	w.num(p.Requests.MilliCPU)
 	w.num(p.Requests.MemoryBytes)
 	w.num(int64(p.Needs))
@@ -183,6 +184,7 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 		w.num(int64(r.Kind))
 		w.num(int64(r.Capability))
 		w.bool(r.HasImage)
+		w.bool(r.OwnUsers)
 	}
 	w.list(p.HostPaths)
 	w.list(p.Images)

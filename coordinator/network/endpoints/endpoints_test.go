@@ -361,7 +361,9 @@ func TestTerminatingPodIsRoutedSeparatelyWhileItServes(t *testing.T) {
 			p.DeleteTime = time.Now()
 			return w.put(store.PodKey(p.Key()), p)
 		},
-		"moved": func(w *world, p *spec.Pod, epoch int64) int64 { return w.put(store.StopKey(p.Key()), &spec.Stop{Epoch: epoch}) },
+		"moved": func(w *world, p *spec.Pod, epoch int64) int64 {
+			return w.put(store.StopKey(p.Key()), &spec.Stop{Epoch: epoch})
+		},
 	} {
 		t.Run(reason, func(t *testing.T) {
 			w, labels := newWorld(t), map[string]string{"app": "web"}
@@ -370,7 +372,9 @@ func TestTerminatingPodIsRoutedSeparatelyWhileItServes(t *testing.T) {
 				s.Selector = labels
 				return w.put(serviceKey("web"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "web"}, Spec: s})
 			}
-			node := func(name string, s spec.NodeStatus) int64 { return w.put(store.Key{Family: store.NodeStatus, Name: name}, &s) }
+			node := func(name string, s spec.NodeStatus) int64 {
+				return w.put(store.Key{Family: store.NodeStatus, Name: name}, &s)
+			}
 			check := func(when string, revision int64, terminating int, ready ...string) {
 				t.Helper()
 				w.checkRoutes(revision, ready...)

@@ -1292,8 +1292,15 @@ type PodSpec struct {
 	// The host name inside the pod, a DNS subdomain of at most 64 characters. It overrides the field "hostname" but does
 	// not affect DNS records.
 	HostnameOverride string `protobuf:"bytes,25,opt,name=hostname_override,json=hostnameOverride,proto3" json:"hostname_override,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The only node on which the pod may run, or empty. The node must pass all other rules of placement too.
+	NodeName string `protobuf:"bytes,30,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
+	// How long the pod may be active, counted from its first start_time. The pod is then stopped, and fails with the reason
+	// DeadlineExceeded. The range is 1s to 2147483647s, and unset means no limit. A Deployment's template can't have it.
+	ActiveDeadline *durationpb.Duration `protobuf:"bytes,31,opt,name=active_deadline,json=activeDeadline,proto3" json:"active_deadline,omitempty"`
+	// If true, the containers run in the node's user namespace. If false, they run in another one. If unset, the node decides.
+	HostUsers     *bool `protobuf:"varint,32,opt,name=host_users,json=hostUsers,proto3,oneof" json:"host_users,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PodSpec) Reset() {
@@ -1487,6 +1494,27 @@ func (x *PodSpec) GetHostnameOverride() string {
 	return ""
 }
 
+func (x *PodSpec) GetNodeName() string {
+	if x != nil {
+		return x.NodeName
+	}
+	return ""
+}
+
+func (x *PodSpec) GetActiveDeadline() *durationpb.Duration {
+	if x != nil {
+		return x.ActiveDeadline
+	}
+	return nil
+}
+
+func (x *PodSpec) GetHostUsers() bool {
+	if x != nil && x.HostUsers != nil {
+		return *x.HostUsers
+	}
+	return false
+}
+
 // DnsConfig contains additional entries for a pod's /etc/resolv.conf.
 type DnsConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1675,7 +1703,9 @@ type PodSecurity struct {
 	// An optional group ID. This group owns the emptyDir volumes, and is added to the pod's supplemental groups.
 	FsGroup *int64 `protobuf:"varint,5,opt,name=fs_group,json=fsGroup,proto3,oneof" json:"fs_group,omitempty"`
 	// The seccomp profile.
-	Seccomp       SeccompProfile `protobuf:"varint,7,opt,name=seccomp,proto3,enum=muster.v1.SeccompProfile" json:"seccomp,omitempty"`
+	Seccomp SeccompProfile `protobuf:"varint,7,opt,name=seccomp,proto3,enum=muster.v1.SeccompProfile" json:"seccomp,omitempty"`
+	// Kernel parameters of the pod's own network and IPC namespaces, set in this order.
+	Sysctls       []*Sysctl `protobuf:"bytes,8,rep,name=sysctls,proto3" json:"sysctls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1752,6 +1782,68 @@ func (x *PodSecurity) GetSeccomp() SeccompProfile {
 	return SeccompProfile_SECCOMP_PROFILE_UNSPECIFIED
 }
 
+func (x *PodSecurity) GetSysctls() []*Sysctl {
+	if x != nil {
+		return x.Sysctls
+	}
+	return nil
+}
+
+// Sysctl is a kernel parameter.
+type Sysctl struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of the names that the kubelet calls safe, such as "net.ipv4.tcp_syncookies". Slashes may replace the dots.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The value, at most 1024 bytes.
+	Value         string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Sysctl) Reset() {
+	*x = Sysctl{}
+	mi := &file_muster_v1_pod_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Sysctl) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Sysctl) ProtoMessage() {}
+
+func (x *Sysctl) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_pod_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Sysctl.ProtoReflect.Descriptor instead.
+func (*Sysctl) Descriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Sysctl) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Sysctl) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
 // ContainerSecurity is a container's security context.
 type ContainerSecurity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1779,7 +1871,7 @@ type ContainerSecurity struct {
 
 func (x *ContainerSecurity) Reset() {
 	*x = ContainerSecurity{}
-	mi := &file_muster_v1_pod_proto_msgTypes[6]
+	mi := &file_muster_v1_pod_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1791,7 +1883,7 @@ func (x *ContainerSecurity) String() string {
 func (*ContainerSecurity) ProtoMessage() {}
 
 func (x *ContainerSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[6]
+	mi := &file_muster_v1_pod_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1804,7 +1896,7 @@ func (x *ContainerSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerSecurity.ProtoReflect.Descriptor instead.
 func (*ContainerSecurity) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ContainerSecurity) GetRunAsUser() int64 {
@@ -1918,7 +2010,7 @@ type Container struct {
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_muster_v1_pod_proto_msgTypes[7]
+	mi := &file_muster_v1_pod_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2022,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[7]
+	mi := &file_muster_v1_pod_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2035,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Container) GetName() string {
@@ -2117,7 +2209,7 @@ type EnvFrom struct {
 
 func (x *EnvFrom) Reset() {
 	*x = EnvFrom{}
-	mi := &file_muster_v1_pod_proto_msgTypes[8]
+	mi := &file_muster_v1_pod_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2129,7 +2221,7 @@ func (x *EnvFrom) String() string {
 func (*EnvFrom) ProtoMessage() {}
 
 func (x *EnvFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[8]
+	mi := &file_muster_v1_pod_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2142,7 +2234,7 @@ func (x *EnvFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvFrom.ProtoReflect.Descriptor instead.
 func (*EnvFrom) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *EnvFrom) GetPrefix() string {
@@ -2190,7 +2282,7 @@ type KeyReference struct {
 
 func (x *KeyReference) Reset() {
 	*x = KeyReference{}
-	mi := &file_muster_v1_pod_proto_msgTypes[9]
+	mi := &file_muster_v1_pod_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2202,7 +2294,7 @@ func (x *KeyReference) String() string {
 func (*KeyReference) ProtoMessage() {}
 
 func (x *KeyReference) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[9]
+	mi := &file_muster_v1_pod_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2215,7 +2307,7 @@ func (x *KeyReference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyReference.ProtoReflect.Descriptor instead.
 func (*KeyReference) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KeyReference) GetKind() ConfigKind {
@@ -2263,7 +2355,7 @@ type ResourceReference struct {
 
 func (x *ResourceReference) Reset() {
 	*x = ResourceReference{}
-	mi := &file_muster_v1_pod_proto_msgTypes[10]
+	mi := &file_muster_v1_pod_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +2367,7 @@ func (x *ResourceReference) String() string {
 func (*ResourceReference) ProtoMessage() {}
 
 func (x *ResourceReference) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[10]
+	mi := &file_muster_v1_pod_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +2380,7 @@ func (x *ResourceReference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceReference.ProtoReflect.Descriptor instead.
 func (*ResourceReference) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ResourceReference) GetContainer() string {
@@ -2330,7 +2422,7 @@ type Lifecycle struct {
 
 func (x *Lifecycle) Reset() {
 	*x = Lifecycle{}
-	mi := &file_muster_v1_pod_proto_msgTypes[11]
+	mi := &file_muster_v1_pod_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2434,7 @@ func (x *Lifecycle) String() string {
 func (*Lifecycle) ProtoMessage() {}
 
 func (x *Lifecycle) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[11]
+	mi := &file_muster_v1_pod_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2447,7 @@ func (x *Lifecycle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lifecycle.ProtoReflect.Descriptor instead.
 func (*Lifecycle) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Lifecycle) GetPostStart() *Hook {
@@ -2396,7 +2488,7 @@ type Hook struct {
 
 func (x *Hook) Reset() {
 	*x = Hook{}
-	mi := &file_muster_v1_pod_proto_msgTypes[12]
+	mi := &file_muster_v1_pod_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2408,7 +2500,7 @@ func (x *Hook) String() string {
 func (*Hook) ProtoMessage() {}
 
 func (x *Hook) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[12]
+	mi := &file_muster_v1_pod_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2421,7 +2513,7 @@ func (x *Hook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hook.ProtoReflect.Descriptor instead.
 func (*Hook) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Hook) GetHandler() isHook_Handler {
@@ -2494,7 +2586,7 @@ type SleepAction struct {
 
 func (x *SleepAction) Reset() {
 	*x = SleepAction{}
-	mi := &file_muster_v1_pod_proto_msgTypes[13]
+	mi := &file_muster_v1_pod_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2598,7 @@ func (x *SleepAction) String() string {
 func (*SleepAction) ProtoMessage() {}
 
 func (x *SleepAction) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[13]
+	mi := &file_muster_v1_pod_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2611,7 @@ func (x *SleepAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SleepAction.ProtoReflect.Descriptor instead.
 func (*SleepAction) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SleepAction) GetDuration() *durationpb.Duration {
@@ -2544,7 +2636,7 @@ type RestartRule struct {
 
 func (x *RestartRule) Reset() {
 	*x = RestartRule{}
-	mi := &file_muster_v1_pod_proto_msgTypes[14]
+	mi := &file_muster_v1_pod_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2556,7 +2648,7 @@ func (x *RestartRule) String() string {
 func (*RestartRule) ProtoMessage() {}
 
 func (x *RestartRule) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[14]
+	mi := &file_muster_v1_pod_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2569,7 +2661,7 @@ func (x *RestartRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartRule.ProtoReflect.Descriptor instead.
 func (*RestartRule) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RestartRule) GetAction() RestartAction {
@@ -2601,7 +2693,7 @@ type EnvVar struct {
 	// The literal value, in which $(NAME) is expanded. It must be empty if another source is set.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// Takes the value from a field of the pod: metadata.{name,namespace,uid,labels['…'],annotations['…']}, spec.nodeName
-	// or status.{podIP,hostIP}.
+	// or status.{podIP,podIPs,hostIP,hostIPs}.
 	FieldPath string `protobuf:"bytes,3,opt,name=field_path,json=fieldPath,proto3" json:"field_path,omitempty"`
 	// Takes the value from a ConfigMap or Secret.
 	Key *KeyReference `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
@@ -2613,7 +2705,7 @@ type EnvVar struct {
 
 func (x *EnvVar) Reset() {
 	*x = EnvVar{}
-	mi := &file_muster_v1_pod_proto_msgTypes[15]
+	mi := &file_muster_v1_pod_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2625,7 +2717,7 @@ func (x *EnvVar) String() string {
 func (*EnvVar) ProtoMessage() {}
 
 func (x *EnvVar) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[15]
+	mi := &file_muster_v1_pod_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2638,7 +2730,7 @@ func (x *EnvVar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVar.ProtoReflect.Descriptor instead.
 func (*EnvVar) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *EnvVar) GetName() string {
@@ -2694,7 +2786,7 @@ type ContainerPort struct {
 
 func (x *ContainerPort) Reset() {
 	*x = ContainerPort{}
-	mi := &file_muster_v1_pod_proto_msgTypes[16]
+	mi := &file_muster_v1_pod_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2706,7 +2798,7 @@ func (x *ContainerPort) String() string {
 func (*ContainerPort) ProtoMessage() {}
 
 func (x *ContainerPort) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[16]
+	mi := &file_muster_v1_pod_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2719,7 +2811,7 @@ func (x *ContainerPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerPort.ProtoReflect.Descriptor instead.
 func (*ContainerPort) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ContainerPort) GetName() string {
@@ -2763,7 +2855,7 @@ type ResourceList struct {
 
 func (x *ResourceList) Reset() {
 	*x = ResourceList{}
-	mi := &file_muster_v1_pod_proto_msgTypes[17]
+	mi := &file_muster_v1_pod_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2775,7 +2867,7 @@ func (x *ResourceList) String() string {
 func (*ResourceList) ProtoMessage() {}
 
 func (x *ResourceList) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[17]
+	mi := &file_muster_v1_pod_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2788,7 +2880,7 @@ func (x *ResourceList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceList.ProtoReflect.Descriptor instead.
 func (*ResourceList) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ResourceList) GetMilliCpu() int64 {
@@ -2824,7 +2916,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_muster_v1_pod_proto_msgTypes[18]
+	mi := &file_muster_v1_pod_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2836,7 +2928,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[18]
+	mi := &file_muster_v1_pod_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2849,7 +2941,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{18}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Volume) GetName() string {
@@ -2903,7 +2995,7 @@ type FilesVolume struct {
 
 func (x *FilesVolume) Reset() {
 	*x = FilesVolume{}
-	mi := &file_muster_v1_pod_proto_msgTypes[19]
+	mi := &file_muster_v1_pod_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2915,7 +3007,7 @@ func (x *FilesVolume) String() string {
 func (*FilesVolume) ProtoMessage() {}
 
 func (x *FilesVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[19]
+	mi := &file_muster_v1_pod_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2928,7 +3020,7 @@ func (x *FilesVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilesVolume.ProtoReflect.Descriptor instead.
 func (*FilesVolume) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{19}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FilesVolume) GetKind() FilesKind {
@@ -2970,7 +3062,7 @@ type FileSource struct {
 
 func (x *FileSource) Reset() {
 	*x = FileSource{}
-	mi := &file_muster_v1_pod_proto_msgTypes[20]
+	mi := &file_muster_v1_pod_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2982,7 +3074,7 @@ func (x *FileSource) String() string {
 func (*FileSource) ProtoMessage() {}
 
 func (x *FileSource) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[20]
+	mi := &file_muster_v1_pod_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2995,7 +3087,7 @@ func (x *FileSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileSource.ProtoReflect.Descriptor instead.
 func (*FileSource) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{20}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FileSource) GetKind() FilesKind {
@@ -3045,7 +3137,7 @@ type FileItem struct {
 
 func (x *FileItem) Reset() {
 	*x = FileItem{}
-	mi := &file_muster_v1_pod_proto_msgTypes[21]
+	mi := &file_muster_v1_pod_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3057,7 +3149,7 @@ func (x *FileItem) String() string {
 func (*FileItem) ProtoMessage() {}
 
 func (x *FileItem) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[21]
+	mi := &file_muster_v1_pod_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3070,7 +3162,7 @@ func (x *FileItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileItem.ProtoReflect.Descriptor instead.
 func (*FileItem) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{21}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *FileItem) GetKey() string {
@@ -3121,7 +3213,7 @@ type EmptyDir struct {
 
 func (x *EmptyDir) Reset() {
 	*x = EmptyDir{}
-	mi := &file_muster_v1_pod_proto_msgTypes[22]
+	mi := &file_muster_v1_pod_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3133,7 +3225,7 @@ func (x *EmptyDir) String() string {
 func (*EmptyDir) ProtoMessage() {}
 
 func (x *EmptyDir) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[22]
+	mi := &file_muster_v1_pod_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3146,7 +3238,7 @@ func (x *EmptyDir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EmptyDir.ProtoReflect.Descriptor instead.
 func (*EmptyDir) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{22}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *EmptyDir) GetMemory() bool {
@@ -3168,7 +3260,8 @@ type VolumeMount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The volume's name.
 	Volume string `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	// The absolute path in the container. On nodes without mount namespaces, it must equal the volume's host_path.
+	// The path in the container, which starts at "/" if it is relative. On nodes without mount namespaces, it must equal the
+	// volume's host_path.
 	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	// If true, the volume is mounted read-only.
 	ReadOnly bool `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
@@ -3180,7 +3273,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_muster_v1_pod_proto_msgTypes[23]
+	mi := &file_muster_v1_pod_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3192,7 +3285,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[23]
+	mi := &file_muster_v1_pod_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3205,7 +3298,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{23}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -3265,7 +3358,7 @@ type PodStatus struct {
 
 func (x *PodStatus) Reset() {
 	*x = PodStatus{}
-	mi := &file_muster_v1_pod_proto_msgTypes[24]
+	mi := &file_muster_v1_pod_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3277,7 +3370,7 @@ func (x *PodStatus) String() string {
 func (*PodStatus) ProtoMessage() {}
 
 func (x *PodStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[24]
+	mi := &file_muster_v1_pod_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3290,7 +3383,7 @@ func (x *PodStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodStatus.ProtoReflect.Descriptor instead.
 func (*PodStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{24}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PodStatus) GetPhase() PodPhase {
@@ -3391,7 +3484,7 @@ type ContainerStatus struct {
 
 func (x *ContainerStatus) Reset() {
 	*x = ContainerStatus{}
-	mi := &file_muster_v1_pod_proto_msgTypes[25]
+	mi := &file_muster_v1_pod_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3496,7 @@ func (x *ContainerStatus) String() string {
 func (*ContainerStatus) ProtoMessage() {}
 
 func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[25]
+	mi := &file_muster_v1_pod_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3509,7 @@ func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerStatus.ProtoReflect.Descriptor instead.
 func (*ContainerStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{25}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ContainerStatus) GetName() string {
@@ -3499,7 +3592,7 @@ type ContainerState struct {
 
 func (x *ContainerState) Reset() {
 	*x = ContainerState{}
-	mi := &file_muster_v1_pod_proto_msgTypes[26]
+	mi := &file_muster_v1_pod_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3511,7 +3604,7 @@ func (x *ContainerState) String() string {
 func (*ContainerState) ProtoMessage() {}
 
 func (x *ContainerState) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[26]
+	mi := &file_muster_v1_pod_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3524,7 +3617,7 @@ func (x *ContainerState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerState.ProtoReflect.Descriptor instead.
 func (*ContainerState) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{26}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ContainerState) GetState() isContainerState_State {
@@ -3599,7 +3692,7 @@ type ContainerWaiting struct {
 
 func (x *ContainerWaiting) Reset() {
 	*x = ContainerWaiting{}
-	mi := &file_muster_v1_pod_proto_msgTypes[27]
+	mi := &file_muster_v1_pod_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3611,7 +3704,7 @@ func (x *ContainerWaiting) String() string {
 func (*ContainerWaiting) ProtoMessage() {}
 
 func (x *ContainerWaiting) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[27]
+	mi := &file_muster_v1_pod_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3624,7 +3717,7 @@ func (x *ContainerWaiting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerWaiting.ProtoReflect.Descriptor instead.
 func (*ContainerWaiting) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{27}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ContainerWaiting) GetReason() string {
@@ -3652,7 +3745,7 @@ type ContainerRunning struct {
 
 func (x *ContainerRunning) Reset() {
 	*x = ContainerRunning{}
-	mi := &file_muster_v1_pod_proto_msgTypes[28]
+	mi := &file_muster_v1_pod_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3664,7 +3757,7 @@ func (x *ContainerRunning) String() string {
 func (*ContainerRunning) ProtoMessage() {}
 
 func (x *ContainerRunning) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[28]
+	mi := &file_muster_v1_pod_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3677,7 +3770,7 @@ func (x *ContainerRunning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerRunning.ProtoReflect.Descriptor instead.
 func (*ContainerRunning) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{28}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ContainerRunning) GetStartedAt() *timestamppb.Timestamp {
@@ -3710,7 +3803,7 @@ type ContainerTerminated struct {
 
 func (x *ContainerTerminated) Reset() {
 	*x = ContainerTerminated{}
-	mi := &file_muster_v1_pod_proto_msgTypes[29]
+	mi := &file_muster_v1_pod_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3722,7 +3815,7 @@ func (x *ContainerTerminated) String() string {
 func (*ContainerTerminated) ProtoMessage() {}
 
 func (x *ContainerTerminated) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[29]
+	mi := &file_muster_v1_pod_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3735,7 +3828,7 @@ func (x *ContainerTerminated) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerTerminated.ProtoReflect.Descriptor instead.
 func (*ContainerTerminated) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{29}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ContainerTerminated) GetExitCode() int32 {
@@ -3800,7 +3893,7 @@ type GetPodRequest struct {
 
 func (x *GetPodRequest) Reset() {
 	*x = GetPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[30]
+	mi := &file_muster_v1_pod_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3812,7 +3905,7 @@ func (x *GetPodRequest) String() string {
 func (*GetPodRequest) ProtoMessage() {}
 
 func (x *GetPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[30]
+	mi := &file_muster_v1_pod_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3825,7 +3918,7 @@ func (x *GetPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodRequest.ProtoReflect.Descriptor instead.
 func (*GetPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{30}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetPodRequest) GetNamespace() string {
@@ -3853,7 +3946,7 @@ type GetPodResponse struct {
 
 func (x *GetPodResponse) Reset() {
 	*x = GetPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[31]
+	mi := &file_muster_v1_pod_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3865,7 +3958,7 @@ func (x *GetPodResponse) String() string {
 func (*GetPodResponse) ProtoMessage() {}
 
 func (x *GetPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[31]
+	mi := &file_muster_v1_pod_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3878,7 +3971,7 @@ func (x *GetPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodResponse.ProtoReflect.Descriptor instead.
 func (*GetPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetPodResponse) GetPod() *Pod {
@@ -3905,7 +3998,7 @@ type PodFilter struct {
 
 func (x *PodFilter) Reset() {
 	*x = PodFilter{}
-	mi := &file_muster_v1_pod_proto_msgTypes[32]
+	mi := &file_muster_v1_pod_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3917,7 +4010,7 @@ func (x *PodFilter) String() string {
 func (*PodFilter) ProtoMessage() {}
 
 func (x *PodFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[32]
+	mi := &file_muster_v1_pod_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3930,7 +4023,7 @@ func (x *PodFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodFilter.ProtoReflect.Descriptor instead.
 func (*PodFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PodFilter) GetNamespace() string {
@@ -3976,7 +4069,7 @@ type ListPodsRequest struct {
 
 func (x *ListPodsRequest) Reset() {
 	*x = ListPodsRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[33]
+	mi := &file_muster_v1_pod_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3988,7 +4081,7 @@ func (x *ListPodsRequest) String() string {
 func (*ListPodsRequest) ProtoMessage() {}
 
 func (x *ListPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[33]
+	mi := &file_muster_v1_pod_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4001,7 +4094,7 @@ func (x *ListPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodsRequest.ProtoReflect.Descriptor instead.
 func (*ListPodsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListPodsRequest) GetFilter() *PodFilter {
@@ -4040,7 +4133,7 @@ type ListPodsResponse struct {
 
 func (x *ListPodsResponse) Reset() {
 	*x = ListPodsResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[34]
+	mi := &file_muster_v1_pod_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4052,7 +4145,7 @@ func (x *ListPodsResponse) String() string {
 func (*ListPodsResponse) ProtoMessage() {}
 
 func (x *ListPodsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[34]
+	mi := &file_muster_v1_pod_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4065,7 +4158,7 @@ func (x *ListPodsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodsResponse.ProtoReflect.Descriptor instead.
 func (*ListPodsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListPodsResponse) GetPods() []*Pod {
@@ -4102,7 +4195,7 @@ type WatchPodsRequest struct {
 
 func (x *WatchPodsRequest) Reset() {
 	*x = WatchPodsRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[35]
+	mi := &file_muster_v1_pod_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4114,7 +4207,7 @@ func (x *WatchPodsRequest) String() string {
 func (*WatchPodsRequest) ProtoMessage() {}
 
 func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[35]
+	mi := &file_muster_v1_pod_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4127,7 +4220,7 @@ func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WatchPodsRequest) GetFilter() *PodFilter {
@@ -4159,7 +4252,7 @@ type WatchPodsResponse struct {
 
 func (x *WatchPodsResponse) Reset() {
 	*x = WatchPodsResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[36]
+	mi := &file_muster_v1_pod_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4171,7 +4264,7 @@ func (x *WatchPodsResponse) String() string {
 func (*WatchPodsResponse) ProtoMessage() {}
 
 func (x *WatchPodsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[36]
+	mi := &file_muster_v1_pod_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4184,7 +4277,7 @@ func (x *WatchPodsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsResponse.ProtoReflect.Descriptor instead.
 func (*WatchPodsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WatchPodsResponse) GetType() ChangeType {
@@ -4221,7 +4314,7 @@ type CreatePodRequest struct {
 
 func (x *CreatePodRequest) Reset() {
 	*x = CreatePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[37]
+	mi := &file_muster_v1_pod_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4233,7 +4326,7 @@ func (x *CreatePodRequest) String() string {
 func (*CreatePodRequest) ProtoMessage() {}
 
 func (x *CreatePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[37]
+	mi := &file_muster_v1_pod_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4246,7 +4339,7 @@ func (x *CreatePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreatePodRequest.ProtoReflect.Descriptor instead.
 func (*CreatePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CreatePodRequest) GetPod() *Pod {
@@ -4277,7 +4370,7 @@ type CreatePodResponse struct {
 
 func (x *CreatePodResponse) Reset() {
 	*x = CreatePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[38]
+	mi := &file_muster_v1_pod_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4382,7 @@ func (x *CreatePodResponse) String() string {
 func (*CreatePodResponse) ProtoMessage() {}
 
 func (x *CreatePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[38]
+	mi := &file_muster_v1_pod_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4395,7 @@ func (x *CreatePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreatePodResponse.ProtoReflect.Descriptor instead.
 func (*CreatePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CreatePodResponse) GetPod() *Pod {
@@ -4334,7 +4427,7 @@ type UpdatePodRequest struct {
 
 func (x *UpdatePodRequest) Reset() {
 	*x = UpdatePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[39]
+	mi := &file_muster_v1_pod_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +4439,7 @@ func (x *UpdatePodRequest) String() string {
 func (*UpdatePodRequest) ProtoMessage() {}
 
 func (x *UpdatePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[39]
+	mi := &file_muster_v1_pod_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +4452,7 @@ func (x *UpdatePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePodRequest.ProtoReflect.Descriptor instead.
 func (*UpdatePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *UpdatePodRequest) GetPod() *Pod {
@@ -4398,7 +4491,7 @@ type UpdatePodResponse struct {
 
 func (x *UpdatePodResponse) Reset() {
 	*x = UpdatePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[40]
+	mi := &file_muster_v1_pod_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4410,7 +4503,7 @@ func (x *UpdatePodResponse) String() string {
 func (*UpdatePodResponse) ProtoMessage() {}
 
 func (x *UpdatePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[40]
+	mi := &file_muster_v1_pod_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4423,7 +4516,7 @@ func (x *UpdatePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePodResponse.ProtoReflect.Descriptor instead.
 func (*UpdatePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UpdatePodResponse) GetPod() *Pod {
@@ -4467,7 +4560,7 @@ type DeletePodRequest struct {
 
 func (x *DeletePodRequest) Reset() {
 	*x = DeletePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[41]
+	mi := &file_muster_v1_pod_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4479,7 +4572,7 @@ func (x *DeletePodRequest) String() string {
 func (*DeletePodRequest) ProtoMessage() {}
 
 func (x *DeletePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[41]
+	mi := &file_muster_v1_pod_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4492,7 +4585,7 @@ func (x *DeletePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePodRequest.ProtoReflect.Descriptor instead.
 func (*DeletePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DeletePodRequest) GetNamespace() string {
@@ -4541,7 +4634,7 @@ type DeletePodResponse struct {
 
 func (x *DeletePodResponse) Reset() {
 	*x = DeletePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[42]
+	mi := &file_muster_v1_pod_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4553,7 +4646,7 @@ func (x *DeletePodResponse) String() string {
 func (*DeletePodResponse) ProtoMessage() {}
 
 func (x *DeletePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[42]
+	mi := &file_muster_v1_pod_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4566,7 +4659,7 @@ func (x *DeletePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePodResponse.ProtoReflect.Descriptor instead.
 func (*DeletePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DeletePodResponse) GetPod() *Pod {
@@ -4593,7 +4686,7 @@ type MovePodRequest struct {
 
 func (x *MovePodRequest) Reset() {
 	*x = MovePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[43]
+	mi := &file_muster_v1_pod_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4605,7 +4698,7 @@ func (x *MovePodRequest) String() string {
 func (*MovePodRequest) ProtoMessage() {}
 
 func (x *MovePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[43]
+	mi := &file_muster_v1_pod_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4618,7 +4711,7 @@ func (x *MovePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovePodRequest.ProtoReflect.Descriptor instead.
 func (*MovePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MovePodRequest) GetNamespace() string {
@@ -4653,7 +4746,7 @@ type MovePodResponse struct {
 
 func (x *MovePodResponse) Reset() {
 	*x = MovePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[44]
+	mi := &file_muster_v1_pod_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4665,7 +4758,7 @@ func (x *MovePodResponse) String() string {
 func (*MovePodResponse) ProtoMessage() {}
 
 func (x *MovePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[44]
+	mi := &file_muster_v1_pod_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4678,7 +4771,7 @@ func (x *MovePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovePodResponse.ProtoReflect.Descriptor instead.
 func (*MovePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MovePodResponse) GetPod() *Pod {
@@ -4713,7 +4806,7 @@ type ReadPodLogsRequest struct {
 
 func (x *ReadPodLogsRequest) Reset() {
 	*x = ReadPodLogsRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[45]
+	mi := &file_muster_v1_pod_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4725,7 +4818,7 @@ func (x *ReadPodLogsRequest) String() string {
 func (*ReadPodLogsRequest) ProtoMessage() {}
 
 func (x *ReadPodLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[45]
+	mi := &file_muster_v1_pod_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4738,7 +4831,7 @@ func (x *ReadPodLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadPodLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadPodLogsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReadPodLogsRequest) GetNamespace() string {
@@ -4808,7 +4901,7 @@ type ReadPodLogsResponse struct {
 
 func (x *ReadPodLogsResponse) Reset() {
 	*x = ReadPodLogsResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[46]
+	mi := &file_muster_v1_pod_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +4913,7 @@ func (x *ReadPodLogsResponse) String() string {
 func (*ReadPodLogsResponse) ProtoMessage() {}
 
 func (x *ReadPodLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[46]
+	mi := &file_muster_v1_pod_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +4926,7 @@ func (x *ReadPodLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadPodLogsResponse.ProtoReflect.Descriptor instead.
 func (*ReadPodLogsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReadPodLogsResponse) GetData() []byte {
@@ -4856,7 +4949,7 @@ type TerminalSize struct {
 
 func (x *TerminalSize) Reset() {
 	*x = TerminalSize{}
-	mi := &file_muster_v1_pod_proto_msgTypes[47]
+	mi := &file_muster_v1_pod_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4868,7 +4961,7 @@ func (x *TerminalSize) String() string {
 func (*TerminalSize) ProtoMessage() {}
 
 func (x *TerminalSize) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[47]
+	mi := &file_muster_v1_pod_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4881,7 +4974,7 @@ func (x *TerminalSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TerminalSize.ProtoReflect.Descriptor instead.
 func (*TerminalSize) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *TerminalSize) GetColumns() uint32 {
@@ -4921,7 +5014,7 @@ type ExecStart struct {
 
 func (x *ExecStart) Reset() {
 	*x = ExecStart{}
-	mi := &file_muster_v1_pod_proto_msgTypes[48]
+	mi := &file_muster_v1_pod_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4933,7 +5026,7 @@ func (x *ExecStart) String() string {
 func (*ExecStart) ProtoMessage() {}
 
 func (x *ExecStart) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[48]
+	mi := &file_muster_v1_pod_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4946,7 +5039,7 @@ func (x *ExecStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecStart.ProtoReflect.Descriptor instead.
 func (*ExecStart) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ExecStart) GetNamespace() string {
@@ -5016,7 +5109,7 @@ type ExecPodRequest struct {
 
 func (x *ExecPodRequest) Reset() {
 	*x = ExecPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[49]
+	mi := &file_muster_v1_pod_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5028,7 +5121,7 @@ func (x *ExecPodRequest) String() string {
 func (*ExecPodRequest) ProtoMessage() {}
 
 func (x *ExecPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[49]
+	mi := &file_muster_v1_pod_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5041,7 +5134,7 @@ func (x *ExecPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecPodRequest.ProtoReflect.Descriptor instead.
 func (*ExecPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExecPodRequest) GetInput() isExecPodRequest_Input {
@@ -5137,7 +5230,7 @@ type ExecPodResponse struct {
 
 func (x *ExecPodResponse) Reset() {
 	*x = ExecPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[50]
+	mi := &file_muster_v1_pod_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5149,7 +5242,7 @@ func (x *ExecPodResponse) String() string {
 func (*ExecPodResponse) ProtoMessage() {}
 
 func (x *ExecPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[50]
+	mi := &file_muster_v1_pod_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5162,7 +5255,7 @@ func (x *ExecPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecPodResponse.ProtoReflect.Descriptor instead.
 func (*ExecPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{50}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ExecPodResponse) GetOutput() isExecPodResponse_Output {
@@ -5265,7 +5358,7 @@ type EvictPodRequest struct {
 
 func (x *EvictPodRequest) Reset() {
 	*x = EvictPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[51]
+	mi := &file_muster_v1_pod_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5277,7 +5370,7 @@ func (x *EvictPodRequest) String() string {
 func (*EvictPodRequest) ProtoMessage() {}
 
 func (x *EvictPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[51]
+	mi := &file_muster_v1_pod_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5290,7 +5383,7 @@ func (x *EvictPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictPodRequest.ProtoReflect.Descriptor instead.
 func (*EvictPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{51}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *EvictPodRequest) GetNamespace() string {
@@ -5355,7 +5448,7 @@ type EvictPodResponse struct {
 
 func (x *EvictPodResponse) Reset() {
 	*x = EvictPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[52]
+	mi := &file_muster_v1_pod_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5367,7 +5460,7 @@ func (x *EvictPodResponse) String() string {
 func (*EvictPodResponse) ProtoMessage() {}
 
 func (x *EvictPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[52]
+	mi := &file_muster_v1_pod_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5380,7 +5473,7 @@ func (x *EvictPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictPodResponse.ProtoReflect.Descriptor instead.
 func (*EvictPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{52}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *EvictPodResponse) GetPod() *Pod {
@@ -5412,7 +5505,7 @@ type PortForwardStart struct {
 
 func (x *PortForwardStart) Reset() {
 	*x = PortForwardStart{}
-	mi := &file_muster_v1_pod_proto_msgTypes[53]
+	mi := &file_muster_v1_pod_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5424,7 +5517,7 @@ func (x *PortForwardStart) String() string {
 func (*PortForwardStart) ProtoMessage() {}
 
 func (x *PortForwardStart) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[53]
+	mi := &file_muster_v1_pod_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5437,7 +5530,7 @@ func (x *PortForwardStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardStart.ProtoReflect.Descriptor instead.
 func (*PortForwardStart) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{53}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PortForwardStart) GetNamespace() string {
@@ -5478,7 +5571,7 @@ type PortForwardPodRequest struct {
 
 func (x *PortForwardPodRequest) Reset() {
 	*x = PortForwardPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[54]
+	mi := &file_muster_v1_pod_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5490,7 +5583,7 @@ func (x *PortForwardPodRequest) String() string {
 func (*PortForwardPodRequest) ProtoMessage() {}
 
 func (x *PortForwardPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[54]
+	mi := &file_muster_v1_pod_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5503,7 +5596,7 @@ func (x *PortForwardPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardPodRequest.ProtoReflect.Descriptor instead.
 func (*PortForwardPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{54}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PortForwardPodRequest) GetInput() isPortForwardPodRequest_Input {
@@ -5582,7 +5675,7 @@ type PortForwardPodResponse struct {
 
 func (x *PortForwardPodResponse) Reset() {
 	*x = PortForwardPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[55]
+	mi := &file_muster_v1_pod_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5594,7 +5687,7 @@ func (x *PortForwardPodResponse) String() string {
 func (*PortForwardPodResponse) ProtoMessage() {}
 
 func (x *PortForwardPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[55]
+	mi := &file_muster_v1_pod_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5607,7 +5700,7 @@ func (x *PortForwardPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardPodResponse.ProtoReflect.Descriptor instead.
 func (*PortForwardPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{55}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PortForwardPodResponse) GetOutput() isPortForwardPodResponse_Output {
@@ -5684,7 +5777,7 @@ type GetPodDiagnosisRequest struct {
 
 func (x *GetPodDiagnosisRequest) Reset() {
 	*x = GetPodDiagnosisRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[56]
+	mi := &file_muster_v1_pod_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5696,7 +5789,7 @@ func (x *GetPodDiagnosisRequest) String() string {
 func (*GetPodDiagnosisRequest) ProtoMessage() {}
 
 func (x *GetPodDiagnosisRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[56]
+	mi := &file_muster_v1_pod_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5709,7 +5802,7 @@ func (x *GetPodDiagnosisRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodDiagnosisRequest.ProtoReflect.Descriptor instead.
 func (*GetPodDiagnosisRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{56}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetPodDiagnosisRequest) GetNamespace() string {
@@ -5744,7 +5837,7 @@ type GetPodDiagnosisResponse struct {
 
 func (x *GetPodDiagnosisResponse) Reset() {
 	*x = GetPodDiagnosisResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[57]
+	mi := &file_muster_v1_pod_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5756,7 +5849,7 @@ func (x *GetPodDiagnosisResponse) String() string {
 func (*GetPodDiagnosisResponse) ProtoMessage() {}
 
 func (x *GetPodDiagnosisResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[57]
+	mi := &file_muster_v1_pod_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5769,7 +5862,7 @@ func (x *GetPodDiagnosisResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodDiagnosisResponse.ProtoReflect.Descriptor instead.
 func (*GetPodDiagnosisResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{57}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetPodDiagnosisResponse) GetDiagnosis() *PodDiagnosis {
@@ -5806,7 +5899,7 @@ type PodDiagnosis struct {
 
 func (x *PodDiagnosis) Reset() {
 	*x = PodDiagnosis{}
-	mi := &file_muster_v1_pod_proto_msgTypes[58]
+	mi := &file_muster_v1_pod_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5818,7 +5911,7 @@ func (x *PodDiagnosis) String() string {
 func (*PodDiagnosis) ProtoMessage() {}
 
 func (x *PodDiagnosis) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[58]
+	mi := &file_muster_v1_pod_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5831,7 +5924,7 @@ func (x *PodDiagnosis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodDiagnosis.ProtoReflect.Descriptor instead.
 func (*PodDiagnosis) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{58}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PodDiagnosis) GetPod() *ObjectReference {
@@ -5924,7 +6017,7 @@ type DiagnosisStep struct {
 
 func (x *DiagnosisStep) Reset() {
 	*x = DiagnosisStep{}
-	mi := &file_muster_v1_pod_proto_msgTypes[59]
+	mi := &file_muster_v1_pod_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5936,7 +6029,7 @@ func (x *DiagnosisStep) String() string {
 func (*DiagnosisStep) ProtoMessage() {}
 
 func (x *DiagnosisStep) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[59]
+	mi := &file_muster_v1_pod_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5949,7 +6042,7 @@ func (x *DiagnosisStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosisStep.ProtoReflect.Descriptor instead.
 func (*DiagnosisStep) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{59}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DiagnosisStep) GetTime() *timestamppb.Timestamp {
@@ -6019,7 +6112,8 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x14.muster.v1.PodStatusR\x06status\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x03R\x05epoch\x12?\n" +
-	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xe9\t\n" +
+	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xfd\n" +
+	"\n" +
 	"\aPodSpec\x124\n" +
 	"\n" +
 	"containers\x18\x01 \x03(\v2\x14.muster.v1.ContainerR\n" +
@@ -6048,10 +6142,15 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x1btopology_spread_constraints\x18\x16 \x03(\v2#.muster.v1.TopologySpreadConstraintR\x19topologySpreadConstraints\x12,\n" +
 	"\x12image_pull_secrets\x18\x17 \x03(\tR\x10imagePullSecrets\x122\n" +
 	"\x15disable_service_links\x18\x18 \x01(\bR\x13disableServiceLinks\x12+\n" +
-	"\x11hostname_override\x18\x19 \x01(\tR\x10hostnameOverride\x1a?\n" +
+	"\x11hostname_override\x18\x19 \x01(\tR\x10hostnameOverride\x12\x1b\n" +
+	"\tnode_name\x18\x1e \x01(\tR\bnodeName\x12B\n" +
+	"\x0factive_deadline\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x0eactiveDeadline\x12\"\n" +
+	"\n" +
+	"host_users\x18  \x01(\bH\x00R\thostUsers\x88\x01\x01\x1a?\n" +
 	"\x11NodeSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"y\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\r\n" +
+	"\v_host_users\"y\n" +
 	"\tDnsConfig\x12 \n" +
 	"\vnameservers\x18\x01 \x03(\tR\vnameservers\x12\x1a\n" +
 	"\bsearches\x18\x02 \x03(\tR\bsearches\x12.\n" +
@@ -6061,7 +6160,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\thostnames\x18\x02 \x03(\tR\thostnames\"5\n" +
 	"\tDnsOption\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\xb4\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xe1\x02\n" +
 	"\vPodSecurity\x12#\n" +
 	"\vrun_as_user\x18\x01 \x01(\x03H\x00R\trunAsUser\x88\x01\x01\x12%\n" +
 	"\frun_as_group\x18\x02 \x01(\x03H\x01R\n" +
@@ -6069,10 +6168,14 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x0frun_as_non_root\x18\x03 \x01(\bR\frunAsNonRoot\x12/\n" +
 	"\x13supplemental_groups\x18\x04 \x03(\x03R\x12supplementalGroups\x12\x1e\n" +
 	"\bfs_group\x18\x05 \x01(\x03H\x02R\afsGroup\x88\x01\x01\x123\n" +
-	"\aseccomp\x18\a \x01(\x0e2\x19.muster.v1.SeccompProfileR\aseccompB\x0e\n" +
+	"\aseccomp\x18\a \x01(\x0e2\x19.muster.v1.SeccompProfileR\aseccomp\x12+\n" +
+	"\asysctls\x18\b \x03(\v2\x11.muster.v1.SysctlR\asysctlsB\x0e\n" +
 	"\f_run_as_userB\x0f\n" +
 	"\r_run_as_groupB\v\n" +
-	"\t_fs_group\"\xea\x03\n" +
+	"\t_fs_group\"2\n" +
+	"\x06Sysctl\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xea\x03\n" +
 	"\x11ContainerSecurity\x12#\n" +
 	"\vrun_as_user\x18\x01 \x01(\x03H\x00R\trunAsUser\x88\x01\x01\x12%\n" +
 	"\frun_as_group\x18\x02 \x01(\x03H\x01R\n" +
@@ -6542,7 +6645,7 @@ func file_muster_v1_pod_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_pod_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
-var file_muster_v1_pod_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_muster_v1_pod_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_muster_v1_pod_proto_goTypes = []any{
 	(FailoverClass)(0),               // 0: muster.v1.FailoverClass
 	(RestartPolicy)(0),               // 1: muster.v1.RestartPolicy
@@ -6568,210 +6671,213 @@ var file_muster_v1_pod_proto_goTypes = []any{
 	(*HostAlias)(nil),                // 21: muster.v1.HostAlias
 	(*DnsOption)(nil),                // 22: muster.v1.DnsOption
 	(*PodSecurity)(nil),              // 23: muster.v1.PodSecurity
-	(*ContainerSecurity)(nil),        // 24: muster.v1.ContainerSecurity
-	(*Container)(nil),                // 25: muster.v1.Container
-	(*EnvFrom)(nil),                  // 26: muster.v1.EnvFrom
-	(*KeyReference)(nil),             // 27: muster.v1.KeyReference
-	(*ResourceReference)(nil),        // 28: muster.v1.ResourceReference
-	(*Lifecycle)(nil),                // 29: muster.v1.Lifecycle
-	(*Hook)(nil),                     // 30: muster.v1.Hook
-	(*SleepAction)(nil),              // 31: muster.v1.SleepAction
-	(*RestartRule)(nil),              // 32: muster.v1.RestartRule
-	(*EnvVar)(nil),                   // 33: muster.v1.EnvVar
-	(*ContainerPort)(nil),            // 34: muster.v1.ContainerPort
-	(*ResourceList)(nil),             // 35: muster.v1.ResourceList
-	(*Volume)(nil),                   // 36: muster.v1.Volume
-	(*FilesVolume)(nil),              // 37: muster.v1.FilesVolume
-	(*FileSource)(nil),               // 38: muster.v1.FileSource
-	(*FileItem)(nil),                 // 39: muster.v1.FileItem
-	(*EmptyDir)(nil),                 // 40: muster.v1.EmptyDir
-	(*VolumeMount)(nil),              // 41: muster.v1.VolumeMount
-	(*PodStatus)(nil),                // 42: muster.v1.PodStatus
-	(*ContainerStatus)(nil),          // 43: muster.v1.ContainerStatus
-	(*ContainerState)(nil),           // 44: muster.v1.ContainerState
-	(*ContainerWaiting)(nil),         // 45: muster.v1.ContainerWaiting
-	(*ContainerRunning)(nil),         // 46: muster.v1.ContainerRunning
-	(*ContainerTerminated)(nil),      // 47: muster.v1.ContainerTerminated
-	(*GetPodRequest)(nil),            // 48: muster.v1.GetPodRequest
-	(*GetPodResponse)(nil),           // 49: muster.v1.GetPodResponse
-	(*PodFilter)(nil),                // 50: muster.v1.PodFilter
-	(*ListPodsRequest)(nil),          // 51: muster.v1.ListPodsRequest
-	(*ListPodsResponse)(nil),         // 52: muster.v1.ListPodsResponse
-	(*WatchPodsRequest)(nil),         // 53: muster.v1.WatchPodsRequest
-	(*WatchPodsResponse)(nil),        // 54: muster.v1.WatchPodsResponse
-	(*CreatePodRequest)(nil),         // 55: muster.v1.CreatePodRequest
-	(*CreatePodResponse)(nil),        // 56: muster.v1.CreatePodResponse
-	(*UpdatePodRequest)(nil),         // 57: muster.v1.UpdatePodRequest
-	(*UpdatePodResponse)(nil),        // 58: muster.v1.UpdatePodResponse
-	(*DeletePodRequest)(nil),         // 59: muster.v1.DeletePodRequest
-	(*DeletePodResponse)(nil),        // 60: muster.v1.DeletePodResponse
-	(*MovePodRequest)(nil),           // 61: muster.v1.MovePodRequest
-	(*MovePodResponse)(nil),          // 62: muster.v1.MovePodResponse
-	(*ReadPodLogsRequest)(nil),       // 63: muster.v1.ReadPodLogsRequest
-	(*ReadPodLogsResponse)(nil),      // 64: muster.v1.ReadPodLogsResponse
-	(*TerminalSize)(nil),             // 65: muster.v1.TerminalSize
-	(*ExecStart)(nil),                // 66: muster.v1.ExecStart
-	(*ExecPodRequest)(nil),           // 67: muster.v1.ExecPodRequest
-	(*ExecPodResponse)(nil),          // 68: muster.v1.ExecPodResponse
-	(*EvictPodRequest)(nil),          // 69: muster.v1.EvictPodRequest
-	(*EvictPodResponse)(nil),         // 70: muster.v1.EvictPodResponse
-	(*PortForwardStart)(nil),         // 71: muster.v1.PortForwardStart
-	(*PortForwardPodRequest)(nil),    // 72: muster.v1.PortForwardPodRequest
-	(*PortForwardPodResponse)(nil),   // 73: muster.v1.PortForwardPodResponse
-	(*GetPodDiagnosisRequest)(nil),   // 74: muster.v1.GetPodDiagnosisRequest
-	(*GetPodDiagnosisResponse)(nil),  // 75: muster.v1.GetPodDiagnosisResponse
-	(*PodDiagnosis)(nil),             // 76: muster.v1.PodDiagnosis
-	(*DiagnosisStep)(nil),            // 77: muster.v1.DiagnosisStep
-	nil,                              // 78: muster.v1.PodSpec.NodeSelectorEntry
-	(*ObjectMeta)(nil),               // 79: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),      // 80: google.protobuf.Duration
-	(*Affinity)(nil),                 // 81: muster.v1.Affinity
-	(*Toleration)(nil),               // 82: muster.v1.Toleration
-	(*TopologySpreadConstraint)(nil), // 83: muster.v1.TopologySpreadConstraint
-	(*Probe)(nil),                    // 84: muster.v1.Probe
-	(*ExecAction)(nil),               // 85: muster.v1.ExecAction
-	(*HttpGetAction)(nil),            // 86: muster.v1.HttpGetAction
-	(*Condition)(nil),                // 87: muster.v1.Condition
-	(*timestamppb.Timestamp)(nil),    // 88: google.protobuf.Timestamp
-	(ChangeType)(0),                  // 89: muster.v1.ChangeType
-	(WriteResult)(0),                 // 90: muster.v1.WriteResult
-	(*ObjectReference)(nil),          // 91: muster.v1.ObjectReference
-	(*ProbeAttempt)(nil),             // 92: muster.v1.ProbeAttempt
+	(*Sysctl)(nil),                   // 24: muster.v1.Sysctl
+	(*ContainerSecurity)(nil),        // 25: muster.v1.ContainerSecurity
+	(*Container)(nil),                // 26: muster.v1.Container
+	(*EnvFrom)(nil),                  // 27: muster.v1.EnvFrom
+	(*KeyReference)(nil),             // 28: muster.v1.KeyReference
+	(*ResourceReference)(nil),        // 29: muster.v1.ResourceReference
+	(*Lifecycle)(nil),                // 30: muster.v1.Lifecycle
+	(*Hook)(nil),                     // 31: muster.v1.Hook
+	(*SleepAction)(nil),              // 32: muster.v1.SleepAction
+	(*RestartRule)(nil),              // 33: muster.v1.RestartRule
+	(*EnvVar)(nil),                   // 34: muster.v1.EnvVar
+	(*ContainerPort)(nil),            // 35: muster.v1.ContainerPort
+	(*ResourceList)(nil),             // 36: muster.v1.ResourceList
+	(*Volume)(nil),                   // 37: muster.v1.Volume
+	(*FilesVolume)(nil),              // 38: muster.v1.FilesVolume
+	(*FileSource)(nil),               // 39: muster.v1.FileSource
+	(*FileItem)(nil),                 // 40: muster.v1.FileItem
+	(*EmptyDir)(nil),                 // 41: muster.v1.EmptyDir
+	(*VolumeMount)(nil),              // 42: muster.v1.VolumeMount
+	(*PodStatus)(nil),                // 43: muster.v1.PodStatus
+	(*ContainerStatus)(nil),          // 44: muster.v1.ContainerStatus
+	(*ContainerState)(nil),           // 45: muster.v1.ContainerState
+	(*ContainerWaiting)(nil),         // 46: muster.v1.ContainerWaiting
+	(*ContainerRunning)(nil),         // 47: muster.v1.ContainerRunning
+	(*ContainerTerminated)(nil),      // 48: muster.v1.ContainerTerminated
+	(*GetPodRequest)(nil),            // 49: muster.v1.GetPodRequest
+	(*GetPodResponse)(nil),           // 50: muster.v1.GetPodResponse
+	(*PodFilter)(nil),                // 51: muster.v1.PodFilter
+	(*ListPodsRequest)(nil),          // 52: muster.v1.ListPodsRequest
+	(*ListPodsResponse)(nil),         // 53: muster.v1.ListPodsResponse
+	(*WatchPodsRequest)(nil),         // 54: muster.v1.WatchPodsRequest
+	(*WatchPodsResponse)(nil),        // 55: muster.v1.WatchPodsResponse
+	(*CreatePodRequest)(nil),         // 56: muster.v1.CreatePodRequest
+	(*CreatePodResponse)(nil),        // 57: muster.v1.CreatePodResponse
+	(*UpdatePodRequest)(nil),         // 58: muster.v1.UpdatePodRequest
+	(*UpdatePodResponse)(nil),        // 59: muster.v1.UpdatePodResponse
+	(*DeletePodRequest)(nil),         // 60: muster.v1.DeletePodRequest
+	(*DeletePodResponse)(nil),        // 61: muster.v1.DeletePodResponse
+	(*MovePodRequest)(nil),           // 62: muster.v1.MovePodRequest
+	(*MovePodResponse)(nil),          // 63: muster.v1.MovePodResponse
+	(*ReadPodLogsRequest)(nil),       // 64: muster.v1.ReadPodLogsRequest
+	(*ReadPodLogsResponse)(nil),      // 65: muster.v1.ReadPodLogsResponse
+	(*TerminalSize)(nil),             // 66: muster.v1.TerminalSize
+	(*ExecStart)(nil),                // 67: muster.v1.ExecStart
+	(*ExecPodRequest)(nil),           // 68: muster.v1.ExecPodRequest
+	(*ExecPodResponse)(nil),          // 69: muster.v1.ExecPodResponse
+	(*EvictPodRequest)(nil),          // 70: muster.v1.EvictPodRequest
+	(*EvictPodResponse)(nil),         // 71: muster.v1.EvictPodResponse
+	(*PortForwardStart)(nil),         // 72: muster.v1.PortForwardStart
+	(*PortForwardPodRequest)(nil),    // 73: muster.v1.PortForwardPodRequest
+	(*PortForwardPodResponse)(nil),   // 74: muster.v1.PortForwardPodResponse
+	(*GetPodDiagnosisRequest)(nil),   // 75: muster.v1.GetPodDiagnosisRequest
+	(*GetPodDiagnosisResponse)(nil),  // 76: muster.v1.GetPodDiagnosisResponse
+	(*PodDiagnosis)(nil),             // 77: muster.v1.PodDiagnosis
+	(*DiagnosisStep)(nil),            // 78: muster.v1.DiagnosisStep
+	nil,                              // 79: muster.v1.PodSpec.NodeSelectorEntry
+	(*ObjectMeta)(nil),               // 80: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),      // 81: google.protobuf.Duration
+	(*Affinity)(nil),                 // 82: muster.v1.Affinity
+	(*Toleration)(nil),               // 83: muster.v1.Toleration
+	(*TopologySpreadConstraint)(nil), // 84: muster.v1.TopologySpreadConstraint
+	(*Probe)(nil),                    // 85: muster.v1.Probe
+	(*ExecAction)(nil),               // 86: muster.v1.ExecAction
+	(*HttpGetAction)(nil),            // 87: muster.v1.HttpGetAction
+	(*Condition)(nil),                // 88: muster.v1.Condition
+	(*timestamppb.Timestamp)(nil),    // 89: google.protobuf.Timestamp
+	(ChangeType)(0),                  // 90: muster.v1.ChangeType
+	(WriteResult)(0),                 // 91: muster.v1.WriteResult
+	(*ObjectReference)(nil),          // 92: muster.v1.ObjectReference
+	(*ProbeAttempt)(nil),             // 93: muster.v1.ProbeAttempt
 }
 var file_muster_v1_pod_proto_depIdxs = []int32{
-	79,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
+	80,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
 	19,  // 1: muster.v1.Pod.spec:type_name -> muster.v1.PodSpec
-	42,  // 2: muster.v1.Pod.status:type_name -> muster.v1.PodStatus
+	43,  // 2: muster.v1.Pod.status:type_name -> muster.v1.PodStatus
 	0,   // 3: muster.v1.Pod.failover_class:type_name -> muster.v1.FailoverClass
-	25,  // 4: muster.v1.PodSpec.containers:type_name -> muster.v1.Container
-	36,  // 5: muster.v1.PodSpec.volumes:type_name -> muster.v1.Volume
+	26,  // 4: muster.v1.PodSpec.containers:type_name -> muster.v1.Container
+	37,  // 5: muster.v1.PodSpec.volumes:type_name -> muster.v1.Volume
 	1,   // 6: muster.v1.PodSpec.restart_policy:type_name -> muster.v1.RestartPolicy
-	80,  // 7: muster.v1.PodSpec.termination_grace:type_name -> google.protobuf.Duration
-	78,  // 8: muster.v1.PodSpec.node_selector:type_name -> muster.v1.PodSpec.NodeSelectorEntry
+	81,  // 7: muster.v1.PodSpec.termination_grace:type_name -> google.protobuf.Duration
+	79,  // 8: muster.v1.PodSpec.node_selector:type_name -> muster.v1.PodSpec.NodeSelectorEntry
 	21,  // 9: muster.v1.PodSpec.host_aliases:type_name -> muster.v1.HostAlias
-	25,  // 10: muster.v1.PodSpec.init_containers:type_name -> muster.v1.Container
+	26,  // 10: muster.v1.PodSpec.init_containers:type_name -> muster.v1.Container
 	23,  // 11: muster.v1.PodSpec.security:type_name -> muster.v1.PodSecurity
 	2,   // 12: muster.v1.PodSpec.dns_policy:type_name -> muster.v1.DnsPolicy
 	20,  // 13: muster.v1.PodSpec.dns_config:type_name -> muster.v1.DnsConfig
-	81,  // 14: muster.v1.PodSpec.affinity:type_name -> muster.v1.Affinity
-	82,  // 15: muster.v1.PodSpec.tolerations:type_name -> muster.v1.Toleration
-	83,  // 16: muster.v1.PodSpec.topology_spread_constraints:type_name -> muster.v1.TopologySpreadConstraint
-	22,  // 17: muster.v1.DnsConfig.options:type_name -> muster.v1.DnsOption
-	3,   // 18: muster.v1.PodSecurity.seccomp:type_name -> muster.v1.SeccompProfile
-	3,   // 19: muster.v1.ContainerSecurity.seccomp:type_name -> muster.v1.SeccompProfile
-	33,  // 20: muster.v1.Container.env:type_name -> muster.v1.EnvVar
-	34,  // 21: muster.v1.Container.ports:type_name -> muster.v1.ContainerPort
-	35,  // 22: muster.v1.Container.requests:type_name -> muster.v1.ResourceList
-	35,  // 23: muster.v1.Container.limits:type_name -> muster.v1.ResourceList
-	41,  // 24: muster.v1.Container.mounts:type_name -> muster.v1.VolumeMount
-	84,  // 25: muster.v1.Container.liveness:type_name -> muster.v1.Probe
-	84,  // 26: muster.v1.Container.readiness:type_name -> muster.v1.Probe
-	84,  // 27: muster.v1.Container.startup:type_name -> muster.v1.Probe
-	1,   // 28: muster.v1.Container.restart_policy:type_name -> muster.v1.RestartPolicy
-	32,  // 29: muster.v1.Container.restart_rules:type_name -> muster.v1.RestartRule
-	24,  // 30: muster.v1.Container.security:type_name -> muster.v1.ContainerSecurity
-	26,  // 31: muster.v1.Container.env_from:type_name -> muster.v1.EnvFrom
-	29,  // 32: muster.v1.Container.lifecycle:type_name -> muster.v1.Lifecycle
-	4,   // 33: muster.v1.Container.image_pull_policy:type_name -> muster.v1.PullPolicy
-	5,   // 34: muster.v1.Container.termination_message_policy:type_name -> muster.v1.TerminationMessagePolicy
-	6,   // 35: muster.v1.EnvFrom.kind:type_name -> muster.v1.ConfigKind
-	6,   // 36: muster.v1.KeyReference.kind:type_name -> muster.v1.ConfigKind
-	7,   // 37: muster.v1.ResourceReference.resource:type_name -> muster.v1.ContainerResource
-	30,  // 38: muster.v1.Lifecycle.post_start:type_name -> muster.v1.Hook
-	30,  // 39: muster.v1.Lifecycle.pre_stop:type_name -> muster.v1.Hook
-	85,  // 40: muster.v1.Hook.exec:type_name -> muster.v1.ExecAction
-	86,  // 41: muster.v1.Hook.http_get:type_name -> muster.v1.HttpGetAction
-	31,  // 42: muster.v1.Hook.sleep:type_name -> muster.v1.SleepAction
-	80,  // 43: muster.v1.SleepAction.duration:type_name -> google.protobuf.Duration
-	8,   // 44: muster.v1.RestartRule.action:type_name -> muster.v1.RestartAction
-	27,  // 45: muster.v1.EnvVar.key:type_name -> muster.v1.KeyReference
-	28,  // 46: muster.v1.EnvVar.resource:type_name -> muster.v1.ResourceReference
-	9,   // 47: muster.v1.ContainerPort.protocol:type_name -> muster.v1.Protocol
-	10,  // 48: muster.v1.Volume.host_path_type:type_name -> muster.v1.HostPathType
-	40,  // 49: muster.v1.Volume.empty_dir:type_name -> muster.v1.EmptyDir
-	37,  // 50: muster.v1.Volume.files:type_name -> muster.v1.FilesVolume
-	11,  // 51: muster.v1.FilesVolume.kind:type_name -> muster.v1.FilesKind
-	38,  // 52: muster.v1.FilesVolume.sources:type_name -> muster.v1.FileSource
-	11,  // 53: muster.v1.FileSource.kind:type_name -> muster.v1.FilesKind
-	39,  // 54: muster.v1.FileSource.items:type_name -> muster.v1.FileItem
-	28,  // 55: muster.v1.FileItem.resource:type_name -> muster.v1.ResourceReference
-	12,  // 56: muster.v1.PodStatus.phase:type_name -> muster.v1.PodPhase
-	87,  // 57: muster.v1.PodStatus.conditions:type_name -> muster.v1.Condition
-	88,  // 58: muster.v1.PodStatus.start_time:type_name -> google.protobuf.Timestamp
-	43,  // 59: muster.v1.PodStatus.containers:type_name -> muster.v1.ContainerStatus
-	13,  // 60: muster.v1.PodStatus.fence:type_name -> muster.v1.FenceMode
-	43,  // 61: muster.v1.PodStatus.init_containers:type_name -> muster.v1.ContainerStatus
-	44,  // 62: muster.v1.ContainerStatus.state:type_name -> muster.v1.ContainerState
-	44,  // 63: muster.v1.ContainerStatus.last:type_name -> muster.v1.ContainerState
-	45,  // 64: muster.v1.ContainerState.waiting:type_name -> muster.v1.ContainerWaiting
-	46,  // 65: muster.v1.ContainerState.running:type_name -> muster.v1.ContainerRunning
-	47,  // 66: muster.v1.ContainerState.terminated:type_name -> muster.v1.ContainerTerminated
-	88,  // 67: muster.v1.ContainerRunning.started_at:type_name -> google.protobuf.Timestamp
-	88,  // 68: muster.v1.ContainerTerminated.started_at:type_name -> google.protobuf.Timestamp
-	88,  // 69: muster.v1.ContainerTerminated.finished_at:type_name -> google.protobuf.Timestamp
-	18,  // 70: muster.v1.GetPodResponse.pod:type_name -> muster.v1.Pod
-	50,  // 71: muster.v1.ListPodsRequest.filter:type_name -> muster.v1.PodFilter
-	18,  // 72: muster.v1.ListPodsResponse.pods:type_name -> muster.v1.Pod
-	50,  // 73: muster.v1.WatchPodsRequest.filter:type_name -> muster.v1.PodFilter
-	89,  // 74: muster.v1.WatchPodsResponse.type:type_name -> muster.v1.ChangeType
-	18,  // 75: muster.v1.WatchPodsResponse.pod:type_name -> muster.v1.Pod
-	18,  // 76: muster.v1.CreatePodRequest.pod:type_name -> muster.v1.Pod
-	18,  // 77: muster.v1.CreatePodResponse.pod:type_name -> muster.v1.Pod
-	18,  // 78: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
-	18,  // 79: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
-	90,  // 80: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
-	80,  // 81: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
-	18,  // 82: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
-	18,  // 83: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
-	80,  // 84: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
-	65,  // 85: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
-	66,  // 86: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
-	65,  // 87: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
-	80,  // 88: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
-	18,  // 89: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
-	14,  // 90: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
-	71,  // 91: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
-	76,  // 92: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
-	91,  // 93: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
-	15,  // 94: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
-	77,  // 95: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
-	88,  // 96: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
-	88,  // 97: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
-	88,  // 98: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
-	16,  // 99: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
-	92,  // 100: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
-	47,  // 101: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
-	17,  // 102: muster.v1.DiagnosisStep.phase:type_name -> muster.v1.FailoverPhase
-	80,  // 103: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
-	48,  // 104: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
-	51,  // 105: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
-	53,  // 106: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
-	55,  // 107: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
-	57,  // 108: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
-	59,  // 109: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
-	61,  // 110: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
-	63,  // 111: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
-	67,  // 112: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
-	69,  // 113: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
-	72,  // 114: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
-	74,  // 115: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
-	49,  // 116: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
-	52,  // 117: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
-	54,  // 118: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
-	56,  // 119: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
-	58,  // 120: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
-	60,  // 121: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
-	62,  // 122: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
-	64,  // 123: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
-	68,  // 124: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
-	70,  // 125: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
-	73,  // 126: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
-	75,  // 127: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
-	116, // [116:128] is the sub-list for method output_type
-	104, // [104:116] is the sub-list for method input_type
-	104, // [104:104] is the sub-list for extension type_name
-	104, // [104:104] is the sub-list for extension extendee
-	0,   // [0:104] is the sub-list for field type_name
+	82,  // 14: muster.v1.PodSpec.affinity:type_name -> muster.v1.Affinity
+	83,  // 15: muster.v1.PodSpec.tolerations:type_name -> muster.v1.Toleration
+	84,  // 16: muster.v1.PodSpec.topology_spread_constraints:type_name -> muster.v1.TopologySpreadConstraint
+	81,  // 17: muster.v1.PodSpec.active_deadline:type_name -> google.protobuf.Duration
+	22,  // 18: muster.v1.DnsConfig.options:type_name -> muster.v1.DnsOption
+	3,   // 19: muster.v1.PodSecurity.seccomp:type_name -> muster.v1.SeccompProfile
+	24,  // 20: muster.v1.PodSecurity.sysctls:type_name -> muster.v1.Sysctl
+	3,   // 21: muster.v1.ContainerSecurity.seccomp:type_name -> muster.v1.SeccompProfile
+	34,  // 22: muster.v1.Container.env:type_name -> muster.v1.EnvVar
+	35,  // 23: muster.v1.Container.ports:type_name -> muster.v1.ContainerPort
+	36,  // 24: muster.v1.Container.requests:type_name -> muster.v1.ResourceList
+	36,  // 25: muster.v1.Container.limits:type_name -> muster.v1.ResourceList
+	42,  // 26: muster.v1.Container.mounts:type_name -> muster.v1.VolumeMount
+	85,  // 27: muster.v1.Container.liveness:type_name -> muster.v1.Probe
+	85,  // 28: muster.v1.Container.readiness:type_name -> muster.v1.Probe
+	85,  // 29: muster.v1.Container.startup:type_name -> muster.v1.Probe
+	1,   // 30: muster.v1.Container.restart_policy:type_name -> muster.v1.RestartPolicy
+	33,  // 31: muster.v1.Container.restart_rules:type_name -> muster.v1.RestartRule
+	25,  // 32: muster.v1.Container.security:type_name -> muster.v1.ContainerSecurity
+	27,  // 33: muster.v1.Container.env_from:type_name -> muster.v1.EnvFrom
+	30,  // 34: muster.v1.Container.lifecycle:type_name -> muster.v1.Lifecycle
+	4,   // 35: muster.v1.Container.image_pull_policy:type_name -> muster.v1.PullPolicy
+	5,   // 36: muster.v1.Container.termination_message_policy:type_name -> muster.v1.TerminationMessagePolicy
+	6,   // 37: muster.v1.EnvFrom.kind:type_name -> muster.v1.ConfigKind
+	6,   // 38: muster.v1.KeyReference.kind:type_name -> muster.v1.ConfigKind
+	7,   // 39: muster.v1.ResourceReference.resource:type_name -> muster.v1.ContainerResource
+	31,  // 40: muster.v1.Lifecycle.post_start:type_name -> muster.v1.Hook
+	31,  // 41: muster.v1.Lifecycle.pre_stop:type_name -> muster.v1.Hook
+	86,  // 42: muster.v1.Hook.exec:type_name -> muster.v1.ExecAction
+	87,  // 43: muster.v1.Hook.http_get:type_name -> muster.v1.HttpGetAction
+	32,  // 44: muster.v1.Hook.sleep:type_name -> muster.v1.SleepAction
+	81,  // 45: muster.v1.SleepAction.duration:type_name -> google.protobuf.Duration
+	8,   // 46: muster.v1.RestartRule.action:type_name -> muster.v1.RestartAction
+	28,  // 47: muster.v1.EnvVar.key:type_name -> muster.v1.KeyReference
+	29,  // 48: muster.v1.EnvVar.resource:type_name -> muster.v1.ResourceReference
+	9,   // 49: muster.v1.ContainerPort.protocol:type_name -> muster.v1.Protocol
+	10,  // 50: muster.v1.Volume.host_path_type:type_name -> muster.v1.HostPathType
+	41,  // 51: muster.v1.Volume.empty_dir:type_name -> muster.v1.EmptyDir
+	38,  // 52: muster.v1.Volume.files:type_name -> muster.v1.FilesVolume
+	11,  // 53: muster.v1.FilesVolume.kind:type_name -> muster.v1.FilesKind
+	39,  // 54: muster.v1.FilesVolume.sources:type_name -> muster.v1.FileSource
+	11,  // 55: muster.v1.FileSource.kind:type_name -> muster.v1.FilesKind
+	40,  // 56: muster.v1.FileSource.items:type_name -> muster.v1.FileItem
+	29,  // 57: muster.v1.FileItem.resource:type_name -> muster.v1.ResourceReference
+	12,  // 58: muster.v1.PodStatus.phase:type_name -> muster.v1.PodPhase
+	88,  // 59: muster.v1.PodStatus.conditions:type_name -> muster.v1.Condition
+	89,  // 60: muster.v1.PodStatus.start_time:type_name -> google.protobuf.Timestamp
+	44,  // 61: muster.v1.PodStatus.containers:type_name -> muster.v1.ContainerStatus
+	13,  // 62: muster.v1.PodStatus.fence:type_name -> muster.v1.FenceMode
+	44,  // 63: muster.v1.PodStatus.init_containers:type_name -> muster.v1.ContainerStatus
+	45,  // 64: muster.v1.ContainerStatus.state:type_name -> muster.v1.ContainerState
+	45,  // 65: muster.v1.ContainerStatus.last:type_name -> muster.v1.ContainerState
+	46,  // 66: muster.v1.ContainerState.waiting:type_name -> muster.v1.ContainerWaiting
+	47,  // 67: muster.v1.ContainerState.running:type_name -> muster.v1.ContainerRunning
+	48,  // 68: muster.v1.ContainerState.terminated:type_name -> muster.v1.ContainerTerminated
+	89,  // 69: muster.v1.ContainerRunning.started_at:type_name -> google.protobuf.Timestamp
+	89,  // 70: muster.v1.ContainerTerminated.started_at:type_name -> google.protobuf.Timestamp
+	89,  // 71: muster.v1.ContainerTerminated.finished_at:type_name -> google.protobuf.Timestamp
+	18,  // 72: muster.v1.GetPodResponse.pod:type_name -> muster.v1.Pod
+	51,  // 73: muster.v1.ListPodsRequest.filter:type_name -> muster.v1.PodFilter
+	18,  // 74: muster.v1.ListPodsResponse.pods:type_name -> muster.v1.Pod
+	51,  // 75: muster.v1.WatchPodsRequest.filter:type_name -> muster.v1.PodFilter
+	90,  // 76: muster.v1.WatchPodsResponse.type:type_name -> muster.v1.ChangeType
+	18,  // 77: muster.v1.WatchPodsResponse.pod:type_name -> muster.v1.Pod
+	18,  // 78: muster.v1.CreatePodRequest.pod:type_name -> muster.v1.Pod
+	18,  // 79: muster.v1.CreatePodResponse.pod:type_name -> muster.v1.Pod
+	18,  // 80: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
+	18,  // 81: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
+	91,  // 82: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
+	81,  // 83: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 84: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
+	18,  // 85: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
+	81,  // 86: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
+	66,  // 87: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
+	67,  // 88: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
+	66,  // 89: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
+	81,  // 90: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 91: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
+	14,  // 92: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
+	72,  // 93: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
+	77,  // 94: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
+	92,  // 95: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
+	15,  // 96: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
+	78,  // 97: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
+	89,  // 98: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
+	89,  // 99: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
+	89,  // 100: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
+	16,  // 101: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
+	93,  // 102: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
+	48,  // 103: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
+	17,  // 104: muster.v1.DiagnosisStep.phase:type_name -> muster.v1.FailoverPhase
+	81,  // 105: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
+	49,  // 106: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
+	52,  // 107: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
+	54,  // 108: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
+	56,  // 109: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
+	58,  // 110: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
+	60,  // 111: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
+	62,  // 112: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
+	64,  // 113: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
+	68,  // 114: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
+	70,  // 115: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
+	73,  // 116: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
+	75,  // 117: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
+	50,  // 118: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
+	53,  // 119: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
+	55,  // 120: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
+	57,  // 121: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
+	59,  // 122: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
+	61,  // 123: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
+	63,  // 124: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
+	65,  // 125: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
+	69,  // 126: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
+	71,  // 127: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
+	74,  // 128: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
+	76,  // 129: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
+	118, // [118:130] is the sub-list for method output_type
+	106, // [106:118] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_pod_proto_init() }
@@ -6782,38 +6888,39 @@ func file_muster_v1_pod_proto_init() {
 	file_muster_v1_meta_proto_init()
 	file_muster_v1_placement_proto_init()
 	file_muster_v1_probe_proto_init()
+	file_muster_v1_pod_proto_msgTypes[1].OneofWrappers = []any{}
 	file_muster_v1_pod_proto_msgTypes[5].OneofWrappers = []any{}
-	file_muster_v1_pod_proto_msgTypes[6].OneofWrappers = []any{}
-	file_muster_v1_pod_proto_msgTypes[12].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[7].OneofWrappers = []any{}
+	file_muster_v1_pod_proto_msgTypes[13].OneofWrappers = []any{
 		(*Hook_Exec)(nil),
 		(*Hook_HttpGet)(nil),
 		(*Hook_Sleep)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[21].OneofWrappers = []any{}
-	file_muster_v1_pod_proto_msgTypes[26].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[22].OneofWrappers = []any{}
+	file_muster_v1_pod_proto_msgTypes[27].OneofWrappers = []any{
 		(*ContainerState_Waiting)(nil),
 		(*ContainerState_Running)(nil),
 		(*ContainerState_Terminated)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[45].OneofWrappers = []any{}
-	file_muster_v1_pod_proto_msgTypes[49].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[46].OneofWrappers = []any{}
+	file_muster_v1_pod_proto_msgTypes[50].OneofWrappers = []any{
 		(*ExecPodRequest_Start)(nil),
 		(*ExecPodRequest_Stdin)(nil),
 		(*ExecPodRequest_StdinClosed)(nil),
 		(*ExecPodRequest_Size)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[50].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[51].OneofWrappers = []any{
 		(*ExecPodResponse_Container)(nil),
 		(*ExecPodResponse_Stdout)(nil),
 		(*ExecPodResponse_Stderr)(nil),
 		(*ExecPodResponse_ExitCode)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[54].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[55].OneofWrappers = []any{
 		(*PortForwardPodRequest_Start)(nil),
 		(*PortForwardPodRequest_Data)(nil),
 		(*PortForwardPodRequest_DataClosed)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[55].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[56].OneofWrappers = []any{
 		(*PortForwardPodResponse_Connected)(nil),
 		(*PortForwardPodResponse_Data)(nil),
 		(*PortForwardPodResponse_DataClosed)(nil),
@@ -6824,7 +6931,7 @@ func file_muster_v1_pod_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_pod_proto_rawDesc), len(file_muster_v1_pod_proto_rawDesc)),
 			NumEnums:      18,
-			NumMessages:   61,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

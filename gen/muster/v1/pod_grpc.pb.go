@@ -52,8 +52,7 @@ type PodServiceClient interface {
 	// the invalid fields.
 	CreatePod(ctx context.Context, in *CreatePodRequest, opts ...grpc.CallOption) (*CreatePodResponse, error)
 	// Replaces a pod's labels and annotations. The spec is immutable, and a change fails with InvalidArgument. As an
-	// exception, an update may set these fields if they still have their default value: image_pull_secrets,
-	// disable_service_links, image_pull_policy, termination_message_path and termination_message_policy.
+	// exception, an update may set or shorten active_deadline.
 	UpdatePod(ctx context.Context, in *UpdatePodRequest, opts ...grpc.CallOption) (*UpdatePodResponse, error)
 	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
 	DeletePod(ctx context.Context, in *DeletePodRequest, opts ...grpc.CallOption) (*DeletePodResponse, error)
@@ -61,6 +60,7 @@ type PodServiceClient interface {
 	//   - NOT_BOUND: the pod has no node.
 	//   - FINISHED: the pod has finished.
 	//   - RUNS_ONCE: the pod has restartPolicy Never and has already started.
+	//   - NO_OTHER_NODE: the pod has a node_name.
 	//   - SECOND_INSTANCE_RISK: the old instance may still be running on a lost node, and accept_risk is not set.
 	MovePod(ctx context.Context, in *MovePodRequest, opts ...grpc.CallOption) (*MovePodResponse, error)
 	// Streams a container's log from the agent of its node.
@@ -256,8 +256,7 @@ type PodServiceServer interface {
 	// the invalid fields.
 	CreatePod(context.Context, *CreatePodRequest) (*CreatePodResponse, error)
 	// Replaces a pod's labels and annotations. The spec is immutable, and a change fails with InvalidArgument. As an
-	// exception, an update may set these fields if they still have their default value: image_pull_secrets,
-	// disable_service_links, image_pull_policy, termination_message_path and termination_message_policy.
+	// exception, an update may set or shorten active_deadline.
 	UpdatePod(context.Context, *UpdatePodRequest) (*UpdatePodResponse, error)
 	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
 	DeletePod(context.Context, *DeletePodRequest) (*DeletePodResponse, error)
@@ -265,6 +264,7 @@ type PodServiceServer interface {
 	//   - NOT_BOUND: the pod has no node.
 	//   - FINISHED: the pod has finished.
 	//   - RUNS_ONCE: the pod has restartPolicy Never and has already started.
+	//   - NO_OTHER_NODE: the pod has a node_name.
 	//   - SECOND_INSTANCE_RISK: the old instance may still be running on a lost node, and accept_risk is not set.
 	MovePod(context.Context, *MovePodRequest) (*MovePodResponse, error)
 	// Streams a container's log from the agent of its node.

@@ -1786,7 +1786,9 @@ type Assignment struct {
 	Failover bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
 	// Whether a restore gave the pod this epoch without moving it. If so, the pod keeps the emptyDir volumes of its earlier
 	// epoch on this node. Otherwise a new epoch starts with empty volumes.
-	Restored      bool `protobuf:"varint,41,opt,name=restored,proto3" json:"restored,omitempty"`
+	Restored bool `protobuf:"varint,41,opt,name=restored,proto3" json:"restored,omitempty"`
+	// When the pod's active deadline began to count. It is unset if the pod has no deadline, or no agent has accepted it yet.
+	StartTime     *timestamppb.Timestamp `protobuf:"bytes,43,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1903,6 +1905,13 @@ func (x *Assignment) GetRestored() bool {
 		return x.Restored
 	}
 	return false
+}
+
+func (x *Assignment) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
 }
 
 // RestartPermits contains the restart limiter's decisions for up to 5,000 pods on the node. A pod that is not listed may
@@ -4865,7 +4874,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x12!\n" +
 	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\x12\x1f\n" +
 	"\vretain_data\x18\a \x01(\bR\n" +
-	"retainData\"\x97\x04\n" +
+	"retainData\"\xd2\x04\n" +
 	"\n" +
 	"Assignment\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12\x14\n" +
@@ -4880,7 +4889,9 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x10may_have_started\x18( \x01(\bR\x0emayHaveStarted\x12%\n" +
 	"\x0elimit_restarts\x18\x1e \x01(\bR\rlimitRestarts\x12\x1a\n" +
 	"\bfailover\x18\x1f \x01(\bR\bfailover\x12\x1a\n" +
-	"\brestored\x18) \x01(\bR\brestored\x1a;\n" +
+	"\brestored\x18) \x01(\bR\brestored\x129\n" +
+	"\n" +
+	"start_time\x18+ \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x1a;\n" +
 	"\rRestartsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"D\n" +
@@ -5224,77 +5235,78 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	68,  // 43: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
 	69,  // 44: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
 	55,  // 45: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	21,  // 46: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	64,  // 47: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
-	23,  // 48: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	64,  // 49: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
-	24,  // 50: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
-	24,  // 51: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
-	27,  // 52: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	29,  // 53: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	33,  // 54: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	33,  // 55: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	70,  // 56: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	71,  // 57: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	72,  // 58: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	70,  // 59: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
-	31,  // 60: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	32,  // 61: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	32,  // 62: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	56,  // 63: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	73,  // 64: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
-	41,  // 65: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	42,  // 66: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	40,  // 67: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	43,  // 68: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	39,  // 69: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	36,  // 70: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	35,  // 71: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38,  // 72: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	59,  // 73: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	64,  // 74: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	61,  // 75: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	74,  // 76: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	75,  // 77: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	59,  // 78: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	64,  // 79: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	61,  // 80: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	59,  // 81: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	76,  // 82: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	64,  // 83: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	75,  // 84: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	75,  // 85: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	46,  // 86: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	47,  // 87: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	45,  // 88: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	37,  // 89: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	61,  // 90: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	61,  // 91: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	47,  // 92: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	77,  // 93: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	76,  // 94: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	64,  // 95: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	9,   // 96: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	64,  // 97: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,   // 98: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,   // 99: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	53,  // 100: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,   // 101: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	51,  // 102: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	44,  // 103: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	48,  // 104: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,   // 105: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,   // 106: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	54,  // 107: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	14,  // 108: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	52,  // 109: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	50,  // 110: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	49,  // 111: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	105, // [105:112] is the sub-list for method output_type
-	98,  // [98:105] is the sub-list for method input_type
-	98,  // [98:98] is the sub-list for extension type_name
-	98,  // [98:98] is the sub-list for extension extendee
-	0,   // [0:98] is the sub-list for field type_name
+	59,  // 46: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	21,  // 47: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
+	64,  // 48: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	23,  // 49: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
+	64,  // 50: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	24,  // 51: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
+	24,  // 52: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
+	27,  // 53: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	29,  // 54: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	33,  // 55: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	33,  // 56: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	70,  // 57: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	71,  // 58: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	72,  // 59: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	70,  // 60: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	31,  // 61: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	32,  // 62: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	32,  // 63: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	56,  // 64: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	73,  // 65: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	41,  // 66: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	42,  // 67: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	40,  // 68: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	43,  // 69: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	39,  // 70: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	36,  // 71: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	35,  // 72: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38,  // 73: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	59,  // 74: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	64,  // 75: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	61,  // 76: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	74,  // 77: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	75,  // 78: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	59,  // 79: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	64,  // 80: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	61,  // 81: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	59,  // 82: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	76,  // 83: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	64,  // 84: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	75,  // 85: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	75,  // 86: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	46,  // 87: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	47,  // 88: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	45,  // 89: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	37,  // 90: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	61,  // 91: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	61,  // 92: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	47,  // 93: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	77,  // 94: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	76,  // 95: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	64,  // 96: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	9,   // 97: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	64,  // 98: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	0,   // 99: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,   // 100: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	53,  // 101: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,   // 102: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	51,  // 103: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	44,  // 104: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	48,  // 105: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,   // 106: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,   // 107: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	54,  // 108: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	14,  // 109: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	52,  // 110: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	50,  // 111: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	49,  // 112: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	106, // [106:113] is the sub-list for method output_type
+	99,  // [99:106] is the sub-list for method input_type
+	99,  // [99:99] is the sub-list for extension type_name
+	99,  // [99:99] is the sub-list for extension extendee
+	0,   // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }

@@ -1,0 +1,43 @@
+package pod
+
+import (
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// AssumeStartTime makes a new Machine count the active deadline from t, the pod's start time on an earlier node. A zero t has no effect.
+func (m *Machine) AssumeStartTime(t time.Time) { m.status.StartTime = wall(t) }
+
+// enforceDeadline fails a pod that has exceeded activeDeadlineSeconds, with the kubelet's reason and message. Before that time, it plans a
+// recheck. The start time is part of the Checkpoint, so the deadline survives a restart of the agent.
+func (m *Machine) enforceDeadline(now time.Time, w *Desired, plan *Plan) {
+	limit := w.Pod.Spec.ActiveDeadline
+	if limit == 0 || m.evictedMessage != "" || m.status.Phase.Final() || w.stopping() || m.finished(w) {
+		return
+	}
+	if left := limit - now.Sub(m.status.StartTime); left > 0 {
+		plan.recheck(now.Add(left))
+		return
+	}
+	m.evictedReason, m.evictedMessage = ReasonDeadlineExceeded, "Pod was active on the node longer than the specified deadline"
+	m.fenced, m.changed = false, true
+	m.event(spec.EventNormal, m.evictedReason, m.evictedMessage, "")
+}
+
+// planDeadline stops the containers of a pod that has exceeded its deadline. They get the pod's grace period, and sidecars stop last.
+func (m *Machine) planDeadline(now time.Time, w *Desired, plan *Plan) {
+	if m.stopSince.IsZero() {
+		m.stopSince = now
+	}
+	alive := false
+	for sc, c := range m.inOrder(w) {
+		if c.running() && c.role != sidecar {
+			alive = true
+			m.stop(now, w, sc, c, 0, grace(w, sc, 0), "Stopping container "+sc.Name, plan)
+		}
+	}
+	if !alive {
+		m.stopSidecar(now, w, plan)
+	}
+}

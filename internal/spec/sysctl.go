@@ -1,0 +1,63 @@
+package spec
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Sysctl is a kernel parameter of a pod.
+type Sysctl struct {
+	// Name is one of safeSysctls, with dots or slashes between its parts.
+	Name string
+	// Value has at most 1024 bytes. The kernel checks it when the pod starts.
+	Value string
+}
+
+const maxSysctlValue = 1024
+
+// safeSysctls are the parameters that belong to one namespace and can't affect other pods. The kubelet of Kubernetes 1.37 allows the same
+// ones by default (pkg/kubelet/sysctl).
+var safeSysctls = strings.Fields(`kernel.shm_rmid_forced
+	net.ipv4.ip_local_port_range net.ipv4.ip_local_reserved_ports net.ipv4.ip_unprivileged_port_start net.ipv4.ping_group_range
+	net.ipv4.tcp_fin_timeout net.ipv4.tcp_keepalive_intvl net.ipv4.tcp_keepalive_probes net.ipv4.tcp_keepalive_time
+	net.ipv4.tcp_notsent_lowat net.ipv4.tcp_rmem net.ipv4.tcp_slow_start_after_idle net.ipv4.tcp_syncookies net.ipv4.tcp_wmem`)
+
+// Dotted returns the name with dots between its parts.
+func (s Sysctl) Dotted() string { return strings.ReplaceAll(s.Name, "/", ".") }
+
+// Safe reports whether pods may set the parameter.
+func (s Sysctl) Safe() bool { return slices.Contains(safeSysctls, s.Dotted()) }
+
+// OfNetwork reports whether the parameter belongs to a network namespace. The other safe ones belong to an IPC namespace.
+func (s Sysctl) OfNetwork() bool { return strings.HasPrefix(s.Dotted(), "net.") }
+
+var sysctlName = regexp.MustCompile(`^[a-z0-9]([-_a-z0-9]*[a-z0-9])?([./][a-z0-9]([-_a-z0-9]*[a-z0-9])?)*$`)
+
+func (c *checker) sysctls(at string, pod *PodSpec) {
+	seen := map[string]bool{}
+	for i, s := range pod.Security.Sysctls {
+		item := fmt.Sprintf("%s[%d]", at, i)
+		switch {
+		case s.Name == "":
+			c.add(item+".name", Required, nil, "")
+		case len(s.Name) > 253 || !sysctlName.MatchString(s.Name):
+			c.add(item+".name", Invalid, s.Name, "must have at most 253 characters and match regex "+sysctlName.String())
+		case seen[s.Dotted()]:
+			c.add(item+".name", Duplicate, s.Name, "")
+		case !s.Safe():
+			c.add(item+".name", NotSupported, s.Name, "only the safe sysctls are supported: "+strings.Join(safeSysctls, ", "))
+		}
+		seen[s.Dotted()] = true
+		switch {
+		case pod.HostNetwork && s.OfNetwork():
+			c.add(item+".name", Invalid, s.Name, "may not be specified when 'hostNetwork' is true")
+		case pod.HostIPC && s.Safe() && !s.OfNetwork():
+			c.add(item+".name", Invalid, s.Name, "may not be specified when 'hostIPC' is true")
+		}
+		if len(s.Value) > maxSysctlValue {
+			c.add(item+".value", TooLong, nil, fmt.Sprintf("may not be more than %d bytes", maxSysctlValue))
+		}
+	}
+}
