@@ -238,7 +238,7 @@ func peer(conn *net.UnixConn) (*os.Process, error) {
 
 func receiveSockets(conn *net.UnixConn) (*sockets, error) {
 	_ = conn.SetReadDeadline(time.Now().Add(replyTimeout))
-	defer conn.SetReadDeadline(time.Time{})
+	defer func() { _ = conn.SetReadDeadline(time.Time{}) }()
 	rights := make([]byte, unix.CmsgSpace(2*4))
 	_, n, _, _, err := conn.ReadMsgUnix(make([]byte, 1), rights)
 	if err != nil {
@@ -272,8 +272,8 @@ func (c *Client) launch(ctx context.Context) (*link, error) {
 	if unix.Close(pair[1]); err != nil {
 		return nil, err
 	}
-	process, _ := os.FindProcess(pid) // does not fail on Linux
-	go process.Wait()                 // reap the server if it exits before this process
+	process, _ := os.FindProcess(pid)     // does not fail on Linux
+	go func() { _, _ = process.Wait() }() // reap the server if it exits before this process
 	conn, err := net.FileConn(own)
 	if err != nil {
 		return nil, err // the server exits when own is closed

@@ -238,6 +238,8 @@ func SupervisorCommand() *cobra.Command {
 func DNSCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: daemon.Subcommand, Hidden: true, DisableFlagParsing: true,
-		Run: func(_ *cobra.Command, args []string) { os.Exit(daemon.Main(append([]string{daemon.Subcommand}, args...))) },
+		Run: func(_ *cobra.Command, args []string) {
+			os.Exit(daemon.Main(append([]string{daemon.Subcommand}, args...)))
+		},
 	}
 }
