@@ -68,8 +68,8 @@ type Runtime interface {
 	// Exec runs a command inside a running container and waits for it.
 	Exec(ctx context.Context, id ContainerID, cmd ExecConfig) (ExecResult, error)
 	// Interact runs a command in a running container with the caller's stdin, stdout and stderr. It returns the exit code, or 128
-	// plus the signal number. It delivers all output written before the exit, but does not wait for background processes.
-	// Cancelling ctx kills the command and its descendants.
+	// plus the signal number. It delivers all output written before the exit. Without a terminal, it also waits until background
+	// processes have closed the output. Cancelling ctx kills the command and its descendants.
 	Interact(ctx context.Context, id ContainerID, cmd Interaction) (exitCode int32, err error)
 	// Dial connects to a TCP port of a pod. If the pod has a network namespace, Dial first tries the loopback address in that
 	// namespace, and then the pod IP. It fails with ErrNotFound, ErrNotRunning or ErrCannotConnect.

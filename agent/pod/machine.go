@@ -280,9 +280,12 @@ func (m *Machine) startDone(now time.Time, c *container, a Action, r Result, tex
 	case Fenced:
 		c.retry.at = now.Add(retryFenced)
 		c.waiting = spec.Waiting{Reason: ReasonLeaseExpired, Message: "the node's lease has too little time left"}
-	case Misconfigured:
+	case Misconfigured, UnusableImage:
 		c.retry.failed(now)
 		c.waiting = spec.Waiting{Reason: "CreateContainerConfigError", Message: text}
+		if r.Failure == UnusableImage {
+			c.waiting.Reason = "CreateContainerError"
+		}
 		m.event(spec.EventWarning, "Failed", "Error: "+text, a.Container)
 	case Other:
 		m.mayHaveStarted = true // the runtime may have failed after the command began

@@ -159,6 +159,8 @@ const (
 	CannotStart
 	// Misconfigured means that something the container needs, such as a volume, is missing or not allowed. The action is retried.
 	Misconfigured
+	// UnusableImage means that the image lacks a command or its user. The action is retried.
+	UnusableImage
 	// Fenced means that a fenced pod cannot start, because the node's lease has too little time left. The action is retried shortly.
 	Fenced
 	// Other is any other error. The action is retried.

@@ -720,6 +720,10 @@ func TestStartFailures(t *testing.T) {
 			pod.Misconfigured, spec.RestartNever, "Warning Failed web Error: no such file",
 			spec.PhasePending, 0, "CreateContainerConfigError", time.Second,
 		},
+		"unusable image": {
+			pod.UnusableImage, spec.RestartNever, "Warning Failed web Error: no such file",
+			spec.PhasePending, 0, "CreateContainerError", time.Second,
+		},
 		"other": {
 			pod.Other, spec.RestartNever, "Warning Failed web Error: no such file", spec.PhasePending, 0, "RunContainerError", time.Second,
 		},

@@ -22,6 +22,12 @@ const (
 	maxImageGroups, maxImageVolumes = 1024, 64
 )
 
+// UnusableImageError means that an image lacks something that its container needs. In Kubernetes, containerd finds these errors, so
+// their reason is CreateContainerError.
+type UnusableImageError string
+
+func (e UnusableImageError) Error() string { return string(e) }
+
 // applyImage completes cfg with an image's defaults, following the kubelet and containerd. The caller must first fill in Argv,
 // Env, WorkingDir and StopSignal from the pod's spec.
 func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) error {
@@ -36,7 +42,7 @@ func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container,
 		cfg.Argv = slices.Concat(entrypoint, cfg.Argv)
 	}
 	if len(cfg.Argv) == 0 {
-		return errors.New("no command specified: the image has neither an entry point nor a command")
+		return UnusableImageError("no command specified: the image has neither an entry point nor a command")
 	}
 	home, err := applyImageUser(cfg, p, sc, img)
 	if err != nil {
@@ -49,6 +55,9 @@ func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container,
 		}
 	}
 	env.add(cfg.Env...)
+	if slices.Contains(env.list, "HOME=") { // runc treats an empty value as unset
+		env.set("HOME", home)
+	}
 	cfg.Env = env.list
 	cfg.WorkingDir = cmp.Or(cfg.WorkingDir, path.Join("/", img.WorkingDir))
 	if cfg.StopSignal == 0 && img.StopSignal != "" {
@@ -78,7 +87,7 @@ func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Contai
 	}
 	u, ok := lookupUser(img.Passwd, cmp.Or(user, "0"))
 	if !ok {
-		return "", fmt.Errorf("the image's user %q is not in its /etc/passwd; set runAsUser", user)
+		return "", UnusableImageError(fmt.Sprintf("the image's user %q is not in its /etc/passwd; set runAsUser", user))
 	}
 	if u.uid == 0 && runAsNonRoot(ps, cs) {
 		return "", errors.New("container has runAsNonRoot and image will run as root; set runAsUser to another user")

@@ -38,6 +38,7 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 			want: func(r *result) { r.Argv = "entry a" }},
 		"command replaces both": {image: image{Entrypoint: list{"entry"}}, c: spec.Container{Command: list{"c"}},
 			want: func(r *result) { r.Argv = "c" }},
+		"empty HOME":     {image: image{Env: list{"HOME="}}, want: func(*result) {}},
 		"nothing to run": {image: image{Cmd: list{}}, err: "no command specified"},
 		"only the manifest is expanded, with its own variables": {
 			image: image{Entrypoint: list{"$(B)"}, Env: list{"A=image", "B=image"}},

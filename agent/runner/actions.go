@@ -135,6 +135,8 @@ func classifyFailure(err error) pod.Failure {
 		return pod.Fenced
 	case errors.Is(err, container.ErrCannotStart):
 		return pod.CannotStart
+	case errors.As(err, new(podconfig.UnusableImageError)):
+		return pod.UnusableImage
 	case errors.As(err, new(misconfigured)), errors.Is(err, container.ErrUnsupported):
 		return pod.Misconfigured
 	}

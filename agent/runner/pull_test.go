@@ -49,6 +49,8 @@ func (s *imageStore) Pull(ctx context.Context, ref string, auth []container.Dock
 	switch name, _, _ := strings.Cut(ref, ":"); {
 	case name == "down":
 		return container.Image{}, errors.New("connection refused")
+	case name == "empty":
+		return container.Image{ID: "empty"}, nil
 	case name == "full":
 		return container.Image{}, syscall.ENOSPC
 	case name == "private" && len(auth) == 0:
@@ -114,6 +116,13 @@ func (b *fixture) wantEvent(part string) {
 	if !b.hasEvent(part) {
 		b.t.Errorf("no event with %q in %q", part, b.recordedEvents())
 	}
+}
+
+func TestImageWithoutACommandIsACreateContainerError(t *testing.T) {
+	withImages(t, func(_ *testing.T, b *fixture, _ *imageStore) {
+		b.run(imagePod("empty:1"))
+		b.wantAfter(time.Second/2, "CreateContainerError")
+	})
 }
 
 func TestPullPolicyDecidesTheImage(t *testing.T) {

@@ -19,6 +19,7 @@ type syscallList struct {
 }
 
 type plannedSyscall struct {
+	// op describes the call in error messages. It is empty if the call may fail.
 	op   string
 	trap uintptr
 	args [5]uintptr
@@ -49,6 +50,9 @@ func (c *syscallList) add(op string, trap uintptr, args ...any) {
 	}
 	c.calls = append(c.calls, call)
 }
+
+// try appends a system call whose failure is ignored.
+func (c *syscallList) try(trap uintptr, args ...any) { c.add("", trap, args...) }
 
 func cString(s string) unsafe.Pointer { return unsafe.Pointer(unsafe.StringData(s + "\x00")) }
 

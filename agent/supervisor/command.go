@@ -114,8 +114,9 @@ func (s *initState) execute(file, socket uintptr) {
 		_, errno = raw(unix.SYS_IOCTL, 0, unix.TIOCSCTTY, 0, 0, 0)
 		s.check(socket, ctlBadCommand, errno)
 	}
-	_, errno = raw(unix.SYS_CHDIR, c.dir, 0, 0, 0, 0)
-	s.check(socket, ctlBadDir, errno)
+	if _, errno = raw(unix.SYS_CHDIR, c.dir, 0, 0, 0, 0); errno != unix.EACCES || inRoot() { // see tryWorkingDir
+		s.check(socket, ctlBadDir, errno)
+	}
 	raw(unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, c.slack, 0, 0, 0)
 	raw(unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, address(&s.noSignals), 0, signalSetSize, 0)
 	cause := unix.ENOENT
@@ -133,6 +134,16 @@ func (s *initState) execute(file, socket uintptr) {
 		}
 	}
 	s.check(socket, ctlBadCommand, cause)
+}
+
+// inRoot reports whether the working directory is "/". No other path fits in the buffer.
+//
+//go:nosplit
+//go:norace
+func inRoot() bool {
+	var path [len("/\x00")]byte
+	_, errno := raw(unix.SYS_GETCWD, uintptr(unsafe.Pointer(&path)), uintptr(len(path)), 0, 0, 0)
+	return errno != unix.ERANGE
 }
 
 // atCWD is AT_FDCWD as an argument of a system call.

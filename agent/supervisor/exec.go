@@ -95,8 +95,20 @@ func (in *instance) exec(req *ExecRequest, conn int) (ExecReply, error) {
 		return ExecReply{}, err
 	}
 	reply, err := run.wait(&out, &errs)
+	if reply.ExitCode == 128+int32(unix.SIGKILL) && in.mainHasExited() { // the container's end has killed the probe, which has not failed
+		return ExecReply{}, in.errEnded()
+	}
 	reply.Stdout, reply.Stderr = out.data, errs.data
 	return reply, err
+}
+
+// mainHasExited reports whether the main process has started to exit. The init process reports that exit only after all execs.
+func (in *instance) mainHasExited() bool {
+	in.pod.mu.Lock()
+	pid := in.main
+	in.pod.mu.Unlock()
+	_, err := os.Readlink("/proc/" + strconv.Itoa(pid) + "/cwd") // unlike cmdline, this can't block on the process's memory
+	return errors.Is(err, os.ErrNotExist)
 }
 
 // release closes an output pipe. If a background job still has the pipe, release first discards the job's output until it ends.

@@ -16,6 +16,9 @@ import (
 // noExecFlags are the mount flags for a file system without executables or devices.
 const noExecFlags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 
+// nullDevice is the device number of /dev/null: major 1, minor 3.
+const nullDevice = 1<<8 | 3
+
 // These lists define a container's devices and its protected paths. The devices come from the OCI runtime specification. The
 // read-only and masked paths are Kubernetes' defaults.
 var (
@@ -73,7 +76,7 @@ func imageMounts(c *initConfig) error {
 // this check.
 func reopenStdin() error {
 	var st unix.Stat_t
-	if err := unix.Lstat(os.DevNull, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != unix.Mkdev(1, 3) {
+	if err := unix.Lstat(os.DevNull, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != nullDevice {
 		return errors.New("a mount covers " + os.DevNull)
 	}
 	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -170,18 +173,21 @@ func (c *initConfig) systemMounts() error {
 	return nil
 }
 
-// mountDev creates /dev with the standard devices. The container cannot add usable devices, because its writable file systems are
-// mounted nodev.
+// mountDev creates /dev with the standard devices.
 func (c *initConfig) mountDev() error {
-	if err := unix.Mount("tmpfs", "dev", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755,size=64m"); err != nil {
+	if err := unix.Mount("tmpfs", "dev", "tmpfs", unix.MS_NOSUID, "mode=755,size=64m"); err != nil {
 		return err
 	}
+	// No device cgroup limits the container. So if it may create devices, all its writable file systems are nodev, and each standard
+	// device is a mount without that flag.
+	mayMknod := c.isolation == IsolationFull && !c.mapped() && c.DropCapabilities&(1<<unix.CAP_MKNOD) == 0
 	for _, name := range devices {
-		device, err := readOnlyTree("/dev/" + name) // prevents chown and chmod, but not writes to the device
-		if err != nil {
+		if err := c.makeDevice("dev/"+name, mayMknod); err != nil {
 			return err
 		}
-		if err := errors.Join(unix.Mknod("dev/"+name, unix.S_IFREG, 0), attachTree(device, "dev/"+name)); err != nil {
+	}
+	if mayMknod {
+		if err := unix.MountSetattr(unix.AT_FDCWD, "dev", 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NODEV}); err != nil {
 			return err
 		}
 	}
@@ -201,7 +207,34 @@ func (c *initConfig) mountDev() error {
 		const ttyGroup = 5
 		options += ",gid=" + strconv.Itoa(c.nodeID(ttyGroup))
 	}
-	return unix.Mount("devpts", "dev/pts", "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, options)
+	if err := unix.Mount("devpts", "dev/pts", "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, options); err != nil || !c.mapped() {
+		return err
+	}
+	root := c.nodeID(0)
+	return errors.Join(os.Chown("dev/pts", root, root), os.Chown("dev/mqueue", root, root))
+}
+
+// makeDevice creates the container's own copy of the host's device at the same path. If the agent may not create devices, it
+// mounts the host's device instead.
+func (c *initConfig) makeDevice(path string, asMount bool) error {
+	var host unix.Stat_t
+	if err := unix.Stat("/"+path, &host); err != nil {
+		return os.NewSyscallError("stat /"+path, err)
+	}
+	if unix.Mknod(path, unix.S_IFCHR, int(host.Rdev)) == nil {
+		if err := unix.Chmod(path, 0o666); err != nil || !asMount {
+			return err
+		}
+		return unix.Mount(path, path, "", unix.MS_BIND, "")
+	}
+	device, err := cloneTree(&Mount{Source: "/" + path})
+	if err == nil && c.isolation == IsolationFull { // prevent chown and chmod; writes to the device still work
+		err = setMountAttrs(device, unix.MOUNT_ATTR_RDONLY)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.Mknod(path, unix.S_IFREG, 0), attachTree(device, path))
 }
 
 func (c *initConfig) mountSys() error {

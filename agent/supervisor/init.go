@@ -237,7 +237,7 @@ func (s *initState) becomePause() {
 func (p *initPlan) run(c *syscallList) {
 	for i := range c.calls {
 		call := &c.calls[i]
-		if _, errno := raw(call.trap, call.args[0], call.args[1], call.args[2], call.args[3], call.args[4]); errno != 0 {
+		if _, errno := raw(call.trap, call.args[0], call.args[1], call.args[2], call.args[3], call.args[4]); errno != 0 && call.op != "" {
 			p.fail(call.op, errno)
 		}
 	}

@@ -94,6 +94,9 @@ func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
 		if err := cmp.Or(makePath(file, false, 0), os.Chmod(file, 0o666)); err != nil {
 			return nil, err
 		}
+		if cfg.mapped() {
+			os.Chown(file, cfg.nodeID(0), cfg.nodeID(0))
+		}
 		cfg.Mounts = append(cfg.Mounts, Mount{Source: file, Target: cfg.TerminationLog})
 	}
 	cfg.Env = mergeEnv(cfg.Env, p.markerEnv(cfg.Image))
@@ -323,10 +326,10 @@ func (in *instance) watch() {
 	switch {
 	case p.fenced:
 		r.Reason = ReasonLeaseExpired
+	case oomKills(in.oomFile) > in.oomBefore: // as in containerd, the victim may be any process, and the exit code does not matter
+		r.Reason = ReasonOOMKilled
 	case r.ExitCode == 0:
 		r.Reason = ReasonCompleted
-	case r.ExitCode == 128+int32(unix.SIGKILL) && oomKills(in.oomFile) > in.oomBefore:
-		r.Reason = ReasonOOMKilled
 	default:
 		r.Reason = ReasonError
 	}

@@ -23,7 +23,11 @@ func (in *instance) interact(req *ExecRequest, conn *os.File, connFD int) (ExecR
 	if err != nil {
 		return ExecReply{}, err
 	}
-	run, err := in.startExec(req, connFD, files[1], files[2], files[0])
+	streams := []int{files[1], files[2], files[0]}
+	if st := new(unix.Stat_t); unix.Fstat(files[0], st) == nil && st.Rdev == nullDevice { // use the container's own instead of the host's
+		streams = streams[:2]
+	}
+	run, err := in.startExec(req, connFD, streams...)
 	for _, fd := range files {
 		unix.Close(fd) // so that the client sees EOF when the command exits
 	}

@@ -147,6 +147,11 @@ func (m *openMount) attach() error {
 			return err
 		}
 	}
+	if m.NoExec {
+		if err := setMountAttrs(m.tree, unix.MOUNT_ATTR_NOEXEC); err != nil {
+			return err
+		}
+	}
 	err := attachTree(m.tree, m.Target)
 	if errors.Is(err, unix.EINVAL) {
 		return errors.New("a file can't be mounted on a directory, nor a directory on a file")

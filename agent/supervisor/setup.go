@@ -38,6 +38,11 @@ func setUp(self []string) error {
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.Itoa(c.OOMScoreAdj)), 0); err != nil && !errors.Is(err, unix.EACCES) {
 		return err
 	}
+	if c.Image != nil && c.Image.AppArmor != "" { // the init process inherits this request, and each of its children applies it at execve
+		if err := os.WriteFile("/proc/thread-self/attr/apparmor/exec", []byte("exec "+c.Image.AppArmor), 0); err != nil {
+			return errors.New("select the AppArmor profile " + c.Image.AppArmor + ": " + err.Error())
+		}
+	}
 	maps, err := proc.ReadFile("/proc/self/maps") // read it first, because the mounts may hide /proc
 	if err != nil {
 		return err
@@ -129,10 +134,9 @@ func (c *initConfig) planStart(plan *initPlan, s *initState) {
 	plan.confine.closeOthers(keep...)
 }
 
-// chownOutput lets the container open /dev/stdout and /dev/stderr, even after its entrypoint has switched to another user.
+// chownOutput lets the container open /dev/stdout and /dev/stderr. As under containerd, only its user may.
 func (c *initConfig) chownOutput(child *syscallList) {
 	for _, fd := range []int{unix.Stdout, unix.Stderr} {
-		child.add("set the mode of the output", unix.SYS_FCHMOD, fd, 0o666)
 		child.add("set the owner of the output", unix.SYS_FCHOWN, fd, c.nodeID(c.UID), c.nodeID(c.GID))
 	}
 }
@@ -188,6 +192,9 @@ func (c *initConfig) confine(child *syscallList) error {
 	if c.mapped() {
 		child.add("enter the pod's user namespace", unix.SYS_SETNS, podUsersFD, unix.CLONE_NEWUSER)
 	}
+	if c.Image != nil {
+		c.tryWorkingDir(child)
+	}
 	for n := range 64 {
 		// To save system calls, skip capabilities that are already missing from the bounding set. Skip none if the child enters a
 		// user namespace (c.mapped), because that gives it all capabilities again.
@@ -206,6 +213,15 @@ func (c *initConfig) confine(child *syscallList) error {
 		c.switchUser(child)
 	}
 	return c.setCapabilities(child)
+}
+
+// tryWorkingDir adds the system calls that enter the working directory with the rights of the container's root user. As under runc,
+// commands then start there even if their user may not enter it. The image must not lead the process through links in /proc.
+func (c *initConfig) tryWorkingDir(child *syscallList) {
+	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_MAGICLINKS}
+	child.add("close the configuration", unix.SYS_CLOSE, initConfFD) // openat2 then returns this descriptor, the lowest free one
+	child.try(unix.SYS_OPENAT2, unix.AT_FDCWD, c.WorkingDir, unsafe.Pointer(how), unix.SizeofOpenHow)
+	child.try(unix.SYS_FCHDIR, initConfFD)
 }
 
 func (c *initConfig) installSeccomp(child *syscallList) error {

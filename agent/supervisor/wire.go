@@ -189,10 +189,12 @@ type Image struct {
 	// Users is the ID range of the pod's user namespace. It is zero if the pod has no user namespace. A nonzero range requires
 	// IsolationFull, and must be the same for all containers of the pod.
 	Users IDRange
+	// AppArmor names a loaded profile for the container's processes, or is empty.
+	AppArmor string
 }
 
 func (i *Image) fields() []any {
-	return []any{1: &i.ID, 2: &i.LayerDir, 3: &i.Layers, 4: &i.Volumes, 5: &i.PodDir, 6: &i.Users.First, 7: &i.Users.Size}
+	return []any{1: &i.ID, 2: &i.LayerDir, 3: &i.Layers, 4: &i.Volumes, 5: &i.PodDir, 6: &i.Users.First, 7: &i.Users.Size, 8: &i.AppArmor}
 }
 
 // Mount is a bind mount of a host file or directory.
@@ -205,10 +207,12 @@ type Mount struct {
 	ReadOnly bool
 	// HostPath means that Source belongs to the node, not to the pod.
 	HostPath bool
+	// NoExec forbids executing the files of the mount.
+	NoExec bool
 }
 
 func (m *Mount) fields() []any {
-	return []any{1: &m.Source, 2: &m.Target, 3: &m.ReadOnly, 4: &m.SubPath, 5: &m.Within, 6: &m.HostPath}
+	return []any{1: &m.Source, 2: &m.Target, 3: &m.ReadOnly, 4: &m.SubPath, 5: &m.Within, 6: &m.HostPath, 7: &m.NoExec}
 }
 
 // instanceRequest is the body of reqStop and reqAttach. Only reqStop uses grace.

@@ -76,6 +76,7 @@ func TestGuest(t *testing.T) {
 			}{
 				{"DocumentedSetupRunsADeployment", documentedSetupRunsADeployment},
 				{"RuntimeDefaultRunsAnImageWithProbes", runtimeDefaultRunsAnImageWithProbes},
+				{"AppArmorProfilesOfTheNodeDoNotAttach", appArmorProfilesOfTheNodeDoNotAttach},
 				{"CPUAndProcessLimitsHold", cpuAndProcessLimitsHold},
 				{"OOMAtTheLimitEndsTheWholeContainer", oomAtTheLimitEndsTheWholeContainer},
 				{"OOMOfTheNodeEndsOnlyTheGuiltyPod", oomOfTheNodeEndsOnlyTheGuiltyPod},

@@ -17,6 +17,16 @@ func runtimeDefaultRunsAnImageWithProbes(g guest) {
 	g.contains("a call that the profile refuses", g.exec("confined", "! unshare -U true 2>&1"), "Operation not permitted")
 }
 
+func appArmorProfilesOfTheNodeDoNotAttach(g guest) {
+	const parser = "echo 'profile only-hosts /bin/busybox { /bin/* rmix, /etc/hosts r, }' | apparmor_parser "
+	g.sh(parser + "--replace --skip-cache")
+	defer g.sh(parser + "--remove")
+	const script = "cat /etc/passwd /proc/self/attr/current"
+	g.start(pod{name: "armored", script: script + "; exec sleep infinity"})
+	g.contains("the output of an exec", g.exec("armored", script), "muster-default (enforce)")
+	g.contains("the log", g.muster("logs", "armored"), "muster-default (enforce)")
+}
+
 func cpuAndProcessLimitsHold(g guest) {
 	const loop = "until [ -e /data/stop ]; do :; done; exec sleep infinity"
 	g.start(pod{name: "busy", script: loop, container: "resources: {limits: {cpu: 100m}}"})

@@ -3,6 +3,7 @@ package process_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -69,10 +70,20 @@ func TestMountPointCreatesNoCgroup(t *testing.T) {
 	}
 }
 
-func TestNullDeviceOfAnImageCannotBeChangedOrReplaced(t *testing.T) {
+func TestNullDeviceOfAnImageIsNotTheHostsAndCannotBeCovered(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, nil)
-	b.expect("may chmod 666 /dev/stdin", "no")
+	var host syscall.Stat_t
+	if err := syscall.Stat(os.DevNull, &host); err != nil {
+		t.Fatal(err)
+	}
+	// chmod keeps the mode, so it does no harm if it reaches the host's device.
+	script := fmt.Sprintf("for f in null stdin; do test $(stat -Lc %%d /dev/$f) = %d && chmod 666 /dev/$f 2>&- && echo $f; done; :", host.Dev)
+	b.expect(script, "")
+	c := b.sh("sleep 3600", func(c *container.ContainerConfig) { c.Name = "other" })
+	if _, out, err := b.interact(b.ctx, c.ID, script); err != nil || out+b.exec(c.ID, script) != "" {
+		t.Errorf("an exec can change the host's device: %q, %v", out, err)
+	}
 	_, err := b.trySh("true", func(c *container.ContainerConfig) { c.TerminationMessagePath = "/dev/null" })
 	if !errors.Is(err, container.ErrCannotStart) || !strings.Contains(err.Error(), "/dev/null") {
 		t.Errorf("got %v, want ErrCannotStart for /dev/null", err)

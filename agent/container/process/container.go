@@ -60,7 +60,7 @@ func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.C
 	if err != nil {
 		return container.Container{}, err
 	}
-	cfg, err := r.startConfig(p, &c)
+	cfg, err := r.startConfig(ctx, p, &c)
 	if err != nil {
 		return container.Container{}, err
 	}
@@ -74,7 +74,7 @@ func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.C
 }
 
 // startConfig converts c to a request for the supervisor. It also protects the image from removal and creates the container's cgroup.
-func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.StartConfig, error) {
+func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.ContainerConfig) (supervisor.StartConfig, error) {
 	cfg := supervisor.StartConfig{
 		Name: c.Name, Instance: strconv.Itoa(int(c.Attempt)) + "-" + randomID(), Attempt: c.Attempt, Argv: c.Argv, Env: c.Env,
 		WorkingDir: c.WorkingDir, UID: c.UID, GID: c.GID, ReadOnlyRoot: c.ReadOnlyRoot, NoNewPrivileges: c.NoNewPrivileges,
@@ -87,6 +87,12 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 	if c.Hosts != "" {
 		if err := p.writeEtc("hosts", c.Hosts); err != nil {
 			return cfg, err
+		}
+	}
+	if cfg.Image != nil && r.isolation == supervisor.IsolationFull {
+		// Most images work without the profile, so a failure does not stop the container.
+		if cfg.Image.AppArmor, err = nodeAppArmor.ensureProfile(ctx); err != nil {
+			r.cfg.Log.Warn("the node's AppArmor profiles can attach to the container", "pod", p.rec.Name, "container", c.Name, "err", err)
 		}
 	}
 	if r.isolation != supervisor.IsolationNone {

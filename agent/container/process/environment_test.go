@@ -100,6 +100,50 @@ func TestDevHasTheStandardDevices(t *testing.T) {
 	})
 }
 
+func TestDevicesOfAnImageAreItsOwn(t *testing.T) {
+	t.Parallel()
+	const script = "may touch /dev/null; may chown app /dev/zero; may chmod 600 /dev/zero; may ln -sf /dev/urandom /dev/random"
+	b := newImageFixture(t, userNamespace)
+	if os.Geteuid() != 0 {
+		b.expect("may touch /dev/null", "yes")
+		return
+	}
+	b.expect("stat -c %u:%g /dev/null /dev/pts /dev/mqueue /dev/termination-log | sort -u; "+script, "0:0 yes yes yes yes", terminationLog)
+	privileged := newImageFixture(t, nil)
+	privileged.expect("may touch /dev/null; may test -O /dev/null", "yes yes")
+	privileged.expect("may ln -sf /dev/urandom /dev/random", "yes", func(c *container.ContainerConfig) { c.DropCapabilities = []string{"MKNOD"} })
+}
+
+func TestSharedMemoryAndOutputHaveContainerdsModes(t *testing.T) {
+	t.Parallel()
+	b := newImageFixture(t, userNamespace)
+	b.needs("full")
+	b.expect("cp /bin/busybox /dev/shm/true; may /dev/shm/true; stat -Lc %a /dev/stdout /dev/stderr", "no 600 600")
+}
+
+// runc enters the working directory before it switches the user.
+func TestUserStartsInAWorkingDirectoryThatOnlyRootMayEnter(t *testing.T) {
+	t.Parallel()
+	b := newImageFixture(t, userNamespace)
+	b.needs("full")
+	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, imagetest.File{Name: "closed/", Mode: 0o700}))
+	c := b.sh("readlink /proc/self/cwd; exec sleep 3600", asUser, func(c *container.ContainerConfig) { c.WorkingDir = "/closed" })
+	b.until("the output", func() bool { return b.log(c.ID) != "" })
+	if got := b.log(c.ID) + b.exec(c.ID, "readlink /proc/self/cwd; ls 2>&- || echo denied"); got != "/closed\n/closed\ndenied\n" {
+		t.Errorf("the command and an exec print %q", got)
+	}
+}
+
+func TestWorkingDirectoryCannotLeadOutOfTheImage(t *testing.T) {
+	t.Parallel()
+	b := newImageFixture(t, func(c *container.PodConfig) { c.SharePID = os.Geteuid() == 0 })
+	b.needs("full")
+	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, imagetest.File{Name: "out -> /proc/1/root/usr"}))
+	if _, err := b.trySh("true", func(c *container.ContainerConfig) { c.WorkingDir = "/out" }); !errors.Is(err, container.ErrCannotStart) {
+		t.Errorf("got %v, want ErrCannotStart", err)
+	}
+}
+
 func TestTerminationMessageIsPrivateAndReported(t *testing.T) {
 	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		for _, c := range []struct {
@@ -173,7 +217,7 @@ func TestStopSignalReachesACommandThatSwitchedItsUser(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, userNamespace)
 	b.needs("full")
-	c := b.sh(`exec su app -c 'trap "exit 5" PWR; echo ready > /dev/stdout; while :; do sleep 0.01; done'`,
+	c := b.sh(`exec su app -c 'trap "exit 5" PWR; echo ready; while :; do sleep 0.01; done'`,
 		func(c *container.ContainerConfig) {
 			c.StopSignal, c.DropCapabilities = int(syscall.SIGPWR), []string{"KILL"}
 		})
@@ -277,6 +321,16 @@ func TestHostCommandEndsAtSIGTERMWithoutAHandler(t *testing.T) {
 		c := b.sh("exec sleep 3600")
 		if err := b.StopContainer(b.ctx, c.ID, time.Minute); err != nil || b.find(c.ID).Signal != int32(syscall.SIGTERM) {
 			t.Errorf("got %+v, %v", b.find(c.ID), err)
+		}
+	})
+}
+
+func TestExecThatDiesWithItsContainerReportsTheEnd(t *testing.T) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
+		c := b.sh("until test -e $MUSTER_POD_DIR/go; do sleep 0.01; done")
+		r, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"sh", "-c", ": > $MUSTER_POD_DIR/go; exec sleep 3600"}})
+		if !errors.Is(err, container.ErrNotRunning) {
+			t.Errorf("got %+v, %v; want ErrNotRunning", r, err)
 		}
 	})
 }

@@ -51,7 +51,7 @@ func (p *pod) shmMount(inImage bool) []supervisor.Mount {
 	switch own := filepath.Join(p.dir, shmDir); {
 	case !inImage && (!exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/")):
 	case exists(own):
-		return []supervisor.Mount{{Source: own, Target: hostShm}}
+		return []supervisor.Mount{{Source: own, Target: hostShm, NoExec: true}}
 	case !inImage || p.rec.HostIPC:
 		return []supervisor.Mount{{Source: hostShm, Target: hostShm}}
 	}

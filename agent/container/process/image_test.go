@@ -114,7 +114,7 @@ func TestRootOfAnImageCannotChangeTheNode(t *testing.T) {
 			b.expect(`for d in / /dev /dev/shm /v $MUSTER_POD_DIR; do may "mknod $d/z c 1 5 && head -c 1 $d/z"; done; find /dev -type b`,
 				"no no no no no", func(c *container.ContainerConfig) { c.Mounts = []container.Mount{{Volume: "v", Target: "/v"}} })
 			b.expect(`may 'echo x > /proc/sys/kernel/domainname'; may cat /proc/sys/kernel/domainname`, "no yes")
-			b.expect(`may umount /proc/sys; may mount -t tmpfs x /tmp; may chmod 666 /dev/null; may ': >> /proc/1/exe'`, "no no no no")
+			b.expect(`may umount /proc/sys; may mount -t tmpfs x /tmp; may ': >> /proc/1/exe'`, "no no no")
 			b.expect(`cat /proc/interrupts /proc/timer_list /proc/keys 2>/dev/null; ls /sys/firmware; grep -c ' /sys sysfs ro' /proc/mounts`, "1")
 			b.expect(`may ls `+b.dir+`; may ls /proc/1/root/`+b.dir+`; for f in /proc/1/fd/*; do test -d $f && echo $f; done`, "no no")
 		})

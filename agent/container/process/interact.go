@@ -39,13 +39,20 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	defer s.close()
 	var copies sync.WaitGroup
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, TTY: cmd.TTY}
+	if cmd.TTY { // containerd sets this value, whatever the client's terminal is
+		req.Env = append([]string{"TERM=xterm"}, req.Env...)
+	}
 	cmdCtx, fail := context.WithCancelCause(ctx) // calling fail kills the command, for example after an output error
 	defer fail(nil)
 	reply, err := conn.Interact(cmdCtx, req, s.child, func() { s.copy(&copies, &cmd, fail) })
 	if err != nil {
 		conn.Close() // this kills the command; closing its terminal would only send SIGHUP
 	}
-	s.commandExited()
+	if err != nil || cmd.TTY {
+		s.commandExited()
+	} else { // like containerd, forward the output of background jobs until they close it
+		defer context.AfterFunc(cmdCtx, s.commandExited)()
+	}
 	copies.Wait()
 	if cause := context.Cause(cmdCtx); cause != nil && ctx.Err() == nil {
 		err = cause
@@ -200,7 +207,7 @@ func (s *streams) feed(from io.Reader) {
 	}
 }
 
-// drain copies output until EOF, or until the command has exited and no buffered output remains.
+// drain copies output until EOF, or until commandExited was called and no buffered output remains.
 func (s *streams) drain(from *os.File, to io.Writer) error {
 	buf := make([]byte, 32<<10)
 	for {

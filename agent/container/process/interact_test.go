@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -53,22 +53,45 @@ func TestCancelledInteractKillsDescendants(t *testing.T) {
 	})
 }
 
-func TestInteractDoesNotWaitForBackgroundProcesses(t *testing.T) {
+func TestTerminalDoesNotWaitForBackgroundProcesses(t *testing.T) {
+	t.Parallel()
+	b := newFixture(t)
+	sleep := unique()
+	code, out, err := b.interact(b.ctx, b.sh("sleep 3600").ID, "trap '' HUP; "+daemonise(sleep)+"head -c 20000 /dev/zero | tr '\\0' x; exit 3",
+		func(c *container.Interaction) { c.TTY = true })
+	if err != nil || code != 3 || out != strings.Repeat("x", 20000) {
+		t.Errorf("%d, %d bytes, %v", code, len(out), err)
+	}
+	b.until("the daemon to exec sleep", func() bool { return running("sleep", sleep) == 1 })
+}
+
+func TestInteractForwardsTheOutputOfBackgroundProcesses(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
 	c := b.sh("sleep 3600")
-	for _, tty := range []bool{false, true} {
-		sleep := unique()
-		start := time.Now()
-		code, out, err := b.interact(b.ctx, c.ID, "trap '' HUP; "+daemonise(sleep)+"head -c 20000 /dev/zero | tr "+
-			"'\\0' x; exit 3", func(c *container.Interaction) { c.TTY = tty })
-		if err != nil || code != 3 || out != strings.Repeat("x", 20000) {
-			t.Errorf("terminal %v: %d, %d bytes, %v", tty, code, len(out), err)
+	const job = "(while kill -0 $$ 2>&-; do sleep 0.01; done; sleep 0.1; echo late; %s) & exit 3"
+	if code, out, err := b.interact(b.ctx, c.ID, fmt.Sprintf(job, ":")); err != nil || code != 3 || out != "late\n" {
+		t.Errorf("got %d, %q, %v", code, out, err)
+	}
+	ctx, cancel := context.WithCancel(b.ctx)
+	defer cancel()
+	output, writer := io.Pipe()
+	go func() { output.Read(make([]byte, 100)); cancel() }()
+	b.interact(ctx, c.ID, fmt.Sprintf(job, "sleep 3600"), func(c *container.Interaction) { c.Stdout = writer })
+	if b.ctx.Err() != nil {
+		t.Error("the end of the context did not end the wait")
+	}
+}
+
+func TestOnlyATerminalSetsTERM(t *testing.T) {
+	t.Parallel()
+	b := newFixture(t)
+	c := b.sh("sleep 3600")
+	for tty, want := range map[bool]string{false: "", true: "xterm"} {
+		_, out, err := b.interact(b.ctx, c.ID, "printenv TERM", func(c *container.Interaction) { c.TTY = tty })
+		if err != nil || strings.TrimSpace(out) != want {
+			t.Errorf("terminal %v: got %q, %v; want %q", tty, out, err, want)
 		}
-		if took := time.Since(start); took > 5*time.Second {
-			t.Errorf("terminal %v: took %v", tty, took)
-		}
-		b.until("the daemon to exec sleep", func() bool { return running("sleep", sleep) == 1 })
 	}
 }
 

@@ -60,6 +60,23 @@ func TestHitsOfCgroupLimitsAreCounted(t *testing.T) {
 	}
 }
 
+func TestOOMKillOfAChildIsTheReasonOfTheExit(t *testing.T) {
+	t.Parallel()
+	groups := cgroups(t)
+	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+	b.removeOnCleanup()
+	if info, _ := b.Info(b.ctx); !info.Limits {
+		t.Skip("this user can't create cgroups")
+	}
+	for _, run := range [][2]string{{"tail /dev/zero; exit 1", "OOMKilled"}, {"exit 1", "Error"}} {
+		c := b.sh(run[0], func(c *container.ContainerConfig) { c.Limits.MemoryBytes = 32 << 20 })
+		b.until("the exit", func() bool { return !b.find(c.ID).Running })
+		if got := b.find(c.ID); got.Reason != run[1] {
+			t.Errorf("%s: got %+v, want %s", run[0], got, run[1])
+		}
+	}
+}
+
 func TestLogAboveTheRateIsSlowedAndComplete(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
