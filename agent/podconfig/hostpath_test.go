@@ -149,7 +149,8 @@ func TestWarningNamesTheOwnerOfAHostPathAndTheRemedy(t *testing.T) {
 			t.Fatal(err)
 		}
 		p := mounting(dir, "")
-		p.Spec.Security, p.Spec.Containers[0].Mounts[0].ReadOnly = spec.PodSecurity{RunAsUser: &tt.user, SupplementalGroups: tt.groups}, tt.readOnly
+		p.Spec.Security = spec.PodSecurity{RunAsUser: &tt.user, SupplementalGroups: tt.groups}
+		p.Spec.Containers[0].Mounts[0].ReadOnly = tt.readOnly
 		var builder *Builder
 		cfg, refused := configOf(t, p, func(b *Builder) {
 			builder, b.RunsImages, b.Node.HostPathAllow, b.Node.AllowPrivileged = b, true, []string{dir}, tt.privileged

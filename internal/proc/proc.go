@@ -117,6 +117,6 @@ func Boottime() time.Duration {
 // Capabilities returns the permitted capabilities of the calling thread, as a mask in which bit n is capability n.
 func Capabilities() uint64 {
 	var sets [2]unix.CapUserData
-	unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]) // fails only for bad arguments
+	_ = unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]) // fails only for bad arguments
 	return uint64(sets[1].Permitted)<<32 | uint64(sets[0].Permitted)
 }

@@ -45,8 +45,10 @@ func TestPodFitsOnlyOnNodesThatGiveItsRights(t *testing.T) {
 	)
 	high, low := new(int64(65536)), new(int64(65535))
 	requests := map[string]request{
-		"nothing":                         {image: every, host: every},
-		"no request":                      {ofPod{RunAsUser: high}, ofContainer{RunAsUser: low, AllowPrivilegeEscalation: new(false)}, every, every},
+		"nothing": {image: every, host: every},
+		"no request": {
+			ofPod{RunAsUser: high}, ofContainer{RunAsUser: low, AllowPrivilegeEscalation: new(false)}, every, every,
+		},
 		"allowPrivilegeEscalation: true":  {ofPod{}, ofContainer{AllowPrivilegeEscalation: new(true)}, images, privileged},
 		"spec.securityContext.runAsUser:": {ofPod{RunAsUser: high}, ofContainer{}, "ignores plain privileged reduced user", every},
 		"].securityContext.runAsUser:":    {ofPod{}, ofContainer{RunAsUser: high}, "ignores plain privileged reduced user", every},
