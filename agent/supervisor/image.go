@@ -33,6 +33,9 @@ var (
 // imageMounts makes the image the root of this mount namespace, and mounts everything else into it. The image is untrusted, so
 // its paths are resolved only after the host's root is detached. /proc is mounted last, because its links point back to the host.
 func imageMounts(c *initConfig) error {
+	if slices.ContainsFunc(c.Mounts, func(m Mount) bool { return filepath.Clean(m.Target) == "/proc" || below(m.Target, "/proc") }) {
+		return errors.New("a volume can't be mounted in /proc")
+	}
 	var hide []string
 	if slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.HostPath }) {
 		hide = c.Hidden
