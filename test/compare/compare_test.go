@@ -22,6 +22,7 @@ import (
 // kind is one entry of differences.yaml.
 type kind struct {
 	Subject, Kubelet, Muster, Why string
+	Except                        string
 	Lines                         []string
 }
 
@@ -54,11 +55,7 @@ func TestPodsBehaveAsUnderTheKubelet(t *testing.T) {
 		t.Run("kubelet", func(t *testing.T) { checkRecording(t, tools, images, all, pods) })
 	}
 	want, got := decode(readFile(t, recording)), runOnMuster(t, images, pods)
-	if _, err := os.Stat("/sys/fs/cgroup/memory"); err != nil {
-		for _, r := range want {
-			maps.DeleteFunc(r, func(key, _ string) bool { return strings.HasPrefix(key, "cgroup v1 ") })
-		}
-	}
+	dropWhatThisMachineChanges(t, want, got)
 	unlisted, unused := match(readKinds(t), differences(want, got))
 	if len(unlisted) > 0 {
 		t.Errorf("differences.yaml lacks these differences (kubelet => muster):\n%s", summary(unlisted))
@@ -67,6 +64,28 @@ func TestPodsBehaveAsUnderTheKubelet(t *testing.T) {
 		t.Errorf("these lines of differences.yaml match nothing:\n%s", strings.Join(unused, "\n"))
 	}
 	t.Logf("compared %d pods", len(pods))
+}
+
+// dropWhatThisMachineChanges removes the facts that can't be as recorded on this machine.
+func dropWhatThisMachineChanges(t *testing.T, want, got reports) {
+	drop := func(key string) {
+		for _, name := range keys(want, got) {
+			delete(want[name], key)
+			delete(got[name], key)
+		}
+	}
+	if !hasCgroupsV1() {
+		drop("cgroup v1 cpu.shares")
+		delete(got, "child-out-of-memory/status") // version 2 kills the whole container
+	}
+	if score := readFile(t, "/proc/self/oom_score_adj"); score[0] > '0' { // the agent may be unable to go below it
+		drop("oom_score_adj")
+	}
+}
+
+func hasCgroupsV1() bool {
+	_, err := os.Stat("/sys/fs/cgroup/memory")
+	return err == nil
 }
 
 // checkRecording runs some of all pods under the kubelet, and checks or updates their recorded reports.
@@ -151,24 +170,19 @@ func keys[M ~map[string]V, V any](a, b M) []string {
 
 // match returns the lines that no kind lists, and the patterns that match no line.
 func match(kinds []kind, lines []string) (unlisted, unused []string) {
-	// Most lines differ only in their report, so each pattern for the rest of a line is tried once per rest.
-	reportsOf := map[string][]string{}
-	for _, line := range lines {
-		name, rest, _ := strings.Cut(line, " ")
-		reportsOf[rest] = append(reportsOf[rest], name)
-	}
-	listed := map[string]bool{}
+	whole := func(pattern string) *regexp.Regexp { return regexp.MustCompile("^(" + pattern + ")$") }
+	listed, grouped := map[string]bool{}, groupByFact(lines)
 	for _, k := range kinds {
 		for _, pattern := range k.Lines {
 			first, second, _ := strings.Cut(pattern, " ")
-			namePattern, restPattern := regexp.MustCompile("^("+first+")$"), regexp.MustCompile("^("+second+")$")
-			used := false
-			for rest, names := range reportsOf {
-				if restPattern.MatchString(rest) {
-					for _, name := range names {
-						if namePattern.MatchString(name) {
-							used, listed[name+" "+rest] = true, true
-						}
+			namePattern, factPattern, except, used := whole(first), whole(second), whole(k.Except), false
+			for fact, names := range grouped {
+				if !factPattern.MatchString(fact) {
+					continue
+				}
+				for _, name := range names {
+					if namePattern.MatchString(name) && !except.MatchString(name) {
+						used, listed[name+" "+fact] = true, true
 					}
 				}
 			}
@@ -180,18 +194,24 @@ func match(kinds []kind, lines []string) (unlisted, unused []string) {
 	return slices.DeleteFunc(slices.Clone(lines), func(line string) bool { return listed[line] }), unused
 }
 
-// summary shows each difference once, with the first reports that have it.
-func summary(lines []string) string {
-	reportsOf := map[string][]string{}
+// groupByFact maps each "KEY: WANT => GOT" to the names of the reports that have it.
+func groupByFact(lines []string) map[string][]string {
+	grouped := map[string][]string{}
 	for _, line := range lines {
-		name, rest, _ := strings.Cut(line, " ")
-		reportsOf[rest] = append(reportsOf[rest], name)
+		name, fact, _ := strings.Cut(line, " ")
+		grouped[fact] = append(grouped[fact], name)
 	}
+	return grouped
+}
+
+// summary shows each difference once, with the simplest pods that have it.
+func summary(lines []string) string {
 	var b strings.Builder
-	for _, rest := range slices.Sorted(maps.Keys(reportsOf)) {
-		names := reportsOf[rest]
-		slices.SortStableFunc(names, func(a, b string) int { return strings.Count(a, "--") - strings.Count(b, "--") })
-		fmt.Fprintf(&b, "%s    (%d: %s)\n", rest, len(names), strings.Join(names[:min(len(names), 3)], " "))
+	grouped := groupByFact(lines)
+	for _, fact := range keys(grouped, nil) {
+		names := grouped[fact]
+		slices.SortStableFunc(names, func(a, b string) int { return len(a) - len(b) })
+		fmt.Fprintf(&b, "%s    (%d: %s)\n", fact, len(names), strings.Join(names[:min(len(names), 3)], " "))
 	}
 	return b.String()
 }
@@ -232,7 +252,7 @@ var cgroupSetting = regexp.MustCompile(`limit_in_bytes$|\.(max|shares|cfs_quota_
 func TestOnlyListedDifferencesPass(t *testing.T) {
 	want := reports{"a/status": {"phase": "Failed"}, "a/main": {"umask": "0022", "user": "0"}, "b/status": {}, "b/main": {}, "c/status": {}}
 	got := reports{"a/status": {"phase": "Failed"}, "a/main": {"umask": "0077", "new": "1"}, "b/status": {"refused": "true"}}
-	kinds := []kind{{Lines: []string{`.*/main umask: 0022 => 0077`, `b/main user: .*`, `.* new`}}}
+	kinds := []kind{{Lines: []string{`.*/main umask: 0022 => 0077`, `b/main user: .*`, `.* new`, `.* refused: .*`}, Except: "b/status"}}
 	unlisted, unused := match(kinds, differences(want, got))
 	if want := []string{"a/main new: none => 1", "a/main user: 0 => none", "b/status refused: false => true"}; !slices.Equal(unlisted, want) {
 		t.Errorf("unlisted: %q, want %q", unlisted, want)

@@ -1,7 +1,8 @@
 # The differences between the kubelet and muster that remain. The table in docs/kubelet.md is generated from this file.
 #
 # Each of the lines is two regular expressions, separated by the first space. One matches the name of a report, and the other
-# matches "KEY: KUBELET'S VALUE => MUSTER'S VALUE". Keep them narrow, so that they hide nothing else.
+# matches "KEY: KUBELET'S VALUE => MUSTER'S VALUE". Keep them narrow, so that they hide nothing else. "except" matches the names of
+# reports to which the entry does not apply.
 
 - subject: variables for the Kubernetes API
   kubelet: sets `KUBERNETES_SERVICE_HOST` and similar variables
@@ -40,16 +41,45 @@
   muster: places them only on a node with `--allow-privileged-pods` or `--host-path-allow`, and names that setting
   why: muster has no admission control, so each node decides what pods may do there
   lines:
-  - '(add-(ipc-lock|net-admin|sys-admin|sys-ptrace)|admin-under-seccomp)/status needs: none => --allow-privileged-pods'
+  - '(add-(ipc-lock|mknod|net-admin|net-raw|sys-admin|sys-ptrace)|admin-.*|net-admin-.*)/status needs: none => --allow-privileged-pods'
+  - '(run-as-user|run-as-group|fs-group|groups)-(65536|2147483647)/status needs: none => --allow-privileged-pods'
   - 'host-(ipc|pid|network.*)/status needs: none => --allow-privileged-pods'
   - 'host-path-.*/status needs: none => --host-path-allow'
 
+- subject: rights that the manifest does not ask for
+  kubelet: allows raw sockets, `mknod`, set-user-ID programs and file capabilities
+  muster: a default node [allows them on request](pods.md#who-is-root) or not at all
+  why: few programs need them, and many attacks do. Kubernetes' profile `restricted` removes them too
+  except: (add-(ipc|mknod|net|sys).*|admin-.*|host-(pid|network.*))/main
+  lines:
+  - '.* NoNewPrivs: 0 => 1'
+  - '.* try (mknod|raw socket): ok => EPERM'
+  - 'escalation-unset/main effective (user: 0 => 1000|capabilities: \w+ => 0+)'
+  - 'file-capability-empty/main CapEff: 0+400 => 0+'
+
+- subject: added capabilities of a user other than root
+  kubelet: have no effect, unless the program has file capabilities
+  muster: apply
+  why: this is what the manifest asks for, and it needs no privilege escalation
+  lines:
+  - '(user|stranger|image-user)--add-chown/main capability (CHOWN|NET_BIND_SERVICE): Bnd => Bnd Prm Eff Inh Amb'
+  - '(user|stranger|image-user)--add-chown/main try chown in /tmp: EPERM => ok'
+
+- subject: a `hostPath` that the node's root owns
+  kubelet: the container's root can write to it
+  muster: on a default node it belongs to `nobody`. An event names the remedy
+  why: a container must not write as the node's root
+  lines:
+  - 'host-path-(file|of-root)/main (owner /v/x: 0:0 => 65534:65534|write /v/x: ok => EACCES)'
+  - 'host-path-of-root/main try (create in /v/x: 0:0 644 => EACCES|chown in /v/x: ok => none)'
+
 - subject: flags of mounts
   kubelet: allows device nodes in the root and in volumes
-  muster: mounts them with `nodev`
+  muster: mounts them with `nodev`, and Secret and projected volumes also with `nosuid`
   why: this keeps a container from opening the node's devices through a file that it has created
   lines:
-  - '.* mount /(|dev|dev/shm|etc|seeded|tmp|v/.*) nodev: none => true'
+  - '.* mount /(|dev|dev/(shm|new)|etc|seeded|tmp|v/.*|run/.*) nodev: none => true'
+  - '.*(secret|projected).* mount /v/x nosuid: none => true'
 
 - subject: an image's `VOLUME`
   kubelet: is a mount point
@@ -57,6 +87,23 @@
   why: it is writable and new at each restart in both cases, and muster need not copy its files
   lines:
   - '.* mount /seeded: rw => none'
+
+- subject: where Secret, projected and downward API volumes are stored
+  kubelet: in memory, with the size of the pod's memory limit
+  muster: downward API volumes are on disk. The others are in memory, and the limit does not change their size
+  why: the volumes are read-only, so only `df` shows it. Secrets never reach the disk
+  lines:
+  - 'downward/main mount /v/x in memory: 67108864 => none'
+  - '(secret|projected)--limits/main mount /v/x in memory: 67108864 => large'
+
+- subject: missing directories
+  kubelet: an image may lack `/tmp`. A file can't be mounted at a new path in a ConfigMap volume
+  muster: creates `/tmp` and the mount point
+  why: this only lets more programs run
+  lines:
+  - 'image-without-directories.*/main ((mode|owner|write) /tmp: none|try (create in /tmp|mknod): ENOENT|try chown in /tmp: none) => .*'
+  - 'file-into-config-map/status phase: Failed => Succeeded'
+  - 'file-into-config-map/(status|main) (condition \w+|main state.(exitCode|reason)|reported): .*'
 
 - subject: annotations in a downward API volume
   kubelet: adds `kubernetes.io/config.seen` and `kubernetes.io/config.source`
@@ -99,7 +146,8 @@
   muster: looks the name up, and starts the container unless the user is 0
   why: the kubelet refuses only because it can't read the image
   lines:
-  - 'non-root-by-name/.* .*'
+  - 'non-root-by-name/status phase: Pending => Succeeded'
+  - 'non-root-by-name/(status|main) (condition \w+|main (state.*|containerID|imageID)|reported): .*'
 
 - subject: values that are almost always mistakes
   kubelet: accepts them, and then ignores them or fails at the start
@@ -107,3 +155,21 @@
   why: the user sees the mistake at once, with the name of the field
   lines:
   - '(add-cap-sys-nice|drop-cap-chown|working-dir-relative|mount-path-v-a-dots|memory-size-1ei)/status refused: false => true'
+
+- subject: a container that can't start
+  kubelet: has a `containerID`. If its `subPath` is a link that leaves the volume, it waits with `CreateContainerConfigError`
+  muster: has no `containerID`. Such a `subPath` causes a `StartError`
+  why: muster creates and starts a container in one step. Nothing runs in either case
+  lines:
+  - '(command-(etc.*|missing)|working-dir-is-file|file-over-directory|mount-path-(etc-passwd|proc.*))/status main (state.)?containerID: set => none'
+  - 'sub-path-is-link-ln-s-etc-v/status main state.reason: CreateContainerConfigError => StartError'
+  - 'sub-path-is-link-ln-s-etc-v/status (phase|condition \w+|main (imageID|state|state.(exitCode|startedAt|finishedAt))): .*'
+
+- subject: values that are not built yet
+  kubelet: supports them
+  muster: >-
+    `apply` refuses `setHostnameAsFQDN: true`, `defaultMode: 0`, a request of 0 with a limit, and a variable from
+    `ephemeral-storage` or `spec.serviceAccountName`
+  why: this is a gap in muster. The error names the field, so no pod runs with another meaning
+  lines:
+  - '(fqdn-true|default-mode-0|requests-of-0|env-storage|env-field-spec-serviceaccountname)/status refused: false => true'

@@ -20,6 +20,7 @@ excluded:
 
 objects:
 - {apiVersion: v1, kind: ConfigMap, metadata: {name: conf}, data: {a: one, b.sh: "two\n", 1-odd.key: three, empty: ""}, binaryData: {bin: /wA=}}
+- {apiVersion: v1, kind: ConfigMap, metadata: {name: passwd}, data: {passwd: "mounted:x:1234:77::/home/mounted:/bin/sh\n"}}
 - {apiVersion: v1, kind: Secret, metadata: {name: key}, stringData: {a: secret, b: "$(a)"}}
 - apiVersion: v1
   kind: Secret
@@ -41,6 +42,8 @@ features:
 - {name: root-with-fs-group, group: user, spec: {securityContext: {fsGroup: 3000}}}
 - {name: image-user, group: user, main: {image: "127.0.0.1:5000/app:1"}}
 - {name: image-numeric-user, main: {image: "127.0.0.1:5000/numeric:1"}}
+- {name: image-unknown-user, main: {image: "127.0.0.1:5000/unknown:1"}}
+- {name: image-user-and-group, main: {image: "127.0.0.1:5000/group:1"}}
 - {name: image-user-other-group, main: {image: "127.0.0.1:5000/app:1", securityContext: {runAsGroup: 7}}}
 - {name: run-as-user, values: [0, 1, 65534, 65535, 65536, 2147483647, 2147483648], main: {securityContext: {runAsUser: VALUE}}}
 - {name: run-as-group, values: [0, 65535, 65536, 2147483647], main: {securityContext: {runAsUser: 1000, runAsGroup: VALUE}}}
@@ -71,6 +74,23 @@ features:
 - {name: seccomp, values: [RuntimeDefault, Unconfined], spec: {securityContext: {seccompProfile: {type: VALUE}}}}
 - {name: escalation, values: [true, false], main: {command: [setuid, ids], securityContext: {runAsUser: 1000, allowPrivilegeEscalation: VALUE}}}
 - {name: escalation-unset, main: {command: [setuid, ids], securityContext: {runAsUser: 1000}}}
+- name: file-capability
+  values: [{}, {allowPrivilegeEscalation: true}, {capabilities: {drop: [ALL]}}, {allowPrivilegeEscalation: false, capabilities: {add: [NET_BIND_SERVICE]}}]
+  spec: {securityContext: {runAsUser: 1000}}
+  main: {command: [/bin/capable/grep, CapEff, /proc/self/status], securityContext: VALUE}
+- name: admin-mounts
+  main: {sh: "set -e; mount -t tmpfs none /tmp; hostname other; unshare -n true; echo done", securityContext: {capabilities: {add: [SYS_ADMIN]}}}
+- name: net-admin-changes-links
+  main: {sh: "set -e; ip address add 10.9.9.9/32 dev eth0; ip link set lo mtu 2000; echo done", securityContext: {capabilities: {add: [NET_ADMIN]}}}
+- name: forbidden-to-root
+  main:
+    sh: |
+      exec 2>/dev/null
+      hostname other; echo "hostname: $?"
+      mount -t tmpfs none /tmp; echo "mount: $?"
+      umount /etc/hosts; echo "umount: $?"
+      ip link set lo mtu 2000; echo "link: $?"
+      echo 1 >/proc/sys/net/ipv4/ip_forward; echo "sysctl: $?"
 - {name: host-users, spec: {hostUsers: true}}
 - name: sysctls
   spec:
@@ -145,13 +165,31 @@ features:
   spec: {volumes: [{name: x, emptyDir: {medium: Memory}}]}
   main: {volumeMounts: [{name: x, mountPath: /v/x}], resources: {limits: {memory: 64Mi}, requests: {memory: 1Mi}}}
 - name: mount-path
-  values: [v/relative, /v/slash/, /v/a/../dots, /seeded, /tmp, /etc, /dev/shm]
+  values: [v/relative, /v/slash/, /v/a/../dots, /seeded, /tmp, /etc, /dev/shm, /dev/new, /etc/passwd, /proc, /proc/new]
   spec: {volumes: *disk}
   main: {volumeMounts: [{name: disk, mountPath: VALUE}]}
 - name: nested-mounts
   spec: {volumes: [{name: disk, emptyDir: {}}, {name: conf, configMap: {name: conf}}]}
   main: {volumeMounts: [{name: conf, mountPath: /v/disk/a/b}, {name: disk, mountPath: /v/disk}]}
 - {name: file-over-hosts, spec: {volumes: *conf}, main: {volumeMounts: [{name: x, mountPath: /etc/hosts, subPath: a}]}}
+- name: file-over-passwd
+  spec: {securityContext: {runAsUser: 1234}, volumes: [{name: x, configMap: {name: passwd}}]}
+  main: {volumeMounts: [{name: x, mountPath: /etc/passwd, subPath: passwd}]}
+- {name: file-over-directory, spec: {volumes: *conf}, main: {volumeMounts: [{name: x, mountPath: /seeded, subPath: a}]}}
+- name: file-into-config-map
+  spec: {volumes: [{name: x, configMap: {name: conf}}, {name: key, secret: {secretName: key}}]}
+  main: {volumeMounts: [{name: x, mountPath: /v/x}, {name: key, mountPath: /v/x/new, subPath: a}]}
+- name: mount-behind-link
+  spec: {volumes: *conf}
+  main: {image: "127.0.0.1:5000/links:1", volumeMounts: [{name: x, mountPath: /var/run/a/b}, {name: x, mountPath: /v/c}]}
+- name: sub-path-is-link
+  values: [ln -s real /v/disk/link, ln -s /etc /v/disk/link]
+  spec: {volumes: *disk}
+  init: [{name: first, command: [sh, -c, 'mkdir /v/disk/real; echo a >/v/disk/real/a; eval "$0"', VALUE], volumeMounts: *mountDisk}]
+  main: {volumeMounts: [{name: disk, mountPath: /v/x, subPath: link}]}
+- name: memory-fills
+  spec: {volumes: [{name: x, emptyDir: {medium: Memory, sizeLimit: 1Mi}}]}
+  main: {sh: 'head -c 2000000 /dev/zero >/v/x/a 2>/dev/null; echo "write: $?"; rm /v/x/a', volumeMounts: [{name: x, mountPath: /v/x}]}
 - {name: missing-sub-path, spec: {volumes: *conf}, main: {volumeMounts: [{name: x, mountPath: /v/x, subPath: missing}]}}
 - name: init-prepares-volume
   spec: {volumes: [{name: disk, emptyDir: {}}, {name: conf, configMap: {name: conf}}], securityContext: {fsGroup: 3000}}
@@ -184,12 +222,23 @@ features:
 - {name: init-container, init: [{name: first}], main: {command: ["true"]}}
 - {name: two-containers, more: [{name: second, image: "127.0.0.1:5000/app:1", command: [reporter, ids]}]}
 - {name: signal-masks, main: {command: [grep, -E, "^Sig(Blk|Ign)", /proc/self/status]}}
+- {name: stdin-is-empty, main: {sh: 'cat; echo "read: $?"'}}
+- name: network-devices
+  main: {sh: 'for a in lo eth0; do echo "$a: `cat /sys/class/net/$a/flags`"; done; ip -o address show lo | awk "{print \$4}"; ip route | grep -c default'}
+- name: containers-share-ipc
+  main: {sh: "readlink /proc/self/ns/ipc >/dev/shm/a; readlink /proc/self/ns/uts >>/dev/shm/a; echo x >/tmp/x; reporter mark=main"}
+  more: [{name: second, sh: 'reporter await=main; echo "shared: `{ readlink /proc/self/ns/ipc; readlink /proc/self/ns/uts; } | grep -cFf /dev/shm/a`"; ls /tmp'}]
+- name: signal-to-other-container
+  spec: {shareProcessNamespace: true}
+  main: {sh: 'echo $$$$ >/dev/shm/pid; echo "root: seen" >/tmp/x; exec reporter trap'}
+  more: [{name: second, sh: "reporter await=armed; read pid </dev/shm/pid; cat /proc/$pid/root/tmp/x; kill -HUP $pid"}]
 - {name: descriptors, main: {command: [ls, "-1", /proc/self/fd]}}
 
 # Namespaces, limits and streams
 - {name: shared-processes, group: pod, spec: {shareProcessNamespace: true}}
 - {name: limits, group: pod, main: {resources: {limits: {cpu: 500m, memory: 64Mi}, requests: {cpu: 20m, memory: 1Mi}}}}
 - {name: terminal, group: pod, main: {stdin: true, tty: true}}
+- {name: terminal-settings, main: {tty: true, stdin: true, sh: "stty -g; tty; echo a >/dev/console; echo b >/dev/tty"}}
 - {name: tty-only, main: {tty: true}}
 - {name: stdin, values: [false, true], main: {stdin: true, stdinOnce: VALUE}}
 - {name: host-network, spec: {hostNetwork: true}}
@@ -298,6 +347,9 @@ features:
 - {name: command, values: [[], [missing], [/etc], [/etc/passwd], [no-interpreter], [bin/true]], main: {command: VALUE}}
 
 # Images
+- {name: image-without-directories, main: {image: "127.0.0.1:5000/scratch:1"}}
+- {name: image-without-directories-read-only, main: {image: "127.0.0.1:5000/scratch:1", securityContext: {readOnlyRootFilesystem: true, runAsUser: 7}}}
+- {name: image-with-links, main: {image: "127.0.0.1:5000/links:1"}}
 - {name: pull-policy, values: [Always, IfNotPresent], main: {imagePullPolicy: VALUE, command: ["true"]}}
 - {name: pull-never, main: {image: "127.0.0.1:5000/missing:1", imagePullPolicy: Never}}
 - {name: pull-missing, main: {image: "127.0.0.1:5000/missing:1"}}
@@ -350,6 +402,9 @@ features:
 - {name: message, values: [printf bye >/dev/termination-log, printf %05000d 1 >/dev/termination-log; exit 1], main: {sh: VALUE}}
 - name: message-path
   main: {sh: printf bye >/v/message, terminationMessagePath: /v/message, securityContext: {runAsUser: 1000, readOnlyRootFilesystem: true}}
+- name: message-in-volume
+  spec: {volumes: *disk}
+  main: {sh: printf bye >/v/disk/message, terminationMessagePath: /v/disk/message, volumeMounts: *mountDisk}
 - {name: message-from-log, values: [echo bye, echo error; exit 1, seq 100; exit 1], main: {sh: VALUE, terminationMessagePolicy: FallbackToLogsOnError}}
 - {name: init-fails, init: [{name: first, command: [reporter, exit=4]}, {name: second}]}
 - {name: one-of-two-fails, main: {command: ["true"]}, more: [{name: second, command: ["false"]}]}

@@ -72,7 +72,7 @@ type kubelet struct {
 }
 
 func startKubelet(h *host, tools string, objects []object) *kubelet {
-	if _, err := os.Stat("/sys/fs/cgroup/memory"); err != nil {
+	if !hasCgroupsV1() {
 		h.t.Fatal("the reference node needs cgroups of version 1")
 	}
 	key, err := rsa.GenerateKey(rand.Reader, 2048)

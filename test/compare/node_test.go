@@ -50,10 +50,14 @@ func pushImages(t *testing.T) http.Handler {
 	}
 	type file = imagetest.File
 	reporter := readFile(t, program)
-	layer := imagetest.Layer(t, append(imagetest.BusyBoxFiles(t),
-		file{Name: "bin/reporter", Content: reporter, Mode: 0o755},
-		file{Name: "bin/pause => bin/reporter"},
+	busyBox := imagetest.BusyBoxFiles(t)
+	bindService := "\x01\x00\x00\x02\x00\x04" + strings.Repeat("\x00", 14) // cap_net_bind_service=ep
+	scratch := imagetest.Layer(t, file{Name: "bin/"}, file{Name: "bin/reporter", Content: reporter, Mode: 0o755})
+	layer := imagetest.Layer(t, append(busyBox,
+		file{Name: "bin/pause -> reporter"},
 		file{Name: "bin/setuid", Content: reporter, Mode: 0o4755},
+		file{Name: "bin/capable/"},
+		file{Name: "bin/capable/grep", Content: busyBox[1].Content, Mode: 0o755, Xattrs: map[string]string{"security.capability": bindService}},
 		file{Name: "bin/no-interpreter", Content: "echo ran\n", Mode: 0o755},
 		file{Name: "tmp/", Mode: 0o1777},
 		file{Name: "root/", Mode: 0o700},
@@ -70,13 +74,20 @@ func pushImages(t *testing.T) http.Handler {
 		"pause":   {User: "65535:65535", Entrypoint: []string{"/bin/pause", "sleep"}},
 		"bare":    {},
 		"numeric": {Env: path, User: "1234:5678"},
+		"unknown": {Env: path, User: "unknown"},
+		"group":   {Env: []string{"PATH=/bin", "A=1", "A=2", "B=c=d", "HOME=/image", "HOSTNAME=image"}, User: "app:wheel"},
 		"app": {
 			Env: []string{"PATH=/bin", "FROM_IMAGE=1", "BOTH=image"}, User: "app", WorkingDir: "/srv/here", StopSignal: "SIGUSR1",
 			Volumes: map[string]struct{}{"/seeded": {}}, Entrypoint: []string{"echo", "entry point:"}, Cmd: []string{"cmd"},
 		},
 	} {
-		images.Push(t, name+":1", imagetest.Image(t, config, layer))
+		images.Push(t, name+":1", imagetest.Image(t, config, scratch, layer))
 	}
+	images.Push(t, "scratch:1", imagetest.Image(t, imagetest.Config{}, scratch))
+	images.Push(t, "links:1", imagetest.Image(t, imagetest.Config{WorkingDir: "/var/run"}, scratch, layer, imagetest.Layer(t,
+		file{Name: "run/"}, file{Name: "var/"}, file{Name: "var/run -> /run"}, file{Name: "v -> run/v"},
+		file{Name: "etc/"}, file{Name: "etc/resolv.conf -> ../run/resolv.conf"}, file{Name: "etc/hosts", Content: "10.9.9.9 image\n"},
+	)))
 	images.SetHook(func(w http.ResponseWriter, r *http.Request) bool {
 		_, password, _ := r.BasicAuth()
 		w.Header().Set("WWW-Authenticate", `Basic realm="test"`)

@@ -48,7 +48,7 @@ func (all reports) addLog(name, log string) {
 		} else if strings.HasPrefix(line, "[") && strings.HasSuffix(line, "]") {
 			current = report{}
 			all[name+"/"+line[1:len(line)-1]] = current
-		} else if key, value, _ := strings.Cut(line, ": "); current[key] != "" {
+		} else if key, value, _ := strings.Cut(strings.Replace(line, ":\t", ": ", 1), ": "); current[key] != "" {
 			current[key] += " | " + value
 		} else {
 			current[key] = value

@@ -221,7 +221,7 @@ func viewFiles() {
 	slices.Sort(paths)
 	for _, path := range slices.Compact(paths) {
 		info, err := os.Lstat(path)
-		if err != nil {
+		if err != nil || path == "/dev/core" { // depends on the kernel
 			continue
 		}
 		name, st := stamp.ReplaceAllString(path, "..STAMP"), info.Sys().(*syscall.Stat_t)
