@@ -42,6 +42,7 @@ type Client struct {
 	Pods                 musterv1.PodServiceClient
 	Probes               musterv1.ProbeServiceClient
 	Secrets              musterv1.SecretServiceClient
+	ServiceAccounts      musterv1.ServiceAccountServiceClient
 	Services             musterv1.ServiceServiceClient
 	Usage                musterv1.UsageServiceClient
 }
@@ -145,6 +146,7 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 		Pods:                 musterv1.NewPodServiceClient(conn),
 		Probes:               musterv1.NewProbeServiceClient(conn),
 		Secrets:              musterv1.NewSecretServiceClient(conn),
+		ServiceAccounts:      musterv1.NewServiceAccountServiceClient(conn),
 		Services:             musterv1.NewServiceServiceClient(conn),
 		Usage:                musterv1.NewUsageServiceClient(conn),
 	}, nil

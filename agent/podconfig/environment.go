@@ -145,6 +145,8 @@ func (b *Builder) field(p *spec.Pod, ip, path string) (string, error) {
 		return b.Node.Name, nil
 	case "status.podIP", "status.podIPs":
 		return ip, nil
+	case "spec.serviceAccountName":
+		return p.Spec.ServiceAccount(), nil
 	case "status.hostIP", "status.hostIPs":
 		return b.HostIP(), nil
 	}

@@ -22,7 +22,7 @@ func TestEnvironmentHasOnlyManifestAndDefaultVariables(t *testing.T) {
 		{Name: "NODE", FieldPath: "spec.nodeName"}, {Name: "L", FieldPath: "metadata.labels['app']"}, {
 			Name: "A", FieldPath: "metadata.annotations['a/b']",
 		},
-		{Name: "HOME", Value: "/root"}, {Name: "RAW", Value: "$(N)$$x"},
+		{Name: "HOME", Value: "/root"}, {Name: "RAW", Value: "$(N)$$x"}, {Name: "SA", FieldPath: "spec.serviceAccountName"},
 	}
 	cfg, refused := configOf(t, p, nil)
 	if refused != "" {
@@ -32,7 +32,7 @@ func TestEnvironmentHasOnlyManifestAndDefaultVariables(t *testing.T) {
 		"MUSTER_POD_DIR=/pods/u1-5", "MUSTER_EPOCH=5", "MUSTER_POD_UID=u1",
 		"NAME=serve", "PORT=8080", "URL=http://serve:80/$(LATER)", "LATER=x", "POD_IP=127.77.1.1",
 		"HOST_IP=127.0.0.1", "N=pod-u1", "NS=default", "U=u1",
-		"NODE=n1", "L=shop", "A=c", "RAW=pod-u1$x"}
+		"NODE=n1", "L=shop", "A=c", "RAW=pod-u1$x", "SA=default"}
 	if !slices.Equal(cfg.Env, want) {
 		t.Errorf("environment\n%q, want\n%q", cfg.Env, want)
 	}

@@ -171,7 +171,10 @@ func (p *puller) result(ctx context.Context, img *container.Image, err error) po
 // awaitChange polls after a failed pull until the image appears or the pull secrets change. It returns false if ctx ends first.
 func (p *puller) awaitChange(ctx context.Context) bool {
 	for wake.Sleep(ctx, imagePoll) {
-		if auth, _ := p.r.builder.PullSecrets(p.want.Pod); !reflect.DeepEqual(auth, p.auth) {
+		p.r.mu.Lock()
+		current := p.entry.pod // its pull secrets change with its ServiceAccount
+		p.r.mu.Unlock()
+		if auth, _ := p.r.builder.PullSecrets(current); !reflect.DeepEqual(auth, p.auth) {
 			return true
 		}
 		if !p.stored {

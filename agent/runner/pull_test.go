@@ -197,6 +197,19 @@ func TestLatePullSecretEndsTheBackOff(t *testing.T) {
 	})
 }
 
+func TestPullSecretFromALateServiceAccountEndsTheBackOff(t *testing.T) {
+	withImages(t, func(_ *testing.T, b *fixture, _ *imageStore) {
+		p := imagePod("private:1")
+		b.run(p)
+		b.wantAfter(time.Second, "ErrImagePull")
+		p = p.Clone()
+		p.Spec.ImagePullSecrets = []string{"login"}
+		b.r.Configure(podconfig.ConfigUpdate{Values: map[spec.ConfigKey]map[string][]byte{p.Configs()[0]: {".dockercfg": []byte("{}")}}})
+		b.fullSync(1, fast(p, 1))
+		b.wantAfter(2*time.Second, "repo@pulled")
+	})
+}
+
 func TestSlowPullKeepsTheStartOrderAndBlocksNoRestartOrDeletion(t *testing.T) {
 	withImages(t, func(t *testing.T, b *fixture, s *imageStore) {
 		b.run(imagePod("slow", "app:1"))

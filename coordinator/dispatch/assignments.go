@@ -53,7 +53,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		now[p.UID] = true
 		is := sentPod{name: p.Key(), epoch: p.Epoch, revision: p.PodRevision, stop: p.Stop != nil, ending: p.Stop != nil || p.Deleting()}
 		was, known := s.sent[p.UID]
-		is.handle = was.handle
+		is.handle, is.accountRevision = was.handle, p.AccountRevision
 		if known && was == is || d.draining(s, p) {
 			continue
 		}
@@ -152,6 +152,7 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 				// pod, so that the current agent neither starts it nor reports it as finished.
 				continue
 			}
+			p.InheritPullSecrets(v)
 			pods = append(pods, p)
 		}
 	}

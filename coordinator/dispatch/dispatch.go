@@ -352,7 +352,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 					s.cancel(err)
 				}
 			}
-		case store.ConfigMaps, store.Secrets:
+		case store.ConfigMaps, store.Secrets, store.ServiceAccounts:
 			for _, s := range d.sessions {
 				s.wake() // each session checks whether its pods use the object
 			}

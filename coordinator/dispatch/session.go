@@ -99,6 +99,8 @@ type sentPod struct {
 	epoch, revision int64
 	stop            bool
 	handle          uint32
+	// accountRevision is fleet.Pod.AccountRevision.
+	accountRevision int64
 	// ending is true once the agent has been asked to stop the pod.
 	ending bool
 	// drainStart is when the session began to wait for Services to stop sending traffic to the pod. It is zero if no such wait

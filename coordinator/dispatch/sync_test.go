@@ -191,3 +191,37 @@ func TestOneChangeAmongManyServicesSendsOneService(t *testing.T) {
 	slices.Sort(took)
 	t.Logf("from the write to the agent: median %v, at most %v", took[changes/2], took[changes-1])
 }
+
+func TestPodWithoutPullSecretsIsSentWithThoseOfItsServiceAccount(t *testing.T) {
+	w := serve(t)
+	account := func(namespace, name string, secrets ...string) {
+		a := &spec.ServiceAccount{Meta: spec.Meta{Namespace: namespace, Name: name}, ImagePullSecrets: secrets}
+		w.put(store.Key{Family: store.ServiceAccounts, Namespace: namespace, Name: name}, a)
+	}
+	account("default", "default", "common")
+	account("other", "app", "foreign")
+	for name, s := range map[string]spec.PodSpec{"plain": {}, "named": {ServiceAccountName: "app"}, "own": {ImagePullSecrets: []string{"own"}}} {
+		s.Containers = []spec.Container{{Name: "c", Image: "app"}}
+		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name}, Spec: s}
+		w.put(store.PodKey(p.Key()), p)
+		w.put(store.BindingKey(p.Key()), &spec.Binding{UID: p.UID, Node: "node-1", Class: spec.Fast})
+	}
+	a := w.connect(1)
+	expect := func(want string) {
+		t.Helper()
+		var got []string
+		for len(got) == 0 {
+			for _, x := range a.recv().GetAssignments().GetAssignments() {
+				got = append(got, x.GetPod().GetMeta().GetName()+"="+strings.Join(x.GetPod().GetSpec().GetImagePullSecrets(), ","))
+			}
+		}
+		if strings.Join(got, " ") != want {
+			t.Fatalf("sent %v, want %s", got, want)
+		}
+	}
+	expect("named= own=own plain=common")
+	account("default", "app", "late")
+	expect("named=late")
+	w.put(store.Key{Family: store.ServiceAccounts, Namespace: "default", Name: "default"}, nil)
+	expect("plain=")
+}

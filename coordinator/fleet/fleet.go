@@ -31,6 +31,8 @@ type Pod struct {
 	*spec.Pod
 	// PodRevision is the revision of the record that holds the pod's spec.
 	PodRevision int64
+	// AccountRevision is the revision of the ServiceAccount from which InheritPullSecrets took the pull secrets, or 0.
+	AccountRevision int64
 	// Binding is nil if the pod is not bound to a node.
 	Binding *spec.Binding
 	// Epoch is the binding's revision, or 0 if there is no binding.

@@ -47,7 +47,9 @@ func (l *Leader) runStandby(ctx context.Context) {
 }
 
 func fleetChanged(v, earlier *store.View) bool {
-	for _, f := range []store.Family{store.Bindings, store.PodStatuses, store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeNetworks} {
+	for _, f := range []store.Family{
+		store.Bindings, store.PodStatuses, store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeNetworks, store.ServiceAccounts,
+	} {
 		for range v.Since(earlier, f) {
 			return true
 		}
@@ -83,6 +85,7 @@ func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]strin
 	chosen, images := map[groupKey]string{}, map[string][]spec.StandbyImage{}
 	for i, node := range placement.Standbys(nodes, groups) {
 		if node != "" {
+			all[i].newest.InheritPullSecrets(l.deps.Cache.View())
 			chosen[all[i].key], images[node] = node, appendImages(images[node], all[i].newest)
 		}
 	}

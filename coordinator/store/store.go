@@ -75,6 +75,7 @@ const (
 	// DeployRevisions have names of the form NAME@HASH. NAME is the Deployment's name, and HASH is the hash of the pod template.
 	DeployRevisions Family = "deployrevisions" // *spec.DeploymentRevision, written by the leader; limited by revisionHistoryLimit
 	Budgets         Family = "budgets"         // *spec.PodDisruptionBudget, written by the user
+	ServiceAccounts Family = "serviceaccounts" // *spec.ServiceAccount, written by the user
 	BudgetStates    Family = "budgetstate"     // *spec.BudgetState, written when pods are evicted
 	Checks          Family = "checks"          // *spec.Check, written by the user
 	Alerts          Family = "alerts"          // *spec.Blob, written by package alert

@@ -84,7 +84,7 @@ func TestSecurityContextIsRefusedByValue(t *testing.T) {
 
 func TestKindsWithoutEffectGiveOneWarning(t *testing.T) {
 	for kind, version := range map[string]string{
-		"ServiceAccount": "v1", "Role": rbacV1 + "beta1", "RoleBinding": rbacV1, "ClusterRole": rbacV1, "ClusterRoleBinding": rbacV1,
+		"Role": rbacV1 + "beta1", "RoleBinding": rbacV1, "ClusterRole": rbacV1, "ClusterRoleBinding": rbacV1,
 		"NetworkPolicy": "networking.k8s.io/v1",
 	} {
 		o := decodeOne(t, fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: a, uid: b}}", version, kind), Options{})

@@ -119,9 +119,7 @@ func TestOutputOfKubectlIsAccepted(t *testing.T) {
 	var messages []string
 	for _, o := range objects {
 		for _, f := range o.Errors {
-			if !strings.HasPrefix(f.Path, "spec.serviceAccount") || !f.Warning {
-				messages = append(messages, f.String())
-			}
+			messages = append(messages, f.String())
 		}
 	}
 	want := []string{"spec.volumes: Warning: the volume kube-api-access-7xk2p " + noAPI, "items: Warning: the list is empty"}

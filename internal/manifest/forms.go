@@ -115,6 +115,8 @@ var (
 	SecretForm    = Register[corev1.Secret]("v1", mapSecret, withDefaults(spec.DefaultSecret, spec.ValidateSecret))
 	BudgetForm    = Register[policyv1.PodDisruptionBudget]("policy/v1", mapBudget,
 		withDefaults(spec.DefaultPodDisruptionBudget, spec.ValidatePodDisruptionBudget))
+	ServiceAccountForm = Register[corev1.ServiceAccount]("v1", mapServiceAccount,
+		withDefaults(spec.DefaultServiceAccount, spec.ValidateServiceAccount))
 	//nolint:staticcheck // deprecated, but manifests use it
 	EndpointsForm = Register[corev1.Endpoints]("v1", mapEndpoints, func(*spec.Endpoints, spec.Options) []spec.FieldError { return nil })
 )

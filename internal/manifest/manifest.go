@@ -206,7 +206,6 @@ const (
 var unstoredKinds = map[string]struct{ version, warning string }{
 	"List":               {version: "v1"},
 	"Namespace":          {"v1", "is ignored: namespaces are created automatically"},
-	"ServiceAccount":     {"v1", noAPI},
 	"Role":               {rbacV1, noAPI},
 	"RoleBinding":        {rbacV1, noAPI},
 	"ClusterRole":        {rbacV1, noAPI},

@@ -33,7 +33,12 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 		s.DisableServiceLinks = !enable
 	}
 	m.emit(JSON{"enableServiceLinks": false}) // m.Field omits false, but false must be printed because the default is true
-	List(m, "imagePullSecrets", &s.ImagePullSecrets, func(m *Mapper, name *string) { m.Field("name", name) })
+	mapPullSecrets(m, &s.ImagePullSecrets)
+	m.Field("serviceAccountName", &s.ServiceAccountName)
+	var alias string // only used when decoding; as in Kubernetes, serviceAccountName wins over this deprecated field
+	if m.Field("serviceAccount", &alias) && s.ServiceAccountName == "" {
+		s.ServiceAccountName = alias
+	}
 	List(m, "readinessGates", &s.ReadinessGates, func(m *Mapper, gate *string) { m.Field("conditionType", gate) })
 	mapPodSecurity(m.Object("securityContext"), &s.Security)
 	if !m.seconds("terminationGracePeriodSeconds", &s.TerminationGrace) && !m.encoding() {
@@ -46,7 +51,16 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	mapPlacement(m, s)
 	List(m, "initContainers", &s.InitContainers, func(m *Mapper, c *spec.Container) { mapContainer(m, c, true) })
 	List(m, "containers", &s.Containers, func(m *Mapper, c *spec.Container) { mapContainer(m, c, false) })
-	m.Ignore("automountServiceAccountToken preemptionPolicy priorityClassName schedulerName serviceAccount serviceAccountName")
+	m.Ignore("automountServiceAccountToken preemptionPolicy priorityClassName schedulerName")
+}
+
+func mapPullSecrets(m *Mapper, names *[]string) {
+	List(m, "imagePullSecrets", names, func(m *Mapper, name *string) { m.Field("name", name) })
+}
+
+func mapServiceAccount(m *Mapper, a *spec.ServiceAccount) {
+	mapPullSecrets(m, &a.ImagePullSecrets)
+	m.Ignore("automountServiceAccountToken secrets")
 }
 
 func mapDNSConfig(m *Mapper, c *spec.DNSConfig) {

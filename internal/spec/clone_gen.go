@@ -341,6 +341,7 @@ func (c *generatedCopier) podSpec(source PodSpec) PodSpec {
 			specPodSpec.ImagePullSecrets[p] = source.ImagePullSecrets[p]
 		}
 	}
+	specPodSpec.ServiceAccountName = source.ServiceAccountName
 	specPodSpec.DisableServiceLinks = source.DisableServiceLinks
 	specPodSpec.NodeName = source.NodeName
 	specPodSpec.ActiveDeadline = c.timeDurationToTimeDuration(source.ActiveDeadline)

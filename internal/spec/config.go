@@ -461,7 +461,8 @@ func (c *checker) fileSource(at, kind string, s *FileSource, paths map[string]bo
 			c.add(at, Required, nil, "one of fieldRef and resourceFieldRef is required")
 		default:
 			c.fieldPath(at+".fieldRef", item.FieldPath, []string{"metadata.name", "metadata.namespace", "metadata.uid", "metadata.labels",
-				"metadata.annotations"}, []string{"spec.nodeName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"})
+				"metadata.annotations"},
+				[]string{"spec.nodeName", "spec.serviceAccountName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"})
 		}
 	}
 }

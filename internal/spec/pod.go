@@ -65,6 +65,8 @@ type PodSpec struct {
 	TopologySpreadConstraints []SpreadConstraint `json:",omitempty"`
 	// ImagePullSecrets lists up to 64 Secrets with registry credentials. They must be in the pod's namespace.
 	ImagePullSecrets []string `json:",omitempty"`
+	// ServiceAccountName names the account whose pull secrets apply if ImagePullSecrets is empty. Empty means "default".
+	ServiceAccountName string `json:",omitzero"`
 	// DisableServiceLinks omits the environment variables that describe the namespace's Services. It is the negation of
 	// Kubernetes' enableServiceLinks.
 	DisableServiceLinks bool `json:",omitzero"`
@@ -189,7 +191,7 @@ const (
 type EnvVar struct {
 	Name  string
 	Value string
-	// FieldPath is one of metadata.{name,namespace,uid,labels['…'],annotations['…']}, spec.nodeName,
+	// FieldPath is one of metadata.{name,namespace,uid,labels['…'],annotations['…']}, spec.{nodeName,serviceAccountName},
 	// status.{podIP,podIPs,hostIP,hostIPs}.
 	FieldPath string
 	Key       *KeyRef      `json:",omitzero"`

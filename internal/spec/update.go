@@ -18,6 +18,10 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	if limit := pod.Spec.ActiveDeadline; limit != 0 && (was.ActiveDeadline == 0 || limit < was.ActiveDeadline) {
 		was.ActiveDeadline = limit
 	}
+	// Earlier versions dropped serviceAccountName, and the manifests of their pods must still apply.
+	if was.ServiceAccountName == "" || was.ServiceAccount() == pod.Spec.ServiceAccount() {
+		was.ServiceAccountName = pod.Spec.ServiceAccountName
+	}
 	var d changes
 	d.compare("spec", reflect.ValueOf(was), reflect.ValueOf(pod.Spec))
 	var errs []FieldError

@@ -412,6 +412,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 	c.hostPorts(at, s)
 	c.dns(at, s)
 	c.atMost(at+".imagePullSecrets", len(s.ImagePullSecrets), maxPullSecrets)
+	c.syntax(at+".serviceAccountName", s.ServiceAccount(), checkSubdomain)
 }
 
 // name checks that a name is a DNS-1123 label and is not yet in the given set. It then adds the name to the set.
@@ -506,7 +507,8 @@ func (c *checker) env(at string, e *EnvVar) {
 	}
 	if e.FieldPath != "" {
 		c.fieldPath(at+".valueFrom.fieldRef", e.FieldPath, []string{"metadata.name", "metadata.namespace", "metadata.uid",
-			"spec.nodeName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"}, []string{"metadata.labels", "metadata.annotations"})
+			"spec.nodeName", "spec.serviceAccountName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"},
+			[]string{"metadata.labels", "metadata.annotations"})
 	}
 }
 
@@ -527,10 +529,7 @@ func (c *checker) fieldPath(at, p string, supported, others []string) {
 		}
 	}
 	kind := Invalid
-	switch {
-	case p == "spec.serviceAccountName":
-		kind = NotBuilt
-	case slices.Contains(others, p):
+	if slices.Contains(others, p) {
 		kind = NotSupported
 	}
 	c.add(at+".fieldPath", kind, p,

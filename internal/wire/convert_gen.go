@@ -1363,6 +1363,7 @@ func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 			}
 		}
 		specPodSpec.ImagePullSecrets = (*source).ImagePullSecrets
+		specPodSpec.ServiceAccountName = (*source).ServiceAccountName
 		specPodSpec.DisableServiceLinks = (*source).DisableServiceLinks
 		specPodSpec.NodeName = (*source).NodeName
 		specPodSpec.ActiveDeadline = decodeDuration(context, (*source).ActiveDeadline)
@@ -1486,6 +1487,16 @@ func (c *decoding) service(context *parser, source *v1.Service) *spec.Service {
 		pSpecService = &specService
 	}
 	return pSpecService
+}
+func (c *decoding) serviceAccount(context *parser, source *v1.ServiceAccount) *spec.ServiceAccount {
+	var pSpecServiceAccount *spec.ServiceAccount
+	if source != nil {
+		var specServiceAccount spec.ServiceAccount
+		specServiceAccount.Meta = c.meta(context, (*source).Meta)
+		specServiceAccount.ImagePullSecrets = (*source).ImagePullSecrets
+		pSpecServiceAccount = &specServiceAccount
+	}
+	return pSpecServiceAccount
 }
 func (c *decoding) servicePort(context *parser, source *v1.ServicePort) spec.ServicePort {
 	var specServicePort spec.ServicePort
@@ -2514,6 +2525,7 @@ func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 		}
 	}
 	musterv1PodSpec.ImagePullSecrets = source.ImagePullSecrets
+	musterv1PodSpec.ServiceAccountName = source.ServiceAccountName
 	musterv1PodSpec.DisableServiceLinks = source.DisableServiceLinks
 	musterv1PodSpec.HostnameOverride = source.HostnameOverride
 	musterv1PodSpec.NodeName = source.NodeName
@@ -2685,6 +2697,16 @@ func (c *encoding) service(source *spec.Service) *v1.Service {
 		pMusterv1Service = &musterv1Service
 	}
 	return pMusterv1Service
+}
+func (c *encoding) serviceAccount(source *spec.ServiceAccount) *v1.ServiceAccount {
+	var pMusterv1ServiceAccount *v1.ServiceAccount
+	if source != nil {
+		var musterv1ServiceAccount v1.ServiceAccount
+		musterv1ServiceAccount.Meta = c.meta((*source).Meta)
+		musterv1ServiceAccount.ImagePullSecrets = (*source).ImagePullSecrets
+		pMusterv1ServiceAccount = &musterv1ServiceAccount
+	}
+	return pMusterv1ServiceAccount
 }
 func (c *encoding) servicePort(source spec.ServicePort) *v1.ServicePort {
 	var musterv1ServicePort v1.ServicePort

@@ -104,6 +104,8 @@ type decoder interface {
 	// goverter:map TemplateHash Hash
 	deploymentRevision(p *parser, pb *musterv1.DeploymentRevision) *spec.DeploymentRevision
 
+	serviceAccount(p *parser, pb *musterv1.ServiceAccount) *spec.ServiceAccount
+
 	budget(p *parser, pb *musterv1.PodDisruptionBudget) *spec.PodDisruptionBudget
 	// goverter:map UnhealthyPodEvictionPolicy UnhealthyPodPolicy
 	budgetSpec(p *parser, pb *musterv1.PodDisruptionBudgetSpec) spec.PodDisruptionBudgetSpec

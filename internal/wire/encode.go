@@ -113,6 +113,8 @@ type encoder interface {
 	// goverter:map Hash TemplateHash
 	deploymentRevision(*spec.DeploymentRevision) *musterv1.DeploymentRevision
 
+	serviceAccount(*spec.ServiceAccount) *musterv1.ServiceAccount
+
 	// goverter:ignore Status
 	budget(*spec.PodDisruptionBudget) *musterv1.PodDisruptionBudget
 	// goverter:map UnhealthyPodPolicy UnhealthyPodEvictionPolicy

@@ -59,7 +59,9 @@ kind: Secret
 metadata: {name: login}
 type: kubernetes.io/dockerconfigjson
 stringData: {.dockerconfigjson: %q}
-`, registry.RequirePassword("ann", "secret")) + fastPod("app", "image: "+image, "imagePullSecrets: [{name: login}]"))
+`, registry.RequirePassword("ann", "secret")) + fastPod("app", "image: "+image, "serviceAccountName: app"))
+	c.eventuallyPrints("unauthorized", "describe", "pod", "app")
+	c.Apply("{apiVersion: v1, kind: ServiceAccount, metadata: {name: app}, imagePullSecrets: [{name: login}]}")
 	c.Eventually(30*time.Second, "a second node has the image", func() bool { return c.running("", 1) && len(c.nodesWith(image)) == 2 })
 	from := c.Pod("app").Spec.NodeName
 	standby := slices.DeleteFunc(c.nodesWith(image), func(n string) bool { return n == from })[0]

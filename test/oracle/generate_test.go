@@ -485,7 +485,7 @@ func (t draw) fieldRef() *corev1.ObjectFieldSelector {
 		APIVersion: pick(t, []string{"", "v1"}, []string{"v2"}),
 		FieldPath: pick(t,
 			[]string{"metadata.name", "metadata.namespace", "metadata.uid", "metadata.labels['app']", "metadata.annotations['example.com/x']",
-				"spec.nodeName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"}, []string{
+				"spec.nodeName", "spec.serviceAccountName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"}, []string{
 				"", "spec.containers", "metadata.labels", "metadata.labels['a b']", "metadata.labels['']", "metadata.labels[app]",
 			}),
 	}

@@ -32,6 +32,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 		d.line(0, "Epoch", fmt.Sprint(p.GetEpoch()))
 	}
 	d.line(0, "Restart Policy", cmp.Or(wire.Text(p.GetSpec().GetRestartPolicy()), string(spec.RestartAlways)))
+	d.optional(0, "Service Account", p.GetSpec().GetServiceAccountName())
 	d.optional(0, "Pull Secrets", p.GetSpec().GetImagePullSecrets()...)
 	seen := map[string]*musterv1.ContainerStatus{}
 	for _, cs := range slices.Concat(s.GetInitContainers(), s.GetContainers()) {

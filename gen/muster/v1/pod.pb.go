@@ -1286,6 +1286,8 @@ type PodSpec struct {
 	TopologySpreadConstraints []*TopologySpreadConstraint `protobuf:"bytes,22,rep,name=topology_spread_constraints,json=topologySpreadConstraints,proto3" json:"topology_spread_constraints,omitempty"`
 	// The names of up to 64 Secrets that contain registry credentials. The Secrets must be in the pod's namespace.
 	ImagePullSecrets []string `protobuf:"bytes,23,rep,name=image_pull_secrets,json=imagePullSecrets,proto3" json:"image_pull_secrets,omitempty"`
+	// The ServiceAccount whose pull secrets apply if image_pull_secrets is empty. The default is "default". It need not exist.
+	ServiceAccountName string `protobuf:"bytes,50,opt,name=service_account_name,json=serviceAccountName,proto3" json:"service_account_name,omitempty"`
 	// If true, containers don't get the environment variables NAME_SERVICE_HOST and NAME_SERVICE_PORT for the Services in
 	// their namespace. The default is false.
 	DisableServiceLinks bool `protobuf:"varint,24,opt,name=disable_service_links,json=disableServiceLinks,proto3" json:"disable_service_links,omitempty"`
@@ -1478,6 +1480,13 @@ func (x *PodSpec) GetImagePullSecrets() []string {
 		return x.ImagePullSecrets
 	}
 	return nil
+}
+
+func (x *PodSpec) GetServiceAccountName() string {
+	if x != nil {
+		return x.ServiceAccountName
+	}
+	return ""
 }
 
 func (x *PodSpec) GetDisableServiceLinks() bool {
@@ -2692,8 +2701,8 @@ type EnvVar struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The literal value, in which $(NAME) is expanded. It must be empty if another source is set.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// Takes the value from a field of the pod: metadata.{name,namespace,uid,labels['…'],annotations['…']}, spec.nodeName
-	// or status.{podIP,podIPs,hostIP,hostIPs}.
+	// Takes the value from a field of the pod: metadata.{name,namespace,uid,labels['…'],annotations['…']},
+	// spec.{nodeName,serviceAccountName} or status.{podIP,podIPs,hostIP,hostIPs}.
 	FieldPath string `protobuf:"bytes,3,opt,name=field_path,json=fieldPath,proto3" json:"field_path,omitempty"`
 	// Takes the value from a ConfigMap or Secret.
 	Key *KeyReference `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
@@ -6112,8 +6121,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x14.muster.v1.PodStatusR\x06status\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x03R\x05epoch\x12?\n" +
-	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xfd\n" +
-	"\n" +
+	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xaf\v\n" +
 	"\aPodSpec\x124\n" +
 	"\n" +
 	"containers\x18\x01 \x03(\v2\x14.muster.v1.ContainerR\n" +
@@ -6140,7 +6148,8 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\baffinity\x18\x14 \x01(\v2\x13.muster.v1.AffinityR\baffinity\x127\n" +
 	"\vtolerations\x18\x15 \x03(\v2\x15.muster.v1.TolerationR\vtolerations\x12c\n" +
 	"\x1btopology_spread_constraints\x18\x16 \x03(\v2#.muster.v1.TopologySpreadConstraintR\x19topologySpreadConstraints\x12,\n" +
-	"\x12image_pull_secrets\x18\x17 \x03(\tR\x10imagePullSecrets\x122\n" +
+	"\x12image_pull_secrets\x18\x17 \x03(\tR\x10imagePullSecrets\x120\n" +
+	"\x14service_account_name\x182 \x01(\tR\x12serviceAccountName\x122\n" +
 	"\x15disable_service_links\x18\x18 \x01(\bR\x13disableServiceLinks\x12+\n" +
 	"\x11hostname_override\x18\x19 \x01(\tR\x10hostnameOverride\x12\x1b\n" +
 	"\tnode_name\x18\x1e \x01(\tR\bnodeName\x12B\n" +

@@ -1,0 +1,21 @@
+package fleet
+
+import (
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// InheritPullSecrets gives a pod that lists no image pull secrets those of its ServiceAccount. It replaces p.Pod with a copy, which
+// is meant for agents and must not be stored.
+//
+// Kubernetes copies the secrets once, when it creates the pod. Reading them at each use makes the order of the writes irrelevant.
+func (p *Pod) InheritPullSecrets(v *store.View) {
+	key := store.Key{Family: store.ServiceAccounts, Namespace: p.Namespace, Name: p.Spec.ServiceAccount()}
+	account, revision, ok := store.Get[*spec.ServiceAccount](v, key)
+	if !ok || len(account.ImagePullSecrets) == 0 || len(p.Spec.ImagePullSecrets) > 0 {
+		return
+	}
+	pod := *p.Pod
+	pod.Spec.ImagePullSecrets = account.ImagePullSecrets
+	p.Pod, p.AccountRevision = &pod, revision
+}

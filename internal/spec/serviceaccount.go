@@ -1,0 +1,25 @@
+package spec
+
+import "cmp"
+
+// ServiceAccount gives image pull secrets to pods. Unlike in Kubernetes, it is no identity: pods get no token.
+type ServiceAccount struct {
+	Meta
+	// ImagePullSecrets lists up to 64 Secrets of the account's namespace. They apply to the account's pods that list none themselves.
+	ImagePullSecrets []string
+}
+
+// ServiceAccount returns the name of the pod's ServiceAccount. As in Kubernetes, a pod that names none has the account "default".
+func (s *PodSpec) ServiceAccount() string { return cmp.Or(s.ServiceAccountName, "default") }
+
+// DefaultServiceAccount sets the defaults of unset fields.
+func DefaultServiceAccount(a *ServiceAccount) { a.Namespace = cmp.Or(a.Namespace, "default") }
+
+// ValidateServiceAccount validates an account after defaulting. It always warns that pods get no API access.
+func ValidateServiceAccount(a *ServiceAccount) []FieldError {
+	c := &checker{}
+	c.meta("metadata", &a.Meta, true)
+	c.atMost("imagePullSecrets", len(a.ImagePullSecrets), maxPullSecrets)
+	c.warn("kind", "ServiceAccount has no effect except for its imagePullSecrets: pods get no token and no access to a Kubernetes API")
+	return c.errs
+}
