@@ -148,7 +148,7 @@ func (m *openMount) attach() error {
 		}
 	}
 	if m.NoExec {
-		if err := setMountAttrs(m.tree, unix.MOUNT_ATTR_NOEXEC); err != nil {
+		if err := setMountAttrs(m.tree, unix.MOUNT_ATTR_NOEXEC|unix.MOUNT_ATTR_NOSUID); err != nil {
 			return err
 		}
 	}

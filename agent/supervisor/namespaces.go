@@ -98,16 +98,15 @@ func mountMemoryDirs(dirs []MemoryDir) error {
 		return err
 	}
 	for _, d := range dirs {
-		if err := MountMemory(d.Path, d.Size, unix.MS_NOSUID); err != nil {
+		if err := MountMemory(d.Path, d.Size); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// MountMemory mounts a tmpfs on a directory, with the directory's owner and mode. size is in bytes, as in [MemoryDir]. flags
-// are added to MS_NODEV.
-func MountMemory(dir string, size int64, flags uintptr) error {
+// MountMemory mounts a tmpfs on a directory, with the directory's owner and mode. size is in bytes, as in [MemoryDir].
+func MountMemory(dir string, size int64) error {
 	var st unix.Stat_t
 	if err := unix.Stat(dir, &st); err != nil {
 		return errors.New("stat " + dir + ": " + err.Error())
@@ -117,7 +116,7 @@ func MountMemory(dir string, size int64, flags uintptr) error {
 	if size > 0 {
 		options += ",size=" + strconv.FormatInt(size, 10)
 	}
-	if err := unix.Mount("tmpfs", dir, "tmpfs", flags|unix.MS_NODEV, options); err != nil {
+	if err := unix.Mount("tmpfs", dir, "tmpfs", unix.MS_NODEV, options); err != nil {
 		return errors.New("mount tmpfs at " + dir + ": " + err.Error())
 	}
 	return nil

@@ -207,7 +207,7 @@ type Mount struct {
 	ReadOnly bool
 	// HostPath means that Source belongs to the node, not to the pod.
 	HostPath bool
-	// NoExec forbids executing the files of the mount.
+	// NoExec forbids executing the files of the mount, and also sets nosuid.
 	NoExec bool
 }
 

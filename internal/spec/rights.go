@@ -66,7 +66,7 @@ func (s *PodSpec) Rights() (all []Right) {
 			switch {
 			case name == allCapabilities:
 				set = 0 // as in containerd, ALL means the capabilities that the runtime has
-			case name == unprivilegedCapability:
+			case name == unprivilegedCapability && !slices.ContainsFunc(ps.Sysctls, Sysctl.restrictsLowPorts):
 				kind = rightLowPorts
 			case slices.Contains(namespacedCapabilities, name):
 				kind = rightInPod
@@ -99,6 +99,11 @@ func (s *PodSpec) Rights() (all []Right) {
 		}
 	}
 	return all
+}
+
+// restrictsLowPorts reports whether the sysctl makes low ports need NET_BIND_SERVICE, which has no effect in a user namespace.
+func (s Sysctl) restrictsLowPorts() bool {
+	return s.Dotted() == "net.ipv4.ip_unprivileged_port_start" && s.Value != "0"
 }
 
 // NodeRights describes the rights that a node can give. The zero value gives all rights.

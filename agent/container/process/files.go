@@ -110,7 +110,7 @@ func (p *pod) makeVolume(v container.PodVolume) error {
 	case v.Memory && v.Files:
 		p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(supervisor.VolumesDir, v.Name), Size: v.SizeLimit})
 	case v.Memory && !isMountPoint(dir):
-		return supervisor.MountMemory(dir, v.SizeLimit, 0) // in the agent's mount namespace, so that it outlives the supervisor
+		return supervisor.MountMemory(dir, v.SizeLimit) // in the agent's mount namespace, so that it outlives the supervisor
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func TestVolumesHaveTheKubeletsModesAndOwners(t *testing.T) {
 	}
 	b.expect("stat -c %a /m /part /d /d/parent /d/parent/c /d/parent/c/dir/", "1777 1777 777 755 777 755", mounts)
 	b.expect("cd /s; stat -c %a:%u:%g . ..data ..data/ dir dir/ dir/key", "3777:0:50 777:0:50 2755:0:50 777:0:50 2755:0:50 440:0:50", mounts)
-	b.expect("grep ' /m ' /proc/mounts | grep -c nosuid || true", "0", mounts)
+	b.expect("grep -E ' /(m|s|dev/shm) .*nosuid' /proc/mounts | cut -d' ' -f2", "/dev/shm", mounts)
 	volumes, _ := filepath.Glob(filepath.Join(b.dir, "pods", "*", "volumes"))
 	if info, err := os.Stat(volumes[0]); err != nil || info.Mode().Perm() != 0o700 {
 		t.Errorf("the node's users can reach the volumes: %v, %v", info, err)

@@ -105,3 +105,14 @@ func TestRefusalOfARightNamesTheContainerAndTheRemedy(t *testing.T) {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
+
+func TestLowPortsNeedPrivilegeIfThePodRestrictsThem(t *testing.T) {
+	s := spec.PodSpec{Containers: []spec.Container{{Image: "app"}}}
+	s.Containers[0].Security.AddCapabilities = []string{"NET_BIND_SERVICE"}
+	for value, want := range map[string]bool{"0": false, "1024": true} {
+		s.Security.Sysctls = []spec.Sysctl{{Name: "net.ipv4.ip_unprivileged_port_start", Value: value}}
+		if why := (spec.NodeRights{Unprivileged: true, RunImages: true}).Refusal(s.Rights()); (why != "") != want {
+			t.Errorf("ports from %s: refused with %q", value, why)
+		}
+	}
+}
