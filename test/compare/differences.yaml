@@ -14,9 +14,10 @@
 - subject: muster's own variables
   kubelet: none
   muster: adds `MUSTER_*` variables, and the pod's shared directory `/dev/muster`
-  why: programs need the epoch for [fencing](failover.md), and muster finds a pod's processes by these variables
+  why: programs need the epoch for [fencing](failover.md), and muster finds the processes of a pod or a probe by these variables
   lines:
   - '.* env MUSTER_(DNS|EPOCH|POD_DIR|POD_UID|SANDBOX): none => set'
+  - '.*/main/(probe|hook) env MUSTER_EXEC: none => set'
   - '.* (mode|owner|write|mount) /dev/muster( nodev)?: none => .*'
 
 - subject: links to a headless Service
@@ -43,14 +44,14 @@
   lines:
   - '(add-(ipc-lock|mknod|net-admin|net-raw|sys-admin|sys-ptrace)|admin-.*|net-admin-.*)/status needs: none => --allow-privileged-pods'
   - '(run-as-user|run-as-group|fs-group|groups)-(65536|2147483647)/status needs: none => --allow-privileged-pods'
-  - 'host-(ipc|pid|network.*)/status needs: none => --allow-privileged-pods'
+  - 'host-(ipc|pid|users|network.*)/status needs: none => --allow-privileged-pods'
   - 'host-path-.*/status needs: none => --host-path-allow'
 
 - subject: rights that the manifest does not ask for
   kubelet: allows raw sockets, `mknod`, set-user-ID programs and file capabilities
   muster: a default node [allows them on request](pods.md#who-is-root) or not at all
   why: few programs need them, and many attacks do. Kubernetes' profile `restricted` removes them too
-  except: (add-(ipc|mknod|net|sys).*|admin-.*|host-(pid|network.*))/main
+  except: (add-(ipc|mknod|net|sys).*|admin-.*|host-(pid|users|network.*))/main
   lines:
   - '.* NoNewPrivs: 0 => 1'
   - '.* try (mknod|raw socket): ok => EPERM'
@@ -72,6 +73,20 @@
   lines:
   - 'host-path-(file|of-root)/main (owner /v/x: 0:0 => 65534:65534|write /v/x: ok => EACCES)'
   - 'host-path-of-root/main try (create in /v/x: 0:0 644 => EACCES|chown in /v/x: ok => none)'
+
+- subject: devices on a node with `--allow-privileged-pods`
+  kubelet: '`/dev/null` and the other five devices are files'
+  muster: they are mounts if the container has `MKNOD`, so it can't delete or replace them
+  why: muster has no device cgroup. Mount flags keep such a container from using the devices that it creates
+  lines:
+  - '(add-.*|admin-.*|host-.*|.*-(65536|2147483647))/main mount /dev/(full|null|random|tty|urandom|zero): none => rw'
+
+- subject: process 1 under `shareProcessNamespace`
+  kubelet: '`pause` has the pod''s `runAsUser`, so that user can read its files in `/proc`'
+  muster: the user can't read them
+  why: this process belongs to muster, and has nothing that a program needs
+  lines:
+  - 'user--shared-processes/main try read process 1: ok => EACCES'
 
 - subject: flags of mounts
   kubelet: allows device nodes in the root and in volumes
@@ -157,13 +172,16 @@
   - '(add-cap-sys-nice|drop-cap-chown|working-dir-relative|mount-path-v-a-dots|memory-size-1ei)/status refused: false => true'
 
 - subject: a container that can't start
-  kubelet: has a `containerID`. If its `subPath` is a link that leaves the volume, it waits with `CreateContainerConfigError`
-  muster: has no `containerID`. Such a `subPath` causes a `StartError`
+  kubelet: >-
+    has a `containerID`. A `subPath` that links out of its volume causes `CreateContainerConfigError`, and a program with a
+    dropped file capability exits with 1
+  muster: has no `containerID`. Both of these cases cause a `StartError`
   why: muster creates and starts a container in one step. Nothing runs in either case
   lines:
-  - '(command-(etc.*|missing)|working-dir-is-file|file-over-directory|mount-path-(etc-passwd|proc.*))/status main (state.)?containerID: set => none'
+  - '(command-(etc.*|missing)|working-dir-is-file|file-over-directory|file-capability-.*-drop-all|mount-path-(etc-passwd|proc.*))/status main (state.)?containerID: set => none'
   - 'sub-path-is-link-ln-s-etc-v/status main state.reason: CreateContainerConfigError => StartError'
   - 'sub-path-is-link-ln-s-etc-v/status (phase|condition \w+|main (imageID|state|state.(exitCode|startedAt|finishedAt))): .*'
+  - 'file-capability-.*-drop-all/(status|main) (main state.(exitCode: 1 => 128|reason: Error => StartError)|reported: true => false)'
 
 - subject: values that are not built yet
   kubelet: supports them
@@ -173,3 +191,11 @@
   why: this is a gap in muster. The error names the field, so no pod runs with another meaning
   lines:
   - '(fqdn-true|default-mode-0|requests-of-0|env-storage|env-field-spec-serviceaccountname)/status refused: false => true'
+
+- subject: '`HOME` when a volume replaces `/etc/passwd`'
+  kubelet: comes from the mounted file
+  muster: comes from the image's file
+  why: this is a fault in muster that is not fixed yet. Set `HOME` in `env`
+  lines:
+  - 'file-over-passwd/main env HOME: "/home/mounted" => "/"'
+  - 'mount-path-etc/main env HOME: "/" => "/root"'
