@@ -129,6 +129,8 @@ func (s *initState) execute(file, socket uintptr) {
 		switch _, cause = raw(unix.SYS_EXECVE, path, c.argv, c.env, 0, 0); cause {
 		case unix.ENOEXEC:
 			exitUnusable(path, ": exec format error\n")
+		case unix.EPERM: // the file needs a capability that the container lacks
+			exitUnusable(path, ": operation not permitted\n")
 		case unix.ENOENT: // the file exists, so its interpreter is missing
 			exitUnusable(path, ": no such file or directory\n")
 		}
@@ -160,7 +162,7 @@ func (s *initState) check(socket uintptr, kind byte, errno syscall.Errno) {
 	}
 }
 
-// exitUnusable ends a command whose file exists but is no program for this machine. As with runc 1.1, the command counts as started:
+// exitUnusable ends a command whose file exists but does not run here. As with runc 1.1, the command counts as started:
 // it prints the cause and exits with 1.
 //
 //go:nosplit

@@ -21,7 +21,7 @@ func appArmorProfilesOfTheNodeDoNotAttach(g guest) {
 	const parser = "echo 'profile only-hosts /bin/busybox { /bin/* rmix, /etc/hosts r, }' | apparmor_parser "
 	g.sh(parser + "--replace --skip-cache")
 	defer g.sh(parser + "--remove")
-	const script = "cat /etc/passwd /proc/self/attr/current"
+	const script = "cat /etc/hostname /proc/self/attr/current"
 	g.start(pod{name: "armored", script: script + "; exec sleep infinity"})
 	g.contains("the output of an exec", g.exec("armored", script), "muster-default (enforce)")
 	g.contains("the log", g.muster("logs", "armored"), "muster-default (enforce)")

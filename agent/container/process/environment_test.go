@@ -111,7 +111,8 @@ func TestDevicesOfAnImageAreItsOwn(t *testing.T) {
 	b.expect("stat -c %u:%g /dev/null /dev/pts /dev/mqueue /dev/termination-log | sort -u; "+script, "0:0 yes yes yes yes", terminationLog)
 	privileged := newImageFixture(t, nil)
 	privileged.expect("may touch /dev/null; may test -O /dev/null", "yes yes")
-	privileged.expect("may ln -sf /dev/urandom /dev/random", "yes", func(c *container.ContainerConfig) { c.DropCapabilities = []string{"MKNOD"} })
+	privileged.expect("may ln -sf /dev/urandom /dev/random", "yes",
+		func(c *container.ContainerConfig) { c.DropCapabilities = []string{"MKNOD"} })
 }
 
 func TestSharedMemoryAndOutputHaveContainerdsModes(t *testing.T) {
@@ -288,7 +289,8 @@ func TestStartingExecRevealsNothingOfMuster(t *testing.T) {
 			echo "$(cat $p/comm $p/cmdline $p/environ | tr -d '\0')" $(readlink $p/exe; readlink $p/fd/1) end; exec sleep 3600
 		fi
 	done; done 2>/dev/null`)
-	slow := container.ExecConfig{Argv: []string{"missing"}, Env: []string{"PATH=" + strings.Repeat("/bin/../x:", 50_000)}, Timeout: time.Second}
+	path := "PATH=" + strings.Repeat("/bin/../x:", 50_000)
+	slow := container.ExecConfig{Argv: []string{"missing"}, Env: []string{path}, Timeout: time.Second}
 	b.until("the container to catch an exec", func() bool {
 		b.Exec(b.ctx, c.ID, slow) // fails in any case
 		return b.log(c.ID) != ""
@@ -300,8 +302,8 @@ func TestStartingExecRevealsNothingOfMuster(t *testing.T) {
 
 func TestExecHasTheRightsAndNamespacesOfTheCommand(t *testing.T) {
 	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
-		const script = `grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp|Sig(Blk|Ign)|Umask)' /proc/self/status; cat /proc/self/limits /proc/self/cgroup
-			for n in /proc/self/ns/*; do readlink $n; done; echo end`
+		const script = `grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp|Sig(Blk|Ign)|Umask)' /proc/self/status
+			cat /proc/self/limits /proc/self/cgroup; for n in /proc/self/ns/*; do readlink $n; done; echo end`
 		confined := func(c *container.ContainerConfig) {
 			c.Name, c.NoNewPrivileges, c.SeccompDefault = "confined", true, true
 		}
@@ -350,7 +352,8 @@ func TestUnusableProgramStartsAndExitsWith1(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, userNamespace)
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{},
-		imagetest.File{Name: "bin/plain", Mode: 0o755, Content: "echo hello"}, imagetest.File{Name: "bin/orphan", Mode: 0o755, Content: "#!/none"}))
+		imagetest.File{Name: "bin/plain", Mode: 0o755, Content: "echo hello"},
+		imagetest.File{Name: "bin/orphan", Mode: 0o755, Content: "#!/none"}))
 	other := b.sh("sleep 3600", func(c *container.ContainerConfig) { c.Name = "other" })
 	for name, want := range map[string]string{
 		"plain": "exec /bin/plain: exec format error\n", "orphan": "exec /bin/orphan: no such file or directory\n",
@@ -360,7 +363,8 @@ func TestUnusableProgramStartsAndExitsWith1(t *testing.T) {
 		if got := b.find(c.ID); got.ExitCode != 1 || got.Reason != "Error" || b.log(c.ID) != want {
 			t.Errorf("got %+v with the log %q, want exit code 1 and %q", got, b.log(c.ID), want)
 		}
-		if r, err := b.Exec(b.ctx, other.ID, container.ExecConfig{Argv: []string{name}}); err != nil || r.ExitCode != 1 || string(r.Stderr) != want {
+		r, err := b.Exec(b.ctx, other.ID, container.ExecConfig{Argv: []string{name}})
+		if err != nil || r.ExitCode != 1 || string(r.Stderr) != want {
 			t.Errorf("exec: %+v, %v; want exit code 1 and %q", r, err, want)
 		}
 	}
