@@ -270,6 +270,9 @@ type ContainerConfig struct {
 	// FallbackToLogs uses the end of the log as the termination message if a container fails without writing a message.
 	FallbackToLogs bool
 	Argv           []string
+	// Stdin makes the command's standard input a pipe that stays open and empty, instead of /dev/null. TTY makes all three standard
+	// streams a terminal, whose output is logged as stdout.
+	Stdin, TTY bool
 	// Env is the complete environment, as "NAME=value" entries.
 	Env []string
 	// WorkingDir is the absolute path of the working directory. If the container's image lacks the directory, the runtime creates it.

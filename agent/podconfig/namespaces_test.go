@@ -10,7 +10,8 @@ import (
 )
 
 func TestSandboxHonorsHostUsersAndSysctls(t *testing.T) {
-	full, privileged := Node{Isolation: container.IsolationFull, PodNetwork: true}, Node{Isolation: container.IsolationFull, AllowPrivileged: true}
+	full := Node{Isolation: container.IsolationFull, PodNetwork: true}
+	privileged := Node{Isolation: container.IsolationFull, AllowPrivileged: true}
 	ping := []spec.Sysctl{{Name: "net/ipv4/ping_group_range", Value: "10 2147483647"}}
 	for i, c := range []struct {
 		node      Node

@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strings"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/spec"
@@ -124,6 +125,7 @@ func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 	}
 	limits, requests := sc.Resources.Limits, sc.Resources.Requests
 	cfg = container.ContainerConfig{
+		Stdin: sc.Stdin, TTY: sc.TTY,
 		Name: sc.Name, WorkingDir: sc.WorkingDir, OOMScoreAdj: oomScoreAdj(&p.Spec, sc, b.Node.Capacity.MemoryBytes),
 		Limits:                 container.Limits{MilliCPU: limits.MilliCPU, CPURequest: requests.MilliCPU, MemoryBytes: limits.MemoryBytes},
 		TerminationMessagePath: path.Join("/", cmp.Or(sc.TerminationMessagePath, spec.DefaultTerminationMessagePath)),
@@ -156,6 +158,9 @@ func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 	} else {
 		cfg.Image = img.ID
 		err = applyImage(&cfg, p, sc, &img.Config)
+	}
+	if sc.TTY && !slices.ContainsFunc(cfg.Env, func(v string) bool { return strings.HasPrefix(v, "TERM=") }) {
+		cfg.Env = append(cfg.Env, "TERM=xterm") // containerd's default
 	}
 	mapped := img != nil && b.userNamespace(p)
 	if err == nil && mapped {

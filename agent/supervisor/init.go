@@ -40,6 +40,8 @@ type initPlan struct {
 	// command runs in the main process, before it executes commandFile.
 	command     syscallList
 	commandFile int
+	// held has the write end of the command's stdin, if that is a pipe. The init process keeps it open.
+	held []int
 	// report is a pipe through which the forked processes send a childFailure to the process that sets up the container. If the
 	// command starts successfully, the pipe closes without any data.
 	report  [2]int

@@ -141,8 +141,8 @@ func (in *instance) launch(cfg StartConfig) error {
 	in.ctl = c.(*net.UnixConn)
 	var writers [2]int
 	for i, name := range [2]string{"stdout", "stderr"} {
-		var fds [2]int
-		if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
+		fds, err := outputPair(cfg.TTY && i == 0)
+		if err != nil {
 			in.closePipes()
 			in.ctl.Close()
 			return os.NewSyscallError("pipe", err)
@@ -161,6 +161,9 @@ func (in *instance) launch(cfg StartConfig) error {
 		in.closePipes()
 		in.ctl.Close()
 		return err
+	}
+	if cfg.TTY {
+		in.pipes[0] = receiveTerminal(in.pipes[0])
 	}
 	for i, name := range [2]string{"stdout", "stderr"} {
 		in.streams.Go(func() {

@@ -127,13 +127,11 @@ func (s *logStream) write(now time.Time, b []byte) {
 		room := MaxLogLine - len(s.part)
 		switch {
 		case i >= 0 && i <= room:
-			if len(s.part) == 0 {
-				s.entry(now, 'F', b[:i])
-			} else {
-				s.part = append(s.part, b[:i]...)
-				s.entry(now, 'F', s.part)
-				s.part = nil
+			line := b[:i]
+			if len(s.part) > 0 {
+				line, s.part = append(s.part, line...), nil
 			}
+			s.entry(now, 'F', bytes.TrimSuffix(line, []byte{'\r'})) // a terminal ends lines with CR LF; containerd drops the CR too
 			b = b[i+1:]
 		case len(b) >= room:
 			s.part = append(s.part, b[:room]...)

@@ -48,7 +48,9 @@ func setUp(self []string) error {
 		return err
 	}
 	plan := &initPlan{flags: unix.CLONE_PARENT}
-	if plan.commandFile, err = c.command(c.Argv, c.Env).file(); err != nil {
+	main := c.command(c.Argv, c.Env)
+	main.tty = c.TTY
+	if plan.commandFile, err = main.file(); err != nil {
 		return err
 	}
 	if err := cmp.Or(unix.Pipe2(plan.report[:], unix.O_CLOEXEC), unix.Pipe2(plan.pauseReady[:], unix.O_CLOEXEC)); err != nil {
@@ -57,11 +59,16 @@ func setUp(self []string) error {
 	plan.enter.calls = make([]plannedSyscall, 0, 90)
 	plan.enter.blockSignals(allSignals)
 	plan.enter.resetSignals()
-	c.chownOutput(&plan.enter)
+	if !c.TTY {
+		c.chownOutput(&plan.enter)
+	}
 	if err := c.joinCgroups(&plan.enter); err != nil {
 		return err
 	}
 	if err := c.isolate(plan); err != nil {
+		return err
+	}
+	if err := c.openInput(plan); err != nil {
 		return err
 	}
 	if err := c.confine(&plan.confine); err != nil {
@@ -131,7 +138,7 @@ func (c *initConfig) planStart(plan *initPlan, s *initState) {
 		plan.awaitPause.add("wait for process 1", unix.SYS_READ, ready[0], unsafe.Pointer(new(byte)), 1)
 		plan.awaitPause.add("close a pipe", unix.SYS_CLOSE, ready[0])
 	}
-	plan.confine.closeOthers(keep...)
+	plan.confine.closeOthers(append(keep, plan.held...)...)
 }
 
 // chownOutput lets the container open /dev/stdout and /dev/stderr. As under containerd, only its user may.

@@ -162,6 +162,8 @@ type StartConfig struct {
 	FallbackToLogs bool
 	// OOMScoreAdj is the oom_score_adj of the container's processes.
 	OOMScoreAdj int
+	// Stdin and TTY select the standard streams of the main process, as in container.ContainerConfig.
+	Stdin, TTY bool
 }
 
 func (c *StartConfig) fields() []any {
@@ -170,7 +172,7 @@ func (c *StartConfig) fields() []any {
 		6: &c.WorkingDir, 7: (*optionalID)(&c.UID), 8: (*optionalID)(&c.GID), 9: &c.Mounts, 10: &c.Groups,
 		11: &c.ReadOnlyRoot, 12: &c.NoNewPrivileges, 13: &c.Cgroups, 14: &c.OOMCount, 15: &c.DropCapabilities,
 		16: &c.AmbientCapabilities, 17: &c.Seccomp, 18: &c.Hidden, 19: &c.Image, 20: &c.StopSignal,
-		21: &c.TerminationLog, 22: &c.FallbackToLogs, 23: &c.OOMScoreAdj,
+		21: &c.TerminationLog, 22: &c.FallbackToLogs, 23: &c.OOMScoreAdj, 24: &c.Stdin, 25: &c.TTY,
 	}
 }
 

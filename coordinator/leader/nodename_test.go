@@ -11,7 +11,8 @@ import (
 )
 
 func (w *world) pinned(node string, class spec.FailoverClass) *fleet.Pod {
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "p", UID: "p", Annotations: map[string]string{spec.AnnotationFailover: string(class)}}}
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "p", UID: "p"}}
+	p.Annotations = map[string]string{spec.AnnotationFailover: string(class)}
 	p.Spec.NodeName, p.Spec.Containers = node, []spec.Container{{Name: "c", Command: []string{"x"}}}
 	w.put(store.PodKey(p.Key()), p)
 	time.Sleep(time.Second)

@@ -64,7 +64,7 @@ func TestErrorsPerDocumentAreLimited(t *testing.T) {
 	var fields, containers, annotations, items, warnings strings.Builder
 	for i := range mistakes {
 		fmt.Fprintf(&fields, `,"contaners%d":1`, i)
-		fmt.Fprintf(&containers, `,{"name":"C%d","tty":true}`, i)
+		fmt.Fprintf(&containers, `,{"name":"C%d","volumeDevices":[{"name":"a"}]}`, i)
 		fmt.Fprintf(&annotations, `,"a %d":""`, i)
 		fmt.Fprintf(&items, `,{"apiVersion":"v1","kind":"Pod","metadata":{"name":"P%d"},"a":1}`, i)
 		fmt.Fprintf(&warnings, `,{"name":"c%d","command":["x"],"resources":{"requests":{"ephemeral-storage":1}}}`, i)
@@ -114,8 +114,8 @@ func TestWarningsDoNotHideErrors(t *testing.T) {
 	if last := o.Errors[len(o.Errors)-1]; !last.Warning || last.Message != "10 more problems are not listed, 0 of them errors" {
 		t.Error(last)
 	}
-	o = decodeOne(t, fmt.Sprintf(text, `,"tty":true`), Options{})
-	if got := lines(o.Errors); !o.Failed() || !strings.Contains(strings.Join(got, "\n"), "spec.containers[60].tty: Not built yet") {
+	o = decodeOne(t, fmt.Sprintf(text, `,"volumeDevices":[{"name":"a"}]`), Options{})
+	if got := lines(o.Errors); !o.Failed() || !strings.Contains(strings.Join(got, "\n"), "spec.containers[60].volumeDevices: Not built yet") {
 		t.Error(got)
 	}
 }

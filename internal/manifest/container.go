@@ -21,6 +21,9 @@ func mapContainer(m *Mapper, c *spec.Container, isInit bool) {
 	m.Field("workingDir", &c.WorkingDir)
 	m.Field("terminationMessagePath", &c.TerminationMessagePath)
 	m.Field("terminationMessagePolicy", &c.TerminationMessagePolicy)
+	m.Field("stdin", &c.Stdin)
+	m.Field("stdinOnce", &c.StdinOnce)
+	m.Field("tty", &c.TTY)
 	mapResources(m.Object("resources"), &c.Resources)
 	Optional(m, "livenessProbe", &c.Liveness, mapProbe)
 	Optional(m, "readinessProbe", &c.Readiness, mapProbe)
@@ -102,16 +105,16 @@ func mapResources(m *Mapper, r *spec.Resources) {
 		m.decoder.warn(m.path+".requests[ephemeral-storage]", "ignored: placement does not count disk space")
 	}
 	// Check requests and limits of 0 here. Validation runs after decoding, and can't distinguish 0 from an unset value.
-	checkZero := func(name corev1.ResourceName, request, limit int64) {
+	checkZero := func(name corev1.ResourceName, request *int64, limit int64) {
 		if q, given := requests[name]; given && q.IsZero() && limit > 0 {
-			m.fail("requests["+string(name)+"]", spec.NotBuilt, "0", "a request of 0 together with a limit")
+			*request = 1 // the smallest request that does not default to the limit
 		}
-		if q, given := limits[name]; given && q.IsZero() && request > 0 {
-			m.fail("requests", spec.Invalid, request, "must be less than or equal to "+string(name)+" limit of 0")
+		if q, given := limits[name]; given && q.IsZero() && *request > 0 {
+			m.fail("requests", spec.Invalid, *request, "must be less than or equal to "+string(name)+" limit of 0")
 		}
 	}
-	checkZero(corev1.ResourceCPU, r.Requests.MilliCPU, r.Limits.MilliCPU)
-	checkZero(corev1.ResourceMemory, r.Requests.MemoryBytes, r.Limits.MemoryBytes)
+	checkZero(corev1.ResourceCPU, &r.Requests.MilliCPU, r.Limits.MilliCPU)
+	checkZero(corev1.ResourceMemory, &r.Requests.MemoryBytes, r.Limits.MemoryBytes)
 }
 
 func encodeResourceList(r spec.ResourceList) JSON {

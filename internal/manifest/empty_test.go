@@ -100,7 +100,9 @@ func TestEmptyValuesThatHaveAMeaningAreKept(t *testing.T) {
 		p.Spec.Volumes[0].EmptyDir == nil || p.Spec.Volumes[1].EmptyDir == nil {
 		t.Errorf("%+v", p)
 	}
-	for _, refused := range []string{"{name: b, nfs: {}}", "{name: b, projected: {sources: [{serviceAccountToken: {}}]}}", "{name: b, x: null}"} {
+	for _, refused := range []string{
+		"{name: b, nfs: {}}", "{name: b, projected: {sources: [{serviceAccountToken: {}}]}}", "{name: b, x: null}",
+	} {
 		if o := decodeOne(t, strings.Replace(text, "{name: b}", refused, 1), Options{}); !o.Failed() {
 			t.Errorf("%s is accepted", refused)
 		}

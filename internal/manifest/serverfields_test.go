@@ -146,7 +146,8 @@ func TestInvalidSecretDataIsRejectedWithoutShowingIt(t *testing.T) {
 
 func TestPodStatusHasQOSClassAndHostIPs(t *testing.T) {
 	for resources, class := range map[string]string{
-		"{}": "BestEffort", "{requests: {cpu: 1}}": "Burstable", "{limits: {cpu: 1}}": "Burstable", "{limits: {cpu: 1, memory: 1Gi}}": "Guaranteed",
+		"{}": "BestEffort", "{requests: {cpu: 1}}": "Burstable", "{limits: {cpu: 1}}": "Burstable",
+		"{requests: {cpu: 0}, limits: {cpu: 1, memory: 1Gi}}": "Burstable", "{limits: {cpu: 1, memory: 1Gi}}": "Guaranteed",
 	} {
 		p := decodeOne(t, minimalPod+"    resources: "+resources+"\n", Options{}).Value.(*spec.Pod)
 		spec.DefaultPod(p)
@@ -158,7 +159,7 @@ func TestPodStatusHasQOSClassAndHostIPs(t *testing.T) {
 }
 
 func TestRelativeMountPathStartsAtTheRoot(t *testing.T) {
-	o := decodeOne(t, minimalPod+"    volumeMounts: [{name: v, mountPath: data}]\n  volumes: [{name: v}]\n", Options{})
+	o := decodeOne(t, minimalPod+"    volumeMounts: [{name: v, mountPath: a/../../data}]\n  volumes: [{name: v}]\n", Options{})
 	if o.Failed() {
 		t.Fatal(lines(o.Errors))
 	}

@@ -488,6 +488,9 @@ func (c *generatedCopier) specContainerToSpecContainer(source Container) Contain
 	specContainer.StopSignal = source.StopSignal
 	specContainer.TerminationMessagePath = source.TerminationMessagePath
 	specContainer.TerminationMessagePolicy = source.TerminationMessagePolicy
+	specContainer.Stdin = source.Stdin
+	specContainer.StdinOnce = source.StdinOnce
+	specContainer.TTY = source.TTY
 	return specContainer
 }
 func (c *generatedCopier) specDNSOptionToSpecDNSOption(source DNSOption) DNSOption {

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"hash/fnv"
+	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -56,8 +58,9 @@ func defaultPodSpec(s *PodSpec) {
 	for _, c := range s.AllContainers() {
 		c.clearDefaults()
 		for j := range c.Mounts {
-			if m := &c.Mounts[j]; m.Path != "" && m.Path[0] != '/' { // the kubelet's makeMounts does the same
-				m.Path = "/" + m.Path
+			// The kubelet makes the path absolute, and runc cleans it. Other paths stay as written, so that no template's hash changes.
+			if m := &c.Mounts[j]; m.Path != "" && (m.Path[0] != '/' || slices.Contains(strings.Split(m.Path, "/"), "..")) {
+				m.Path = path.Clean("/" + m.Path)
 			}
 		}
 		for j := range c.Ports {

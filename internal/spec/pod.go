@@ -156,6 +156,9 @@ type Container struct {
 	TerminationMessagePath string `json:",omitzero"`
 	// TerminationMessagePolicy is empty if the default, TerminationMessageFile, applies.
 	TerminationMessagePolicy string `json:",omitzero"`
+	// Stdin keeps the command's standard input open, and TTY makes its standard streams a terminal. StdinOnce closes the input after the
+	// first client has detached. It has no effect, because no client can attach.
+	Stdin, StdinOnce, TTY bool `json:",omitzero"`
 }
 
 // Probe returns the container's probe of the given kind, or nil.

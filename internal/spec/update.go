@@ -35,8 +35,8 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 // first letter. A value in brackets, such as "[cpu]", is a map key. An empty value means that the field adds nothing to the path.
 var kubernetesNames = map[string]string{
 	"PodSpec.TerminationGrace": "terminationGracePeriodSeconds", "PodSpec.Security": "securityContext",
-	"PodSpec.ActiveDeadline": "activeDeadlineSeconds",
-	"PodSecurity.FSGroup":    "fsGroup", "PodSecurity.Seccomp": "seccompProfile.type",
+	"PodSpec.ActiveDeadline": "activeDeadlineSeconds", "Container.TTY": "tty",
+	"PodSecurity.FSGroup": "fsGroup", "PodSecurity.Seccomp": "seccompProfile.type",
 	"Container.Security": "securityContext", "ContainerSecurity.Seccomp": "seccompProfile.type",
 	"ContainerSecurity.AddCapabilities": "capabilities.add", "ContainerSecurity.DropCapabilities": "capabilities.drop",
 	"Container.Mounts": "volumeMounts", "Container.Liveness": "livenessProbe", "Container.Readiness": "readinessProbe",

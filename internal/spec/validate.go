@@ -612,8 +612,8 @@ func (c *checker) mount(at string, m *Mount, volumes map[string]bool, paths map[
 	switch {
 	case m.Path == "":
 		c.add(at+".mountPath", Required, nil, "")
-	case path.Clean(m.Path) == "/" || slices.Contains(strings.Split(m.Path, "/"), ".."):
-		c.add(at+".mountPath", Invalid, m.Path, "must be below / and must not contain '..'")
+	case path.Clean(m.Path) == "/":
+		c.add(at+".mountPath", Invalid, m.Path, "must be below /")
 	}
 	paths[m.Path] = true
 	switch {

@@ -354,13 +354,12 @@ func TestPodErrorsNameTheField(t *testing.T) {
 				spec.Mount{Volume: "v", Path: "/data", ReadOnly: true, SubPath: "a/b"}), nil,
 		},
 		{"mount at the root", hostPath(spec.Volume{Name: "v", HostPath: "/srv"}, spec.Mount{Volume: "v", Path: "/", SubPath: "/a"}), []string{
-			c + `volumeMounts[0].mountPath: Invalid value: "/": must be below / and must not contain '..'`,
+			c + `volumeMounts[0].mountPath: Invalid value: "/": must be below /`,
 			c + `volumeMounts[0].subPath: Invalid value: "/a": must be a relative path`,
 		}},
 		{"mount with ..", hostPath(spec.Volume{Name: "v", EmptyDir: &spec.EmptyDir{Memory: true, SizeLimit: -1}},
 			spec.Mount{Volume: "v", Path: "/a/../b", SubPath: "../c"}), []string{
 			`spec.volumes[0].emptyDir.sizeLimit: Invalid value: -1: must be greater than or equal to 0`,
-			c + `volumeMounts[0].mountPath: Invalid value: "/a/../b": must be below / and must not contain '..'`,
 			c + `volumeMounts[0].subPath: Invalid value: "../c": must not contain '..'`,
 		}},
 		{"two sources of a volume",

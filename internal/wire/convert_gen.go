@@ -209,6 +209,9 @@ func (c *decoding) container(context *parser, source *v1.Container) spec.Contain
 		}
 		specContainer.TerminationMessagePath = (*source).TerminationMessagePath
 		specContainer.TerminationMessagePolicy = decodeMessagePolicy(context, (*source).TerminationMessagePolicy)
+		specContainer.Stdin = (*source).Stdin
+		specContainer.StdinOnce = (*source).StdinOnce
+		specContainer.TTY = (*source).Tty
 	}
 	return specContainer
 }
@@ -1883,6 +1886,9 @@ func (c *encoding) container(source spec.Container) *v1.Container {
 	musterv1Container.TerminationMessagePath = source.TerminationMessagePath
 	musterv1Container.TerminationMessagePolicy = encodeMessagePolicy(source.TerminationMessagePolicy)
 	musterv1Container.EphemeralStorageLimitBytes = source.Resources.EphemeralStorageLimit
+	musterv1Container.Stdin = source.Stdin
+	musterv1Container.StdinOnce = source.StdinOnce
+	musterv1Container.Tty = source.TTY
 	return &musterv1Container
 }
 func (c *encoding) containerHistory(source *spec.ContainerHistory) *v11.ContainerHistory {

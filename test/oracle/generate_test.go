@@ -272,6 +272,7 @@ func (t draw) container(name string, initial bool) corev1.Container {
 		TerminationMessagePolicy: pick(t, []corev1.TerminationMessagePolicy{"", "File", "FallbackToLogsOnError"},
 			[]corev1.TerminationMessagePolicy{"Logs"}),
 	}
+	c.Stdin, c.StdinOnce, c.TTY = t.chance(20), t.chance(20), t.chance(20)
 	if t.chance(30) {
 		c.Args = []string{"--port", "80"}
 	}

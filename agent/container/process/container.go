@@ -79,6 +79,7 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 		Name: c.Name, Instance: strconv.Itoa(int(c.Attempt)) + "-" + randomID(), Attempt: c.Attempt, Argv: c.Argv, Env: c.Env,
 		WorkingDir: c.WorkingDir, UID: c.UID, GID: c.GID, ReadOnlyRoot: c.ReadOnlyRoot, NoNewPrivileges: c.NoNewPrivileges,
 		Hidden: c.Hidden, StopSignal: c.StopSignal, FallbackToLogs: c.FallbackToLogs, OOMScoreAdj: c.OOMScoreAdj,
+		Stdin: c.Stdin, TTY: c.TTY,
 	}
 	var err error
 	if cfg.Image, err = r.image(p, c); err != nil {

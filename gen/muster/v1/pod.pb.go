@@ -2013,8 +2013,14 @@ type Container struct {
 	// The limit for the total size of the container's logs and writable layer. The pod is evicted if the limit is
 	// exceeded. 0 means no limit.
 	EphemeralStorageLimitBytes int64 `protobuf:"varint,24,opt,name=ephemeral_storage_limit_bytes,json=ephemeralStorageLimitBytes,proto3" json:"ephemeral_storage_limit_bytes,omitempty"`
-	unknownFields              protoimpl.UnknownFields
-	sizeCache                  protoimpl.SizeCache
+	// If true, the command's standard input stays open, and a read blocks. Otherwise a read gets the end of the file.
+	Stdin bool `protobuf:"varint,30,opt,name=stdin,proto3" json:"stdin,omitempty"`
+	// If true, standard input closes after the first client has detached. No client can attach, so it stays open.
+	StdinOnce bool `protobuf:"varint,31,opt,name=stdin_once,json=stdinOnce,proto3" json:"stdin_once,omitempty"`
+	// If true, the command's standard streams are a terminal, whose output goes to the log.
+	Tty           bool `protobuf:"varint,32,opt,name=tty,proto3" json:"tty,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
@@ -2199,6 +2205,27 @@ func (x *Container) GetEphemeralStorageLimitBytes() int64 {
 		return x.EphemeralStorageLimitBytes
 	}
 	return 0
+}
+
+func (x *Container) GetStdin() bool {
+	if x != nil {
+		return x.Stdin
+	}
+	return false
+}
+
+func (x *Container) GetStdinOnce() bool {
+	if x != nil {
+		return x.StdinOnce
+	}
+	return false
+}
+
+func (x *Container) GetTty() bool {
+	if x != nil {
+		return x.Tty
+	}
+	return false
 }
 
 // EnvFrom imports all keys of a ConfigMap or Secret as environment variables.
@@ -6198,7 +6225,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\f_run_as_userB\x0f\n" +
 	"\r_run_as_groupB\x12\n" +
 	"\x10_run_as_non_rootB\x1d\n" +
-	"\x1b_allow_privilege_escalation\"\xb7\b\n" +
+	"\x1b_allow_privilege_escalation\"\xfe\b\n" +
 	"\tContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05image\x18\x02 \x01(\tR\x05image\x12\x18\n" +
@@ -6223,7 +6250,11 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x11image_pull_policy\x18\x19 \x01(\x0e2\x15.muster.v1.PullPolicyR\x0fimagePullPolicy\x128\n" +
 	"\x18termination_message_path\x18\x16 \x01(\tR\x16terminationMessagePath\x12a\n" +
 	"\x1atermination_message_policy\x18\x1a \x01(\x0e2#.muster.v1.TerminationMessagePolicyR\x18terminationMessagePolicy\x12A\n" +
-	"\x1dephemeral_storage_limit_bytes\x18\x18 \x01(\x03R\x1aephemeralStorageLimitBytes\"|\n" +
+	"\x1dephemeral_storage_limit_bytes\x18\x18 \x01(\x03R\x1aephemeralStorageLimitBytes\x12\x14\n" +
+	"\x05stdin\x18\x1e \x01(\bR\x05stdin\x12\x1d\n" +
+	"\n" +
+	"stdin_once\x18\x1f \x01(\bR\tstdinOnce\x12\x10\n" +
+	"\x03tty\x18  \x01(\bR\x03tty\"|\n" +
 	"\aEnvFrom\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12)\n" +
 	"\x04kind\x18\x05 \x01(\x0e2\x15.muster.v1.ConfigKindR\x04kind\x12\x12\n" +
