@@ -182,8 +182,8 @@ func (c *initConfig) mountDev() error {
 		return err
 	}
 	// No device cgroup limits the container. So if it may create devices, all its writable file systems are nodev, and each standard
-	// device is a mount without that flag.
-	mayMknod := c.isolation == IsolationFull && !c.mapped() && c.DropCapabilities&(1<<unix.CAP_MKNOD) == 0
+	// device is a mount without that flag. In a shared PID namespace, another container may create them here, through /proc/PID/root.
+	mayMknod := c.isolation == IsolationFull && !c.mapped() && (c.DropCapabilities&(1<<unix.CAP_MKNOD) == 0 || c.pids != pidsOfContainer)
 	for _, name := range devices {
 		if err := c.makeDevice("dev/"+name, mayMknod); err != nil {
 			return err

@@ -115,6 +115,17 @@ func TestDevicesOfAnImageAreItsOwn(t *testing.T) {
 		func(c *container.ContainerConfig) { c.DropCapabilities = []string{"MKNOD"} })
 }
 
+// The device is /dev/zero, so the test does no harm if it fails.
+func TestContainerCannotUseADeviceThatItCreatesInAnotherContainer(t *testing.T) {
+	t.Parallel()
+	b := newImageFixture(t, func(c *container.PodConfig) { c.SharePID = os.Geteuid() == 0 })
+	b.needs("full")
+	b.sh("", func(c *container.ContainerConfig) {
+		c.Name, c.Argv, c.DropCapabilities = "other", []string{"sleep", "3600"}, []string{"MKNOD"}
+	})
+	b.expect("cd /proc/$(pidof sleep)/root/dev && may mknod z c 1 5 && may head -c 1 z", "yes no")
+}
+
 func TestSharedMemoryAndOutputHaveContainerdsModes(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, userNamespace)
