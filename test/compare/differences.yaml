@@ -187,10 +187,10 @@
   kubelet: supports them
   muster: >-
     `apply` refuses `setHostnameAsFQDN: true`, `defaultMode: 0`, a request of 0 with a limit, and a variable from
-    `ephemeral-storage` or `spec.serviceAccountName`
+    `ephemeral-storage`
   why: this is a gap in muster. The error names the field, so no pod runs with another meaning
   lines:
-  - '(fqdn-true|default-mode-0|requests-of-0|env-storage|env-field-spec-serviceaccountname)/status refused: false => true'
+  - '(fqdn-true|default-mode-0|requests-of-0|env-storage)/status refused: false => true'
 
 - subject: '`HOME` when a volume replaces `/etc/passwd`'
   kubelet: comes from the mounted file

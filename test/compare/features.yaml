@@ -320,7 +320,7 @@ features:
     - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
     - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
     - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-- {name: env-field, values: [status.podIPs, status.hostIPs, spec.serviceAccountName], main: {env: [{name: A, valueFrom: {fieldRef: {fieldPath: VALUE}}}]}}
+- {name: env-field, values: [status.podIPs, status.hostIPs], main: {env: [{name: A, valueFrom: {fieldRef: {fieldPath: VALUE}}}]}}
 - name: env-resources
   main:
     resources: {limits: {cpu: 1500m, memory: 64Mi}, requests: {cpu: 10m, memory: 1Mi}}
