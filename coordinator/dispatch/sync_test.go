@@ -200,7 +200,8 @@ func TestPodWithoutPullSecretsIsSentWithThoseOfItsServiceAccount(t *testing.T) {
 	}
 	account("default", "default", "common")
 	account("other", "app", "foreign")
-	for name, s := range map[string]spec.PodSpec{"plain": {}, "named": {ServiceAccountName: "app"}, "own": {ImagePullSecrets: []string{"own"}}} {
+	pods := map[string]spec.PodSpec{"plain": {}, "named": {ServiceAccountName: "app"}, "own": {ImagePullSecrets: []string{"own"}}}
+	for name, s := range pods {
 		s.Containers = []spec.Container{{Name: "c", Image: "app"}}
 		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name}, Spec: s}
 		w.put(store.PodKey(p.Key()), p)

@@ -20,7 +20,9 @@ var ServiceAccount = declare(declaration[*spec.ServiceAccount, *musterv1.Service
 	fromProto: wire.ServiceAccountFromProto,
 	columns: []column[*musterv1.ServiceAccount]{
 		nameColumn[*musterv1.ServiceAccount](),
-		{"PULL SECRETS", always, func(a *musterv1.ServiceAccount) string { return display.OrNone(strings.Join(a.GetImagePullSecrets(), ",")) }},
+		{"PULL SECRETS", always, func(a *musterv1.ServiceAccount) string {
+			return display.OrNone(strings.Join(a.GetImagePullSecrets(), ","))
+		}},
 		ageColumn[*musterv1.ServiceAccount](),
 	},
 })
