@@ -1,6 +1,7 @@
 package process_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -8,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -301,11 +303,16 @@ func TestStartingExecRevealsNothingOfMuster(t *testing.T) {
 		fi
 	done; done 2>/dev/null`)
 	path := "PATH=" + strings.Repeat("/bin/../x:", 50_000)
-	slow := container.ExecConfig{Argv: []string{"missing"}, Env: []string{path}, Timeout: time.Second}
-	b.until("the container to catch an exec", func() bool {
-		b.Exec(b.ctx, c.ID, slow) // fails in any case
-		return b.log(c.ID) != ""
+	ctx, cancel := context.WithCancel(b.ctx)
+	var execs sync.WaitGroup
+	defer execs.Wait()
+	defer cancel()
+	execs.Go(func() {
+		for ctx.Err() == nil { // each exec fails, until the container suspends one
+			b.Exec(ctx, c.ID, container.ExecConfig{Argv: []string{"missing"}, Env: []string{path}})
+		}
 	})
+	b.until("the container to catch an exec", func() bool { return b.log(c.ID) != "" })
 	if got := b.log(c.ID); got != "- end\n" {
 		t.Errorf("the container sees %q, want only the name -", got)
 	}
