@@ -86,7 +86,7 @@ func receiveTerminal(socket *os.File) *os.File {
 	socket.SetReadDeadline(time.Now().Add(startTimeout))
 	conn.Read(func(fd uintptr) bool {
 		_, n, _, _, err = unix.Recvmsg(int(fd), make([]byte, 1), oob, unix.MSG_CMSG_CLOEXEC)
-		return err != unix.EAGAIN
+		return !errors.Is(err, unix.EAGAIN)
 	})
 	if messages, _ := unix.ParseSocketControlMessage(oob[:n]); len(messages) == 1 {
 		if fds, _ := unix.ParseUnixRights(&messages[0]); len(fds) > 0 {
