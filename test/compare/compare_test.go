@@ -47,6 +47,9 @@ func TestPodsBehaveAsUnderTheKubelet(t *testing.T) {
 	pods := slices.DeleteFunc(slices.Clone(all), func(p pod) bool { return !selected.MatchString(p.name) })
 	if tools != "recorded" {
 		before := machineState(t)
+		if before["/proc/sys/kernel/panic"] == "" {
+			t.Fatal("the machine's sysctls can't be read")
+		}
 		t.Cleanup(func() {
 			for _, line := range changes(before, machineState(t)) {
 				t.Errorf("the machine has changed: %s", line)

@@ -172,16 +172,14 @@
   - '(add-cap-sys-nice|drop-cap-chown|working-dir-relative|mount-path-v-a-dots|memory-size-1ei)/status refused: false => true'
 
 - subject: a container that can't start
-  kubelet: >-
-    has a `containerID`. A `subPath` that links out of its volume causes `CreateContainerConfigError`, and a program with a
-    dropped file capability exits with 1
-  muster: has no `containerID`. Both of these cases cause a `StartError`
+  kubelet: has a `containerID`. If its `subPath` is a link that leaves the volume, it waits with `CreateContainerConfigError`
+  muster: has no `containerID`. Such a `subPath` causes a `StartError`
   why: muster creates and starts a container in one step. Nothing runs in either case
   lines:
-  - '(command-(etc.*|missing)|working-dir-is-file|file-over-directory|file-capability-.*-drop-all|mount-path-(etc-passwd|proc.*))/status main (state.)?containerID: set => none'
+  - '(command-(etc.*|missing)|working-dir-is-file)/status main (state.)?containerID: set => none'
+  - '(file-over-directory|mount-path-(etc-passwd|proc.*))/status main (state.)?containerID: set => none'
   - 'sub-path-is-link-ln-s-etc-v/status main state.reason: CreateContainerConfigError => StartError'
   - 'sub-path-is-link-ln-s-etc-v/status (phase|condition \w+|main (imageID|state|state.(exitCode|startedAt|finishedAt))): .*'
-  - 'file-capability-.*-drop-all/(status|main) (main state.(exitCode: 1 => 128|reason: Error => StartError)|reported: true => false)'
 
 - subject: values that are not built yet
   kubelet: supports them

@@ -14,12 +14,13 @@
 excluded:
   metadata\.(creationTimestamp|deletion\w+|generation|managedFields|resourceVersion|selfLink|uid): only the server sets them
   spec\.(affinity|topologySpreadConstraints)\..*: they are for the scheduler, and the reference has none
-  spec\.(preemptionPolicy|priorityClassName|schedulerName): they are for the scheduler, and muster ignores them with a warning
+  spec\.(preemptionPolicy|priorityClassName|schedulerName): they are for the scheduler, and muster ignores them
   spec\.containers\.lifecycle\.stopSignal: needs containerd 2.1
   spec\.containers\..*\.(httpGet\.protocol|grpc\.mode): newer than the reference
 
 objects:
-- {apiVersion: v1, kind: ConfigMap, metadata: {name: conf}, data: {a: one, b.sh: "two\n", 1-odd.key: three, empty: ""}, binaryData: {bin: /wA=}}
+- {apiVersion: v1, kind: ConfigMap, metadata: {name: conf}, data: {a: one, b.sh: "two\n", 1-odd.key: three, empty: ""},
+   binaryData: {bin: /wA=}}
 - {apiVersion: v1, kind: ConfigMap, metadata: {name: passwd}, data: {passwd: "mounted:x:1234:77::/home/mounted:/bin/sh\n"}}
 - {apiVersion: v1, kind: Secret, metadata: {name: key}, stringData: {a: secret, b: "$(a)"}}
 - apiVersion: v1
@@ -27,6 +28,8 @@ objects:
   metadata: {name: pull}
   type: kubernetes.io/dockerconfigjson
   stringData: {.dockerconfigjson: '{"auths": {"127.0.0.1:5000": {"username": "app", "password": "secret"}}}'}
+- {apiVersion: v1, kind: ServiceAccount, metadata: {name: default}, automountServiceAccountToken: false}
+- {apiVersion: v1, kind: ServiceAccount, metadata: {name: app}, automountServiceAccountToken: false, imagePullSecrets: [{name: pull}]}
 - apiVersion: v1
   kind: Service
   metadata: {name: my-db}
@@ -67,21 +70,26 @@ features:
   group: rights
   main: {securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}, seccompProfile: {type: RuntimeDefault}}}
 - {name: add-chown, group: rights, main: {securityContext: {capabilities: {drop: [ALL], add: [CHOWN, NET_BIND_SERVICE]}}}}
-- {name: add, values: [NET_RAW, MKNOD, NET_ADMIN, SYS_ADMIN, SYS_PTRACE, ipc_lock, CAP_SYS_NICE], main: {securityContext: {capabilities: {add: [VALUE]}}}}
+- {name: add, values: [NET_RAW, MKNOD, NET_ADMIN, SYS_ADMIN, SYS_PTRACE, ipc_lock, CAP_SYS_NICE],
+   main: {securityContext: {capabilities: {add: [VALUE]}}}}
 - {name: drop, values: [NET_RAW, chown, CAP_CHOWN, all], main: {securityContext: {capabilities: {drop: [VALUE]}}}}
 - {name: add-and-drop, main: {securityContext: {capabilities: {add: [CHOWN], drop: [CHOWN]}}}}
 - {name: admin-under-seccomp, main: {securityContext: {capabilities: {add: [SYS_ADMIN]}, seccompProfile: {type: RuntimeDefault}}}}
 - {name: seccomp, values: [RuntimeDefault, Unconfined], spec: {securityContext: {seccompProfile: {type: VALUE}}}}
-- {name: escalation, values: [true, false], main: {command: [setuid, ids], securityContext: {runAsUser: 1000, allowPrivilegeEscalation: VALUE}}}
+- {name: escalation, values: [true, false],
+   main: {command: [setuid, ids], securityContext: {runAsUser: 1000, allowPrivilegeEscalation: VALUE}}}
 - {name: escalation-unset, main: {command: [setuid, ids], securityContext: {runAsUser: 1000}}}
 - name: file-capability
-  values: [{}, {allowPrivilegeEscalation: true}, {capabilities: {drop: [ALL]}}, {allowPrivilegeEscalation: false, capabilities: {add: [NET_BIND_SERVICE]}}]
+  values: [{}, {allowPrivilegeEscalation: true}, {capabilities: {drop: [ALL]}},
+     {allowPrivilegeEscalation: false, capabilities: {add: [NET_BIND_SERVICE]}}]
   spec: {securityContext: {runAsUser: 1000}}
   main: {command: [/bin/capable/grep, CapEff, /proc/self/status], securityContext: VALUE}
 - name: admin-mounts
-  main: {sh: "set -e; mount -t tmpfs none /tmp; hostname other; unshare -n true; echo done", securityContext: {capabilities: {add: [SYS_ADMIN]}}}
+  main: {sh: "set -e; mount -t tmpfs none /tmp; hostname other; unshare -n true; echo done",
+     securityContext: {capabilities: {add: [SYS_ADMIN]}}}
 - name: net-admin-changes-links
-  main: {sh: "set -e; ip address add 10.9.9.9/32 dev eth0; ip link set lo mtu 2000; echo done", securityContext: {capabilities: {add: [NET_ADMIN]}}}
+  main: {sh: "set -e; ip address add 10.9.9.9/32 dev eth0; ip link set lo mtu 2000; echo done",
+     securityContext: {capabilities: {add: [NET_ADMIN]}}}
 - name: forbidden-to-root
   main:
     sh: |
@@ -91,7 +99,7 @@ features:
       umount /etc/hosts; echo "umount: $?"
       ip link set lo mtu 2000; echo "link: $?"
       echo 1 >/proc/sys/net/ipv4/ip_forward; echo "sysctl: $?"
-- {name: host-users, spec: {hostUsers: true}}
+- {name: host-users, spec: {hostUsers: true}} # false needs containerd 2
 - name: sysctls
   spec:
     securityContext:
@@ -113,7 +121,8 @@ features:
 - {name: config-map, group: volume, spec: {volumes: &conf [{name: x, configMap: {name: conf}}]}, main: *mount}
 - name: secret
   group: volume
-  spec: {volumes: [{name: x, secret: {secretName: key, defaultMode: 0400, items: [{key: a, path: deep/er/a}, {key: b, path: b, mode: 0755}]}}]}
+  spec: {volumes: [{name: x, secret: {secretName: key, defaultMode: 0400,
+     items: [{key: a, path: deep/er/a}, {key: b, path: b, mode: 0755}]}}]}
   main: *mount
 - name: projected
   group: volume
@@ -160,7 +169,8 @@ features:
 - {name: optional-config-map, spec: {volumes: [{name: x, configMap: {name: missing, optional: true}}]}, main: *mount}
 - {name: optional-secret, spec: {volumes: [{name: x, secret: {secretName: missing, optional: true}}]}, main: *mount}
 - {name: volume-without-source, spec: {volumes: [{name: x}]}, main: *mount}
-- {name: memory-size, values: ["0", "1", 5000, 1Ei], spec: {volumes: [{name: x, emptyDir: {medium: Memory, sizeLimit: VALUE}}]}, main: *mount}
+- {name: memory-size, values: ["0", "1", 5000, 1Ei], spec: {volumes: [{name: x, emptyDir: {medium: Memory, sizeLimit: VALUE}}]},
+   main: *mount}
 - name: memory-under-limit
   spec: {volumes: [{name: x, emptyDir: {medium: Memory}}]}
   main: {volumeMounts: [{name: x, mountPath: /v/x}], resources: {limits: {memory: 64Mi}, requests: {memory: 1Mi}}}
@@ -204,7 +214,8 @@ features:
   main: *mount
 - {name: host-path-file, spec: {volumes: [{name: x, hostPath: {path: /run/node/paths/file, type: File}}]}, main: *mount}
 - {name: host-path-missing, spec: {volumes: [{name: x, hostPath: {path: /run/node/paths/a/b, type: ""}}]}, main: *mount}
-- {name: host-path-new-directory, spec: {volumes: [{name: x, hostPath: {path: /run/node/paths/c/d, type: DirectoryOrCreate}}]}, main: *mount}
+- {name: host-path-new-directory, spec: {volumes: [{name: x, hostPath: {path: /run/node/paths/c/d, type: DirectoryOrCreate}}]},
+   main: *mount}
 - {name: host-path-new-file, spec: {volumes: [{name: x, hostPath: {path: /run/node/paths/e, type: FileOrCreate}}]}, main: *mount}
 
 # What probes, hooks and other containers see
@@ -224,10 +235,12 @@ features:
 - {name: signal-masks, main: {command: [grep, -E, "^Sig(Blk|Ign)", /proc/self/status]}}
 - {name: stdin-is-empty, main: {sh: 'cat; echo "read: $?"'}}
 - name: network-devices
-  main: {sh: 'for a in lo eth0; do echo "$a: `cat /sys/class/net/$a/flags`"; done; ip -o address show lo | awk "{print \$4}"; ip route | grep -c default'}
+  main: {sh: 'for a in lo eth0; do echo "$a: `cat /sys/class/net/$a/flags`"; done;
+    ip -o address show lo | awk "{print \$4}"; ip route | grep -c default'}
 - name: containers-share-ipc
   main: {sh: "readlink /proc/self/ns/ipc >/dev/shm/a; readlink /proc/self/ns/uts >>/dev/shm/a; echo x >/tmp/x; reporter mark=main"}
-  more: [{name: second, sh: 'reporter await=main; echo "shared: `{ readlink /proc/self/ns/ipc; readlink /proc/self/ns/uts; } | grep -cFf /dev/shm/a`"; ls /tmp'}]
+  more: [{name: second, sh: 'reporter await=main;
+    echo "shared: `{ readlink /proc/self/ns/ipc; readlink /proc/self/ns/uts; } | grep -cFf /dev/shm/a`"; ls /tmp'}]
 - name: signal-to-other-container
   spec: {shareProcessNamespace: true}
   main: {sh: 'echo $$$$ >/dev/shm/pid; echo "root: seen" >/tmp/x; exec reporter trap'}
@@ -242,7 +255,8 @@ features:
 - {name: tty-only, main: {tty: true}}
 - {name: stdin, values: [false, true], main: {stdin: true, stdinOnce: VALUE}}
 - {name: host-network, spec: {hostNetwork: true}}
-- {name: host-network-cluster-dns, spec: {hostNetwork: true, dnsPolicy: ClusterFirstWithHostNet, hostname: other, hostAliases: [{ip: 10.1.1.1, hostnames: [a]}]}}
+- {name: host-network-cluster-dns,
+   spec: {hostNetwork: true, dnsPolicy: ClusterFirstWithHostNet, hostname: other, hostAliases: [{ip: 10.1.1.1, hostnames: [a]}]}}
 - {name: host-pid, spec: {hostPID: true}}
 - {name: host-ipc, spec: {hostIPC: true}, main: {command: [reporter, ids]}}
 - {name: guaranteed, main: {resources: {limits: {cpu: 100m, memory: 64Mi}}}}
@@ -273,7 +287,8 @@ features:
       options: [{name: ndots, value: "2"}, {name: edns0}, {name: timeout, value: "3"}, {name: rotate, value: ""}]
 - {name: dns-search, values: [., _odd.example], spec: {dnsConfig: {searches: [VALUE]}}}
 - name: dns-32-searches
-  spec: {dnsConfig: {searches: [a0, a1, a2, a3, a4, a5, a6, a7, a8, a9, b0, b1, b2, b3, b4, b5, b6, b7, b8, b9, c0, c1, c2, c3, c4, c5, c6, c7, c8, c9, d0, d1]}}
+  spec: {dnsConfig: {searches: [a0, a1, a2, a3, a4, a5, a6, a7, a8, a9, b0, b1, b2, b3, b4, b5, b6, b7, b8, b9, c0, c1, c2, c3, c4, c5, c6,
+     c7, c8, c9, d0, d1]}}
 - {name: dns-only-server, spec: {dnsPolicy: None, dnsConfig: {nameservers: [10.1.1.1]}}}
 
 # The environment and the command
@@ -320,7 +335,8 @@ features:
     - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
     - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
     - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-- {name: env-field, values: [status.podIPs, status.hostIPs], main: {env: [{name: A, valueFrom: {fieldRef: {fieldPath: VALUE}}}]}}
+- {name: env-field, values: [status.podIPs, status.hostIPs, spec.serviceAccountName],
+   main: {env: [{name: A, valueFrom: {fieldRef: {fieldPath: VALUE}}}]}}
 - name: env-resources
   main:
     resources: {limits: {cpu: 1500m, memory: 64Mi}, requests: {cpu: 10m, memory: 1Mi}}
@@ -335,7 +351,8 @@ features:
     - {name: NODE_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory}}}
     - {name: REQUEST, valueFrom: {resourceFieldRef: {resource: requests.memory}}}
 - name: env-storage
-  main: {resources: {limits: {ephemeral-storage: 10Mi}}, env: [{name: A, valueFrom: {resourceFieldRef: {resource: limits.ephemeral-storage}}}]}
+  main: {resources: {limits: {ephemeral-storage: 10Mi}},
+     env: [{name: A, valueFrom: {resourceFieldRef: {resource: limits.ephemeral-storage}}}]}
 - {name: service-links, values: [true, false], spec: {enableServiceLinks: VALUE}}
 - {name: working-dir, values: [/, /srv/new/deep, /seeded], main: {workingDir: VALUE, securityContext: {runAsUser: 1000}}}
 - {name: working-dir-relative, main: {workingDir: tmp, command: [pwd]}}
@@ -343,18 +360,23 @@ features:
 - {name: working-dir-forbidden, main: {workingDir: /root, command: [pwd], securityContext: {runAsUser: 1000}}}
 - {name: working-dir-in-volume, spec: {volumes: *disk}, main: {workingDir: /v/disk/new, volumeMounts: *mountDisk}}
 - {name: image-command, main: {image: "127.0.0.1:5000/app:1", command: null}}
-- {name: image-args, values: [[], ["", a, "$(A)", "$$(A)", "$(B)"]], main: {image: "127.0.0.1:5000/app:1", command: [], args: VALUE, env: [{name: A, value: b}]}}
+- {name: image-args, values: [[], ["", a, "$(A)", "$$(A)", "$(B)"]],
+   main: {image: "127.0.0.1:5000/app:1", command: [], args: VALUE, env: [{name: A, value: b}]}}
 - {name: command, values: [[], [missing], [/etc], [/etc/passwd], [no-interpreter], [bin/true]], main: {command: VALUE}}
 
 # Images
 - {name: image-without-directories, main: {image: "127.0.0.1:5000/scratch:1"}}
-- {name: image-without-directories-read-only, main: {image: "127.0.0.1:5000/scratch:1", securityContext: {readOnlyRootFilesystem: true, runAsUser: 7}}}
+- {name: image-without-directories-read-only,
+   main: {image: "127.0.0.1:5000/scratch:1", securityContext: {readOnlyRootFilesystem: true, runAsUser: 7}}}
 - {name: image-with-links, main: {image: "127.0.0.1:5000/links:1"}}
 - {name: pull-policy, values: [Always, IfNotPresent], main: {imagePullPolicy: VALUE, command: ["true"]}}
 - {name: pull-never, main: {image: "127.0.0.1:5000/missing:1", imagePullPolicy: Never}}
 - {name: pull-missing, main: {image: "127.0.0.1:5000/missing:1"}}
 - {name: pull-invalid-name, main: {image: "127.0.0.1:5000/Upper:1"}}
 - {name: pull-without-secret, main: {image: "127.0.0.1:5000/private:1", imagePullPolicy: Always}}
+- name: pull-with-account
+  spec: {serviceAccountName: app}
+  main: {image: "127.0.0.1:5000/private:1", imagePullPolicy: Always, command: ["true"]}
 - name: pull-with-secret
   spec: {imagePullSecrets: [{name: missing}, {name: pull}]}
   main: {image: "127.0.0.1:5000/private:1", imagePullPolicy: Always, command: ["true"]}
@@ -405,7 +427,8 @@ features:
 - name: message-in-volume
   spec: {volumes: *disk}
   main: {sh: printf bye >/v/disk/message, terminationMessagePath: /v/disk/message, volumeMounts: *mountDisk}
-- {name: message-from-log, values: [echo bye, echo error; exit 1, seq 100; exit 1], main: {sh: VALUE, terminationMessagePolicy: FallbackToLogsOnError}}
+- {name: message-from-log, values: [echo bye, echo error; exit 1, seq 100; exit 1],
+   main: {sh: VALUE, terminationMessagePolicy: FallbackToLogsOnError}}
 - {name: init-fails, init: [{name: first, command: [reporter, exit=4]}, {name: second}]}
 - {name: one-of-two-fails, main: {command: ["true"]}, more: [{name: second, command: ["false"]}]}
 - {name: deadline-far, spec: {activeDeadlineSeconds: 2147483647}, main: {command: ["true"]}}
@@ -413,12 +436,14 @@ features:
 # Restarts. The first instance fails, and the second one finds its mark.
 - name: restart-on-failure
   spec: {restartPolicy: OnFailure}
-  main: {sh: &secondTime "ls -1 /tmp; touch /tmp/first; test -e /dev/shm/first && exit; touch /dev/shm/first; printf first >/dev/termination-log; exit 3"}
+  main: {sh: &secondTime "ls -1 /tmp; touch /tmp/first; test -e /dev/shm/first && exit; touch /dev/shm/first;
+    printf first >/dev/termination-log; exit 3"}
 - {name: restart-init, spec: {restartPolicy: OnFailure}, init: [{name: first, sh: *secondTime}], main: {command: ["true"]}}
 - {name: restart-container-policy, main: {restartPolicy: OnFailure, sh: *secondTime}}
 - name: restart-rule
   values: [In, NotIn]
-  main: {restartPolicy: Never, restartPolicyRules: [{action: Restart, exitCodes: {operator: VALUE, values: [3]}}], sh: "test -e /dev/shm/first && exit 4; touch /dev/shm/first; exit 3"}
+  main: {restartPolicy: Never, restartPolicyRules: [{action: Restart, exitCodes: {operator: VALUE, values: [3]}}],
+     sh: "test -e /dev/shm/first && exit 4; touch /dev/shm/first; exit 3"}
 - name: restart-always
   spec: {restartPolicy: Always}
   main:
@@ -428,8 +453,10 @@ features:
 
 # Running pods
 - {name: running, main: {command: [reporter, sleep]}, until: "condition Ready: True"}
-- {name: readiness-gate, spec: {readinessGates: [{conditionType: example.com/gate}]}, main: {command: [reporter, sleep]}, until: "main ready: true"}
-- {name: not-started, main: {command: [reporter, sleep], startupProbe: {exec: {command: ["false"]}, failureThreshold: 300}}, until: "main state: running"}
+- {name: readiness-gate, spec: {readinessGates: [{conditionType: example.com/gate}]}, main: {command: [reporter, sleep]},
+   until: "main ready: true"}
+- {name: not-started, main: {command: [reporter, sleep], startupProbe: {exec: {command: ["false"]}, failureThreshold: 300}},
+   until: "main state: running"}
 - {name: init-running, init: [{name: first, command: [reporter, sleep]}], until: "first state: running"}
 
 # Probes and hooks over the network
@@ -467,7 +494,8 @@ features:
   main:
     command: [reporter, serve, trap, await=request]
     lifecycle: {preStop: {httpGet: *get}}
-    livenessProbe: &killWhenArmed {exec: {command: [test, "!", -e, /dev/shm/armed]}, periodSeconds: 1, timeoutSeconds: 300, failureThreshold: 1}
+    livenessProbe: &killWhenArmed {exec: {command: [test, "!", -e, /dev/shm/armed]}, periodSeconds: 1, timeoutSeconds: 300,
+       failureThreshold: 1}
 
 # Probes and hooks with commands
 - name: probe-variables
@@ -494,7 +522,8 @@ features:
           command:
           - sh
           - -c
-          - (while test -e /proc/$$; do sleep 0.1; done; sleep 0.2; /bin/echo x; echo "write:" $? >/dev/shm/new; mv /dev/shm/new /dev/shm/job) &
+          - (while test -e /proc/$$; do sleep 0.1; done; sleep 0.2; /bin/echo x;
+            echo "write:" $? >/dev/shm/new; mv /dev/shm/new /dev/shm/job) &
     readinessProbe: *ready
 - name: post-start-fails
   main: {command: [reporter, trap], lifecycle: {postStart: {exec: {command: [reporter, await=armed, exit=1]}}}}
@@ -520,11 +549,15 @@ features:
     sh: test -e /dev/shm/first && exec reporter mark=second sleep; touch /dev/shm/first /tmp/armed; exec sleep 9999
     readinessProbe: *second
     livenessProbe:
-      {exec: {command: [test, "!", -e, /tmp/armed]}, periodSeconds: 1, timeoutSeconds: 300, failureThreshold: 1, terminationGracePeriodSeconds: 1}
+      {exec: {command: [test, "!", -e, /tmp/armed]}, periodSeconds: 1, timeoutSeconds: 300, failureThreshold: 1,
+         terminationGracePeriodSeconds: 1}
   until: "condition Ready: True"
 - name: pre-stop
   spec: {terminationGracePeriodSeconds: 300}
-  main: {command: [reporter, trap, await=hook], lifecycle: {preStop: {exec: {command: [reporter, as=hook, view]}}}, livenessProbe: *killWhenArmed}
-- {name: pre-stop-fails, main: {command: [reporter, trap], lifecycle: {preStop: {exec: {command: ["false"]}}}, livenessProbe: *killWhenArmed}}
+  main: {command: [reporter, trap, await=hook], lifecycle: {preStop: {exec: {command: [reporter, as=hook, view]}}},
+     livenessProbe: *killWhenArmed}
+- {name: pre-stop-fails, main: {command: [reporter, trap], lifecycle: {preStop: {exec: {command: ["false"]}}},
+   livenessProbe: *killWhenArmed}}
 - {name: pre-stop-sleeps, main: {command: [reporter, trap], lifecycle: {preStop: {sleep: {seconds: 1}}}, livenessProbe: *killWhenArmed}}
-- {name: sidecar, init: [{name: side, restartPolicy: Always, command: [reporter, view, trap, exit=5]}], main: {command: [reporter, await=armed]}}
+- {name: sidecar, init: [{name: side, restartPolicy: Always, command: [reporter, view, trap, exit=5]}],
+   main: {command: [reporter, await=armed]}}

@@ -101,7 +101,7 @@ func startKubelet(h *host, tools string, objects []object) *kubelet {
 	start(`kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir DIR/certs --token-auth-file DIR/tokens.csv
 		--advertise-address ` + nodeIP + ` --service-cluster-ip-range 10.96.0.0/16 --kubelet-preferred-address-types InternalIP
 		--service-account-key-file DIR/accounts.key --service-account-signing-key-file DIR/accounts.key --service-account-issuer test
-		--disable-admission-plugins ServiceAccount ` + featureGates)
+		` + featureGates)
 	k := &kubelet{h, &http.Client{Timeout: patience, Transport: &http.Transport{
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 		DialContext:     func(ctx context.Context, _, address string) (net.Conn, error) { return h.dial(ctx, address) },

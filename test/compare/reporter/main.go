@@ -117,12 +117,14 @@ func serve() {
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		first.Do(func() {
-			report := fmt.Sprintf("request: %s %s %s\nhost: %s\ntls: %v\nbody: %q\n", r.Method, r.RequestURI, r.Proto, r.Host, r.TLS != nil, body)
+			var report strings.Builder
+			fmt.Fprintf(&report, "request: %s %s %s\n", r.Method, r.RequestURI, r.Proto)
+			fmt.Fprintf(&report, "host: %s\ntls: %v\nbody: %q\n", r.Host, r.TLS != nil, body)
 			r.Header.Del("Grpc-Timeout") // differs in each request
 			for name, values := range r.Header {
-				report += fmt.Sprintf("header %s: %s\n", name, strings.Join(values, " | "))
+				fmt.Fprintf(&report, "header %s: %s\n", name, strings.Join(values, " | "))
 			}
-			publish("request", report)
+			publish("request", report.String())
 		})
 		if r.Header.Get("Content-Type") == "application/grpc" {
 			w.Header().Set("Content-Type", "application/grpc")

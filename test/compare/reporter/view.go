@@ -120,10 +120,11 @@ func viewRights() {
 }
 
 func viewStreams() {
+	kinds := map[uint32]string{unix.S_IFIFO: "pipe", unix.S_IFCHR: "device", unix.S_IFSOCK: "socket", unix.S_IFREG: "file"}
 	for fd, name := range []string{"stdin", "stdout", "stderr"} {
 		var st unix.Stat_t
 		check(unix.Fstat(fd, &st))
-		kind := map[uint32]string{unix.S_IFIFO: "pipe", unix.S_IFCHR: "device", unix.S_IFSOCK: "socket", unix.S_IFREG: "file"}[st.Mode&unix.S_IFMT]
+		kind := kinds[st.Mode&unix.S_IFMT]
 		if _, err := unix.IoctlGetTermios(fd, unix.TCGETS); err == nil {
 			kind = "terminal"
 		}
@@ -192,13 +193,13 @@ func viewMounts() {
 		}
 	}
 	// A path that the kernel lacks counts as protected.
-	for _, path := range strings.Fields("/proc/acpi /proc/kcore /proc/keys /proc/latency_stats /proc/timer_list /proc/scsi /sys/firmware") {
+	for path := range strings.FieldsSeq("/proc/acpi /proc/kcore /proc/keys /proc/latency_stats /proc/timer_list /proc/scsi /sys/firmware") {
 		entries, _ := os.ReadDir(path)
 		if info, err := os.Stat(path); len(entries) > 0 || err == nil && info.Mode().IsRegular() {
 			say("not masked "+path, true)
 		}
 	}
-	for _, path := range strings.Fields("/proc/bus /proc/fs /proc/irq /proc/sys /proc/sys/net /proc/sysrq-trigger") {
+	for path := range strings.FieldsSeq("/proc/bus /proc/fs /proc/irq /proc/sys /proc/sys/net /proc/sysrq-trigger") {
 		if st := (unix.Statfs_t{}); unix.Statfs(path, &st) == nil && st.Flags&unix.ST_RDONLY == 0 {
 			say("not read-only "+path, true)
 		}
