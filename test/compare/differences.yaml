@@ -90,11 +90,10 @@
 
 - subject: flags of mounts
   kubelet: allows device nodes in the root and in volumes
-  muster: mounts them with `nodev`, and Secret and projected volumes also with `nosuid`
+  muster: mounts them with `nodev`
   why: this keeps a container from opening the node's devices through a file that it has created
   lines:
   - '.* mount /(|dev|dev/(shm|new)|etc|seeded|tmp|v/.*|run/.*) nodev: none => true'
-  - '.*(secret|projected).* mount /v/x nosuid: none => true'
 
 - subject: an image's `VOLUME`
   kubelet: is a mount point
