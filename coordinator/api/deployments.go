@@ -39,13 +39,18 @@ func deploymentWithStatus(v *store.View, object spec.Object) kind.Message {
 	return wire.DeploymentToProto(&d)
 }
 
-// beforeDeploymentWrite completes an applied Deployment. If it has new host ports, the response says why no node fits its pods.
+// beforeDeploymentWrite completes an applied Deployment. If it has new host ports or rights, the response says why no node fits its pods.
 func (a *API) beforeDeploymentWrite(req kind.Request, stored, object spec.Object, resp *kind.Response) {
 	keepUnappliedFields(req, stored, object)
 	d := object.(*spec.Deployment)
 	pod := &spec.Pod{Meta: spec.Meta{Namespace: d.Namespace, Labels: d.Spec.Template.Labels}, Spec: d.Spec.Template.Spec}
-	old, _ := stored.(*spec.Deployment)
-	if ports := pod.Spec.HostPorts(); len(ports) > 0 && (old == nil || !slices.Equal(ports, old.Spec.Template.Spec.HostPorts())) {
+	was := &spec.PodSpec{}
+	if old, _ := stored.(*spec.Deployment); old != nil {
+		was = &old.Spec.Template.Spec
+	}
+	ports, rights, privilege := pod.Spec.HostPorts(), pod.Spec.Rights(), pod.Spec.Privilege(false)
+	if len(ports) > 0 && !slices.Equal(ports, was.HostPorts()) || len(rights) > 0 && !slices.Equal(rights, was.Rights()) ||
+		privilege != "" && privilege != was.Privilege(false) {
 		if why := a.deps.Leader.Explain(pod); why != "" {
 			resp.Warnings = append(resp.Warnings, why)
 		}
