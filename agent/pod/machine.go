@@ -233,7 +233,7 @@ func (m *Machine) Done(now time.Time, w Desired, seq int, r Result) {
 			m.retry.at = now.Add(retryFenced)
 		default:
 			m.retry.failed(now)
-			reason := "FailedCreatePodSandBox"
+			reason := spec.ReasonSandboxFailed
 			if a.Kind == RemoveSandbox {
 				reason = "FailedKillPod"
 			}

@@ -173,3 +173,16 @@ func TestListProbesIncludesRecentAttemptsOnRequest(t *testing.T) {
 		}
 	}
 }
+
+func TestDiagnosisShowsWhyASandboxCannotBeCreated(t *testing.T) {
+	w := serve(t)
+	a := w.create("a")
+	w.bind(a, "n1")
+	w.put(store.Key{Family: store.Events, Namespace: "default", Name: "e"}, &spec.Event{
+		Involved: spec.ObjectRef{UID: a.GetMeta().GetUid()}, Reason: spec.ReasonSandboxFailed, Message: "invalid sysctl",
+	})
+	r, err := w.pods.GetPodDiagnosis(t.Context(), &musterv1.GetPodDiagnosisRequest{Name: "a"})
+	if err != nil || !strings.Contains(r.String(), "invalid sysctl") {
+		t.Errorf("got %v, %v; want the event's message", r, err)
+	}
+}

@@ -36,7 +36,7 @@ type Input struct {
 	Probes []spec.ProbeState
 	// Changes lists the stored changes of the pod's verdicts, oldest first.
 	Changes []spec.VerdictChange
-	// Warnings lists the pod's events for which spec.Event.IsLimitHit or IsDenial is true, in any order.
+	// Warnings lists the pod's events for which spec.Event.IsLimitHit or IsDenial is true, and its failed sandboxes, in any order.
 	Warnings []spec.Event
 	// Histories contains the recent history of each container. It is empty unless FromAgent is true.
 	Histories []spec.ContainerHistory
@@ -175,6 +175,9 @@ func (t *builder) addWarnings() {
 	for _, e := range slices.SortedFunc(slices.Values(t.Warnings), func(a, b spec.Event) int { return a.LastTime.Compare(b.LastTime) }) {
 		_, name, _ := strings.Cut(strings.TrimSuffix(e.Involved.FieldPath, "}"), "{")
 		if t.Container != "" && name != "" && name != t.Container || e.Reason == spec.ReasonOOMKilled && t.out.Kind == OOMKilled {
+			continue
+		}
+		if e.Reason == spec.ReasonSandboxFailed && t.out.Kind != Starting { // the failure is over
 			continue
 		}
 		t.insert(Step{Time: e.LastTime, Kind: State, Container: name, Text: e.Message})

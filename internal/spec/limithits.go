@@ -19,6 +19,9 @@ const (
 	ReasonRightNotGiven  = "RightNotGiven"
 )
 
+// ReasonSandboxFailed is the reason of the warning event that reports that a node can't create a pod's sandbox, as in Kubernetes.
+const ReasonSandboxFailed = "FailedCreatePodSandBox"
+
 // IsDenial reports whether the event says that the node denies something to a container.
 func (e *Event) IsDenial() bool {
 	return e.Reason == ReasonHostPathDenied || e.Reason == ReasonRightNotGiven
