@@ -28,9 +28,11 @@ const (
 // The kinds of loads that compare the attempts of checks. The kubelet takes no part in them, because it verifies no certificate.
 const checkHTTP, checkHTTPS = "check-http", "check-https"
 
+var loadKinds = []string{probes.KindHTTP, probes.KindHTTPS, probes.KindTCP, probes.KindGRPC, checkHTTP, checkHTTPS}
+
 // load is a workload that each prober runs in a comparison.
 type load struct {
-	// Kind is probes.KindHTTP, probes.KindTCP, checkHTTP or checkHTTPS.
+	// Kind is one of loadKinds.
 	Kind string
 	// Targets is the number of probes, from 1 to probes.MaxTargets.
 	Targets int
@@ -53,8 +55,8 @@ func parseLoad(text string) (load, error) {
 
 func (l load) check() error {
 	switch {
-	case l.Kind != probes.KindHTTP && l.Kind != probes.KindTCP && !l.ofChecks():
-		return fmt.Errorf("load %v: kind %q: want http, tcp, check-http or check-https", l, l.Kind)
+	case !slices.Contains(loadKinds, l.Kind):
+		return fmt.Errorf("load %v: kind %q: want one of %s", l, l.Kind, strings.Join(loadKinds, ", "))
 	case l.Targets < 1 || l.Targets > probes.MaxTargets:
 		return fmt.Errorf("load %v: targets %d: must be 1 to %d", l, l.Targets, probes.MaxTargets)
 	case l.Period < time.Second || l.Period > harness.MaxPeriod || l.Period%time.Second != 0:
@@ -75,11 +77,12 @@ func (l load) protocol() string { return strings.TrimPrefix(l.Kind, "check-") }
 func (l load) wantRate() float64 { return float64(l.Targets) / l.Period.Seconds() }
 
 // defaultLoads are the probe workloads of a large node and of a smaller node. The fifth workload is more than most probers can
-// handle on one CPU. The checks run at the rate of the smaller node.
+// handle on one CPU. HTTPS, gRPC and the checks run at the rate of the smaller node.
 var defaultLoads = []load{
 	{probes.KindHTTP, 10_000, 10 * time.Second}, {probes.KindHTTP, 1000, 10 * time.Second},
 	{probes.KindTCP, 10_000, 10 * time.Second}, {probes.KindTCP, 1000, 10 * time.Second},
 	{probes.KindHTTP, 10_000, time.Second},
+	{probes.KindHTTPS, 1000, 10 * time.Second}, {probes.KindGRPC, 1000, 10 * time.Second},
 	{checkHTTP, 1000, 10 * time.Second}, {checkHTTPS, 1000, 10 * time.Second},
 }
 

@@ -287,7 +287,7 @@ func TestScraperProbesEachTargetAndStopsExporter(t *testing.T) {
 	}
 	defer l.Close()
 	port := l.Addr().(*net.TCPAddr).Port
-	job := scrapeJob{peerJob{probes.KindTCP, 2, time.Second, netip.MustParseAddr("127.93.0.1"), port, ""}, self(t), p.cpu}
+	job := scrapeJob{peerJob{probes.KindTCP, 2, time.Second, netip.MustParseAddr("127.93.0.1"), port, ""}, probes.KindTCP, self(t), p.cpu}
 	scraper, counts, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err != nil {
 		t.Fatal(err)
@@ -317,7 +317,7 @@ func TestScraperProbesEachTargetAndStopsExporter(t *testing.T) {
 func TestExporterExitsWhenScraperIsKilled(t *testing.T) {
 	t.Parallel()
 	p := testComparison(t)
-	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, ""}, self(t), p.cpu}
+	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, ""}, probes.KindTCP, self(t), p.cpu}
 	scraper, counts, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err != nil {
 		t.Fatal(err)
@@ -339,7 +339,7 @@ func TestExporterFailureIncludesStderr(t *testing.T) {
 	t.Parallel()
 	p := testComparison(t)
 	// Run /bin/ls in place of blackbox_exporter. It fails immediately, because it does not know the flags.
-	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, ""}, "/bin/ls", p.cpu}
+	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, ""}, probes.KindTCP, "/bin/ls", p.cpu}
 	_, _, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err == nil || !strings.Contains(err.Error(), "config.file") {
 		t.Errorf("%v, want the error of ls about --config.file", err)

@@ -56,7 +56,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f := pflag.NewFlagSet("peers", pflag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.SortFlags = false
-	f.StringSliceVar(&loads, "loads", loads, "loads as KIND:TARGETS:PERIOD, such as http:1000:10s; kinds: http, tcp, check-http, check-https")
+	f.StringSliceVar(&loads, "loads", loads, "loads as KIND:TARGETS:PERIOD, such as http:1000:10s; kinds: "+strings.Join(loadKinds, ", "))
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, "measurements per prober and load, 1 to 100")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "length of a measurement after the warm-up, 1s to 1h")
 	f.BoolVar(&quick, "quick", false, fmt.Sprintf("run %d round of %v for a rough result, and ignore --write", quickRounds, quickDuration))

@@ -41,11 +41,11 @@ type peerJob struct {
 	CAFile string `json:"-"`
 }
 
-// targets returns the address of each target, or its URL unless Kind is probes.KindTCP.
+// targets returns the address of each target, or its URL for HTTP and HTTPS.
 func (j *peerJob) targets() []string {
 	all, address := make([]string, j.Targets), j.Base
 	for i := range all {
-		if all[i] = netip.AddrPortFrom(address, uint16(j.Port)).String(); j.Kind != probes.KindTCP { //nolint:gosec // ports fit in uint16
+		if all[i] = netip.AddrPortFrom(address, uint16(j.Port)).String(); strings.HasPrefix(j.Kind, "http") { //nolint:gosec // a port
 			all[i] = fmt.Sprintf("%s://%s/ready/%d", j.Kind, all[i], i)
 		}
 		address = address.Next()
@@ -95,8 +95,8 @@ func (p *comparison) startProber(argv []string, job any) (*runningProber, error)
 	return &runningProber{prober, prober.PID(), queryPeer}, nil
 }
 
-func (p *comparison) startBlackbox(_ load, j peerJob, _ int) (*runningProber, error) {
-	scraper, response, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{j, p.cfg.Blackbox, p.cpu})
+func (p *comparison) startBlackbox(l load, j peerJob, _ int) (*runningProber, error) {
+	scraper, response, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{j, l.Kind, p.cfg.Blackbox, p.cpu})
 	if err != nil {
 		return nil, err
 	}

@@ -34,28 +34,22 @@ const (
 	exporterStartTimeout = 10 * time.Second
 )
 
-// exporterConfig configures blackbox_exporter with one module per probe kind. The timeout is the same as for the other probers.
-// HTTP/2 is off, because checks speak HTTP/1.1.
+// exporterConfig configures blackbox_exporter with one module per kind of load. The timeout is the same as for the other probers.
+// Like muster's, the probes verify no certificate, and the checks speak HTTP/1.1.
 const exporterConfig = `modules:
-  http:
-    prober: http
-    timeout: 1s
-    http:
-      preferred_ip_protocol: ip4
-  https:
-    prober: http
-    timeout: 1s
-    http: {preferred_ip_protocol: ip4, enable_http2: false, tls_config: {server_name: localhost}}
-  tcp:
-    prober: tcp
-    timeout: 1s
-    tcp:
-      preferred_ip_protocol: ip4
+  http: &http {prober: http, timeout: 1s, http: {preferred_ip_protocol: ip4}}
+  https: {prober: http, timeout: 1s, http: {preferred_ip_protocol: ip4, tls_config: {insecure_skip_verify: true}}}
+  tcp: {prober: tcp, timeout: 1s, tcp: {preferred_ip_protocol: ip4}}
+  grpc: {prober: grpc, timeout: 1s, grpc: {preferred_ip_protocol: ip4}}
+  check-http: *http
+  check-https: {prober: http, timeout: 1s, http: {preferred_ip_protocol: ip4, enable_http2: false, tls_config: {server_name: localhost}}}
 `
 
 // scrapeJob configures the process that sends requests to blackbox_exporter.
 type scrapeJob struct {
 	peerJob
+	// Module is a module of exporterConfig.
+	Module string
 	// Exporter is the path of blackbox_exporter, and CPU is the CPU to pin it to.
 	Exporter string
 	CPU      int
@@ -195,7 +189,7 @@ func (s *scraper) run(ctx context.Context) {
 func (s *scraper) urls() []string {
 	urls := s.job.targets()
 	for i, target := range urls {
-		urls[i] = s.base + "/probe?" + url.Values{"module": {s.job.Kind}, "target": {target}}.Encode()
+		urls[i] = s.base + "/probe?" + url.Values{"module": {s.job.Module}, "target": {target}}.Encode()
 	}
 	return urls
 }

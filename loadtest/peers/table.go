@@ -85,7 +85,7 @@ func (r *result) markdown(command string) string {
 	b.WriteString("\n\n| load | prober | CPU per probe, µs | ÷ muster | probes per second | CPU, % | anonymous memory, MiB | ÷ muster |\n")
 	b.WriteString("|---|---|---|---|---|---|---|---|\n")
 	for _, l := range r.Loads {
-		what := fmt.Sprintf("%s, %s at %gs", strings.Replace(strings.ToUpper(l.Load.Kind), "CHECK-", "checks: ", 1),
+		what := fmt.Sprintf("%s, %s at %gs", strings.NewReplacer("CHECK-", "checks: ", "GRPC", "gRPC").Replace(strings.ToUpper(l.Load.Kind)),
 			thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
 		for _, name := range l.names() {
 			runs, muster := l.ByProber[name], l.ByProber[musterName]

@@ -14,6 +14,7 @@ import (
 	"io"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -37,7 +38,7 @@ const maxTargets = 200_000
 
 // job describes the probes. It mirrors peerJob in loadtest/peers.
 type job struct {
-	// Kind is http or tcp.
+	// Kind is http, https, tcp or grpc.
 	Kind string
 	// Targets is the number of pods. Each has one readiness probe.
 	Targets int
@@ -50,8 +51,8 @@ type job struct {
 
 func (j *job) check() error {
 	switch {
-	case j.Kind != "http" && j.Kind != "tcp":
-		return fmt.Errorf("kind %q: want http or tcp", j.Kind)
+	case !slices.Contains([]string{"http", "https", "tcp", "grpc"}, j.Kind):
+		return fmt.Errorf("kind %q: want http, https, tcp or grpc", j.Kind)
 	case j.Targets < 1 || j.Targets > maxTargets:
 		return fmt.Errorf("targets %d: must be 1 to %d", j.Targets, maxTargets)
 	case j.Period < time.Second || j.Period%time.Second != 0:
@@ -155,11 +156,14 @@ func (running) PodCouldHaveRunningContainers(*v1.Pod) bool { return true }
 
 // pod returns the i-th pod, with the API server's defaults filled in.
 func pod(j *job, i int) *v1.Pod {
-	handler := v1.ProbeHandler{TCPSocket: &v1.TCPSocketAction{Port: intstr.FromInt(j.Port)}}
-	if j.Kind == "http" {
-		handler = v1.ProbeHandler{
-			HTTPGet: &v1.HTTPGetAction{Path: fmt.Sprintf("/ready/%d", i), Port: intstr.FromInt(j.Port), Scheme: v1.URISchemeHTTP},
-		}
+	var handler v1.ProbeHandler
+	switch port := intstr.FromInt(j.Port); j.Kind {
+	case "tcp":
+		handler.TCPSocket = &v1.TCPSocketAction{Port: port}
+	case "grpc":
+		handler.GRPC = &v1.GRPCAction{Port: port.IntVal, Service: new("")}
+	default:
+		handler.HTTPGet = &v1.HTTPGetAction{Path: fmt.Sprintf("/ready/%d", i), Port: port, Scheme: v1.URIScheme(strings.ToUpper(j.Kind))}
 	}
 	return &v1.Pod{
 		ObjectMeta: metav1.ObjectMeta{
