@@ -135,8 +135,10 @@ mutants: ## check that the tests catch bugs injected into the probe rules and th
 	MUSTER_MUTANTS=1 go test -count=1 -v -timeout 20m ./test/mutants
 
 .PHONY: fuzz
-fuzz: ## fuzz both HTTP probe implementations and compare their results (30s, or MUSTER_FUZZ)
-	go test -run '^$$' -fuzz FuzzBothPaths -fuzztime $${MUSTER_FUZZ:-30s} ./agent/probing/attempt
+fuzz: ## compare the results of muster's own HTTP and gRPC probes with those of net/http and grpc-go (twice 10s, or MUSTER_FUZZ)
+	for name in HTTPAttempt HTTP2Attempt; do \
+		go test -run '^$$' -fuzz $$name -fuzztime $${MUSTER_FUZZ:-10s} -fuzzminimizetime 20x ./agent/probing/attempt || exit; \
+	done
 
 .PHONY: bench
 bench: ## run the benchmarks
@@ -149,7 +151,7 @@ bench-services: build ## as root: compare muster with kube-proxy at 5,000 Servic
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -run OneOf20000 ./test/cluster
 
 .PHONY: bench-peers
-bench-peers: build ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (25 min; PEERS=--quick only prints, 4 min)
+bench-peers: build ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (30 min; PEERS=--quick only prints, 5 min)
 	cd loadtest/peers/kubelet && go vet ./... && go test ./... && go build -o $(CURDIR)/bin/kubelet-prober .
 	go build -o bin/bench-peers ./loadtest/peers
 	bin/bench-peers --write docs/performance.md $(PEERS)

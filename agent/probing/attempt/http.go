@@ -22,6 +22,9 @@ const maxRequests = 10
 // maxHeader limits the size of the response headers, in bytes.
 const maxHeader = 1 << 20
 
+// handshakeTimeout is the kubelet's limit for a TLS handshake. It matters only if a probe's timeout is longer.
+const handshakeTimeout = 10 * time.Second
+
 // tlsConfig returns the TLS settings of all probes and hooks. They don't verify certificates (rule 3.3.3 of docs/probes.md). They have
 // no session cache, because a resumed handshake succeeds without the server's certificate and key.
 func tlsConfig() *tls.Config { return &tls.Config{InsecureSkipVerify: true} } //nolint:gosec // rule 3.3.3
@@ -40,7 +43,7 @@ func newHTTPClient(sockets *socketPool) *httpClient {
 		Transport: &http.Transport{
 			DisableKeepAlives: true, DisableCompression: true, ForceAttemptHTTP2: true, Proxy: nil,
 			TLSClientConfig:        tlsConfig(),
-			TLSHandshakeTimeout:    10 * time.Second,
+			TLSHandshakeTimeout:    handshakeTimeout,
 			DialContext:            c.dialContext,
 			MaxResponseHeaderBytes: maxHeader,
 		},
@@ -120,12 +123,15 @@ func request(ctx context.Context, a *spec.HTTPAction, host string, port int) (*h
 }
 
 // get runs an HTTP probe with net/http.
-func (c *httpClient) get(ctx context.Context, a *spec.HTTPAction, host string, port int) Result {
-	req, err := request(ctx, a, host, port)
+func (c *httpClient) get(ctx context.Context, q *Request, host string, port int) Result {
+	req, err := request(ctx, q.Probe.HTTP, host, port)
 	if err != nil {
 		return errored(err)
 	}
-	return do(c.clientFor(a), req)
+	if req.URL.Scheme == "https" {
+		return do(&http.Client{Transport: directHTTPS{c, q}, CheckRedirect: checkRedirect}, req)
+	}
+	return do(c.clientFor(q.Probe.HTTP), req)
 }
 
 // do sends the request and converts the response to a Result.

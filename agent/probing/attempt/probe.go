@@ -4,7 +4,8 @@
 // [Attempter] performs the attempts. [Local] runs exec probes outside a container, for "muster probe run".
 //
 // TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets directly (fast.go). It gives
-// the same results as the standard path (probe.go, http.go) with less CPU. Both paths end their connections in close.go.
+// the same results as the standard path (probe.go, http.go) with less CPU. gRPC and HTTPS probes exchange one request
+// directly (frames.go, https.go), and use grpc-go or http.Transport only for what is unusual. All end their connections in close.go.
 package attempt
 
 import (
@@ -47,6 +48,8 @@ type Request struct {
 	// raw caches the serialized HTTP request for the fast path. It is empty for a simple GET, which is cheap to rebuild.
 	raw  string
 	path codePath
+	// unusual is true once an attempt has met errUnusual.
+	unusual bool
 }
 
 // DialFunc connects to HOST:PORT. The connection must be a *net.TCPConn.
@@ -91,7 +94,7 @@ type Attempter struct {
 	exec    Execer
 	http    *httpClient
 	sockets *socketPool
-	// noFastPath makes all attempts use the packages net and net/http. Tests set it to compare their results with those of fast.go.
+	// noFastPath makes all attempts of TCP and plain HTTP probes use net and net/http. Tests set it to compare both paths.
 	noFastPath bool
 	poller     poller
 }
@@ -134,11 +137,11 @@ func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
 	defer cancel()
 	switch {
 	case q.Probe.HTTP != nil:
-		return a.http.get(ctx, q.Probe.HTTP, host, port)
+		return a.http.get(ctx, q, host, port)
 	case q.Probe.TCP != nil:
 		return a.connect(ctx, net.JoinHostPort(host, strconv.Itoa(port)))
 	}
-	return a.health(ctx, net.JoinHostPort(host, strconv.Itoa(port)), q.Probe.GRPC, q.Probe.Timeout)
+	return a.health(ctx, q, net.JoinHostPort(host, strconv.Itoa(port)))
 }
 
 // endpoint returns the host and port of an HTTP, TCP or gRPC probe. The default host is the pod's address (rule 3.1.2).

@@ -1,0 +1,240 @@
+package attempt
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"time"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+)
+
+// This file has what gRPC and HTTPS probes share: a connection for one request, and that request as a fixed exchange of HTTP/2 frames.
+// They need none of the goroutines, pools and buffers of a general client.
+
+const (
+	// maxFrame and hpackTable are HTTP/2's default sizes of a frame and of the table for header compression, in bytes.
+	maxFrame, hpackTable = 16 << 10, 4 << 10
+	// maxFrames limits the frames of one response. It allows a body that arrives byte by byte.
+	maxFrames = 2 * MaxOutput
+	// closeTimeout limits the last write to a connection.
+	closeTimeout = 10 * time.Millisecond
+)
+
+// errUnusual means that the request or its response needs a general client: grpc-go or net/http. That client repeats the request on a
+// new connection, and makes all later attempts of the Request.
+var errUnusual = errors.New("unusual exchange")
+
+// batchConn is a connection that ends with its context. It delays writes until the next read or Close, so that the end of a TLS
+// handshake, a request and acknowledgements share a packet. It is not safe for concurrent use.
+type batchConn struct {
+	net.Conn
+	ctx  context.Context
+	stop func() bool
+	out  []byte
+}
+
+func (p *socketPool) dialBatched(ctx context.Context, address string) (*batchConn, error) {
+	conn, err := p.dial(ctx, "tcp", address)
+	if err != nil {
+		return nil, contextError(ctx, err)
+	}
+	c := &batchConn{Conn: conn, ctx: ctx}
+	c.stop = context.AfterFunc(ctx, c.interrupt)
+	return c, nil
+}
+
+// contextError returns the error of a context that has ended, and otherwise err. It does not wait for the context's timer.
+func contextError(ctx context.Context, err error) error {
+	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
+		return context.DeadlineExceeded
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return err
+}
+
+// interrupt makes the current and all later reads fail. Any goroutine may call it.
+func (c *batchConn) interrupt() { _ = c.SetDeadline(time.Unix(1, 0)) }
+
+func (c *batchConn) Write(b []byte) (int, error) {
+	c.out = append(c.out, b...)
+	return len(b), nil
+}
+
+// flush ignores errors. A server that has closed the connection may have said why, and the next read returns that.
+func (c *batchConn) flush() {
+	if len(c.out) > 0 {
+		_, _ = c.Conn.Write(c.out)
+		c.out = c.out[:0]
+	}
+}
+
+func (c *batchConn) Read(b []byte) (int, error) {
+	c.flush()
+	n, err := c.Conn.Read(b)
+	if err != nil {
+		err = contextError(c.ctx, err)
+	}
+	return n, err
+}
+
+func (c *batchConn) Close() error {
+	c.stop()
+	_ = c.SetWriteDeadline(time.Now().Add(closeTimeout))
+	c.flush()
+	return c.Conn.Close()
+}
+
+// handshake makes a full TLS handshake, and closes c if that fails. It leaves out Go's hybrid post-quantum key exchange, which costs a
+// quarter of an attempt and protects nothing here. A server may need that exchange, so an alert or a hang-up is errUnusual.
+func (c *batchConn) handshake(host string, protocols ...string) (*tls.Conn, error) {
+	cfg := tlsConfig()
+	cfg.ServerName, cfg.NextProtos = host, protocols
+	cfg.CurvePreferences = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
+	conn, limit := tls.Client(c, cfg), time.AfterFunc(handshakeTimeout, c.interrupt)
+	err := conn.Handshake()
+	switch late := !limit.Stop(); {
+	case late:
+		err = errors.New("net/http: TLS handshake timeout")
+	case err == nil:
+		return conn, nil
+	default:
+		err = errUnusual
+	}
+	c.Close()
+	return nil, contextError(c.ctx, err)
+}
+
+// exchange is one request and its response, on stream 1 of a new HTTP/2 connection.
+type exchange struct {
+	framer *http2.Framer
+	// requestSize is the size of the request's header list, as HTTP/2's settings count it. bodySize is that of its body.
+	requestSize, bodySize uint32
+
+	// greeted is true once the server's settings have arrived.
+	greeted bool
+	// header and trailer are nil until they have arrived. header skips informational responses.
+	header, trailer []hpack.HeaderField
+	// body is nil until a DATA frame has arrived.
+	body []byte
+	// ended is true if the whole response has arrived.
+	ended bool
+}
+
+// run sends a request without waiting for the server's settings, which RFC 9113 allows in section 3.4. It reads until the response has
+// ended, or its body has at least bodyLimit bytes. conn must write to a batchConn, and the caller must close it. The error is
+// errUnusual or one of conn.
+func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, headerLimit uint32, bodyLimit int) error {
+	var block bytes.Buffer
+	encoder := hpack.NewEncoder(&block)
+	for _, field := range header {
+		x.requestSize += field.Size()
+		field.Sensitive = true // keeps it out of the tables, which no later request would use
+		_ = encoder.WriteField(field)
+	}
+	if x.bodySize = uint32(len(body)); max(block.Len(), len(body)) > maxFrame {
+		return errUnusual
+	}
+	// Frames are collected in out, because each write to a TLS connection is a record. No write to it can fail.
+	in, out := &errorReader{Conn: conn}, bytes.NewBufferString(http2.ClientPreface)
+	x.framer = http2.NewFramer(out, bufio.NewReaderSize(in, 1<<10))
+	x.framer.SetMaxReadFrameSize(maxFrame)
+	x.framer.ReadMetaHeaders, x.framer.MaxHeaderListSize = hpack.NewDecoder(hpackTable, nil), headerLimit
+	_ = x.framer.WriteSettings(http2.Setting{ID: http2.SettingEnablePush})
+	_ = x.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndHeaders: true, EndStream: body == nil})
+	if body != nil {
+		_ = x.framer.WriteData(1, true, body)
+	}
+	defer func() {
+		if !x.ended {
+			_ = x.framer.WriteRSTStream(1, http2.ErrCodeCancel)
+		}
+		_ = x.framer.WriteGoAway(0, http2.ErrCodeNo, nil)
+		_, _ = out.WriteTo(conn)
+	}()
+	for frames := 0; !x.ended && len(x.body) < bodyLimit; frames++ {
+		_, _ = out.WriteTo(conn)
+		switch frame, err := x.framer.ReadFrame(); {
+		case in.err != nil && (errors.Is(err, in.err) || errors.Is(err, io.ErrUnexpectedEOF)):
+			return in.err
+		case err != nil || frames == maxFrames || !x.accept(frame):
+			return errUnusual
+		}
+	}
+	return nil
+}
+
+// errorReader remembers the error of a connection, to tell it from an error in a frame.
+type errorReader struct {
+	net.Conn
+	err error
+}
+
+func (r *errorReader) Read(b []byte) (n int, err error) {
+	n, r.err = r.Conn.Read(b)
+	return n, r.err
+}
+
+// accept records or acknowledges a frame. It returns false if a server would not send that frame in an ordinary response.
+func (x *exchange) accept(frame http2.Frame) bool {
+	if settings, ok := frame.(*http2.SettingsFrame); ok && !settings.IsAck() {
+		x.greeted = true
+		return settings.ForeachSetting(x.checkSetting) == nil && x.framer.WriteSettingsAck() == nil
+	}
+	if !x.greeted || frame.Header().StreamID > 1 {
+		return false
+	}
+	switch f := frame.(type) {
+	case *http2.SettingsFrame, *http2.WindowUpdateFrame, *http2.UnknownFrame:
+		return true
+	case *http2.PingFrame:
+		return f.IsAck() || x.framer.WritePing(true, f.Data) == nil
+	case *http2.GoAwayFrame: // a server that shuts down, or that allows one request, still answers that request
+		return f.ErrCode == http2.ErrCodeNo && (f.LastStreamID == 1 || f.LastStreamID == 1<<31-1)
+	case *http2.DataFrame:
+		if x.body == nil {
+			x.body = []byte{}
+		}
+		x.body, x.ended = append(x.body, f.Data()...), f.StreamEnded()
+		return x.header != nil
+	case *http2.MetaHeadersFrame:
+		x.ended = f.StreamEnded()
+		switch status := f.PseudoValue("status"); {
+		case f.Truncated:
+		case x.header != nil:
+			x.trailer = f.Fields
+			return x.ended && len(f.PseudoFields()) == 0
+		case status == "100" || status == "102" || status == "103":
+			return !x.ended
+		case len(status) == 3 && status >= "200":
+			x.header = f.Fields
+			return true
+		}
+	}
+	return false
+}
+
+// checkSetting returns an error if a client that knew the setting would not have sent the request.
+func (x *exchange) checkSetting(s http2.Setting) error {
+	if s.ID == http2.SettingMaxConcurrentStreams && s.Val == 0 || s.ID == http2.SettingMaxHeaderListSize && s.Val < x.requestSize ||
+		s.ID == http2.SettingInitialWindowSize && s.Val < x.bodySize {
+		return errUnusual
+	}
+	return s.Valid()
+}
+
+// fields makes a header list of pairs of a name and a value.
+func fields(pairs ...string) []hpack.HeaderField {
+	list := make([]hpack.HeaderField, 0, len(pairs)/2)
+	for i := 0; i < len(pairs); i += 2 {
+		list = append(list, hpack.HeaderField{Name: pairs[i], Value: pairs[i+1]})
+	}
+	return list
+}
