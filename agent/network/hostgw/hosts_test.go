@@ -793,7 +793,8 @@ func (h *host) listing() string {
 	}
 	defer k.close()
 	s, err := k.observe(namesOf(h.name))
-	for errors.Is(err, netlink.ErrDumpInterrupted) { // a link was deleted during the listing
+	// A sync can delete a link or replace the table during the listing. google/nftables 0.3.0 returns the table's ENOENT only as text.
+	for errors.Is(err, netlink.ErrDumpInterrupted) || err != nil && strings.HasSuffix(err.Error(), unix.ENOENT.Error()) {
 		s, err = k.observe(namesOf(h.name))
 	}
 	if err != nil {
