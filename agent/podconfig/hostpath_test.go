@@ -130,7 +130,8 @@ func TestWarningNamesTheOwnerOfAHostPathAndTheRemedy(t *testing.T) {
 		warning, hint string
 	}{
 		"sudo mkdir": {mode: 0o755, warning: `can't write to volume "v" from its user namespace: DIR belongs to root (owner 0:0, mode 0755) ` +
-			`on the node. To allow it, run "chown 2000000000:2000000000 DIR" on the node`},
+			`on the node. If the container only reads, set readOnly: true. ` +
+			`If the path is meant for this pod and is no part of the system, run "chown 2000000000:2000000000 DIR" on the node`},
 		"another user":               {mode: 0o775, user: 999, warning: `"chown 999:2000000000 DIR"`},
 		"only the group is root":     {uid: 1000, mode: 0o755, warning: "belongs to user 1000"},
 		"an owner above the range":   {uid: 70000, mode: 0o777, warning: "belongs to user 70000"},

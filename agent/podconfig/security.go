@@ -212,11 +212,11 @@ func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, cfg *container.Conta
 		if f == nil || f.denied == "" {
 			continue
 		}
-		text := fmt.Sprintf("The container can't %s volume %q from its user namespace: %s. To allow it, %s",
-			f.denied, sc.Mounts[i].Volume, f.owner, f.remedy)
+		text := fmt.Sprintf("The container can't %s volume %q from its user namespace: %s. ", f.denied, sc.Mounts[i].Volume, f.owner)
 		if f.denied == "write to" {
-			text += ". If the container only reads, set readOnly: true"
+			text += "If the container only reads, set readOnly: true. "
 		}
+		text += "If the path is meant for this pod and is no part of the system, " + f.remedy
 		all = append(all, spec.Event{Reason: spec.ReasonHostPathDenied, Message: text})
 	}
 	return all

@@ -76,7 +76,7 @@ func (p *puller) ensure(ctx context.Context) (container.Image, error) {
 	ref, policy := p.sc.Image, p.sc.PullPolicy()
 	var missing []string
 	if p.auth, missing = p.r.builder.PullSecrets(p.want.Pod); len(missing) > 0 {
-		p.event(spec.EventWarning, "FailedToRetrieveImagePullSecret",
+		p.event(spec.EventWarning, spec.ReasonPullSecretMissing,
 			"Unable to retrieve some image pull secrets (%s); attempting to pull the image may not succeed.", strings.Join(missing, ", "))
 	}
 	local, err := p.r.deps.Runtime.Images().Find(ctx, ref, p.auth)

@@ -549,7 +549,7 @@ func TestLivenessFailureRestartsContainerAndUpdatesProbes(t *testing.T) {
 		b.settle(time.Second)
 		id := spec.ProbeID{PodUID: "a", Container: "web", Kind: spec.Liveness}
 		row := b.rows[id]
-		if want := []string{"test", "/x", "$(POD)", "$x"}; !slices.Equal(row.Probe.Exec.Command, want) {
+		if want := []string{"test", "/x", "", "$x"}; !slices.Equal(row.Probe.Exec.Command, want) {
 			t.Errorf("command %q, want %q (rule 3.2.1)", row.Probe.Exec.Command, want)
 		}
 		b.reports.Add(prober.Report{ID: id, Instance: row.Instance, Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure, Output: "no"})

@@ -36,7 +36,8 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 	f.Moves, f.Epoch, f.Changes = movesOf(v, p.UID), p.Epoch, s.deps.Probes.Changes(s.deps.Cache, p.Pod)
 	for rec := range v.All(store.Events) {
 		e := rec.Value.(*spec.Event)
-		if e.Involved.UID == p.UID && (e.IsLimitHit() || e.IsDenial() || e.Reason == spec.ReasonSandboxFailed) {
+		if e.Involved.UID == p.UID && (e.IsLimitHit() || e.IsDenial() || e.Reason == spec.ReasonSandboxFailed ||
+			e.Reason == spec.ReasonPullSecretMissing) {
 			f.Warnings = append(f.Warnings, *e)
 		}
 	}

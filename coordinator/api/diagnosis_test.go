@@ -174,15 +174,18 @@ func TestListProbesIncludesRecentAttemptsOnRequest(t *testing.T) {
 	}
 }
 
-func TestDiagnosisShowsWhyASandboxCannotBeCreated(t *testing.T) {
+func TestDiagnosisShowsFailedSandboxesAndMissingPullSecrets(t *testing.T) {
 	w := serve(t)
 	a := w.create("a")
 	w.bind(a, "n1")
 	w.put(store.Key{Family: store.Events, Namespace: "default", Name: "e"}, &spec.Event{
 		Involved: spec.ObjectRef{UID: a.GetMeta().GetUid()}, Reason: spec.ReasonSandboxFailed, Message: "invalid sysctl",
 	})
+	w.put(store.Key{Family: store.Events, Namespace: "default", Name: "f"}, &spec.Event{
+		Involved: spec.ObjectRef{UID: a.GetMeta().GetUid()}, Reason: spec.ReasonPullSecretMissing, Message: "no such secret",
+	})
 	r, err := w.pods.GetPodDiagnosis(t.Context(), &musterv1.GetPodDiagnosisRequest{Name: "a"})
-	if err != nil || !strings.Contains(r.String(), "invalid sysctl") {
-		t.Errorf("got %v, %v; want the event's message", r, err)
+	if err != nil || !strings.Contains(r.String(), "invalid sysctl") || !strings.Contains(r.String(), "no such secret") {
+		t.Errorf("got %v, %v; want the events' messages", r, err)
 	}
 }

@@ -47,6 +47,6 @@ func TestPodWithNodeNameWaitsForItsNode(t *testing.T) {
 		if p := w.pinned("n9", spec.Stay); p.Binding != nil {
 			t.Errorf("bound to %s", p.Node())
 		}
-		w.mustHaveEvent("FailedScheduling", "2 other than spec.nodeName n9")
+		w.mustHaveEvent("FailedScheduling", "2 not named n9 (spec.nodeName)")
 	})
 }

@@ -36,7 +36,8 @@ type Input struct {
 	Probes []spec.ProbeState
 	// Changes lists the stored changes of the pod's verdicts, oldest first.
 	Changes []spec.VerdictChange
-	// Warnings lists the pod's events for which spec.Event.IsLimitHit or IsDenial is true, and its failed sandboxes, in any order.
+	// Warnings lists the pod's events for which spec.Event.IsLimitHit or IsDenial is true, and those about failed sandboxes and
+	// missing pull secrets, in any order.
 	Warnings []spec.Event
 	// Histories contains the recent history of each container. It is empty unless FromAgent is true.
 	Histories []spec.ContainerHistory
@@ -177,12 +178,12 @@ func (t *builder) addWarnings() {
 		if t.Container != "" && name != "" && name != t.Container || e.Reason == spec.ReasonOOMKilled && t.out.Kind == OOMKilled {
 			continue
 		}
-		if e.Reason == spec.ReasonSandboxFailed && t.out.Kind != Starting { // the failure is over
-			continue
+		if e.Reason == spec.ReasonSandboxFailed && t.out.Kind != Starting || e.Reason == spec.ReasonPullSecretMissing && t.out.Kind == Healthy {
+			continue // the failure is over
 		}
 		t.insert(Step{Time: e.LastTime, Kind: State, Container: name, Text: e.Message})
 		if t.out.Kind == Healthy && e.IsDenial() {
-			t.conclude(Healthy, e.LastTime, "the pod is ready, but it lacks a permission ("+e.Reason+")")
+			t.conclude(Healthy, e.LastTime, "the pod is ready, but it lacked a permission when it started ("+e.Reason+")")
 		} else if t.out.Kind == Healthy {
 			t.conclude(Healthy, e.LastTime, "the pod is ready, but it has hit a limit ("+e.Reason+")")
 		}

@@ -42,7 +42,7 @@ func TestReadyPodShowsWhatItsNodeDenies(t *testing.T) {
 		Node: "n", Pod: &spec.Pod{}, Warnings: []spec.Event{{Reason: spec.ReasonHostPathDenied, Message: "remedy"}},
 	})
 	hasRemedy := slices.ContainsFunc(d.Steps, func(s Step) bool { return s.Text == "remedy" })
-	if want := "the pod is ready, but it lacks a permission (HostPathDenied)"; d.Summary != want || !hasRemedy {
+	if want := "the pod is ready, but it lacked a permission when it started (HostPathDenied)"; d.Summary != want || !hasRemedy {
 		t.Errorf("got %q with %v, want %q and the event's message", d.Summary, d.Steps, want)
 	}
 }

@@ -22,6 +22,9 @@ const (
 // ReasonSandboxFailed is the reason of the warning event that reports that a node can't create a pod's sandbox, as in Kubernetes.
 const ReasonSandboxFailed = "FailedCreatePodSandBox"
 
+// ReasonPullSecretMissing is the reason of the event that names the pull secrets that an agent lacks.
+const ReasonPullSecretMissing = "FailedToRetrieveImagePullSecret"
+
 // IsDenial reports whether the event says that the node denies something to a container.
 func (e *Event) IsDenial() bool {
 	return e.Reason == ReasonHostPathDenied || e.Reason == ReasonRightNotGiven

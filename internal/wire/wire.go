@@ -82,10 +82,14 @@ func PodDisruptionBudgetFromProto(pb *musterv1.PodDisruptionBudget) (*spec.PodDi
 }
 
 // ServiceAccountToProto converts a ServiceAccount.
-func ServiceAccountToProto(a *spec.ServiceAccount) *musterv1.ServiceAccount { return enc.serviceAccount(a) }
+func ServiceAccountToProto(a *spec.ServiceAccount) *musterv1.ServiceAccount {
+	return enc.serviceAccount(a)
+}
 
 // ServiceAccountFromProto is the inverse of ServiceAccountToProto.
-func ServiceAccountFromProto(pb *musterv1.ServiceAccount) (*spec.ServiceAccount, error) { return parse(pb, dec.serviceAccount) }
+func ServiceAccountFromProto(pb *musterv1.ServiceAccount) (*spec.ServiceAccount, error) {
+	return parse(pb, dec.serviceAccount)
+}
 
 // ServiceToProto converts a Service.
 func ServiceToProto(v *spec.Service) *musterv1.Service { return enc.service(v) }

@@ -100,7 +100,7 @@ func (r reason) nodeSpecific() bool {
 func (r reason) text(n *node, p *Pod) string {
 	switch {
 	case r == notNamed:
-		return "other than spec.nodeName " + p.NodeName
+		return "not named " + p.NodeName + " (spec.nodeName)"
 	case r == noPrivilege:
 		return texts[r] + " for " + p.Privilege
 	case r == noRight:
