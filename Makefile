@@ -213,4 +213,4 @@ tools-ci: ## install the tests' system dependencies with apt-get
 .PHONY: ci
 ci: ## run all checks that a change must pass
 	internal/tools/ci.sh test 'test-cluster test-user / lint gen-check proto-check crosscheck oracle model build-arm64' \
-		test-slow mutants fuzz test-race
+		compare-recorded test-slow mutants fuzz test-race

@@ -49,7 +49,7 @@
 
 - subject: rights that the manifest does not ask for
   kubelet: allows raw sockets, `mknod`, set-user-ID programs and file capabilities
-  muster: a default node [allows them on request](pods.md#who-is-root) or not at all
+  muster: a default node denies them. A pod that [asks for one](pods.md#who-is-root) gets it, or is not placed there
   why: few programs need them, and many attacks do. Kubernetes' profile `restricted` removes them too
   except: (add-(ipc|mknod|net|sys).*|admin-.*|host-(pid|users|network.*))/main
   lines:
@@ -89,7 +89,7 @@
   - 'user--shared-processes/main try read process 1: ok => EACCES'
 
 - subject: flags of mounts
-  kubelet: allows device nodes in the root and in volumes
+  kubelet: mounts the root and the volumes without `nodev`
   muster: mounts them with `nodev`
   why: this keeps a container from opening the node's devices through a file that it has created
   lines:
@@ -126,13 +126,6 @@
   lines:
   - 'downward/main content /v/x/..STAMP/annotations: "kubernetes.io/config.seen=\\"X\\"\\nkubernetes.io/config.source=\\"api\\"\\nnote=.*'
 
-- subject: CRLF in a log
-  kubelet: drops the CR
-  muster: keeps it
-  why: the log has exactly the bytes that the program has written
-  lines:
-  - 'log-odd-lines/main lines end with CR: none => true'
-
 - subject: status fields that repeat the spec
   kubelet: has `observedGeneration`, and each container's `resources`, `allocatedResources` and `volumeMounts`
   muster: lacks them
@@ -165,10 +158,13 @@
 
 - subject: values that are almost always mistakes
   kubelet: accepts them, and then ignores them or fails at the start
-  muster: '`apply` refuses a capability with `CAP_`, a relative `workingDir`, `..` in a `mountPath`, and sizes above 1 PiB'
+  muster: '`apply` refuses a capability with `CAP_`, a relative `workingDir`, an unsafe sysctl, and sizes above 1 PiB'
   why: the user sees the mistake at once, with the name of the field
   lines:
-  - '(add-cap-sys-nice|drop-cap-chown|working-dir-relative|mount-path-v-a-dots|memory-size-1ei)/status refused: false => true'
+  - '(add|drop)-cap-.*/status refused: false => true'
+  - 'working-dir-relative/status refused: false => true'
+  - 'sysctl-unsafe/status refused: false => true'
+  - 'memory-size-1ei/status refused: false => true'
 
 - subject: a container that can't start
   kubelet: has a `containerID`. If its `subPath` is a link that leaves the volume, it waits with `CreateContainerConfigError`
@@ -182,12 +178,12 @@
 
 - subject: values that are not built yet
   kubelet: supports them
-  muster: >-
-    `apply` refuses `setHostnameAsFQDN: true`, `defaultMode: 0`, a request of 0 with a limit, and a variable from
-    `ephemeral-storage`
+  muster: '`apply` refuses `setHostnameAsFQDN: true`, `defaultMode: 0` and a variable from `ephemeral-storage`'
   why: this is a gap in muster. The error names the field, so no pod runs with another meaning
   lines:
-  - '(fqdn-true|default-mode-0|requests-of-0|env-storage)/status refused: false => true'
+  - 'fqdn-true/status refused: false => true'
+  - 'default-mode-0/status refused: false => true'
+  - 'env-storage/status refused: false => true'
 
 - subject: '`HOME` when a volume replaces `/etc/passwd`'
   kubelet: comes from the mounted file

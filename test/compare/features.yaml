@@ -100,6 +100,7 @@ features:
       ip link set lo mtu 2000; echo "link: $?"
       echo 1 >/proc/sys/net/ipv4/ip_forward; echo "sysctl: $?"
 - {name: host-users, spec: {hostUsers: true}} # false needs containerd 2
+- {name: sysctl-unsafe, spec: {securityContext: {sysctls: [{name: net.core.somaxconn, value: "1024"}]}}}
 - name: sysctls
   spec:
     securityContext:
