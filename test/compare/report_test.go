@@ -151,6 +151,9 @@ func normalize(r report, p pod, stored, allocatable any) report {
 		case key == "env NODE_CPU" && value == wholeNumber(at(allocatable, "cpu")),
 			key == "env NODE_MEMORY" && value == wholeNumber(at(allocatable, "memory")):
 			value = "the node's"
+		case key == "SigIgn": // a child of make inherits glibc's own signals, from 32, as ignored
+			mask, _ := strconv.ParseUint(value, 16, 64)
+			value = fmt.Sprintf("%016x", mask&(1<<31-1))
 		case strings.HasPrefix(key, "env MUSTER_"):
 			value = "set"
 		}
