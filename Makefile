@@ -126,9 +126,11 @@ $(KUBELET)/built: internal/tools/kubelet.sh
 compare: build $(KUBELET)/built ## as root: run generated pods under a real kubelet and under muster, and compare them (needs micromamba)
 	MUSTER_KUBELET=$(abspath $(KUBELET))/bin MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 1h ./test/compare
 
+# To save time in CI, the default leaves out the pairs, whose names contain "--".
 .PHONY: compare-recorded
-compare-recorded: build ## as root: compare muster with the kubelet's recorded reports
-	MUSTER_KUBELET=recorded MUSTER_BIN=$(CURDIR)/bin/muster go test -vet=off -count=1 -timeout 20m -run AsUnderTheKubelet ./test/compare
+compare-recorded: build ## as root: compare muster with the kubelet's recorded reports (MUSTER_PODS=. for all pods)
+	MUSTER_PODS=$${MUSTER_PODS:-'^(-?[^-])*$$'} MUSTER_KUBELET=recorded MUSTER_BIN=$(CURDIR)/bin/muster \
+		go test -vet=off -count=1 -timeout 20m -run AsUnderTheKubelet ./test/compare
 
 .PHONY: mutants
 mutants: ## check that the tests catch bugs injected into the probe rules and the fence
