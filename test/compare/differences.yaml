@@ -141,12 +141,13 @@
   lines:
   - '.*/status main (state|lastState).signal: none => \d+'
 
-- subject: headers of an HTTP hook
-  kubelet: 'sends `Accept-Encoding: gzip`'
-  muster: 'sends `Connection: close`, as for a probe'
-  why: a hook is one request, and the body of its response is not used
+- subject: headers of HTTP hooks and gRPC probes
+  kubelet: offers gzip for the response
+  muster: 'does not offer it. A hook sends `Connection: close`, as an HTTP probe does'
+  why: each is one request with a small response, and servers don't have to compress
   lines:
   - 'http-(post-start|pre-stop)/main/request header (Accept-Encoding: gzip => none|Connection: none => close)'
+  - 'grpc-probe/main/request header Grpc-Accept-Encoding: gzip => none'
 
 - subject: '`runAsNonRoot` with a user name in the image'
   kubelet: refuses to start the container
