@@ -149,7 +149,8 @@ var grpcScripts = map[string]scripted{
 	},
 	"the last request": {newScript().raw(http2.FrameGoAway, 0, "\x00\x00\x00\x01\x00\x00\x00\x00").grpc().serving().ok(), passes, false},
 	"an error": {
-		newScript().header(true, ":status", "200", "content-type", "application/grpc", "grpc-status", "5", "grpc-message", "no%20db"), fails, false,
+		newScript().header(true, ":status", "200", "content-type", "application/grpc", "grpc-status", "5", "grpc-message", "no%20db"),
+		fails, false,
 	},
 	"an error in the trailer":  {newScript().grpc().header(true, "grpc-status", "14"), fails, false},
 	"no response":              {newScript(), fails, false},
