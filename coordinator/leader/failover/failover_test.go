@@ -240,6 +240,20 @@ func TestAgentGraceOfCutOffNodeStartsWhenAgentStops(t *testing.T) {
 	}
 }
 
+func TestARestartedAgentGetsTimeToReconnectAfterItsLeaseHasExpired(t *testing.T) {
+	f := newFleet(4, 1)
+	f.runFor(time.Minute)
+	f.cut("n1", GuardAgentDown)
+	f.runFor(time.Second + MaxRenewalAge)
+	f.node("n1").Guard, f.node("n1").LeaseExpired = GuardAgentRuns, true
+	if f.runFor(time.Second); f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
+		t.Errorf("while the agent starts: %s, evacuate %v", f.node("n1").Stored, f.plan.Evacuate)
+	}
+	if f.runFor(4 * reconnectWait); f.plan.Evacuate["n1"] == "" {
+		t.Errorf("the agent never reconnects: %s, and its pods stay", f.node("n1").Stored)
+	}
+}
+
 func TestFailedWriteOfPodsNotReadyIsRetried(t *testing.T) {
 	f := newFleet(4, 1)
 	f.cut("n1", GuardAgentRuns)

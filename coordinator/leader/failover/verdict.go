@@ -37,7 +37,9 @@ type node struct {
 	graceExpired bool
 	// lastSeenRunning is the last monotonic time at which a check found the agent running but not renewing its lease.
 	lastSeenRunning time.Duration
-	waitStart       time.Duration // when the tracker began to wait for the node to reconnect
+	// lastSeenDown is the last monotonic time at which a check found the agent down.
+	lastSeenDown time.Duration
+	waitStart    time.Duration // when the tracker began to wait for the node to reconnect
 	// reconnected is true if the node has renewed its lease since waitStart.
 	reconnected bool
 	// unreachableSince is the monotonic time at which the node stopped being Ready.
@@ -98,6 +100,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		w := &s.Witnesses[i]
 		switch {
 		case w.Guard == GuardAgentDown:
+			n.lastSeenDown = in.Now
 			return spec.VerdictAgentDown, why + ", the guard reports that the agent is down", true
 		case w.Guard == GuardNothingLeft:
 			return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
@@ -109,6 +112,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	cutOff := s.Guard == GuardAgentRuns || slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	switch {
 	case s.Guard == GuardAgentDown:
+		n.lastSeenDown = in.Now
 		return spec.VerdictAgentDown, why + ", the guard reports that the agent is down", true
 	case s.Guard == GuardNothingLeft:
 		return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
@@ -117,6 +121,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	case !cutOff && s.Guard == GuardSilent && (len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded):
 		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or its witnesses (%d)", why, silent), true
 	case s.LeaseExpired && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+reconnectWait:
+		if cutOff && n.lastSeenDown > 0 && in.Now-n.lastSeenDown < reconnectWait && (n.verdict != spec.VerdictLost || n.graceExpired) {
+			return spec.VerdictAgentDown, why + ", the agent is starting", true // the lease has expired while it was down
+		}
 		return spec.VerdictLost, why + ", its lease has expired", true
 	case cutOff:
 		n.lastSeenRunning, n.reason = in.Now, spec.CutOff
