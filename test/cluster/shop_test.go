@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -14,6 +15,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // serviceCluster is a cluster on simulated hosts, from which a test sends requests to Services.
@@ -26,10 +29,13 @@ func (c serviceCluster) fetchFrom(host, address string) (string, error) {
 		DisableKeepAlives: true,
 		DialContext: func(context.Context, string, string) (conn net.Conn, err error) {
 			err = c.net.Do(host, func() (err error) {
-				// Time out before the SYN is retransmitted after 1 s, so that a lost SYN counts as a failure.
-				conn, err = net.DialTimeout("tcp4", address, 900*time.Millisecond)
+				conn, err = net.DialTimeout("tcp4", address, 3*time.Second)
 				return err
 			})
+			if err == nil && retransmissions(conn) > 0 { // a short timeout would also count a stall of this process as a loss
+				conn.Close()
+				return nil, errors.New("a SYN was lost")
+			}
 			return conn, err
 		},
 	}}
@@ -40,6 +46,17 @@ func (c serviceCluster) fetchFrom(host, address string) (string, error) {
 	defer resp.Body.Close()
 	page, err := io.ReadAll(resp.Body)
 	return string(page), err
+}
+
+func retransmissions(conn net.Conn) (n uint32) {
+	if raw, err := conn.(*net.TCPConn).SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+				n = info.Total_retrans
+			}
+		})
+	}
+	return n
 }
 
 func (c serviceCluster) serviceField(name, path string) string {
