@@ -75,6 +75,10 @@ test-slow: ## render the reports in a browser and, as root, repeat the container
 test-user: build ## as root: run the cluster tests as a non-root user
 	internal/tools/as-user.sh $(test_uid) $(CURDIR)/bin/muster
 
+.PHONY: build-race
+build-race: ## compile what test-race needs; CI does that while the cluster tests wait
+	CGO_ENABLED=1 go list -race -export -test $(rest) >/dev/null
+
 .PHONY: test-race
 test-race: ## run the short tests under the race detector (needs a C compiler)
 	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test $(unit) -race -short $(rest)
@@ -214,5 +218,5 @@ tools-ci: ## install the tests' system dependencies with apt-get
 
 .PHONY: ci
 ci: ## run all checks that a change must pass
-	internal/tools/ci.sh test 'test-cluster test-user / lint gen-check proto-check crosscheck oracle model build-arm64' \
+	internal/tools/ci.sh test 'test-cluster test-user / lint gen-check proto-check crosscheck oracle model build-arm64 build-race' \
 		compare-recorded test-slow mutants fuzz test-race
