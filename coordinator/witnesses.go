@@ -101,9 +101,9 @@ func independentMembers(members []membership.Member, guardAddress string, local 
 	return slices.DeleteFunc(members, func(m membership.Member) bool { return local(m.Address) })
 }
 
-// liveMembers removes the members that are not Alive and have not been revived, in place.
-func liveMembers(members []membership.Member, revived map[string]bool) []membership.Member {
-	return slices.DeleteFunc(members, func(m membership.Member) bool { return m.State != membership.Alive && !revived[m.Name] })
+// liveMembers keeps the members that are Alive in the gossip or renew their leases. It modifies the slice in place.
+func liveMembers(members []membership.Member, renewing map[string]bool) []membership.Member {
+	return slices.DeleteFunc(members, func(m membership.Member) bool { return m.State != membership.Alive && !renewing[m.Name] })
 }
 
 // askWitnesses returns a leader.WitnessChecker that uses gossip members as witnesses. The checker queries the witnesses in
@@ -115,7 +115,7 @@ func askWitnesses(m *membership.Membership, local func(address string) bool) lea
 		var wg sync.WaitGroup
 		var answered atomic.Int32
 		n := q.Node
-		all := independentMembers(liveMembers(m.Members(), q.Revived), n.Info.GuardAddress, local)
+		all := independentMembers(liveMembers(m.Members(), q.Renewing), n.Info.GuardAddress, local)
 		for _, member := range chooseWitnesses(n.Name, n.Label("topology.kubernetes.io/zone"), q.Round, all, q.Max) {
 			if q.Answered[member.Name] {
 				answered.Add(1)

@@ -75,9 +75,9 @@ type WitnessRequest struct {
 	// Answered contains the witnesses whose last answer about Node is still valid. They are not asked again, but still count
 	// toward the number of answers.
 	Answered map[string]bool
-	// Revived contains the nodes that renew their leases although gossip does not have them as alive. They can be witnesses too.
+	// Renewing contains the nodes that renew their leases although gossip does not have them as alive. They can be witnesses too.
 	// After a partition, gossip needs up to a minute to recover.
-	Revived map[string]bool
+	Renewing map[string]bool
 }
 
 // Events records events. *event.Recorder implements it.

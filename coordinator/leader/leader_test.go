@@ -41,8 +41,8 @@ type world struct {
 	witnesses []string
 	// witnessAsked counts how often each witness was asked about each node.
 	witnessAsked map[string]int
-	// revived is WitnessRequest.Revived of the last request.
-	revived map[string]bool
+	// renewing is WitnessRequest.Renewing of the last request.
+	renewing map[string]bool
 	// hearing is the name of the only witness that can reach the agents.
 	hearing string
 	// guardAsked counts how often each guard was contacted. The key is the guard's address.
@@ -100,7 +100,7 @@ func (w *world) totalChecks() (n int) {
 func (w *world) witness(_ context.Context, q WitnessRequest, heard func(failover.Witness)) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.revived = q.Revived
+	w.renewing = q.Renewing
 	for _, member := range w.witnesses {
 		if !q.Answered[member] {
 			w.witnessAsked[member+" about "+q.Node.Name]++
@@ -334,8 +334,8 @@ func TestNodesThatRenewCanBeWitnessesWithoutGossip(t *testing.T) {
 		time.Sleep(3500 * time.Millisecond)
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if len(w.revived) != 2 || !w.revived["n0"] || !w.revived["n2"] {
-			t.Errorf("the possible witnesses are %v, want n0 and n2", w.revived)
+		if len(w.renewing) != 2 || !w.renewing["n0"] || !w.renewing["n2"] {
+			t.Errorf("the possible witnesses are %v, want n0 and n2", w.renewing)
 		}
 	})
 }

@@ -179,10 +179,10 @@ func (t *loop) startCheck(now time.Duration, n *fleet.Node, witnesses int) bool 
 	}
 	check.running, check.last = true, now
 	node := *n
-	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}, Revived: map[string]bool{}}
+	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}, Renewing: map[string]bool{}}
 	for i := range t.signals {
 		if s := &t.signals[i]; s.Member != "alive" && s.OnTime(now) {
-			q.Revived[s.Node] = true
+			q.Renewing[s.Node] = true
 		}
 	}
 	frozen := t.plan.Frozen != ""

@@ -282,7 +282,8 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 		if seedWasAlive && !seedAlive {
 			pause = minRejoin
 		}
-		if seedWasAlive = seedAlive; pause == maxRejoin {
+		seedWasAlive = seedAlive
+		if pause == maxRejoin {
 			seeds = missing
 		}
 		if len(seeds) > 0 {
