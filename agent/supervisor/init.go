@@ -40,6 +40,8 @@ type initPlan struct {
 	// command runs in the main process, before it executes commandFile.
 	command     syscallList
 	commandFile int
+	// null is a descriptor of the container's /dev/null.
+	null int
 	// held has the write end of the command's stdin, if that is a pipe. The init process keeps it open.
 	held []int
 	// report is a pipe through which the forked processes send a childFailure to the process that sets up the container. If the
@@ -56,8 +58,8 @@ type initState struct {
 	signalTo uintptr
 	// null is a descriptor of the container's /dev/null.
 	null int32
-	// cleanup is the file of a command that replaces the init process when the supervisor has exited, or -1.
-	cleanup int
+	// subreaper is true if the container has no PID namespace, so that its orphans become children of the init process.
+	subreaper bool
 	// events lists the polled descriptors: a signalfd and the control socket.
 	events [2]unix.PollFd
 	signal unix.SignalfdSiginfo
@@ -77,11 +79,13 @@ type initState struct {
 	// garbage lists the address ranges that the init process frees after it is forked. They contain the parent's Go heap and
 	// runtime data.
 	garbage [32][2]uintptr
+	// entries is a buffer for reading /proc.
+	entries [1 << 10]byte
 }
 
 // newInitState allocates an initState in a new memory mapping. maps is the content of /proc/self/maps, read before this call. The
 // init process later frees all anonymous memory that maps lists, so maps must not list the new mapping.
-func newInitState(maps string) (*initState, error) {
+func newInitState(maps string, null int) (*initState, error) {
 	memory, err := unix.Mmap(-1, 0, int(unsafe.Sizeof(initState{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
 		return nil, os.NewSyscallError("mmap", err)
@@ -90,14 +94,10 @@ func newInitState(maps string) (*initState, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("signalfd", err)
 	}
-	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil, os.NewSyscallError("open "+os.DevNull, err)
-	}
 	s := (*initState)(unsafe.Pointer(&memory[0]))
 	last := os.Args[len(os.Args)-1] // Go does not copy the arguments, so these strings are the command line itself
 	*s = initState{
-		null: int32(null), cleanup: -1, pageSize: uintptr(os.Getpagesize()),
+		null: int32(null), pageSize: uintptr(os.Getpagesize()),
 		events:  [2]unix.PollFd{{Fd: int32(signals), Events: unix.POLLIN}, {Fd: initCtlFD, Events: unix.POLLIN}},
 		message: unix.Msghdr{Iov: &s.vector, Iovlen: 1, Control: (*byte)(unsafe.Pointer(&s.request))},
 		vector:  unix.Iovec{Base: &s.kind, Len: 1},
@@ -304,12 +304,14 @@ func (s *initState) handleSignal() {
 	}
 }
 
+// anyChild is the argument -1 of wait4(2).
+const anyChild = ^uintptr(0)
+
 // reap reports the exits of children. When the main process has exited, the init process exits too.
 //
 //go:nosplit
 //go:norace
 func (s *initState) reap() {
-	const anyChild = ^uintptr(0)
 	for {
 		pid, errno := raw(unix.SYS_WAIT4, anyChild, address(&s.result.value), unix.WNOHANG, address(&s.result.usage), 0)
 		if errno != 0 || pid == 0 {
@@ -337,8 +339,7 @@ func (s *initState) handleRequest() {
 	*f = execFiles{-1, -1, -1, -1, -1}
 	s.message.Controllen = uint64(unsafe.Sizeof(s.request))
 	if n, _ := raw(unix.SYS_RECVMSG, initCtlFD, address(&s.message), unix.MSG_CMSG_CLOEXEC, 0, 0); n == 0 { // the supervisor has exited
-		if s.cleanup >= 0 {
-			s.execute(uintptr(s.cleanup), noSocket)
+		for s.subreaper && s.killChildren() {
 		}
 		raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
 	}
@@ -366,15 +367,46 @@ func (s *initState) handleRequest() {
 	}
 }
 
-// noSocket is passed instead of a socket if there is no receiver for packets.
-const noSocket = ^uintptr(0)
+// killChildren kills the children of the init process and their process groups, and reports whether it has killed one. Their
+// children then belong to the init process, so repeated calls kill all descendants. This works at the pod's limit of processes,
+// where a Go runtime can't start.
+//
+//go:nosplit
+//go:norace
+func (s *initState) killChildren() (killed bool) {
+	dir, _ := raw(unix.SYS_OPENAT, atCWD, address(unsafe.StringData("/proc\x00")), unix.O_DIRECTORY, 0, 0)
+	for start := address(&s.entries); ; {
+		size, errno := raw(unix.SYS_GETDENTS64, dir, start, uintptr(len(s.entries)), 0, 0)
+		if errno != 0 || size == 0 {
+			break
+		}
+		for p := start; p < start+size; p += uintptr(at[unix.Dirent](p).Reclen) {
+			var pid uintptr
+			for c := address(&at[unix.Dirent](p).Name); '0' <= *at[byte](c) && *at[byte](c) <= '9'; c++ {
+				pid = 10*pid + uintptr(*at[byte](c)-'0')
+			}
+			// This call succeeds only for a child, and so never for 0. The PID of an unreaped child can't be reused.
+			if _, errno := raw(unix.SYS_WAITID, unix.P_PID, pid, 0, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, 0); errno == 0 {
+				raw(unix.SYS_KILL, -pid, uintptr(unix.SIGKILL), 0, 0, 0)
+				_, errno = raw(unix.SYS_KILL, pid, uintptr(unix.SIGKILL), 0, 0, 0)
+				killed = killed || errno == 0
+			}
+		}
+	}
+	raw(unix.SYS_CLOSE, dir, 0, 0, 0, 0)
+	for options := uintptr(0); killed; options = unix.WNOHANG { // wait only for the first child
+		if pid, errno := raw(unix.SYS_WAIT4, anyChild, 0, options, 0, 0); errno != 0 || pid == 0 {
+			break
+		}
+	}
+	return killed
+}
 
 //go:nosplit
 //go:norace
-func (s *initState) send(socket uintptr, kind byte, value uint32) (errno syscall.Errno) {
-	if s.result.kind, s.result.value = kind, value; socket != noSocket {
-		_, errno = raw(unix.SYS_SENDTO, socket, address(&s.result), unsafe.Sizeof(s.result), unix.MSG_NOSIGNAL, 0)
-	}
+func (s *initState) send(socket uintptr, kind byte, value uint32) syscall.Errno {
+	s.result.kind, s.result.value = kind, value
+	_, errno := raw(unix.SYS_SENDTO, socket, address(&s.result), unsafe.Sizeof(s.result), unix.MSG_NOSIGNAL, 0)
 	return errno
 }
 

@@ -25,7 +25,6 @@ func init() {
 //
 //	pod DATA POD_DIR            supervise a pod; report "ok" or an error on file descriptor 3
 //	init DATA POD_UID           set up a container instance and fork its init process
-//	cleanup                     kill all descendants; replaces an init process whose supervisor has exited
 //	hold                        keep a pod's namespace alive
 //	image DIR ISOLATION ID IDS  test whether images can run; see TryImageCommand
 //	isolation                   print the best available isolation: full, user or none
@@ -38,12 +37,10 @@ func Main(self, args []string) int {
 	switch {
 	case len(args) == 3 && args[0] == "pod":
 		return runPod(self, args[1], args[2])
-	case len(args) == 1 && args[0] == "cleanup":
-		return runCleanup()
 	case len(args) == 1 && args[0] == "hold":
 		return runHolder()
 	case len(args) == 3 && args[0] == "init":
-		return runSetup(self)
+		return runSetup()
 	case len(args) == 5 && args[0] == "image":
 		first, _ := strconv.Atoi(args[3])
 		size, _ := strconv.Atoi(args[4])

@@ -46,13 +46,6 @@ func descendants(all []proc.Stat, marked map[int]bool) (pids []int) {
 	return pids
 }
 
-// runCleanup kills all descendants of this process. It replaces the init process of a container without a PID namespace when the
-// supervisor has exited. The init process is a subreaper, so the descendants include daemons.
-func runCleanup() int {
-	killUntilNone(killTimeout, func() iter.Seq[int] { return slices.Values(descendants(proc.Stats(), map[int]bool{os.Getpid(): true})) })
-	return 1
-}
-
 // killUntilNone repeatedly calls find and kills the processes that it returns. It reports whether all were gone within the time
 // limit. It requires two empty results in a row, because a single call can miss a process that is forking.
 func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {

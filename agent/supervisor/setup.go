@@ -19,8 +19,8 @@ const maxOpenFiles = 1 << 20
 
 // runSetup creates a container's mounts, starts the container's init process as a child of the supervisor, and exits. All
 // privileged work happens here. The init process keeps no extra privileges, because every exec inherits what it has.
-func runSetup(self []string) int {
-	if err := setUp(self); err != nil {
+func runSetup() int {
+	if err := setUp(); err != nil {
 		text := err.Error()
 		sendControl(ctlRefused, text[:min(len(text), maxCtl-1)])
 		return 1
@@ -29,7 +29,7 @@ func runSetup(self []string) int {
 	return 0
 }
 
-func setUp(self []string) error {
+func setUp() error {
 	var c initConfig
 	if err := c.read(); err != nil {
 		return err
@@ -65,25 +65,24 @@ func setUp(self []string) error {
 	if err := c.joinCgroups(&plan.enter); err != nil {
 		return err
 	}
-	if err := c.isolate(plan); err != nil {
-		return err
+	// A host command uses the host's devices. Open them before the mounts, because a link in a volume could lead to any file of the host.
+	steps := []func(*initPlan) error{c.openInput, c.isolate}
+	if c.Image != nil {
+		slices.Reverse(steps)
 	}
-	if err := c.openInput(plan); err != nil {
-		return err
+	for _, step := range steps {
+		if err := step(plan); err != nil {
+			return err
+		}
 	}
 	if err := c.confine(&plan.confine); err != nil {
 		return err
 	}
-	state, err := newInitState(maps)
+	state, err := newInitState(maps, plan.null)
 	if err != nil {
 		return err
 	}
-	if c.pids == pidsOfNode {
-		cleanup := command{argv: slices.Concat([]string{selfExe}, self[1:], []string{"cleanup"}), env: os.Environ()}
-		if state.cleanup, err = cleanup.file(); err != nil {
-			return err
-		}
-	}
+	state.subreaper = c.pids == pidsOfNode
 	c.planPIDs(plan)
 	c.planStart(plan, state)
 	return plan.start(state)
@@ -102,7 +101,7 @@ func (c *initConfig) planPIDs(plan *initPlan) {
 		init.add("make a PID namespace", unix.SYS_UNSHARE, unix.CLONE_NEWPID)
 	case pidsOfPod:
 		init.add("enter the pod's PID namespace", unix.SYS_SETNS, podPIDsFD, unix.CLONE_NEWPID)
-	case pidsOfNode: // the init process must outlive the supervisor, so that it can kill the container's processes; see runCleanup
+	case pidsOfNode: // the init process must outlive the supervisor, so that it can kill the container's processes; see killChildren
 		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
 	}
 	if c.pids != pidsOfContainer {
@@ -116,7 +115,7 @@ func (c *initConfig) planPIDs(plan *initPlan) {
 // child of the init process for a moment before the child executes its command.
 func (c *initConfig) planStart(plan *initPlan, s *initState) {
 	signals := int(s.events[0].Fd)
-	keep := []int{initCtlFD, plan.commandFile, plan.report[1], signals, int(s.null), s.cleanup}
+	keep := []int{initCtlFD, plan.commandFile, plan.report[1], signals, plan.null}
 	// Only a non-root agent needs access to the init process, to find it by its environment when there is no PID namespace.
 	dumpable := 0
 	if c.pids == pidsOfNode && c.isolation != IsolationFull {

@@ -12,8 +12,12 @@ import (
 // container's own /dev/pts, so the setup process opens it. Its stdout is then a socket, through which it passes the terminal's master
 // side to the supervisor.
 
-// openInput replaces the standard streams of the setup process, which the container inherits. The container's mounts must exist.
-func (c *initConfig) openInput(plan *initPlan) error {
+// openInput replaces the standard streams of the setup process, which the container inherits. Stdin must be the container's
+// /dev/null, which openInput keeps for execs.
+func (c *initConfig) openInput(plan *initPlan) (err error) {
+	if plan.null, err = unix.FcntlInt(uintptr(unix.Stdin), unix.F_DUPFD_CLOEXEC, 0); err != nil {
+		return os.NewSyscallError("dup", err)
+	}
 	switch {
 	case c.TTY:
 		if err := c.openTerminal(); err != nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -194,16 +195,15 @@ func (b *fixture) supervisor() supervisor.ProcessRecord {
 }
 
 // running counts the processes that have the given command line.
-func running(words ...string) int {
+func running(words ...string) int { return len(pids(words...)) }
+
+// pids returns the processes that have the given command line.
+func pids(words ...string) []int {
 	want := []byte(strings.Join(words, "\x00") + "\x00")
-	files, _ := filepath.Glob("/proc/[0-9]*/cmdline")
-	n := 0
-	for _, f := range files {
-		if b, err := os.ReadFile(f); err == nil && bytes.Equal(b, want) {
-			n++
-		}
-	}
-	return n
+	return slices.DeleteFunc(proc.PIDs(), func(pid int) bool {
+		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		return err != nil || !bytes.Equal(b, want)
+	})
 }
 
 // unique returns a unique duration for the sleep command. A test can then find the sleep process by its command line.
@@ -351,6 +351,45 @@ func TestSupervisorDeathKillsAllProcesses(t *testing.T) {
 			t.Errorf("stop: %v", err)
 		}
 	})
+}
+
+func TestContainerWithoutAPIDNamespaceEndsWithItsSupervisorWhileNoAgentRuns(t *testing.T) {
+	t.Parallel()
+	for name, create := range map[string]func(*testing.T) *fixture{
+		"Plain": func(t *testing.T) *fixture { return newFixture(t, withoutIsolation) },
+		"Image": func(t *testing.T) *fixture { return newImageFixture(t, hostPID) },
+		"AtThePIDLimit": func(t *testing.T) *fixture {
+			groups := cgroups(t)
+			limited := func(c *container.PodConfig) { c.HostPID, c.Limits.PIDs = true, 6 } // the init process, two shells and three sleeps
+			b := newFixtureOf(t, limited, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+			t.Cleanup(func() {
+				r := start(t, b.dir, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+				if err := r.RemovePod(context.Background(), b.ref); err != nil {
+					t.Error(err)
+				}
+				r.Close()
+			})
+			return b
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b, sleep := create(t), unique()
+			b.sh(daemonise(sleep) + fmt.Sprintf("setsid sh -c 'setsid /bin/sleep %s & wait' & /bin/sleep %[1]s & wait", sleep))
+			sleeps := func() int { return running("sleep", sleep) + running("/bin/sleep", sleep) }
+			b.until("all sleeps", func() bool { return sleeps() == 3 })
+			initPID := b.initPID()
+			b.Runtime.Close()
+			sup := b.supervisor()
+			if err := sup.Kill(); err != nil {
+				t.Fatal(err)
+			}
+			b.until("the exit of the init process", func() bool { s, err := proc.ReadStat(initPID); return err != nil || s.Dead() })
+			if n := sleeps(); n != 0 {
+				t.Errorf("%d processes outlive the init process", n)
+			}
+		})
+	}
 }
 
 func TestNothingOutlivesTheMainProcess(t *testing.T) {
