@@ -122,11 +122,22 @@ func (in *instance) release(c *capture) {
 	pipe := os.NewFile(uintptr(c.r), "output")
 	go func() {
 		if in.drains.Add(1) <= maxDrains {
-			io.Copy(io.Discard, pipe)
+			buf := make([]byte, 8<<10)
+			for n, err := pipe.Read(buf); err == nil; n, err = pipe.Read(buf) {
+				in.pod.throttleDiscard(n)
+			}
 		}
 		in.drains.Add(-1)
 		pipe.Close()
 	}()
+}
+
+// throttleDiscard counts a read of size bytes that were discarded, and waits if the pod is above its rate.
+func (p *pod) throttleDiscard(size int) {
+	p.mu.Lock()
+	pause := p.discards.charge(time.Now(), max(readCost, size/DiscardFactor))
+	p.mu.Unlock()
+	time.Sleep(pause)
 }
 
 // execProcess is a command, such as an exec probe, that the init process was asked to start.
@@ -211,8 +222,12 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 			return ExecReply{}, newError(CodeTimeout, "command did not end within "+run.timeout.String())
 		}
 		for i, c := range outputs {
-			if f := &wait[2+i]; n > 0 && f.Revents != 0 && c.drain() {
-				f.Fd = -1
+			if f := &wait[2+i]; n > 0 && f.Revents != 0 {
+				if discarded := c.drain(); c.ended {
+					f.Fd = -1
+				} else if discarded > 0 {
+					run.in.pod.throttleDiscard(discarded)
+				}
 			}
 		}
 	}
@@ -303,8 +318,9 @@ func (c *capture) open(limit int) error {
 	return nil
 }
 
-// drain reads the available output without blocking, and stops after 64 KiB, the capacity of a pipe. It returns c.ended.
-func (c *capture) drain() bool {
+// drain reads the available output without blocking, and stops after 64 KiB, the capacity of a pipe. It returns the number of
+// bytes that it has discarded.
+func (c *capture) drain() (discarded int) {
 	var buf [4096]byte
 	for total := 0; total < 64<<10 && !c.ended; {
 		n, err := unix.Read(c.r, buf[:])
@@ -312,7 +328,8 @@ func (c *capture) drain() bool {
 			break
 		}
 		total, c.ended = total+n, n == 0
-		c.data = append(c.data, buf[:min(n, max(c.limit-len(c.data), 0))]...)
+		kept := min(n, max(c.limit-len(c.data), 0))
+		c.data, discarded = append(c.data, buf[:kept]...), discarded+n-kept
 	}
-	return c.ended
+	return discarded
 }

@@ -6,7 +6,7 @@ import (
 )
 
 func TestLogRateAppliesAfterABurst(t *testing.T) {
-	var b readBuffer
+	var b budget
 	now := time.Unix(1e9, 0)
 	for range 2 {
 		if pause := b.charge(now, LogBurst); pause > 0 {

@@ -23,6 +23,9 @@ const (
 	// entryCost is the most that the log format adds to a line, in bytes. readCost is what one read of a pipe counts for, so that many
 	// small writes are limited too.
 	entryCost, readCost = 40, 1 << 10
+	// DiscardFactor times LogRate and LogBurst limit the output of execs that a pod discards. That takes less work than logging.
+	// The budget is separate, so that a flood of logs does not delay probes.
+	DiscardFactor = 8
 )
 
 // logFile writes the output of one container instance in the CRI log format, "TIME stdout|stderr F|P TEXT". If a write fails, for
@@ -106,12 +109,17 @@ func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 type readBuffer struct {
 	mu sync.Mutex
 	b  [32 << 10]byte
+	budget
+}
+
+// budget limits output to LogRate, after a burst of LogBurst.
+type budget struct {
 	// paidUntil is when the output so far would have been complete at LogRate.
 	paidUntil time.Time
 }
 
-// charge counts size bytes against the pod's LogRate, and returns how long to wait before the next read. The caller must hold b.mu.
-func (b *readBuffer) charge(now time.Time, size int) time.Duration {
+// charge counts size bytes against the budget, and returns how long to wait before the next read.
+func (b *budget) charge(now time.Time, size int) time.Duration {
 	const burst = LogBurst / LogRate * time.Second
 	debt := max(b.paidUntil.Sub(now), 0) + time.Duration(size)*time.Second/LogRate
 	b.paidUntil = now.Add(debt)

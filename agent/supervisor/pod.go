@@ -56,6 +56,7 @@ type pod struct {
 	changes  int64 // see State.Changes
 	removing bool
 	fenced   bool
+	discards budget // limits the discarded output of execs
 }
 
 func runPod(self []string, data, dir string) int {

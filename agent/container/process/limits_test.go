@@ -103,6 +103,24 @@ func TestLogFloodIsReportedAndCanBeStopped(t *testing.T) {
 	}
 }
 
+func TestDiscardedOutputOfExecsIsSlowed(t *testing.T) {
+	t.Parallel()
+	const size = (supervisor.LogBurst + 2*supervisor.LogRate) * supervisor.DiscardFactor
+	for name, format := range map[string]string{"Command": "%s", "BackgroundJob": "(%s) &"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := newFixture(t)
+			c := b.sh("cd $MUSTER_POD_DIR; until test -e done; do sleep 0.05; done")
+			start := time.Now()
+			b.exec(c.ID, fmt.Sprintf(format, fmt.Sprintf("dd if=/dev/zero bs=64k count=%d && touch $MUSTER_POD_DIR/done", size>>16)))
+			b.until("the end of the output", func() bool { return !b.find(c.ID).Running })
+			if took := time.Since(start); took < 1900*time.Millisecond {
+				t.Errorf("the output was discarded in %v, want at least 2s", took)
+			}
+		})
+	}
+}
+
 // inotifyArg makes the test binary open inotify instances until it is refused. It then prints their number and sleeps.
 const inotifyArg = "use-up-inotify"
 
