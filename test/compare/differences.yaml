@@ -75,11 +75,13 @@
   - 'host-path-of-root/main try (create in /v/x: 0:0 644 => EACCES|chown in /v/x: ok => none)'
 
 - subject: devices on a node with `--allow-privileged-pods`
-  kubelet: '`/dev/null` and the other five devices are files'
-  muster: they are mounts if the container has `MKNOD`, so it can't delete or replace them
+  kubelet: '`/dev/null` and the other five devices are files, and containers have `MKNOD`'
+  muster: they are mounts if the container has `MKNOD`, so it can't delete or replace them. With `hostPID` or a writable `hostPath`,
+    a container has `MKNOD` only if it adds it
   why: muster has no device cgroup. Mount flags keep such a container from using the devices that it creates
   lines:
   - '(add-.*|admin-.*|host-.*|.*-(65536|2147483647))/main mount /dev/(full|null|random|tty|urandom|zero): none => rw'
+  - 'host-pid/main (capability MKNOD: Bnd Prm Eff => none|try mknod: ok => EPERM)'
 
 - subject: process 1 under `shareProcessNamespace`
   kubelet: '`pause` has the pod''s `runAsUser`, so that user can read its files in `/proc`'

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -121,6 +122,11 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 	}
 	if err := r.setCapabilities(c, &cfg); err != nil {
 		return cfg, err
+	}
+	// Only the flag nodev keeps an image from using the devices that it creates, and the mounts of the node and of other pods lack it.
+	writable := func(m container.Mount) bool { return m.Volume == "" && !m.ReadOnly }
+	if c.Image != "" && !p.rec.UserNamespace && (p.rec.HostPID || slices.ContainsFunc(c.Mounts, writable)) {
+		cfg.DropCapabilities |= 1 << unix.CAP_MKNOD &^ uint64(spec.CapabilitiesOf(c.AddCapabilities))
 	}
 	if c.SeccompDefault {
 		if cfg.Seccomp, err = seccomp.RuntimeDefault(r.boundingSet(c)); err != nil {

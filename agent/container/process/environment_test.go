@@ -128,6 +128,25 @@ func TestContainerCannotUseADeviceThatItCreatesInAnotherContainer(t *testing.T) 
 	b.expect("cd /proc/$(pidof sleep)/root/dev && may mknod z c 1 5 && may head -c 1 z", "yes no")
 }
 
+// The device is /dev/zero, so the test does no harm if it fails.
+func TestContainerThatReachesOtherFileSystemsCreatesDevicesOnlyOnRequest(t *testing.T) {
+	t.Parallel()
+	b, sleep := newImageFixture(t, nil), unique()
+	b.needs("full")
+	b.sh("", func(c *container.ContainerConfig) {
+		c.Name, c.Argv, c.DropCapabilities = "other", []string{"sleep", sleep}, []string{"MKNOD"}
+	})
+	b.until("the command", func() bool { return running("sleep", sleep) == 1 })
+	const create = "may 'mknod z c 1 5 && head -c 1 z'; rm -f z"
+	dir := t.TempDir()
+	b.expect("cd /v && "+create, "no", func(c *container.ContainerConfig) { c.Mounts = []container.Mount{{Source: dir, Target: "/v"}} })
+
+	b = newImageFixture(t, hostPID)
+	inOtherPod := fmt.Sprintf("cd /proc/%d/root/dev && %s", pids("sleep", sleep)[0], create)
+	b.expect(inOtherPod, "no")
+	b.expect("may mknod /z c 1 5", "yes", func(c *container.ContainerConfig) { c.AddCapabilities = []string{"MKNOD"} })
+}
+
 func TestSharedMemoryAndOutputHaveContainerdsModes(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, userNamespace)
