@@ -199,6 +199,13 @@ func TestTokenServiceAtAPrivateAddressNeedsAPrivateRegistry(t *testing.T) {
 	for _, c := range []struct{ registry, realm, flag, want string }{
 		{"10.0.0.5", "10.0.0.5", host, "served"},
 		{"10.0.0.5", "192.168.0.1:5001", host, "served"},
+		{"fd00::5", "[fd00::5]", host, "served"},
+		{"fd00::5", "[fd00::6]:5001", host, "served"},
+		{"100.64.0.5", "100.64.0.5", host, "served"},
+		{"no address", "10.0.0.5:443", host, "--insecure-registry 10.0.0.5:443"}, // only the proxy can resolve the name
+		{"no address", "10.0.0.5:443", "10.0.0.5:443", "served"},
+		{"192.0.2.1", "[fd00::5]", host, "--insecure-registry [fd00::5]"},
+		{"192.0.2.1", "[fd00::5]", "[fd00::5]", "served"},
 		{"10.0.0.5", "169.254.0.1", host, "--insecure-registry 169.254.0.1"},
 		{"127.0.0.1", "169.254.0.1", host, "--insecure-registry 169.254.0.1"},
 		{"192.0.2.1", "10.0.0.5", host, "--insecure-registry 10.0.0.5"},
