@@ -19,7 +19,7 @@ func (in *instance) interact(req *ExecRequest, conn *os.File, connFD int) (ExecR
 	if err := writeFrame(conn, msgOK, nil); err != nil {
 		return ExecReply{}, err
 	}
-	files, err := receiveStreams(conn)
+	files, err := receiveFiles(conn, numStreams)
 	if err != nil {
 		return ExecReply{}, err
 	}
@@ -37,21 +37,21 @@ func (in *instance) interact(req *ExecRequest, conn *os.File, connFD int) (ExecR
 	return run.wait()
 }
 
-// receiveStreams receives the descriptors for stdin, stdout and stderr.
-func receiveStreams(conn *os.File) (files [numStreams]int, err error) {
+// receiveFiles receives a message of one byte with exactly count descriptors, which the caller must close.
+func receiveFiles(conn *os.File, count int) ([]int, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
-		return files, err
+		return nil, err
 	}
 	var b [1]byte
-	oob := make([]byte, unix.CmsgSpace(4*numStreams))
+	oob := make([]byte, unix.CmsgSpace(4*count))
 	var n, oobn int
 	rerr := raw.Read(func(fd uintptr) bool {
 		n, oobn, _, _, err = unix.Recvmsg(int(fd), b[:], oob, unix.MSG_CMSG_CLOEXEC)
 		return !errors.Is(err, unix.EAGAIN)
 	})
 	if err = errors.Join(rerr, err); err != nil {
-		return files, err
+		return nil, err
 	}
 	var got []int
 	msgs, err := unix.ParseSocketControlMessage(oob[:oobn])
@@ -60,16 +60,16 @@ func receiveStreams(conn *os.File) (files [numStreams]int, err error) {
 		err = errors.Join(err, perr)
 		got = append(got, fds...)
 	}
-	if err == nil && (n != 1 || len(got) != numStreams) {
-		err = newError(CodeOther, strconv.Itoa(len(got))+" descriptors, want "+strconv.Itoa(numStreams))
+	if err == nil && (n != 1 || len(got) != count) {
+		err = newError(CodeOther, strconv.Itoa(len(got))+" descriptors, want "+strconv.Itoa(count))
 	}
 	if err != nil {
 		for _, fd := range got {
 			unix.Close(fd)
 		}
-		return files, err
+		return nil, err
 	}
-	return [numStreams]int(got), nil
+	return got, nil
 }
 
 // Interact runs a command and waits for it to exit. The given files become the command's standard streams. Interact calls

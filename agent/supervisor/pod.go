@@ -240,18 +240,8 @@ func (p *pod) orphans() iter.Seq[int] {
 			}
 		}
 	}
-	in := map[int]bool{}
-	var out []int
-	for grown := true; grown; {
-		grown = false
-		for _, s := range all {
-			if !in[s.PID] && !spared[s.PID] && !s.Dead() && p.children[s.PID] == nil && !above[s.PID] && (above[s.PPID] || in[s.PPID]) {
-				in[s.PID], grown = true, true
-				out = append(out, s.PID)
-			}
-		}
-	}
-	return slices.Values(out)
+	all = slices.DeleteFunc(all, func(s proc.Stat) bool { return spared[s.PID] || above[s.PID] || s.Dead() || p.children[s.PID] != nil })
+	return slices.Values(descendants(all, above))
 }
 
 // storeAll writes the state file of each container that has unsaved changes, and reports whether all writes succeeded.

@@ -82,22 +82,12 @@ func outputPair(terminal bool) (fds [2]int, err error) {
 
 // receiveTerminal waits for the master side of a terminal, and closes the socket. If the setup fails first, it returns the socket.
 func receiveTerminal(socket *os.File) *os.File {
-	conn, err := socket.SyscallConn()
+	socket.SetReadDeadline(time.Now().Add(startTimeout))
+	fds, err := receiveFiles(socket, 1)
 	if err != nil {
 		return socket
 	}
-	oob, n := make([]byte, unix.CmsgSpace(4)), 0
-	socket.SetReadDeadline(time.Now().Add(startTimeout))
-	conn.Read(func(fd uintptr) bool {
-		_, n, _, _, err = unix.Recvmsg(int(fd), make([]byte, 1), oob, unix.MSG_CMSG_CLOEXEC)
-		return !errors.Is(err, unix.EAGAIN)
-	})
-	if messages, _ := unix.ParseSocketControlMessage(oob[:n]); len(messages) == 1 {
-		if fds, _ := unix.ParseUnixRights(&messages[0]); len(fds) > 0 {
-			socket.Close()
-			unix.SetNonblock(fds[0], true)
-			return os.NewFile(uintptr(fds[0]), "terminal")
-		}
-	}
-	return socket
+	socket.Close()
+	unix.SetNonblock(fds[0], true)
+	return os.NewFile(uintptr(fds[0]), "terminal")
 }
