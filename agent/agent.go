@@ -265,7 +265,7 @@ func (a *Agent) buildRunner(context.Context) error {
 		RefuseImages: a.images.refusal(), Isolation: a.runtimeInfo.Isolation, PodNetwork: a.podNet != nil, PodPIDs: a.cfg.PodPIDs,
 		Capacity: a.capacity.ResourceList, Allocatable: a.allocatable.ResourceList, AllocatablePIDs: a.allocatable.PIDs,
 		DNS: a.dnsAddress, Resolv: func(p *spec.Pod) string { return a.resolvConf(p, a.dns.Bound(), dns.NodeResolv) },
-		MissingCapabilities: missingCapabilities(),
+		MissingCapabilities: missingCapabilities(), Storage: runner.AllocatableStorage(a.disk.space()),
 	}
 	a.runner, err = runner.New(runner.Config{
 		Node: node, StateDir: a.path("state/pods"), HostIP: a.address.String(), HostAddress: a.podNet == nil && a.guard.Info().Node == 0,

@@ -141,13 +141,15 @@ const (
 	IsolationNone = "none"
 )
 
-// Dirs lists a pod's world-writable directories.
+// Dirs lists a pod's directories on the host. All but Volumes are world-writable.
 type Dirs struct {
 	// Pod is the directory that the environment variable MUSTER_POD_DIR points to. It contains the file "epoch", which stores the
 	// pod's epoch. A container that runs from an image sees the directory at PodDirInImage.
 	Pod string
 	// Home and Tmp are $HOME and $TMPDIR for containers that run a host program instead of an image.
 	Home, Tmp string
+	// Volumes has a subdirectory for each emptyDir volume, with the volume's name.
+	Volumes string
 }
 
 // PodDirInImage is the value of the environment variable MUSTER_POD_DIR in a container that runs from an image.

@@ -103,19 +103,13 @@ func (b *Builder) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int6
 	if c == nil {
 		return 0, fmt.Errorf("resourceFieldRef: there is no container %q", name)
 	}
-	of := func(l spec.ResourceList) int64 {
-		if strings.HasSuffix(ref.Resource, ".cpu") {
-			return l.MilliCPU
-		}
-		return l.MemoryBytes
-	}
-	amount := of(c.Resources.Requests)
-	if strings.HasPrefix(ref.Resource, "limits.") {
-		// A missing limit defaults to the node's capacity.
-		if amount = of(c.Resources.Limits); amount == 0 {
-			amount = of(b.Node.Allocatable)
-		}
-	}
+	// A missing limit defaults to the node's allocatable amount. A request of storage is not stored, so it has its default: the limit.
+	r, node := &c.Resources, &b.Node
+	amount := map[string]int64{
+		"requests.cpu": r.Requests.MilliCPU, "limits.cpu": cmp.Or(r.Limits.MilliCPU, node.Allocatable.MilliCPU),
+		"requests.memory": r.Requests.MemoryBytes, "limits.memory": cmp.Or(r.Limits.MemoryBytes, node.Allocatable.MemoryBytes),
+		"requests.ephemeral-storage": r.EphemeralStorageLimit, "limits.ephemeral-storage": cmp.Or(r.EphemeralStorageLimit, node.Storage),
+	}[ref.Resource]
 	divisor := cmp.Or(ref.DivisorMilli, 1000)
 	if strings.HasSuffix(ref.Resource, ".cpu") {
 		return (amount + divisor - 1) / divisor, nil
@@ -138,7 +132,7 @@ func (b *Builder) Files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 		switch {
 		case m != nil:
 			out = fs.FileMode(*m)
-		case f.DefaultMode != 0:
+		case f.DefaultMode != 0 || f.ZeroMode:
 			out = fs.FileMode(f.DefaultMode)
 		}
 		if p.Spec.Security.FSGroup != nil {

@@ -94,3 +94,19 @@ func TestLocalEnvironmentExpandsKnownVariables(t *testing.T) {
 		t.Errorf("3.2.1: asked %q", got)
 	}
 }
+
+func TestStorageVariablesDefaultAsInKubernetes(t *testing.T) {
+	for limit, want := range map[int64][]string{0: {"limits=7", "requests=0"}, 3 << 20: {"limits=3", "requests=3"}} {
+		p := pod("u1")
+		c := &p.Spec.Containers[0]
+		c.Resources.EphemeralStorageLimit = limit
+		for _, list := range []string{"limits", "requests"} {
+			ref := &spec.ResourceRef{Resource: list + ".ephemeral-storage", DivisorMilli: 1000 << 20}
+			c.Env = append(c.Env, spec.EnvVar{Name: list, Resource: ref})
+		}
+		cfg, refused := configOf(t, p, func(b *Builder) { b.Node.Storage = 7 << 20 })
+		if refused != "" || !slices.Equal(cfg.Env[len(cfg.Env)-2:], want) {
+			t.Errorf("limit %d: got %q, %q; want %q", limit, cfg.Env, refused, want)
+		}
+	}
+}

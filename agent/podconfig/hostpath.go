@@ -120,6 +120,24 @@ func create(path, top string, isDir, mapped bool) error {
 	return f.Chown(container.FirstMappedID, container.FirstMappedID)
 }
 
+// readPublic returns the first MiB of a file that pods may control. It returns "" unless the file is regular, readable for all users and
+// inside top. The agent thus opens no device or pipe, and reveals no private file.
+func readPublic(path, top string) string {
+	path, _ = resolve(path)
+	fd, err := unix.Openat2(unix.AT_FDCWD, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	if err != nil {
+		return ""
+	}
+	defer unix.Close(fd)
+	if st := new(unix.Stat_t); !contains(top, path) || unix.Fstat(fd, st) != nil || st.Mode&(unix.S_IFMT|0o004) != unix.S_IFREG|0o004 {
+		return ""
+	}
+	f, _ := os.OpenFile(fmt.Sprint("/proc/self/fd/", fd), unix.O_NONBLOCK, 0) // a nil file fails to read
+	defer f.Close()
+	data, _ := io.ReadAll(io.LimitReader(f, 1<<20))
+	return string(data)
+}
+
 // isAt reports whether name is the open file f, and not a link to it.
 func isAt(f *os.File, root *os.Root, name string) bool {
 	opened, _ := f.Stat()

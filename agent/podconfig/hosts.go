@@ -14,7 +14,9 @@ import (
 const (
 	// maxHostname is the length to which the kubelet cuts a host name. It is the limit of a DNS label.
 	maxHostname = 63
-	nodeHosts   = "/etc/hosts"
+	// maxFQDN is the longest host name that Linux accepts (HOST_NAME_MAX).
+	maxFQDN   = 64
+	nodeHosts = "/etc/hosts"
 	// standardHosts has the lines that the kubelet writes for every pod without hostNetwork.
 	standardHosts = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n" +
 		"fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n"
@@ -26,8 +28,21 @@ func hostname(p *spec.Pod) string {
 		name, _ := os.Hostname() // uname does not fail
 		return name
 	}
+	names := podNames(p)
+	if p.Spec.SetHostnameAsFQDN {
+		return names[0]
+	}
+	return names[len(names)-1]
+}
+
+// podNames returns the names of a pod's address. The first is the result of "hostname -f". If it has a domain, the short name follows.
+func podNames(p *spec.Pod) []string {
 	name := cmp.Or(p.Spec.HostnameOverride, p.Spec.Hostname, p.Name)
-	return strings.TrimRight(name[:min(len(name), maxHostname)], "-.")
+	name = strings.TrimRight(name[:min(len(name), maxHostname)], "-.")
+	if p.Spec.Subdomain == "" || p.Spec.HostnameOverride != "" {
+		return []string{name}
+	}
+	return []string{fmt.Sprintf("%s.%s.%s.svc.%s", name, p.Spec.Subdomain, p.Namespace, spec.ClusterDomain), name}
 }
 
 // hosts returns the content of a pod's /etc/hosts. With hostNetwork it begins with a copy of nodeFile. The comments are the
@@ -41,11 +56,7 @@ func hosts(p Pod, nodeFile string) (string, error) {
 		}
 		fmt.Fprintf(&b, "# Kubernetes-managed hosts file (host network).\n%s", node)
 	} else {
-		names := hostname(p.Pod)
-		if p.Spec.Subdomain != "" && p.Spec.HostnameOverride == "" { // the first name is the result of "hostname -f"
-			names = fmt.Sprintf("%s.%s.%s.svc.%s\t%[1]s", names, p.Spec.Subdomain, p.Namespace, spec.ClusterDomain)
-		}
-		fmt.Fprintf(&b, "# Kubernetes-managed hosts file.\n%s%s\t%s\n", standardHosts, p.IP, names)
+		fmt.Fprintf(&b, "# Kubernetes-managed hosts file.\n%s%s\t%s\n", standardHosts, p.IP, strings.Join(podNames(p.Pod), "\t"))
 	}
 	if len(p.Spec.HostAliases) > 0 {
 		b.WriteString("\n# Entries added by HostAliases.\n")

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -19,6 +20,7 @@ func TestHostNameAndHostsFileAreTheKubelets(t *testing.T) {
 	const own = "# Kubernetes-managed hosts file.\n" + standardHosts + "10.77.0.2\t"
 	const added = "\n# Entries added by HostAliases.\n192.0.2.1\ta\tb.example\n::2\tc\n"
 	aliases := []spec.HostAlias{{IP: "192.0.2.1", Hostnames: []string{"a", "b.example"}}, {IP: "::2", Hostnames: []string{"c"}}}
+	const fqdn = "web.db.shop.svc.cluster.local"
 	long := strings.Repeat("a", 61)
 	for _, c := range []struct {
 		pod         string
@@ -29,6 +31,8 @@ func TestHostNameAndHostsFileAreTheKubelets(t *testing.T) {
 		{long + "bcd", spec.PodSpec{}, long + "bc", own + long + "bc\n"},
 		{long + "--" + long, spec.PodSpec{}, long, own + long + "\n"},
 		{"web", spec.PodSpec{Subdomain: "db"}, "web", own + "web.db.shop.svc.cluster.local\tweb\n"},
+		{"web", spec.PodSpec{SetHostnameAsFQDN: true}, "web", own + "web\n"},
+		{"web", spec.PodSpec{Subdomain: "db", SetHostnameAsFQDN: true}, fqdn, own + fqdn + "\tweb\n"},
 		{"web", spec.PodSpec{Hostname: "h", Subdomain: "db", HostAliases: aliases}, "h", own + "h.db.shop.svc.cluster.local\th\n" + added},
 		{"web", spec.PodSpec{Hostname: "h", Subdomain: "db", HostnameOverride: "o.example"}, "o.example", own + "o.example\n"},
 		{
@@ -51,5 +55,17 @@ func TestContainerWithHostNetworkGetsTheNodesNameAndHosts(t *testing.T) {
 	cfg, _ := configOf(t, p, func(b *Builder) { b.Node.AllowPrivileged = true })
 	if !slices.Contains(cfg.Env, "HOSTNAME="+machine) || !strings.HasSuffix(cfg.Hosts, "(host network).\n"+string(node)) {
 		t.Errorf("got the environment %q and the file %q", cfg.Env, cfg.Hosts)
+	}
+}
+
+func TestFQDNAsHostNameMayHave64Bytes(t *testing.T) {
+	b := &Builder{HostIP: func() string { return "127.0.0.1" }}
+	for _, size := range []int{64, 65} {
+		p := pod("u1")
+		p.Spec.Hostname, p.Spec.Subdomain = strings.Repeat("h", size-len(".db.default.svc.cluster.local")), "db"
+		p.Spec.SetHostnameAsFQDN = true
+		if cfg, err := b.Sandbox(p, container.PodRef{}); (err == nil) != (size == 64) || err == nil && len(cfg.Hostname) != size {
+			t.Errorf("%d bytes: got %q, %v", size, cfg.Hostname, err)
+		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 const (
 	// defaultPath is the value of PATH if the image does not set that variable. Docker and containerd use the same default.
 	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+	passwdFile  = "/etc/passwd"
 	// maxImageGroups and maxImageVolumes limit the user groups and volumes that an image adds to a container. Real images have a
 	// few of each.
 	maxImageGroups, maxImageVolumes = 1024, 64
@@ -29,7 +30,7 @@ type UnusableImageError string
 func (e UnusableImageError) Error() string { return string(e) }
 
 // applyImage completes cfg with an image's defaults, following the kubelet and containerd. The caller must first fill in Argv,
-// Env, WorkingDir and StopSignal from the pod's spec.
+// Env, WorkingDir and StopSignal from the pod's spec. The default of HOME stays empty, because it depends on the mounts.
 func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) error {
 	if len(sc.Command) == 0 {
 		entrypoint := img.Entrypoint
@@ -44,20 +45,17 @@ func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container,
 	if len(cfg.Argv) == 0 {
 		return UnusableImageError("no command specified: the image has neither an entry point nor a command")
 	}
-	home, err := applyImageUser(cfg, p, sc, img)
+	err := applyImageUser(cfg, p, sc, img)
 	if err != nil {
 		return err
 	}
-	env := newEnvironment("PATH="+defaultPath, "HOSTNAME="+hostname(p), "HOME="+home)
+	env := newEnvironment("PATH="+defaultPath, "HOSTNAME="+hostname(p), "HOME=")
 	for _, v := range img.Env {
 		if name, _, _ := strings.Cut(v, "="); !slices.Contains(reserved, name) {
 			env.add(v)
 		}
 	}
 	env.add(cfg.Env...)
-	if slices.Contains(env.list, "HOME=") { // runc treats an empty value as unset
-		env.set("HOME", home)
-	}
 	cfg.Env = env.list
 	cfg.WorkingDir = cmp.Or(cfg.WorkingDir, path.Join("/", img.WorkingDir))
 	if cfg.StopSignal == 0 && img.StopSignal != "" {
@@ -78,8 +76,8 @@ func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container,
 	return nil
 }
 
-// applyImageUser sets UID, GID and Groups, and returns the user's home directory.
-func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) (string, error) {
+// applyImageUser sets UID, GID and Groups.
+func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) error {
 	ps, cs := &p.Spec.Security, &sc.Security
 	user, _, _ := strings.Cut(img.User, ":") // like Kubernetes, ignore the group in "user:group"
 	if uid := cmp.Or(cs.RunAsUser, ps.RunAsUser); uid != nil {
@@ -87,10 +85,10 @@ func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Contai
 	}
 	u, ok := lookupUser(img.Passwd, cmp.Or(user, "0"))
 	if !ok {
-		return "", UnusableImageError(fmt.Sprintf("the image's user %q is not in its /etc/passwd; set runAsUser", user))
+		return UnusableImageError(fmt.Sprintf("the image's user %q is not in its /etc/passwd; set runAsUser", user))
 	}
 	if u.uid == 0 && runAsNonRoot(ps, cs) {
-		return "", errors.New("container has runAsNonRoot and image will run as root; set runAsUser to another user")
+		return errors.New("container has runAsNonRoot and image will run as root; set runAsUser to another user")
 	}
 	cfg.UID, cfg.GID = u.uid, u.gid
 	if gid := cmp.Or(cs.RunAsGroup, ps.RunAsGroup); gid != nil {
@@ -103,12 +101,38 @@ func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Contai
 		}
 	}
 	if len(groups) > maxImageGroups {
-		return "", fmt.Errorf("the image's user %q is in more than %d groups", u.name, maxImageGroups)
+		return fmt.Errorf("the image's user %q is in more than %d groups", u.name, maxImageGroups)
 	}
 	groups = append(groups, podGroups(ps)...)
 	slices.Sort(groups)
 	cfg.Groups = slices.Compact(groups)
-	return cmp.Or(u.home, "/"), nil
+	return nil
+}
+
+// passwd returns the /etc/passwd that a container sees, or "" if a volume hides it. runc takes HOME from this file, while containerd
+// takes the user and the groups from the image's own.
+func (b *Builder) passwd(pod Pod, mounts []container.Mount, img *container.Image) string {
+	var top container.Mount
+	for _, m := range mounts {
+		if contains(m.Target, passwdFile) && len(m.Target) > len(top.Target) {
+			top = m
+		}
+	}
+	if top.Target == "" {
+		return img.Config.Passwd
+	}
+	name := path.Join(top.SubPath, "."+passwdFile[len(top.Target):])
+	for _, v := range pod.Spec.Volumes {
+		if v.Name == top.Volume && v.Files != nil {
+			files, _ := b.Files(pod.Pod, v.Files) // the start fails later, when the volume is written
+			if i := slices.IndexFunc(files, func(f container.File) bool { return path.Clean(f.Path) == name }); i >= 0 {
+				return string(files[i].Data)
+			}
+			return ""
+		}
+	}
+	source, _ := resolve(cmp.Or(top.Source, path.Join(pod.Dirs.Volumes, top.Volume)))
+	return readPublic(path.Join(source, name), cmp.Or(top.Within, source))
 }
 
 // account is an entry of /etc/passwd.

@@ -1,7 +1,11 @@
 package podconfig
 
 import (
+	"errors"
+	"os"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -136,6 +140,41 @@ func TestFailureHintNamesWhatTheNodeLacks(t *testing.T) {
 		b := &Builder{Node: tt.node, RunsImages: true}
 		if got := b.FailureHint(p, &container.ContainerConfig{UID: tt.uid}); !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 			t.Errorf("isolation %s, user %d, port %d: got %q, want %q", tt.node.Isolation, tt.uid, tt.port, got, tt.want)
+		}
+	}
+}
+
+func TestHomeComesOnlyFromAPublicPasswdFileInsideTheVolume(t *testing.T) {
+	volumes := t.TempDir()
+	dir, entry := volumes+"/v", []byte("root:x:0:0::/mounted:/bin/sh\n")
+	if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(dir+"/passwd", entry, 0o644), os.Chmod(dir+"/passwd", 0o644),
+		os.WriteFile(dir+"/private", entry, 0o600), os.Link(dir+"/passwd", volumes+"/other"), os.Symlink("passwd", dir+"/link"),
+		os.Symlink("../other", dir+"/outside"), syscall.Mkfifo(dir+"/pipe", 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	file := func(subPath string) spec.Mount { return spec.Mount{Volume: "v", Path: "/etc/passwd", SubPath: subPath} }
+	for _, tt := range []struct {
+		mounts []spec.Mount
+		home   string
+	}{
+		{[]spec.Mount{{Volume: "v", Path: "/etc"}}, "/mounted"},
+		{[]spec.Mount{{Volume: "v", Path: "/etc/pass"}}, "/image"},
+		{[]spec.Mount{file("passwd")}, "/mounted"},
+		{[]spec.Mount{file("link"), {Volume: "v", Path: "/etc", SubPath: "none"}}, "/mounted"},
+		{[]spec.Mount{file("none")}, "/"},
+		{[]spec.Mount{file("private")}, "/"},
+		{[]spec.Mount{file("outside")}, "/"},
+		{[]spec.Mount{file("pipe")}, "/"},
+	} {
+		for _, v := range []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}, {Name: "v", HostPath: dir}} {
+			c := spec.Container{Image: "app", Command: []string{"id"}, Mounts: tt.mounts}
+			p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{c}, Volumes: []spec.Volume{v}}}
+			b := &Builder{Node: Node{Isolation: container.IsolationFull, HostPathAllow: []string{dir}}, RunsImages: true}
+			img := &container.Image{Config: container.ImageConfig{Passwd: "root:x:0:0::/image:/bin/sh\n"}}
+			cfg, _, err := b.Container(Pod{Pod: p, Dirs: container.Dirs{Volumes: volumes}}, &c, img)
+			if err != nil || !slices.Contains(cfg.Env, "HOME="+tt.home) {
+				t.Errorf("%+v of %+v: got %q, %v; want HOME=%s", tt.mounts, v, cfg.Env, err, tt.home)
+			}
 		}
 	}
 }

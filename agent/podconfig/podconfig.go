@@ -52,6 +52,8 @@ type Node struct {
 	// Capacity is the node's CPU and memory. Allocatable is the part that all pods together may use. If a container has no limit for
 	// a resource, the downward API reports that part as its limit.
 	Capacity, Allocatable spec.ResourceList
+	// Storage is the allocatable ephemeral storage in bytes. Only the downward API uses it.
+	Storage int64
 	// AllocatablePIDs is the number of processes and threads that all pods together may have.
 	AllocatablePIDs int64
 	// PodPIDs limits the number of processes and threads in a pod, up to half of AllocatablePIDs. Zero means no limit.
@@ -87,6 +89,9 @@ func (b *Builder) Sandbox(p *spec.Pod, ref container.PodRef) (container.PodConfi
 		HostPID: s.HostPID, HostIPC: s.HostIPC, SharePID: s.ShareProcessNamespace,
 		Volumes: b.volumes(p), Limits: podLimits(s, b.Node.PodPIDLimit()), UserNamespace: b.userNamespace(p),
 	}
+	if len(cfg.Hostname) > maxFQDN {
+		return cfg, fmt.Errorf("setHostnameAsFQDN: %s has more than %d bytes: shorten hostname or subdomain", cfg.Hostname, maxFQDN)
+	}
 	if b.Node.Resolv != nil {
 		cfg.Resolv = b.Node.Resolv(p)
 	}
@@ -100,7 +105,7 @@ type Pod struct {
 	*spec.Pod
 	Ref container.PodRef
 	IP  string
-	// Dirs are the pod's directories on the host. Only containers without an image use them.
+	// Dirs are the pod's directories on the host.
 	Dirs container.Dirs
 	// ServiceLinks are the environment variables that describe Services, as "NAME=value".
 	ServiceLinks []string
@@ -175,6 +180,10 @@ func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 			return cfg, nil, err
 		}
 		cfg.Mounts = append(cfg.Mounts, mount)
+	}
+	if i := slices.Index(cfg.Env, "HOME="); i >= 0 && img != nil { // like runc, treat an empty value as unset
+		user, _ := lookupUser(b.passwd(pod, cfg.Mounts, img), fmt.Sprint(cfg.UID))
+		cfg.Env[i] += cmp.Or(user.home, "/")
 	}
 	return cfg, skipped, nil
 }

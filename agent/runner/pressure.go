@@ -44,6 +44,11 @@ func (s signal) threshold(space datadir.Space) (threshold, free int64) {
 	return capacity / 100 * s.percent, free
 }
 
+// AllocatableStorage returns the bytes of a file system that pods can use before the eviction begins.
+func AllocatableStorage(space datadir.Space) int64 {
+	return space.Bytes / 100 * (100 - signals[0].percent)
+}
+
 // shortage is the state of one signal while it is below its threshold.
 type shortage struct {
 	// next is when the pods are measured again. They are measured earlier if half of the free space has gone.

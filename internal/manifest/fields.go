@@ -50,7 +50,6 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 var acceptedValues = map[string][]string{
 	"spec.os":                  {`{"name":"linux"}`},
 	"spec.priority":            {`0`},
-	"spec.setHostnameAsFQDN":   {`false`},
 	"spec.schedulerName":       {`"default-scheduler"`},
 	"spec.preemptionPolicy":    {`"PreemptLowerPriority"`, `"Never"`}, // all pods have the same priority
 	"defaultUser":              {`0`},

@@ -17,6 +17,7 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 		m.Field("hostnames", &a.Hostnames)
 	})
 	m.Field("hostnameOverride", &s.HostnameOverride)
+	m.Field("setHostnameAsFQDN", &s.SetHostnameAsFQDN)
 	m.Field("hostNetwork", &s.HostNetwork)
 	m.Field("hostPID", &s.HostPID)
 	m.Field("hostIPC", &s.HostIPC)

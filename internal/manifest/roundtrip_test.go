@@ -148,6 +148,7 @@ func restrictValue(t *rapid.T, value any) {
 			v.EmptyDir = &spec.EmptyDir{}
 		}
 	case *spec.Files:
+		v.ZeroMode = v.ZeroMode && v.DefaultMode == 0
 		if v.Kind = spec.FilesProjected; len(v.Sources) == 1 {
 			v.Kind = pick(spec.FilesProjected, v.Sources[0].Kind)
 		}

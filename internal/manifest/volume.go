@@ -63,7 +63,9 @@ func mapEmptyDir(m *Mapper, e *spec.EmptyDir) {
 // For any other volume, f.Sources has exactly one item.
 func mapFiles(m *Mapper, f *spec.Files) {
 	if m.Field("defaultMode", &f.DefaultMode) && f.DefaultMode == 0 {
-		m.fail("defaultMode", spec.NotBuilt, 0, "a mode of 0, which makes the files unreadable")
+		f.ZeroMode = true
+	} else if f.ZeroMode {
+		m.emit(JSON{"defaultMode": 0})
 	}
 	if f.Kind == spec.FilesProjected {
 		List(m, "sources", &f.Sources, mapProjection)

@@ -106,6 +106,7 @@ func (c *generatedCopier) pSpecFilesToPSpecFiles(source *Files) *Files {
 		var specFiles Files
 		specFiles.Kind = (*source).Kind
 		specFiles.DefaultMode = (*source).DefaultMode
+		specFiles.ZeroMode = (*source).ZeroMode
 		if (*source).Sources != nil {
 			specFiles.Sources = make([]FileSource, len((*source).Sources))
 			for i := 0; i < len((*source).Sources); i++ {
@@ -315,6 +316,7 @@ func (c *generatedCopier) podSpec(source PodSpec) PodSpec {
 		}
 	}
 	specPodSpec.HostnameOverride = source.HostnameOverride
+	specPodSpec.SetHostnameAsFQDN = source.SetHostnameAsFQDN
 	specPodSpec.ShareProcessNamespace = source.ShareProcessNamespace
 	specPodSpec.HostNetwork = source.HostNetwork
 	specPodSpec.HostPID = source.HostPID

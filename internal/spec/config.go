@@ -198,7 +198,7 @@ type ResourceRef struct {
 	// Container is the container's name. A downward API volume must set it. For an environment variable, the default is the
 	// container that declares the variable.
 	Container string
-	// Resource is limits.cpu, limits.memory, requests.cpu or requests.memory.
+	// Resource is "limits." or "requests.", followed by cpu, memory or ephemeral-storage.
 	Resource string
 	// DivisorMilli is the divisor for the request or limit, in thousandths of a core or byte. The value 0 means 1000. The quotient
 	// is rounded up.
@@ -234,6 +234,8 @@ type Files struct {
 	Kind string
 	// DefaultMode is the mode of the files, between 0 and 0777. A value of 0 means DefaultFileMode.
 	DefaultMode int32
+	// ZeroMode selects the mode 0, which DefaultMode can't express. Defaulting then clears DefaultMode.
+	ZeroMode bool `json:",omitzero"`
 	// Sources is limited to 64 entries.
 	Sources []FileSource
 }
@@ -367,10 +369,10 @@ func (c *checker) resourceRef(at string, r *ResourceRef, inContainer bool) {
 	case r.Resource == "":
 		c.add(at+".resource", Required, nil, "")
 	case validDivisors == nil:
-		c.add(at+".resource", NotSupported, r.Resource, `supported values: "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"`)
+		c.add(at+".resource", NotSupported, r.Resource, `must be "limits." or "requests.", followed by cpu, memory or ephemeral-storage`)
 	}
 	if validDivisors != nil && r.DivisorMilli != 0 && !slices.Contains(validDivisors, r.DivisorMilli) {
-		c.add(at+".divisor", Invalid, r.Resource, "the divisor is 1m or 1 for cpu, and 1, 1k, 1M … 1P, 1Ki, 1Mi … 1Pi for memory")
+		c.add(at+".divisor", Invalid, r.Resource, "the divisor is 1m or 1 for cpu, and 1, 1k, 1M … 1P, 1Ki, 1Mi … 1Pi for memory and storage")
 	}
 }
 
@@ -380,7 +382,7 @@ var divisors = func() map[string][]int64 {
 	for k, ki := int64(1000), int64(1024); k <= 1e15; k, ki = k*1000, ki*1024 {
 		memory = append(memory, k*1000, ki*1000)
 	}
-	return map[string][]int64{"cpu": {1, 1000}, "memory": memory}
+	return map[string][]int64{"cpu": {1, 1000}, "memory": memory, "ephemeral-storage": memory}
 }()
 
 func (c *checker) mode(at string, mode int32) {

@@ -50,7 +50,7 @@ func defaultPodSpec(s *PodSpec) {
 		s.DNSPolicy = ""
 	}
 	for i := range s.Volumes {
-		if f := s.Volumes[i].Files; f != nil && f.DefaultMode == DefaultFileMode {
+		if f := s.Volumes[i].Files; f != nil && (f.DefaultMode == DefaultFileMode || f.ZeroMode) {
 			f.DefaultMode = 0
 		}
 	}

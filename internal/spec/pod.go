@@ -50,6 +50,8 @@ type PodSpec struct {
 	HostAliases []HostAlias `json:",omitempty"`
 	// HostnameOverride replaces Hostname inside the pod, but not in DNS records. It may contain dots.
 	HostnameOverride string `json:",omitzero"`
+	// SetHostnameAsFQDN makes the fully qualified name the host name inside the pod. It has no effect without a Subdomain.
+	SetHostnameAsFQDN bool `json:",omitzero"`
 	// ShareProcessNamespace puts all containers into one PID namespace.
 	ShareProcessNamespace bool `json:",omitzero"`
 	// HostNetwork, HostPID and HostIPC make the pod share the node's network, PID or IPC namespace.

@@ -98,7 +98,7 @@ func (d *changes) files(at string, old, f *Files) {
 		return
 	}
 	at += "." + f.Kind
-	if old.DefaultMode != f.DefaultMode {
+	if old.DefaultMode != f.DefaultMode || old.ZeroMode != f.ZeroMode {
 		d.add(at + ".defaultMode")
 	}
 	for i := range max(len(old.Sources), len(f.Sources)) {

@@ -353,8 +353,8 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 		if len(s.HostnameOverride) > 64 { // HOST_NAME_MAX on Linux
 			c.add(at+".hostnameOverride", TooLong, nil, "may not be more than 64 bytes")
 		}
-		if s.HostNetwork {
-			c.add(at+".hostnameOverride", Forbidden, nil, "may not be specified when hostNetwork is true")
+		if s.HostNetwork || s.SetHostnameAsFQDN {
+			c.add(at+".hostnameOverride", Forbidden, nil, "may not be specified when hostNetwork or setHostnameAsFQDN is true")
 		}
 	}
 	for i, g := range s.ReadinessGates {

@@ -870,6 +870,7 @@ func (c *decoding) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume, cont
 		var specFiles spec.Files
 		specFiles.Kind = decodeFilesKind(context, (*source).Kind)
 		specFiles.DefaultMode = (*source).DefaultMode
+		specFiles.ZeroMode = (*source).ZeroMode
 		if (*source).Sources != nil {
 			specFiles.Sources = make([]spec.FileSource, len((*source).Sources))
 			for i := 0; i < len((*source).Sources); i++ {
@@ -1345,6 +1346,7 @@ func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 			}
 		}
 		specPodSpec.HostnameOverride = (*source).HostnameOverride
+		specPodSpec.SetHostnameAsFQDN = (*source).SetHostnameAsFqdn
 		specPodSpec.ShareProcessNamespace = (*source).ShareProcessNamespace
 		specPodSpec.HostNetwork = (*source).HostNetwork
 		specPodSpec.HostPID = (*source).HostPid
@@ -2317,6 +2319,7 @@ func (c *encoding) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.File
 				musterv1FilesVolume.Sources[i] = c.specFileSourceToPMusterv1FileSource((*source).Sources[i])
 			}
 		}
+		musterv1FilesVolume.ZeroMode = (*source).ZeroMode
 		pMusterv1FilesVolume = &musterv1FilesVolume
 	}
 	return pMusterv1FilesVolume
@@ -2537,6 +2540,7 @@ func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.NodeName = source.NodeName
 	musterv1PodSpec.ActiveDeadline = unsetIfZero(source.ActiveDeadline)
 	musterv1PodSpec.HostUsers = source.HostUsers
+	musterv1PodSpec.SetHostnameAsFqdn = source.SetHostnameAsFQDN
 	return &musterv1PodSpec
 }
 func (c *encoding) podStatus(source spec.PodStatus) *v1.PodStatus {

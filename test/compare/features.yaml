@@ -186,6 +186,10 @@ features:
 - name: file-over-passwd
   spec: {securityContext: {runAsUser: 1234}, volumes: [{name: x, configMap: {name: passwd}}]}
   main: {volumeMounts: [{name: x, mountPath: /etc/passwd, subPath: passwd}]}
+- name: passwd-from-init-container
+  spec: {securityContext: {runAsUser: 1234}, volumes: *disk}
+  init: [{name: init, sh: "echo made:x:1234:77::/home/made:/bin/sh > /v/passwd", volumeMounts: [{name: disk, mountPath: /v}]}]
+  main: {volumeMounts: [{name: disk, mountPath: /etc/passwd, subPath: passwd}]}
 - {name: file-over-directory, spec: {volumes: *conf}, main: {volumeMounts: [{name: x, mountPath: /seeded, subPath: a}]}}
 - name: file-into-config-map
   spec: {volumes: [{name: x, configMap: {name: conf}}, {name: key, secret: {secretName: key}}]}
@@ -276,6 +280,7 @@ features:
 - {name: subdomain, spec: {subdomain: headless}}
 - {name: subdomain-and-host-name, spec: {hostname: other, subdomain: headless}}
 - {name: fqdn, values: [true, false], spec: {hostname: other, subdomain: headless, setHostnameAsFQDN: VALUE}}
+- {name: fqdn-without-subdomain, spec: {setHostnameAsFQDN: true}}
 - {name: host-aliases, spec: {hostAliases: [{ip: 10.1.1.1, hostnames: [a, b.example]}, {ip: "fd00::1", hostnames: [c]}, {ip: 10.1.1.2}]}}
 - {name: dns-policy, values: [Default, ClusterFirst, ClusterFirstWithHostNet], spec: {dnsPolicy: VALUE}}
 - name: dns-config
@@ -353,7 +358,8 @@ features:
     - {name: REQUEST, valueFrom: {resourceFieldRef: {resource: requests.memory}}}
 - name: env-storage
   main: {resources: {limits: {ephemeral-storage: 10Mi}},
-     env: [{name: A, valueFrom: {resourceFieldRef: {resource: limits.ephemeral-storage}}}]}
+     env: [{name: A, valueFrom: {resourceFieldRef: {resource: limits.ephemeral-storage}}},
+       {name: B, valueFrom: {resourceFieldRef: {resource: requests.ephemeral-storage, divisor: 1Mi}}}]}
 - {name: service-links, values: [true, false], spec: {enableServiceLinks: VALUE}}
 - {name: working-dir, values: [/, /srv/new/deep, /seeded], main: {workingDir: VALUE, securityContext: {runAsUser: 1000}}}
 - {name: working-dir-relative, main: {workingDir: tmp, command: [pwd]}}

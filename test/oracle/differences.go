@@ -25,7 +25,6 @@ var differences = []difference{
 	{true, "*.sysctls.name", spec.NotSupported, "Kubernetes stores a pod with an unsafe sysctl, and the kubelet rejects it"},
 	{true, "spec.terminationGracePeriodSeconds", spec.Invalid, "Kubernetes treats a negative value as 1 s, but it is always a mistake"},
 	{true, "*.volumeMounts.mountPath", spec.Invalid, "muster refuses /, and \"data\" together with \"/data\""},
-	{true, "*.defaultMode", spec.NotBuilt, "muster does not support a mode of 0"},
 	{true, "*.fieldRef.apiVersion", spec.NotSupported, "Kubernetes reports the path instead of the version"},
 	{false, "*.fieldRef.fieldPath", spec.Invalid, "the same"},
 	{true, "*.downwardAPI", spec.Required, "follows from an error in its fieldRef"},

@@ -199,8 +199,9 @@ func (r *Runtime) Changes() <-chan struct{} { return r.changes }
 
 // Dirs implements container.Runtime.
 func (r *Runtime) Dirs(ref container.PodRef) container.Dirs {
-	work := filepath.Join(r.dirs.podDir(ref), supervisor.WorkDir)
-	return container.Dirs{Pod: work, Home: filepath.Join(work, "home"), Tmp: filepath.Join(work, "tmp")}
+	dir := r.dirs.podDir(ref)
+	work, volumes := filepath.Join(dir, supervisor.WorkDir), filepath.Join(dir, supervisor.VolumesDir)
+	return container.Dirs{Pod: work, Home: filepath.Join(work, "home"), Tmp: filepath.Join(work, "tmp"), Volumes: volumes}
 }
 
 // lookup returns the pod with the given UID, or nil. The creation of the returned pod may not have finished yet.

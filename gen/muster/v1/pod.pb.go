@@ -428,6 +428,10 @@ const (
 	ContainerResource_CONTAINER_RESOURCE_REQUESTS_CPU ContainerResource = 3
 	// The memory request.
 	ContainerResource_CONTAINER_RESOURCE_REQUESTS_MEMORY ContainerResource = 4
+	// The limit of ephemeral storage.
+	ContainerResource_CONTAINER_RESOURCE_LIMITS_EPHEMERAL_STORAGE ContainerResource = 5
+	// The request of ephemeral storage. It equals the limit, because muster stores no such request.
+	ContainerResource_CONTAINER_RESOURCE_REQUESTS_EPHEMERAL_STORAGE ContainerResource = 6
 )
 
 // Enum value maps for ContainerResource.
@@ -438,13 +442,17 @@ var (
 		2: "CONTAINER_RESOURCE_LIMITS_MEMORY",
 		3: "CONTAINER_RESOURCE_REQUESTS_CPU",
 		4: "CONTAINER_RESOURCE_REQUESTS_MEMORY",
+		5: "CONTAINER_RESOURCE_LIMITS_EPHEMERAL_STORAGE",
+		6: "CONTAINER_RESOURCE_REQUESTS_EPHEMERAL_STORAGE",
 	}
 	ContainerResource_value = map[string]int32{
-		"CONTAINER_RESOURCE_UNSPECIFIED":     0,
-		"CONTAINER_RESOURCE_LIMITS_CPU":      1,
-		"CONTAINER_RESOURCE_LIMITS_MEMORY":   2,
-		"CONTAINER_RESOURCE_REQUESTS_CPU":    3,
-		"CONTAINER_RESOURCE_REQUESTS_MEMORY": 4,
+		"CONTAINER_RESOURCE_UNSPECIFIED":                0,
+		"CONTAINER_RESOURCE_LIMITS_CPU":                 1,
+		"CONTAINER_RESOURCE_LIMITS_MEMORY":              2,
+		"CONTAINER_RESOURCE_REQUESTS_CPU":               3,
+		"CONTAINER_RESOURCE_REQUESTS_MEMORY":            4,
+		"CONTAINER_RESOURCE_LIMITS_EPHEMERAL_STORAGE":   5,
+		"CONTAINER_RESOURCE_REQUESTS_EPHEMERAL_STORAGE": 6,
 	}
 )
 
@@ -1300,9 +1308,11 @@ type PodSpec struct {
 	// DeadlineExceeded. The range is 1s to 2147483647s, and unset means no limit. A Deployment's template can't have it.
 	ActiveDeadline *durationpb.Duration `protobuf:"bytes,31,opt,name=active_deadline,json=activeDeadline,proto3" json:"active_deadline,omitempty"`
 	// If true, the containers run in the node's user namespace. If false, they run in another one. If unset, the node decides.
-	HostUsers     *bool `protobuf:"varint,32,opt,name=host_users,json=hostUsers,proto3,oneof" json:"host_users,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	HostUsers *bool `protobuf:"varint,32,opt,name=host_users,json=hostUsers,proto3,oneof" json:"host_users,omitempty"`
+	// If true and the pod has a subdomain, the host name inside the pod is the fully qualified name. That name may have 64 bytes.
+	SetHostnameAsFqdn bool `protobuf:"varint,33,opt,name=set_hostname_as_fqdn,json=setHostnameAsFqdn,proto3" json:"set_hostname_as_fqdn,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *PodSpec) Reset() {
@@ -1520,6 +1530,13 @@ func (x *PodSpec) GetActiveDeadline() *durationpb.Duration {
 func (x *PodSpec) GetHostUsers() bool {
 	if x != nil && x.HostUsers != nil {
 		return *x.HostUsers
+	}
+	return false
+}
+
+func (x *PodSpec) GetSetHostnameAsFqdn() bool {
+	if x != nil {
+		return x.SetHostnameAsFqdn
 	}
 	return false
 }
@@ -3024,7 +3041,9 @@ type FilesVolume struct {
 	// The files' mode, at most 0777. The value 0 selects the default, 0644.
 	DefaultMode int32 `protobuf:"varint,2,opt,name=default_mode,json=defaultMode,proto3" json:"default_mode,omitempty"`
 	// Up to 64 sources.
-	Sources       []*FileSource `protobuf:"bytes,3,rep,name=sources,proto3" json:"sources,omitempty"`
+	Sources []*FileSource `protobuf:"bytes,3,rep,name=sources,proto3" json:"sources,omitempty"`
+	// If true, the files' mode is 0, and default_mode is ignored.
+	ZeroMode      bool `protobuf:"varint,5,opt,name=zero_mode,json=zeroMode,proto3" json:"zero_mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3078,6 +3097,13 @@ func (x *FilesVolume) GetSources() []*FileSource {
 		return x.Sources
 	}
 	return nil
+}
+
+func (x *FilesVolume) GetZeroMode() bool {
+	if x != nil {
+		return x.ZeroMode
+	}
+	return false
 }
 
 // FileSource provides some of the files in a FilesVolume.
@@ -6148,7 +6174,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x14.muster.v1.PodStatusR\x06status\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x03R\x05epoch\x12?\n" +
-	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xaf\v\n" +
+	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xe0\v\n" +
 	"\aPodSpec\x124\n" +
 	"\n" +
 	"containers\x18\x01 \x03(\v2\x14.muster.v1.ContainerR\n" +
@@ -6182,7 +6208,8 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\tnode_name\x18\x1e \x01(\tR\bnodeName\x12B\n" +
 	"\x0factive_deadline\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x0eactiveDeadline\x12\"\n" +
 	"\n" +
-	"host_users\x18  \x01(\bH\x00R\thostUsers\x88\x01\x01\x1a?\n" +
+	"host_users\x18  \x01(\bH\x00R\thostUsers\x88\x01\x01\x12/\n" +
+	"\x14set_hostname_as_fqdn\x18! \x01(\bR\x11setHostnameAsFqdn\x1a?\n" +
 	"\x11NodeSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\r\n" +
@@ -6307,11 +6334,12 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\thost_path\x18\x02 \x01(\tR\bhostPath\x12=\n" +
 	"\x0ehost_path_type\x18\x06 \x01(\x0e2\x17.muster.v1.HostPathTypeR\fhostPathType\x120\n" +
 	"\tempty_dir\x18\x04 \x01(\v2\x13.muster.v1.EmptyDirR\bemptyDir\x12,\n" +
-	"\x05files\x18\x05 \x01(\v2\x16.muster.v1.FilesVolumeR\x05files\"\x8b\x01\n" +
+	"\x05files\x18\x05 \x01(\v2\x16.muster.v1.FilesVolumeR\x05files\"\xa8\x01\n" +
 	"\vFilesVolume\x12(\n" +
 	"\x04kind\x18\x04 \x01(\x0e2\x14.muster.v1.FilesKindR\x04kind\x12!\n" +
 	"\fdefault_mode\x18\x02 \x01(\x05R\vdefaultMode\x12/\n" +
-	"\asources\x18\x03 \x03(\v2\x15.muster.v1.FileSourceR\asources\"\x91\x01\n" +
+	"\asources\x18\x03 \x03(\v2\x15.muster.v1.FileSourceR\asources\x12\x1b\n" +
+	"\tzero_mode\x18\x05 \x01(\bR\bzeroMode\"\x91\x01\n" +
 	"\n" +
 	"FileSource\x12(\n" +
 	"\x04kind\x18\x05 \x01(\x0e2\x14.muster.v1.FilesKindR\x04kind\x12\x12\n" +
@@ -6569,14 +6597,16 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x17CONFIG_KIND_UNSPECIFIED\x10\x00\x12)\n" +
 	"\x16CONFIG_KIND_CONFIG_MAP\x10\x01\x1a\r\x82\xb5\x18\tConfigMap\x12\"\n" +
 	"\x12CONFIG_KIND_SECRET\x10\x02\x1a\n" +
-	"\x82\xb5\x18\x06Secret*\x97\x02\n" +
+	"\x82\xb5\x18\x06Secret*\xb9\x03\n" +
 	"\x11ContainerResource\x12\"\n" +
 	"\x1eCONTAINER_RESOURCE_UNSPECIFIED\x10\x00\x121\n" +
 	"\x1dCONTAINER_RESOURCE_LIMITS_CPU\x10\x01\x1a\x0e\x82\xb5\x18\n" +
 	"limits.cpu\x127\n" +
 	" CONTAINER_RESOURCE_LIMITS_MEMORY\x10\x02\x1a\x11\x82\xb5\x18\rlimits.memory\x125\n" +
 	"\x1fCONTAINER_RESOURCE_REQUESTS_CPU\x10\x03\x1a\x10\x82\xb5\x18\frequests.cpu\x12;\n" +
-	"\"CONTAINER_RESOURCE_REQUESTS_MEMORY\x10\x04\x1a\x13\x82\xb5\x18\x0frequests.memory*\x9d\x01\n" +
+	"\"CONTAINER_RESOURCE_REQUESTS_MEMORY\x10\x04\x1a\x13\x82\xb5\x18\x0frequests.memory\x12M\n" +
+	"+CONTAINER_RESOURCE_LIMITS_EPHEMERAL_STORAGE\x10\x05\x1a\x1c\x82\xb5\x18\x18limits.ephemeral-storage\x12Q\n" +
+	"-CONTAINER_RESOURCE_REQUESTS_EPHEMERAL_STORAGE\x10\x06\x1a\x1e\x82\xb5\x18\x1arequests.ephemeral-storage*\x9d\x01\n" +
 	"\rRestartAction\x12\x1e\n" +
 	"\x1aRESTART_ACTION_UNSPECIFIED\x10\x00\x12'\n" +
 	"\x16RESTART_ACTION_RESTART\x10\x01\x1a\v\x82\xb5\x18\aRestart\x12C\n" +
