@@ -155,12 +155,9 @@ type Dirs struct {
 // PodDirInImage is the value of the environment variable MUSTER_POD_DIR in a container that runs from an image.
 const PodDirInImage = "/dev/muster"
 
-// A pod's user namespace maps the IDs 0 to MappedIDs-1 to the host IDs starting at FirstMappedID. Neither useradd nor systemd
+// FirstMappedID is the host ID of root in a pod's user namespace, which has spec.UserNamespaceIDs IDs. Neither useradd nor systemd
 // assigns that range. It is the same on all nodes, so files on shared storage keep their owner when a pod moves.
-const (
-	FirstMappedID = 2_000_000_000
-	MappedIDs     = 65536
-)
+const FirstMappedID = 2_000_000_000
 
 // PodRef identifies one binding of a pod.
 type PodRef struct {

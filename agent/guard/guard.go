@@ -142,7 +142,7 @@ func (s *server) start(listen string) (*net.UnixListener, error) {
 		return nil, err
 	}
 	s.self = supervisor.ProcessRecord{PID: st.PID, StartTime: st.StartTime, BootID: proc.BootID(), Version: supervisor.Version}
-	if s.page, err = openPage(liveSupervisors()); err != nil {
+	if s.page, err = openPage(liveSupervisors(".")); err != nil {
 		return nil, err
 	}
 	if s.mem, err = supervisor.MapPage(s.page); err != nil {
@@ -222,11 +222,11 @@ func readPods() (pods []pod, complete bool) {
 	return pods, complete
 }
 
-func liveSupervisors() (alive []supervisor.ProcessRecord) {
-	pods, _ := readPods()
-	for i := range pods {
-		if pods[i].sup.Alive() {
-			alive = append(alive, pods[i].sup)
+func liveSupervisors(dataDir string) (alive []supervisor.ProcessRecord) {
+	pods, _ := os.ReadDir(filepath.Join(dataDir, podsDir)) // the directory may not exist
+	for _, pod := range pods {
+		if rec, err := supervisor.ReadSupervisorRecord(filepath.Join(dataDir, podsDir, pod.Name())); err == nil && rec.Alive() {
+			alive = append(alive, rec)
 		}
 	}
 	return alive
@@ -234,14 +234,8 @@ func liveSupervisors() (alive []supervisor.ProcessRecord) {
 
 // InUse reports whether the guard or a supervisor of a data directory is alive.
 func InUse(dataDir string) bool {
-	if rec, err := supervisor.ReadProcessRecord(filepath.Join(dataDir, guardFile)); err == nil && rec.Alive() {
-		return true
-	}
-	pods, _ := os.ReadDir(filepath.Join(dataDir, podsDir)) // the directory may not exist
-	return slices.ContainsFunc(pods, func(pod os.DirEntry) bool {
-		rec, err := supervisor.ReadSupervisorRecord(filepath.Join(dataDir, podsDir, pod.Name()))
-		return err == nil && rec.Alive()
-	})
+	rec, err := supervisor.ReadProcessRecord(filepath.Join(dataDir, guardFile))
+	return err == nil && rec.Alive() || len(liveSupervisors(dataDir)) > 0
 }
 
 // watch is the guard's main loop. It periodically calls enforce to kill fenced pods whose lease has expired. It returns the exit
@@ -376,7 +370,7 @@ func (s *server) readStatus() string {
 	s.mu.Lock()
 	agent := s.agent
 	s.mu.Unlock()
-	a := fence.GuardStatus{BootID: proc.BootID(), Agent: fence.AgentDead, Supervisors: len(liveSupervisors())}
+	a := fence.GuardStatus{BootID: proc.BootID(), Agent: fence.AgentDead, Supervisors: len(liveSupervisors("."))}
 	switch {
 	case !agent.Alive():
 	case agent.Stopped():

@@ -290,7 +290,7 @@ func (d diskIDs) of(id int) int {
 // has reports whether an ID on disk exists in the user namespace.
 func (d diskIDs) has(onDisk uint32) bool {
 	id := int(onDisk % container.FirstMappedID)
-	return id < container.MappedIDs && d.of(id) == int(onDisk)
+	return id < spec.UserNamespaceIDs && d.of(id) == int(onDisk)
 }
 
 // permits reports whether a foreign file's mode gives a container's user the bits in need. Capabilities have no effect on such a file.

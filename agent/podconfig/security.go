@@ -115,8 +115,8 @@ func (b *Builder) sysctls(p *spec.Pod) (all []string, err error) {
 		case s.Dotted() == "net.ipv4.ping_group_range" && b.userNamespace(p):
 			// The supervisor writes the value outside the user namespace, where the pod's groups have other IDs.
 			var low, high int64
-			if _, err := fmt.Sscan(s.Value, &low, &high); err == nil && 0 <= low && low <= min(high, container.MappedIDs-1) {
-				s.Value = fmt.Sprint(container.FirstMappedID+low, container.FirstMappedID+min(high, container.MappedIDs-1))
+			if _, err := fmt.Sscan(s.Value, &low, &high); err == nil && 0 <= low && low <= min(high, spec.UserNamespaceIDs-1) {
+				s.Value = fmt.Sprint(container.FirstMappedID+low, container.FirstMappedID+min(high, spec.UserNamespaceIDs-1))
 			}
 		}
 		all = append(all, s.Dotted()+"="+s.Value)
@@ -127,13 +127,13 @@ func (b *Builder) sysctls(p *spec.Pod) (all []string, err error) {
 // refuseUnmapped fails if the container uses a user or group ID that does not exist in the pod's user namespace.
 func refuseUnmapped(cfg *container.ContainerConfig) error {
 	what, id := "user %d (runAsUser, or the image's)", cfg.UID
-	if id < container.MappedIDs {
+	if id < spec.UserNamespaceIDs {
 		what, id = "group %d (runAsGroup, supplementalGroups, fsGroup, or the image's)", slices.Max(cfg.Groups)
 	}
-	if id < container.MappedIDs {
+	if id < spec.UserNamespaceIDs {
 		return nil
 	}
-	return fmt.Errorf(what+" is above %d, the highest id on a node without --allow-privileged-pods", id, container.MappedIDs-1)
+	return fmt.Errorf(what+" is above %d, the highest id on a node without --allow-privileged-pods", id, spec.UserNamespaceIDs-1)
 }
 
 // identity is a user or group ID, with the name of the setting that it came from.

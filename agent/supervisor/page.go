@@ -167,38 +167,32 @@ func FetchPage(ctx context.Context, dataDir string) (*MappedPage, error) {
 	if err != nil {
 		return nil, err
 	}
-	fd := takeFD(oob[:oobn])
-	if fd < 0 {
+	fds := TakeFDs(oob[:oobn], 1)
+	if fds == nil {
 		return nil, errors.New("guard sent no page")
 	}
-	p, err := MapPage(fd)
+	p, err := MapPage(fds[0])
 	if err != nil {
-		unix.Close(fd)
+		unix.Close(fds[0])
 	}
 	return p, err
 }
 
-// takeFD returns the first file descriptor in a socket control message, or -1. It marks that descriptor close-on-exec and closes
-// all others.
-func takeFD(oob []byte) int {
-	msgs, err := unix.ParseSocketControlMessage(oob)
-	if err != nil {
-		return -1
-	}
-	fd := -1
+// TakeFDs returns the file descriptors in socket control messages, and marks them close-on-exec. Unless there are exactly n, it
+// closes them and returns nil.
+func TakeFDs(oob []byte, n int) (all []int) {
+	msgs, _ := unix.ParseSocketControlMessage(oob)
 	for i := range msgs {
-		fds, err := unix.ParseUnixRights(&msgs[i])
-		if err != nil {
-			continue
-		}
-		for _, f := range fds {
-			unix.CloseOnExec(f)
-			if fd < 0 {
-				fd = f
-			} else {
-				unix.Close(f)
-			}
+		fds, _ := unix.ParseUnixRights(&msgs[i]) // other kinds of message have no descriptors
+		all = append(all, fds...)
+	}
+	for _, fd := range all {
+		if unix.CloseOnExec(fd); len(all) != n {
+			unix.Close(fd)
 		}
 	}
-	return fd
+	if len(all) != n {
+		return nil
+	}
+	return all
 }

@@ -35,10 +35,8 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
 	f.Moves, f.Epoch, f.Changes = movesOf(v, p.UID), p.Epoch, s.deps.Probes.Changes(s.deps.Cache, p.Pod)
 	for rec := range v.All(store.Events) {
-		e := rec.Value.(*spec.Event)
-		if e.Involved.UID == p.UID && (e.IsLimitHit() || e.IsDenial() || e.Reason == spec.ReasonSandboxFailed ||
-			e.Reason == spec.ReasonPullSecretMissing) {
-			f.Warnings = append(f.Warnings, *e)
+		if e := rec.Value.(*spec.Event); e.Involved.UID == p.UID {
+			f.Events = append(f.Events, *e)
 		}
 	}
 	if p.Binding == nil {

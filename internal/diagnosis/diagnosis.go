@@ -36,9 +36,8 @@ type Input struct {
 	Probes []spec.ProbeState
 	// Changes lists the stored changes of the pod's verdicts, oldest first.
 	Changes []spec.VerdictChange
-	// Warnings lists the pod's events for which spec.Event.IsLimitHit or IsDenial is true, and those about failed sandboxes and
-	// missing pull secrets, in any order.
-	Warnings []spec.Event
+	// Events lists the pod's events, in any order.
+	Events []spec.Event
 	// Histories contains the recent history of each container. It is empty unless FromAgent is true.
 	Histories []spec.ContainerHistory
 	// FromAgent is true if the agent of the pod's node supplied Histories.
@@ -173,13 +172,13 @@ func (t *builder) addChanges() {
 
 // addWarnings inserts limit hits and denials into the timeline. A pod can survive them, so its status may show nothing.
 func (t *builder) addWarnings() {
-	for _, e := range slices.SortedFunc(slices.Values(t.Warnings), func(a, b spec.Event) int { return a.LastTime.Compare(b.LastTime) }) {
+	for _, e := range slices.SortedFunc(slices.Values(t.Events), func(a, b spec.Event) int { return a.LastTime.Compare(b.LastTime) }) {
 		_, name, _ := strings.Cut(strings.TrimSuffix(e.Involved.FieldPath, "}"), "{")
-		if t.Container != "" && name != "" && name != t.Container || e.Reason == spec.ReasonOOMKilled && t.out.Kind == OOMKilled {
+		lasts := e.Reason == spec.ReasonSandboxFailed && t.out.Kind == Starting ||
+			e.Reason == spec.ReasonPullSecretMissing && t.out.Kind != Healthy
+		repeated := e.Reason == spec.ReasonOOMKilled && t.out.Kind == OOMKilled
+		if t.Container != "" && name != "" && name != t.Container || repeated || !lasts && !e.IsLimitHit() && !e.IsDenial() {
 			continue
-		}
-		if e.Reason == spec.ReasonSandboxFailed && t.out.Kind != Starting || e.Reason == spec.ReasonPullSecretMissing && t.out.Kind == Healthy {
-			continue // the failure is over
 		}
 		t.insert(Step{Time: e.LastTime, Kind: State, Container: name, Text: e.Message})
 		if t.out.Kind == Healthy && e.IsDenial() {

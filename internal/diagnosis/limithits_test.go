@@ -16,7 +16,7 @@ func TestReadyPodShowsTheLimitsThatItHasHit(t *testing.T) {
 	in := Input{
 		Now: at(9), Node: "n", FromAgent: true, Pod: &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Name: "a"}, {Name: "b"}}}},
 		Status: spec.PodStatus{StartTime: at(0), Containers: []spec.ContainerStatus{running("a"), running("b")}},
-		Warnings: []spec.Event{
+		Events: []spec.Event{
 			{Reason: spec.ReasonOOMKilled, Message: "memory", LastTime: at(5), Involved: spec.ObjectRef{FieldPath: "spec.containers{a}"}},
 			{Reason: spec.ReasonPIDLimitReached, Message: "pids", LastTime: at(3)},
 		},
@@ -39,7 +39,7 @@ func TestReadyPodShowsTheLimitsThatItHasHit(t *testing.T) {
 
 func TestReadyPodShowsWhatItsNodeDenies(t *testing.T) {
 	d := Diagnose(&Input{
-		Node: "n", Pod: &spec.Pod{}, Warnings: []spec.Event{{Reason: spec.ReasonHostPathDenied, Message: "remedy"}},
+		Node: "n", Pod: &spec.Pod{}, Events: []spec.Event{{Reason: spec.ReasonHostPathDenied, Message: "remedy"}, {Reason: "Pulled"}},
 	})
 	hasRemedy := slices.ContainsFunc(d.Steps, func(s Step) bool { return s.Text == "remedy" })
 	if want := "the pod is ready, but it lacked a permission when it started (HostPathDenied)"; d.Summary != want || !hasRemedy {

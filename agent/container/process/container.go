@@ -116,7 +116,7 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 		cfg.Groups = append(cfg.Groups, int64(g))
 		// A container without an image runs a host program, outside the pod's user namespace. To access volumes, it also needs
 		// the host GID that g maps to.
-		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs {
+		if p.rec.UserNamespace && c.Image == "" && g < spec.UserNamespaceIDs {
 			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
 		}
 	}

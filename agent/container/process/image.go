@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 // ImageStore is an image store whose layers the runtime can mount.
@@ -29,7 +30,7 @@ func (r *Runtime) Images() container.Images {
 }
 
 // podUsers is the range of host UIDs and GIDs that every pod's user namespace maps to.
-var podUsers = supervisor.IDRange{First: container.FirstMappedID, Size: container.MappedIDs}
+var podUsers = supervisor.IDRange{First: container.FirstMappedID, Size: spec.UserNamespaceIDs}
 
 func (r *Runtime) needsUserNamespaces() bool {
 	return r.cfg.UserNamespaces && r.isolation == supervisor.IsolationFull

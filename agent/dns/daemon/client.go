@@ -244,10 +244,8 @@ func receiveSockets(conn *net.UnixConn) (*sockets, error) {
 	if err != nil {
 		return nil, err
 	}
-	if messages, _ := unix.ParseSocketControlMessage(rights[:n]); len(messages) == 1 {
-		if fds, _ := unix.ParseUnixRights(&messages[0]); len(fds) == 2 {
-			return &sockets{fds[0], fds[1]}, nil
-		}
+	if fds := supervisor.TakeFDs(rights[:n], 2); fds != nil {
+		return &sockets{fds[0], fds[1]}, nil
 	}
 	return nil, errors.New("the server sent no sockets")
 }

@@ -294,14 +294,10 @@ func (n *Network) Transactions() *nft.Exempt { return &n.kernel.rules.transactio
 
 // Has reports whether ip belongs to the pod network of the cluster.
 func (n *Network) Has(ip netip.Addr) bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	c := &n.state.Cluster
-	// Check each node's pod CIDR too. After the cluster CIDR is changed, existing nodes keep their old pod CIDRs.
-	return c.Own.Contains(ip) || c.All.Contains(ip) || slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Pods.Contains(ip) })
+	return slices.ContainsFunc(n.Prefixes(), func(p netip.Prefix) bool { return p.Contains(ip) })
 }
 
-// Prefixes returns the addresses for which Has is true.
+// Prefixes returns the pod network of the cluster. It includes the old pod CIDRs that nodes keep after a change of the cluster CIDR.
 func (n *Network) Prefixes() []netip.Prefix {
 	n.mu.Lock()
 	defer n.mu.Unlock()
