@@ -59,6 +59,9 @@ func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, 
 			info, err = os.Stat(source)
 		}
 	}
+	if errors.Is(err, fs.ErrNotExist) && v.HostPathType == "FileOrCreate" {
+		err = fmt.Errorf("FileOrCreate creates no directories: create %s on the node", filepath.Dir(real))
+	}
 	if err == nil && known && info.Mode().Type() != want.mode {
 		err = errors.New("is not a " + want.name)
 	}
@@ -218,7 +221,8 @@ var unmappedFileSystems = []uint32{
 	unix.RAMFS_MAGIC,
 }
 
-// foreignPath is a mounted host path whose owner or group does not exist in the container's user namespace.
+// foreignPath is a mounted host path whose owner or group does not exist in the container's user namespace, or whose mode
+// denies the access to a user other than root.
 type foreignPath struct {
 	// owner and remedy are parts of a sentence for the user.
 	owner, remedy string
@@ -227,7 +231,7 @@ type foreignPath struct {
 	isDir  bool
 }
 
-// foreign returns nil unless m is a host path on which the container's user namespace has an effect.
+// foreign returns nil unless the container has a user namespace and m is a foreignPath.
 func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
 	oneUser, st := b.Node.Isolation == container.IsolationUser, new(unix.Stat_t)
 	if m.Source == "" || !oneUser && (cfg.Image == "" || !b.userNamespace(p)) {
@@ -256,6 +260,8 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 		_, noACL := unix.Getxattr(path, "system.posix_acl_access", nil) // an ACL may permit more than the mode
 		uid, gid = ids.of(cfg.UID), ids.of(cfg.GID)
 		foreign, permitted = !ids.has(st.Uid) || !ids.has(st.Gid), noACL == nil || ids.permits(cfg.UID, cfg.Groups, st, need)
+		// The container's root overrides the mode of a path that is not foreign. Another user can't, even in a path that muster created.
+		foreign = foreign || !permitted && cfg.UID != 0 && !slices.Contains(cfg.AddCapabilities, "DAC_OVERRIDE")
 		if group := int(st.Gid % container.FirstMappedID); ids.has(st.Gid) && !permitted && ids.permits(cfg.UID, []int{group}, st, need) {
 			out.remedy = fmt.Sprintf("add %d to supplementalGroups, or ", group)
 		}
@@ -266,10 +272,7 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	if permitted {
 		out.denied = ""
 	}
-	user := "root"
-	if st.Uid != 0 {
-		user = fmt.Sprint("user ", st.Uid)
-	}
+	user := cmp.Or(map[uint32]string{0: "root", container.FirstMappedID: "the pods' root"}[st.Uid], fmt.Sprint("user ", st.Uid))
 	out.owner = fmt.Sprintf("%s belongs to %s (owner %d:%d, mode %04o) on the node", path, user, st.Uid, st.Gid, st.Mode&0o7777)
 	out.remedy += fmt.Sprintf(`run "chown %d:%d %s" on the node`, uid, gid, path)
 	return out

@@ -59,7 +59,7 @@ func TestHostPathResolvesOnlyToAllowedPaths(t *testing.T) {
 		{allow: "absent", path: "absent/dir", source: "absent/dir", within: "absent"},
 		{allow: "etc/file", path: "etc/file", kind: "File", source: "etc/file"},
 		{allow: "etc/new", path: "etc/new", kind: "FileOrCreate", source: "etc/new"},
-		{allow: "srv", path: "srv/no/parent", kind: "FileOrCreate", refused: "no such file"},
+		{allow: "srv", path: "srv/no/parent", kind: "FileOrCreate", refused: "srv/no on the node"},
 		{allow: "srv", path: "srv/none", kind: "Socket", refused: "no such file"},
 		{allow: "s", path: "s", kind: "Socket", source: "s"},
 		{allow: "etc/localtime", path: "etc/localtime", source: "zones/utc"},
@@ -133,6 +133,8 @@ func TestWarningNamesTheOwnerOfAHostPathAndTheRemedy(t *testing.T) {
 			`on the node. If the container only reads, set readOnly: true. ` +
 			`If the path is meant for this pod and is no part of the system, run "chown 2000000000:2000000000 DIR" on the node`},
 		"another user":               {mode: 0o775, user: 999, warning: `"chown 999:2000000000 DIR"`},
+		"created by muster":          {uid: root, gid: root, mode: 0o755, user: 999, warning: "DIR belongs to the pods' root"},
+		"the same, read-only":        {uid: root, gid: root, mode: 0o755, user: 999, readOnly: true},
 		"only the group is root":     {uid: 1000, mode: 0o755, warning: "belongs to user 1000"},
 		"an owner above the range":   {uid: 70000, mode: 0o777, warning: "belongs to user 70000"},
 		"another group":              {gid: 50, mode: 0o770, warning: `add 50 to supplementalGroups, or run "chown`},

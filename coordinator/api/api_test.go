@@ -1033,7 +1033,7 @@ func TestLogsAndProbeResultsComeFromAgent(t *testing.T) {
 		}
 	}
 	_, err := logs()
-	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "unbound", err, codes.FailedPrecondition, "NOT_BOUND")
 	w.bind(a, "n1")
 	_, err = logs()
 	wantStatus(t, "no session", err, codes.Unavailable, "NODE_UNREACHABLE")

@@ -48,6 +48,9 @@ func (a *API) beforeDeploymentWrite(req kind.Request, stored, object spec.Object
 	if old, _ := stored.(*spec.Deployment); old != nil {
 		was = &old.Spec.Template.Spec
 	}
+	if !req.ValidateOnly && pod.Spec.ServiceAccount() != was.ServiceAccount() {
+		a.warnOfMissingAccount(pod, resp)
+	}
 	ports, rights, privilege := pod.Spec.HostPorts(), pod.Spec.Rights(), pod.Spec.Privilege(false)
 	if len(ports) > 0 && !slices.Equal(ports, was.HostPorts()) || len(rights) > 0 && !slices.Equal(rights, was.Rights()) ||
 		privilege != "" && privilege != was.Privilege(false) {

@@ -40,7 +40,7 @@ var (
 	ErrNotDeferred = errors.New("no restarts are deferred")
 	// ErrWatchTooSlow means that a client fell behind and must resume its watch.
 	ErrWatchTooSlow = errors.New("watch too slow")
-	// ErrNodeUnreachable means that the pod has no node, or that its agent is not connected or does not respond.
+	// ErrNodeUnreachable means that a node's agent is not connected or does not respond.
 	ErrNodeUnreachable = errors.New("no agent can answer")
 	// ErrNotRunning is an agent's response if the pod or container is not running.
 	ErrNotRunning = errors.New("not running")

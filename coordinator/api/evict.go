@@ -137,7 +137,7 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 		return false, nil
 	}
 	if why := s.deps.Leader.ExplainMove(p); why != "" {
-		return false, fmt.Errorf("pod %s %w: %s", p.Key(), leader.ErrNoOtherNode, why)
+		return false, fmt.Errorf("pod %s %w: %s: delete the pod, or uncordon or add a node", p.Key(), leader.ErrNoOtherNode, why)
 	}
 	return false, nil
 }

@@ -39,7 +39,7 @@ func TestACommandRunsOnThePodsNode(t *testing.T) {
 	a := w.create("a")
 	start := &musterv1.ExecStart{Name: "a", Command: []string{"cat"}, Stdin: true}
 	_, err := w.exec(t, starting(start))
-	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "unbound", err, codes.FailedPrecondition, "NOT_BOUND")
 	w.bind(a, "n1")
 	w.connected["n1"] = true
 	w.onExec = func(_ context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {

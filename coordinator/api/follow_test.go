@@ -131,7 +131,7 @@ func TestWatchProbeResultsErrors(t *testing.T) {
 	wantStatus(t, "no pod", err, codes.NotFound, "NOT_FOUND")
 	p := w.probedPod("a")
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "unbound", err, codes.FailedPrecondition, "NOT_BOUND")
 	w.bind(p, "n1")
 	w.connected["n1"] = true
 	for field, req := range map[string]*musterv1.WatchProbeResultsRequest{

@@ -42,7 +42,7 @@ func TestPortForwardRelaysDataAndHalfClose(t *testing.T) {
 	w := serve(t)
 	a := w.create("a")
 	_, err := w.forward(t, toPort("a", 80))
-	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "unbound", err, codes.FailedPrecondition, "NOT_BOUND")
 	w.bind(a, "n1")
 	w.connected["n1"] = true
 	w.onExec = func(_ context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -168,6 +169,7 @@ func (a *API) pods() *resource {
 func (a *API) preparePod(req kind.Request, old, object spec.Object, resp *kind.Response) {
 	pod := object.(*spec.Pod)
 	if old == nil && !req.ValidateOnly {
+		a.warnOfMissingAccount(pod, resp)
 		if why := a.deps.Leader.Explain(pod); why != "" {
 			resp.Warnings = append(resp.Warnings, why)
 		}
@@ -177,6 +179,15 @@ func (a *API) preparePod(req kind.Request, old, object spec.Object, resp *kind.R
 			resp.Warnings = append(resp.Warnings, "spec.nodeName: ignored: the pod is on that node, but can still move; "+
 				"to keep it there, delete it and apply it again")
 		}
+	}
+}
+
+// warnOfMissingAccount warns if a pod names a ServiceAccount that does not exist. Kubernetes refuses such a pod. Dry runs skip the
+// warning, because they don't store an account from the same file.
+func (a *API) warnOfMissingAccount(pod *spec.Pod, resp *kind.Response) {
+	key := store.Key{Family: store.ServiceAccounts, Namespace: pod.Namespace, Name: pod.Spec.ServiceAccount()}
+	if _, _, ok := store.Get[*spec.ServiceAccount](a.deps.Cache.View(), key); !ok && key.Name != "default" {
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("serviceAccountName: %q does not exist yet, so it gives no pull secrets", key.Name))
 	}
 }
 
@@ -259,13 +270,14 @@ func (s *podService) MovePod(ctx context.Context, req *musterv1.MovePodRequest) 
 	return &musterv1.MovePodResponse{Pod: podToProto(v, &p)}, nil
 }
 
-// reachablePod looks up a pod. It returns ErrNodeUnreachable if the pod has no node, or if the node's agent is not connected.
+// reachablePod looks up a pod. It returns leader.ErrNotBound if the pod has no node, and ErrNodeUnreachable if the node's agent is not
+// connected.
 func (a *API) reachablePod(namespace, name string) (fleet.Pod, error) {
 	p, _, err := a.lookupPod(namespace, name)
 	switch {
 	case err != nil:
 	case p.Binding == nil:
-		err = fmt.Errorf("pod %s is not scheduled yet: %w", p.Key(), ErrNodeUnreachable)
+		err = fmt.Errorf("pod %s %w", p.Key(), leader.ErrNotBound)
 	case !a.deps.Sessions.Connected(p.Node()):
 		err = fmt.Errorf("pod %s on node %q: %w", p.Key(), p.Node(), ErrNodeUnreachable)
 	}

@@ -15,7 +15,7 @@ import (
 var ErrNoOtherNode = errors.New("fits on no other node")
 
 // ErrPinned is the case of ErrNoOtherNode in which the pod names its node.
-var ErrPinned = fmt.Errorf("%w, because it has spec.nodeName", ErrNoOtherNode)
+var ErrPinned = fmt.Errorf("%w, because spec.nodeName ties it to its node: leave it there, or delete it", ErrNoOtherNode)
 
 // Evict asks the agent to stop a pod that has no owner. The pod is then bound to another node. The conditions and writes in
 // extraTxn become part of the same transaction. The caller must have checked the disruption budgets and that the pod fits

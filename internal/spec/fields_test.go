@@ -14,7 +14,7 @@ func TestUpdateMayOnlySetOrShortenTheDeadline(t *testing.T) {
 		allowed  bool
 	}{{0, time.Hour, true}, {time.Hour, time.Second, true}, {time.Second, time.Hour, false}, {time.Second, 0, false}} {
 		errs := spec.ValidatePodUpdate(&spec.Pod{Spec: spec.PodSpec{ActiveDeadline: c.from}}, &spec.Pod{Spec: spec.PodSpec{ActiveDeadline: c.to}})
-		if (len(errs) == 0) != c.allowed || !c.allowed && errs[0].Path != "spec.activeDeadlineSeconds" {
+		if (len(errs) == 0) != c.allowed || !c.allowed && !strings.Contains(errs[0].String(), "DeadlineSeconds: Forbidden: may be lowered") {
 			t.Errorf("from %v to %v: %v", c.from, c.to, errs)
 		}
 	}

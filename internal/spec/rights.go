@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // UserNamespaceIDs is the number of user and group IDs in a pod's user namespace. They start at 0.
@@ -135,19 +136,19 @@ var setGID = CapabilitiesOf([]string{"SETGID"})
 // for FIELD: NET_BIND_SERVICE". It returns "" if the node gives all rights.
 func (n NodeRights) Refusal(rights []Right) string {
 	for _, r := range rights {
-		if lack := n.lack(r); lack != "" {
+		if lack := n.lack(r); r.OwnUsers && strings.HasSuffix(lack, privilege) {
+			return "unable to give " + r.Field + " together with spec.hostUsers: false (remove one of the two)"
+		} else if lack != "" {
 			return "without " + lack + " for " + r.Field
 		}
 	}
 	return ""
 }
 
+const privilege = "--allow-privileged-pods"
+
 // lack names what the node lacks for a right, or returns "".
 func (n NodeRights) lack(r Right) string {
-	privilege := "--allow-privileged-pods"
-	if r.OwnUsers {
-		privilege = "the node's users (spec.hostUsers is false)"
-	}
 	inImage := r.HasImage && n.RunImages
 	switch {
 	case n.OneUser || n.MissingCapabilities&setGID != 0:

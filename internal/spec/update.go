@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 )
 
 // maxUpdateErrors limits the errors that ValidatePodUpdate returns.
@@ -26,7 +27,11 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	d.compare("spec", reflect.ValueOf(was), reflect.ValueOf(pod.Spec))
 	var errs []FieldError
 	for _, path := range d.paths {
-		errs = append(errs, FieldError{Path: path, Kind: Forbidden, Message: "a pod's spec cannot change while it exists", Immutable: true})
+		why := "a pod's spec cannot change while it exists"
+		if path == "spec.activeDeadlineSeconds" {
+			why = fmt.Sprintf("may be lowered from %d, but not raised or removed", was.ActiveDeadline/time.Second)
+		}
+		errs = append(errs, FieldError{Path: path, Kind: Forbidden, Message: why, Immutable: true})
 	}
 	return errs
 }

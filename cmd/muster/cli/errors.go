@@ -83,7 +83,6 @@ var hints = map[string]string{
 	"NOT_DEFERRED":         `there is nothing to resume: "muster get deployments -o wide" shows "deferring" while restarts are deferred`,
 	"NODE_UNREACHABLE":     `"muster get nodes" shows its status; try again once it is Ready`,
 	"SECOND_INSTANCE_RISK": "pass --accept-risk if you know that the old instance is dead",
-	reason.NoOtherNode:     "delete the pod, or uncordon or add a node unless the pod names its node",
 	reason.ImageInUse:      "delete or move the pods that use it first",
 	"NOT_RUNNING":          `"muster describe pod NAME" shows why it is not running`,
 	"CANNOT_CONNECT":       `"muster get pod NAME -o wide" shows whether it is ready`,

@@ -302,7 +302,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	case why == reason.DisruptionBudget:
 		l.refused[name] = err.Error()
 	case isCode(err, codes.FailedPrecondition):
-		l.stuck[name] = cli.Explain(err)
+		l.stuck[name] = "pod " + name + " (the reason is above)"
 	default:
 		return err
 	}

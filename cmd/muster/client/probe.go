@@ -64,7 +64,7 @@ func probeHistory(ctx context.Context, o *options, c *client, req *musterv1.List
 		return printChanges(o, stored.GetChanges())
 	}
 	r, err := c.Probes.ListProbeResults(ctx, req)
-	if errors.Is(err, api.ErrNodeUnreachable) {
+	if errors.Is(err, api.ErrNodeUnreachable) || errors.Is(err, api.ErrNotBound) {
 		fmt.Fprintf(o.env.Stderr, "note: single attempts are not available (%v); showing the stored changes\n", err)
 		return printChanges(o, stored.GetChanges())
 	}

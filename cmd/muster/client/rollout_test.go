@@ -257,7 +257,8 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 		}
 	})
 	a = s.run("drain", "n1")
-	if a.status != 1 || !strings.Contains(a.stderr, "1 pods are left and cannot be evicted\npod default/web fits on no other node") {
+	if a.status != 1 || !strings.Contains(a.stderr, "1 pods are left and cannot be evicted\npod default/web") ||
+		strings.Count(a.stderr, "fits on no other node") != 1 {
 		t.Errorf("with no other node: %d\n%s", a.status, a.stderr)
 	}
 }

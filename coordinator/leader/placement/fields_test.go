@@ -46,7 +46,7 @@ func TestNodeNameHostUsersAndSysctlsBypassNoFilter(t *testing.T) {
 		{users(false, func(s *spec.PodSpec, f *spec.NodeInfo, n *Node) {
 			privileged(s, f, n)
 			s.Security.RunAsUser = new(int64(70000))
-		}), "spec.hostUsers is false"},
+		}), "together with spec.hostUsers: false"},
 		{users(false, func(_ *spec.PodSpec, f *spec.NodeInfo, _ *Node) { f.Images = spec.ImagesIgnore }), "spec.hostUsers: false"},
 		{sysctl("net/ipv4/tcp_rmem", same), ""},
 		{sysctl("net/ipv4/tcp_rmem", noNetwork), "without a pod network"},

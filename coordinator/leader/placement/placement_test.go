@@ -104,7 +104,7 @@ func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 		"a host path outside the allowed directories": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.HostPaths = []string{"/srv"} })},
 			pod:   func(p *Pod) { p.HostPaths = []string{"/srv/a", "/srv2"} },
-			why:   "0/1 nodes fit: 1 without --host-path-allow for the mounted path",
+			why:   "0/1 nodes fit: 1 without --host-path-allow for /srv2",
 		},
 		"all host paths allowed": {
 			nodes: []Node{

@@ -61,7 +61,6 @@ var texts = [reasons]string{
 	noMounts:             "without mount namespaces",
 	notRoot:              "whose agent is not root",
 	noPrivilege:          "without --allow-privileged-pods",
-	noHostPath:           "without --host-path-allow for the mounted path",
 	noHostPorts:          "without a pod network, so without host ports",
 	portTaken:            "with a host port conflict",
 	notSelected:          "without the labels of nodeSelector",
@@ -93,7 +92,7 @@ const (
 
 // nodeSpecific reports whether the message for r includes details of the rejected node.
 func (r reason) nodeSpecific() bool {
-	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace || r == hostRefused || r == portReserved || r == noRight
+	return slices.Contains([]reason{tainted, cannotStart, noImages, noImageSpace, hostRefused, portReserved, noRight, noHostPath}, r)
 }
 
 // text describes the reason in a few words. The node n is required only if r.nodeSpecific returns true, and may otherwise be nil.
@@ -105,6 +104,8 @@ func (r reason) text(n *node, p *Pod) string {
 		return texts[r] + " for " + p.Privilege
 	case r == noRight:
 		return n.Rights.Refusal(p.Rights)
+	case r == noHostPath:
+		return "without --host-path-allow for " + p.HostPaths[slices.IndexFunc(p.HostPaths, n.forbidsHostPath)]
 	case r == cannotStart:
 		return "can't start pods: " + n.CannotStart
 	case r == noImages && n.NoImages != "":
