@@ -45,29 +45,17 @@ func receiveFiles(conn *os.File, count int) ([]int, error) {
 	}
 	var b [1]byte
 	oob := make([]byte, unix.CmsgSpace(4*count))
-	var n, oobn int
+	var oobn int
 	rerr := raw.Read(func(fd uintptr) bool {
-		n, oobn, _, _, err = unix.Recvmsg(int(fd), b[:], oob, unix.MSG_CMSG_CLOEXEC)
+		_, oobn, _, _, err = unix.Recvmsg(int(fd), b[:], oob, unix.MSG_CMSG_CLOEXEC)
 		return !errors.Is(err, unix.EAGAIN)
 	})
 	if err = errors.Join(rerr, err); err != nil {
 		return nil, err
 	}
-	var got []int
-	msgs, err := unix.ParseSocketControlMessage(oob[:oobn])
-	for i := range msgs {
-		fds, perr := unix.ParseUnixRights(&msgs[i])
-		err = errors.Join(err, perr)
-		got = append(got, fds...)
-	}
-	if err == nil && (n != 1 || len(got) != count) {
-		err = newError(CodeOther, strconv.Itoa(len(got))+" descriptors, want "+strconv.Itoa(count))
-	}
-	if err != nil {
-		for _, fd := range got {
-			unix.Close(fd)
-		}
-		return nil, err
+	got := TakeFDs(oob[:oobn], count)
+	if got == nil {
+		return nil, newError(CodeOther, "want "+strconv.Itoa(count)+" descriptors")
 	}
 	return got, nil
 }
