@@ -276,7 +276,9 @@ func (c *conn) open() (err error) {
 	if c.to.Addr().Is6() {
 		family = unix.AF_INET6
 	}
-	c.fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if c.fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0); err == nil {
+		deferACK(c.fd)
+	}
 	return os.NewSyscallError("socket", err)
 }
 

@@ -335,3 +335,65 @@ func (r release) Done(a Result) {
 	}
 	<-r
 }
+
+// The server counts the SYN, and then the request or the FIN. A separate ACK would be a third segment.
+func TestTheLastACKOfTheHandshakeTravelsWithTheRequestOrFIN(t *testing.T) {
+	for _, deferred := range []int{0, 30} { // seconds; nginx's "listen deferred" drops an ACK that has neither data nor FIN
+		l, port := listen(t)
+		control(t, l, func(fd int) error { return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_DEFER_ACCEPT, deferred) })
+		_ = l.(*net.TCPListener).SetDeadline(time.Now().Add(enough))
+		for _, q := range []*Request{tcpProbe(port), get(port, nil)} {
+			a := New(nil)
+			for _, socket := range []string{"new", "reused"} {
+				n := segmentsOfAttempt(t, a, q, l)
+				for try := 0; n != 2 && try < 3; try++ { // on a busy machine, the kernel's timer can send the ACK first
+					if socket == "new" {
+						a = New(nil)
+					}
+					n = segmentsOfAttempt(t, a, q, l)
+				}
+				if n != 2 {
+					t.Errorf("HTTP %t, %s socket, listener defers for %d s: %d segments, want 2", q.Probe.HTTP != nil, socket, deferred, n)
+				}
+			}
+		}
+	}
+}
+
+// segmentsOfAttempt serves one attempt, and returns how many segments had arrived with its request or FIN. The socket is spare afterwards.
+func segmentsOfAttempt(t *testing.T, a *Attempter, q *Request, l net.Listener) (segments uint32) {
+	t.Helper()
+	result := make(resultChan, 1)
+	go func() { result <- a.Attempt(t.Context(), q) }()
+	c, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _ = c.Read(make([]byte, 4096))
+	control(t, c, func(fd int) error {
+		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		segments = info.Segs_in
+		return err
+	})
+	_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nxy") // after a complete response, the socket might be closed
+	c.Close()
+	if got := <-result; got.Outcome != spec.OutcomeSuccess {
+		t.Fatal(got)
+	}
+	if a.Wait(); len(a.sockets.spare) != 1 {
+		t.Fatalf("%d spare sockets, want 1", len(a.sockets.spare))
+	}
+	return segments
+}
+
+func control(t *testing.T, socket any, f func(fd int) error) {
+	t.Helper()
+	raw, err := socket.(syscall.Conn).SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = raw.Control(func(fd uintptr) { err = f(int(fd)) })
+	if err != nil {
+		t.Fatal(err)
+	}
+}
