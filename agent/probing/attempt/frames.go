@@ -20,6 +20,9 @@ import (
 const (
 	// maxFrame and hpackTable are HTTP/2's default sizes of a frame and of the table for header compression, in bytes.
 	maxFrame, hpackTable = 16 << 10, 4 << 10
+	// connWindow and streamWindow are the windows that net/http grants, in bytes. With smaller ones, a server can't finish a long
+	// response, and logs that.
+	connWindow, streamWindow = 1 << 30, 4 << 20
 	// maxFrames limits the frames of one response. It allows a body that arrives byte by byte.
 	maxFrames = 2 * MaxOutput
 	// closeTimeout limits the last write to a connection.
@@ -93,7 +96,8 @@ func (c *batchConn) Close() error {
 }
 
 // handshake makes a full TLS handshake, and closes c if that fails. It leaves out Go's hybrid post-quantum key exchange, which costs a
-// quarter of an attempt and protects nothing here. A server may need that exchange, so an alert or a hang-up is errUnusual.
+// quarter of an attempt and protects nothing here. A server may need that exchange, so an alert or a hang-up in place of its
+// hello is errUnusual.
 func (c *batchConn) handshake(host string, protocols ...string) (*tls.Conn, error) {
 	cfg := tlsConfig()
 	cfg.ServerName, cfg.NextProtos = host, protocols
@@ -105,7 +109,7 @@ func (c *batchConn) handshake(host string, protocols ...string) (*tls.Conn, erro
 		err = errors.New("net/http: TLS handshake timeout")
 	case err == nil:
 		return conn, nil
-	default:
+	case conn.ConnectionState().Version == 0 && !errors.As(err, new(tls.RecordHeaderError)):
 		err = errUnusual
 	}
 	c.Close()
@@ -118,8 +122,8 @@ type exchange struct {
 	// requestSize is the size of the request's header list, as HTTP/2's settings count it. bodySize is that of its body.
 	requestSize, bodySize uint32
 
-	// greeted is true once the server's settings have arrived.
-	greeted bool
+	// greeted is true once the server's settings have arrived, and acknowledged once it has accepted the client's.
+	greeted, acknowledged bool
 	// header and trailer are nil until they have arrived. header skips informational responses.
 	header, trailer []hpack.HeaderField
 	// body is nil until a DATA frame has arrived.
@@ -130,7 +134,7 @@ type exchange struct {
 
 // run sends a request without waiting for the server's settings, which RFC 9113 allows in section 3.4. It reads until the response has
 // ended, or its body has at least bodyLimit bytes. conn must write to a batchConn, and the caller must close it. The error is
-// errUnusual or one of conn.
+// errUnusual or one of conn, unless the server does not speak HTTP/2.
 func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, headerLimit uint32, bodyLimit int) error {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
@@ -147,7 +151,9 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 	x.framer = http2.NewFramer(out, bufio.NewReaderSize(in, 1<<10))
 	x.framer.SetMaxReadFrameSize(maxFrame)
 	x.framer.ReadMetaHeaders, x.framer.MaxHeaderListSize = hpack.NewDecoder(hpackTable, nil), headerLimit
-	_ = x.framer.WriteSettings(http2.Setting{ID: http2.SettingEnablePush})
+	_ = x.framer.WriteSettings(http2.Setting{ID: http2.SettingEnablePush},
+		http2.Setting{ID: http2.SettingInitialWindowSize, Val: streamWindow})
+	_ = x.framer.WriteWindowUpdate(0, connWindow)
 	_ = x.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndHeaders: true, EndStream: body == nil})
 	if body != nil {
 		_ = x.framer.WriteData(1, true, body)
@@ -164,6 +170,8 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 		switch frame, err := x.framer.ReadFrame(); {
 		case in.err != nil && (errors.Is(err, in.err) || errors.Is(err, io.ErrUnexpectedEOF)):
 			return in.err
+		case err != nil && !x.greeted:
+			return err
 		case err != nil || frames == maxFrames || !x.accept(frame):
 			return errUnusual
 		}
@@ -192,8 +200,11 @@ func (x *exchange) accept(frame http2.Frame) bool {
 		return false
 	}
 	switch f := frame.(type) {
-	case *http2.SettingsFrame, *http2.WindowUpdateFrame, *http2.UnknownFrame:
+	case *http2.WindowUpdateFrame, *http2.UnknownFrame: // the whole request has been sent, so the windows don't matter
 		return true
+	case *http2.SettingsFrame:
+		x.acknowledged = !x.acknowledged
+		return x.acknowledged // a second one is an error
 	case *http2.PingFrame:
 		return f.IsAck() || x.framer.WritePing(true, f.Data) == nil
 	case *http2.GoAwayFrame: // a server that shuts down, or that allows one request, still answers that request
@@ -212,7 +223,7 @@ func (x *exchange) accept(frame http2.Frame) bool {
 			x.trailer = f.Fields
 			return x.ended && len(f.PseudoFields()) == 0
 		case status == "100" || status == "102" || status == "103":
-			return !x.ended
+			return !x.ended && x.bodySize == 0 // gRPC, whose request has a body, has no informational responses
 		case len(status) == 3 && status >= "200":
 			x.header = f.Fields
 			return true

@@ -3,9 +3,14 @@ package attempt
 import (
 	"bytes"
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -14,6 +19,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
@@ -26,9 +32,14 @@ import (
 )
 
 var testCertificates = sync.OnceValue(func() []tls.Certificate {
-	srv := httptest.NewTLSServer(nil)
-	defer srv.Close()
-	return srv.TLS.Certificates
+	// With httptest's RSA key, signatures would take most of the fuzzer's time.
+	public, key, _ := ed25519.GenerateKey(nil)
+	template := &x509.Certificate{}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
+	if err != nil {
+		panic(err)
+	}
+	return []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}
 })
 
 // script writes frames, for a server to send.
@@ -63,6 +74,16 @@ func (s *script) raw(kind http2.FrameType, stream uint32, payload string) *scrip
 	return s
 }
 
+func (s *script) ack() *script {
+	_ = s.framer.WriteSettingsAck()
+	return s
+}
+
+func (s *script) goAway(lastStream uint32) *script {
+	_ = s.framer.WriteGoAway(lastStream, http2.ErrCodeNo, nil)
+	return s
+}
+
 func (s *script) grpc(pairs ...string) *script {
 	return s.header(false, append([]string{":status", "200", "content-type", "application/grpc"}, pairs...)...)
 }
@@ -78,7 +99,8 @@ func serveConns(t testing.TB, protocol string, handle func(net.Conn)) int32 {
 	}
 	t.Cleanup(func() { l.Close() })
 	if protocol != "" {
-		l = tls.NewListener(l, &tls.Config{Certificates: testCertificates(), NextProtos: []string{protocol}})
+		l = tls.NewListener(l, &tls.Config{Certificates: testCertificates(), NextProtos: []string{protocol},
+			CurvePreferences: []tls.CurveID{tls.X25519}, SessionTicketsDisabled: true}) // for speed
 	}
 	go func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
@@ -147,7 +169,7 @@ var grpcScripts = map[string]scripted{
 	"a ping and an extension": {
 		newScript().raw(http2.FramePing, 0, "12345678").raw(0x20, 0, "x").grpc().serving().ok(), passes, false,
 	},
-	"the last request": {newScript().raw(http2.FrameGoAway, 0, "\x00\x00\x00\x01\x00\x00\x00\x00").grpc().serving().ok(), passes, false},
+	"the last request": {newScript().goAway(math.MaxInt32).goAway(1).grpc().serving().ok(), passes, false},
 	"an error": {
 		newScript().header(true, ":status", "200", "content-type", "application/grpc", "grpc-status", "5", "grpc-message", "no%20db"),
 		fails, false,
@@ -162,7 +184,10 @@ var grpcScripts = map[string]scripted{
 	"bad metadata":             {newScript().grpc("trace-bin", "*").serving().ok(), fails, true},
 	"a proxy's error":          {newScript().header(true, ":status", "502"), fails, true},
 	"another content type":     {newScript().header(false, ":status", "200", "content-type", "text/plain").serving().ok(), fails, true},
-	"a reset stream":           {newScript().grpc().serving().raw(http2.FrameRSTStream, 1, "\x00\x00\x00\x02").ok(), fails, true},
+	"an interim gRPC header": {
+		newScript().header(false, ":status", "100", "content-type", "application/grpc").grpc().serving().ok(), fails, true,
+	},
+	"a reset stream": {newScript().grpc().serving().raw(http2.FrameRSTStream, 1, "\x00\x00\x00\x02").ok(), fails, true},
 }
 
 var httpsScripts = map[string]scripted{
@@ -178,6 +203,8 @@ var httpsScripts = map[string]scripted{
 	"a short body":   {newScript().header(false, ":status", "200", "content-length", "3").data(true, "ok"), fails, true},
 	"a reset stream": {newScript().header(false, ":status", "200").raw(http2.FrameRSTStream, 1, "\x00\x00\x00\x02"), fails, true},
 	"no status":      {newScript().header(true, "server", "x"), fails, true},
+
+	"a second acknowledgement": {newScript().ack().ack().header(true, ":status", "200"), fails, true},
 }
 
 func TestFramesGiveTheResultsOfTheLibraries(t *testing.T) {
@@ -209,13 +236,20 @@ func FuzzBothPathsOfAnHTTP2AttemptAgree(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, response []byte, https bool) {
 		var q *Request
-		if https {
+		switch {
+		case https && bytes.Contains(response, []byte{0, 0, 4, byte(http2.FrameWindowUpdate)}):
+			return // muster ignores window updates, whereas net/http validates them
+		case https:
 			q = getHTTPS(serveFrames(t, "h2", response))
-		} else {
+		default:
 			q = check("127.0.0.1", serveFrames(t, "", response), "", enough)
 		}
-		// After errUnusual, both results are a library's.
-		if got, want := attemptWithAndWithoutLibrary(q); !q.unusual && got.Outcome != want.Outcome {
+		got := reusing.Attempt(t.Context(), q)
+		if q.unusual {
+			return // the result is a library's
+		}
+		q.unusual = true
+		if want := reusing.Attempt(t.Context(), q); got.Outcome != want.Outcome {
 			t.Errorf("by frames: %v %q\nby the library: %v %q", got.Outcome, got.Output, want.Outcome, want.Output)
 		}
 	})
@@ -289,6 +323,53 @@ func TestAServerThatNeedsTheHybridKeyExchangeRefusesOnlyOneHandshake(t *testing.
 	}
 }
 
+// A general client fails too, and the server would log its attempt.
+func TestOtherFailedHandshakesAreNotRepeated(t *testing.T) {
+	for name, handle := range map[string]func(net.Conn){
+		"plain HTTP": func(c net.Conn) { _, _ = io.WriteString(c, "HTTP/1.1 400 Bad Request\r\n\r\n") },
+		"a client certificate is required": func(c net.Conn) {
+			cfg := &tls.Config{Certificates: testCertificates(), MaxVersion: tls.VersionTLS12, ClientAuth: tls.RequireAnyClientCert}
+			_ = tls.Server(c, cfg).Handshake()
+		},
+	} {
+		port := serveConns(t, "", handle)
+		call := check("127.0.0.1", port, "", enough)
+		call.Probe.GRPC.Mode = spec.ModeTLS
+		requests := []*Request{getHTTPS(port), call}
+		if name == "plain HTTP" {
+			requests = append(requests, check("127.0.0.1", port, "", enough))
+		}
+		for _, q := range requests {
+			if got, want := attemptWithAndWithoutLibrary(q); got != want || got.Outcome != fails || q.unusual {
+				t.Errorf("%s: got %v %q, unusual %t\nwant %v %q", name, got.Outcome, got.Output, q.unusual, want.Outcome, want.Output)
+			}
+		}
+	}
+}
+
+// With HTTP/2's default windows of 64 KiB, HAProxy 2.6 can't finish a longer response, and logs that the client has aborted ("CD--").
+func TestAnHTTPSProbeGrantsTheWindowsOfTheTransport(t *testing.T) {
+	windows := make(chan [2]uint32, 2)
+	attemptWithAndWithoutLibrary(getHTTPS(serveConns(t, "h2", func(c net.Conn) {
+		var granted [2]uint32
+		_, _ = io.CopyN(io.Discard, c, int64(len(http2.ClientPreface)))
+		for framer := http2.NewFramer(c, c); ; {
+			switch frame, _ := framer.ReadFrame(); f := frame.(type) {
+			case *http2.WindowUpdateFrame:
+				granted[0] = f.Increment
+			case *http2.SettingsFrame:
+				granted[1], _ = f.Value(http2.SettingInitialWindowSize)
+			default:
+				windows <- granted
+				return
+			}
+		}
+	})))
+	if got, want := <-windows, <-windows; got != want {
+		t.Errorf("granted %d bytes for the connection and the stream, want %d", got, want)
+	}
+}
+
 func TestTheResponsesOfGRPCGoNeedNoFallback(t *testing.T) {
 	for _, mode := range []string{"", spec.ModeTLS} {
 		var opts []grpc.ServerOption
@@ -301,6 +382,49 @@ func TestTheResponsesOfGRPCGoNeedNoFallback(t *testing.T) {
 			if got, want := attemptWithAndWithoutLibrary(q); got != want || q.unusual {
 				t.Errorf("got %v %q, unusual %t\nwant %v %q", got.Outcome, got.Output, q.unusual, want.Outcome, want.Output)
 			}
+		}
+	}
+}
+
+// nginx 1.22 answers "return 444" with RST_STREAM and PROTOCOL_ERROR. Go 1.26's net/http then repeats the request on a new connection,
+// without a limit or a pause (canRetryError and ErrNoCachedConn in its HTTP/2 transport).
+func TestAServerThatResetsEveryStreamGetsFewConnections(t *testing.T) {
+	reset := newScript().raw(http2.FrameRSTStream, 1, "\x00\x00\x00\x01").Bytes()
+	for _, name := range []string{"HTTPS", "protocol HTTP2", "hook"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			q := get(serveFrames(t, "", reset), func(a *spec.HTTPAction) { a.Protocol = spec.ProtocolHTTP2 })
+			if name == "HTTPS" {
+				q = getHTTPS(serveFrames(t, "h2", reset))
+			}
+			var dials atomic.Int32
+			q.Probe.HTTP.Host, q.Dial = q.Address, func(ctx context.Context, address string) (net.Conn, error) {
+				dials.Add(1)
+				return (&net.Dialer{}).DialContext(ctx, "tcp", address)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), 3*redialDelay)
+			defer cancel()
+			start := time.Now()
+			if name == "hook" {
+				_ = reusing.HTTPHook(ctx, q.Probe.HTTP, q.Address, nil, q.Dial)
+			} else if got := reusing.Attempt(ctx, q); got.Outcome != fails {
+				t.Errorf("got %v %q", got.Outcome, got.Output)
+			}
+			if got, most := dials.Load(), 1+maxRequests+int32(time.Since(start)/redialDelay); got > most {
+				t.Errorf("%d connections, want at most %d", got, most)
+			}
+		})
+	}
+}
+
+// See newHTTPClient. The type of an error shows which package has made it.
+func TestTheTransportsUseHTTP2FromXNet(t *testing.T) {
+	reset := newScript().raw(http2.FrameRSTStream, 1, "\x00\x00\x00\x02").Bytes()
+	plain := get(serveFrames(t, "", reset), func(a *spec.HTTPAction) { a.Protocol = spec.ProtocolHTTP2 })
+	for _, q := range []*Request{plain, getHTTPS(serveFrames(t, "h2", reset))} {
+		err := errors.Unwrap(reusing.HTTPHook(t.Context(), q.Probe.HTTP, q.Address, nil, nil))
+		if got := fmt.Sprintf("%T", err); got != "http2.StreamError" {
+			t.Errorf("%s: got %s: %v", q.Probe.HTTP.Scheme, got, err)
 		}
 	}
 }
