@@ -152,9 +152,6 @@ func (p *socketPool) releaseLocked(s socket, reuse bool) {
 
 // dial opens a TCP connection that lingers after Close. All probes and hooks outside the fast path use it.
 func (p *socketPool) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	if dials, ok := ctx.Value(dialsKey{}).(*atomic.Int32); ok && dials.Add(1) > maxRequests {
-		time.Sleep(redialDelay) // net/http dials in a goroutine, so this does not delay the timeout
-	}
 	var conn net.Conn
 	var err error
 	if dial, ok := ctx.Value(dialKey{}).(DialFunc); ok {

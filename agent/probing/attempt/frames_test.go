@@ -7,7 +7,6 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -19,7 +18,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
@@ -174,10 +172,11 @@ var grpcScripts = map[string]scripted{
 		newScript().header(true, ":status", "200", "content-type", "application/grpc", "grpc-status", "5", "grpc-message", "no%20db"),
 		fails, false,
 	},
-	"an error in the trailer":  {newScript().grpc().header(true, "grpc-status", "14"), fails, false},
-	"no response":              {newScript(), fails, false},
+	"an error in the trailer": {newScript().grpc().header(true, "grpc-status", "14"), fails, false},
+	"no response":             {newScript(), fails, false},
+	// Python's grpcio 1.83 sends this if a handler sets a code and returns a message.
+	"an error after a message": {newScript().grpc().data(false, "\x00\x00\x00\x00\x00").header(true, "grpc-status", "5"), fails, false},
 	"no trailer":               {newScript().grpc().serving(), fails, false},
-	"an error after a message": {newScript().grpc().serving().header(true, "grpc-status", "13"), fails, true},
 	"two messages":             {newScript().grpc().serving().serving().ok(), fails, true},
 	"no message":               {newScript().grpc().ok(), fails, true},
 	"compressed":               {newScript().grpc().data(false, "\x01\x00\x00\x00\x02\x08\x01").ok(), fails, true},
@@ -386,45 +385,15 @@ func TestTheResponsesOfGRPCGoNeedNoFallback(t *testing.T) {
 	}
 }
 
-// nginx 1.22 answers "return 444" with RST_STREAM and PROTOCOL_ERROR. Go 1.26's net/http then repeats the request on a new connection,
-// without a limit or a pause (canRetryError and ErrNoCachedConn in its HTTP/2 transport).
-func TestAServerThatResetsEveryStreamGetsFewConnections(t *testing.T) {
+// nginx 1.22 answers "return 444" with RST_STREAM and PROTOCOL_ERROR. The HTTP/2 client in Go 1.26's net/http then repeats the request
+// on new connections until the timeout (http2canRetryError). That of x/net 0.64 fails at once.
+func TestAServerThatResetsEveryStreamFailsTheProbeAtOnce(t *testing.T) {
 	reset := newScript().raw(http2.FrameRSTStream, 1, "\x00\x00\x00\x01").Bytes()
-	for _, name := range []string{"HTTPS", "protocol HTTP2", "hook"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			q := get(serveFrames(t, "", reset), func(a *spec.HTTPAction) { a.Protocol = spec.ProtocolHTTP2 })
-			if name == "HTTPS" {
-				q = getHTTPS(serveFrames(t, "h2", reset))
-			}
-			var dials atomic.Int32
-			q.Probe.HTTP.Host, q.Dial = q.Address, func(ctx context.Context, address string) (net.Conn, error) {
-				dials.Add(1)
-				return (&net.Dialer{}).DialContext(ctx, "tcp", address)
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), 3*redialDelay)
-			defer cancel()
-			start := time.Now()
-			if name == "hook" {
-				_ = reusing.HTTPHook(ctx, q.Probe.HTTP, q.Address, nil, q.Dial)
-			} else if got := reusing.Attempt(ctx, q); got.Outcome != fails {
-				t.Errorf("got %v %q", got.Outcome, got.Output)
-			}
-			if got, most := dials.Load(), 1+maxRequests+int32(time.Since(start)/redialDelay); got > most {
-				t.Errorf("%d connections, want at most %d", got, most)
-			}
-		})
-	}
-}
-
-// See newHTTPClient. The type of an error shows which package has made it.
-func TestTheTransportsUseHTTP2FromXNet(t *testing.T) {
-	reset := newScript().raw(http2.FrameRSTStream, 1, "\x00\x00\x00\x02").Bytes()
 	plain := get(serveFrames(t, "", reset), func(a *spec.HTTPAction) { a.Protocol = spec.ProtocolHTTP2 })
 	for _, q := range []*Request{plain, getHTTPS(serveFrames(t, "h2", reset))} {
-		err := errors.Unwrap(reusing.HTTPHook(t.Context(), q.Probe.HTTP, q.Address, nil, nil))
-		if got := fmt.Sprintf("%T", err); got != "http2.StreamError" {
-			t.Errorf("%s: got %s: %v", q.Probe.HTTP.Scheme, got, err)
+		q.Probe.Timeout = enough
+		if got := reusing.Attempt(t.Context(), q); got.Outcome != fails || !strings.Contains(got.Output, "PROTOCOL_ERROR") {
+			t.Errorf("%s: got %v %q", q.Probe.HTTP.Scheme, got.Outcome, got.Output)
 		}
 	}
 }

@@ -111,7 +111,7 @@ func (a *Attempter) dialGRPC(ctx context.Context, address string, action *spec.G
 	return conn, "https", err
 }
 
-// healthResponse decodes one uncompressed message with the status OK, or another status without a message.
+// healthResponse decodes one uncompressed message with the status OK, or another status.
 func (x *exchange) healthResponse() (*healthpb.HealthCheckResponse, error) {
 	header, headerOK := grpcFields(x.header)
 	last, trailerOK := grpcFields(x.trailer)
@@ -124,7 +124,7 @@ func (x *exchange) healthResponse() (*healthpb.HealthCheckResponse, error) {
 		return nil, errUnusual
 	}
 	text, err := url.PathUnescape(last["grpc-message"])
-	if code != 0 && x.body == nil && err == nil {
+	if code != 0 && err == nil {
 		return nil, status.Error(codes.Code(code), text)
 	}
 	var result healthpb.HealthCheckResponse

@@ -11,7 +11,6 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/net/http2"
@@ -21,10 +20,6 @@ import (
 
 // maxRequests limits the HTTP requests of one attempt, including redirects (rule 3.3.6).
 const maxRequests = 10
-
-// redialDelay is the pause before each connection of an attempt that already had maxRequests. If an HTTP/2 server resets every stream,
-// net/http would otherwise open hundreds of connections per second until the timeout.
-const redialDelay = 100 * time.Millisecond
 
 // maxHeader limits the size of the response headers, in bytes.
 const maxHeader = 1 << 20
@@ -59,7 +54,8 @@ func newHTTPClient(sockets *socketPool) *httpClient {
 	h2c := &http.Transport{DisableKeepAlives: true, DisableCompression: true, Proxy: nil, DialContext: sockets.dial,
 		MaxResponseHeaderBytes: maxHeader, Protocols: &http.Protocols{}}
 	h2c.Protocols.SetUnencryptedHTTP2(true)
-	// As in the kubelet, HTTP/2 comes from x/net. The older copy in Go 1.26 can ignore the timeout after a malformed response.
+	// As in the kubelet, HTTP/2 comes from x/net. The older copy in Go 1.26 can ignore the timeout after a malformed response, and
+	// reconnects without a limit if the server resets every stream.
 	for _, transport := range []*http.Transport{c.client.Transport.(*http.Transport), h2c} {
 		_ = http2.ConfigureTransport(transport) //nolint:staticcheck // Protocols selects Go's copy. Only a second call can fail.
 	}
@@ -145,18 +141,10 @@ func (c *httpClient) get(ctx context.Context, q *Request, host string, port int)
 	return do(c.clientFor(q.Probe.HTTP), req)
 }
 
-// dialsKey is the context key of an *atomic.Int32 that counts the connections of a request and its redirects.
-type dialsKey struct{}
-
-// countDials returns a request whose connections are subject to redialDelay.
-func countDials(req *http.Request) *http.Request {
-	return req.WithContext(context.WithValue(req.Context(), dialsKey{}, new(atomic.Int32)))
-}
-
 // do sends the request and converts the response to a Result.
 func do(client *http.Client, req *http.Request) Result {
 	u := req.URL
-	resp, err := client.Do(countDials(req))
+	resp, err := client.Do(req)
 	if err != nil {
 		return failed(err.Error())
 	}
@@ -195,7 +183,7 @@ func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, addre
 		return err
 	}
 	setHeaders(req, action.Headers, HookUserAgent)
-	resp, err := a.http.clientFor(action).Do(countDials(req))
+	resp, err := a.http.clientFor(action).Do(req)
 	if err != nil {
 		return err
 	}
