@@ -116,6 +116,10 @@ func serveConns(t testing.TB, protocol string, handle func(net.Conn)) int32 {
 // serveFrames starts an HTTP/2 server that answers each request with the same bytes. Like a strict server, it first waits until the
 // client has acknowledged its settings.
 func serveFrames(t testing.TB, protocol string, response []byte) int32 {
+	return serveFramesFunc(t, protocol, func() []byte { return response })
+}
+
+func serveFramesFunc(t testing.TB, protocol string, response func() []byte) int32 {
 	return serveConns(t, protocol, func(c net.Conn) {
 		framer := http2.NewFramer(c, c)
 		if _, err := io.CopyN(io.Discard, c, int64(len(http2.ClientPreface))); err != nil || framer.WriteSettings() != nil {
@@ -129,7 +133,7 @@ func serveFrames(t testing.TB, protocol string, response []byte) int32 {
 			flagged := frame.Header().Flags.Has(1) // ACK or END_STREAM
 			acknowledged, ended = acknowledged || flagged && frame.Header().StreamID == 0, ended || flagged && frame.Header().StreamID == 1
 		}
-		_, _ = c.Write(response)
+		_, _ = c.Write(response())
 	})
 }
 
@@ -234,20 +238,29 @@ func FuzzBothPathsOfAnHTTP2AttemptAgree(f *testing.F) {
 		f.Add(s.Bytes(), true)
 	}
 	f.Fuzz(func(t *testing.T, response []byte, https bool) {
+		// Only the first request of an attempt gets the response. net/http would retry a refused stream until the timeout.
+		var answered atomic.Bool
+		once := func() []byte {
+			if answered.Swap(true) {
+				return nil
+			}
+			return response
+		}
 		var q *Request
 		switch {
 		case https && bytes.Contains(response, []byte{0, 0, 4, byte(http2.FrameWindowUpdate)}):
 			return // muster ignores window updates, whereas net/http validates them
 		case https:
-			q = getHTTPS(serveFrames(t, "h2", response))
+			q = getHTTPS(serveFramesFunc(t, "h2", once))
 		default:
-			q = check("127.0.0.1", serveFrames(t, "", response), "", enough)
+			q = check("127.0.0.1", serveFramesFunc(t, "", once), "", enough)
 		}
 		got := reusing.Attempt(t.Context(), q)
 		if q.unusual {
 			return // the result is a library's
 		}
 		q.unusual = true
+		answered.Store(false)
 		if want := reusing.Attempt(t.Context(), q); got.Outcome != want.Outcome {
 			t.Errorf("by frames: %v %q\nby the library: %v %q", got.Outcome, got.Output, want.Outcome, want.Output)
 		}
