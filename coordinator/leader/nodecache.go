@@ -74,7 +74,8 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 }
 
 // boundPods converts the pods of a node for package placement. It skips finished pods and the pods in the set "without".
-func boundPods(pods []*fleet.Pod, without map[spec.ObjectName]bool) (bound []placement.Bound) {
+func boundPods(pods []*fleet.Pod, without map[spec.ObjectName]bool) []placement.Bound {
+	bound := make([]placement.Bound, 0, len(pods))
 	for _, p := range pods {
 		if !finished(p) && !without[p.Key()] {
 			bound = append(bound, placement.BoundOf(p.Pod))

@@ -187,6 +187,8 @@ func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Re
 			return store.Record{}, fmt.Errorf("the record %s is %w: %w", path(k), store.ErrDamaged, err)
 		}
 	}
+	wire.Intern((*string)(&k.Family), &k.Namespace, &k.Name)
+	wire.InternRecord(v)
 	return store.Record{Key: k, Value: v, Revision: mod, Created: created}, nil
 }
 
@@ -439,7 +441,7 @@ func (s *Store) follow(ctx context.Context, w *store.Feed, after int64) error {
 				if err != nil {
 					return err
 				}
-				c.Record = &r
+				c.Key, c.Record = r.Key, &r
 			}
 			changes.Changes = append(changes.Changes, c)
 			changes.Revision = e.Kv.ModRevision
