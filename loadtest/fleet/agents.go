@@ -17,7 +17,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -42,8 +44,7 @@ type job struct {
 	Guard string
 }
 
-// parentMessage is a message to the process that runs the simulated agents. It is sent after the test has restarted the
-// coordinator. Exactly one field is set.
+// parentMessage is a message to the process that runs the simulated agents. At most one field is set.
 type parentMessage struct {
 	// CoordinatorPID is the PID of the new coordinator.
 	CoordinatorPID int `json:",omitempty"`
@@ -64,9 +65,11 @@ type agentsMessage struct {
 	Run     *measurement `json:",omitempty"`
 	// Churned is the result of the churn phase, which replaces pods and cuts connections.
 	Churned *ChurnResult `json:",omitempty"`
+	// AddFollowers asks the load test's main process to start the other coordinators, and then to send an empty parentMessage.
+	AddFollowers bool `json:",omitempty"`
 	// Kill asks the load test's main process to kill and restart the coordinator.
 	Kill bool `json:",omitempty"`
-	// Restarted ends the phase that restarts the coordinator. Only its fields LastAck and LateAcks are set.
+	// Restarted ends the phase that restarts the coordinator. Only its fields LastAck, LateAcks and ExpiredLeases are set.
 	Restarted *RestartResult `json:",omitempty"`
 }
 
@@ -217,8 +220,8 @@ func (f *fleet) run(ctx context.Context) error {
 	if err := f.join(ctx); err != nil {
 		return err
 	}
-	for _, a := range f.agents {
-		a.start(ctx)
+	if err := harness.Parallel(ctx, maxConcurrentCalls, len(f.agents), f.connect); err != nil {
+		return err
 	}
 	if f.job.External != nil {
 		if err := f.taintNodes(ctx); err != nil {
@@ -230,6 +233,11 @@ func (f *fleet) run(ctx context.Context) error {
 		f.progress("placing %d pods", f.job.Agents*f.job.Pods)
 		if err := f.place(ctx); err != nil {
 			return err
+		}
+		if f.job.Coordinators > 1 {
+			if _, err := f.ask(ctx, agentsMessage{AddFollowers: true}); err != nil {
+				return err
+			}
 		}
 		f.pickChanging()
 		watching, unwatch := context.WithCancel(ctx)
@@ -292,10 +300,40 @@ func (f *fleet) dial() (err error) {
 	} else if f.target, err = harness.LoadContext(f.job.ClientConfig); err != nil {
 		return err
 	}
-	f.conn, err = f.target.Dial()
+	f.conn, err = f.target.Dial(grpc.WithChainUnaryInterceptor(f.retry))
 	f.pods, f.deployments = musterv1.NewPodServiceClient(f.conn), musterv1.NewDeploymentServiceClient(f.conn)
 	f.nodes, f.cluster = musterv1.NewNodeServiceClient(f.conn), musterv1.NewClusterServiceClient(f.conn)
 	return err
+}
+
+// retry repeats a call that a takeover has interrupted. Several coordinators on one busy machine can have elections that the test has not
+// caused. The interrupted attempt may have created or deleted its object.
+func (f *fleet) retry(
+	ctx context.Context, name string, in, out any, c *grpc.ClientConn, call grpc.UnaryInvoker, o ...grpc.CallOption,
+) error {
+	err := call(ctx, name, in, out, c, o...)
+	for f.job.Coordinators > 1 && status.Code(err) == codes.Unavailable && wake.Sleep(ctx, harness.SampleInterval) {
+		if err = call(ctx, name, in, out, c, o...); status.Code(err) == codes.AlreadyExists || status.Code(err) == codes.NotFound {
+			return nil
+		}
+	}
+	return err
+}
+
+// ask sends a message to the parent process, and waits for the response.
+func (f *fleet) ask(ctx context.Context, m agentsMessage) (response parentMessage, err error) {
+	if err := f.send(m); err != nil {
+		return response, err
+	}
+	select {
+	case <-ctx.Done():
+		return response, ctx.Err()
+	case line := <-f.updates:
+		if err := json.Unmarshal(line, &response); err != nil {
+			return response, fmt.Errorf("read from the parent process: %w", err)
+		}
+		return response, nil
+	}
 }
 
 // progress reports the current step to the parent. It ignores write errors, because the parent's exit cancels the test anyway.
@@ -370,6 +408,17 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 			guard = closedPort
 		}
 		f.agents = append(f.agents, newSimulatedAgent(node, f.label, f.podCapacity(), f.job.External == nil, guard, f.target.Server, creds))
+	}
+	return nil
+}
+
+// connect starts the i-th agent, and waits a while for its session. Real machines don't all join at the same moment either.
+func (f *fleet) connect(ctx context.Context, i int) error {
+	f.agents[i].start(ctx)
+	for end := time.Now().Add(time.Second); time.Now().Before(end) && wake.Sleep(ctx, 10*time.Millisecond); {
+		if up, _ := f.agents[i].session.Up(); up {
+			break
+		}
 	}
 	return nil
 }

@@ -1,8 +1,10 @@
 package fleet
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
@@ -12,16 +14,24 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 
 	"github.com/musterhq/muster/coordinator"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
+const anyPort = "127.0.0.1:0"
+
 // coordinatorJob configures the coordinator process. Port 0 in Listen selects a free port.
 type coordinatorJob struct {
-	Dir, Listen string
-	LeaseTTL    time.Duration
+	Dir, Listen, Name string
+	LeaseTTL          time.Duration
+	// Join and Token are set for all coordinators but the first.
+	Join  []string
+	Token string
 }
 
 // RunCoordinator implements the child process that runs the coordinator under test. Its input is a coordinatorJob. It prints one
@@ -38,8 +48,8 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 	settings := coordinator.DefaultSettings()
 	settings.LeaseTTL = j.LeaseTTL
 	c, err := coordinator.New(coordinator.Config{
-		DataDir: dir, Listen: j.Listen, HTTPListen: "127.0.0.1:0", GossipListen: "127.0.0.1:0", Advertise: "127.0.0.1", Name: "loadtest",
-		Settings: settings, Heap: heap, Log: slog.New(slog.DiscardHandler),
+		DataDir: dir, Listen: j.Listen, HTTPListen: anyPort, GossipListen: anyPort, Advertise: "127.0.0.1", Name: j.Name,
+		Join: j.Join, Token: j.Token, Settings: settings, Heap: heap, Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		return err
@@ -55,11 +65,89 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 		}
 		return nil
 	})
-	return errors.Join(g.Wait(), os.RemoveAll(dir))
+	err = errors.Join(g.Wait(), os.RemoveAll(dir))
+	_ = os.Remove(filepath.Dir(dir)) // it works only for the last coordinator
+	return err
 }
 
-// startCoordinator starts the coordinator process and waits until it is serving.
-func (t *Test) startCoordinator(j coordinatorJob) (*harness.Child, error) {
-	c, _, err := harness.StartReady("start the coordinator", t.cfg.CoordinatorArgv, t.coordinatorCPUs, j)
-	return c, err
+// coordinators are the processes of the coordinators under test.
+type coordinators struct {
+	test *Test
+	dir  string
+	// running is keyed by the coordinator's name.
+	running map[string]*harness.Child
+}
+
+// firstCoordinator is the name of the coordinator that creates the cluster, and so leads it.
+const firstCoordinator = "loadtest"
+
+// clientConfig returns the path of the admin's client config.
+func (c *coordinators) clientConfig() string {
+	return filepath.Join(c.dir, firstCoordinator, "client.yaml")
+}
+
+// start starts a coordinator and waits until it is serving. It sets j.Dir and j.LeaseTTL.
+func (c *coordinators) start(j coordinatorJob) error {
+	j.Dir, j.LeaseTTL = filepath.Join(c.dir, j.Name), c.test.cfg.LeaseTTL
+	child, _, err := harness.StartReady("start the coordinator", c.test.cfg.CoordinatorArgv, c.test.coordinatorCPUs, j)
+	if err == nil {
+		c.running[j.Name] = child
+	}
+	return err
+}
+
+// addFollowers starts the other coordinators. They join after the pods are placed, because placing is much slower with them.
+func (c *coordinators) addFollowers(ctx context.Context) error {
+	target, conn, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	for i := 2; i <= c.test.cfg.Coordinators; i++ {
+		made, err := musterv1.NewClusterServiceClient(conn).CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR})
+		if err != nil {
+			return fmt.Errorf("create a token: %w", err)
+		}
+		name := fmt.Sprintf("%s-coordinator-%d", firstCoordinator, i)
+		if err := c.start(coordinatorJob{Name: name, Listen: anyPort, Join: []string{target.Server}, Token: made.GetToken()}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *coordinators) dial() (clientconfig.Context, *grpc.ClientConn, error) {
+	target, err := harness.LoadContext(c.clientConfig())
+	if err != nil {
+		return target, nil, err
+	}
+	conn, err := target.Dial()
+	return target, conn, err
+}
+
+// leader returns the admin's credentials, and the name of the coordinator that leads.
+func (c *coordinators) leader(ctx context.Context) (clientconfig.Context, string, error) {
+	target, conn, err := c.dial()
+	if err != nil {
+		return target, "", err
+	}
+	defer conn.Close()
+	list, err := musterv1.NewCoordinatorServiceClient(conn).ListCoordinators(ctx, &musterv1.ListCoordinatorsRequest{})
+	for _, one := range list.GetCoordinators() {
+		if one.GetRole() == musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER {
+			return target, one.GetName(), nil
+		}
+	}
+	return target, "", fmt.Errorf("find the leader: %w", cmp.Or(err, errors.New("there is none")))
+}
+
+// stop stops all coordinators, and removes their data. A killed one has left its directory behind.
+func (c *coordinators) stop() error {
+	for _, child := range c.running {
+		child.CloseStdin() // all at once, or the last ones would wait for a quorum
+	}
+	for _, child := range c.running {
+		_ = child.Stop() // the measurements are complete
+	}
+	return os.RemoveAll(c.dir)
 }

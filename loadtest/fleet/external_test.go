@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -28,18 +27,17 @@ type externalFixture struct {
 
 func startExternal(t *testing.T) *externalFixture {
 	t.Helper()
-	dir := filepath.Join(t.TempDir(), "data")
-	test := &Test{cfg: ingestConfig()}
-	c, err := test.startCoordinator(coordinatorJob{dir, "127.0.0.1:0", fence.DefaultTTL})
-	if err != nil {
+	c := &coordinators{test: &Test{cfg: ingestConfig()}, dir: t.TempDir(), running: map[string]*harness.Child{}}
+	c.test.cfg.LeaseTTL = fence.DefaultTTL
+	if err := c.start(coordinatorJob{Name: firstCoordinator, Listen: anyPort}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := c.Stop(); err != nil {
+		if err := c.running[firstCoordinator].Stop(); err != nil {
 			t.Error(err)
 		}
 	})
-	conf, err := clientconfig.Load(filepath.Join(dir, "client.yaml"))
+	conf, err := clientconfig.Load(c.clientConfig())
 	if err != nil {
 		t.Fatal(err)
 	}

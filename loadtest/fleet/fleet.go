@@ -11,9 +11,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
-	"path/filepath"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -57,6 +58,9 @@ type Config struct {
 	// LeaseTTL is the TTL of node leases, from 3 s to 10 min. The default is fence.DefaultTTL. It applies only if the test starts
 	// its own coordinator.
 	LeaseTTL time.Duration
+	// Coordinators is the number of coordinators that the test starts: 1 (the default), 3 or 5. CPU time and memory are those of the
+	// first, which leads. With several, the fleet test kills the leader and does not restart it.
+	Coordinators int
 	// CoordinatorArgv is the command line of a program that calls RunCoordinator.
 	CoordinatorArgv []string
 	// AgentsArgv is the command line of a program that calls RunAgents.
@@ -96,7 +100,7 @@ type Test struct {
 
 // New validates cfg and returns the test.
 func New(cfg Config) (*Test, error) {
-	cfg.LeaseTTL = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL)
+	cfg.LeaseTTL, cfg.Coordinators = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL), cmp.Or(cfg.Coordinators, 1)
 	maxAgents, maxProbes := cfg.Limits()
 	err := errors.Join(
 		harness.CheckRange("agents", cfg.Agents, 1, maxAgents), harness.CheckRange("pods", cfg.Pods, 1, MaxAgentPods),
@@ -107,6 +111,8 @@ func New(cfg Config) (*Test, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case !slices.Contains([]int{1, 3, 5}, cfg.Coordinators):
+		return nil, fmt.Errorf("coordinators: %d, must be 1, 3 or 5", cfg.Coordinators)
 	case cfg.Agents*cfg.Pods*cfg.Probes > maxProbes:
 		return nil, fmt.Errorf("%d agents × %d pods × %d probes: must be at most %d probes", cfg.Agents, cfg.Pods, cfg.Probes, maxProbes)
 	case float64(cfg.Pods*cfg.Probes) > maxAgentResults*cfg.Period.Seconds():
@@ -155,23 +161,21 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 		return len(o.runs) >= cfg.Runs && (!cfg.Churn || o.churned != nil) && (!cfg.restarts() || o.restarted != nil)
 	}
 	defer func() { o.machine.LoadAfter, o.interrupted = harness.LoadAverage(), !done() }()
-	var c *harness.Child
-	dir := ""
+	c := &coordinators{test: t, running: map[string]*harness.Child{}}
 	if cfg.External == nil {
-		if dir, err = os.MkdirTemp(cfg.TempDir, "muster-loadtest-"); err != nil {
+		if c.dir, err = os.MkdirTemp(cfg.TempDir, "muster-loadtest-"); err != nil {
 			return o, err
 		}
-		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }() // a killed coordinator leaves its directory behind
-		if c, err = t.startCoordinator(coordinatorJob{dir, "127.0.0.1:0", cfg.LeaseTTL}); err != nil {
+		defer func() { err = errors.Join(err, c.stop()) }()
+		if err := c.start(coordinatorJob{Name: firstCoordinator, Listen: anyPort}); err != nil {
 			return o, err
 		}
-		defer func() { _ = c.Stop() }()
 		guards, err := serveFakeGuard()
 		if err != nil {
 			return o, err
 		}
 		defer guards.Close()
-		j.Guard, j.ClientConfig, j.CoordinatorPID = guards.Addr().String(), filepath.Join(dir, "client.yaml"), c.PID()
+		j.Guard, j.ClientConfig, j.CoordinatorPID = guards.Addr().String(), c.clientConfig(), c.running[firstCoordinator].PID()
 	}
 	agents, err := harness.Start(cfg.AgentsArgv, t.otherCPUs, j)
 	if err != nil {
@@ -203,8 +207,13 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 			o.churned = s.Churned
 		case s.Restarted != nil:
 			o.restarted = seen.finish(s.Restarted)
+		case s.AddFollowers:
+			progress(Progress{Activity: "starting the other coordinators"})
+			if err := errors.Join(c.addFollowers(ctx), agents.Send(parentMessage{})); err != nil && ctx.Err() == nil {
+				return o, err
+			}
 		case s.Kill:
-			if seen, err = t.restart(agents, c, dir, j.ClientConfig); err != nil {
+			if seen, err = t.restart(ctx, agents, c); err != nil {
 				if ctx.Err() != nil { // the cancellation has already closed the agents' stdin
 					continue
 				}
@@ -249,10 +258,10 @@ func (o *outcome) phase(cfg *Config, warmUp bool) string {
 	return "restart"
 }
 
-// restart kills the coordinator and starts a new one with the same data and address. It stores the new process in *c, and reports
-// its PID to the process that simulates the agents. It returns API clients that measure how fast the coordinator recovers.
-func (t *Test) restart(agents, c *harness.Child, dir, client string) (_ *observers, err error) {
-	target, err := harness.LoadContext(client)
+// restart kills the leader. If that is the only coordinator, restart starts a new one with the same data and address. It reports the PID of
+// a running coordinator to the process that simulates the agents. It returns API clients that measure how fast the cluster recovers.
+func (t *Test) restart(ctx context.Context, agents *harness.Child, c *coordinators) (_ *observers, err error) {
+	target, leader, err := c.leader(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -262,24 +271,25 @@ func (t *Test) restart(agents, c *harness.Child, dir, client string) (_ *observe
 		}
 	}
 	killed := time.Now()
-	c.Kill()
-	_ = c.Stop() // ignore the error, which only says that the process was killed
+	c.running[leader].Kill()
+	_ = c.running[leader].Stop() // ignore the error, which only says that the process was killed
+	delete(c.running, leader)
 	seen := startObservers(target, t.cfg.Period, t.cfg.Agents*t.cfg.Pods*t.cfg.Probes, killed)
 	defer func() {
 		if err != nil {
 			seen.close()
 		}
 	}()
-	if err := os.Remove(client); err != nil {
-		return nil, err
+	if len(c.running) == 0 {
+		if err := os.Remove(c.clientConfig()); err != nil {
+			return nil, err
+		}
+		if err := c.start(coordinatorJob{Name: leader, Listen: target.Server}); err != nil {
+			return nil, err
+		}
+		seen.setServingAfter(time.Since(killed))
 	}
-	next, err := t.startCoordinator(coordinatorJob{dir, target.Server, t.cfg.LeaseTTL})
-	if err != nil {
-		return nil, err
-	}
-	*c = *next
-	seen.setServingAfter(time.Since(killed))
-	if err := agents.Send(parentMessage{CoordinatorPID: c.PID()}); err != nil {
+	if err := agents.Send(parentMessage{CoordinatorPID: slices.Collect(maps.Values(c.running))[0].PID()}); err != nil {
 		return nil, fmt.Errorf("notify the agents: %w", err)
 	}
 	return seen, nil

@@ -3,7 +3,6 @@ package fleet
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -275,33 +274,28 @@ func (f *fleet) restart(ctx context.Context) error {
 	}
 	f.unwatch()
 	killed := time.Now()
-	if err := f.send(agentsMessage{Kill: true}); err != nil {
+	next, err := f.ask(ctx, agentsMessage{Kill: true})
+	if err != nil {
 		return err
-	}
-	var line []byte
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case line = <-f.updates:
-	}
-	var next parentMessage
-	if err := json.Unmarshal(line, &next); err != nil {
-		return fmt.Errorf("read the new coordinator's PID: %w", err)
 	}
 	f.job.CoordinatorPID = next.CoordinatorPID
 	// Failures can appear late, so wait for at least the lease TTL and at least two probe periods. Wait longer if some agents
 	// have not reconnected or some verdicts are still missing.
 	minWait := max(2*f.job.Period, f.job.LeaseTTL+time.Second)
 	maxWait := minWait + settleTimeout
-	first := make([]time.Time, len(f.agents))
+	first, expired := make([]time.Time, len(f.agents)), 0
 	for seen := false; ; {
 		select {
 		case <-f.updates: // the parent process reports that the probe verdicts are correct again
 			seen = true
 		default:
 		}
+		expired = 0
 		for i, a := range f.agents {
-			first[i] = a.lease.firstAck()
+			var late bool
+			if first[i], late = a.lease.firstAck(); late {
+				expired++
+			}
 		}
 		if since := time.Since(killed); since > maxWait || since > minWait && seen && !slices.ContainsFunc(first, time.Time.IsZero) {
 			break
@@ -311,7 +305,7 @@ func (f *fleet) restart(ctx context.Context) error {
 		}
 	}
 	last, late := ackStats(first, killed, f.job.LeaseTTL)
-	if err := f.send(agentsMessage{Restarted: &RestartResult{LastAck: msOf(last), LateAcks: late}}); err != nil {
+	if err := f.send(agentsMessage{Restarted: &RestartResult{LastAck: msOf(last), LateAcks: late, ExpiredLeases: expired}}); err != nil {
 		return err
 	}
 	<-ctx.Done() // keep the nodes connected until the parent process has stopped watching them

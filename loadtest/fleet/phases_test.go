@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/musterhq/muster/agent/runner"
@@ -88,13 +89,33 @@ func TestIgnoresAcksOfSessionsBeforeRestart(t *testing.T) {
 	_, _ = l.Hello()
 	l.markRestart()
 	l.Acked(1, 5, fence.DefaultTTL)
-	if !l.firstAck().IsZero() {
+	if at, _ := l.firstAck(); !at.IsZero() {
 		t.Error("the old session's acknowledgement was counted")
 	}
 	_, _ = l.Hello()
 	l.Acked(2, 0, fence.DefaultTTL)
-	if l.firstAck().IsZero() {
+	if at, _ := l.firstAck(); at.IsZero() {
 		t.Error("the new session's acknowledgement was ignored")
+	}
+}
+
+func TestLeaseCountsAsExpiredOnceFencedPodsGetTheirStopSignal(t *testing.T) {
+	for outage, want := range map[time.Duration]bool{8900 * time.Millisecond: false, 9100 * time.Millisecond: true} {
+		synctest.Test(t, func(t *testing.T) {
+			l := &simulatedLease{}
+			_, _ = l.Hello()
+			l.Sent(1, 1)
+			time.Sleep(time.Second) // the deadline counts from the renewal, not from its acknowledgement
+			l.Acked(1, 1, fence.DefaultTTL)
+			l.markRestart()
+			time.Sleep(outage - time.Second)
+			_, _ = l.Hello()
+			l.Sent(2, 1)
+			l.Acked(2, 1, fence.DefaultTTL)
+			if _, expired := l.firstAck(); expired != want {
+				t.Errorf("after %v: expired %v", outage, expired)
+			}
+		})
 	}
 }
 

@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -53,7 +54,7 @@ func (o *observers) close() {
 func (o *observers) finish(acks *RestartResult) *RestartResult {
 	o.close()
 	r, t := &o.result, o.tracker
-	r.LastAck, r.LateAcks = acks.LastAck, acks.LateAcks
+	r.LastAck, r.LateAcks, r.ExpiredLeases = acks.LastAck, acks.LateAcks, acks.ExpiredLeases
 	r.LastVerdict, r.LateVerdicts, r.Flips, r.Missing, r.wrong = msOf(t.last), t.late, max(t.flips, o.polled.Wrong), t.missing(), t.wrong()
 	if o.polled.CorrectAfter > 0 {
 		r.CorrectAfter = new(msOf(o.polled.CorrectAfter))
@@ -61,10 +62,11 @@ func (o *observers) finish(acks *RestartResult) *RestartResult {
 	return r
 }
 
+// setServingAfter records when a coordinator serves again. Only the first call counts.
 func (o *observers) setServingAfter(after time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.result.ServingAfter = msOf(after)
+	o.result.ServingAfter = cmp.Or(o.result.ServingAfter, msOf(after))
 }
 
 // recovered reports whether the probe watch has delivered the correct verdict of every probe at least once.
@@ -131,6 +133,7 @@ func (o *observers) pollStatus(ctx context.Context) error {
 	defer conn.Close()
 	for pause := fastPollInterval; ; {
 		if r, err := musterv1.NewClusterServiceClient(conn).GetStatus(ctx, &musterv1.GetStatusRequest{}); err == nil {
+			o.setServingAfter(time.Since(o.killed))
 			o.polled.observe(r.GetProbes(), o.tracker.expected, time.Since(o.killed))
 		}
 		if o.polled.CorrectAfter > 0 {

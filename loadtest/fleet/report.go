@@ -104,7 +104,11 @@ func (r *Result) resilienceRows() [][]string {
 		}
 	}
 	if s := r.Restart; s != nil {
-		add("coordinator restart", "serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
+		what := "coordinator restart"
+		if r.Coordinators > 1 {
+			what = "takeover"
+		}
+		add(what, "serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
 			s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck)
 		extra = append(extra,
 			[]string{"flips", fmt.Sprintf("%d probes, %d nodes; %d late acknowledgements, %d late verdicts, %d missing verdicts",

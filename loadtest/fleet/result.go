@@ -105,6 +105,8 @@ type Resilience struct {
 	Gossip bool `json:"gossip"`
 	// LeaseTTL is the coordinator's lease TTL in seconds, or 0 for an external coordinator.
 	LeaseTTL float64 `json:"lease_ttl_seconds"`
+	// Coordinators is the number of coordinators that the test has started, or 0.
+	Coordinators int `json:"coordinators"`
 	// LastAck is the time from killing the coordinator until all agents had renewed their leases. It is nil if Restart is nil.
 	LastAck *float64     `json:"last_ack_after_restart_ms"`
 	Churn   *ChurnResult `json:"churn"`
@@ -147,6 +149,8 @@ type RestartResult struct {
 	LastVerdict float64 `json:"last_verdict_after_ms"`
 	// LateAcks counts the agents that could not renew their lease within the lease TTL.
 	LateAcks int `json:"late_acks"`
+	// ExpiredLeases counts the agents that would have stopped their fenced pods. That happens up to 2 s before an acknowledgement is late.
+	ExpiredLeases int `json:"expired_leases"`
 	// LateVerdicts counts the probe verdicts that were delivered late: more than one probe period after the coordinator was killed.
 	LateVerdicts int `json:"late_verdicts"`
 	// Missing counts the verdicts that the probe watch never delivered.
@@ -241,7 +245,7 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 		}
 	}
 	if r.External == nil {
-		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
+		r.LeaseTTL, r.Coordinators = t.cfg.LeaseTTL.Seconds(), t.cfg.Coordinators
 		for i := range o.runs {
 			fail(int(o.runs[i].Writes), fmt.Sprintf("store writes in the steady state of run %d", i+1))
 		}
@@ -249,6 +253,7 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 	if s := r.Restart; s != nil {
 		r.LastAck = &s.LastAck
 		fail(s.LateAcks, fmt.Sprintf("agents had no acknowledgement within %v of the kill", t.cfg.LeaseTTL))
+		fail(s.ExpiredLeases, "agents would have stopped their fenced pods")
 		if s.CorrectAfter == nil {
 			r.Failures = append(r.Failures, "some verdicts never recovered after the kill")
 		} else if took := time.Duration(*s.CorrectAfter * float64(time.Millisecond)); took > t.cfg.Period {

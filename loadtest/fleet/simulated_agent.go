@@ -202,6 +202,9 @@ func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period tim
 // period. A shorter interval would not help, because results are sent only once per second.
 const minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
 
+// stopLead is how long before their deadline fenced pods get the stop signal. See docs/failover.md.
+const stopLead = time.Second
+
 // simulatedLease is a fake lease that never kills pods. It numbers the sessions, and records when the lease is first acknowledged
 // after a coordinator restart.
 type simulatedLease struct {
@@ -213,23 +216,35 @@ type simulatedLease struct {
 	mark int64
 	// first is the time of the first lease acknowledgement from the restarted coordinator.
 	first time.Time
+	// sent has the times of the session's unacknowledged renewals, by number.
+	sent map[uint64]time.Time
+	// stopAt is when fenced pods would get their stop signal, if the lease is not renewed.
+	stopAt time.Time
+	// expired is true if the first acknowledgement from the restarted coordinator came after stopAt.
+	expired bool
 }
 
 func (l *simulatedLease) Hello() (int64, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.sessions++
+	l.sessions, l.sent = l.sessions+1, map[uint64]time.Time{}
 	return l.sessions, nil
 }
 
-func (l *simulatedLease) Sent(int64, uint64) {}
+func (l *simulatedLease) Sent(_ int64, n uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.sent[n] = time.Now()
+}
 
-func (l *simulatedLease) Acked(session int64, _ uint64, _ time.Duration) {
+func (l *simulatedLease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if session > l.mark && l.mark > 0 && l.first.IsZero() {
-		l.first = time.Now()
+		l.first, l.expired = time.Now(), time.Now().After(l.stopAt)
 	}
+	l.stopAt = l.sent[n].Add(ttl - stopLead)
+	delete(l.sent, n)
 }
 
 func (l *simulatedLease) Longest() time.Duration { return 0 }
@@ -241,11 +256,12 @@ func (l *simulatedLease) markRestart() {
 	l.mark, l.first = l.sessions, time.Time{}
 }
 
-// firstAck returns the time of the first acknowledgement after markRestart, or zero if there is none yet.
-func (l *simulatedLease) firstAck() time.Time {
+// firstAck returns the time of the first acknowledgement after markRestart, or zero if there is none yet. It also reports whether that
+// is too late for fenced pods.
+func (l *simulatedLease) firstAck() (at time.Time, expired bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.first
+	return l.first, l.expired || l.first.IsZero()
 }
 
 // simulatedPods is a fake for the part of the agent that runs pods. It reports pods as running as soon as they are assigned.

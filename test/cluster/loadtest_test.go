@@ -135,3 +135,14 @@ func killedLeavesNothing(t *testing.T, kind string) {
 		}
 	}
 }
+
+func TestNoLeaseOfASimulatedFleetExpiresInATakeover(t *testing.T) {
+	if os.Getenv("MUSTER_ROUNDS") == "" {
+		t.Skip(`takes 2 minutes: run "make soak"`)
+	}
+	flags := "loadtest fleet --coordinators 3 --agents 500 --pods 5 --duration 3s --warmup 1m" // the warm-up is for the standby connections
+	out, err := exec.Command(Binary(t), strings.Fields(flags)...).CombinedOutput()
+	if t.Logf("%s", out); err != nil || !strings.Contains(string(out), "takeover") {
+		t.Errorf("want a takeover without a violation: %v", err)
+	}
+}

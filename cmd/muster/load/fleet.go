@@ -57,8 +57,8 @@ func fleetCommand(o *options) *cobra.Command {
   1. Verdicts change for up to 10s. Then comes a steady state of --duration, which must not write to the store.
   2. Churn for --duration: each second, 0.1% of the pods are replaced and 0.1% of the agents lose their connection.
   3. A Deployment rolls out. Then 1% of the nodes are lost, and their pods are rescheduled after the leases expire.
-  4. The coordinator is killed and restarted. Counted from the kill, every agent must renew within the lease TTL,
-     and the API must show all correct probe verdicts within one period. No verdict may flip.
+  4. The leader is killed, and restarted if it is the only coordinator. Every agent must renew before its fenced pods
+     would stop. The API must show all correct probe verdicts within one period, and no verdict may flip.
 
 Violations are reported with exit status 1. Vary --lease-ttl to find the value that your fleet needs.` + runningHelp + `
 A running coordinator is not killed, no connections are cut, and store writes do not count as violations.`,
@@ -68,6 +68,7 @@ A running coordinator is not killed, no connections are cut, and store writes do
 	}
 	o.ingestFlags(cmd, &cfg)
 	cmd.Flags().DurationVar(&cfg.LeaseTTL, "lease-ttl", fence.DefaultTTL, "the coordinator's --lease-ttl, 3s to 10m")
+	cmd.Flags().IntVar(&cfg.Coordinators, "coordinators", 1, "number of coordinators: 1, 3 or 5")
 	return cmd
 }
 
@@ -76,8 +77,10 @@ func runFleet(cmd *cobra.Command, o *options, cfg fleet.Config) error {
 	if err := o.selectCoordinator(&cfg); err != nil {
 		return err
 	}
-	if cfg.External != nil && cmd.Flags().Changed("lease-ttl") {
-		return cli.Usagef("--lease-ttl: cannot be set for a running coordinator")
+	for _, flag := range []string{"lease-ttl", "coordinators"} {
+		if cfg.External != nil && cmd.Flags().Changed(flag) {
+			return cli.Usagef("--%s: cannot be set for a running coordinator", flag)
+		}
 	}
 	test, err := fleet.New(cfg)
 	if err != nil {
