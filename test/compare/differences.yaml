@@ -61,7 +61,7 @@
 - subject: added capabilities of a user other than root
   kubelet: have no effect, unless the program has file capabilities
   muster: apply
-  why: this is what the manifest asks for, and it needs no privilege escalation
+  why: the manifest asks for them. So such a container has more rights than under the kubelet, but only those that it names
   lines:
   - '(user|stranger|image-user)--add-chown/main capability (CHOWN|NET_BIND_SERVICE): Bnd => Bnd Prm Eff Inh Amb'
   - '(user|stranger|image-user)--add-chown/main try chown in /tmp: EPERM => ok'
@@ -78,7 +78,7 @@
   kubelet: '`/dev/null` and the other five devices are files, and containers have `MKNOD`'
   muster: they are mounts if the container has `MKNOD`, so it can't delete or replace them. With `hostPID` or a writable `hostPath`,
     a container has `MKNOD` only if it adds it
-  why: muster has no device cgroup. Mount flags keep such a container from using the devices that it creates
+  why: mount flags keep a container from using the devices that it creates. They work on every kernel, but not where it reaches other file systems
   lines:
   - '(add-.*|admin-.*|host-.*|.*-(65536|2147483647))/main mount /dev/(full|null|random|tty|urandom|zero): none => rw'
   - 'host-pid/main (capability MKNOD: Bnd Prm Eff => none|try mknod: ok => EPERM)'
@@ -131,7 +131,7 @@
 - subject: status fields that repeat the spec
   kubelet: has `observedGeneration`, and each container's `resources`, `allocatedResources` and `volumeMounts`
   muster: lacks them
-  why: they exist for changes of a running pod, and muster does not resize pods
+  why: they only repeat the pod's spec, because muster never changes the resources or mounts of a running container
   lines:
   - '.*/status observedGeneration: 1 => none'
   - '.*/status \w+ (resources|allocatedResources|volumeMounts): set => none'
@@ -172,7 +172,7 @@
 - subject: a container that can't start
   kubelet: has a `containerID`. If its `subPath` is a link that leaves the volume, it waits with `CreateContainerConfigError`
   muster: has no `containerID`. Such a `subPath` causes a `StartError`
-  why: muster creates and starts a container in one step. Nothing runs in either case
+  why: nothing runs in either case, and the message names the cause. An alert on the reason must also match `StartError`
   lines:
   - '(command-(etc.*|missing)|working-dir-is-file)/status main (state.)?containerID: set => none'
   - '(file-over-directory|mount-path-(etc-passwd|proc.*))/status main (state.)?containerID: set => none'
