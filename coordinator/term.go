@@ -231,7 +231,7 @@ func (t *term) buildAPI() {
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Checks: t.checks,
 		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens},
 		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List,
-		Warnings: t.warnings, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
+		AgentsReturning: t.leases.Returning, Warnings: t.warnings, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
 	})
 	users.Register(t.services)
 	agentv1.RegisterAgentServiceServer(t.services, t.dispatch)

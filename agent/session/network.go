@@ -33,8 +33,9 @@ type networkParts struct {
 	podCIDR, clusterCIDR netip.Prefix
 	probeHosts           []netip.Prefix
 	nodes                map[string]spec.NetworkNode
-	began                bool // a message with the Full flag has arrived
-	open                 bool // more messages of the current update will follow
+	began                bool   // a message with the Full flag has arrived
+	open                 bool   // more messages of the current update will follow
+	digest               uint64 // 0 unless the last update was applied completely
 }
 
 // gather applies one part of a network update, and reports whether it was the last part.
@@ -45,7 +46,7 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
 	case !p.began:
 		return false, errors.New("network: an update arrived before the full sync")
 	}
-	p.open = pb.GetMore()
+	p.open, p.digest = pb.GetMore(), 0
 	if p.podCIDR, err = prefix("pod_cidr", pb.GetPodCidr()); err != nil {
 		return false, err
 	}
@@ -73,6 +74,7 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
 	if len(p.nodes) > maxNetworkNodes {
 		return false, fmt.Errorf("network: more than %d nodes", maxNetworkNodes)
 	}
+	p.digest = pb.GetDigest()
 	return !p.open, nil
 }
 

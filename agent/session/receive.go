@@ -17,10 +17,36 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
+// received is what coordinators have sent, as far as a new session can refer to it.
+type received struct {
+	pods    map[string]receivedPod // by UID
+	network networkParts
+	// services and configs are digests. The content is in the components that use it.
+	services, configs uint64
+}
+
+type receivedPod struct {
+	digest uint64
+	pod    *spec.Pod
+}
+
+func (r *received) digests() *agentv1.Digests {
+	d := &agentv1.Digests{Network: r.network.digest, Services: r.services, Configs: r.configs}
+	for _, p := range r.pods {
+		d.Pods = append(d.Pods, p.digest)
+	}
+	return d
+}
+
 // receive dispatches the coordinator's messages until the stream ends.
 func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog *time.Timer) error {
 	var set runner.Assignments
-	var parts networkParts
+	known := map[uint64]*spec.Pod{}
+	for _, p := range o.received.pods {
+		known[p.digest] = p.pod
+	}
+	parts := &o.received.network
+	parts.open = false
 	var services spec.ServiceUpdate
 	var configs podconfig.ConfigUpdate
 	for {
@@ -30,7 +56,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 		}
 		switch m := m.GetMessage().(type) {
 		case *agentv1.ConnectResponse_Assignments:
-			if err := o.gather(&set, m.Assignments); err != nil {
+			if err := o.gather(&set, m.Assignments, known); err != nil {
 				return err
 			}
 			if m.Assignments.GetMore() {
@@ -39,6 +65,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 			o.deps.Pods.Assign(set)
 			if set.Full {
 				watchdog.Stop()
+				known = nil
 				o.mu.Lock()
 				o.synced = true
 				o.mu.Unlock()
@@ -60,12 +87,12 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 			}
 			if mergeServices(&services, m.Services); !m.Services.GetMore() {
 				o.cfg.Services(services)
-				services = spec.ServiceUpdate{}
+				services, o.received.services = spec.ServiceUpdate{}, m.Services.GetDigest()
 			}
 		case *agentv1.ConnectResponse_Configs:
 			if mergeConfigs(&configs, m.Configs); !m.Configs.GetMore() {
 				o.deps.Pods.Configure(configs)
-				configs = podconfig.ConfigUpdate{}
+				configs, o.received.configs = podconfig.ConfigUpdate{}, m.Configs.GetDigest()
 			}
 		case *agentv1.ConnectResponse_RestartPermits:
 			permits, err := wire.RestartPermitsFromProto(m.RestartPermits)
@@ -92,23 +119,28 @@ func podRefs(pbs []*agentv1.PodRef) []container.PodRef {
 }
 
 // gather adds the assignments from one message to *set. The coordinator may split an update into several messages. gather also
-// records the number that identifies each probe on the wire.
-func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
+// records the number that identifies each probe on the wire. known has the pods whose digests were in Hello.
+func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, known map[uint64]*spec.Pod) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if pb.GetFull() && o.synced {
 		return errors.New("a second full sync in one session")
 	}
+	if pb.GetFull() && !set.Full || o.received.pods == nil {
+		o.received.pods = map[string]receivedPod{}
+	}
 	set.Session, set.Full, set.SpareOthers, set.RetainData = o.number, pb.GetFull(), pb.GetSpareOthers(), pb.GetRetainData()
 	set.Removed = append(set.Removed, podRefs(pb.GetRemoved())...)
 	for _, gone := range pb.GetRemoved() {
 		maps.DeleteFunc(o.handles, func(id spec.ProbeID, _ uint32) bool { return id.PodUID == gone.GetUid() })
+		delete(o.received.pods, gone.GetUid())
 	}
 	for _, a := range pb.GetAssignments() {
-		pod, err := wire.PodFromProto(a.GetPod())
+		pod, err := assignedPod(a, known)
 		if err != nil {
 			return fmt.Errorf("assignment of pod %s: %w", a.GetPod().GetMeta().GetName(), err)
 		}
+		o.received.pods[pod.UID] = receivedPod{a.GetPodDigest(), pod}
 		class, err := wire.FailoverClassFromProto(a.GetClass())
 		if err != nil {
 			return fmt.Errorf("assignment of pod %s: %w", pod.Key(), err)
@@ -122,6 +154,12 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) er
 			set.Assigned[len(set.Assigned)-1].StartTime = start.AsTime()
 		}
 		handle := a.GetFirstProbeHandle()
+		if a.GetPod() == nil {
+			o.storedStatuses[pod.UID] = a.GetStatusDigest()
+			for i, digest := range a.GetVerdictDigests() {
+				o.storedVerdicts[handle+uint32(i)] = digest //nolint:gosec // a pod has few probes
+			}
+		}
 		for _, c := range pod.Spec.AllContainers() {
 			for _, kind := range spec.ProbeKinds {
 				o.handles[spec.ProbeID{PodUID: pod.UID, Container: c.Name, Kind: kind}] = handle
@@ -130,6 +168,16 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) er
 		}
 	}
 	return nil
+}
+
+func assignedPod(a *agentv1.Assignment, known map[uint64]*spec.Pod) (*spec.Pod, error) {
+	if a.GetPod() != nil {
+		return wire.PodFromProto(a.GetPod())
+	}
+	if pod := known[a.GetPodDigest()]; pod != nil {
+		return pod, nil
+	}
+	return nil, errors.New("it has neither the pod nor a digest from Hello")
 }
 
 // mergeServices adds the Services from one message to the update u. An update may be split into several messages. The agent

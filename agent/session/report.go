@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/agent/container"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -18,7 +19,7 @@ import (
 func (o *connection) report(ctx context.Context) error {
 	statuses, complete := o.deps.Pods.All(ctx)
 	o.deps.Results.resync(o.deps.Probes.States)
-	if err := o.sendStatuses(ctx, statuses, complete); err != nil {
+	if err := o.sendStatuses(ctx, o.withoutStored(statuses), complete); err != nil {
 		return err
 	}
 	g, ctx := errgroup.WithContext(ctx)
@@ -45,6 +46,25 @@ func (o *connection) report(ctx context.Context) error {
 		return ctx.Err()
 	})
 	return g.Wait()
+}
+
+// withoutStored removes the statuses that the coordinator has already stored, and acknowledges them in its place.
+func (o *connection) withoutStored(statuses []spec.ReportedStatus) (rest []spec.ReportedStatus) {
+	var stored []container.PodRef
+	o.mu.Lock()
+	for i, s := range statuses {
+		if digest := o.storedStatuses[s.UID]; digest != 0 && digest == wire.StatusDigest(&statuses[i]) {
+			stored = append(stored, container.PodRef{UID: s.UID, Epoch: s.Epoch})
+		} else {
+			rest = append(rest, s)
+		}
+	}
+	clear(o.storedStatuses)
+	o.mu.Unlock()
+	if len(stored) > 0 {
+		o.deps.Pods.Acked(stored, nil)
+	}
+	return rest
 }
 
 // sendResults sends all queued probe attempts and verdicts.

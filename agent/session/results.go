@@ -121,15 +121,20 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 			if len(out.Changes) >= maxChanges {
 				break
 			}
-			if h, ok := o.handles[id]; ok {
+			h, ok := o.handles[id]
+			switch stored := o.storedVerdicts[h]; {
+			case stored != 0 && len(states) == 1 && stored == wire.VerdictDigest(&states[0]):
+				out.Unchanged, out.RunLengths = append(out.Unchanged, h), append(out.RunLengths, states[0].RunLength)
+			case ok:
 				for _, s := range states {
 					out.Changes = append(out.Changes, wire.HandleState{Handle: h, State: s})
 				}
 			}
+			delete(o.storedVerdicts, h)
 			delete(r.verdicts, id)
 		}
 	}
-	if len(out.Results) == 0 && len(out.Changes) == 0 {
+	if len(out.Results)+len(out.Changes)+len(out.Unchanged) == 0 {
 		return nil
 	}
 	out.Dropped, r.dropped = r.dropped, 0

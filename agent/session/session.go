@@ -1,8 +1,8 @@
 // Package session maintains an agent's connection to the leading coordinator. It reconnects when that breaks, or when another leads.
 //
 // A session has two gRPC streams: one for lease renewals and small batches of probe results, and one for everything else. It begins
-// with a full sync, in which the coordinator sends all assignments and the agent reports all its pods. After that, both send only
-// changes. The next full sync repairs any lost message.
+// with a full sync, in which the coordinator sends all assignments and the agent reports all its pods. Both leave out what has the same
+// digest on the other side. After that, both send only changes. The next full sync repairs any lost message.
 //
 // session.go opens sessions and renews the lease, receive.go handles incoming messages, and report.go sends statuses, probe
 // results and events. request.go and interact.go serve requests such as logs and exec. The package only transports data; the
@@ -58,9 +58,14 @@ const (
 	// quickRetry is the longest back-off while no coordinator can be reached, or one has temporarily refused a session. It is short
 	// because the lease is running out. In a large cluster, Welcome raises it for unreachable coordinators.
 	quickRetry = 500 * time.Millisecond
+	// largeClusterDelay is the Welcome.max_reconnect_delay of 200 nodes.
+	largeClusterDelay = 100 * time.Millisecond
 	// restartTime is the expected downtime that an agent announces when it stops. The coordinator does not move the node's pods
 	// during this time.
 	restartTime = 30 * time.Second
+	// renewalGrid makes agents renew in groups: at multiples of this time, by their wall clocks. A renewal costs the coordinator much
+	// less if it is already awake. Clocks that differ only reduce that gain.
+	renewalGrid = 50 * time.Millisecond
 	// maxRenewalResults limits the number of probe results that are attached to a lease renewal. The limit keeps a renewal below
 	// 4 KiB. Larger batches are sent on the main stream.
 	maxRenewalResults = 128
@@ -175,10 +180,13 @@ type Session struct {
 	generation int64
 	// maxReconnectDelay is the value from the last Welcome message. Only Run accesses this field.
 	maxReconnectDelay time.Duration
+	// received lasts from one session to the next. Run reads it, and only the receiving goroutine changes it.
+	received received
 
 	mu      sync.Mutex
 	up      bool
 	lastErr error
+	large   bool // the last Welcome has shown a large cluster
 }
 
 // New returns a Session. It does not connect before Run.
@@ -191,15 +199,27 @@ func (s *Session) Up() (bool, error) {
 	return s.up, s.lastErr
 }
 
+// inLargeCluster reports whether a session is open, in a cluster whose TLS handshakes would delay a takeover.
+func (s *Session) inLargeCluster() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.up && s.large
+}
+
 func (s *Session) setUp(up bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.up, s.lastErr = up, err
+	s.up, s.lastErr, s.large = up, err, s.maxReconnectDelay >= largeClusterDelay
 }
 
 // Run keeps a session open, reconnecting with back-off. When ctx ends, Run returns. If it is still connected, it first tells the
 // coordinator that the agent is stopping.
 func (s *Session) Run(ctx context.Context) error {
+	if s.cfg.Locator != nil {
+		var standby sync.WaitGroup
+		defer standby.Wait()
+		standby.Go(func() { s.cfg.Locator.KeepStandby(ctx, s.inLargeCluster) })
+	}
 	pause := time.Duration(0)
 	var repeats telemetry.Repeats
 	for {
@@ -248,6 +268,9 @@ var (
 // runOnce opens one session and runs it until it ends. The first result reports whether the coordinator accepted the session.
 func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	_, lastErr := s.Up()
+	if reason.Of(lastErr) == reason.Revoked {
+		s.received = received{} // a deleted node drops its Services and routes
+	}
 	conn, err := s.cfg.Dial(ctx, lastErr)
 	if err != nil {
 		return false, err
@@ -283,11 +306,12 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	s.deps.Lease.Sent(number, 0)
 	hello := &agentv1.Hello{
 		Node: s.cfg.Node, Session: number, DataDirId: self.DataDirID, BootId: self.Boot, Directory: self.Directory, Machine: self.Machine,
-		Version: s.cfg.Version, Info: wire.NodeInfoToProto(&info), Generation: s.generation,
+		Version: s.cfg.Version, Info: wire.NodeInfoToProto(&info), Generation: s.generation, Known: s.received.digests(),
 	}
 	o := &connection{
 		Session: s, number: number, client: client, stream: stream, cancel: cancel, lookout: watch,
 		sending: make(chan struct{}, 1), assigned: make(chan struct{}, 1), handles: map[spec.ProbeID]uint32{},
+		storedStatuses: map[string]uint64{}, storedVerdicts: map[uint32]uint64{},
 	}
 	if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: hello}}); err != nil {
 		return false, recvError(stream, err)
@@ -367,6 +391,10 @@ type connection struct {
 	mu      sync.Mutex
 	synced  bool // the complete list of assignments has arrived in this session
 	handles map[spec.ProbeID]uint32
+	// storedStatuses (by pod UID) and storedVerdicts (by handle) have the digests of what the coordinator had when the session began.
+	// Each is valid only for the first report.
+	storedStatuses map[string]uint64
+	storedVerdicts map[uint32]uint64
 }
 
 func (o *connection) send(m *agentv1.ConnectRequest) error {
@@ -471,7 +499,8 @@ func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welc
 		}
 	})
 	g.Go(func() error {
-		tick := time.Tick(every)
+		due := time.NewTimer(every)
+		defer due.Stop()
 		for n := uint64(1); ; n++ {
 			m := &agentv1.RenewRequest{
 				Session: o.number, Number: n, Synced: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
@@ -483,6 +512,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welc
 			} else {
 				wake.Notify(o.deps.Results.changed)
 			}
+			due.Reset(every - time.Duration(time.Now().UnixNano())%min(renewalGrid, every))
 			o.deps.Lease.Sent(o.number, n)
 			o.lookout.expect(welcome.GetGrantor(), maxSilence+welcome.GetMaxReconnectDelay().AsDuration())
 			if stream.Send(m) != nil {
@@ -492,7 +522,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welc
 			select {
 			case <-ctx.Done():
 				return ctx.Err()
-			case <-tick:
+			case <-due.C:
 			case <-o.assigned:
 			}
 		}

@@ -1063,10 +1063,10 @@ func TestRemovedAssignmentFreesProbeHandles(t *testing.T) {
 	set := runner.Assignments{}
 	for i := range int64(3) {
 		if err := o.gather(&set,
-			&agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(pod("a"), i, 1), assignment(pod("b"), i, 4)}}); err != nil {
+			&agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(pod("a"), i, 1), assignment(pod("b"), i, 4)}}, nil); err != nil {
 			t.Fatal(err)
 		}
-		if err := o.gather(&set, &agentv1.Assignments{Removed: []*agentv1.PodRef{{Uid: "u-a", Epoch: i}}}); err != nil {
+		if err := o.gather(&set, &agentv1.Assignments{Removed: []*agentv1.PodRef{{Uid: "u-a", Epoch: i}}}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -116,6 +116,8 @@ type Deps struct {
 	// whether any restarts were deferred.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
+	// AgentsReturning reports whether agents are still reconnecting after the term has begun. It may be nil.
+	AgentsReturning func() bool
 	// Warnings returns the problems of other components, for GetStatus.
 	Warnings func() []string
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.

@@ -28,7 +28,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	resp := &musterv1.GetStatusResponse{
 		Version: s.cfg.Version, ClusterId: s.cfg.ClusterID,
 		LeaseTtl: durationpb.New(s.cfg.LeaseTTL), Addresses: s.cfg.Addresses,
-		Nodes: map[string]int32{}, Pods: map[string]int32{}, Probes: map[string]int32{},
+		Nodes: map[string]int32{}, Probes: map[string]int32{},
 		ProbeResults: s.deps.Probes.TotalAttempts(), Writable: true,
 	}
 	for _, verdict := range []spec.Result{spec.ResultSuccess, spec.ResultFailure, spec.ResultUnknown} {
@@ -52,11 +52,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		resp.Warnings = slices.Concat(resp.Warnings,
 			nodeWarning(f.Nodes, "the pod network is unavailable", func(i *spec.NodeInfo) string { return i.NetworkUnavailable }),
 			nodeWarning(f.Nodes, "no pod can start", func(i *spec.NodeInfo) string { return i.CannotStart }))
-		resp.PodStates = map[string]int32{}
-		for _, p := range f.Pods {
-			resp.PodStates[string(p.State(f.View))]++
-			resp.Pods[string(p.Phase())]++
-		}
+		resp.PodStates, resp.Pods = f.CountPods()
 	})
 	if why := s.deps.Leader.Frozen(); why != "" {
 		resp.Frozen, resp.FrozenReason = true, why

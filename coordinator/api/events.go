@@ -50,5 +50,5 @@ func (s *eventService) watch(ctx context.Context, req kind.Request, send func(ki
 			}
 			return nil
 		},
-	}.run(ctx, s.deps.Cache, kind.Request{Namespace: req.Namespace, Revision: req.Revision}, send)
+	}.run(ctx, s.deps.Cache, kind.Request{Namespace: req.Namespace, Revision: req.Revision}, paced(ctx, s.deps.AgentsReturning, send))
 }

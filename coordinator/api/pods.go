@@ -135,7 +135,7 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			}
 			return s.versions[kind.Pod].get(name, v.Revision(), func() kind.Message { return podToProto(v, &p) })
 		},
-	}.run(ctx, s.deps.Cache, req, send)
+	}.run(ctx, s.deps.Cache, req, paced(ctx, s.deps.AgentsReturning, send))
 }
 
 // affectedPods returns the pods that may be affected by the change c. A change of a node's verdict affects the status of all pods

@@ -147,12 +147,13 @@ func (s *probeService) WatchProbes(req *musterv1.WatchProbesRequest, stream must
 	if err != nil {
 		return err
 	}
+	sendPaced := paced(stream.Context(), s.deps.AgentsReturning, stream.Send)
 	send := func(t musterv1.ChangeType, r *probes.Row) error {
 		m := &musterv1.WatchProbesResponse{Type: t}
 		if r != nil {
 			m.Probe = probeToProto(r)
 		}
-		return stream.Send(m)
+		return sendPaced(m)
 	}
 	sub := s.deps.Probes.Subscribe(filter)
 	defer sub.Close()

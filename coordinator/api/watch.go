@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"time"
 	"unique"
 	"weak"
 
@@ -16,6 +17,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // watchBuffer is the number of batches of changes that are buffered for a client. If the client falls further behind, or by more
@@ -193,4 +195,23 @@ func (w watcher) responses(v *store.View, req kind.Request, changes []store.Chan
 		}
 	}
 	return out
+}
+
+// While agents return after a takeover, a watch may send freeMessages at full speed, and then pacedMessages per pacePause. The leases of
+// fenced pods are running out, and a watch of a large cluster costs more than all reconnections. Only pods, probes
+// and events are numerous enough for that.
+const (
+	freeMessages, pacedMessages = 2000, 100
+	pacePause                   = 100 * time.Millisecond
+)
+
+// paced returns a send function for one watch that makes way for returning agents.
+func paced[M any](ctx context.Context, returning func() bool, send func(M) error) func(M) error {
+	sent := 0
+	return func(m M) error {
+		if sent++; sent > freeMessages && sent%pacedMessages == 0 && returning != nil && returning() {
+			wake.Sleep(ctx, pacePause)
+		}
+		return send(m)
+	}
 }

@@ -41,12 +41,14 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		_, retain = d.deps.Restored.Pending(v)
 	}
 	pods := d.assigned(s, v)
+	slices.SortFunc(pods, func(a, b fleet.Pod) int { return strings.Compare(a.UID, b.UID) })
 	// ConfigMaps and Secrets must arrive before the pods that use them.
 	if err := d.sendConfigs(stream, s, v, pods, full); err != nil {
 		return err
 	}
 	now := make(map[string]bool, len(pods))
 	var set []*agentv1.Assignment
+	has := slices.Sorted(slices.Values(s.known.GetPods()))
 	var fresh []fleet.Pod
 	for i := range pods {
 		p := &pods[i]
@@ -69,6 +71,13 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		}
 		s.sent[p.UID] = is
 		a := assignment(p, is.handle)
+		a.PodDigest = wire.Digest(p.UID, p.PodRevision, p.AccountRevision, d.origin)
+		if _, ok := slices.BinarySearch(has, a.GetPodDigest()); ok {
+			d.addDigests(a, s, p)
+		} else {
+			a.Pod = wire.PodToProto(p.Pod)
+			a.Pod.Meta.Revision = p.PodRevision
+		}
 		// A pod with restartPolicy Never must not run twice, so tell the agent if it may have started before. The stored status may
 		// not show the start if the agent has lost its data directory, or if the binding was restored from a snapshot.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.dataDirID) || p.Epoch <= d.cfg.Generation)
@@ -90,9 +99,6 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		return nil
 	}
 	s.sentSpare, s.sentRetain = spare, retain
-	slices.SortFunc(set, func(a, b *agentv1.Assignment) int {
-		return strings.Compare(a.GetPod().GetMeta().GetUid(), b.GetPod().GetMeta().GetUid())
-	})
 	same := func(a *agentv1.Assignment) *agentv1.Assignment { return a }
 	err := wire.SendChunks(set, removed, same, func(chunk []*agentv1.Assignment, removed []*agentv1.PodRef, more bool) error {
 		m := &agentv1.Assignments{
@@ -109,11 +115,23 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 	return nil
 }
 
+// addDigests tells a returning agent which status and verdicts of a pod the coordinator has. No earlier session of the node can
+// change the stored status any more, because its writes require the old lease.
+func (d *Dispatch) addDigests(a *agentv1.Assignment, s *session, p *fleet.Pod) {
+	if status := p.Current(); status != nil {
+		a.StatusDigest = wire.StatusDigest(status)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if of, _ := s.handles.find(a.GetFirstProbeHandle(), nil); of != nil {
+		a.VerdictDigests = d.deps.Probes.Digests(of.probes)
+	}
+}
+
+// assignment returns a pod's assignment without the pod itself.
 func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
-	pb := wire.PodToProto(p.Pod)
-	pb.Meta.Revision = p.PodRevision
 	a := &agentv1.Assignment{
-		Pod: pb, Epoch: p.Epoch, Class: wire.FailoverClassToProto(p.Binding.Class), FirstProbeHandle: handle,
+		Epoch: p.Epoch, Class: wire.FailoverClassToProto(p.Binding.Class), FirstProbeHandle: handle,
 		Failover: p.Binding.Cause != spec.CauseScheduled, Restored: p.Binding.Cause == spec.CauseRestored,
 	}
 	if p.Stop != nil {
@@ -144,7 +162,7 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	d.mu.Lock()
 	maps.Copy(names, d.byNode[s.node])
 	d.mu.Unlock()
-	var pods []fleet.Pod
+	pods := make([]fleet.Pod, 0, len(names))
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
 			if p.RunsOnce() && p.Orphaned(s.dataDirID) && !p.Deleting() {

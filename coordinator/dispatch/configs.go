@@ -35,15 +35,30 @@ func (d *Dispatch) sendConfigs(stream connectStream, s *session, v *store.View, 
 	if !full && len(changed)+len(removed) == 0 {
 		return nil
 	}
+	digest := wire.Digest("", d.origin)
+	for k, revision := range s.sentConfigs {
+		digest ^= wire.Digest(k.String(), revision)
+	}
+	if digest == s.known.GetConfigs() {
+		full, changed = false, nil
+	}
 	slices.SortFunc(changed, func(a, b spec.ConfigKey) int { return cmp.Compare(a.String(), b.String()) })
 	convert := func(k spec.ConfigKey) *agentv1.ConfigObject {
 		values, _, _ := lookupConfig(v, k)
 		return &agentv1.ConfigObject{Key: wire.ConfigKeyToProto(k), Data: values()}
 	}
 	return wire.SendChunks(changed, removed, convert, func(chunk []*agentv1.ConfigObject, removed []*agentv1.ConfigKey, more bool) error {
-		m := &agentv1.Configs{Full: full, Objects: chunk, Removed: removed, More: more}
+		m := &agentv1.Configs{Full: full, Objects: chunk, Removed: removed, More: more, Digest: lastOnly(digest, more)}
 		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Configs{Configs: m}})
 	})
+}
+
+// lastOnly returns the digest for one message of an update. Only the last message has it.
+func lastOnly(digest uint64, more bool) uint64 {
+	if more {
+		return 0
+	}
+	return digest
 }
 
 // lookupConfig returns the values and the revision of a ConfigMap or Secret. An unreadable object counts as missing.

@@ -35,6 +35,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // Config contains the cluster settings that agents receive.
@@ -121,6 +122,12 @@ type Dispatch struct {
 	cfg      Config
 	deps     Deps
 	requests *requestTable
+	// origin is part of the digests for agents. A revision or a route can mean something else in another cluster, after a restore or
+	// in another version.
+	origin  int64
+	network routeCache
+	// services has the latest *serviceRoute of each Service.
+	services sync.Map
 
 	// Sessions.mu also guards the fields from byNode to indexAdvanced.
 	*Sessions
@@ -143,6 +150,7 @@ type Dispatch struct {
 func New(cfg Config, deps Deps) *Dispatch {
 	return &Dispatch{
 		cfg: cfg, deps: deps, requests: newRequestTable(),
+		origin:        int64(wire.Digest(cfg.ClusterID+cfg.Version, cfg.Generation)), //nolint:gosec // only the bits matter
 		Sessions:      cmp.Or(deps.Sessions, NewSessions()),
 		byNode:        map[string]map[spec.ObjectName]bool{},
 		bound:         map[spec.ObjectName]string{},
@@ -200,9 +208,9 @@ func (d *Dispatch) index(v *store.View) {
 	for rec := range v.All(store.Bindings) {
 		d.bindLocked(rec.Key.ObjectName(), rec.Value.(*spec.Binding).Node)
 	}
+	d.network.outdated.Store(true)
 	for _, s := range d.sessions {
 		d.updateStaleLocked(s.node)
-		s.mark("")
 		s.wake()
 	}
 }
@@ -337,6 +345,10 @@ func (d *Dispatch) apply(changes store.Changes) {
 				d.deps.Probes.Forget(r.UID, r.Epoch)
 				d.wakeLocked(d.bound[name])
 			}
+		case store.Probes:
+			if c.Record != nil {
+				d.deps.Probes.ShareCauses(c.Record.Value.(*spec.ProbeRecord))
+			}
 		case store.NodeStatus:
 			d.updateStaleLocked(c.Key.Name)
 		case store.Config:
@@ -360,9 +372,9 @@ func (d *Dispatch) apply(changes store.Changes) {
 			if c.Key.Family == store.NodeInfo && !d.routeChangedLocked(c.Key.Name, c.Record) {
 				continue
 			}
+			d.network.outdated.Store(true)
 			for _, s := range d.sessions {
 				if s.inNetwork {
-					s.mark(c.Key.Name)
 					s.wake()
 				}
 			}

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"sync"
+	"sync/atomic"
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
@@ -27,61 +29,105 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	return d.routes[node] != before
 }
 
-// mark records that the route to a node may have changed, so that sendNetwork checks it. An empty name stands for all nodes.
-func (s *session) mark(node string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.changedRoutes[node] = true
+// routeTable has the routes to the pods of all nodes at one moment. All sessions share it, so it is never modified.
+type routeTable struct {
+	nodes  map[string]spec.NetworkNode
+	digest uint64
+	// changed lists the nodes that differ from the table with the digest "previous".
+	changed  []string
+	previous uint64
 }
 
-func (s *session) takeMarked() map[string]bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	marked := s.changedRoutes
-	s.changedRoutes = map[string]bool{}
-	return marked
+// changedSince returns the sorted names of the nodes that were added, changed or removed since an older table, which may be nil.
+func (t *routeTable) changedSince(old *routeTable) (names []string) {
+	switch {
+	case old == nil:
+		return slices.Sorted(maps.Keys(t.nodes))
+	case old.digest == t.digest:
+		return nil
+	case old.digest == t.previous:
+		return t.changed
+	}
+	for name, is := range t.nodes {
+		if is != old.nodes[name] {
+			names = append(names, name)
+		}
+	}
+	for name := range old.nodes {
+		if _, ok := t.nodes[name]; !ok {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// routeCache builds a routeTable only when a session needs one after a change. It is safe for concurrent use.
+type routeCache struct {
+	outdated atomic.Bool
+
+	mu    sync.Mutex
+	table *routeTable
+}
+
+func (c *routeCache) current(cache *store.Cache, origin int64) *routeTable {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.outdated.Swap(false) && c.table != nil {
+		return c.table
+	}
+	v, t := cache.View(), &routeTable{nodes: map[string]spec.NetworkNode{}, digest: wire.Digest("", origin)}
+	for rec := range v.All(store.NodeNetworks) {
+		if n, ok := networkNode(v, rec.Key.Name); ok {
+			t.nodes[n.Node] = n
+			t.digest ^= wire.MessageDigest(wire.NetworkNodeToProto(n))
+		}
+	}
+	if c.table != nil {
+		t.changed, t.previous = t.changedSince(c.table), c.table.digest
+	}
+	c.table = t
+	return t
 }
 
 // sendNetwork sends the changed routes of the pod network. If full is true, it sends all routes. It sends nothing if the node is
 // not part of the pod network.
 func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) error {
-	names := s.takeMarked()
-	if !s.inNetwork || !full && len(names) == 0 {
+	if !s.inNetwork {
 		return nil
 	}
-	v := d.deps.Cache.View()
-	if full || names[""] {
-		for rec := range v.All(store.NodeNetworks) {
-			names[rec.Key.Name] = true
-		}
-		for name := range s.sentNodes {
-			names[name] = true
-		}
+	table, sent := d.network.current(d.deps.Cache, d.origin), s.sentRoutes
+	if table == sent {
+		return nil
 	}
 	own := netip.Prefix{}
-	if n, _, ok := store.Get[*spec.NodeNetwork](v, store.Key{Family: store.NodeNetworks, Name: s.node}); ok {
+	if n, _, ok := store.Get[*spec.NodeNetwork](d.deps.Cache.View(), store.Key{Family: store.NodeNetworks, Name: s.node}); ok {
 		own = n.PodCIDR
+	}
+	known := table.digest == s.known.GetNetwork()
+	if s.sentRoutes = table; known {
+		sent = table
 	}
 	var nodes []spec.NetworkNode
 	var removed []string
-	for _, name := range slices.Sorted(maps.Keys(names)) {
-		was, sent := s.sentNodes[name]
-		switch is, ok := networkNode(v, name); {
-		case name == s.node || !ok && !sent || ok && sent && was == is:
+	for _, name := range table.changedSince(sent) {
+		switch is, ok := table.nodes[name]; {
+		case name == s.node:
 		case ok:
-			s.sentNodes[name] = is
 			nodes = append(nodes, is)
 		default:
-			delete(s.sentNodes, name)
 			removed = append(removed, name)
 		}
 	}
-	if !full && own == s.sentPodCIDR && len(nodes) == 0 && len(removed) == 0 {
+	if !full && own == s.sentPodCIDR && table.digest == sent.digest {
 		return nil
 	}
 	s.sentPodCIDR = own
 	return wire.SendChunks(nodes, removed, wire.NetworkNodeToProto, func(chunk []*agentv1.NetworkNode, removed []string, more bool) error {
-		m := &agentv1.Network{ClusterCidr: d.cfg.PodCIDR.String(), Full: full, Nodes: chunk, Removed: removed, More: more}
+		m := &agentv1.Network{
+			ClusterCidr: d.cfg.PodCIDR.String(), Full: full && !known, Nodes: chunk, Removed: removed, More: more,
+			Digest: lastOnly(table.digest, more),
+		}
 		for _, p := range d.cfg.AllowProbeHosts {
 			m.AllowProbeHosts = append(m.AllowProbeHosts, p.String())
 		}

@@ -1,7 +1,6 @@
 package dispatch
 
 import (
-	"reflect"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
@@ -39,27 +38,53 @@ func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 // Services, and must pass full=true.
 func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.Watch, full bool) error {
 	names, _ := w.Take()
-	var changed []spec.ObjectName
+	var changed []*serviceRoute
 	var removed []*agentv1.ObjectKey
 	for _, name := range names {
-		switch was, is := s.sentServices[name], d.deps.Endpoints.Route(name); {
-		case is != nil:
-			if s.sentServices[name] = is; !reflect.DeepEqual(was, is) {
-				changed = append(changed, name)
-			}
-		case was != nil:
+		was, sent := s.sentServices[name]
+		switch is := d.serviceRoute(name); {
+		case is != nil && is.digest != was:
+			s.sentServices[name], changed = is.digest, append(changed, is)
+			s.servicesDigest ^= was ^ is.digest
+		case is == nil && sent:
 			delete(s.sentServices, name)
 			removed = append(removed, &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name})
+			s.servicesDigest ^= was
 		}
 	}
 	if !full && len(changed)+len(removed) == 0 {
 		return nil
 	}
-	convert := func(name spec.ObjectName) *agentv1.NamedService {
-		return wire.NamedServiceToProto(name, s.sentServices[name])
+	cidr := d.cfg.ServiceCIDR.String()
+	digest := s.servicesDigest ^ wire.Digest(cidr, d.origin)
+	if digest == s.known.GetServices() {
+		full, changed = false, nil
 	}
+	convert := func(r *serviceRoute) *agentv1.NamedService { return wire.NamedServiceToProto(r.name, r.route) }
 	return wire.SendChunks(changed, removed, convert, func(chunk []*agentv1.NamedService, removed []*agentv1.ObjectKey, more bool) error {
-		m := &agentv1.Services{Full: full, Cidr: d.cfg.ServiceCIDR.String(), Services: chunk, Removed: removed, More: more}
+		m := &agentv1.Services{Full: full, Cidr: cidr, Services: chunk, Removed: removed, More: more, Digest: lastOnly(digest, more)}
 		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Services{Services: m}})
 	})
+}
+
+// serviceRoute is the route of a Service with its digest. All sessions share it.
+type serviceRoute struct {
+	name   spec.ObjectName
+	route  *spec.ServiceRoute
+	digest uint64
+}
+
+// serviceRoute returns the current route of a Service, or nil if the Service does not exist.
+func (d *Dispatch) serviceRoute(name spec.ObjectName) *serviceRoute {
+	route := d.deps.Endpoints.Route(name)
+	if route == nil {
+		d.services.Delete(name)
+		return nil
+	}
+	if last, ok := d.services.Load(name); ok && last.(*serviceRoute).route == route {
+		return last.(*serviceRoute)
+	}
+	r := &serviceRoute{name, route, wire.MessageDigest(wire.NamedServiceToProto(name, route))}
+	d.services.Store(name, r)
+	return r
 }

@@ -70,16 +70,21 @@ type session struct {
 	// inNetwork is true if the node is part of the pod network.
 	inNetwork bool
 
+	// known has the digests from Hello. It is nil once the first updates are sent.
+	known *agentv1.Digests
+
 	// The fields whose names start with "sent" record the state that was sent to the agent. Only the sending goroutine uses them.
 	sent         map[string]sentPod
-	sentNodes    map[string]spec.NetworkNode // by name
+	sentRoutes   *routeTable
 	sentPodCIDR  netip.Prefix
-	sentServices map[spec.ObjectName]*spec.ServiceRoute
-	sentConfigs  map[spec.ConfigKey]int64
-	sentPermits  []spec.RestartPermit
-	sentSpare    bool
-	sentRetain   bool
-	sentStandby  *agentv1.StandbyImages
+	sentServices map[spec.ObjectName]uint64 // the digests of the routes
+	// servicesDigest combines the digests in sentServices.
+	servicesDigest uint64
+	sentConfigs    map[spec.ConfigKey]int64
+	sentPermits    []spec.RestartPermit
+	sentSpare      bool
+	sentRetain     bool
+	sentStandby    *agentv1.StandbyImages
 
 	// reported is true once the agent has sent the verdicts of all its probes. Sessions.mu guards it.
 	reported bool
@@ -88,9 +93,8 @@ type session struct {
 	// receiving goroutine uses it.
 	unreportedOldBindings map[bindingID]store.Key
 
-	mu            sync.Mutex
-	changedRoutes map[string]bool // nodes whose routes may have changed; "" means all
-	handles       handles
+	mu      sync.Mutex
+	handles handles
 }
 
 // sentPod is the state of a pod as last sent to the agent.
@@ -119,9 +123,9 @@ func (s *session) send(m *agentv1.ConnectResponse) {
 	}
 }
 
-// reconnectDelayPerNode is what each node adds to the agents' longest sleep between two attempts to connect. Up to 5,000 agents
-// then make at most about 2,000 attempts per second together.
-const reconnectDelayPerNode = time.Millisecond
+// reconnectDelayPerNode is what each node adds to the agents' longest sleep between two attempts to connect. All agents together
+// then make at most about 4,000 attempts per second.
+const reconnectDelayPerNode = 500 * time.Microsecond
 
 // Connect implements AgentService. It opens the node's lease, sends the agent its complete state, and then exchanges updates
 // until the session ends.
@@ -155,9 +159,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		node: hello.GetNode(), number: hello.GetSession(), dataDirID: hello.GetDataDirId(), remote: remote(ctx),
 		ctx: ctx, cancel: cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
-		inNetwork: wire.Text(hello.GetInfo().GetNetwork()) == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{},
-		sentServices: map[spec.ObjectName]*spec.ServiceRoute{}, sentConfigs: map[spec.ConfigKey]int64{},
-		sent: map[string]sentPod{}, changedRoutes: map[string]bool{},
+		inNetwork: wire.Text(hello.GetInfo().GetNetwork()) == spec.NetworkHostGW, known: hello.GetKnown(),
+		sent: map[string]sentPod{}, sentServices: map[spec.ObjectName]uint64{}, sentConfigs: map[spec.ConfigKey]int64{},
 	}
 	d.admit(s)
 	defer d.dismiss(s)
@@ -212,6 +215,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		return err
 	}
 	release()
+	s.known = nil
 	received := make(chan error, 1)
 	go func() { received <- d.receive(stream, s) }() // exits when this handler returns
 	err = d.sendLoop(stream, s, services, received)
@@ -432,6 +436,11 @@ func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) error {
 			d.deps.Probes.SetVerdict(of.probes[at], &batch.Changes[i].State)
 		}
 	}
+	for i, number := range pb.GetUnchanged() {
+		if of, at := s.handles.find(number, nil); of != nil {
+			d.deps.Probes.SetRunLength(of.probes[at], pb.GetRunLength()[i])
+		}
+	}
 	return nil
 }
 
@@ -468,6 +477,7 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 	if err != nil {
 		return err
 	}
+	from := remote(stream.Context())
 	for told := []string(nil); ; {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -477,7 +487,7 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 			return err
 		}
 		s := d.session(node, r.GetSession())
-		if s == nil || s.remote != remote(stream.Context()) {
+		if s == nil || s.remote != from {
 			return fmt.Errorf("renew session %d of node %s: %w", r.GetSession(), node, lease.ErrSessionStale)
 		}
 		ack, err := d.deps.Leases.Renew(node, r.GetSession(), r.GetNumber(), r.GetSynced(), r.GetLongest().AsDuration())

@@ -27,13 +27,15 @@ type Index struct {
 	OldBindings map[spec.ObjectName][]OldBinding
 	// DirtyOwners has the UIDs of owners whose pods may have changed. The caller clears it.
 	DirtyOwners map[string]bool
-	// DirtyNodes has the names of nodes that have changed or whose pods have changed. The caller clears it.
+	// DirtyNodes has the names of nodes that have changed, except in their leases, or whose pods have changed. The caller clears it.
 	DirtyNodes map[string]bool
 
 	// unsettled has the pods that have no binding, have stopped, or are being deleted.
 	unsettled map[*Pod]bool
 	// oldByOwner indexes OldBindings by the UID of the pod's owner.
 	oldByOwner map[string]map[store.Key]OldBinding
+	// states and phases are the last result of CountPods, or nil after a change.
+	states, phases map[string]int32
 }
 
 // Update brings the index up to date with v, and reports whether any pod or node has changed. v must not be older than s.View.
@@ -52,6 +54,11 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	pods := changedNames(v, s.View, list...)
 	nodes := changedNames(v, s.View, NodeFamilies...)
+	// All leases change after a takeover, but they affect neither pods nor placement.
+	dirty := changedNames(v, s.View, store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeNetworks)
+	if len(pods)+len(dirty) > 0 {
+		s.states, s.phases = nil, nil
+	}
 	s.updateOldBindings(v, s.View)
 	s.View = v
 	if len(pods) > 0 {
@@ -89,7 +96,7 @@ func (s *Index) Update(v *store.View) (changed bool) {
 			return merge(list, nodes, func(n *Node) spec.ObjectName { return spec.ObjectName{Name: n.Name} }, lookup, func(_, _ *Node) {})
 		}
 		s.Nodes, s.Outposts = update(s.Nodes, false), update(s.Outposts, true)
-		for _, n := range nodes {
+		for _, n := range dirty {
 			s.DirtyNodes[n.Name] = true
 			for _, p := range s.ByNode[n.Name] {
 				s.markDirty(p)
@@ -97,6 +104,18 @@ func (s *Index) Update(v *store.View) (changed bool) {
 		}
 	}
 	return len(pods)+len(nodes) > 0
+}
+
+// CountPods returns the number of pods in each [PodState] and in each phase. The caller must not modify the maps.
+func (s *Index) CountPods() (states, phases map[string]int32) {
+	if s.states == nil {
+		s.states, s.phases = map[string]int32{}, map[string]int32{}
+		for _, p := range s.Pods {
+			s.states[string(p.State(s.View))]++
+			s.phases[string(p.Phase())]++
+		}
+	}
+	return s.states, s.phases
 }
 
 // NodesAndOutposts returns both, sorted by name.

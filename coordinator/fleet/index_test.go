@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"testing"
@@ -127,6 +128,12 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 			if got := s.Pod(spec.ObjectName{Namespace: "a", Name: "z"}); got != nil {
 				r.Fatalf("lookup of a missing pod returned %+v", got)
 			}
+			states, phases := s.CountPods()
+			rebuilt := &Index{}
+			rebuilt.Update(v)
+			if wantStates, wantPhases := rebuilt.CountPods(); !maps.Equal(states, wantStates) || !maps.Equal(phases, wantPhases) {
+				r.Fatalf("counted %v and %v, want %v and %v", states, phases, wantStates, wantPhases)
+			}
 			clear(s.DirtyOwners)
 			clear(s.DirtyNodes)
 			if s.Update(v) {
@@ -157,6 +164,7 @@ func podsWithStatus(v *store.View, uid string) (all []any) {
 // nodeWithPods returns a node and the pods that are bound to it.
 func nodeWithPods(v *store.View, node string) (all []any) {
 	if n, ok := LookupNode(v, node); ok {
+		n.Lease, n.LeaseRevision, n.Revision = nil, 0, 0 // a lease does not make a node dirty
 		all = append(all, n)
 	}
 	for _, p := range Pods(v) {

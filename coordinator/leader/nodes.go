@@ -143,12 +143,20 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 // checkNodes starts contacting the guard and the witnesses of each node in t.plan.Check. For all other nodes, it discards the
 // results of earlier checks. Checks are rate-limited, so some nodes may have to wait for the next call.
 func (t *loop) checkNodes(now time.Duration, nodes []*fleet.Node) {
-	first := t.nextCheck
+	first, renewing := t.nextCheck, sync.OnceValue(func() map[string]bool {
+		names := map[string]bool{}
+		for i := range t.signals {
+			if s := &t.signals[i]; s.Member != "alive" && s.OnTime(now) {
+				names[s.Node] = true
+			}
+		}
+		return names
+	})
 	for i := range nodes {
 		at := (first + i) % len(nodes)
 		n := nodes[at]
 		if witnesses := t.plan.Check[n.Name]; witnesses > 0 {
-			if t.startCheck(now, n, witnesses) {
+			if t.startCheck(now, n, witnesses, renewing) {
 				t.nextCheck = at + 1
 			}
 			continue
@@ -166,7 +174,7 @@ func (t *loop) checkNodes(now time.Duration, nodes []*fleet.Node) {
 
 // startCheck contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is
 // already being checked or was checked too recently, or if the rate limit is reached.
-func (t *loop) startCheck(now time.Duration, n *fleet.Node, witnesses int) bool {
+func (t *loop) startCheck(now time.Duration, n *fleet.Node, witnesses int, renewing func() map[string]bool) bool {
 	t.mu.Lock()
 	check := t.checks[n.Name]
 	if check == nil {
@@ -179,12 +187,7 @@ func (t *loop) startCheck(now time.Duration, n *fleet.Node, witnesses int) bool 
 	}
 	check.running, check.last = true, now
 	node := *n
-	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}, Renewing: map[string]bool{}}
-	for i := range t.signals {
-		if s := &t.signals[i]; s.Member != "alive" && s.OnTime(now) {
-			q.Renewing[s.Node] = true
-		}
-	}
+	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}, Renewing: renewing()}
 	frozen := t.plan.Frozen != ""
 	// While failover is frozen, many nodes are checked, each by many witnesses. To reduce the load, do not ask a witness again
 	// while its last report is still valid.

@@ -102,16 +102,18 @@ type pendingWrite struct {
 
 // Leases manages the leases of all nodes. It is safe for concurrent use.
 type Leases struct {
-	cfg   Config
-	store store.Store
-	cache *store.Cache
-	log   *slog.Logger
-	start time.Duration
-	wake  chan struct{}
+	cfg    Config
+	store  store.Store
+	writes *store.Batcher
+	cache  *store.Cache
+	log    *slog.Logger
+	start  time.Duration
+	wake   chan struct{}
 
 	mu        sync.Mutex
 	slots     map[string]*slot
 	lastOpen  time.Duration // when the last session opened, or else when the term began
+	opened    int           // the nodes that have opened a session in this term
 	extending bool          // shutdown has begun, so newly opened leases are extended too
 }
 
@@ -125,7 +127,7 @@ func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, 
 	}
 	return &Leases{
 		cfg: cfg, store: s, cache: c, log: log, start: cfg.Now() + cfg.Wait, wake: make(chan struct{}, 1), slots: map[string]*slot{},
-		lastOpen: cfg.Now(),
+		writes: store.NewBatcher(s), lastOpen: cfg.Now(),
 	}, nil
 }
 
@@ -193,17 +195,24 @@ func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	received := l.cfg.Now()
 	s := l.slot(h.Node)
-	for {
+	// The first attempt trusts the cache, because the write is conditional. A refusal or a conflict needs the stored lease.
+	cached, _, ok := store.Get[*spec.NodeLease](l.cache.View(), key(h.Node))
+	for fresh := ok && cached.Certainty != 0; ; fresh = true {
 		if !l.cfg.Certain() {
 			return Opened{}, fmt.Errorf("node %s: %w", h.Node, ErrUncertain)
 		}
-		if err := l.reload(ctx, h.Node, s); err != nil {
-			return Opened{}, err
+		if fresh {
+			if err := l.reload(ctx, h.Node, s); err != nil {
+				return Opened{}, err
+			}
 		}
 		s.mu.Lock()
 		rec, err := s.grantor.Admit(l.cfg.Now(), h.Hello)
 		_, revision := s.grantor.Record()
 		s.mu.Unlock()
+		if err != nil && !fresh {
+			continue
+		}
 		if err != nil {
 			return Opened{}, fmt.Errorf("node %s: %w", h.Node, err)
 		}
@@ -228,11 +237,14 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 		s.mu.Unlock()
 		return ErrSealed
 	}
+	first := !s.seen
 	s.session, s.lastSeen, s.seen, s.restartDeadline = h.Session, received, true, 0
 	s.mu.Unlock()
 	l.mu.Lock()
 	extending := l.extending
-	l.lastOpen = l.cfg.Now()
+	if l.lastOpen = l.cfg.Now(); first {
+		l.opened++
+	}
 	l.mu.Unlock()
 	if extending {
 		l.extendOne(ctx, h.Node, s)
@@ -243,7 +255,7 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 // write stores the lease rec if the stored lease still has the given revision. If the outcome of the write is unknown, it reads
 // the lease again to find out whether the write succeeded.
 func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revision int64) (int64, error) {
-	rev, err := l.store.Commit(ctx, store.Swap(key(node), revision, Spec(rec)))
+	rev, err := l.writes.Commit(ctx, store.Swap(key(node), revision, Spec(rec)))
 	if !errors.Is(err, store.ErrUnknown) {
 		return rev, err
 	}
@@ -327,8 +339,11 @@ func (l *Leases) Activity(node string) Activity {
 	return a
 }
 
+// arrivalPerNode gives the agents of a large cluster more time to arrive. A leader that hands over too early makes them all start again.
+const arrivalPerNode = 5 * time.Millisecond
+
 // Renewing counts the nodes that have renewed their leases within the given time. It also reports whether a session has opened in
-// that time.
+// that time, plus arrivalPerNode for each node.
 func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	for node := range l.allSlots() {
 		if a := l.Activity(node); a.Connected && a.Ago <= within {
@@ -337,7 +352,18 @@ func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return nodes, l.cfg.Now()-l.lastOpen <= within
+	return nodes, l.cfg.Now()-l.lastOpen <= within+time.Duration(len(l.slots))*arrivalPerNode
+}
+
+// Agents count as returning for at most maxReturnTime after the term has begun, and until none has come for returnPause.
+const maxReturnTime, returnPause = time.Minute, 2 * time.Second
+
+// Returning reports whether agents are still reconnecting after the term has begun.
+func (l *Leases) Returning() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := l.cfg.Now()
+	return now-l.start < maxReturnTime && now-l.lastOpen < returnPause && l.opened < l.cache.View().Len(store.NodeLeases)
 }
 
 // Run watches the stored leases until ctx is canceled, and seals a lease when the leader asks for it. If a coordinator has

@@ -22,14 +22,17 @@ type faulty struct {
 	fail []func(commit func() (int64, error)) (int64, error)
 }
 
-func (f *faulty) Commit(ctx context.Context, t store.Txn) (int64, error) {
-	commit := func() (int64, error) { return f.Store.Commit(ctx, t) }
-	if len(f.fail) == 0 {
-		return commit()
+func (f *faulty) CommitEach(ctx context.Context, ts []store.Txn) (revision int64, errs []error, err error) {
+	commit := func() (int64, error) {
+		revision, errs, err = f.Store.CommitEach(ctx, ts)
+		return revision, err
 	}
-	next := f.fail[0]
-	f.fail = f.fail[1:]
-	return next(commit)
+	next := func(commit func() (int64, error)) (int64, error) { return commit() }
+	if len(f.fail) > 0 {
+		next, f.fail = f.fail[0], f.fail[1:]
+	}
+	revision, err = next(commit)
+	return revision, errs, err
 }
 
 // bench is a test fixture that runs Leases with a fake clock.
@@ -509,4 +512,24 @@ func TestADeletedRecordIsWrittenAgainAtTheSecondTry(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAgentsAreReturningUntilAllAreBackOrNoneComes(t *testing.T) {
+	bubble(t, func(b *bench) {
+		other := func(session int64) Hello { return Hello{"n2", hello(session).Hello} }
+		b.open(hello(1))
+		b.open(other(1))
+		b.restart()
+		b.open(hello(2))
+		b.open(hello(3))
+		if !b.Returning() {
+			t.Error("false, but a node is missing and another has just come")
+		}
+		if time.Sleep(returnPause); b.Returning() {
+			t.Error("true, but none has come for a while")
+		}
+		if b.open(other(2)); b.Returning() {
+			t.Error("true, but all are back")
+		}
+	})
 }

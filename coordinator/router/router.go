@@ -31,6 +31,8 @@ import (
 const (
 	// retryPause is how often a waiting call looks for a leader.
 	retryPause = 20 * time.Millisecond
+	// maxBuildPause is added to retryPause while this coordinator builds its term, because all agents may be waiting.
+	maxBuildPause = 250 * time.Millisecond
 	// maxWait limits how long a call waits for a leader that is known, but can't be reached.
 	maxWait = 5 * time.Second
 )
@@ -67,6 +69,8 @@ type Router struct {
 	peers Peers
 	own   Services
 	term  atomic.Pointer[term]
+	// begun is closed and replaced when a term begins to serve.
+	begun atomic.Pointer[chan struct{}]
 }
 
 type term struct {
@@ -76,12 +80,17 @@ type term struct {
 }
 
 // New returns a Router. Every coordinator serves the methods in own itself.
-func New(p Peers, own Services) *Router { return &Router{peers: p, own: own} }
+func New(p Peers, own Services) *Router {
+	r := &Router{peers: p, own: own}
+	r.begun.Store(new(make(chan struct{})))
+	return r
+}
 
 // Serve routes calls to the services of a term until ctx ends. A user's call first waits for confirm, so that a deposed leader
 // answers no read with old data.
 func (r *Router) Serve(ctx context.Context, services Services, confirm func(context.Context) error) {
 	r.term.Store(&term{ctx, services, confirm})
+	close(*r.begun.Swap(new(make(chan struct{}))))
 	<-ctx.Done()
 	r.term.Store(nil)
 }
@@ -170,12 +179,17 @@ func (r *Router) route(ctx context.Context, c call) error {
 		return c.run(ctx, h)
 	}
 	for start := time.Now(); ; {
+		begun := r.begun.Load()
 		leader, err := r.peers.Leader()
 		switch t := r.term.Load(); {
 		case t != nil && t.ctx.Err() == nil:
 			err = t.serve(ctx, c)
 		case leader != nil && leader.Self: // the term's services are being built
 			err, start = errNotBegun, time.Now()
+			wake.WaitAtMost(ctx, *begun, maxBuildPause)
+			if r.begun.Load() != begun {
+				continue
+			}
 		case c.session() || trust.Forwarded(ctx):
 			return election.ErrNotLeader
 		case leader != nil:

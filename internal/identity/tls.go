@@ -70,6 +70,8 @@ const AgentServerName = "agents.muster"
 func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	c := ClientTLS(ca, h)
 	c.ServerName = AgentServerName
+	// Go's default, X25519MLKEM768, is as safe against quantum computers. But Go 1.26 computes P-256 about three times as fast as X25519.
+	c.CurvePreferences = []tls.CurveID{tls.SecP256r1MLKEM768, tls.CurveP256}
 	if h != nil {
 		if cert := h.Get(); cert != nil {
 			c.ServerName = agentName(cert)
@@ -133,8 +135,9 @@ func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config
 	}
 	if h != nil {
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			// Leave out the CA. crypto/x509 would check the signature twice: against the root, and against its copy in the chain.
 			if cert := h.Get(); cert != nil {
-				return cert, nil
+				return &tls.Certificate{Certificate: cert.Certificate[:1], PrivateKey: cert.PrivateKey, Leaf: cert.Leaf}, nil
 			}
 			return &tls.Certificate{}, nil // continue without a client certificate
 		}

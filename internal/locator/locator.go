@@ -24,6 +24,8 @@ import (
 const (
 	// retryPause is the pause before a coordinator that has failed is asked again. It delays no other.
 	retryPause = 250 * time.Millisecond
+	// restTime replaces retryPause in a search that has standby connections.
+	restTime = 2 * time.Second
 	// answerTime is how late a response may be before Follow looks for another coordinator.
 	answerTime = time.Second
 	// handOverTime is how long a coordinator may be without a leader before Follow looks for another one.
@@ -62,6 +64,8 @@ type Locator struct {
 	current, term string
 	// found is the result of Replace, for the next call of Connect.
 	found *grpc.ClientConn
+	// standby has unused connections by address. It is nil until KeepStandby has made one, and after it has returned.
+	standby map[string]*grpc.ClientConn
 }
 
 // New returns a Locator.
@@ -171,31 +175,38 @@ type reply struct {
 	err     error
 }
 
+func (r *reply) error() error {
+	return fmt.Errorf("%s: %s", r.address, status.Convert(r.err).Message())
+}
+
 // search asks all coordinators but one, and returns the connection to the first that works. It also asks those that they name.
 func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.ClientConn, error) {
+	l.mu.Lock()
+	standby := len(l.standby) > 0
+	l.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
 	conns, failed, replies := map[string]*grpc.ClientConn{}, map[string]bool{}, make(chan reply)
 	defer func() {
 		cancel()
 		asking.Wait()
-		for _, conn := range conns {
-			conn.Close()
+		for address, conn := range conns {
+			l.release(address, conn)
 		}
 	}()
-	last := errors.New("no answer")
+	last, resting := errors.New("no answer"), map[string]time.Time{}
 	ask := func(addresses []string) {
 		for _, address := range addresses {
-			if conns[address] != nil || address == skip {
+			if conns[address] != nil || address == skip || time.Now().Before(resting[address]) {
 				continue
 			}
-			conn, err := l.cfg.Dial(address)
+			conn, err := l.dial(address)
 			if err != nil {
 				last = err
 				continue
 			}
 			conns[address] = conn
-			asking.Go(func() { poll(ctx, address, conn, replies) })
+			asking.Go(func() { poll(ctx, address, conn, replies, !standby) })
 		}
 	}
 	ask(l.Addresses())
@@ -216,8 +227,12 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 			l.mu.Unlock()
 			l.Learn(r.state)
 			return conn, nil
+		case r.err != nil && standby: // thousands of agents are searching, so don't let gRPC dial again and again
+			conns[r.address].Close()
+			delete(conns, r.address)
+			resting[r.address], last = time.Now().Add(restTime), r.error()
 		case r.err != nil:
-			failed[r.address], last = true, fmt.Errorf("%s: %s", r.address, status.Convert(r.err).Message())
+			failed[r.address], last = true, r.error()
 		default:
 			delete(failed, r.address)
 			last = fmt.Errorf("%s answers, but the leader does not", r.address)
@@ -227,9 +242,9 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 	return nil, status.Errorf(codes.Unavailable, "found no leader: %v", last)
 }
 
-// poll sends a coordinator's replies to a channel until ctx ends.
-func poll(ctx context.Context, address string, conn *grpc.ClientConn, replies chan<- reply) {
-	for r, pause := (reply{address: address}), time.Duration(0); wake.Sleep(ctx, pause); {
+// poll sends a coordinator's replies to a channel until ctx ends. Unless retry is true, it also stops after an error.
+func poll(ctx context.Context, address string, conn *grpc.ClientConn, replies chan<- reply, retry bool) {
+	for r, pause := (reply{address: address}), time.Duration(0); (retry || r.err == nil) && wake.Sleep(ctx, pause); {
 		r.state, r.err = musterv1.NewCoordinatorServiceClient(conn).GetLeader(ctx, &musterv1.GetLeaderRequest{Previous: r.state})
 		if pause = 0; r.err != nil {
 			pause = retryPause

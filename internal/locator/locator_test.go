@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
@@ -172,5 +173,53 @@ func TestFollowStaysWhileTheConnectionReceivesOtherData(t *testing.T) {
 			t.Errorf("Follow has returned %v after the last data", time.Since(transferEnds))
 		}
 		connect(t, l, false)
+	})
+}
+
+func TestSearchUsesTheStandbyConnections(t *testing.T) {
+	cfg := Config{Given: []string{"c"}, Learned: []string{"a", "b", "c", "dead"}, LeaderOnly: true}
+	withCluster(t, cfg, func(t *testing.T, c *cluster, l *Locator) {
+		var dialed []*grpc.ClientConn
+		dial, wanted := l.cfg.Dial, false
+		l.cfg.Dial = func(address string) (conn *grpc.ClientConn, err error) {
+			conn, err = dial(address)
+			c.set(func() { dialed = append(dialed, conn) })
+			return conn, err
+		}
+		open := func() (conns []*grpc.ClientConn) {
+			synctest.Wait()
+			c.set(func() { conns = slices.Clone(dialed) })
+			return slices.DeleteFunc(conns, func(conn *grpc.ClientConn) bool { return conn.GetState() == connectivity.Shutdown })
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		go l.KeepStandby(ctx, func() (is bool) { c.set(func() { is = wanted }); return is })
+		if time.Sleep(standbyInterval); len(open()) != 0 {
+			t.Fatal("it connects before that is wanted")
+		}
+		c.set(func() { wanted = true })
+		time.Sleep(3 * standbyInterval)
+		standby := open()
+		if len(standby) != 2 {
+			t.Fatalf("%d connections are open, want those to a and b", len(standby))
+		}
+		c.set(func() { c.leader, c.all = "b", append(c.all, "dead") })
+		conn := connect(t, l, false)
+		if l.Current() != "b" || !slices.Contains(standby, conn) {
+			t.Errorf("a new connection to %s, want the standby connection to b", l.Current())
+		}
+		if !slices.Equal(open()[:2], standby) {
+			t.Error("the search has closed the other standby connection, so a slow leader would cause a handshake for every search")
+		}
+		before := 0
+		c.set(func() { c.leader, before, wanted = "", len(dialed), false })
+		ended, cancel := context.WithTimeout(ctx, 10*restTime)
+		defer cancel()
+		if l.Replace(ended, "b"); len(dialed) < before+3 || len(dialed) > before+13 {
+			t.Errorf("%d connections in a search of 10 rests, want one to the dead coordinator after each", len(dialed)-before)
+		}
+		if stop(); !slices.Equal(open(), []*grpc.ClientConn{conn}) {
+			t.Errorf("%d connections are open at the end, want only the caller's", len(open()))
+		}
 	})
 }

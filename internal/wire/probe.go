@@ -60,6 +60,9 @@ type HandleState struct {
 type Results struct {
 	Results []HandleAttempt
 	Changes []HandleState
+	// Unchanged lists the probes whose states the coordinator already has, except for the RunLengths at the same positions.
+	Unchanged  []uint32
+	RunLengths []int32
 	// Dropped counts the results that were lost before this batch.
 	Dropped uint64
 }
@@ -90,7 +93,7 @@ func minusOne(v uint32) time.Duration {
 // An attempt may appear in both r.Results and r.Changes. The receiver detects the duplicate by its start time, so start times are
 // truncated to microseconds in both lists.
 func ResultsToProto(r *Results) *agentv1.ResultBatch {
-	pb := &agentv1.ResultBatch{Dropped: r.Dropped}
+	pb := &agentv1.ResultBatch{Dropped: r.Dropped, Unchanged: r.Unchanged, RunLength: r.RunLengths}
 	if n := len(r.Results); n > 0 {
 		base := int64(math.MaxInt64)
 		for i := range r.Results {
@@ -190,6 +193,9 @@ func ResultsFromProto(pb *agentv1.ResultBatch) (*ReceivedResults, error) {
 	}
 	if n > MaxResults || len(pb.GetChanges()) > MaxResults {
 		return nil, fmt.Errorf("%d results and %d changes, at most %d each", n, len(pb.GetChanges()), MaxResults)
+	}
+	if runs, unchanged := len(pb.GetRunLength()), len(pb.GetUnchanged()); runs != unchanged {
+		return nil, fmt.Errorf("run_length: %d entries, unchanged has %d", runs, unchanged)
 	}
 	table := outcomeTable()
 	for _, o := range pb.GetOutcome() {

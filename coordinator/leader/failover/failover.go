@@ -49,6 +49,8 @@ const (
 	maxReconnectWait = 2 * time.Minute
 	// maxReconnectGrace limits the extra time that a node gets to renew its lease while other agents are reconnecting.
 	maxReconnectGrace = 10 * time.Second
+	// crowd and crowdPause define Input.crowdReturns.
+	crowd, crowdPause = 100, 2 * time.Second
 	// maxWitnesses is the maximum number of witnesses in one check of a node.
 	maxWitnesses = 15
 	// AskAgainAfter is how long the leader waits before it repeats a question to a witness that could not reach a node. This wait
@@ -93,8 +95,8 @@ type Input struct {
 	reachable int
 	// isolatedAt is a copy of Tracker.isolatedAt.
 	isolatedAt time.Duration
-	// lastReconnect is a copy of Tracker.lastReconnect.
-	lastReconnect time.Duration
+	// lastReconnect and startedAt are copies from the Tracker.
+	lastReconnect, startedAt time.Duration
 }
 
 // Plan lists the actions that the leader should take. All maps are keyed by node name.
@@ -112,6 +114,8 @@ type Plan struct {
 	Frozen string
 	// Reconnected is true if the coordinator was cut off from most nodes and has just reached one of them again.
 	Reconnected bool
+	// CrowdReturns is true while many agents are reconnecting. They need the CPU time more than the leader does.
+	CrowdReturns bool
 	// MovesPerSecond limits the rate at which pods move after many nodes were lost. Zero means no limit.
 	MovesPerSecond int
 	// Recheck is the deadline for the next call of Decide. It uses the same monotonic clock as Input.Now.
@@ -121,8 +125,9 @@ type Plan struct {
 // Tracker decides the verdicts of nodes, and keeps state between calls of Decide. Each new leader starts with the zero value. A
 // Tracker is not safe for concurrent use.
 type Tracker struct {
-	nodes   map[string]*node
-	started bool
+	nodes map[string]*node
+	// startedAt is the time of the first call of Decide.
+	startedAt time.Duration
 	// isolatedAt is when the coordinator was last paused or cut off from most nodes, on the monotonic clock. If a node was silent
 	// before this time, the coordinator may be at fault. The first call of Decide also sets isolatedAt.
 	isolatedAt time.Duration
@@ -156,10 +161,11 @@ func (t *Tracker) Decide(in Input) Plan {
 		Status: map[string]spec.NodeStatus{}, Check: map[string]int{}, Evacuate: map[string]string{}, Flapping: map[string]bool{},
 		Recheck: in.Now + time.Second,
 	}
-	if !t.started {
-		t.started, t.isolatedAt, t.nodes = true, in.Now, map[string]*node{}
+	if t.nodes == nil {
+		t.startedAt, t.isolatedAt, t.nodes = in.Now, in.Now, map[string]*node{}
 	}
 	p.Reconnected = t.observeFleet(&in)
+	p.CrowdReturns = in.crowdReturns()
 	lost := map[string]string{}
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
@@ -172,7 +178,9 @@ func (t *Tracker) Decide(in Input) Plan {
 			p.Status[s.Node] = n.status()
 		}
 		if verdict != spec.VerdictReady || !n.reconnected {
-			p.Check[s.Node] = 3
+			if verdict != spec.VerdictReady || s.Member == "dead" || !p.CrowdReturns {
+				p.Check[s.Node] = 3
+			}
 			p.Recheck = min(p.Recheck, in.Now+CheckInterval)
 		} else {
 			p.Recheck = min(p.Recheck, max(n.lastSeen+MaxRenewalAge, in.Now+time.Millisecond))

@@ -42,7 +42,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 			}
 		}
 	}
-	in.lastReconnect, in.isolatedAt = t.lastReconnect, t.isolatedAt
+	in.lastReconnect, in.isolatedAt, in.startedAt = t.lastReconnect, t.isolatedAt, t.startedAt
 	return reconnected
 }
 
@@ -92,6 +92,12 @@ func (n *node) awaitReconnect(in *Input) {
 // awaited reports whether the node has not reconnected yet, and still has time to do so.
 func (n *node) awaited(in *Input) bool {
 	return !n.reconnected && n.othersReconnecting(in, reconnectWait+time.Duration(len(in.Nodes)-in.connected)*reconnectWaitPerNode)
+}
+
+// crowdReturns reports whether many nodes are missing, and others have just reconnected. Nearly all of the missing ones are then healthy.
+// Checking them would take the CPU time that they need to come back.
+func (in *Input) crowdReturns() bool {
+	return len(in.Nodes)-in.connected > crowd && in.Now-max(in.lastReconnect, in.startedAt) < crowdPause
 }
 
 // reconnectGrace returns the extra time that a node gets to renew its lease while other nodes reconnect. Reconnecting nodes keep

@@ -67,6 +67,17 @@ func (t *Table) Release(u *Unstored) {
 	}
 }
 
+// ShareCauses makes the table use the causes in a pod's stored record, so that they are in memory only once.
+func (t *Table) ShareCauses(r *spec.ProbeRecord) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, c := range r.Changes {
+		if e := t.find(spec.ProbeID{PodUID: r.UID, Container: c.Container, Kind: c.Kind}); e != nil && sameAttempt(e.cause, c.Cause) {
+			e.cause = c.Cause
+		}
+	}
+}
+
 // Changes returns the stored and unstored changes of a pod's verdicts, oldest first. The caller must not modify them.
 func (t *Table) Changes(cache *store.Cache, p *spec.Pod) []spec.VerdictChange {
 	u := t.Unstored(p.UID) // before the cache, or a concurrent Release could hide changes

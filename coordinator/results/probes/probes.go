@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 const (
@@ -469,6 +470,28 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	}
 }
 
+// Digests returns wire.VerdictDigest of each probe, or 0 for an invalid handle.
+func (t *Table) Digests(probes []Handle) []uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	digests := make([]uint64, len(probes))
+	for i, h := range probes {
+		if e := h.live(); e != nil {
+			digests[i] = wire.VerdictDigest(&spec.ProbeState{Verdict: e.verdict, Since: e.since, Cause: e.cause, ErroredReason: e.errored})
+		}
+	}
+	return digests
+}
+
+// SetRunLength is like SetVerdict, for a probe whose digest the agent has confirmed.
+func (t *Table) SetRunLength(h Handle, n int32) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := h.live(); e != nil {
+		e.run = n
+	}
+}
+
 // TotalAttempts returns the total number of attempts that Observe has recorded.
 func (t *Table) TotalAttempts() int64 {
 	t.mu.Lock()
@@ -610,6 +633,7 @@ func (s *Subscription) C() <-chan struct{} { return s.c }
 func (s *Subscription) Take(n int) (changes []Change) {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
+	changes = slices.Grow(changes, min(n, len(s.order)))
 	for len(s.order) > 0 && len(changes) < n {
 		e := s.order[0]
 		s.order, s.initial = s.order[1:], max(0, s.initial-1)
@@ -629,6 +653,9 @@ func (s *Subscription) Take(n int) (changes []Change) {
 			delete(s.delivered, e)
 			changes = append(changes, Change{Deleted, e.rowWithLast()})
 		}
+	}
+	if len(s.order) == 0 && len(changes) > 0 { // a map never shrinks, and these may have held every probe
+		s.order, s.changed = nil, map[*entry]bool{}
 	}
 	return changes
 }

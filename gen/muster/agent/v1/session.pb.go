@@ -611,7 +611,9 @@ type Hello struct {
 	Directory string `protobuf:"bytes,9,opt,name=directory,proto3" json:"directory,omitempty"`
 	// Identifies the agent's data directory and machine. The value survives reboots, but changes if the directory or the
 	// machine is copied. It is empty if unknown.
-	Machine       string `protobuf:"bytes,10,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine string `protobuf:"bytes,10,opt,name=machine,proto3" json:"machine,omitempty"`
+	// What the agent still has from its previous session.
+	Known         *Digests `protobuf:"bytes,11,opt,name=known,proto3" json:"known,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -709,6 +711,87 @@ func (x *Hello) GetMachine() string {
 	return ""
 }
 
+func (x *Hello) GetKnown() *Digests {
+	if x != nil {
+		return x.Known
+	}
+	return nil
+}
+
+// Digests identifies what an agent has received, so that the next coordinator need not send it again. The agent only returns
+// these values, and never computes them. 0 matches nothing.
+type Digests struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The Assignment.pod_digest of each assigned pod.
+	Pods []uint64 `protobuf:"fixed64,1,rep,packed,name=pods,proto3" json:"pods,omitempty"`
+	// The digest from the last Network message.
+	Network uint64 `protobuf:"fixed64,2,opt,name=network,proto3" json:"network,omitempty"`
+	// The digest from the last complete Services update.
+	Services uint64 `protobuf:"fixed64,3,opt,name=services,proto3" json:"services,omitempty"`
+	// The digest from the last complete Configs update.
+	Configs       uint64 `protobuf:"fixed64,4,opt,name=configs,proto3" json:"configs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Digests) Reset() {
+	*x = Digests{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Digests) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Digests) ProtoMessage() {}
+
+func (x *Digests) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Digests.ProtoReflect.Descriptor instead.
+func (*Digests) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Digests) GetPods() []uint64 {
+	if x != nil {
+		return x.Pods
+	}
+	return nil
+}
+
+func (x *Digests) GetNetwork() uint64 {
+	if x != nil {
+		return x.Network
+	}
+	return 0
+}
+
+func (x *Digests) GetServices() uint64 {
+	if x != nil {
+		return x.Services
+	}
+	return 0
+}
+
+func (x *Digests) GetConfigs() uint64 {
+	if x != nil {
+		return x.Configs
+	}
+	return 0
+}
+
 // StatusBatch contains up to 500 pod statuses.
 type StatusBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -723,7 +806,7 @@ type StatusBatch struct {
 
 func (x *StatusBatch) Reset() {
 	*x = StatusBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[8]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -735,7 +818,7 @@ func (x *StatusBatch) String() string {
 func (*StatusBatch) ProtoMessage() {}
 
 func (x *StatusBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[8]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -748,7 +831,7 @@ func (x *StatusBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusBatch.ProtoReflect.Descriptor instead.
 func (*StatusBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{8}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StatusBatch) GetStatuses() []*v1.ReportedStatus {
@@ -787,14 +870,18 @@ type ResultBatch struct {
 	// before the first StatusBatch.
 	Changes []*ProbeChange `protobuf:"bytes,8,rep,name=changes,proto3" json:"changes,omitempty"`
 	// The number of results that were dropped while the agent had no session.
-	Dropped       uint64 `protobuf:"varint,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	Dropped uint64 `protobuf:"varint,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	// The probes whose states match Assignment.verdict_digests, by handle. They are not in the list "changes".
+	Unchanged []uint32 `protobuf:"varint,10,rep,packed,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// The ProbeChange.run_length of each probe in the list "unchanged".
+	RunLength     []int32 `protobuf:"varint,11,rep,packed,name=run_length,json=runLength,proto3" json:"run_length,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ResultBatch) Reset() {
 	*x = ResultBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[9]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +893,7 @@ func (x *ResultBatch) String() string {
 func (*ResultBatch) ProtoMessage() {}
 
 func (x *ResultBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[9]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +906,7 @@ func (x *ResultBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultBatch.ProtoReflect.Descriptor instead.
 func (*ResultBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{9}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ResultBatch) GetBase() *timestamppb.Timestamp {
@@ -885,6 +972,20 @@ func (x *ResultBatch) GetDropped() uint64 {
 	return 0
 }
 
+func (x *ResultBatch) GetUnchanged() []uint32 {
+	if x != nil {
+		return x.Unchanged
+	}
+	return nil
+}
+
+func (x *ResultBatch) GetRunLength() []int32 {
+	if x != nil {
+		return x.RunLength
+	}
+	return nil
+}
+
 // ProbeChange is the current state of a probe.
 type ProbeChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -910,7 +1011,7 @@ type ProbeChange struct {
 
 func (x *ProbeChange) Reset() {
 	*x = ProbeChange{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[10]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -922,7 +1023,7 @@ func (x *ProbeChange) String() string {
 func (*ProbeChange) ProtoMessage() {}
 
 func (x *ProbeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[10]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -935,7 +1036,7 @@ func (x *ProbeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeChange.ProtoReflect.Descriptor instead.
 func (*ProbeChange) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{10}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ProbeChange) GetHandle() uint32 {
@@ -1005,7 +1106,7 @@ type EventBatch struct {
 
 func (x *EventBatch) Reset() {
 	*x = EventBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[11]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1118,7 @@ func (x *EventBatch) String() string {
 func (*EventBatch) ProtoMessage() {}
 
 func (x *EventBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[11]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1131,7 @@ func (x *EventBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventBatch.ProtoReflect.Descriptor instead.
 func (*EventBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{11}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *EventBatch) GetEvents() []*v1.Event {
@@ -1069,7 +1170,7 @@ type UsageBatch struct {
 
 func (x *UsageBatch) Reset() {
 	*x = UsageBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[12]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1081,7 +1182,7 @@ func (x *UsageBatch) String() string {
 func (*UsageBatch) ProtoMessage() {}
 
 func (x *UsageBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[12]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1094,7 +1195,7 @@ func (x *UsageBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageBatch.ProtoReflect.Descriptor instead.
 func (*UsageBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{12}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *UsageBatch) GetAge() *durationpb.Duration {
@@ -1171,7 +1272,7 @@ type Bye struct {
 
 func (x *Bye) Reset() {
 	*x = Bye{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[13]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1183,7 +1284,7 @@ func (x *Bye) String() string {
 func (*Bye) ProtoMessage() {}
 
 func (x *Bye) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[13]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1196,7 +1297,7 @@ func (x *Bye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bye.ProtoReflect.Descriptor instead.
 func (*Bye) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{13}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Bye) GetRestart() *durationpb.Duration {
@@ -1229,7 +1330,7 @@ type ConnectResponse struct {
 
 func (x *ConnectResponse) Reset() {
 	*x = ConnectResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[14]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1241,7 +1342,7 @@ func (x *ConnectResponse) String() string {
 func (*ConnectResponse) ProtoMessage() {}
 
 func (x *ConnectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[14]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1254,7 +1355,7 @@ func (x *ConnectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectResponse.ProtoReflect.Descriptor instead.
 func (*ConnectResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{14}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ConnectResponse) GetMessage() isConnectResponse_Message {
@@ -1424,7 +1525,7 @@ type StandbyImages struct {
 
 func (x *StandbyImages) Reset() {
 	*x = StandbyImages{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1436,7 +1537,7 @@ func (x *StandbyImages) String() string {
 func (*StandbyImages) ProtoMessage() {}
 
 func (x *StandbyImages) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1449,7 +1550,7 @@ func (x *StandbyImages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyImages.ProtoReflect.Descriptor instead.
 func (*StandbyImages) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{15}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StandbyImages) GetImages() []*StandbyImage {
@@ -1475,7 +1576,7 @@ type StandbyImage struct {
 
 func (x *StandbyImage) Reset() {
 	*x = StandbyImage{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1487,7 +1588,7 @@ func (x *StandbyImage) String() string {
 func (*StandbyImage) ProtoMessage() {}
 
 func (x *StandbyImage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1500,7 +1601,7 @@ func (x *StandbyImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyImage.ProtoReflect.Descriptor instead.
 func (*StandbyImage) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{16}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StandbyImage) GetName() string {
@@ -1554,7 +1655,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1667,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1680,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{17}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Welcome) GetGrantor() string {
@@ -1678,7 +1779,7 @@ type Assignments struct {
 
 func (x *Assignments) Reset() {
 	*x = Assignments{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1690,7 +1791,7 @@ func (x *Assignments) String() string {
 func (*Assignments) ProtoMessage() {}
 
 func (x *Assignments) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1703,7 +1804,7 @@ func (x *Assignments) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignments.ProtoReflect.Descriptor instead.
 func (*Assignments) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Assignments) GetRevision() int64 {
@@ -1758,7 +1859,7 @@ func (x *Assignments) GetRetainData() bool {
 // Assignment is a pod that the node must run.
 type Assignment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's metadata and spec, without a status.
+	// The pod's metadata and spec, without a status. It is unset in the first update if Hello has listed pod_digest.
 	Pod *v1.Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -1788,14 +1889,21 @@ type Assignment struct {
 	// epoch on this node. Otherwise a new epoch starts with empty volumes.
 	Restored bool `protobuf:"varint,41,opt,name=restored,proto3" json:"restored,omitempty"`
 	// When the pod's active deadline began to count. It is unset if the pod has no deadline, or no agent has accepted it yet.
-	StartTime     *timestamppb.Timestamp `protobuf:"bytes,43,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,43,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// Identifies the content of the field "pod".
+	PodDigest uint64 `protobuf:"fixed64,9,opt,name=pod_digest,json=podDigest,proto3" json:"pod_digest,omitempty"`
+	// The digest of the pod's stored status. It is set only if "pod" is unset. If its own status has this digest, the agent
+	// does not report it at the start of the session.
+	StatusDigest uint64 `protobuf:"fixed64,10,opt,name=status_digest,json=statusDigest,proto3" json:"status_digest,omitempty"`
+	// The digest of each probe's state at the coordinator, in the order of the handles. It is set only if "pod" is unset.
+	VerdictDigests []uint64 `protobuf:"fixed64,11,rep,packed,name=verdict_digests,json=verdictDigests,proto3" json:"verdict_digests,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1807,7 +1915,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1820,7 +1928,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Assignment) GetPod() *v1.Pod {
@@ -1914,6 +2022,27 @@ func (x *Assignment) GetStartTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Assignment) GetPodDigest() uint64 {
+	if x != nil {
+		return x.PodDigest
+	}
+	return 0
+}
+
+func (x *Assignment) GetStatusDigest() uint64 {
+	if x != nil {
+		return x.StatusDigest
+	}
+	return 0
+}
+
+func (x *Assignment) GetVerdictDigests() []uint64 {
+	if x != nil {
+		return x.VerdictDigests
+	}
+	return nil
+}
+
 // RestartPermits contains the restart limiter's decisions for up to 5,000 pods on the node. A pod that is not listed may
 // restart without permission.
 type RestartPermits struct {
@@ -1926,7 +2055,7 @@ type RestartPermits struct {
 
 func (x *RestartPermits) Reset() {
 	*x = RestartPermits{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1938,7 +2067,7 @@ func (x *RestartPermits) String() string {
 func (*RestartPermits) ProtoMessage() {}
 
 func (x *RestartPermits) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1951,7 +2080,7 @@ func (x *RestartPermits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartPermits.ProtoReflect.Descriptor instead.
 func (*RestartPermits) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RestartPermits) GetPods() []*RestartPermit {
@@ -1983,7 +2112,7 @@ type RestartPermit struct {
 
 func (x *RestartPermit) Reset() {
 	*x = RestartPermit{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1995,7 +2124,7 @@ func (x *RestartPermit) String() string {
 func (*RestartPermit) ProtoMessage() {}
 
 func (x *RestartPermit) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2008,7 +2137,7 @@ func (x *RestartPermit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartPermit.ProtoReflect.Descriptor instead.
 func (*RestartPermit) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RestartPermit) GetUid() string {
@@ -2065,7 +2194,7 @@ type RestartBatch struct {
 
 func (x *RestartBatch) Reset() {
 	*x = RestartBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2077,7 +2206,7 @@ func (x *RestartBatch) String() string {
 func (*RestartBatch) ProtoMessage() {}
 
 func (x *RestartBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2090,7 +2219,7 @@ func (x *RestartBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartBatch.ProtoReflect.Descriptor instead.
 func (*RestartBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RestartBatch) GetReports() []*RestartReport {
@@ -2123,7 +2252,7 @@ type RestartReport struct {
 
 func (x *RestartReport) Reset() {
 	*x = RestartReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2264,7 @@ func (x *RestartReport) String() string {
 func (*RestartReport) ProtoMessage() {}
 
 func (x *RestartReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2277,7 @@ func (x *RestartReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartReport.ProtoReflect.Descriptor instead.
 func (*RestartReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RestartReport) GetUid() string {
@@ -2213,7 +2342,7 @@ type PodRef struct {
 
 func (x *PodRef) Reset() {
 	*x = PodRef{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2225,7 +2354,7 @@ func (x *PodRef) String() string {
 func (*PodRef) ProtoMessage() {}
 
 func (x *PodRef) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2238,7 +2367,7 @@ func (x *PodRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodRef.ProtoReflect.Descriptor instead.
 func (*PodRef) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PodRef) GetUid() string {
@@ -2268,7 +2397,7 @@ type StatusAck struct {
 
 func (x *StatusAck) Reset() {
 	*x = StatusAck{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2280,7 +2409,7 @@ func (x *StatusAck) String() string {
 func (*StatusAck) ProtoMessage() {}
 
 func (x *StatusAck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2293,7 +2422,7 @@ func (x *StatusAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusAck.ProtoReflect.Descriptor instead.
 func (*StatusAck) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StatusAck) GetCommitted() []*PodRef {
@@ -2328,13 +2457,16 @@ type Network struct {
 	// The networks in the coordinator's --allow-probe-host, such as 127.0.0.1/32. Probes and hooks of a pod with its own
 	// network reach a loopback address of the node only if it is in one of them.
 	AllowProbeHosts []string `protobuf:"bytes,7,rep,name=allow_probe_hosts,json=allowProbeHosts,proto3" json:"allow_probe_hosts,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello has this digest, the
+	// session's first update is empty, and "full" is false.
+	Digest        uint64 `protobuf:"fixed64,8,opt,name=digest,proto3" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2346,7 +2478,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2359,7 +2491,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Network) GetPodCidr() string {
@@ -2411,6 +2543,13 @@ func (x *Network) GetAllowProbeHosts() []string {
 	return nil
 }
 
+func (x *Network) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
 // NetworkNode is the route to the pods of another node.
 type NetworkNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2426,7 +2565,7 @@ type NetworkNode struct {
 
 func (x *NetworkNode) Reset() {
 	*x = NetworkNode{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2577,7 @@ func (x *NetworkNode) String() string {
 func (*NetworkNode) ProtoMessage() {}
 
 func (x *NetworkNode) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2590,7 @@ func (x *NetworkNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkNode.ProtoReflect.Descriptor instead.
 func (*NetworkNode) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NetworkNode) GetNode() string {
@@ -2487,14 +2626,17 @@ type Services struct {
 	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
 	// The network of all cluster IPs, such as 10.96.0.0/16.
-	Cidr          string `protobuf:"bytes,5,opt,name=cidr,proto3" json:"cidr,omitempty"`
+	Cidr string `protobuf:"bytes,5,opt,name=cidr,proto3" json:"cidr,omitempty"`
+	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello has this digest, the
+	// session's first update is empty, and "full" is false.
+	Digest        uint64 `protobuf:"fixed64,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Services) Reset() {
 	*x = Services{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2648,7 @@ func (x *Services) String() string {
 func (*Services) ProtoMessage() {}
 
 func (x *Services) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2661,7 @@ func (x *Services) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Services.ProtoReflect.Descriptor instead.
 func (*Services) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Services) GetFull() bool {
@@ -2557,6 +2699,13 @@ func (x *Services) GetCidr() string {
 	return ""
 }
 
+func (x *Services) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
 // NamedService is a Service with its ready endpoints.
 type NamedService struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2579,7 +2728,7 @@ type NamedService struct {
 
 func (x *NamedService) Reset() {
 	*x = NamedService{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2591,7 +2740,7 @@ func (x *NamedService) String() string {
 func (*NamedService) ProtoMessage() {}
 
 func (x *NamedService) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2604,7 +2753,7 @@ func (x *NamedService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedService.ProtoReflect.Descriptor instead.
 func (*NamedService) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NamedService) GetKey() *ObjectKey {
@@ -2660,14 +2809,17 @@ type Configs struct {
 	// Objects that were deleted or are no longer used.
 	Removed []*ConfigKey `protobuf:"bytes,3,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If true, the update is incomplete and continues in the next message.
-	More          bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	More bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	// Identifies everything that the agent has after this update. It is 0 if "more" is true. If Hello has this digest, the
+	// session's first update is empty, and "full" is false.
+	Digest        uint64 `protobuf:"fixed64,5,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Configs) Reset() {
 	*x = Configs{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2679,7 +2831,7 @@ func (x *Configs) String() string {
 func (*Configs) ProtoMessage() {}
 
 func (x *Configs) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2692,7 +2844,7 @@ func (x *Configs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configs.ProtoReflect.Descriptor instead.
 func (*Configs) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Configs) GetFull() bool {
@@ -2723,6 +2875,13 @@ func (x *Configs) GetMore() bool {
 	return false
 }
 
+func (x *Configs) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
 // ConfigObject is a ConfigMap or Secret.
 type ConfigObject struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2736,7 +2895,7 @@ type ConfigObject struct {
 
 func (x *ConfigObject) Reset() {
 	*x = ConfigObject{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2748,7 +2907,7 @@ func (x *ConfigObject) String() string {
 func (*ConfigObject) ProtoMessage() {}
 
 func (x *ConfigObject) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2761,7 +2920,7 @@ func (x *ConfigObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigObject.ProtoReflect.Descriptor instead.
 func (*ConfigObject) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ConfigObject) GetKey() *ConfigKey {
@@ -2793,7 +2952,7 @@ type ConfigKey struct {
 
 func (x *ConfigKey) Reset() {
 	*x = ConfigKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2805,7 +2964,7 @@ func (x *ConfigKey) String() string {
 func (*ConfigKey) ProtoMessage() {}
 
 func (x *ConfigKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2818,7 +2977,7 @@ func (x *ConfigKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigKey.ProtoReflect.Descriptor instead.
 func (*ConfigKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ConfigKey) GetKind() v1.ConfigKind {
@@ -2855,7 +3014,7 @@ type ObjectKey struct {
 
 func (x *ObjectKey) Reset() {
 	*x = ObjectKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2867,7 +3026,7 @@ func (x *ObjectKey) String() string {
 func (*ObjectKey) ProtoMessage() {}
 
 func (x *ObjectKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2880,7 +3039,7 @@ func (x *ObjectKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObjectKey.ProtoReflect.Descriptor instead.
 func (*ObjectKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ObjectKey) GetNamespace() string {
@@ -2920,7 +3079,7 @@ type Ask struct {
 
 func (x *Ask) Reset() {
 	*x = Ask{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2932,7 +3091,7 @@ func (x *Ask) String() string {
 func (*Ask) ProtoMessage() {}
 
 func (x *Ask) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2945,7 +3104,7 @@ func (x *Ask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ask.ProtoReflect.Descriptor instead.
 func (*Ask) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Ask) GetId() uint64 {
@@ -3098,7 +3257,7 @@ type ImageAsk struct {
 
 func (x *ImageAsk) Reset() {
 	*x = ImageAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3269,7 @@ func (x *ImageAsk) String() string {
 func (*ImageAsk) ProtoMessage() {}
 
 func (x *ImageAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3282,7 @@ func (x *ImageAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageAsk.ProtoReflect.Descriptor instead.
 func (*ImageAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ImageAsk) GetOperation() isImageAsk_Operation {
@@ -3214,7 +3373,7 @@ type HistoryAsk struct {
 
 func (x *HistoryAsk) Reset() {
 	*x = HistoryAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3226,7 +3385,7 @@ func (x *HistoryAsk) String() string {
 func (*HistoryAsk) ProtoMessage() {}
 
 func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3239,7 +3398,7 @@ func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAsk.ProtoReflect.Descriptor instead.
 func (*HistoryAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HistoryAsk) GetUid() string {
@@ -3277,7 +3436,7 @@ type ContainerHistory struct {
 
 func (x *ContainerHistory) Reset() {
 	*x = ContainerHistory{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3448,7 @@ func (x *ContainerHistory) String() string {
 func (*ContainerHistory) ProtoMessage() {}
 
 func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3461,7 @@ func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerHistory.ProtoReflect.Descriptor instead.
 func (*ContainerHistory) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ContainerHistory) GetContainer() string {
@@ -3378,7 +3537,7 @@ type TerminationRecord struct {
 
 func (x *TerminationRecord) Reset() {
 	*x = TerminationRecord{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +3549,7 @@ func (x *TerminationRecord) String() string {
 func (*TerminationRecord) ProtoMessage() {}
 
 func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +3562,7 @@ func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TerminationRecord.ProtoReflect.Descriptor instead.
 func (*TerminationRecord) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TerminationRecord) GetAttempt() int32 {
@@ -3496,7 +3655,7 @@ type ForwardAsk struct {
 
 func (x *ForwardAsk) Reset() {
 	*x = ForwardAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3508,7 +3667,7 @@ func (x *ForwardAsk) String() string {
 func (*ForwardAsk) ProtoMessage() {}
 
 func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3521,7 +3680,7 @@ func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAsk.ProtoReflect.Descriptor instead.
 func (*ForwardAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ForwardAsk) GetUid() string {
@@ -3559,7 +3718,7 @@ type ExecAsk struct {
 
 func (x *ExecAsk) Reset() {
 	*x = ExecAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3571,7 +3730,7 @@ func (x *ExecAsk) String() string {
 func (*ExecAsk) ProtoMessage() {}
 
 func (x *ExecAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3584,7 +3743,7 @@ func (x *ExecAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecAsk.ProtoReflect.Descriptor instead.
 func (*ExecAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ExecAsk) GetUid() string {
@@ -3652,7 +3811,7 @@ type LogsAsk struct {
 
 func (x *LogsAsk) Reset() {
 	*x = LogsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3664,7 +3823,7 @@ func (x *LogsAsk) String() string {
 func (*LogsAsk) ProtoMessage() {}
 
 func (x *LogsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3677,7 +3836,7 @@ func (x *LogsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsAsk.ProtoReflect.Descriptor instead.
 func (*LogsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *LogsAsk) GetUid() string {
@@ -3746,7 +3905,7 @@ type ResultsAsk struct {
 
 func (x *ResultsAsk) Reset() {
 	*x = ResultsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3758,7 +3917,7 @@ func (x *ResultsAsk) String() string {
 func (*ResultsAsk) ProtoMessage() {}
 
 func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3771,7 +3930,7 @@ func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultsAsk.ProtoReflect.Descriptor instead.
 func (*ResultsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ResultsAsk) GetUid() string {
@@ -3817,7 +3976,7 @@ type FollowAsk struct {
 
 func (x *FollowAsk) Reset() {
 	*x = FollowAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3829,7 +3988,7 @@ func (x *FollowAsk) String() string {
 func (*FollowAsk) ProtoMessage() {}
 
 func (x *FollowAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3842,7 +4001,7 @@ func (x *FollowAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowAsk.ProtoReflect.Descriptor instead.
 func (*FollowAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *FollowAsk) GetUid() string {
@@ -3887,7 +4046,7 @@ type AnswerRequest struct {
 
 func (x *AnswerRequest) Reset() {
 	*x = AnswerRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3899,7 +4058,7 @@ func (x *AnswerRequest) String() string {
 func (*AnswerRequest) ProtoMessage() {}
 
 func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3912,7 +4071,7 @@ func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerRequest.ProtoReflect.Descriptor instead.
 func (*AnswerRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AnswerRequest) GetId() uint64 {
@@ -4026,7 +4185,7 @@ type FollowedResults struct {
 
 func (x *FollowedResults) Reset() {
 	*x = FollowedResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4038,7 +4197,7 @@ func (x *FollowedResults) String() string {
 func (*FollowedResults) ProtoMessage() {}
 
 func (x *FollowedResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4051,7 +4210,7 @@ func (x *FollowedResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedResults.ProtoReflect.Descriptor instead.
 func (*FollowedResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *FollowedResults) GetResults() []*v1.ProbeAttempt {
@@ -4079,7 +4238,7 @@ type ProbeResults struct {
 
 func (x *ProbeResults) Reset() {
 	*x = ProbeResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4091,7 +4250,7 @@ func (x *ProbeResults) String() string {
 func (*ProbeResults) ProtoMessage() {}
 
 func (x *ProbeResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4104,7 +4263,7 @@ func (x *ProbeResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResults.ProtoReflect.Descriptor instead.
 func (*ProbeResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ProbeResults) GetResults() []*v1.ProbeAttempt {
@@ -4127,7 +4286,7 @@ type AnswerError struct {
 
 func (x *AnswerError) Reset() {
 	*x = AnswerError{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4298,7 @@ func (x *AnswerError) String() string {
 func (*AnswerError) ProtoMessage() {}
 
 func (x *AnswerError) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4311,7 @@ func (x *AnswerError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerError.ProtoReflect.Descriptor instead.
 func (*AnswerError) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AnswerError) GetReason() string {
@@ -4193,7 +4352,7 @@ type InteractRequest struct {
 
 func (x *InteractRequest) Reset() {
 	*x = InteractRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4364,7 @@ func (x *InteractRequest) String() string {
 func (*InteractRequest) ProtoMessage() {}
 
 func (x *InteractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4218,7 +4377,7 @@ func (x *InteractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractRequest.ProtoReflect.Descriptor instead.
 func (*InteractRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *InteractRequest) GetId() uint64 {
@@ -4386,7 +4545,7 @@ type InteractResponse struct {
 
 func (x *InteractResponse) Reset() {
 	*x = InteractResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4398,7 +4557,7 @@ func (x *InteractResponse) String() string {
 func (*InteractResponse) ProtoMessage() {}
 
 func (x *InteractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4411,7 +4570,7 @@ func (x *InteractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractResponse.ProtoReflect.Descriptor instead.
 func (*InteractResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *InteractResponse) GetInput() isInteractResponse_Input {
@@ -4482,7 +4641,7 @@ type AnswerResponse struct {
 
 func (x *AnswerResponse) Reset() {
 	*x = AnswerResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4494,7 +4653,7 @@ func (x *AnswerResponse) String() string {
 func (*AnswerResponse) ProtoMessage() {}
 
 func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4507,7 +4666,7 @@ func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerResponse.ProtoReflect.Descriptor instead.
 func (*AnswerResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 // RenewRequest renews a node's lease. It is limited to 4 KiB, including the probe results.
@@ -4529,7 +4688,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4541,7 +4700,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4554,7 +4713,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RenewRequest) GetSession() int64 {
@@ -4607,7 +4766,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4619,7 +4778,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4632,7 +4791,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RenewResponse) GetNumber() uint64 {
@@ -4667,7 +4826,7 @@ type ReviewTokenRequest struct {
 
 func (x *ReviewTokenRequest) Reset() {
 	*x = ReviewTokenRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4679,7 +4838,7 @@ func (x *ReviewTokenRequest) String() string {
 func (*ReviewTokenRequest) ProtoMessage() {}
 
 func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4692,7 +4851,7 @@ func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
 func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReviewTokenRequest) GetToken() string {
@@ -4711,7 +4870,7 @@ type ReviewTokenResponse struct {
 
 func (x *ReviewTokenResponse) Reset() {
 	*x = ReviewTokenResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4723,7 +4882,7 @@ func (x *ReviewTokenResponse) String() string {
 func (*ReviewTokenResponse) ProtoMessage() {}
 
 func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4736,7 +4895,7 @@ func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
 func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
@@ -4777,7 +4936,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\x12\x12\n" +
 	"\x04live\x18\x03 \x01(\bR\x04live\x12\x14\n" +
-	"\x05final\x18\x04 \x01(\bR\x05final\"\x89\x02\n" +
+	"\x05final\x18\x04 \x01(\bR\x05final\"\xb9\x02\n" +
 	"\x05Hello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\vdata_dir_id\x18\x02 \x01(\tR\tdataDirId\x12\x17\n" +
@@ -4790,10 +4949,16 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"generation\x12\x1c\n" +
 	"\tdirectory\x18\t \x01(\tR\tdirectory\x12\x18\n" +
 	"\amachine\x18\n" +
-	" \x01(\tR\amachine\"`\n" +
+	" \x01(\tR\amachine\x12.\n" +
+	"\x05known\x18\v \x01(\v2\x18.muster.agent.v1.DigestsR\x05known\"m\n" +
+	"\aDigests\x12\x12\n" +
+	"\x04pods\x18\x01 \x03(\x06R\x04pods\x12\x18\n" +
+	"\anetwork\x18\x02 \x01(\x06R\anetwork\x12\x1a\n" +
+	"\bservices\x18\x03 \x01(\x06R\bservices\x12\x18\n" +
+	"\aconfigs\x18\x04 \x01(\x06R\aconfigs\"`\n" +
 	"\vStatusBatch\x125\n" +
 	"\bstatuses\x18\x01 \x03(\v2\x19.muster.v1.ReportedStatusR\bstatuses\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xab\x02\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xe8\x02\n" +
 	"\vResultBatch\x12.\n" +
 	"\x04base\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04base\x12\x16\n" +
 	"\x06handle\x18\x02 \x03(\rR\x06handle\x12\x18\n" +
@@ -4804,7 +4969,11 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x06cpu_us\x18\x06 \x03(\rR\x05cpuUs\x12\x15\n" +
 	"\x06lag_us\x18\a \x03(\rR\x05lagUs\x126\n" +
 	"\achanges\x18\b \x03(\v2\x1c.muster.agent.v1.ProbeChangeR\achanges\x12\x18\n" +
-	"\adropped\x18\t \x01(\x04R\adropped\"\xe4\x02\n" +
+	"\adropped\x18\t \x01(\x04R\adropped\x12\x1c\n" +
+	"\tunchanged\x18\n" +
+	" \x03(\rR\tunchanged\x12\x1d\n" +
+	"\n" +
+	"run_length\x18\v \x03(\x05R\trunLength\"\xe4\x02\n" +
 	"\vProbeChange\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\rR\x06handle\x120\n" +
 	"\averdict\x18\x02 \x01(\x0e2\x16.muster.v1.ProbeResultR\averdict\x120\n" +
@@ -4874,7 +5043,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x12!\n" +
 	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\x12\x1f\n" +
 	"\vretain_data\x18\a \x01(\bR\n" +
-	"retainData\"\xd2\x04\n" +
+	"retainData\"\xbf\x05\n" +
 	"\n" +
 	"Assignment\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12\x14\n" +
@@ -4891,7 +5060,12 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\bfailover\x18\x1f \x01(\bR\bfailover\x12\x1a\n" +
 	"\brestored\x18) \x01(\bR\brestored\x129\n" +
 	"\n" +
-	"start_time\x18+ \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x1a;\n" +
+	"start_time\x18+ \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x1d\n" +
+	"\n" +
+	"pod_digest\x18\t \x01(\x06R\tpodDigest\x12#\n" +
+	"\rstatus_digest\x18\n" +
+	" \x01(\x06R\fstatusDigest\x12'\n" +
+	"\x0fverdict_digests\x18\v \x03(\x06R\x0everdictDigests\x1a;\n" +
 	"\rRestartsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"D\n" +
@@ -4919,7 +5093,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x03R\x05epoch\"x\n" +
 	"\tStatusAck\x125\n" +
 	"\tcommitted\x18\x01 \x03(\v2\x17.muster.agent.v1.PodRefR\tcommitted\x124\n" +
-	"\tnot_yours\x18\x02 \x03(\v2\x17.muster.agent.v1.PodRefR\bnotYours\"\xe9\x01\n" +
+	"\tnot_yours\x18\x02 \x03(\v2\x17.muster.agent.v1.PodRefR\bnotYours\"\x81\x02\n" +
 	"\aNetwork\x12\x19\n" +
 	"\bpod_cidr\x18\x01 \x01(\tR\apodCidr\x12!\n" +
 	"\fcluster_cidr\x18\x02 \x01(\tR\vclusterCidr\x12\x12\n" +
@@ -4927,29 +5101,32 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x05nodes\x18\x04 \x03(\v2\x1c.muster.agent.v1.NetworkNodeR\x05nodes\x12\x18\n" +
 	"\aremoved\x18\x05 \x03(\tR\aremoved\x12\x12\n" +
 	"\x04more\x18\x06 \x01(\bR\x04more\x12*\n" +
-	"\x11allow_probe_hosts\x18\a \x03(\tR\x0fallowProbeHosts\"V\n" +
+	"\x11allow_probe_hosts\x18\a \x03(\tR\x0fallowProbeHosts\x12\x16\n" +
+	"\x06digest\x18\b \x01(\x06R\x06digest\"V\n" +
 	"\vNetworkNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
-	"\bpod_cidr\x18\x03 \x01(\tR\apodCidr\"\xb7\x01\n" +
+	"\bpod_cidr\x18\x03 \x01(\tR\apodCidr\"\xcf\x01\n" +
 	"\bServices\x12\x12\n" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\bservices\x18\x02 \x03(\v2\x1d.muster.agent.v1.NamedServiceR\bservices\x124\n" +
 	"\aremoved\x18\x03 \x03(\v2\x1a.muster.agent.v1.ObjectKeyR\aremoved\x12\x12\n" +
 	"\x04more\x18\x04 \x01(\bR\x04more\x12\x12\n" +
-	"\x04cidr\x18\x05 \x01(\tR\x04cidr\"\xa3\x02\n" +
+	"\x04cidr\x18\x05 \x01(\tR\x04cidr\x12\x16\n" +
+	"\x06digest\x18\x06 \x01(\x06R\x06digest\"\xa3\x02\n" +
 	"\fNamedService\x12,\n" +
 	"\x03key\x18\x01 \x01(\v2\x1a.muster.agent.v1.ObjectKeyR\x03key\x121\n" +
 	"\tendpoints\x18\x02 \x03(\v2\x13.muster.v1.EndpointR\tendpoints\x12-\n" +
 	"\x05ports\x18\x03 \x03(\v2\x17.muster.v1.EndpointPortR\x05ports\x12*\n" +
 	"\x04spec\x18\x04 \x01(\v2\x16.muster.v1.ServiceSpecR\x04spec\x12 \n" +
 	"\vunreachable\x18\x05 \x01(\x05R\vunreachable\x125\n" +
-	"\vterminating\x18\x06 \x03(\v2\x13.muster.v1.EndpointR\vterminating\"\xa0\x01\n" +
+	"\vterminating\x18\x06 \x03(\v2\x13.muster.v1.EndpointR\vterminating\"\xb8\x01\n" +
 	"\aConfigs\x12\x12\n" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x127\n" +
 	"\aobjects\x18\x02 \x03(\v2\x1d.muster.agent.v1.ConfigObjectR\aobjects\x124\n" +
 	"\aremoved\x18\x03 \x03(\v2\x1a.muster.agent.v1.ConfigKeyR\aremoved\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\bR\x04more\"\xb2\x01\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\x12\x16\n" +
+	"\x06digest\x18\x05 \x01(\x06R\x06digest\"\xb2\x01\n" +
 	"\fConfigObject\x12,\n" +
 	"\x03key\x18\x01 \x01(\v2\x1a.muster.agent.v1.ConfigKeyR\x03key\x12;\n" +
 	"\x04data\x18\x02 \x03(\v2'.muster.agent.v1.ConfigObject.DataEntryR\x04data\x1a7\n" +
@@ -5107,7 +5284,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 	return file_muster_agent_v1_session_proto_rawDescData
 }
 
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*JoinRequest)(nil),               // 0: muster.agent.v1.JoinRequest
 	(*JoinResponse)(nil),              // 1: muster.agent.v1.JoinResponse
@@ -5117,196 +5294,198 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*LocalPods)(nil),                 // 5: muster.agent.v1.LocalPods
 	(*LocalPod)(nil),                  // 6: muster.agent.v1.LocalPod
 	(*Hello)(nil),                     // 7: muster.agent.v1.Hello
-	(*StatusBatch)(nil),               // 8: muster.agent.v1.StatusBatch
-	(*ResultBatch)(nil),               // 9: muster.agent.v1.ResultBatch
-	(*ProbeChange)(nil),               // 10: muster.agent.v1.ProbeChange
-	(*EventBatch)(nil),                // 11: muster.agent.v1.EventBatch
-	(*UsageBatch)(nil),                // 12: muster.agent.v1.UsageBatch
-	(*Bye)(nil),                       // 13: muster.agent.v1.Bye
-	(*ConnectResponse)(nil),           // 14: muster.agent.v1.ConnectResponse
-	(*StandbyImages)(nil),             // 15: muster.agent.v1.StandbyImages
-	(*StandbyImage)(nil),              // 16: muster.agent.v1.StandbyImage
-	(*Welcome)(nil),                   // 17: muster.agent.v1.Welcome
-	(*Assignments)(nil),               // 18: muster.agent.v1.Assignments
-	(*Assignment)(nil),                // 19: muster.agent.v1.Assignment
-	(*RestartPermits)(nil),            // 20: muster.agent.v1.RestartPermits
-	(*RestartPermit)(nil),             // 21: muster.agent.v1.RestartPermit
-	(*RestartBatch)(nil),              // 22: muster.agent.v1.RestartBatch
-	(*RestartReport)(nil),             // 23: muster.agent.v1.RestartReport
-	(*PodRef)(nil),                    // 24: muster.agent.v1.PodRef
-	(*StatusAck)(nil),                 // 25: muster.agent.v1.StatusAck
-	(*Network)(nil),                   // 26: muster.agent.v1.Network
-	(*NetworkNode)(nil),               // 27: muster.agent.v1.NetworkNode
-	(*Services)(nil),                  // 28: muster.agent.v1.Services
-	(*NamedService)(nil),              // 29: muster.agent.v1.NamedService
-	(*Configs)(nil),                   // 30: muster.agent.v1.Configs
-	(*ConfigObject)(nil),              // 31: muster.agent.v1.ConfigObject
-	(*ConfigKey)(nil),                 // 32: muster.agent.v1.ConfigKey
-	(*ObjectKey)(nil),                 // 33: muster.agent.v1.ObjectKey
-	(*Ask)(nil),                       // 34: muster.agent.v1.Ask
-	(*ImageAsk)(nil),                  // 35: muster.agent.v1.ImageAsk
-	(*HistoryAsk)(nil),                // 36: muster.agent.v1.HistoryAsk
-	(*ContainerHistory)(nil),          // 37: muster.agent.v1.ContainerHistory
-	(*TerminationRecord)(nil),         // 38: muster.agent.v1.TerminationRecord
-	(*ForwardAsk)(nil),                // 39: muster.agent.v1.ForwardAsk
-	(*ExecAsk)(nil),                   // 40: muster.agent.v1.ExecAsk
-	(*LogsAsk)(nil),                   // 41: muster.agent.v1.LogsAsk
-	(*ResultsAsk)(nil),                // 42: muster.agent.v1.ResultsAsk
-	(*FollowAsk)(nil),                 // 43: muster.agent.v1.FollowAsk
-	(*AnswerRequest)(nil),             // 44: muster.agent.v1.AnswerRequest
-	(*FollowedResults)(nil),           // 45: muster.agent.v1.FollowedResults
-	(*ProbeResults)(nil),              // 46: muster.agent.v1.ProbeResults
-	(*AnswerError)(nil),               // 47: muster.agent.v1.AnswerError
-	(*InteractRequest)(nil),           // 48: muster.agent.v1.InteractRequest
-	(*InteractResponse)(nil),          // 49: muster.agent.v1.InteractResponse
-	(*AnswerResponse)(nil),            // 50: muster.agent.v1.AnswerResponse
-	(*RenewRequest)(nil),              // 51: muster.agent.v1.RenewRequest
-	(*RenewResponse)(nil),             // 52: muster.agent.v1.RenewResponse
-	(*ReviewTokenRequest)(nil),        // 53: muster.agent.v1.ReviewTokenRequest
-	(*ReviewTokenResponse)(nil),       // 54: muster.agent.v1.ReviewTokenResponse
-	nil,                               // 55: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 56: muster.agent.v1.ConfigObject.DataEntry
-	(*v1.NodeInfo)(nil),               // 57: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 58: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 59: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 60: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 61: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 62: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 63: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 64: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 65: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 66: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 67: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 68: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 69: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 70: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 71: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 72: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 73: muster.v1.ConfigKind
-	(*v1.ContainerTerminated)(nil),    // 74: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 75: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 76: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 77: muster.v1.Image
+	(*Digests)(nil),                   // 8: muster.agent.v1.Digests
+	(*StatusBatch)(nil),               // 9: muster.agent.v1.StatusBatch
+	(*ResultBatch)(nil),               // 10: muster.agent.v1.ResultBatch
+	(*ProbeChange)(nil),               // 11: muster.agent.v1.ProbeChange
+	(*EventBatch)(nil),                // 12: muster.agent.v1.EventBatch
+	(*UsageBatch)(nil),                // 13: muster.agent.v1.UsageBatch
+	(*Bye)(nil),                       // 14: muster.agent.v1.Bye
+	(*ConnectResponse)(nil),           // 15: muster.agent.v1.ConnectResponse
+	(*StandbyImages)(nil),             // 16: muster.agent.v1.StandbyImages
+	(*StandbyImage)(nil),              // 17: muster.agent.v1.StandbyImage
+	(*Welcome)(nil),                   // 18: muster.agent.v1.Welcome
+	(*Assignments)(nil),               // 19: muster.agent.v1.Assignments
+	(*Assignment)(nil),                // 20: muster.agent.v1.Assignment
+	(*RestartPermits)(nil),            // 21: muster.agent.v1.RestartPermits
+	(*RestartPermit)(nil),             // 22: muster.agent.v1.RestartPermit
+	(*RestartBatch)(nil),              // 23: muster.agent.v1.RestartBatch
+	(*RestartReport)(nil),             // 24: muster.agent.v1.RestartReport
+	(*PodRef)(nil),                    // 25: muster.agent.v1.PodRef
+	(*StatusAck)(nil),                 // 26: muster.agent.v1.StatusAck
+	(*Network)(nil),                   // 27: muster.agent.v1.Network
+	(*NetworkNode)(nil),               // 28: muster.agent.v1.NetworkNode
+	(*Services)(nil),                  // 29: muster.agent.v1.Services
+	(*NamedService)(nil),              // 30: muster.agent.v1.NamedService
+	(*Configs)(nil),                   // 31: muster.agent.v1.Configs
+	(*ConfigObject)(nil),              // 32: muster.agent.v1.ConfigObject
+	(*ConfigKey)(nil),                 // 33: muster.agent.v1.ConfigKey
+	(*ObjectKey)(nil),                 // 34: muster.agent.v1.ObjectKey
+	(*Ask)(nil),                       // 35: muster.agent.v1.Ask
+	(*ImageAsk)(nil),                  // 36: muster.agent.v1.ImageAsk
+	(*HistoryAsk)(nil),                // 37: muster.agent.v1.HistoryAsk
+	(*ContainerHistory)(nil),          // 38: muster.agent.v1.ContainerHistory
+	(*TerminationRecord)(nil),         // 39: muster.agent.v1.TerminationRecord
+	(*ForwardAsk)(nil),                // 40: muster.agent.v1.ForwardAsk
+	(*ExecAsk)(nil),                   // 41: muster.agent.v1.ExecAsk
+	(*LogsAsk)(nil),                   // 42: muster.agent.v1.LogsAsk
+	(*ResultsAsk)(nil),                // 43: muster.agent.v1.ResultsAsk
+	(*FollowAsk)(nil),                 // 44: muster.agent.v1.FollowAsk
+	(*AnswerRequest)(nil),             // 45: muster.agent.v1.AnswerRequest
+	(*FollowedResults)(nil),           // 46: muster.agent.v1.FollowedResults
+	(*ProbeResults)(nil),              // 47: muster.agent.v1.ProbeResults
+	(*AnswerError)(nil),               // 48: muster.agent.v1.AnswerError
+	(*InteractRequest)(nil),           // 49: muster.agent.v1.InteractRequest
+	(*InteractResponse)(nil),          // 50: muster.agent.v1.InteractResponse
+	(*AnswerResponse)(nil),            // 51: muster.agent.v1.AnswerResponse
+	(*RenewRequest)(nil),              // 52: muster.agent.v1.RenewRequest
+	(*RenewResponse)(nil),             // 53: muster.agent.v1.RenewResponse
+	(*ReviewTokenRequest)(nil),        // 54: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 55: muster.agent.v1.ReviewTokenResponse
+	nil,                               // 56: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 57: muster.agent.v1.ConfigObject.DataEntry
+	(*v1.NodeInfo)(nil),               // 58: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 59: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 60: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 61: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 62: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 63: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 64: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 65: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 66: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 67: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 68: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 69: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 70: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 71: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 72: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 73: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 74: muster.v1.ConfigKind
+	(*v1.ContainerTerminated)(nil),    // 75: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 76: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 77: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 78: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	7,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
-	8,   // 1: muster.agent.v1.ConnectRequest.statuses:type_name -> muster.agent.v1.StatusBatch
-	9,   // 2: muster.agent.v1.ConnectRequest.results:type_name -> muster.agent.v1.ResultBatch
-	11,  // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
-	13,  // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
-	12,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
-	22,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
+	9,   // 1: muster.agent.v1.ConnectRequest.statuses:type_name -> muster.agent.v1.StatusBatch
+	10,  // 2: muster.agent.v1.ConnectRequest.results:type_name -> muster.agent.v1.ResultBatch
+	12,  // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
+	14,  // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
+	13,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
+	23,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	5,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	57,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	58,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
 	6,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	57,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
-	58,  // 11: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	59,  // 12: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
-	10,  // 13: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	60,  // 14: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	59,  // 15: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	61,  // 16: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	62,  // 17: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	61,  // 18: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	63,  // 19: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	64,  // 20: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	64,  // 21: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	65,  // 22: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	65,  // 23: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	65,  // 24: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	66,  // 25: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	64,  // 26: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
-	17,  // 27: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
-	18,  // 28: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
-	25,  // 29: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
-	34,  // 30: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
-	26,  // 31: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
-	28,  // 32: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
-	30,  // 33: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
-	20,  // 34: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
-	15,  // 35: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
-	16,  // 36: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	64,  // 37: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	64,  // 38: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	64,  // 39: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
-	19,  // 40: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
-	24,  // 41: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	67,  // 42: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	68,  // 43: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	69,  // 44: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	55,  // 45: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	59,  // 46: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
-	21,  // 47: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	64,  // 48: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
-	23,  // 49: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	64,  // 50: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
-	24,  // 51: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
-	24,  // 52: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
-	27,  // 53: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	29,  // 54: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	33,  // 55: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	33,  // 56: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	70,  // 57: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	71,  // 58: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	72,  // 59: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	70,  // 60: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
-	31,  // 61: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	32,  // 62: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	32,  // 63: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	56,  // 64: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	73,  // 65: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
-	41,  // 66: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	42,  // 67: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	40,  // 68: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	43,  // 69: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	39,  // 70: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	36,  // 71: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	35,  // 72: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38,  // 73: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	59,  // 74: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	64,  // 75: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	61,  // 76: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	74,  // 77: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	75,  // 78: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	59,  // 79: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	64,  // 80: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	61,  // 81: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	59,  // 82: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	76,  // 83: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	64,  // 84: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	75,  // 85: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	75,  // 86: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	46,  // 87: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	47,  // 88: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	45,  // 89: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	37,  // 90: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	61,  // 91: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	61,  // 92: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	47,  // 93: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	77,  // 94: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	76,  // 95: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	64,  // 96: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	9,   // 97: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	64,  // 98: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,   // 99: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,   // 100: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	53,  // 101: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,   // 102: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	51,  // 103: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	44,  // 104: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	48,  // 105: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,   // 106: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,   // 107: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	54,  // 108: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	14,  // 109: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	52,  // 110: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	50,  // 111: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	49,  // 112: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	106, // [106:113] is the sub-list for method output_type
-	99,  // [99:106] is the sub-list for method input_type
-	99,  // [99:99] is the sub-list for extension type_name
-	99,  // [99:99] is the sub-list for extension extendee
-	0,   // [0:99] is the sub-list for field type_name
+	58,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	8,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
+	59,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	60,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	11,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
+	61,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	60,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	62,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	63,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	62,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	64,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	65,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	65,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	66,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	66,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	66,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	67,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	65,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	18,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
+	19,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
+	26,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
+	35,  // 31: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
+	27,  // 32: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
+	29,  // 33: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
+	31,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
+	21,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
+	16,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
+	17,  // 37: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
+	65,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	65,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	65,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	20,  // 41: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
+	25,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
+	68,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	69,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	70,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	56,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	60,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	22,  // 48: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
+	65,  // 49: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	24,  // 50: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
+	65,  // 51: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	25,  // 52: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
+	25,  // 53: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
+	28,  // 54: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	30,  // 55: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	34,  // 56: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	34,  // 57: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	71,  // 58: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	72,  // 59: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	73,  // 60: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	71,  // 61: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	32,  // 62: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	33,  // 63: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	33,  // 64: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	57,  // 65: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	74,  // 66: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	42,  // 67: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	43,  // 68: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	41,  // 69: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	44,  // 70: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	40,  // 71: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	37,  // 72: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	36,  // 73: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	39,  // 74: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	60,  // 75: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	65,  // 76: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	62,  // 77: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	75,  // 78: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	76,  // 79: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	60,  // 80: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	65,  // 81: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	62,  // 82: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	60,  // 83: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	77,  // 84: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	65,  // 85: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	76,  // 86: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	76,  // 87: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	47,  // 88: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	48,  // 89: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	46,  // 90: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	38,  // 91: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	62,  // 92: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	62,  // 93: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	48,  // 94: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	78,  // 95: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	77,  // 96: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	65,  // 97: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	10,  // 98: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	65,  // 99: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	0,   // 100: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,   // 101: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	54,  // 102: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,   // 103: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	52,  // 104: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	45,  // 105: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	49,  // 106: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,   // 107: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,   // 108: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	55,  // 109: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	15,  // 110: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	53,  // 111: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	51,  // 112: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	50,  // 113: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	107, // [107:114] is the sub-list for method output_type
+	100, // [100:107] is the sub-list for method input_type
+	100, // [100:100] is the sub-list for extension type_name
+	100, // [100:100] is the sub-list for extension extendee
+	0,   // [0:100] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -5325,7 +5504,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectRequest_LocalPods)(nil),
 		(*ConnectRequest_Info)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[14].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[15].OneofWrappers = []any{
 		(*ConnectResponse_Welcome)(nil),
 		(*ConnectResponse_Assignments)(nil),
 		(*ConnectResponse_StatusAck)(nil),
@@ -5336,7 +5515,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectResponse_RestartPermits)(nil),
 		(*ConnectResponse_StandbyImages)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[34].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[35].OneofWrappers = []any{
 		(*Ask_Logs)(nil),
 		(*Ask_Results)(nil),
 		(*Ask_Exec)(nil),
@@ -5345,21 +5524,21 @@ func file_muster_agent_v1_session_proto_init() {
 		(*Ask_History)(nil),
 		(*Ask_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[35].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[36].OneofWrappers = []any{
 		(*ImageAsk_List)(nil),
 		(*ImageAsk_Pull)(nil),
 		(*ImageAsk_Import)(nil),
 		(*ImageAsk_Remove)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[41].OneofWrappers = []any{}
-	file_muster_agent_v1_session_proto_msgTypes[44].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[42].OneofWrappers = []any{}
+	file_muster_agent_v1_session_proto_msgTypes[45].OneofWrappers = []any{
 		(*AnswerRequest_Data)(nil),
 		(*AnswerRequest_Results)(nil),
 		(*AnswerRequest_Error)(nil),
 		(*AnswerRequest_Followed)(nil),
 		(*AnswerRequest_History)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[48].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[49].OneofWrappers = []any{
 		(*InteractRequest_Stdout)(nil),
 		(*InteractRequest_Stderr)(nil),
 		(*InteractRequest_ExitCode)(nil),
@@ -5369,7 +5548,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*InteractRequest_StdoutClosed)(nil),
 		(*InteractRequest_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[49].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[50].OneofWrappers = []any{
 		(*InteractResponse_Stdin)(nil),
 		(*InteractResponse_StdinClosed)(nil),
 		(*InteractResponse_Size)(nil),
@@ -5380,7 +5559,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   57,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
