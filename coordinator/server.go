@@ -48,8 +48,8 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, log *slog.Logger, regist
 			// The interceptor that converts errors comes first, so that it also converts errors from the permission check.
 			grpc.ChainUnaryInterceptor(api.UnaryErrors(log), unary),
 			grpc.ChainStreamInterceptor(api.StreamErrors(log), streams),
-			// There are thousands of mostly idle connections. gRPC shares its write buffers, but keeps a read buffer for each TLS
-			// connection. TLS already has one.
+			// There are thousands of mostly idle connections. gRPC would keep a read buffer for each, although TLS already has one.
+			// Write buffers are shared.
 			grpc.ReadBufferSize(0), grpc.WriteBufferSize(8<<10),
 			grpc.ConnectionTimeout(dispatch.ConnectionTimeout),
 		)...)

@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// received is what coordinators have sent, as far as a new session can refer to it.
+// received is what the agent keeps from earlier sessions, so that the next one need not send it again.
 type received struct {
 	pods    map[string]receivedPod // by UID
 	network networkParts

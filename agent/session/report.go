@@ -48,7 +48,7 @@ func (o *connection) report(ctx context.Context) error {
 	return g.Wait()
 }
 
-// withoutStored removes the statuses that the coordinator has already stored, and acknowledges them in its place.
+// withoutStored removes the statuses that the coordinator has already stored, and acknowledges them to the runner.
 func (o *connection) withoutStored(statuses []spec.ReportedStatus) (rest []spec.ReportedStatus) {
 	var stored []container.PodRef
 	o.mu.Lock()

@@ -187,11 +187,12 @@ func TakeFDs(oob []byte, n int) (all []int) {
 		all = append(all, fds...)
 	}
 	for _, fd := range all {
-		if unix.CloseOnExec(fd); len(all) != n {
-			unix.Close(fd)
-		}
+		unix.CloseOnExec(fd)
 	}
 	if len(all) != n {
+		for _, fd := range all {
+			unix.Close(fd)
+		}
 		return nil
 	}
 	return all

@@ -197,15 +197,14 @@ func (w watcher) responses(v *store.View, req kind.Request, changes []store.Chan
 	return out
 }
 
-// While agents return after a takeover, a watch may send freeMessages at full speed, and then pacedMessages per pacePause. The leases of
-// fenced pods are running out, and a watch of a large cluster costs more than all reconnections. Only pods, probes
-// and events are numerous enough for that.
+// While agents return after a takeover, a watch may send freeMessages at full speed, and then pacedMessages per pacePause. The agents
+// need the CPU time before their leases expire. Only watches of pods, probes and events are long enough to matter.
 const (
 	freeMessages, pacedMessages = 2000, 100
 	pacePause                   = 100 * time.Millisecond
 )
 
-// paced returns a send function for one watch that makes way for returning agents.
+// paced wraps the send function of one watch, and slows it down while returning reports true. returning may be nil.
 func paced[M any](ctx context.Context, returning func() bool, send func(M) error) func(M) error {
 	sent := 0
 	return func(m M) error {

@@ -47,8 +47,8 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		return err
 	}
 	now := make(map[string]bool, len(pods))
+	agentHas := slices.Sorted(slices.Values(s.known.GetPods()))
 	var set []*agentv1.Assignment
-	has := slices.Sorted(slices.Values(s.known.GetPods()))
 	var fresh []fleet.Pod
 	for i := range pods {
 		p := &pods[i]
@@ -72,7 +72,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		s.sent[p.UID] = is
 		a := assignment(p, is.handle)
 		a.PodDigest = wire.Digest(p.UID, p.PodRevision, p.AccountRevision, d.origin)
-		if _, ok := slices.BinarySearch(has, a.GetPodDigest()); ok {
+		if _, ok := slices.BinarySearch(agentHas, a.GetPodDigest()); ok {
 			d.addDigests(a, s, p)
 		} else {
 			a.Pod = wire.PodToProto(p.Pod)

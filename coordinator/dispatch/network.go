@@ -90,8 +90,8 @@ func (c *routeCache) current(cache *store.Cache, origin int64) *routeTable {
 	return t
 }
 
-// sendNetwork sends the changed routes of the pod network. If full is true, it sends all routes. It sends nothing if the node is
-// not part of the pod network.
+// sendNetwork sends the changed routes of the pod network. If full is true, it sends all routes, unless the agent already has them.
+// It sends nothing if the node is not part of the pod network.
 func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) error {
 	if !s.inNetwork {
 		return nil
@@ -105,9 +105,10 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 		own = n.PodCIDR
 	}
 	known := table.digest == s.known.GetNetwork()
-	if s.sentRoutes = table; known {
+	if known { // the agent has this table from its previous session
 		sent = table
 	}
+	s.sentRoutes = table
 	var nodes []spec.NetworkNode
 	var removed []string
 	for _, name := range table.changedSince(sent) {

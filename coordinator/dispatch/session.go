@@ -78,7 +78,7 @@ type session struct {
 	sentRoutes   *routeTable
 	sentPodCIDR  netip.Prefix
 	sentServices map[spec.ObjectName]uint64 // the digests of the routes
-	// servicesDigest combines the digests in sentServices.
+	// servicesDigest is the XOR of the digests in sentServices.
 	servicesDigest uint64
 	sentConfigs    map[spec.ConfigKey]int64
 	sentPermits    []spec.RestartPermit

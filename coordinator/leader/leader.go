@@ -37,8 +37,8 @@ const (
 	// iteration handle many changes. If an iteration takes longer than minPause, the following delay is equally long. This limits
 	// the loop to half of a CPU.
 	minPause = 20 * time.Millisecond
-	// crowdPause replaces minPause while many agents reconnect, because each of them changes the store.
-	crowdPause = 200 * time.Millisecond
+	// reconnectPause replaces minPause while many agents reconnect, because each of them changes the store.
+	reconnectPause = 200 * time.Millisecond
 	// resyncInterval is how often the leader reconciles everything even if nothing has changed.
 	resyncInterval = 10 * time.Second
 	// maxConcurrentWrites limits the leader's transactions in flight.

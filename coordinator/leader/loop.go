@@ -74,8 +74,8 @@ func (l *Leader) Run(ctx context.Context) error {
 		recheck := t.pass(now, max(0, now-due), notified)
 		took := l.cfg.Now() - now
 		pause := max(minPause, took)
-		if t.plan.CrowdReturns {
-			pause = max(pause, crowdPause)
+		if t.plan.ManyReconnecting {
+			pause = max(pause, reconnectPause)
 		}
 		due, notified = min(recheck, now+time.Second), false
 		select {

@@ -143,15 +143,8 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 // checkNodes starts contacting the guard and the witnesses of each node in t.plan.Check. For all other nodes, it discards the
 // results of earlier checks. Checks are rate-limited, so some nodes may have to wait for the next call.
 func (t *loop) checkNodes(now time.Duration, nodes []*fleet.Node) {
-	first, renewing := t.nextCheck, sync.OnceValue(func() map[string]bool {
-		names := map[string]bool{}
-		for i := range t.signals {
-			if s := &t.signals[i]; s.Member != "alive" && s.OnTime(now) {
-				names[s.Node] = true
-			}
-		}
-		return names
-	})
+	first := t.nextCheck
+	renewing := sync.OnceValue(func() map[string]bool { return t.renewingWithoutGossip(now) })
 	for i := range nodes {
 		at := (first + i) % len(nodes)
 		n := nodes[at]
@@ -170,6 +163,17 @@ func (t *loop) checkNodes(now time.Duration, nodes []*fleet.Node) {
 	if t.checking.rate.TokensAt(time.Time{}.Add(now)) < 1 {
 		t.plan.Recheck = min(t.plan.Recheck, now+minPause)
 	}
+}
+
+// renewingWithoutGossip returns the nodes for WitnessRequest.Renewing.
+func (t *loop) renewingWithoutGossip(now time.Duration) map[string]bool {
+	names := map[string]bool{}
+	for i := range t.signals {
+		if s := &t.signals[i]; s.Member != "alive" && s.OnTime(now) {
+			names[s.Node] = true
+		}
+	}
+	return names
 }
 
 // startCheck contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is

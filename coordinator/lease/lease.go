@@ -195,7 +195,8 @@ func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	received := l.cfg.Now()
 	s := l.slot(h.Node)
-	// The first attempt trusts the cache, because the write is conditional. A refusal or a conflict needs the stored lease.
+	// The first attempt trusts the cache, because the write is conditional. A refusal or a conflict needs the stored lease. So does
+	// a lease with Certainty, which a newer version has written and reload refuses.
 	cached, _, ok := store.Get[*spec.NodeLease](l.cache.View(), key(h.Node))
 	for fresh := ok && cached.Certainty != 0; ; fresh = true {
 		if !l.cfg.Certain() {
@@ -242,7 +243,8 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	s.mu.Unlock()
 	l.mu.Lock()
 	extending := l.extending
-	if l.lastOpen = l.cfg.Now(); first {
+	l.lastOpen = l.cfg.Now()
+	if first {
 		l.opened++
 	}
 	l.mu.Unlock()

@@ -34,7 +34,8 @@ func NewBatcher(s Store) *Batcher { return &Batcher{store: s} }
 func (b *Batcher) Commit(ctx context.Context, t Txn) (revision int64, err error) {
 	own := &batchedTxn{ctx: ctx, txn: t, done: make(chan struct{})}
 	b.mu.Lock()
-	if b.waiting = append(b.waiting, own); !b.running {
+	b.waiting = append(b.waiting, own)
+	if !b.running {
 		b.running = true
 		go b.run() // ends when nothing waits
 	}
@@ -53,7 +54,8 @@ func (b *Batcher) run() {
 		}
 		revision, errs, err := b.store.CommitEach(context.WithoutCancel(batch[0].ctx), txns) // the store limits the time
 		for i, t := range batch {
-			if t.revision, t.err = revision, err; err == nil {
+			t.revision, t.err = revision, err
+			if err == nil {
 				t.err = errs[i]
 			}
 			close(t.done)
@@ -61,7 +63,7 @@ func (b *Batcher) run() {
 	}
 }
 
-// take returns the transactions for the next request. A second write of the same key has to wait for another one.
+// take returns the transactions for the next request. A second write of the same key waits for a later request.
 func (b *Batcher) take() (batch []*batchedTxn) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -69,7 +71,7 @@ func (b *Batcher) take() (batch []*batchedTxn) {
 	b.waiting = slices.DeleteFunc(b.waiting, func(t *batchedTxn) bool {
 		key := t.txn.Then[0].Key
 		switch {
-		case t.ctx.Err() != nil:
+		case t.ctx.Err() != nil: // its caller has left, so drop it
 		case written[key] || len(batch) == MaxOps:
 			return false
 		default:

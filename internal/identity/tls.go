@@ -70,7 +70,7 @@ const AgentServerName = "agents.muster"
 func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	c := ClientTLS(ca, h)
 	c.ServerName = AgentServerName
-	// Go's default, X25519MLKEM768, is as safe against quantum computers. But Go 1.26 computes P-256 about three times as fast as X25519.
+	// Like Go's default, X25519MLKEM768, the first of these resists quantum computers. It needs less CPU time in Go 1.26.
 	c.CurvePreferences = []tls.CurveID{tls.SecP256r1MLKEM768, tls.CurveP256}
 	if h != nil {
 		if cert := h.Get(); cert != nil {

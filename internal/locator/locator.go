@@ -175,7 +175,8 @@ type reply struct {
 	err     error
 }
 
-func (r *reply) error() error {
+// failure returns r.err with the coordinator's address.
+func (r *reply) failure() error {
 	return fmt.Errorf("%s: %s", r.address, status.Convert(r.err).Message())
 }
 
@@ -230,9 +231,9 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 		case r.err != nil && standby: // thousands of agents are searching, so don't let gRPC dial again and again
 			conns[r.address].Close()
 			delete(conns, r.address)
-			resting[r.address], last = time.Now().Add(restTime), r.error()
+			resting[r.address], last = time.Now().Add(restTime), r.failure()
 		case r.err != nil:
-			failed[r.address], last = true, r.error()
+			failed[r.address], last = true, r.failure()
 		default:
 			delete(failed, r.address)
 			last = fmt.Errorf("%s answers, but the leader does not", r.address)

@@ -202,8 +202,8 @@ func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period tim
 // period. A shorter interval would not help, because results are sent only once per second.
 const minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
 
-// stopLead is how long before their deadline fenced pods get the stop signal. See docs/failover.md.
-const stopLead = time.Second
+// stopLead is how long before their deadline fenced pods get the stop signal.
+const stopLead = fence.KillLead + fence.MaxTermLead
 
 // simulatedLease is a fake lease that never kills pods. It numbers the sessions, and records when the lease is first acknowledged
 // after a coordinator restart.

@@ -134,7 +134,7 @@ func TestContainerThatReachesOtherFileSystemsCreatesDevicesOnlyOnRequest(t *test
 	b, sleep := newImageFixture(t, nil), unique()
 	b.needs("full")
 	b.sh("", func(c *container.ContainerConfig) {
-		c.Name, c.Argv, c.DropCapabilities = "other", []string{"sleep", sleep}, []string{"MKNOD"}
+		c.Name, c.Argv, c.DropCapabilities, c.WorkingDir = "other", []string{"sleep", sleep}, []string{"MKNOD"}, "/dev"
 	})
 	b.until("the command", func() bool { return running("sleep", sleep) == 1 })
 	const create = "may 'mknod z c 1 5 && head -c 1 z'; rm -f z"
@@ -142,7 +142,7 @@ func TestContainerThatReachesOtherFileSystemsCreatesDevicesOnlyOnRequest(t *test
 	b.expect("cd /v && "+create, "no", func(c *container.ContainerConfig) { c.Mounts = []container.Mount{{Source: dir, Target: "/v"}} })
 
 	b = newImageFixture(t, hostPID)
-	inOtherPod := fmt.Sprintf("cd /proc/%d/root/dev && %s", pids("sleep", sleep)[0], create)
+	inOtherPod := fmt.Sprintf("cd /proc/%d/cwd && %s", pids("sleep", sleep)[0], create)
 	b.expect(inOtherPod, "no")
 	b.expect("may mknod /z c 1 5", "yes", func(c *container.ContainerConfig) { c.AddCapabilities = []string{"MKNOD"} })
 }

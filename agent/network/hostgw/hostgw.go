@@ -292,9 +292,12 @@ func (n *Network) Gateway() netip.Addr {
 // transactions, because they never change the proxy's table.
 func (n *Network) Transactions() *nft.Exempt { return &n.kernel.rules.transactions }
 
-// Has reports whether ip belongs to the pod network of the cluster.
+// Has reports whether ip is in one of the Prefixes. It does not build that list, because it runs for each tracked connection.
 func (n *Network) Has(ip netip.Addr) bool {
-	return slices.ContainsFunc(n.Prefixes(), func(p netip.Prefix) bool { return p.Contains(ip) })
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	c := &n.state.Cluster
+	return c.Own.Contains(ip) || c.All.Contains(ip) || slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Pods.Contains(ip) })
 }
 
 // Prefixes returns the pod network of the cluster. It includes the old pod CIDRs that nodes keep after a change of the cluster CIDR.

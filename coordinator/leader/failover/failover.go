@@ -49,8 +49,8 @@ const (
 	maxReconnectWait = 2 * time.Minute
 	// maxReconnectGrace limits the extra time that a node gets to renew its lease while other agents are reconnecting.
 	maxReconnectGrace = 10 * time.Second
-	// crowd and crowdPause define Input.crowdReturns.
-	crowd, crowdPause = 100, 2 * time.Second
+	// Plan.ManyReconnecting is true while more than manyMissing nodes have no session, and one has reconnected within reconnectGap.
+	manyMissing, reconnectGap = 100, 2 * time.Second
 	// maxWitnesses is the maximum number of witnesses in one check of a node.
 	maxWitnesses = 15
 	// AskAgainAfter is how long the leader waits before it repeats a question to a witness that could not reach a node. This wait
@@ -95,8 +95,8 @@ type Input struct {
 	reachable int
 	// isolatedAt is a copy of Tracker.isolatedAt.
 	isolatedAt time.Duration
-	// lastReconnect and startedAt are copies from the Tracker.
-	lastReconnect, startedAt time.Duration
+	// lastReconnect is a copy of Tracker.lastReconnect.
+	lastReconnect time.Duration
 }
 
 // Plan lists the actions that the leader should take. All maps are keyed by node name.
@@ -114,8 +114,8 @@ type Plan struct {
 	Frozen string
 	// Reconnected is true if the coordinator was cut off from most nodes and has just reached one of them again.
 	Reconnected bool
-	// CrowdReturns is true while many agents are reconnecting. They need the CPU time more than the leader does.
-	CrowdReturns bool
+	// ManyReconnecting is true while many agents are reconnecting. They need the CPU time more than the leader does.
+	ManyReconnecting bool
 	// MovesPerSecond limits the rate at which pods move after many nodes were lost. Zero means no limit.
 	MovesPerSecond int
 	// Recheck is the deadline for the next call of Decide. It uses the same monotonic clock as Input.Now.
@@ -165,7 +165,7 @@ func (t *Tracker) Decide(in Input) Plan {
 		t.startedAt, t.isolatedAt, t.nodes = in.Now, in.Now, map[string]*node{}
 	}
 	p.Reconnected = t.observeFleet(&in)
-	p.CrowdReturns = in.crowdReturns()
+	p.ManyReconnecting = t.manyReconnecting(&in)
 	lost := map[string]string{}
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
@@ -178,7 +178,7 @@ func (t *Tracker) Decide(in Input) Plan {
 			p.Status[s.Node] = n.status()
 		}
 		if verdict != spec.VerdictReady || !n.reconnected {
-			if verdict != spec.VerdictReady || s.Member == "dead" || !p.CrowdReturns {
+			if verdict != spec.VerdictReady || s.Member == "dead" || !p.ManyReconnecting {
 				p.Check[s.Node] = 3
 			}
 			p.Recheck = min(p.Recheck, in.Now+CheckInterval)

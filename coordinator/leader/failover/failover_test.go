@@ -1084,17 +1084,17 @@ func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 	})
 }
 
-func TestMissingNodesAreNotCheckedWhileACrowdReturns(t *testing.T) {
-	f := newFleet(3*crowd, 1)
+func TestMissingNodesAreNotCheckedWhileManyReconnect(t *testing.T) {
+	f := newFleet(3*manyMissing, 1)
 	f.restart()
 	f.node("n300").Member = "dead"
-	for i := range crowd {
+	for i := range manyMissing {
 		f.reconnect(fmt.Sprint("n", i+1))
 		if plan := f.tick(100 * ms); len(plan.Check) != 1 || plan.Check["n300"] == 0 {
 			t.Fatalf("%d nodes are checked, want only the one that gossip reports as dead", len(plan.Check))
 		}
 	}
-	if plan := f.runFor(crowdPause); len(plan.Check) != 2*crowd {
-		t.Errorf("%d nodes are checked after the others have stopped coming, want all %d missing ones", len(plan.Check), 2*crowd)
+	if plan := f.runFor(reconnectGap); len(plan.Check) != 2*manyMissing {
+		t.Errorf("%d nodes are checked after the others have stopped coming, want all %d missing ones", len(plan.Check), 2*manyMissing)
 	}
 }

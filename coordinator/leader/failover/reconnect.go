@@ -42,7 +42,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 			}
 		}
 	}
-	in.lastReconnect, in.isolatedAt, in.startedAt = t.lastReconnect, t.isolatedAt, t.startedAt
+	in.lastReconnect, in.isolatedAt = t.lastReconnect, t.isolatedAt
 	return reconnected
 }
 
@@ -94,10 +94,10 @@ func (n *node) awaited(in *Input) bool {
 	return !n.reconnected && n.othersReconnecting(in, reconnectWait+time.Duration(len(in.Nodes)-in.connected)*reconnectWaitPerNode)
 }
 
-// crowdReturns reports whether many nodes are missing, and others have just reconnected. Nearly all of the missing ones are then healthy.
-// Checking them would take the CPU time that they need to come back.
-func (in *Input) crowdReturns() bool {
-	return len(in.Nodes)-in.connected > crowd && in.Now-max(in.lastReconnect, in.startedAt) < crowdPause
+// manyReconnecting reports whether many nodes are missing while others keep reconnecting. Nearly all of the missing ones are then
+// healthy. Checking them would take the CPU time that they need to come back.
+func (t *Tracker) manyReconnecting(in *Input) bool {
+	return len(in.Nodes)-in.connected > manyMissing && in.Now-max(t.lastReconnect, t.startedAt) < reconnectGap
 }
 
 // reconnectGrace returns the extra time that a node gets to renew its lease while other nodes reconnect. Reconnecting nodes keep
