@@ -19,7 +19,7 @@ import (
 // It is started when a container starts and no holder is running.
 type holder struct {
 	pid          int // 0 if not running; guarded by pod.mu
-	lifeline     int // write end of a pipe; closing it makes the holder process exit
+	lifeline     int // one end of a socket pair; closing it makes the holder process exit
 	podNS        int // descriptor of the pod's PID namespace
 	supervisorNS int // descriptor of the supervisor's PID namespace
 }
@@ -71,11 +71,34 @@ func (h *holder) open(self []string, shared bool) (err error) {
 		argv = []string{pausePath}
 	}
 	h.pid, h.lifeline, err = startHolder(argv, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
+	if err == nil && shared {
+		err = h.awaitReady()
+	}
 	if err != nil {
 		return errors.New("start the holder of the PID namespace: " + err.Error())
 	}
 	h.podNS, err = unix.Open("/proc/"+strconv.Itoa(h.pid)+"/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	return os.NewSyscallError("open the pod's PID namespace", err)
+}
+
+// awaitReady waits up to startTimeout until the holder has its name and catches signals. No container may see it earlier.
+func (h *holder) awaitReady() error {
+	timeout := unix.NsecToTimeval(startTimeout.Nanoseconds())
+	unix.SetsockoptTimeval(h.lifeline, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &timeout)
+	if readByte(h.lifeline) {
+		return nil
+	}
+	unix.Kill(h.pid, unix.SIGKILL)
+	return errors.New("it has exited or is not ready after " + startTimeout.String())
+}
+
+// readByte waits for one byte. It returns false at the end of the input or after an error.
+func readByte(fd int) bool {
+	for {
+		if n, err := unix.Read(fd, make([]byte, 1)); err != unix.EINTR {
+			return n == 1
+		}
+	}
 }
 
 func holdArgv(self []string) []string { return append(slices.Clip(self), "hold") }
@@ -85,22 +108,22 @@ func holdArgv(self []string) []string { return append(slices.Clip(self), "hold")
 // If sys.Ptrace is true, the process stays paused before its first instruction. This saves the startup time and memory of a Go
 // runtime. If sys.Ptrace is false or ptrace is forbidden, the process runs until the returned descriptor is closed.
 func startHolder(argv []string, sys *syscall.SysProcAttr) (pid, lifeline int, err error) {
-	var pipe [2]int
-	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
-		return 0, -1, os.NewSyscallError("pipe", err)
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return 0, -1, os.NewSyscallError("socketpair", err)
 	}
-	defer unix.Close(pipe[0])
+	defer unix.Close(pair[0])
 	sys.Setsid, sys.Pdeathsig = true, syscall.SIGKILL
-	attr := &syscall.ProcAttr{Files: slices.Repeat([]uintptr{uintptr(pipe[0])}, 3), Env: RuntimeEnv, Sys: sys}
+	attr := &syscall.ProcAttr{Files: slices.Repeat([]uintptr{uintptr(pair[0])}, 3), Env: RuntimeEnv, Sys: sys}
 	if pid, err = syscall.ForkExec(selfExe, argv, attr); err != nil && sys.Ptrace {
 		sys.Ptrace = false
 		pid, err = syscall.ForkExec(selfExe, argv, attr)
 	}
 	if err != nil {
-		unix.Close(pipe[1])
+		unix.Close(pair[1])
 		return 0, -1, err
 	}
-	return pid, pipe[1], nil
+	return pid, pair[1], nil
 }
 
 // close closes h's file descriptors. Call it after the holder has been reaped or has failed to start.
@@ -134,13 +157,10 @@ func runHolder() int {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals)
 	os.WriteFile("/proc/self/comm", []byte(pauseName), 0)
+	unix.Write(1, []byte{0}) // see awaitReady
 	go func() {
-		var b [1]byte
-		for {
-			if _, err := unix.Read(0, b[:]); err != unix.EINTR {
-				os.Exit(0)
-			}
-		}
+		readByte(0)
+		os.Exit(0)
 	}()
 	for range signals {
 		for {
