@@ -3,6 +3,7 @@ package process_test
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -110,10 +111,13 @@ func TestDiscardedOutputOfExecsIsSlowed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := newFixture(t)
-			c := b.sh("cd $MUSTER_POD_DIR; until test -e done; do sleep 0.05; done")
+			c := b.sh("sleep 3600")
 			start := time.Now()
 			b.exec(c.ID, fmt.Sprintf(format, fmt.Sprintf("dd if=/dev/zero bs=64k count=%d && touch $MUSTER_POD_DIR/done", size>>16)))
-			b.until("the end of the output", func() bool { return !b.find(c.ID).Running })
+			b.until("the end of the output", func() bool {
+				_, err := os.Stat(filepath.Join(b.Dirs(b.ref).Pod, "done"))
+				return err == nil
+			})
 			if took := time.Since(start); took < 1900*time.Millisecond {
 				t.Errorf("the output was discarded in %v, want at least 2s", took)
 			}
