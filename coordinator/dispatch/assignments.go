@@ -17,23 +17,24 @@ import (
 
 // sendPods sends an agent its assignments, the restart limiter's decisions for those pods, and the images to pull in advance.
 func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
-	if err := d.sendAssignments(stream, s, full); err != nil {
-		return err
-	}
-	if err := d.sendRestartPermits(stream, s); err != nil {
-		return err
-	}
-	return d.sendStandbyImages(stream, s)
-}
-
-// sendAssignments sends the changes to the node's pods. If full is true, it sends all pods of the node.
-func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) error {
 	v := d.deps.Cache.View()
 	if full {
 		if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
 			return err
 		}
 	}
+	pods, err := d.sendAssignments(stream, s, v, full)
+	if err != nil {
+		return err
+	}
+	if err := d.sendRestartPermits(stream, s, v, pods); err != nil {
+		return err
+	}
+	return d.sendStandbyImages(stream, s)
+}
+
+// sendAssignments sends the changes to the node's pods, or all pods if full is true. It returns the node's pods, sorted by UID.
+func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.View, full bool) ([]fleet.Pod, error) {
 	// Read these before the pods. A recovery that ends in between must not leave out a pod and also allow the deletion of its data.
 	var spare, retain bool
 	if d.deps.Restored != nil {
@@ -44,7 +45,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 	slices.SortFunc(pods, func(a, b fleet.Pod) int { return strings.Compare(a.UID, b.UID) })
 	// ConfigMaps and Secrets must arrive before the pods that use them.
 	if err := d.sendConfigs(stream, s, v, pods, full); err != nil {
-		return err
+		return nil, err
 	}
 	now := make(map[string]bool, len(pods))
 	agentHas := slices.Sorted(slices.Values(s.known.GetPods()))
@@ -96,7 +97,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		}
 	}
 	if !full && len(set) == 0 && len(removed) == 0 && spare == s.sentSpare && retain == s.sentRetain {
-		return nil
+		return pods, nil
 	}
 	s.sentSpare, s.sentRetain = spare, retain
 	same := func(a *agentv1.Assignment) *agentv1.Assignment { return a }
@@ -107,12 +108,12 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) 
 		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Assignments{Assignments: m}})
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for i := range fresh {
 		d.deps.Delivered(fresh[i].UID, fresh[i].Epoch)
 	}
-	return nil
+	return pods, nil
 }
 
 // addDigests tells a returning agent which status and verdicts of a pod the coordinator has. No earlier session of the node can

@@ -1,7 +1,6 @@
 package dispatch
 
 import (
-	"cmp"
 	"slices"
 
 	"google.golang.org/grpc/codes"
@@ -24,20 +23,14 @@ type RestartLimiter interface {
 }
 
 // sendRestartPermits tells the agent which of its pods the restart limiter allows to restart. It sends the whole list, but only
-// after a change.
-func (d *Dispatch) sendRestartPermits(stream connectStream, s *session) error {
-	v := d.deps.Cache.View()
+// after a change. pods must be sorted by UID.
+func (d *Dispatch) sendRestartPermits(stream connectStream, s *session, v *store.View, pods []fleet.Pod) error {
 	var now []spec.RestartPermit
-	for _, sent := range s.sent {
-		p, ok := fleet.LookupPod(v, sent.name)
-		if !ok || p.Epoch != sent.epoch {
-			continue // the pod was deleted or has a new binding; the agent will be told in a later update
-		}
-		if g, ok := d.deps.Restarts.Permit(v, &p); ok {
+	for i := range pods {
+		if g, ok := d.deps.Restarts.Permit(v, &pods[i]); ok {
 			now = append(now, g)
 		}
 	}
-	slices.SortFunc(now, func(a, b spec.RestartPermit) int { return cmp.Compare(a.UID, b.UID) })
 	if slices.Equal(now, s.sentPermits) {
 		return nil
 	}
