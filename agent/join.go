@@ -146,6 +146,7 @@ func (c *certificate) use(creds *identity.Credentials) {
 	c.creds, c.key = creds, nil
 	c.ca.Store(creds.CA)
 	c.holder.Set(creds.TLS())
+	c.locator.DropStandby()
 }
 
 // replace gets a new certificate if the current one has expired or was revoked. After expiry, the node authenticates with its

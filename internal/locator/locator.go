@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -66,6 +67,8 @@ type Locator struct {
 	found *grpc.ClientConn
 	// standby has unused connections by address. It is nil until KeepStandby has made one, and after it has returned.
 	standby map[string]*grpc.ClientConn
+	// drops counts the calls of DropStandby. A connection that was in use during such a call is not kept.
+	drops int
 }
 
 // New returns a Locator.
@@ -183,7 +186,7 @@ func (r *reply) failure() error {
 // search asks all coordinators but one, and returns the connection to the first that works. It also asks those that they name.
 func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.ClientConn, error) {
 	l.mu.Lock()
-	standby := len(l.standby) > 0
+	standby, drops := len(l.standby) > 0, l.drops
 	l.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
@@ -192,7 +195,7 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 		cancel()
 		asking.Wait()
 		for address, conn := range conns {
-			l.release(address, conn)
+			l.release(address, conn, drops)
 		}
 	}()
 	last, resting := errors.New("no answer"), map[string]time.Time{}
@@ -215,6 +218,9 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 		var r reply
 		select {
 		case <-ctx.Done():
+			continue
+		case <-time.After(retryPause):
+			ask(slices.Collect(maps.Keys(resting)))
 			continue
 		case r = <-replies:
 		}

@@ -223,3 +223,41 @@ func TestSearchUsesTheStandbyConnections(t *testing.T) {
 		}
 	})
 }
+
+func TestSearchWithStandbyAsksAFailedCoordinatorAgain(t *testing.T) {
+	cfg := Config{Given: []string{"c"}, Learned: []string{"a", "b", "c"}, LeaderOnly: true}
+	withCluster(t, cfg, func(t *testing.T, c *cluster, l *Locator) {
+		b := c.listeners["b"]
+		delete(c.listeners, "b")
+		ctx, stop := context.WithTimeout(t.Context(), 2*standbyInterval+2*restTime)
+		defer stop()
+		go l.KeepStandby(ctx, func() bool { return true })
+		time.Sleep(2 * standbyInterval)
+		c.set(func() { c.leader, c.silent = "", "a" })
+		time.AfterFunc(100*time.Millisecond, func() { c.set(func() { c.listeners["b"], c.leader = b, "b" }) })
+		if !l.Replace(ctx, "c") {
+			t.Fatal("b leads, and was not found")
+		}
+		l.found.Close()
+	})
+}
+
+func TestStandbyEndsWithTheAddressOrTheCertificate(t *testing.T) {
+	cfg := Config{Given: []string{"c"}, Learned: []string{"a", "b", "c"}, LeaderOnly: true}
+	withCluster(t, cfg, func(t *testing.T, _ *cluster, l *Locator) {
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		go l.KeepStandby(ctx, func() bool { return true })
+		time.Sleep(2 * standbyInterval)
+		l.mu.Lock()
+		a, b := l.standby["a"], l.standby["b"]
+		l.mu.Unlock()
+		l.Learn(&musterv1.GetLeaderResponse{Coordinators: []string{"b", "c"}})
+		if time.Sleep(2 * standbyInterval); a.GetState() != connectivity.Shutdown || b.GetState() != connectivity.Ready {
+			t.Errorf("the removed coordinator's connection is %v, and the other is %v", a.GetState(), b.GetState())
+		}
+		if l.DropStandby(); b.GetState() != connectivity.Shutdown {
+			t.Errorf("the connection with the old certificate is %v", b.GetState())
+		}
+	})
+}

@@ -3,6 +3,7 @@ package locator
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -21,13 +22,15 @@ func (l *Locator) KeepStandby(ctx context.Context, wanted func() bool) {
 	defer func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		for _, conn := range l.standby {
-			conn.Close()
-		}
+		l.closeStandbyLocked(nil)
 		l.standby = nil
 	}()
 	for wake.Sleep(ctx, rand.N(standbyInterval)) {
-		for _, address := range l.Addresses() {
+		addresses := l.Addresses()
+		l.mu.Lock()
+		l.closeStandbyLocked(addresses)
+		l.mu.Unlock()
+		for _, address := range addresses {
 			if address != l.Current() && wanted() {
 				l.testStandby(ctx, address)
 			}
@@ -35,7 +38,27 @@ func (l *Locator) KeepStandby(ctx context.Context, wanted func() bool) {
 	}
 }
 
+// DropStandby closes the standby connections. Call it when the client's certificate has changed.
+func (l *Locator) DropStandby() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.drops++
+	l.closeStandbyLocked(nil)
+}
+
+func (l *Locator) closeStandbyLocked(except []string) {
+	for address, conn := range l.standby {
+		if !slices.Contains(except, address) {
+			conn.Close()
+			delete(l.standby, address)
+		}
+	}
+}
+
 func (l *Locator) testStandby(ctx context.Context, address string) {
+	l.mu.Lock()
+	drops := l.drops
+	l.mu.Unlock()
 	conn, err := l.dial(address)
 	if err != nil {
 		return
@@ -51,7 +74,7 @@ func (l *Locator) testStandby(ctx context.Context, address string) {
 		l.standby = map[string]*grpc.ClientConn{}
 	}
 	l.mu.Unlock()
-	l.release(address, conn)
+	l.release(address, conn, drops)
 }
 
 // dial takes the standby connection to an address, or else makes a new one. The caller owns the result.
@@ -70,11 +93,11 @@ func (l *Locator) dial(address string) (*grpc.ClientConn, error) {
 }
 
 // release keeps a connection for standby, or closes it. It keeps only one that works, because gRPC would dial a dead coordinator again
-// and again.
-func (l *Locator) release(address string, conn *grpc.ClientConn) {
+// and again. drops is the value of l.drops from before the connection was taken.
+func (l *Locator) release(address string, conn *grpc.ClientConn, drops int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.standby == nil || l.standby[address] != nil || conn.GetState() != connectivity.Ready {
+	if l.standby == nil || drops != l.drops || l.standby[address] != nil || conn.GetState() != connectivity.Ready {
 		conn.Close()
 		return
 	}
