@@ -114,6 +114,7 @@ type Leases struct {
 	slots     map[string]*slot
 	lastOpen  time.Duration // when the last session opened, or else when the term began
 	opened    int           // the nodes that have opened a session in this term
+	arrival   time.Duration // like lastOpen, for the first session of a node in this term
 	extending bool          // shutdown has begun, so newly opened leases are extended too
 }
 
@@ -127,7 +128,7 @@ func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, 
 	}
 	return &Leases{
 		cfg: cfg, store: s, cache: c, log: log, start: cfg.Now() + cfg.Wait, wake: make(chan struct{}, 1), slots: map[string]*slot{},
-		writes: store.NewBatcher(s), lastOpen: cfg.Now(),
+		writes: store.NewBatcher(s), lastOpen: cfg.Now(), arrival: cfg.Now(),
 	}, nil
 }
 
@@ -245,7 +246,7 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	extending := l.extending
 	l.lastOpen = l.cfg.Now()
 	if first {
-		l.opened++
+		l.opened, l.arrival = l.opened+1, l.lastOpen
 	}
 	l.mu.Unlock()
 	if extending {
@@ -345,7 +346,7 @@ func (l *Leases) Activity(node string) Activity {
 const arrivalPerNode = 5 * time.Millisecond
 
 // Renewing counts the nodes that have renewed their leases within the given time. It also reports whether a session has opened in
-// that time, plus arrivalPerNode for each node.
+// that time. A node's first session of the term counts longer: by arrivalPerNode for each node, up to a third of the TTL.
 func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	for node := range l.allSlots() {
 		if a := l.Activity(node); a.Connected && a.Ago <= within {
@@ -354,7 +355,8 @@ func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return nodes, l.cfg.Now()-l.lastOpen <= within+time.Duration(len(l.slots))*arrivalPerNode
+	now, longer := l.cfg.Now(), min(time.Duration(len(l.slots))*arrivalPerNode, l.cfg.TTL/3)
+	return nodes, now-l.lastOpen <= within || now-l.arrival <= within+longer
 }
 
 // Agents count as returning for at most maxReturnTime after the term has begun, and until none has come for returnPause.
@@ -365,7 +367,7 @@ func (l *Leases) Returning() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.cfg.Now()
-	return now-l.start < maxReturnTime && now-l.lastOpen < returnPause && l.opened < l.cache.View().Len(store.NodeLeases)
+	return now-l.start < maxReturnTime && now-l.arrival < returnPause && l.opened < l.cache.View().Len(store.NodeLeases)
 }
 
 // Run watches the stored leases until ctx is canceled, and seals a lease when the leader asks for it. If a coordinator has

@@ -3,6 +3,7 @@ package lease
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"testing"
 	"testing/synctest"
@@ -530,6 +531,28 @@ func TestAgentsAreReturningUntilAllAreBackOrNoneComes(t *testing.T) {
 		}
 		if b.open(other(2)); b.Returning() {
 			t.Error("true, but all are back")
+		}
+	})
+}
+
+func TestOnlyANodesFirstSessionDelaysAHandOverForLonger(t *testing.T) {
+	bubble(t, func(b *bench) {
+		for i := range 5000 {
+			b.Activity(fmt.Sprint("absent-", i))
+		}
+		arriving := func(after time.Duration) bool {
+			time.Sleep(after)
+			_, opened := b.Renewing(time.Second)
+			return opened
+		}
+		if b.open(hello(1)); !arriving(2 * time.Second) {
+			t.Error("a large cluster gets no more time than a small one")
+		}
+		if arriving(b.cfg.TTL / 3) {
+			t.Error("the wait takes more than a third of the lease")
+		}
+		if b.open(hello(2)); !arriving(0) || arriving(2*time.Second) {
+			t.Error("a later session must count for the given time only")
 		}
 	})
 }
