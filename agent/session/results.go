@@ -123,7 +123,7 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 			}
 			h, ok := o.handles[id]
 			switch stored := o.storedVerdicts[h]; {
-			case stored != 0 && len(states) == 1 && stored == wire.VerdictDigest(&states[0]):
+			case stored != 0 && len(states) == 1 && passes(&states[0]) && stored == wire.VerdictDigest(&states[0]):
 				out.Unchanged, out.RunLengths = append(out.Unchanged, h), append(out.RunLengths, states[0].RunLength)
 			case ok:
 				for _, s := range states {
@@ -139,4 +139,9 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	}
 	out.Dropped, r.dropped = r.dropped, 0
 	return wire.ResultsToProto(&out)
+}
+
+// passes reports whether a digest is enough for a probe. For any other, users need the output of the latest attempt.
+func passes(s *spec.ProbeState) bool {
+	return s.Last == nil || s.Verdict == spec.ResultSuccess && s.Last.Result == spec.ResultSuccess
 }

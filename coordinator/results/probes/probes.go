@@ -421,7 +421,7 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 			continue // SetVerdict has already stored this attempt, including its output
 		}
 		if a.Result != spec.ResultUnknown {
-			if last != nil && last.result == uint8(a.Result) {
+			if last != nil && last.result == uint8(a.Result) || last == nil && a.Result == e.verdict {
 				e.run++
 			} else {
 				e.run = 1
@@ -483,7 +483,7 @@ func (t *Table) Digests(probes []Handle) []uint64 {
 	return digests
 }
 
-// SetRunLength is like SetVerdict, for a probe whose digest the agent has confirmed.
+// SetRunLength is like SetVerdict, for a probe whose digest the agent has confirmed. Its last n results equal its verdict.
 func (t *Table) SetRunLength(h Handle, n int32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

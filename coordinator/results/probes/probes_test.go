@@ -327,3 +327,16 @@ func TestStalledSubscriberDoesNotRetainRemovedRows(t *testing.T) {
 		t.Errorf("received %+v, synced %v; want only the existing row", got, sub.Synced())
 	}
 }
+
+func TestConfirmedRunContinuesWithTheNextAttempt(t *testing.T) {
+	for result, want := range map[spec.Result]int32{spec.ResultSuccess: 501, spec.ResultFailure: 1} {
+		table, id := New(), spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Readiness}
+		table.Declare("u", spec.ObjectName{Name: "p"}, "n", 1, []spec.ProbeState{{ID: id, Verdict: spec.ResultSuccess}})
+		h := table.Handle(Key{id, 1})
+		table.SetRunLength(h, 500)
+		table.Observe(func(yield func(Handle, *spec.Attempt) bool) { yield(h, &spec.Attempt{Start: time.Now(), Result: result}) })
+		if got := table.List(Filter{})[0].RunLength; got != want {
+			t.Errorf("after a %v, the run has %d attempts, want %d", result, got, want)
+		}
+	}
+}
