@@ -14,7 +14,7 @@
 //
 // To a coordinator, a fault in its own network looks like the loss of many nodes. Failover is therefore frozen, and no pod
 // moves, while the coordinator may be at fault. freeze.go has the conditions. After an outage of the coordinator's network, and after
-// a leader change, agents get extra time to reconnect (reconnect.go).
+// a leader change, agents get extra time to reconnect (reconnect.go). So do all nodes while more than 100 are late at once.
 //
 // move.go records how long each phase of a failover took.
 //
@@ -51,6 +51,9 @@ const (
 	maxReconnectGrace = 10 * time.Second
 	// Plan.ManyReconnecting is true while more than manyMissing nodes have no session, and one has reconnected within reconnectGap.
 	manyMissing, reconnectGap = 100, 2 * time.Second
+	// If more than manyMissing Ready nodes have not renewed for overloadAge, the coordinator is probably too busy to read their renewals.
+	// The value is below MaxRenewalAge, so that the leader notices the crowd before it judges the first of them.
+	overloadAge = 1250 * time.Millisecond
 	// maxWitnesses is the maximum number of witnesses in one check of a node.
 	maxWitnesses = 15
 	// AskAgainAfter is how long the leader waits before it repeats a question to a witness that could not reach a node. This wait
@@ -97,6 +100,8 @@ type Input struct {
 	isolatedAt time.Duration
 	// lastReconnect is a copy of Tracker.lastReconnect.
 	lastReconnect time.Duration
+	// overloadedAt is a copy of Tracker.overloadedAt.
+	overloadedAt time.Duration
 }
 
 // Plan lists the actions that the leader should take. All maps are keyed by node name.
@@ -135,7 +140,9 @@ type Tracker struct {
 	isolated bool
 	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage.
 	lastReconnect time.Duration
-	freezeReason  string
+	// overloadedAt is when many nodes were last late at once, or zero. See overloadAge.
+	overloadedAt time.Duration
+	freezeReason string
 	// lostAtFreeze contains the lost nodes that caused failover to freeze.
 	lostAtFreeze map[string]bool
 	// readyAtFreeze is set when failover freezes because many nodes are lost. It is the number of Ready nodes before these losses.
@@ -182,8 +189,10 @@ func (t *Tracker) Decide(in Input) Plan {
 				p.Check[s.Node] = 3
 			}
 			p.Recheck = min(p.Recheck, in.Now+CheckInterval)
-		} else {
-			p.Recheck = min(p.Recheck, max(n.lastSeen+MaxRenewalAge, in.Now+time.Millisecond))
+		} else if late := n.lastSeen + MaxRenewalAge; late >= in.Now {
+			p.Recheck = min(p.Recheck, max(late, in.Now+time.Millisecond))
+		} else { // it has extra time, because the coordinator is busy
+			p.Recheck = min(p.Recheck, in.Now+CheckInterval)
 		}
 		if why := n.evacuationCause(s, &in); why != "" {
 			lost[s.Node] = why

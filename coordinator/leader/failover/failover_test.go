@@ -1098,3 +1098,37 @@ func TestMissingNodesAreNotCheckedWhileManyReconnect(t *testing.T) {
 		t.Errorf("%d nodes are checked after the others have stopped coming, want all %d missing ones", len(plan.Check), 2*manyMissing)
 	}
 }
+
+func TestManyLateNodesGetLimitedExtraTimeUnlessGossipReportsThemDead(t *testing.T) {
+	const nodes = 400
+	const extra = nodes * reconnectWaitPerNode
+	for name, c := range map[string]struct {
+		late      int
+		member    string
+		connected bool // of the first late node
+		want      time.Duration
+	}{
+		"a few":                 {manyMissing, "alive", true, MaxRenewalAge},
+		"many":                  {manyMissing + 1, "alive", true, MaxRenewalAge + extra},
+		"many, and dead":        {manyMissing + 1, "dead", true, MaxRenewalAge},
+		"one loses its session": {manyMissing + 2, "alive", false, MaxRenewalAge + extra},
+	} {
+		var tracker Tracker
+		in := Input{LeaseTTL: time.Minute, Nodes: make([]Signals, nodes)}
+		for age := -5 * sec; ; age += 50 * ms {
+			in.Now = time.Hour + age
+			for i := range in.Nodes {
+				in.Nodes[i] = Signals{Node: fmt.Sprint(i), Connected: true, LastSeen: in.Now, Member: "alive", Stored: spec.VerdictReady}
+				if s := &in.Nodes[i]; i < c.late && age > 0 {
+					s.LastSeen, s.Member, s.Connected = time.Hour, c.member, c.connected || i > 0 || age < MaxRenewalAge
+				}
+			}
+			if status, ok := tracker.Decide(in).Status["0"]; ok && status.Verdict != spec.VerdictReady || age > time.Minute {
+				if age != c.want+50*ms {
+					t.Errorf("%s: the first node is not Ready after %v, want %v", name, age, c.want)
+				}
+				break
+			}
+		}
+	}
+}

@@ -10,11 +10,15 @@ import (
 // isolated and has now reached a node again.
 func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	wasIsolated, quiet := t.isolated, in.Now-t.lastReconnect >= reconnectWait
+	late := 0
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.observeNode(s, in)
 		if s.Connected {
 			in.connected++
+			if n.verdict == spec.VerdictReady && s.Member != "dead" && in.Now-n.lastSeen > overloadAge {
+				late++
+			}
 		}
 		inTime := s.OnTime(in.Now)
 		reconnected = reconnected || wasIsolated && inTime && n.verdict == spec.VerdictUnreachable
@@ -42,7 +46,10 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 			}
 		}
 	}
-	in.lastReconnect, in.isolatedAt = t.lastReconnect, t.isolatedAt
+	if late > manyMissing {
+		t.overloadedAt = in.Now
+	}
+	in.lastReconnect, in.isolatedAt, in.overloadedAt = t.lastReconnect, t.isolatedAt, t.overloadedAt
 	return reconnected
 }
 
@@ -100,19 +107,26 @@ func (t *Tracker) manyReconnecting(in *Input) bool {
 	return len(in.Nodes)-in.connected > manyMissing && in.Now-max(t.lastReconnect, t.startedAt) < reconnectGap
 }
 
-// reconnectGrace returns the extra time that a node gets to renew its lease while other nodes reconnect. Reconnecting nodes keep
-// the coordinator busy, so it may be slow to read messages from agents and guards. A node that gossip reports as dead gets no
-// extra time.
+// reconnectGrace returns the extra time that a node gets to renew its lease while other nodes reconnect, or while many are
+// late. The coordinator is then busy, so it may be slow to read messages from agents and guards. A node that gossip reports as dead
+// gets no extra time.
 func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
-	grace := min(maxReconnectGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
-	if s.Member == "dead" || !n.othersReconnecting(in, grace) {
+	if s.Member == "dead" || !in.overloaded() && !n.othersReconnecting(in, in.grace()) {
 		return 0
 	}
-	return grace
+	return in.grace()
 }
 
+func (in *Input) grace() time.Duration {
+	return min(maxReconnectGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
+}
+
+// overloaded reports whether many nodes have recently been late at once.
+func (in *Input) overloaded() bool { return in.overloadedAt > 0 && in.Now-in.overloadedAt < in.grace() }
+
 // othersReconnecting reports whether more nodes are expected to reconnect. It returns false if no node has reconnected for the
-// given duration. It also returns false once maxReconnectWait has passed since n.waitStart.
+// given duration, unless the coordinator was too busy for that. It also returns false once maxReconnectWait has passed
+// since n.waitStart.
 func (n *node) othersReconnecting(in *Input, pause time.Duration) bool {
-	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect) < pause
+	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect, in.overloadedAt) < pause
 }

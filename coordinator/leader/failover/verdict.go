@@ -74,6 +74,8 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 		return spec.VerdictReady, ""
 	case n.staleVerdict && n.verdict == spec.VerdictReady && expected:
 		return spec.VerdictReady, n.cause // the node still has time to reconnect
+	case n.verdict == spec.VerdictReady && in.overloaded() && mayRun && grace > 0 && ago <= MaxRenewalAge+grace:
+		return spec.VerdictReady, n.cause // its session may have timed out because of the coordinator
 	case n.staleVerdict && n.verdict != "" && n.verdict != spec.VerdictReady && s.Guard == GuardUnknown:
 		return n.verdict, n.cause // keep the earlier verdict until the guard has been checked
 	}
