@@ -41,7 +41,6 @@ import (
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/proc"
 	"github.com/musterhq/muster/internal/spec"
@@ -297,7 +296,7 @@ func (a *Agent) buildHTTPS(context.Context) (err error) {
 	}
 	a.https, err = telemetry.NewHTTPS(
 		telemetry.HTTPSConfig{
-			Listener: a.listener, TLS: identity.ServerTLS(a.cert.creds.CA, &a.cert.holder),
+			Listener: a.listener, TLS: a.cert.serverTLS(), Verify: a.cert.verifyClient,
 			Open: a.cfg.OpenMetrics, Bearer: newTokenCache(a.cert.reviewToken).check,
 		},
 		telemetry.HTTPSDeps{Metrics: a.metrics, Health: &a.health, Probes: a.probing.Metrics, Log: a.log})

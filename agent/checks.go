@@ -3,9 +3,11 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -47,11 +49,19 @@ func (a *Agent) serveOutpost(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return a.voter.Run(ctx) })
 	g.Go(func() error { return a.cert.rotate(ctx, a.cert.dialCurrent) })
-	g.Go(func() error { return telemetry.NotifySystemd(ctx, &a.health, a.log) })
+	var state atomic.Pointer[error]
+	state.Store(new(errors.New("no session with a coordinator yet")))
+	a.health.Check("session", func(context.Context) error { return *state.Load() })
+	g.Go(func() error { return a.notifySystemd(ctx) })
 	var repeats telemetry.Repeats
 	for err := error(nil); ctx.Err() == nil; {
 		begun := time.Now()
-		err = a.voteAsOutpost(ctx, err)
+		err = a.voteAsOutpost(ctx, err, func() {
+			a.log.Info("session opened")
+			state.Store(new(error))
+			wake.Notify(a.joined)
+		})
+		state.Store(new(fmt.Errorf("no session with a coordinator: %w", err)))
 		if text := status.Convert(err).Message(); ctx.Err() == nil && repeats.Due(text) {
 			a.log.Warn("session ended", "err", text)
 		}
@@ -61,7 +71,7 @@ func (a *Agent) serveOutpost(ctx context.Context) error {
 }
 
 // voteAsOutpost connects to a coordinator, and returns why the stream has ended. lastErr is its previous result, or nil.
-func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error) error {
+func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error, opened func()) error {
 	conn, err := a.dialCoordinator(ctx, lastErr)
 	if err != nil {
 		return err
@@ -79,5 +89,5 @@ func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error) error {
 			end(errors.New("the coordinator is silent or has no leader, and another one works"))
 		}
 	})
-	return a.voter.Vote(ctx, conn, info, func() { a.log.Info("session opened") })
+	return a.voter.Vote(ctx, conn, info, opened)
 }

@@ -15,7 +15,7 @@ import (
 
 // buildServices builds the Service proxy and the client that runs the DNS server.
 func (a *Agent) buildServices(context.Context) error {
-	cfg := proxy.Config{Cluster: identity.CAHash(a.cert.creds.CA), Node: a.cfg.Node, Address: a.address.IP}
+	cfg := proxy.Config{Cluster: identity.ClusterHash(a.cert.creds.Load().CA), Node: a.cfg.Node, Address: a.address.IP}
 	cfg.Conflict = func(s spec.ObjectName, why string) {
 		a.nodeEvent(true, "NodePortConflict", "A node port of service "+s.String()+" is closed on this node: "+why)
 	}

@@ -1,9 +1,11 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,12 +29,29 @@ type gossip struct {
 
 	welcome     atomic.Pointer[session.Welcome] // from the latest session
 	keyReceived chan struct{}
+
+	mu     sync.Mutex
+	member *membership.Membership // nil until the first key has arrived
 }
 
 // welcomed stores the gossip key and the addresses of the initial peers. The coordinator sends them at the start of each session.
 func (g *gossip) welcomed(w session.Welcome) {
 	if g.welcome.Swap(&w) == nil {
 		close(g.keyReceived)
+	}
+	g.updateKeys(nil)
+}
+
+// updateKeys gives the keys of the latest session to the running member. If m is not nil, it becomes that member.
+func (g *gossip) updateKeys(m *membership.Membership) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.member = cmp.Or(m, g.member); g.member == nil {
+		return
+	}
+	w := g.welcome.Load()
+	if err := g.member.SetKeys(w.GossipKey, w.NextGossipKey); err != nil {
+		g.log.Error("cannot use the coordinator's gossip keys", "err", err)
 	}
 }
 
@@ -78,6 +97,7 @@ func (g *gossip) runMember(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	g.updateKeys(m)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {

@@ -8,7 +8,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math/rand/v2"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,6 +33,8 @@ const (
 	renewTimeout = 10 * time.Second
 	// joinRetry is the pause between attempts to join.
 	joinRetry = time.Second
+	// renewSpread is the longest random delay of a renewal that a rotation of the CA causes.
+	renewSpread = 2 * time.Second
 )
 
 // certificate manages the node's certificate on disk and in memory. The certificate is renewed after two thirds of its lifetime.
@@ -39,12 +43,15 @@ type certificate struct {
 	cfg    *Config
 	path   string
 	holder identity.Holder
-	ca     atomic.Pointer[x509.Certificate]
+	creds  atomic.Pointer[identity.Credentials]
+	// otherCAs is notified when a coordinator has other CAs than creds. lockedOut is true if it no longer has the node's CA at all.
+	otherCAs     chan struct{}
+	lockedOut    atomic.Bool
+	revokedUsers atomic.Pointer[identity.Revocations]
 	// locator finds a coordinator, with this certificate.
 	locator *locator.Locator
 
-	mu    sync.Mutex // held while the certificate is replaced
-	creds *identity.Credentials
+	mu sync.Mutex // held while the certificate is replaced
 	// key is the private key for all attempts to join. Requests with the same key count as one use of the join token, so it is
 	// safe to retry after a lost response.
 	key *ecdsa.PrivateKey
@@ -56,7 +63,7 @@ type certificate struct {
 // retries while no coordinator is reachable. It also retries while the node name is taken, because an administrator may free the
 // name. It returns nil, nil if ctx ends.
 func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate, error) {
-	c := &certificate{cfg: cfg, path: filepath.Join(dir, identityFile)}
+	c := &certificate{cfg: cfg, path: filepath.Join(dir, identityFile), otherCAs: make(chan struct{}, 1)}
 	c.locator = newLocator(cfg, dir, c.dial)
 	creds, err := identity.Load(c.path)
 	switch {
@@ -143,54 +150,116 @@ func (c *certificate) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 }
 
 func (c *certificate) use(creds *identity.Credentials) {
-	c.creds, c.key = creds, nil
-	c.ca.Store(creds.CA)
+	c.key = nil
+	c.creds.Store(creds)
 	c.holder.Set(creds.TLS())
 	c.locator.DropStandby()
 }
 
-// replace gets a new certificate if the current one has expired or was revoked. After expiry, the node authenticates with its
-// existing key. After revocation, it needs the join token. The second argument is the error that ended the previous session, or
-// nil.
+// noticeRotation makes the handshakes of cfg compare the coordinator's CAs with the node's. It returns cfg.
+func (c *certificate) noticeRotation(cfg *tls.Config) *tls.Config {
+	verify := cfg.VerifyConnection
+	cfg.VerifyConnection = func(s tls.ConnectionState) error {
+		err := verify(s)
+		if c.lockedOut.Store(errors.Is(err, identity.ErrRotated)); errors.Is(err, identity.ErrRotated) {
+			return fmt.Errorf(`%w: to join again, run the output of "muster token create --print-join-command" on this machine`, err)
+		}
+		if err == nil && !c.creds.Load().SameCAs(s.PeerCertificates) {
+			wake.Notify(c.otherCAs)
+		}
+		return err
+	}
+	return cfg
+}
+
+// serverTLS returns the configuration of the node's HTTPS server, which follows a rotation of the CA.
+func (c *certificate) serverTLS() *tls.Config {
+	current := func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		return identity.ServerTLS(&c.holder, c.creds.Load().Roots()...), nil
+	}
+	return &tls.Config{GetConfigForClient: current}
+}
+
+// verifyClient fails if the CA or the user of an open connection has been revoked since its handshake.
+func (c *certificate) verifyClient(s tls.ConnectionState) error {
+	trusted := func(chain []*x509.Certificate) bool {
+		return slices.ContainsFunc(c.creds.Load().Roots(), chain[len(chain)-1].Equal)
+	}
+	if !slices.ContainsFunc(s.VerifiedChains, trusted) {
+		return identity.ErrRotated
+	}
+	p, err := identity.FromTLS(&s)
+	if revoked := c.revokedUsers.Load(); err == nil && revoked != nil {
+		return revoked.Check(p)
+	}
+	return err
+}
+
+// replace gets a new certificate if the current one has expired, was revoked or has missed a rotation of the CA. After expiry, the
+// node authenticates with its existing key. Otherwise it needs the join token. The second argument is the error that ended the previous
+// session, or nil.
 func (c *certificate) replace(ctx context.Context, last error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	revoked := reason.Of(last) == reason.Revoked
-	if !revoked && time.Now().After(c.creds.Certificate.NotAfter) {
-		req := &agentv1.JoinRequest{Certificate: c.creds.Certificate.Raw}
-		err := c.request(ctx, identity.ClientTLS(c.creds.CA, nil), c.creds.Key, req)
-		revoked = reason.Of(err) == reason.Revoked
-		if err != nil && (!revoked || c.cfg.Token == "") {
+	creds := c.creds.Load()
+	token, _ := identity.ParseToken(c.cfg.Token) // join reports the error
+	rejoins := func(err error) bool {
+		// The token with which the node has joined is from the old CA too.
+		return c.cfg.Token != "" && (reason.Of(err) == reason.Revoked || c.lockedOut.Swap(false) && token.CAHash != identity.CAHash(creds.CA))
+	}
+	rejoin := rejoins(last)
+	if !rejoin && reason.Of(last) != reason.Revoked && time.Now().After(creds.Certificate.NotAfter) {
+		req := &agentv1.JoinRequest{Certificate: creds.Certificate.Raw}
+		err := c.request(ctx, c.noticeRotation(identity.ClientTLS(nil, creds.Roots()...)), creds.Key, req)
+		if rejoin = rejoins(err); err != nil && !rejoin {
 			return status.Errorf(status.Code(err), "replace the certificate, which expired at %s: %s",
-				c.creds.Certificate.NotAfter.UTC().Format(time.RFC3339), status.Convert(err).Message())
+				creds.Certificate.NotAfter.UTC().Format(time.RFC3339), status.Convert(err).Message())
 		}
 	}
-	if revoked && c.cfg.Token != "" {
+	if rejoin {
 		if err := c.join(ctx); err != nil {
 			return status.Errorf(status.Code(err), "join again: %s", status.Convert(err).Message())
+		}
+		if !c.creds.Load().CA.Equal(creds.CA) {
+			wake.Notify(c.otherCAs) // a renewal shows the coordinator that the node uses its new certificate
 		}
 	}
 	return nil
 }
 
-// rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It runs until ctx ends.
+// rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It also does so within seconds
+// when the cluster's CAs have changed. It runs until ctx ends.
+//
+// The handshake of that renewal causes a second one. That shows the coordinator that the node has saved its new certificate.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
 	due := func() bool { return !time.Now().Before(identity.RenewAt(c.holder.Get())) }
-	for wake.Sleep(ctx, time.Minute) { // poll, because a long sleep would not notice a clock change or a suspended machine
-		if !due() {
+	var repeats telemetry.Repeats
+	for urgent := c.creds.Load().Previous != nil; ; { // the last process may have ended before its second renewal
+		if !urgent {
+			select {
+			case <-ctx.Done():
+			case <-time.After(time.Minute): // poll, because a long sleep would not notice a clock change or a suspended machine
+			case <-c.otherCAs:
+				urgent = true
+			}
+		}
+		if urgent && !wake.Sleep(ctx, rand.N(renewSpread)) || ctx.Err() != nil {
+			return nil
+		}
+		if !urgent && !due() {
 			continue
 		}
 		err := c.replace(ctx, nil)
-		if err == nil && due() {
+		if err == nil && (urgent || due()) {
 			err = c.renew(ctx, dial)
 		}
-		if err != nil {
+		if err == nil {
+			urgent = false
+			c.cfg.Log.Info("certificate renewed")
+		} else if !urgent || repeats.Due(err.Error()) {
 			c.cfg.Log.Warn("certificate not renewed", "err", err)
-			continue
 		}
-		c.cfg.Log.Info("certificate renewed")
 	}
-	return nil
 }
 
 func (c *certificate) renew(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
@@ -215,5 +284,8 @@ func (c *certificate) renew(ctx context.Context, dial func(context.Context) (*gr
 	if err != nil {
 		return err
 	}
-	return c.install(key, resp.GetCertificate(), c.creds.CA.Raw)
+	if len(resp.GetCa()) == 0 { // the coordinator is from before rotations
+		resp.Ca = c.creds.Load().CA.Raw
+	}
+	return c.install(key, resp.GetCertificate(), resp.GetCa())
 }

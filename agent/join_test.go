@@ -40,10 +40,8 @@ func TestCertificateIsRenewedSoonAfterClockJump(t *testing.T) {
 			begin := time.Now().Add(-by)
 			return &x509.Certificate{NotBefore: begin, NotAfter: begin.Add(30 * 24 * time.Hour)}
 		}
-		c := &certificate{
-			cfg:   &Config{Node: "n1", Log: slog.New(slog.NewTextHandler(&logged, nil))},
-			creds: &identity.Credentials{Certificate: aged(0)},
-		}
+		c := &certificate{cfg: &Config{Node: "n1", Log: slog.New(slog.NewTextHandler(&logged, nil))}}
+		c.creds.Store(&identity.Credentials{Certificate: aged(0)})
 		c.holder.Set(&tls.Certificate{Leaf: aged(0)})
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
@@ -142,7 +140,7 @@ func serveJoins(t *testing.T) *coordinator {
 		t.Fatal(err)
 	}
 	c.address = l.Addr().String()
-	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(identity.ServerTLS(c.ca, holder))))
+	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(identity.ServerTLS(holder, c.ca))))
 	agentv1.RegisterAgentServiceServer(server, c)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = server.Serve(l) })
@@ -167,7 +165,7 @@ func TestJoinWaitsUntilNodeNameIsFree(t *testing.T) {
 	c := serveJoins(t)
 	c.refuse = []error{refusal(codes.FailedPrecondition, reason.NodeExists)}
 	cert, err := openCertificate(t.Context(), c.config(), t.TempDir())
-	if err != nil || cert.creds.Principal().Name != "n1" {
+	if err != nil || cert.creds.Load().Principal().Name != "n1" {
 		t.Fatalf("%v", err)
 	}
 	if len(c.requests) != 2 || !sameKey(t, c.requests[0], c.requests[1]) {
@@ -253,7 +251,7 @@ func TestExpiredOrRevokedCertificateIsReplaced(t *testing.T) {
 				return bytes.Equal(r.GetCertificate(), old.Certificate.Raw)
 			})
 			byToken := slices.ContainsFunc(c.requests, func(r *agentv1.JoinRequest) bool { return r.GetTokenId() == "abc" })
-			if byKey != row.byKey || byToken != row.byToken || len(c.requests) > 2 || cert.creds.Key.Equal(key) == byToken {
+			if byKey != row.byKey || byToken != row.byToken || len(c.requests) > 2 || cert.creds.Load().Key.Equal(key) == byToken {
 				t.Errorf("used the key %v, used the token %v, %d requests", byKey, byToken, len(c.requests))
 			}
 			if saved, err := identity.Load(cert.path); err != nil || !bytes.Equal(saved.Certificate.Raw, cert.holder.Get().Certificate[0]) {
@@ -288,7 +286,7 @@ func TestServerNameFollowsCurrentCertificate(t *testing.T) {
 		}
 		hello := make([]byte, 512)
 		n, err := server.Read(hello)
-		if got := identity.FindAgentName(hello[:n]); err != nil || got != identity.AgentTLS(nil, holder).ServerName {
+		if got := identity.FindAgentName(hello[:n]); err != nil || got != identity.AgentTLS(holder, nil).ServerName {
 			t.Errorf("certificate %d: requested server name %q, %v", i, got, err)
 		}
 		conn.Close()

@@ -22,7 +22,7 @@ func (a *Agent) openNetwork(context.Context) (err error) {
 		return err
 	}
 	cfg := hostgw.Config{
-		ID: a.lease.Incarnation().DataDirID, Node: identity.CAHash(a.cert.creds.CA) + "/" + a.cfg.Node, Path: a.path("network"),
+		ID: a.lease.Incarnation().DataDirID, Node: identity.ClusterHash(a.cert.creds.Load().CA) + "/" + a.cfg.Node, Path: a.path("network"),
 		Address: a.address.IP(), Problem: a.reportNetwork, AllowCloudMetadata: a.cfg.AllowCloudMetadata,
 		Reserved: func(p hostgw.Port) bool {
 			return a.ports.reserved.Load().Conflict(spec.HostPort{Protocol: strings.ToUpper(p.Protocol), Number: int32(p.Host)}) != ""

@@ -3,8 +3,11 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"os"
+	"path/filepath"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/cgroup"
@@ -12,6 +15,7 @@ import (
 	"github.com/musterhq/muster/agent/image"
 	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/dirtree"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -104,4 +108,35 @@ func (a *Agent) checkRuntime(ctx context.Context) (err error) {
 	}
 	a.standby = prepull.New(a.runtime.Images(), a.nodeEvent, a.log)
 	return nil
+}
+
+// TryImages returns why an agent with a data directory in parent could not run images, or nil if it could. privileged is
+// Config.AllowPrivilegedPods. It leaves nothing behind.
+func TryImages(ctx context.Context, parent string, privileged bool) error {
+	dir, err := os.MkdirTemp(parent, ".muster-try-")
+	if err != nil {
+		return err
+	}
+	defer dirtree.RemoveAll(dir) //nolint:errcheck // the directory is empty but for the supervisor's binary
+	cfg := process.Config{DataDir: dir, UserNamespaces: !privileged, Log: slog.New(slog.DiscardHandler)}
+	program, err := os.Executable()
+	if err == nil {
+		cfg.SupervisorArgv, _, err = process.SupervisorArgv(dir, []string{program, supervisor.Subcommand})
+	}
+	if err == nil {
+		cfg.Images, err = image.New(image.Config{Dir: filepath.Join(dir, "images"), Log: cfg.Log})
+	}
+	if err != nil {
+		return err
+	}
+	runtime, err := process.New(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	defer runtime.Close()
+	info, err := runtime.Info(ctx)
+	if err == nil && info.NoImages != "" {
+		return errors.New(info.NoImages)
+	}
+	return err
 }

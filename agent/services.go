@@ -118,5 +118,5 @@ func CleanNetwork(dataDir string) error {
 		return err // an unprivileged agent creates no links, routes or rules
 	}
 	podNet := hostgw.Config{ID: id, Path: filepath.Join(dataDir, "network")}
-	return errors.Join(proxy.Clean(identity.CAHash(creds.CA), ""), hostgw.Clean(podNet))
+	return errors.Join(proxy.Clean(identity.ClusterHash(creds.CA), ""), hostgw.Clean(podNet))
 }

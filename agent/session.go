@@ -30,6 +30,7 @@ func (a *Agent) buildSession(context.Context) error {
 		NodeInfo: a.nodeInfoFunc(), NodeInfoChanged: a.infoChanged,
 		Locator: a.cert.locator, Connected: a.followAddress,
 		AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.welcomed, Services: a.services.update,
+		RevokedUsers: func(r identity.Revocations) { a.cert.revokedUsers.Store(&r) },
 	}
 	if !a.cfg.NoChecks {
 		cfg.Vote = a.voter.Serve
@@ -105,7 +106,7 @@ func newLocator(cfg *Config, dir string, dial func(address string) (*grpc.Client
 // dial connects to a coordinator with the node's certificate.
 func (c *certificate) dial(address string) (*grpc.ClientConn, error) {
 	// Build a new TLS config each time. Its server name (SNI) is derived from the agent's certificate, which can change.
-	creds := credentials.NewTLS(identity.AgentTLS(c.ca.Load(), &c.holder))
+	creds := credentials.NewTLS(c.noticeRotation(identity.AgentTLS(&c.holder, c.creds.Load().Roots()...)))
 	return grpc.NewClient("passthrough:///"+address, append(session.DialOptions(), grpc.WithTransportCredentials(creds))...)
 }
 

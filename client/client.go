@@ -32,6 +32,7 @@ type Client struct {
 	Cluster              musterv1.ClusterServiceClient
 	ConfigMaps           musterv1.ConfigMapServiceClient
 	Coordinators         musterv1.CoordinatorServiceClient
+	Credentials          musterv1.CredentialServiceClient
 	Deployments          musterv1.DeploymentServiceClient
 	Endpoints            musterv1.EndpointsServiceClient
 	Events               musterv1.EventServiceClient
@@ -136,6 +137,7 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 		Cluster:              musterv1.NewClusterServiceClient(conn),
 		ConfigMaps:           musterv1.NewConfigMapServiceClient(conn),
 		Coordinators:         musterv1.NewCoordinatorServiceClient(conn),
+		Credentials:          musterv1.NewCredentialServiceClient(conn),
 		Deployments:          musterv1.NewDeploymentServiceClient(conn),
 		Endpoints:            musterv1.NewEndpointsServiceClient(conn),
 		Events:               musterv1.NewEventServiceClient(conn),

@@ -117,7 +117,8 @@ func defaultName(host string) string {
 
 var notInLabel = regexp.MustCompile(`[^a-z0-9-]`)
 
-// Run serves until ctx is canceled, and then shuts down within 10 s. It restarts all components if the machine's address changes.
+// Run serves until ctx is canceled, and then shuts down within 10 s. It restarts all components if the machine's address or
+// the cluster's CA changes.
 func (c *Coordinator) Run(ctx context.Context) error {
 	log, flush, err := telemetry.ExportLogs("coordinator", c.cfg.Name, version.Version, c.cfg.Log)
 	if err != nil {
@@ -130,9 +131,15 @@ func (c *Coordinator) Run(ctx context.Context) error {
 		return err
 	}
 	defer dir.Close()
-	for {
-		r := newRun(ctx, &c.cfg, dir)
-		err := r.startAndServe(ctx)
+	for gossipKey := []byte(nil); ; {
+		running, restart := context.WithCancelCause(ctx)
+		r := newRun(running, &c.cfg, dir)
+		r.restart, r.lastGossipKey = restart, gossipKey
+		err := r.startAndServe(running)
+		if restart(nil); err == nil && ctx.Err() == nil && errors.Is(context.Cause(running), errNewKeys) {
+			gossipKey = r.authority.GossipKey()
+			continue
+		}
 		if errors.Is(err, store.ErrTooNew) {
 			return &RepairError{err, "run that version again, or restore a snapshot from before the upgrade"}
 		}

@@ -3,8 +3,10 @@ package coordinator
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -50,8 +52,7 @@ func (r *run) loadCredentials() (err error) {
 func (r *run) setCredentials(c *identity.Credentials) error {
 	r.credentials = c
 	r.certificate.Set(c.TLS())
-	ca, _, _, err := c.PEM()
-	return errors.Join(err, atomicfile.Write(r.path(caFile), ca, 0o600), c.Save(r.path(identityFile)))
+	return errors.Join(atomicfile.Write(r.path(caFile), identity.EncodePEM(c.Roots()...), 0o600), c.Save(r.path(identityFile)))
 }
 
 // loadAuthority loads the cluster's CA, and issues a new certificate. It needs no quorum, because the others may refuse the old
@@ -69,13 +70,25 @@ func (r *run) loadAuthority() error {
 	if err := r.authority.Load(r.starting, local); err != nil {
 		return err
 	}
+	// A member that still replays its log has an earlier CA, which the others would refuse.
+	for r.several && r.cfg.Etcd == nil && r.authority.Behind(r.credentials) {
+		if !wake.Sleep(r.starting, joinRetry) {
+			return r.starting.Err()
+		}
+		if err := r.authority.Load(r.starting, local); err != nil {
+			return err
+		}
+	}
 	if own.Equal(r.authority.CA()) {
 		r.log.Info("created a new cluster: to join an existing one instead, pass --join", "cluster", r.authority.ClusterID())
 	}
-	r.authority.Follow(r.cache.View)
-	issued, err := r.issueCertificate()
+	if err := r.users.Load(r.starting, local); err != nil {
+		return err
+	}
+	r.authority.Follow(r.cache.View, r.users)
+	issued, err := r.issueCertificate(r.authority)
 	switch {
-	case err != nil || issued.CA.Equal(r.credentials.CA):
+	case err != nil || slices.EqualFunc(issued.Roots(), r.credentials.Roots(), (*x509.Certificate).Equal):
 		return err
 	case r.cfg.Etcd == nil || r.several:
 		return errOtherCA
@@ -83,8 +96,8 @@ func (r *run) loadAuthority() error {
 	return r.setCredentials(issued)
 }
 
-func (r *run) issueCertificate() (*identity.Credentials, error) {
-	issued, err := r.authority.IssueCoordinator(r.cfg.Name, []string{r.host})
+func (r *run) issueCertificate(by *trust.Authority) (*identity.Credentials, error) {
+	issued, err := by.IssueCoordinator(r.cfg.Name, []string{r.host})
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +105,9 @@ func (r *run) issueCertificate() (*identity.Credentials, error) {
 	return issued, issued.Save(r.path(identityFile))
 }
 
-func (r *run) serverTLS() *tls.Config { return identity.ServerTLS(r.credentials.CA, &r.certificate) }
+func (r *run) serverTLS() *tls.Config {
+	return identity.ServerTLS(&r.certificate, r.credentials.Roots()...)
+}
 
 // rotateCertificate calls renew after two thirds of the certificate's lifetime. It also does so if the clock was set back so far that
 // the certificate is not valid yet.
@@ -108,9 +123,12 @@ func rotateCertificate(ctx context.Context, h *identity.Holder, log *slog.Logger
 	return nil
 }
 
+// adminName is the user in client.yaml.
+const adminName = "admin"
+
 // writeClientConfig writes client.yaml, which has an admin's credentials and the addresses of all coordinators.
 func (r *run) writeClientConfig(coordinators []string) error {
-	admin, err := r.authority.IssueUser("admin", identity.RoleAdmin)
+	admin, err := r.authority.IssueUser(adminName, identity.RoleAdmin)
 	if err != nil {
 		return err
 	}

@@ -32,7 +32,7 @@ func (r *run) buildTelemetry() (err error) {
 	}
 	r.health.Check("store", r.db.Writable)
 	cfg := telemetry.HTTPSConfig{Listener: r.httpListener, TLS: r.serverTLS(), Open: r.cfg.OpenMetrics, Bearer: r.checkBearer}
-	cfg.TLS.VerifyConnection = r.authority.VerifyConnection
+	cfg.Verify = r.authority.VerifyConnection
 	checks := http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8") // Prometheus needs it even for a follower's empty page
 		if t := r.term.Load(); t != nil {

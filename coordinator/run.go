@@ -58,7 +58,9 @@ type run struct {
 	// starting is the context of the start-up steps. It ends when a shutdown is requested, or when the context "work" ends.
 	starting context.Context
 	// stop cancels r.work.
-	stop     context.CancelFunc
+	stop context.CancelFunc
+	// restart requests a graceful shutdown. With errNewKeys, a new run follows.
+	restart  context.CancelCauseFunc
 	cleanups []func()
 
 	known knownCluster
@@ -78,6 +80,9 @@ type run struct {
 	authority   *trust.Authority
 	credentials *identity.Credentials // those of the start; certificate has the current certificate
 	certificate identity.Holder
+	users       *trust.Users
+	// lastGossipKey is the key of the run before this one, or nil. Others may still use it for a short time.
+	lastGossipKey []byte
 
 	db *etcd.Store
 	// several is true if the coordinator started as one of several. It must then answer the others before it can use the store.
@@ -171,14 +176,14 @@ func (r *run) stopAndWait() error {
 // buildPeers builds the parts that find the leader and send calls there.
 func (r *run) buildPeers() error {
 	r.cache, r.id = store.NewCache(r.db, r.log), r.directory
-	r.fleet = fleet.NewSharedIndex(r.cache)
+	r.fleet, r.users = fleet.NewSharedIndex(r.cache), trust.NewUsers(r.cache.View)
 	raft := r.db.Member()
 	if r.several = r.known.several(); raft != nil {
 		r.id, r.several = peers.RaftID(raft.ID()), r.several || !raft.Alone()
 	}
 	r.peers = peers.New(peers.Config{
 		ID: r.id, Name: r.cfg.Name, Address: r.addresses.Listen, Known: r.known.Coordinators,
-		TLS: func() *tls.Config { return identity.ClientTLS(r.credentials.CA, &r.certificate) },
+		TLS: func() *tls.Config { return identity.ClientTLS(&r.certificate, r.credentials.Roots()...) },
 	}, peers.Deps{Cache: r.cache, Raft: raft, Log: r.log})
 	own := router.Services{}
 	r.peers.RegisterServices(own)
@@ -198,6 +203,11 @@ func (r *run) buildGossip() error {
 	}, membership.Deps{Log: r.log})
 	if err != nil {
 		return err
+	}
+	// The second call keeps the last key for a while.
+	key := r.authority.GossipKey()
+	if err := errors.Join(r.gossip.SetKeys(key, r.lastGossipKey), r.gossip.SetKeys(key, r.authority.NextGossipKey())); err != nil {
+		return errors.Join(err, r.gossip.Close())
 	}
 	r.spawn(r.gossip.Run)
 	r.addresses.Gossip = r.gossip.Address()
@@ -236,8 +246,8 @@ func (r *run) startWorkers() error {
 	if file, err := os.Stat(r.path(datadir.AliveFile)); err == nil {
 		r.lastAlive = file.ModTime()
 	}
-	r.spawn(r.cache.Run, r.peers.Run, r.keepAliveFile, func(ctx context.Context) error {
-		return rotateCertificate(ctx, &r.certificate, r.log, func() error { _, err := r.issueCertificate(); return err })
+	r.spawn(r.cache.Run, r.peers.Run, r.keepAliveFile, r.followRotation, func(ctx context.Context) error {
+		return rotateCertificate(ctx, &r.certificate, r.log, func() error { _, err := r.issueCertificate(r.authority); return err })
 	})
 	return nil
 }
@@ -264,6 +274,7 @@ func (r *run) register() error {
 	}
 	self := peers.Member{
 		ID: r.id, Directory: r.directory, Name: r.cfg.Name, Address: r.addresses.Listen, Gossip: r.addresses.Gossip, Version: version.Version,
+		RotationStep: r.authority.Step(),
 	}
 	for _, step := range []func(context.Context) error{
 		func(ctx context.Context) error { return saveKey(ctx, r.db, r.secretKey, r.othersListed()) },
@@ -315,21 +326,26 @@ func (r *run) campaign() error {
 // announce reports to clients, systemd and the log that the coordinator is serving.
 func (r *run) announce() error {
 	state, changed := r.peers.State()
+	series, usersChanged := r.users.All()[adminName].Series, make(chan struct{}, 1)
 	if err := errors.Join(r.writeClientConfig(state.GetCoordinators()), r.dir.WriteAddresses(r.addresses)); err != nil {
 		return err
 	}
 	r.spawn(r.https.Run, r.dir.KeepReserve, func(ctx context.Context) error { return telemetry.NotifySystemd(ctx, &r.health, r.log) })
+	r.spawn(func(ctx context.Context) error { return r.users.Run(ctx, r.cache, usersChanged) })
 	r.spawn(func(ctx context.Context) error { // keep the files current
 		for written := state.GetCoordinators(); ; state, changed = r.peers.State() {
 			err := r.saveCluster(state.GetCoordinators())
-			if !slices.Equal(written, state.GetCoordinators()) {
-				written, err = state.GetCoordinators(), errors.Join(err, r.writeClientConfig(state.GetCoordinators()))
+			if now := r.users.All()[adminName].Series; now != series || !slices.Equal(written, state.GetCoordinators()) {
+				series, written, err = now, state.GetCoordinators(), errors.Join(err, r.writeClientConfig(state.GetCoordinators()))
 			}
 			if err != nil {
-				r.log.Warn("cannot save the addresses of the coordinators", "err", err)
+				r.log.Warn("cannot save the addresses of the coordinators, or client.yaml", "err", err)
 			}
-			if !wake.Wait(ctx, changed) {
+			select {
+			case <-ctx.Done():
 				return nil
+			case <-changed:
+			case <-usersChanged:
 			}
 		}
 	})

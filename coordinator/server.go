@@ -38,12 +38,12 @@ type server struct {
 }
 
 // newServer builds the gRPC servers for authenticated and unauthenticated peers. The callback registers the services on each server.
-func newServer(cfg *tls.Config, leaseTTL time.Duration, log *slog.Logger, register func(*grpc.Server)) *server {
+func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log *slog.Logger, register func(*grpc.Server)) *server {
 	// Limit how long a connection waits for its TLS handshake. An agent must be able to reconnect well before its lease expires,
 	// and before its connection attempt times out.
 	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(leaseTTL/5, dispatch.ConnectionTimeout))}
 	build := func(options ...grpc.ServerOption) *grpc.Server {
-		unary, streams := trust.Access(log) // one log rate limit per server, so a flooded server cannot suppress the other's log
+		unary, streams := trust.Access(log, users) // one log rate limit per server, so a flooded server cannot suppress the other's log
 		server := grpc.NewServer(append(options,
 			// The interceptor that converts errors comes first, so that it also converts errors from the permission check.
 			grpc.ChainUnaryInterceptor(api.UnaryErrors(log), unary),
@@ -80,7 +80,7 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, log *slog.Logger, regist
 
 // serve accepts connections on the API's port.
 func (r *run) serve() error {
-	s := newServer(r.serverTLS(), r.cfg.LeaseTTL, r.log, func(s *grpc.Server) {
+	s := newServer(r.serverTLS(), r.cfg.LeaseTTL, r.users, r.log, func(s *grpc.Server) {
 		r.router.Register(s)
 		healthv1.RegisterHealthServer(s, health.NewServer())
 		reflection.Register(s)

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/coordinator/dispatch"
+	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -61,7 +62,8 @@ func serveTest(t *testing.T) (address string, authority *trust.Authority) {
 	}
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
-	s := newServer(identity.ServerTLS(authority.CA(), holder), 10*time.Second, slog.New(slog.DiscardHandler), func(s *grpc.Server) {
+	users := trust.NewUsers(func() *store.View { return &store.View{} })
+	s := newServer(identity.ServerTLS(holder, authority.CA()), 10*time.Second, users, slog.New(slog.DiscardHandler), func(s *grpc.Server) {
 		musterv1.RegisterPodServiceServer(s, pods{})
 		agentv1.RegisterAgentServiceServer(s, agents{})
 	})
@@ -106,7 +108,7 @@ func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
 	var ended sync.WaitGroup
 	defer ended.Wait()
 	defer cancel()
-	client := &http.Transport{TLSClientConfig: identity.ClientTLS(authority.CA(), nil), ForceAttemptHTTP2: true}
+	client := &http.Transport{TLSClientConfig: identity.ClientTLS(nil, authority.CA()), ForceAttemptHTTP2: true}
 	defer client.CloseIdleConnections()
 	for range calls {
 		message := binary.BigEndian.AppendUint32([]byte{0}, size)
@@ -133,7 +135,7 @@ func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
 	}
 
 	t.Run("a join still works", func(t *testing.T) {
-		conn := dial(t, address, identity.ClientTLS(authority.CA(), nil))
+		conn := dial(t, address, identity.ClientTLS(nil, authority.CA()))
 		if _, err := agentv1.NewAgentServiceClient(conn).Join(t.Context(), &agentv1.JoinRequest{Csr: make([]byte, 4<<10)}); err != nil {
 			t.Error(err)
 		}
@@ -143,7 +145,7 @@ func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
 		}
 	})
 	t.Run("a user's large object still fits", func(t *testing.T) {
-		conn := dial(t, address, identity.ClientTLS(authority.CA(), holder))
+		conn := dial(t, address, identity.ClientTLS(holder, authority.CA()))
 		large := &musterv1.Pod{Meta: &musterv1.ObjectMeta{Annotations: map[string]string{"large": strings.Repeat("x", 3<<20)}}}
 		if _, err := musterv1.NewPodServiceClient(conn).CreatePod(t.Context(), &musterv1.CreatePodRequest{Pod: large}); err != nil {
 			t.Error(err)
@@ -154,7 +156,7 @@ func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
 func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
 	address, authority := serveTest(t)
 	var hello recorder
-	_ = tls.Client(&hello, identity.AgentTLS(authority.CA(), nil)).HandshakeContext(t.Context())
+	_ = tls.Client(&hello, identity.AgentTLS(nil, authority.CA())).HandshakeContext(t.Context())
 	for range 800 {
 		conn, err := net.Dial("tcp", address)
 		if err != nil {
@@ -169,7 +171,7 @@ func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
 	// than the lease TTL of 10 s.
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
-	conn := dial(t, address, identity.AgentTLS(authority.CA(), nil))
+	conn := dial(t, address, identity.AgentTLS(nil, authority.CA()))
 	if _, err := agentv1.NewAgentServiceClient(conn).Join(ctx, &agentv1.JoinRequest{}); err != nil {
 		t.Error(err)
 	}
@@ -189,13 +191,13 @@ func TestSilentConnectionsDoNotDelayShutdown(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		secure, err := tls.Dial("tcp", address, identity.ClientTLS(authority.CA(), nil))
+		secure, err := tls.Dial("tcp", address, identity.ClientTLS(nil, authority.CA()))
 		if err != nil {
 			t.Fatal(err)
 		}
 		silent = append(silent, tcp, secure)
 		// The server accepts connections in order. So once Join succeeds, the server has also accepted the two idle connections above.
-		conn := dial(t, address, identity.ClientTLS(authority.CA(), nil))
+		conn := dial(t, address, identity.ClientTLS(nil, authority.CA()))
 		if _, err := agentv1.NewAgentServiceClient(conn).Join(t.Context(), &agentv1.JoinRequest{}); err != nil {
 			t.Fatal(err)
 		}

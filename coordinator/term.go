@@ -213,7 +213,8 @@ func (t *term) buildSessions() {
 	t.dispatch = dispatch.New(dispatch.Config{
 		Owner: t.elected.ID, ClusterID: t.authority.ClusterID(), Generation: t.generation, Version: version.Version,
 		PodCIDR: t.settings.PodCIDR, ServiceCIDR: t.settings.ServiceCIDR, AllowProbeHosts: t.settings.AllowProbeHosts,
-		GossipKey: t.authority.GossipKey(), GossipSeeds: t.coordinatorSeeds, Coordinators: t.peers.Addresses,
+		GossipKey: t.authority.GossipKey(), NextGossipKey: t.authority.NextGossipKey(), GossipSeeds: t.coordinatorSeeds,
+		Coordinators: t.peers.Addresses, RevokedUsers: t.users.Revocations,
 	}, dispatch.Deps{
 		Store: t.store, Cache: t.cache, Sessions: t.sessions, Leases: t.leases, Authority: t.tokens, Restored: t.restore,
 		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts,
@@ -237,6 +238,7 @@ func (t *term) buildAPI() {
 	agentv1.RegisterAgentServiceServer(t.services, t.dispatch)
 	agentv1.RegisterVoterServiceServer(t.services, t.checks)
 	musterv1.RegisterCoordinatorServiceServer(t.services, t.followers)
+	musterv1.RegisterCredentialServiceServer(t.services, credentialService{term: t})
 	peerv1.RegisterPeerServiceServer(t.services, t.followers)
 }
 
@@ -245,6 +247,9 @@ func (t *term) warnings() []string {
 	warnings := t.alerter.Failures()
 	if notice := t.restoreNotice(); notice != "" {
 		warnings = append(warnings, notice)
+	}
+	if t.authority.Rotating() {
+		warnings = append(warnings, `the old CA is still valid: "muster rotate finish" ends the rotation`)
 	}
 	return warnings
 }

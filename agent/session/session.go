@@ -35,6 +35,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
@@ -122,9 +123,10 @@ type Events interface {
 
 // Welcome is the coordinator's first message in a session.
 type Welcome struct {
-	ClusterID   string
-	GossipKey   []byte
-	GossipSeeds []string
+	ClusterID string
+	// NextGossipKey is nil except during a rotation.
+	GossipKey, NextGossipKey []byte
+	GossipSeeds              []string
 }
 
 // Config identifies the agent and provides its callbacks.
@@ -145,6 +147,8 @@ type Config struct {
 	Dial func(ctx context.Context, lastErr error) (*grpc.ClientConn, error)
 	// Welcomed is called at the start of each session. It must not block.
 	Welcomed func(Welcome)
+	// RevokedUsers receives the revoked certificates of users, if there are any. It must not block, and may be nil.
+	RevokedUsers func(identity.Revocations)
 	// Services receives all Services at the start of each session, then each change. Calls are sequential and must not block.
 	Services func(spec.ServiceUpdate)
 	// Network receives the full configuration of the pod network at the start of each session and after each change. Calls are
@@ -328,7 +332,10 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	watch.answered()
 	watchdog.Reset(fullSyncTimeout)
 	s.generation, s.maxReconnectDelay = welcome.GetGeneration(), welcome.GetMaxReconnectDelay().AsDuration()
-	s.cfg.Welcomed(Welcome{ClusterID: welcome.GetClusterId(), GossipKey: welcome.GetGossipKey(), GossipSeeds: welcome.GetGossipSeeds()})
+	s.cfg.Welcomed(Welcome{
+		ClusterID: welcome.GetClusterId(), GossipKey: welcome.GetGossipKey(), NextGossipKey: welcome.GetNextGossipKey(),
+		GossipSeeds: welcome.GetGossipSeeds(),
+	})
 	s.setStandby(nil)
 	if welcome.GetAskLocalPods() {
 		// The coordinator was restored from a snapshot, and asks which pods still run here. Make this list only after Welcome, when
@@ -493,6 +500,9 @@ func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welc
 			}
 			o.deps.Lease.Acked(o.number, m.GetNumber(), m.GetTtl().AsDuration())
 			o.lookout.answered()
+			if o.cfg.RevokedUsers != nil && len(m.GetRevokedUsers()) > 0 {
+				o.cfg.RevokedUsers(m.GetRevokedUsers())
+			}
 			if o.cfg.Locator != nil && len(m.GetCoordinators()) > 0 {
 				o.cfg.Locator.Learn(&musterv1.GetLeaderResponse{Leads: true, Coordinators: m.GetCoordinators()})
 			}

@@ -22,6 +22,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -123,6 +124,8 @@ var errorTable = []struct {
 	{trust.ErrRequest, codes.InvalidArgument, reason.Invalid},
 	{trust.ErrNodeExists, codes.FailedPrecondition, reason.NodeExists},
 	{trust.ErrRevoked, codes.PermissionDenied, reason.Revoked},
+	{identity.ErrRevoked, codes.PermissionDenied, reason.Revoked},
+	{trust.ErrRotationBlocked, codes.FailedPrecondition, "ROTATION_BLOCKED"},
 	{trust.ErrDenied, codes.PermissionDenied, "DENIED"},
 	{context.Canceled, codes.Canceled, "CANCELED"},
 	{context.DeadlineExceeded, codes.DeadlineExceeded, "DEADLINE_EXCEEDED"},

@@ -54,12 +54,14 @@ type Config struct {
 	AllowProbeHosts []netip.Prefix
 	// ServiceCIDR is the network of cluster IPs.
 	ServiceCIDR netip.Prefix
-	// GossipKey encrypts gossip messages.
-	GossipKey []byte
+	// GossipKey encrypts gossip messages. NextGossipKey is nil except during a rotation.
+	GossipKey, NextGossipKey []byte
 	// GossipSeeds returns the HOST:PORT addresses at which agents can join the gossip.
 	GossipSeeds func() []string
 	// Coordinators returns the API addresses of all coordinators. It may be nil.
 	Coordinators func() []string
+	// RevokedUsers returns the revoked certificates of users, and the revision of that list. It may be nil.
+	RevokedUsers func() (identity.Revocations, int64)
 }
 
 // Leases grants node leases. See lease.Leases for the methods.
@@ -79,7 +81,7 @@ type Authority interface {
 	// last certificate.
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
 	// Rotate issues a new certificate to the calling node.
-	Rotate(ctx context.Context, csr []byte) (cert []byte, err error)
+	Rotate(ctx context.Context, csr []byte) (cert, ca []byte, err error)
 	// Review validates a bearer token that a node has received. The caller must be a node, and the token must have the role "viewer".
 	Review(ctx context.Context, token string) error
 	// Caller returns the node name in the caller's certificate. It fails if the certificate is revoked.
@@ -430,9 +432,9 @@ func (d *Dispatch) ReviewToken(ctx context.Context, req *agentv1.ReviewTokenRequ
 // RotateCertificate implements AgentService.
 func (d *Dispatch) RotateCertificate(ctx context.Context,
 	req *agentv1.RotateCertificateRequest) (*agentv1.RotateCertificateResponse, error) {
-	cert, err := d.deps.Authority.Rotate(ctx, req.GetCsr())
+	cert, ca, err := d.deps.Authority.Rotate(ctx, req.GetCsr())
 	if err != nil {
 		return nil, fmt.Errorf("rotate certificate: %w", err)
 	}
-	return &agentv1.RotateCertificateResponse{Certificate: cert}, nil
+	return &agentv1.RotateCertificateResponse{Certificate: cert, Ca: ca}, nil
 }

@@ -71,8 +71,10 @@ func (*authority) Join(context.Context, string, string, string, identity.Role, [
 func (*authority) Readmit(context.Context, string, []byte, []byte) (cert, ca []byte, err error) {
 	return nil, nil, errors.New("no")
 }
-func (*authority) Review(context.Context, string) error           { return errors.New("no") }
-func (*authority) Rotate(context.Context, []byte) ([]byte, error) { return nil, errors.New("no") }
+func (*authority) Review(context.Context, string) error { return errors.New("no") }
+func (*authority) Rotate(context.Context, []byte) (cert, ca []byte, err error) {
+	return nil, nil, errors.New("no")
+}
 func (a *authority) Caller(context.Context) (node string, err error) {
 	if a.revoked.Load() {
 		return "", status.Error(codes.PermissionDenied, "revoked")

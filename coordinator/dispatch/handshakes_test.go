@@ -33,7 +33,7 @@ func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credential
 	}
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
-	server = NewHandshakes(identity.ServerTLS(authority.CA(), holder), testMaxWait)
+	server = NewHandshakes(identity.ServerTLS(holder, authority.CA()), testMaxWait)
 	t.Cleanup(func() { server.unauth.Close() })
 	key, err := identity.NewKey()
 	if err != nil {
@@ -86,8 +86,8 @@ func (h *Handshakes) dial(t *testing.T, client *tls.Config) <-chan error {
 
 func TestOnlyAgentsQueueForHandshakes(t *testing.T) {
 	server, node, release := busyHandshakes(t)
-	agent := server.dial(t, identity.AgentTLS(node.CA, nil))
-	if err := <-server.dial(t, identity.ClientTLS(node.CA, nil)); err != nil {
+	agent := server.dial(t, identity.AgentTLS(nil, node.CA))
+	if err := <-server.dial(t, identity.ClientTLS(nil, node.CA)); err != nil {
 		t.Errorf("a client that is not an agent: %v", err)
 	}
 	select {
@@ -120,7 +120,7 @@ func (h *Handshakes) checkDuration(t *testing.T, who string, client *tls.Config,
 func agentTLS(ca *x509.Certificate, cert *tls.Certificate) *tls.Config {
 	holder := &identity.Holder{}
 	holder.Set(cert)
-	return identity.AgentTLS(ca, holder)
+	return identity.AgentTLS(holder, ca)
 }
 
 func TestFakeAgentsDelayUnknownAgentsBrieflyAndKnownAgentsNever(t *testing.T) {
@@ -142,7 +142,7 @@ func TestUnauthenticatedPeerCannotPassAsKnownAgent(t *testing.T) {
 		agent := agentTLS(node.CA, node.TLS())
 		server.checkDuration(t, "the agent", agent, testMaxWait)
 		impostor := func(name string) *tls.Config {
-			c := identity.AgentTLS(node.CA, nil)
+			c := identity.AgentTLS(nil, node.CA)
 			c.ServerName = name
 			return c
 		}

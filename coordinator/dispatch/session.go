@@ -184,7 +184,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	welcome := &agentv1.Welcome{
 		AskLocalPods: ask, Grantor: d.cfg.Owner, LeaseTtl: durationpb.New(opened.TTL), RenewEvery: durationpb.New(opened.RenewEvery),
 		ClusterId: d.cfg.ClusterID, Generation: d.cfg.Generation, Version: d.cfg.Version,
-		GossipKey: d.cfg.GossipKey, GossipSeeds: d.cfg.GossipSeeds(),
+		GossipKey: d.cfg.GossipKey, NextGossipKey: d.cfg.NextGossipKey, GossipSeeds: d.cfg.GossipSeeds(),
 		MaxReconnectDelay: durationpb.New(time.Duration(d.deps.Cache.View().Len(store.NodeInfo)) * reconnectDelayPerNode),
 	}
 	if err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}}); err != nil {
@@ -478,7 +478,7 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 		return err
 	}
 	from := remote(stream.Context())
-	for told := []string(nil); ; {
+	for told, toldUsers := []string(nil), int64(0); ; {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -501,6 +501,11 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 			if d.cfg.Coordinators != nil && !slices.Equal(d.cfg.Coordinators(), told) {
 				told = d.cfg.Coordinators()
 				resp.Coordinators = told
+			}
+			if d.cfg.RevokedUsers != nil {
+				if revoked, revision := d.cfg.RevokedUsers(); revision != toldUsers {
+					resp.RevokedUsers, toldUsers = revoked, revision
+				}
 			}
 			if err := stream.Send(resp); err != nil {
 				return err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/election"
@@ -89,6 +90,15 @@ func (p *Peers) LastLeader(ctx context.Context) time.Time {
 	})
 	asking.Wait()
 	return last
+}
+
+// AllAnswer reports whether all other coordinators answer within 2 s.
+func (p *Peers) AllAnswer(ctx context.Context) bool {
+	var answers atomic.Int64
+	var asking sync.WaitGroup
+	p.ask(ctx, &asking, &peerv1.HeartbeatRequest{}, func(*peerv1.HeartbeatResponse) { answers.Add(1) })
+	asking.Wait()
+	return int(answers.Load()) >= len(p.Members())-1
 }
 
 // ask starts a heartbeat to each other coordinator, and passes the responses to the callback.

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -120,6 +121,13 @@ func New(cfg Config, deps Deps) *Peers {
 func (p *Peers) Run(ctx context.Context) error {
 	defer close(p.stopped)
 	defer p.setAddresses(nil, false)
+	defer func() { // after a restart inside the process, the timer would warn of a silent leader
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.leader != nil && p.leader.expiry != nil {
+			p.leader.expiry.Stop()
+		}
+	}()
 	var removed <-chan struct{}
 	if p.deps.Raft != nil {
 		removed = p.deps.Raft.Removed()
@@ -229,11 +237,11 @@ func (p *Peers) forget(l *Leader) {
 	}
 }
 
-// RegisterServices adds Heartbeat and GetLeader, which every coordinator serves itself. Followers has the other methods.
+// RegisterServices adds Heartbeat, GetLeader and GetTime, which every coordinator serves itself. Followers has the other methods.
 func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
 	for _, desc := range []grpc.ServiceDesc{peerv1.PeerService_ServiceDesc, musterv1.CoordinatorService_ServiceDesc} {
 		desc.Methods = slices.DeleteFunc(slices.Clone(desc.Methods), func(m grpc.MethodDesc) bool {
-			return m.MethodName != "Heartbeat" && m.MethodName != "GetLeader"
+			return m.MethodName != "Heartbeat" && m.MethodName != "GetLeader" && m.MethodName != "GetTime"
 		})
 		s.RegisterService(&desc, &Followers{Peers: p})
 	}
@@ -285,6 +293,11 @@ func (p *Peers) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (
 	}
 	state, _ = p.State()
 	return state, nil
+}
+
+// GetTime implements CoordinatorService.
+func (p *Peers) GetTime(context.Context, *musterv1.GetTimeRequest) (*musterv1.GetTimeResponse, error) {
+	return &musterv1.GetTimeResponse{Time: timestamppb.Now()}, nil
 }
 
 func (p *Peers) countWaiting(node string, calls int) {

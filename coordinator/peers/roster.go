@@ -42,6 +42,8 @@ type Member struct {
 	Address, Gossip string
 	// Version is empty before its first start.
 	Version string
+	// RotationStep is the trust.Authority.Step with which it has started.
+	RotationStep int `json:",omitempty"`
 }
 
 // RaftID returns the ID of the coordinator that has this member of the embedded etcd.

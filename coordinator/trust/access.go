@@ -1,6 +1,7 @@
 package trust
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +29,8 @@ type class int
 const (
 	// public is the class of methods that need no certificate. Clients call these methods to obtain a certificate.
 	public class = iota + 1
+	// harmless is like public, for methods that reveal and change nothing. They are not audited.
+	harmless
 	// authenticated is the class of methods that accept any certificate of the cluster.
 	authenticated
 	// read is the class of methods that need a user with the role "viewer" or higher.
@@ -62,8 +65,11 @@ var methods = map[string]class{
 	"/muster.peer.v1.PeerService/*":    coordinatorsOnly,
 
 	"/muster.v1.CoordinatorService/GetLeader":         authenticated,
+	"/muster.v1.CoordinatorService/GetTime":           harmless,
 	"/muster.v1.CoordinatorService/ListCoordinators":  read,
 	"/muster.v1.CoordinatorService/DeleteCoordinator": administer,
+
+	"/muster.v1.CredentialService/*": administer,
 
 	"/muster.v1.CheckService/ListCheckTargets":  read,
 	"/muster.v1.CheckService/WatchCheckTargets": read,
@@ -145,7 +151,7 @@ func Allow(p identity.Principal, method string) error {
 	switch {
 	case c == 0:
 		return fmt.Errorf("%s: %w: no role may call this method", method, ErrDenied)
-	case c == public:
+	case c == public, c == harmless:
 		return nil
 	case p.Kind == "":
 		return fmt.Errorf("%s: %w: a client certificate is needed", method, ErrDenied)
@@ -219,7 +225,7 @@ type forwardedKey struct{}
 func Forwarded(ctx context.Context) bool { return ctx.Value(forwardedKey{}) != nil }
 
 // authorize checks that the caller may call method, and returns a context with its principal.
-func authorize(ctx context.Context, method string) (context.Context, error) {
+func authorize(ctx context.Context, method string, users *Users) (context.Context, error) {
 	p := principal(ctx)
 	if named := metadata.ValueFromIncomingContext(ctx, callerKey); len(named) > 0 {
 		if p.Kind != identity.KindCoordinator {
@@ -231,20 +237,20 @@ func authorize(ctx context.Context, method string) (context.Context, error) {
 		}
 		ctx = context.WithValue(ctx, forwardedKey{}, strings.Join(metadata.ValueFromIncomingContext(ctx, callerAddressKey), ","))
 	}
-	return context.WithValue(ctx, principalKey{}, p), Allow(p, method)
+	return context.WithValue(ctx, principalKey{}, p), cmp.Or(users.check(p), Allow(p, method))
 }
 
 // Access returns interceptors that authorize every call. They write joins, logins and denied calls to the audit log. They also
-// log calls that need the editor or admin role.
+// log calls that need the editor or admin role. A stream ends when its user is revoked.
 //
 // They return ErrDenied as a plain Go error. Chain them after the interceptors that convert errors to gRPC statuses.
-func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInterceptor) {
+func Access(log *slog.Logger, users *Users) (grpc.UnaryServerInterceptor, grpc.StreamServerInterceptor) {
 	refused := &telemetry.LineLimiter{}
 	failed := func(ctx context.Context, method string, req any, err error) {
 		refused.Write(func(leftOut int) { Audit(ctx, log.With("left_out", leftOut), method, req, err) })
 	}
 	unary := func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-		ctx, err := authorize(ctx, info.FullMethod)
+		ctx, err := authorize(ctx, info.FullMethod, users)
 		if err != nil {
 			failed(ctx, info.FullMethod, req, err)
 			return nil, err
@@ -259,7 +265,7 @@ func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInt
 		return resp, err
 	}
 	streams := func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-		ctx, err := authorize(ss.Context(), info.FullMethod)
+		ctx, err := authorize(ss.Context(), info.FullMethod, users)
 		if err != nil {
 			failed(ctx, info.FullMethod, nil, err)
 			return err
@@ -268,7 +274,11 @@ func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInt
 		if c := classOf(info.FullMethod); !info.IsClientStream && (c == write || c == administer) {
 			Audit(ctx, log, info.FullMethod, nil, nil)
 		}
-		return handler(srv, &stream{ss, ctx})
+		handle := func(ctx context.Context) error { return handler(srv, &stream{ss, ctx}) }
+		if Principal(ctx).Kind == identity.KindUser {
+			return users.serveStream(ctx, handle)
+		}
+		return handle(ctx)
 	}
 	return unary, streams
 }

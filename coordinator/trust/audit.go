@@ -44,7 +44,7 @@ func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 	var attrs []slog.Attr
 	service, _, _ := strings.Cut(strings.TrimPrefix(method, "/"), "/")
 	kind := strings.TrimSuffix(service[strings.LastIndexByte(service, '.')+1:], "Service")
-	if kind != "Cluster" && kind != "Agent" && kind != "Peer" {
+	if kind != "Cluster" && kind != "Agent" && kind != "Peer" && kind != "Credential" {
 		attrs = append(attrs, slog.String("kind", kind))
 	}
 	add := func(m protoreflect.Message) {

@@ -44,11 +44,13 @@ type nodeRecord struct {
 	Series int64 `json:"series"`
 	// Expires is the time by which all certificates of a deleted node will have expired. It is zero while a node with this name exists.
 	Expires time.Time `json:"expires,omitzero"`
+	// CA is the identity.Principal.CA of the certificate that the node uses.
+	CA int `json:"ca,omitempty"`
 }
 
-// next returns a higher value for r.Series. Storing it revokes the node's existing certificates. The value is based on the
+// nextSeries returns a higher series number. Storing it revokes the existing certificates of a node or user. The value is based on the
 // current time, so it increases even if the previous value is no longer stored.
-func (r nodeRecord) next(now time.Time) int64 { return max(r.Series+1, now.UnixMilli()) }
+func nextSeries(series int64, now time.Time) int64 { return max(series+1, now.UnixMilli()) }
 
 func (r nodeRecord) write(node string) (store.Write, error) {
 	data, err := json.Marshal(r)
@@ -75,17 +77,17 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 			return store.Write{}, err
 		}
 	}
-	return nodeRecord{Series: r.next(now), Expires: now.Add(nodeLife)}.write(node)
+	return nodeRecord{Series: nextSeries(r.Series, now), Expires: now.Add(nodeLife)}.write(node)
 }
 
 // Follow sets the function that returns the current view of the store. The Authority uses that view to check for revoked
 // certificates. Call Follow before serving requests.
-func (a *Authority) Follow(view func() *store.View) { a.view = view }
+func (a *Authority) Follow(view func() *store.View, users *Users) { a.view, a.users = view, users }
 
-// checkRevoked returns ErrRevoked if p is a node with a revoked certificate.
+// checkRevoked returns ErrRevoked for a node, and identity.ErrRevoked for a user, whose certificate is revoked.
 func (a *Authority) checkRevoked(p identity.Principal) error {
-	if p.Kind != identity.KindNode || a.view == nil {
-		return nil
+	if p.Kind != identity.KindNode {
+		return a.users.check(p)
 	}
 	rec := a.view().Lookup(nodeKey(p.Name))
 	if rec == nil {
@@ -102,7 +104,8 @@ func revoked(node string) error {
 	return fmt.Errorf("node %s: %w: to join again, pass its agent a new token", node, ErrRevoked)
 }
 
-// VerifyConnection rejects connections with a revoked certificate. Use it as tls.Config.VerifyConnection.
+// VerifyConnection rejects connections with a revoked certificate. Call it for each request, because a connection can
+// outlive its certificate.
 func (a *Authority) VerifyConnection(s tls.ConnectionState) error {
 	p, err := identity.FromTLS(&s)
 	if err != nil {
@@ -139,22 +142,26 @@ func nodeObjects(name string) []store.Key {
 }
 
 // startSeries adds a write to t that increases the series number of the node's certificates. This revokes all older certificates
-// of the node. startSeries returns the new number, or ErrNodeExists if the node name is in use.
+// of the node. startSeries returns the new number, or ErrNodeExists if the node name is in use. A node that has missed a
+// rotation of the CA has no valid certificate, so its name is not in use.
 func (a *Authority) startSeries(ctx context.Context, node string, t *store.Txn) (series int64, err error) {
 	r, revision, exists, err := a.readNode(ctx, node)
 	if err != nil {
 		return 0, err
 	}
-	if exists {
+	if missed := !a.Rotating() && r.CA != a.generation(); exists && !missed {
 		return 0, fmt.Errorf("%w: to replace it, run \"muster delete node %s\"; otherwise choose another name", ErrNodeExists, node)
 	}
-	series = r.next(a.now())
-	w, err := nodeRecord{Series: series}.write(node)
-	for _, k := range nodeObjects(node) {
-		t.If = append(t.If, store.Cond{Key: k})
+	next := nodeRecord{Series: nextSeries(r.Series, a.now()), CA: r.CA} // with the old CA, the node can repeat a join whose response is lost
+	if !exists {
+		next.CA = a.generation()
+		for _, k := range nodeObjects(node) {
+			t.If = append(t.If, store.Cond{Key: k})
+		}
 	}
+	w, err := next.write(node)
 	t.If, t.Then = append(t.If, store.Cond{Key: w.Key, Revision: revision}), append(t.Then, w)
-	return series, err
+	return next.Series, err
 }
 
 // Readmit replaces a node's expired certificate without a token. csr must be signed with the key of the old certificate. The node
@@ -165,7 +172,7 @@ func (a *Authority) Readmit(ctx context.Context, node string, old, csr []byte) (
 		return nil, nil, err
 	}
 	was, err := x509.ParseCertificate(old)
-	if err != nil || was.CheckSignatureFrom(a.ca) != nil {
+	if err != nil || !a.trusts(func(ca *x509.Certificate) bool { return was.CheckSignatureFrom(ca) == nil }) {
 		return nil, nil, fmt.Errorf("%w: the old certificate was not issued by this cluster", ErrRequest)
 	}
 	p, err := identity.FromCertificate(was)
@@ -181,5 +188,5 @@ func (a *Authority) Readmit(ctx context.Context, node string, old, csr []byte) (
 		return nil, nil, revoked(node)
 	}
 	cert, err = a.signNode(p, req)
-	return cert, a.ca.Raw, err
+	return cert, a.chain(), err
 }

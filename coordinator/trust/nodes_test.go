@@ -36,7 +36,7 @@ func newCluster(t *testing.T) *cluster {
 	wg.Go(func() { _ = c.cache.Run(ctx) })
 	t.Cleanup(func() { cancel(); _ = s.Close(); wg.Wait() })
 	<-c.cache.Ready()
-	c.Follow(c.cache.View)
+	c.Follow(c.cache.View, NewUsers(c.cache.View))
 	return c
 }
 
@@ -134,7 +134,7 @@ func TestJoinRejectsNameOfExistingNode(t *testing.T) {
 	if err := c.caller(first); !errors.Is(err, ErrRevoked) {
 		t.Errorf("after another machine has the name: %v, want %v", err, ErrRevoked)
 	}
-	if _, err := c.Rotate(context.WithValue(t.Context(), principalKey{}, first.principal), newRequest(t, "")); !errors.Is(err, ErrRevoked) {
+	if _, _, err := c.Rotate(context.WithValue(t.Context(), principalKey{}, first.principal), newRequest(t, "")); !errors.Is(err, ErrRevoked) {
 		t.Errorf("a revoked certificate is renewed: %v", err)
 	}
 }
@@ -292,7 +292,8 @@ func TestOutpostNeverGetsTheRightsOfANodeOrUser(t *testing.T) {
 		der, _, err := c.Join(ctx, tok.ID, tok.Secret, node, identity.RoleOutpost, csr)
 		p := wantOutpost(der, err)
 		c.register(node)
-		wantOutpost(c.Rotate(context.WithValue(ctx, principalKey{}, p), newRequest(t, "")))
+		rotated, _, err := c.Rotate(context.WithValue(ctx, principalKey{}, p), newRequest(t, ""))
+		wantOutpost(rotated, err)
 		der, _, err = c.Readmit(ctx, node, der, csr)
 		wantOutpost(der, err)
 	}

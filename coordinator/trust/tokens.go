@@ -68,6 +68,8 @@ type tokenRecord struct {
 	// SecretHash is SHA-256 of the secret.
 	SecretHash []byte `json:"secret_hash"`
 	Revoked    bool   `json:"revoked,omitempty"`
+	// CA is like identity.Principal.CA. The hash in a token is public, so it can't keep an old token from being used.
+	CA int `json:"ca,omitempty"`
 	// Users has one entry for each use of the token. An entry is a hash of the client's name and public key. If a client retries
 	// with the same key, the retry does not count as another use.
 	Users []string `json:"users,omitempty"`
@@ -107,7 +109,7 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 	}
 	now := a.now()
 	hash := sha256.Sum256([]byte(t.Secret))
-	r := &tokenRecord{Role: role, Created: now, Expires: now.Add(ttl), Uses: uses, SecretHash: hash[:]}
+	r := &tokenRecord{Role: role, Created: now, Expires: now.Add(ttl), Uses: uses, SecretHash: hash[:], CA: a.generation()}
 	if err := a.putToken(ctx, t.ID, 0, r, store.Txn{}); err != nil {
 		return "", fmt.Errorf("create token: %w", err)
 	}
@@ -123,7 +125,7 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	var tokens []Token
 	for _, rec := range recs {
 		id, r, err := parseToken(rec)
-		if err == nil && r != nil && !r.Revoked && r.usesLeft() > 0 && a.now().Before(r.Expires) {
+		if err == nil && r != nil && !a.tokenRevoked(r) && r.usesLeft() > 0 && a.now().Before(r.Expires) {
 			tokens = append(tokens, Token{ID: id, Role: r.Role, CreateTime: r.Created, ExpireTime: r.Expires, UsesLeft: r.usesLeft()})
 		}
 	}
@@ -169,11 +171,11 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 		return err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == role }
-	if _, err := a.redeem(ctx, tokenID, secret, string(role)+"/"+node, req, fits, begin); err != nil {
+	if err := a.redeem(ctx, tokenID, secret, string(role)+"/"+node, req, fits, begin); err != nil {
 		return nil, nil, err
 	}
 	cert, err = a.signNode(p, req)
-	return cert, a.ca.Raw, err
+	return cert, a.chain(), err
 }
 
 // JoinCoordinator exchanges a coordinator's token for a certificate, and also returns the CA certificate. Both are DER-encoded. It
@@ -187,7 +189,7 @@ func (a *Authority) JoinCoordinator(
 		return nil, nil, err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleCoordinator }
-	if _, err := a.redeem(ctx, id, secret, "coordinator/"+name, req, fits, func(*store.Txn) error {
+	if err := a.redeem(ctx, id, secret, "coordinator/"+name, req, fits, func(*store.Txn) error {
 		_, _, exists, err := a.readNode(ctx, name)
 		if exists {
 			return fmt.Errorf("%w: --name %s is the name of a node: choose another one", ErrRequest, name)
@@ -198,7 +200,7 @@ func (a *Authority) JoinCoordinator(
 	}
 	p := identity.Principal{Kind: identity.KindCoordinator, Name: name}
 	cert, err = a.sign(p, coordinatorTemplate(nil), req.PublicKey, coordinatorLife)
-	return cert, a.ca.Raw, err
+	return cert, a.chain(), err
 }
 
 // Login exchanges a token for a user certificate with the token's role. The user's name is the common name in csr.
@@ -211,24 +213,40 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 	if err := checkUserName(name); err != nil {
 		return nil, nil, err
 	}
-	role, err := a.redeem(ctx, tokenID, secret, "user/"+name, req, identity.Role.ForUsers, nil)
+	p := identity.Principal{Kind: identity.KindUser, Name: name}
+	fits := func(r identity.Role) bool {
+		p.Role = r
+		return r.ForUsers()
+	}
+	who := fmt.Sprint("user/", name, "/", a.users.All()[name].Series) // after a revocation, a retry counts as another use
+	err = a.redeem(ctx, tokenID, secret, who, req, fits, func(t *store.Txn) error {
+		return a.updateUser(ctx, name, t, func(u *User) {
+			if p.Series = u.Series; rank[p.Role] > rank[u.Role] {
+				u.Role = p.Role
+			}
+		})
+	})
 	if err != nil {
 		return nil, nil, err
 	}
-	cert, err = a.sign(identity.Principal{Kind: identity.KindUser, Name: name, Role: role}, userTemplate(), req.PublicKey, userLife)
+	cert, err = a.sign(p, userTemplate(), req.PublicKey, userLife)
 	return cert, a.ca.Raw, err
 }
 
-// Rotate issues a new certificate to the calling node.
-func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert []byte, err error) {
+// Rotate issues a new certificate to the calling node. It returns the same as Join.
+func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert, ca []byte, err error) {
 	if _, err := a.Caller(ctx); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	req, err := parseCSR(csr)
-	if err != nil {
-		return nil, err
+	if err == nil {
+		err = a.recordCA(ctx, principal(ctx))
 	}
-	return a.signNode(principal(ctx), req)
+	if err != nil {
+		return nil, nil, err
+	}
+	cert, err = a.signNode(principal(ctx), req)
+	return cert, a.chain(), err
 }
 
 // Review lets a node validate a bearer token that a client, such as a monitoring tool, has sent to it. Only viewer tokens are
@@ -254,7 +272,7 @@ func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principa
 	if err != nil {
 		return identity.Principal{}, err
 	}
-	if t.CAHash != identity.CAHash(a.ca) {
+	if !a.trusts(func(ca *x509.Certificate) bool { return t.CAHash == identity.CAHash(ca) }) {
 		return identity.Principal{}, fmt.Errorf("bearer token: %w", identity.ErrWrongCA)
 	}
 	rec, err := a.store.Get(ctx, tokenKey(t.ID))
@@ -288,36 +306,28 @@ func parseCSR(csr []byte) (*x509.CertificateRequest, error) {
 	return r, nil
 }
 
-// redeem consumes one use of a token for a certificate request, and returns the token's role. If the callback extend is not nil,
-// it receives the transaction that updates the token. The callback can add to the transaction, or reject the request.
+// redeem consumes one use of a token for a certificate request. The callback extend receives the transaction that updates the token. It
+// can add to the transaction, or reject the request.
 func (a *Authority) redeem(
 	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool, extend func(*store.Txn) error,
-) (identity.Role, error) {
+) error {
 	sum := sha256.Sum256(append([]byte(who+"\x00"), csr.RawSubjectPublicKeyInfo...))
 	user := base64.RawURLEncoding.EncodeToString(sum[:16])
-	var role identity.Role
-	err := a.updateToken(ctx, id, func(r *tokenRecord, t *store.Txn) (bool, error) {
+	return a.updateToken(ctx, id, func(r *tokenRecord, t *store.Txn) (bool, error) {
 		if err := a.checkToken(r, secret); err != nil {
 			return false, err
 		}
 		if !fits(r.Role) {
 			return false, fmt.Errorf("%w: it is for the role %s", ErrTokenRole, r.Role)
 		}
-		role = r.Role
 		if !slices.Contains(r.Users, user) {
 			if r.usesLeft() <= 0 {
 				return false, ErrTokenUsed
 			}
 			r.Users = append(r.Users, user)
-		} else if extend == nil {
-			return false, nil
 		}
-		if extend != nil {
-			return true, extend(t)
-		}
-		return true, nil
+		return true, extend(t)
 	})
-	return role, err
 }
 
 // checkToken verifies the secret, and then checks whether the token is revoked or expired. The secret comes first, so that a
@@ -327,13 +337,16 @@ func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	switch {
 	case subtle.ConstantTimeCompare(sum[:], r.SecretHash) != 1:
 		return ErrTokenUnknown
-	case r.Revoked:
+	case a.tokenRevoked(r):
 		return ErrTokenRevoked
 	case !a.now().Before(r.Expires):
 		return fmt.Errorf("%w: at %s", ErrTokenExpired, r.Expires.UTC().Format(time.RFC3339))
 	}
 	return nil
 }
+
+// tokenRevoked reports whether an admin has revoked a token, or has finished a rotation that started after its creation.
+func (a *Authority) tokenRevoked(r *tokenRecord) bool { return r.Revoked || r.CA < a.step/2 }
 
 // updateToken reads a token, passes it to f, and writes it back if f returns true. f may modify the token and extend the
 // transaction. If the write conflicts or its outcome is unknown, all steps are repeated, so f must be idempotent.

@@ -1,11 +1,13 @@
 // Package trust is the cluster's certificate authority and access control. It issues certificates to coordinators, nodes and
-// users (trust.go), manages tokens (tokens.go), revokes node certificates (nodes.go), authorizes and logs calls (access.go,
-// audit.go), and encrypts Secrets (secretkey.go). internal/identity defines how a certificate encodes an identity.
+// users (trust.go), manages tokens (tokens.go), revokes certificates (nodes.go, users.go), replaces the CA (rotation.go), authorizes
+// and logs calls (access.go, audit.go), and encrypts Secrets (secretkey.go). internal/identity defines how a certificate encodes
+// an identity.
 //
 // The package stores these records under store.Config:
 //   - "ca" has the CA's certificate and key, and the gossip key.
 //   - "token.ID" has a token with the hash of its secret.
 //   - "node.NAME" determines which of a node's certificates are revoked.
+//   - "users" does the same for all users.
 //
 // Read access to the store's files therefore gives full control of the cluster.
 package trust
@@ -42,6 +44,8 @@ const (
 	backdate = time.Hour + 5*time.Minute
 )
 
+const caName = "muster cluster CA"
+
 // gossipKeyBytes is the length of the AES-256 key that encrypts gossip.
 const gossipKeyBytes = 32
 
@@ -66,6 +70,13 @@ type Authority struct {
 	key    *ecdsa.PrivateKey
 	gossip []byte
 	view   func() *store.View
+	users  *Users
+	// revision is that of the record from which the keys were loaded. The following fields are described at caRecord.
+	revision         int64
+	step             int
+	restartsLast     string
+	bridge, previous *x509.Certificate
+	nextGossip       []byte
 	// isCoordinator reports whether a name belongs to a coordinator. Nodes can't use it, because gossip members need unique names.
 	isCoordinator func(name string) bool
 }
@@ -79,6 +90,13 @@ type caRecord struct {
 	Gossip      []byte `json:"gossip"`
 	// Format is the format of the whole store. It is part of this record, because every cluster writes this record first.
 	Format int `json:"format"`
+	// Step and RestartsLast are the results of the Authority's methods.
+	Step         int    `json:"step,omitempty"`
+	RestartsLast string `json:"restarts_last,omitempty"`
+	// These are set only during a rotation. See identity.Credentials. NextGossip replaces Gossip when the rotation finishes.
+	Bridge     []byte `json:"bridge,omitempty"`
+	Previous   []byte `json:"previous,omitempty"`
+	NextGossip []byte `json:"next_gossip,omitempty"`
 }
 
 // storeFormat is the format of stores that this build reads and writes. Format 1 has no number in its caRecord.
@@ -101,26 +119,36 @@ func CheckFormat(ctx context.Context, s Store) error {
 }
 
 // New returns an Authority with a new CA. It can only issue certificates before Load. If now is nil, time.Now is used.
-func New(now func() time.Time) (a *Authority, err error) {
-	a = &Authority{now: now, gossip: make([]byte, gossipKeyBytes), isCoordinator: func(string) bool { return false }}
+func New(now func() time.Time) (*Authority, error) {
+	a := &Authority{now: now, gossip: newGossipKey(), isCoordinator: func(string) bool { return false }}
 	if now == nil {
 		a.now = time.Now
 	}
-	_, _ = rand.Read(a.gossip) // never fails
+	empty := func() *store.View { return &store.View{} }
+	a.Follow(empty, NewUsers(empty))
+	return a, a.createCA(pkix.Name{CommonName: caName})
+}
+
+func newGossipKey() []byte {
+	key := make([]byte, gossipKeyBytes)
+	_, _ = rand.Read(key) // never fails
+	return key
+}
+
+func (a *Authority) createCA(subject pkix.Name) (err error) {
 	if a.key, err = identity.NewKey(); err != nil {
-		return nil, err
+		return err
 	}
 	template := &x509.Certificate{
-		SerialNumber: serial(), Subject: pkix.Name{CommonName: "muster cluster CA"},
-		NotBefore: a.now().Add(-backdate), NotAfter: a.now().Add(caLife),
-		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
+		SerialNumber: serial(), Subject: subject, NotBefore: a.now().Add(-backdate), NotAfter: a.now().Add(caLife),
+		IsCA: true, BasicConstraintsValid: true, MaxPathLen: 1, // for the bridge to its successor
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, a.key.Public(), a.key)
 	if err == nil {
 		a.ca, err = x509.ParseCertificate(der)
 	}
-	return a, err
+	return err
 }
 
 // Load replaces the CA with the one in the store. If the store has none, it stores its own. Concurrent callers get the same CA.
@@ -128,7 +156,8 @@ func (a *Authority) Load(ctx context.Context, s Store) error {
 	a.store = s
 	rec, err := s.Get(ctx, caKey)
 	if errors.Is(err, store.ErrNotFound) {
-		if err := a.save(ctx); err != nil {
+		// Another caller may store a CA first, so read the result.
+		if _, err := a.save(ctx); err != nil && !errors.Is(err, store.ErrConflict) && !errors.Is(err, store.ErrUnknown) {
 			return fmt.Errorf("create the cluster's CA: %w", err)
 		}
 		rec, err = s.Get(ctx, caKey)
@@ -136,10 +165,7 @@ func (a *Authority) Load(ctx context.Context, s Store) error {
 	if err != nil {
 		return fmt.Errorf("read the cluster's CA: %w", err)
 	}
-	if err := a.load(rec); err != nil {
-		return fmt.Errorf("the cluster's CA in the store is %w: %w", store.ErrDamaged, err)
-	}
-	return nil
+	return a.load(rec)
 }
 
 // With returns a copy of the Authority that keeps its tokens and revocations in s. No node can join under a name for which the
@@ -150,23 +176,28 @@ func (a *Authority) With(s Store, isCoordinator func(name string) bool) *Authori
 	return &b
 }
 
-func (a *Authority) save(ctx context.Context) error {
-	keyDER, err := x509.MarshalPKCS8PrivateKey(a.key)
-	if err != nil {
-		return err
+func (a *Authority) save(ctx context.Context) (revision int64, err error) {
+	r := caRecord{
+		Certificate: a.ca.Raw, Gossip: a.gossip, Format: storeFormat, Step: a.step, RestartsLast: a.restartsLast, NextGossip: a.nextGossip,
 	}
-	data, err := json.Marshal(caRecord{a.ca.Raw, keyDER, a.gossip, storeFormat})
-	if err != nil {
-		return err
+	if a.Rotating() {
+		r.Bridge, r.Previous = a.bridge.Raw, a.previous.Raw
 	}
-	_, err = a.store.Commit(ctx, store.Swap(caKey, 0, &spec.Blob{Data: data}))
-	if errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrUnknown) {
-		return nil // another caller may have stored a CA first; Load reads the stored CA next
+	if r.Key, err = x509.MarshalPKCS8PrivateKey(a.key); err != nil {
+		return 0, err
 	}
-	return err
+	data, _ := json.Marshal(r) // never fails
+	return a.store.Commit(ctx, store.Swap(caKey, a.revision, &spec.Blob{Data: data}))
 }
 
 func (a *Authority) load(rec store.Record) error {
+	if err := a.decode(rec); err != nil {
+		return fmt.Errorf("the cluster's CA in the store is %w: %w", store.ErrDamaged, err)
+	}
+	return nil
+}
+
+func (a *Authority) decode(rec store.Record) error {
 	blob, ok := rec.Value.(*spec.Blob)
 	if !ok {
 		return fmt.Errorf("a record of type %T", rec.Value)
@@ -190,18 +221,43 @@ func (a *Authority) load(rec store.Record) error {
 	if len(r.Gossip) != gossipKeyBytes {
 		return errors.New("the gossip key has the wrong length")
 	}
-	a.ca, a.key, a.gossip = ca, ec, r.Gossip
+	a.bridge, a.previous = nil, nil
+	if r.Step%2 == 1 {
+		both, err := x509.ParseCertificates(slices.Concat(r.Bridge, r.Previous))
+		if err != nil || len(both) != 2 || len(r.NextGossip) != gossipKeyBytes {
+			return errors.New("the keys of the rotation are incomplete")
+		}
+		a.bridge, a.previous = both[0], both[1]
+	}
+	a.ca, a.key, a.gossip, a.nextGossip = ca, ec, r.Gossip, r.NextGossip
+	a.revision, a.step, a.restartsLast = rec.Revision, r.Step, r.RestartsLast
 	return nil
 }
 
-// CA returns the cluster's CA certificate.
+// CA returns the certificate of the CA that signs new certificates.
 func (a *Authority) CA() *x509.Certificate { return a.ca }
+
+// chain returns the CAs for a server, in the format of identity.NewCredentials.
+func (a *Authority) chain() []byte {
+	if a.Rotating() {
+		return slices.Concat(a.ca.Raw, a.bridge.Raw, a.previous.Raw)
+	}
+	return a.ca.Raw
+}
+
+// trusts reports whether the callback accepts the current CA or, during a rotation, the old one.
+func (a *Authority) trusts(is func(ca *x509.Certificate) bool) bool {
+	return is(a.ca) || a.Rotating() && is(a.previous)
+}
 
 // GossipKey returns the 32-byte key that encrypts gossip.
 func (a *Authority) GossipKey() []byte { return slices.Clone(a.gossip) }
 
-// ClusterID returns the first 16 hex digits of the CA's hash.
-func (a *Authority) ClusterID() string { return identity.CAHash(a.ca)[:16] }
+// NextGossipKey returns the key that replaces GossipKey when the rotation finishes, or nil if there is no rotation.
+func (a *Authority) NextGossipKey() []byte { return slices.Clone(a.nextGossip) }
+
+// ClusterID returns the first 16 hex digits of identity.ClusterHash.
+func (a *Authority) ClusterID() string { return identity.ClusterHash(a.ca)[:16] }
 
 // IssueCoordinator creates a key and a 90-day certificate for a coordinator. The certificate is valid for the given hosts, which
 // are DNS names or IP addresses. It is also valid for "localhost" and the loopback addresses.
@@ -236,7 +292,8 @@ func (a *Authority) IssueUser(name string, role identity.Role) (*identity.Creden
 	if !role.ForUsers() {
 		return nil, fmt.Errorf("%w: role %q: want viewer, editor or admin", ErrRequest, role)
 	}
-	return a.issue(identity.Principal{Kind: identity.KindUser, Name: name, Role: role}, userTemplate(), userLife)
+	p := identity.Principal{Kind: identity.KindUser, Name: name, Role: role, Series: a.users.All()[name].Series}
+	return a.issue(p, userTemplate(), userLife)
 }
 
 func (a *Authority) issue(p identity.Principal, template *x509.Certificate, life time.Duration) (*identity.Credentials, error) {
@@ -248,7 +305,7 @@ func (a *Authority) issue(p identity.Principal, template *x509.Certificate, life
 	if err != nil {
 		return nil, err
 	}
-	return identity.NewCredentials(key, der, a.ca.Raw)
+	return identity.NewCredentials(key, der, a.chain())
 }
 
 // signNode issues a node's certificate, which the node uses both as a client and for its HTTPS server.
@@ -268,7 +325,7 @@ func userTemplate() *x509.Certificate {
 
 // sign issues a certificate for p. The certificate expires no later than the CA.
 func (a *Authority) sign(p identity.Principal, t *x509.Certificate, public any, life time.Duration) ([]byte, error) {
-	t.SerialNumber = serial()
+	t.SerialNumber, p.CA = serial(), a.generation()
 	t.Subject = pkix.Name{CommonName: p.Name}
 	t.NotBefore, t.NotAfter = a.now().Add(-backdate), a.now().Add(life)
 	if t.NotAfter.After(a.ca.NotAfter) {

@@ -163,7 +163,7 @@ func TestNodeCertificateIdentifiesOnlyThatNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	fresh, err := a.Rotate(context.WithValue(t.Context(), principalKey{}, shown), newRequest(t, "whatever"))
+	fresh, _, err := a.Rotate(context.WithValue(t.Context(), principalKey{}, shown), newRequest(t, "whatever"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -560,8 +560,10 @@ func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 			CreateService UpdateService DeleteService CreateConfigMap UpdateConfigMap DeleteConfigMap GetSecret ListSecrets
 			WatchSecrets CreateSecret UpdateSecret DeleteSecret UpdateEndpoints DeleteEndpoints CreatePodDisruptionBudget
 			UpdatePodDisruptionBudget DeletePodDisruptionBudget UpdateNode PullImage CreateCheck UpdateCheck DeleteCheck RunCheck`,
-		administer: `DeleteNode ImportImages RemoveImage Resume CreateToken ListTokens RevokeToken SaveSnapshot`,
-		public:     `Login`,
+		administer: `DeleteNode ImportImages RemoveImage Resume CreateToken ListTokens RevokeToken SaveSnapshot ListUsers RevokeUser
+			GetRotation StartRotation FinishRotation`,
+		harmless: `GetTime`,
+		public:   `Login`,
 	} {
 		for name := range strings.FieldsSeq(names) {
 			if got[name] != want {
@@ -612,7 +614,7 @@ func TestCallsThatChangeSomethingAreAudited(t *testing.T) {
 		},
 	} {
 		var b strings.Builder
-		access, _ := Access(slog.New(slog.NewTextHandler(&b, nil)))
+		access, _ := Access(slog.New(slog.NewTextHandler(&b, nil)), noUsers)
 		ctx := context.WithValue(t.Context(), principalKey{}, row.caller)
 		ctx = peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: net.IPv4(192, 0, 2, 7), Port: 5}})
 		_, err := access(ctx, row.req, &grpc.UnaryServerInfo{FullMethod: row.method}, func(ctx context.Context, _ any) (any, error) {
@@ -637,7 +639,7 @@ func TestStreamsThatRevealSecretsAreAudited(t *testing.T) {
 		"/muster.v1.ClusterService/SaveSnapshot": true, "/muster.v1.SecretService/WatchSecrets": true, "/muster.v1.PodService/WatchPods": false,
 	} {
 		var log strings.Builder
-		_, access := Access(slog.New(slog.NewTextHandler(&log, nil)))
+		_, access := Access(slog.New(slog.NewTextHandler(&log, nil)), noUsers)
 		err := access(nil, anonymousStream{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: method},
 			func(any, grpc.ServerStream) error { return nil })
 		if got := strings.Contains(log.String(), method); err != nil || got != want {
@@ -656,7 +658,7 @@ func words(line string) string {
 func TestLogOfDeniedCallsIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b strings.Builder
-		unary, streams := Access(slog.New(slog.NewTextHandler(&b, nil)))
+		unary, streams := Access(slog.New(slog.NewTextHandler(&b, nil)), noUsers)
 		for range 100 {
 			_, _ = unary(t.Context(), &agentv1.JoinRequest{}, &grpc.UnaryServerInfo{FullMethod: "/muster.agent.v1.AgentService/Join"},
 				func(context.Context, any) (any, error) {

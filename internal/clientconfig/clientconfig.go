@@ -185,7 +185,7 @@ func (c *Context) TLS() (*tls.Config, error) {
 	}
 	holder := &identity.Holder{}
 	holder.Set(&pair)
-	return identity.ClientTLS(ca, holder), nil
+	return identity.ClientTLS(holder, ca), nil
 }
 
 // window is the HTTP/2 flow control window, in bytes.

@@ -22,21 +22,51 @@ type Credentials struct {
 	// Certificate is issued for Key and signed by CA.
 	Certificate *x509.Certificate
 	CA          *x509.Certificate
+	// Previous and Bridge are nil except during a rotation. Previous is the old CA, which is still trusted. Bridge is a copy of CA that
+	// Previous has signed, for peers that know only the old CA.
+	Previous, Bridge *x509.Certificate
 }
 
 // NewCredentials combines a key with the DER certificates that a coordinator returned. It checks that cert matches key and is
-// signed by ca.
+// signed by ca. During a rotation, ca is the concatenation of CA, Bridge and Previous.
 func NewCredentials(key *ecdsa.PrivateKey, cert, ca []byte) (*Credentials, error) {
 	c, err := x509.ParseCertificate(cert)
 	if err != nil {
 		return nil, fmt.Errorf("certificate: %w", err)
 	}
-	root, err := x509.ParseCertificate(ca)
+	cas, err := x509.ParseCertificates(ca)
+	if err == nil && len(cas) != 1 && len(cas) != 3 {
+		err = fmt.Errorf("%d certificates, want 1 or 3", len(cas))
+	}
 	if err != nil {
 		return nil, fmt.Errorf("CA: %w", err)
 	}
-	cr := &Credentials{Key: key, Certificate: c, CA: root}
+	cr := &Credentials{Key: key, Certificate: c, CA: cas[0]}
+	if len(cas) == 3 {
+		cr.Bridge, cr.Previous = cas[1], cas[2]
+	}
 	return cr, cr.check()
+}
+
+// Roots returns the CAs that the process trusts.
+func (c *Credentials) Roots() []*x509.Certificate {
+	if c.Previous == nil {
+		return []*x509.Certificate{c.CA}
+	}
+	return []*x509.Certificate{c.CA, c.Previous}
+}
+
+// chain returns the certificates that follow the process's own in a TLS handshake.
+func (c *Credentials) chain() []*x509.Certificate {
+	if c.Bridge == nil {
+		return c.Roots()
+	}
+	return append([]*x509.Certificate{c.Bridge}, c.Roots()...)
+}
+
+// SameCAs reports whether a coordinator that has presented this chain has the same CAs.
+func (c *Credentials) SameCAs(chain []*x509.Certificate) bool {
+	return slices.EqualFunc(c.chain(), chain[1:], (*x509.Certificate).Equal)
 }
 
 func (c *Credentials) check() error {
@@ -59,7 +89,11 @@ func (c *Credentials) Principal() Principal {
 // TLS returns the credentials as a TLS certificate. The chain includes the CA, because a client with a join token knows only the
 // CA's hash.
 func (c *Credentials) TLS() *tls.Certificate {
-	return &tls.Certificate{Certificate: [][]byte{c.Certificate.Raw, c.CA.Raw}, PrivateKey: c.Key, Leaf: c.Certificate}
+	cert := &tls.Certificate{Certificate: [][]byte{c.Certificate.Raw}, PrivateKey: c.Key, Leaf: c.Certificate}
+	for _, ca := range c.chain() {
+		cert.Certificate = append(cert.Certificate, ca.Raw)
+	}
+	return cert
 }
 
 // PEM returns the CA, the certificate and the key, each as PEM.
@@ -68,17 +102,26 @@ func (c *Credentials) PEM() (ca, cert, key []byte, err error) {
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	block := func(kind string, der []byte) []byte { return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}) }
-	return block("CERTIFICATE", c.CA.Raw), block("CERTIFICATE", c.Certificate.Raw), block("PRIVATE KEY", der), nil
+	return EncodePEM(c.CA), EncodePEM(c.Certificate), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
 }
 
-// Save atomically writes the key, the certificate and the CA to one PEM file with mode 0600.
+// EncodePEM returns the certificates as PEM. It skips nil.
+func EncodePEM(certs ...*x509.Certificate) (text []byte) {
+	for _, c := range certs {
+		if c != nil {
+			text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
+		}
+	}
+	return text
+}
+
+// Save atomically writes the key, the certificate and the CAs to one PEM file with mode 0600.
 func (c *Credentials) Save(path string) error {
 	ca, cert, key, err := c.PEM()
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	return WriteKeyFile(path, slices.Concat(key, cert, ca))
+	return WriteKeyFile(path, slices.Concat(key, cert, ca, EncodePEM(c.Bridge, c.Previous)))
 }
 
 // WriteKeyFile atomically replaces a file that contains a private key. The new file has mode 0600. Unlike package atomicfile, it
@@ -119,6 +162,9 @@ func Load(path string) (*Credentials, error) {
 			return nil, fmt.Errorf("%s is damaged: want a key, its certificate and the CA; remove it and join again", path)
 		}
 		ders[i] = b.Bytes
+	}
+	for b, rest := pem.Decode(rest); b != nil; b, rest = pem.Decode(rest) {
+		ders[2] = append(ders[2], b.Bytes...)
 	}
 	parsed, err := x509.ParsePKCS8PrivateKey(ders[0])
 	key, ok := parsed.(*ecdsa.PrivateKey)

@@ -7,6 +7,7 @@
 package identity
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/elliptic"
@@ -27,6 +28,10 @@ import (
 var (
 	// ErrWrongCA means that a certificate was not signed by the expected cluster's CA.
 	ErrWrongCA = errors.New("not this cluster's CA")
+	// ErrRotated is the ErrWrongCA of a coordinator that claims to belong to the same cluster. That claim is not authenticated.
+	ErrRotated = fmt.Errorf("%w: the cluster has replaced the CA that has issued this certificate", ErrWrongCA)
+	// ErrRevoked means that a user's certificate is revoked.
+	ErrRevoked = errors.New(`the certificate was revoked by "muster user revoke"`)
 	// ErrClock means that a certificate is expired or not yet valid according to the local clock.
 	ErrClock = errors.New("certificate is not valid at this machine's time")
 	// ErrToken means that a join token is malformed.
@@ -76,9 +81,22 @@ type Principal struct {
 	Name string
 	// Role is RoleNode or RoleOutpost for nodes, and empty for coordinators. For users, it is RoleViewer, RoleEditor or RoleAdmin.
 	Role Role
-	// Series is the generation number of a node's certificate, or 0 if unset. To revoke a node's certificates, package
-	// coordinator/trust raises the minimum Series that it accepts.
+	// Series is the generation number of a node's or user's certificate, or 0 if unset. To revoke certificates, package
+	// coordinator/trust raises the minimum Series that it accepts for their name.
 	Series int64
+	// CA is the number of rotations that had started when the certificate was issued.
+	CA int
+}
+
+// Revocations maps the name of a user to the lowest Principal.Series that is valid.
+type Revocations map[string]int64
+
+// Check returns ErrRevoked if p is a user with a revoked certificate.
+func (r Revocations) Check(p Principal) error {
+	if p.Kind == KindUser && p.Series < r[p.Name] {
+		return fmt.Errorf("user %s: %w", p.Name, ErrRevoked)
+	}
+	return nil
 }
 
 // String formats p for logs, such as "node/node-1" or "user/ada (admin)".
@@ -91,16 +109,16 @@ func (p Principal) String() string {
 
 // URI returns the URI that represents p in a certificate.
 func (p Principal) URI() *url.URL {
-	u := &url.URL{Scheme: "muster", Host: string(p.Kind), Path: "/" + p.Name}
-	switch {
-	case p.Kind == KindUser:
-		u.RawQuery = url.Values{"role": {string(p.Role)}}.Encode()
-	case p.Role == RoleOutpost:
-		u.RawQuery = url.Values{"role": {string(p.Role)}, "series": {strconv.FormatInt(p.Series, 10)}}.Encode()
-	case p.Series != 0:
-		u.RawQuery = url.Values{"series": {strconv.FormatInt(p.Series, 10)}}.Encode()
+	query := url.Values{}
+	if p.Kind == KindUser || p.Role == RoleOutpost {
+		query.Set("role", string(p.Role))
 	}
-	return u
+	for key, n := range map[string]int64{"series": p.Series, "ca": int64(p.CA)} {
+		if n != 0 {
+			query.Set(key, strconv.FormatInt(n, 10))
+		}
+	}
+	return &url.URL{Scheme: "muster", Host: string(p.Kind), Path: "/" + p.Name, RawQuery: query.Encode()}
 }
 
 // FromCertificate returns the principal of a certificate, which the caller must have verified. It returns ErrNoIdentity unless
@@ -121,17 +139,15 @@ func FromCertificate(c *x509.Certificate) (Principal, error) {
 // FromURI is the inverse of Principal.URI. It returns ErrNoIdentity for any other URI.
 func FromURI(u *url.URL) (Principal, error) {
 	p := Principal{Kind: Kind(u.Host), Name: strings.TrimPrefix(u.Path, "/")}
-	ok := p.Name != ""
+	var seriesErr, caErr error
+	p.Series, seriesErr = strconv.ParseInt(cmp.Or(u.Query().Get("series"), "0"), 10, 64)
+	p.CA, caErr = strconv.Atoi(cmp.Or(u.Query().Get("ca"), "0"))
+	ok := p.Name != "" && seriesErr == nil && caErr == nil
 	switch p.Kind {
 	case KindCoordinator:
 	case KindNode:
 		if p.Role = RoleNode; Role(u.Query().Get("role")) == RoleOutpost {
 			p.Role = RoleOutpost
-		}
-		if series := u.Query().Get("series"); series != "" {
-			var err error
-			p.Series, err = strconv.ParseInt(series, 10, 64)
-			ok = ok && err == nil
 		}
 	case KindUser:
 		p.Role = Role(u.Query().Get("role"))
@@ -190,4 +206,13 @@ func ParseRequest(der []byte) (*x509.CertificateRequest, error) {
 func CAHash(ca *x509.Certificate) string {
 	sum := sha256.Sum256(ca.RawSubjectPublicKeyInfo)
 	return hex.EncodeToString(sum[:])
+}
+
+// ClusterHash identifies the cluster of a CA, also after a rotation. It is the CAHash of the cluster's first CA, which later CAs have
+// in their subject.
+func ClusterHash(ca *x509.Certificate) string {
+	if first := ca.Subject.OrganizationalUnit; len(first) == 1 && len(first[0]) == 2*sha256.Size {
+		return first[0]
+	}
+	return CAHash(ca)
 }

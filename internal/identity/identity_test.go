@@ -83,8 +83,8 @@ var (
 func TestPrincipalRoundTrip(t *testing.T) {
 	a := newAuthority(t)
 	for _, p := range []Principal{
-		coordinator, node, {KindUser, "ada@example.org", RoleAdmin, 0}, {KindUser, "grace+1", RoleViewer, 0},
-		{KindNode, "a.b.c", RoleNode, 0}, {KindNode, "n1", RoleNode, 1 << 50},
+		coordinator, node, {KindUser, "ada@example.org", RoleAdmin, 0, 0}, {KindUser, "grace+1", RoleViewer, 7, 2},
+		{KindNode, "a.b.c", RoleNode, 0, 1}, {KindNode, "n1", RoleNode, 1 << 50, 0},
 	} {
 		c := a.issue(p, time.Hour, time.Hour)
 		if got := c.Principal(); got != p {
@@ -246,20 +246,20 @@ func TestHandshakeVerifiesBothPeers(t *testing.T) {
 		want   error
 		who    Principal
 	}{
-		{"node to coordinator", good, ClientTLS(a.cert, hold(a.issue(node, time.Hour, time.Hour))), nil, node},
-		{"anonymous client to coordinator", good, ClientTLS(a.cert, nil), nil, Principal{}},
-		{"holder without a certificate", good, ClientTLS(a.cert, &Holder{}), nil, Principal{}},
+		{"node to coordinator", good, ClientTLS(hold(a.issue(node, time.Hour, time.Hour)), a.cert), nil, node},
+		{"anonymous client to coordinator", good, ClientTLS(nil, a.cert), nil, Principal{}},
+		{"holder without a certificate", good, ClientTLS(&Holder{}, a.cert), nil, Principal{}},
 		{"joining client to coordinator", good, joining, nil, Principal{}},
 		{"joining client to another cluster", other.issue(coordinator, time.Hour, time.Hour), joining, ErrWrongCA, Principal{}},
 		{"joining client to an impostor", impostor, joining, ErrWrongCA, Principal{}},
 		{"joining client to a node", a.issue(node, time.Hour, time.Hour), joining, ErrNoIdentity, Principal{}},
-		{"node to another cluster", other.issue(coordinator, time.Hour, time.Hour), ClientTLS(a.cert, nil), ErrWrongCA, Principal{}},
-		{"node to a node", a.issue(node, time.Hour, time.Hour), ClientTLS(a.cert, nil), ErrNoIdentity, Principal{}},
-		{"clock behind", a.issue(coordinator, -time.Hour, 2*time.Hour), ClientTLS(a.cert, nil), ErrClock, Principal{}},
+		{"node to another cluster", other.issue(coordinator, time.Hour, time.Hour), ClientTLS(nil, a.cert), ErrWrongCA, Principal{}},
+		{"node to a node", a.issue(node, time.Hour, time.Hour), ClientTLS(nil, a.cert), ErrNoIdentity, Principal{}},
+		{"clock behind", a.issue(coordinator, -time.Hour, 2*time.Hour), ClientTLS(nil, a.cert), ErrClock, Principal{}},
 		{"clock ahead", a.issue(coordinator, 2*time.Hour, -time.Hour), joining, ErrClock, Principal{}},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			atServer, atClient, state := handshake(t, ServerTLS(a.cert, hold(row.server)), row.client)
+			atServer, atClient, state := handshake(t, ServerTLS(hold(row.server), a.cert), row.client)
 			if !errors.Is(atClient, row.want) || row.want == nil && atClient != nil {
 				t.Fatalf("client: %v, want %v", atClient, row.want)
 			}
@@ -278,14 +278,14 @@ func TestHandshakeVerifiesBothPeers(t *testing.T) {
 		})
 	}
 	t.Run("certificate of another cluster", func(t *testing.T) {
-		client := ClientTLS(a.cert, hold(other.issue(node, time.Hour, time.Hour)))
-		if _, atClient, _ := handshake(t, ServerTLS(a.cert, hold(good)), client); atClient == nil {
+		client := ClientTLS(hold(other.issue(node, time.Hour, time.Hour)), a.cert)
+		if _, atClient, _ := handshake(t, ServerTLS(hold(good), a.cert), client); atClient == nil {
 			t.Error("the handshake succeeded")
 		}
 	})
 	t.Run("TLS 1.2", func(t *testing.T) {
 		old := &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}
-		if _, atClient, _ := handshake(t, ServerTLS(a.cert, hold(good)), old); atClient == nil {
+		if _, atClient, _ := handshake(t, ServerTLS(hold(good), a.cert), old); atClient == nil {
 			t.Error("the handshake succeeded")
 		}
 	})
@@ -294,7 +294,7 @@ func TestHandshakeVerifiesBothPeers(t *testing.T) {
 func TestHolderRotatesCertificate(t *testing.T) {
 	a := newAuthority(t)
 	h := &Holder{}
-	server, client := ServerTLS(a.cert, h), ClientTLS(a.cert, nil)
+	server, client := ServerTLS(h, a.cert), ClientTLS(nil, a.cert)
 	if _, err, _ := handshake(t, server, client); err == nil {
 		t.Error("a server without a certificate was trusted")
 	}

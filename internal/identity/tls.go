@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -30,15 +31,13 @@ func RenewAt(c *tls.Certificate) time.Time {
 	return c.Leaf.NotBefore.Add(life * 2 / 3)
 }
 
-// ServerTLS returns a server configuration that presents h's certificate and verifies client certificates against ca. It also
-// accepts clients without a certificate, so the server must authorize each request.
-func ServerTLS(ca *x509.Certificate, h *Holder) *tls.Config {
-	pool := x509.NewCertPool()
-	pool.AddCert(ca)
+// ServerTLS returns a server configuration that presents h's certificate and verifies client certificates against the CAs. It
+// also accepts clients without a certificate, so the server must authorize each request.
+func ServerTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		ClientAuth: tls.VerifyClientCertIfGiven,
-		ClientCAs:  pool,
+		ClientCAs:  poolOf(cas),
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			if c := h.Get(); c != nil {
 				return c, nil
@@ -48,10 +47,18 @@ func ServerTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	}
 }
 
-// ClientTLS returns a client configuration that accepts any coordinator certificate signed by ca, regardless of the server's
-// address. If h is nil, the client presents no certificate.
-func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
-	return client(h, func(chain []*x509.Certificate) error { return verify(chain, ca) })
+func poolOf(certs []*x509.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, c := range certs {
+		pool.AddCert(c)
+	}
+	return pool
+}
+
+// ClientTLS returns a client configuration that accepts any coordinator certificate signed by one of the CAs, regardless of the
+// server's address. If h is nil, the client presents no certificate.
+func ClientTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
+	return client(h, func(chain []*x509.Certificate) error { return verify(chain, cas...) })
 }
 
 // AnyNode is a DNS name that is included in every node's certificate. It exists because Prometheus expects the same server name
@@ -67,8 +74,8 @@ const AgentServerName = "agents.muster"
 
 // AgentTLS is like ClientTLS, but sets the server name to AgentServerName. If h already holds the agent's certificate, the server
 // name gets a prefix that is unique to this agent.
-func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
-	c := ClientTLS(ca, h)
+func AgentTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
+	c := ClientTLS(h, cas...)
 	c.ServerName = AgentServerName
 	// Like Go's default, X25519MLKEM768, the first of these resists quantum computers. It needs less CPU time in Go 1.26.
 	c.CurvePreferences = []tls.CurveID{tls.SecP256r1MLKEM768, tls.CurveP256}
@@ -116,7 +123,8 @@ func JoinTLS(t Token) *tls.Config {
 				return verify(chain, c)
 			}
 		}
-		return fmt.Errorf("%w: the token and the coordinator at this address belong to different clusters", ErrWrongCA)
+		return fmt.Errorf("%w: the token and the coordinator at this address belong to different clusters, "+
+			"or the token is older than the last rotation of the CA", ErrWrongCA)
 	})
 }
 
@@ -137,7 +145,8 @@ func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			// Leave out the CA. crypto/x509 would check the signature twice: against the root, and against its copy in the chain.
 			if cert := h.Get(); cert != nil {
-				return &tls.Certificate{Certificate: cert.Certificate[:1], PrivateKey: cert.PrivateKey, Leaf: cert.Leaf}, nil
+				chain := cert.Certificate[:max(1, len(cert.Certificate)-2)] // during a rotation, this includes the bridge
+				return &tls.Certificate{Certificate: chain, PrivateKey: cert.PrivateKey, Leaf: cert.Leaf}, nil
 			}
 			return &tls.Certificate{}, nil // continue without a client certificate
 		}
@@ -145,15 +154,19 @@ func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config
 	return c
 }
 
-// verify checks that the chain's leaf is a coordinator certificate signed by ca.
-func verify(chain []*x509.Certificate, ca *x509.Certificate) error {
-	pool := x509.NewCertPool()
-	pool.AddCert(ca)
+// verify checks that the chain's leaf is a coordinator certificate signed by one of the CAs, directly or through a bridge.
+func verify(chain []*x509.Certificate, cas ...*x509.Certificate) error {
 	leaf := chain[0]
-	_, err := leaf.Verify(x509.VerifyOptions{Roots: pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
+	bridges := slices.DeleteFunc(slices.Clone(chain[1:]), func(c *x509.Certificate) bool { return bytes.Equal(c.RawSubject, c.RawIssuer) })
+	_, err := leaf.Verify(x509.VerifyOptions{
+		Roots: poolOf(cas), Intermediates: poolOf(bridges), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	})
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 		return fmt.Errorf("%w: the coordinator's is valid from %s to %s, but the time is %s: check the clock", ErrClock,
 			leaf.NotBefore.UTC().Format(time.RFC3339), leaf.NotAfter.UTC().Format(time.RFC3339), time.Now().UTC().Format(time.RFC3339))
+	}
+	if theirs := chain[len(chain)-1]; err != nil && CAHash(theirs) != CAHash(cas[0]) && ClusterHash(theirs) == ClusterHash(cas[0]) {
+		return ErrRotated
 	}
 	if err != nil {
 		return fmt.Errorf("%w: the coordinator at this address belongs to another cluster", ErrWrongCA)

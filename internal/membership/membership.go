@@ -10,6 +10,7 @@
 package membership
 
 import (
+	"bytes"
 	"context"
 	crand "crypto/rand"
 	"encoding/hex"
@@ -89,7 +90,7 @@ type Config struct {
 	Name string
 	// Cluster is the cluster ID, at most 200 bytes. Messages from other clusters are dropped.
 	Cluster string
-	// Key encrypts the gossip: 16, 24 or 32 bytes.
+	// Key encrypts the gossip: 16, 24 or 32 bytes. SetKeys replaces it.
 	Key []byte
 	// Sockets are the gossip sockets. New takes ownership of them, and closes them if it fails. The sockets are not used if
 	// Transport is set.
@@ -130,6 +131,7 @@ type Membership struct {
 	// largest is the peak size of the members map. It is updated just before entries are pruned.
 	largest  int
 	conflict nameConflict
+	keys     [][]byte      // the arguments of the last call of SetKeys
 	rejoin   chan struct{} // Rejoin signals this channel, which has capacity 1
 }
 
@@ -174,7 +176,8 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 
 func (m *Membership) memberlistConfig() *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
-	c.Name, c.Label, c.SecretKey = m.cfg.Name, "muster/"+m.cfg.Cluster, m.cfg.Key
+	c.Name, c.Label = m.cfg.Name, "muster/"+m.cfg.Cluster
+	c.Keyring, _ = memberlist.NewKeyring(nil, m.cfg.Key) // New has checked the key
 	c.ProbeInterval, c.ProbeTimeout = 500*time.Millisecond, 250*time.Millisecond
 	c.SuspicionMult = 4
 	c.GossipInterval = 100 * time.Millisecond
@@ -219,6 +222,36 @@ func (m *Membership) setUpTransport() error {
 	c.AdvertiseAddr, c.AdvertisePort = advertise.String(), int(at.Port())
 	m.addr = net.JoinHostPort(c.AdvertiseAddr, strconv.Itoa(c.AdvertisePort))
 	return nil
+}
+
+// keyLinger is how long a member still accepts a key that it no longer has. The members learn of a rotation at different times.
+const keyLinger = 2 * time.Minute
+
+// SetKeys makes the member encrypt with the first key, and also accept the second, which may be nil. It accepts earlier keys for two
+// more minutes. It fails if a key has the wrong length.
+func (m *Membership) SetKeys(primary, other []byte) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	ring := m.conf.Keyring
+	err := errors.Join(ring.AddKey(primary), ring.UseKey(primary))
+	if len(other) > 0 {
+		err = errors.Join(err, ring.AddKey(other))
+	}
+	m.keys = [][]byte{primary, other}
+	wanted := func(key []byte) bool { return bytes.Equal(key, m.keys[0]) || bytes.Equal(key, m.keys[1]) }
+	for _, key := range ring.GetKeys() {
+		if wanted(key) {
+			continue
+		}
+		time.AfterFunc(keyLinger, func() {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			if !wanted(key) {
+				_ = ring.RemoveKey(key) // it fails only for the primary key
+			}
+		})
+	}
+	return err
 }
 
 // Address returns this member's advertised HOST:PORT.

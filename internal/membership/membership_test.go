@@ -744,3 +744,26 @@ func TestQueryGuardClassifiesResponses(t *testing.T) {
 		})
 	}
 }
+
+func TestKeysChangeWithoutADepartureAndTheOldKeyEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, all := startFive(t)
+		next, stays := []byte("another key of thirty-two bytes."), all[4]
+		for _, keys := range [][2][]byte{{key, next}, {next, nil}} {
+			for _, m := range all {
+				if keys[1] != nil || m != stays {
+					if err := m.SetKeys(keys[0], keys[1]); err != nil {
+						t.Fatal(err)
+					}
+				}
+				time.Sleep(10 * time.Second)
+			}
+		}
+		for _, m := range all {
+			if gone := all[0].departuresOf(m.cfg.Name); len(gone) > 0 {
+				t.Errorf("a member has departed: %v", gone)
+			}
+		}
+		until(t, 2*keyLinger, "the member that still sends with the old key is dead", func() bool { return all[0].state(stays.cfg.Name) == Dead })
+	})
+}

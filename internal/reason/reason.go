@@ -19,7 +19,7 @@ const (
 	SessionStale    = "SESSION_STALE"
 	// NodeExists means that a join token was rejected because the node already exists.
 	NodeExists = "NODE_EXISTS"
-	// Revoked means that a certificate was rejected because its node was deleted.
+	// Revoked means that a certificate was rejected because its node was deleted, or its user was revoked.
 	Revoked = "CERTIFICATE_REVOKED"
 	// NotRunning means that the requested pod or container is not running.
 	NotRunning = "NOT_RUNNING"

@@ -39,6 +39,8 @@ type HTTPSConfig struct {
 	TLS *tls.Config
 	// Open, if true, disables authentication for all endpoints (--metrics-auth=none).
 	Open bool
+	// Verify checks the client certificate of each request, for example for a revocation. It may be nil.
+	Verify func(tls.ConnectionState) error
 	// Bearer checks a bearer token. It returns nil if the token is valid.
 	Bearer func(ctx context.Context, token string) error
 }
@@ -155,6 +157,9 @@ func (h *HTTPS) authenticate(r *http.Request) error {
 	if header == "" {
 		if p, err := identity.FromTLS(r.TLS); err != nil || p.Role == identity.RoleOutpost {
 			return errors.New("a client certificate or a bearer token is required")
+		}
+		if h.cfg.Verify != nil {
+			return h.cfg.Verify(*r.TLS)
 		}
 		return nil
 	}

@@ -206,7 +206,7 @@ func TestHTTPSAuthentication(t *testing.T) {
 			}
 			health := &Health{}
 			health.Check("store", func(context.Context) error { return errors.New("down") })
-			client := identity.ClientTLS(a.cert, row.client)
+			client := identity.ClientTLS(row.client, a.cert)
 			status, body := ask(t, a, HTTPSConfig{Open: row.auth == "none", Bearer: bearer}, metrics, health, client, row.path, row.header)
 			if status != row.status || !strings.Contains(body, row.body) {
 				t.Errorf("%d %q, want %d with %q", status, body, row.status, row.body)
@@ -220,7 +220,7 @@ func TestHTTPSAuthentication(t *testing.T) {
 		}
 		stop := serve(t, l, a, HTTPSConfig{Open: true})
 		defer stop()
-		client := identity.ClientTLS(a.cert, otherCA.issue(ada))
+		client := identity.ClientTLS(otherCA.issue(ada), a.cert)
 		if _, _, err := get(t, l.Addr().String(), client, "/metrics", ""); err == nil {
 			t.Error("served")
 		}
@@ -234,7 +234,7 @@ func serve(t *testing.T, l net.Listener, a *authority, cfg HTTPSConfig) (stop fu
 		t.Fatal(err)
 	}
 	cfg.Listener = l
-	cfg.TLS = identity.ServerTLS(a.cert, a.issue(identity.Principal{Kind: identity.KindCoordinator, Name: "c"}))
+	cfg.TLS = identity.ServerTLS(a.issue(identity.Principal{Kind: identity.KindCoordinator, Name: "c"}), a.cert)
 	return run(t, cfg, HTTPSDeps{Metrics: metrics, Health: &Health{}, Log: quiet})
 }
 
@@ -264,7 +264,7 @@ func ask(t *testing.T, a *authority, cfg HTTPSConfig,
 		t.Fatal(err)
 	}
 	cfg.Listener = l
-	cfg.TLS = identity.ServerTLS(a.cert, a.issue(identity.Principal{Kind: identity.KindCoordinator, Name: "c"}))
+	cfg.TLS = identity.ServerTLS(a.issue(identity.Principal{Kind: identity.KindCoordinator, Name: "c"}), a.cert)
 	defer run(t, cfg, HTTPSDeps{
 		Metrics: metrics, Health: health, Log: quiet,
 		Agents: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -317,7 +317,7 @@ func TestIdleConnectionsAreLimited(t *testing.T) {
 		}
 		defer conn.Close()
 	}
-	if status, _, err := get(t, l.Addr().String(), identity.ClientTLS(a.cert, nil), "/healthz", ""); status != http.StatusOK {
+	if status, _, err := get(t, l.Addr().String(), identity.ClientTLS(nil, a.cert), "/healthz", ""); status != http.StatusOK {
 		t.Errorf("another client: status %d, %v", status, err)
 	}
 	for end := time.Now().Add(3 * time.Second); runtime.NumGoroutine() > before+maxConns+20; time.Sleep(time.Millisecond) {
@@ -334,7 +334,7 @@ func TestHeadersAreLimitedAndHTTP2IsOff(t *testing.T) {
 	}
 	a := newAuthority(t)
 	defer serve(t, l, a, HTTPSConfig{Open: true})()
-	client := identity.ClientTLS(a.cert, nil)
+	client := identity.ClientTLS(nil, a.cert)
 	status, _, err := get(t, l.Addr().String(), client, "/healthz", strings.Repeat("x", 16<<10))
 	if status != http.StatusRequestHeaderFieldsTooLarge {
 		t.Errorf("a header of 16 KiB: status %d, %v", status, err)

@@ -132,7 +132,7 @@ func newSimulatedAgent(
 ) *simulatedAgent {
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
-	tls := credentials.NewTLS(identity.AgentTLS(creds.CA, holder))
+	tls := credentials.NewTLS(identity.AgentTLS(holder, creds.CA))
 	a := &simulatedAgent{
 		maxPods: int32(maxPods), changed: map[spec.ProbeID]spec.ProbeState{}, results: session.NewResults(),
 		pods:  &simulatedPods{statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), since: time.Now()},

@@ -243,7 +243,7 @@ func (g *localGroup) login(through int, name, role string) *tls.Config {
 func tlsWith(own *identity.Credentials) *tls.Config {
 	holder := &identity.Holder{}
 	holder.Set(own.TLS())
-	return identity.ClientTLS(own.CA, holder)
+	return identity.ClientTLS(holder, own.CA)
 }
 
 // tlsOf returns a client's configuration with the certificate in a server's identity.pem.

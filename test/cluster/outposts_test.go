@@ -180,7 +180,7 @@ func mustRefuseSession(w *world, outpost string) {
 	var holder identity.Holder
 	holder.Set(creds.TLS())
 	conn, err := grpc.NewClient("passthrough:///"+w.join, w.fromHost(outpost),
-		grpc.WithTransportCredentials(credentials.NewTLS(identity.ClientTLS(creds.CA, &holder))))
+		grpc.WithTransportCredentials(credentials.NewTLS(identity.ClientTLS(&holder, creds.CA))))
 	w.noError(err)
 	defer conn.Close()
 	session, err := agentv1.NewAgentServiceClient(conn).Connect(w.t.Context())

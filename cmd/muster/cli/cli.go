@@ -46,6 +46,7 @@ func (e Env) UnderSystemd() bool { return e.Getenv("NOTIFY_SOCKET") != "" }
 
 // The sections of "muster --help".
 const (
+	GroupSetup   = "Setup Commands"
 	GroupServers = "Server Commands"
 	GroupObjects = "Object Commands"
 	GroupPods    = "Troubleshooting and Debugging Commands"
@@ -66,7 +67,8 @@ func NewRoot(commands ...*cobra.Command) *cobra.Command {
 	root.Long = `muster is a distributed probing service. Agents on several machines check your services, and the coordinator alerts
 when a quorum of them agrees. It also runs and probes pods, which leave a dead machine within seconds.
 
-To get started, run "muster dev". In another terminal, run "muster create check NAME URL" or "muster apply -f FILE".`
+To get started, run "muster dev". In another terminal, run "muster create check NAME URL" or "muster apply -f FILE".
+For a cluster of real machines, start with "muster init".`
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if cmd.HasSubCommands() { // in "muster aply -f x", the mistake is the command and not the flag
@@ -74,7 +76,7 @@ To get started, run "muster dev". In another terminal, run "muster create check 
 		}
 		return Usage(err)
 	})
-	for _, g := range []string{GroupServers, GroupObjects, GroupPods, GroupCluster} {
+	for _, g := range []string{GroupSetup, GroupServers, GroupObjects, GroupPods, GroupCluster} {
 		root.AddGroup(&cobra.Group{ID: g, Title: g + ":"})
 	}
 	wrapArgsErrors(root)

@@ -28,8 +28,8 @@ func Commands(env cli.Env) []*cobra.Command {
 			convertCommand(env)),
 		cli.InGroup(cli.GroupPods, logsCommand(o), execCommand(o), forwardCommand(o), probeCommand(o), whyCommand(o), topCommand(o)),
 		cli.InGroup(cli.GroupCluster, statusCommand(o), pauseCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false),
-			drainCommand(o), moveCommand(o), taintCommand(o), tokenCommand(o), imageCommand(o), configCommand(o), snapshotCommand(o),
-			versionCommand(o)),
+			drainCommand(o), moveCommand(o), taintCommand(o), tokenCommand(o), userCommand(o), rotateCommand(o), imageCommand(o),
+			configCommand(o), snapshotCommand(o), versionCommand(o)),
 	)
 }
 

@@ -80,15 +80,18 @@ func configCommand(o *options) *cobra.Command {
 			return nil
 		},
 	}
-	role := ""
+	role, user := "", ""
 	export := &cobra.Command{
 		Use: "export DIR", Short: "Write ca.pem, cert.pem, key.pem and client.yaml for other clients", Args: cobra.ExactArgs(1),
 		Example: "  muster config export pem\n  grpcurl -cacert pem/ca.pem -cert pem/cert.pem -key pem/key.pem HOST:PORT list\n" +
-			"  muster config export --role viewer /etc/prometheus/muster     # a new read-only certificate",
+			"  muster config export --role viewer --user prometheus /etc/prometheus/muster     # a new read-only certificate",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if role == "" && user != "" {
+				return cli.Usagef("--user requires --role")
+			}
 			target, err := o.config.Target(o.env)
 			if err == nil && role != "" {
-				target, err = o.issue(cmd.Context(), target, role)
+				target, err = o.issue(cmd.Context(), target, role, cmp.Or(user, strings.ToLower(role)))
 			}
 			if err != nil {
 				return err
@@ -97,6 +100,7 @@ func configCommand(o *options) *cobra.Command {
 		},
 	}
 	export.Flags().StringVar(&role, "role", "", "issue a new one-year certificate with this role: viewer, editor or admin")
+	export.Flags().StringVar(&user, "user", "", `name in the new certificate, by which "muster user revoke" revokes it (default: the role)`)
 	for _, c := range []*cobra.Command{view, contexts, use, export} {
 		o.configFlags(c)
 	}
@@ -113,16 +117,16 @@ func (o *options) loadConfig() (*clientconfig.Config, string, error) {
 }
 
 // issue returns a copy of the client context, with a new key and a certificate for the given role. The user must have the admin role.
-func (o *options) issue(ctx context.Context, target clientconfig.Context, role string) (clientconfig.Context, error) {
+func (o *options) issue(ctx context.Context, target clientconfig.Context, role, user string) (clientconfig.Context, error) {
 	n := wire.Enum[musterv1.Role](strings.ToLower(role))
-	if n <= 0 || n == musterv1.Role_ROLE_NODE {
+	if !identity.Role(strings.ToLower(role)).ForUsers() {
 		return target, cli.Usagef("--role %s: want viewer, editor or admin", role)
 	}
 	key, err := identity.NewKey()
 	if err != nil {
 		return target, err
 	}
-	csr, err := identity.Request(key, role)
+	csr, err := identity.Request(key, user)
 	if err != nil {
 		return target, err
 	}

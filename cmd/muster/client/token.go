@@ -11,17 +11,18 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/wire"
 )
 
 func tokenCommand(o *options) *cobra.Command {
-	role, ttl, uses := "node", time.Hour, int32(1)
+	role, ttl, uses, command := "node", time.Hour, int32(1), false
 	create := &cobra.Command{
 		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
 		Example: `  muster token create   # lets one agent join within an hour
-  muster token create --role coordinator --uses 2
+  muster token create --role coordinator --uses 2 --print-join-command
   muster token create --role viewer --ttl 24h`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			n := wire.Enum[musterv1.Role](strings.ToLower(role))
@@ -31,12 +32,21 @@ func tokenCommand(o *options) *cobra.Command {
 			if uses < 1 || uses > 1000 {
 				return cli.Usagef("--uses %d: want 1 to 1000", uses)
 			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
+			if command && identity.Role(wire.Text(n)).ForUsers() {
+				return cli.Usagef(`--print-join-command is for servers: give a user a certificate with "muster config export --role %s"`, role)
+			}
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) (err error) {
+				prefix := ""
+				if command {
+					if prefix, err = joinCommand(ctx, c, n); err != nil {
+						return err
+					}
+				}
 				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: n, Ttl: durationpb.New(ttl), Uses: uses})
 				if err != nil {
 					return err
 				}
-				fmt.Fprintln(o.env.Stdout, r.GetToken())
+				fmt.Fprintln(o.env.Stdout, prefix+r.GetToken())
 				return nil
 			})
 		},
@@ -44,6 +54,7 @@ func tokenCommand(o *options) *cobra.Command {
 	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, outpost, coordinator, viewer, editor or admin")
 	create.Flags().DurationVar(&ttl, "ttl", ttl, "time until the token expires, 1m to 720h")
 	create.Flags().Int32Var(&uses, "uses", uses, "number of times that the token can be used, 1 to 1000")
+	create.Flags().BoolVar(&command, "print-join-command", false, "print the whole command for the new machine, and not only the token")
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
 		Example: "  muster token list",
@@ -68,6 +79,19 @@ func tokenCommand(o *options) *cobra.Command {
 		o.connectFlags(c)
 	}
 	return cli.Parent("token", "Manage join and access tokens", create, list, revoke)
+}
+
+// joinCommand returns the command with which a machine joins in the given role, up to the token.
+func joinCommand(ctx context.Context, c *client, role musterv1.Role) (string, error) {
+	s, err := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+	command := "muster join " + s.GetAddresses()["listen"]
+	if strings.Contains(command, "[") { // a shell would take an IPv6 address for a pattern
+		command = "muster join '" + s.GetAddresses()["listen"] + "'"
+	}
+	if role != musterv1.Role_ROLE_NODE {
+		command += " --" + wire.Text(role)
+	}
+	return command + " --token ", err
 }
 
 func (o *options) listTokens(ctx context.Context, c *client, _ []string) error {

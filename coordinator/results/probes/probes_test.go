@@ -334,7 +334,9 @@ func TestConfirmedRunContinuesWithTheNextAttempt(t *testing.T) {
 		table.Declare("u", spec.ObjectName{Name: "p"}, "n", 1, []spec.ProbeState{{ID: id, Verdict: spec.ResultSuccess}})
 		h := table.Handle(Key{id, 1})
 		table.SetRunLength(h, 500)
-		table.Observe(func(yield func(Handle, *spec.Attempt) bool) { yield(h, &spec.Attempt{Start: time.Now(), Result: result}) })
+		table.Observe(func(yield func(Handle, *spec.Attempt) bool) {
+			yield(h, &spec.Attempt{Start: time.Now(), Result: result})
+		})
 		if got := table.List(Filter{})[0].RunLength; got != want {
 			t.Errorf("after a %v, the run has %d attempts, want %d", result, got, want)
 		}

@@ -88,8 +88,8 @@ const (
 	Role_ROLE_VIEWER Role = 2
 	// Reads and writes objects, including Secrets. It cannot delete nodes.
 	Role_ROLE_EDITOR Role = 3
-	// Has the editor's permissions. It can also manage tokens, delete nodes, import and remove images, save snapshots and
-	// call Resume.
+	// Has the editor's permissions. It can also manage tokens and certificates, delete nodes, import and remove images, save
+	// snapshots and call Resume.
 	Role_ROLE_ADMIN Role = 4
 	// The role of an agent that only probes the targets of checks. It may read only its own checks.
 	Role_ROLE_OUTPOST Role = 5

@@ -9,6 +9,7 @@ package musterv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -189,6 +190,89 @@ func (x *GetLeaderResponse) GetCoordinators() []string {
 	return nil
 }
 
+// GetTimeRequest is empty.
+type GetTimeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetTimeRequest) Reset() {
+	*x = GetTimeRequest{}
+	mi := &file_muster_v1_coordinator_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetTimeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetTimeRequest) ProtoMessage() {}
+
+func (x *GetTimeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_coordinator_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetTimeRequest.ProtoReflect.Descriptor instead.
+func (*GetTimeRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{2}
+}
+
+// GetTimeResponse is the response of GetTime.
+type GetTimeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The coordinator's wall clock.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetTimeResponse) Reset() {
+	*x = GetTimeResponse{}
+	mi := &file_muster_v1_coordinator_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetTimeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetTimeResponse) ProtoMessage() {}
+
+func (x *GetTimeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_coordinator_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetTimeResponse.ProtoReflect.Descriptor instead.
+func (*GetTimeResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *GetTimeResponse) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
 // Coordinator is the state of one coordinator.
 type Coordinator struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -214,7 +298,7 @@ type Coordinator struct {
 
 func (x *Coordinator) Reset() {
 	*x = Coordinator{}
-	mi := &file_muster_v1_coordinator_proto_msgTypes[2]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -226,7 +310,7 @@ func (x *Coordinator) String() string {
 func (*Coordinator) ProtoMessage() {}
 
 func (x *Coordinator) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_coordinator_proto_msgTypes[2]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -239,7 +323,7 @@ func (x *Coordinator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Coordinator.ProtoReflect.Descriptor instead.
 func (*Coordinator) Descriptor() ([]byte, []int) {
-	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Coordinator) GetName() string {
@@ -307,7 +391,7 @@ type ListCoordinatorsRequest struct {
 
 func (x *ListCoordinatorsRequest) Reset() {
 	*x = ListCoordinatorsRequest{}
-	mi := &file_muster_v1_coordinator_proto_msgTypes[3]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -319,7 +403,7 @@ func (x *ListCoordinatorsRequest) String() string {
 func (*ListCoordinatorsRequest) ProtoMessage() {}
 
 func (x *ListCoordinatorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_coordinator_proto_msgTypes[3]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -332,7 +416,7 @@ func (x *ListCoordinatorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCoordinatorsRequest.ProtoReflect.Descriptor instead.
 func (*ListCoordinatorsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{5}
 }
 
 // ListCoordinatorsResponse is the response of ListCoordinators.
@@ -348,7 +432,7 @@ type ListCoordinatorsResponse struct {
 
 func (x *ListCoordinatorsResponse) Reset() {
 	*x = ListCoordinatorsResponse{}
-	mi := &file_muster_v1_coordinator_proto_msgTypes[4]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -360,7 +444,7 @@ func (x *ListCoordinatorsResponse) String() string {
 func (*ListCoordinatorsResponse) ProtoMessage() {}
 
 func (x *ListCoordinatorsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_coordinator_proto_msgTypes[4]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -373,7 +457,7 @@ func (x *ListCoordinatorsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCoordinatorsResponse.ProtoReflect.Descriptor instead.
 func (*ListCoordinatorsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListCoordinatorsResponse) GetCoordinators() []*Coordinator {
@@ -403,7 +487,7 @@ type DeleteCoordinatorRequest struct {
 
 func (x *DeleteCoordinatorRequest) Reset() {
 	*x = DeleteCoordinatorRequest{}
-	mi := &file_muster_v1_coordinator_proto_msgTypes[5]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -415,7 +499,7 @@ func (x *DeleteCoordinatorRequest) String() string {
 func (*DeleteCoordinatorRequest) ProtoMessage() {}
 
 func (x *DeleteCoordinatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_coordinator_proto_msgTypes[5]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -428,7 +512,7 @@ func (x *DeleteCoordinatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCoordinatorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCoordinatorRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DeleteCoordinatorRequest) GetName() string {
@@ -454,7 +538,7 @@ type DeleteCoordinatorResponse struct {
 
 func (x *DeleteCoordinatorResponse) Reset() {
 	*x = DeleteCoordinatorResponse{}
-	mi := &file_muster_v1_coordinator_proto_msgTypes[6]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -466,7 +550,7 @@ func (x *DeleteCoordinatorResponse) String() string {
 func (*DeleteCoordinatorResponse) ProtoMessage() {}
 
 func (x *DeleteCoordinatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_coordinator_proto_msgTypes[6]
+	mi := &file_muster_v1_coordinator_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -479,20 +563,23 @@ func (x *DeleteCoordinatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCoordinatorResponse.ProtoReflect.Descriptor instead.
 func (*DeleteCoordinatorResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_coordinator_proto_rawDescGZIP(), []int{8}
 }
 
 var File_muster_v1_coordinator_proto protoreflect.FileDescriptor
 
 const file_muster_v1_coordinator_proto_rawDesc = "" +
 	"\n" +
-	"\x1bmuster/v1/coordinator.proto\x12\tmuster.v1\x1a\x14muster/v1/meta.proto\"L\n" +
+	"\x1bmuster/v1/coordinator.proto\x12\tmuster.v1\x1a\x14muster/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"L\n" +
 	"\x10GetLeaderRequest\x128\n" +
 	"\bprevious\x18\x01 \x01(\v2\x1c.muster.v1.GetLeaderResponseR\bprevious\"a\n" +
 	"\x11GetLeaderResponse\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\tR\x04term\x12\x14\n" +
 	"\x05leads\x18\x02 \x01(\bR\x05leads\x12\"\n" +
-	"\fcoordinators\x18\x03 \x03(\tR\fcoordinators\"\xea\x01\n" +
+	"\fcoordinators\x18\x03 \x03(\tR\fcoordinators\"\x10\n" +
+	"\x0eGetTimeRequest\"A\n" +
+	"\x0fGetTimeResponse\x12.\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xea\x01\n" +
 	"\vCoordinator\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1a.muster.v1.CoordinatorRoleR\x04role\x12\x18\n" +
@@ -515,9 +602,10 @@ const file_muster_v1_coordinator_proto_rawDesc = "" +
 	"\x17COORDINATOR_ROLE_LEADER\x10\x01\x1a\n" +
 	"\x82\xb5\x18\x06Leader\x12+\n" +
 	"\x19COORDINATOR_ROLE_FOLLOWER\x10\x02\x1a\f\x82\xb5\x18\bFollower\x12)\n" +
-	"\x18COORDINATOR_ROLE_LEARNER\x10\x03\x1a\v\x82\xb5\x18\aLearner2\x99\x02\n" +
+	"\x18COORDINATOR_ROLE_LEARNER\x10\x03\x1a\v\x82\xb5\x18\aLearner2\xdb\x02\n" +
 	"\x12CoordinatorService\x12F\n" +
-	"\tGetLeader\x12\x1b.muster.v1.GetLeaderRequest\x1a\x1c.muster.v1.GetLeaderResponse\x12[\n" +
+	"\tGetLeader\x12\x1b.muster.v1.GetLeaderRequest\x1a\x1c.muster.v1.GetLeaderResponse\x12@\n" +
+	"\aGetTime\x12\x19.muster.v1.GetTimeRequest\x1a\x1a.muster.v1.GetTimeResponse\x12[\n" +
 	"\x10ListCoordinators\x12\".muster.v1.ListCoordinatorsRequest\x1a#.muster.v1.ListCoordinatorsResponse\x12^\n" +
 	"\x11DeleteCoordinator\x12#.muster.v1.DeleteCoordinatorRequest\x1a$.muster.v1.DeleteCoordinatorResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
@@ -534,32 +622,38 @@ func file_muster_v1_coordinator_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_coordinator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_muster_v1_coordinator_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_muster_v1_coordinator_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_muster_v1_coordinator_proto_goTypes = []any{
 	(CoordinatorRole)(0),              // 0: muster.v1.CoordinatorRole
 	(*GetLeaderRequest)(nil),          // 1: muster.v1.GetLeaderRequest
 	(*GetLeaderResponse)(nil),         // 2: muster.v1.GetLeaderResponse
-	(*Coordinator)(nil),               // 3: muster.v1.Coordinator
-	(*ListCoordinatorsRequest)(nil),   // 4: muster.v1.ListCoordinatorsRequest
-	(*ListCoordinatorsResponse)(nil),  // 5: muster.v1.ListCoordinatorsResponse
-	(*DeleteCoordinatorRequest)(nil),  // 6: muster.v1.DeleteCoordinatorRequest
-	(*DeleteCoordinatorResponse)(nil), // 7: muster.v1.DeleteCoordinatorResponse
+	(*GetTimeRequest)(nil),            // 3: muster.v1.GetTimeRequest
+	(*GetTimeResponse)(nil),           // 4: muster.v1.GetTimeResponse
+	(*Coordinator)(nil),               // 5: muster.v1.Coordinator
+	(*ListCoordinatorsRequest)(nil),   // 6: muster.v1.ListCoordinatorsRequest
+	(*ListCoordinatorsResponse)(nil),  // 7: muster.v1.ListCoordinatorsResponse
+	(*DeleteCoordinatorRequest)(nil),  // 8: muster.v1.DeleteCoordinatorRequest
+	(*DeleteCoordinatorResponse)(nil), // 9: muster.v1.DeleteCoordinatorResponse
+	(*timestamppb.Timestamp)(nil),     // 10: google.protobuf.Timestamp
 }
 var file_muster_v1_coordinator_proto_depIdxs = []int32{
-	2, // 0: muster.v1.GetLeaderRequest.previous:type_name -> muster.v1.GetLeaderResponse
-	0, // 1: muster.v1.Coordinator.role:type_name -> muster.v1.CoordinatorRole
-	3, // 2: muster.v1.ListCoordinatorsResponse.coordinators:type_name -> muster.v1.Coordinator
-	1, // 3: muster.v1.CoordinatorService.GetLeader:input_type -> muster.v1.GetLeaderRequest
-	4, // 4: muster.v1.CoordinatorService.ListCoordinators:input_type -> muster.v1.ListCoordinatorsRequest
-	6, // 5: muster.v1.CoordinatorService.DeleteCoordinator:input_type -> muster.v1.DeleteCoordinatorRequest
-	2, // 6: muster.v1.CoordinatorService.GetLeader:output_type -> muster.v1.GetLeaderResponse
-	5, // 7: muster.v1.CoordinatorService.ListCoordinators:output_type -> muster.v1.ListCoordinatorsResponse
-	7, // 8: muster.v1.CoordinatorService.DeleteCoordinator:output_type -> muster.v1.DeleteCoordinatorResponse
-	6, // [6:9] is the sub-list for method output_type
-	3, // [3:6] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	2,  // 0: muster.v1.GetLeaderRequest.previous:type_name -> muster.v1.GetLeaderResponse
+	10, // 1: muster.v1.GetTimeResponse.time:type_name -> google.protobuf.Timestamp
+	0,  // 2: muster.v1.Coordinator.role:type_name -> muster.v1.CoordinatorRole
+	5,  // 3: muster.v1.ListCoordinatorsResponse.coordinators:type_name -> muster.v1.Coordinator
+	1,  // 4: muster.v1.CoordinatorService.GetLeader:input_type -> muster.v1.GetLeaderRequest
+	3,  // 5: muster.v1.CoordinatorService.GetTime:input_type -> muster.v1.GetTimeRequest
+	6,  // 6: muster.v1.CoordinatorService.ListCoordinators:input_type -> muster.v1.ListCoordinatorsRequest
+	8,  // 7: muster.v1.CoordinatorService.DeleteCoordinator:input_type -> muster.v1.DeleteCoordinatorRequest
+	2,  // 8: muster.v1.CoordinatorService.GetLeader:output_type -> muster.v1.GetLeaderResponse
+	4,  // 9: muster.v1.CoordinatorService.GetTime:output_type -> muster.v1.GetTimeResponse
+	7,  // 10: muster.v1.CoordinatorService.ListCoordinators:output_type -> muster.v1.ListCoordinatorsResponse
+	9,  // 11: muster.v1.CoordinatorService.DeleteCoordinator:output_type -> muster.v1.DeleteCoordinatorResponse
+	8,  // [8:12] is the sub-list for method output_type
+	4,  // [4:8] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_coordinator_proto_init() }
@@ -574,7 +668,7 @@ func file_muster_v1_coordinator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_coordinator_proto_rawDesc), len(file_muster_v1_coordinator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -20,6 +20,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	CoordinatorService_GetLeader_FullMethodName         = "/muster.v1.CoordinatorService/GetLeader"
+	CoordinatorService_GetTime_FullMethodName           = "/muster.v1.CoordinatorService/GetTime"
 	CoordinatorService_ListCoordinators_FullMethodName  = "/muster.v1.CoordinatorService/ListCoordinators"
 	CoordinatorService_DeleteCoordinator_FullMethodName = "/muster.v1.CoordinatorService/DeleteCoordinator"
 )
@@ -30,9 +31,11 @@ const (
 //
 // CoordinatorService lists and removes the coordinators of a cluster. One of them leads, and the others pass all calls on to it.
 type CoordinatorServiceClient interface {
-	// Returns what the called coordinator knows about the leader. It is the only call that works without a quorum, and it
-	// accepts every certificate of the cluster.
+	// Returns what the called coordinator knows about the leader. It works without a quorum, and it accepts every
+	// certificate of the cluster.
 	GetLeader(ctx context.Context, in *GetLeaderRequest, opts ...grpc.CallOption) (*GetLeaderResponse, error)
+	// Returns the time on the called coordinator's clock. It needs neither a certificate nor a quorum.
+	GetTime(ctx context.Context, in *GetTimeRequest, opts ...grpc.CallOption) (*GetTimeResponse, error)
 	// Lists the coordinators as the leader sees them.
 	ListCoordinators(ctx context.Context, in *ListCoordinatorsRequest, opts ...grpc.CallOption) (*ListCoordinatorsResponse, error)
 	// Removes a coordinator, which then exits. It fails with NotFound (NOT_FOUND) if there is none of this name. It fails with
@@ -52,6 +55,16 @@ func (c *coordinatorServiceClient) GetLeader(ctx context.Context, in *GetLeaderR
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetLeaderResponse)
 	err := c.cc.Invoke(ctx, CoordinatorService_GetLeader_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *coordinatorServiceClient) GetTime(ctx context.Context, in *GetTimeRequest, opts ...grpc.CallOption) (*GetTimeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetTimeResponse)
+	err := c.cc.Invoke(ctx, CoordinatorService_GetTime_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -84,9 +97,11 @@ func (c *coordinatorServiceClient) DeleteCoordinator(ctx context.Context, in *De
 //
 // CoordinatorService lists and removes the coordinators of a cluster. One of them leads, and the others pass all calls on to it.
 type CoordinatorServiceServer interface {
-	// Returns what the called coordinator knows about the leader. It is the only call that works without a quorum, and it
-	// accepts every certificate of the cluster.
+	// Returns what the called coordinator knows about the leader. It works without a quorum, and it accepts every
+	// certificate of the cluster.
 	GetLeader(context.Context, *GetLeaderRequest) (*GetLeaderResponse, error)
+	// Returns the time on the called coordinator's clock. It needs neither a certificate nor a quorum.
+	GetTime(context.Context, *GetTimeRequest) (*GetTimeResponse, error)
 	// Lists the coordinators as the leader sees them.
 	ListCoordinators(context.Context, *ListCoordinatorsRequest) (*ListCoordinatorsResponse, error)
 	// Removes a coordinator, which then exits. It fails with NotFound (NOT_FOUND) if there is none of this name. It fails with
@@ -104,6 +119,9 @@ type UnimplementedCoordinatorServiceServer struct{}
 
 func (UnimplementedCoordinatorServiceServer) GetLeader(context.Context, *GetLeaderRequest) (*GetLeaderResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetLeader not implemented")
+}
+func (UnimplementedCoordinatorServiceServer) GetTime(context.Context, *GetTimeRequest) (*GetTimeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetTime not implemented")
 }
 func (UnimplementedCoordinatorServiceServer) ListCoordinators(context.Context, *ListCoordinatorsRequest) (*ListCoordinatorsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListCoordinators not implemented")
@@ -146,6 +164,24 @@ func _CoordinatorService_GetLeader_Handler(srv interface{}, ctx context.Context,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(CoordinatorServiceServer).GetLeader(ctx, req.(*GetLeaderRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _CoordinatorService_GetTime_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetTimeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CoordinatorServiceServer).GetTime(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CoordinatorService_GetTime_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CoordinatorServiceServer).GetTime(ctx, req.(*GetTimeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -196,6 +232,10 @@ var CoordinatorService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetLeader",
 			Handler:    _CoordinatorService_GetLeader_Handler,
+		},
+		{
+			MethodName: "GetTime",
+			Handler:    _CoordinatorService_GetTime_Handler,
 		},
 		{
 			MethodName: "ListCoordinators",

@@ -181,3 +181,11 @@ func Millis(d *durationpb.Duration) *float64 {
 	}
 	return new(float64(d.AsDuration()) / float64(time.Millisecond))
 }
+
+// Some lists up to five names, and counts the rest.
+func Some(names []string) string {
+	if len(names) > 5 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:5], ", "), len(names)-5)
+	}
+	return strings.Join(names, ", ")
+}

@@ -121,7 +121,8 @@ type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The certificate in DER format.
 	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	// The cluster's CA certificate in DER format.
+	// The cluster's CA certificate in DER format. During a rotation, two more certificates follow: the same CA signed by the old
+	// CA, and the old CA.
 	Ca            []byte `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -221,7 +222,9 @@ func (x *RotateCertificateRequest) GetCsr() []byte {
 type RotateCertificateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The certificate in DER format.
-	Certificate   []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	// The same as JoinResponse.ca.
+	Ca            []byte `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -259,6 +262,13 @@ func (*RotateCertificateResponse) Descriptor() ([]byte, []int) {
 func (x *RotateCertificateResponse) GetCertificate() []byte {
 	if x != nil {
 		return x.Certificate
+	}
+	return nil
+}
+
+func (x *RotateCertificateResponse) GetCa() []byte {
+	if x != nil {
+		return x.Ca
 	}
 	return nil
 }
@@ -1649,8 +1659,10 @@ type Welcome struct {
 	AskLocalPods bool `protobuf:"varint,9,opt,name=ask_local_pods,json=askLocalPods,proto3" json:"ask_local_pods,omitempty"`
 	// The longest time that the agent sleeps while it cannot reach a coordinator. It grows with the number of nodes.
 	MaxReconnectDelay *durationpb.Duration `protobuf:"bytes,10,opt,name=max_reconnect_delay,json=maxReconnectDelay,proto3" json:"max_reconnect_delay,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// During a rotation, the key that will replace gossip_key. The agent must accept messages with either key.
+	NextGossipKey []byte `protobuf:"bytes,11,opt,name=next_gossip_key,json=nextGossipKey,proto3" json:"next_gossip_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Welcome) Reset() {
@@ -1749,6 +1761,13 @@ func (x *Welcome) GetAskLocalPods() bool {
 func (x *Welcome) GetMaxReconnectDelay() *durationpb.Duration {
 	if x != nil {
 		return x.MaxReconnectDelay
+	}
+	return nil
+}
+
+func (x *Welcome) GetNextGossipKey() []byte {
+	if x != nil {
+		return x.NextGossipKey
 	}
 	return nil
 }
@@ -4759,7 +4778,9 @@ type RenewResponse struct {
 	// How long the lease stays valid, counted from the time at which the agent sent the renewal.
 	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// The API addresses of all coordinators, as HOST:PORT. They are sent in a stream's first response, and after each change.
-	Coordinators  []string `protobuf:"bytes,3,rep,name=coordinators,proto3" json:"coordinators,omitempty"`
+	Coordinators []string `protobuf:"bytes,3,rep,name=coordinators,proto3" json:"coordinators,omitempty"`
+	// For each user with revoked certificates, the lowest series number that is valid. It is sent at first, and after a change.
+	RevokedUsers  map[string]int64 `protobuf:"bytes,10,rep,name=revoked_users,json=revokedUsers,proto3" json:"revoked_users,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4811,6 +4832,13 @@ func (x *RenewResponse) GetTtl() *durationpb.Duration {
 func (x *RenewResponse) GetCoordinators() []string {
 	if x != nil {
 		return x.Coordinators
+	}
+	return nil
+}
+
+func (x *RenewResponse) GetRevokedUsers() map[string]int64 {
+	if x != nil {
+		return x.RevokedUsers
 	}
 	return nil
 }
@@ -4914,9 +4942,10 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x0e\n" +
 	"\x02ca\x18\x02 \x01(\fR\x02ca\",\n" +
 	"\x18RotateCertificateRequest\x12\x10\n" +
-	"\x03csr\x18\x01 \x01(\fR\x03csr\"=\n" +
+	"\x03csr\x18\x01 \x01(\fR\x03csr\"M\n" +
 	"\x19RotateCertificateResponse\x12 \n" +
-	"\vcertificate\x18\x01 \x01(\fR\vcertificate\"\xfc\x03\n" +
+	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x0e\n" +
+	"\x02ca\x18\x02 \x01(\fR\x02ca\"\xfc\x03\n" +
 	"\x0eConnectRequest\x12.\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.muster.agent.v1.HelloH\x00R\x05hello\x12:\n" +
 	"\bstatuses\x18\x02 \x01(\v2\x1c.muster.agent.v1.StatusBatchH\x00R\bstatuses\x128\n" +
@@ -5017,7 +5046,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fStandbyImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bimage_id\x18\x02 \x01(\tR\aimageId\x12%\n" +
-	"\x0edocker_configs\x18\x03 \x03(\fR\rdockerConfigs\"\xa3\x03\n" +
+	"\x0edocker_configs\x18\x03 \x03(\fR\rdockerConfigs\"\xcb\x03\n" +
 	"\aWelcome\x12\x18\n" +
 	"\agrantor\x18\x01 \x01(\tR\agrantor\x126\n" +
 	"\tlease_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bleaseTtl\x12:\n" +
@@ -5034,7 +5063,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\x12$\n" +
 	"\x0eask_local_pods\x18\t \x01(\bR\faskLocalPods\x12I\n" +
 	"\x13max_reconnect_delay\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\"\x87\x02\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\x12&\n" +
+	"\x0fnext_gossip_key\x18\v \x01(\fR\rnextGossipKey\"\x87\x02\n" +
 	"\vAssignments\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04full\x18\x02 \x01(\bR\x04full\x12=\n" +
@@ -5255,11 +5285,16 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x123\n" +
 	"\alongest\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alongest\x126\n" +
-	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\"x\n" +
+	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\"\x90\x02\n" +
 	"\rRenewResponse\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\"\n" +
-	"\fcoordinators\x18\x03 \x03(\tR\fcoordinators\"*\n" +
+	"\fcoordinators\x18\x03 \x03(\tR\fcoordinators\x12U\n" +
+	"\rrevoked_users\x18\n" +
+	" \x03(\v20.muster.agent.v1.RenewResponse.RevokedUsersEntryR\frevokedUsers\x1a?\n" +
+	"\x11RevokedUsersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"*\n" +
 	"\x12ReviewTokenRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\"\x15\n" +
 	"\x13ReviewTokenResponse2\xd9\x04\n" +
@@ -5284,7 +5319,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 	return file_muster_agent_v1_session_proto_rawDescData
 }
 
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*JoinRequest)(nil),               // 0: muster.agent.v1.JoinRequest
 	(*JoinResponse)(nil),              // 1: muster.agent.v1.JoinResponse
@@ -5344,27 +5379,28 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*ReviewTokenResponse)(nil),       // 55: muster.agent.v1.ReviewTokenResponse
 	nil,                               // 56: muster.agent.v1.Assignment.RestartsEntry
 	nil,                               // 57: muster.agent.v1.ConfigObject.DataEntry
-	(*v1.NodeInfo)(nil),               // 58: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 59: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 60: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 61: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 62: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 63: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 64: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 65: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 66: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 67: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 68: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 69: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 70: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 71: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 72: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 73: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 74: muster.v1.ConfigKind
-	(*v1.ContainerTerminated)(nil),    // 75: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 76: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 77: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 78: muster.v1.Image
+	nil,                               // 58: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 59: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 60: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 61: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 62: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 63: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 64: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 65: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 66: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 67: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 68: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 69: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 70: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 71: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 72: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 73: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 74: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 75: muster.v1.ConfigKind
+	(*v1.ContainerTerminated)(nil),    // 76: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 77: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 78: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 79: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	7,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -5375,26 +5411,26 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	13,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
 	23,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	5,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	58,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	59,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
 	6,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	58,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	59,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
 	8,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	59,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	60,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	60,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	61,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	11,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	61,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	60,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	62,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	63,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	62,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	64,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	65,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	65,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	66,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	66,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	66,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	67,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	65,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	62,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	61,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	63,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	64,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	63,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	65,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	66,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	66,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	67,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	67,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	67,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	68,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	66,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
 	18,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
 	19,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
 	26,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
@@ -5405,35 +5441,35 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	21,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
 	16,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
 	17,  // 37: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	65,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	65,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	65,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	66,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	66,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	66,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
 	20,  // 41: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
 	25,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	68,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	69,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	70,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	69,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	70,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	71,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
 	56,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	60,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	61,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
 	22,  // 48: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	65,  // 49: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	66,  // 49: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
 	24,  // 50: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	65,  // 51: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	66,  // 51: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
 	25,  // 52: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
 	25,  // 53: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
 	28,  // 54: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
 	30,  // 55: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
 	34,  // 56: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
 	34,  // 57: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	71,  // 58: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	72,  // 59: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	73,  // 60: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	71,  // 61: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	72,  // 58: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	73,  // 59: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	74,  // 60: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	72,  // 61: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
 	32,  // 62: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
 	33,  // 63: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
 	33,  // 64: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
 	57,  // 65: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	74,  // 66: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	75,  // 66: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
 	42,  // 67: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
 	43,  // 68: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
 	41,  // 69: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
@@ -5442,50 +5478,51 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	37,  // 72: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
 	36,  // 73: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
 	39,  // 74: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	60,  // 75: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	65,  // 76: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	62,  // 77: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	75,  // 78: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	76,  // 79: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	60,  // 80: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	65,  // 81: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	62,  // 82: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	60,  // 83: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	77,  // 84: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	65,  // 85: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	76,  // 86: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	76,  // 87: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	61,  // 75: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	66,  // 76: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	63,  // 77: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	76,  // 78: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	77,  // 79: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	61,  // 80: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	66,  // 81: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	63,  // 82: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	61,  // 83: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	78,  // 84: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	66,  // 85: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	77,  // 86: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	77,  // 87: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
 	47,  // 88: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
 	48,  // 89: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
 	46,  // 90: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
 	38,  // 91: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	62,  // 92: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	62,  // 93: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	63,  // 92: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	63,  // 93: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
 	48,  // 94: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	78,  // 95: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	77,  // 96: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	65,  // 97: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	79,  // 95: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	78,  // 96: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	66,  // 97: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
 	10,  // 98: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	65,  // 99: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,   // 100: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,   // 101: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	54,  // 102: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,   // 103: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	52,  // 104: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	45,  // 105: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	49,  // 106: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,   // 107: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,   // 108: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	55,  // 109: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	15,  // 110: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	53,  // 111: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	51,  // 112: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	50,  // 113: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	107, // [107:114] is the sub-list for method output_type
-	100, // [100:107] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	66,  // 99: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	58,  // 100: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	0,   // 101: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,   // 102: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	54,  // 103: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,   // 104: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	52,  // 105: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	45,  // 106: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	49,  // 107: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,   // 108: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,   // 109: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	55,  // 110: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	15,  // 111: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	53,  // 112: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	51,  // 113: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	50,  // 114: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	108, // [108:115] is the sub-list for method output_type
+	101, // [101:108] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -5559,7 +5596,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   58,
+			NumMessages:   59,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -136,7 +136,7 @@ type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The certificate in DER format.
 	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	// The cluster's CA certificate in DER format.
+	// The same as muster.agent.v1.JoinResponse.ca.
 	Ca []byte `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
 	// The content of the file secrets.key.
 	SecretsKey []byte `protobuf:"bytes,3,opt,name=secrets_key,json=secretsKey,proto3" json:"secrets_key,omitempty"`

@@ -1,0 +1,155 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/trust"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// errNewKeys makes Run restart the coordinator gracefully, because the embedded etcd reads its CAs only at the start. The restart also
+// ends all connections that the old CA has authenticated. See decision 67.
+var errNewKeys = errors.New("the cluster has new keys")
+
+// followRotation restarts the coordinator when a rotation has advanced, it is its turn, and all others run.
+func (r *run) followRotation(ctx context.Context) error {
+	for wake.Sleep(ctx, time.Second) {
+		stored, err := r.authority.Stored(r.cache.View())
+		if err != nil {
+			return err
+		}
+		if stored.Step() == r.authority.Step() {
+			continue
+		}
+		if pending := r.pendingMembers(stored); len(pending) > 0 && pending[0].ID == r.id && r.peers.AllAnswer(ctx) {
+			if _, err := r.issueCertificate(stored); err != nil {
+				r.log.Warn("cannot save a certificate of the new CA", "err", err)
+				continue
+			}
+			r.log.Info("restarting to apply the rotation of the CA", "finished", !stored.Rotating())
+			r.restart(errNewKeys)
+			break
+		}
+	}
+	return nil
+}
+
+// pendingMembers returns the coordinators that have not applied the stored step of a rotation, in the order in which they restart.
+func (r *run) pendingMembers(stored *trust.Authority) []peers.Member {
+	all := slices.DeleteFunc(r.peers.Members(), func(m peers.Member) bool { return m.Version == "" || m.RotationStep >= stored.Step() })
+	if i := slices.IndexFunc(all, func(m peers.Member) bool { return m.ID == stored.RestartsLast() }); i >= 0 {
+		return slices.Concat(all[:i], all[i+1:], all[i:i+1])
+	}
+	return all
+}
+
+// credentialService implements CredentialService for one term.
+type credentialService struct {
+	musterv1.UnsafeCredentialServiceServer
+	*term
+}
+
+func (s credentialService) ListUsers(context.Context, *musterv1.ListUsersRequest) (*musterv1.ListUsersResponse, error) {
+	all, resp := s.users.All(), &musterv1.ListUsersResponse{}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if u := all[name]; u.Expires.After(time.Now()) {
+			role := wire.Enum[musterv1.Role](u.Role)
+			resp.Users = append(resp.Users, &musterv1.User{Name: name, Role: role, ExpireTime: timestamppb.New(u.Expires)})
+		}
+	}
+	return resp, nil
+}
+
+func (s credentialService) RevokeUser(ctx context.Context, req *musterv1.RevokeUserRequest) (*musterv1.RevokeUserResponse, error) {
+	_, known := s.users.All()[req.GetName()]
+	revision, err := s.tokens.RevokeUser(ctx, req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	return &musterv1.RevokeUserResponse{Known: known || req.GetName() == adminName}, s.cache.Wait(ctx, revision)
+}
+
+func (s credentialService) GetRotation(context.Context, *musterv1.GetRotationRequest) (*musterv1.GetRotationResponse, error) {
+	return s.rotation()
+}
+
+// rotation returns the progress of the rotation that is under way. All fields are empty if there is none.
+func (t *term) rotation() (*musterv1.GetRotationResponse, error) {
+	view := t.cache.View()
+	stored, err := t.tokens.Stored(view)
+	if err != nil {
+		return nil, err
+	}
+	resp := &musterv1.GetRotationResponse{Started: stored.Rotating()}
+	for _, m := range t.pendingMembers(stored) {
+		resp.PendingCoordinators = append(resp.PendingCoordinators, m.Name)
+	}
+	if stored.Rotating() {
+		for _, n := range fleet.Nodes(view) {
+			if n.Info != nil && !stored.NodeHasCurrentCA(view, n.Name) {
+				resp.PendingNodes = append(resp.PendingNodes, n.Name)
+			}
+		}
+	}
+	return resp, nil
+}
+
+func (s credentialService) StartRotation(ctx context.Context, _ *musterv1.StartRotationRequest) (*musterv1.StartRotationResponse, error) {
+	progress, err := s.rotation()
+	if err == nil && !progress.GetStarted() {
+		err = s.advance(ctx, progress)
+	}
+	return &musterv1.StartRotationResponse{}, err
+}
+
+func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.FinishRotationRequest) (
+	*musterv1.FinishRotationResponse, error,
+) {
+	progress, err := s.rotation()
+	switch {
+	case err != nil || !progress.GetStarted():
+	case !s.tokens.HasCurrentCA(trust.Principal(ctx)):
+		err = fmt.Errorf("%w: your certificate is from the old CA, and would stop working: use a coordinator's client.yaml, "+
+			`or get a new one with "muster config export --role admin DIR"`, trust.ErrRotationBlocked)
+	case len(progress.GetPendingNodes()) > 0 && !req.GetForce():
+		err = fmt.Errorf("%w: these nodes have no new certificate yet: %s: start their agents, or pass --force and give them new tokens later",
+			trust.ErrRotationBlocked, display.Some(progress.GetPendingNodes()))
+	default:
+		err = s.advance(ctx, progress)
+	}
+	return &musterv1.FinishRotationResponse{}, err
+}
+
+// advance stores the next step of a rotation, if every coordinator is able to restart for it.
+func (s credentialService) advance(ctx context.Context, progress *musterv1.GetRotationResponse) error {
+	if pending := progress.GetPendingCoordinators(); len(pending) > 0 {
+		return fmt.Errorf("%w: these coordinators have not applied its last step yet: %s", trust.ErrRotationBlocked, strings.Join(pending, ", "))
+	}
+	for _, c := range s.followers.List().GetCoordinators() {
+		if !c.GetReachable() {
+			return fmt.Errorf("%w: coordinator %s is unreachable: start it or delete it", trust.ErrRotationBlocked, c.GetName())
+		}
+		if c.GetVersion() != version.Version {
+			return fmt.Errorf("%w: coordinator %s has another version than the leader: finish the upgrade", trust.ErrRotationBlocked, c.GetName())
+		}
+	}
+	revision, err := s.tokens.Advance(ctx, s.id)
+	if err != nil {
+		return err
+	}
+	return s.cache.Wait(ctx, revision)
+}

@@ -1,0 +1,198 @@
+package trust
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// maxUsers limits the user names with unexpired certificates. They share one record.
+const maxUsers = 1000
+
+var usersKey = store.Key{Family: store.Config, Name: "users"}
+
+// User describes all certificates that were issued for one name.
+type User struct {
+	// Role is the highest role among the certificates that are not revoked. It is empty if all are revoked.
+	Role identity.Role `json:"role,omitempty"`
+	// Series is the lowest identity.Principal.Series that is not revoked.
+	Series int64 `json:"series,omitempty"`
+	// Expires is when the last certificate expires.
+	Expires time.Time `json:"expires"`
+}
+
+// userTable is the decoded record "users". It is never modified after it was published.
+type userTable struct {
+	revision int64
+	byName   map[string]User
+	revoked  identity.Revocations
+	err      error
+}
+
+// parseUsers decodes the record, which may be nil.
+func parseUsers(rec *store.Record) *userTable {
+	t := &userTable{byName: map[string]User{}, revoked: identity.Revocations{}}
+	if rec == nil {
+		return t
+	}
+	t.revision = rec.Revision
+	if err := json.Unmarshal(rec.Value.(*spec.Blob).Data, &t.byName); err != nil {
+		t.err = fmt.Errorf("the record %s is %w: %w", usersKey, store.ErrDamaged, err)
+	}
+	for name, u := range t.byName {
+		if u.Series > 0 {
+			t.revoked[name] = u.Series
+		}
+	}
+	return t
+}
+
+// Users knows whose certificates are revoked, and ends their streams. It is safe for concurrent use.
+type Users struct {
+	view   func() *store.View
+	latest atomic.Pointer[userTable]
+	// streams has the caller of each open stream. The key is a channel for one error, which ends the stream.
+	streams sync.Map
+}
+
+// NewUsers returns Users that read the given view of the store.
+func NewUsers(view func() *store.View) *Users { return &Users{view: view} }
+
+// Load reads the users from a store. They count until the view has them, which needs a quorum.
+func (u *Users) Load(ctx context.Context, s Store) error {
+	t, err := readUsers(ctx, s)
+	if err == nil {
+		u.latest.Store(t)
+	}
+	return err
+}
+
+func readUsers(ctx context.Context, s Store) (*userTable, error) {
+	rec, err := s.Get(ctx, usersKey)
+	if errors.Is(err, store.ErrNotFound) {
+		return parseUsers(nil), nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the users: %w", err)
+	}
+	t := parseUsers(&rec)
+	return t, t.err
+}
+
+func (u *Users) table() *userTable {
+	rec, t := u.view().Lookup(usersKey), u.latest.Load()
+	if t == nil || rec != nil && rec.Revision != t.revision {
+		t = parseUsers(rec)
+		u.latest.Store(t)
+	}
+	return t
+}
+
+// All returns the users by name. Do not modify the result.
+func (u *Users) All() map[string]User { return u.table().byName }
+
+// Revocations returns the revoked certificates, and the store revision of that list. Do not modify the result.
+func (u *Users) Revocations() (identity.Revocations, int64) {
+	t := u.table()
+	return t.revoked, t.revision
+}
+
+// check returns identity.ErrRevoked if p is a user with a revoked certificate.
+func (u *Users) check(p identity.Principal) error {
+	if p.Kind != identity.KindUser {
+		return nil
+	}
+	t := u.table()
+	return errors.Join(t.err, t.revoked.Check(p))
+}
+
+// serveStream runs the handler of a user's stream, and returns identity.ErrRevoked as soon as the user is revoked. It does not wait for
+// the handler then, because only the end of the stream unblocks one that sends to a stalled client.
+func (u *Users) serveStream(ctx context.Context, handle func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	revoked, handled := make(chan error, 1), make(chan error, 1)
+	u.streams.Store(revoked, Principal(ctx))
+	defer u.streams.Delete(revoked)
+	if err := u.check(Principal(ctx)); err != nil { // Run may have missed this stream
+		return err
+	}
+	go func() { handled <- handle(ctx) }()
+	select {
+	case err := <-revoked:
+		return err
+	case err := <-handled:
+		return err
+	}
+}
+
+// Run ends the streams of revoked users until ctx is canceled. It notifies the channel after each change of the users. It fails if
+// their record is damaged.
+func (u *Users) Run(ctx context.Context, cache *store.Cache, notify chan struct{}) error {
+	for seen := int64(0); ; {
+		changed := cache.Changed()
+		if t := u.table(); t.err != nil {
+			return t.err
+		} else if t.revision != seen {
+			seen = t.revision
+			for stream, p := range u.streams.Range {
+				if err := t.revoked.Check(p.(identity.Principal)); err != nil {
+					u.streams.Delete(stream)
+					stream.(chan error) <- err
+				}
+			}
+			wake.Notify(notify)
+		}
+		if !wake.Wait(ctx, changed) {
+			return nil
+		}
+	}
+}
+
+// updateUser adds a write to t that stores the changes of the callback. The callback gets the zero User for an unknown name.
+// The write also drops the users whose certificates have expired.
+func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, change func(*User)) error {
+	table, err := readUsers(ctx, a.store)
+	if err != nil {
+		return err
+	}
+	maps.DeleteFunc(table.byName, func(_ string, u User) bool { return u.Expires.Before(a.now()) })
+	u, known := table.byName[name]
+	if change(&u); !known && u.Role != "" && len(table.byName) >= maxUsers {
+		return fmt.Errorf("%w: the cluster has certificates for %d user names, which is the limit: use one of those names", ErrRequest, maxUsers)
+	}
+	u.Expires = a.now().Add(userLife)
+	table.byName[name] = u
+	data, err := json.Marshal(table.byName)
+	t.If = append(t.If, store.Cond{Key: usersKey, Revision: table.revision})
+	t.Then = append(t.Then, store.Write{Key: usersKey, Value: &spec.Blob{Data: data}})
+	return err
+}
+
+// RevokeUser revokes all certificates that were issued for a name so far, and returns the revision of that write. The name need not be
+// known: the certificates in client.yaml are not recorded, and a restore forgets the newest ones.
+func (a *Authority) RevokeUser(ctx context.Context, name string) (revision int64, err error) {
+	if err := checkUserName(name); err != nil {
+		return 0, err
+	}
+	for range maxAttempts {
+		var t store.Txn
+		if err = a.updateUser(ctx, name, &t, func(u *User) { u.Role, u.Series = "", nextSeries(u.Series, a.now()) }); err == nil {
+			revision, err = a.store.Commit(ctx, t)
+		}
+		if !errors.Is(err, store.ErrConflict) {
+			break
+		}
+	}
+	return revision, err
+}
