@@ -2,17 +2,11 @@
 # defaults.
 # Environment variables (MUSTER_AGENT_NODE for node) override this file, and flags override both.
 # Unknown keys are errors. Add --print-config to see the effective settings and their sources.
-# Put the join token in /etc/muster/agent.env as MUSTER_AGENT_TOKEN=…, and remove it after the
-# node has joined.
+# Files in agent.yaml.d override this file too. "muster init" and "muster join" set node and join
+# there.
 
 # directory for the server's state (required)
 data-dir: /var/lib/muster/agent
-
-# name of the node, a DNS-1123 subdomain (required)
-node: node-1
-
-# API addresses of coordinators, HOST:PORT (required)
-join: ["10.0.0.1:7700"]
 
 # fixed address at which other nodes reach this node (default: the current local address of the
 # coordinator connection)
@@ -75,6 +69,9 @@ join: ["10.0.0.1:7700"]
 # registries (HOST or HOST:PORT) that may use plain HTTP or an untrusted certificate
 #insecure-registry: []
 
+# API addresses of coordinators, HOST:PORT (required)
+#join: []
+
 # node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch
 #labels: []
 
@@ -90,6 +87,9 @@ join: ["10.0.0.1:7700"]
 # pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate
 # addresses if possible) (default: host-gw if the agent runs as root on a non-loopback address)
 #network: ""
+
+# name of the node, a DNS-1123 subdomain (required)
+#node: ""
 
 # only probe the targets of checks: needs no root, runs no pods and opens no port
 #outpost: false

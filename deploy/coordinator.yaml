@@ -3,6 +3,7 @@
 # Environment variables (MUSTER_COORDINATOR_LISTEN for listen) override this file, and flags
 # override both. Unknown keys are errors. Add --print-config to see the effective settings and their
 # sources.
+# Files in coordinator.yaml.d override this file too. "muster join" sets join there.
 
 # directory for the server's state (required)
 data-dir: /var/lib/muster/coordinator

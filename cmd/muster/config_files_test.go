@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/server/config"
 )
 
-var update = flag.Bool("update", false, "rewrite the config files in deploy/")
+var update = flag.Bool("update", false, "rewrite the config files in deploy/, and docs/commands.md")
 
 // A configFile describes an example file in deploy/. The file sets the name-value pairs in configFile.given. All other settings
 // are commented out.
@@ -35,7 +35,8 @@ var configFiles = []configFile{
 		"coordinator",
 		"Settings for \"muster coordinator --config-file\". The keys are flag names. Commented-out lines show the defaults.\n" +
 			"Environment variables (MUSTER_COORDINATOR_LISTEN for listen) override this file, and flags override both. " +
-			"Unknown keys are errors. Add --print-config to see the effective settings and their sources.",
+			"Unknown keys are errors. Add --print-config to see the effective settings and their sources.\n" +
+			"Files in coordinator.yaml.d override this file too. \"muster join\" sets join there.",
 		[][2]string{{"data-dir", "/var/lib/muster/coordinator"}},
 	},
 	{
@@ -43,8 +44,8 @@ var configFiles = []configFile{
 		"Settings for \"muster agent --config-file\". The keys are flag names. Commented-out lines show the defaults.\n" +
 			"Environment variables (MUSTER_AGENT_NODE for node) override this file, and flags override both. " +
 			"Unknown keys are errors. Add --print-config to see the effective settings and their sources.\n" +
-			"Put the join token in /etc/muster/agent.env as MUSTER_AGENT_TOKEN=…, and remove it after the node has joined.",
-		[][2]string{{"data-dir", "/var/lib/muster/agent"}, {"node", "node-1"}, {"join", `["10.0.0.1:7700"]`}},
+			"Files in agent.yaml.d override this file too. \"muster init\" and \"muster join\" set node and join there.",
+		[][2]string{{"data-dir", "/var/lib/muster/agent"}},
 	},
 	{
 		"ui",
@@ -74,18 +75,20 @@ func TestConfigFilesAreUpToDate(t *testing.T) {
 	for _, f := range configFiles {
 		var want bytes.Buffer
 		f.write(&want)
-		if *update {
-			if err := os.WriteFile(f.path(), want.Bytes(), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		got, err := os.ReadFile(f.path())
-		if err != nil {
+		compareGenerated(t, f.path(), want.Bytes())
+	}
+}
+
+// compareGenerated fails if a generated file has another content. With -update, it rewrites the file instead.
+func compareGenerated(t *testing.T, path string, want []byte) {
+	t.Helper()
+	if *update {
+		if err := os.WriteFile(path, want, 0o644); err != nil {
 			t.Fatal(err)
 		}
-		if !bytes.Equal(got, want.Bytes()) {
-			t.Errorf("%s is stale: run go test ./cmd/muster -run ConfigFiles -update", f.path())
-		}
+	}
+	if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("%s is stale: run go test ./cmd/muster -update (%v)", path, err)
 	}
 }
 

@@ -1,7 +1,10 @@
+//go:build !manuals
+
 // Command muster is the single binary of muster. Its subcommands are in the packages below this directory:
 //
 //   - client: apply, get, logs and the other commands that use a cluster
 //   - server: coordinator and agent
+//   - setup: init, join, doctor and reset, which prepare a machine
 //   - ui: the page
 //   - dev: a whole cluster on one machine
 //   - load: loadtest
@@ -13,18 +16,10 @@ import (
 	"context"
 	"os"
 	"os/signal"
-	"slices"
 	"syscall"
-
-	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/client"
-	"github.com/musterhq/muster/cmd/muster/dev"
-	"github.com/musterhq/muster/cmd/muster/load"
-	"github.com/musterhq/muster/cmd/muster/server"
-	"github.com/musterhq/muster/cmd/muster/ui"
 )
 
 func main() {
@@ -34,13 +29,4 @@ func main() {
 	status := cli.Run(ctx, newRoot(env), os.Args[1:], env)
 	stop()
 	os.Exit(status)
-}
-
-func newRoot(env cli.Env) *cobra.Command {
-	return cli.NewRoot(slices.Concat(
-		cli.InGroup(cli.GroupServers, dev.Command(env), server.CoordinatorCommand(env), server.AgentCommand(env), ui.Command(env),
-			server.SupervisorCommand(), server.DNSCommand()),
-		client.Commands(env),
-		cli.InGroup(cli.GroupCluster, load.Command(env)),
-	)...)
 }

@@ -580,21 +580,57 @@ func cleanKernel(dir string) error {
 		return err
 	}
 	for _, p := range servers {
-		agent.UnmountVolumes(filepath.Join(dir, p))
-		groups, err := cgroup.New(cgroup.Config{DataDir: filepath.Join(dir, p)})
-		if err != nil {
-			return err
+		if isCoordinator(p) {
+			continue
 		}
-		_, err = groups.Sweep(func(string) bool { return false }, 2*time.Second)
-		groups.Close()
-		if err == nil && !isCoordinator(p) {
-			err = ignore(agent.CleanNetwork(filepath.Join(dir, p)), agent.ErrNoIdentity)
-		}
-		if err != nil {
+		if err := cleanNode(filepath.Join(dir, p)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func cleanNode(dataDir string) error {
+	agent.UnmountVolumes(dataDir)
+	groups, err := cgroup.New(cgroup.Config{DataDir: dataDir})
+	if err != nil {
+		return err
+	}
+	_, err = groups.Sweep(func(string) bool { return false }, 2*time.Second)
+	if groups.Close(); err != nil {
+		return err
+	}
+	return ignore(agent.CleanNetwork(dataDir), agent.ErrNoIdentity)
+}
+
+// StopNode ends all processes of the agent with this data directory, and removes what they have left in the kernel. The processes of
+// pods get SIGTERM, and SIGKILL after the grace period. The files in the directory stay.
+func StopNode(ctx context.Context, dataDir string, grace time.Duration) error {
+	if !datadir.Is(dataDir) {
+		return nil
+	}
+	set := singleDir(dataDir)
+	find := func() ([]process, error) { return findProcesses(set, dataDir) }
+	found, err := find()
+	for _, p := range found {
+		if r := p.role(set); r != roleGuard && r != roleDNS { // the pods need both while they stop
+			err = errors.Join(err, p.signal(syscall.SIGTERM))
+		}
+	}
+	isPod := func(p process) bool { return p.role(set) == rolePod }
+	// A supervisor that has got SIGTERM exits with its last container.
+	for end := time.Now().Add(grace); err == nil && slices.ContainsFunc(found, isPod) && time.Now().Before(end); found, err = find() {
+		if !wake.Sleep(ctx, 100*time.Millisecond) {
+			return ctx.Err()
+		}
+	}
+	if err == nil {
+		_, err = kill(ctx, find)
+	}
+	if err != nil {
+		return err
+	}
+	return cleanNode(dataDir)
 }
 
 // Kill simulates a power failure of a node or coordinator of the cluster in dir. It sends SIGKILL to the server, and to a node's

@@ -4,7 +4,10 @@ package server
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"log/slog"
+	"os"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -61,4 +64,23 @@ func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.C
 		}
 		return run(cmd.Context(), log)
 	}
+}
+
+// ReadSettings returns the settings that the server "agent" or "coordinator" has with a config file and an environment, by the names
+// of its flags. The file may be missing. After an error, the result has the settings that were read before it.
+func ReadSettings(server, file string, environ []string) (map[string]string, error) {
+	flags := pflag.NewFlagSet(server, pflag.ContinueOnError)
+	if server == "agent" {
+		new(agentFlags).add(flags)
+	} else {
+		new(coordinatorFlags).add(flags)
+	}
+	settings := config.Add(server, flags)
+	if _, err := os.Stat(file); !errors.Is(err, fs.ErrNotExist) {
+		_ = flags.Set("config-file", file) // never fails
+	}
+	err := settings.Resolve(environ)
+	values := map[string]string{}
+	flags.VisitAll(func(f *pflag.Flag) { values[f.Name] = f.Value.String() })
+	return values, err
 }

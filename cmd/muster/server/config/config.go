@@ -1,5 +1,6 @@
 // Package config fills a server's flags from four sources. In increasing precedence, they are the default, a YAML file
-// (--config-file), the environment (MUSTER_AGENT_DATA_DIR for the agent's --data-dir) and the command line.
+// (--config-file), the environment (MUSTER_AGENT_DATA_DIR for the agent's --data-dir) and the command line. The files
+// FILE.d/*.yaml override FILE, in the order of their names.
 //
 // Each setting is declared once, as a flag. Unknown names in the file or in the environment are errors.
 package config
@@ -11,8 +12,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -44,7 +47,7 @@ type Settings struct {
 // Add adds --config-file and --print-config to flags. The names of environment variables start with MUSTER_<COMMAND>_.
 func Add(command string, flags *pflag.FlagSet) *Settings {
 	s := &Settings{command: command, flags: flags, source: map[string]string{}}
-	flags.StringVar(&s.file, fileFlag, "", "YAML file with settings; the keys are the flag names")
+	flags.StringVar(&s.file, fileFlag, "", "YAML file with settings; the keys are the flag names, and FILE.d/*.yaml override it")
 	flags.BoolVar(&s.print, printFlag, false, "print all settings with their sources and exit")
 	return s
 }
@@ -72,7 +75,17 @@ func (s *Settings) Resolve(environ []string) error {
 		s.file = from
 	}
 	if s.file != "" {
-		if err := s.fromFile(env); err != nil {
+		more, err := os.ReadDir(s.file + ".d")
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		err = s.fromFile(s.file, env)
+		for _, entry := range more {
+			if err == nil && filepath.Ext(entry.Name()) == ".yaml" {
+				err = s.fromFile(filepath.Join(s.file+".d", entry.Name()), env)
+			}
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -113,33 +126,33 @@ func (s *Settings) environment(environ []string) (map[string]string, error) {
 	return values, nil
 }
 
-// fromFile applies the settings in the config file. It skips settings that are overridden by the environment or the command line,
+// fromFile applies the settings in a config file. It skips settings that are overridden by the environment or the command line,
 // but still checks their names and types.
-func (s *Settings) fromFile(env map[string]string) error {
-	f, err := os.Open(s.file)
+func (s *Settings) fromFile(path string, env map[string]string) error {
+	f, err := os.Open(path)
 	if err != nil {
 		return fmt.Errorf("--%s: %w", fileFlag, err)
 	}
 	defer f.Close()
 	b, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
 	if err != nil {
-		return fmt.Errorf("%s: %w", s.file, err)
+		return fmt.Errorf("%s: %w", path, err)
 	}
 	if len(b) > maxFileSize {
-		return fmt.Errorf("%s has more than %d bytes", s.file, maxFileSize)
+		return fmt.Errorf("%s has more than %d bytes", path, maxFileSize)
 	}
 	values, err := decode(b)
 	if err != nil {
-		return fmt.Errorf("%s: %s", s.file, strings.ReplaceAll(err.Error(), "\n", " "))
+		return fmt.Errorf("%s: %s", path, strings.ReplaceAll(err.Error(), "\n", " "))
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		flag := s.flags.Lookup(name)
 		if flag == nil || name == fileFlag || name == printFlag || name == "help" {
-			return fmt.Errorf("%s: %s: no such setting%s", s.file, name, s.suggest(name, func(n string) string { return n }))
+			return fmt.Errorf("%s: %s: no such setting%s", path, name, s.suggest(name, func(n string) string { return n }))
 		}
 		list, err := flagValues(values[name], flag.Value.Type())
 		if err != nil {
-			return fmt.Errorf("%s: %s: %w", s.file, name, err)
+			return fmt.Errorf("%s: %s: %w", path, name, err)
 		}
 		_, inEnv := env[name]
 		if inEnv || s.source[name] == "flag" {
@@ -152,9 +165,9 @@ func (s *Settings) fromFile(env map[string]string) error {
 			err = s.flags.Set(name, list[0])
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %s: %w", s.file, name, s.cause(name, err))
+			return fmt.Errorf("%s: %s: %w", path, name, s.cause(name, err))
 		}
-		s.source[name] = "file " + s.file
+		s.source[name] = "file " + path
 	}
 	return nil
 }

@@ -172,3 +172,23 @@ func FuzzConfigFile(f *testing.F) {
 		_ = s.resolve(t)
 	})
 }
+
+func TestDropInsOverrideTheFileInOrderButNotTheEnvironment(t *testing.T) {
+	s := newServer(t, "data-dir: main\nmax-pods: 1\njoin: [a:1, b:1]")
+	s.environ = []string{"MUSTER_AGENT_TOKEN=env"}
+	if err := os.Mkdir(s.file+".d", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	files := map[string]string{"a.yaml": "max-pods: 2\njoin: c:1\ntoken: file", "b.yaml": "max-pods: 3", "c.yaml~": "max-pods: 4"}
+	for name, text := range files {
+		if err := os.WriteFile(filepath.Join(s.file+".d", name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := s.resolve(t); err != nil || s.dir != "main" || s.pods != 3 || len(s.join) != 1 || s.join[0] != "c:1" || s.token != "env" {
+		t.Errorf("got %v and %+v", err, s)
+	}
+	if got := s.Source("max-pods"); got != "file "+s.file+".d/b.yaml" {
+		t.Errorf("the source is %s", got)
+	}
+}

@@ -1,0 +1,314 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+	"golang.org/x/term"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	node "github.com/musterhq/muster/agent"
+	"github.com/musterhq/muster/agent/container/cgroup"
+	"github.com/musterhq/muster/cmd/muster/cli"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/localaddr"
+	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/membership"
+)
+
+const (
+	// checkTimeout limits each check.
+	checkTimeout = 20 * time.Second
+	// maxClockSkew is the largest accepted difference to the coordinator's clock. Certificates fail from about an hour on, but the
+	// times in logs and events mislead much earlier.
+	maxClockSkew = 5 * time.Minute
+	// minKernel is the oldest Linux that can run images, as MAJOR*1000+MINOR.
+	minKernel = 5_012
+)
+
+func doctorCommand(env cli.Env) *cobra.Command {
+	m, verbose := &machine{env: env}, false
+	cmd := &cobra.Command{
+		Use: "doctor", Args: cobra.NoArgs, Short: "Check whether this machine can run muster",
+		Long: `Check the kernel, cgroups, user namespaces, the data directory, ports, the firewall and the clock. With --join, also check
+the way to that coordinator, and compare the clocks. Run the command as root. It uses the settings in /etc/muster.
+On a machine that has joined, it checks what that machine runs, and the way to its coordinators.
+Each failed check prints its cause and a remedy, and the exit status is then 1.`,
+		Example: "  muster doctor\n  muster doctor --join 10.0.0.1:7700 --coordinator",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := m.load(); err != nil {
+				return err
+			}
+			if m.assumeRole(); !m.report(cmd.Context(), env.Stdout, verbose) {
+				return cli.ErrReported
+			}
+			if out, ok := env.Stderr.(*os.File); ok && term.IsTerminal(int(out.Fd())) {
+				fmt.Fprintln(out, "no problems found")
+			}
+			return nil
+		},
+	}
+	cmd.Flags().StringVar(&m.join, "join", "", "API address of a coordinator, HOST:PORT")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also print the checks that pass")
+	m.addJoinFlags(cmd)
+	return cmd
+}
+
+// assumeRole makes "muster doctor" without --join check the servers that the machine has, or else those of "muster init".
+func (m *machine) assumeRole() {
+	switch {
+	case m.join != "":
+	case m.joined(agent):
+		learned, _ := os.ReadFile(m.dataFile(agent, "coordinators")) // it is missing if there is only one
+		given := strings.TrimSuffix(strings.TrimPrefix(m.settings[agent]["join"], "["), "]")
+		m.known = strings.Fields(string(learned) + strings.ReplaceAll(given, ",", " "))
+		m.coordinator = m.coordinator || m.joined(coordinator)
+	default:
+		m.coordinator, m.noAgent = !m.outpost, m.joined(coordinator)
+	}
+}
+
+// problem is a failed check.
+type problem struct{ cause, remedy string }
+
+func fails(remedy, format string, args ...any) *problem {
+	return &problem{fmt.Sprintf(format, args...), remedy}
+}
+
+// report runs the checks that apply to the machine's servers, prints the failed ones, and reports whether all have passed.
+func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool {
+	pods, ok := !m.outpost && !m.noAgent, true
+	var remote time.Time // the coordinator's time, if it is known
+	for _, c := range []struct {
+		name    string
+		applies bool
+		run     func(context.Context) *problem
+	}{
+		{"kernel", pods, checkKernel},
+		{"cgroups", pods, checkCgroups},
+		{"user namespaces", pods && m.settings[agent]["allow-privileged-pods"] != "true", checkUserNamespaces},
+		{"images", pods && slices.Contains([]string{"", "run"}, m.settings[agent]["images"]), m.checkImages},
+		{"ports", !m.outpost, m.checkPorts},
+		{"firewall", !m.outpost, m.checkFirewall},
+		{"coordinator", m.join != "" || len(m.known) > 0, func(ctx context.Context) (p *problem) {
+			for _, address := range slices.DeleteFunc(append(m.known, m.join), func(a string) bool { return a == "" }) {
+				if p = m.checkCoordinator(ctx, address, &remote); p == nil {
+					break
+				}
+			}
+			return p
+		}},
+		{"clock", true, func(context.Context) *problem { return checkClock(time.Now(), remote) }},
+	} {
+		if !c.applies || c.name == "images" && !ok { // it needs all that comes before it
+			continue
+		}
+		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+		p := c.run(ctx)
+		if cancel(); p != nil {
+			ok = false
+			fmt.Fprintf(out, "FAILED %s: %s\n  remedy: %s\n", c.name, p.cause, p.remedy)
+		} else if verbose {
+			fmt.Fprintln(out, "ok", c.name)
+		}
+	}
+	return ok
+}
+
+func checkKernel(context.Context) *problem {
+	var name unix.Utsname
+	_ = unix.Uname(&name) // never fails
+	release := unix.ByteSliceToString(name.Release[:])
+	var major, minor int
+	if n, _ := fmt.Sscanf(release, "%d.%d", &major, &minor); n == 2 && major*1000+minor < minKernel {
+		return fails("install Linux 5.19 or later, or join with --outpost", "Linux %s is too old to run images", release)
+	}
+	return nil
+}
+
+func checkCgroups(context.Context) *problem {
+	remedy := "mount cgroup v2 at /sys/fs/cgroup, writable, and remove cgroup_disable= from the kernel's command line"
+	if os.Geteuid() != 0 {
+		remedy = "run this command as root, like the agent"
+	}
+	groups, err := cgroup.New(cgroup.Config{DataDir: fmt.Sprint("/doctor-", os.Getpid())}) // the path only names the group
+	if err != nil {
+		return fails(remedy, "%v", err)
+	}
+	defer groups.Close()
+	for _, controller := range []string{cgroup.Memory, cgroup.CPU, cgroup.PIDs} {
+		if err := groups.Available(controller); err != nil {
+			return fails(remedy, "pods would run without limits: %v", err)
+		}
+	}
+	return nil
+}
+
+func checkUserNamespaces(ctx context.Context) *problem {
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", "--help")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER}
+	if err := cmd.Start(); err != nil {
+		return fails(`run "sysctl user.max_user_namespaces=65536", and add that to /etc/sysctl.d; in a container, allow nested namespaces`,
+			"the kernel refuses to create one: %v", errors.Unwrap(err))
+	}
+	_, _ = cmd.Process.Kill(), cmd.Wait() // only the start counts
+	return nil
+}
+
+// checkImages mounts an image as the agent would, on the file system of its data directory.
+func (m *machine) checkImages(ctx context.Context) *problem {
+	parent := m.settings[agent]["data-dir"]
+	for !exists(parent) {
+		parent = filepath.Dir(parent)
+	}
+	if err := node.TryImages(ctx, parent, m.settings[agent]["allow-privileged-pods"] == "true"); err != nil {
+		return fails("fix that, or set another data-dir in "+configFile(agent), "in %s: %v", parent, err)
+	}
+	return nil
+}
+
+// listener is an address on which one of the machine's servers listens.
+type listener struct{ server, setting, address string }
+
+func (m *machine) listeners() (all []listener) {
+	add := func(server string, settings ...string) {
+		for _, s := range settings {
+			all = append(all, listener{server, s, m.settings[server][s]})
+		}
+	}
+	if m.coordinator {
+		add(coordinator, "listen", "http-listen", "gossip-listen")
+	}
+	if !m.noAgent {
+		add(agent, "gossip-listen", "http-listen", "guard-listen")
+	}
+	return all
+}
+
+func (l listener) port() int {
+	_, port, _ := net.SplitHostPort(l.address)
+	n, _ := strconv.Atoi(port) // checkPorts reports an invalid address
+	return n
+}
+
+func (m *machine) checkPorts(ctx context.Context) *problem {
+	used, _ := localaddr.Listening() // without the list, muster's own ports count as taken
+	for _, l := range m.listeners() {
+		if slices.Contains(used.Muster, int32(l.port())) {
+			continue
+		}
+		var socket io.Closer
+		socket, err := net.Listen("tcp", l.address)
+		if err == nil && l.setting == "gossip-listen" {
+			socket.Close()
+			socket, err = net.ListenPacket("udp", l.address)
+		}
+		if err == nil {
+			socket.Close()
+			continue
+		}
+		// The guard outlives the agent, which announces its port.
+		if l.setting != "guard-listen" || membership.QueryGuard(ctx, l.address).State != membership.GuardAnswered {
+			return fails(fmt.Sprintf(`stop the program that "ss -tulnp sport = %d" shows, or change %s in %s`,
+				l.port(), l.setting, configFile(l.server)), "%v", err)
+		}
+	}
+	return nil
+}
+
+// checkCoordinator sets remote to the coordinator's time. It does not verify the coordinator's certificate, which a wrong clock would
+// prevent, and sends no secret.
+func (m *machine) checkCoordinator(ctx context.Context, address string, remote *time.Time) *problem {
+	if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
+		return fails("add the port, which is 7700 by default", "%q is not HOST:PORT", address)
+	}
+	chains := make(chan []*x509.Certificate, 1)
+	cfg := &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(s tls.ConnectionState) error {
+		select {
+		case chains <- s.PeerCertificates:
+		default:
+		}
+		return nil
+	}}
+	resp := &musterv1.GetTimeResponse{}
+	err := locator.Join(ctx, address, cfg, musterv1.CoordinatorService_GetTime_FullMethodName, &musterv1.GetTimeRequest{}, resp)
+	if len(chains) == 0 || err != nil && status.Code(err) != codes.Unimplemented {
+		return fails(`check the address, "systemctl status muster-coordinator" on that machine, and the firewalls on the way`,
+			"cannot reach %s: %s", address, cli.TransportCause(status.Convert(err).Message()))
+	}
+	chain := <-chains
+	if _, err := identity.FromCertificate(chain[0]); err != nil {
+		return fails("use the address of a coordinator's API", "the server at %s is not muster", address)
+	}
+	if resp.GetTime() != nil {
+		*remote = resp.GetTime().AsTime()
+	}
+	token, _ := identity.ParseToken(m.token) // load has checked it
+	if m.token != "" && !slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return identity.CAHash(c) == token.CAHash }) {
+		return fails(`create a token with "muster token create" in that cluster`, "the token is not from the CA of %s", address)
+	}
+	return m.checkCluster(address, chain[len(chain)-1])
+}
+
+// checkCluster fails if a server on this machine has joined another cluster than that of the CA. It would ignore the token.
+func (m *machine) checkCluster(address string, ca *x509.Certificate) *problem {
+	for _, server := range []string{agent, coordinator} {
+		own, err := identity.Load(m.dataFile(server, "identity.pem"))
+		if err == nil && m.joined(server) && identity.ClusterHash(own.CA) != identity.ClusterHash(ca) {
+			return fails(fmt.Sprintf(`run "muster reset", and move %s away`, m.settings[server]["data-dir"]),
+				"this machine's %s belongs to another cluster than %s", server, address)
+		}
+	}
+	return nil
+}
+
+// checkClock compares the local time with the coordinator's. Without one, it can only tell that this program is from the future.
+func checkClock(now, remote time.Time) *problem {
+	const remedy = `run an NTP client on every machine, for example with "timedatectl set-ntp true"`
+	if skew := now.Sub(remote).Round(time.Second); !remote.IsZero() && skew.Abs() > maxClockSkew {
+		return fails(remedy, "it differs from the coordinator's by %v", skew)
+	}
+	if program, err := os.Stat("/proc/self/exe"); err == nil && program.ModTime().Sub(now) > 24*time.Hour {
+		return fails(remedy, "it shows %s, but this program was built on %s", now.Format(time.DateOnly), program.ModTime().Format(time.DateOnly))
+	}
+	return nil
+}
+
+func (m *machine) checkFirewall(ctx context.Context) *problem {
+	var ports []port
+	for _, l := range m.listeners() {
+		if l.setting != "http-listen" && l.port() != 0 { // metrics are optional
+			ports = append(ports, port{"tcp", l.port()})
+		}
+		if l.setting == "gossip-listen" && l.port() != 0 {
+			ports = append(ports, port{"udp", l.port()})
+		}
+	}
+	for _, list := range [][]string{{"nft", "list", "ruleset"}, {"iptables-nft-save", "-t", "filter"}, {"iptables-legacy-save"}} {
+		program, _ := exec.LookPath(list[0]) // a machine with such rules has the program
+		rules, _ := exec.CommandContext(ctx, cmp.Or(program, "/usr/sbin/"+list[0]), list[1:]...).Output()
+		if cause := blockedBy(string(rules), ports); cause != "" {
+			return fails("open the ports to the other machines, and allow forwarding for the pod network: "+
+				`docs/operations.md has the commands under "Firewalls"`, "%q shows that %s", strings.Join(list, " "), cause)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,49 @@
+package setup
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestClockIsComparedWithTheCoordinators(t *testing.T) {
+	now := time.Now()
+	for skew, fails := range map[time.Duration]bool{0: false, time.Minute: false, -time.Minute: false, time.Hour: true, -time.Hour: true} {
+		if p := checkClock(now, now.Add(skew)); (p != nil) != fails {
+			t.Errorf("a difference of %v gives %v", skew, p)
+		}
+	}
+}
+
+func TestFirewallRulesThatBlockMusterAreFound(t *testing.T) {
+	const input = "table inet filter {\nchain input {\ntype filter hook input priority filter; policy drop;\n" +
+		"iifname \"lo\" accept\nct state established,related accept\ntcp dport 22 accept\n"
+	const forward = "table inet filter {\nchain forward {\ntype filter hook forward priority filter; policy drop;\n"
+	const ufw = ":INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n-A ufw-before-input -i lo -j ACCEPT\n"
+	const firewalld = "table inet firewalld {\nchain filter_INPUT_ZONES {\ngoto filter_IN_public\n"
+	for rules, want := range map[string]string{
+		"":                                      "",
+		input:                                   "no rule accepts port 7700",
+		input + "tcp dport { 80, 7700 } accept": "no rule accepts port 7704",
+		input + "tcp dport 7700-7706 accept":    "no rule accepts port 7702/udp",
+		input + "meta l4proto { tcp, udp } th dport 7700-7706 accept": "",
+		input + "ip saddr 10.9.0.0/24 accept":                         "",
+		input + `iifname "wg0" accept`:                                "",
+		input + `iifname "muster-*" accept`:                           "no rule accepts",
+		"tcp dport 7704 reject":                                       "a rule blocks port 7704",
+		"ip saddr 192.0.2.1 tcp dport 7704 drop":                      "",
+		"ip saddr 10.9.0.0/24 accept\ntcp dport 7700-7706 drop":       "",
+		forward:                                  "forward chain",
+		forward + "ip saddr 10.77.0.0/16 accept": "",
+		"table ip filter {\nchain FORWARD {\ntype filter hook forward priority filter; policy drop;": "", // Docker's; the agent adds its rules
+		ufw: "no rule accepts",
+		ufw + "-A ufw-user-forward -s 10.77.0.0/16 -j ACCEPT":                                                     "no rule accepts",
+		ufw + "-A u -s 10.9.0.0/24 -p tcp --dports 7700:7706 -j ACCEPT\n-A u -p udp --dports 7702,7706 -j ACCEPT": "",
+		firewalld: "no rule accepts",
+		firewalld + "ip saddr 10.9.0.0/24 goto filter_IN_trusted": "",
+	} {
+		if got := blockedBy(rules, []port{{"tcp", 7700}, {"tcp", 7704}, {"udp", 7702}}); (got == "") != (want == "") || !strings.Contains(got, want) {
+			t.Errorf("%s\ngot %q, want %q", rules, got, want)
+		}
+	}
+}

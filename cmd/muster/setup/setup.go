@@ -1,0 +1,392 @@
+// Package setup implements the commands that prepare the machine on which they run. "muster doctor" checks it (doctor.go). "muster init"
+// and "muster join" start muster's systemd units, and "muster reset" stops them (this file).
+//
+// The commands never change /etc/muster/SERVER.yaml, which belongs to the package and the administrator. They write to the directory
+// SERVER.yaml.d next to it.
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"sigs.k8s.io/yaml"
+
+	"github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/dev"
+	"github.com/musterhq/muster/cmd/muster/server"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// The servers that have a systemd unit and a config file.
+const agent, coordinator, page = "agent", "coordinator", "ui"
+
+func unit(server string) string { return "muster-" + server + ".service" }
+
+// configDir has the config files that the units name.
+const configDir = "/etc/muster"
+
+func configFile(server string) string { return filepath.Join(configDir, server+".yaml") }
+
+// Commands returns "muster doctor", "muster init", "muster join" and "muster reset".
+func Commands(env cli.Env) []*cobra.Command {
+	return []*cobra.Command{initCommand(env), joinCommand(env), doctorCommand(env), resetCommand(env)}
+}
+
+// machine describes what this machine should run.
+type machine struct {
+	env cli.Env
+	// join is HOST:PORT of a coordinator, or empty for the first machine. token may be empty only for "muster doctor".
+	join, token                   string
+	coordinator, outpost, noAgent bool
+	node, advertise               string
+	// known has the coordinators of a machine that has joined. "muster doctor" uses it if join is empty.
+	known      []string
+	skipDoctor bool
+	timeout    time.Duration
+	// settings has the settings of the agent and the coordinator, by the names of their flags.
+	settings map[string]map[string]string
+}
+
+func (m *machine) addFlags(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringVar(&m.node, "node", "", "name of the node (default: the setting in agent.yaml, or else the host name)")
+	f.StringVar(&m.advertise, "advertise", "", "address at which other machines reach this one, if it has several")
+	f.BoolVar(&m.noAgent, "no-agent", false, "start only the coordinator")
+	f.BoolVar(&m.skipDoctor, "skip-doctor", false, `continue without the checks of "muster doctor"`)
+	f.DurationVar(&m.timeout, "timeout", 2*time.Minute, "time that each server may take to start")
+}
+
+func initCommand(env cli.Env) *cobra.Command {
+	m := &machine{env: env, coordinator: true}
+	cmd := &cobra.Command{
+		Use: "init", Args: cobra.NoArgs, Short: "Make this machine the first of a new cluster",
+		Long: `Check this machine, and start a coordinator and an agent as systemd services. They also start after a reboot.
+The command needs root and muster's package. Put further settings into /etc/muster first.`,
+		Example: "  muster init\n  muster init --advertise 10.0.0.1",
+		RunE:    func(cmd *cobra.Command, _ []string) error { return m.setUp(cmd.Context()) },
+	}
+	m.addFlags(cmd)
+	return cmd
+}
+
+func joinCommand(env cli.Env) *cobra.Command {
+	m := &machine{env: env}
+	cmd := &cobra.Command{
+		Use: "join HOST:PORT --token TOKEN", Args: cobra.ExactArgs(1), Short: "Add this machine to a cluster",
+		Long: `Check this machine, and start an agent as a systemd service. It also starts after a reboot.
+"muster token create --print-join-command" prints the whole command.
+The command needs root and muster's package. Put further settings into /etc/muster first.`,
+		Example: "  muster join 10.0.0.1:7700 --token TOKEN\n  muster join 10.0.0.1:7700 --coordinator --token TOKEN",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if m.join = args[0]; m.token == "" {
+				return cli.Usagef(`--token is required: "muster token create" prints one`)
+			}
+			return m.setUp(cmd.Context())
+		},
+	}
+	m.addFlags(cmd)
+	m.addJoinFlags(cmd)
+	return cmd
+}
+
+func (m *machine) addJoinFlags(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringVar(&m.token, "token", "", `join token from "muster token create"`)
+	f.BoolVar(&m.coordinator, "coordinator", false, "the machine runs a coordinator too; needs a token with that role")
+	f.BoolVar(&m.outpost, "outpost", false, "the machine only probes the targets of checks")
+}
+
+// load validates the flags, and reads the settings of the servers. A missing file gives the defaults.
+func (m *machine) load() (err error) {
+	switch _, tokenErr := identity.ParseToken(m.token); {
+	case m.token != "" && tokenErr != nil:
+		return cli.Usagef("--token: %v", tokenErr)
+	case m.outpost && m.coordinator:
+		return cli.Usagef("--outpost and --coordinator exclude each other")
+	case m.noAgent && !m.coordinator:
+		return cli.Usagef("--no-agent requires --coordinator")
+	}
+	m.settings = map[string]map[string]string{}
+	for _, name := range []string{agent, coordinator} {
+		if m.settings[name], err = readSettings(name); err != nil {
+			return err
+		}
+	}
+	m.outpost = m.outpost || m.joined(agent) && m.settings[agent]["outpost"] == "true"
+	return nil
+}
+
+// variable matches an assignment in a unit's EnvironmentFile.
+var variable = regexp.MustCompile(`(?m)^\s*(MUSTER_\w+)=["']?(.*?)["']?\s*$`)
+
+// readSettings returns the settings with which a server's unit would start it. Even after an error, it has the default data directory.
+func readSettings(name string) (map[string]string, error) {
+	text, _ := os.ReadFile(filepath.Join(configDir, name+".env")) // the file is optional
+	var environ []string
+	for _, m := range variable.FindAllStringSubmatch(string(text), -1) {
+		environ = append(environ, m[1]+"="+m[2])
+	}
+	settings, err := server.ReadSettings(name, configFile(name), environ)
+	settings["data-dir"] = cmp.Or(settings["data-dir"], "/var/lib/muster/"+name)
+	return settings, err
+}
+
+func (m *machine) dataFile(server, name string) string {
+	return filepath.Join(m.settings[server]["data-dir"], name)
+}
+
+// joined reports whether a server on this machine has been part of a cluster.
+func (m *machine) joined(server string) bool {
+	return exists(m.dataFile(server, map[string]string{agent: "identity.pem", coordinator: "client.yaml"}[server]))
+}
+
+// setUp checks the machine and starts its servers.
+func (m *machine) setUp(ctx context.Context) error {
+	if err := cmp.Or(m.load(), needSystemd(ctx)); err != nil {
+		return err
+	}
+	host, _ := os.Hostname() // the check below rejects an empty name
+	m.node = cmp.Or(m.node, m.settings[agent]["node"], strings.ToLower(host))
+	if why := spec.CheckNodeName(m.node); why != "" && !m.noAgent {
+		return cli.Usagef("--node %q: %s", m.node, why)
+	}
+	if m.join == "" && m.joined(agent) && !m.joined(coordinator) {
+		return fmt.Errorf(`this machine is a node of a cluster already: to add a coordinator to that cluster, use "muster join --coordinator"; `+
+			`to leave it, run "muster reset" and delete %s`, m.settings[agent]["data-dir"])
+	}
+	if !m.skipDoctor && !m.report(ctx, m.env.Stderr, false) {
+		return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
+	}
+	if m.coordinator {
+		if err := m.startCoordinator(ctx); err != nil {
+			return err
+		}
+	}
+	if !m.noAgent {
+		if err := m.startAgent(ctx); err != nil {
+			return err
+		}
+	}
+	if m.join == "" {
+		fmt.Fprint(m.env.Stdout, `To add two coordinators with agents, or another node, run the output of these commands on those machines:
+  muster token create --role coordinator --uses 2 --print-join-command
+  muster token create --print-join-command
+`)
+	}
+	return nil
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+func needSystemd(ctx context.Context) error {
+	if os.Geteuid() != 0 {
+		return errors.New("this command needs root: run it with sudo")
+	}
+	if err := systemctl(ctx, "show-environment"); err != nil {
+		return fmt.Errorf(`this command needs systemd: without it, run "muster coordinator" and "muster agent" yourself: %w`, err)
+	}
+	if systemctl(ctx, "cat", unit(agent), unit(coordinator)) != nil {
+		return errors.New("muster's systemd units are missing: install its package, or follow docs/operations.md for the archive")
+	}
+	return nil
+}
+
+func systemctl(ctx context.Context, args ...string) error {
+	out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("systemctl %s: %s", strings.Join(args, " "), cmp.Or(strings.TrimSpace(string(out)), err.Error()))
+	}
+	return nil
+}
+
+// startCoordinator leaves a running coordinator alone, because the quorum may need it.
+func (m *machine) startCoordinator(ctx context.Context) error {
+	if systemctl(ctx, "is-active", unit(coordinator)) == nil {
+		fmt.Fprintln(m.env.Stdout, "the coordinator was already running, and keeps its settings")
+		return systemctl(ctx, "enable", unit(coordinator))
+	}
+	if err := m.start(ctx, coordinator, m.token, map[string]any{"advertise": m.advertise, "join": m.join}); err != nil {
+		return err
+	}
+	fmt.Fprintln(m.env.Stdout, "the coordinator is running")
+	// A link follows the file when the coordinator renews it. An existing config belongs to the user.
+	admin, own := m.dataFile(coordinator, "client.yaml"), m.env.DefaultConfigPath()
+	if own != "" && os.MkdirAll(filepath.Dir(own), 0o700) == nil {
+		_ = os.Symlink(admin, own) // the next line checks the result
+	}
+	if target, _ := os.Readlink(own); target != admin {
+		fmt.Fprintf(m.env.Stdout, "to manage the cluster from this machine, run: export MUSTER_CONFIG=%s\n", admin)
+	}
+	return nil
+}
+
+func (m *machine) startAgent(ctx context.Context) (err error) {
+	join, token := m.join, m.token
+	if m.coordinator {
+		if join, token, err = m.localToken(ctx); err != nil {
+			return fmt.Errorf("create a token for the agent: %w", err)
+		}
+	}
+	settings := map[string]any{"node": m.node, "join": join, "advertise": m.advertise, "outpost": m.outpost}
+	if err := m.start(ctx, agent, token, settings); err != nil {
+		return err
+	}
+	fmt.Fprintf(m.env.Stdout, "the agent is running as node %s\n", m.node)
+	return nil
+}
+
+// localToken returns the address of this machine's coordinator, and a token for one agent. It waits until the coordinator has a leader.
+func (m *machine) localToken(ctx context.Context) (address, token string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, m.timeout)
+	defer cancel()
+	for {
+		var c *client.Client
+		var made *musterv1.CreateTokenResponse
+		if c, err = client.FromConfig(m.dataFile(coordinator, "client.yaml"), "muster"); err == nil {
+			made, err = c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Ttl: durationpb.New(m.timeout + time.Minute)})
+			c.Close()
+		}
+		if err == nil {
+			own, err := datadir.ReadAddresses(m.settings[coordinator]["data-dir"])
+			return own.Listen, made.GetToken(), err
+		}
+		// A coordinator that has just joined may still have to write its client.yaml, or to replace a revoked one.
+		if !errors.Is(err, os.ErrNotExist) && reason.Of(err) != reason.Revoked && !locator.Retryable(err) || !wake.Sleep(ctx, 250*time.Millisecond) {
+			return "", "", err
+		}
+	}
+}
+
+// start writes the non-empty settings, and enables and starts a server. The token is on disk only until the server has started. If
+// the start fails, the settings are as before, and a server that was not enabled is stopped.
+func (m *machine) start(ctx context.Context, server, token string, settings map[string]any) (err error) {
+	dir := configFile(server) + ".d"
+	file, tokenFile := filepath.Join(dir, "setup.yaml"), filepath.Join(dir, "token.yaml")
+	old, _ := os.ReadFile(file) // it is missing at first
+	merged := map[string]any{}
+	if err := errors.Join(yaml.Unmarshal(old, &merged), os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
+	}
+	if !m.joined(server) { // the old settings belong to data that was deleted
+		clear(merged)
+	}
+	maps.DeleteFunc(settings, func(_ string, value any) bool { return value == "" || value == false })
+	maps.Copy(merged, settings)
+	text, _ := yaml.Marshal(merged) // never fails
+	wasEnabled, began := systemctl(ctx, "is-enabled", unit(server)) == nil, time.Now()
+	defer func() {
+		os.Remove(tokenFile)
+		if err == nil {
+			return
+		}
+		ctx := context.WithoutCancel(ctx) // also after Ctrl-C
+		if os.Remove(file); len(old) > 0 {
+			err = errors.Join(err, atomicfile.Write(file, old, 0o644))
+		}
+		if !wasEnabled {
+			err = errors.Join(err, systemctl(ctx, "disable", "--now", unit(server)))
+		}
+		log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=3", fmt.Sprint("--since=@", began.Unix()),
+			"SYSLOG_IDENTIFIER=muster", "_SYSTEMD_UNIT="+unit(server)).Output() // without a journal, there is only err
+		fmt.Fprint(m.env.Stderr, string(log))
+	}()
+	header := fmt.Sprintf("# Written by \"muster init\" or \"muster join\". These settings override %s.\n", configFile(server))
+	if err := errors.Join(atomicfile.WriteDurable(file, append([]byte(header), text...), 0o644), os.Chmod(file, 0o644)); err != nil {
+		return err
+	}
+	if err := cmp.Or(writeToken(tokenFile, server, token), systemctl(ctx, "enable", unit(server))); err != nil {
+		return err
+	}
+	starting, cancel := context.WithTimeout(ctx, m.timeout)
+	defer cancel()
+	if systemctl(starting, "restart", unit(server)) != nil || server == agent && !awaitSession(starting) {
+		return fmt.Errorf(`the %s has not started or joined: "journalctl -u %s" has its whole log`, server, unit(server))
+	}
+	return nil
+}
+
+// awaitSession reports whether the agent gets a session before ctx ends. One that has joined before counts as started without that.
+func awaitSession(ctx context.Context) bool {
+	for {
+		text, _ := exec.CommandContext(ctx, "systemctl", "show", "--value", "--property=StatusText", unit(agent)).Output()
+		if ok := strings.Contains(string(text), "[+]session ok"); ok || !wake.Sleep(ctx, 500*time.Millisecond) {
+			return ok
+		}
+	}
+}
+
+// writeToken writes a config file that only root and the server can read. It does nothing if the token is empty.
+func writeToken(path, server, token string) error {
+	if token == "" {
+		return nil
+	}
+	if err := identity.WriteKeyFile(path, fmt.Appendf(nil, "token: %q\n", strings.TrimSpace(token))); err != nil || server != coordinator {
+		return err
+	}
+	owner, err := user.Lookup("muster")
+	if err != nil {
+		return fmt.Errorf("the coordinator's unit needs a user: %w", err)
+	}
+	uid, _ := strconv.Atoi(owner.Uid) // it is a number on Linux
+	return os.Chown(path, uid, -1)
+}
+
+func resetCommand(env cli.Env) *cobra.Command {
+	grace := 30 * time.Second
+	cmd := &cobra.Command{
+		Use: "reset", Args: cobra.NoArgs, Short: "Stop and disable all of muster on this machine, and keep its data",
+		Long: `Stop and disable muster's systemd services, stop the pods, and remove their links, routes, rules, mounts and cgroups.
+The data directories stay, with volumes and snapshots. Only volumes in memory are lost. Removing the package does the same.
+The cluster treats the machine as dead, so run "muster drain" first.`,
+		Example: "  muster reset",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			ctx := cmd.Context()
+			if os.Geteuid() != 0 {
+				return errors.New("this command needs root: run it with sudo")
+			}
+			for _, name := range []string{agent, coordinator, page} {
+				if systemctl(ctx, "cat", unit(name)) != nil {
+					continue
+				}
+				if err := systemctl(ctx, "disable", "--now", unit(name)); err != nil {
+					return err
+				}
+			}
+			settings, err := readSettings(agent)
+			if err != nil { // a typo must not block the removal of the package
+				fmt.Fprintf(env.Stderr, "%v: assuming that the agent's data is in %s\n", err, settings["data-dir"])
+			}
+			if err := dev.StopNode(ctx, settings["data-dir"], grace); err != nil {
+				return err
+			}
+			fmt.Fprintln(env.Stdout, "muster is stopped, and its data is kept")
+			return nil
+		},
+	}
+	cmd.Flags().DurationVar(&grace, "grace-period", grace, "time between SIGTERM and SIGKILL for the processes of pods")
+	return cmd
+}

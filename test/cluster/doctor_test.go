@@ -1,0 +1,75 @@
+package cluster
+
+import (
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// Each fault is set up in new network and mount namespaces, which the command then sees as its machine.
+func TestDoctorFindsEachFaultAndNothingOnAGoodMachine(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	t.Parallel()
+	const chain = `nft add table inet t; nft "add chain inet t c { type filter hook `
+	for _, c := range []struct{ want, script string }{
+		{"", "muster doctor"},
+		{"", chain + `input priority 0; policy drop; }"; nft add rule inet t c th dport 7700-7706 accept; muster doctor`},
+		{"kernel", "setarch --uname-2.6 muster doctor"},
+		{"cgroups", "umount -R /sys/fs/cgroup; muster doctor"},
+		// The limit belongs to the user namespace, so the machine's stays unchanged.
+		{"user namespaces", `unshare -Ur sh -c 'echo 0 >/proc/sys/user/max_user_namespaces; muster doctor'`},
+		{"images", "mount -t tmpfs -o noexec none /var/lib; muster doctor"},
+		{"ports", "busybox nc -l -p 7702 & until ss -ltn | grep -q 7702; do sleep 0.05; done; trap 'kill $!' EXIT; muster doctor"},
+		{"firewall", chain + `input priority 0; policy drop; }"; muster doctor`},
+		{"firewall", chain + `forward priority 0; policy drop; }"; muster doctor`},
+		{"firewall", "iptables-legacy -A INPUT -p tcp --dport 7704 -j REJECT; muster doctor"},
+		{"coordinator", "muster doctor --outpost --join 127.0.0.1:7700"},
+		{"clock", `cp "$(command -v muster)" $TMP; touch -d '+2 days' $TMP/muster; $TMP/muster doctor --outpost`},
+	} {
+		bin := t.TempDir()
+		if err := os.Symlink(Binary(t), bin+"/muster"); err != nil {
+			t.Fatal(err)
+		}
+		cmd := exec.CommandContext(t.Context(), "unshare", "--net", "--mount", "sh", "-ec", "ip link set lo up; "+c.script)
+		cmd.Env = []string{"PATH=" + bin + ":/usr/sbin:/sbin:" + os.Getenv("PATH"), "TMP=" + t.TempDir()}
+		out, err := cmd.CombinedOutput()
+		exit, failed := errors.AsType[*exec.ExitError](err)
+		if c.want == "" && (err != nil || len(out) > 0) ||
+			c.want != "" && (!failed || exit.ExitCode() != 1 || !regexp.MustCompile(`(?m)^FAILED `+c.want+`: .+\n  remedy: .+`).Match(out)) {
+			t.Errorf("%s\ngot %v, want a fault in %q:\n%s", c.script, err, c.want, out)
+		}
+	}
+}
+
+func TestDoctorChecksTheCoordinatorAndTheToken(t *testing.T) {
+	t.Parallel()
+	c := Start(t, 0)
+	words := strings.Fields(c.Muster("token", "create", "--role", "outpost", "--print-join-command"))
+	if len(words) != 6 || strings.Join(words[:5], " ") != "muster join "+c.join+" --outpost --token" {
+		t.Fatalf("the command is %q", words)
+	}
+	other := httptest.NewUnstartedServer(nil)
+	other.TLS, other.EnableHTTP2 = &tls.Config{}, true
+	other.StartTLS()
+	defer other.Close()
+	foreign := regexp.MustCompile(`:[0-9a-f]{64}:`).ReplaceAllString(words[5], ":"+strings.Repeat("0", 64)+":")
+	for _, row := range []struct{ address, token, want string }{
+		{c.join, words[5], ""},
+		{c.join, foreign, "the token is not from the CA"},
+		{other.Listener.Addr().(*net.TCPAddr).String(), words[5], "is not muster"},
+		{"127.0.0.1", words[5], "add the port"},
+	} {
+		out, err := c.Try("doctor", "--outpost", "--join", row.address, "--token", row.token)
+		if (err == nil) != (row.want == "") || !strings.Contains(out, row.want) {
+			t.Errorf("%s: got %v, want %q:\n%s", row.address, err, row.want, out)
+		}
+	}
+}
