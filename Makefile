@@ -32,6 +32,12 @@ KUBELET ?= .cache/kubelet
 out := bin/muster
 # The commit in "muster version". Set it by hand to build without a Git checkout.
 COMMIT ?= $(shell test -e .git && git describe --always --abbrev=8 --exclude='*' --dirty=.dirty 2>/dev/null)
+# The version of a release, and its architectures.
+VERSION ?= $(shell sed -n 's/^var release = "\(.*\)"/\1/p' internal/version/version.go)
+RELEASE_ARCH ?= amd64 arm64
+# Where release writes.
+DIST ?= dist
+stamp = -X github.com/musterhq/muster/internal/version.release=$(VERSION) -X github.com/musterhq/muster/internal/version.build=$(COMMIT:%=+%)
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
@@ -44,7 +50,11 @@ help: ## list the targets
 build: ## build bin/muster, with the binaries of the supervisor and the DNS server embedded
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/dns ./cmd/muster-dns
-	go build -ldflags '-s -w -X github.com/musterhq/muster/internal/version.build=$(COMMIT:%=+%)' -tags supervisor_embedded -o $(out) ./cmd/muster
+	go build -ldflags '-s -w $(stamp)' -tags supervisor_embedded -o $(out) ./cmd/muster
+
+.PHONY: release
+release: ## write archives, deb and rpm packages, OCI images, licenses and checksums to dist/ (RELEASE_ARCH=amd64 selects)
+	MAKE='$(MAKE)' internal/tools/release/release.sh '$(DIST)' '$(VERSION)' $(RELEASE_ARCH)
 
 .PHONY: sample
 sample: ## build bin/sample, the toy server of the examples
@@ -91,7 +101,7 @@ model: ## check the fence's model with 300,000 seeded histories, and the verdict
 soak: build ## run the long versions of the tests, with 20 rounds of each failure
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
-	if [ "$$(id -u)" = 0 ]; then $(MAKE) compare soak-images test-guest; else echo 'not root: skipping compare, soak-images and test-guest'; fi
+	if [ "$$(id -u)" = 0 ]; then $(MAKE) compare soak-images test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
 	$(MAKE) fuzz MUSTER_FUZZ=10m
@@ -107,12 +117,21 @@ soak-images: build $(IMAGES)/built ## as root: run nginx, redis, PostgreSQL, Jav
 # The build for this machine comes last, so that the embedded supervisor stays that of this machine.
 .PHONY: test-guest
 test-guest: ## as root: test on Debian 12 under qemu, amd64 and arm64 (GUEST_ARCH=arm64 and CHECK=Fence select)
-	for arch in $(GUEST_ARCH); do \
-		internal/tools/guest/build.sh $(GUESTS)/$$arch $$arch && GOARCH=$$arch $(MAKE) build out=bin/muster-$$arch || exit; \
-	done
+	for arch in $(GUEST_ARCH); do internal/tools/guest/build.sh $(GUESTS)/$$arch $$arch || exit; done
+	$(MAKE) release DIST=bin/dist-guest RELEASE_ARCH='$(GUEST_ARCH)'
 	$(MAKE) build
-	MUSTER_GUESTS='$(abspath $(GUEST_ARCH:%=$(GUESTS)/%))' MUSTER_BIN=$(CURDIR)/bin/muster \
+	MUSTER_GUESTS='$(abspath $(GUEST_ARCH:%=$(GUESTS)/%))' MUSTER_DIST=$(CURDIR)/bin/dist-guest MUSTER_BIN=$(CURDIR)/bin/muster \
 		go test -count=1 -v -timeout 2h -run 'TestGuest//($(CHECK))' ./test/guest
+
+$(GUESTS)/nspawn/built: internal/tools/guest/nspawn.sh
+	$< $(GUESTS)/nspawn
+	touch $@
+
+.PHONY: test-package
+test-package: $(GUESTS)/nspawn/built ## as root: install, reboot, upgrade and purge the package on three machines (needs systemd-nspawn, lintian)
+	$(MAKE) release DIST=bin/dist-old RELEASE_ARCH=$$(go env GOHOSTARCH)
+	$(MAKE) release DIST=bin/dist-new RELEASE_ARCH=$$(go env GOHOSTARCH) VERSION=$(basename $(VERSION)).99
+	MUSTER_NSPAWN=$(abspath $(GUESTS))/nspawn MUSTER_DIST=$(CURDIR)/bin/dist go test -count=1 -v -timeout 30m ./test/release
 
 .PHONY: crosscheck
 crosscheck: ## compare cgroup handling with containerd/cgroups
@@ -181,6 +200,10 @@ cover: ## write cover.out and show the test coverage per package
 lint: ## check style and import rules
 	$(lint) run
 
+.PHONY: lint-workflows
+lint-workflows: ## check the workflows for GitHub Actions (needs actionlint)
+	actionlint .github/workflows/*.yml
+
 .PHONY: fmt
 fmt: ## format the code
 	$(lint) fmt
@@ -218,5 +241,5 @@ tools-ci: ## install the tests' system dependencies with apt-get
 
 .PHONY: ci
 ci: ## run all checks that a change must pass
-	internal/tools/ci.sh test 'test-cluster test-user / lint gen-check proto-check crosscheck oracle model build-arm64 build-race' \
+	internal/tools/ci.sh test 'test-cluster test-user / lint lint-workflows gen-check proto-check crosscheck oracle model build-arm64 build-race' \
 		compare-recorded test-slow mutants fuzz test-race

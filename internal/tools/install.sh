@@ -4,7 +4,8 @@
 # mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, iproute2 and curl for checks,
-# Chromium and axe-core for the page and for load tests' reports, and grpcurl, Python and protoc for the examples of the API.
+# Chromium and axe-core for the page and for load tests' reports, grpcurl, Python and protoc for the examples of the API,
+# and actionlint for the workflows.
 set -eu
 packages=
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
@@ -35,15 +36,19 @@ need protoc protobuf-compiler
 need grpc_python_plugin protobuf-compiler-grpc
 [ -e /usr/include/google/protobuf/timestamp.proto ] || packages="$packages libprotobuf-dev"
 /usr/bin/python3 -c 'import grpc, google.protobuf' 2>/dev/null || packages="$packages python3-grpcio python3-protobuf"
-# Debian has no grpcurl. conda-forge's build saves the time to compile it.
-if ! command -v grpcurl >/dev/null 2>&1; then
-	if command -v micromamba >/dev/null 2>&1; then
-		micromamba create -q -y -p /usr/local/lib/grpcurl -c conda-forge grpcurl=1.9.3
-		ln -sf /usr/local/lib/grpcurl/bin/grpcurl /usr/local/bin/grpcurl
+# install_go NAME VERSION PACKAGE installs a Go program that Debian lacks. conda-forge's build saves the time to compile it.
+install_go() {
+	if command -v "$1" >/dev/null 2>&1; then
+		return
+	elif command -v micromamba >/dev/null 2>&1; then
+		micromamba create -q -y -p "/usr/local/lib/$1" -c conda-forge "$1=$2"
+		ln -sf "/usr/local/lib/$1/bin/$1" "/usr/local/bin/$1"
 	else
-		GOBIN=/usr/local/bin go install github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3
+		GOBIN=/usr/local/bin go install "$3@v$2"
 	fi
-fi
+}
+install_go grpcurl 1.9.3 github.com/fullstorydev/grpcurl/cmd/grpcurl
+install_go actionlint 1.7.12 github.com/rhysd/actionlint/cmd/actionlint
 # Debian has no axe-core.
 install_axe() {
 	[ -e /usr/local/lib/axe-core/node_modules/axe-core ] || npm install --silent --ignore-scripts --prefix /usr/local/lib/axe-core axe-core@4.14.1

@@ -7,9 +7,12 @@ import "errors"
 // uncommitted changes. It is empty in other builds.
 var build string
 
+// release is the version without the suffix. "make release VERSION=…" replaces it through the linker.
+var release = "0.1.0"
+
 // Version is a semantic version without a leading v, such as "0.1.0+1a2b3c4d". An agent and its coordinator may differ by one minor
 // version.
-var Version = "0.1.0" + build
+var Version = release + build
 
 // ErrTooOld means that a data directory, a store or a snapshot has format 1. No release has used that format, and none reads it.
 var ErrTooOld = errors.New(`written by an earlier, incompatible build of muster, and is left unchanged: ` +

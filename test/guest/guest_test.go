@@ -4,7 +4,7 @@
 // other. Each check restores the machine when it ends, so it also runs alone. The guest's disk never changes.
 //
 // MUSTER_GUESTS lists directories that internal/tools/guest/build.sh has filled, each named after its architecture. MUSTER_BIN is the
-// client on this machine, and MUSTER_BIN-ARCH is the binary for a guest.
+// client on this machine, and MUSTER_DIST is the directory with the packages.
 package guest
 
 import (
@@ -74,7 +74,7 @@ func TestGuest(t *testing.T) {
 				name string
 				run  func(guest)
 			}{
-				{"DocumentedSetupRunsADeployment", documentedSetupRunsADeployment},
+				{"DocumentedSetupRunsACheckAndADeployment", documentedSetupRunsACheckAndADeployment},
 				{"RuntimeDefaultRunsAnImageWithProbes", runtimeDefaultRunsAnImageWithProbes},
 				{"AppArmorProfilesOfTheNodeDoNotAttach", appArmorProfilesOfTheNodeDoNotAttach},
 				{"CPUAndProcessLimitsHold", cpuAndProcessLimitsHold},
@@ -138,10 +138,8 @@ func boot(t *testing.T, cache string) guest {
 	arch := filepath.Base(cache)
 	g := guest{T: t, machine: machines[arch], arch: arch, cache: cache, dir: dir, alive: t.Context()}
 
-	// A second disk brings bin and deploy. Under emulation, that is much faster than scp.
-	bin := os.Getenv("MUSTER_BIN") + "-" + arch
-	g.must(g.host("", "tar", "-cf", dir+"/files.tar", "-C", "../..", "deploy", "-C", filepath.Dir(bin),
-		"--transform", "s,^"+filepath.Base(bin)+"$,bin/muster,", filepath.Base(bin)))
+	// A second disk brings the package. Under emulation, that is much faster than scp.
+	g.must(g.host("", "sh", "-c", `cd "$MUSTER_DIST" && tar -cf `+dir+"/files.tar muster_*_"+arch+".deb"))
 
 	// With -icount, the guest's clock counts instructions. So muster's time limits hold however slow or busy this machine is.
 	accel := []string{"-accel", "tcg", "-cpu", g.emulatedCPU, "-icount", "shift=0"}

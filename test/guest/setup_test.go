@@ -31,31 +31,28 @@ func (g guest) step(n int) string {
 	return script.String()
 }
 
-// adminShell repeats the export of step 2, as the page demands for every new shell.
-const adminShell = "export MUSTER_CONFIG=/var/lib/muster/coordinator/client.yaml\n"
-
-// setUp does steps 1, 2, 4 and 5 of docs/operations.md, and imports the image busybox:1.
+// setUp does steps 1 and 2 of docs/operations.md, and imports the image busybox:1.
 func (g guest) setUp() {
 	begin := time.Now()
 	defer g.logStateOnFailure(0)
 	g.sh("tar -xf /dev/vdb\n" + g.step(1) + g.step(2))
-	if err := os.WriteFile(g.dir+"/client.yaml", []byte(g.sh(adminShell+"cat $MUSTER_CONFIG")), 0o600); err != nil {
+	if err := os.WriteFile(g.dir+"/client.yaml", []byte(g.sh("cat ~/.config/muster/config.yaml")), 0o600); err != nil {
 		g.Fatal(err)
 	}
-	token := g.sh(adminShell + g.step(4))
-	g.sh(strings.Replace(g.step(5), "paste-the-token-here", token, 1))
 	if _, err := g.tryMuster("get", "node", "m1"); err != nil {
-		g.Errorf("systemctl returned before the agent had joined: %v", err)
+		g.Errorf("muster init returned before the agent had joined: %v", err)
 	}
 	g.awaitNode()
-	g.sh(adminShell + "muster image import busybox.tar")
+	g.sh("muster image import busybox.tar")
 	g.Logf("set up in %v", time.Since(begin).Round(time.Second))
 }
 
-func documentedSetupRunsADeployment(g guest) {
-	out := g.sh(adminShell + strings.Replace(g.step(6), " node/m2 node/m3", "", 1))
+func documentedSetupRunsACheckAndADeployment(g guest) {
+	out := g.sh(strings.Replace(g.step(4), "10.9.0.9", outsideIP, 1))
+	g.awaitOutput(" Up ", "get", "check", "shop")
+	g.muster("delete", "check", "shop")
 	if n := len(regexp.MustCompile(`(?m)^web-\S+ +1/1 +Running `).FindAllString(out, -1)); n != 3 {
-		g.Errorf("step 6 shows %d running pods, want 3:\n%s", n, out)
+		g.Errorf("step 4 shows %d running pods, want 3:\n%s", n, out)
 	}
 	g.equal("the machine", g.sh("uname -m; stat -f -c %T /sys/fs/cgroup; systemctl is-system-running"), g.uname+"\ncgroup2fs\nrunning")
 	g.contains("the node", g.muster("get", "node", "m1", "-o", "json"), `"isolation": "full"`)

@@ -1,0 +1,69 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"text/tabwriter"
+)
+
+var legalFile = regexp.MustCompile(`(?i)(^|-)(licen[cs]e|copying|notice)`)
+
+// accepted has a phrase of each license that muster may link, by its SPDX name.
+var accepted = map[string]*regexp.Regexp{
+	"Apache-2.0":   regexp.MustCompile(`Apache License,? Version 2\.0`),
+	"MIT":          regexp.MustCompile(`Permission is hereby granted, free of charge, to any person`),
+	"BSD-2-Clause": regexp.MustCompile(`provided with the distribution\. THIS SOFTWARE`),
+	"BSD-3-Clause": regexp.MustCompile(`be used to endorse or promote products`),
+	"0BSD":         regexp.MustCompile(`with or without fee is hereby granted\.`),
+	"ISC":          regexp.MustCompile(`with or without fee is hereby granted, provided`),
+	"MPL-2.0":      regexp.MustCompile(`(?i)Mozilla Public License,? Version 2\.0`),
+}
+
+// writeLicenses fails for a module without an accepted license, so that a maintainer looks at it.
+func writeLicenses(out io.Writer, modules io.Reader) error {
+	var texts bytes.Buffer
+	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "MODULE\tVERSION\tLICENSE")
+	for lines := bufio.NewScanner(modules); lines.Scan(); {
+		fields := strings.SplitN(lines.Text(), " ", 3)
+		if len(fields) < 3 {
+			continue // go list prints an empty line for a package of muster or Go
+		}
+		files, err := os.ReadDir(fields[2])
+		if err != nil {
+			return err
+		}
+		var names []string
+		for _, f := range files {
+			if f.IsDir() || !legalFile.MatchString(f.Name()) || filepath.Ext(f.Name()) == ".go" {
+				continue
+			}
+			text, err := os.ReadFile(filepath.Join(fields[2], f.Name()))
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(&texts, "\n\n==== %s: %s ====\n\n%s", fields[0], f.Name(), text)
+			for name, phrase := range accepted {
+				if phrase.MatchString(strings.Join(strings.Fields(string(text)), " ")) {
+					names = append(names, name)
+				}
+			}
+		}
+		if slices.Sort(names); len(names) == 0 {
+			return fmt.Errorf("%s has no accepted license", fields[0])
+		}
+		fmt.Fprintf(table, "%s\t%s\t%s\n", fields[0], fields[1], strings.Join(slices.Compact(names), ", "))
+	}
+	if err := table.Flush(); err != nil {
+		return err
+	}
+	_, err := texts.WriteTo(out)
+	return err
+}
