@@ -46,7 +46,7 @@ func readExamples(t *testing.T, document, port string) (all []example) {
 			all = append(all, example{strings.TrimSpace(command), output, then})
 		}
 	}
-	if len(all) < 10 {
+	if len(all) < 8 {
 		t.Fatalf("%s has only %d commands", document, len(all))
 	}
 	return all
@@ -240,7 +240,7 @@ func TestREADMECommandsPrintWhatItShows(t *testing.T) {
 	var token, address string
 	var chat func() string
 	var web *exec.Cmd
-	for _, e := range readExamples(t, "README.md", s.port) {
+	for _, e := range append(readExamples(t, "README.md", s.port), readExamples(t, "docs/quick-start.md", s.port)...) {
 		switch line := strings.ReplaceAll(e.command, "/var/lib/muster", servers.Dir); {
 		case strings.HasPrefix(line, "muster dev --notify"):
 			address = s.startDev(strings.ReplaceAll(line, "9099", chatPort))
