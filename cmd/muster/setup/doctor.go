@@ -270,14 +270,18 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 
 // checkCluster fails if a server on this machine has joined another cluster than that of the CA. It would ignore the token.
 func (m *machine) checkCluster(address string, ca *x509.Certificate) *problem {
+	var dirs []string
 	for _, server := range []string{agent, coordinator} {
 		own, err := identity.Load(m.dataFile(server, "identity.pem"))
 		if err == nil && m.joined(server) && identity.ClusterHash(own.CA) != identity.ClusterHash(ca) {
-			return fails(fmt.Sprintf(`run "muster reset", and move %s away`, m.settings[server]["data-dir"]),
-				"this machine's %s belongs to another cluster than %s", server, address)
+			dirs = append(dirs, m.settings[server]["data-dir"])
 		}
 	}
-	return nil
+	if len(dirs) == 0 {
+		return nil
+	}
+	return fails(fmt.Sprintf(`run "muster reset", and move %s away`, strings.Join(dirs, " and ")),
+		"this machine belongs to another cluster than %s", address)
 }
 
 // checkClock compares the local time with the coordinator's. Without one, it can only tell that this program is from the future.

@@ -1,10 +1,46 @@
 package setup
 
 import (
+	"crypto/rand"
+	"crypto/x509"
+	"errors"
+	"net/url"
+	"os"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/identity"
 )
+
+func TestRemedyNamesAllDataOfAnotherCluster(t *testing.T) {
+	key, err := identity.NewKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	name := identity.Principal{Kind: identity.KindNode, Name: "m3"}.URI()
+	template := &x509.Certificate{IsCA: true, BasicConstraintsValid: true, URIs: []*url.URL{name}}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	own, err := identity.NewCredentials(key, der, der)
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &machine{settings: map[string]map[string]string{agent: {"data-dir": t.TempDir()}, coordinator: {"data-dir": t.TempDir()}}}
+	if err := errors.Join(own.Save(m.dataFile(agent, "identity.pem")), own.Save(m.dataFile(coordinator, "identity.pem")),
+		os.WriteFile(m.dataFile(coordinator, "client.yaml"), nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if p := m.checkCluster("m1:7700", own.CA); p != nil {
+		t.Errorf("its own cluster gives %v", p)
+	}
+	want := m.settings[agent]["data-dir"] + " and " + m.settings[coordinator]["data-dir"]
+	if p := m.checkCluster("m1:7700", &x509.Certificate{}); p == nil || !strings.Contains(p.remedy, want) {
+		t.Errorf("got %v, want a remedy with %q", p, want)
+	}
+}
 
 func TestClockIsComparedWithTheCoordinators(t *testing.T) {
 	now := time.Now()
