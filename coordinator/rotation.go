@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/peers"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
@@ -64,14 +65,20 @@ type credentialService struct {
 }
 
 func (s credentialService) ListUsers(context.Context, *musterv1.ListUsersRequest) (*musterv1.ListUsersResponse, error) {
-	all, resp := s.users.All(), &musterv1.ListUsersResponse{}
+	return &musterv1.ListUsersResponse{Users: s.listUsers()}, nil
+}
+
+func (s credentialService) listUsers() (list []*musterv1.User) {
+	all := s.users.All()
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if u := all[name]; u.Expires.After(time.Now()) {
-			role := wire.Enum[musterv1.Role](u.Role)
-			resp.Users = append(resp.Users, &musterv1.User{Name: name, Role: role, ExpireTime: timestamppb.New(u.Expires)})
+			list = append(list, &musterv1.User{
+				Name: name, Role: wire.Enum[musterv1.Role](u.Role), ExpireTime: timestamppb.New(u.Expires),
+				OldCa: u.Role != "" && !s.tokens.HasCurrentCA(identity.Principal{CA: u.CA}),
+			})
 		}
 	}
-	return resp, nil
+	return list
 }
 
 func (s credentialService) RevokeUser(ctx context.Context, req *musterv1.RevokeUserRequest) (*musterv1.RevokeUserResponse, error) {
@@ -119,6 +126,12 @@ func (s credentialService) StartRotation(ctx context.Context, _ *musterv1.StartR
 func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.FinishRotationRequest) (
 	*musterv1.FinishRotationResponse, error,
 ) {
+	var oldUsers []string
+	for _, u := range s.listUsers() {
+		if u.GetOldCa() {
+			oldUsers = append(oldUsers, u.GetName())
+		}
+	}
 	progress, err := s.rotation()
 	switch {
 	case err != nil || !progress.GetStarted():
@@ -128,6 +141,9 @@ func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.Fin
 	case len(progress.GetPendingNodes()) > 0 && !req.GetForce():
 		err = fmt.Errorf("%w: these nodes have no new certificate yet: %s: start their agents, or pass --force and give them new tokens later",
 			trust.ErrRotationBlocked, display.Some(progress.GetPendingNodes()))
+	case len(oldUsers) > 0 && !req.GetForce():
+		err = fmt.Errorf("%w: these users have no new certificate yet: %s: export one for each, revoke them, or pass --force",
+			trust.ErrRotationBlocked, display.Some(oldUsers))
 	default:
 		err = s.advance(ctx, progress)
 	}

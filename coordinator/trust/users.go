@@ -27,6 +27,8 @@ type User struct {
 	Role identity.Role `json:"role,omitempty"`
 	// Series is the lowest identity.Principal.Series that is not revoked.
 	Series int64 `json:"series,omitempty"`
+	// CA is the identity.Principal.CA of the newest certificate.
+	CA int `json:"ca,omitempty"`
 	// Expires is when the last certificate expires.
 	Expires time.Time `json:"expires"`
 }

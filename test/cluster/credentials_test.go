@@ -141,6 +141,9 @@ func testRotation(t *testing.T, coordinators int) {
 	if !oldScrapes("node-1") || !newScrapes("node-1") {
 		t.Error("during the rotation, a node must accept both CAs")
 	}
+	if got := stableWords(g.Muster("user", "list")); !strings.HasSuffix(got, "new viewer # old viewer (old CA)") {
+		t.Errorf("the users are %q", got)
+	}
 	g.Muster("rotate", "finish", "--force", fresh)
 
 	if _, err := g.Try("status"); err == nil || !strings.Contains(err.Error(), "replaced the CA") {

@@ -276,7 +276,9 @@ func TestPackageFormsAClusterThatSurvivesRebootAndUpgradeAndLeavesOnlyData(t *te
 	awaitHealthy()
 
 	t.Log("the CA is rotated")
-	m3.sh("muster rotate start; muster rotate finish")
+	m3.sh(`muster config export --role viewer --user ada ada; muster rotate start
+muster rotate finish 2>&1 | grep 'no new certificate yet: ada'
+muster user revoke ada; muster rotate finish`)
 	awaitHealthy()
 
 	t.Log("the image runs as an outpost")

@@ -29,7 +29,7 @@ The command fails if a server makes no progress for 30s. The rotation continues,
 				return err
 			}
 			return o.awaitRotation(ctx, c, "all servers use the new CA: replace the certificates of users and programs "+
-				`with "muster config export --role ROLE", then run "muster rotate finish"`)
+				`with "muster config export --role ROLE --user NAME DIR", then run "muster rotate finish"`)
 		}),
 	}
 	req := &musterv1.FinishRotationRequest{}
@@ -45,7 +45,7 @@ Take a new snapshot afterwards, because the nodes don't trust the CA in older on
 			return o.awaitRotation(ctx, c, "the cluster accepts only its newest CA")
 		}),
 	}
-	finish.Flags().BoolVar(&req.Force, "force", false, "finish although nodes have no new certificate; each then needs a new token")
+	finish.Flags().BoolVar(&req.Force, "force", false, "finish although users or nodes have no new certificate; such nodes need a new token")
 	o.connectFlags(start)
 	o.connectFlags(finish)
 	return cli.Parent("rotate", "Replace the cluster's CA and gossip key", start, finish)

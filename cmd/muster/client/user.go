@@ -30,6 +30,8 @@ The certificates in the coordinators' client.yaml are not listed. Their name is 
 				left := display.Duration(time.Until(u.GetExpireTime().AsTime()))
 				if u.GetRole() == musterv1.Role_ROLE_UNSPECIFIED {
 					left = "-"
+				} else if u.GetOldCa() {
+					left = "(old CA)"
 				}
 				rows = append(rows, []string{u.GetName(), cmp.Or(wire.Text(u.GetRole()), "(revoked)"), left})
 			}

@@ -44,7 +44,7 @@ type CredentialServiceClient interface {
 	// (ROTATION_BLOCKED) unless all coordinators are reachable and have the same version.
 	StartRotation(ctx context.Context, in *StartRotationRequest, opts ...grpc.CallOption) (*StartRotationResponse, error)
 	// Ends the trust in the old CA and the old gossip key. It does nothing if no rotation has started. It fails with
-	// FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator or a node has no certificate of the new CA yet.
+	// FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator, a node or a user has no certificate of the new CA yet.
 	FinishRotation(ctx context.Context, in *FinishRotationRequest, opts ...grpc.CallOption) (*FinishRotationResponse, error)
 }
 
@@ -124,7 +124,7 @@ type CredentialServiceServer interface {
 	// (ROTATION_BLOCKED) unless all coordinators are reachable and have the same version.
 	StartRotation(context.Context, *StartRotationRequest) (*StartRotationResponse, error)
 	// Ends the trust in the old CA and the old gossip key. It does nothing if no rotation has started. It fails with
-	// FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator or a node has no certificate of the new CA yet.
+	// FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator, a node or a user has no certificate of the new CA yet.
 	FinishRotation(context.Context, *FinishRotationRequest) (*FinishRotationResponse, error)
 	mustEmbedUnimplementedCredentialServiceServer()
 }
