@@ -197,8 +197,8 @@ cover: ## write cover.out and show the test coverage per package
 	go tool cover -func cover.out | tail -n 1
 
 .PHONY: lint
-lint: ## check style and import rules
-	$(lint) run
+lint: ## check style and import rules (PACKAGES=./agent/... selects)
+	$(lint) run $(PACKAGES)
 
 .PHONY: lint-workflows
 lint-workflows: ## check the workflows for GitHub Actions (needs actionlint)

@@ -27,7 +27,7 @@ func (f ConfigFlags) ContextName(env Env) string {
 }
 
 // errNoCluster means that the user has not configured any cluster.
-var errNoCluster = errors.New(`no cluster: start one with "muster dev", or pass --context`)
+var errNoCluster = errors.New(`no cluster: start one with "muster dev" or "muster init", or pass --context`)
 
 // Target loads the client config and returns the selected context.
 func (f ConfigFlags) Target(env Env) (clientconfig.Context, error) {

@@ -150,7 +150,7 @@ func Explain(err error) string {
 	case codes.Unavailable:
 		if errors.Is(err, clientconfig.ErrCertificate) {
 			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
-				"use the client.yaml in its data directory", server, TransportCause(s.Message()))
+				"ask an admin for a new client.yaml, or use the one in its data directory", server, TransportCause(s.Message()))
 		}
 		return fmt.Sprintf(`cannot reach %s: %s: check that the coordinator is running, start a cluster with "muster dev", or pass --context`,
 			server,

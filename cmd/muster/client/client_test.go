@@ -159,7 +159,7 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 
 func TestClientConfigPrecedence(t *testing.T) {
 	s := newShell(t, nil)
-	if a := s.run("status"); a.status != 1 || a.stderr != "no cluster: start one with \"muster dev\", or pass --context\n" {
+	if a := s.run("status"); a.status != 1 || !strings.HasPrefix(a.stderr, "no cluster: start one") {
 		t.Errorf("without any config: %d %q", a.status, a.stderr)
 	}
 	save := func(path, name string, more ...clientconfig.Context) string {

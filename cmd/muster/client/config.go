@@ -83,6 +83,8 @@ func configCommand(o *options) *cobra.Command {
 	role, user := "", ""
 	export := &cobra.Command{
 		Use: "export DIR", Short: "Write ca.pem, cert.pem, key.pem and client.yaml for other clients", Args: cobra.ExactArgs(1),
+		Long: `Write the credentials of the current context to DIR, or new ones with --role. Print a command that tests them.
+A colleague copies client.yaml to ~/.config/muster/config.yaml. Other programs use the PEM files.`,
 		Example: "  muster config export pem\n  grpcurl -cacert pem/ca.pem -cert pem/cert.pem -key pem/key.pem HOST:PORT list\n" +
 			"  muster config export --role viewer --user prometheus /etc/prometheus/muster     # a new read-only certificate",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -93,10 +95,14 @@ func configCommand(o *options) *cobra.Command {
 			if err == nil && role != "" {
 				target, err = o.issue(cmd.Context(), target, role, cmp.Or(user, strings.ToLower(role)))
 			}
-			if err != nil {
-				return err
+			if err == nil {
+				err = o.export(target, args[0])
 			}
-			return o.export(target, args[0])
+			if err == nil && role != "" {
+				fmt.Fprintf(o.env.Stderr, "%s is valid for a year: its user copies it to ~/.config/muster/config.yaml\n",
+					filepath.Join(args[0], "client.yaml"))
+			}
+			return err
 		},
 	}
 	export.Flags().StringVar(&role, "role", "", "issue a new one-year certificate with this role: viewer, editor or admin")

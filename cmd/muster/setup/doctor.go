@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -51,7 +52,7 @@ func doctorCommand(env cli.Env) *cobra.Command {
 		Long: `Check the kernel, cgroups, user namespaces, the data directory, ports, the firewall and the clock. With --join, also check
 the way to that coordinator, and compare the clocks. Run the command as root. It uses the settings in /etc/muster.
 On a machine that has joined, it checks what that machine runs, and the way to its coordinators.
-Each failed check prints its cause and a remedy, and the exit status is then 1.`,
+Each failed check prints its cause and a remedy, and the exit status is then 1. In a script, success prints nothing.`,
 		Example: "  muster doctor\n  muster doctor --join 10.0.0.1:7700 --coordinator",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := m.load(); err != nil {
@@ -106,6 +107,7 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 		{"cgroups", pods, checkCgroups},
 		{"user namespaces", pods && m.settings[agent]["allow-privileged-pods"] != "true", checkUserNamespaces},
 		{"images", pods && slices.Contains([]string{"", "run"}, m.settings[agent]["images"]), m.checkImages},
+		{"address", m.advertise != "", m.checkAddress},
 		{"ports", !m.outpost, m.checkPorts},
 		{"firewall", !m.outpost, m.checkFirewall},
 		{"coordinator", m.join != "" || len(m.known) > 0, func(ctx context.Context) (p *problem) {
@@ -181,6 +183,18 @@ func (m *machine) checkImages(ctx context.Context) *problem {
 	}
 	if err := node.TryImages(ctx, parent, m.settings[agent]["allow-privileged-pods"] == "true"); err != nil {
 		return fails("fix that, or set another data-dir in "+configFile(agent), "in %s: %v", parent, err)
+	}
+	return nil
+}
+
+// checkAddress catches a typo in --advertise.
+func (m *machine) checkAddress(context.Context) *problem {
+	host, _, _ := net.SplitHostPort(m.advertise) // it is empty without a port
+	if ip, err := netip.ParseAddr(cmp.Or(host, m.advertise)); err == nil && !ip.IsLoopback() {
+		if assigned, _ := localaddr.State(ip); !assigned {
+			return fails(`pass an address that "ip -brief address" shows; behind NAT, set advertise in `+configDir+" instead",
+				"this machine does not have the address %s", ip)
+		}
 	}
 	return nil
 }

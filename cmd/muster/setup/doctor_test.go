@@ -42,6 +42,14 @@ func TestRemedyNamesAllDataOfAnotherCluster(t *testing.T) {
 	}
 }
 
+func TestAdvertisedAddressMustBeLocal(t *testing.T) {
+	for address, fails := range map[string]bool{"127.0.0.2": false, "m1.example": false, "203.0.113.7": true, "203.0.113.7:7700": true} {
+		if p := (&machine{advertise: address}).checkAddress(t.Context()); (p != nil) != fails {
+			t.Errorf("%s gives %v", address, p)
+		}
+	}
+}
+
 func TestClockIsComparedWithTheCoordinators(t *testing.T) {
 	now := time.Now()
 	for skew, fails := range map[time.Duration]bool{0: false, time.Minute: false, -time.Minute: false, time.Hour: true, -time.Hour: true} {
@@ -78,7 +86,8 @@ func TestFirewallRulesThatBlockMusterAreFound(t *testing.T) {
 		firewalld: "no rule accepts",
 		firewalld + "ip saddr 10.9.0.0/24 goto filter_IN_trusted": "",
 	} {
-		if got := blockedBy(rules, []port{{"tcp", 7700}, {"tcp", 7704}, {"udp", 7702}}); (got == "") != (want == "") || !strings.Contains(got, want) {
+		got := blockedBy(rules, []port{{"tcp", 7700}, {"tcp", 7704}, {"udp", 7702}})
+		if (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("%s\ngot %q, want %q", rules, got, want)
 		}
 	}

@@ -251,6 +251,9 @@ func (m *machine) startAgent(ctx context.Context) (err error) {
 			return fmt.Errorf("create a token for the agent: %w", err)
 		}
 	}
+	if m.joined(agent) {
+		fmt.Fprintln(m.env.Stdout, "this machine has joined before: restarting its agent")
+	}
 	settings := map[string]any{"node": m.node, "join": join, "advertise": m.advertise, "outpost": m.outpost}
 	if err := m.start(ctx, agent, token, settings); err != nil {
 		return err
@@ -275,7 +278,8 @@ func (m *machine) localToken(ctx context.Context) (address, token string, err er
 			return own.Listen, made.GetToken(), err
 		}
 		// A coordinator that has just joined may still have to write its client.yaml, or to replace a revoked one.
-		if !errors.Is(err, os.ErrNotExist) && reason.Of(err) != reason.Revoked && !locator.Retryable(err) || !wake.Sleep(ctx, 250*time.Millisecond) {
+		temporary := errors.Is(err, os.ErrNotExist) || reason.Of(err) == reason.Revoked || locator.Retryable(err)
+		if !temporary || !wake.Sleep(ctx, 250*time.Millisecond) {
 			return "", "", err
 		}
 	}
@@ -368,6 +372,7 @@ The cluster treats the machine as dead, so run "muster drain" first.`,
 			if os.Geteuid() != 0 {
 				return errors.New("this command needs root: run it with sudo")
 			}
+			wasCoordinator := systemctl(ctx, "is-enabled", unit(coordinator)) == nil
 			for _, name := range []string{agent, coordinator, page} {
 				if systemctl(ctx, "cat", unit(name)) != nil {
 					continue
@@ -384,6 +389,10 @@ The cluster treats the machine as dead, so run "muster drain" first.`,
 				return err
 			}
 			fmt.Fprintln(env.Stdout, "muster is stopped, and its data is kept")
+			if wasCoordinator {
+				fmt.Fprintln(env.Stdout, `This machine was a coordinator. The quorum counts it until you run "muster delete coordinator", `+
+					"and its data has all keys of the cluster.")
+			}
 			return nil
 		},
 	}
