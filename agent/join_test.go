@@ -268,6 +268,7 @@ func TestServerNameFollowsCurrentCertificate(t *testing.T) {
 	}
 	defer l.Close()
 	c := &certificate{}
+	c.creds.Store(&identity.Credentials{CA: &x509.Certificate{}})
 	holder := &c.holder
 	for i := range 2 {
 		key, err := identity.NewKey()

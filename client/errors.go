@@ -32,6 +32,7 @@ const (
 	ErrCanceled           Reason = "CANCELED"             // the call was canceled
 	ErrCannotConnect      Reason = "CANNOT_CONNECT"       // port forwarding can't connect to the pod's port
 	ErrCannotStart        Reason = "CANNOT_START"         // the command of an exec request can't be started
+	ErrCertificateRevoked Reason = "CERTIFICATE_REVOKED"  // an admin has revoked the caller's certificate
 	ErrDeadlineExceeded   Reason = "DEADLINE_EXCEEDED"    // the deadline expired on the server
 	ErrDeleting           Reason = "DELETING"             // the object is being deleted
 	ErrDenied             Reason = "DENIED"               // the caller has no certificate, or its role does not allow the call
@@ -58,6 +59,7 @@ const (
 	ErrQuorumRisk         Reason = "QUORUM_RISK"          // the removal of the coordinator would stop or endanger the cluster
 	ErrRevisionCompacted  Reason = "REVISION_COMPACTED"   // the watch can't resume from this revision
 	ErrRevisionConflict   Reason = "REVISION_CONFLICT"    // the object has changed since you read it
+	ErrRotationBlocked    Reason = "ROTATION_BLOCKED"     // a server or a user is not ready for the next step of a rotation
 	ErrRunsOnce           Reason = "RUNS_ONCE"            // the pod has started and never restarts, so it can't be moved
 	ErrSecondInstanceRisk Reason = "SECOND_INSTANCE_RISK" // the move could leave two instances of the pod running
 	ErrStopping           Reason = "STOPPING"             // the coordinator is stopping
