@@ -23,9 +23,8 @@ import (
 
 // cluster has the fake coordinators a, b and c. Every other address refuses connections.
 type cluster struct {
+	mu        sync.Mutex
 	listeners map[string]*bufconn.Listener
-
-	mu sync.Mutex
 	// leader leads a term with its own name. The coordinator cutOff has no leader, and silent never answers.
 	leader, cutOff, silent string
 	all, saved             []string
@@ -72,7 +71,8 @@ func withCluster(t *testing.T, cfg Config, test func(t *testing.T, c *cluster, l
 		cfg.Dial = func(address string) (*grpc.ClientConn, error) {
 			return grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 				grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-					if l := c.listeners[address]; l != nil {
+					var l *bufconn.Listener
+					if c.set(func() { l = c.listeners[address] }); l != nil {
 						return l.DialContext(ctx)
 					}
 					return nil, syscall.ECONNREFUSED

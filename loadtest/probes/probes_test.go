@@ -90,13 +90,14 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 				if r = probes(t, config(kind)); r.ProbesPerSecond < 50 || r.ProbesPerSecond > 220 || r.Failed != 0 {
 					return fmt.Sprintf("%v probes per second, %d failed; want about 200, none", r.ProbesPerSecond, r.Failed)
 				}
+				// On a busy machine, many attempts are in progress when the measurement begins and ends.
+				if seen := *r.ConnectionsPerAttempt; seen < 0.9 || seen > 1.2 {
+					return fmt.Sprintf("the targets have seen %v connections per attempt", seen)
+				}
 				return ""
 			})
 			if r.CPU < 1 || r.CPU > 50_000 || r.Anon < 1<<20 || r.Anon > 1<<30 || r.RSS < r.Anon || *r.Latency.P50 <= 0 || *r.Latency.Max > 5000 {
 				t.Errorf("implausible: cpu %v µs, anon %d, rss %d, latency %s", r.CPU, r.Anon, r.RSS, r.Latency.text())
-			}
-			if seen := *r.ConnectionsPerAttempt; seen < 0.9 || seen > 1.2 {
-				t.Errorf("the targets have seen %v connections per attempt", seen)
 			}
 			if *r.Lag.Max < *r.Lag.P50 || *r.SlotMaxOverMean < 1 || r.EnginePeriod != 0.1 {
 				t.Errorf("implausible: lag %s, spread %v, period %v", r.Lag.text(), *r.SlotMaxOverMean, r.EnginePeriod)
