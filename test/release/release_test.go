@@ -189,7 +189,8 @@ func (m *machine) sh(script string) string {
 
 func (m *machine) await(what string, check func() error) {
 	m.Helper()
-	for end := time.Now().Add(2 * time.Minute); ; time.Sleep(500 * time.Millisecond) {
+	// These machines have no hardware IDs. After a reboot, one may have to wait for a lease that a stopping leader has extended to 2 min.
+	for end := time.Now().Add(4 * time.Minute); ; time.Sleep(500 * time.Millisecond) {
 		if err := check(); err == nil {
 			return
 		} else if time.Now().After(end) {
