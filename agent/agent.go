@@ -38,6 +38,7 @@ import (
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/agent/usage"
+	"github.com/musterhq/muster/agent/volume"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/fence"
@@ -94,6 +95,7 @@ type Agent struct {
 	results        *session.Results
 	probing        *Probing
 	usage          *usage.Meter
+	volumes        *volume.Store
 	runner         *runner.Runner
 	gossip         *gossip
 	ports          portWatch
@@ -249,6 +251,10 @@ func (a *Agent) buildRunner(context.Context) error {
 	if err != nil {
 		return err
 	}
+	a.volumes = &volume.Store{Dir: a.path("volumes"), Ledger: a.path("state/volumes"), Changed: func() { wake.Notify(a.infoChanged) }}
+	if err := a.volumes.Protect(); err != nil {
+		return err
+	}
 	a.usage = usage.New(usage.Config{Node: a.cfg.Node, Machine: usage.Machine, Self: usage.Self, Probes: a.probing.Lateness}, a.runtime, a.log)
 	deps := runner.Deps{
 		Runtime: a.runtime, Addresses: a.podIPs, Lease: a.lease, Prober: a.probing, ProbeReports: a.reports, Events: a.events, Log: a.log,
@@ -264,7 +270,7 @@ func (a *Agent) buildRunner(context.Context) error {
 		RefuseImages: a.images.refusal(), Isolation: a.runtimeInfo.Isolation, PodNetwork: a.podNet != nil, PodPIDs: a.cfg.PodPIDs,
 		Capacity: a.capacity.ResourceList, Allocatable: a.allocatable.ResourceList, AllocatablePIDs: a.allocatable.PIDs,
 		DNS: a.dnsAddress, Resolv: func(p *spec.Pod) string { return a.resolvConf(p, a.dns.Bound(), dns.NodeResolv) },
-		MissingCapabilities: missingCapabilities(), Storage: runner.AllocatableStorage(a.disk.space()),
+		MissingCapabilities: missingCapabilities(), Storage: runner.AllocatableStorage(a.disk.space()), Volumes: a.volumes,
 	}
 	a.runner, err = runner.New(runner.Config{
 		Node: node, StateDir: a.path("state/pods"), HostIP: a.address.String(), HostAddress: a.podNet == nil && a.guard.Info().Node == 0,

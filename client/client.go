@@ -28,24 +28,26 @@ const minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
 type Client struct {
 	*grpc.ClientConn
 
-	Checks               musterv1.CheckServiceClient
-	Cluster              musterv1.ClusterServiceClient
-	ConfigMaps           musterv1.ConfigMapServiceClient
-	Coordinators         musterv1.CoordinatorServiceClient
-	Credentials          musterv1.CredentialServiceClient
-	Deployments          musterv1.DeploymentServiceClient
-	Endpoints            musterv1.EndpointsServiceClient
-	Events               musterv1.EventServiceClient
-	Images               musterv1.ImageServiceClient
-	Nodes                musterv1.NodeServiceClient
-	Placement            musterv1.PlacementServiceClient
-	PodDisruptionBudgets musterv1.PodDisruptionBudgetServiceClient
-	Pods                 musterv1.PodServiceClient
-	Probes               musterv1.ProbeServiceClient
-	Secrets              musterv1.SecretServiceClient
-	ServiceAccounts      musterv1.ServiceAccountServiceClient
-	Services             musterv1.ServiceServiceClient
-	Usage                musterv1.UsageServiceClient
+	Checks                 musterv1.CheckServiceClient
+	Cluster                musterv1.ClusterServiceClient
+	ConfigMaps             musterv1.ConfigMapServiceClient
+	Coordinators           musterv1.CoordinatorServiceClient
+	Credentials            musterv1.CredentialServiceClient
+	Deployments            musterv1.DeploymentServiceClient
+	Endpoints              musterv1.EndpointsServiceClient
+	Events                 musterv1.EventServiceClient
+	Images                 musterv1.ImageServiceClient
+	Nodes                  musterv1.NodeServiceClient
+	PersistentVolumeClaims musterv1.PersistentVolumeClaimServiceClient
+	Placement              musterv1.PlacementServiceClient
+	PodDisruptionBudgets   musterv1.PodDisruptionBudgetServiceClient
+	Pods                   musterv1.PodServiceClient
+	Probes                 musterv1.ProbeServiceClient
+	Secrets                musterv1.SecretServiceClient
+	ServiceAccounts        musterv1.ServiceAccountServiceClient
+	Services               musterv1.ServiceServiceClient
+	StatefulSets           musterv1.StatefulSetServiceClient
+	Usage                  musterv1.UsageServiceClient
 }
 
 // Config is the address of a coordinator and the credentials for it.
@@ -132,24 +134,26 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 		return nil, err
 	}
 	return &Client{
-		ClientConn:           conn,
-		Checks:               musterv1.NewCheckServiceClient(conn),
-		Cluster:              musterv1.NewClusterServiceClient(conn),
-		ConfigMaps:           musterv1.NewConfigMapServiceClient(conn),
-		Coordinators:         musterv1.NewCoordinatorServiceClient(conn),
-		Credentials:          musterv1.NewCredentialServiceClient(conn),
-		Deployments:          musterv1.NewDeploymentServiceClient(conn),
-		Endpoints:            musterv1.NewEndpointsServiceClient(conn),
-		Events:               musterv1.NewEventServiceClient(conn),
-		Images:               musterv1.NewImageServiceClient(conn),
-		Nodes:                musterv1.NewNodeServiceClient(conn),
-		Placement:            musterv1.NewPlacementServiceClient(conn),
-		PodDisruptionBudgets: musterv1.NewPodDisruptionBudgetServiceClient(conn),
-		Pods:                 musterv1.NewPodServiceClient(conn),
-		Probes:               musterv1.NewProbeServiceClient(conn),
-		Secrets:              musterv1.NewSecretServiceClient(conn),
-		ServiceAccounts:      musterv1.NewServiceAccountServiceClient(conn),
-		Services:             musterv1.NewServiceServiceClient(conn),
-		Usage:                musterv1.NewUsageServiceClient(conn),
+		ClientConn:             conn,
+		Checks:                 musterv1.NewCheckServiceClient(conn),
+		Cluster:                musterv1.NewClusterServiceClient(conn),
+		ConfigMaps:             musterv1.NewConfigMapServiceClient(conn),
+		Coordinators:           musterv1.NewCoordinatorServiceClient(conn),
+		Credentials:            musterv1.NewCredentialServiceClient(conn),
+		Deployments:            musterv1.NewDeploymentServiceClient(conn),
+		Endpoints:              musterv1.NewEndpointsServiceClient(conn),
+		Events:                 musterv1.NewEventServiceClient(conn),
+		Images:                 musterv1.NewImageServiceClient(conn),
+		Nodes:                  musterv1.NewNodeServiceClient(conn),
+		PersistentVolumeClaims: musterv1.NewPersistentVolumeClaimServiceClient(conn),
+		Placement:              musterv1.NewPlacementServiceClient(conn),
+		PodDisruptionBudgets:   musterv1.NewPodDisruptionBudgetServiceClient(conn),
+		Pods:                   musterv1.NewPodServiceClient(conn),
+		Probes:                 musterv1.NewProbeServiceClient(conn),
+		Secrets:                musterv1.NewSecretServiceClient(conn),
+		ServiceAccounts:        musterv1.NewServiceAccountServiceClient(conn),
+		Services:               musterv1.NewServiceServiceClient(conn),
+		StatefulSets:           musterv1.NewStatefulSetServiceClient(conn),
+		Usage:                  musterv1.NewUsageServiceClient(conn),
 	}, nil
 }

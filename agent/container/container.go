@@ -308,6 +308,8 @@ type ContainerConfig struct {
 type Mount struct {
 	// Source is an absolute host path. It is empty if Volume is set.
 	Source string
+	// Claim means that Source is the data of a volume claim. ContainerConfig.Hidden does not apply to it, and its devices can't be opened.
+	Claim bool
 	// Within, if set, is a directory that contains Source. Symlinks in Source must not lead out of that directory.
 	Within string
 	// Volume is the name of one of the pod's volumes.

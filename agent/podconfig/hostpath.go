@@ -255,8 +255,7 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	uid, gid := os.Geteuid(), os.Getegid()
 	foreign, permitted := int(st.Uid) != uid, !errors.Is(unix.Access(path, need), unix.EACCES)
 	if !oneUser {
-		var disk unix.Statfs_t
-		ids := diskIDs{shifted: unix.Statfs(path, &disk) == nil && slices.Contains(unmappedFileSystems, uint32(disk.Type))}
+		ids := idsOf(path)
 		_, noACL := unix.Getxattr(path, "system.posix_acl_access", nil) // an ACL may permit more than the mode
 		uid, gid = ids.of(cfg.UID), ids.of(cfg.GID)
 		foreign, permitted = !ids.has(st.Uid) || !ids.has(st.Gid), noACL == nil || ids.permits(cfg.UID, cfg.Groups, st, need)
@@ -281,6 +280,12 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 // diskIDs relates the IDs of a pod's user namespace to the IDs in a host path. Only root differs, unless the file system has no ID-mapped
 // mounts. All IDs are then shifted. The supervisor's hostPathMap defines the mapping.
 type diskIDs struct{ shifted bool }
+
+// idsOf returns the relation for the file system of a path.
+func idsOf(path string) diskIDs {
+	var disk unix.Statfs_t
+	return diskIDs{shifted: unix.Statfs(path, &disk) == nil && slices.Contains(unmappedFileSystems, uint32(disk.Type))}
+}
 
 // of returns the ID on disk of a container's ID.
 func (d diskIDs) of(id int) int {

@@ -16,6 +16,7 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/volume"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -60,6 +61,8 @@ type Node struct {
 	PodPIDs int64
 	// DNS returns the HOST:PORT of the agent's DNS server, or "" while it is not listening. It may be nil.
 	DNS func() string
+	// Volumes has the directories of claims. If it is nil, a container that mounts a claim does not start.
+	Volumes *volume.Store
 	// Resolv returns the content of a pod's /etc/resolv.conf. It may be nil.
 	Resolv func(*spec.Pod) string
 }
@@ -109,12 +112,15 @@ type Pod struct {
 	Dirs container.Dirs
 	// ServiceLinks are the environment variables that describe Services, as "NAME=value".
 	ServiceLinks []string
+	// Volumes identifies the directories of the pod's claims.
+	Volumes []spec.AssignedVolume
 }
 
 // Container returns the configuration of one of the pod's containers. img is nil if the container runs a host command. skipped lists
 // the envFrom keys that cannot be used as environment variables. The caller sets cfg.Attempt.
 //
-// Container creates a missing hostPath if the volume's type allows that. It changes nothing else on the host.
+// Container creates a missing hostPath if the volume's type allows that, and prepares the directories of claims.
+// It changes nothing else on the host.
 func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 	cfg container.ContainerConfig, skipped []string, err error,
 ) {
@@ -175,7 +181,7 @@ func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 		return cfg, nil, err
 	}
 	for _, m := range sc.Mounts {
-		mount, err := b.mount(p, m, mapped)
+		mount, err := b.mount(pod, m, mapped)
 		if err != nil {
 			return cfg, nil, err
 		}

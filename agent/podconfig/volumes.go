@@ -2,11 +2,13 @@ package podconfig
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/volume"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -48,7 +50,7 @@ func (b *Builder) volumes(p *spec.Pod) (all []container.PodVolume) {
 
 // mount converts a volume mount from the pod's spec to a mount for the runtime. It checks or creates a hostPath according to its
 // type. Pass mapped=true if the container runs in the pod's user namespace.
-func (b *Builder) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount, error) {
+func (b *Builder) mount(p Pod, m spec.Mount, mapped bool) (container.Mount, error) {
 	i := slices.IndexFunc(p.Spec.Volumes, func(v spec.Volume) bool { return v.Name == m.Volume })
 	if i < 0 {
 		return container.Mount{}, fmt.Errorf("volume %q is not declared", m.Volume)
@@ -60,6 +62,12 @@ func (b *Builder) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount
 		out.Volume = v.Name
 	case v.Files != nil:
 		out.Volume, out.ReadOnly = v.Name, true
+	case v.Claim != nil:
+		var err error
+		if out.Source, err = b.claim(p, v.Claim.ClaimName, mapped); err != nil {
+			return container.Mount{}, fmt.Errorf("volume %q: claim %s: %w", v.Name, v.Claim.ClaimName, err)
+		}
+		out.Claim, out.ReadOnly = true, m.ReadOnly || v.Claim.ReadOnly
 	case v.HostPath != "":
 		var err error
 		if out.Source, out.Within, err = b.hostPath(&v, mapped); err != nil {
@@ -78,4 +86,21 @@ func (b *Builder) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount
 		}
 	}
 	return out, nil
+}
+
+// claim returns the directory of a claim. The runtime mounts it like a hostPath, so the IDs on disk are the same as in one.
+func (b *Builder) claim(p Pod, name string, mapped bool) (string, error) {
+	i := slices.IndexFunc(p.Volumes, func(v spec.AssignedVolume) bool { return v.Claim == name })
+	if i < 0 || b.Node.Volumes == nil {
+		return "", errors.New("its data is not on this node")
+	}
+	owner, onDisk := volume.Owner{Root: -1, FSGroup: -1}, func(id int) int { return id }
+	if mapped {
+		onDisk = idsOf(b.Node.Volumes.Dir).of
+		owner.Root = onDisk(0)
+	}
+	if g := p.Spec.Security.FSGroup; g != nil && b.Node.Isolation == container.IsolationFull {
+		owner.FSGroup = onDisk(int(*g))
+	}
+	return b.Node.Volumes.Prepare(p.Namespace, p.Volumes[i], owner)
 }

@@ -256,9 +256,9 @@ func (a *action) warnOfSharedPorts() {
 func (a *action) start(ctx context.Context) (c container.Container, hint string, err error) {
 	r, pe, w, sc := a.r, a.entry, a.want, a.container()
 	r.mu.Lock()
-	ip, img, links := pe.seen.IP, pe.images[a.Container], a.serviceLinksLocked()
+	ip, img, links, claims := pe.seen.IP, pe.images[a.Container], a.serviceLinksLocked(), pe.claims
 	r.mu.Unlock()
-	in := podconfig.Pod{Pod: w.Pod, Ref: pe.ref, IP: ip, Dirs: r.deps.Runtime.Dirs(pe.ref), ServiceLinks: links}
+	in := podconfig.Pod{Pod: w.Pod, Ref: pe.ref, IP: ip, Dirs: r.deps.Runtime.Dirs(pe.ref), ServiceLinks: links, Volumes: claims}
 	cfg, skipped, err := r.builder.Container(in, sc, img)
 	if err != nil {
 		return c, "", fmt.Errorf("container %s: %w", a.Container, misconfigured{err})

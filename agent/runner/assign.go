@@ -22,6 +22,9 @@ func (r *Runner) Assign(set Assignments) {
 		wake.Clear(r.reopen)
 	}
 	r.session, r.mayPrune = set.Session, !set.RetainData
+	if r.released = set.ReleasedVolumes; len(r.released) > 0 {
+		wake.Notify(r.claimsChanged)
+	}
 	touched := map[*podEntry]bool{}
 	named := map[container.PodRef]bool{}
 	for i := range set.Assigned {
@@ -103,6 +106,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		r.deps.Log.Info("pod stop requested", "pod", a.Pod.Key().String(), "epoch", a.Epoch, "why", a.StopReason)
 	}
 	pe.pod, pe.stop, pe.stopReason, pe.removed = a.Pod, a.Stop, a.StopReason, false
+	pe.claims = a.Volumes
 	pe.limiter.enable(a.LimitRestarts)
 	if !pe.leaseExpired || r.session > pe.expiredInSession {
 		pe.machine.Reassigned()

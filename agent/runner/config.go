@@ -180,6 +180,8 @@ type Assignment struct {
 	Restored bool
 	// StartTime is when the pod's active deadline began to count, on any node. It is zero if that has not happened.
 	StartTime time.Time
+	// Volumes identifies the directories of the pod's claims.
+	Volumes []spec.AssignedVolume
 }
 
 // Assignments is either the complete list of a node's pods or a change to that list.
@@ -193,6 +195,8 @@ type Assignments struct {
 	SpareOthers bool
 	// RetainData keeps the volumes and logs of pods that are not assigned, until later assignments arrive without RetainData.
 	RetainData bool
-	Assigned   []Assignment
-	Removed    []container.PodRef
+	// ReleasedVolumes has the UIDs of all deleted claims whose data the node must delete.
+	ReleasedVolumes []string
+	Assigned        []Assignment
+	Removed         []container.PodRef
 }

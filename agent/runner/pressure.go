@@ -53,9 +53,9 @@ func AllocatableStorage(space datadir.Space) int64 {
 type shortage struct {
 	// next is when the pods are measured again. They are measured earlier if half of the free space has gone.
 	next time.Time
-	// used has each pod's usage at the time measured. It is nil before the first measurement.
-	used     map[container.PodRef]int64
-	measured time.Time
+	// used has each pod's usage at the time measured, and claimed has that of its claims. They are nil before the first measurement.
+	used, claimed map[container.PodRef]int64
+	measured      time.Time
 	// free is the most that has been free since that measurement.
 	free int64
 }
@@ -78,23 +78,32 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 	if threshold, free = s.threshold(e.deps.Space()); free >= threshold {
 		return
 	}
-	begun, used := time.Now(), map[container.PodRef]int64{}
-	var pods []candidate
+	begun, used, claimed := time.Now(), map[container.PodRef]int64{}, map[container.PodRef]int64{}
+	var pods, claims []candidate
 	for _, u := range e.pods.storageUsers() {
 		used[u.ref] = s.used(e.measure(ctx, u.ref))
 		pods = append(pods, candidate{u.ref, u.class == spec.Stay, used[u.ref], used[u.ref] - last.used[u.ref]})
+		if len(u.claims) > 0 {
+			claimed[u.ref] = s.used(e.pods.claimUsage(ctx, u.claims))
+		}
+		if was, ok := last.claimed[u.ref]; ok && len(u.claims) > 0 {
+			claims = append(claims, candidate{ref: u.ref, used: claimed[u.ref], growth: claimed[u.ref] - was})
+		}
 	}
 	if threshold, free = s.threshold(e.deps.Space()); free >= threshold { // a pod may have freed the space before it was measured
 		*last = shortage{}
 		return
 	}
 	before := *last
-	*last = shortage{used: used, measured: time.Now(), free: free}
+	*last = shortage{used: used, claimed: claimed, measured: time.Now(), free: free}
 	if before.used == nil {
 		return
 	}
 	last.next = nextMeasurement(begun, storageInterval)
-	if victim, ok := s.victim(pods, threshold, free, before.free-free, last.measured.Sub(before.measured)); ok {
+	if culprit, ok := s.culprit(claims, free, before.free-free); ok { // this eviction frees little, but it stops the loss
+		e.pods.evict(ctx, culprit.ref, fmt.Sprintf("The node was low on resource: %s. Available: %s. The pod's volume claims were using %s, "+
+			"and growing. Their data stays.", s.resource, s.text(free), s.text(culprit.used)))
+	} else if victim, ok := s.victim(pods, threshold, free, before.free-free, last.measured.Sub(before.measured)); ok {
 		e.pods.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s. "+
 			"Its volumes and logs are deleted.", s.resource, s.name, s.percent, s.text(free), s.text(victim.used)))
 	} else if e.deps.Failed != nil {
@@ -119,8 +128,7 @@ type candidate struct {
 // also free as much as it takes during lossHorizon. The largest pod goes first. Pods of the class Stay count only if the others
 // are not enough.
 //
-// If even all pods are not enough, something else has filled the disk. A pod is then evicted only if it is taking the rest: it caused half
-// of the loss, and it uses more than is left.
+// If even all pods are not enough, something else has filled the disk. Only a culprit is then evicted.
 func (s signal) victim(pods []candidate, threshold, free, lost int64, elapsed time.Duration) (candidate, bool) {
 	slices.SortFunc(pods, func(a, b candidate) int { return cmp.Compare(b.used, a.used) })
 	var total, growth int64
@@ -139,6 +147,11 @@ func (s signal) victim(pods []candidate, threshold, free, lost int64, elapsed ti
 			return group[0], true
 		}
 	}
+	return s.culprit(pods, free, lost)
+}
+
+// culprit returns a pod that is taking the rest of the disk: it caused half of the loss, and it uses more than is left.
+func (s signal) culprit(pods []candidate, free, lost int64) (candidate, bool) {
 	for _, p := range pods {
 		if lost > 0 && p.growth >= lost/2 && p.growth > 0 && p.used > max(free, s.negligible) {
 			return p, true

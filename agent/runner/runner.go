@@ -33,6 +33,7 @@ type Runner struct {
 	statusReady   chan struct{} // wakes the method Next
 	reopen        chan struct{} // asks the agent to reconnect; see Reopen
 	restartsReady chan struct{} // wakes NextRestarts
+	claimsChanged chan struct{} // wakes watchClaims
 	// listedOnce is closed when the runtime has returned a complete list of its pods for the first time.
 	listedOnce chan struct{}
 
@@ -49,6 +50,8 @@ type Runner struct {
 	complete bool
 	// mayPrune is true if the pods that are not assigned have left this node. It is false until assignments arrive.
 	mayPrune bool
+	// released is Assignments.ReleasedVolumes.
+	released []string
 	// pruning is true while the data of such pods is being deleted.
 	pruning     bool
 	diskFailed  bool
@@ -72,6 +75,8 @@ type podEntry struct {
 	failover   bool
 	stop       bool
 	stopReason string
+	// claims is Assignment.Volumes.
+	claims []spec.AssignedVolume
 	// restored is Assignment.Restored. It does not change once the pod has a state machine.
 	restored bool
 	// removed means that the pod is no longer assigned to this node. The Runner forgets the pod after it has stopped.
@@ -140,7 +145,7 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{},
 		state: stateDir(cfg.StateDir), starts: make(startSlots, maxStarts), writeSlots: make(chan struct{}, maxWriters),
 		listNow: make(chan struct{}, 1), wake: make(chan struct{}, 1), statusReady: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
-		listedOnce: make(chan struct{}), restartsReady: make(chan struct{}, 1),
+		listedOnce: make(chan struct{}), restartsReady: make(chan struct{}, 1), claimsChanged: make(chan struct{}, 1),
 		disconnectedAt: time.Now(), releasedAt: map[string]time.Time{},
 	}
 	r.host.Store(&cfg.HostIP)
@@ -169,6 +174,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.wg.Go(func() { evictor{&r.deps, r}.run(ctx) })
 	r.wg.Go(func() { r.volumes.run(ctx) })
 	r.wg.Go(func() { r.reportLimitHits(ctx) })
+	r.wg.Go(func() { r.watchClaims(ctx) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
@@ -359,10 +365,11 @@ func (pe *podEntry) precedes(next *podEntry) bool {
 	return pe.ref.Epoch < next.ref.Epoch && (pe.ref.UID == next.ref.UID || pe.pod != nil && pe.pod.Key() == next.pod.Key())
 }
 
-// blocked reports whether pe must wait for an older binding with the same pod UID or name to stop.
+// blocked reports whether pe must wait for an older binding with the same pod UID or name to stop. It also waits for a pod that
+// the coordinator no longer knows, if they share a claim.
 func (r *Runner) blocked(pe *podEntry) bool {
 	for _, o := range r.pods {
-		if !o.stopped && o.precedes(pe) {
+		if !o.stopped && (o.precedes(pe) || (o.removed || o.spared) && o.ref.Epoch < pe.ref.Epoch && o.sharesClaim(pe)) {
 			return true
 		}
 	}
@@ -482,7 +489,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 	r.unlinkLocked(pe)
 	wake.Notify(r.listNow)     // the next listing deletes the pod's volumes and logs
 	for _, o := range r.pods { // wake newer pods that may be waiting for this one to stop
-		if o.ref.UID == pe.ref.UID || pe.pod != nil && o.pod != nil && o.pod.Key() == pe.pod.Key() {
+		if o.ref.UID == pe.ref.UID || pe.pod != nil && o.pod != nil && o.pod.Key() == pe.pod.Key() || o.sharesClaim(pe) {
 			o.recheck = time.Now()
 			wake.Notify(r.wake)
 		}

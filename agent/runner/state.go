@@ -34,10 +34,11 @@ type record struct {
 	Stop, Removed bool
 	StopReason    string
 	Restarts      map[string]int32
-	Failover      bool           `json:",omitempty"`
-	Restored      bool           `json:",omitempty"`
-	ServiceLinks  []string       `json:",omitempty"`
-	Limiter       *limiterRecord `json:",omitempty"`
+	Failover      bool                  `json:",omitempty"`
+	Restored      bool                  `json:",omitempty"`
+	ServiceLinks  []string              `json:",omitempty"`
+	Claims        []spec.AssignedVolume `json:",omitempty"`
+	Limiter       *limiterRecord        `json:",omitempty"`
 	Checkpoint    pod.Checkpoint
 }
 
@@ -103,7 +104,7 @@ func (r *Runner) load() error {
 		pe := r.addEntry(rec.Ref, rec.Pod, rec.Class)
 		pe.stop, pe.stopReason, pe.removed, pe.restarts = rec.Stop, rec.StopReason, rec.Removed, rec.Restarts
 		pe.machine = pod.New(rec.Pod, &rec.Checkpoint, rec.Restarts, rec.Class != spec.Fenced)
-		pe.failover, pe.restored, pe.serviceLinks = rec.Failover, rec.Restored, rec.ServiceLinks
+		pe.failover, pe.restored, pe.serviceLinks, pe.claims = rec.Failover, rec.Restored, rec.ServiceLinks, rec.Claims
 		pe.limiter.restore(rec.Limiter)
 		pe.status, pe.stopped, pe.stopSaved = rec.Checkpoint.Status, rec.Checkpoint.Stopped, rec.Checkpoint.Stopped
 		if pe.leaseExpired = rec.Checkpoint.Fenced; pe.leaseExpired {
@@ -216,7 +217,7 @@ func (d stateDir) erase(ref container.PodRef) bool {
 func (pe *podEntry) record() record {
 	return record{Version: stateVersion, Ref: pe.ref, Pod: pe.pod, Class: pe.class, Stop: pe.stop, Removed: pe.removed,
 		StopReason: pe.stopReason, Restarts: pe.restarts, Failover: pe.failover, Restored: pe.restored, ServiceLinks: pe.serviceLinks,
-		Limiter: pe.limiter.record(), Checkpoint: pe.machine.Checkpoint()}
+		Claims: pe.claims, Limiter: pe.limiter.record(), Checkpoint: pe.machine.Checkpoint()}
 }
 
 // writeDoneLocked handles the result of a state write. After a failure it schedules a retry.

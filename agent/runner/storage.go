@@ -22,8 +22,9 @@ type storageUser struct {
 	ref   container.PodRef
 	spec  *spec.PodSpec
 	class spec.FailoverClass
-	// limits is nil unless the pod is active.
+	// limits and claims are nil unless the pod is active.
 	limits *limitCheck
+	claims []spec.AssignedVolume
 }
 
 // limitCheck schedules the checks of a pod's storage limits. Only the evictor uses it.
@@ -40,6 +41,7 @@ type evictor struct {
 	pods interface {
 		storageUsers() []storageUser
 		runningInstances(container.PodRef) []pod.Instance
+		claimUsage(context.Context, []spec.AssignedVolume) container.DiskUsage
 		evict(ctx context.Context, ref container.PodRef, why string)
 	}
 }
@@ -71,7 +73,7 @@ func (r *Runner) storageUsers() (all []storageUser) {
 		if pe.machine != nil {
 			u := storageUser{ref: ref, spec: &pe.pod.Spec, class: pe.class}
 			if pe.active() {
-				u.limits = &pe.storage
+				u.limits, u.claims = &pe.storage, pe.claims
 			}
 			all = append(all, u)
 		}

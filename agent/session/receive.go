@@ -130,6 +130,7 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 		o.received.pods = map[string]receivedPod{}
 	}
 	set.Session, set.Full, set.SpareOthers, set.RetainData = o.number, pb.GetFull(), pb.GetSpareOthers(), pb.GetRetainData()
+	set.ReleasedVolumes = pb.GetReleasedVolumes()
 	set.Removed = append(set.Removed, podRefs(pb.GetRemoved())...)
 	for _, gone := range pb.GetRemoved() {
 		maps.DeleteFunc(o.handles, func(id spec.ProbeID, _ uint32) bool { return id.PodUID == gone.GetUid() })
@@ -148,7 +149,7 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 		set.Assigned = append(set.Assigned, runner.Assignment{
 			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: wire.Text(a.GetStopReason()), Restarts: a.GetRestarts(),
 			LimitRestarts: a.GetLimitRestarts(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
-			Restored: a.GetRestored(),
+			Restored: a.GetRestored(), Volumes: wire.AssignedVolumesFromProto(a.GetVolumes()),
 		})
 		if start := a.GetStartTime(); start != nil {
 			set.Assigned[len(set.Assigned)-1].StartTime = start.AsTime()

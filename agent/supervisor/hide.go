@@ -98,7 +98,7 @@ func (h *hider) outermost(path string) string {
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
 	for i, m := range mounts {
-		if slices.ContainsFunc(h.dirs, func(d location) bool { return m.HostPath || within(d.path, m.Source) }) {
+		if !m.Claim && slices.ContainsFunc(h.dirs, func(d location) bool { return m.HostPath || within(d.path, m.Source) }) {
 			staged[filepath.Join(scratch, strconv.Itoa(i))] = &mounts[i]
 		}
 	}

@@ -111,13 +111,13 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 	if err := unix.Fstat(fd, &st); err != nil {
 		return openMount{}, err
 	}
-	switch {
-	case m.HostPath && c.mapped():
+	if m.HostPath && c.mapped() {
 		// Some file systems, such as NFS, do not support ID-mapped mounts. They are mounted without the mapping.
 		if err = mapIDs(fd, hostPathUsersFD); errors.Is(err, unix.EINVAL) {
 			err = nil
 		}
-	case !m.HostPath && c.Image != nil:
+	}
+	if err == nil && (!m.HostPath || m.Claim) && c.Image != nil {
 		err = setMountAttrs(fd, unix.MOUNT_ATTR_NODEV)
 	}
 	return openMount{Mount: m, tree: fd, isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}, err

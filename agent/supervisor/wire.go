@@ -209,12 +209,14 @@ type Mount struct {
 	ReadOnly bool
 	// HostPath means that Source belongs to the node, not to the pod.
 	HostPath bool
+	// Claim means that a HostPath is the data of a volume claim. It stays visible although it is in a directory of muster.
+	Claim bool
 	// NoExec forbids executing the files of the mount, and also sets nosuid.
 	NoExec bool
 }
 
 func (m *Mount) fields() []any {
-	return []any{1: &m.Source, 2: &m.Target, 3: &m.ReadOnly, 4: &m.SubPath, 5: &m.Within, 6: &m.HostPath, 7: &m.NoExec}
+	return []any{1: &m.Source, 2: &m.Target, 3: &m.ReadOnly, 4: &m.SubPath, 5: &m.Within, 6: &m.HostPath, 7: &m.NoExec, 8: &m.Claim}
 }
 
 // instanceRequest is the body of reqStop and reqAttach. Only reqStop uses grace.

@@ -163,6 +163,8 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 			s.RegisterService(k.ServiceDesc(h, musterv1.NodeService_ServiceDesc), &nodeService{API: a})
 		case kind.Deployment:
 			s.RegisterService(k.ServiceDesc(h, musterv1.DeploymentService_ServiceDesc), &deploymentService{API: a})
+		case kind.StatefulSet:
+			s.RegisterService(k.ServiceDesc(h, musterv1.StatefulSetService_ServiceDesc), &statefulSetService{API: a})
 		case kind.Check:
 			s.RegisterService(k.ServiceDesc(h, musterv1.CheckService_ServiceDesc), &checkService{API: a})
 		default:
@@ -192,8 +194,10 @@ func (a *API) handlers(k *kind.Kind) kind.Handlers {
 	case kind.Endpoints:
 		s := &endpointsService{resource{API: a, kind: k, warn: a.selectorWarning}}
 		return kind.Handlers{Get: s.get, List: s.list, Watch: s.watch, Update: s.update, Delete: s.delete}
-	case kind.Deployment:
-		return a.deployments().handlers()
+	case kind.Deployment, kind.StatefulSet:
+		return a.workloads(k).handlers()
+	case kind.PersistentVolumeClaim:
+		return a.claims().handlers()
 	case kind.PodDisruptionBudget:
 		return a.budgets().handlers()
 	case kind.Check:

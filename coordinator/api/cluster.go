@@ -118,7 +118,8 @@ func (s *clusterService) Resume(_ context.Context, req *musterv1.ResumeRequest) 
 		case req.GetNamespace() == "":
 			return nil, invalid("namespace", "required with target")
 		}
-		d, _, ok := store.Get[*spec.Deployment](s.deps.Cache.View(), deploymentKey(spec.ObjectName{Namespace: req.GetNamespace(), Name: name}))
+		key := store.Key{Family: store.Deployments, Namespace: req.GetNamespace(), Name: name}
+		d, _, ok := store.Get[*spec.Deployment](s.deps.Cache.View(), key)
 		if !ok {
 			return nil, fmt.Errorf("deployment %s/%s: %w", req.GetNamespace(), name, store.ErrNotFound)
 		}

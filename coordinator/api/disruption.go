@@ -1,6 +1,8 @@
 package api
 
 import (
+	"slices"
+
 	"github.com/musterhq/muster/coordinator/api/disruption"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
@@ -21,11 +23,8 @@ func budgetStateKey(n spec.ObjectName) store.Key {
 func budgetPod(v *store.View, p *fleet.Pod) disruption.Pod {
 	st := fleet.PodStatus(v, p)
 	out := disruption.Pod{Pod: p.Pod, Phase: st.Phase, Ready: st.Ready(), Leaving: p.Deleting() || p.Stop != nil}
-	if p.Owner != nil {
-		d, _, ok := store.Get[*spec.Deployment](v, deploymentKey(spec.ObjectName{Namespace: p.Namespace, Name: p.Owner.Name}))
-		if ok && d.UID == p.Owner.UID {
-			out.Replicas = d.Spec.Replicas
-		}
+	if owner := fleet.Owner(v, p.Pod); owner != nil {
+		out.Replicas = *owner.Replicas()
 	}
 	return out
 }
@@ -44,13 +43,17 @@ func budgetStatus(v *store.View, b *spec.PodDisruptionBudget) spec.PodDisruption
 
 // budgets returns the API implementation for PodDisruptionBudgets. Their status is computed from pods on every read.
 func (a *API) budgets() *resource {
+	families := append([]store.Family{store.NodeStatus}, fleet.PodFamilies...)
+	for _, k := range fleet.Workloads {
+		families = append(families, k.Objects)
+	}
 	return &resource{
 		API: a, kind: kind.PodDisruptionBudget,
 		withStatus: func(v *store.View, object spec.Object) kind.Message {
 			b := object.(*spec.PodDisruptionBudget)
 			return wire.PodDisruptionBudgetToProto(b, new(budgetStatus(v, b)))
 		},
-		statusFamilies: append([]store.Family{store.Deployments, store.NodeStatus}, fleet.PodFamilies...),
+		statusFamilies: families,
 		affected:       affectedBudgets,
 		deletion: func(old spec.Object) ([]store.Write, spec.Object) {
 			name := old.ObjectMeta().Key()
@@ -70,10 +73,10 @@ func affectedBudgets(v *store.View, c store.Change) (names []spec.ObjectName) {
 			}
 		}
 	}
-	switch c.Key.Family {
-	case store.Budgets:
+	switch {
+	case c.Key.Family == store.Budgets:
 		return []spec.ObjectName{{Namespace: c.Key.Namespace, Name: c.Key.Name}}
-	case store.Deployments:
+	case slices.ContainsFunc(fleet.Workloads, func(k fleet.WorkloadKind) bool { return k.Objects == c.Key.Family }):
 		in(c.Key.Namespace, nil)
 	default:
 		for _, n := range affectedPods(v, c) {

@@ -83,7 +83,7 @@ func (s *podService) evict(
 	case !req.GetForce() && p.Binding != nil && !counted.Phase.Final() && len(p.LocalData()) > 0:
 		return none, false, fmt.Errorf("cannot evict pod %s: %w, in %s (use --force to override)",
 			name, ErrLocalData, strings.Join(p.LocalData(), ", "))
-	case p.Owner != nil:
+	case p.OwnerRules().Replaces:
 		done = musterv1.Eviction_EVICTION_DELETE
 	default:
 		done = musterv1.Eviction_EVICTION_MOVE
@@ -117,7 +117,7 @@ func (s *API) currentView(ctx context.Context) (*store.View, error) {
 	return s.deps.Cache.View(), nil
 }
 
-// checkMovable returns an error if p, a pod without an owner, can't be moved. failingOver is true if the pod is already leaving a
+// checkMovable returns an error if p, a pod that no owner replaces, can't be moved. failingOver is true if the pod is already leaving a
 // lost node.
 func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disruption.Pod) (failingOver bool, err error) {
 	n, _ := fleet.LookupNode(v, p.Node())
@@ -126,7 +126,7 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrNotBound)
 	case counted.Phase.Final():
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrFinished)
-	case p.Spec.NodeName != "" && !p.RunsOnce():
+	case p.Spec.Pinned() != "" && !p.RunsOnce():
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrPinned)
 	case n.Verdict() == spec.VerdictLost && p.StayReason() != "", p.RunsOnce() && fleet.Orphaned(v, p):
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrSecondInstanceRisk)
@@ -183,10 +183,10 @@ func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disrupti
 	return txn, nil
 }
 
-// writeEviction adds the eviction to txn and commits it. A pod with an owner is marked as deleted, so that the owner replaces it.
-// A pod without an owner is moved by the leader.
+// writeEviction adds the eviction to txn and commits it. A pod that its owner replaces is marked as deleted. Any other pod
+// is moved by the leader.
 func (s *podService) writeEviction(ctx context.Context, req *musterv1.EvictPodRequest, p *fleet.Pod, txn store.Txn) error {
-	if p.Owner == nil {
+	if !p.OwnerRules().Replaces {
 		return s.deps.Leader.Evict(ctx, p, txn)
 	}
 	pod := p.Clone()

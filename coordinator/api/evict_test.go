@@ -50,7 +50,7 @@ func (w *fixture) running(n int, bare bool) {
 	if bare {
 		owner = nil
 	} else {
-		w.put(deploymentKey(spec.ObjectName{Namespace: "default", Name: "web"}),
+		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"},
 			&spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d"}, Spec: spec.DeploymentSpec{Replicas: int32(n)}})
 	}
 	for i := range n {
@@ -368,10 +368,10 @@ func TestRevisionsAreListedOldestFirstAndAnApplyKeepsTheLastRestart(t *testing.T
 	}
 	for _, n := range []int64{10, 2, 1} {
 		w.put(store.Key{Family: store.DeployRevisions, Namespace: name.Namespace, Name: fmt.Sprint("web@", n)},
-			&spec.DeploymentRevision{Deployment: r.GetDeployment().GetMeta().GetUid(), Revision: n, Hash: fmt.Sprint(n)})
+			&spec.ControllerRevision{Owner: r.GetDeployment().GetMeta().GetUid(), Revision: n, Hash: fmt.Sprint(n)})
 	}
 	w.put(store.Key{Family: store.DeployRevisions, Namespace: name.Namespace, Name: "other@1"},
-		&spec.DeploymentRevision{Deployment: "other", Revision: 9})
+		&spec.ControllerRevision{Owner: "other", Revision: 9})
 	list, err := w.deployments.ListDeploymentRevisions(ctx, &musterv1.ListDeploymentRevisionsRequest{Name: "web", PageSize: 2})
 	if got := list.GetRevisions(); err != nil || len(got) != 2 || got[0].GetRevision() != 1 || got[1].GetRevision() != 2 {
 		t.Errorf("revisions %v, %v", got, err)

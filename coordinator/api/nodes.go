@@ -238,7 +238,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 
 // deleteOldBindings deletes the old bindings of Deployment pods on a deleted node, so that no new pod waits for them.
 //
-// A pod without an owner keeps its old binding until a user accepts the risk of a second instance. The old instance may still be
+// Any other pod keeps its old binding until a user accepts the risk of a second instance. The old instance may still be
 // running, and its replacement would have the same name.
 func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error {
 	var gone []store.Write

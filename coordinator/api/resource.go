@@ -259,8 +259,8 @@ func (r *resource) respond(req kind.Request, old, object spec.Object, revision i
 	}
 }
 
-// keepIdentity copies the metadata that users can't change from the old object to m. For a pod with an owner, this includes the
-// template hash label.
+// keepIdentity copies the metadata that users can't change from the old object to m. For a pod with an owner, this includes
+// spec.OwnerLabels.
 func keepIdentity(m, old *spec.Meta) {
 	m.UID, m.CreateTime, m.Owner, m.Generation = old.UID, old.CreateTime, old.Owner, old.Generation
 	if m.UID == "" { // the stored object could not be decoded, so its UID is lost
@@ -270,12 +270,12 @@ func keepIdentity(m, old *spec.Meta) {
 	if old.Owner == nil {
 		return
 	}
-	labels := maps.Clone(m.Labels)
-	if hash, ok := old.Labels[spec.LabelTemplateHash]; ok {
-		if labels == nil {
-			labels = map[string]string{}
+	labels := map[string]string{}
+	maps.Copy(labels, m.Labels)
+	for _, key := range spec.OwnerLabels {
+		if value, ok := old.Labels[key]; ok {
+			labels[key] = value
 		}
-		labels[spec.LabelTemplateHash] = hash
 	}
 	m.Labels = labels
 }

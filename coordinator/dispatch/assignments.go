@@ -56,7 +56,8 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 		now[p.UID] = true
 		is := sentPod{name: p.Key(), epoch: p.Epoch, revision: p.PodRevision, stop: p.Stop != nil, ending: p.Stop != nil || p.Deleting()}
 		was, known := s.sent[p.UID]
-		is.handle, is.accountRevision = was.handle, p.AccountRevision
+		volumes, claimRevisions := d.volumesOf(v, s, p)
+		is.handle, is.accountRevision, is.claimRevisions = was.handle, p.AccountRevision, claimRevisions
 		if known && was == is || d.draining(s, p) {
 			continue
 		}
@@ -72,6 +73,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 		}
 		s.sent[p.UID] = is
 		a := assignment(p, is.handle)
+		a.Volumes = wire.AssignedVolumesToProto(volumes)
 		a.PodDigest = wire.Digest(p.UID, p.PodRevision, p.AccountRevision, d.origin)
 		if _, ok := slices.BinarySearch(agentHas, a.GetPodDigest()); ok {
 			d.addDigests(a, s, p)
@@ -96,14 +98,16 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 			d.deps.Probes.Forget(uid, was.epoch)
 		}
 	}
-	if !full && len(set) == 0 && len(removed) == 0 && spare == s.sentSpare && retain == s.sentRetain {
+	released := d.released.Load().on(s.node)
+	if !full && len(set)+len(removed) == 0 && spare == s.sentSpare && retain == s.sentRetain && slices.Equal(released, s.sentReleased) {
 		return pods, nil
 	}
-	s.sentSpare, s.sentRetain = spare, retain
+	s.sentSpare, s.sentRetain, s.sentReleased = spare, retain, released
 	same := func(a *agentv1.Assignment) *agentv1.Assignment { return a }
 	err := wire.SendChunks(set, removed, same, func(chunk []*agentv1.Assignment, removed []*agentv1.PodRef, more bool) error {
 		m := &agentv1.Assignments{
 			Revision: v.Revision(), Full: full, Assignments: chunk, Removed: removed, More: more, SpareOthers: spare, RetainData: retain,
+			ReleasedVolumes: released,
 		}
 		return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Assignments{Assignments: m}})
 	})

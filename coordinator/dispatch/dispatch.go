@@ -18,7 +18,9 @@ import (
 	"log/slog"
 	"net/netip"
 	"runtime"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -130,6 +132,7 @@ type Dispatch struct {
 	network routeCache
 	// services has the latest *serviceRoute of each Service.
 	services sync.Map
+	released atomic.Pointer[releasedVolumes]
 
 	// Sessions.mu also guards the fields from byNode to indexAdvanced.
 	*Sessions
@@ -204,6 +207,7 @@ func (d *Dispatch) index(v *store.View) {
 	for pod := range store.AllOf[*spec.Pod](v, store.Pods) {
 		d.names[pod.UID], d.uids[pod.Key()] = pod.Key(), pod.UID
 	}
+	d.released.Store(releasedIn(v))
 	for rec := range v.All(store.NodeInfo) {
 		d.routeChangedLocked(rec.Key.Name, rec)
 	}
@@ -316,9 +320,19 @@ func (d *Dispatch) bindLocked(name spec.ObjectName, node string) {
 func (d *Dispatch) apply(changes store.Changes) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if slices.ContainsFunc(changes.Changes, changesRelease) {
+		d.released.Store(releasedIn(d.deps.Cache.View()))
+		for node := range *d.released.Load() {
+			d.wakeLocked(node)
+		}
+	}
 	for _, c := range changes.Changes {
 		name := c.Key.ObjectName()
 		switch c.Key.Family {
+		case store.Claims: // the size may have changed
+			if claim, _ := fleet.LookupClaim(d.deps.Cache.View(), name.Namespace, name.Name); claim.Volume != nil {
+				d.wakeLocked(claim.Volume.Node)
+			}
 		case store.Bindings:
 			node := ""
 			if c.Record != nil {

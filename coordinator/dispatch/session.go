@@ -84,6 +84,7 @@ type session struct {
 	sentPermits    []spec.RestartPermit
 	sentSpare      bool
 	sentRetain     bool
+	sentReleased   []string
 	sentStandby    *agentv1.StandbyImages
 
 	// reported is true once the agent has sent the verdicts of all its probes. Sessions.mu guards it.
@@ -105,6 +106,8 @@ type sentPod struct {
 	handle          uint32
 	// accountRevision is fleet.Pod.AccountRevision.
 	accountRevision int64
+	// claimRevisions is the sum of the revisions of the pod's claims.
+	claimRevisions int64
 	// ending is true once the agent has been asked to stop the pod.
 	ending bool
 	// drainStart is when the session began to wait for Services to stop sending traffic to the pod. It is zero if no such wait

@@ -34,6 +34,8 @@ type Index struct {
 	unsettled map[*Pod]bool
 	// oldByOwner indexes OldBindings by the UID of the pod's owner.
 	oldByOwner map[string]map[store.Key]OldBinding
+	// unrecorded is the cache of Unrecorded, or nil.
+	unrecorded map[string]Directory
 	// states and phases are the last result of CountPods, or nil after a change.
 	states, phases map[string]int32
 }
@@ -60,7 +62,7 @@ func (s *Index) Update(v *store.View) (changed bool) {
 		s.states, s.phases = nil, nil
 	}
 	s.updateOldBindings(v, s.View)
-	s.View = v
+	s.View, s.unrecorded = v, nil
 	if len(pods) > 0 {
 		var bound, owned []groupChange
 		lookup := func(n spec.ObjectName) (Pod, bool) { return LookupPod(v, n) }

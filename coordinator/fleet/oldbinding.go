@@ -12,15 +12,18 @@ import (
 // StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if no consent is needed.
 //
 // A pod needs consent if its failover class is "stay". It also needs consent if it must not run twice, but was not bound as
-// "fenced". Such a pod keeps running after the node's lease has expired. A pod with a nodeName can't leave at all.
+// "fenced". Such a pod keeps running after the node's lease has expired. A pinned pod can't leave at all.
 func (p *Pod) StayReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {
 	case p.RunsOnce() && (current != spec.Fenced || class == spec.Stay):
 		return fmt.Sprintf("the pod has restartPolicy Never and may still run: \"muster move %s --accept-risk -n %s\" marks it as Failed, "+
 			"once you know that it no longer runs", p.Name, p.Namespace)
-	case p.Spec.NodeName != "" && !p.RunsOnce():
-		return "the pod has spec.nodeName, so it waits for node " + p.Node() + " and never moves"
+	case len(p.Spec.Claims()) > 0 && !p.RunsOnce():
+		return fmt.Sprintf("the pod has %s, so it waits for node %s: if that node is gone for ever, delete the claim and run "+
+			"\"muster delete pod %s --allow-second-copy -n %s\"", p.Spec.Pinned(), p.Node(), p.Name, p.Namespace)
+	case p.Spec.Pinned() != "" && !p.RunsOnce():
+		return "the pod has " + p.Spec.Pinned() + ", so it waits for node " + p.Node() + " and never moves"
 	case len(p.LocalData()) > 0:
 		why = "the pod's failover class is stay, and a move leaves its data in " + strings.Join(p.LocalData(), ", ") + " behind"
 	case class == spec.Stay:
@@ -70,19 +73,15 @@ func (s *Index) updateOldBindings(v, earlier *store.View) {
 	}
 }
 
-// BlockingBindings returns the old bindings whose processes must stop before p can be bound. It returns nil unless p is fenced.
+// BlockingBindings returns the old bindings whose processes must stop before p can be bound. It returns nil unless p.SingleInstance.
 // The result has the old bindings with p's name. If p's Deployment uses the Recreate strategy, the result also has the old
 // bindings of the Deployment's other pods.
 func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
-	if len(s.OldBindings) == 0 || p.FailoverClass() != spec.Fenced {
+	if len(s.OldBindings) == 0 || !p.SingleInstance() {
 		return nil
 	}
 	all := slices.Clone(s.OldBindings[p.Key()])
-	if p.Owner == nil {
-		return all
-	}
-	d, _, ok := store.Get[*spec.Deployment](s.View, store.Key{Family: store.Deployments, Namespace: p.Namespace, Name: p.Owner.Name})
-	if !ok || d.Spec.Strategy.Type != spec.Recreate {
+	if d, ok := Owner(s.View, p).(*spec.Deployment); !ok || d.Spec.Strategy.Type != spec.Recreate {
 		return all
 	}
 	for k, o := range s.oldByOwner[p.Owner.UID] {

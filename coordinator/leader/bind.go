@@ -33,6 +33,7 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 		names = append(names, c.pod.Key())
 		p := placement.PodOf(c.pod.Pod)
 		p.ExcludeNode, p.Moving = c.from, c.from != "" || t.leaving[p.Name] != nil
+		c.claims.constrain(&p)
 		a, ok := t.avoid[p.Name]
 		a.until = cmp.Or(a.until, now+avoidFor)
 		if ok && a.uid == c.pod.UID && now < a.until {
@@ -56,9 +57,9 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	}
 	var chosen []choice
 	var txns []store.Txn
-	round := placement.NewRound(nodes, request)
+	round, claimed := placement.NewRound(nodes, request), map[string]bool{}
 	for i, c := range candidates {
-		if c.from != "" && budget == 0 {
+		if c.from != "" && budget == 0 || slices.ContainsFunc(c.claims.exclusive(), func(uid string) bool { return claimed[uid] }) {
 			continue
 		}
 		r := round.Place(&request[i])
@@ -76,7 +77,10 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 		if info, revision, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: r.Node}); ok {
 			one.infoRevision, one.dataDirID = revision, info.DataDirID
 		}
-		chosen, txns = append(chosen, one), append(txns, one.txn())
+		for _, uid := range c.claims.exclusive() {
+			claimed[uid] = true
+		}
+		chosen, txns = append(chosen, one), append(txns, mergeTxns(one.txn(), c.claims.txn(v, r.Node, one.dataDirID)))
 	}
 	var moved []*failover.Move
 	for i, w := range t.commitAll(txns) {
@@ -88,7 +92,7 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	return recheck
 }
 
-// sortByUrgency puts the pods first that have no owner, or whose Deployment has no ready pod.
+// sortByUrgency puts the pods first that have no owner, or whose owner has no ready pod.
 func (t *loop) sortByUrgency(v *store.View, candidates []candidate) {
 	ready := map[string]bool{}
 	for _, p := range t.index.Pods {
@@ -123,7 +127,7 @@ type choice struct {
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, DataDirID: c.dataDirID}
-	if p.Owner != nil {
+	if p.OwnerRules().Interchangeable {
 		b.Owner = p.Owner.UID
 	}
 	if c.move != nil {

@@ -14,8 +14,8 @@ import (
 // ErrNoOtherNode means that a pod without an owner was not evicted, because it fits on no other node.
 var ErrNoOtherNode = errors.New("fits on no other node")
 
-// ErrPinned is the case of ErrNoOtherNode in which the pod names its node.
-var ErrPinned = fmt.Errorf("%w, because spec.nodeName ties it to its node: leave it there, or delete it", ErrNoOtherNode)
+// ErrPinned is the case of ErrNoOtherNode in which spec.PodSpec.Pinned ties the pod to its node.
+var ErrPinned = fmt.Errorf("%w, because spec.nodeName or a volume claim ties it to its node: leave it there, or delete it", ErrNoOtherNode)
 
 // Evict asks the agent to stop a pod that has no owner. The pod is then bound to another node. The conditions and writes in
 // extraTxn become part of the same transaction. The caller must have checked the disruption budgets and that the pod fits
@@ -70,7 +70,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	}
 	n, _ := fleet.LookupNode(v, p.Node())
 	// For a pod that runs once on a lost node, Move only marks it as Failed.
-	if p.Spec.NodeName != "" && (!p.RunsOnce() || n.Verdict() != spec.VerdictLost) {
+	if p.Spec.Pinned() != "" && (!p.RunsOnce() || n.Verdict() != spec.VerdictLost) {
 		return fmt.Errorf("pod %s %w", name, ErrPinned)
 	}
 	if n.Verdict() == spec.VerdictLost {
@@ -102,9 +102,9 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	return err
 }
 
-// waitReason returns why a fenced pod must wait for an earlier instance to stop, or "" if it need not wait.
+// waitReason returns why a pod must wait for an earlier instance to stop, or "" if it need not wait.
 func (l *Leader) waitReason(p *spec.Pod) (why string) {
-	if p.FailoverClass() != spec.Fenced {
+	if !p.SingleInstance() {
 		return ""
 	}
 	l.deps.Fleet.Read(func(f *fleet.Index) { why = f.WaitReason(p) })

@@ -35,9 +35,9 @@ func (w *world) simulateAgents(rounds int) {
 	}
 }
 
-func (w *world) revisions() []*spec.DeploymentRevision {
-	all := slices.Collect(store.AllOf[*spec.DeploymentRevision](w.cache.View(), store.DeployRevisions))
-	slices.SortFunc(all, func(a, b *spec.DeploymentRevision) int { return cmp.Compare(a.Revision, b.Revision) })
+func (w *world) revisions() []*spec.ControllerRevision {
+	all := slices.Collect(store.AllOf[*spec.ControllerRevision](w.cache.View(), store.DeployRevisions))
+	slices.SortFunc(all, func(a, b *spec.ControllerRevision) int { return cmp.Compare(a.Revision, b.Revision) })
 	return all
 }
 

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -30,6 +31,16 @@ func (o *dryRunner) nodes(omit ...spec.ObjectName) (nodes []placement.Node) {
 	return nodes
 }
 
+// request converts a pod for placement, with the current state of its claims.
+func (o *dryRunner) request(p *spec.Pod) (request placement.Pod, claims podClaims) {
+	if len(p.Spec.Claims()) > 0 {
+		o.fleet.Read(func(f *fleet.Index) { claims = claimsOf(f, p) })
+	}
+	request = placement.PodOf(p)
+	claims.constrain(&request)
+	return request, claims
+}
+
 // fits is a quick check whether the pod fits on some node. It uses cached node data, and may return false for a pod that does fit.
 func (o *dryRunner) fits(p *placement.Pod) bool {
 	o.mu.Lock()
@@ -48,7 +59,10 @@ func (l *Leader) Explain(p *spec.Pod) string {
 	if why := l.waitReason(p); why != "" {
 		return why
 	}
-	request := placement.PodOf(p)
+	request, claims := l.dryRun.request(p)
+	if why := cmp.Or(claims.blocked, claims.missing); why != "" {
+		return why
+	}
 	if l.dryRun.fits(&request) {
 		return ""
 	}
@@ -58,12 +72,22 @@ func (l *Leader) Explain(p *spec.Pod) string {
 
 // ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains the reason.
 func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
-	return placement.Explain(l.dryRun.nodes(p.Key()), placement.PodOf(p))
+	request, claims := l.dryRun.request(p)
+	all := placement.Explain(l.dryRun.nodes(p.Key()), request)
+	for i := range all {
+		all[i].Why = cmp.Or(claims.blocked, claims.missing, all[i].Why)
+	}
+	return all
 }
 
 // DryRun returns the node that a pod would be bound to now. If no node fits, it returns the reason. It does not reserve any resources.
+// It treats a missing claim as a new one, because a dry run has not stored the claims from the same file.
 func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
-	d := placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{placement.PodOf(p)})[0]
+	request, claims := l.dryRun.request(p)
+	if claims.blocked != "" {
+		return "", claims.blocked
+	}
+	d := placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{request})[0]
 	return d.Node, d.Why
 }
 

@@ -34,8 +34,8 @@ type loop struct {
 	// call of reconcile used. It is nil if work remains, for example after a failed write.
 	reconciled *store.View
 	// due is the monotonic time at which reconcile must run again, even if the store is unchanged.
-	due         time.Duration
-	deployments map[string]deploymentMemo // by Deployment UID
+	due       time.Duration
+	workloads map[string]workloadMemo // by UID
 	// restoring is true after a restore from a snapshot, while leases granted before the restore may still be valid. During that
 	// time, the leader binds and moves only pods of the failover class "fast".
 	restoring bool
@@ -50,7 +50,7 @@ func (l *Leader) newLoop(ctx context.Context) *loop {
 	return &loop{
 		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{},
 		leaving:  map[spec.ObjectName]*failover.Move{},
-		podCIDRs: map[string]cidrAllocation{}, deployments: map[string]deploymentMemo{},
+		podCIDRs: map[string]cidrAllocation{}, workloads: map[string]workloadMemo{},
 		checking: checkGroup{rate: rate.NewLimiter(checksPerSecond, checkBurst)},
 	}
 }
@@ -137,7 +137,7 @@ func (t *loop) pass(woke, lag time.Duration, notified bool) time.Duration {
 	return min(t.plan.Recheck, t.due)
 }
 
-// reconcile carries out the failover plan, and brings pods and Deployments toward their desired state.
+// reconcile carries out the failover plan, and brings pods and workloads toward their desired state.
 func (t *loop) reconcile(now time.Duration, v *store.View) {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	t.writeVerdicts(v, nodes)
@@ -156,9 +156,10 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.evictStuck(nodes, perNode)
 	t.evictShutDown(nodes, perNode)
 	t.due = min(t.due, t.sealLeases(now, nodes, perNode))
-	t.due = min(t.due, t.reconcileDeployments(now, v))
+	t.due = min(t.due, t.reconcileWorkloads(now, v))
 	t.due = min(t.due, t.evictTainted(now, nodes, perNode))
 	t.due = min(t.due, t.reconcilePods(now, v))
+	t.releaseClaims(v)
 	t.trackMoves(now)
 }
 

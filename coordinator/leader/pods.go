@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
@@ -19,6 +20,7 @@ type candidate struct {
 	extraTxn store.Txn
 	cause    string
 	from     string
+	claims   podClaims
 }
 
 // reconcilePods completes the deletion of pods, removes the bindings of stopped pods, and binds the pods that need a node. It
@@ -57,11 +59,12 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			if t.restoring && p.FailoverClass() != spec.Fast {
 				continue
 			}
-			if why := t.index.WaitReason(p.Pod); why != "" {
+			claims := claimsOf(&t.index, p.Pod)
+			if why := cmp.Or(t.index.WaitReason(p.Pod), claims.blocked, claims.missing); why != "" {
 				t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailedScheduling", why)
 				continue
 			}
-			candidates = append(candidates, candidate{pod: p, extraTxn: extraTxn, cause: t.plan.Evacuate[p.Node()], from: p.Node()})
+			candidates = append(candidates, candidate{pod: p, extraTxn: extraTxn, cause: t.plan.Evacuate[p.Node()], from: p.Node(), claims: claims})
 		}
 	}
 	for i, w := range t.commitAll(ends) {

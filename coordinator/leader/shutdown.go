@@ -22,7 +22,7 @@ func (t *loop) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Po
 			case p.Deleting() || finished(p):
 			case p.Stop != nil:
 				leaving = append(leaving, p)
-			case p.WithoutSandbox() && p.FailoverClass() != spec.Stay && t.index.WaitReason(p.Pod) == "":
+			case p.WithoutSandbox() && p.FailoverClass() != spec.Stay && p.Spec.Pinned() == "" && t.index.WaitReason(p.Pod) == "":
 				waiting = append(waiting, p)
 			}
 		}

@@ -126,9 +126,12 @@ func groupPods(pods []fleet.Pod) (groups []*podGroup) {
 		if h == nil || h.Status.Phase.Final() || p.Deleting() || !p.Spec.HasImage() || !startedImage(&h.Status) {
 			continue
 		}
+		if len(p.Spec.Claims()) > 0 { // the pod never moves
+			continue
+		}
 		key := groupKey{uid: p.UID}
 		if p.Owner != nil {
-			key = groupKey{p.Owner.UID, p.Labels[spec.LabelTemplateHash]}
+			key = groupKey{p.Owner.UID, p.TemplateHash()}
 		}
 		g := byKey[key]
 		if g == nil {

@@ -1,8 +1,8 @@
 // Package monitor exposes the state of the cluster to Prometheus, as kube-state-metrics does for Kubernetes. It does not detect
 // failures; package failover does that.
 //
-// [Register] adds metrics about nodes, pods and Deployments. The metrics are computed from the store's cache on each scrape.
-// Healthy pods appear only in totals, so the number of series depends on the number of nodes and Deployments. [Agents] lists the
+// [Register] adds metrics about nodes, pods and workloads. The metrics are computed from the store's cache on each scrape.
+// Healthy pods appear only in totals, so the number of series depends on the number of nodes and workloads. [Agents] lists the
 // agents as scrape targets.
 package monitor
 
@@ -25,21 +25,23 @@ const (
 )
 
 var help = telemetry.Help{
-	"muster_nodes":                         "Nodes by verdict.",
-	"muster_node_status":                   "Always 1. The labels contain the node's current verdict.",
-	"muster_node_network_unavailable":      "1 if the pod network does not work on the node, for example because of a firewall.",
-	"muster_node_disk_pressure":            "1 if the node can't start pods because its data directory is full or not writable.",
-	"muster_node_allocatable":              "Capacity of the node for pods: cpu in cores, memory in bytes, and pods.",
-	"muster_node_requested":                "Sum of the requests of the node's unfinished pods: cpu in cores, memory in bytes, and pods.",
-	"muster_free_capacity":                 "Unrequested capacity of the nodes that accept pods: cpu in cores, memory in bytes, and pods.",
-	"muster_pods":                          "Pods by phase.",
-	"muster_pods_by_state":                 "Pods by state, as in muster status.",
-	"muster_pod_unhealthy":                 "1 for each pod that is neither ready nor finished. The number of series per state is limited.",
-	"muster_pod_restarts_total":            "Container restarts of the most recently restarted pods.",
-	"muster_deployment_replicas_desired":   "Replicas in the Deployment's spec.",
-	"muster_deployment_replicas_available": "Available replicas of the Deployment.",
-	"muster_failovers_in_progress":         "Pods that are waiting on a lost node, or starting on their new node.",
-	"muster_store_revision":                "Newest store revision that this coordinator has seen.",
+	"muster_nodes":                          "Nodes by verdict.",
+	"muster_node_status":                    "Always 1. The labels contain the node's current verdict.",
+	"muster_node_network_unavailable":       "1 if the pod network does not work on the node, for example because of a firewall.",
+	"muster_node_disk_pressure":             "1 if the node can't start pods because its data directory is full or not writable.",
+	"muster_node_allocatable":               "Capacity of the node for pods: cpu in cores, memory in bytes, and pods.",
+	"muster_node_requested":                 "Sum of the requests of the node's unfinished pods: cpu in cores, memory in bytes, and pods.",
+	"muster_free_capacity":                  "Unrequested capacity of the nodes that accept pods: cpu in cores, memory in bytes, and pods.",
+	"muster_pods":                           "Pods by phase.",
+	"muster_pods_by_state":                  "Pods by state, as in muster status.",
+	"muster_pod_unhealthy":                  "1 for each pod that is neither ready nor finished. The number of series per state is limited.",
+	"muster_pod_restarts_total":             "Container restarts of the most recently restarted pods.",
+	"muster_deployment_replicas_desired":    "Replicas in the Deployment's spec.",
+	"muster_deployment_replicas_available":  "Available replicas of the Deployment.",
+	"muster_statefulset_replicas_desired":   "Replicas in the StatefulSet's spec.",
+	"muster_statefulset_replicas_available": "Available replicas of the StatefulSet.",
+	"muster_failovers_in_progress":          "Pods that are waiting on a lost node, or starting on their new node.",
+	"muster_store_revision":                 "Newest store revision that this coordinator has seen.",
 }
 
 // Register adds the metrics about the cluster's state to m. They exist only while leads returns true, so no series is doubled.
@@ -59,6 +61,7 @@ func Register(m *telemetry.Metrics, index *fleet.SharedIndex, leads func() bool)
 		reportPods(report, v, pods)
 		reportRestarts(report, pods)
 		reportDeployments(report, v)
+		reportStatefulSets(report, v)
 	})
 }
 
@@ -198,5 +201,14 @@ func reportDeployments(report telemetry.Report, v *store.View) {
 		}
 		report("muster_deployment_replicas_desired", float64(d.Spec.Replicas), "namespace", d.Namespace, "deployment", d.Name)
 		report("muster_deployment_replicas_available", float64(available), "namespace", d.Namespace, "deployment", d.Name)
+	}
+}
+
+func reportStatefulSets(report telemetry.Report, v *store.View) {
+	for stored := range store.AllOf[spec.Workload](v, store.StatefulSets) {
+		w, _ := fleet.WorkloadKindOf(spec.KindStatefulSet).WithStatus(v, stored)
+		s := w.(*spec.StatefulSet)
+		report("muster_statefulset_replicas_desired", float64(s.Spec.Replicas), "namespace", s.Namespace, "statefulset", s.Name)
+		report("muster_statefulset_replicas_available", float64(s.Status.AvailableReplicas), "namespace", s.Namespace, "statefulset", s.Name)
 	}
 }

@@ -73,17 +73,22 @@ const (
 	ConfigMaps   Family = "configmaps"  // *spec.ConfigMap, written by the user
 	Secrets      Family = "secrets"     // *spec.Secret, written by the user and stored encrypted
 	// DeployRevisions have names of the form NAME@HASH. NAME is the Deployment's name, and HASH is the hash of the pod template.
-	DeployRevisions Family = "deployrevisions" // *spec.DeploymentRevision, written by the leader; limited by revisionHistoryLimit
-	Budgets         Family = "budgets"         // *spec.PodDisruptionBudget, written by the user
-	ServiceAccounts Family = "serviceaccounts" // *spec.ServiceAccount, written by the user
-	BudgetStates    Family = "budgetstate"     // *spec.BudgetState, written when pods are evicted
-	Checks          Family = "checks"          // *spec.Check, written by the user
-	Alerts          Family = "alerts"          // *spec.Blob, written by package alert
-	CheckStates     Family = "checkstate"      // *spec.TargetRecord, written by package checks
-	Events          Family = "events"          // *spec.Event, written by agents and the coordinator; kept for 1 h
-	Failovers       Family = "failovers"       // *spec.Failover, written by the leader; the last 1,000 are kept
-	Leader          Family = "leader"          // *spec.Leadership, written by package election
-	Config          Family = "config"          // *spec.Blob (such as the CA, tokens and gossip key), written by the coordinator
+	DeployRevisions      Family = "deployrevisions"      // *spec.ControllerRevision, written by the leader; limited by revisionHistoryLimit
+	StatefulSets         Family = "statefulsets"         // *spec.StatefulSet, written by the user
+	StatefulSetState     Family = "statefulsetstate"     // *spec.StatefulSetStatus, written by the leader
+	StatefulSetRevisions Family = "statefulsetrevisions" // like DeployRevisions
+	Claims               Family = "claims"               // *spec.PersistentVolumeClaim, written by the user and the leader
+	Volumes              Family = "volumes"              // *spec.PersistentVolume, written by the leader; see VolumeKey
+	Budgets              Family = "budgets"              // *spec.PodDisruptionBudget, written by the user
+	ServiceAccounts      Family = "serviceaccounts"      // *spec.ServiceAccount, written by the user
+	BudgetStates         Family = "budgetstate"          // *spec.BudgetState, written when pods are evicted
+	Checks               Family = "checks"               // *spec.Check, written by the user
+	Alerts               Family = "alerts"               // *spec.Blob, written by package alert
+	CheckStates          Family = "checkstate"           // *spec.TargetRecord, written by package checks
+	Events               Family = "events"               // *spec.Event, written by agents and the coordinator; kept for 1 h
+	Failovers            Family = "failovers"            // *spec.Failover, written by the leader; the last 1,000 are kept
+	Leader               Family = "leader"               // *spec.Leadership, written by package election
+	Config               Family = "config"               // *spec.Blob (such as the CA, tokens and gossip key), written by the coordinator
 )
 
 // Key identifies a record. Namespace is empty for cluster-wide records. No part may contain a slash.
@@ -104,6 +109,20 @@ func (k Key) String() string {
 func (k Key) ObjectName() spec.ObjectName {
 	return spec.ObjectName{Namespace: k.Namespace, Name: k.Name}
 }
+
+// KeyOf returns the key of an object that a workload creates. It panics for other kinds.
+func KeyOf(o spec.Object) Key {
+	if claim, ok := o.(*spec.PersistentVolumeClaim); ok {
+		return ClaimKey(claim.Key())
+	}
+	return PodKey(o.(*spec.Pod).Key())
+}
+
+// ClaimKey returns the key of a claim.
+func ClaimKey(n spec.ObjectName) Key { return Key{Claims, n.Namespace, n.Name} }
+
+// VolumeKey returns the key of the record that locates the data of the claim with the given UID.
+func VolumeKey(uid string) Key { return Key{Family: Volumes, Name: uid} }
 
 // PodKey, BindingKey, StopKey, StatusKey and ProbesKey return the keys of a pod's records.
 func PodKey(n spec.ObjectName) Key     { return Key{Pods, n.Namespace, n.Name} }

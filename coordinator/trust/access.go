@@ -86,8 +86,9 @@ var methods = map[string]class{
 
 	"/muster.v1.PodService/PortForwardPod": write,
 
-	"/muster.v1.PlacementService/ExplainPod":               read,
-	"/muster.v1.DeploymentService/ListDeploymentRevisions": read,
+	"/muster.v1.PlacementService/ExplainPod":                 read,
+	"/muster.v1.DeploymentService/ListDeploymentRevisions":   read,
+	"/muster.v1.StatefulSetService/ListStatefulSetRevisions": read,
 
 	"/muster.v1.ImageService/ListImages": read,
 	"/muster.v1.ImageService/PullImage":  write, // editors can also cause a pull by creating a pod

@@ -263,6 +263,17 @@ groups:
           description: "Deployment {{ $labels.namespace }}/{{ $labels.deployment }} is down."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdeploymentunavailable
 
+      - alert: MusterStatefulSetReplicasMissing
+        expr: max without (instance) (muster_statefulset_replicas_desired - muster_statefulset_replicas_available) > 0
+        for: 10m
+        keep_firing_for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A StatefulSet has too few available replicas.
+          description: "StatefulSet {{ $labels.namespace }}/{{ $labels.statefulset }} is missing {{ $value }} of its replicas."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterstatefulsetreplicasmissing
+
       - alert: MusterRestartsDeferred
         expr: max without (instance) (muster_restarts_deferred{kind="deployments"}) > 0
         for: 5m

@@ -2,7 +2,6 @@ package kind
 
 import (
 	"fmt"
-	"strings"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
@@ -32,16 +31,8 @@ var Deployment = declare(declaration[*spec.Deployment, *musterv1.Deployment]{
 		{"UP-TO-DATE", always, func(d *musterv1.Deployment) string { return fmt.Sprint(d.GetStatus().GetUpdatedReplicas()) }},
 		{"AVAILABLE", always, func(d *musterv1.Deployment) string { return fmt.Sprint(d.GetStatus().GetAvailableReplicas()) }},
 		ageColumn[*musterv1.Deployment](),
-		{"CONTAINERS", wide, containerNames},
+		containersColumn[*musterv1.Deployment](),
 		{"SELECTOR", wide, func(d *musterv1.Deployment) string { return display.Selector(d.GetSpec().GetSelector()) }},
 		{"LIMITER", wide, display.RestartLimiter},
 	},
 })
-
-func containerNames(d *musterv1.Deployment) string {
-	var names []string
-	for _, c := range d.GetSpec().GetTemplate().GetSpec().GetContainers() {
-		names = append(names, c.GetName())
-	}
-	return strings.Join(names, ",")
-}

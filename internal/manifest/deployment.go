@@ -8,13 +8,18 @@ func mapDeployment(m *Mapper, d *spec.Deployment) {
 	m.emit(JSON{"status": encodeDeploymentStatus(d)})
 }
 
-func mapDeploymentSpec(m *Mapper, s *spec.DeploymentSpec) {
-	if !m.Field("replicas", &s.Replicas) && !m.encoding() {
-		s.Replicas, m.decoder.object.ReplicasOmitted = 1, true
+// mapWorkload maps the fields that the specs of all workloads have.
+func mapWorkload(m *Mapper, replicas *int32, selector *spec.Selector, template *spec.PodTemplate) {
+	if !m.Field("replicas", replicas) && !m.encoding() {
+		*replicas, m.decoder.object.ReplicasOmitted = 1, true
 	}
 	m.emit(JSON{"replicas": 0})
-	mapSelector(m.Object("selector"), &s.Selector)
-	mapPodTemplate(m.Object("template"), &s.Template)
+	mapSelector(m.Object("selector"), selector)
+	mapPodTemplate(m.Object("template"), template)
+}
+
+func mapDeploymentSpec(m *Mapper, s *spec.DeploymentSpec) {
+	mapWorkload(m, &s.Replicas, &s.Selector, &s.Template)
 	strategy := m.Object("strategy")
 	strategy.Field("type", &s.Strategy.Type)
 	strategy.Object("rollingUpdate").intOrPercent("maxSurge", &s.Strategy.MaxSurge)
@@ -33,7 +38,7 @@ func mapPodTemplate(m *Mapper, t *spec.PodTemplate) {
 	m.emit(JSON{"metadata": JSON{}})
 	m.Object("metadata").Field("labels", &t.Labels)
 	m.Object("metadata").Field("annotations", &t.Annotations)
-	m.Object("metadata").Ignore(ignoredMetadata + " name namespace") // the Deployment sets the name and namespace of its pods
+	m.Object("metadata").Ignore(ignoredMetadata + " name namespace") // the workload sets the name and namespace of its pods
 	mapPodSpec(m.Object("spec"), &t.Spec)
 }
 

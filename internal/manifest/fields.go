@@ -59,7 +59,7 @@ var acceptedValues = map[string][]string{
 	"mountPropagation":         {`"None"`},
 	"recursiveReadOnly":        {`"Disabled"`, `"IfPossible"`},
 	"appArmorProfile":          {`{"type":"Unconfined"}`},
-	"fsGroupChangePolicy":      {`"Always"`, `"OnRootMismatch"`}, // the two values differ only for persistent volumes
+	"fsGroupChangePolicy":      {`"Always"`, `"OnRootMismatch"`}, // both act like OnRootMismatch
 	"privileged":               {`false`},
 	"procMount":                {`"Default"`},
 	"seLinuxChangePolicy":      {`"MountOption"`, `"Recursive"`}, // both values behave the same unless seLinuxOptions is set
@@ -67,6 +67,13 @@ var acceptedValues = map[string][]string{
 	"windowsOptions":           {`{"hostProcess":false}`},
 	"spec.ipFamilies":          {`"IPv4"`},
 	"spec.ipFamilyPolicy":      {`"SingleStack"`, `"PreferDualStack"`},
+	"spec.volumeMode":          {`"Filesystem"`},
+	"spec.persistentVolumeClaimRetentionPolicy": {
+		`{"whenDeleted":"Retain","whenScaled":"Retain"}`, `{"whenDeleted":"Retain"}`, `{"whenScaled":"Retain"}`,
+	},
+	"volumeClaimTemplates.apiVersion": {`"v1"`},
+	"volumeClaimTemplates.kind":       {`"PersistentVolumeClaim"`},
+	"volumeClaimTemplates.status":     {`{"phase":"Pending"}`},
 	"resizePolicy": {
 		`{"resourceName":"cpu","restartPolicy":"NotRequired"}`, `{"resourceName":"memory","restartPolicy":"NotRequired"}`,
 	},

@@ -110,6 +110,10 @@ var (
 	DeploymentForm = Register[appsv1.Deployment]("apps/v1", mapDeployment, func(d *spec.Deployment, opts spec.Options) []spec.FieldError {
 		return append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, opts)...)
 	})
+	StatefulSetForm = Register[appsv1.StatefulSet]("apps/v1", mapStatefulSet, func(s *spec.StatefulSet, opts spec.Options) []spec.FieldError {
+		return append(spec.DefaultStatefulSet(s), spec.ValidateStatefulSet(s, opts)...)
+	})
+	ClaimForm     = Register[corev1.PersistentVolumeClaim]("v1", mapClaim, withDefaults(spec.DefaultClaim, spec.ValidateClaim))
 	ServiceForm   = Register[corev1.Service]("v1", mapService, withDefaults(spec.DefaultService, spec.ValidateService))
 	ConfigMapForm = Register[corev1.ConfigMap]("v1", mapConfigMap, withDefaults(spec.DefaultConfigMap, spec.ValidateConfigMap))
 	SecretForm    = Register[corev1.Secret]("v1", mapSecret, withDefaults(spec.DefaultSecret, spec.ValidateSecret))

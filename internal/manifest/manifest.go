@@ -63,7 +63,7 @@ type Object struct {
 	// Value is the decoded object, such as a *spec.Pod. Defaults are not applied yet, so the namespace may be empty. Value is nil
 	// if the object is invalid (see [Object.Failed]) or if muster ignores its kind.
 	Value spec.Object
-	// ReplicasOmitted is set if the manifest of a Deployment omits spec.replicas.
+	// ReplicasOmitted is set if the manifest of a workload omits spec.replicas.
 	ReplicasOmitted bool
 	// Errors lists the errors and warnings with their Kubernetes field paths.
 	//
@@ -218,8 +218,8 @@ var unstoredKinds = map[string]struct{ version, warning string }{
 var unsupportedKinds = []string{
 	"ControllerRevision", "CronJob", "CSIDriver", "CustomResourceDefinition", "DaemonSet", "EndpointSlice", "Event",
 	"HorizontalPodAutoscaler", "Ingress", "IngressClass", "Job", "Lease", "LimitRange", "MutatingWebhookConfiguration", "Node",
-	"PersistentVolume", "PersistentVolumeClaim", "PodTemplate", "PriorityClass", "ReplicaSet", "ReplicationController",
-	"ResourceQuota", "RuntimeClass", "StatefulSet", "StorageClass", "ValidatingWebhookConfiguration", "VolumeSnapshot",
+	"PersistentVolume", "PodTemplate", "PriorityClass", "ReplicaSet", "ReplicationController",
+	"ResourceQuota", "RuntimeClass", "StorageClass", "ValidatingWebhookConfiguration", "VolumeSnapshot",
 }
 
 // identify reads the object's kind, name and namespace. It reports whether muster stores objects of this kind and apiVersion.

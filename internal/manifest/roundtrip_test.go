@@ -93,6 +93,12 @@ func restrictValue(t *rapid.T, value any) {
 		v.CreateTime, v.DeleteTime, v.DeleteGrace = time.Time{}, time.Time{}, 0
 	case *spec.DeploymentStatus:
 		*v = spec.DeploymentStatus{}
+	case *spec.StatefulSetStatus:
+		*v = spec.StatefulSetStatus{}
+	case *spec.PersistentVolumeClaimStatus:
+		*v = spec.PersistentVolumeClaimStatus{}
+	case *spec.PersistentVolumeClaimSpec:
+		v.StorageBytes &= quantityMask
 	case *spec.Secret:
 		v.Unreadable = ""
 	case *spec.ServiceSpec:
@@ -141,7 +147,7 @@ func restrictValue(t *rapid.T, value any) {
 	case *spec.EnvVar:
 		keepOne(t, &v.Value, &v.FieldPath, &v.Key, &v.Resource)
 	case *spec.Volume:
-		if keepOne(t, &v.HostPath, &v.EmptyDir, &v.Files); v.HostPath == "" {
+		if keepOne(t, &v.HostPath, &v.EmptyDir, &v.Files, &v.Claim); v.HostPath == "" {
 			v.HostPathType = ""
 		}
 		if *v == (spec.Volume{Name: v.Name}) {

@@ -18,7 +18,8 @@ func mapMount(m *Mapper, v *spec.Mount) {
 
 func mapVolume(m *Mapper, v *spec.Volume) {
 	m.Field("name", &v.Name)
-	sources := []string{"emptyDir", "hostPath", "secret", "downwardAPI", "configMap", "projected"} // in the order of Kubernetes' checks
+	// The order is that of Kubernetes' checks.
+	sources := []string{"emptyDir", "hostPath", "secret", "persistentVolumeClaim", "downwardAPI", "configMap", "projected"}
 	for i, source := range sources {
 		if m.has(source) && m.count(sources[:i]...) > 0 {
 			m.fail(source, spec.Forbidden, nil, "may not specify more than 1 volume type")
@@ -34,6 +35,10 @@ func mapVolume(m *Mapper, v *spec.Volume) {
 		mapFiles(m, v.Files)
 	}
 	Optional(m, "emptyDir", &v.EmptyDir, mapEmptyDir)
+	Optional(m, "persistentVolumeClaim", &v.Claim, func(m *Mapper, c *spec.ClaimVolume) {
+		m.Field("claimName", &c.ClaimName)
+		m.Field("readOnly", &c.ReadOnly)
+	})
 	if m.has("name") && len(m.object) == 1 { // Kubernetes' default for a volume without a source
 		v.EmptyDir = &spec.EmptyDir{}
 	}

@@ -50,6 +50,16 @@ func (c *generatedCopier) deployment(source *Deployment) *Deployment {
 	}
 	return pSpecDeployment
 }
+func (c *generatedCopier) pSpecClaimVolumeToPSpecClaimVolume(source *ClaimVolume) *ClaimVolume {
+	var pSpecClaimVolume *ClaimVolume
+	if source != nil {
+		var specClaimVolume ClaimVolume
+		specClaimVolume.ClaimName = (*source).ClaimName
+		specClaimVolume.ReadOnly = (*source).ReadOnly
+		pSpecClaimVolume = &specClaimVolume
+	}
+	return pSpecClaimVolume
+}
 func (c *generatedCopier) pSpecDNSConfigToPSpecDNSConfig(source *DNSConfig) *DNSConfig {
 	var pSpecDNSConfig *DNSConfig
 	if source != nil {
@@ -887,6 +897,7 @@ func (c *generatedCopier) specVolumeToSpecVolume(source Volume) Volume {
 	specVolume.HostPathType = source.HostPathType
 	specVolume.EmptyDir = c.pSpecEmptyDirToPSpecEmptyDir(source.EmptyDir)
 	specVolume.Files = c.pSpecFilesToPSpecFiles(source.Files)
+	specVolume.Claim = c.pSpecClaimVolumeToPSpecClaimVolume(source.Claim)
 	return specVolume
 }
 func (c *generatedCopier) specWeightedPodTermToSpecWeightedPodTerm(source WeightedPodTerm) WeightedPodTerm {

@@ -37,8 +37,12 @@ func DefaultPod(p *Pod) []FieldError {
 func DefaultDeployment(d *Deployment) []FieldError {
 	d.Namespace = cmp.Or(d.Namespace, "default")
 	defaultRollout(&d.Spec)
-	defaultPodSpec(&d.Spec.Template.Spec)
-	return applyOverrides("spec.template.metadata.annotations", d.Spec.Template.Annotations, &d.Spec.Template.Spec)
+	return defaultTemplate(&d.Spec.Template)
+}
+
+func defaultTemplate(t *PodTemplate) []FieldError {
+	defaultPodSpec(&t.Spec)
+	return applyOverrides("spec.template.metadata.annotations", t.Annotations, &t.Spec)
 }
 
 func defaultPodSpec(s *PodSpec) {

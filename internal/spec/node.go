@@ -69,6 +69,8 @@ type NodeInfo struct {
 	// ServiceProxyUnavailable is the reason why the cluster IPs of Services do not work on the node. It is empty if they work.
 	ServiceProxyUnavailable string
 	BootID                  string
+	// Volumes has up to MaxNodeVolumes claims whose data is on the node: their "namespace/name", or "" if that is unknown, by UID.
+	Volumes map[string]string
 	// DataDirID is an ID that is generated when the agent's data directory is created.
 	DataDirID string
 	Version   string
@@ -167,7 +169,7 @@ type Binding struct {
 	Cause string
 	// DataDirID identifies the agent's data directory at the time of binding; see NodeInfo.DataDirID.
 	DataDirID string
-	// Owner is the UID of the pod's owner, if it has one.
+	// Owner is the UID of the pod's owner if its pods are interchangeable (see OwnerRules), and otherwise empty.
 	Owner string
 }
 

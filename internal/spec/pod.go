@@ -89,7 +89,7 @@ type PodSecurity struct {
 	RunAsNonRoot bool
 	// SupplementalGroups lists up to 64 additional groups of the pod's processes.
 	SupplementalGroups []int64
-	// FSGroup is the group that owns the pod's emptyDir volumes. It is also added to the supplemental groups.
+	// FSGroup is the group that owns the pod's emptyDir volumes and claims. It is also added to the supplemental groups.
 	FSGroup *int64
 	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. An empty value means SeccompUnconfined.
 	Seccomp string
@@ -230,14 +230,15 @@ type ResourceList struct {
 	MemoryBytes int64
 }
 
-// Volume is storage that containers can mount. Exactly one of HostPath, EmptyDir and Files is set.
+// Volume is storage that containers can mount. Exactly one of HostPath, EmptyDir, Files and Claim is set.
 type Volume struct {
 	Name     string
 	HostPath string
 	// HostPathType is one of "", Directory, DirectoryOrCreate, File, FileOrCreate, Socket, CharDevice, BlockDevice.
 	HostPathType string
-	EmptyDir     *EmptyDir `json:",omitzero"`
-	Files        *Files    `json:",omitzero"`
+	EmptyDir     *EmptyDir    `json:",omitzero"`
+	Files        *Files       `json:",omitzero"`
+	Claim        *ClaimVolume `json:",omitzero"`
 }
 
 // EmptyDir is a directory that survives restarts in place, and is removed when the pod leaves its node.
@@ -263,33 +264,31 @@ type FailoverClass string
 const (
 	// Fast pods move immediately and may briefly run twice. This is the default for Deployments.
 	Fast FailoverClass = "fast"
-	// Fenced pods move once the old instance is guaranteed to be dead. This is the default for bare pods.
+	// Fenced pods move once the old instance is guaranteed to be dead. This is the default for bare pods and StatefulSets.
 	Fenced FailoverClass = "fenced"
-	// Stay pods move only at a user's request. This is the default for bare pods with a writable hostPath or a NodeName.
+	// Stay pods move only at a user's request. This is the default for pods with data on their node.
 	Stay FailoverClass = "stay"
 )
 
-// FailoverClass returns the class for the pod's next binding, as set by AnnotationFailover. The default is Fast for a pod that
-// has an owner, such as a Deployment. For other pods it is Stay if they have a writable hostPath or a NodeName, and Fenced otherwise.
+// FailoverClass returns the class for the pod's next binding, as set by AnnotationFailover. The default is Stay for a pod
+// with a claim. Otherwise it is OwnerRules.Class, but Stay replaces Fenced if the pod has a writable hostPath or a NodeName.
 func (p *Pod) FailoverClass() FailoverClass {
 	switch c := FailoverClass(p.Annotations[AnnotationFailover]); c {
 	case Fast, Fenced, Stay:
 		return c
 	}
-	if p.Owner != nil {
-		return Fast
-	}
-	if len(p.Spec.WritableHostPaths()) > 0 || p.Spec.NodeName != "" {
+	class := p.OwnerRules().Class
+	if len(p.Spec.Claims()) > 0 || class == Fenced && (len(p.Spec.WritableHostPaths()) > 0 || p.Spec.NodeName != "") {
 		return Stay
 	}
-	return Fenced
+	return class
 }
 
 // LocalData describes the data that the pod may leave behind only if a user asks for it: the writable hostPath volumes and the emptyDir
-// volumes of a pod with the class Stay. A user who chooses another class declares that the data is shared or unimportant. A pod with a
-// NodeName never leaves.
+// volumes of a pod with the class Stay. A user who chooses another class declares that the data is shared or unimportant. A pod that is
+// Pinned never leaves.
 func (p *Pod) LocalData() []string {
-	if p.FailoverClass() != Stay || p.Spec.NodeName != "" {
+	if p.FailoverClass() != Stay || p.Spec.Pinned() != "" {
 		return nil
 	}
 	all := p.Spec.WritableHostPaths()

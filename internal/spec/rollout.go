@@ -21,7 +21,7 @@ var DefaultSurge, DefaultUnavailable = IntOrPercent{25, true}, IntOrPercent{25, 
 
 // Annotations that muster shares with kubectl.
 const (
-	// AnnotationChangeCause describes a change to a Deployment. It is copied to the resulting DeploymentRevision.
+	// AnnotationChangeCause describes a change to a workload. It is copied to the resulting ControllerRevision.
 	AnnotationChangeCause = "kubernetes.io/change-cause"
 	// AnnotationRestartedAt is set on the template by "rollout restart" to trigger a rollout.
 	AnnotationRestartedAt = "kubectl.kubernetes.io/restartedAt"
@@ -30,17 +30,18 @@ const (
 const (
 	// maxRevisions is the highest valid value of revisionHistoryLimit.
 	maxRevisions = 100
-	// maxChangeCause is the maximum length of DeploymentRevision.ChangeCause, in bytes.
+	// maxChangeCause is the maximum length of ControllerRevision.ChangeCause, in bytes.
 	maxChangeCause = 1024
 )
 
-// StrategyType selects between a rolling update and recreating all pods.
+// StrategyType selects how a workload replaces its pods.
 type StrategyType string
 
-// The rollout strategies. The default is RollingUpdate.
+// The rollout strategies. The default is RollingUpdate. Recreate is for Deployments, and OnDelete for StatefulSets.
 const (
 	RollingUpdate StrategyType = "RollingUpdate"
 	Recreate      StrategyType = "Recreate"
+	OnDelete      StrategyType = "OnDelete"
 )
 
 // Strategy defines how a Deployment replaces the pods of an old template.
@@ -102,10 +103,10 @@ func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	return surge, min(unavailable, s.Replicas)
 }
 
-// DeploymentRevision records a current or past template of a Deployment.
-type DeploymentRevision struct {
-	// Deployment is the Deployment's uid.
-	Deployment string
+// ControllerRevision records a current or past template of a workload.
+type ControllerRevision struct {
+	// Owner is the workload's UID.
+	Owner string
 	// Revision starts at 1 and increases with every change of the template. A rollback assigns a new number to the old template.
 	Revision int64
 	// Hash is the TemplateHash, computed when this record was created. Pods of this template have the hash as a label.
@@ -117,8 +118,8 @@ type DeploymentRevision struct {
 }
 
 // ChangeCause returns the value of AnnotationChangeCause, truncated to 1 KiB.
-func (d *Deployment) ChangeCause() string {
-	cause := d.Annotations[AnnotationChangeCause]
+func (m *Meta) ChangeCause() string {
+	cause := m.Annotations[AnnotationChangeCause]
 	if len(cause) > maxChangeCause {
 		cause = strings.ToValidUTF8(cause[:maxChangeCause], "")
 	}
@@ -153,16 +154,21 @@ func (c *checker) rollout(at string, s *DeploymentSpec) {
 	default:
 		c.add(at+".strategy.type", NotSupported, string(s.Strategy.Type), `supported values: "Recreate", "RollingUpdate"`)
 	}
-	if s.MinReady < 0 || s.MinReady > math.MaxInt32*time.Second {
-		c.add(at+".minReadySeconds", Invalid, seconds(s.MinReady), "must be greater than or equal to 0")
-	}
-	if n := s.RevisionHistoryLimit; n != nil && (*n < 0 || *n > maxRevisions) {
-		c.add(at+".revisionHistoryLimit", Invalid, *n, fmt.Sprintf("must be between 0 and %d", maxRevisions))
-	}
+	c.history(at, s.MinReady, s.RevisionHistoryLimit)
 	if s.ProgressDeadline < 0 || s.ProgressDeadline > math.MaxInt32*time.Second {
 		c.add(at+".progressDeadlineSeconds", Invalid, seconds(s.ProgressDeadline), "must be greater than or equal to 0")
 	} else if s.ProgressDeadline <= s.MinReady {
 		c.add(at+".progressDeadlineSeconds", Invalid, seconds(s.ProgressDeadline), "must be greater than minReadySeconds")
+	}
+}
+
+// history validates a workload's minReadySeconds and revisionHistoryLimit.
+func (c *checker) history(at string, minReady time.Duration, limit *int32) {
+	if minReady < 0 || minReady > math.MaxInt32*time.Second {
+		c.add(at+".minReadySeconds", Invalid, seconds(minReady), "must be greater than or equal to 0")
+	}
+	if limit != nil && (*limit < 0 || *limit > maxRevisions) {
+		c.add(at+".revisionHistoryLimit", Invalid, *limit, fmt.Sprintf("must be between 0 and %d", maxRevisions))
 	}
 }
 

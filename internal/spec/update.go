@@ -51,7 +51,7 @@ var kubernetesNames = map[string]string{
 	"RestartRule.In":         "exitCodes.operator", "RestartRule.ExitCodes": "exitCodes.values",
 	"EnvVar.FieldPath": "valueFrom.fieldRef.fieldPath", "Port.Number": "containerPort",
 	"ResourceList.MilliCPU": "[cpu]", "ResourceList.MemoryBytes": "[memory]",
-	"Volume.HostPath": "hostPath.path", "Volume.HostPathType": "hostPath.type",
+	"Volume.Claim": "persistentVolumeClaim", "Volume.HostPath": "hostPath.path", "Volume.HostPathType": "hostPath.type",
 	"Container.EnvFrom": "envFrom", "EnvVar.Key": "valueFrom", "EnvVar.Resource": "valueFrom.resourceFieldRef",
 	"KeyRef.Kind": "", "KeyRef.Name": "", "KeyRef.Key": "", "KeyRef.Optional": "",
 	"EnvFrom.Kind": "", "EnvFrom.Name": "", "EnvFrom.Optional": "",

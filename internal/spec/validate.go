@@ -209,22 +209,27 @@ func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c := &checker{opts: opts}
 	c.meta("metadata", &d.Meta, true)
 	c.restartLimit("metadata.annotations", d.Annotations)
+	c.rollout("spec", &d.Spec)
+	c.workload(KindDeployment, &d.Meta, d.Spec.Replicas, &d.Spec.Selector, &d.Spec.Template)
+	return c.errs
+}
+
+// workload validates the fields that all workloads have.
+func (c *checker) workload(kind string, m *Meta, replicas int32, selector *Selector, t *PodTemplate) {
 	for _, key := range []string{AnnotationFailover, AnnotationProbeOverride} {
-		if d.Annotations[key] != "" && d.Annotations[key] != d.Spec.Template.Annotations[key] {
+		if m.Annotations[key] != "" && m.Annotations[key] != t.Annotations[key] {
 			c.warn("metadata.annotations["+key+"]", "has no effect here; set it in spec.template.metadata.annotations")
 		}
 	}
-	if n := d.Spec.Replicas; n < 0 {
-		c.add("spec.replicas", Invalid, n, "must be greater than or equal to 0")
-	} else if n > maxReplicas {
-		c.add("spec.replicas", Invalid, n, fmt.Sprintf("must be at most %d", maxReplicas))
+	if replicas < 0 {
+		c.add("spec.replicas", Invalid, replicas, "must be greater than or equal to 0")
+	} else if replicas > maxReplicas {
+		c.add("spec.replicas", Invalid, replicas, fmt.Sprintf("must be at most %d", maxReplicas))
 	}
-	c.rollout("spec", &d.Spec)
-	t := &d.Spec.Template
-	c.selector("spec.selector", &d.Spec.Selector)
-	if d.Spec.Selector.Empty() {
+	c.selector("spec.selector", selector)
+	if selector.Empty() {
 		c.add("spec.selector", Required, nil, "")
-	} else if !d.Spec.Selector.Matches(t.Labels) {
+	} else if !selector.Matches(t.Labels) {
 		c.add("spec.template.metadata.labels", Invalid, nil, "`selector` does not match template `labels`")
 	}
 	c.labels("spec.template.metadata.labels", t.Labels)
@@ -233,10 +238,9 @@ func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c.noRestartLimit("spec.template.metadata.annotations", t.Annotations)
 	c.oneOf("spec.template.spec.restartPolicy", string(t.Spec.RestartPolicy), string(RestartAlways))
 	if t.Spec.ActiveDeadline != 0 {
-		c.add("spec.template.spec.activeDeadlineSeconds", Forbidden, nil, "activeDeadlineSeconds in a Deployment is not supported")
+		c.add("spec.template.spec.activeDeadlineSeconds", Forbidden, nil, "activeDeadlineSeconds in a "+kind+" is not supported")
 	}
 	c.podSpec("spec.template.spec", &t.Spec)
-	return c.errs
 }
 
 // ValidateNode validates a node's metadata and taints.
@@ -249,13 +253,19 @@ func ValidateNode(n *Node) []FieldError {
 
 // ValidateDeploymentUpdate rejects a change to the selector of an existing Deployment.
 func ValidateDeploymentUpdate(old, d *Deployment) []FieldError {
-	hash := func(s Selector) string {
-		return TemplateHash(&PodTemplate{Labels: s.Labels, Annotations: map[string]string{"expressions": fmt.Sprint(s.Expressions)}})
+	return mustKeep("spec.selector", sameSelector(old.Spec.Selector, d.Spec.Selector))
+}
+
+func sameSelector(a, b Selector) bool {
+	return maps.Equal(a.Labels, b.Labels) && fmt.Sprint(a.Expressions) == fmt.Sprint(b.Expressions)
+}
+
+// mustKeep returns an error for an immutable field unless it is unchanged.
+func mustKeep(path string, unchanged bool) []FieldError {
+	if unchanged {
+		return nil
 	}
-	if hash(old.Spec.Selector) != hash(d.Spec.Selector) {
-		return []FieldError{{Path: "spec.selector", Kind: Invalid, Message: "field is immutable", Immutable: true}}
-	}
-	return nil
+	return []FieldError{{Path: path, Kind: Invalid, Message: "field is immutable", Immutable: true}}
 }
 
 func (c *checker) meta(at string, m *Meta, namespaced bool) {
@@ -431,6 +441,11 @@ func (c *checker) name(at, name string, seen map[string]bool) {
 func (c *checker) volume(at string, v *Volume, seen map[string]bool) {
 	c.name(at+".name", v.Name, seen)
 	switch {
+	case v.Claim != nil:
+		if v.HostPath != "" || v.EmptyDir != nil || v.Files != nil {
+			c.add(at+".persistentVolumeClaim", Forbidden, nil, "may not specify more than 1 volume type")
+		}
+		c.requiredSyntax(at+".persistentVolumeClaim.claimName", v.Claim.ClaimName, checkSubdomain)
 	case v.Files != nil:
 		if v.HostPath != "" || v.EmptyDir != nil {
 			c.add(at+"."+v.Files.Kind, Forbidden, nil, "may not specify more than 1 volume type")

@@ -9,6 +9,21 @@ type Deployment struct {
 	Status DeploymentStatus
 }
 
+// Template implements Workload.
+func (d *Deployment) Template() *PodTemplate { return &d.Spec.Template }
+
+// Replicas implements Workload.
+func (d *Deployment) Replicas() *int32 { return &d.Spec.Replicas }
+
+// WithStatus implements Workload.
+func (d *Deployment) WithStatus(status any) Workload {
+	out := *d
+	if s, ok := status.(*DeploymentStatus); ok {
+		out.Status = *s
+	}
+	return &out
+}
+
 // DeploymentSpec is the desired state of a Deployment.
 type DeploymentSpec struct {
 	// Replicas is the desired number of pods, between 0 and 10,000. The default is 1.
@@ -38,7 +53,7 @@ type DeploymentStatus struct {
 	ObservedGeneration                          int64
 	Replicas, UpdatedReplicas, Ready, Available int32
 	Conditions                                  []Condition
-	// Revision is the number of the latest DeploymentRevision, or 0 if there is none yet.
+	// Revision is the number of the latest ControllerRevision, or 0 if there is none yet.
 	Revision int64
 	// ProgressTime is when the rollout last made progress.
 	ProgressTime time.Time

@@ -59,6 +59,9 @@ var internalRecords = []Record{
 			s, err := parse(m, dec.deploymentStatus)
 			return &s, err
 		}),
+	NewRecord("statefulsetrevisions", DeploymentRevisionToProto, parseWith(dec.deploymentRevision)),
+	NewRecord("statefulsetstate", enc.statefulSetStatus, parseWith(dec.statefulSetStatus)),
+	NewRecord("volumes", enc.persistentVolume, parseWith(dec.persistentVolume)),
 	NewRecord("checkstate", TargetRecordToProto, parseWith(dec.targetRecord)),
 	NewRecord("stops", enc.stop, parseWith(dec.stop)),
 	NewRecord("budgetstate", enc.budgetState, parseWith(dec.budgetState)),

@@ -4,8 +4,8 @@
 package wire
 
 import (
-	v11 "github.com/musterhq/muster/gen/muster/agent/v1"
-	v1 "github.com/musterhq/muster/gen/muster/v1"
+	v1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	v11 "github.com/musterhq/muster/gen/muster/v1"
 	spec "github.com/musterhq/muster/internal/spec"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
@@ -14,7 +14,17 @@ var dec = &decoding{}
 
 type decoding struct{}
 
-func (c *decoding) attempt(context *parser, source *v1.ProbeAttempt) spec.Attempt {
+func (c *decoding) assignedVolumes(source []*v1.AssignedVolume) []spec.AssignedVolume {
+	var specAssignedVolumeList []spec.AssignedVolume
+	if source != nil {
+		specAssignedVolumeList = make([]spec.AssignedVolume, len(source))
+		for i := 0; i < len(source); i++ {
+			specAssignedVolumeList[i] = c.pAgentv1AssignedVolumeToSpecAssignedVolume(source[i])
+		}
+	}
+	return specAssignedVolumeList
+}
+func (c *decoding) attempt(context *parser, source *v11.ProbeAttempt) spec.Attempt {
 	var specAttempt spec.Attempt
 	if source != nil {
 		specAttempt.Start = decodeTime(context, (*source).Time)
@@ -29,7 +39,7 @@ func (c *decoding) attempt(context *parser, source *v1.ProbeAttempt) spec.Attemp
 	}
 	return specAttempt
 }
-func (c *decoding) binding(context *parser, source *v1.Binding) *spec.Binding {
+func (c *decoding) binding(context *parser, source *v11.Binding) *spec.Binding {
 	var pSpecBinding *spec.Binding
 	if source != nil {
 		var specBinding spec.Binding
@@ -43,7 +53,7 @@ func (c *decoding) binding(context *parser, source *v1.Binding) *spec.Binding {
 	}
 	return pSpecBinding
 }
-func (c *decoding) blob(context *parser, source *v1.Blob) *spec.Blob {
+func (c *decoding) blob(context *parser, source *v11.Blob) *spec.Blob {
 	var pSpecBlob *spec.Blob
 	if source != nil {
 		var specBlob spec.Blob
@@ -52,7 +62,7 @@ func (c *decoding) blob(context *parser, source *v1.Blob) *spec.Blob {
 	}
 	return pSpecBlob
 }
-func (c *decoding) budget(context *parser, source *v1.PodDisruptionBudget) *spec.PodDisruptionBudget {
+func (c *decoding) budget(context *parser, source *v11.PodDisruptionBudget) *spec.PodDisruptionBudget {
 	var pSpecPodDisruptionBudget *spec.PodDisruptionBudget
 	if source != nil {
 		var specPodDisruptionBudget spec.PodDisruptionBudget
@@ -62,7 +72,7 @@ func (c *decoding) budget(context *parser, source *v1.PodDisruptionBudget) *spec
 	}
 	return pSpecPodDisruptionBudget
 }
-func (c *decoding) budgetSpec(context *parser, source *v1.PodDisruptionBudgetSpec) spec.PodDisruptionBudgetSpec {
+func (c *decoding) budgetSpec(context *parser, source *v11.PodDisruptionBudgetSpec) spec.PodDisruptionBudgetSpec {
 	var specPodDisruptionBudgetSpec spec.PodDisruptionBudgetSpec
 	if source != nil {
 		specPodDisruptionBudgetSpec.MinAvailable = decodeIntOrPercent((*source).MinAvailable)
@@ -72,7 +82,7 @@ func (c *decoding) budgetSpec(context *parser, source *v1.PodDisruptionBudgetSpe
 	}
 	return specPodDisruptionBudgetSpec
 }
-func (c *decoding) budgetState(context *parser, source *v1.BudgetState) *spec.BudgetState {
+func (c *decoding) budgetState(context *parser, source *v11.BudgetState) *spec.BudgetState {
 	var pSpecBudgetState *spec.BudgetState
 	if source != nil {
 		var specBudgetState spec.BudgetState
@@ -82,7 +92,7 @@ func (c *decoding) budgetState(context *parser, source *v1.BudgetState) *spec.Bu
 	}
 	return pSpecBudgetState
 }
-func (c *decoding) check(context *parser, source *v1.Check) *spec.Check {
+func (c *decoding) check(context *parser, source *v11.Check) *spec.Check {
 	var pSpecCheck *spec.Check
 	if source != nil {
 		var specCheck spec.Check
@@ -92,7 +102,7 @@ func (c *decoding) check(context *parser, source *v1.Check) *spec.Check {
 	}
 	return pSpecCheck
 }
-func (c *decoding) checkProbe(context *parser, source *v1.CheckProbe) spec.CheckProbe {
+func (c *decoding) checkProbe(context *parser, source *v11.CheckProbe) spec.CheckProbe {
 	var specCheckProbe spec.CheckProbe
 	if source != nil {
 		specCheckProbe.Period = decodeDuration(context, (*source).Period)
@@ -111,7 +121,7 @@ func (c *decoding) checkProbe(context *parser, source *v1.CheckProbe) spec.Check
 	}
 	return specCheckProbe
 }
-func (c *decoding) checkStatus(context *parser, source *v1.CheckStatus) *spec.CheckStatus {
+func (c *decoding) checkStatus(context *parser, source *v11.CheckStatus) *spec.CheckStatus {
 	var pSpecCheckStatus *spec.CheckStatus
 	if source != nil {
 		var specCheckStatus spec.CheckStatus
@@ -133,7 +143,18 @@ func (c *decoding) checkStatus(context *parser, source *v1.CheckStatus) *spec.Ch
 	}
 	return pSpecCheckStatus
 }
-func (c *decoding) configMap(context *parser, source *v1.ConfigMap) *spec.ConfigMap {
+func (c *decoding) claim(context *parser, source *v11.PersistentVolumeClaim) *spec.PersistentVolumeClaim {
+	var pSpecPersistentVolumeClaim *spec.PersistentVolumeClaim
+	if source != nil {
+		var specPersistentVolumeClaim spec.PersistentVolumeClaim
+		specPersistentVolumeClaim.Meta = c.meta(context, (*source).Meta)
+		specPersistentVolumeClaim.Spec = c.pMusterv1PersistentVolumeClaimSpecToSpecPersistentVolumeClaimSpec((*source).Spec, context)
+		specPersistentVolumeClaim.Status = c.pMusterv1PersistentVolumeClaimStatusToSpecPersistentVolumeClaimStatus((*source).Status, context)
+		pSpecPersistentVolumeClaim = &specPersistentVolumeClaim
+	}
+	return pSpecPersistentVolumeClaim
+}
+func (c *decoding) configMap(context *parser, source *v11.ConfigMap) *spec.ConfigMap {
 	var pSpecConfigMap *spec.ConfigMap
 	if source != nil {
 		var specConfigMap spec.ConfigMap
@@ -145,7 +166,7 @@ func (c *decoding) configMap(context *parser, source *v1.ConfigMap) *spec.Config
 	}
 	return pSpecConfigMap
 }
-func (c *decoding) container(context *parser, source *v1.Container) spec.Container {
+func (c *decoding) container(context *parser, source *v11.Container) spec.Container {
 	var specContainer spec.Container
 	if source != nil {
 		specContainer.Name = (*source).Name
@@ -182,12 +203,12 @@ func (c *decoding) container(context *parser, source *v1.Container) spec.Contain
 		specContainer.Liveness = c.probe(context, (*source).Liveness)
 		specContainer.Readiness = c.probe(context, (*source).Readiness)
 		specContainer.Startup = c.probe(context, (*source).Startup)
-		var pMusterv1Hook *v1.Hook
+		var pMusterv1Hook *v11.Hook
 		if (*source).Lifecycle != nil {
 			pMusterv1Hook = (*source).Lifecycle.PostStart
 		}
 		specContainer.PostStart = c.hook(context, pMusterv1Hook)
-		var pMusterv1Hook2 *v1.Hook
+		var pMusterv1Hook2 *v11.Hook
 		if (*source).Lifecycle != nil {
 			pMusterv1Hook2 = (*source).Lifecycle.PreStop
 		}
@@ -215,7 +236,7 @@ func (c *decoding) container(context *parser, source *v1.Container) spec.Contain
 	}
 	return specContainer
 }
-func (c *decoding) containerHistory(context *parser, source *v11.ContainerHistory) *spec.ContainerHistory {
+func (c *decoding) containerHistory(context *parser, source *v1.ContainerHistory) *spec.ContainerHistory {
 	var pSpecContainerHistory *spec.ContainerHistory
 	if source != nil {
 		var specContainerHistory spec.ContainerHistory
@@ -233,7 +254,7 @@ func (c *decoding) containerHistory(context *parser, source *v11.ContainerHistor
 	}
 	return pSpecContainerHistory
 }
-func (c *decoding) containerState(context *parser, source *v1.ContainerState) spec.ContainerState {
+func (c *decoding) containerState(context *parser, source *v11.ContainerState) spec.ContainerState {
 	var specContainerState spec.ContainerState
 	if source != nil {
 		specContainerState.Waiting = c.pMusterv1ContainerWaitingToPSpecWaiting((*source).GetWaiting())
@@ -242,7 +263,7 @@ func (c *decoding) containerState(context *parser, source *v1.ContainerState) sp
 	}
 	return specContainerState
 }
-func (c *decoding) deployment(context *parser, source *v1.Deployment) *spec.Deployment {
+func (c *decoding) deployment(context *parser, source *v11.Deployment) *spec.Deployment {
 	var pSpecDeployment *spec.Deployment
 	if source != nil {
 		var specDeployment spec.Deployment
@@ -253,21 +274,21 @@ func (c *decoding) deployment(context *parser, source *v1.Deployment) *spec.Depl
 	}
 	return pSpecDeployment
 }
-func (c *decoding) deploymentRevision(context *parser, source *v1.DeploymentRevision) *spec.DeploymentRevision {
-	var pSpecDeploymentRevision *spec.DeploymentRevision
+func (c *decoding) deploymentRevision(context *parser, source *v11.DeploymentRevision) *spec.ControllerRevision {
+	var pSpecControllerRevision *spec.ControllerRevision
 	if source != nil {
-		var specDeploymentRevision spec.DeploymentRevision
-		specDeploymentRevision.Deployment = (*source).DeploymentUid
-		specDeploymentRevision.Revision = (*source).Revision
-		specDeploymentRevision.Hash = (*source).TemplateHash
-		specDeploymentRevision.Template = c.template(context, (*source).Template)
-		specDeploymentRevision.CreateTime = decodeTime(context, (*source).CreateTime)
-		specDeploymentRevision.ChangeCause = (*source).ChangeCause
-		pSpecDeploymentRevision = &specDeploymentRevision
+		var specControllerRevision spec.ControllerRevision
+		specControllerRevision.Owner = (*source).DeploymentUid
+		specControllerRevision.Revision = (*source).Revision
+		specControllerRevision.Hash = (*source).TemplateHash
+		specControllerRevision.Template = c.template(context, (*source).Template)
+		specControllerRevision.CreateTime = decodeTime(context, (*source).CreateTime)
+		specControllerRevision.ChangeCause = (*source).ChangeCause
+		pSpecControllerRevision = &specControllerRevision
 	}
-	return pSpecDeploymentRevision
+	return pSpecControllerRevision
 }
-func (c *decoding) deploymentSpec(context *parser, source *v1.DeploymentSpec) spec.DeploymentSpec {
+func (c *decoding) deploymentSpec(context *parser, source *v11.DeploymentSpec) spec.DeploymentSpec {
 	specDeploymentSpec := unsetDeploymentSpec()
 	if source != nil {
 		if (*source).Replicas != nil {
@@ -283,7 +304,7 @@ func (c *decoding) deploymentSpec(context *parser, source *v1.DeploymentSpec) sp
 	}
 	return specDeploymentSpec
 }
-func (c *decoding) deploymentStatus(context *parser, source *v1.DeploymentStatus) spec.DeploymentStatus {
+func (c *decoding) deploymentStatus(context *parser, source *v11.DeploymentStatus) spec.DeploymentStatus {
 	var specDeploymentStatus spec.DeploymentStatus
 	if source != nil {
 		specDeploymentStatus.ObservedGeneration = (*source).ObservedGeneration
@@ -302,7 +323,7 @@ func (c *decoding) deploymentStatus(context *parser, source *v1.DeploymentStatus
 	}
 	return specDeploymentStatus
 }
-func (c *decoding) emptyDir(source *v1.EmptyDir) *spec.EmptyDir {
+func (c *decoding) emptyDir(source *v11.EmptyDir) *spec.EmptyDir {
 	var pSpecEmptyDir *spec.EmptyDir
 	if source != nil {
 		var specEmptyDir spec.EmptyDir
@@ -312,7 +333,7 @@ func (c *decoding) emptyDir(source *v1.EmptyDir) *spec.EmptyDir {
 	}
 	return pSpecEmptyDir
 }
-func (c *decoding) endpointList(context *parser, source []*v1.Endpoint) []spec.Endpoint {
+func (c *decoding) endpointList(context *parser, source []*v11.Endpoint) []spec.Endpoint {
 	var specEndpointList []spec.Endpoint
 	if source != nil {
 		specEndpointList = make([]spec.Endpoint, len(source))
@@ -322,7 +343,7 @@ func (c *decoding) endpointList(context *parser, source []*v1.Endpoint) []spec.E
 	}
 	return specEndpointList
 }
-func (c *decoding) endpoints(context *parser, source *v1.Endpoints) *spec.Endpoints {
+func (c *decoding) endpoints(context *parser, source *v11.Endpoints) *spec.Endpoints {
 	var pSpecEndpoints *spec.Endpoints
 	if source != nil {
 		var specEndpoints spec.Endpoints
@@ -332,7 +353,7 @@ func (c *decoding) endpoints(context *parser, source *v1.Endpoints) *spec.Endpoi
 	}
 	return pSpecEndpoints
 }
-func (c *decoding) event(context *parser, source *v1.Event) *spec.Event {
+func (c *decoding) event(context *parser, source *v11.Event) *spec.Event {
 	var pSpecEvent *spec.Event
 	if source != nil {
 		var specEvent spec.Event
@@ -350,7 +371,7 @@ func (c *decoding) event(context *parser, source *v1.Event) *spec.Event {
 	}
 	return pSpecEvent
 }
-func (c *decoding) failover(context *parser, source *v1.Failover) *spec.Failover {
+func (c *decoding) failover(context *parser, source *v11.Failover) *spec.Failover {
 	var pSpecFailover *spec.Failover
 	if source != nil {
 		var specFailover spec.Failover
@@ -368,7 +389,7 @@ func (c *decoding) failover(context *parser, source *v1.Failover) *spec.Failover
 	}
 	return pSpecFailover
 }
-func (c *decoding) handler(context *parser, source *v1.Probe) spec.Handler {
+func (c *decoding) handler(context *parser, source *v11.Probe) spec.Handler {
 	var specHandler spec.Handler
 	if source != nil {
 		specHandler.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).GetExec())
@@ -378,7 +399,7 @@ func (c *decoding) handler(context *parser, source *v1.Probe) spec.Handler {
 	}
 	return specHandler
 }
-func (c *decoding) hook(context *parser, source *v1.Hook) *spec.Hook {
+func (c *decoding) hook(context *parser, source *v11.Hook) *spec.Hook {
 	var pSpecHook *spec.Hook
 	if source != nil {
 		var specHook spec.Hook
@@ -389,7 +410,7 @@ func (c *decoding) hook(context *parser, source *v1.Hook) *spec.Hook {
 	}
 	return pSpecHook
 }
-func (c *decoding) leadership(context *parser, source *v1.Leadership) *spec.Leadership {
+func (c *decoding) leadership(context *parser, source *v11.Leadership) *spec.Leadership {
 	var pSpecLeadership *spec.Leadership
 	if source != nil {
 		var specLeadership spec.Leadership
@@ -399,7 +420,7 @@ func (c *decoding) leadership(context *parser, source *v1.Leadership) *spec.Lead
 	}
 	return pSpecLeadership
 }
-func (c *decoding) meta(context *parser, source *v1.ObjectMeta) spec.Meta {
+func (c *decoding) meta(context *parser, source *v11.ObjectMeta) spec.Meta {
 	var specMeta spec.Meta
 	if source != nil {
 		specMeta.Namespace = (*source).Namespace
@@ -416,7 +437,7 @@ func (c *decoding) meta(context *parser, source *v1.ObjectMeta) spec.Meta {
 	}
 	return specMeta
 }
-func (c *decoding) node(context *parser, source *v1.Node) *spec.Node {
+func (c *decoding) node(context *parser, source *v11.Node) *spec.Node {
 	var pSpecNode *spec.Node
 	if source != nil {
 		var specNode spec.Node
@@ -432,7 +453,7 @@ func (c *decoding) node(context *parser, source *v1.Node) *spec.Node {
 	}
 	return pSpecNode
 }
-func (c *decoding) nodeInfo(context *parser, source *v1.NodeInfo) *spec.NodeInfo {
+func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInfo {
 	var pSpecNodeInfo *spec.NodeInfo
 	if source != nil {
 		var specNodeInfo spec.NodeInfo
@@ -469,6 +490,7 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeInfo) *spec.NodeInfo
 		specNodeInfo.Network = decodeNetworkMode(context, (*source).Network)
 		specNodeInfo.ServiceProxyUnavailable = (*source).ServiceProxyUnavailable
 		specNodeInfo.BootID = (*source).BootId
+		specNodeInfo.Volumes = (*source).Volumes
 		specNodeInfo.DataDirID = (*source).DataDirId
 		specNodeInfo.Version = (*source).Version
 		specNodeInfo.OS = (*source).Os
@@ -478,7 +500,7 @@ func (c *decoding) nodeInfo(context *parser, source *v1.NodeInfo) *spec.NodeInfo
 	}
 	return pSpecNodeInfo
 }
-func (c *decoding) nodeLease(context *parser, source *v1.NodeLease) *spec.NodeLease {
+func (c *decoding) nodeLease(context *parser, source *v11.NodeLease) *spec.NodeLease {
 	var pSpecNodeLease *spec.NodeLease
 	if source != nil {
 		var specNodeLease spec.NodeLease
@@ -497,7 +519,7 @@ func (c *decoding) nodeLease(context *parser, source *v1.NodeLease) *spec.NodeLe
 	}
 	return pSpecNodeLease
 }
-func (c *decoding) nodeStatus(context *parser, source *v1.NodeStatus) *spec.NodeStatus {
+func (c *decoding) nodeStatus(context *parser, source *v11.NodeStatus) *spec.NodeStatus {
 	var pSpecNodeStatus *spec.NodeStatus
 	if source != nil {
 		var specNodeStatus spec.NodeStatus
@@ -512,7 +534,7 @@ func (c *decoding) nodeStatus(context *parser, source *v1.NodeStatus) *spec.Node
 	}
 	return pSpecNodeStatus
 }
-func (c *decoding) nodeTerm(context *parser, source *v1.NodeTerm) spec.NodeTerm {
+func (c *decoding) nodeTerm(context *parser, source *v11.NodeTerm) spec.NodeTerm {
 	var specNodeTerm spec.NodeTerm
 	if source != nil {
 		if (*source).MatchExpressions != nil {
@@ -530,7 +552,17 @@ func (c *decoding) nodeTerm(context *parser, source *v1.NodeTerm) spec.NodeTerm 
 	}
 	return specNodeTerm
 }
-func (c *decoding) pMusterv1AffinityToSpecAffinity(source *v1.Affinity, context *parser) spec.Affinity {
+func (c *decoding) pAgentv1AssignedVolumeToSpecAssignedVolume(source *v1.AssignedVolume) spec.AssignedVolume {
+	var specAssignedVolume spec.AssignedVolume
+	if source != nil {
+		specAssignedVolume.Claim = (*source).Claim
+		specAssignedVolume.UID = (*source).Uid
+		specAssignedVolume.Create = (*source).Create
+		specAssignedVolume.StorageBytes = (*source).StorageBytes
+	}
+	return specAssignedVolume
+}
+func (c *decoding) pMusterv1AffinityToSpecAffinity(source *v11.Affinity, context *parser) spec.Affinity {
 	var specAffinity spec.Affinity
 	if source != nil {
 		specAffinity.Node = c.pMusterv1NodeAffinityToSpecNodeAffinity((*source).Node, context)
@@ -539,7 +571,7 @@ func (c *decoding) pMusterv1AffinityToSpecAffinity(source *v1.Affinity, context 
 	}
 	return specAffinity
 }
-func (c *decoding) pMusterv1CheckAttemptToPSpecCheckAttempt(source *v1.CheckAttempt, context *parser) *spec.CheckAttempt {
+func (c *decoding) pMusterv1CheckAttemptToPSpecCheckAttempt(source *v11.CheckAttempt, context *parser) *spec.CheckAttempt {
 	var pSpecCheckAttempt *spec.CheckAttempt
 	if source != nil {
 		var specCheckAttempt spec.CheckAttempt
@@ -558,7 +590,7 @@ func (c *decoding) pMusterv1CheckAttemptToPSpecCheckAttempt(source *v1.CheckAtte
 	}
 	return pSpecCheckAttempt
 }
-func (c *decoding) pMusterv1CheckDayToSpecCheckDay(source *v1.CheckDay, context *parser) spec.CheckDay {
+func (c *decoding) pMusterv1CheckDayToSpecCheckDay(source *v11.CheckDay, context *parser) spec.CheckDay {
 	var specCheckDay spec.CheckDay
 	if source != nil {
 		specCheckDay.Day = (*source).Day
@@ -567,7 +599,7 @@ func (c *decoding) pMusterv1CheckDayToSpecCheckDay(source *v1.CheckDay, context 
 	}
 	return specCheckDay
 }
-func (c *decoding) pMusterv1CheckFromToSpecCheckFrom(source *v1.CheckFrom) spec.CheckFrom {
+func (c *decoding) pMusterv1CheckFromToSpecCheckFrom(source *v11.CheckFrom) spec.CheckFrom {
 	var specCheckFrom spec.CheckFrom
 	if source != nil {
 		specCheckFrom.Nodes = (*source).Nodes
@@ -577,7 +609,7 @@ func (c *decoding) pMusterv1CheckFromToSpecCheckFrom(source *v1.CheckFrom) spec.
 	}
 	return specCheckFrom
 }
-func (c *decoding) pMusterv1CheckHeaderToSpecCheckHeader(source *v1.CheckHeader) spec.CheckHeader {
+func (c *decoding) pMusterv1CheckHeaderToSpecCheckHeader(source *v11.CheckHeader) spec.CheckHeader {
 	var specCheckHeader spec.CheckHeader
 	if source != nil {
 		specCheckHeader.Name = (*source).Name
@@ -586,7 +618,7 @@ func (c *decoding) pMusterv1CheckHeaderToSpecCheckHeader(source *v1.CheckHeader)
 	}
 	return specCheckHeader
 }
-func (c *decoding) pMusterv1CheckPhasesToSpecCheckPhases(source *v1.CheckPhases, context *parser) spec.CheckPhases {
+func (c *decoding) pMusterv1CheckPhasesToSpecCheckPhases(source *v11.CheckPhases, context *parser) spec.CheckPhases {
 	var specCheckPhases spec.CheckPhases
 	if source != nil {
 		specCheckPhases.Resolve = decodeDuration(context, (*source).Resolve)
@@ -597,7 +629,7 @@ func (c *decoding) pMusterv1CheckPhasesToSpecCheckPhases(source *v1.CheckPhases,
 	}
 	return specCheckPhases
 }
-func (c *decoding) pMusterv1CheckSpecToSpecCheckSpec(source *v1.CheckSpec, context *parser) spec.CheckSpec {
+func (c *decoding) pMusterv1CheckSpecToSpecCheckSpec(source *v11.CheckSpec, context *parser) spec.CheckSpec {
 	var specCheckSpec spec.CheckSpec
 	if source != nil {
 		specCheckSpec.Targets = (*source).Targets
@@ -609,7 +641,7 @@ func (c *decoding) pMusterv1CheckSpecToSpecCheckSpec(source *v1.CheckSpec, conte
 	}
 	return specCheckSpec
 }
-func (c *decoding) pMusterv1CheckTlsToPSpecCheckTLS(source *v1.CheckTls) *spec.CheckTLS {
+func (c *decoding) pMusterv1CheckTlsToPSpecCheckTLS(source *v11.CheckTls) *spec.CheckTLS {
 	var pSpecCheckTLS *spec.CheckTLS
 	if source != nil {
 		var specCheckTLS spec.CheckTLS
@@ -620,7 +652,7 @@ func (c *decoding) pMusterv1CheckTlsToPSpecCheckTLS(source *v1.CheckTls) *spec.C
 	}
 	return pSpecCheckTLS
 }
-func (c *decoding) pMusterv1CheckTransitionToSpecCheckTransition(source *v1.CheckTransition, context *parser) spec.CheckTransition {
+func (c *decoding) pMusterv1CheckTransitionToSpecCheckTransition(source *v11.CheckTransition, context *parser) spec.CheckTransition {
 	var specCheckTransition spec.CheckTransition
 	if source != nil {
 		specCheckTransition.Time = decodeTime(context, (*source).Time)
@@ -638,7 +670,27 @@ func (c *decoding) pMusterv1CheckTransitionToSpecCheckTransition(source *v1.Chec
 	}
 	return specCheckTransition
 }
-func (c *decoding) pMusterv1ConditionToSpecCondition(source *v1.Condition, context *parser) spec.Condition {
+func (c *decoding) pMusterv1ClaimTemplateToSpecClaimTemplate(source *v11.ClaimTemplate, context *parser) spec.ClaimTemplate {
+	var specClaimTemplate spec.ClaimTemplate
+	if source != nil {
+		specClaimTemplate.Name = (*source).Name
+		specClaimTemplate.Labels = (*source).Labels
+		specClaimTemplate.Annotations = (*source).Annotations
+		specClaimTemplate.Spec = c.pMusterv1PersistentVolumeClaimSpecToSpecPersistentVolumeClaimSpec((*source).Spec, context)
+	}
+	return specClaimTemplate
+}
+func (c *decoding) pMusterv1ClaimVolumeToPSpecClaimVolume(source *v11.ClaimVolume) *spec.ClaimVolume {
+	var pSpecClaimVolume *spec.ClaimVolume
+	if source != nil {
+		var specClaimVolume spec.ClaimVolume
+		specClaimVolume.ClaimName = (*source).ClaimName
+		specClaimVolume.ReadOnly = (*source).ReadOnly
+		pSpecClaimVolume = &specClaimVolume
+	}
+	return pSpecClaimVolume
+}
+func (c *decoding) pMusterv1ConditionToSpecCondition(source *v11.Condition, context *parser) spec.Condition {
 	var specCondition spec.Condition
 	if source != nil {
 		specCondition.Type = (*source).Type
@@ -649,7 +701,7 @@ func (c *decoding) pMusterv1ConditionToSpecCondition(source *v1.Condition, conte
 	}
 	return specCondition
 }
-func (c *decoding) pMusterv1ContainerPortToSpecPort(source *v1.ContainerPort, context *parser) spec.Port {
+func (c *decoding) pMusterv1ContainerPortToSpecPort(source *v11.ContainerPort, context *parser) spec.Port {
 	var specPort spec.Port
 	if source != nil {
 		specPort.Name = (*source).Name
@@ -659,7 +711,7 @@ func (c *decoding) pMusterv1ContainerPortToSpecPort(source *v1.ContainerPort, co
 	}
 	return specPort
 }
-func (c *decoding) pMusterv1ContainerRunningToPSpecRunning(source *v1.ContainerRunning, context *parser) *spec.Running {
+func (c *decoding) pMusterv1ContainerRunningToPSpecRunning(source *v11.ContainerRunning, context *parser) *spec.Running {
 	var pSpecRunning *spec.Running
 	if source != nil {
 		var specRunning spec.Running
@@ -668,7 +720,7 @@ func (c *decoding) pMusterv1ContainerRunningToPSpecRunning(source *v1.ContainerR
 	}
 	return pSpecRunning
 }
-func (c *decoding) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1.ContainerSecurity, context *parser) spec.ContainerSecurity {
+func (c *decoding) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v11.ContainerSecurity, context *parser) spec.ContainerSecurity {
 	var specContainerSecurity spec.ContainerSecurity
 	if source != nil {
 		specContainerSecurity.RunAsUser = (*source).RunAsUser
@@ -682,7 +734,7 @@ func (c *decoding) pMusterv1ContainerSecurityToSpecContainerSecurity(source *v1.
 	}
 	return specContainerSecurity
 }
-func (c *decoding) pMusterv1ContainerStatusToSpecContainerStatus(source *v1.ContainerStatus, context *parser) spec.ContainerStatus {
+func (c *decoding) pMusterv1ContainerStatusToSpecContainerStatus(source *v11.ContainerStatus, context *parser) spec.ContainerStatus {
 	var specContainerStatus spec.ContainerStatus
 	if source != nil {
 		specContainerStatus.Name = (*source).Name
@@ -697,7 +749,7 @@ func (c *decoding) pMusterv1ContainerStatusToSpecContainerStatus(source *v1.Cont
 	}
 	return specContainerStatus
 }
-func (c *decoding) pMusterv1ContainerTerminatedToPSpecTerminated(source *v1.ContainerTerminated, context *parser) *spec.Terminated {
+func (c *decoding) pMusterv1ContainerTerminatedToPSpecTerminated(source *v11.ContainerTerminated, context *parser) *spec.Terminated {
 	var pSpecTerminated *spec.Terminated
 	if source != nil {
 		var specTerminated spec.Terminated
@@ -712,7 +764,7 @@ func (c *decoding) pMusterv1ContainerTerminatedToPSpecTerminated(source *v1.Cont
 	}
 	return pSpecTerminated
 }
-func (c *decoding) pMusterv1ContainerTerminatedToSpecTerminated(source *v1.ContainerTerminated, context *parser) spec.Terminated {
+func (c *decoding) pMusterv1ContainerTerminatedToSpecTerminated(source *v11.ContainerTerminated, context *parser) spec.Terminated {
 	var specTerminated spec.Terminated
 	if source != nil {
 		specTerminated.ExitCode = (*source).ExitCode
@@ -725,7 +777,7 @@ func (c *decoding) pMusterv1ContainerTerminatedToSpecTerminated(source *v1.Conta
 	}
 	return specTerminated
 }
-func (c *decoding) pMusterv1ContainerWaitingToPSpecWaiting(source *v1.ContainerWaiting) *spec.Waiting {
+func (c *decoding) pMusterv1ContainerWaitingToPSpecWaiting(source *v11.ContainerWaiting) *spec.Waiting {
 	var pSpecWaiting *spec.Waiting
 	if source != nil {
 		var specWaiting spec.Waiting
@@ -735,7 +787,7 @@ func (c *decoding) pMusterv1ContainerWaitingToPSpecWaiting(source *v1.ContainerW
 	}
 	return pSpecWaiting
 }
-func (c *decoding) pMusterv1DeploymentStrategyToSpecStrategy(source *v1.DeploymentStrategy, context *parser) spec.Strategy {
+func (c *decoding) pMusterv1DeploymentStrategyToSpecStrategy(source *v11.DeploymentStrategy, context *parser) spec.Strategy {
 	var specStrategy spec.Strategy
 	if source != nil {
 		specStrategy.Type = decodeStrategyType(context, (*source).Type)
@@ -744,7 +796,7 @@ func (c *decoding) pMusterv1DeploymentStrategyToSpecStrategy(source *v1.Deployme
 	}
 	return specStrategy
 }
-func (c *decoding) pMusterv1DnsCheckToPSpecDNSCheck(source *v1.DnsCheck) *spec.DNSCheck {
+func (c *decoding) pMusterv1DnsCheckToPSpecDNSCheck(source *v11.DnsCheck) *spec.DNSCheck {
 	var pSpecDNSCheck *spec.DNSCheck
 	if source != nil {
 		var specDNSCheck spec.DNSCheck
@@ -756,7 +808,7 @@ func (c *decoding) pMusterv1DnsCheckToPSpecDNSCheck(source *v1.DnsCheck) *spec.D
 	}
 	return pSpecDNSCheck
 }
-func (c *decoding) pMusterv1DnsConfigToPSpecDNSConfig(source *v1.DnsConfig) *spec.DNSConfig {
+func (c *decoding) pMusterv1DnsConfigToPSpecDNSConfig(source *v11.DnsConfig) *spec.DNSConfig {
 	var pSpecDNSConfig *spec.DNSConfig
 	if source != nil {
 		var specDNSConfig spec.DNSConfig
@@ -772,7 +824,7 @@ func (c *decoding) pMusterv1DnsConfigToPSpecDNSConfig(source *v1.DnsConfig) *spe
 	}
 	return pSpecDNSConfig
 }
-func (c *decoding) pMusterv1DnsOptionToSpecDNSOption(source *v1.DnsOption) spec.DNSOption {
+func (c *decoding) pMusterv1DnsOptionToSpecDNSOption(source *v11.DnsOption) spec.DNSOption {
 	var specDNSOption spec.DNSOption
 	if source != nil {
 		specDNSOption.Name = (*source).Name
@@ -780,7 +832,7 @@ func (c *decoding) pMusterv1DnsOptionToSpecDNSOption(source *v1.DnsOption) spec.
 	}
 	return specDNSOption
 }
-func (c *decoding) pMusterv1EndpointPortToSpecEndpointPort(source *v1.EndpointPort, context *parser) spec.EndpointPort {
+func (c *decoding) pMusterv1EndpointPortToSpecEndpointPort(source *v11.EndpointPort, context *parser) spec.EndpointPort {
 	var specEndpointPort spec.EndpointPort
 	if source != nil {
 		specEndpointPort.Name = (*source).Name
@@ -789,7 +841,7 @@ func (c *decoding) pMusterv1EndpointPortToSpecEndpointPort(source *v1.EndpointPo
 	}
 	return specEndpointPort
 }
-func (c *decoding) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint, context *parser) spec.Endpoint {
+func (c *decoding) pMusterv1EndpointToSpecEndpoint(source *v11.Endpoint, context *parser) spec.Endpoint {
 	var specEndpoint spec.Endpoint
 	if source != nil {
 		specEndpoint.IP = (*source).Ip
@@ -808,7 +860,7 @@ func (c *decoding) pMusterv1EndpointToSpecEndpoint(source *v1.Endpoint, context 
 	}
 	return specEndpoint
 }
-func (c *decoding) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom, context *parser) spec.EnvFrom {
+func (c *decoding) pMusterv1EnvFromToSpecEnvFrom(source *v11.EnvFrom, context *parser) spec.EnvFrom {
 	var specEnvFrom spec.EnvFrom
 	if source != nil {
 		specEnvFrom.Prefix = (*source).Prefix
@@ -818,7 +870,7 @@ func (c *decoding) pMusterv1EnvFromToSpecEnvFrom(source *v1.EnvFrom, context *pa
 	}
 	return specEnvFrom
 }
-func (c *decoding) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar, context *parser) spec.EnvVar {
+func (c *decoding) pMusterv1EnvVarToSpecEnvVar(source *v11.EnvVar, context *parser) spec.EnvVar {
 	var specEnvVar spec.EnvVar
 	if source != nil {
 		specEnvVar.Name = (*source).Name
@@ -829,7 +881,7 @@ func (c *decoding) pMusterv1EnvVarToSpecEnvVar(source *v1.EnvVar, context *parse
 	}
 	return specEnvVar
 }
-func (c *decoding) pMusterv1ExecActionToPSpecExecAction(source *v1.ExecAction) *spec.ExecAction {
+func (c *decoding) pMusterv1ExecActionToPSpecExecAction(source *v11.ExecAction) *spec.ExecAction {
 	var pSpecExecAction *spec.ExecAction
 	if source != nil {
 		var specExecAction spec.ExecAction
@@ -838,7 +890,7 @@ func (c *decoding) pMusterv1ExecActionToPSpecExecAction(source *v1.ExecAction) *
 	}
 	return pSpecExecAction
 }
-func (c *decoding) pMusterv1FileItemToSpecFileItem(source *v1.FileItem, context *parser) spec.FileItem {
+func (c *decoding) pMusterv1FileItemToSpecFileItem(source *v11.FileItem, context *parser) spec.FileItem {
 	var specFileItem spec.FileItem
 	if source != nil {
 		specFileItem.Key = (*source).Key
@@ -849,7 +901,7 @@ func (c *decoding) pMusterv1FileItemToSpecFileItem(source *v1.FileItem, context 
 	}
 	return specFileItem
 }
-func (c *decoding) pMusterv1FileSourceToSpecFileSource(source *v1.FileSource, context *parser) spec.FileSource {
+func (c *decoding) pMusterv1FileSourceToSpecFileSource(source *v11.FileSource, context *parser) spec.FileSource {
 	var specFileSource spec.FileSource
 	if source != nil {
 		specFileSource.Kind = decodeFilesKind(context, (*source).Kind)
@@ -864,7 +916,7 @@ func (c *decoding) pMusterv1FileSourceToSpecFileSource(source *v1.FileSource, co
 	}
 	return specFileSource
 }
-func (c *decoding) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume, context *parser) *spec.Files {
+func (c *decoding) pMusterv1FilesVolumeToPSpecFiles(source *v11.FilesVolume, context *parser) *spec.Files {
 	var pSpecFiles *spec.Files
 	if source != nil {
 		var specFiles spec.Files
@@ -881,7 +933,7 @@ func (c *decoding) pMusterv1FilesVolumeToPSpecFiles(source *v1.FilesVolume, cont
 	}
 	return pSpecFiles
 }
-func (c *decoding) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction, context *parser) *spec.GRPCAction {
+func (c *decoding) pMusterv1GrpcActionToPSpecGRPCAction(source *v11.GrpcAction, context *parser) *spec.GRPCAction {
 	var pSpecGRPCAction *spec.GRPCAction
 	if source != nil {
 		var specGRPCAction spec.GRPCAction
@@ -892,7 +944,7 @@ func (c *decoding) pMusterv1GrpcActionToPSpecGRPCAction(source *v1.GrpcAction, c
 	}
 	return pSpecGRPCAction
 }
-func (c *decoding) pMusterv1GrpcCheckToPSpecGRPCCheck(source *v1.GrpcCheck) *spec.GRPCCheck {
+func (c *decoding) pMusterv1GrpcCheckToPSpecGRPCCheck(source *v11.GrpcCheck) *spec.GRPCCheck {
 	var pSpecGRPCCheck *spec.GRPCCheck
 	if source != nil {
 		var specGRPCCheck spec.GRPCCheck
@@ -901,7 +953,7 @@ func (c *decoding) pMusterv1GrpcCheckToPSpecGRPCCheck(source *v1.GrpcCheck) *spe
 	}
 	return pSpecGRPCCheck
 }
-func (c *decoding) pMusterv1HostAliasToSpecHostAlias(source *v1.HostAlias) spec.HostAlias {
+func (c *decoding) pMusterv1HostAliasToSpecHostAlias(source *v11.HostAlias) spec.HostAlias {
 	var specHostAlias spec.HostAlias
 	if source != nil {
 		specHostAlias.IP = (*source).Ip
@@ -909,7 +961,7 @@ func (c *decoding) pMusterv1HostAliasToSpecHostAlias(source *v1.HostAlias) spec.
 	}
 	return specHostAlias
 }
-func (c *decoding) pMusterv1HostPolicyToSpecHostPolicy(source *v1.HostPolicy) spec.HostPolicy {
+func (c *decoding) pMusterv1HostPolicyToSpecHostPolicy(source *v11.HostPolicy) spec.HostPolicy {
 	var specHostPolicy spec.HostPolicy
 	if source != nil {
 		specHostPolicy.RequireImage = (*source).RequireImage
@@ -918,7 +970,7 @@ func (c *decoding) pMusterv1HostPolicyToSpecHostPolicy(source *v1.HostPolicy) sp
 	}
 	return specHostPolicy
 }
-func (c *decoding) pMusterv1HttpCheckToPSpecHTTPCheck(source *v1.HttpCheck) *spec.HTTPCheck {
+func (c *decoding) pMusterv1HttpCheckToPSpecHTTPCheck(source *v11.HttpCheck) *spec.HTTPCheck {
 	var pSpecHTTPCheck *spec.HTTPCheck
 	if source != nil {
 		var specHTTPCheck spec.HTTPCheck
@@ -944,7 +996,7 @@ func (c *decoding) pMusterv1HttpCheckToPSpecHTTPCheck(source *v1.HttpCheck) *spe
 	}
 	return pSpecHTTPCheck
 }
-func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAction, context *parser) *spec.HTTPAction {
+func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v11.HttpGetAction, context *parser) *spec.HTTPAction {
 	var pSpecHTTPAction *spec.HTTPAction
 	if source != nil {
 		var specHTTPAction spec.HTTPAction
@@ -963,7 +1015,7 @@ func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v1.HttpGetAct
 	}
 	return pSpecHTTPAction
 }
-func (c *decoding) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader) spec.Header {
+func (c *decoding) pMusterv1HttpHeaderToSpecHeader(source *v11.HttpHeader) spec.Header {
 	var specHeader spec.Header
 	if source != nil {
 		specHeader.Name = (*source).Name
@@ -971,7 +1023,7 @@ func (c *decoding) pMusterv1HttpHeaderToSpecHeader(source *v1.HttpHeader) spec.H
 	}
 	return specHeader
 }
-func (c *decoding) pMusterv1JsonAssertionToSpecJSONAssertion(source *v1.JsonAssertion) spec.JSONAssertion {
+func (c *decoding) pMusterv1JsonAssertionToSpecJSONAssertion(source *v11.JsonAssertion) spec.JSONAssertion {
 	var specJSONAssertion spec.JSONAssertion
 	if source != nil {
 		specJSONAssertion.Path = (*source).Path
@@ -979,7 +1031,7 @@ func (c *decoding) pMusterv1JsonAssertionToSpecJSONAssertion(source *v1.JsonAsse
 	}
 	return specJSONAssertion
 }
-func (c *decoding) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference, context *parser) *spec.KeyRef {
+func (c *decoding) pMusterv1KeyReferenceToPSpecKeyRef(source *v11.KeyReference, context *parser) *spec.KeyRef {
 	var pSpecKeyRef *spec.KeyRef
 	if source != nil {
 		var specKeyRef spec.KeyRef
@@ -991,7 +1043,7 @@ func (c *decoding) pMusterv1KeyReferenceToPSpecKeyRef(source *v1.KeyReference, c
 	}
 	return pSpecKeyRef
 }
-func (c *decoding) pMusterv1LabelExpressionToSpecSelectorExpression(source *v1.LabelExpression, context *parser) spec.SelectorExpression {
+func (c *decoding) pMusterv1LabelExpressionToSpecSelectorExpression(source *v11.LabelExpression, context *parser) spec.SelectorExpression {
 	var specSelectorExpression spec.SelectorExpression
 	if source != nil {
 		specSelectorExpression.Key = (*source).Key
@@ -1000,7 +1052,7 @@ func (c *decoding) pMusterv1LabelExpressionToSpecSelectorExpression(source *v1.L
 	}
 	return specSelectorExpression
 }
-func (c *decoding) pMusterv1NodeAffinityToSpecNodeAffinity(source *v1.NodeAffinity, context *parser) spec.NodeAffinity {
+func (c *decoding) pMusterv1NodeAffinityToSpecNodeAffinity(source *v11.NodeAffinity, context *parser) spec.NodeAffinity {
 	var specNodeAffinity spec.NodeAffinity
 	if source != nil {
 		specNodeAffinity.Required = c.pMusterv1NodeSelectorToPSpecNodeSelector((*source).Required, context)
@@ -1013,7 +1065,7 @@ func (c *decoding) pMusterv1NodeAffinityToSpecNodeAffinity(source *v1.NodeAffini
 	}
 	return specNodeAffinity
 }
-func (c *decoding) pMusterv1NodeImageToSpecNodeImage(source *v1.NodeImage) spec.NodeImage {
+func (c *decoding) pMusterv1NodeImageToSpecNodeImage(source *v11.NodeImage) spec.NodeImage {
 	var specNodeImage spec.NodeImage
 	if source != nil {
 		specNodeImage.Names = (*source).Names
@@ -1021,7 +1073,7 @@ func (c *decoding) pMusterv1NodeImageToSpecNodeImage(source *v1.NodeImage) spec.
 	}
 	return specNodeImage
 }
-func (c *decoding) pMusterv1NodeRequirementToSpecNodeRequirement(source *v1.NodeRequirement, context *parser) spec.NodeRequirement {
+func (c *decoding) pMusterv1NodeRequirementToSpecNodeRequirement(source *v11.NodeRequirement, context *parser) spec.NodeRequirement {
 	var specNodeRequirement spec.NodeRequirement
 	if source != nil {
 		specNodeRequirement.Key = (*source).Key
@@ -1030,7 +1082,7 @@ func (c *decoding) pMusterv1NodeRequirementToSpecNodeRequirement(source *v1.Node
 	}
 	return specNodeRequirement
 }
-func (c *decoding) pMusterv1NodeSelectorToPSpecNodeSelector(source *v1.NodeSelector, context *parser) *spec.NodeSelector {
+func (c *decoding) pMusterv1NodeSelectorToPSpecNodeSelector(source *v11.NodeSelector, context *parser) *spec.NodeSelector {
 	var pSpecNodeSelector *spec.NodeSelector
 	if source != nil {
 		var specNodeSelector spec.NodeSelector
@@ -1044,7 +1096,7 @@ func (c *decoding) pMusterv1NodeSelectorToPSpecNodeSelector(source *v1.NodeSelec
 	}
 	return pSpecNodeSelector
 }
-func (c *decoding) pMusterv1NodeVoteToSpecNodeVote(source *v1.NodeVote, context *parser) spec.NodeVote {
+func (c *decoding) pMusterv1NodeVoteToSpecNodeVote(source *v11.NodeVote, context *parser) spec.NodeVote {
 	var specNodeVote spec.NodeVote
 	if source != nil {
 		specNodeVote.Node = (*source).Node
@@ -1056,7 +1108,7 @@ func (c *decoding) pMusterv1NodeVoteToSpecNodeVote(source *v1.NodeVote, context 
 	}
 	return specNodeVote
 }
-func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v1.ObjectReference) spec.ObjectRef {
+func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v11.ObjectReference) spec.ObjectRef {
 	var specObjectRef spec.ObjectRef
 	if source != nil {
 		specObjectRef.Kind = (*source).Kind
@@ -1067,7 +1119,7 @@ func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v1.ObjectRefe
 	}
 	return specObjectRef
 }
-func (c *decoding) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v1.OwnerReference) *spec.OwnerRef {
+func (c *decoding) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v11.OwnerReference) *spec.OwnerRef {
 	var pSpecOwnerRef *spec.OwnerRef
 	if source != nil {
 		var specOwnerRef spec.OwnerRef
@@ -1078,7 +1130,29 @@ func (c *decoding) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v1.OwnerRefere
 	}
 	return pSpecOwnerRef
 }
-func (c *decoding) pMusterv1PodAffinityToSpecPodAffinity(source *v1.PodAffinity, context *parser) spec.PodAffinity {
+func (c *decoding) pMusterv1PersistentVolumeClaimSpecToSpecPersistentVolumeClaimSpec(source *v11.PersistentVolumeClaimSpec, context *parser) spec.PersistentVolumeClaimSpec {
+	var specPersistentVolumeClaimSpec spec.PersistentVolumeClaimSpec
+	if source != nil {
+		if (*source).AccessModes != nil {
+			specPersistentVolumeClaimSpec.AccessModes = make([]spec.AccessMode, len((*source).AccessModes))
+			for i := 0; i < len((*source).AccessModes); i++ {
+				specPersistentVolumeClaimSpec.AccessModes[i] = decodeAccessMode(context, (*source).AccessModes[i])
+			}
+		}
+		specPersistentVolumeClaimSpec.StorageClassName = (*source).StorageClassName
+		specPersistentVolumeClaimSpec.StorageBytes = (*source).StorageBytes
+	}
+	return specPersistentVolumeClaimSpec
+}
+func (c *decoding) pMusterv1PersistentVolumeClaimStatusToSpecPersistentVolumeClaimStatus(source *v11.PersistentVolumeClaimStatus, context *parser) spec.PersistentVolumeClaimStatus {
+	var specPersistentVolumeClaimStatus spec.PersistentVolumeClaimStatus
+	if source != nil {
+		specPersistentVolumeClaimStatus.Phase = decodeClaimPhase(context, (*source).Phase)
+		specPersistentVolumeClaimStatus.Node = (*source).Node
+	}
+	return specPersistentVolumeClaimStatus
+}
+func (c *decoding) pMusterv1PodAffinityToSpecPodAffinity(source *v11.PodAffinity, context *parser) spec.PodAffinity {
 	var specPodAffinity spec.PodAffinity
 	if source != nil {
 		if (*source).Required != nil {
@@ -1096,7 +1170,7 @@ func (c *decoding) pMusterv1PodAffinityToSpecPodAffinity(source *v1.PodAffinity,
 	}
 	return specPodAffinity
 }
-func (c *decoding) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity, context *parser) spec.PodSecurity {
+func (c *decoding) pMusterv1PodSecurityToSpecPodSecurity(source *v11.PodSecurity, context *parser) spec.PodSecurity {
 	var specPodSecurity spec.PodSecurity
 	if source != nil {
 		specPodSecurity.RunAsUser = (*source).RunAsUser
@@ -1114,7 +1188,7 @@ func (c *decoding) pMusterv1PodSecurityToSpecPodSecurity(source *v1.PodSecurity,
 	}
 	return specPodSecurity
 }
-func (c *decoding) pMusterv1PodStatusToSpecPodStatus(source *v1.PodStatus, context *parser) spec.PodStatus {
+func (c *decoding) pMusterv1PodStatusToSpecPodStatus(source *v11.PodStatus, context *parser) spec.PodStatus {
 	var specPodStatus spec.PodStatus
 	if source != nil {
 		specPodStatus.Phase = decodePhase(context, (*source).Phase)
@@ -1145,7 +1219,7 @@ func (c *decoding) pMusterv1PodStatusToSpecPodStatus(source *v1.PodStatus, conte
 	}
 	return specPodStatus
 }
-func (c *decoding) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v1.PreferredNodeTerm, context *parser) spec.PreferredNodeTerm {
+func (c *decoding) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v11.PreferredNodeTerm, context *parser) spec.PreferredNodeTerm {
 	var specPreferredNodeTerm spec.PreferredNodeTerm
 	if source != nil {
 		specPreferredNodeTerm.Weight = (*source).Weight
@@ -1153,7 +1227,7 @@ func (c *decoding) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v1.
 	}
 	return specPreferredNodeTerm
 }
-func (c *decoding) pMusterv1QueryResponseToSpecQueryResponse(source *v1.QueryResponse) spec.QueryResponse {
+func (c *decoding) pMusterv1QueryResponseToSpecQueryResponse(source *v11.QueryResponse) spec.QueryResponse {
 	var specQueryResponse spec.QueryResponse
 	if source != nil {
 		specQueryResponse.Expect = (*source).Expect
@@ -1162,7 +1236,7 @@ func (c *decoding) pMusterv1QueryResponseToSpecQueryResponse(source *v1.QueryRes
 	}
 	return specQueryResponse
 }
-func (c *decoding) pMusterv1ReservedPortsToSpecReservedPorts(source *v1.ReservedPorts) spec.ReservedPorts {
+func (c *decoding) pMusterv1ReservedPortsToSpecReservedPorts(source *v11.ReservedPorts) spec.ReservedPorts {
 	var specReservedPorts spec.ReservedPorts
 	if source != nil {
 		specReservedPorts.Muster = (*source).Muster
@@ -1171,7 +1245,7 @@ func (c *decoding) pMusterv1ReservedPortsToSpecReservedPorts(source *v1.Reserved
 	}
 	return specReservedPorts
 }
-func (c *decoding) pMusterv1ResourceListToSpecResourceList(source *v1.ResourceList) spec.ResourceList {
+func (c *decoding) pMusterv1ResourceListToSpecResourceList(source *v11.ResourceList) spec.ResourceList {
 	var specResourceList spec.ResourceList
 	if source != nil {
 		specResourceList.MilliCPU = (*source).MilliCpu
@@ -1179,7 +1253,7 @@ func (c *decoding) pMusterv1ResourceListToSpecResourceList(source *v1.ResourceLi
 	}
 	return specResourceList
 }
-func (c *decoding) pMusterv1ResourceReferenceToPSpecResourceRef(source *v1.ResourceReference, context *parser) *spec.ResourceRef {
+func (c *decoding) pMusterv1ResourceReferenceToPSpecResourceRef(source *v11.ResourceReference, context *parser) *spec.ResourceRef {
 	var pSpecResourceRef *spec.ResourceRef
 	if source != nil {
 		var specResourceRef spec.ResourceRef
@@ -1190,7 +1264,7 @@ func (c *decoding) pMusterv1ResourceReferenceToPSpecResourceRef(source *v1.Resou
 	}
 	return pSpecResourceRef
 }
-func (c *decoding) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule, context *parser) spec.RestartRule {
+func (c *decoding) pMusterv1RestartRuleToSpecRestartRule(source *v11.RestartRule, context *parser) spec.RestartRule {
 	var specRestartRule spec.RestartRule
 	if source != nil {
 		specRestartRule.Action = decodeRestartAction(context, (*source).Action)
@@ -1199,7 +1273,7 @@ func (c *decoding) pMusterv1RestartRuleToSpecRestartRule(source *v1.RestartRule,
 	}
 	return specRestartRule
 }
-func (c *decoding) pMusterv1SecretKeyRefToPSpecSecretKeyRef(source *v1.SecretKeyRef) *spec.SecretKeyRef {
+func (c *decoding) pMusterv1SecretKeyRefToPSpecSecretKeyRef(source *v11.SecretKeyRef) *spec.SecretKeyRef {
 	var pSpecSecretKeyRef *spec.SecretKeyRef
 	if source != nil {
 		var specSecretKeyRef spec.SecretKeyRef
@@ -1209,7 +1283,7 @@ func (c *decoding) pMusterv1SecretKeyRefToPSpecSecretKeyRef(source *v1.SecretKey
 	}
 	return pSpecSecretKeyRef
 }
-func (c *decoding) pMusterv1SleepActionToPSpecSleepAction(source *v1.SleepAction, context *parser) *spec.SleepAction {
+func (c *decoding) pMusterv1SleepActionToPSpecSleepAction(source *v11.SleepAction, context *parser) *spec.SleepAction {
 	var pSpecSleepAction *spec.SleepAction
 	if source != nil {
 		var specSleepAction spec.SleepAction
@@ -1218,7 +1292,31 @@ func (c *decoding) pMusterv1SleepActionToPSpecSleepAction(source *v1.SleepAction
 	}
 	return pSpecSleepAction
 }
-func (c *decoding) pMusterv1SysctlToSpecSysctl(source *v1.Sysctl) spec.Sysctl {
+func (c *decoding) pMusterv1StatefulSetStatusToSpecStatefulSetStatus(source *v11.StatefulSetStatus) spec.StatefulSetStatus {
+	var specStatefulSetStatus spec.StatefulSetStatus
+	if source != nil {
+		specStatefulSetStatus.ObservedGeneration = (*source).ObservedGeneration
+		specStatefulSetStatus.Replicas = (*source).Replicas
+		specStatefulSetStatus.ReadyReplicas = (*source).ReadyReplicas
+		specStatefulSetStatus.AvailableReplicas = (*source).AvailableReplicas
+		specStatefulSetStatus.CurrentReplicas = (*source).CurrentReplicas
+		specStatefulSetStatus.UpdatedReplicas = (*source).UpdatedReplicas
+		specStatefulSetStatus.CurrentRevision = (*source).CurrentRevision
+		specStatefulSetStatus.UpdateRevision = (*source).UpdateRevision
+		specStatefulSetStatus.Revision = (*source).Revision
+	}
+	return specStatefulSetStatus
+}
+func (c *decoding) pMusterv1StatefulSetUpdateStrategyToSpecUpdateStrategy(source *v11.StatefulSetUpdateStrategy, context *parser) spec.UpdateStrategy {
+	var specUpdateStrategy spec.UpdateStrategy
+	if source != nil {
+		specUpdateStrategy.Type = decodeUpdateType(context, (*source).Type)
+		specUpdateStrategy.Partition = (*source).Partition
+		specUpdateStrategy.MaxUnavailable = decodeIntOrPercent((*source).MaxUnavailable)
+	}
+	return specUpdateStrategy
+}
+func (c *decoding) pMusterv1SysctlToSpecSysctl(source *v11.Sysctl) spec.Sysctl {
 	var specSysctl spec.Sysctl
 	if source != nil {
 		specSysctl.Name = (*source).Name
@@ -1226,7 +1324,7 @@ func (c *decoding) pMusterv1SysctlToSpecSysctl(source *v1.Sysctl) spec.Sysctl {
 	}
 	return specSysctl
 }
-func (c *decoding) pMusterv1TaintToSpecTaint(source *v1.Taint, context *parser) spec.Taint {
+func (c *decoding) pMusterv1TaintToSpecTaint(source *v11.Taint, context *parser) spec.Taint {
 	var specTaint spec.Taint
 	if source != nil {
 		specTaint.Key = (*source).Key
@@ -1235,7 +1333,7 @@ func (c *decoding) pMusterv1TaintToSpecTaint(source *v1.Taint, context *parser) 
 	}
 	return specTaint
 }
-func (c *decoding) pMusterv1TcpCheckToPSpecTCPCheck(source *v1.TcpCheck) *spec.TCPCheck {
+func (c *decoding) pMusterv1TcpCheckToPSpecTCPCheck(source *v11.TcpCheck) *spec.TCPCheck {
 	var pSpecTCPCheck *spec.TCPCheck
 	if source != nil {
 		var specTCPCheck spec.TCPCheck
@@ -1249,7 +1347,7 @@ func (c *decoding) pMusterv1TcpCheckToPSpecTCPCheck(source *v1.TcpCheck) *spec.T
 	}
 	return pSpecTCPCheck
 }
-func (c *decoding) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.TcpSocketAction) *spec.TCPAction {
+func (c *decoding) pMusterv1TcpSocketActionToPSpecTCPAction(source *v11.TcpSocketAction) *spec.TCPAction {
 	var pSpecTCPAction *spec.TCPAction
 	if source != nil {
 		var specTCPAction spec.TCPAction
@@ -1259,7 +1357,7 @@ func (c *decoding) pMusterv1TcpSocketActionToPSpecTCPAction(source *v1.TcpSocket
 	}
 	return pSpecTCPAction
 }
-func (c *decoding) pMusterv1VerdictChangeToSpecVerdictChange(source *v1.VerdictChange, context *parser) spec.VerdictChange {
+func (c *decoding) pMusterv1VerdictChangeToSpecVerdictChange(source *v11.VerdictChange, context *parser) spec.VerdictChange {
 	var specVerdictChange spec.VerdictChange
 	if source != nil {
 		specVerdictChange.Time = decodeTime(context, (*source).Time)
@@ -1273,7 +1371,7 @@ func (c *decoding) pMusterv1VerdictChangeToSpecVerdictChange(source *v1.VerdictC
 	}
 	return specVerdictChange
 }
-func (c *decoding) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMount) spec.Mount {
+func (c *decoding) pMusterv1VolumeMountToSpecMount(source *v11.VolumeMount) spec.Mount {
 	var specMount spec.Mount
 	if source != nil {
 		specMount.Volume = (*source).Volume
@@ -1283,7 +1381,7 @@ func (c *decoding) pMusterv1VolumeMountToSpecMount(source *v1.VolumeMount) spec.
 	}
 	return specMount
 }
-func (c *decoding) pMusterv1VolumeToSpecVolume(source *v1.Volume, context *parser) spec.Volume {
+func (c *decoding) pMusterv1VolumeToSpecVolume(source *v11.Volume, context *parser) spec.Volume {
 	var specVolume spec.Volume
 	if source != nil {
 		specVolume.Name = (*source).Name
@@ -1291,10 +1389,11 @@ func (c *decoding) pMusterv1VolumeToSpecVolume(source *v1.Volume, context *parse
 		specVolume.HostPathType = decodeHostPathType(context, (*source).HostPathType)
 		specVolume.EmptyDir = c.emptyDir((*source).EmptyDir)
 		specVolume.Files = c.pMusterv1FilesVolumeToPSpecFiles((*source).Files, context)
+		specVolume.Claim = c.pMusterv1ClaimVolumeToPSpecClaimVolume((*source).Claim)
 	}
 	return specVolume
 }
-func (c *decoding) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v1.WeightedPodTerm, context *parser) spec.WeightedPodTerm {
+func (c *decoding) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v11.WeightedPodTerm, context *parser) spec.WeightedPodTerm {
 	var specWeightedPodTerm spec.WeightedPodTerm
 	if source != nil {
 		specWeightedPodTerm.Weight = (*source).Weight
@@ -1302,7 +1401,18 @@ func (c *decoding) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v1.Weig
 	}
 	return specWeightedPodTerm
 }
-func (c *decoding) pod(context *parser, source *v1.Pod) *spec.Pod {
+func (c *decoding) persistentVolume(context *parser, source *v11.PersistentVolume) *spec.PersistentVolume {
+	var pSpecPersistentVolume *spec.PersistentVolume
+	if source != nil {
+		var specPersistentVolume spec.PersistentVolume
+		specPersistentVolume.Node = (*source).Node
+		specPersistentVolume.DataDirID = (*source).DataDirId
+		specPersistentVolume.Released = (*source).Released
+		pSpecPersistentVolume = &specPersistentVolume
+	}
+	return pSpecPersistentVolume
+}
+func (c *decoding) pod(context *parser, source *v11.Pod) *spec.Pod {
 	var pSpecPod *spec.Pod
 	if source != nil {
 		var specPod spec.Pod
@@ -1312,7 +1422,7 @@ func (c *decoding) pod(context *parser, source *v1.Pod) *spec.Pod {
 	}
 	return pSpecPod
 }
-func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
+func (c *decoding) podSpec(context *parser, source *v11.PodSpec) spec.PodSpec {
 	specPodSpec := unsetPodSpec()
 	if source != nil {
 		if (*source).InitContainers != nil {
@@ -1376,7 +1486,7 @@ func (c *decoding) podSpec(context *parser, source *v1.PodSpec) spec.PodSpec {
 	}
 	return specPodSpec
 }
-func (c *decoding) podTerm(context *parser, source *v1.PodTerm) spec.PodTerm {
+func (c *decoding) podTerm(context *parser, source *v11.PodTerm) spec.PodTerm {
 	var specPodTerm spec.PodTerm
 	if source != nil {
 		specPodTerm.Selector = decodeOptionalSelector(context, (*source).LabelSelector)
@@ -1386,7 +1496,7 @@ func (c *decoding) podTerm(context *parser, source *v1.PodTerm) spec.PodTerm {
 	}
 	return specPodTerm
 }
-func (c *decoding) portRef(source *v1.PortReference) spec.PortRef {
+func (c *decoding) portRef(source *v11.PortReference) spec.PortRef {
 	var specPortRef spec.PortRef
 	if source != nil {
 		specPortRef.Number = (*source).GetNumber()
@@ -1394,7 +1504,7 @@ func (c *decoding) portRef(source *v1.PortReference) spec.PortRef {
 	}
 	return specPortRef
 }
-func (c *decoding) probe(context *parser, source *v1.Probe) *spec.Probe {
+func (c *decoding) probe(context *parser, source *v11.Probe) *spec.Probe {
 	var pSpecProbe *spec.Probe
 	if source != nil {
 		var specProbe spec.Probe
@@ -1409,7 +1519,7 @@ func (c *decoding) probe(context *parser, source *v1.Probe) *spec.Probe {
 	}
 	return pSpecProbe
 }
-func (c *decoding) probeChange(context *parser, source *v11.ProbeChange) spec.ProbeState {
+func (c *decoding) probeChange(context *parser, source *v1.ProbeChange) spec.ProbeState {
 	var specProbeState spec.ProbeState
 	if source != nil {
 		specProbeState.Verdict = decodeResult(context, (*source).Verdict)
@@ -1422,7 +1532,7 @@ func (c *decoding) probeChange(context *parser, source *v11.ProbeChange) spec.Pr
 	}
 	return specProbeState
 }
-func (c *decoding) probeRecord(context *parser, source *v1.ProbeRecord) *spec.ProbeRecord {
+func (c *decoding) probeRecord(context *parser, source *v11.ProbeRecord) *spec.ProbeRecord {
 	var pSpecProbeRecord *spec.ProbeRecord
 	if source != nil {
 		var specProbeRecord spec.ProbeRecord
@@ -1437,7 +1547,7 @@ func (c *decoding) probeRecord(context *parser, source *v1.ProbeRecord) *spec.Pr
 	}
 	return pSpecProbeRecord
 }
-func (c *decoding) reportedStatus(context *parser, source *v1.ReportedStatus) *spec.ReportedStatus {
+func (c *decoding) reportedStatus(context *parser, source *v11.ReportedStatus) *spec.ReportedStatus {
 	var pSpecReportedStatus *spec.ReportedStatus
 	if source != nil {
 		var specReportedStatus spec.ReportedStatus
@@ -1449,7 +1559,7 @@ func (c *decoding) reportedStatus(context *parser, source *v1.ReportedStatus) *s
 	}
 	return pSpecReportedStatus
 }
-func (c *decoding) resources(source *v1.Container) spec.Resources {
+func (c *decoding) resources(source *v11.Container) spec.Resources {
 	var specResources spec.Resources
 	if source != nil {
 		specResources.Requests = c.pMusterv1ResourceListToSpecResourceList((*source).Requests)
@@ -1458,7 +1568,7 @@ func (c *decoding) resources(source *v1.Container) spec.Resources {
 	}
 	return specResources
 }
-func (c *decoding) secret(context *parser, source *v1.Secret) *spec.Secret {
+func (c *decoding) secret(context *parser, source *v11.Secret) *spec.Secret {
 	var pSpecSecret *spec.Secret
 	if source != nil {
 		var specSecret spec.Secret
@@ -1470,7 +1580,7 @@ func (c *decoding) secret(context *parser, source *v1.Secret) *spec.Secret {
 	}
 	return pSpecSecret
 }
-func (c *decoding) selector(context *parser, source *v1.LabelSelector) spec.Selector {
+func (c *decoding) selector(context *parser, source *v11.LabelSelector) spec.Selector {
 	var specSelector spec.Selector
 	if source != nil {
 		specSelector.Labels = (*source).MatchLabels
@@ -1483,7 +1593,7 @@ func (c *decoding) selector(context *parser, source *v1.LabelSelector) spec.Sele
 	}
 	return specSelector
 }
-func (c *decoding) service(context *parser, source *v1.Service) *spec.Service {
+func (c *decoding) service(context *parser, source *v11.Service) *spec.Service {
 	var pSpecService *spec.Service
 	if source != nil {
 		var specService spec.Service
@@ -1493,7 +1603,7 @@ func (c *decoding) service(context *parser, source *v1.Service) *spec.Service {
 	}
 	return pSpecService
 }
-func (c *decoding) serviceAccount(context *parser, source *v1.ServiceAccount) *spec.ServiceAccount {
+func (c *decoding) serviceAccount(context *parser, source *v11.ServiceAccount) *spec.ServiceAccount {
 	var pSpecServiceAccount *spec.ServiceAccount
 	if source != nil {
 		var specServiceAccount spec.ServiceAccount
@@ -1503,7 +1613,7 @@ func (c *decoding) serviceAccount(context *parser, source *v1.ServiceAccount) *s
 	}
 	return pSpecServiceAccount
 }
-func (c *decoding) servicePort(context *parser, source *v1.ServicePort) spec.ServicePort {
+func (c *decoding) servicePort(context *parser, source *v11.ServicePort) spec.ServicePort {
 	var specServicePort spec.ServicePort
 	if source != nil {
 		specServicePort.Name = (*source).Name
@@ -1514,7 +1624,7 @@ func (c *decoding) servicePort(context *parser, source *v1.ServicePort) spec.Ser
 	}
 	return specServicePort
 }
-func (c *decoding) serviceSpec(context *parser, source *v1.ServiceSpec) spec.ServiceSpec {
+func (c *decoding) serviceSpec(context *parser, source *v11.ServiceSpec) spec.ServiceSpec {
 	var specServiceSpec spec.ServiceSpec
 	if source != nil {
 		specServiceSpec.Selector = (*source).Selector
@@ -1535,7 +1645,7 @@ func (c *decoding) serviceSpec(context *parser, source *v1.ServiceSpec) spec.Ser
 	}
 	return specServiceSpec
 }
-func (c *decoding) spreadConstraint(context *parser, source *v1.TopologySpreadConstraint) spec.SpreadConstraint {
+func (c *decoding) spreadConstraint(context *parser, source *v11.TopologySpreadConstraint) spec.SpreadConstraint {
 	var specSpreadConstraint spec.SpreadConstraint
 	if source != nil {
 		specSpreadConstraint.MaxSkew = (*source).MaxSkew
@@ -1549,7 +1659,58 @@ func (c *decoding) spreadConstraint(context *parser, source *v1.TopologySpreadCo
 	}
 	return specSpreadConstraint
 }
-func (c *decoding) stop(context *parser, source *v1.Stop) *spec.Stop {
+func (c *decoding) statefulSet(context *parser, source *v11.StatefulSet) *spec.StatefulSet {
+	var pSpecStatefulSet *spec.StatefulSet
+	if source != nil {
+		var specStatefulSet spec.StatefulSet
+		specStatefulSet.Meta = c.meta(context, (*source).Meta)
+		specStatefulSet.Spec = c.statefulSetSpec(context, (*source).Spec)
+		specStatefulSet.Status = c.pMusterv1StatefulSetStatusToSpecStatefulSetStatus((*source).Status)
+		pSpecStatefulSet = &specStatefulSet
+	}
+	return pSpecStatefulSet
+}
+func (c *decoding) statefulSetSpec(context *parser, source *v11.StatefulSetSpec) spec.StatefulSetSpec {
+	specStatefulSetSpec := unsetStatefulSetSpec()
+	if source != nil {
+		if (*source).Replicas != nil {
+			specStatefulSetSpec.Replicas = *(*source).Replicas
+		}
+		specStatefulSetSpec.Selector = c.selector(context, (*source).Selector)
+		specStatefulSetSpec.Template = c.template(context, (*source).Template)
+		if (*source).VolumeClaimTemplates != nil {
+			specStatefulSetSpec.VolumeClaimTemplates = make([]spec.ClaimTemplate, len((*source).VolumeClaimTemplates))
+			for i := 0; i < len((*source).VolumeClaimTemplates); i++ {
+				specStatefulSetSpec.VolumeClaimTemplates[i] = c.pMusterv1ClaimTemplateToSpecClaimTemplate((*source).VolumeClaimTemplates[i], context)
+			}
+		}
+		specStatefulSetSpec.ServiceName = (*source).ServiceName
+		specStatefulSetSpec.PodManagementPolicy = decodePodManagement(context, (*source).PodManagementPolicy)
+		specStatefulSetSpec.UpdateStrategy = c.pMusterv1StatefulSetUpdateStrategyToSpecUpdateStrategy((*source).UpdateStrategy, context)
+		specStatefulSetSpec.MinReady = decodeDuration(context, (*source).MinReady)
+		specStatefulSetSpec.RevisionHistoryLimit = (*source).RevisionHistoryLimit
+		specStatefulSetSpec.OrdinalsStart = (*source).OrdinalsStart
+	}
+	return specStatefulSetSpec
+}
+func (c *decoding) statefulSetStatus(context *parser, source *v11.StatefulSetStatus) *spec.StatefulSetStatus {
+	var pSpecStatefulSetStatus *spec.StatefulSetStatus
+	if source != nil {
+		var specStatefulSetStatus spec.StatefulSetStatus
+		specStatefulSetStatus.ObservedGeneration = (*source).ObservedGeneration
+		specStatefulSetStatus.Replicas = (*source).Replicas
+		specStatefulSetStatus.ReadyReplicas = (*source).ReadyReplicas
+		specStatefulSetStatus.AvailableReplicas = (*source).AvailableReplicas
+		specStatefulSetStatus.CurrentReplicas = (*source).CurrentReplicas
+		specStatefulSetStatus.UpdatedReplicas = (*source).UpdatedReplicas
+		specStatefulSetStatus.CurrentRevision = (*source).CurrentRevision
+		specStatefulSetStatus.UpdateRevision = (*source).UpdateRevision
+		specStatefulSetStatus.Revision = (*source).Revision
+		pSpecStatefulSetStatus = &specStatefulSetStatus
+	}
+	return pSpecStatefulSetStatus
+}
+func (c *decoding) stop(context *parser, source *v11.Stop) *spec.Stop {
 	var pSpecStop *spec.Stop
 	if source != nil {
 		var specStop spec.Stop
@@ -1559,7 +1720,7 @@ func (c *decoding) stop(context *parser, source *v1.Stop) *spec.Stop {
 	}
 	return pSpecStop
 }
-func (c *decoding) targetRecord(context *parser, source *v1.TargetRecord) *spec.TargetRecord {
+func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *spec.TargetRecord {
 	var pSpecTargetRecord *spec.TargetRecord
 	if source != nil {
 		var specTargetRecord spec.TargetRecord
@@ -1582,7 +1743,7 @@ func (c *decoding) targetRecord(context *parser, source *v1.TargetRecord) *spec.
 	}
 	return pSpecTargetRecord
 }
-func (c *decoding) template(context *parser, source *v1.PodTemplate) spec.PodTemplate {
+func (c *decoding) template(context *parser, source *v11.PodTemplate) spec.PodTemplate {
 	specPodTemplate := unsetTemplate()
 	if source != nil {
 		specPodTemplate.Labels = (*source).Labels
@@ -1591,7 +1752,7 @@ func (c *decoding) template(context *parser, source *v1.PodTemplate) spec.PodTem
 	}
 	return specPodTemplate
 }
-func (c *decoding) terminationRecord(context *parser, source *v11.TerminationRecord) spec.TerminationRecord {
+func (c *decoding) terminationRecord(context *parser, source *v1.TerminationRecord) spec.TerminationRecord {
 	var specTerminationRecord spec.TerminationRecord
 	if source != nil {
 		specTerminationRecord.Terminated = c.pMusterv1ContainerTerminatedToSpecTerminated((*source).Terminated, context)
@@ -1613,7 +1774,7 @@ func (c *decoding) terminationRecord(context *parser, source *v11.TerminationRec
 	}
 	return specTerminationRecord
 }
-func (c *decoding) toleration(context *parser, source *v1.Toleration) spec.Toleration {
+func (c *decoding) toleration(context *parser, source *v11.Toleration) spec.Toleration {
 	var specToleration spec.Toleration
 	if source != nil {
 		specToleration.Key = (*source).Key
@@ -1624,7 +1785,7 @@ func (c *decoding) toleration(context *parser, source *v1.Toleration) spec.Toler
 	}
 	return specToleration
 }
-func (c *decoding) voteReport(context *parser, source *v11.VoteReport) spec.VoteReport {
+func (c *decoding) voteReport(context *parser, source *v1.VoteReport) spec.VoteReport {
 	var specVoteReport spec.VoteReport
 	if source != nil {
 		specVoteReport.Handle = (*source).Handle
@@ -1640,10 +1801,10 @@ var enc = &encoding{}
 
 type encoding struct{}
 
-func (c *encoding) affinity(source *spec.Affinity) *v1.Affinity {
-	var pMusterv1Affinity *v1.Affinity
+func (c *encoding) affinity(source *spec.Affinity) *v11.Affinity {
+	var pMusterv1Affinity *v11.Affinity
 	if source != nil {
-		var musterv1Affinity v1.Affinity
+		var musterv1Affinity v11.Affinity
 		musterv1Affinity.Node = encodeNodeAffinity((*source).Node)
 		musterv1Affinity.Pod = encodePodAffinity((*source).Pod)
 		musterv1Affinity.PodAnti = encodePodAffinity((*source).PodAnti)
@@ -1651,10 +1812,20 @@ func (c *encoding) affinity(source *spec.Affinity) *v1.Affinity {
 	}
 	return pMusterv1Affinity
 }
-func (c *encoding) binding(source *spec.Binding) *v1.Binding {
-	var pMusterv1Binding *v1.Binding
+func (c *encoding) assignedVolumes(source []spec.AssignedVolume) []*v1.AssignedVolume {
+	var pAgentv1AssignedVolumeList []*v1.AssignedVolume
 	if source != nil {
-		var musterv1Binding v1.Binding
+		pAgentv1AssignedVolumeList = make([]*v1.AssignedVolume, len(source))
+		for i := 0; i < len(source); i++ {
+			pAgentv1AssignedVolumeList[i] = c.specAssignedVolumeToPAgentv1AssignedVolume(source[i])
+		}
+	}
+	return pAgentv1AssignedVolumeList
+}
+func (c *encoding) binding(source *spec.Binding) *v11.Binding {
+	var pMusterv1Binding *v11.Binding
+	if source != nil {
+		var musterv1Binding v11.Binding
 		musterv1Binding.Uid = (*source).UID
 		musterv1Binding.Node = (*source).Node
 		musterv1Binding.Class = encodeFailoverClass((*source).Class)
@@ -1665,47 +1836,47 @@ func (c *encoding) binding(source *spec.Binding) *v1.Binding {
 	}
 	return pMusterv1Binding
 }
-func (c *encoding) blob(source *spec.Blob) *v1.Blob {
-	var pMusterv1Blob *v1.Blob
+func (c *encoding) blob(source *spec.Blob) *v11.Blob {
+	var pMusterv1Blob *v11.Blob
 	if source != nil {
-		var musterv1Blob v1.Blob
+		var musterv1Blob v11.Blob
 		musterv1Blob.Data = (*source).Data
 		pMusterv1Blob = &musterv1Blob
 	}
 	return pMusterv1Blob
 }
-func (c *encoding) budget(source *spec.PodDisruptionBudget) *v1.PodDisruptionBudget {
-	var pMusterv1PodDisruptionBudget *v1.PodDisruptionBudget
+func (c *encoding) budget(source *spec.PodDisruptionBudget) *v11.PodDisruptionBudget {
+	var pMusterv1PodDisruptionBudget *v11.PodDisruptionBudget
 	if source != nil {
-		var musterv1PodDisruptionBudget v1.PodDisruptionBudget
+		var musterv1PodDisruptionBudget v11.PodDisruptionBudget
 		musterv1PodDisruptionBudget.Meta = c.meta((*source).Meta)
 		musterv1PodDisruptionBudget.Spec = c.budgetSpec((*source).Spec)
 		pMusterv1PodDisruptionBudget = &musterv1PodDisruptionBudget
 	}
 	return pMusterv1PodDisruptionBudget
 }
-func (c *encoding) budgetSpec(source spec.PodDisruptionBudgetSpec) *v1.PodDisruptionBudgetSpec {
-	var musterv1PodDisruptionBudgetSpec v1.PodDisruptionBudgetSpec
+func (c *encoding) budgetSpec(source spec.PodDisruptionBudgetSpec) *v11.PodDisruptionBudgetSpec {
+	var musterv1PodDisruptionBudgetSpec v11.PodDisruptionBudgetSpec
 	musterv1PodDisruptionBudgetSpec.MinAvailable = encodeIntOrPercent(source.MinAvailable)
 	musterv1PodDisruptionBudgetSpec.MaxUnavailable = encodeIntOrPercent(source.MaxUnavailable)
 	musterv1PodDisruptionBudgetSpec.Selector = c.selector(source.Selector)
 	musterv1PodDisruptionBudgetSpec.UnhealthyPodEvictionPolicy = encodeUnhealthyPolicy(source.UnhealthyPodPolicy)
 	return &musterv1PodDisruptionBudgetSpec
 }
-func (c *encoding) budgetState(source *spec.BudgetState) *v1.BudgetState {
-	var pMusterv1BudgetState *v1.BudgetState
+func (c *encoding) budgetState(source *spec.BudgetState) *v11.BudgetState {
+	var pMusterv1BudgetState *v11.BudgetState
 	if source != nil {
-		var musterv1BudgetState v1.BudgetState
+		var musterv1BudgetState v11.BudgetState
 		musterv1BudgetState.Uid = (*source).UID
 		musterv1BudgetState.Evictions = (*source).Evictions
 		pMusterv1BudgetState = &musterv1BudgetState
 	}
 	return pMusterv1BudgetState
 }
-func (c *encoding) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v1.PodDisruptionBudgetStatus {
-	var pMusterv1PodDisruptionBudgetStatus *v1.PodDisruptionBudgetStatus
+func (c *encoding) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v11.PodDisruptionBudgetStatus {
+	var pMusterv1PodDisruptionBudgetStatus *v11.PodDisruptionBudgetStatus
 	if source != nil {
-		var musterv1PodDisruptionBudgetStatus v1.PodDisruptionBudgetStatus
+		var musterv1PodDisruptionBudgetStatus v11.PodDisruptionBudgetStatus
 		musterv1PodDisruptionBudgetStatus.CurrentHealthy = (*source).CurrentHealthy
 		musterv1PodDisruptionBudgetStatus.DesiredHealthy = (*source).DesiredHealthy
 		musterv1PodDisruptionBudgetStatus.DisruptionsAllowed = (*source).DisruptionsAllowed
@@ -1714,20 +1885,20 @@ func (c *encoding) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v1.PodD
 	}
 	return pMusterv1PodDisruptionBudgetStatus
 }
-func (c *encoding) check(source *spec.Check) *v1.Check {
-	var pMusterv1Check *v1.Check
+func (c *encoding) check(source *spec.Check) *v11.Check {
+	var pMusterv1Check *v11.Check
 	if source != nil {
-		var musterv1Check v1.Check
+		var musterv1Check v11.Check
 		musterv1Check.Meta = c.meta((*source).Meta)
 		musterv1Check.Spec = c.specCheckSpecToPMusterv1CheckSpec((*source).Spec)
 		pMusterv1Check = &musterv1Check
 	}
 	return pMusterv1Check
 }
-func (c *encoding) checkAttempt(source *spec.CheckAttempt) *v1.CheckAttempt {
-	var pMusterv1CheckAttempt *v1.CheckAttempt
+func (c *encoding) checkAttempt(source *spec.CheckAttempt) *v11.CheckAttempt {
+	var pMusterv1CheckAttempt *v11.CheckAttempt
 	if source != nil {
-		var musterv1CheckAttempt v1.CheckAttempt
+		var musterv1CheckAttempt v11.CheckAttempt
 		musterv1CheckAttempt.Time = encodeTime((*source).Time)
 		musterv1CheckAttempt.Duration = durationpb.New((*source).Duration)
 		musterv1CheckAttempt.Outcome = encodeOutcome((*source).Outcome)
@@ -1743,8 +1914,8 @@ func (c *encoding) checkAttempt(source *spec.CheckAttempt) *v1.CheckAttempt {
 	}
 	return pMusterv1CheckAttempt
 }
-func (c *encoding) checkPhases(source spec.CheckPhases) *v1.CheckPhases {
-	var musterv1CheckPhases v1.CheckPhases
+func (c *encoding) checkPhases(source spec.CheckPhases) *v11.CheckPhases {
+	var musterv1CheckPhases v11.CheckPhases
 	musterv1CheckPhases.Resolve = unsetIfZero(source.Resolve)
 	musterv1CheckPhases.Connect = unsetIfZero(source.Connect)
 	musterv1CheckPhases.Tls = unsetIfZero(source.TLS)
@@ -1752,8 +1923,8 @@ func (c *encoding) checkPhases(source spec.CheckPhases) *v1.CheckPhases {
 	musterv1CheckPhases.Transfer = unsetIfZero(source.Transfer)
 	return &musterv1CheckPhases
 }
-func (c *encoding) checkProbe(source spec.CheckProbe) *v1.CheckProbe {
-	var musterv1CheckProbe v1.CheckProbe
+func (c *encoding) checkProbe(source spec.CheckProbe) *v11.CheckProbe {
+	var musterv1CheckProbe v11.CheckProbe
 	musterv1CheckProbe.Period = durationpb.New(source.Period)
 	musterv1CheckProbe.Timeout = durationpb.New(source.Timeout)
 	musterv1CheckProbe.FailureThreshold = source.FailureThreshold
@@ -1769,20 +1940,20 @@ func (c *encoding) checkProbe(source spec.CheckProbe) *v1.CheckProbe {
 	musterv1CheckProbe.Exec = c.exec(source.Exec)
 	return &musterv1CheckProbe
 }
-func (c *encoding) checkResults(source []spec.CheckResult) []*v1.CheckResult {
-	var pMusterv1CheckResultList []*v1.CheckResult
+func (c *encoding) checkResults(source []spec.CheckResult) []*v11.CheckResult {
+	var pMusterv1CheckResultList []*v11.CheckResult
 	if source != nil {
-		pMusterv1CheckResultList = make([]*v1.CheckResult, len(source))
+		pMusterv1CheckResultList = make([]*v11.CheckResult, len(source))
 		for i := 0; i < len(source); i++ {
 			pMusterv1CheckResultList[i] = c.specCheckResultToPMusterv1CheckResult(source[i])
 		}
 	}
 	return pMusterv1CheckResultList
 }
-func (c *encoding) checkStatus(source *spec.CheckStatus) *v1.CheckStatus {
-	var pMusterv1CheckStatus *v1.CheckStatus
+func (c *encoding) checkStatus(source *spec.CheckStatus) *v11.CheckStatus {
+	var pMusterv1CheckStatus *v11.CheckStatus
 	if source != nil {
-		var musterv1CheckStatus v1.CheckStatus
+		var musterv1CheckStatus v11.CheckStatus
 		musterv1CheckStatus.Verdict = encodeCheckVerdict((*source).Verdict)
 		musterv1CheckStatus.Reason = encodeCheckReason((*source).Reason)
 		musterv1CheckStatus.Message = (*source).Message
@@ -1801,10 +1972,10 @@ func (c *encoding) checkStatus(source *spec.CheckStatus) *v1.CheckStatus {
 	}
 	return pMusterv1CheckStatus
 }
-func (c *encoding) checkTarget(source *spec.CheckTarget) *v1.CheckTarget {
-	var pMusterv1CheckTarget *v1.CheckTarget
+func (c *encoding) checkTarget(source *spec.CheckTarget) *v11.CheckTarget {
+	var pMusterv1CheckTarget *v11.CheckTarget
 	if source != nil {
-		var musterv1CheckTarget v1.CheckTarget
+		var musterv1CheckTarget v11.CheckTarget
 		musterv1CheckTarget.Namespace = (*source).Check.Namespace
 		musterv1CheckTarget.Check = (*source).Check.Name
 		musterv1CheckTarget.CheckUid = (*source).CheckUID
@@ -1816,7 +1987,7 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v1.CheckTarget {
 		musterv1CheckTarget.Paused = (*source).Paused
 		musterv1CheckTarget.Flapping = (*source).Flapping
 		if (*source).Votes != nil {
-			musterv1CheckTarget.Votes = make([]*v1.NodeVote, len((*source).Votes))
+			musterv1CheckTarget.Votes = make([]*v11.NodeVote, len((*source).Votes))
 			for i := 0; i < len((*source).Votes); i++ {
 				musterv1CheckTarget.Votes[i] = c.specNodeVoteToPMusterv1NodeVote((*source).Votes[i])
 			}
@@ -1827,10 +1998,21 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v1.CheckTarget {
 	}
 	return pMusterv1CheckTarget
 }
-func (c *encoding) configMap(source *spec.ConfigMap) *v1.ConfigMap {
-	var pMusterv1ConfigMap *v1.ConfigMap
+func (c *encoding) claim(source *spec.PersistentVolumeClaim) *v11.PersistentVolumeClaim {
+	var pMusterv1PersistentVolumeClaim *v11.PersistentVolumeClaim
 	if source != nil {
-		var musterv1ConfigMap v1.ConfigMap
+		var musterv1PersistentVolumeClaim v11.PersistentVolumeClaim
+		musterv1PersistentVolumeClaim.Meta = c.meta((*source).Meta)
+		musterv1PersistentVolumeClaim.Spec = c.specPersistentVolumeClaimSpecToPMusterv1PersistentVolumeClaimSpec((*source).Spec)
+		musterv1PersistentVolumeClaim.Status = c.specPersistentVolumeClaimStatusToPMusterv1PersistentVolumeClaimStatus((*source).Status)
+		pMusterv1PersistentVolumeClaim = &musterv1PersistentVolumeClaim
+	}
+	return pMusterv1PersistentVolumeClaim
+}
+func (c *encoding) configMap(source *spec.ConfigMap) *v11.ConfigMap {
+	var pMusterv1ConfigMap *v11.ConfigMap
+	if source != nil {
+		var musterv1ConfigMap v11.ConfigMap
 		musterv1ConfigMap.Meta = c.meta((*source).Meta)
 		musterv1ConfigMap.Data = (*source).Data
 		musterv1ConfigMap.BinaryData = (*source).Binary
@@ -1839,21 +2021,21 @@ func (c *encoding) configMap(source *spec.ConfigMap) *v1.ConfigMap {
 	}
 	return pMusterv1ConfigMap
 }
-func (c *encoding) container(source spec.Container) *v1.Container {
-	var musterv1Container v1.Container
+func (c *encoding) container(source spec.Container) *v11.Container {
+	var musterv1Container v11.Container
 	musterv1Container.Name = source.Name
 	musterv1Container.Image = source.Image
 	musterv1Container.Command = source.Command
 	musterv1Container.Args = source.Args
 	musterv1Container.WorkingDir = source.WorkingDir
 	if source.Env != nil {
-		musterv1Container.Env = make([]*v1.EnvVar, len(source.Env))
+		musterv1Container.Env = make([]*v11.EnvVar, len(source.Env))
 		for i := 0; i < len(source.Env); i++ {
 			musterv1Container.Env[i] = c.specEnvVarToPMusterv1EnvVar(source.Env[i])
 		}
 	}
 	if source.Ports != nil {
-		musterv1Container.Ports = make([]*v1.ContainerPort, len(source.Ports))
+		musterv1Container.Ports = make([]*v11.ContainerPort, len(source.Ports))
 		for j := 0; j < len(source.Ports); j++ {
 			musterv1Container.Ports[j] = c.specPortToPMusterv1ContainerPort(source.Ports[j])
 		}
@@ -1861,7 +2043,7 @@ func (c *encoding) container(source spec.Container) *v1.Container {
 	musterv1Container.Requests = encodeResourceList(source.Resources.Requests)
 	musterv1Container.Limits = encodeResourceList(source.Resources.Limits)
 	if source.Mounts != nil {
-		musterv1Container.Mounts = make([]*v1.VolumeMount, len(source.Mounts))
+		musterv1Container.Mounts = make([]*v11.VolumeMount, len(source.Mounts))
 		for k := 0; k < len(source.Mounts); k++ {
 			musterv1Container.Mounts[k] = c.specMountToPMusterv1VolumeMount(source.Mounts[k])
 		}
@@ -1871,14 +2053,14 @@ func (c *encoding) container(source spec.Container) *v1.Container {
 	musterv1Container.Startup = encodeProbe(source.Startup)
 	musterv1Container.RestartPolicy = encodeRestartPolicy(source.RestartPolicy)
 	if source.RestartRules != nil {
-		musterv1Container.RestartRules = make([]*v1.RestartRule, len(source.RestartRules))
+		musterv1Container.RestartRules = make([]*v11.RestartRule, len(source.RestartRules))
 		for l := 0; l < len(source.RestartRules); l++ {
 			musterv1Container.RestartRules[l] = c.specRestartRuleToPMusterv1RestartRule(source.RestartRules[l])
 		}
 	}
 	musterv1Container.Security = encodeContainerSecurity(source.Security)
 	if source.EnvFrom != nil {
-		musterv1Container.EnvFrom = make([]*v1.EnvFrom, len(source.EnvFrom))
+		musterv1Container.EnvFrom = make([]*v11.EnvFrom, len(source.EnvFrom))
 		for m := 0; m < len(source.EnvFrom); m++ {
 			musterv1Container.EnvFrom[m] = c.specEnvFromToPMusterv1EnvFrom(source.EnvFrom[m])
 		}
@@ -1893,13 +2075,13 @@ func (c *encoding) container(source spec.Container) *v1.Container {
 	musterv1Container.Tty = source.TTY
 	return &musterv1Container
 }
-func (c *encoding) containerHistory(source *spec.ContainerHistory) *v11.ContainerHistory {
-	var pAgentv1ContainerHistory *v11.ContainerHistory
+func (c *encoding) containerHistory(source *spec.ContainerHistory) *v1.ContainerHistory {
+	var pAgentv1ContainerHistory *v1.ContainerHistory
 	if source != nil {
-		var agentv1ContainerHistory v11.ContainerHistory
+		var agentv1ContainerHistory v1.ContainerHistory
 		agentv1ContainerHistory.Container = (*source).Container
 		if (*source).Terminations != nil {
-			agentv1ContainerHistory.Terminations = make([]*v11.TerminationRecord, len((*source).Terminations))
+			agentv1ContainerHistory.Terminations = make([]*v1.TerminationRecord, len((*source).Terminations))
 			for i := 0; i < len((*source).Terminations); i++ {
 				agentv1ContainerHistory.Terminations[i] = c.terminationRecord((*source).Terminations[i])
 			}
@@ -1907,7 +2089,7 @@ func (c *encoding) containerHistory(source *spec.ContainerHistory) *v11.Containe
 		agentv1ContainerHistory.RestartTime = encodeTime((*source).RestartTime)
 		agentv1ContainerHistory.Backoff = durationpb.New((*source).Backoff)
 		if (*source).Results != nil {
-			agentv1ContainerHistory.Results = make([]*v1.ProbeAttempt, len((*source).Results))
+			agentv1ContainerHistory.Results = make([]*v11.ProbeAttempt, len((*source).Results))
 			for j := 0; j < len((*source).Results); j++ {
 				agentv1ContainerHistory.Results[j] = c.probeAttempt((*source).Results[j])
 			}
@@ -1917,10 +2099,10 @@ func (c *encoding) containerHistory(source *spec.ContainerHistory) *v11.Containe
 	}
 	return pAgentv1ContainerHistory
 }
-func (c *encoding) containerSecurity(source *spec.ContainerSecurity) *v1.ContainerSecurity {
-	var pMusterv1ContainerSecurity *v1.ContainerSecurity
+func (c *encoding) containerSecurity(source *spec.ContainerSecurity) *v11.ContainerSecurity {
+	var pMusterv1ContainerSecurity *v11.ContainerSecurity
 	if source != nil {
-		var musterv1ContainerSecurity v1.ContainerSecurity
+		var musterv1ContainerSecurity v11.ContainerSecurity
 		musterv1ContainerSecurity.RunAsUser = (*source).RunAsUser
 		musterv1ContainerSecurity.RunAsGroup = (*source).RunAsGroup
 		musterv1ContainerSecurity.RunAsNonRoot = (*source).RunAsNonRoot
@@ -1933,10 +2115,10 @@ func (c *encoding) containerSecurity(source *spec.ContainerSecurity) *v1.Contain
 	}
 	return pMusterv1ContainerSecurity
 }
-func (c *encoding) deployment(source *spec.Deployment) *v1.Deployment {
-	var pMusterv1Deployment *v1.Deployment
+func (c *encoding) deployment(source *spec.Deployment) *v11.Deployment {
+	var pMusterv1Deployment *v11.Deployment
 	if source != nil {
-		var musterv1Deployment v1.Deployment
+		var musterv1Deployment v11.Deployment
 		musterv1Deployment.Meta = c.meta((*source).Meta)
 		musterv1Deployment.Spec = c.deploymentSpec((*source).Spec)
 		musterv1Deployment.Status = c.deploymentStatus((*source).Status)
@@ -1944,22 +2126,22 @@ func (c *encoding) deployment(source *spec.Deployment) *v1.Deployment {
 	}
 	return pMusterv1Deployment
 }
-func (c *encoding) deploymentRevision(source *spec.DeploymentRevision) *v1.DeploymentRevision {
-	var pMusterv1DeploymentRevision *v1.DeploymentRevision
+func (c *encoding) deploymentRevision(source *spec.ControllerRevision) *v11.DeploymentRevision {
+	var pMusterv1DeploymentRevision *v11.DeploymentRevision
 	if source != nil {
-		var musterv1DeploymentRevision v1.DeploymentRevision
+		var musterv1DeploymentRevision v11.DeploymentRevision
 		musterv1DeploymentRevision.Revision = (*source).Revision
 		musterv1DeploymentRevision.Template = c.specPodTemplateToPMusterv1PodTemplate((*source).Template)
 		musterv1DeploymentRevision.CreateTime = encodeTime((*source).CreateTime)
 		musterv1DeploymentRevision.ChangeCause = (*source).ChangeCause
-		musterv1DeploymentRevision.DeploymentUid = (*source).Deployment
+		musterv1DeploymentRevision.DeploymentUid = (*source).Owner
 		musterv1DeploymentRevision.TemplateHash = (*source).Hash
 		pMusterv1DeploymentRevision = &musterv1DeploymentRevision
 	}
 	return pMusterv1DeploymentRevision
 }
-func (c *encoding) deploymentSpec(source spec.DeploymentSpec) *v1.DeploymentSpec {
-	var musterv1DeploymentSpec v1.DeploymentSpec
+func (c *encoding) deploymentSpec(source spec.DeploymentSpec) *v11.DeploymentSpec {
+	var musterv1DeploymentSpec v11.DeploymentSpec
 	pInt32 := source.Replicas
 	musterv1DeploymentSpec.Replicas = &pInt32
 	musterv1DeploymentSpec.Selector = encodeSelector(source.Selector)
@@ -1971,15 +2153,15 @@ func (c *encoding) deploymentSpec(source spec.DeploymentSpec) *v1.DeploymentSpec
 	musterv1DeploymentSpec.Paused = source.Paused
 	return &musterv1DeploymentSpec
 }
-func (c *encoding) deploymentStatus(source spec.DeploymentStatus) *v1.DeploymentStatus {
-	var musterv1DeploymentStatus v1.DeploymentStatus
+func (c *encoding) deploymentStatus(source spec.DeploymentStatus) *v11.DeploymentStatus {
+	var musterv1DeploymentStatus v11.DeploymentStatus
 	musterv1DeploymentStatus.ObservedGeneration = source.ObservedGeneration
 	musterv1DeploymentStatus.Replicas = source.Replicas
 	musterv1DeploymentStatus.UpdatedReplicas = source.UpdatedReplicas
 	musterv1DeploymentStatus.ReadyReplicas = source.Ready
 	musterv1DeploymentStatus.AvailableReplicas = source.Available
 	if source.Conditions != nil {
-		musterv1DeploymentStatus.Conditions = make([]*v1.Condition, len(source.Conditions))
+		musterv1DeploymentStatus.Conditions = make([]*v11.Condition, len(source.Conditions))
 		for i := 0; i < len(source.Conditions); i++ {
 			musterv1DeploymentStatus.Conditions[i] = c.specConditionToPMusterv1Condition(source.Conditions[i])
 		}
@@ -1988,40 +2170,40 @@ func (c *encoding) deploymentStatus(source spec.DeploymentStatus) *v1.Deployment
 	musterv1DeploymentStatus.ProgressTime = encodeTime(source.ProgressTime)
 	return &musterv1DeploymentStatus
 }
-func (c *encoding) emptyDir(source *spec.EmptyDir) *v1.EmptyDir {
-	var pMusterv1EmptyDir *v1.EmptyDir
+func (c *encoding) emptyDir(source *spec.EmptyDir) *v11.EmptyDir {
+	var pMusterv1EmptyDir *v11.EmptyDir
 	if source != nil {
-		var musterv1EmptyDir v1.EmptyDir
+		var musterv1EmptyDir v11.EmptyDir
 		musterv1EmptyDir.Memory = (*source).Memory
 		musterv1EmptyDir.SizeLimitBytes = (*source).SizeLimit
 		pMusterv1EmptyDir = &musterv1EmptyDir
 	}
 	return pMusterv1EmptyDir
 }
-func (c *encoding) endpointList(source []spec.Endpoint) []*v1.Endpoint {
-	var pMusterv1EndpointList []*v1.Endpoint
+func (c *encoding) endpointList(source []spec.Endpoint) []*v11.Endpoint {
+	var pMusterv1EndpointList []*v11.Endpoint
 	if source != nil {
-		pMusterv1EndpointList = make([]*v1.Endpoint, len(source))
+		pMusterv1EndpointList = make([]*v11.Endpoint, len(source))
 		for i := 0; i < len(source); i++ {
 			pMusterv1EndpointList[i] = c.specEndpointToPMusterv1Endpoint(source[i])
 		}
 	}
 	return pMusterv1EndpointList
 }
-func (c *encoding) endpoints(source *spec.Endpoints) *v1.Endpoints {
-	var pMusterv1Endpoints *v1.Endpoints
+func (c *encoding) endpoints(source *spec.Endpoints) *v11.Endpoints {
+	var pMusterv1Endpoints *v11.Endpoints
 	if source != nil {
-		var musterv1Endpoints v1.Endpoints
+		var musterv1Endpoints v11.Endpoints
 		musterv1Endpoints.Meta = c.meta((*source).Meta)
 		musterv1Endpoints.Endpoints = c.endpointList((*source).Endpoints)
 		pMusterv1Endpoints = &musterv1Endpoints
 	}
 	return pMusterv1Endpoints
 }
-func (c *encoding) event(source *spec.Event) *v1.Event {
-	var pMusterv1Event *v1.Event
+func (c *encoding) event(source *spec.Event) *v11.Event {
+	var pMusterv1Event *v11.Event
 	if source != nil {
-		var musterv1Event v1.Event
+		var musterv1Event v11.Event
 		musterv1Event.Meta = c.meta((*source).Meta)
 		musterv1Event.Type = encodeEventType((*source).Type)
 		musterv1Event.Reason = (*source).Reason
@@ -2036,19 +2218,19 @@ func (c *encoding) event(source *spec.Event) *v1.Event {
 	}
 	return pMusterv1Event
 }
-func (c *encoding) exec(source *spec.ExecAction) *v1.ExecAction {
-	var pMusterv1ExecAction *v1.ExecAction
+func (c *encoding) exec(source *spec.ExecAction) *v11.ExecAction {
+	var pMusterv1ExecAction *v11.ExecAction
 	if source != nil {
-		var musterv1ExecAction v1.ExecAction
+		var musterv1ExecAction v11.ExecAction
 		musterv1ExecAction.Command = (*source).Command
 		pMusterv1ExecAction = &musterv1ExecAction
 	}
 	return pMusterv1ExecAction
 }
-func (c *encoding) failover(source *spec.Failover) *v1.Failover {
-	var pMusterv1Failover *v1.Failover
+func (c *encoding) failover(source *spec.Failover) *v11.Failover {
+	var pMusterv1Failover *v11.Failover
 	if source != nil {
-		var musterv1Failover v1.Failover
+		var musterv1Failover v11.Failover
 		musterv1Failover.Id = (*source).ID
 		musterv1Failover.Cause = encodeFailoverCause((*source).Cause)
 		musterv1Failover.Class = encodeFailoverClass((*source).Class)
@@ -2064,8 +2246,8 @@ func (c *encoding) failover(source *spec.Failover) *v1.Failover {
 	}
 	return pMusterv1Failover
 }
-func (c *encoding) failoverPhases(source spec.FailoverPhases) *v1.FailoverPhases {
-	var musterv1FailoverPhases v1.FailoverPhases
+func (c *encoding) failoverPhases(source spec.FailoverPhases) *v11.FailoverPhases {
+	var musterv1FailoverPhases v11.FailoverPhases
 	musterv1FailoverPhases.Detect = unsetIfNegative(source.Detect)
 	musterv1FailoverPhases.Confirm = unsetIfNegative(source.Confirm)
 	musterv1FailoverPhases.Fence = unsetIfNegative(source.Fence)
@@ -2075,10 +2257,10 @@ func (c *encoding) failoverPhases(source spec.FailoverPhases) *v1.FailoverPhases
 	musterv1FailoverPhases.Ready = unsetIfNegative(source.Ready)
 	return &musterv1FailoverPhases
 }
-func (c *encoding) grpc(source *spec.GRPCAction) *v1.GrpcAction {
-	var pMusterv1GrpcAction *v1.GrpcAction
+func (c *encoding) grpc(source *spec.GRPCAction) *v11.GrpcAction {
+	var pMusterv1GrpcAction *v11.GrpcAction
 	if source != nil {
-		var musterv1GrpcAction v1.GrpcAction
+		var musterv1GrpcAction v11.GrpcAction
 		musterv1GrpcAction.Port = (*source).Port
 		musterv1GrpcAction.Service = (*source).Service
 		musterv1GrpcAction.Mode = encodeGRPCMode((*source).Mode)
@@ -2086,16 +2268,16 @@ func (c *encoding) grpc(source *spec.GRPCAction) *v1.GrpcAction {
 	}
 	return pMusterv1GrpcAction
 }
-func (c *encoding) http(source *spec.HTTPAction) *v1.HttpGetAction {
-	var pMusterv1HttpGetAction *v1.HttpGetAction
+func (c *encoding) http(source *spec.HTTPAction) *v11.HttpGetAction {
+	var pMusterv1HttpGetAction *v11.HttpGetAction
 	if source != nil {
-		var musterv1HttpGetAction v1.HttpGetAction
+		var musterv1HttpGetAction v11.HttpGetAction
 		musterv1HttpGetAction.Scheme = encodeHTTPScheme((*source).Scheme)
 		musterv1HttpGetAction.Host = (*source).Host
 		musterv1HttpGetAction.Port = encodePortRef((*source).Port)
 		musterv1HttpGetAction.Path = (*source).Path
 		if (*source).Headers != nil {
-			musterv1HttpGetAction.Headers = make([]*v1.HttpHeader, len((*source).Headers))
+			musterv1HttpGetAction.Headers = make([]*v11.HttpHeader, len((*source).Headers))
 			for i := 0; i < len((*source).Headers); i++ {
 				musterv1HttpGetAction.Headers[i] = c.specHeaderToPMusterv1HttpHeader((*source).Headers[i])
 			}
@@ -2105,20 +2287,20 @@ func (c *encoding) http(source *spec.HTTPAction) *v1.HttpGetAction {
 	}
 	return pMusterv1HttpGetAction
 }
-func (c *encoding) leadership(source *spec.Leadership) *v1.Leadership {
-	var pMusterv1Leadership *v1.Leadership
+func (c *encoding) leadership(source *spec.Leadership) *v11.Leadership {
+	var pMusterv1Leadership *v11.Leadership
 	if source != nil {
-		var musterv1Leadership v1.Leadership
+		var musterv1Leadership v11.Leadership
 		musterv1Leadership.Owner = (*source).Owner
 		musterv1Leadership.Home = (*source).Home
 		pMusterv1Leadership = &musterv1Leadership
 	}
 	return pMusterv1Leadership
 }
-func (c *encoding) lifecycle(source *spec.Container) *v1.Lifecycle {
-	var pMusterv1Lifecycle *v1.Lifecycle
+func (c *encoding) lifecycle(source *spec.Container) *v11.Lifecycle {
+	var pMusterv1Lifecycle *v11.Lifecycle
 	if source != nil {
-		var musterv1Lifecycle v1.Lifecycle
+		var musterv1Lifecycle v11.Lifecycle
 		musterv1Lifecycle.PostStart = encodeHook((*source).PostStart)
 		musterv1Lifecycle.PreStop = encodeHook((*source).PreStop)
 		musterv1Lifecycle.StopSignal = (*source).StopSignal
@@ -2126,8 +2308,8 @@ func (c *encoding) lifecycle(source *spec.Container) *v1.Lifecycle {
 	}
 	return pMusterv1Lifecycle
 }
-func (c *encoding) meta(source spec.Meta) *v1.ObjectMeta {
-	var musterv1ObjectMeta v1.ObjectMeta
+func (c *encoding) meta(source spec.Meta) *v11.ObjectMeta {
+	var musterv1ObjectMeta v11.ObjectMeta
 	musterv1ObjectMeta.Namespace = source.Namespace
 	musterv1ObjectMeta.Name = source.Name
 	musterv1ObjectMeta.Uid = source.UID
@@ -2141,10 +2323,10 @@ func (c *encoding) meta(source spec.Meta) *v1.ObjectMeta {
 	musterv1ObjectMeta.Revision = source.Revision
 	return &musterv1ObjectMeta
 }
-func (c *encoding) node(source *spec.Node) *v1.Node {
-	var pMusterv1Node *v1.Node
+func (c *encoding) node(source *spec.Node) *v11.Node {
+	var pMusterv1Node *v11.Node
 	if source != nil {
-		var musterv1Node v1.Node
+		var musterv1Node v11.Node
 		musterv1Node.Meta = c.meta((*source).Meta)
 		musterv1Node.Unschedulable = (*source).Unschedulable
 		musterv1Node.Taints = c.taints((*source).Taints)
@@ -2152,13 +2334,13 @@ func (c *encoding) node(source *spec.Node) *v1.Node {
 	}
 	return pMusterv1Node
 }
-func (c *encoding) nodeAffinity(source *spec.NodeAffinity) *v1.NodeAffinity {
-	var pMusterv1NodeAffinity *v1.NodeAffinity
+func (c *encoding) nodeAffinity(source *spec.NodeAffinity) *v11.NodeAffinity {
+	var pMusterv1NodeAffinity *v11.NodeAffinity
 	if source != nil {
-		var musterv1NodeAffinity v1.NodeAffinity
+		var musterv1NodeAffinity v11.NodeAffinity
 		musterv1NodeAffinity.Required = c.pSpecNodeSelectorToPMusterv1NodeSelector((*source).Required)
 		if (*source).Preferred != nil {
-			musterv1NodeAffinity.Preferred = make([]*v1.PreferredNodeTerm, len((*source).Preferred))
+			musterv1NodeAffinity.Preferred = make([]*v11.PreferredNodeTerm, len((*source).Preferred))
 			for i := 0; i < len((*source).Preferred); i++ {
 				musterv1NodeAffinity.Preferred[i] = c.specPreferredNodeTermToPMusterv1PreferredNodeTerm((*source).Preferred[i])
 			}
@@ -2167,10 +2349,10 @@ func (c *encoding) nodeAffinity(source *spec.NodeAffinity) *v1.NodeAffinity {
 	}
 	return pMusterv1NodeAffinity
 }
-func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
-	var pMusterv1NodeInfo *v1.NodeInfo
+func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
+	var pMusterv1NodeInfo *v11.NodeInfo
 	if source != nil {
-		var musterv1NodeInfo v1.NodeInfo
+		var musterv1NodeInfo v11.NodeInfo
 		musterv1NodeInfo.Address = (*source).Address
 		musterv1NodeInfo.GuardAddress = (*source).GuardAddress
 		musterv1NodeInfo.GossipAddress = (*source).GossipAddress
@@ -2195,7 +2377,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
 		musterv1NodeInfo.CannotStart = (*source).CannotStart
 		musterv1NodeInfo.NoImages = (*source).NoImages
 		if (*source).StoredImages != nil {
-			musterv1NodeInfo.StoredImages = make([]*v1.NodeImage, len((*source).StoredImages))
+			musterv1NodeInfo.StoredImages = make([]*v11.NodeImage, len((*source).StoredImages))
 			for i := 0; i < len((*source).StoredImages); i++ {
 				musterv1NodeInfo.StoredImages[i] = c.specNodeImageToPMusterv1NodeImage((*source).StoredImages[i])
 			}
@@ -2207,21 +2389,22 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v1.NodeInfo {
 		musterv1NodeInfo.ReservedPorts = c.specReservedPortsToPMusterv1ReservedPorts((*source).ReservedPorts)
 		musterv1NodeInfo.HostPolicy = c.specHostPolicyToPMusterv1HostPolicy((*source).HostPolicy)
 		if (*source).CheckHandlers != nil {
-			musterv1NodeInfo.CheckHandlers = make([]v1.CheckHandler, len((*source).CheckHandlers))
+			musterv1NodeInfo.CheckHandlers = make([]v11.CheckHandler, len((*source).CheckHandlers))
 			for j := 0; j < len((*source).CheckHandlers); j++ {
 				musterv1NodeInfo.CheckHandlers[j] = encodeCheckHandler((*source).CheckHandlers[j])
 			}
 		}
 		musterv1NodeInfo.Outpost = (*source).Outpost
 		musterv1NodeInfo.MissingCapabilities = (*source).MissingCapabilities
+		musterv1NodeInfo.Volumes = (*source).Volumes
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo
 }
-func (c *encoding) nodeLease(source *spec.NodeLease) *v1.NodeLease {
-	var pMusterv1NodeLease *v1.NodeLease
+func (c *encoding) nodeLease(source *spec.NodeLease) *v11.NodeLease {
+	var pMusterv1NodeLease *v11.NodeLease
 	if source != nil {
-		var musterv1NodeLease v1.NodeLease
+		var musterv1NodeLease v11.NodeLease
 		musterv1NodeLease.State = encodeLeaseState((*source).State)
 		musterv1NodeLease.Grantor = (*source).Grantor
 		musterv1NodeLease.Session = (*source).Session
@@ -2237,10 +2420,10 @@ func (c *encoding) nodeLease(source *spec.NodeLease) *v1.NodeLease {
 	}
 	return pMusterv1NodeLease
 }
-func (c *encoding) nodeStatus(source *spec.NodeStatus) *v1.NodeStatus {
-	var pMusterv1NodeStatus *v1.NodeStatus
+func (c *encoding) nodeStatus(source *spec.NodeStatus) *v11.NodeStatus {
+	var pMusterv1NodeStatus *v11.NodeStatus
 	if source != nil {
-		var musterv1NodeStatus v1.NodeStatus
+		var musterv1NodeStatus v11.NodeStatus
 		musterv1NodeStatus.Verdict = encodeVerdict((*source).Verdict)
 		musterv1NodeStatus.Since = encodeTime((*source).Since)
 		musterv1NodeStatus.Cause = (*source).Cause
@@ -2252,26 +2435,26 @@ func (c *encoding) nodeStatus(source *spec.NodeStatus) *v1.NodeStatus {
 	}
 	return pMusterv1NodeStatus
 }
-func (c *encoding) nodeTerm(source spec.NodeTerm) *v1.NodeTerm {
-	var musterv1NodeTerm v1.NodeTerm
+func (c *encoding) nodeTerm(source spec.NodeTerm) *v11.NodeTerm {
+	var musterv1NodeTerm v11.NodeTerm
 	if source.Labels != nil {
-		musterv1NodeTerm.MatchExpressions = make([]*v1.NodeRequirement, len(source.Labels))
+		musterv1NodeTerm.MatchExpressions = make([]*v11.NodeRequirement, len(source.Labels))
 		for i := 0; i < len(source.Labels); i++ {
 			musterv1NodeTerm.MatchExpressions[i] = c.specNodeRequirementToPMusterv1NodeRequirement(source.Labels[i])
 		}
 	}
 	if source.Fields != nil {
-		musterv1NodeTerm.MatchFields = make([]*v1.NodeRequirement, len(source.Fields))
+		musterv1NodeTerm.MatchFields = make([]*v11.NodeRequirement, len(source.Fields))
 		for j := 0; j < len(source.Fields); j++ {
 			musterv1NodeTerm.MatchFields[j] = c.specNodeRequirementToPMusterv1NodeRequirement(source.Fields[j])
 		}
 	}
 	return &musterv1NodeTerm
 }
-func (c *encoding) pSpecCheckTLSToPMusterv1CheckTls(source *spec.CheckTLS) *v1.CheckTls {
-	var pMusterv1CheckTls *v1.CheckTls
+func (c *encoding) pSpecCheckTLSToPMusterv1CheckTls(source *spec.CheckTLS) *v11.CheckTls {
+	var pMusterv1CheckTls *v11.CheckTls
 	if source != nil {
-		var musterv1CheckTls v1.CheckTls
+		var musterv1CheckTls v11.CheckTls
 		musterv1CheckTls.SecretName = (*source).SecretName
 		musterv1CheckTls.ServerName = (*source).ServerName
 		musterv1CheckTls.InsecureSkipVerify = (*source).InsecureSkipVerify
@@ -2279,10 +2462,20 @@ func (c *encoding) pSpecCheckTLSToPMusterv1CheckTls(source *spec.CheckTLS) *v1.C
 	}
 	return pMusterv1CheckTls
 }
-func (c *encoding) pSpecDNSCheckToPMusterv1DnsCheck(source *spec.DNSCheck) *v1.DnsCheck {
-	var pMusterv1DnsCheck *v1.DnsCheck
+func (c *encoding) pSpecClaimVolumeToPMusterv1ClaimVolume(source *spec.ClaimVolume) *v11.ClaimVolume {
+	var pMusterv1ClaimVolume *v11.ClaimVolume
 	if source != nil {
-		var musterv1DnsCheck v1.DnsCheck
+		var musterv1ClaimVolume v11.ClaimVolume
+		musterv1ClaimVolume.ClaimName = (*source).ClaimName
+		musterv1ClaimVolume.ReadOnly = (*source).ReadOnly
+		pMusterv1ClaimVolume = &musterv1ClaimVolume
+	}
+	return pMusterv1ClaimVolume
+}
+func (c *encoding) pSpecDNSCheckToPMusterv1DnsCheck(source *spec.DNSCheck) *v11.DnsCheck {
+	var pMusterv1DnsCheck *v11.DnsCheck
+	if source != nil {
+		var musterv1DnsCheck v11.DnsCheck
 		musterv1DnsCheck.QueryName = (*source).QueryName
 		musterv1DnsCheck.QueryType = (*source).QueryType
 		musterv1DnsCheck.ValidRcodes = (*source).ValidRcodes
@@ -2291,14 +2484,14 @@ func (c *encoding) pSpecDNSCheckToPMusterv1DnsCheck(source *spec.DNSCheck) *v1.D
 	}
 	return pMusterv1DnsCheck
 }
-func (c *encoding) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *v1.DnsConfig {
-	var pMusterv1DnsConfig *v1.DnsConfig
+func (c *encoding) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *v11.DnsConfig {
+	var pMusterv1DnsConfig *v11.DnsConfig
 	if source != nil {
-		var musterv1DnsConfig v1.DnsConfig
+		var musterv1DnsConfig v11.DnsConfig
 		musterv1DnsConfig.Nameservers = (*source).Nameservers
 		musterv1DnsConfig.Searches = (*source).Searches
 		if (*source).Options != nil {
-			musterv1DnsConfig.Options = make([]*v1.DnsOption, len((*source).Options))
+			musterv1DnsConfig.Options = make([]*v11.DnsOption, len((*source).Options))
 			for i := 0; i < len((*source).Options); i++ {
 				musterv1DnsConfig.Options[i] = c.specDNSOptionToPMusterv1DnsOption((*source).Options[i])
 			}
@@ -2307,14 +2500,14 @@ func (c *encoding) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *v
 	}
 	return pMusterv1DnsConfig
 }
-func (c *encoding) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.FilesVolume {
-	var pMusterv1FilesVolume *v1.FilesVolume
+func (c *encoding) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v11.FilesVolume {
+	var pMusterv1FilesVolume *v11.FilesVolume
 	if source != nil {
-		var musterv1FilesVolume v1.FilesVolume
+		var musterv1FilesVolume v11.FilesVolume
 		musterv1FilesVolume.Kind = encodeFilesKind((*source).Kind)
 		musterv1FilesVolume.DefaultMode = (*source).DefaultMode
 		if (*source).Sources != nil {
-			musterv1FilesVolume.Sources = make([]*v1.FileSource, len((*source).Sources))
+			musterv1FilesVolume.Sources = make([]*v11.FileSource, len((*source).Sources))
 			for i := 0; i < len((*source).Sources); i++ {
 				musterv1FilesVolume.Sources[i] = c.specFileSourceToPMusterv1FileSource((*source).Sources[i])
 			}
@@ -2324,22 +2517,22 @@ func (c *encoding) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v1.File
 	}
 	return pMusterv1FilesVolume
 }
-func (c *encoding) pSpecGRPCCheckToPMusterv1GrpcCheck(source *spec.GRPCCheck) *v1.GrpcCheck {
-	var pMusterv1GrpcCheck *v1.GrpcCheck
+func (c *encoding) pSpecGRPCCheckToPMusterv1GrpcCheck(source *spec.GRPCCheck) *v11.GrpcCheck {
+	var pMusterv1GrpcCheck *v11.GrpcCheck
 	if source != nil {
-		var musterv1GrpcCheck v1.GrpcCheck
+		var musterv1GrpcCheck v11.GrpcCheck
 		musterv1GrpcCheck.Service = (*source).Service
 		pMusterv1GrpcCheck = &musterv1GrpcCheck
 	}
 	return pMusterv1GrpcCheck
 }
-func (c *encoding) pSpecHTTPCheckToPMusterv1HttpCheck(source *spec.HTTPCheck) *v1.HttpCheck {
-	var pMusterv1HttpCheck *v1.HttpCheck
+func (c *encoding) pSpecHTTPCheckToPMusterv1HttpCheck(source *spec.HTTPCheck) *v11.HttpCheck {
+	var pMusterv1HttpCheck *v11.HttpCheck
 	if source != nil {
-		var musterv1HttpCheck v1.HttpCheck
+		var musterv1HttpCheck v11.HttpCheck
 		musterv1HttpCheck.Method = (*source).Method
 		if (*source).Headers != nil {
-			musterv1HttpCheck.Headers = make([]*v1.CheckHeader, len((*source).Headers))
+			musterv1HttpCheck.Headers = make([]*v11.CheckHeader, len((*source).Headers))
 			for i := 0; i < len((*source).Headers); i++ {
 				musterv1HttpCheck.Headers[i] = c.specCheckHeaderToPMusterv1CheckHeader((*source).Headers[i])
 			}
@@ -2350,7 +2543,7 @@ func (c *encoding) pSpecHTTPCheckToPMusterv1HttpCheck(source *spec.HTTPCheck) *v
 		musterv1HttpCheck.FailIfBodyMatchesRegexp = (*source).FailIfBodyMatchesRegexp
 		musterv1HttpCheck.FailIfBodyNotMatchesRegexp = (*source).FailIfBodyNotMatchesRegexp
 		if (*source).JSON != nil {
-			musterv1HttpCheck.Json = make([]*v1.JsonAssertion, len((*source).JSON))
+			musterv1HttpCheck.Json = make([]*v11.JsonAssertion, len((*source).JSON))
 			for j := 0; j < len((*source).JSON); j++ {
 				musterv1HttpCheck.Json[j] = c.specJSONAssertionToPMusterv1JsonAssertion((*source).JSON[j])
 			}
@@ -2359,10 +2552,10 @@ func (c *encoding) pSpecHTTPCheckToPMusterv1HttpCheck(source *spec.HTTPCheck) *v
 	}
 	return pMusterv1HttpCheck
 }
-func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v1.KeyReference {
-	var pMusterv1KeyReference *v1.KeyReference
+func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v11.KeyReference {
+	var pMusterv1KeyReference *v11.KeyReference
 	if source != nil {
-		var musterv1KeyReference v1.KeyReference
+		var musterv1KeyReference v11.KeyReference
 		musterv1KeyReference.Kind = encodeConfigKind((*source).Kind)
 		musterv1KeyReference.Name = (*source).Name
 		musterv1KeyReference.Key = (*source).Key
@@ -2371,12 +2564,12 @@ func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v1.K
 	}
 	return pMusterv1KeyReference
 }
-func (c *encoding) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec.NodeSelector) *v1.NodeSelector {
-	var pMusterv1NodeSelector *v1.NodeSelector
+func (c *encoding) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec.NodeSelector) *v11.NodeSelector {
+	var pMusterv1NodeSelector *v11.NodeSelector
 	if source != nil {
-		var musterv1NodeSelector v1.NodeSelector
+		var musterv1NodeSelector v11.NodeSelector
 		if (*source).Terms != nil {
-			musterv1NodeSelector.Terms = make([]*v1.NodeTerm, len((*source).Terms))
+			musterv1NodeSelector.Terms = make([]*v11.NodeTerm, len((*source).Terms))
 			for i := 0; i < len((*source).Terms); i++ {
 				musterv1NodeSelector.Terms[i] = c.nodeTerm((*source).Terms[i])
 			}
@@ -2385,10 +2578,10 @@ func (c *encoding) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec.NodeSel
 	}
 	return pMusterv1NodeSelector
 }
-func (c *encoding) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef) *v1.OwnerReference {
-	var pMusterv1OwnerReference *v1.OwnerReference
+func (c *encoding) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef) *v11.OwnerReference {
+	var pMusterv1OwnerReference *v11.OwnerReference
 	if source != nil {
-		var musterv1OwnerReference v1.OwnerReference
+		var musterv1OwnerReference v11.OwnerReference
 		musterv1OwnerReference.Kind = (*source).Kind
 		musterv1OwnerReference.Name = (*source).Name
 		musterv1OwnerReference.Uid = (*source).UID
@@ -2396,10 +2589,10 @@ func (c *encoding) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef)
 	}
 	return pMusterv1OwnerReference
 }
-func (c *encoding) pSpecResourceRefToPMusterv1ResourceReference(source *spec.ResourceRef) *v1.ResourceReference {
-	var pMusterv1ResourceReference *v1.ResourceReference
+func (c *encoding) pSpecResourceRefToPMusterv1ResourceReference(source *spec.ResourceRef) *v11.ResourceReference {
+	var pMusterv1ResourceReference *v11.ResourceReference
 	if source != nil {
-		var musterv1ResourceReference v1.ResourceReference
+		var musterv1ResourceReference v11.ResourceReference
 		musterv1ResourceReference.Container = (*source).Container
 		musterv1ResourceReference.Resource = encodeContainerResource((*source).Resource)
 		musterv1ResourceReference.DivisorMilli = (*source).DivisorMilli
@@ -2407,22 +2600,22 @@ func (c *encoding) pSpecResourceRefToPMusterv1ResourceReference(source *spec.Res
 	}
 	return pMusterv1ResourceReference
 }
-func (c *encoding) pSpecSecretKeyRefToPMusterv1SecretKeyRef(source *spec.SecretKeyRef) *v1.SecretKeyRef {
-	var pMusterv1SecretKeyRef *v1.SecretKeyRef
+func (c *encoding) pSpecSecretKeyRefToPMusterv1SecretKeyRef(source *spec.SecretKeyRef) *v11.SecretKeyRef {
+	var pMusterv1SecretKeyRef *v11.SecretKeyRef
 	if source != nil {
-		var musterv1SecretKeyRef v1.SecretKeyRef
+		var musterv1SecretKeyRef v11.SecretKeyRef
 		musterv1SecretKeyRef.Name = (*source).Name
 		musterv1SecretKeyRef.Key = (*source).Key
 		pMusterv1SecretKeyRef = &musterv1SecretKeyRef
 	}
 	return pMusterv1SecretKeyRef
 }
-func (c *encoding) pSpecTCPCheckToPMusterv1TcpCheck(source *spec.TCPCheck) *v1.TcpCheck {
-	var pMusterv1TcpCheck *v1.TcpCheck
+func (c *encoding) pSpecTCPCheckToPMusterv1TcpCheck(source *spec.TCPCheck) *v11.TcpCheck {
+	var pMusterv1TcpCheck *v11.TcpCheck
 	if source != nil {
-		var musterv1TcpCheck v1.TcpCheck
+		var musterv1TcpCheck v11.TcpCheck
 		if (*source).QueryResponse != nil {
-			musterv1TcpCheck.QueryResponse = make([]*v1.QueryResponse, len((*source).QueryResponse))
+			musterv1TcpCheck.QueryResponse = make([]*v11.QueryResponse, len((*source).QueryResponse))
 			for i := 0; i < len((*source).QueryResponse); i++ {
 				musterv1TcpCheck.QueryResponse[i] = c.specQueryResponseToPMusterv1QueryResponse((*source).QueryResponse[i])
 			}
@@ -2431,28 +2624,39 @@ func (c *encoding) pSpecTCPCheckToPMusterv1TcpCheck(source *spec.TCPCheck) *v1.T
 	}
 	return pMusterv1TcpCheck
 }
-func (c *encoding) pod(source *spec.Pod) *v1.Pod {
-	var pMusterv1Pod *v1.Pod
+func (c *encoding) persistentVolume(source *spec.PersistentVolume) *v11.PersistentVolume {
+	var pMusterv1PersistentVolume *v11.PersistentVolume
 	if source != nil {
-		var musterv1Pod v1.Pod
+		var musterv1PersistentVolume v11.PersistentVolume
+		musterv1PersistentVolume.Node = (*source).Node
+		musterv1PersistentVolume.DataDirId = (*source).DataDirID
+		musterv1PersistentVolume.Released = (*source).Released
+		pMusterv1PersistentVolume = &musterv1PersistentVolume
+	}
+	return pMusterv1PersistentVolume
+}
+func (c *encoding) pod(source *spec.Pod) *v11.Pod {
+	var pMusterv1Pod *v11.Pod
+	if source != nil {
+		var musterv1Pod v11.Pod
 		musterv1Pod.Meta = c.meta((*source).Meta)
 		musterv1Pod.Spec = c.podSpec((*source).Spec)
 		pMusterv1Pod = &musterv1Pod
 	}
 	return pMusterv1Pod
 }
-func (c *encoding) podAffinity(source *spec.PodAffinity) *v1.PodAffinity {
-	var pMusterv1PodAffinity *v1.PodAffinity
+func (c *encoding) podAffinity(source *spec.PodAffinity) *v11.PodAffinity {
+	var pMusterv1PodAffinity *v11.PodAffinity
 	if source != nil {
-		var musterv1PodAffinity v1.PodAffinity
+		var musterv1PodAffinity v11.PodAffinity
 		if (*source).Required != nil {
-			musterv1PodAffinity.Required = make([]*v1.PodTerm, len((*source).Required))
+			musterv1PodAffinity.Required = make([]*v11.PodTerm, len((*source).Required))
 			for i := 0; i < len((*source).Required); i++ {
 				musterv1PodAffinity.Required[i] = c.podTerm((*source).Required[i])
 			}
 		}
 		if (*source).Preferred != nil {
-			musterv1PodAffinity.Preferred = make([]*v1.WeightedPodTerm, len((*source).Preferred))
+			musterv1PodAffinity.Preferred = make([]*v11.WeightedPodTerm, len((*source).Preferred))
 			for j := 0; j < len((*source).Preferred); j++ {
 				musterv1PodAffinity.Preferred[j] = c.specWeightedPodTermToPMusterv1WeightedPodTerm((*source).Preferred[j])
 			}
@@ -2461,10 +2665,10 @@ func (c *encoding) podAffinity(source *spec.PodAffinity) *v1.PodAffinity {
 	}
 	return pMusterv1PodAffinity
 }
-func (c *encoding) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
-	var pMusterv1PodSecurity *v1.PodSecurity
+func (c *encoding) podSecurity(source *spec.PodSecurity) *v11.PodSecurity {
+	var pMusterv1PodSecurity *v11.PodSecurity
 	if source != nil {
-		var musterv1PodSecurity v1.PodSecurity
+		var musterv1PodSecurity v11.PodSecurity
 		musterv1PodSecurity.RunAsUser = (*source).RunAsUser
 		musterv1PodSecurity.RunAsGroup = (*source).RunAsGroup
 		musterv1PodSecurity.RunAsNonRoot = (*source).RunAsNonRoot
@@ -2472,7 +2676,7 @@ func (c *encoding) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
 		musterv1PodSecurity.FsGroup = (*source).FSGroup
 		musterv1PodSecurity.Seccomp = encodeSeccompProfile((*source).Seccomp)
 		if (*source).Sysctls != nil {
-			musterv1PodSecurity.Sysctls = make([]*v1.Sysctl, len((*source).Sysctls))
+			musterv1PodSecurity.Sysctls = make([]*v11.Sysctl, len((*source).Sysctls))
 			for i := 0; i < len((*source).Sysctls); i++ {
 				musterv1PodSecurity.Sysctls[i] = c.specSysctlToPMusterv1Sysctl((*source).Sysctls[i])
 			}
@@ -2481,16 +2685,16 @@ func (c *encoding) podSecurity(source *spec.PodSecurity) *v1.PodSecurity {
 	}
 	return pMusterv1PodSecurity
 }
-func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
-	var musterv1PodSpec v1.PodSpec
+func (c *encoding) podSpec(source spec.PodSpec) *v11.PodSpec {
+	var musterv1PodSpec v11.PodSpec
 	if source.Containers != nil {
-		musterv1PodSpec.Containers = make([]*v1.Container, len(source.Containers))
+		musterv1PodSpec.Containers = make([]*v11.Container, len(source.Containers))
 		for i := 0; i < len(source.Containers); i++ {
 			musterv1PodSpec.Containers[i] = c.container(source.Containers[i])
 		}
 	}
 	if source.Volumes != nil {
-		musterv1PodSpec.Volumes = make([]*v1.Volume, len(source.Volumes))
+		musterv1PodSpec.Volumes = make([]*v11.Volume, len(source.Volumes))
 		for j := 0; j < len(source.Volumes); j++ {
 			musterv1PodSpec.Volumes[j] = c.specVolumeToPMusterv1Volume(source.Volumes[j])
 		}
@@ -2502,13 +2706,13 @@ func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.Hostname = source.Hostname
 	musterv1PodSpec.Subdomain = source.Subdomain
 	if source.HostAliases != nil {
-		musterv1PodSpec.HostAliases = make([]*v1.HostAlias, len(source.HostAliases))
+		musterv1PodSpec.HostAliases = make([]*v11.HostAlias, len(source.HostAliases))
 		for k := 0; k < len(source.HostAliases); k++ {
 			musterv1PodSpec.HostAliases[k] = c.specHostAliasToPMusterv1HostAlias(source.HostAliases[k])
 		}
 	}
 	if source.InitContainers != nil {
-		musterv1PodSpec.InitContainers = make([]*v1.Container, len(source.InitContainers))
+		musterv1PodSpec.InitContainers = make([]*v11.Container, len(source.InitContainers))
 		for l := 0; l < len(source.InitContainers); l++ {
 			musterv1PodSpec.InitContainers[l] = c.container(source.InitContainers[l])
 		}
@@ -2522,13 +2726,13 @@ func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.DnsConfig = c.pSpecDNSConfigToPMusterv1DnsConfig(source.DNS)
 	musterv1PodSpec.Affinity = encodeAffinity(source.Affinity)
 	if source.Tolerations != nil {
-		musterv1PodSpec.Tolerations = make([]*v1.Toleration, len(source.Tolerations))
+		musterv1PodSpec.Tolerations = make([]*v11.Toleration, len(source.Tolerations))
 		for m := 0; m < len(source.Tolerations); m++ {
 			musterv1PodSpec.Tolerations[m] = c.toleration(source.Tolerations[m])
 		}
 	}
 	if source.TopologySpreadConstraints != nil {
-		musterv1PodSpec.TopologySpreadConstraints = make([]*v1.TopologySpreadConstraint, len(source.TopologySpreadConstraints))
+		musterv1PodSpec.TopologySpreadConstraints = make([]*v11.TopologySpreadConstraint, len(source.TopologySpreadConstraints))
 		for n := 0; n < len(source.TopologySpreadConstraints); n++ {
 			musterv1PodSpec.TopologySpreadConstraints[n] = c.spreadConstraint(source.TopologySpreadConstraints[n])
 		}
@@ -2543,13 +2747,13 @@ func (c *encoding) podSpec(source spec.PodSpec) *v1.PodSpec {
 	musterv1PodSpec.SetHostnameAsFqdn = source.SetHostnameAsFQDN
 	return &musterv1PodSpec
 }
-func (c *encoding) podStatus(source spec.PodStatus) *v1.PodStatus {
-	var musterv1PodStatus v1.PodStatus
+func (c *encoding) podStatus(source spec.PodStatus) *v11.PodStatus {
+	var musterv1PodStatus v11.PodStatus
 	musterv1PodStatus.Phase = encodePhase(source.Phase)
 	musterv1PodStatus.Reason = source.Reason
 	musterv1PodStatus.Message = source.Message
 	if source.Conditions != nil {
-		musterv1PodStatus.Conditions = make([]*v1.Condition, len(source.Conditions))
+		musterv1PodStatus.Conditions = make([]*v11.Condition, len(source.Conditions))
 		for i := 0; i < len(source.Conditions); i++ {
 			musterv1PodStatus.Conditions[i] = c.specConditionToPMusterv1Condition(source.Conditions[i])
 		}
@@ -2558,30 +2762,30 @@ func (c *encoding) podStatus(source spec.PodStatus) *v1.PodStatus {
 	musterv1PodStatus.HostIp = source.HostIP
 	musterv1PodStatus.StartTime = encodeTime(source.StartTime)
 	if source.Containers != nil {
-		musterv1PodStatus.Containers = make([]*v1.ContainerStatus, len(source.Containers))
+		musterv1PodStatus.Containers = make([]*v11.ContainerStatus, len(source.Containers))
 		for j := 0; j < len(source.Containers); j++ {
 			musterv1PodStatus.Containers[j] = c.specContainerStatusToPMusterv1ContainerStatus(source.Containers[j])
 		}
 	}
 	musterv1PodStatus.Fence = encodeFenceMode(source.Fence)
 	if source.InitContainers != nil {
-		musterv1PodStatus.InitContainers = make([]*v1.ContainerStatus, len(source.InitContainers))
+		musterv1PodStatus.InitContainers = make([]*v11.ContainerStatus, len(source.InitContainers))
 		for k := 0; k < len(source.InitContainers); k++ {
 			musterv1PodStatus.InitContainers[k] = c.specContainerStatusToPMusterv1ContainerStatus(source.InitContainers[k])
 		}
 	}
 	return &musterv1PodStatus
 }
-func (c *encoding) podTerm(source spec.PodTerm) *v1.PodTerm {
-	var musterv1PodTerm v1.PodTerm
+func (c *encoding) podTerm(source spec.PodTerm) *v11.PodTerm {
+	var musterv1PodTerm v11.PodTerm
 	musterv1PodTerm.LabelSelector = c.selector(source.Selector)
 	musterv1PodTerm.AllNamespaces = source.AllNamespaces
 	musterv1PodTerm.Namespaces = source.Namespaces
 	musterv1PodTerm.TopologyKey = source.TopologyKey
 	return &musterv1PodTerm
 }
-func (c *encoding) probe(source spec.Probe) *v1.Probe {
-	var musterv1Probe v1.Probe
+func (c *encoding) probe(source spec.Probe) *v11.Probe {
+	var musterv1Probe v11.Probe
 	musterv1Probe.InitialDelay = durationpb.New(source.InitialDelay)
 	musterv1Probe.Period = durationpb.New(source.Period)
 	musterv1Probe.Timeout = durationpb.New(source.Timeout)
@@ -2590,8 +2794,8 @@ func (c *encoding) probe(source spec.Probe) *v1.Probe {
 	musterv1Probe.TerminationGrace = encodeOptionalDuration(source.TerminationGrace)
 	return &musterv1Probe
 }
-func (c *encoding) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttempt {
-	var musterv1ProbeAttempt v1.ProbeAttempt
+func (c *encoding) probeAttempt(source spec.ProbeAttempt) *v11.ProbeAttempt {
+	var musterv1ProbeAttempt v11.ProbeAttempt
 	musterv1ProbeAttempt.Time = encodeTime(source.Attempt.Start)
 	musterv1ProbeAttempt.Container = source.ID.Container
 	musterv1ProbeAttempt.Kind = encodeProbeKind(source.ID.Kind)
@@ -2605,13 +2809,13 @@ func (c *encoding) probeAttempt(source spec.ProbeAttempt) *v1.ProbeAttempt {
 	musterv1ProbeAttempt.HttpStatus = source.Attempt.HTTPStatus
 	return &musterv1ProbeAttempt
 }
-func (c *encoding) probeRecord(source *spec.ProbeRecord) *v1.ProbeRecord {
-	var pMusterv1ProbeRecord *v1.ProbeRecord
+func (c *encoding) probeRecord(source *spec.ProbeRecord) *v11.ProbeRecord {
+	var pMusterv1ProbeRecord *v11.ProbeRecord
 	if source != nil {
-		var musterv1ProbeRecord v1.ProbeRecord
+		var musterv1ProbeRecord v11.ProbeRecord
 		musterv1ProbeRecord.Uid = (*source).UID
 		if (*source).Changes != nil {
-			musterv1ProbeRecord.Changes = make([]*v1.VerdictChange, len((*source).Changes))
+			musterv1ProbeRecord.Changes = make([]*v11.VerdictChange, len((*source).Changes))
 			for i := 0; i < len((*source).Changes); i++ {
 				musterv1ProbeRecord.Changes[i] = c.verdictChange((*source).Changes[i])
 			}
@@ -2620,10 +2824,10 @@ func (c *encoding) probeRecord(source *spec.ProbeRecord) *v1.ProbeRecord {
 	}
 	return pMusterv1ProbeRecord
 }
-func (c *encoding) reportedStatus(source *spec.ReportedStatus) *v1.ReportedStatus {
-	var pMusterv1ReportedStatus *v1.ReportedStatus
+func (c *encoding) reportedStatus(source *spec.ReportedStatus) *v11.ReportedStatus {
+	var pMusterv1ReportedStatus *v11.ReportedStatus
 	if source != nil {
-		var musterv1ReportedStatus v1.ReportedStatus
+		var musterv1ReportedStatus v11.ReportedStatus
 		musterv1ReportedStatus.Uid = (*source).UID
 		musterv1ReportedStatus.Epoch = (*source).Epoch
 		musterv1ReportedStatus.Stopped = (*source).Stopped
@@ -2632,18 +2836,18 @@ func (c *encoding) reportedStatus(source *spec.ReportedStatus) *v1.ReportedStatu
 	}
 	return pMusterv1ReportedStatus
 }
-func (c *encoding) resourceList(source *spec.ResourceList) *v1.ResourceList {
-	var pMusterv1ResourceList *v1.ResourceList
+func (c *encoding) resourceList(source *spec.ResourceList) *v11.ResourceList {
+	var pMusterv1ResourceList *v11.ResourceList
 	if source != nil {
-		var musterv1ResourceList v1.ResourceList
+		var musterv1ResourceList v11.ResourceList
 		musterv1ResourceList.MilliCpu = (*source).MilliCPU
 		musterv1ResourceList.MemoryBytes = (*source).MemoryBytes
 		pMusterv1ResourceList = &musterv1ResourceList
 	}
 	return pMusterv1ResourceList
 }
-func (c *encoding) restartPermit(source spec.RestartPermit) *v11.RestartPermit {
-	var agentv1RestartPermit v11.RestartPermit
+func (c *encoding) restartPermit(source spec.RestartPermit) *v1.RestartPermit {
+	var agentv1RestartPermit v1.RestartPermit
 	agentv1RestartPermit.Uid = source.UID
 	agentv1RestartPermit.Epoch = source.Epoch
 	agentv1RestartPermit.Allowed = source.Allowed
@@ -2652,29 +2856,29 @@ func (c *encoding) restartPermit(source spec.RestartPermit) *v11.RestartPermit {
 	agentv1RestartPermit.ReleaseAfter = durationpb.New(source.ReleaseAfter)
 	return &agentv1RestartPermit
 }
-func (c *encoding) restartPermits(source []spec.RestartPermit) []*v11.RestartPermit {
-	var pAgentv1RestartPermitList []*v11.RestartPermit
+func (c *encoding) restartPermits(source []spec.RestartPermit) []*v1.RestartPermit {
+	var pAgentv1RestartPermitList []*v1.RestartPermit
 	if source != nil {
-		pAgentv1RestartPermitList = make([]*v11.RestartPermit, len(source))
+		pAgentv1RestartPermitList = make([]*v1.RestartPermit, len(source))
 		for i := 0; i < len(source); i++ {
 			pAgentv1RestartPermitList[i] = c.restartPermit(source[i])
 		}
 	}
 	return pAgentv1RestartPermitList
 }
-func (c *encoding) running(source *spec.Running) *v1.ContainerRunning {
-	var pMusterv1ContainerRunning *v1.ContainerRunning
+func (c *encoding) running(source *spec.Running) *v11.ContainerRunning {
+	var pMusterv1ContainerRunning *v11.ContainerRunning
 	if source != nil {
-		var musterv1ContainerRunning v1.ContainerRunning
+		var musterv1ContainerRunning v11.ContainerRunning
 		musterv1ContainerRunning.StartedAt = encodeTime((*source).StartedAt)
 		pMusterv1ContainerRunning = &musterv1ContainerRunning
 	}
 	return pMusterv1ContainerRunning
 }
-func (c *encoding) secret(source *spec.Secret) *v1.Secret {
-	var pMusterv1Secret *v1.Secret
+func (c *encoding) secret(source *spec.Secret) *v11.Secret {
+	var pMusterv1Secret *v11.Secret
 	if source != nil {
-		var musterv1Secret v1.Secret
+		var musterv1Secret v11.Secret
 		musterv1Secret.Meta = c.meta((*source).Meta)
 		musterv1Secret.Data = (*source).Data
 		musterv1Secret.Type = (*source).Type
@@ -2683,13 +2887,13 @@ func (c *encoding) secret(source *spec.Secret) *v1.Secret {
 	}
 	return pMusterv1Secret
 }
-func (c *encoding) selector(source *spec.Selector) *v1.LabelSelector {
-	var pMusterv1LabelSelector *v1.LabelSelector
+func (c *encoding) selector(source *spec.Selector) *v11.LabelSelector {
+	var pMusterv1LabelSelector *v11.LabelSelector
 	if source != nil {
-		var musterv1LabelSelector v1.LabelSelector
+		var musterv1LabelSelector v11.LabelSelector
 		musterv1LabelSelector.MatchLabels = (*source).Labels
 		if (*source).Expressions != nil {
-			musterv1LabelSelector.MatchExpressions = make([]*v1.LabelExpression, len((*source).Expressions))
+			musterv1LabelSelector.MatchExpressions = make([]*v11.LabelExpression, len((*source).Expressions))
 			for i := 0; i < len((*source).Expressions); i++ {
 				musterv1LabelSelector.MatchExpressions[i] = c.specSelectorExpressionToPMusterv1LabelExpression((*source).Expressions[i])
 			}
@@ -2698,28 +2902,28 @@ func (c *encoding) selector(source *spec.Selector) *v1.LabelSelector {
 	}
 	return pMusterv1LabelSelector
 }
-func (c *encoding) service(source *spec.Service) *v1.Service {
-	var pMusterv1Service *v1.Service
+func (c *encoding) service(source *spec.Service) *v11.Service {
+	var pMusterv1Service *v11.Service
 	if source != nil {
-		var musterv1Service v1.Service
+		var musterv1Service v11.Service
 		musterv1Service.Meta = c.meta((*source).Meta)
 		musterv1Service.Spec = c.serviceSpec((*source).Spec)
 		pMusterv1Service = &musterv1Service
 	}
 	return pMusterv1Service
 }
-func (c *encoding) serviceAccount(source *spec.ServiceAccount) *v1.ServiceAccount {
-	var pMusterv1ServiceAccount *v1.ServiceAccount
+func (c *encoding) serviceAccount(source *spec.ServiceAccount) *v11.ServiceAccount {
+	var pMusterv1ServiceAccount *v11.ServiceAccount
 	if source != nil {
-		var musterv1ServiceAccount v1.ServiceAccount
+		var musterv1ServiceAccount v11.ServiceAccount
 		musterv1ServiceAccount.Meta = c.meta((*source).Meta)
 		musterv1ServiceAccount.ImagePullSecrets = (*source).ImagePullSecrets
 		pMusterv1ServiceAccount = &musterv1ServiceAccount
 	}
 	return pMusterv1ServiceAccount
 }
-func (c *encoding) servicePort(source spec.ServicePort) *v1.ServicePort {
-	var musterv1ServicePort v1.ServicePort
+func (c *encoding) servicePort(source spec.ServicePort) *v11.ServicePort {
+	var musterv1ServicePort v11.ServicePort
 	musterv1ServicePort.Name = source.Name
 	musterv1ServicePort.Protocol = encodeProtocol(source.Protocol)
 	musterv1ServicePort.Port = source.Port
@@ -2727,11 +2931,11 @@ func (c *encoding) servicePort(source spec.ServicePort) *v1.ServicePort {
 	musterv1ServicePort.NodePort = source.NodePort
 	return &musterv1ServicePort
 }
-func (c *encoding) serviceSpec(source spec.ServiceSpec) *v1.ServiceSpec {
-	var musterv1ServiceSpec v1.ServiceSpec
+func (c *encoding) serviceSpec(source spec.ServiceSpec) *v11.ServiceSpec {
+	var musterv1ServiceSpec v11.ServiceSpec
 	musterv1ServiceSpec.Selector = source.Selector
 	if source.Ports != nil {
-		musterv1ServiceSpec.Ports = make([]*v1.ServicePort, len(source.Ports))
+		musterv1ServiceSpec.Ports = make([]*v11.ServicePort, len(source.Ports))
 		for i := 0; i < len(source.Ports); i++ {
 			musterv1ServiceSpec.Ports[i] = c.servicePort(source.Ports[i])
 		}
@@ -2746,46 +2950,54 @@ func (c *encoding) serviceSpec(source spec.ServiceSpec) *v1.ServiceSpec {
 	musterv1ServiceSpec.ExternalTrafficPolicy = encodeTrafficPolicy(source.ExternalPolicy)
 	return &musterv1ServiceSpec
 }
-func (c *encoding) sleep(source *spec.SleepAction) *v1.SleepAction {
-	var pMusterv1SleepAction *v1.SleepAction
+func (c *encoding) sleep(source *spec.SleepAction) *v11.SleepAction {
+	var pMusterv1SleepAction *v11.SleepAction
 	if source != nil {
-		var musterv1SleepAction v1.SleepAction
+		var musterv1SleepAction v11.SleepAction
 		musterv1SleepAction.Duration = durationpb.New((*source).Duration)
 		pMusterv1SleepAction = &musterv1SleepAction
 	}
 	return pMusterv1SleepAction
 }
-func (c *encoding) specCheckDayToPMusterv1CheckDay(source spec.CheckDay) *v1.CheckDay {
-	var musterv1CheckDay v1.CheckDay
+func (c *encoding) specAssignedVolumeToPAgentv1AssignedVolume(source spec.AssignedVolume) *v1.AssignedVolume {
+	var agentv1AssignedVolume v1.AssignedVolume
+	agentv1AssignedVolume.Claim = source.Claim
+	agentv1AssignedVolume.Uid = source.UID
+	agentv1AssignedVolume.Create = source.Create
+	agentv1AssignedVolume.StorageBytes = source.StorageBytes
+	return &agentv1AssignedVolume
+}
+func (c *encoding) specCheckDayToPMusterv1CheckDay(source spec.CheckDay) *v11.CheckDay {
+	var musterv1CheckDay v11.CheckDay
 	musterv1CheckDay.Day = source.Day
 	musterv1CheckDay.Down = durationpb.New(source.Down)
 	musterv1CheckDay.NotMeasured = durationpb.New(source.NotMeasured)
 	return &musterv1CheckDay
 }
-func (c *encoding) specCheckFromToPMusterv1CheckFrom(source spec.CheckFrom) *v1.CheckFrom {
-	var musterv1CheckFrom v1.CheckFrom
+func (c *encoding) specCheckFromToPMusterv1CheckFrom(source spec.CheckFrom) *v11.CheckFrom {
+	var musterv1CheckFrom v11.CheckFrom
 	musterv1CheckFrom.Nodes = source.Nodes
 	musterv1CheckFrom.Quorum = source.Quorum
 	musterv1CheckFrom.NodeSelector = source.NodeSelector
 	musterv1CheckFrom.SecretsOnOutposts = source.SecretsOnOutposts
 	return &musterv1CheckFrom
 }
-func (c *encoding) specCheckHeaderToPMusterv1CheckHeader(source spec.CheckHeader) *v1.CheckHeader {
-	var musterv1CheckHeader v1.CheckHeader
+func (c *encoding) specCheckHeaderToPMusterv1CheckHeader(source spec.CheckHeader) *v11.CheckHeader {
+	var musterv1CheckHeader v11.CheckHeader
 	musterv1CheckHeader.Name = source.Name
 	musterv1CheckHeader.Value = source.Value
 	musterv1CheckHeader.Secret = c.pSpecSecretKeyRefToPMusterv1SecretKeyRef(source.Secret)
 	return &musterv1CheckHeader
 }
-func (c *encoding) specCheckResultToPMusterv1CheckResult(source spec.CheckResult) *v1.CheckResult {
-	var musterv1CheckResult v1.CheckResult
+func (c *encoding) specCheckResultToPMusterv1CheckResult(source spec.CheckResult) *v11.CheckResult {
+	var musterv1CheckResult v11.CheckResult
 	musterv1CheckResult.Target = source.Target
 	musterv1CheckResult.Node = source.Node
 	musterv1CheckResult.Attempt = c.checkAttempt(source.Attempt)
 	return &musterv1CheckResult
 }
-func (c *encoding) specCheckSpecToPMusterv1CheckSpec(source spec.CheckSpec) *v1.CheckSpec {
-	var musterv1CheckSpec v1.CheckSpec
+func (c *encoding) specCheckSpecToPMusterv1CheckSpec(source spec.CheckSpec) *v11.CheckSpec {
+	var musterv1CheckSpec v11.CheckSpec
 	musterv1CheckSpec.Targets = source.Targets
 	musterv1CheckSpec.Probe = c.checkProbe(source.Probe)
 	musterv1CheckSpec.From = c.specCheckFromToPMusterv1CheckFrom(source.From)
@@ -2794,15 +3006,15 @@ func (c *encoding) specCheckSpecToPMusterv1CheckSpec(source spec.CheckSpec) *v1.
 	musterv1CheckSpec.AlertAfter = encodeOptionalDuration(source.AlertAfter)
 	return &musterv1CheckSpec
 }
-func (c *encoding) specCheckTransitionToPMusterv1CheckTransition(source spec.CheckTransition) *v1.CheckTransition {
-	var musterv1CheckTransition v1.CheckTransition
+func (c *encoding) specCheckTransitionToPMusterv1CheckTransition(source spec.CheckTransition) *v11.CheckTransition {
+	var musterv1CheckTransition v11.CheckTransition
 	musterv1CheckTransition.Time = encodeTime(source.Time)
 	musterv1CheckTransition.Verdict = encodeCheckVerdict(source.Verdict)
 	musterv1CheckTransition.Reason = encodeCheckReason(source.Reason)
 	musterv1CheckTransition.Message = source.Message
 	musterv1CheckTransition.Paused = source.Paused
 	if source.Votes != nil {
-		musterv1CheckTransition.Votes = make([]*v1.NodeVote, len(source.Votes))
+		musterv1CheckTransition.Votes = make([]*v11.NodeVote, len(source.Votes))
 		for i := 0; i < len(source.Votes); i++ {
 			musterv1CheckTransition.Votes[i] = c.specNodeVoteToPMusterv1NodeVote(source.Votes[i])
 		}
@@ -2810,8 +3022,16 @@ func (c *encoding) specCheckTransitionToPMusterv1CheckTransition(source spec.Che
 	musterv1CheckTransition.NotifyTime = encodeTime(source.NotifyTime)
 	return &musterv1CheckTransition
 }
-func (c *encoding) specConditionToPMusterv1Condition(source spec.Condition) *v1.Condition {
-	var musterv1Condition v1.Condition
+func (c *encoding) specClaimTemplateToPMusterv1ClaimTemplate(source spec.ClaimTemplate) *v11.ClaimTemplate {
+	var musterv1ClaimTemplate v11.ClaimTemplate
+	musterv1ClaimTemplate.Name = source.Name
+	musterv1ClaimTemplate.Labels = source.Labels
+	musterv1ClaimTemplate.Annotations = source.Annotations
+	musterv1ClaimTemplate.Spec = c.specPersistentVolumeClaimSpecToPMusterv1PersistentVolumeClaimSpec(source.Spec)
+	return &musterv1ClaimTemplate
+}
+func (c *encoding) specConditionToPMusterv1Condition(source spec.Condition) *v11.Condition {
+	var musterv1Condition v11.Condition
 	musterv1Condition.Type = source.Type
 	musterv1Condition.Status = encodeConditionStatus(source.Status)
 	musterv1Condition.Reason = source.Reason
@@ -2819,8 +3039,8 @@ func (c *encoding) specConditionToPMusterv1Condition(source spec.Condition) *v1.
 	musterv1Condition.TransitionTime = encodeTime(source.TransitionTime)
 	return &musterv1Condition
 }
-func (c *encoding) specContainerStatusToPMusterv1ContainerStatus(source spec.ContainerStatus) *v1.ContainerStatus {
-	var musterv1ContainerStatus v1.ContainerStatus
+func (c *encoding) specContainerStatusToPMusterv1ContainerStatus(source spec.ContainerStatus) *v11.ContainerStatus {
+	var musterv1ContainerStatus v11.ContainerStatus
 	musterv1ContainerStatus.Name = source.Name
 	musterv1ContainerStatus.Id = source.ID
 	musterv1ContainerStatus.Image = source.Image
@@ -2832,21 +3052,21 @@ func (c *encoding) specContainerStatusToPMusterv1ContainerStatus(source spec.Con
 	musterv1ContainerStatus.ImageId = source.ImageID
 	return &musterv1ContainerStatus
 }
-func (c *encoding) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v1.DnsOption {
-	var musterv1DnsOption v1.DnsOption
+func (c *encoding) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v11.DnsOption {
+	var musterv1DnsOption v11.DnsOption
 	musterv1DnsOption.Name = source.Name
 	musterv1DnsOption.Value = source.Value
 	return &musterv1DnsOption
 }
-func (c *encoding) specEndpointPortToPMusterv1EndpointPort(source spec.EndpointPort) *v1.EndpointPort {
-	var musterv1EndpointPort v1.EndpointPort
+func (c *encoding) specEndpointPortToPMusterv1EndpointPort(source spec.EndpointPort) *v11.EndpointPort {
+	var musterv1EndpointPort v11.EndpointPort
 	musterv1EndpointPort.Name = source.Name
 	musterv1EndpointPort.Protocol = encodeProtocol(source.Protocol)
 	musterv1EndpointPort.Port = source.Port
 	return &musterv1EndpointPort
 }
-func (c *encoding) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v1.Endpoint {
-	var musterv1Endpoint v1.Endpoint
+func (c *encoding) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v11.Endpoint {
+	var musterv1Endpoint v11.Endpoint
 	musterv1Endpoint.Ip = source.IP
 	musterv1Endpoint.Ready = source.Ready
 	musterv1Endpoint.Pod = source.Pod
@@ -2855,23 +3075,23 @@ func (c *encoding) specEndpointToPMusterv1Endpoint(source spec.Endpoint) *v1.End
 	musterv1Endpoint.Hostname = source.Hostname
 	musterv1Endpoint.HostnameIsAlias = source.HostnameIsAlias
 	if source.Ports != nil {
-		musterv1Endpoint.Ports = make([]*v1.EndpointPort, len(source.Ports))
+		musterv1Endpoint.Ports = make([]*v11.EndpointPort, len(source.Ports))
 		for i := 0; i < len(source.Ports); i++ {
 			musterv1Endpoint.Ports[i] = c.specEndpointPortToPMusterv1EndpointPort(source.Ports[i])
 		}
 	}
 	return &musterv1Endpoint
 }
-func (c *encoding) specEnvFromToPMusterv1EnvFrom(source spec.EnvFrom) *v1.EnvFrom {
-	var musterv1EnvFrom v1.EnvFrom
+func (c *encoding) specEnvFromToPMusterv1EnvFrom(source spec.EnvFrom) *v11.EnvFrom {
+	var musterv1EnvFrom v11.EnvFrom
 	musterv1EnvFrom.Prefix = source.Prefix
 	musterv1EnvFrom.Kind = encodeConfigKind(source.Kind)
 	musterv1EnvFrom.Name = source.Name
 	musterv1EnvFrom.Optional = source.Optional
 	return &musterv1EnvFrom
 }
-func (c *encoding) specEnvVarToPMusterv1EnvVar(source spec.EnvVar) *v1.EnvVar {
-	var musterv1EnvVar v1.EnvVar
+func (c *encoding) specEnvVarToPMusterv1EnvVar(source spec.EnvVar) *v11.EnvVar {
+	var musterv1EnvVar v11.EnvVar
 	musterv1EnvVar.Name = source.Name
 	musterv1EnvVar.Value = source.Value
 	musterv1EnvVar.FieldPath = source.FieldPath
@@ -2879,8 +3099,8 @@ func (c *encoding) specEnvVarToPMusterv1EnvVar(source spec.EnvVar) *v1.EnvVar {
 	musterv1EnvVar.Resource = c.pSpecResourceRefToPMusterv1ResourceReference(source.Resource)
 	return &musterv1EnvVar
 }
-func (c *encoding) specFileItemToPMusterv1FileItem(source spec.FileItem) *v1.FileItem {
-	var musterv1FileItem v1.FileItem
+func (c *encoding) specFileItemToPMusterv1FileItem(source spec.FileItem) *v11.FileItem {
+	var musterv1FileItem v11.FileItem
 	musterv1FileItem.Key = source.Key
 	musterv1FileItem.Path = source.Path
 	musterv1FileItem.Mode = source.Mode
@@ -2888,67 +3108,67 @@ func (c *encoding) specFileItemToPMusterv1FileItem(source spec.FileItem) *v1.Fil
 	musterv1FileItem.Resource = c.pSpecResourceRefToPMusterv1ResourceReference(source.Resource)
 	return &musterv1FileItem
 }
-func (c *encoding) specFileSourceToPMusterv1FileSource(source spec.FileSource) *v1.FileSource {
-	var musterv1FileSource v1.FileSource
+func (c *encoding) specFileSourceToPMusterv1FileSource(source spec.FileSource) *v11.FileSource {
+	var musterv1FileSource v11.FileSource
 	musterv1FileSource.Kind = encodeFilesKind(source.Kind)
 	musterv1FileSource.Name = source.Name
 	musterv1FileSource.Optional = source.Optional
 	if source.Items != nil {
-		musterv1FileSource.Items = make([]*v1.FileItem, len(source.Items))
+		musterv1FileSource.Items = make([]*v11.FileItem, len(source.Items))
 		for i := 0; i < len(source.Items); i++ {
 			musterv1FileSource.Items[i] = c.specFileItemToPMusterv1FileItem(source.Items[i])
 		}
 	}
 	return &musterv1FileSource
 }
-func (c *encoding) specHeaderToPMusterv1HttpHeader(source spec.Header) *v1.HttpHeader {
-	var musterv1HttpHeader v1.HttpHeader
+func (c *encoding) specHeaderToPMusterv1HttpHeader(source spec.Header) *v11.HttpHeader {
+	var musterv1HttpHeader v11.HttpHeader
 	musterv1HttpHeader.Name = source.Name
 	musterv1HttpHeader.Value = source.Value
 	return &musterv1HttpHeader
 }
-func (c *encoding) specHostAliasToPMusterv1HostAlias(source spec.HostAlias) *v1.HostAlias {
-	var musterv1HostAlias v1.HostAlias
+func (c *encoding) specHostAliasToPMusterv1HostAlias(source spec.HostAlias) *v11.HostAlias {
+	var musterv1HostAlias v11.HostAlias
 	musterv1HostAlias.Ip = source.IP
 	musterv1HostAlias.Hostnames = source.Hostnames
 	return &musterv1HostAlias
 }
-func (c *encoding) specHostPolicyToPMusterv1HostPolicy(source spec.HostPolicy) *v1.HostPolicy {
-	var musterv1HostPolicy v1.HostPolicy
+func (c *encoding) specHostPolicyToPMusterv1HostPolicy(source spec.HostPolicy) *v11.HostPolicy {
+	var musterv1HostPolicy v11.HostPolicy
 	musterv1HostPolicy.RequireImage = source.RequireImage
 	musterv1HostPolicy.Users = source.Users
 	musterv1HostPolicy.Groups = source.Groups
 	return &musterv1HostPolicy
 }
-func (c *encoding) specJSONAssertionToPMusterv1JsonAssertion(source spec.JSONAssertion) *v1.JsonAssertion {
-	var musterv1JsonAssertion v1.JsonAssertion
+func (c *encoding) specJSONAssertionToPMusterv1JsonAssertion(source spec.JSONAssertion) *v11.JsonAssertion {
+	var musterv1JsonAssertion v11.JsonAssertion
 	musterv1JsonAssertion.Path = source.Path
 	musterv1JsonAssertion.Equals = source.Equals
 	return &musterv1JsonAssertion
 }
-func (c *encoding) specMountToPMusterv1VolumeMount(source spec.Mount) *v1.VolumeMount {
-	var musterv1VolumeMount v1.VolumeMount
+func (c *encoding) specMountToPMusterv1VolumeMount(source spec.Mount) *v11.VolumeMount {
+	var musterv1VolumeMount v11.VolumeMount
 	musterv1VolumeMount.Volume = source.Volume
 	musterv1VolumeMount.Path = source.Path
 	musterv1VolumeMount.ReadOnly = source.ReadOnly
 	musterv1VolumeMount.SubPath = source.SubPath
 	return &musterv1VolumeMount
 }
-func (c *encoding) specNodeImageToPMusterv1NodeImage(source spec.NodeImage) *v1.NodeImage {
-	var musterv1NodeImage v1.NodeImage
+func (c *encoding) specNodeImageToPMusterv1NodeImage(source spec.NodeImage) *v11.NodeImage {
+	var musterv1NodeImage v11.NodeImage
 	musterv1NodeImage.Names = source.Names
 	musterv1NodeImage.SizeBytes = source.SizeBytes
 	return &musterv1NodeImage
 }
-func (c *encoding) specNodeRequirementToPMusterv1NodeRequirement(source spec.NodeRequirement) *v1.NodeRequirement {
-	var musterv1NodeRequirement v1.NodeRequirement
+func (c *encoding) specNodeRequirementToPMusterv1NodeRequirement(source spec.NodeRequirement) *v11.NodeRequirement {
+	var musterv1NodeRequirement v11.NodeRequirement
 	musterv1NodeRequirement.Key = source.Key
 	musterv1NodeRequirement.Operator = encodeNodeOperator(source.Operator)
 	musterv1NodeRequirement.Values = source.Values
 	return &musterv1NodeRequirement
 }
-func (c *encoding) specNodeVoteToPMusterv1NodeVote(source spec.NodeVote) *v1.NodeVote {
-	var musterv1NodeVote v1.NodeVote
+func (c *encoding) specNodeVoteToPMusterv1NodeVote(source spec.NodeVote) *v11.NodeVote {
+	var musterv1NodeVote v11.NodeVote
 	musterv1NodeVote.Node = source.Node
 	musterv1NodeVote.Zone = source.Zone
 	musterv1NodeVote.Vote = encodeVote(source.Vote)
@@ -2957,8 +3177,8 @@ func (c *encoding) specNodeVoteToPMusterv1NodeVote(source spec.NodeVote) *v1.Nod
 	musterv1NodeVote.Missing = source.Missing
 	return &musterv1NodeVote
 }
-func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v1.ObjectReference {
-	var musterv1ObjectReference v1.ObjectReference
+func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v11.ObjectReference {
+	var musterv1ObjectReference v11.ObjectReference
 	musterv1ObjectReference.Kind = source.Kind
 	musterv1ObjectReference.Namespace = source.Namespace
 	musterv1ObjectReference.Name = source.Name
@@ -2966,77 +3186,108 @@ func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef
 	musterv1ObjectReference.FieldPath = source.FieldPath
 	return &musterv1ObjectReference
 }
-func (c *encoding) specPodTemplateToPMusterv1PodTemplate(source spec.PodTemplate) *v1.PodTemplate {
-	var musterv1PodTemplate v1.PodTemplate
+func (c *encoding) specPersistentVolumeClaimSpecToPMusterv1PersistentVolumeClaimSpec(source spec.PersistentVolumeClaimSpec) *v11.PersistentVolumeClaimSpec {
+	var musterv1PersistentVolumeClaimSpec v11.PersistentVolumeClaimSpec
+	if source.AccessModes != nil {
+		musterv1PersistentVolumeClaimSpec.AccessModes = make([]v11.AccessMode, len(source.AccessModes))
+		for i := 0; i < len(source.AccessModes); i++ {
+			musterv1PersistentVolumeClaimSpec.AccessModes[i] = encodeAccessMode(source.AccessModes[i])
+		}
+	}
+	musterv1PersistentVolumeClaimSpec.StorageClassName = source.StorageClassName
+	musterv1PersistentVolumeClaimSpec.StorageBytes = source.StorageBytes
+	return &musterv1PersistentVolumeClaimSpec
+}
+func (c *encoding) specPersistentVolumeClaimStatusToPMusterv1PersistentVolumeClaimStatus(source spec.PersistentVolumeClaimStatus) *v11.PersistentVolumeClaimStatus {
+	var musterv1PersistentVolumeClaimStatus v11.PersistentVolumeClaimStatus
+	musterv1PersistentVolumeClaimStatus.Phase = encodeClaimPhase(source.Phase)
+	musterv1PersistentVolumeClaimStatus.Node = source.Node
+	return &musterv1PersistentVolumeClaimStatus
+}
+func (c *encoding) specPodTemplateToPMusterv1PodTemplate(source spec.PodTemplate) *v11.PodTemplate {
+	var musterv1PodTemplate v11.PodTemplate
 	musterv1PodTemplate.Labels = source.Labels
 	musterv1PodTemplate.Annotations = source.Annotations
 	musterv1PodTemplate.Spec = c.podSpec(source.Spec)
 	return &musterv1PodTemplate
 }
-func (c *encoding) specPortToPMusterv1ContainerPort(source spec.Port) *v1.ContainerPort {
-	var musterv1ContainerPort v1.ContainerPort
+func (c *encoding) specPortToPMusterv1ContainerPort(source spec.Port) *v11.ContainerPort {
+	var musterv1ContainerPort v11.ContainerPort
 	musterv1ContainerPort.Name = source.Name
 	musterv1ContainerPort.Number = source.Number
 	musterv1ContainerPort.Protocol = encodeProtocol(source.Protocol)
 	musterv1ContainerPort.HostPort = source.HostPort
 	return &musterv1ContainerPort
 }
-func (c *encoding) specPreferredNodeTermToPMusterv1PreferredNodeTerm(source spec.PreferredNodeTerm) *v1.PreferredNodeTerm {
-	var musterv1PreferredNodeTerm v1.PreferredNodeTerm
+func (c *encoding) specPreferredNodeTermToPMusterv1PreferredNodeTerm(source spec.PreferredNodeTerm) *v11.PreferredNodeTerm {
+	var musterv1PreferredNodeTerm v11.PreferredNodeTerm
 	musterv1PreferredNodeTerm.Weight = source.Weight
 	musterv1PreferredNodeTerm.Term = c.nodeTerm(source.Term)
 	return &musterv1PreferredNodeTerm
 }
-func (c *encoding) specQueryResponseToPMusterv1QueryResponse(source spec.QueryResponse) *v1.QueryResponse {
-	var musterv1QueryResponse v1.QueryResponse
+func (c *encoding) specQueryResponseToPMusterv1QueryResponse(source spec.QueryResponse) *v11.QueryResponse {
+	var musterv1QueryResponse v11.QueryResponse
 	musterv1QueryResponse.Expect = source.Expect
 	musterv1QueryResponse.Send = source.Send
 	musterv1QueryResponse.StartTls = source.StartTLS
 	return &musterv1QueryResponse
 }
-func (c *encoding) specReservedPortsToPMusterv1ReservedPorts(source spec.ReservedPorts) *v1.ReservedPorts {
-	var musterv1ReservedPorts v1.ReservedPorts
+func (c *encoding) specReservedPortsToPMusterv1ReservedPorts(source spec.ReservedPorts) *v11.ReservedPorts {
+	var musterv1ReservedPorts v11.ReservedPorts
 	musterv1ReservedPorts.Muster = source.Muster
 	musterv1ReservedPorts.Tcp = source.TCP
 	musterv1ReservedPorts.Udp = source.UDP
 	return &musterv1ReservedPorts
 }
-func (c *encoding) specRestartRuleToPMusterv1RestartRule(source spec.RestartRule) *v1.RestartRule {
-	var musterv1RestartRule v1.RestartRule
+func (c *encoding) specRestartRuleToPMusterv1RestartRule(source spec.RestartRule) *v11.RestartRule {
+	var musterv1RestartRule v11.RestartRule
 	musterv1RestartRule.Action = encodeRestartAction(source.Action)
 	musterv1RestartRule.In = source.In
 	musterv1RestartRule.ExitCodes = source.ExitCodes
 	return &musterv1RestartRule
 }
-func (c *encoding) specSelectorExpressionToPMusterv1LabelExpression(source spec.SelectorExpression) *v1.LabelExpression {
-	var musterv1LabelExpression v1.LabelExpression
+func (c *encoding) specSelectorExpressionToPMusterv1LabelExpression(source spec.SelectorExpression) *v11.LabelExpression {
+	var musterv1LabelExpression v11.LabelExpression
 	musterv1LabelExpression.Key = source.Key
 	musterv1LabelExpression.Operator = encodeSelectorOperator(source.Operator)
 	musterv1LabelExpression.Values = source.Values
 	return &musterv1LabelExpression
 }
-func (c *encoding) specStrategyToPMusterv1DeploymentStrategy(source spec.Strategy) *v1.DeploymentStrategy {
-	var musterv1DeploymentStrategy v1.DeploymentStrategy
+func (c *encoding) specStatefulSetStatusToPMusterv1StatefulSetStatus(source spec.StatefulSetStatus) *v11.StatefulSetStatus {
+	var musterv1StatefulSetStatus v11.StatefulSetStatus
+	musterv1StatefulSetStatus.ObservedGeneration = source.ObservedGeneration
+	musterv1StatefulSetStatus.Replicas = source.Replicas
+	musterv1StatefulSetStatus.ReadyReplicas = source.ReadyReplicas
+	musterv1StatefulSetStatus.AvailableReplicas = source.AvailableReplicas
+	musterv1StatefulSetStatus.CurrentReplicas = source.CurrentReplicas
+	musterv1StatefulSetStatus.UpdatedReplicas = source.UpdatedReplicas
+	musterv1StatefulSetStatus.CurrentRevision = source.CurrentRevision
+	musterv1StatefulSetStatus.UpdateRevision = source.UpdateRevision
+	musterv1StatefulSetStatus.Revision = source.Revision
+	return &musterv1StatefulSetStatus
+}
+func (c *encoding) specStrategyToPMusterv1DeploymentStrategy(source spec.Strategy) *v11.DeploymentStrategy {
+	var musterv1DeploymentStrategy v11.DeploymentStrategy
 	musterv1DeploymentStrategy.Type = encodeStrategyType(source.Type)
 	musterv1DeploymentStrategy.MaxSurge = encodeIntOrPercent(source.MaxSurge)
 	musterv1DeploymentStrategy.MaxUnavailable = encodeIntOrPercent(source.MaxUnavailable)
 	return &musterv1DeploymentStrategy
 }
-func (c *encoding) specSysctlToPMusterv1Sysctl(source spec.Sysctl) *v1.Sysctl {
-	var musterv1Sysctl v1.Sysctl
+func (c *encoding) specSysctlToPMusterv1Sysctl(source spec.Sysctl) *v11.Sysctl {
+	var musterv1Sysctl v11.Sysctl
 	musterv1Sysctl.Name = source.Name
 	musterv1Sysctl.Value = source.Value
 	return &musterv1Sysctl
 }
-func (c *encoding) specTaintToPMusterv1Taint(source spec.Taint) *v1.Taint {
-	var musterv1Taint v1.Taint
+func (c *encoding) specTaintToPMusterv1Taint(source spec.Taint) *v11.Taint {
+	var musterv1Taint v11.Taint
 	musterv1Taint.Key = source.Key
 	musterv1Taint.Value = source.Value
 	musterv1Taint.Effect = encodeTaintEffect(source.Effect)
 	return &musterv1Taint
 }
-func (c *encoding) specTerminatedToPMusterv1ContainerTerminated(source spec.Terminated) *v1.ContainerTerminated {
-	var musterv1ContainerTerminated v1.ContainerTerminated
+func (c *encoding) specTerminatedToPMusterv1ContainerTerminated(source spec.Terminated) *v11.ContainerTerminated {
+	var musterv1ContainerTerminated v11.ContainerTerminated
 	musterv1ContainerTerminated.ExitCode = source.ExitCode
 	musterv1ContainerTerminated.Signal = source.Signal
 	musterv1ContainerTerminated.Reason = source.Reason
@@ -3046,17 +3297,25 @@ func (c *encoding) specTerminatedToPMusterv1ContainerTerminated(source spec.Term
 	musterv1ContainerTerminated.Id = source.ID
 	return &musterv1ContainerTerminated
 }
-func (c *encoding) specVolumeToPMusterv1Volume(source spec.Volume) *v1.Volume {
-	var musterv1Volume v1.Volume
+func (c *encoding) specUpdateStrategyToPMusterv1StatefulSetUpdateStrategy(source spec.UpdateStrategy) *v11.StatefulSetUpdateStrategy {
+	var musterv1StatefulSetUpdateStrategy v11.StatefulSetUpdateStrategy
+	musterv1StatefulSetUpdateStrategy.Type = encodeUpdateType(source.Type)
+	musterv1StatefulSetUpdateStrategy.Partition = source.Partition
+	musterv1StatefulSetUpdateStrategy.MaxUnavailable = encodeIntOrPercent(source.MaxUnavailable)
+	return &musterv1StatefulSetUpdateStrategy
+}
+func (c *encoding) specVolumeToPMusterv1Volume(source spec.Volume) *v11.Volume {
+	var musterv1Volume v11.Volume
 	musterv1Volume.Name = source.Name
 	musterv1Volume.HostPath = source.HostPath
 	musterv1Volume.HostPathType = encodeHostPathType(source.HostPathType)
 	musterv1Volume.EmptyDir = c.emptyDir(source.EmptyDir)
 	musterv1Volume.Files = c.pSpecFilesToPMusterv1FilesVolume(source.Files)
+	musterv1Volume.Claim = c.pSpecClaimVolumeToPMusterv1ClaimVolume(source.Claim)
 	return &musterv1Volume
 }
-func (c *encoding) specVoteReportToPAgentv1VoteReport(source spec.VoteReport) *v11.VoteReport {
-	var agentv1VoteReport v11.VoteReport
+func (c *encoding) specVoteReportToPAgentv1VoteReport(source spec.VoteReport) *v1.VoteReport {
+	var agentv1VoteReport v1.VoteReport
 	agentv1VoteReport.Handle = source.Handle
 	agentv1VoteReport.Vote = encodeVote(source.Vote)
 	agentv1VoteReport.Since = encodeTime(source.Since)
@@ -3064,14 +3323,14 @@ func (c *encoding) specVoteReportToPAgentv1VoteReport(source spec.VoteReport) *v
 	agentv1VoteReport.Resent = source.Resent
 	return &agentv1VoteReport
 }
-func (c *encoding) specWeightedPodTermToPMusterv1WeightedPodTerm(source spec.WeightedPodTerm) *v1.WeightedPodTerm {
-	var musterv1WeightedPodTerm v1.WeightedPodTerm
+func (c *encoding) specWeightedPodTermToPMusterv1WeightedPodTerm(source spec.WeightedPodTerm) *v11.WeightedPodTerm {
+	var musterv1WeightedPodTerm v11.WeightedPodTerm
 	musterv1WeightedPodTerm.Weight = source.Weight
 	musterv1WeightedPodTerm.Term = c.podTerm(source.Term)
 	return &musterv1WeightedPodTerm
 }
-func (c *encoding) spreadConstraint(source spec.SpreadConstraint) *v1.TopologySpreadConstraint {
-	var musterv1TopologySpreadConstraint v1.TopologySpreadConstraint
+func (c *encoding) spreadConstraint(source spec.SpreadConstraint) *v11.TopologySpreadConstraint {
+	var musterv1TopologySpreadConstraint v11.TopologySpreadConstraint
 	musterv1TopologySpreadConstraint.MaxSkew = source.MaxSkew
 	musterv1TopologySpreadConstraint.TopologyKey = source.TopologyKey
 	musterv1TopologySpreadConstraint.WhenUnsatisfiable = encodeUnsatisfiable(source.WhenUnsatisfiable)
@@ -3082,41 +3341,89 @@ func (c *encoding) spreadConstraint(source spec.SpreadConstraint) *v1.TopologySp
 	musterv1TopologySpreadConstraint.MatchLabelKeys = source.MatchLabelKeys
 	return &musterv1TopologySpreadConstraint
 }
-func (c *encoding) stop(source *spec.Stop) *v1.Stop {
-	var pMusterv1Stop *v1.Stop
+func (c *encoding) statefulSet(source *spec.StatefulSet) *v11.StatefulSet {
+	var pMusterv1StatefulSet *v11.StatefulSet
 	if source != nil {
-		var musterv1Stop v1.Stop
+		var musterv1StatefulSet v11.StatefulSet
+		musterv1StatefulSet.Meta = c.meta((*source).Meta)
+		musterv1StatefulSet.Spec = c.statefulSetSpec((*source).Spec)
+		musterv1StatefulSet.Status = c.specStatefulSetStatusToPMusterv1StatefulSetStatus((*source).Status)
+		pMusterv1StatefulSet = &musterv1StatefulSet
+	}
+	return pMusterv1StatefulSet
+}
+func (c *encoding) statefulSetSpec(source spec.StatefulSetSpec) *v11.StatefulSetSpec {
+	var musterv1StatefulSetSpec v11.StatefulSetSpec
+	pInt32 := source.Replicas
+	musterv1StatefulSetSpec.Replicas = &pInt32
+	musterv1StatefulSetSpec.Selector = encodeSelector(source.Selector)
+	musterv1StatefulSetSpec.Template = c.specPodTemplateToPMusterv1PodTemplate(source.Template)
+	if source.VolumeClaimTemplates != nil {
+		musterv1StatefulSetSpec.VolumeClaimTemplates = make([]*v11.ClaimTemplate, len(source.VolumeClaimTemplates))
+		for i := 0; i < len(source.VolumeClaimTemplates); i++ {
+			musterv1StatefulSetSpec.VolumeClaimTemplates[i] = c.specClaimTemplateToPMusterv1ClaimTemplate(source.VolumeClaimTemplates[i])
+		}
+	}
+	musterv1StatefulSetSpec.ServiceName = source.ServiceName
+	musterv1StatefulSetSpec.PodManagementPolicy = encodePodManagement(source.PodManagementPolicy)
+	musterv1StatefulSetSpec.UpdateStrategy = c.specUpdateStrategyToPMusterv1StatefulSetUpdateStrategy(source.UpdateStrategy)
+	musterv1StatefulSetSpec.MinReady = unsetIfZero(source.MinReady)
+	musterv1StatefulSetSpec.RevisionHistoryLimit = source.RevisionHistoryLimit
+	musterv1StatefulSetSpec.OrdinalsStart = source.OrdinalsStart
+	return &musterv1StatefulSetSpec
+}
+func (c *encoding) statefulSetStatus(source *spec.StatefulSetStatus) *v11.StatefulSetStatus {
+	var pMusterv1StatefulSetStatus *v11.StatefulSetStatus
+	if source != nil {
+		var musterv1StatefulSetStatus v11.StatefulSetStatus
+		musterv1StatefulSetStatus.ObservedGeneration = (*source).ObservedGeneration
+		musterv1StatefulSetStatus.Replicas = (*source).Replicas
+		musterv1StatefulSetStatus.ReadyReplicas = (*source).ReadyReplicas
+		musterv1StatefulSetStatus.AvailableReplicas = (*source).AvailableReplicas
+		musterv1StatefulSetStatus.CurrentReplicas = (*source).CurrentReplicas
+		musterv1StatefulSetStatus.UpdatedReplicas = (*source).UpdatedReplicas
+		musterv1StatefulSetStatus.CurrentRevision = (*source).CurrentRevision
+		musterv1StatefulSetStatus.UpdateRevision = (*source).UpdateRevision
+		musterv1StatefulSetStatus.Revision = (*source).Revision
+		pMusterv1StatefulSetStatus = &musterv1StatefulSetStatus
+	}
+	return pMusterv1StatefulSetStatus
+}
+func (c *encoding) stop(source *spec.Stop) *v11.Stop {
+	var pMusterv1Stop *v11.Stop
+	if source != nil {
+		var musterv1Stop v11.Stop
 		musterv1Stop.Epoch = (*source).Epoch
 		musterv1Stop.Reason = encodeStopReason((*source).Reason)
 		pMusterv1Stop = &musterv1Stop
 	}
 	return pMusterv1Stop
 }
-func (c *encoding) taints(source []spec.Taint) []*v1.Taint {
-	var pMusterv1TaintList []*v1.Taint
+func (c *encoding) taints(source []spec.Taint) []*v11.Taint {
+	var pMusterv1TaintList []*v11.Taint
 	if source != nil {
-		pMusterv1TaintList = make([]*v1.Taint, len(source))
+		pMusterv1TaintList = make([]*v11.Taint, len(source))
 		for i := 0; i < len(source); i++ {
 			pMusterv1TaintList[i] = c.specTaintToPMusterv1Taint(source[i])
 		}
 	}
 	return pMusterv1TaintList
 }
-func (c *encoding) targetRecord(source *spec.TargetRecord) *v1.TargetRecord {
-	var pMusterv1TargetRecord *v1.TargetRecord
+func (c *encoding) targetRecord(source *spec.TargetRecord) *v11.TargetRecord {
+	var pMusterv1TargetRecord *v11.TargetRecord
 	if source != nil {
-		var musterv1TargetRecord v1.TargetRecord
+		var musterv1TargetRecord v11.TargetRecord
 		musterv1TargetRecord.CheckUid = (*source).CheckUID
 		musterv1TargetRecord.Target = (*source).Target
 		musterv1TargetRecord.CreateTime = encodeTime((*source).CreateTime)
 		if (*source).Transitions != nil {
-			musterv1TargetRecord.Transitions = make([]*v1.CheckTransition, len((*source).Transitions))
+			musterv1TargetRecord.Transitions = make([]*v11.CheckTransition, len((*source).Transitions))
 			for i := 0; i < len((*source).Transitions); i++ {
 				musterv1TargetRecord.Transitions[i] = c.specCheckTransitionToPMusterv1CheckTransition((*source).Transitions[i])
 			}
 		}
 		if (*source).Days != nil {
-			musterv1TargetRecord.Days = make([]*v1.CheckDay, len((*source).Days))
+			musterv1TargetRecord.Days = make([]*v11.CheckDay, len((*source).Days))
 			for j := 0; j < len((*source).Days); j++ {
 				musterv1TargetRecord.Days[j] = c.specCheckDayToPMusterv1CheckDay((*source).Days[j])
 			}
@@ -3125,20 +3432,20 @@ func (c *encoding) targetRecord(source *spec.TargetRecord) *v1.TargetRecord {
 	}
 	return pMusterv1TargetRecord
 }
-func (c *encoding) tcp(source *spec.TCPAction) *v1.TcpSocketAction {
-	var pMusterv1TcpSocketAction *v1.TcpSocketAction
+func (c *encoding) tcp(source *spec.TCPAction) *v11.TcpSocketAction {
+	var pMusterv1TcpSocketAction *v11.TcpSocketAction
 	if source != nil {
-		var musterv1TcpSocketAction v1.TcpSocketAction
+		var musterv1TcpSocketAction v11.TcpSocketAction
 		musterv1TcpSocketAction.Host = (*source).Host
 		musterv1TcpSocketAction.Port = encodePortRef((*source).Port)
 		pMusterv1TcpSocketAction = &musterv1TcpSocketAction
 	}
 	return pMusterv1TcpSocketAction
 }
-func (c *encoding) terminated(source *spec.Terminated) *v1.ContainerTerminated {
-	var pMusterv1ContainerTerminated *v1.ContainerTerminated
+func (c *encoding) terminated(source *spec.Terminated) *v11.ContainerTerminated {
+	var pMusterv1ContainerTerminated *v11.ContainerTerminated
 	if source != nil {
-		var musterv1ContainerTerminated v1.ContainerTerminated
+		var musterv1ContainerTerminated v11.ContainerTerminated
 		musterv1ContainerTerminated.ExitCode = (*source).ExitCode
 		musterv1ContainerTerminated.Signal = (*source).Signal
 		musterv1ContainerTerminated.Reason = (*source).Reason
@@ -3150,8 +3457,8 @@ func (c *encoding) terminated(source *spec.Terminated) *v1.ContainerTerminated {
 	}
 	return pMusterv1ContainerTerminated
 }
-func (c *encoding) terminationRecord(source spec.TerminationRecord) *v11.TerminationRecord {
-	var agentv1TerminationRecord v11.TerminationRecord
+func (c *encoding) terminationRecord(source spec.TerminationRecord) *v1.TerminationRecord {
+	var agentv1TerminationRecord v1.TerminationRecord
 	agentv1TerminationRecord.Attempt = source.Attempt
 	agentv1TerminationRecord.Terminated = c.specTerminatedToPMusterv1ContainerTerminated(source.Terminated)
 	agentv1TerminationRecord.Probe = encodeProbeKind(source.Probe)
@@ -3164,8 +3471,8 @@ func (c *encoding) terminationRecord(source spec.TerminationRecord) *v11.Termina
 	agentv1TerminationRecord.Hint = source.Hint
 	return &agentv1TerminationRecord
 }
-func (c *encoding) toleration(source spec.Toleration) *v1.Toleration {
-	var musterv1Toleration v1.Toleration
+func (c *encoding) toleration(source spec.Toleration) *v11.Toleration {
+	var musterv1Toleration v11.Toleration
 	musterv1Toleration.Key = source.Key
 	musterv1Toleration.Operator = encodeTolerationOperator(source.Operator)
 	musterv1Toleration.Value = source.Value
@@ -3173,8 +3480,8 @@ func (c *encoding) toleration(source spec.Toleration) *v1.Toleration {
 	musterv1Toleration.TolerationSeconds = source.Seconds
 	return &musterv1Toleration
 }
-func (c *encoding) verdictChange(source spec.VerdictChange) *v1.VerdictChange {
-	var musterv1VerdictChange v1.VerdictChange
+func (c *encoding) verdictChange(source spec.VerdictChange) *v11.VerdictChange {
+	var musterv1VerdictChange v11.VerdictChange
 	musterv1VerdictChange.Time = encodeTime(source.Time)
 	musterv1VerdictChange.Container = source.Container
 	musterv1VerdictChange.Kind = encodeProbeKind(source.Kind)
@@ -3185,20 +3492,20 @@ func (c *encoding) verdictChange(source spec.VerdictChange) *v1.VerdictChange {
 	musterv1VerdictChange.Epoch = source.Epoch
 	return &musterv1VerdictChange
 }
-func (c *encoding) voteReports(source []spec.VoteReport) []*v11.VoteReport {
-	var pAgentv1VoteReportList []*v11.VoteReport
+func (c *encoding) voteReports(source []spec.VoteReport) []*v1.VoteReport {
+	var pAgentv1VoteReportList []*v1.VoteReport
 	if source != nil {
-		pAgentv1VoteReportList = make([]*v11.VoteReport, len(source))
+		pAgentv1VoteReportList = make([]*v1.VoteReport, len(source))
 		for i := 0; i < len(source); i++ {
 			pAgentv1VoteReportList[i] = c.specVoteReportToPAgentv1VoteReport(source[i])
 		}
 	}
 	return pAgentv1VoteReportList
 }
-func (c *encoding) waiting(source *spec.Waiting) *v1.ContainerWaiting {
-	var pMusterv1ContainerWaiting *v1.ContainerWaiting
+func (c *encoding) waiting(source *spec.Waiting) *v11.ContainerWaiting {
+	var pMusterv1ContainerWaiting *v11.ContainerWaiting
 	if source != nil {
-		var musterv1ContainerWaiting v1.ContainerWaiting
+		var musterv1ContainerWaiting v11.ContainerWaiting
 		musterv1ContainerWaiting.Reason = (*source).Reason
 		musterv1ContainerWaiting.Message = (*source).Message
 		pMusterv1ContainerWaiting = &musterv1ContainerWaiting

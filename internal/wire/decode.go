@@ -100,9 +100,17 @@ type decoder interface {
 	// goverter:map ReadyReplicas Ready
 	// goverter:map AvailableReplicas Available
 	deploymentStatus(p *parser, pb *musterv1.DeploymentStatus) spec.DeploymentStatus
-	// goverter:map DeploymentUid Deployment
+	// goverter:map DeploymentUid Owner
 	// goverter:map TemplateHash Hash
-	deploymentRevision(p *parser, pb *musterv1.DeploymentRevision) *spec.DeploymentRevision
+	deploymentRevision(p *parser, pb *musterv1.DeploymentRevision) *spec.ControllerRevision
+
+	statefulSet(p *parser, pb *musterv1.StatefulSet) *spec.StatefulSet
+	// goverter:default unsetStatefulSetSpec
+	statefulSetSpec(p *parser, pb *musterv1.StatefulSetSpec) spec.StatefulSetSpec
+	statefulSetStatus(p *parser, pb *musterv1.StatefulSetStatus) *spec.StatefulSetStatus
+	claim(p *parser, pb *musterv1.PersistentVolumeClaim) *spec.PersistentVolumeClaim
+	persistentVolume(p *parser, pb *musterv1.PersistentVolume) *spec.PersistentVolume
+	assignedVolumes([]*agentv1.AssignedVolume) []spec.AssignedVolume
 
 	serviceAccount(p *parser, pb *musterv1.ServiceAccount) *spec.ServiceAccount
 
@@ -154,6 +162,10 @@ func unsetTemplate() spec.PodTemplate { return spec.PodTemplate{Spec: unsetPodSp
 
 func unsetDeploymentSpec() spec.DeploymentSpec {
 	return spec.DeploymentSpec{Replicas: 1, Template: unsetTemplate()}
+}
+
+func unsetStatefulSetSpec() spec.StatefulSetSpec {
+	return spec.StatefulSetSpec{Replicas: 1, Template: unsetTemplate()}
 }
 
 func containerResources(pb *musterv1.Container) spec.Resources { return dec.resources(pb) }

@@ -109,9 +109,17 @@ type encoder interface {
 	// goverter:map Ready ReadyReplicas
 	// goverter:map Available AvailableReplicas
 	deploymentStatus(spec.DeploymentStatus) *musterv1.DeploymentStatus
-	// goverter:map Deployment DeploymentUid
+	// goverter:map Owner DeploymentUid
 	// goverter:map Hash TemplateHash
-	deploymentRevision(*spec.DeploymentRevision) *musterv1.DeploymentRevision
+	deploymentRevision(*spec.ControllerRevision) *musterv1.DeploymentRevision
+
+	statefulSet(*spec.StatefulSet) *musterv1.StatefulSet
+	// goverter:map MinReady | unsetIfZero
+	statefulSetSpec(spec.StatefulSetSpec) *musterv1.StatefulSetSpec
+	statefulSetStatus(*spec.StatefulSetStatus) *musterv1.StatefulSetStatus
+	claim(*spec.PersistentVolumeClaim) *musterv1.PersistentVolumeClaim
+	persistentVolume(*spec.PersistentVolume) *musterv1.PersistentVolume
+	assignedVolumes([]spec.AssignedVolume) []*agentv1.AssignedVolume
 
 	serviceAccount(*spec.ServiceAccount) *musterv1.ServiceAccount
 

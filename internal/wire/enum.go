@@ -53,6 +53,11 @@ var (
 	encodeStrategyType, decodeStrategyType       = byText[musterv1.DeploymentStrategy_Type, spec.StrategyType](optional)
 	encodeUnhealthyPolicy, decodeUnhealthyPolicy = byText[musterv1.UnhealthyPodEvictionPolicy, spec.UnhealthyPodPolicy](optional)
 
+	encodeUpdateType, decodeUpdateType       = byText[musterv1.StatefulSetUpdateStrategy_Type, spec.StrategyType](optional)
+	encodePodManagement, decodePodManagement = byText[musterv1.PodManagementPolicy, spec.PodManagementPolicy](optional)
+	encodeAccessMode, decodeAccessMode       = byText[musterv1.AccessMode, spec.AccessMode](required)
+	encodeClaimPhase, decodeClaimPhase       = byText[musterv1.ClaimPhase, spec.ClaimPhase](optional)
+
 	encodeSelectorOperator, decodeSelectorOperator     = byText[musterv1.LabelExpression_Operator, spec.SelectorOperator](required)
 	encodeNodeOperator, decodeNodeOperator             = byText[musterv1.NodeRequirement_Operator, spec.NodeOperator](optional)
 	encodeTolerationOperator, decodeTolerationOperator = byText[musterv1.Toleration_Operator, spec.TolerationOperator](optional)

@@ -15,6 +15,7 @@ import (
 	"net/netip"
 	"strings"
 
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -64,9 +65,35 @@ func DeploymentFromProto(pb *musterv1.Deployment) (*spec.Deployment, error) {
 	return parse(pb, dec.deployment)
 }
 
-// DeploymentRevisionToProto converts a revision of a Deployment.
-func DeploymentRevisionToProto(v *spec.DeploymentRevision) *musterv1.DeploymentRevision {
+// DeploymentRevisionToProto converts a revision of a workload.
+func DeploymentRevisionToProto(v *spec.ControllerRevision) *musterv1.DeploymentRevision {
 	return enc.deploymentRevision(v)
+}
+
+// StatefulSetToProto converts a StatefulSet with its status.
+func StatefulSetToProto(v *spec.StatefulSet) *musterv1.StatefulSet { return enc.statefulSet(v) }
+
+// StatefulSetFromProto is the inverse of StatefulSetToProto. An unset replica count becomes 1.
+func StatefulSetFromProto(pb *musterv1.StatefulSet) (*spec.StatefulSet, error) {
+	return parse(pb, dec.statefulSet)
+}
+
+// ClaimToProto converts a claim with its status.
+func ClaimToProto(v *spec.PersistentVolumeClaim) *musterv1.PersistentVolumeClaim { return enc.claim(v) }
+
+// ClaimFromProto is the inverse of ClaimToProto.
+func ClaimFromProto(pb *musterv1.PersistentVolumeClaim) (*spec.PersistentVolumeClaim, error) {
+	return parse(pb, dec.claim)
+}
+
+// AssignedVolumesToProto converts the volumes of an assignment.
+func AssignedVolumesToProto(v []spec.AssignedVolume) []*agentv1.AssignedVolume {
+	return enc.assignedVolumes(v)
+}
+
+// AssignedVolumesFromProto is the inverse of AssignedVolumesToProto.
+func AssignedVolumesFromProto(pb []*agentv1.AssignedVolume) []spec.AssignedVolume {
+	return dec.assignedVolumes(pb)
 }
 
 // PodDisruptionBudgetToProto converts a budget and its status, which may be nil.
@@ -141,6 +168,9 @@ func NodeInfoFromProto(pb *musterv1.NodeInfo) (*spec.NodeInfo, error) {
 	}
 	if n := len(pb.GetNoSpaceFor()); n > spec.MaxNoSpaceFor {
 		return nil, fmt.Errorf("no_space_for: %d, at most %d", n, spec.MaxNoSpaceFor)
+	}
+	if n := len(pb.GetVolumes()); n > spec.MaxNodeVolumes {
+		return nil, fmt.Errorf("volumes: %d, at most %d", n, spec.MaxNodeVolumes)
 	}
 	ports, policy := pb.GetReservedPorts(), pb.GetHostPolicy()
 	if n := max(len(ports.GetMuster()), len(ports.GetTcp()), len(ports.GetUdp())); n > spec.MaxReservedPorts {

@@ -62,7 +62,7 @@ var records = map[string]func(*rapid.T) any{
 	},
 	"deployments":     func(t *rapid.T) any { return drawRecord[spec.Deployment](t) },
 	"deploystate":     func(t *rapid.T) any { return drawRecord[spec.DeploymentStatus](t) },
-	"deployrevisions": func(t *rapid.T) any { return drawRecord[spec.DeploymentRevision](t) },
+	"deployrevisions": func(t *rapid.T) any { return drawRecord[spec.ControllerRevision](t) },
 	"budgets":         func(t *rapid.T) any { return drawRecord[spec.PodDisruptionBudget](t) },
 	"budgetstate":     func(t *rapid.T) any { return drawRecord[spec.BudgetState](t) },
 	"events":          func(t *rapid.T) any { return drawRecord[spec.Event](t) },

@@ -62,6 +62,7 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 	c.Apply(sleepers("web", 2))
 	c.Eventually(30*time.Second, "the pods are ready", func() bool { return c.running("app=web", 2) })
 	c.Apply(podOn("node-1", "crashing", `command: ["false"]`))
+	c.Apply(strings.Replace(ledger, "\nspec:\n", "\nspec:\n  replicas: 0\n", 1))
 	c.KillMachine("node-2")
 	// This metric appears only if the scraper has a client certificate, which this test does not use. TestAlertsFireInPrometheus
 	// checks the metric.

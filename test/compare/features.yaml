@@ -15,6 +15,7 @@ excluded:
   metadata\.(creationTimestamp|deletion\w+|generation|managedFields|resourceVersion|selfLink|uid): only the server sets them
   spec\.(affinity|topologySpreadConstraints)\..*: they are for the scheduler, and the reference has none
   spec\.(preemptionPolicy|priorityClassName|schedulerName): they are for the scheduler, and muster ignores them
+  spec\.volumes\.persistentVolumeClaim\..*: they need a volume controller, and the reference has none
   spec\.containers\.lifecycle\.stopSignal: needs containerd 2.1
   spec\.containers\..*\.(httpGet\.protocol|grpc\.mode): newer than the reference
 

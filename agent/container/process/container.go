@@ -109,7 +109,7 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 			}
 		}
 		cfg.Mounts = append(cfg.Mounts, supervisor.Mount{
-			Source: source, Within: m.Within, SubPath: m.SubPath, Target: m.Target, ReadOnly: m.ReadOnly, HostPath: m.Volume == "",
+			Source: source, Within: m.Within, SubPath: m.SubPath, Target: m.Target, ReadOnly: m.ReadOnly, HostPath: m.Volume == "", Claim: m.Claim,
 		})
 	}
 	for _, g := range c.Groups {

@@ -286,26 +286,26 @@ func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 	return out, applied
 }
 
-// place returns the node that the scheduler would choose for an existing, unbound pod, or for one replica of a Deployment. For
+// place returns the node that the scheduler would choose for an existing, unbound pod, or for one replica of a workload. For
 // any other object, it returns "".
 func (x object) place(ctx context.Context, c *client) (node string, err error) {
 	trial := object{kind: podKind}
-	switch v := x.value.(type) {
-	case *musterv1.Pod:
+	switch w := kind.WorkloadOf(x.value); {
+	case x.kind == podKind:
 		live, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
 		if err != nil || live.GetPod().GetNode() != "" {
 			return "", err
 		}
-		trial.value = v
-	case *musterv1.Deployment:
-		if n := v.GetSpec().Replicas; n != nil && *n == 0 {
+		trial.value = x.value
+	case w != nil:
+		if n, _ := w.Replicas(); n == 0 {
 			return "", nil
 		}
-		pods, _, err := listPods(ctx, c, kind.Request{Namespace: x.namespace, LabelSelector: selectorOf(v)})
+		pods, _, err := listPods(ctx, c, kind.Request{Namespace: x.namespace, LabelSelector: selectorOf(w)})
 		if err != nil {
 			return "", err
 		}
-		template := v.GetSpec().GetTemplate()
+		template := w.GetTemplate()
 		meta := &musterv1.ObjectMeta{Namespace: x.namespace, Name: "muster-dry-run", Labels: template.GetLabels()}
 		// Give the dry-run pod the name of an existing replica. The scheduler then treats it as a replacement for that replica,
 		// and not as an additional pod.
@@ -315,11 +315,27 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 			}
 		}
 		trial.value = &musterv1.Pod{Meta: meta, Spec: template.GetSpec()}
+		if set, ok := x.value.(*musterv1.StatefulSet); ok {
+			if trial.value, err = withClaims(set, meta); err != nil {
+				return "", err
+			}
+		}
 	default:
 		return "", nil
 	}
 	r, _ := trial.dryRunCreate(ctx, c)
 	return r.node, r.err
+}
+
+// withClaims returns a pod of a StatefulSet, with the volumes of its claim templates.
+func withClaims(pb *musterv1.StatefulSet, meta *musterv1.ObjectMeta) (*musterv1.Pod, error) {
+	set, err := wire.StatefulSetFromProto(pb)
+	if err != nil {
+		return nil, err
+	}
+	pod := &spec.Pod{Spec: set.Template().Spec}
+	pod.Spec.Volumes = set.Spec.Volumes(meta.GetName(), pod.Spec.Volumes)
+	return &musterv1.Pod{Meta: meta, Spec: wire.PodToProto(pod).GetSpec()}, nil
 }
 
 // unschedulableError is the reason why a pod would stay pending.

@@ -85,7 +85,7 @@ func (s *shell) ok(args ...string) string {
 func TestUnsupportedTypesAreRejectedByName(t *testing.T) {
 	s := newShell(t, nil)
 	for line, name := range map[string]string{
-		"get daemonsets": "type daemonsets", "get sts web": "type statefulsets", "get namespaces": "type namespaces",
+		"get daemonsets": "type daemonsets", "get ds web": "type daemonsets", "get namespaces": "type namespaces",
 		"delete ds x": "type daemonsets",
 	} {
 		a := s.run(strings.Fields(line)...)

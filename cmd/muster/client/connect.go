@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 // callTimeout limits each unary call, regardless of --timeout.
@@ -80,6 +81,27 @@ func (o *options) runOnPod(f func(ctx context.Context, c *client, name string) e
 			return err
 		}
 		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return f(ctx, c, name) })
+	}
+}
+
+// runOnAnyPod is like runOnPod, but the argument may also be a workload. It then passes the name of one of the workload's pods.
+func (o *options) runOnAnyPod(f func(ctx context.Context, c *client, name string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		t, err := parsePodOrObject(args[0])
+		if err != nil || !t.kind.IsWorkload() {
+			return o.runOnPod(f)(cmd, args)
+		}
+		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
+			i, err := t.kind.find(ctx, c, o.namespace, t.name)
+			if err != nil {
+				return err
+			}
+			pod, err := o.pickPod(ctx, c, t, selectorOf(kind.WorkloadOf(i.object)), ownedBy(i.uid))
+			if err != nil {
+				return err
+			}
+			return f(ctx, c, pod.GetMeta().GetName())
+		})
 	}
 }
 

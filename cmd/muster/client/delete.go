@@ -32,7 +32,8 @@ func deleteCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "delete TYPE NAME… | TYPE/NAME… | TYPE -l SELECTOR | TYPE --all | -f FILE",
 		Short: "Delete objects and wait until they are gone",
-		Long: `Delete objects and wait until they are gone. Deleting a Deployment also deletes its pods.
+		Long: `Delete objects and wait until they are gone. Deleting a workload also deletes its pods, but not their volume claims.
+Deleting a claim deletes its data, once no pod uses the claim.
 
 --grace-period 0 kills containers immediately, even if their deletion is already in progress.
 A pod on an unreachable node is removed only when it is guaranteed to have stopped.`,
@@ -172,11 +173,11 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		return "", err
 	}
 	uid = r.Object.GetMeta().GetUid()
-	deployment, ok := r.Object.(*musterv1.Deployment)
-	if !ok || grace == nil {
+	w := kind.WorkloadOf(r.Object)
+	if w == nil || grace == nil {
 		return uid, nil
 	}
-	pods, _, err := listPods(ctx, c, kind.Request{Namespace: t.namespace, LabelSelector: selectorOf(deployment)})
+	pods, _, err := listPods(ctx, c, kind.Request{Namespace: t.namespace, LabelSelector: selectorOf(w)})
 	if err != nil {
 		return uid, err
 	}
@@ -193,9 +194,9 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 	return uid, nil
 }
 
-// selectorOf returns a Deployment's selector in the syntax of -l, or "" if it matches all pods.
-func selectorOf(d *musterv1.Deployment) string {
-	if s := display.Selector(d.GetSpec().GetSelector()); s != "<none>" {
+// selectorOf returns a workload's selector in the syntax of -l, or "" if it matches all pods.
+func selectorOf(w *kind.Workload) string {
+	if s := display.Selector(w.GetSelector()); s != "<none>" {
 		return s
 	}
 	return ""

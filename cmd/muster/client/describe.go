@@ -109,6 +109,15 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		d.budget(object)
 	case *musterv1.Deployment:
 		d.deployment(object)
+	case *musterv1.StatefulSet:
+		d.statefulSet(object)
+	case *musterv1.PersistentVolumeClaim:
+		pods, _, err := listPods(ctx, c, kind.Request{Namespace: t.namespace})
+		if err != nil {
+			return "", err
+		}
+		d.columns(i)
+		d.line(0, "Used By", claimUsers(pods, t.name)...)
 	case *musterv1.Check:
 		d.columns(i)
 		d.line(0, "URLs", object.GetSpec().GetTargets()...)

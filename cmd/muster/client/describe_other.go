@@ -109,6 +109,39 @@ func (d *description) rollout(x *musterv1.Deployment) {
 	d.line(0, "Restart Limiter", limiter)
 }
 
+func (d *description) statefulSet(x *musterv1.StatefulSet) {
+	s, st := x.GetSpec(), x.GetStatus()
+	d.meta(x.GetMeta())
+	d.line(0, "Selector", display.Selector(s.GetSelector()))
+	d.line(0, "Replicas", fmt.Sprintf("%d desired, %d total, %d updated, %d ready, %d available",
+		s.GetReplicas(), st.GetReplicas(), st.GetUpdatedReplicas(), st.GetReadyReplicas(), st.GetAvailableReplicas()))
+	d.optional(0, "Service", s.GetServiceName())
+	d.line(0, "Pod Management", wire.Text(s.GetPodManagementPolicy()))
+	strategy := wire.Text(s.GetUpdateStrategy().GetType())
+	if n := s.GetUpdateStrategy().GetPartition(); n > 0 {
+		strategy += fmt.Sprint(", partition ", n)
+	}
+	if limit := s.GetUpdateStrategy().GetMaxUnavailable(); limit != nil {
+		strategy += ", " + display.IntOrPercent(limit) + " max unavailable"
+	}
+	d.line(0, "Strategy", strategy)
+	d.optional(0, "Revision", st.GetUpdateRevision())
+	d.template(s.GetTemplate())
+	d.line(0, "Volume Claims", each(s.GetVolumeClaimTemplates(), func(t *musterv1.ClaimTemplate) string {
+		return t.GetName() + ": " + spec.Quantity(t.GetSpec().GetStorageBytes()) + ", " + t.GetSpec().GetStorageClassName()
+	})...)
+}
+
+// claimUsers returns the names of the pods that refer to a claim.
+func claimUsers(pods []*musterv1.Pod, claim string) (names []string) {
+	for _, p := range pods {
+		if slices.ContainsFunc(p.GetSpec().GetVolumes(), func(v *musterv1.Volume) bool { return v.GetClaim().GetClaimName() == claim }) {
+			names = append(names, p.GetMeta().GetName())
+		}
+	}
+	return names
+}
+
 func (d *description) template(t *musterv1.PodTemplate) {
 	d.head(0, "Pod Template")
 	d.line(1, "Labels", display.Labels(t.GetLabels())...)

@@ -84,6 +84,9 @@ func volumeText(v *musterv1.Volume) string {
 		}
 		return "files of " + strings.Join(from, ", ")
 	}
+	if c := v.GetClaim(); c != nil {
+		return "claim " + c.GetClaimName()
+	}
 	e := v.GetEmptyDir()
 	if e == nil {
 		return strings.TrimSpace("hostPath " + v.GetHostPath() + " " + wire.Text(v.GetHostPathType()))

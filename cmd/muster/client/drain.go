@@ -37,7 +37,7 @@ func drainCommand(o *options) *cobra.Command {
 	var f drainFlags
 	cmd := &cobra.Command{
 		Use: "drain NODE…", Args: cobra.MinimumNArgs(1), Short: "Evict all pods from a node, for maintenance",
-		Long: `Cordon a node and evict its pods. Pods of a Deployment are deleted and replaced. Pods without an owner move to
+		Long: `Cordon a node and evict its pods. Pods of a workload are deleted and replaced. Pods without an owner move to
 another node and keep their name and UID. Finished pods stay. "muster uncordon" makes the node schedulable again.
 
 If a pod would lose its data, the command names it and evicts nothing. See --delete-emptydir-data and --force.

@@ -24,7 +24,7 @@ const exitCannotStart = 126
 func execCommand(o *options) *cobra.Command {
 	start := &musterv1.ExecStart{}
 	cmd := &cobra.Command{
-		Use: "exec POD [-c CONTAINER] [-it] -- COMMAND [ARGUMENT…]", Short: "Run a command in a container",
+		Use: "exec POD|TYPE/NAME [-c CONTAINER] [-it] -- COMMAND [ARGUMENT…]", Short: "Run a command in a container",
 		Long: `Run a command in a running container. muster exits with the command's status: 128+N if signal N killed it, and
 126 if it cannot start. Without -t, Ctrl-C kills the command and its child processes.`,
 		Example: `  muster exec web -- ls /tmp
@@ -43,7 +43,7 @@ func execCommand(o *options) *cobra.Command {
 			start.Command = args[1:]
 			return nil
 		},
-		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
+		RunE: o.runOnAnyPod(func(ctx context.Context, c *client, name string) error {
 			start.Namespace, start.Name = o.namespace, name
 			return o.exec(ctx, c, start)
 		}),

@@ -129,6 +129,7 @@ func (f *fake) start(t testing.TB) clientconfig.Context {
 	musterv1.RegisterPodServiceServer(s, podServer{fake: f})
 	musterv1.RegisterNodeServiceServer(s, f)
 	musterv1.RegisterDeploymentServiceServer(s, f)
+	musterv1.RegisterStatefulSetServiceServer(s, noStatefulSets{})
 	musterv1.RegisterPodDisruptionBudgetServiceServer(s, f)
 	musterv1.RegisterServiceServiceServer(s, f)
 	musterv1.RegisterEventServiceServer(s, f)
@@ -918,4 +919,12 @@ type placementServer struct {
 
 func (placementServer) ExplainPod(context.Context, *musterv1.ExplainPodRequest) (*musterv1.ExplainPodResponse, error) {
 	return &musterv1.ExplainPodResponse{}, nil
+}
+
+type noStatefulSets struct {
+	musterv1.UnimplementedStatefulSetServiceServer
+}
+
+func (noStatefulSets) ListStatefulSets(context.Context, *musterv1.ListStatefulSetsRequest) (*musterv1.ListStatefulSetsResponse, error) {
+	return &musterv1.ListStatefulSetsResponse{}, nil
 }

@@ -125,12 +125,11 @@ func (k *objectType) list(ctx context.Context, c *client, q query) ([]item, int6
 }
 
 // allKinds lists the types that "muster get all" shows.
-var allKinds = []*objectType{podKind, serviceKind, deploymentKind}
+var allKinds = []*objectType{podKind, serviceKind, deploymentKind, typeOf(kind.StatefulSet)}
 
 // unbuiltKinds lists the Kubernetes types that muster does not support yet. It maps each name of such a type to its plural name.
 var unbuiltKinds = map[string]string{
 	"daemonsets": "daemonsets", "daemonset": "daemonsets", "ds": "daemonsets",
-	"statefulsets": "statefulsets", "statefulset": "statefulsets", "sts": "statefulsets",
 	"namespaces": "namespaces", "namespace": "namespaces", "ns": "namespaces",
 }
 
@@ -279,6 +278,9 @@ type objectRef struct {
 	kind            *objectType
 	namespace, name string
 }
+
+// String returns TYPE/NAME.
+func (t objectRef) String() string { return t.kind.Singular() + "/" + t.name }
 
 // wrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
 func (t objectRef) wrapNotFound(err error) error {

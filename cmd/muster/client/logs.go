@@ -15,8 +15,9 @@ func logsCommand(o *options) *cobra.Command {
 	req := &musterv1.ReadPodLogsRequest{}
 	tail, since := int32(-1), time.Duration(0)
 	cmd := &cobra.Command{
-		Use: "logs POD", Args: cobra.ExactArgs(1), Short: "Show the logs of a container",
-		Example: "  muster logs web\n  muster logs web -c sidecar -f --since 5m\n  muster logs web --previous --tail 100",
+		Use: "logs POD|TYPE/NAME", Args: cobra.ExactArgs(1), Short: "Show the logs of a container",
+		Example: "  muster logs web\n  muster logs web -c sidecar -f --since 5m\n  muster logs web --previous --tail 100\n" +
+			"  muster logs statefulset/db     # one running pod, preferably a ready one",
 		PreRunE: func(*cobra.Command, []string) error {
 			switch {
 			case tail < -1:
@@ -34,7 +35,7 @@ func logsCommand(o *options) *cobra.Command {
 			}
 			return nil
 		},
-		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
+		RunE: o.runOnAnyPod(func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Name = o.namespace, name
 			stream, err := c.Pods.ReadPodLogs(ctx, req)
 			if err == nil {

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 )
@@ -151,7 +151,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 		}
 		f.Value.ObjectMeta().Namespace = namespace
 		if x.value = x.kind.ToProto(f.Value); f.ReplicasOmitted {
-			x.value.(*musterv1.Deployment).Spec.Replicas = nil
+			kind.WorkloadOf(x.value).ClearReplicas()
 		}
 		objects = append(objects, x)
 	}

@@ -36,7 +36,7 @@ func forwardCommand(o *options) *cobra.Command {
 		Short: "Forward local ports to a pod",
 		Long: "Forward TCP connections from local ports to a pod, through the coordinator and the pod's agent.\n\n" +
 			"REMOTE is a port number or name. LOCAL defaults to REMOTE; an empty LOCAL or 0 picks a free port.\n" +
-			"deployment/NAME and service/NAME select one running pod, preferably a ready one.\n" +
+			"deployment/NAME, statefulset/NAME and service/NAME select one running pod, preferably a ready one.\n" +
 			"For a Service, REMOTE is a port of the Service.\n\n" +
 			fmt.Sprintf("The command runs until Ctrl-C, even if connections fail. It allows %d concurrent connections.", maxForwarded),
 		Example: "  muster port-forward web 8080:80\n  muster port-forward deployment/site :http      # any free local port\n" +
@@ -47,8 +47,8 @@ func forwardCommand(o *options) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if k := target.kind; k != podKind && k != deploymentKind && k != serviceKind {
-				return cli.Usagef("%s: want a pod, a deployment or a service", args[0])
+			if k := target.kind; k != podKind && !k.IsWorkload() && k != serviceKind {
+				return cli.Usagef("%s: want a pod, a workload or a service", args[0])
 			}
 			ports, err := parseForwards(args[1:])
 			if err != nil {
@@ -127,18 +127,18 @@ func parseAddresses(words []string) (hosts []string, err error) {
 	return slices.Compact(hosts), nil
 }
 
-// resolveForward returns a running pod for t, which names a Pod, Deployment or Service. For a Service, it also translates the
+// resolveForward returns a running pod for t, which names a pod, a workload or a Service. For a Service, it also translates the
 // ports into target ports.
 func (o *options) resolveForward(ctx context.Context, c *client, t objectName, ports []portPair) (*musterv1.Pod, []portPair, error) {
 	i, err := t.kind.find(ctx, c, o.namespace, t.name)
 	if err != nil {
 		return nil, nil, err
 	}
-	switch object := i.object.(type) {
-	case *musterv1.Deployment:
-		pod, err := o.pickPod(ctx, c, t, selectorOf(object), func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == i.uid })
+	if w := kind.WorkloadOf(i.object); w != nil {
+		pod, err := o.pickPod(ctx, c, t, selectorOf(w), ownedBy(i.uid))
 		return pod, ports, err
-	case *musterv1.Service:
+	}
+	if object, ok := i.object.(*musterv1.Service); ok {
 		selector := object.GetSpec().GetSelector()
 		if len(selector) == 0 {
 			return nil, nil, fmt.Errorf("service/%s has no selector: specify a pod instead", t.name)
@@ -153,7 +153,11 @@ func (o *options) resolveForward(ctx context.Context, c *client, t objectName, p
 	return pod, ports, checkRunning(pod)
 }
 
-// pickPod returns a running pod of a Deployment or Service. It prefers a ready pod.
+func ownedBy(uid string) func(*musterv1.Pod) bool {
+	return func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == uid }
+}
+
+// pickPod returns a running pod of a workload or a Service. It prefers a ready pod.
 func (o *options) pickPod(ctx context.Context, c *client, t objectName, selector string,
 	selected func(*musterv1.Pod) bool) (best *musterv1.Pod, err error) {
 	pods, _, err := listPods(ctx, c, kind.Request{Namespace: o.namespace, LabelSelector: selector})

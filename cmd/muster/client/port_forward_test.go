@@ -259,7 +259,7 @@ func TestPortForwardValidatesBeforeListening(t *testing.T) {
 		"port-forward web 70000":                {2, `port "70000": want [LOCAL:]REMOTE`},
 		"port-forward web 1:":                   {2, `port "1:": want [LOCAL:]REMOTE`},
 		"port-forward web 80 --address nowhere": {2, `--address "nowhere": want localhost or an IP address`},
-		"port-forward node/n1 80":               {2, "want a pod, a deployment or a service"},
+		"port-forward node/n1 80":               {2, "want a pod, a workload or a service"},
 		"port-forward nope 80":                  {1, `pod "nope" not found`},
 		"port-forward late 80":                  {1, `pod/late is Pending, not Running: "muster describe pod late" shows why`},
 		"port-forward dns :dns":                 {1, `port "dns" of pod/dns is UDP: only TCP is forwarded`},

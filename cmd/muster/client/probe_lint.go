@@ -73,14 +73,14 @@ func lintWarnings(ref string, found []probelint.Warning) (all []lintWarning) {
 	return all
 }
 
-// lint checks the probes of a Pod or Deployment. It returns nil for other kinds.
+// lint checks the probes of a pod or a workload. It returns nil for other kinds.
 func (x object) lint() []probelint.Warning {
 	pod, err := x.podWithDefaults()
 	if err != nil {
 		return nil // the caller reports invalid objects
 	}
 	at := "spec"
-	if _, ok := x.value.(*musterv1.Deployment); ok {
+	if x.kind.IsWorkload() {
 		at = "spec.template.spec"
 	}
 	return probelint.Pod(at, &pod.Spec, nil)

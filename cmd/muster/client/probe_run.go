@@ -31,7 +31,7 @@ func probeRunCommand(o *options) *cobra.Command {
 	var r probeRunFlags
 	cmd := &cobra.Command{
 		Use: "run -f FILE|DIR|-", Args: cobra.NoArgs, Short: "Run the probes of a manifest once, without a cluster",
-		Long: `Run each probe of the Pods and Deployments in the manifests once, from this machine. httpGet, tcpSocket and grpc probes
+		Long: `Run each probe of the pods and workloads in the manifests once, from this machine. httpGet, tcpSocket and grpc probes
 connect to --address, unless they specify a host. exec probes run directly on this machine, and only if --address is
 a loopback address. The exit status is 1 if a probe fails.`,
 		Example: "  muster probe run -f web.yaml\n  muster probe run -f web.yaml --address 10.0.0.7 --kind readiness",
@@ -119,10 +119,10 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 	return nil
 }
 
-// podWithDefaults returns the object as a pod, after applying defaults and validating it. For a Deployment, the pod is built from
+// podWithDefaults returns the object as a pod, after applying defaults and validating it. For a workload, the pod is built from
 // the template. For other kinds, it returns an empty pod.
 func (x object) podWithDefaults() (*spec.Pod, error) {
-	if x.kind != podKind && x.kind != deploymentKind {
+	if x.kind != podKind && !x.kind.IsWorkload() {
 		return &spec.Pod{}, nil
 	}
 	value, err := x.kind.FromProto(x.value)
@@ -133,9 +133,9 @@ func (x object) podWithDefaults() (*spec.Pod, error) {
 	if _, wrong := spec.SplitWarnings(x.kind.Admit(value, manifest.AnyHost)); len(wrong) > 0 {
 		return nil, errors.New(strings.Join(each(wrong, func(f spec.FieldError) string { return display.OneLine(f.String()) }), "\n"))
 	}
-	if d, ok := value.(*spec.Deployment); ok {
-		t := &d.Spec.Template
-		return &spec.Pod{Meta: spec.Meta{Namespace: d.Namespace, Name: d.Name, Labels: t.Labels, Annotations: t.Annotations}, Spec: t.Spec}, nil
+	if w, ok := value.(spec.Workload); ok {
+		m, t := w.ObjectMeta(), w.Template()
+		return &spec.Pod{Meta: spec.Meta{Namespace: m.Namespace, Name: m.Name, Labels: t.Labels, Annotations: t.Annotations}, Spec: t.Spec}, nil
 	}
 	return value.(*spec.Pod), nil
 }

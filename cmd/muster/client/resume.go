@@ -3,9 +3,11 @@ package client
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
@@ -42,12 +44,16 @@ With a check, end its pause.`,
 
 // resumeRestarts lets the deferred liveness restarts of the named Deployments proceed.
 func resumeRestarts(ctx context.Context, o *options, args []string) error {
-	names, err := deploymentNames("resume", args)
+	names, err := parseObjects(args)
 	if err != nil {
 		return err
 	}
+	if slices.ContainsFunc(names, func(n objectName) bool { return n.kind != deploymentKind || n.name == "" }) {
+		return cli.Usagef("resume: want deployment/NAME")
+	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		for _, name := range names {
+		for _, n := range names {
+			name := n.name
 			if _, err := c.Cluster.Resume(ctx, &musterv1.ResumeRequest{Target: "deployment/" + name, Namespace: o.namespace}); err != nil {
 				return objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
 			}

@@ -20,17 +20,18 @@ import (
 )
 
 func rolloutCommand(o *options) *cobra.Command {
-	verb := func(use, short string, run func(ctx context.Context, c *client, name string) error) *cobra.Command {
+	verb := func(use, short string, run func(ctx context.Context, c *client, t objectRef) error) *cobra.Command {
 		cmd := &cobra.Command{
-			Use: use + " deployment/NAME", Short: short,
+			Use: use + " TYPE/NAME", Short: short,
 			Example: "  muster rollout " + use + " deployment/site",
 			RunE: func(cmd *cobra.Command, args []string) error {
-				names, err := deploymentNames("rollout "+use, args)
+				names, err := workloadNames("rollout "+use, args)
 				if err != nil {
 					return err
 				}
-				for _, name := range names {
-					if err := o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return run(ctx, c, name) }); err != nil {
+				for _, w := range names {
+					t := objectRef{w.kind, o.namespace, w.name}
+					if err := o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return run(ctx, c, t) }); err != nil {
 						return err
 					}
 				}
@@ -40,69 +41,114 @@ func rolloutCommand(o *options) *cobra.Command {
 		o.objectFlags(cmd, completeObjects(o))
 		return cmd
 	}
-	// simple returns a subcommand that modifies one Deployment and prints a confirmation.
-	simple := func(use, short, done string, change func(*musterv1.Deployment) error) *cobra.Command {
-		return verb(use, short, func(ctx context.Context, c *client, name string) error {
-			changed, err := editIfChanged(ctx, c, objectRef{deploymentKind, o.namespace, name}, change)
+	// simple returns a subcommand that modifies one workload and prints a confirmation.
+	simple := func(use, short, done string, change func(objectRef, kind.Message) error) *cobra.Command {
+		return verb(use, short, func(ctx context.Context, c *client, t objectRef) error {
+			changed, err := editIfChanged(ctx, c, t, func(m kind.Message) error { return change(t, m) })
 			if err != nil {
 				return err
 			}
 			if !changed {
-				return fmt.Errorf("deployment/%s already had this change within the last second: wait before trying again", name)
+				return fmt.Errorf("%s already had this change within the last second: wait before trying again", t)
 			}
-			fmt.Fprintf(o.env.Stdout, "deployment/%s %s\n", name, done)
+			fmt.Fprintf(o.env.Stdout, "%s %s\n", t, done)
 			return nil
 		})
 	}
 	watch, pinned, shown, to := true, int64(0), int64(0), int64(0)
 	status := verb("status", "Wait for a rollout to finish; fail if it exceeds its deadline",
-		func(ctx context.Context, c *client, name string) error {
-			return rolloutStatus(ctx, o, c, name, watch, pinned)
+		func(ctx context.Context, c *client, t objectRef) error {
+			return rolloutStatus(ctx, o, c, t, watch, pinned)
 		})
 	status.Flags().BoolVarP(&watch, "watch", "w", true, "wait until the rollout finishes; if false, print the current status")
 	status.Flags().Int64Var(&pinned, "revision", 0, "fail if another revision is rolling out; 0 follows the latest revision")
-	history := verb("history", "List the revisions of a Deployment's template", func(ctx context.Context, c *client, name string) error {
-		return rolloutHistory(ctx, o, c, name, shown)
+	history := verb("history", "List the revisions of a workload's template", func(ctx context.Context, c *client, t objectRef) error {
+		return rolloutHistory(ctx, o, c, t, shown)
 	})
 	history.Flags().Int64Var(&shown, "revision", 0, "show the template of this revision")
-	undo := verb("undo", "Roll back to an earlier revision", func(ctx context.Context, c *client, name string) error {
-		return rolloutUndo(ctx, o, c, name, to)
+	undo := verb("undo", "Roll back to an earlier revision", func(ctx context.Context, c *client, t objectRef) error {
+		return rolloutUndo(ctx, o, c, t, to)
 	})
 	undo.Flags().Int64Var(&to, "to-revision", 0, "revision to roll back to; 0 means the previous revision")
-	return cli.Parent("rollout", "Manage the rollout of a Deployment",
+	return cli.Parent("rollout", "Manage the rollout of a Deployment or StatefulSet",
 		status, history, undo,
-		simple("restart", "Replace all pods of a Deployment", "restarted", func(d *musterv1.Deployment) error {
-			if d.GetSpec().GetPaused() {
-				return fmt.Errorf(`can't restart paused deployment/%s: run "muster rollout resume" first`, d.GetMeta().GetName())
+		simple("restart", "Replace all pods of a workload", "restarted", func(t objectRef, m kind.Message) error {
+			if isPaused(m) {
+				return fmt.Errorf(`can't restart paused %s: run "muster rollout resume" first`, t)
 			}
-			t := d.GetSpec().GetTemplate()
-			if t.GetAnnotations() == nil {
-				t.Annotations = map[string]string{}
+			template := kind.WorkloadOf(m).GetTemplate()
+			if template.GetAnnotations() == nil {
+				template.Annotations = map[string]string{}
 			}
-			t.Annotations[spec.AnnotationRestartedAt] = time.Now().Format(time.RFC3339)
+			template.Annotations[spec.AnnotationRestartedAt] = time.Now().Format(time.RFC3339)
 			return nil
 		}),
-		simple("pause", "Pause the rollout of template changes", "paused", setPaused(true)),
+		simple("pause", "Pause the rollout of a Deployment's template changes", "paused", setPaused(true)),
 		simple("resume", "Resume a paused rollout", "resumed", setPaused(false)),
 	)
 }
 
-func setPaused(paused bool) func(*musterv1.Deployment) error {
-	return func(d *musterv1.Deployment) error {
-		name := d.GetMeta().GetName()
+func isPaused(m kind.Message) bool {
+	d, _ := m.(*musterv1.Deployment)
+	return d.GetSpec().GetPaused()
+}
+
+func setPaused(paused bool) func(objectRef, kind.Message) error {
+	return func(t objectRef, m kind.Message) error {
+		d, ok := m.(*musterv1.Deployment)
 		switch {
-		case d.GetSpec().GetPaused() == paused && paused:
-			return fmt.Errorf("deployment/%s is already paused", name)
-		case d.GetSpec().GetPaused() == paused:
-			return fmt.Errorf("deployment/%s is not paused", name)
+		case !ok:
+			return fmt.Errorf("%s: only a Deployment can be paused", t)
+		case isPaused(d) == paused && paused:
+			return fmt.Errorf("%s is already paused", t)
+		case isPaused(d) == paused:
+			return fmt.Errorf("%s is not paused", t)
 		}
 		d.Spec.Paused = paused
 		return nil
 	}
 }
 
-// rolloutProgress returns kubectl's status message for a rollout, and whether the rollout has finished.
-func rolloutProgress(d *musterv1.Deployment) (text string, done bool, err error) {
+// rolloutProgress returns kubectl's status message for a rollout, and whether the rollout has finished. If pinned is positive, the
+// rollout must be that revision.
+func rolloutProgress(m kind.Message, pinned int64) (text string, done bool, err error) {
+	var revision int64
+	switch w := m.(type) {
+	case *musterv1.Deployment:
+		revision = w.GetStatus().GetRevision()
+		text, done, err = deploymentProgress(w)
+	case *musterv1.StatefulSet:
+		revision = w.GetStatus().GetRevision()
+		text, done, err = statefulSetProgress(w)
+	}
+	if pinned > 0 && revision != pinned {
+		return "", false, fmt.Errorf("desired revision (%d) is different from the running revision (%d)", pinned, revision)
+	}
+	return text, done, err
+}
+
+func statefulSetProgress(set *musterv1.StatefulSet) (text string, done bool, err error) {
+	s, strategy := set.GetStatus(), set.GetSpec().GetUpdateStrategy()
+	want, _ := kind.WorkloadOf(set).Replicas()
+	switch update := max(0, want-strategy.GetPartition()); {
+	case strategy.GetType() == musterv1.StatefulSetUpdateStrategy_TYPE_ON_DELETE:
+		return "", false, errors.New("rollout status is only available for RollingUpdate strategy type")
+	case set.GetMeta().GetGeneration() > s.GetObservedGeneration():
+		return "Waiting for statefulset spec update to be observed...", false, nil
+	case s.GetAvailableReplicas() < want:
+		return fmt.Sprintf("Waiting for %d pods to be ready...", want-s.GetAvailableReplicas()), false, nil
+	case s.GetReplicas() > want:
+		return fmt.Sprintf("Waiting for %d pods to be deleted...", s.GetReplicas()-want), false, nil
+	case s.GetUpdatedReplicas() < update:
+		return fmt.Sprintf("Waiting for rollout to finish: %d out of %d new pods have been updated...", s.GetUpdatedReplicas(), update),
+			false, nil
+	case strategy.GetPartition() > 0:
+		return fmt.Sprintf("partitioned roll out complete: %d new pods have been updated...", s.GetUpdatedReplicas()), true, nil
+	}
+	return fmt.Sprintf("statefulset rolling update complete %d pods at revision %s...", want, s.GetCurrentRevision()), true, nil
+}
+
+func deploymentProgress(d *musterv1.Deployment) (text string, done bool, err error) {
 	name, s, want := d.GetMeta().GetName(), d.GetStatus(), display.Replicas(d)
 	if d.GetMeta().GetGeneration() > s.GetObservedGeneration() {
 		return "Waiting for deployment spec update to be observed...", false, nil
@@ -127,25 +173,20 @@ func rolloutProgress(d *musterv1.Deployment) (text string, done bool, err error)
 }
 
 // rolloutStatus prints the status of a rollout. If watch is true, it prints each change until the rollout finishes.
-func rolloutStatus(ctx context.Context, o *options, c *client, name string, watch bool, pinned int64) error {
-	var latest *musterv1.Deployment
+func rolloutStatus(ctx context.Context, o *options, c *client, t objectRef, watch bool, pinned int64) error {
 	printed := ""
-	q := query{Request: kind.Request{Namespace: o.namespace, Name: name}}
-	err := follow(ctx, c, deploymentKind, q, func(ch change) (bool, error) {
+	q := query{Request: kind.Request{Namespace: t.namespace, Name: t.name}}
+	err := follow(ctx, c, t.kind, q, func(ch change) (bool, error) {
 		switch ch.what {
 		case api.Deleted:
-			return false, fmt.Errorf("deployment/%s was deleted during the rollout", name)
+			return false, fmt.Errorf("%s was deleted during the rollout", t)
 		case api.Synced:
-			if latest == nil {
-				return false, deploymentKind.notFound(o.namespace, name)
+			if printed == "" {
+				return false, t.kind.notFound(t.namespace, t.name)
 			}
 			return false, nil
 		}
-		latest = ch.item.object.(*musterv1.Deployment)
-		if is := latest.GetStatus().GetRevision(); pinned > 0 && is != pinned {
-			return false, fmt.Errorf("desired revision (%d) is different from the running revision (%d)", pinned, is)
-		}
-		text, done, err := rolloutProgress(latest)
+		text, done, err := rolloutProgress(ch.item.object, pinned)
 		if err != nil {
 			return false, err
 		}
@@ -156,19 +197,22 @@ func rolloutStatus(ctx context.Context, o *options, c *client, name string, watc
 		return done || !watch, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) && o.timeout > 0 {
-		return fmt.Errorf("timed out after %v waiting for deployment %q; its rollout continues", o.timeout, name)
+		return fmt.Errorf("timed out after %v waiting for %s %q; its rollout continues", o.timeout, t.kind.Singular(), t.name)
 	}
 	return err
 }
 
-func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*musterv1.DeploymentRevision, error) {
-	req := &musterv1.ListDeploymentRevisionsRequest{Namespace: o.namespace, Name: name}
+func revisionsOf(ctx context.Context, c *client, t objectRef) ([]*musterv1.DeploymentRevision, error) {
+	var req proto.Message = &musterv1.ListDeploymentRevisionsRequest{Namespace: t.namespace, Name: t.name}
+	if t.kind.Kind == kind.StatefulSet {
+		req = &musterv1.ListStatefulSetRevisionsRequest{Namespace: t.namespace, Name: t.name}
+	}
 	all, _, err := listPages[*musterv1.DeploymentRevision](ctx, c, req)
 	if err != nil {
-		return nil, objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
+		return nil, t.wrapNotFound(err)
 	}
 	if len(all) == 0 {
-		return nil, fmt.Errorf("no rollout history found for deployment %q", name)
+		return nil, fmt.Errorf("no rollout history found for %s %q", t.kind.Singular(), t.name)
 	}
 	return all, nil
 }
@@ -181,8 +225,8 @@ func findRevision(all []*musterv1.DeploymentRevision, number int64) (*musterv1.D
 	return all[i], nil
 }
 
-func rolloutHistory(ctx context.Context, o *options, c *client, name string, number int64) error {
-	all, err := revisionsOf(ctx, o, c, name)
+func rolloutHistory(ctx context.Context, o *options, c *client, t objectRef, number int64) error {
+	all, err := revisionsOf(ctx, c, t)
 	if err != nil {
 		return err
 	}
@@ -192,12 +236,12 @@ func rolloutHistory(ctx context.Context, o *options, c *client, name string, num
 			return err
 		}
 		var d description
-		fmt.Fprintf(&d.b, "deployment/%s with revision #%d\n", name, number)
+		fmt.Fprintf(&d.b, "%s with revision #%d\n", t, number)
 		d.template(r.GetTemplate())
 		_, err = io.WriteString(o.env.Stdout, d.b.String())
 		return err
 	}
-	fmt.Fprintf(o.env.Stdout, "deployment/%s\n", name)
+	fmt.Fprintln(o.env.Stdout, t)
 	var rows [][]string
 	for _, r := range all {
 		rows = append(rows, []string{fmt.Sprint(r.GetRevision()), display.OrNone(display.OneLine(r.GetChangeCause()))})
@@ -217,14 +261,14 @@ func setAnnotation(m *musterv1.ObjectMeta, key, value string) {
 	m.Annotations[key] = value
 }
 
-func rolloutUndo(ctx context.Context, o *options, c *client, name string, number int64) error {
-	all, err := revisionsOf(ctx, o, c, name)
+func rolloutUndo(ctx context.Context, o *options, c *client, t objectRef, number int64) error {
+	all, err := revisionsOf(ctx, c, t)
 	if err != nil {
 		return err
 	}
 	if number == 0 {
 		if len(all) < 2 {
-			return fmt.Errorf("no rollout history found for deployment %q", name)
+			return fmt.Errorf("no rollout history found for %s %q", t.kind.Singular(), t.name)
 		}
 		number = all[len(all)-2].GetRevision()
 	}
@@ -233,25 +277,26 @@ func rolloutUndo(ctx context.Context, o *options, c *client, name string, number
 		return err
 	}
 	same := false
-	_, err = editIfChanged(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {
-		if d.GetSpec().GetPaused() {
-			return fmt.Errorf(`cannot rollback paused deployment/%s: run "muster rollout resume" first`, name)
+	_, err = editIfChanged(ctx, c, t, func(m kind.Message) error {
+		if isPaused(m) {
+			return fmt.Errorf(`cannot rollback paused %s: run "muster rollout resume" first`, t)
 		}
-		same = proto.Equal(d.GetSpec().GetTemplate(), to.GetTemplate())
-		if same {
+		template := kind.WorkloadOf(m).GetTemplate()
+		if same = proto.Equal(template, to.GetTemplate()); same {
 			return nil
 		}
-		d.Spec.Template = to.GetTemplate()
-		setAnnotation(d.GetMeta(), spec.AnnotationChangeCause, to.GetChangeCause())
+		proto.Reset(template)
+		proto.Merge(template, to.GetTemplate())
+		setAnnotation(m.GetMeta(), spec.AnnotationChangeCause, to.GetChangeCause())
 		return nil
 	})
 	switch {
 	case err != nil:
 		return err
 	case same:
-		fmt.Fprintf(o.env.Stdout, "deployment/%s skipped rollback (current template already matches revision %d)\n", name, number)
+		fmt.Fprintf(o.env.Stdout, "%s skipped rollback (current template already matches revision %d)\n", t, number)
 	default:
-		fmt.Fprintf(o.env.Stdout, "deployment/%s rolled back\n", name)
+		fmt.Fprintf(o.env.Stdout, "%s rolled back\n", t)
 	}
 	return nil
 }

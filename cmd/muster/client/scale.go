@@ -7,15 +7,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 func scaleCommand(o *options) *cobra.Command {
 	wanted, current := int32(0), int32(-1)
 	cmd := &cobra.Command{
-		Use: "scale deployment/NAME… --replicas N", Short: "Set the number of replicas of a Deployment",
-		Example: "  muster scale deployment/site --replicas 5\n  muster scale deployment/site --replicas 5 --current-replicas 3",
+		Use: "scale TYPE/NAME… --replicas N", Short: "Set the number of replicas of a Deployment or StatefulSet",
+		Example: "  muster scale deployment/site --replicas 5\n  muster scale statefulset/db --replicas 5 --current-replicas 3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case !cmd.Flags().Changed("replicas"):
@@ -25,23 +24,24 @@ func scaleCommand(o *options) *cobra.Command {
 			case current < -1:
 				return cli.Usagef("--current-replicas %d: must be at least 0, or -1 for any", current)
 			}
-			names, err := deploymentNames("scale", args)
+			names, err := workloadNames("scale", args)
 			if err != nil {
 				return err
 			}
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				for _, name := range names {
-					_, err := editIfChanged(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {
-						if is := display.Replicas(d); current >= 0 && is != current {
-							return fmt.Errorf("deployment/%s: expected replicas to be %d, was %d: correct or omit --current-replicas", name, current, is)
+				for _, w := range names {
+					t := objectRef{w.kind, o.namespace, w.name}
+					_, err := editIfChanged(ctx, c, t, func(m kind.Message) error {
+						if is, _ := kind.WorkloadOf(m).Replicas(); current >= 0 && is != current {
+							return fmt.Errorf("%s: expected replicas to be %d, was %d: correct or omit --current-replicas", t, current, is)
 						}
-						d.Spec.Replicas = &wanted
+						kind.WorkloadOf(m).SetReplicas(wanted)
 						return nil
 					})
 					if err != nil {
 						return err
 					}
-					fmt.Fprintf(o.env.Stdout, "deployment/%s scaled\n", name)
+					fmt.Fprintf(o.env.Stdout, "%s scaled\n", t)
 				}
 				return nil
 			})
@@ -53,18 +53,13 @@ func scaleCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// deploymentNames returns the names of the Deployments in args. It fails if an argument refers to anything else.
-func deploymentNames(verb string, args []string) ([]string, error) {
+// workloadNames parses args, which must name workloads.
+func workloadNames(verb string, args []string) ([]objectName, error) {
 	objects, err := parseObjects(args)
-	if err != nil {
-		return nil, err
-	}
-	var names []string
 	for _, obj := range objects {
-		if obj.kind != deploymentKind || obj.name == "" {
-			return nil, cli.Usagef("%s: want deployment/NAME", verb)
+		if !obj.kind.IsWorkload() || obj.name == "" {
+			return nil, cli.Usagef("%s: want deployment/NAME or statefulset/NAME", verb)
 		}
-		names = append(names, obj.name)
 	}
-	return names, nil
+	return objects, err
 }

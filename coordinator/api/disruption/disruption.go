@@ -13,7 +13,7 @@ type Pod struct {
 	Ready bool
 	// Leaving is true if the pod is being deleted, or is being stopped in order to move.
 	Leaving bool
-	// Replicas is the desired size of the pod's Deployment. It is ignored for pods without an owner.
+	// Replicas is the desired size of the pod's owner. It is ignored for pods without an owner.
 	Replicas int32
 }
 

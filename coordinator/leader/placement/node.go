@@ -84,6 +84,8 @@ func (n *node) filterStatic(p *Pod) reason {
 	switch {
 	case p.NodeName != "" && p.NodeName != n.Name:
 		return notNamed
+	case p.VolumeNode != "" && p.VolumeNode != n.Name:
+		return noVolume
 	case !n.Ready:
 		return notReady
 	case n.ShuttingDown:
@@ -116,6 +118,8 @@ func (n *node) filterStatic(p *Pod) reason {
 		return hostRefused
 	case n.ReservedPorts.Conflict(p.HostPorts...) != "":
 		return portReserved
+	case p.NewVolumes > 0 && n.Volumes+p.NewVolumes > spec.MaxNodeVolumes:
+		return tooManyVolumes
 	}
 	return fits
 }

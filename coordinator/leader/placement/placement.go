@@ -100,6 +100,8 @@ type Node struct {
 	SharesNetwork bool
 	Allocatable   spec.ResourceList
 	MaxPods       int
+	// Volumes is the number of claims whose data is on the node.
+	Volumes int
 	// Bound lists the pods that are already on the node.
 	Bound []Bound
 }
@@ -107,7 +109,7 @@ type Node struct {
 // Bound describes a pod that already has a node.
 type Bound struct {
 	Requests spec.ResourceList
-	// Owner is the UID of the pod's Deployment, or empty for a bare pod.
+	// Owner is the UID of the pod's workload, or empty for a bare pod.
 	Owner     string
 	HostPorts []spec.HostPort
 	Namespace string
@@ -127,7 +129,11 @@ type Pod struct {
 	Selector map[string]string
 	// NodeName is the only node that the pod accepts, or "".
 	NodeName string
-	Needs    Need
+	// VolumeNode is the node that has the data of the pod's claims, or "" if they have none yet. PodOf does not set it.
+	VolumeNode string
+	// NewVolumes is the number of the pod's claims that have no node yet. PodOf does not set it.
+	NewVolumes int
+	Needs      Need
 	// Privilege is the path of the first manifest field that needs a privilege, such as running as root. It is used to explain
 	// why the pod does not fit.
 	Privilege string

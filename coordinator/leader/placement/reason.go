@@ -14,6 +14,7 @@ type reason int
 const (
 	fits reason = iota
 	notNamed
+	noVolume
 	notReady
 	shuttingDown
 	cannotStart
@@ -37,6 +38,7 @@ const (
 	tainted
 	hostRefused
 	portReserved
+	tooManyVolumes
 	excluded
 	full
 	portTaken
@@ -66,6 +68,7 @@ var texts = [reasons]string{
 	notSelected:          "without the labels of nodeSelector",
 	notMatched:           "not matched by node affinity",
 	full:                 "at the pod limit",
+	tooManyVolumes:       "at the volume limit",
 	noCPU:                "insufficient cpu",
 	noMemory:             "insufficient memory",
 	antiAffinityConflict: "excluded by pod anti-affinity",
@@ -100,6 +103,8 @@ func (r reason) text(n *node, p *Pod) string {
 	switch {
 	case r == notNamed:
 		return "not named " + p.NodeName + " (spec.nodeName)"
+	case r == noVolume:
+		return "without the data of the pod's volume claims, which is on " + p.VolumeNode
 	case r == noPrivilege:
 		return texts[r] + " for " + p.Privilege
 	case r == noRight:

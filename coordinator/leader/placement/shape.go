@@ -160,6 +160,8 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 	w.b = w.b[:0]
 	w.text(p.Owner)
 	w.text(p.NodeName)
+	w.text(p.VolumeNode)
+	w.num(int64(p.NewVolumes))
 	w.num(p.Requests.MilliCPU)
 	w.num(p.Requests.MemoryBytes)
 	w.num(int64(p.Needs))

@@ -361,7 +361,7 @@ func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 }
 
 // checkOrder checks the order in which old pods are deleted. All unready pods must be deleted before any ready pod.
-func checkOrder(t *rapid.T, w *world, before []Pod, out Decision) {
+func checkOrder(t *rapid.T, w *world, before []Pod, out outcome) {
 	hash := spec.TemplateHash(&w.d.Spec.Template)
 	gone := map[string]bool{}
 	for _, p := range out.Delete {

@@ -616,8 +616,10 @@ type NodeInfo struct {
 	// The capabilities that the agent lacks, and so can't give to containers. The names have no CAP_ prefix. An agent that is
 	// not root reports "ALL". The list has at most 64 names.
 	MissingCapabilities []string `protobuf:"bytes,47,rep,name=missing_capabilities,json=missingCapabilities,proto3" json:"missing_capabilities,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// Up to 1,000 claims whose data is on the node. The key is the UID. The value is NAMESPACE/NAME, or empty if that is unknown.
+	Volumes       map[string]string `protobuf:"bytes,48,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeInfo) Reset() {
@@ -877,6 +879,13 @@ func (x *NodeInfo) GetOutpost() bool {
 func (x *NodeInfo) GetMissingCapabilities() []string {
 	if x != nil {
 		return x.MissingCapabilities
+	}
+	return nil
+}
+
+func (x *NodeInfo) GetVolumes() map[string]string {
+	if x != nil {
+		return x.Volumes
 	}
 	return nil
 }
@@ -1863,8 +1872,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xf0\n" +
-	"\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xe8\v\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1900,8 +1908,12 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"hostPolicy\x12>\n" +
 	"\x0echeck_handlers\x18- \x03(\x0e2\x17.muster.v1.CheckHandlerR\rcheckHandlers\x12\x18\n" +
 	"\aoutpost\x18. \x01(\bR\aoutpost\x121\n" +
-	"\x14missing_capabilities\x18/ \x03(\tR\x13missingCapabilities\x1a9\n" +
+	"\x14missing_capabilities\x18/ \x03(\tR\x13missingCapabilities\x12:\n" +
+	"\avolumes\x180 \x03(\v2 .muster.v1.NodeInfo.VolumesEntryR\avolumes\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
+	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
 	"\rReservedPorts\x12\x16\n" +
@@ -2029,7 +2041,7 @@ func file_muster_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_muster_v1_node_proto_goTypes = []any{
 	(Isolation)(0),                // 0: muster.v1.Isolation
 	(ImageMode)(0),                // 1: muster.v1.ImageMode
@@ -2056,61 +2068,63 @@ var file_muster_v1_node_proto_goTypes = []any{
 	(*DeleteNodeResponse)(nil),    // 22: muster.v1.DeleteNodeResponse
 	(*NodeLease)(nil),             // 23: muster.v1.NodeLease
 	nil,                           // 24: muster.v1.NodeInfo.LabelsEntry
-	(*ObjectMeta)(nil),            // 25: muster.v1.ObjectMeta
-	(*Taint)(nil),                 // 26: muster.v1.Taint
-	(*ResourceList)(nil),          // 27: muster.v1.ResourceList
-	(CheckHandler)(0),             // 28: muster.v1.CheckHandler
-	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
-	(ChangeType)(0),               // 30: muster.v1.ChangeType
-	(WriteResult)(0),              // 31: muster.v1.WriteResult
-	(*durationpb.Duration)(nil),   // 32: google.protobuf.Duration
+	nil,                           // 25: muster.v1.NodeInfo.VolumesEntry
+	(*ObjectMeta)(nil),            // 26: muster.v1.ObjectMeta
+	(*Taint)(nil),                 // 27: muster.v1.Taint
+	(*ResourceList)(nil),          // 28: muster.v1.ResourceList
+	(CheckHandler)(0),             // 29: muster.v1.CheckHandler
+	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
+	(ChangeType)(0),               // 31: muster.v1.ChangeType
+	(WriteResult)(0),              // 32: muster.v1.WriteResult
+	(*durationpb.Duration)(nil),   // 33: google.protobuf.Duration
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
-	25, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
+	26, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
 	8,  // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
 	12, // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
 	23, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
-	26, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
+	27, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
 	24, // 5: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
-	27, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
-	27, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
+	28, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
+	28, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
 	0,  // 8: muster.v1.NodeInfo.isolation:type_name -> muster.v1.Isolation
 	1,  // 9: muster.v1.NodeInfo.images:type_name -> muster.v1.ImageMode
 	2,  // 10: muster.v1.NodeInfo.network:type_name -> muster.v1.NetworkMode
 	11, // 11: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
 	9,  // 12: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
 	10, // 13: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
-	28, // 14: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
-	3,  // 15: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	29, // 16: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	5,  // 17: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
-	4,  // 18: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
-	7,  // 19: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	7,  // 20: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	30, // 21: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	7,  // 22: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	7,  // 23: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	7,  // 24: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	31, // 25: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	6,  // 26: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	32, // 27: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	32, // 28: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	32, // 29: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	13, // 30: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	15, // 31: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	17, // 32: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	19, // 33: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	21, // 34: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	14, // 35: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	16, // 36: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	18, // 37: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	20, // 38: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	22, // 39: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	35, // [35:40] is the sub-list for method output_type
-	30, // [30:35] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	29, // 14: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
+	25, // 15: muster.v1.NodeInfo.volumes:type_name -> muster.v1.NodeInfo.VolumesEntry
+	3,  // 16: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
+	30, // 17: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	5,  // 18: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
+	4,  // 19: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
+	7,  // 20: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	7,  // 21: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	31, // 22: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	7,  // 23: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	7,  // 24: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	7,  // 25: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	32, // 26: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	6,  // 27: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	33, // 28: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	33, // 29: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	33, // 30: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	13, // 31: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	15, // 32: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	17, // 33: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	19, // 34: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	21, // 35: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	14, // 36: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	16, // 37: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	18, // 38: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	20, // 39: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	22, // 40: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	36, // [36:41] is the sub-list for method output_type
+	31, // [31:36] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
@@ -2128,7 +2142,7 @@ func file_muster_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_node_proto_rawDesc), len(file_muster_v1_node_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2950,7 +2950,7 @@ func (x *ResourceList) GetMemoryBytes() int64 {
 	return 0
 }
 
-// Volume is storage that containers can mount. Exactly one of host_path, empty_dir and files must be set.
+// Volume is storage that containers can mount. Exactly one of host_path, empty_dir, files and claim must be set.
 type Volume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A DNS-1123 label, unique in the pod.
@@ -2962,7 +2962,9 @@ type Volume struct {
 	// A scratch directory that is removed when the pod leaves its node.
 	EmptyDir *EmptyDir `protobuf:"bytes,4,opt,name=empty_dir,json=emptyDir,proto3" json:"empty_dir,omitempty"`
 	// Files from ConfigMaps, Secrets or the downward API.
-	Files         *FilesVolume `protobuf:"bytes,5,opt,name=files,proto3" json:"files,omitempty"`
+	Files *FilesVolume `protobuf:"bytes,5,opt,name=files,proto3" json:"files,omitempty"`
+	// A directory that outlives the pod.
+	Claim         *ClaimVolume `protobuf:"bytes,7,opt,name=claim,proto3" json:"claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3032,6 +3034,68 @@ func (x *Volume) GetFiles() *FilesVolume {
 	return nil
 }
 
+func (x *Volume) GetClaim() *ClaimVolume {
+	if x != nil {
+		return x.Claim
+	}
+	return nil
+}
+
+// ClaimVolume refers to a PersistentVolumeClaim. The pod is not placed until the claim exists.
+type ClaimVolume struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a claim in the pod's namespace.
+	ClaimName string `protobuf:"bytes,1,opt,name=claim_name,json=claimName,proto3" json:"claim_name,omitempty"`
+	// If true, all mounts of the volume are read-only.
+	ReadOnly      bool `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClaimVolume) Reset() {
+	*x = ClaimVolume{}
+	mi := &file_muster_v1_pod_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClaimVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClaimVolume) ProtoMessage() {}
+
+func (x *ClaimVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_pod_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClaimVolume.ProtoReflect.Descriptor instead.
+func (*ClaimVolume) Descriptor() ([]byte, []int) {
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ClaimVolume) GetClaimName() string {
+	if x != nil {
+		return x.ClaimName
+	}
+	return ""
+}
+
+func (x *ClaimVolume) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
 // FilesVolume is a volume whose content comes from ConfigMaps, Secrets or the downward API. It is updated atomically
 // when a source changes.
 type FilesVolume struct {
@@ -3050,7 +3114,7 @@ type FilesVolume struct {
 
 func (x *FilesVolume) Reset() {
 	*x = FilesVolume{}
-	mi := &file_muster_v1_pod_proto_msgTypes[20]
+	mi := &file_muster_v1_pod_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3062,7 +3126,7 @@ func (x *FilesVolume) String() string {
 func (*FilesVolume) ProtoMessage() {}
 
 func (x *FilesVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[20]
+	mi := &file_muster_v1_pod_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3075,7 +3139,7 @@ func (x *FilesVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilesVolume.ProtoReflect.Descriptor instead.
 func (*FilesVolume) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{20}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FilesVolume) GetKind() FilesKind {
@@ -3124,7 +3188,7 @@ type FileSource struct {
 
 func (x *FileSource) Reset() {
 	*x = FileSource{}
-	mi := &file_muster_v1_pod_proto_msgTypes[21]
+	mi := &file_muster_v1_pod_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3200,7 @@ func (x *FileSource) String() string {
 func (*FileSource) ProtoMessage() {}
 
 func (x *FileSource) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[21]
+	mi := &file_muster_v1_pod_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3213,7 @@ func (x *FileSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileSource.ProtoReflect.Descriptor instead.
 func (*FileSource) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{21}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *FileSource) GetKind() FilesKind {
@@ -3199,7 +3263,7 @@ type FileItem struct {
 
 func (x *FileItem) Reset() {
 	*x = FileItem{}
-	mi := &file_muster_v1_pod_proto_msgTypes[22]
+	mi := &file_muster_v1_pod_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3211,7 +3275,7 @@ func (x *FileItem) String() string {
 func (*FileItem) ProtoMessage() {}
 
 func (x *FileItem) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[22]
+	mi := &file_muster_v1_pod_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3224,7 +3288,7 @@ func (x *FileItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileItem.ProtoReflect.Descriptor instead.
 func (*FileItem) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{22}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FileItem) GetKey() string {
@@ -3275,7 +3339,7 @@ type EmptyDir struct {
 
 func (x *EmptyDir) Reset() {
 	*x = EmptyDir{}
-	mi := &file_muster_v1_pod_proto_msgTypes[23]
+	mi := &file_muster_v1_pod_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3351,7 @@ func (x *EmptyDir) String() string {
 func (*EmptyDir) ProtoMessage() {}
 
 func (x *EmptyDir) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[23]
+	mi := &file_muster_v1_pod_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3364,7 @@ func (x *EmptyDir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EmptyDir.ProtoReflect.Descriptor instead.
 func (*EmptyDir) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{23}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *EmptyDir) GetMemory() bool {
@@ -3335,7 +3399,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_muster_v1_pod_proto_msgTypes[24]
+	mi := &file_muster_v1_pod_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3411,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[24]
+	mi := &file_muster_v1_pod_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3424,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{24}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -3420,7 +3484,7 @@ type PodStatus struct {
 
 func (x *PodStatus) Reset() {
 	*x = PodStatus{}
-	mi := &file_muster_v1_pod_proto_msgTypes[25]
+	mi := &file_muster_v1_pod_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3432,7 +3496,7 @@ func (x *PodStatus) String() string {
 func (*PodStatus) ProtoMessage() {}
 
 func (x *PodStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[25]
+	mi := &file_muster_v1_pod_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3445,7 +3509,7 @@ func (x *PodStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodStatus.ProtoReflect.Descriptor instead.
 func (*PodStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{25}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PodStatus) GetPhase() PodPhase {
@@ -3546,7 +3610,7 @@ type ContainerStatus struct {
 
 func (x *ContainerStatus) Reset() {
 	*x = ContainerStatus{}
-	mi := &file_muster_v1_pod_proto_msgTypes[26]
+	mi := &file_muster_v1_pod_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3558,7 +3622,7 @@ func (x *ContainerStatus) String() string {
 func (*ContainerStatus) ProtoMessage() {}
 
 func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[26]
+	mi := &file_muster_v1_pod_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3571,7 +3635,7 @@ func (x *ContainerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerStatus.ProtoReflect.Descriptor instead.
 func (*ContainerStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{26}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ContainerStatus) GetName() string {
@@ -3654,7 +3718,7 @@ type ContainerState struct {
 
 func (x *ContainerState) Reset() {
 	*x = ContainerState{}
-	mi := &file_muster_v1_pod_proto_msgTypes[27]
+	mi := &file_muster_v1_pod_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3666,7 +3730,7 @@ func (x *ContainerState) String() string {
 func (*ContainerState) ProtoMessage() {}
 
 func (x *ContainerState) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[27]
+	mi := &file_muster_v1_pod_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3679,7 +3743,7 @@ func (x *ContainerState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerState.ProtoReflect.Descriptor instead.
 func (*ContainerState) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{27}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ContainerState) GetState() isContainerState_State {
@@ -3754,7 +3818,7 @@ type ContainerWaiting struct {
 
 func (x *ContainerWaiting) Reset() {
 	*x = ContainerWaiting{}
-	mi := &file_muster_v1_pod_proto_msgTypes[28]
+	mi := &file_muster_v1_pod_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3830,7 @@ func (x *ContainerWaiting) String() string {
 func (*ContainerWaiting) ProtoMessage() {}
 
 func (x *ContainerWaiting) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[28]
+	mi := &file_muster_v1_pod_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3843,7 @@ func (x *ContainerWaiting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerWaiting.ProtoReflect.Descriptor instead.
 func (*ContainerWaiting) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{28}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ContainerWaiting) GetReason() string {
@@ -3807,7 +3871,7 @@ type ContainerRunning struct {
 
 func (x *ContainerRunning) Reset() {
 	*x = ContainerRunning{}
-	mi := &file_muster_v1_pod_proto_msgTypes[29]
+	mi := &file_muster_v1_pod_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3819,7 +3883,7 @@ func (x *ContainerRunning) String() string {
 func (*ContainerRunning) ProtoMessage() {}
 
 func (x *ContainerRunning) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[29]
+	mi := &file_muster_v1_pod_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3832,7 +3896,7 @@ func (x *ContainerRunning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerRunning.ProtoReflect.Descriptor instead.
 func (*ContainerRunning) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{29}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ContainerRunning) GetStartedAt() *timestamppb.Timestamp {
@@ -3865,7 +3929,7 @@ type ContainerTerminated struct {
 
 func (x *ContainerTerminated) Reset() {
 	*x = ContainerTerminated{}
-	mi := &file_muster_v1_pod_proto_msgTypes[30]
+	mi := &file_muster_v1_pod_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3877,7 +3941,7 @@ func (x *ContainerTerminated) String() string {
 func (*ContainerTerminated) ProtoMessage() {}
 
 func (x *ContainerTerminated) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[30]
+	mi := &file_muster_v1_pod_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3890,7 +3954,7 @@ func (x *ContainerTerminated) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerTerminated.ProtoReflect.Descriptor instead.
 func (*ContainerTerminated) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{30}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ContainerTerminated) GetExitCode() int32 {
@@ -3955,7 +4019,7 @@ type GetPodRequest struct {
 
 func (x *GetPodRequest) Reset() {
 	*x = GetPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[31]
+	mi := &file_muster_v1_pod_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3967,7 +4031,7 @@ func (x *GetPodRequest) String() string {
 func (*GetPodRequest) ProtoMessage() {}
 
 func (x *GetPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[31]
+	mi := &file_muster_v1_pod_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3980,7 +4044,7 @@ func (x *GetPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodRequest.ProtoReflect.Descriptor instead.
 func (*GetPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetPodRequest) GetNamespace() string {
@@ -4008,7 +4072,7 @@ type GetPodResponse struct {
 
 func (x *GetPodResponse) Reset() {
 	*x = GetPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[32]
+	mi := &file_muster_v1_pod_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4020,7 +4084,7 @@ func (x *GetPodResponse) String() string {
 func (*GetPodResponse) ProtoMessage() {}
 
 func (x *GetPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[32]
+	mi := &file_muster_v1_pod_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4033,7 +4097,7 @@ func (x *GetPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodResponse.ProtoReflect.Descriptor instead.
 func (*GetPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GetPodResponse) GetPod() *Pod {
@@ -4060,7 +4124,7 @@ type PodFilter struct {
 
 func (x *PodFilter) Reset() {
 	*x = PodFilter{}
-	mi := &file_muster_v1_pod_proto_msgTypes[33]
+	mi := &file_muster_v1_pod_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4136,7 @@ func (x *PodFilter) String() string {
 func (*PodFilter) ProtoMessage() {}
 
 func (x *PodFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[33]
+	mi := &file_muster_v1_pod_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +4149,7 @@ func (x *PodFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodFilter.ProtoReflect.Descriptor instead.
 func (*PodFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PodFilter) GetNamespace() string {
@@ -4131,7 +4195,7 @@ type ListPodsRequest struct {
 
 func (x *ListPodsRequest) Reset() {
 	*x = ListPodsRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[34]
+	mi := &file_muster_v1_pod_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4143,7 +4207,7 @@ func (x *ListPodsRequest) String() string {
 func (*ListPodsRequest) ProtoMessage() {}
 
 func (x *ListPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[34]
+	mi := &file_muster_v1_pod_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4156,7 +4220,7 @@ func (x *ListPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodsRequest.ProtoReflect.Descriptor instead.
 func (*ListPodsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListPodsRequest) GetFilter() *PodFilter {
@@ -4195,7 +4259,7 @@ type ListPodsResponse struct {
 
 func (x *ListPodsResponse) Reset() {
 	*x = ListPodsResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[35]
+	mi := &file_muster_v1_pod_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4207,7 +4271,7 @@ func (x *ListPodsResponse) String() string {
 func (*ListPodsResponse) ProtoMessage() {}
 
 func (x *ListPodsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[35]
+	mi := &file_muster_v1_pod_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4220,7 +4284,7 @@ func (x *ListPodsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodsResponse.ProtoReflect.Descriptor instead.
 func (*ListPodsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListPodsResponse) GetPods() []*Pod {
@@ -4257,7 +4321,7 @@ type WatchPodsRequest struct {
 
 func (x *WatchPodsRequest) Reset() {
 	*x = WatchPodsRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[36]
+	mi := &file_muster_v1_pod_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4269,7 +4333,7 @@ func (x *WatchPodsRequest) String() string {
 func (*WatchPodsRequest) ProtoMessage() {}
 
 func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[36]
+	mi := &file_muster_v1_pod_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4282,7 +4346,7 @@ func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WatchPodsRequest) GetFilter() *PodFilter {
@@ -4314,7 +4378,7 @@ type WatchPodsResponse struct {
 
 func (x *WatchPodsResponse) Reset() {
 	*x = WatchPodsResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[37]
+	mi := &file_muster_v1_pod_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4326,7 +4390,7 @@ func (x *WatchPodsResponse) String() string {
 func (*WatchPodsResponse) ProtoMessage() {}
 
 func (x *WatchPodsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[37]
+	mi := &file_muster_v1_pod_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4339,7 +4403,7 @@ func (x *WatchPodsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsResponse.ProtoReflect.Descriptor instead.
 func (*WatchPodsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *WatchPodsResponse) GetType() ChangeType {
@@ -4376,7 +4440,7 @@ type CreatePodRequest struct {
 
 func (x *CreatePodRequest) Reset() {
 	*x = CreatePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[38]
+	mi := &file_muster_v1_pod_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4388,7 +4452,7 @@ func (x *CreatePodRequest) String() string {
 func (*CreatePodRequest) ProtoMessage() {}
 
 func (x *CreatePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[38]
+	mi := &file_muster_v1_pod_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4401,7 +4465,7 @@ func (x *CreatePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreatePodRequest.ProtoReflect.Descriptor instead.
 func (*CreatePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CreatePodRequest) GetPod() *Pod {
@@ -4432,7 +4496,7 @@ type CreatePodResponse struct {
 
 func (x *CreatePodResponse) Reset() {
 	*x = CreatePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[39]
+	mi := &file_muster_v1_pod_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4444,7 +4508,7 @@ func (x *CreatePodResponse) String() string {
 func (*CreatePodResponse) ProtoMessage() {}
 
 func (x *CreatePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[39]
+	mi := &file_muster_v1_pod_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4457,7 +4521,7 @@ func (x *CreatePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreatePodResponse.ProtoReflect.Descriptor instead.
 func (*CreatePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CreatePodResponse) GetPod() *Pod {
@@ -4489,7 +4553,7 @@ type UpdatePodRequest struct {
 
 func (x *UpdatePodRequest) Reset() {
 	*x = UpdatePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[40]
+	mi := &file_muster_v1_pod_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4501,7 +4565,7 @@ func (x *UpdatePodRequest) String() string {
 func (*UpdatePodRequest) ProtoMessage() {}
 
 func (x *UpdatePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[40]
+	mi := &file_muster_v1_pod_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4514,7 +4578,7 @@ func (x *UpdatePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePodRequest.ProtoReflect.Descriptor instead.
 func (*UpdatePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UpdatePodRequest) GetPod() *Pod {
@@ -4553,7 +4617,7 @@ type UpdatePodResponse struct {
 
 func (x *UpdatePodResponse) Reset() {
 	*x = UpdatePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[41]
+	mi := &file_muster_v1_pod_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4565,7 +4629,7 @@ func (x *UpdatePodResponse) String() string {
 func (*UpdatePodResponse) ProtoMessage() {}
 
 func (x *UpdatePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[41]
+	mi := &file_muster_v1_pod_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4578,7 +4642,7 @@ func (x *UpdatePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePodResponse.ProtoReflect.Descriptor instead.
 func (*UpdatePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UpdatePodResponse) GetPod() *Pod {
@@ -4622,7 +4686,7 @@ type DeletePodRequest struct {
 
 func (x *DeletePodRequest) Reset() {
 	*x = DeletePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[42]
+	mi := &file_muster_v1_pod_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4634,7 +4698,7 @@ func (x *DeletePodRequest) String() string {
 func (*DeletePodRequest) ProtoMessage() {}
 
 func (x *DeletePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[42]
+	mi := &file_muster_v1_pod_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4647,7 +4711,7 @@ func (x *DeletePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePodRequest.ProtoReflect.Descriptor instead.
 func (*DeletePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DeletePodRequest) GetNamespace() string {
@@ -4696,7 +4760,7 @@ type DeletePodResponse struct {
 
 func (x *DeletePodResponse) Reset() {
 	*x = DeletePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[43]
+	mi := &file_muster_v1_pod_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4708,7 +4772,7 @@ func (x *DeletePodResponse) String() string {
 func (*DeletePodResponse) ProtoMessage() {}
 
 func (x *DeletePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[43]
+	mi := &file_muster_v1_pod_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4721,7 +4785,7 @@ func (x *DeletePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePodResponse.ProtoReflect.Descriptor instead.
 func (*DeletePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DeletePodResponse) GetPod() *Pod {
@@ -4748,7 +4812,7 @@ type MovePodRequest struct {
 
 func (x *MovePodRequest) Reset() {
 	*x = MovePodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[44]
+	mi := &file_muster_v1_pod_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +4824,7 @@ func (x *MovePodRequest) String() string {
 func (*MovePodRequest) ProtoMessage() {}
 
 func (x *MovePodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[44]
+	mi := &file_muster_v1_pod_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +4837,7 @@ func (x *MovePodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovePodRequest.ProtoReflect.Descriptor instead.
 func (*MovePodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MovePodRequest) GetNamespace() string {
@@ -4808,7 +4872,7 @@ type MovePodResponse struct {
 
 func (x *MovePodResponse) Reset() {
 	*x = MovePodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[45]
+	mi := &file_muster_v1_pod_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +4884,7 @@ func (x *MovePodResponse) String() string {
 func (*MovePodResponse) ProtoMessage() {}
 
 func (x *MovePodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[45]
+	mi := &file_muster_v1_pod_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +4897,7 @@ func (x *MovePodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovePodResponse.ProtoReflect.Descriptor instead.
 func (*MovePodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MovePodResponse) GetPod() *Pod {
@@ -4868,7 +4932,7 @@ type ReadPodLogsRequest struct {
 
 func (x *ReadPodLogsRequest) Reset() {
 	*x = ReadPodLogsRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[46]
+	mi := &file_muster_v1_pod_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4880,7 +4944,7 @@ func (x *ReadPodLogsRequest) String() string {
 func (*ReadPodLogsRequest) ProtoMessage() {}
 
 func (x *ReadPodLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[46]
+	mi := &file_muster_v1_pod_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4893,7 +4957,7 @@ func (x *ReadPodLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadPodLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadPodLogsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReadPodLogsRequest) GetNamespace() string {
@@ -4963,7 +5027,7 @@ type ReadPodLogsResponse struct {
 
 func (x *ReadPodLogsResponse) Reset() {
 	*x = ReadPodLogsResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[47]
+	mi := &file_muster_v1_pod_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4975,7 +5039,7 @@ func (x *ReadPodLogsResponse) String() string {
 func (*ReadPodLogsResponse) ProtoMessage() {}
 
 func (x *ReadPodLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[47]
+	mi := &file_muster_v1_pod_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4988,7 +5052,7 @@ func (x *ReadPodLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadPodLogsResponse.ProtoReflect.Descriptor instead.
 func (*ReadPodLogsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReadPodLogsResponse) GetData() []byte {
@@ -5011,7 +5075,7 @@ type TerminalSize struct {
 
 func (x *TerminalSize) Reset() {
 	*x = TerminalSize{}
-	mi := &file_muster_v1_pod_proto_msgTypes[48]
+	mi := &file_muster_v1_pod_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5023,7 +5087,7 @@ func (x *TerminalSize) String() string {
 func (*TerminalSize) ProtoMessage() {}
 
 func (x *TerminalSize) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[48]
+	mi := &file_muster_v1_pod_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5036,7 +5100,7 @@ func (x *TerminalSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TerminalSize.ProtoReflect.Descriptor instead.
 func (*TerminalSize) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *TerminalSize) GetColumns() uint32 {
@@ -5076,7 +5140,7 @@ type ExecStart struct {
 
 func (x *ExecStart) Reset() {
 	*x = ExecStart{}
-	mi := &file_muster_v1_pod_proto_msgTypes[49]
+	mi := &file_muster_v1_pod_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5088,7 +5152,7 @@ func (x *ExecStart) String() string {
 func (*ExecStart) ProtoMessage() {}
 
 func (x *ExecStart) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[49]
+	mi := &file_muster_v1_pod_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5101,7 +5165,7 @@ func (x *ExecStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecStart.ProtoReflect.Descriptor instead.
 func (*ExecStart) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExecStart) GetNamespace() string {
@@ -5171,7 +5235,7 @@ type ExecPodRequest struct {
 
 func (x *ExecPodRequest) Reset() {
 	*x = ExecPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[50]
+	mi := &file_muster_v1_pod_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5183,7 +5247,7 @@ func (x *ExecPodRequest) String() string {
 func (*ExecPodRequest) ProtoMessage() {}
 
 func (x *ExecPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[50]
+	mi := &file_muster_v1_pod_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5196,7 +5260,7 @@ func (x *ExecPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecPodRequest.ProtoReflect.Descriptor instead.
 func (*ExecPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{50}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ExecPodRequest) GetInput() isExecPodRequest_Input {
@@ -5292,7 +5356,7 @@ type ExecPodResponse struct {
 
 func (x *ExecPodResponse) Reset() {
 	*x = ExecPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[51]
+	mi := &file_muster_v1_pod_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5304,7 +5368,7 @@ func (x *ExecPodResponse) String() string {
 func (*ExecPodResponse) ProtoMessage() {}
 
 func (x *ExecPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[51]
+	mi := &file_muster_v1_pod_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5317,7 +5381,7 @@ func (x *ExecPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecPodResponse.ProtoReflect.Descriptor instead.
 func (*ExecPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{51}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ExecPodResponse) GetOutput() isExecPodResponse_Output {
@@ -5420,7 +5484,7 @@ type EvictPodRequest struct {
 
 func (x *EvictPodRequest) Reset() {
 	*x = EvictPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[52]
+	mi := &file_muster_v1_pod_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5432,7 +5496,7 @@ func (x *EvictPodRequest) String() string {
 func (*EvictPodRequest) ProtoMessage() {}
 
 func (x *EvictPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[52]
+	mi := &file_muster_v1_pod_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5445,7 +5509,7 @@ func (x *EvictPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictPodRequest.ProtoReflect.Descriptor instead.
 func (*EvictPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{52}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *EvictPodRequest) GetNamespace() string {
@@ -5510,7 +5574,7 @@ type EvictPodResponse struct {
 
 func (x *EvictPodResponse) Reset() {
 	*x = EvictPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[53]
+	mi := &file_muster_v1_pod_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5522,7 +5586,7 @@ func (x *EvictPodResponse) String() string {
 func (*EvictPodResponse) ProtoMessage() {}
 
 func (x *EvictPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[53]
+	mi := &file_muster_v1_pod_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5535,7 +5599,7 @@ func (x *EvictPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictPodResponse.ProtoReflect.Descriptor instead.
 func (*EvictPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{53}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *EvictPodResponse) GetPod() *Pod {
@@ -5567,7 +5631,7 @@ type PortForwardStart struct {
 
 func (x *PortForwardStart) Reset() {
 	*x = PortForwardStart{}
-	mi := &file_muster_v1_pod_proto_msgTypes[54]
+	mi := &file_muster_v1_pod_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5579,7 +5643,7 @@ func (x *PortForwardStart) String() string {
 func (*PortForwardStart) ProtoMessage() {}
 
 func (x *PortForwardStart) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[54]
+	mi := &file_muster_v1_pod_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5592,7 +5656,7 @@ func (x *PortForwardStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardStart.ProtoReflect.Descriptor instead.
 func (*PortForwardStart) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{54}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PortForwardStart) GetNamespace() string {
@@ -5633,7 +5697,7 @@ type PortForwardPodRequest struct {
 
 func (x *PortForwardPodRequest) Reset() {
 	*x = PortForwardPodRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[55]
+	mi := &file_muster_v1_pod_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5645,7 +5709,7 @@ func (x *PortForwardPodRequest) String() string {
 func (*PortForwardPodRequest) ProtoMessage() {}
 
 func (x *PortForwardPodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[55]
+	mi := &file_muster_v1_pod_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5658,7 +5722,7 @@ func (x *PortForwardPodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardPodRequest.ProtoReflect.Descriptor instead.
 func (*PortForwardPodRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{55}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PortForwardPodRequest) GetInput() isPortForwardPodRequest_Input {
@@ -5737,7 +5801,7 @@ type PortForwardPodResponse struct {
 
 func (x *PortForwardPodResponse) Reset() {
 	*x = PortForwardPodResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[56]
+	mi := &file_muster_v1_pod_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5749,7 +5813,7 @@ func (x *PortForwardPodResponse) String() string {
 func (*PortForwardPodResponse) ProtoMessage() {}
 
 func (x *PortForwardPodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[56]
+	mi := &file_muster_v1_pod_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5762,7 +5826,7 @@ func (x *PortForwardPodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardPodResponse.ProtoReflect.Descriptor instead.
 func (*PortForwardPodResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{56}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PortForwardPodResponse) GetOutput() isPortForwardPodResponse_Output {
@@ -5839,7 +5903,7 @@ type GetPodDiagnosisRequest struct {
 
 func (x *GetPodDiagnosisRequest) Reset() {
 	*x = GetPodDiagnosisRequest{}
-	mi := &file_muster_v1_pod_proto_msgTypes[57]
+	mi := &file_muster_v1_pod_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5851,7 +5915,7 @@ func (x *GetPodDiagnosisRequest) String() string {
 func (*GetPodDiagnosisRequest) ProtoMessage() {}
 
 func (x *GetPodDiagnosisRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[57]
+	mi := &file_muster_v1_pod_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5864,7 +5928,7 @@ func (x *GetPodDiagnosisRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodDiagnosisRequest.ProtoReflect.Descriptor instead.
 func (*GetPodDiagnosisRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{57}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetPodDiagnosisRequest) GetNamespace() string {
@@ -5899,7 +5963,7 @@ type GetPodDiagnosisResponse struct {
 
 func (x *GetPodDiagnosisResponse) Reset() {
 	*x = GetPodDiagnosisResponse{}
-	mi := &file_muster_v1_pod_proto_msgTypes[58]
+	mi := &file_muster_v1_pod_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5911,7 +5975,7 @@ func (x *GetPodDiagnosisResponse) String() string {
 func (*GetPodDiagnosisResponse) ProtoMessage() {}
 
 func (x *GetPodDiagnosisResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[58]
+	mi := &file_muster_v1_pod_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5924,7 +5988,7 @@ func (x *GetPodDiagnosisResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPodDiagnosisResponse.ProtoReflect.Descriptor instead.
 func (*GetPodDiagnosisResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{58}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetPodDiagnosisResponse) GetDiagnosis() *PodDiagnosis {
@@ -5961,7 +6025,7 @@ type PodDiagnosis struct {
 
 func (x *PodDiagnosis) Reset() {
 	*x = PodDiagnosis{}
-	mi := &file_muster_v1_pod_proto_msgTypes[59]
+	mi := &file_muster_v1_pod_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5973,7 +6037,7 @@ func (x *PodDiagnosis) String() string {
 func (*PodDiagnosis) ProtoMessage() {}
 
 func (x *PodDiagnosis) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[59]
+	mi := &file_muster_v1_pod_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5986,7 +6050,7 @@ func (x *PodDiagnosis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodDiagnosis.ProtoReflect.Descriptor instead.
 func (*PodDiagnosis) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{59}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PodDiagnosis) GetPod() *ObjectReference {
@@ -6079,7 +6143,7 @@ type DiagnosisStep struct {
 
 func (x *DiagnosisStep) Reset() {
 	*x = DiagnosisStep{}
-	mi := &file_muster_v1_pod_proto_msgTypes[60]
+	mi := &file_muster_v1_pod_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6091,7 +6155,7 @@ func (x *DiagnosisStep) String() string {
 func (*DiagnosisStep) ProtoMessage() {}
 
 func (x *DiagnosisStep) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_pod_proto_msgTypes[60]
+	mi := &file_muster_v1_pod_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6104,7 +6168,7 @@ func (x *DiagnosisStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosisStep.ProtoReflect.Descriptor instead.
 func (*DiagnosisStep) Descriptor() ([]byte, []int) {
-	return file_muster_v1_pod_proto_rawDescGZIP(), []int{60}
+	return file_muster_v1_pod_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DiagnosisStep) GetTime() *timestamppb.Timestamp {
@@ -6328,13 +6392,18 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\thost_port\x18\x04 \x01(\x05R\bhostPort\"N\n" +
 	"\fResourceList\x12\x1b\n" +
 	"\tmilli_cpu\x18\x01 \x01(\x03R\bmilliCpu\x12!\n" +
-	"\fmemory_bytes\x18\x02 \x01(\x03R\vmemoryBytes\"\xd8\x01\n" +
+	"\fmemory_bytes\x18\x02 \x01(\x03R\vmemoryBytes\"\x86\x02\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\thost_path\x18\x02 \x01(\tR\bhostPath\x12=\n" +
 	"\x0ehost_path_type\x18\x06 \x01(\x0e2\x17.muster.v1.HostPathTypeR\fhostPathType\x120\n" +
 	"\tempty_dir\x18\x04 \x01(\v2\x13.muster.v1.EmptyDirR\bemptyDir\x12,\n" +
-	"\x05files\x18\x05 \x01(\v2\x16.muster.v1.FilesVolumeR\x05files\"\xa8\x01\n" +
+	"\x05files\x18\x05 \x01(\v2\x16.muster.v1.FilesVolumeR\x05files\x12,\n" +
+	"\x05claim\x18\a \x01(\v2\x16.muster.v1.ClaimVolumeR\x05claim\"I\n" +
+	"\vClaimVolume\x12\x1d\n" +
+	"\n" +
+	"claim_name\x18\x01 \x01(\tR\tclaimName\x12\x1b\n" +
+	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\xa8\x01\n" +
 	"\vFilesVolume\x12(\n" +
 	"\x04kind\x18\x04 \x01(\x0e2\x14.muster.v1.FilesKindR\x04kind\x12!\n" +
 	"\fdefault_mode\x18\x02 \x01(\x05R\vdefaultMode\x12/\n" +
@@ -6715,7 +6784,7 @@ func file_muster_v1_pod_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_pod_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
-var file_muster_v1_pod_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_muster_v1_pod_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_muster_v1_pod_proto_goTypes = []any{
 	(FailoverClass)(0),               // 0: muster.v1.FailoverClass
 	(RestartPolicy)(0),               // 1: muster.v1.RestartPolicy
@@ -6755,82 +6824,83 @@ var file_muster_v1_pod_proto_goTypes = []any{
 	(*ContainerPort)(nil),            // 35: muster.v1.ContainerPort
 	(*ResourceList)(nil),             // 36: muster.v1.ResourceList
 	(*Volume)(nil),                   // 37: muster.v1.Volume
-	(*FilesVolume)(nil),              // 38: muster.v1.FilesVolume
-	(*FileSource)(nil),               // 39: muster.v1.FileSource
-	(*FileItem)(nil),                 // 40: muster.v1.FileItem
-	(*EmptyDir)(nil),                 // 41: muster.v1.EmptyDir
-	(*VolumeMount)(nil),              // 42: muster.v1.VolumeMount
-	(*PodStatus)(nil),                // 43: muster.v1.PodStatus
-	(*ContainerStatus)(nil),          // 44: muster.v1.ContainerStatus
-	(*ContainerState)(nil),           // 45: muster.v1.ContainerState
-	(*ContainerWaiting)(nil),         // 46: muster.v1.ContainerWaiting
-	(*ContainerRunning)(nil),         // 47: muster.v1.ContainerRunning
-	(*ContainerTerminated)(nil),      // 48: muster.v1.ContainerTerminated
-	(*GetPodRequest)(nil),            // 49: muster.v1.GetPodRequest
-	(*GetPodResponse)(nil),           // 50: muster.v1.GetPodResponse
-	(*PodFilter)(nil),                // 51: muster.v1.PodFilter
-	(*ListPodsRequest)(nil),          // 52: muster.v1.ListPodsRequest
-	(*ListPodsResponse)(nil),         // 53: muster.v1.ListPodsResponse
-	(*WatchPodsRequest)(nil),         // 54: muster.v1.WatchPodsRequest
-	(*WatchPodsResponse)(nil),        // 55: muster.v1.WatchPodsResponse
-	(*CreatePodRequest)(nil),         // 56: muster.v1.CreatePodRequest
-	(*CreatePodResponse)(nil),        // 57: muster.v1.CreatePodResponse
-	(*UpdatePodRequest)(nil),         // 58: muster.v1.UpdatePodRequest
-	(*UpdatePodResponse)(nil),        // 59: muster.v1.UpdatePodResponse
-	(*DeletePodRequest)(nil),         // 60: muster.v1.DeletePodRequest
-	(*DeletePodResponse)(nil),        // 61: muster.v1.DeletePodResponse
-	(*MovePodRequest)(nil),           // 62: muster.v1.MovePodRequest
-	(*MovePodResponse)(nil),          // 63: muster.v1.MovePodResponse
-	(*ReadPodLogsRequest)(nil),       // 64: muster.v1.ReadPodLogsRequest
-	(*ReadPodLogsResponse)(nil),      // 65: muster.v1.ReadPodLogsResponse
-	(*TerminalSize)(nil),             // 66: muster.v1.TerminalSize
-	(*ExecStart)(nil),                // 67: muster.v1.ExecStart
-	(*ExecPodRequest)(nil),           // 68: muster.v1.ExecPodRequest
-	(*ExecPodResponse)(nil),          // 69: muster.v1.ExecPodResponse
-	(*EvictPodRequest)(nil),          // 70: muster.v1.EvictPodRequest
-	(*EvictPodResponse)(nil),         // 71: muster.v1.EvictPodResponse
-	(*PortForwardStart)(nil),         // 72: muster.v1.PortForwardStart
-	(*PortForwardPodRequest)(nil),    // 73: muster.v1.PortForwardPodRequest
-	(*PortForwardPodResponse)(nil),   // 74: muster.v1.PortForwardPodResponse
-	(*GetPodDiagnosisRequest)(nil),   // 75: muster.v1.GetPodDiagnosisRequest
-	(*GetPodDiagnosisResponse)(nil),  // 76: muster.v1.GetPodDiagnosisResponse
-	(*PodDiagnosis)(nil),             // 77: muster.v1.PodDiagnosis
-	(*DiagnosisStep)(nil),            // 78: muster.v1.DiagnosisStep
-	nil,                              // 79: muster.v1.PodSpec.NodeSelectorEntry
-	(*ObjectMeta)(nil),               // 80: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),      // 81: google.protobuf.Duration
-	(*Affinity)(nil),                 // 82: muster.v1.Affinity
-	(*Toleration)(nil),               // 83: muster.v1.Toleration
-	(*TopologySpreadConstraint)(nil), // 84: muster.v1.TopologySpreadConstraint
-	(*Probe)(nil),                    // 85: muster.v1.Probe
-	(*ExecAction)(nil),               // 86: muster.v1.ExecAction
-	(*HttpGetAction)(nil),            // 87: muster.v1.HttpGetAction
-	(*Condition)(nil),                // 88: muster.v1.Condition
-	(*timestamppb.Timestamp)(nil),    // 89: google.protobuf.Timestamp
-	(ChangeType)(0),                  // 90: muster.v1.ChangeType
-	(WriteResult)(0),                 // 91: muster.v1.WriteResult
-	(*ObjectReference)(nil),          // 92: muster.v1.ObjectReference
-	(*ProbeAttempt)(nil),             // 93: muster.v1.ProbeAttempt
+	(*ClaimVolume)(nil),              // 38: muster.v1.ClaimVolume
+	(*FilesVolume)(nil),              // 39: muster.v1.FilesVolume
+	(*FileSource)(nil),               // 40: muster.v1.FileSource
+	(*FileItem)(nil),                 // 41: muster.v1.FileItem
+	(*EmptyDir)(nil),                 // 42: muster.v1.EmptyDir
+	(*VolumeMount)(nil),              // 43: muster.v1.VolumeMount
+	(*PodStatus)(nil),                // 44: muster.v1.PodStatus
+	(*ContainerStatus)(nil),          // 45: muster.v1.ContainerStatus
+	(*ContainerState)(nil),           // 46: muster.v1.ContainerState
+	(*ContainerWaiting)(nil),         // 47: muster.v1.ContainerWaiting
+	(*ContainerRunning)(nil),         // 48: muster.v1.ContainerRunning
+	(*ContainerTerminated)(nil),      // 49: muster.v1.ContainerTerminated
+	(*GetPodRequest)(nil),            // 50: muster.v1.GetPodRequest
+	(*GetPodResponse)(nil),           // 51: muster.v1.GetPodResponse
+	(*PodFilter)(nil),                // 52: muster.v1.PodFilter
+	(*ListPodsRequest)(nil),          // 53: muster.v1.ListPodsRequest
+	(*ListPodsResponse)(nil),         // 54: muster.v1.ListPodsResponse
+	(*WatchPodsRequest)(nil),         // 55: muster.v1.WatchPodsRequest
+	(*WatchPodsResponse)(nil),        // 56: muster.v1.WatchPodsResponse
+	(*CreatePodRequest)(nil),         // 57: muster.v1.CreatePodRequest
+	(*CreatePodResponse)(nil),        // 58: muster.v1.CreatePodResponse
+	(*UpdatePodRequest)(nil),         // 59: muster.v1.UpdatePodRequest
+	(*UpdatePodResponse)(nil),        // 60: muster.v1.UpdatePodResponse
+	(*DeletePodRequest)(nil),         // 61: muster.v1.DeletePodRequest
+	(*DeletePodResponse)(nil),        // 62: muster.v1.DeletePodResponse
+	(*MovePodRequest)(nil),           // 63: muster.v1.MovePodRequest
+	(*MovePodResponse)(nil),          // 64: muster.v1.MovePodResponse
+	(*ReadPodLogsRequest)(nil),       // 65: muster.v1.ReadPodLogsRequest
+	(*ReadPodLogsResponse)(nil),      // 66: muster.v1.ReadPodLogsResponse
+	(*TerminalSize)(nil),             // 67: muster.v1.TerminalSize
+	(*ExecStart)(nil),                // 68: muster.v1.ExecStart
+	(*ExecPodRequest)(nil),           // 69: muster.v1.ExecPodRequest
+	(*ExecPodResponse)(nil),          // 70: muster.v1.ExecPodResponse
+	(*EvictPodRequest)(nil),          // 71: muster.v1.EvictPodRequest
+	(*EvictPodResponse)(nil),         // 72: muster.v1.EvictPodResponse
+	(*PortForwardStart)(nil),         // 73: muster.v1.PortForwardStart
+	(*PortForwardPodRequest)(nil),    // 74: muster.v1.PortForwardPodRequest
+	(*PortForwardPodResponse)(nil),   // 75: muster.v1.PortForwardPodResponse
+	(*GetPodDiagnosisRequest)(nil),   // 76: muster.v1.GetPodDiagnosisRequest
+	(*GetPodDiagnosisResponse)(nil),  // 77: muster.v1.GetPodDiagnosisResponse
+	(*PodDiagnosis)(nil),             // 78: muster.v1.PodDiagnosis
+	(*DiagnosisStep)(nil),            // 79: muster.v1.DiagnosisStep
+	nil,                              // 80: muster.v1.PodSpec.NodeSelectorEntry
+	(*ObjectMeta)(nil),               // 81: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),      // 82: google.protobuf.Duration
+	(*Affinity)(nil),                 // 83: muster.v1.Affinity
+	(*Toleration)(nil),               // 84: muster.v1.Toleration
+	(*TopologySpreadConstraint)(nil), // 85: muster.v1.TopologySpreadConstraint
+	(*Probe)(nil),                    // 86: muster.v1.Probe
+	(*ExecAction)(nil),               // 87: muster.v1.ExecAction
+	(*HttpGetAction)(nil),            // 88: muster.v1.HttpGetAction
+	(*Condition)(nil),                // 89: muster.v1.Condition
+	(*timestamppb.Timestamp)(nil),    // 90: google.protobuf.Timestamp
+	(ChangeType)(0),                  // 91: muster.v1.ChangeType
+	(WriteResult)(0),                 // 92: muster.v1.WriteResult
+	(*ObjectReference)(nil),          // 93: muster.v1.ObjectReference
+	(*ProbeAttempt)(nil),             // 94: muster.v1.ProbeAttempt
 }
 var file_muster_v1_pod_proto_depIdxs = []int32{
-	80,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
+	81,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
 	19,  // 1: muster.v1.Pod.spec:type_name -> muster.v1.PodSpec
-	43,  // 2: muster.v1.Pod.status:type_name -> muster.v1.PodStatus
+	44,  // 2: muster.v1.Pod.status:type_name -> muster.v1.PodStatus
 	0,   // 3: muster.v1.Pod.failover_class:type_name -> muster.v1.FailoverClass
 	26,  // 4: muster.v1.PodSpec.containers:type_name -> muster.v1.Container
 	37,  // 5: muster.v1.PodSpec.volumes:type_name -> muster.v1.Volume
 	1,   // 6: muster.v1.PodSpec.restart_policy:type_name -> muster.v1.RestartPolicy
-	81,  // 7: muster.v1.PodSpec.termination_grace:type_name -> google.protobuf.Duration
-	79,  // 8: muster.v1.PodSpec.node_selector:type_name -> muster.v1.PodSpec.NodeSelectorEntry
+	82,  // 7: muster.v1.PodSpec.termination_grace:type_name -> google.protobuf.Duration
+	80,  // 8: muster.v1.PodSpec.node_selector:type_name -> muster.v1.PodSpec.NodeSelectorEntry
 	21,  // 9: muster.v1.PodSpec.host_aliases:type_name -> muster.v1.HostAlias
 	26,  // 10: muster.v1.PodSpec.init_containers:type_name -> muster.v1.Container
 	23,  // 11: muster.v1.PodSpec.security:type_name -> muster.v1.PodSecurity
 	2,   // 12: muster.v1.PodSpec.dns_policy:type_name -> muster.v1.DnsPolicy
 	20,  // 13: muster.v1.PodSpec.dns_config:type_name -> muster.v1.DnsConfig
-	82,  // 14: muster.v1.PodSpec.affinity:type_name -> muster.v1.Affinity
-	83,  // 15: muster.v1.PodSpec.tolerations:type_name -> muster.v1.Toleration
-	84,  // 16: muster.v1.PodSpec.topology_spread_constraints:type_name -> muster.v1.TopologySpreadConstraint
-	81,  // 17: muster.v1.PodSpec.active_deadline:type_name -> google.protobuf.Duration
+	83,  // 14: muster.v1.PodSpec.affinity:type_name -> muster.v1.Affinity
+	84,  // 15: muster.v1.PodSpec.tolerations:type_name -> muster.v1.Toleration
+	85,  // 16: muster.v1.PodSpec.topology_spread_constraints:type_name -> muster.v1.TopologySpreadConstraint
+	82,  // 17: muster.v1.PodSpec.active_deadline:type_name -> google.protobuf.Duration
 	22,  // 18: muster.v1.DnsConfig.options:type_name -> muster.v1.DnsOption
 	3,   // 19: muster.v1.PodSecurity.seccomp:type_name -> muster.v1.SeccompProfile
 	24,  // 20: muster.v1.PodSecurity.sysctls:type_name -> muster.v1.Sysctl
@@ -6839,10 +6909,10 @@ var file_muster_v1_pod_proto_depIdxs = []int32{
 	35,  // 23: muster.v1.Container.ports:type_name -> muster.v1.ContainerPort
 	36,  // 24: muster.v1.Container.requests:type_name -> muster.v1.ResourceList
 	36,  // 25: muster.v1.Container.limits:type_name -> muster.v1.ResourceList
-	42,  // 26: muster.v1.Container.mounts:type_name -> muster.v1.VolumeMount
-	85,  // 27: muster.v1.Container.liveness:type_name -> muster.v1.Probe
-	85,  // 28: muster.v1.Container.readiness:type_name -> muster.v1.Probe
-	85,  // 29: muster.v1.Container.startup:type_name -> muster.v1.Probe
+	43,  // 26: muster.v1.Container.mounts:type_name -> muster.v1.VolumeMount
+	86,  // 27: muster.v1.Container.liveness:type_name -> muster.v1.Probe
+	86,  // 28: muster.v1.Container.readiness:type_name -> muster.v1.Probe
+	86,  // 29: muster.v1.Container.startup:type_name -> muster.v1.Probe
 	1,   // 30: muster.v1.Container.restart_policy:type_name -> muster.v1.RestartPolicy
 	33,  // 31: muster.v1.Container.restart_rules:type_name -> muster.v1.RestartRule
 	25,  // 32: muster.v1.Container.security:type_name -> muster.v1.ContainerSecurity
@@ -6855,99 +6925,100 @@ var file_muster_v1_pod_proto_depIdxs = []int32{
 	7,   // 39: muster.v1.ResourceReference.resource:type_name -> muster.v1.ContainerResource
 	31,  // 40: muster.v1.Lifecycle.post_start:type_name -> muster.v1.Hook
 	31,  // 41: muster.v1.Lifecycle.pre_stop:type_name -> muster.v1.Hook
-	86,  // 42: muster.v1.Hook.exec:type_name -> muster.v1.ExecAction
-	87,  // 43: muster.v1.Hook.http_get:type_name -> muster.v1.HttpGetAction
+	87,  // 42: muster.v1.Hook.exec:type_name -> muster.v1.ExecAction
+	88,  // 43: muster.v1.Hook.http_get:type_name -> muster.v1.HttpGetAction
 	32,  // 44: muster.v1.Hook.sleep:type_name -> muster.v1.SleepAction
-	81,  // 45: muster.v1.SleepAction.duration:type_name -> google.protobuf.Duration
+	82,  // 45: muster.v1.SleepAction.duration:type_name -> google.protobuf.Duration
 	8,   // 46: muster.v1.RestartRule.action:type_name -> muster.v1.RestartAction
 	28,  // 47: muster.v1.EnvVar.key:type_name -> muster.v1.KeyReference
 	29,  // 48: muster.v1.EnvVar.resource:type_name -> muster.v1.ResourceReference
 	9,   // 49: muster.v1.ContainerPort.protocol:type_name -> muster.v1.Protocol
 	10,  // 50: muster.v1.Volume.host_path_type:type_name -> muster.v1.HostPathType
-	41,  // 51: muster.v1.Volume.empty_dir:type_name -> muster.v1.EmptyDir
-	38,  // 52: muster.v1.Volume.files:type_name -> muster.v1.FilesVolume
-	11,  // 53: muster.v1.FilesVolume.kind:type_name -> muster.v1.FilesKind
-	39,  // 54: muster.v1.FilesVolume.sources:type_name -> muster.v1.FileSource
-	11,  // 55: muster.v1.FileSource.kind:type_name -> muster.v1.FilesKind
-	40,  // 56: muster.v1.FileSource.items:type_name -> muster.v1.FileItem
-	29,  // 57: muster.v1.FileItem.resource:type_name -> muster.v1.ResourceReference
-	12,  // 58: muster.v1.PodStatus.phase:type_name -> muster.v1.PodPhase
-	88,  // 59: muster.v1.PodStatus.conditions:type_name -> muster.v1.Condition
-	89,  // 60: muster.v1.PodStatus.start_time:type_name -> google.protobuf.Timestamp
-	44,  // 61: muster.v1.PodStatus.containers:type_name -> muster.v1.ContainerStatus
-	13,  // 62: muster.v1.PodStatus.fence:type_name -> muster.v1.FenceMode
-	44,  // 63: muster.v1.PodStatus.init_containers:type_name -> muster.v1.ContainerStatus
-	45,  // 64: muster.v1.ContainerStatus.state:type_name -> muster.v1.ContainerState
-	45,  // 65: muster.v1.ContainerStatus.last:type_name -> muster.v1.ContainerState
-	46,  // 66: muster.v1.ContainerState.waiting:type_name -> muster.v1.ContainerWaiting
-	47,  // 67: muster.v1.ContainerState.running:type_name -> muster.v1.ContainerRunning
-	48,  // 68: muster.v1.ContainerState.terminated:type_name -> muster.v1.ContainerTerminated
-	89,  // 69: muster.v1.ContainerRunning.started_at:type_name -> google.protobuf.Timestamp
-	89,  // 70: muster.v1.ContainerTerminated.started_at:type_name -> google.protobuf.Timestamp
-	89,  // 71: muster.v1.ContainerTerminated.finished_at:type_name -> google.protobuf.Timestamp
-	18,  // 72: muster.v1.GetPodResponse.pod:type_name -> muster.v1.Pod
-	51,  // 73: muster.v1.ListPodsRequest.filter:type_name -> muster.v1.PodFilter
-	18,  // 74: muster.v1.ListPodsResponse.pods:type_name -> muster.v1.Pod
-	51,  // 75: muster.v1.WatchPodsRequest.filter:type_name -> muster.v1.PodFilter
-	90,  // 76: muster.v1.WatchPodsResponse.type:type_name -> muster.v1.ChangeType
-	18,  // 77: muster.v1.WatchPodsResponse.pod:type_name -> muster.v1.Pod
-	18,  // 78: muster.v1.CreatePodRequest.pod:type_name -> muster.v1.Pod
-	18,  // 79: muster.v1.CreatePodResponse.pod:type_name -> muster.v1.Pod
-	18,  // 80: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
-	18,  // 81: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
-	91,  // 82: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
-	81,  // 83: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
-	18,  // 84: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
-	18,  // 85: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
-	81,  // 86: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
-	66,  // 87: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
-	67,  // 88: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
-	66,  // 89: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
-	81,  // 90: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
-	18,  // 91: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
-	14,  // 92: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
-	72,  // 93: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
-	77,  // 94: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
-	92,  // 95: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
-	15,  // 96: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
-	78,  // 97: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
-	89,  // 98: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
-	89,  // 99: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
-	89,  // 100: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
-	16,  // 101: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
-	93,  // 102: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
-	48,  // 103: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
-	17,  // 104: muster.v1.DiagnosisStep.phase:type_name -> muster.v1.FailoverPhase
-	81,  // 105: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
-	49,  // 106: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
-	52,  // 107: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
-	54,  // 108: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
-	56,  // 109: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
-	58,  // 110: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
-	60,  // 111: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
-	62,  // 112: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
-	64,  // 113: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
-	68,  // 114: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
-	70,  // 115: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
-	73,  // 116: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
-	75,  // 117: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
-	50,  // 118: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
-	53,  // 119: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
-	55,  // 120: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
-	57,  // 121: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
-	59,  // 122: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
-	61,  // 123: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
-	63,  // 124: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
-	65,  // 125: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
-	69,  // 126: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
-	71,  // 127: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
-	74,  // 128: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
-	76,  // 129: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
-	118, // [118:130] is the sub-list for method output_type
-	106, // [106:118] is the sub-list for method input_type
-	106, // [106:106] is the sub-list for extension type_name
-	106, // [106:106] is the sub-list for extension extendee
-	0,   // [0:106] is the sub-list for field type_name
+	42,  // 51: muster.v1.Volume.empty_dir:type_name -> muster.v1.EmptyDir
+	39,  // 52: muster.v1.Volume.files:type_name -> muster.v1.FilesVolume
+	38,  // 53: muster.v1.Volume.claim:type_name -> muster.v1.ClaimVolume
+	11,  // 54: muster.v1.FilesVolume.kind:type_name -> muster.v1.FilesKind
+	40,  // 55: muster.v1.FilesVolume.sources:type_name -> muster.v1.FileSource
+	11,  // 56: muster.v1.FileSource.kind:type_name -> muster.v1.FilesKind
+	41,  // 57: muster.v1.FileSource.items:type_name -> muster.v1.FileItem
+	29,  // 58: muster.v1.FileItem.resource:type_name -> muster.v1.ResourceReference
+	12,  // 59: muster.v1.PodStatus.phase:type_name -> muster.v1.PodPhase
+	89,  // 60: muster.v1.PodStatus.conditions:type_name -> muster.v1.Condition
+	90,  // 61: muster.v1.PodStatus.start_time:type_name -> google.protobuf.Timestamp
+	45,  // 62: muster.v1.PodStatus.containers:type_name -> muster.v1.ContainerStatus
+	13,  // 63: muster.v1.PodStatus.fence:type_name -> muster.v1.FenceMode
+	45,  // 64: muster.v1.PodStatus.init_containers:type_name -> muster.v1.ContainerStatus
+	46,  // 65: muster.v1.ContainerStatus.state:type_name -> muster.v1.ContainerState
+	46,  // 66: muster.v1.ContainerStatus.last:type_name -> muster.v1.ContainerState
+	47,  // 67: muster.v1.ContainerState.waiting:type_name -> muster.v1.ContainerWaiting
+	48,  // 68: muster.v1.ContainerState.running:type_name -> muster.v1.ContainerRunning
+	49,  // 69: muster.v1.ContainerState.terminated:type_name -> muster.v1.ContainerTerminated
+	90,  // 70: muster.v1.ContainerRunning.started_at:type_name -> google.protobuf.Timestamp
+	90,  // 71: muster.v1.ContainerTerminated.started_at:type_name -> google.protobuf.Timestamp
+	90,  // 72: muster.v1.ContainerTerminated.finished_at:type_name -> google.protobuf.Timestamp
+	18,  // 73: muster.v1.GetPodResponse.pod:type_name -> muster.v1.Pod
+	52,  // 74: muster.v1.ListPodsRequest.filter:type_name -> muster.v1.PodFilter
+	18,  // 75: muster.v1.ListPodsResponse.pods:type_name -> muster.v1.Pod
+	52,  // 76: muster.v1.WatchPodsRequest.filter:type_name -> muster.v1.PodFilter
+	91,  // 77: muster.v1.WatchPodsResponse.type:type_name -> muster.v1.ChangeType
+	18,  // 78: muster.v1.WatchPodsResponse.pod:type_name -> muster.v1.Pod
+	18,  // 79: muster.v1.CreatePodRequest.pod:type_name -> muster.v1.Pod
+	18,  // 80: muster.v1.CreatePodResponse.pod:type_name -> muster.v1.Pod
+	18,  // 81: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
+	18,  // 82: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
+	92,  // 83: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
+	82,  // 84: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 85: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
+	18,  // 86: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
+	82,  // 87: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
+	67,  // 88: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
+	68,  // 89: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
+	67,  // 90: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
+	82,  // 91: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 92: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
+	14,  // 93: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
+	73,  // 94: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
+	78,  // 95: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
+	93,  // 96: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
+	15,  // 97: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
+	79,  // 98: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
+	90,  // 99: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
+	90,  // 100: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
+	90,  // 101: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
+	16,  // 102: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
+	94,  // 103: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
+	49,  // 104: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
+	17,  // 105: muster.v1.DiagnosisStep.phase:type_name -> muster.v1.FailoverPhase
+	82,  // 106: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
+	50,  // 107: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
+	53,  // 108: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
+	55,  // 109: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
+	57,  // 110: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
+	59,  // 111: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
+	61,  // 112: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
+	63,  // 113: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
+	65,  // 114: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
+	69,  // 115: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
+	71,  // 116: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
+	74,  // 117: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
+	76,  // 118: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
+	51,  // 119: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
+	54,  // 120: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
+	56,  // 121: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
+	58,  // 122: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
+	60,  // 123: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
+	62,  // 124: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
+	64,  // 125: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
+	66,  // 126: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
+	70,  // 127: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
+	72,  // 128: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
+	75,  // 129: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
+	77,  // 130: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
+	119, // [119:131] is the sub-list for method output_type
+	107, // [107:119] is the sub-list for method input_type
+	107, // [107:107] is the sub-list for extension type_name
+	107, // [107:107] is the sub-list for extension extendee
+	0,   // [0:107] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_pod_proto_init() }
@@ -6966,31 +7037,31 @@ func file_muster_v1_pod_proto_init() {
 		(*Hook_HttpGet)(nil),
 		(*Hook_Sleep)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[22].OneofWrappers = []any{}
-	file_muster_v1_pod_proto_msgTypes[27].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[23].OneofWrappers = []any{}
+	file_muster_v1_pod_proto_msgTypes[28].OneofWrappers = []any{
 		(*ContainerState_Waiting)(nil),
 		(*ContainerState_Running)(nil),
 		(*ContainerState_Terminated)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[46].OneofWrappers = []any{}
-	file_muster_v1_pod_proto_msgTypes[50].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[47].OneofWrappers = []any{}
+	file_muster_v1_pod_proto_msgTypes[51].OneofWrappers = []any{
 		(*ExecPodRequest_Start)(nil),
 		(*ExecPodRequest_Stdin)(nil),
 		(*ExecPodRequest_StdinClosed)(nil),
 		(*ExecPodRequest_Size)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[51].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[52].OneofWrappers = []any{
 		(*ExecPodResponse_Container)(nil),
 		(*ExecPodResponse_Stdout)(nil),
 		(*ExecPodResponse_Stderr)(nil),
 		(*ExecPodResponse_ExitCode)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[55].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[56].OneofWrappers = []any{
 		(*PortForwardPodRequest_Start)(nil),
 		(*PortForwardPodRequest_Data)(nil),
 		(*PortForwardPodRequest_DataClosed)(nil),
 	}
-	file_muster_v1_pod_proto_msgTypes[56].OneofWrappers = []any{
+	file_muster_v1_pod_proto_msgTypes[57].OneofWrappers = []any{
 		(*PortForwardPodResponse_Connected)(nil),
 		(*PortForwardPodResponse_Data)(nil),
 		(*PortForwardPodResponse_DataClosed)(nil),
@@ -7001,7 +7072,7 @@ func file_muster_v1_pod_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_pod_proto_rawDesc), len(file_muster_v1_pod_proto_rawDesc)),
 			NumEnums:      18,
-			NumMessages:   62,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

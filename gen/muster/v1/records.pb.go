@@ -174,7 +174,7 @@ type Binding struct {
 	Cause string `protobuf:"bytes,4,opt,name=cause,proto3" json:"cause,omitempty"`
 	// The ID of the agent's data directory (NodeInfo.data_dir_id) at the time when the pod was bound.
 	DataDirId string `protobuf:"bytes,5,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
-	// The UID of the pod's owner, or empty if the pod has no owner.
+	// The UID of the pod's owner, if a replacement for the pod gets a new name, as in a Deployment. Otherwise it is empty.
 	Owner         string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -38,6 +38,11 @@ func init() {
 	allow(spec.PolicyHonor, spec.PolicyIgnore)
 	allow(spec.In, spec.NotIn, spec.Exists, spec.DoesNotExist)
 	allow(spec.RollingUpdate, spec.Recreate)
+	allow(spec.UpdateStrategy{Type: spec.OnDelete}, spec.UpdateStrategy{Type: spec.RollingUpdate},
+		spec.UpdateStrategy{Type: spec.RollingUpdate, Partition: 2, MaxUnavailable: &spec.IntOrPercent{Value: 3}})
+	allow(spec.OrderedReady, spec.Parallel)
+	allow(spec.ReadWriteOnce, spec.ReadWriteOncePod, spec.ReadOnlyMany, spec.ReadWriteMany)
+	allow(spec.ClaimBound, spec.ClaimLost)
 	allow(spec.IfHealthyBudget, spec.AlwaysAllow)
 	allow("", spec.IPv4, spec.IPv6)
 	allow(spec.HandlerHTTP, spec.HandlerTCP, spec.HandlerDNS, spec.HandlerICMP, spec.HandlerGRPC, spec.HandlerExec)

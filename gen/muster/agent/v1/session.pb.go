@@ -1791,9 +1791,11 @@ type Assignments struct {
 	SpareOthers bool `protobuf:"varint,6,opt,name=spare_others,json=spareOthers,proto3" json:"spare_others,omitempty"`
 	// If true, the agent keeps the emptyDir volumes and last logs of pods that are missing from its assignments. Otherwise it
 	// deletes them. The coordinator sets this while it recovers from a snapshot, because it may assign such pods again.
-	RetainData    bool `protobuf:"varint,7,opt,name=retain_data,json=retainData,proto3" json:"retain_data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RetainData bool `protobuf:"varint,7,opt,name=retain_data,json=retainData,proto3" json:"retain_data,omitempty"`
+	// The UIDs of all deleted claims whose data the node must delete, sorted. Every message has the complete list.
+	ReleasedVolumes []string `protobuf:"bytes,8,rep,name=released_volumes,json=releasedVolumes,proto3" json:"released_volumes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Assignments) Reset() {
@@ -1875,6 +1877,13 @@ func (x *Assignments) GetRetainData() bool {
 	return false
 }
 
+func (x *Assignments) GetReleasedVolumes() []string {
+	if x != nil {
+		return x.ReleasedVolumes
+	}
+	return nil
+}
+
 // Assignment is a pod that the node must run.
 type Assignment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1916,8 +1925,10 @@ type Assignment struct {
 	StatusDigest uint64 `protobuf:"fixed64,10,opt,name=status_digest,json=statusDigest,proto3" json:"status_digest,omitempty"`
 	// The digest of each probe's state at the coordinator, in the order of the handles. It is set only if "pod" is unset.
 	VerdictDigests []uint64 `protobuf:"fixed64,11,rep,packed,name=verdict_digests,json=verdictDigests,proto3" json:"verdict_digests,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The data of the pod's claims.
+	Volumes       []*AssignedVolume `protobuf:"bytes,12,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -2062,6 +2073,86 @@ func (x *Assignment) GetVerdictDigests() []uint64 {
 	return nil
 }
 
+func (x *Assignment) GetVolumes() []*AssignedVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+// AssignedVolume identifies the directory of one of a pod's claims.
+type AssignedVolume struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The claim's name.
+	Claim string `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
+	// The claim's UID, which is the directory's name.
+	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If true, the agent may create the directory, unless it has done so before. Otherwise the pod needs an existing directory.
+	Create bool `protobuf:"varint,3,opt,name=create,proto3" json:"create,omitempty"`
+	// The claim's size.
+	StorageBytes  int64 `protobuf:"varint,4,opt,name=storage_bytes,json=storageBytes,proto3" json:"storage_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AssignedVolume) Reset() {
+	*x = AssignedVolume{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AssignedVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AssignedVolume) ProtoMessage() {}
+
+func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AssignedVolume.ProtoReflect.Descriptor instead.
+func (*AssignedVolume) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *AssignedVolume) GetClaim() string {
+	if x != nil {
+		return x.Claim
+	}
+	return ""
+}
+
+func (x *AssignedVolume) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *AssignedVolume) GetCreate() bool {
+	if x != nil {
+		return x.Create
+	}
+	return false
+}
+
+func (x *AssignedVolume) GetStorageBytes() int64 {
+	if x != nil {
+		return x.StorageBytes
+	}
+	return 0
+}
+
 // RestartPermits contains the restart limiter's decisions for up to 5,000 pods on the node. A pod that is not listed may
 // restart without permission.
 type RestartPermits struct {
@@ -2074,7 +2165,7 @@ type RestartPermits struct {
 
 func (x *RestartPermits) Reset() {
 	*x = RestartPermits{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2086,7 +2177,7 @@ func (x *RestartPermits) String() string {
 func (*RestartPermits) ProtoMessage() {}
 
 func (x *RestartPermits) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2099,7 +2190,7 @@ func (x *RestartPermits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartPermits.ProtoReflect.Descriptor instead.
 func (*RestartPermits) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RestartPermits) GetPods() []*RestartPermit {
@@ -2131,7 +2222,7 @@ type RestartPermit struct {
 
 func (x *RestartPermit) Reset() {
 	*x = RestartPermit{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2143,7 +2234,7 @@ func (x *RestartPermit) String() string {
 func (*RestartPermit) ProtoMessage() {}
 
 func (x *RestartPermit) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2156,7 +2247,7 @@ func (x *RestartPermit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartPermit.ProtoReflect.Descriptor instead.
 func (*RestartPermit) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RestartPermit) GetUid() string {
@@ -2213,7 +2304,7 @@ type RestartBatch struct {
 
 func (x *RestartBatch) Reset() {
 	*x = RestartBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2225,7 +2316,7 @@ func (x *RestartBatch) String() string {
 func (*RestartBatch) ProtoMessage() {}
 
 func (x *RestartBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2238,7 +2329,7 @@ func (x *RestartBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartBatch.ProtoReflect.Descriptor instead.
 func (*RestartBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RestartBatch) GetReports() []*RestartReport {
@@ -2271,7 +2362,7 @@ type RestartReport struct {
 
 func (x *RestartReport) Reset() {
 	*x = RestartReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2283,7 +2374,7 @@ func (x *RestartReport) String() string {
 func (*RestartReport) ProtoMessage() {}
 
 func (x *RestartReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2296,7 +2387,7 @@ func (x *RestartReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartReport.ProtoReflect.Descriptor instead.
 func (*RestartReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RestartReport) GetUid() string {
@@ -2361,7 +2452,7 @@ type PodRef struct {
 
 func (x *PodRef) Reset() {
 	*x = PodRef{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2373,7 +2464,7 @@ func (x *PodRef) String() string {
 func (*PodRef) ProtoMessage() {}
 
 func (x *PodRef) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2386,7 +2477,7 @@ func (x *PodRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodRef.ProtoReflect.Descriptor instead.
 func (*PodRef) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PodRef) GetUid() string {
@@ -2416,7 +2507,7 @@ type StatusAck struct {
 
 func (x *StatusAck) Reset() {
 	*x = StatusAck{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2428,7 +2519,7 @@ func (x *StatusAck) String() string {
 func (*StatusAck) ProtoMessage() {}
 
 func (x *StatusAck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2441,7 +2532,7 @@ func (x *StatusAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusAck.ProtoReflect.Descriptor instead.
 func (*StatusAck) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *StatusAck) GetCommitted() []*PodRef {
@@ -2485,7 +2576,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2497,7 +2588,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2510,7 +2601,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Network) GetPodCidr() string {
@@ -2584,7 +2675,7 @@ type NetworkNode struct {
 
 func (x *NetworkNode) Reset() {
 	*x = NetworkNode{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2687,7 @@ func (x *NetworkNode) String() string {
 func (*NetworkNode) ProtoMessage() {}
 
 func (x *NetworkNode) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2700,7 @@ func (x *NetworkNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkNode.ProtoReflect.Descriptor instead.
 func (*NetworkNode) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NetworkNode) GetNode() string {
@@ -2655,7 +2746,7 @@ type Services struct {
 
 func (x *Services) Reset() {
 	*x = Services{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2667,7 +2758,7 @@ func (x *Services) String() string {
 func (*Services) ProtoMessage() {}
 
 func (x *Services) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2680,7 +2771,7 @@ func (x *Services) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Services.ProtoReflect.Descriptor instead.
 func (*Services) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Services) GetFull() bool {
@@ -2747,7 +2838,7 @@ type NamedService struct {
 
 func (x *NamedService) Reset() {
 	*x = NamedService{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2759,7 +2850,7 @@ func (x *NamedService) String() string {
 func (*NamedService) ProtoMessage() {}
 
 func (x *NamedService) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2772,7 +2863,7 @@ func (x *NamedService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedService.ProtoReflect.Descriptor instead.
 func (*NamedService) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NamedService) GetKey() *ObjectKey {
@@ -2838,7 +2929,7 @@ type Configs struct {
 
 func (x *Configs) Reset() {
 	*x = Configs{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2850,7 +2941,7 @@ func (x *Configs) String() string {
 func (*Configs) ProtoMessage() {}
 
 func (x *Configs) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2863,7 +2954,7 @@ func (x *Configs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configs.ProtoReflect.Descriptor instead.
 func (*Configs) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Configs) GetFull() bool {
@@ -2914,7 +3005,7 @@ type ConfigObject struct {
 
 func (x *ConfigObject) Reset() {
 	*x = ConfigObject{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2926,7 +3017,7 @@ func (x *ConfigObject) String() string {
 func (*ConfigObject) ProtoMessage() {}
 
 func (x *ConfigObject) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2939,7 +3030,7 @@ func (x *ConfigObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigObject.ProtoReflect.Descriptor instead.
 func (*ConfigObject) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ConfigObject) GetKey() *ConfigKey {
@@ -2971,7 +3062,7 @@ type ConfigKey struct {
 
 func (x *ConfigKey) Reset() {
 	*x = ConfigKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2983,7 +3074,7 @@ func (x *ConfigKey) String() string {
 func (*ConfigKey) ProtoMessage() {}
 
 func (x *ConfigKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2996,7 +3087,7 @@ func (x *ConfigKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigKey.ProtoReflect.Descriptor instead.
 func (*ConfigKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ConfigKey) GetKind() v1.ConfigKind {
@@ -3033,7 +3124,7 @@ type ObjectKey struct {
 
 func (x *ObjectKey) Reset() {
 	*x = ObjectKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3045,7 +3136,7 @@ func (x *ObjectKey) String() string {
 func (*ObjectKey) ProtoMessage() {}
 
 func (x *ObjectKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3058,7 +3149,7 @@ func (x *ObjectKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObjectKey.ProtoReflect.Descriptor instead.
 func (*ObjectKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ObjectKey) GetNamespace() string {
@@ -3098,7 +3189,7 @@ type Ask struct {
 
 func (x *Ask) Reset() {
 	*x = Ask{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3201,7 @@ func (x *Ask) String() string {
 func (*Ask) ProtoMessage() {}
 
 func (x *Ask) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3214,7 @@ func (x *Ask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ask.ProtoReflect.Descriptor instead.
 func (*Ask) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Ask) GetId() uint64 {
@@ -3276,7 +3367,7 @@ type ImageAsk struct {
 
 func (x *ImageAsk) Reset() {
 	*x = ImageAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3288,7 +3379,7 @@ func (x *ImageAsk) String() string {
 func (*ImageAsk) ProtoMessage() {}
 
 func (x *ImageAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3301,7 +3392,7 @@ func (x *ImageAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageAsk.ProtoReflect.Descriptor instead.
 func (*ImageAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ImageAsk) GetOperation() isImageAsk_Operation {
@@ -3392,7 +3483,7 @@ type HistoryAsk struct {
 
 func (x *HistoryAsk) Reset() {
 	*x = HistoryAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3404,7 +3495,7 @@ func (x *HistoryAsk) String() string {
 func (*HistoryAsk) ProtoMessage() {}
 
 func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3417,7 +3508,7 @@ func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAsk.ProtoReflect.Descriptor instead.
 func (*HistoryAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HistoryAsk) GetUid() string {
@@ -3455,7 +3546,7 @@ type ContainerHistory struct {
 
 func (x *ContainerHistory) Reset() {
 	*x = ContainerHistory{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3467,7 +3558,7 @@ func (x *ContainerHistory) String() string {
 func (*ContainerHistory) ProtoMessage() {}
 
 func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3480,7 +3571,7 @@ func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerHistory.ProtoReflect.Descriptor instead.
 func (*ContainerHistory) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ContainerHistory) GetContainer() string {
@@ -3556,7 +3647,7 @@ type TerminationRecord struct {
 
 func (x *TerminationRecord) Reset() {
 	*x = TerminationRecord{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3568,7 +3659,7 @@ func (x *TerminationRecord) String() string {
 func (*TerminationRecord) ProtoMessage() {}
 
 func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3581,7 +3672,7 @@ func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TerminationRecord.ProtoReflect.Descriptor instead.
 func (*TerminationRecord) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *TerminationRecord) GetAttempt() int32 {
@@ -3674,7 +3765,7 @@ type ForwardAsk struct {
 
 func (x *ForwardAsk) Reset() {
 	*x = ForwardAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3686,7 +3777,7 @@ func (x *ForwardAsk) String() string {
 func (*ForwardAsk) ProtoMessage() {}
 
 func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3699,7 +3790,7 @@ func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAsk.ProtoReflect.Descriptor instead.
 func (*ForwardAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ForwardAsk) GetUid() string {
@@ -3737,7 +3828,7 @@ type ExecAsk struct {
 
 func (x *ExecAsk) Reset() {
 	*x = ExecAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3749,7 +3840,7 @@ func (x *ExecAsk) String() string {
 func (*ExecAsk) ProtoMessage() {}
 
 func (x *ExecAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3762,7 +3853,7 @@ func (x *ExecAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecAsk.ProtoReflect.Descriptor instead.
 func (*ExecAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ExecAsk) GetUid() string {
@@ -3830,7 +3921,7 @@ type LogsAsk struct {
 
 func (x *LogsAsk) Reset() {
 	*x = LogsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3842,7 +3933,7 @@ func (x *LogsAsk) String() string {
 func (*LogsAsk) ProtoMessage() {}
 
 func (x *LogsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3855,7 +3946,7 @@ func (x *LogsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsAsk.ProtoReflect.Descriptor instead.
 func (*LogsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LogsAsk) GetUid() string {
@@ -3924,7 +4015,7 @@ type ResultsAsk struct {
 
 func (x *ResultsAsk) Reset() {
 	*x = ResultsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +4027,7 @@ func (x *ResultsAsk) String() string {
 func (*ResultsAsk) ProtoMessage() {}
 
 func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4040,7 @@ func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultsAsk.ProtoReflect.Descriptor instead.
 func (*ResultsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ResultsAsk) GetUid() string {
@@ -3995,7 +4086,7 @@ type FollowAsk struct {
 
 func (x *FollowAsk) Reset() {
 	*x = FollowAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4007,7 +4098,7 @@ func (x *FollowAsk) String() string {
 func (*FollowAsk) ProtoMessage() {}
 
 func (x *FollowAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4020,7 +4111,7 @@ func (x *FollowAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowAsk.ProtoReflect.Descriptor instead.
 func (*FollowAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *FollowAsk) GetUid() string {
@@ -4065,7 +4156,7 @@ type AnswerRequest struct {
 
 func (x *AnswerRequest) Reset() {
 	*x = AnswerRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4077,7 +4168,7 @@ func (x *AnswerRequest) String() string {
 func (*AnswerRequest) ProtoMessage() {}
 
 func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4090,7 +4181,7 @@ func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerRequest.ProtoReflect.Descriptor instead.
 func (*AnswerRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AnswerRequest) GetId() uint64 {
@@ -4204,7 +4295,7 @@ type FollowedResults struct {
 
 func (x *FollowedResults) Reset() {
 	*x = FollowedResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4216,7 +4307,7 @@ func (x *FollowedResults) String() string {
 func (*FollowedResults) ProtoMessage() {}
 
 func (x *FollowedResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4229,7 +4320,7 @@ func (x *FollowedResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedResults.ProtoReflect.Descriptor instead.
 func (*FollowedResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FollowedResults) GetResults() []*v1.ProbeAttempt {
@@ -4257,7 +4348,7 @@ type ProbeResults struct {
 
 func (x *ProbeResults) Reset() {
 	*x = ProbeResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4269,7 +4360,7 @@ func (x *ProbeResults) String() string {
 func (*ProbeResults) ProtoMessage() {}
 
 func (x *ProbeResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4282,7 +4373,7 @@ func (x *ProbeResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResults.ProtoReflect.Descriptor instead.
 func (*ProbeResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ProbeResults) GetResults() []*v1.ProbeAttempt {
@@ -4305,7 +4396,7 @@ type AnswerError struct {
 
 func (x *AnswerError) Reset() {
 	*x = AnswerError{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4317,7 +4408,7 @@ func (x *AnswerError) String() string {
 func (*AnswerError) ProtoMessage() {}
 
 func (x *AnswerError) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4330,7 +4421,7 @@ func (x *AnswerError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerError.ProtoReflect.Descriptor instead.
 func (*AnswerError) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AnswerError) GetReason() string {
@@ -4371,7 +4462,7 @@ type InteractRequest struct {
 
 func (x *InteractRequest) Reset() {
 	*x = InteractRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4383,7 +4474,7 @@ func (x *InteractRequest) String() string {
 func (*InteractRequest) ProtoMessage() {}
 
 func (x *InteractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4396,7 +4487,7 @@ func (x *InteractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractRequest.ProtoReflect.Descriptor instead.
 func (*InteractRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *InteractRequest) GetId() uint64 {
@@ -4564,7 +4655,7 @@ type InteractResponse struct {
 
 func (x *InteractResponse) Reset() {
 	*x = InteractResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4576,7 +4667,7 @@ func (x *InteractResponse) String() string {
 func (*InteractResponse) ProtoMessage() {}
 
 func (x *InteractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4589,7 +4680,7 @@ func (x *InteractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractResponse.ProtoReflect.Descriptor instead.
 func (*InteractResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *InteractResponse) GetInput() isInteractResponse_Input {
@@ -4660,7 +4751,7 @@ type AnswerResponse struct {
 
 func (x *AnswerResponse) Reset() {
 	*x = AnswerResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4672,7 +4763,7 @@ func (x *AnswerResponse) String() string {
 func (*AnswerResponse) ProtoMessage() {}
 
 func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4685,7 +4776,7 @@ func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerResponse.ProtoReflect.Descriptor instead.
 func (*AnswerResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 // RenewRequest renews a node's lease. It is limited to 4 KiB, including the probe results.
@@ -4707,7 +4798,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4719,7 +4810,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4732,7 +4823,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RenewRequest) GetSession() int64 {
@@ -4787,7 +4878,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4799,7 +4890,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4812,7 +4903,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RenewResponse) GetNumber() uint64 {
@@ -4854,7 +4945,7 @@ type ReviewTokenRequest struct {
 
 func (x *ReviewTokenRequest) Reset() {
 	*x = ReviewTokenRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4866,7 +4957,7 @@ func (x *ReviewTokenRequest) String() string {
 func (*ReviewTokenRequest) ProtoMessage() {}
 
 func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4879,7 +4970,7 @@ func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
 func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReviewTokenRequest) GetToken() string {
@@ -4898,7 +4989,7 @@ type ReviewTokenResponse struct {
 
 func (x *ReviewTokenResponse) Reset() {
 	*x = ReviewTokenResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4910,7 +5001,7 @@ func (x *ReviewTokenResponse) String() string {
 func (*ReviewTokenResponse) ProtoMessage() {}
 
 func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4923,7 +5014,7 @@ func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
 func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
@@ -5064,7 +5155,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x0eask_local_pods\x18\t \x01(\bR\faskLocalPods\x12I\n" +
 	"\x13max_reconnect_delay\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\x12&\n" +
-	"\x0fnext_gossip_key\x18\v \x01(\fR\rnextGossipKey\"\x87\x02\n" +
+	"\x0fnext_gossip_key\x18\v \x01(\fR\rnextGossipKey\"\xb2\x02\n" +
 	"\vAssignments\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04full\x18\x02 \x01(\bR\x04full\x12=\n" +
@@ -5073,7 +5164,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x12!\n" +
 	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\x12\x1f\n" +
 	"\vretain_data\x18\a \x01(\bR\n" +
-	"retainData\"\xbf\x05\n" +
+	"retainData\x12)\n" +
+	"\x10released_volumes\x18\b \x03(\tR\x0freleasedVolumes\"\xfa\x05\n" +
 	"\n" +
 	"Assignment\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12\x14\n" +
@@ -5095,10 +5187,16 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"pod_digest\x18\t \x01(\x06R\tpodDigest\x12#\n" +
 	"\rstatus_digest\x18\n" +
 	" \x01(\x06R\fstatusDigest\x12'\n" +
-	"\x0fverdict_digests\x18\v \x03(\x06R\x0everdictDigests\x1a;\n" +
+	"\x0fverdict_digests\x18\v \x03(\x06R\x0everdictDigests\x129\n" +
+	"\avolumes\x18\f \x03(\v2\x1f.muster.agent.v1.AssignedVolumeR\avolumes\x1a;\n" +
 	"\rRestartsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"D\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"u\n" +
+	"\x0eAssignedVolume\x12\x14\n" +
+	"\x05claim\x18\x01 \x01(\tR\x05claim\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x16\n" +
+	"\x06create\x18\x03 \x01(\bR\x06create\x12#\n" +
+	"\rstorage_bytes\x18\x04 \x01(\x03R\fstorageBytes\"D\n" +
 	"\x0eRestartPermits\x122\n" +
 	"\x04pods\x18\x01 \x03(\v2\x1e.muster.agent.v1.RestartPermitR\x04pods\"\xc7\x01\n" +
 	"\rRestartPermit\x12\x10\n" +
@@ -5319,7 +5417,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 	return file_muster_agent_v1_session_proto_rawDescData
 }
 
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*JoinRequest)(nil),               // 0: muster.agent.v1.JoinRequest
 	(*JoinResponse)(nil),              // 1: muster.agent.v1.JoinResponse
@@ -5342,65 +5440,66 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*Welcome)(nil),                   // 18: muster.agent.v1.Welcome
 	(*Assignments)(nil),               // 19: muster.agent.v1.Assignments
 	(*Assignment)(nil),                // 20: muster.agent.v1.Assignment
-	(*RestartPermits)(nil),            // 21: muster.agent.v1.RestartPermits
-	(*RestartPermit)(nil),             // 22: muster.agent.v1.RestartPermit
-	(*RestartBatch)(nil),              // 23: muster.agent.v1.RestartBatch
-	(*RestartReport)(nil),             // 24: muster.agent.v1.RestartReport
-	(*PodRef)(nil),                    // 25: muster.agent.v1.PodRef
-	(*StatusAck)(nil),                 // 26: muster.agent.v1.StatusAck
-	(*Network)(nil),                   // 27: muster.agent.v1.Network
-	(*NetworkNode)(nil),               // 28: muster.agent.v1.NetworkNode
-	(*Services)(nil),                  // 29: muster.agent.v1.Services
-	(*NamedService)(nil),              // 30: muster.agent.v1.NamedService
-	(*Configs)(nil),                   // 31: muster.agent.v1.Configs
-	(*ConfigObject)(nil),              // 32: muster.agent.v1.ConfigObject
-	(*ConfigKey)(nil),                 // 33: muster.agent.v1.ConfigKey
-	(*ObjectKey)(nil),                 // 34: muster.agent.v1.ObjectKey
-	(*Ask)(nil),                       // 35: muster.agent.v1.Ask
-	(*ImageAsk)(nil),                  // 36: muster.agent.v1.ImageAsk
-	(*HistoryAsk)(nil),                // 37: muster.agent.v1.HistoryAsk
-	(*ContainerHistory)(nil),          // 38: muster.agent.v1.ContainerHistory
-	(*TerminationRecord)(nil),         // 39: muster.agent.v1.TerminationRecord
-	(*ForwardAsk)(nil),                // 40: muster.agent.v1.ForwardAsk
-	(*ExecAsk)(nil),                   // 41: muster.agent.v1.ExecAsk
-	(*LogsAsk)(nil),                   // 42: muster.agent.v1.LogsAsk
-	(*ResultsAsk)(nil),                // 43: muster.agent.v1.ResultsAsk
-	(*FollowAsk)(nil),                 // 44: muster.agent.v1.FollowAsk
-	(*AnswerRequest)(nil),             // 45: muster.agent.v1.AnswerRequest
-	(*FollowedResults)(nil),           // 46: muster.agent.v1.FollowedResults
-	(*ProbeResults)(nil),              // 47: muster.agent.v1.ProbeResults
-	(*AnswerError)(nil),               // 48: muster.agent.v1.AnswerError
-	(*InteractRequest)(nil),           // 49: muster.agent.v1.InteractRequest
-	(*InteractResponse)(nil),          // 50: muster.agent.v1.InteractResponse
-	(*AnswerResponse)(nil),            // 51: muster.agent.v1.AnswerResponse
-	(*RenewRequest)(nil),              // 52: muster.agent.v1.RenewRequest
-	(*RenewResponse)(nil),             // 53: muster.agent.v1.RenewResponse
-	(*ReviewTokenRequest)(nil),        // 54: muster.agent.v1.ReviewTokenRequest
-	(*ReviewTokenResponse)(nil),       // 55: muster.agent.v1.ReviewTokenResponse
-	nil,                               // 56: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 57: muster.agent.v1.ConfigObject.DataEntry
-	nil,                               // 58: muster.agent.v1.RenewResponse.RevokedUsersEntry
-	(*v1.NodeInfo)(nil),               // 59: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 60: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 61: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 62: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 63: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 64: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 65: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 66: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 67: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 68: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 69: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 70: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 71: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 72: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 73: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 74: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 75: muster.v1.ConfigKind
-	(*v1.ContainerTerminated)(nil),    // 76: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 77: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 78: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 79: muster.v1.Image
+	(*AssignedVolume)(nil),            // 21: muster.agent.v1.AssignedVolume
+	(*RestartPermits)(nil),            // 22: muster.agent.v1.RestartPermits
+	(*RestartPermit)(nil),             // 23: muster.agent.v1.RestartPermit
+	(*RestartBatch)(nil),              // 24: muster.agent.v1.RestartBatch
+	(*RestartReport)(nil),             // 25: muster.agent.v1.RestartReport
+	(*PodRef)(nil),                    // 26: muster.agent.v1.PodRef
+	(*StatusAck)(nil),                 // 27: muster.agent.v1.StatusAck
+	(*Network)(nil),                   // 28: muster.agent.v1.Network
+	(*NetworkNode)(nil),               // 29: muster.agent.v1.NetworkNode
+	(*Services)(nil),                  // 30: muster.agent.v1.Services
+	(*NamedService)(nil),              // 31: muster.agent.v1.NamedService
+	(*Configs)(nil),                   // 32: muster.agent.v1.Configs
+	(*ConfigObject)(nil),              // 33: muster.agent.v1.ConfigObject
+	(*ConfigKey)(nil),                 // 34: muster.agent.v1.ConfigKey
+	(*ObjectKey)(nil),                 // 35: muster.agent.v1.ObjectKey
+	(*Ask)(nil),                       // 36: muster.agent.v1.Ask
+	(*ImageAsk)(nil),                  // 37: muster.agent.v1.ImageAsk
+	(*HistoryAsk)(nil),                // 38: muster.agent.v1.HistoryAsk
+	(*ContainerHistory)(nil),          // 39: muster.agent.v1.ContainerHistory
+	(*TerminationRecord)(nil),         // 40: muster.agent.v1.TerminationRecord
+	(*ForwardAsk)(nil),                // 41: muster.agent.v1.ForwardAsk
+	(*ExecAsk)(nil),                   // 42: muster.agent.v1.ExecAsk
+	(*LogsAsk)(nil),                   // 43: muster.agent.v1.LogsAsk
+	(*ResultsAsk)(nil),                // 44: muster.agent.v1.ResultsAsk
+	(*FollowAsk)(nil),                 // 45: muster.agent.v1.FollowAsk
+	(*AnswerRequest)(nil),             // 46: muster.agent.v1.AnswerRequest
+	(*FollowedResults)(nil),           // 47: muster.agent.v1.FollowedResults
+	(*ProbeResults)(nil),              // 48: muster.agent.v1.ProbeResults
+	(*AnswerError)(nil),               // 49: muster.agent.v1.AnswerError
+	(*InteractRequest)(nil),           // 50: muster.agent.v1.InteractRequest
+	(*InteractResponse)(nil),          // 51: muster.agent.v1.InteractResponse
+	(*AnswerResponse)(nil),            // 52: muster.agent.v1.AnswerResponse
+	(*RenewRequest)(nil),              // 53: muster.agent.v1.RenewRequest
+	(*RenewResponse)(nil),             // 54: muster.agent.v1.RenewResponse
+	(*ReviewTokenRequest)(nil),        // 55: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 56: muster.agent.v1.ReviewTokenResponse
+	nil,                               // 57: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 58: muster.agent.v1.ConfigObject.DataEntry
+	nil,                               // 59: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 60: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 61: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 62: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 63: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 64: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 65: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 66: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 67: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 68: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 69: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 70: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 71: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 72: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 73: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 74: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 75: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 76: muster.v1.ConfigKind
+	(*v1.ContainerTerminated)(nil),    // 77: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 78: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 79: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 80: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	7,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -5409,120 +5508,121 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	12,  // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
 	14,  // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
 	13,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
-	23,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
+	24,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	5,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	59,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	60,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
 	6,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	59,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	60,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
 	8,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	60,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	61,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	61,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	62,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	11,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	62,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	61,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	63,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	64,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	63,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	65,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	66,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	66,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	67,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	67,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	67,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	68,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	66,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	63,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	62,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	64,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	65,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	64,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	66,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	67,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	67,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	68,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	68,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	68,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	69,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	67,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
 	18,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
 	19,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
-	26,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
-	35,  // 31: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
-	27,  // 32: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
-	29,  // 33: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
-	31,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
-	21,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
+	27,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
+	36,  // 31: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
+	28,  // 32: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
+	30,  // 33: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
+	32,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
+	22,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
 	16,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
 	17,  // 37: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	66,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	66,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	66,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	67,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	67,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	67,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
 	20,  // 41: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
-	25,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	69,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	70,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	71,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	56,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	61,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
-	22,  // 48: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	66,  // 49: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
-	24,  // 50: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	66,  // 51: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
-	25,  // 52: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
-	25,  // 53: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
-	28,  // 54: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	30,  // 55: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	34,  // 56: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	34,  // 57: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	72,  // 58: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	73,  // 59: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	74,  // 60: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	72,  // 61: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
-	32,  // 62: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	33,  // 63: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	33,  // 64: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	57,  // 65: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	75,  // 66: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
-	42,  // 67: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	43,  // 68: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	41,  // 69: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	44,  // 70: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	40,  // 71: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	37,  // 72: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	36,  // 73: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	39,  // 74: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	61,  // 75: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	66,  // 76: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	63,  // 77: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	76,  // 78: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	77,  // 79: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	61,  // 80: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	66,  // 81: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	63,  // 82: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	61,  // 83: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	78,  // 84: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	66,  // 85: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	77,  // 86: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	77,  // 87: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	47,  // 88: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	48,  // 89: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	46,  // 90: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	38,  // 91: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	63,  // 92: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	63,  // 93: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	48,  // 94: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	79,  // 95: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	78,  // 96: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	66,  // 97: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	10,  // 98: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	66,  // 99: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	58,  // 100: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	0,   // 101: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,   // 102: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	54,  // 103: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,   // 104: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	52,  // 105: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	45,  // 106: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	49,  // 107: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,   // 108: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,   // 109: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	55,  // 110: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	15,  // 111: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	53,  // 112: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	51,  // 113: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	50,  // 114: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	108, // [108:115] is the sub-list for method output_type
-	101, // [101:108] is the sub-list for method input_type
-	101, // [101:101] is the sub-list for extension type_name
-	101, // [101:101] is the sub-list for extension extendee
-	0,   // [0:101] is the sub-list for field type_name
+	26,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
+	70,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	71,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	72,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	57,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	62,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	21,  // 48: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
+	23,  // 49: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
+	67,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	25,  // 51: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
+	67,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	26,  // 53: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
+	26,  // 54: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
+	29,  // 55: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	31,  // 56: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	35,  // 57: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	35,  // 58: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	73,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	74,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	75,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	73,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	33,  // 63: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	34,  // 64: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	34,  // 65: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	58,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	76,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	43,  // 68: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	44,  // 69: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	42,  // 70: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	45,  // 71: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	41,  // 72: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	38,  // 73: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	37,  // 74: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	40,  // 75: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	62,  // 76: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	67,  // 77: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	64,  // 78: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	77,  // 79: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	78,  // 80: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	62,  // 81: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	67,  // 82: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	64,  // 83: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	62,  // 84: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	79,  // 85: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	67,  // 86: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	78,  // 87: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	78,  // 88: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	48,  // 89: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	49,  // 90: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	47,  // 91: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	39,  // 92: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	64,  // 93: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	64,  // 94: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	49,  // 95: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	80,  // 96: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	79,  // 97: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	67,  // 98: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	10,  // 99: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	67,  // 100: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	59,  // 101: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	0,   // 102: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,   // 103: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	55,  // 104: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,   // 105: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	53,  // 106: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	46,  // 107: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	50,  // 108: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,   // 109: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,   // 110: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	56,  // 111: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	15,  // 112: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	54,  // 113: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	52,  // 114: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	51,  // 115: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	109, // [109:116] is the sub-list for method output_type
+	102, // [102:109] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -5552,7 +5652,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectResponse_RestartPermits)(nil),
 		(*ConnectResponse_StandbyImages)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[35].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[36].OneofWrappers = []any{
 		(*Ask_Logs)(nil),
 		(*Ask_Results)(nil),
 		(*Ask_Exec)(nil),
@@ -5561,21 +5661,21 @@ func file_muster_agent_v1_session_proto_init() {
 		(*Ask_History)(nil),
 		(*Ask_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[36].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[37].OneofWrappers = []any{
 		(*ImageAsk_List)(nil),
 		(*ImageAsk_Pull)(nil),
 		(*ImageAsk_Import)(nil),
 		(*ImageAsk_Remove)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[42].OneofWrappers = []any{}
-	file_muster_agent_v1_session_proto_msgTypes[45].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[43].OneofWrappers = []any{}
+	file_muster_agent_v1_session_proto_msgTypes[46].OneofWrappers = []any{
 		(*AnswerRequest_Data)(nil),
 		(*AnswerRequest_Results)(nil),
 		(*AnswerRequest_Error)(nil),
 		(*AnswerRequest_Followed)(nil),
 		(*AnswerRequest_History)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[49].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[50].OneofWrappers = []any{
 		(*InteractRequest_Stdout)(nil),
 		(*InteractRequest_Stderr)(nil),
 		(*InteractRequest_ExitCode)(nil),
@@ -5585,7 +5685,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*InteractRequest_StdoutClosed)(nil),
 		(*InteractRequest_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[50].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[51].OneofWrappers = []any{
 		(*InteractResponse_Stdin)(nil),
 		(*InteractResponse_StdinClosed)(nil),
 		(*InteractResponse_Size)(nil),
@@ -5596,7 +5696,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   59,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,7 +23,7 @@ const (
 
 // status computes the Deployment's status from the pods in r.live.
 func (r *rollout) status() {
-	live, old := r.live, &r.Deployment.Status
+	live, old := r.live, &r.Status
 	st := spec.DeploymentStatus{
 		ObservedGeneration: r.Generation,
 		Replicas:           int32(len(live)),
@@ -60,7 +60,9 @@ func (r *rollout) status() {
 			c.TransitionTime = was.TransitionTime
 		}
 	}
-	r.out.Status = st
+	if !sameStatus(old, &st) {
+		r.out.Status = &st
+	}
 }
 
 func conditionOf(s *spec.DeploymentStatus, kind string) spec.Condition {
@@ -75,7 +77,7 @@ func conditionOf(s *spec.DeploymentStatus, kind string) spec.Condition {
 // progress returns the Progressing condition and updates st.ProgressTime. As in Kubernetes, a complete rollout stays complete
 // until the template changes, even if pods fail later.
 func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
-	old := &r.Deployment.Status
+	old := &r.Status
 	was := conditionOf(old, progressing)
 	if r.Spec.Paused {
 		return spec.Condition{Type: progressing, Status: spec.ConditionUnknown, Reason: reasonPaused, Message: "Deployment is paused"}
@@ -115,8 +117,8 @@ func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 	}
 }
 
-// SameStatus reports whether two statuses are equal, ignoring the transition times of conditions.
-func SameStatus(a, b *spec.DeploymentStatus) bool {
+// sameStatus reports whether two statuses are equal, ignoring the transition times of conditions.
+func sameStatus(a, b *spec.DeploymentStatus) bool {
 	if a.ObservedGeneration != b.ObservedGeneration || a.Replicas != b.Replicas || a.UpdatedReplicas != b.UpdatedReplicas ||
 		a.Ready != b.Ready || a.Available != b.Available || a.Revision != b.Revision || !a.ProgressTime.Equal(b.ProgressTime) {
 		return false

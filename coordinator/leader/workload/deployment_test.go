@@ -32,17 +32,33 @@ func deployment(replicas int32, command string) *spec.Deployment {
 type world struct {
 	d       *spec.Deployment
 	pods    []Pod
-	history []*spec.DeploymentRevision
+	history []*spec.ControllerRevision
 	next    int
 }
 
-func (w *world) decide(at time.Time) Decision {
-	return Decide(Input{Deployment: w.d, Pods: w.pods, History: w.history, Suffix: w.suffix, Now: at})
+// outcome is the Decision for a Deployment, with concrete types. Status is also set if it is unchanged.
+type outcome struct {
+	Decision
+	Create []*spec.Pod
+	Status spec.DeploymentStatus
+}
+
+func decide(d *spec.Deployment, in Input) outcome {
+	out := outcome{Decision: Decide(d, in)}
+	for _, p := range out.Decision.Create {
+		out.Create = append(out.Create, p.(*spec.Pod))
+	}
+	out.Status = d.WithStatus(out.Decision.Status).(*spec.Deployment).Status
+	return out
+}
+
+func (w *world) decide(at time.Time) outcome {
+	return decide(w.d, Input{Pods: w.pods, History: w.history, Suffix: w.suffix, Now: at})
 }
 
 func (w *world) suffix() string { w.next++; return fmt.Sprintf("%05d", w.next) }
 
-func (w *world) step() Decision {
+func (w *world) step() outcome {
 	out := w.decide(now)
 	for i, p := range out.Create {
 		p.UID, p.CreateTime = p.Name, now.Add(time.Duration(w.next+i)-time.Minute)
@@ -58,11 +74,11 @@ func (w *world) step() Decision {
 		}
 	}
 	if rec := out.Record; rec != nil {
-		w.history = slices.DeleteFunc(slices.Clone(w.history), func(h *spec.DeploymentRevision) bool { return h.Hash == rec.Hash })
+		w.history = slices.DeleteFunc(slices.Clone(w.history), func(h *spec.ControllerRevision) bool { return h.Hash == rec.Hash })
 		w.history = append(w.history, rec)
 	}
 	for _, f := range out.Forget {
-		w.history = slices.DeleteFunc(slices.Clone(w.history), func(h *spec.DeploymentRevision) bool { return h == f })
+		w.history = slices.DeleteFunc(slices.Clone(w.history), func(h *spec.ControllerRevision) bool { return h == f })
 	}
 	w.d.Status = out.Status
 	return out
@@ -334,7 +350,7 @@ func TestTheOrderOfThePodsDoesNotMatter(t *testing.T) {
 			}
 		}
 		summarize := func(pods []Pod) string {
-			out := Decide(Input{Deployment: d, Pods: pods, Suffix: func() string { return "x" }, Now: now})
+			out := decide(d, Input{Pods: pods, Suffix: func() string { return "x" }, Now: now})
 			var deleted []string
 			for _, p := range out.Delete {
 				if p.Deleting() {
@@ -431,7 +447,7 @@ func TestAnyChangeConvergesAndRollsWithinItsBounds(t *testing.T) {
 func TestDeferredRestartsSetCondition(t *testing.T) {
 	w := &world{d: deployment(3, "a")}
 	limited := func(why string) *spec.Condition {
-		out := Decide(Input{Deployment: w.d, RestartsDeferred: why, Suffix: w.suffix, Now: now})
+		out := decide(w.d, Input{RestartsDeferred: why, Suffix: w.suffix, Now: now})
 		w.d.Status = out.Status
 		for i := range out.Status.Conditions {
 			if c := &out.Status.Conditions[i]; c.Type == "RestartsDeferred" {
@@ -447,7 +463,7 @@ func TestDeferredRestartsSetCondition(t *testing.T) {
 		c.Message != "too many fail" || !c.TransitionTime.Equal(now) {
 		t.Errorf("limited: %+v", c)
 	}
-	unknown := Decide(Input{Deployment: w.d, DeferralUnknown: true, Suffix: w.suffix, Now: now.Add(time.Hour)})
+	unknown := decide(w.d, Input{DeferralUnknown: true, Suffix: w.suffix, Now: now.Add(time.Hour)})
 	if c := condition(unknown.Status, "RestartsDeferred"); c.Status != spec.ConditionTrue || !c.TransitionTime.Equal(now) {
 		t.Errorf("unknown limiter state: %+v, want the condition unchanged", c)
 	}

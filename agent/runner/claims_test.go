@@ -1,0 +1,101 @@
+package runner_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/agent/volume"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const claimUID = "0b0e7c5e-1111-4222-8333-444455556666"
+
+// withClaims is like withFixture, for a node with volumes. data is the directory of the claim of claimUser.
+func withClaims(t *testing.T, f func(b *fixture, data string)) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFixture(t)
+		b.cfg.Volumes = &volume.Store{Dir: b.dir + "/volumes", Ledger: b.dir + "/ledger", Changed: func() {}}
+		b.start()
+		defer func() { b.stop() }()
+		f(b, filepath.Join(b.cfg.Volumes.Dir, claimUID))
+	})
+}
+
+// claimUser returns a pod with a claim of 64 KiB. It needs 10 s to stop.
+func claimUser(uid string, epoch int64) runner.Assignment {
+	p := pod(uid)
+	p.Spec.Volumes = []spec.Volume{{Name: "v", Claim: &spec.ClaimVolume{ClaimName: "data"}}}
+	p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/data"}}
+	p.Spec.Containers[0].PreStop = &spec.Hook{Sleep: &spec.SleepAction{Duration: 10 * time.Second}}
+	volumes := []spec.AssignedVolume{{Claim: "data", UID: claimUID, Create: true, StorageBytes: 64 << 10}}
+	return runner.Assignment{Pod: p, Epoch: epoch, Class: spec.Stay, Volumes: volumes}
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+func TestAClaimsDataIsDeletedOnlyOnRequestAndAfterItsLastPod(t *testing.T) {
+	withClaims(t, func(b *fixture, data string) {
+		b.fullSync(1, claimUser("a", 1))
+		b.settle(time.Second)
+		b.fullSync(2)
+		if b.settle(time.Hour); !exists(data) {
+			b.t.Fatal("the data has left with the pod")
+		}
+		b.fullSync(3, claimUser("b", 2))
+		b.settle(time.Second)
+		b.r.Assign(runner.Assignments{Session: 4, Full: true, ReleasedVolumes: []string{claimUID}})
+		if b.settle(5 * time.Second); !exists(data) {
+			b.t.Fatal("the data is deleted while a pod is stopping")
+		}
+		if b.settle(time.Minute); exists(data) {
+			b.t.Error("the data stays")
+		}
+	})
+}
+
+func TestAPodWaitsForAForgottenPodWithItsClaim(t *testing.T) {
+	withClaims(t, func(b *fixture, _ string) {
+		b.fullSync(1, claimUser("a", 1))
+		b.settle(time.Second)
+		b.fullSync(2, claimUser("b", 2))
+		if b.settle(5 * time.Second); len(b.running()) != 1 {
+			b.t.Fatalf("running: %v", b.running())
+		}
+		if b.settle(10 * time.Second); b.mustStatus("b", 2).Status.Phase != spec.PhaseRunning {
+			b.t.Error("the second pod does not start")
+		}
+	})
+}
+
+func TestAClaimBeyondItsSizeCausesAWarningAndOneThatFillsTheDiskLosesOnlyItsPod(t *testing.T) {
+	withClaims(t, func(b *fixture, data string) {
+		d := b.useDisk(false)
+		b.fullSync(1, claimUser("a", 1), fast(pod("b"), 1))
+		if b.settle(2 * time.Minute); b.hasEvent("ClaimSizeExceeded") {
+			b.t.Fatal("a warning for an empty claim")
+		}
+		d.set("other", 980)
+		b.settle(time.Minute)
+		if err := os.WriteFile(filepath.Join(data, "f"), make([]byte, 17<<20), 0o600); err != nil {
+			b.t.Fatal(err)
+		}
+		d.set("claim", 17)
+		b.settle(time.Minute)
+		a, other := b.mustStatus("a", 1).Status, b.mustStatus("b", 1).Status
+		if a.Reason != "Evicted" || other.Reason != "" || !exists(data+"/f") {
+			b.t.Fatalf("reasons %q and %q; the data exists: %t", a.Reason, other.Reason, exists(data+"/f"))
+		}
+		d.set("other", 0)
+		b.fullSync(2, claimUser("c", 2))
+		if b.settle(2 * time.Minute); !b.hasEvent("exceeds its size of 64Ki") {
+			b.t.Errorf("events: %v", b.recordedEvents())
+		}
+	})
+}

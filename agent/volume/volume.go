@@ -1,0 +1,221 @@
+// Package volume keeps the directories of local volume claims. It never replaces a missing directory with an empty one, and it deletes a
+// directory only when it is told to. agent/runner decides when.
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"syscall"
+
+	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Store has one directory per claim, named by the claim's UID. Its methods are safe for concurrent use.
+type Store struct {
+	// Dir contains the directories. An admin may mount another file system there.
+	Dir string
+	// Ledger has a file for each directory that exists or has existed, with the claim's name. It must be outside Dir, so that the
+	// store notices a file system that is not mounted.
+	Ledger string
+	// Changed is called when the result of List has changed. It must not block.
+	Changed func()
+
+	mu sync.Mutex // serializes the creation of directories
+}
+
+// validUID matches the UIDs that are safe to use as a file name. A directory has the suffix deleting while it is being deleted.
+var validUID = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
+
+const deleting = ".deleting"
+
+// Protect creates Dir if necessary, and closes it to other users of the node. The claims' own directories are writable for all.
+func (s *Store) Protect() error {
+	return errors.Join(os.MkdirAll(s.Dir, 0o700), os.Chmod(s.Dir, 0o700))
+}
+
+// OwnDisk reports whether Dir is on another file system than its parent.
+func (s *Store) OwnDisk() bool {
+	var dir, parent syscall.Stat_t
+	return syscall.Stat(s.Dir, &dir) == nil && syscall.Stat(filepath.Dir(s.Dir), &parent) == nil && dir.Dev != parent.Dev
+}
+
+// List returns the directories, as in spec.NodeInfo.Volumes.
+func (s *Store) List() map[string]string {
+	entries, _ := os.ReadDir(s.Dir) // a missing directory has no volumes
+	claims := map[string]string{}
+	for _, e := range entries {
+		if uid := strings.TrimSuffix(e.Name(), deleting); validUID.MatchString(uid) && len(claims) < spec.MaxNodeVolumes {
+			name, _ := os.ReadFile(filepath.Join(s.Ledger, uid)) // an admin may have put the directory here
+			claims[uid] = strings.TrimSpace(string(name))
+		}
+	}
+	return claims
+}
+
+// Owner has the IDs on disk for a directory. -1 leaves an ID unchanged.
+type Owner struct {
+	// Root is the ID of the pod's root. It owns a new directory.
+	Root int
+	// FSGroup gets access to all files.
+	FSGroup int
+}
+
+// Prepare returns the path of a claim's directory. It creates a missing directory with the mode 0777, but only if v.Create is set and
+// the directory has never existed.
+func (s *Store) Prepare(namespace string, v spec.AssignedVolume, owner Owner) (string, error) {
+	if !validUID.MatchString(v.UID) {
+		return "", fmt.Errorf("invalid UID %q", v.UID)
+	}
+	path := filepath.Join(s.Dir, v.UID)
+	if err := s.ensure(path, namespace+"/"+v.Claim, v, owner.Root); err != nil {
+		return "", err
+	}
+	if owner.FSGroup >= 0 {
+		if err := giveToGroup(path, owner.FSGroup); err != nil {
+			return "", fmt.Errorf("apply fsGroup: %w", err)
+		}
+	}
+	return path, nil
+}
+
+func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.Protect(); err != nil { // a file system may have been mounted since the agent's start
+		return err
+	}
+	entry := filepath.Join(s.Ledger, v.UID)
+	_, err := os.Stat(path)
+	_, unrecorded := os.Stat(entry)
+	if errors.Is(err, fs.ErrNotExist) {
+		if !v.Create || !errors.Is(unrecorded, fs.ErrNotExist) {
+			return fmt.Errorf("its data is missing: bring back %s, or delete the claim and the pod to begin without data", path)
+		}
+		err = s.create(path, root)
+	}
+	if err != nil || unrecorded == nil {
+		return err
+	}
+	if err := os.MkdirAll(s.Ledger, 0o700); err != nil {
+		return err
+	}
+	defer s.Changed()
+	return errors.Join(atomicfile.SyncParent(s.Ledger), atomicfile.WriteDurable(entry, []byte(claim+"\n"), 0o600))
+}
+
+// create creates the directory under another name first, so that it never appears with a wrong owner or mode.
+func (s *Store) create(path string, root int) error {
+	if len(s.List()) >= spec.MaxNodeVolumes {
+		return fmt.Errorf("this node already has %d volumes", spec.MaxNodeVolumes)
+	}
+	draft := filepath.Join(s.Dir, "new")
+	if err := os.MkdirAll(draft, 0o700); err != nil {
+		return err
+	}
+	if err := errors.Join(os.Chown(draft, root, root), os.Chmod(draft, 0o777)); err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(draft, path), atomicfile.SyncParent(path), atomicfile.SyncParent(s.Dir))
+}
+
+// groupDirBits lets a directory's group do everything in it, and makes it the group of new files.
+const groupDirBits = fs.ModeSetgid | 0o770
+
+// maxDepth limits how deep giveTree descends, because each level needs open files.
+const maxDepth = 256
+
+// giveToGroup lets a group read and write all files. Like the kubelet with the fsGroupChangePolicy OnRootMismatch, it does nothing if
+// the top directory is already right. That directory changes last, so an interrupted run is repeated.
+func giveToGroup(path string, gid int) error {
+	info, err := os.Stat(path)
+	if err != nil || int(info.Sys().(*syscall.Stat_t).Gid) == gid && info.Mode()&groupDirBits == groupDirBits {
+		return err
+	}
+	root, err := os.OpenRoot(path) // another pod may use the directory, and could replace a file with a link
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return giveTree(root, ".", gid, 0)
+}
+
+// giveTree gives the named file in dir to a group, after its content if it is a directory. A file may vanish at any time.
+func giveTree(dir *os.Root, name string, gid, depth int) error {
+	info, err := dir.Lstat(name)
+	bits := fs.FileMode(0o660)
+	if err == nil && info.IsDir() {
+		bits, err = groupDirBits, giveContent(dir, name, gid, depth)
+	}
+	if err == nil {
+		err = dir.Lchown(name, -1, gid)
+	}
+	if err == nil && info.Mode()&fs.ModeSymlink == 0 {
+		err = dir.Chmod(name, info.Mode()|bits)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+func giveContent(parent *os.Root, name string, gid, depth int) error {
+	if depth == maxDepth {
+		return fmt.Errorf("%s is more than %d directories deep", name, maxDepth)
+	}
+	dir, err := parent.OpenRoot(name + "/.") // with the dot, only a directory can be opened
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	list, err := dir.Open(".")
+	if err != nil {
+		return err
+	}
+	defer list.Close()
+	for {
+		names, err := list.Readdirnames(256)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		for i := 0; i < len(names) && err == nil; i++ {
+			err = giveTree(dir, names[i], gid, depth+1)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// Usage measures a claim's directory. The result is zero if that fails.
+func (s *Store) Usage(ctx context.Context, uid string) (used dirtree.Usage) {
+	if validUID.MatchString(uid) {
+		used, _ = dirtree.DiskUsage(ctx, filepath.Join(s.Dir, uid), nil)
+	}
+	return used
+}
+
+// Remove deletes a claim's directory. It renames the directory first, so that no pod can get half of the data.
+func (s *Store) Remove(uid string) error {
+	if !validUID.MatchString(uid) {
+		return fmt.Errorf("invalid UID %q", uid)
+	}
+	path := filepath.Join(s.Dir, uid)
+	if err := os.Rename(path, path+deleting); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := dirtree.RemoveAll(path + deleting); err != nil {
+		return err
+	}
+	s.Changed()
+	return os.RemoveAll(filepath.Join(s.Ledger, uid))
+}

@@ -1,0 +1,131 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+type deploymentService struct {
+	musterv1.UnimplementedDeploymentServiceServer
+	*API
+}
+
+type statefulSetService struct {
+	musterv1.UnimplementedStatefulSetServiceServer
+	*API
+}
+
+// workloads returns the API implementation for a kind in fleet.Workloads.
+func (a *API) workloads(k *kind.Kind) *resource {
+	stored := fleet.WorkloadKindOf(k.Name)
+	r := &resource{API: a, kind: k, beforeWrite: a.beforeWorkloadWrite, statusFamilies: []store.Family{stored.Status}}
+	r.withStatus = func(v *store.View, object spec.Object) kind.Message {
+		w, revision := stored.WithStatus(v, object.(spec.Workload))
+		w.ObjectMeta().Revision = revision
+		return k.ToProto(w)
+	}
+	// A deletion only sets DeleteTime. The leader removes the workload from the store later, when its pods are gone.
+	r.deletion = func(old spec.Object) ([]store.Write, spec.Object) {
+		if old.ObjectMeta().Deleting() {
+			return nil, old
+		}
+		w := old.(spec.Workload).WithStatus(nil)
+		w.ObjectMeta().DeleteTime = a.deps.Now()
+		return []store.Write{{Key: r.key(w.ObjectMeta().Key()), Value: w}}, w
+	}
+	return r
+}
+
+// beforeWorkloadWrite completes an applied workload. If it has new host ports or rights, the response says why no node fits its pods.
+func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, resp *kind.Response) {
+	w, was := object.(spec.Workload), &spec.PodSpec{}
+	if old, ok := stored.(spec.Workload); ok {
+		keepUnappliedFields(req, old, w)
+		was = &old.Template().Spec
+	}
+	pod := &spec.Pod{Meta: spec.Meta{Namespace: w.ObjectMeta().Namespace, Labels: w.Template().Labels}, Spec: w.Template().Spec}
+	if !req.ValidateOnly && pod.Spec.ServiceAccount() != was.ServiceAccount() {
+		a.warnOfMissingAccount(pod, resp)
+	}
+	ports, rights, privilege := pod.Spec.HostPorts(), pod.Spec.Rights(), pod.Spec.Privilege(false)
+	if len(ports) > 0 && !slices.Equal(ports, was.HostPorts()) || len(rights) > 0 && !slices.Equal(rights, was.Rights()) ||
+		privilege != "" && privilege != was.Privilege(false) {
+		if _, why := a.deps.Leader.DryRun(pod); why != "" {
+			resp.Warnings = append(resp.Warnings, why)
+		}
+	}
+}
+
+// keepUnappliedFields preserves a workload's replica count and restartedAt annotation if an applied manifest omits them.
+// Otherwise, reapplying the manifest would undo "muster scale". Dropping the annotation would change the template and so replace
+// the pods.
+func keepUnappliedFields(req kind.Request, old, w spec.Workload) {
+	if !req.AllowMissing {
+		return
+	}
+	if _, set := kind.WorkloadOf(req.Object).Replicas(); !set {
+		*w.Replicas() = *old.Replicas()
+	}
+	if at, ok := old.Template().Annotations[spec.AnnotationRestartedAt]; ok {
+		annotations := map[string]string{spec.AnnotationRestartedAt: at}
+		maps.Copy(annotations, w.Template().Annotations)
+		w.Template().Annotations = annotations
+	}
+}
+
+func (s *deploymentService) ListDeploymentRevisions(
+	_ context.Context, req *musterv1.ListDeploymentRevisionsRequest,
+) (*musterv1.ListDeploymentRevisionsResponse, error) {
+	revisions, next, err := s.listRevisions(kind.Deployment, req)
+	return &musterv1.ListDeploymentRevisionsResponse{Revisions: revisions, NextPageToken: next}, err
+}
+
+func (s *statefulSetService) ListStatefulSetRevisions(
+	_ context.Context, req *musterv1.ListStatefulSetRevisionsRequest,
+) (*musterv1.ListStatefulSetRevisionsResponse, error) {
+	revisions, next, err := s.listRevisions(kind.StatefulSet, req)
+	return &musterv1.ListStatefulSetRevisionsResponse{Revisions: revisions, NextPageToken: next}, err
+}
+
+type revisionsRequest interface {
+	GetNamespace() string
+	GetName() string
+	GetPageSize() int32
+	GetPageToken() string
+}
+
+// listRevisions returns one page of a workload's history, oldest first.
+func (a *API) listRevisions(k *kind.Kind, req revisionsRequest) (revisions []*musterv1.DeploymentRevision, next string, err error) {
+	name, err := objectName(req.GetNamespace(), req.GetName())
+	if err != nil {
+		return nil, "", err
+	}
+	v, stored := a.deps.Cache.View(), fleet.WorkloadKindOf(k.Name)
+	w, _, ok := store.Get[spec.Workload](v, store.Key{Family: stored.Objects, Namespace: name.Namespace, Name: name.Name})
+	if !ok {
+		return nil, "", notFound(k.Singular(), name)
+	}
+	var all []spec.ControllerRevision
+	for r := range store.AllOf[*spec.ControllerRevision](v, stored.History) {
+		if r.Owner == w.ObjectMeta().UID {
+			all = append(all, *r)
+		}
+	}
+	slices.SortFunc(all, func(a, b spec.ControllerRevision) int { return cmp.Compare(a.Revision, b.Revision) })
+	key := func(r *spec.ControllerRevision) string { return fmt.Sprintf("%020d", r.Revision) }
+	items, next, err := page(all, key, req.GetPageSize(), req.GetPageToken())
+	revisions, next = convertPage(items, key, next, func(i int) *musterv1.DeploymentRevision {
+		return wire.DeploymentRevisionToProto(&items[i])
+	})
+	return revisions, next, err
+}

@@ -1,0 +1,53 @@
+package dispatch
+
+import (
+	"slices"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// volumesOf returns the directories of a pod's claims, and the sum of the claims' revisions.
+//
+// An agent may create a directory only if it is the agent that the claim's first pod was bound to, and no restore has happened since.
+// Otherwise a pod could start without its data.
+func (d *Dispatch) volumesOf(v *store.View, s *session, p *fleet.Pod) (all []spec.AssignedVolume, revisions int64) {
+	for _, name := range p.Spec.Claims() {
+		if c, _ := fleet.LookupClaim(v, p.Namespace, name); c.Volume != nil && c.Volume.Node == s.node {
+			create := c.Volume.DataDirID == s.dataDirID && c.VolumeRevision > d.cfg.Generation
+			all = append(all, spec.AssignedVolume{Claim: name, UID: c.UID, Create: create, StorageBytes: c.Spec.StorageBytes})
+			revisions += c.Record.Revision
+		}
+	}
+	return all, revisions
+}
+
+// releasedVolumes has the UIDs of the deleted claims whose data each node must delete, sorted. It is replaced, and never modified.
+type releasedVolumes map[string][]string
+
+// changesRelease reports whether a change may affect the releasedVolumes.
+func changesRelease(c store.Change) bool {
+	return c.Key.Family == store.Volumes && (c.Record == nil || c.Record.Value.(*spec.PersistentVolume).Released)
+}
+
+func releasedIn(v *store.View) *releasedVolumes {
+	all := releasedVolumes{}
+	for rec := range v.All(store.Volumes) {
+		if volume := rec.Value.(*spec.PersistentVolume); volume.Released {
+			all[volume.Node] = append(all[volume.Node], rec.Key.Name)
+		}
+	}
+	for _, uids := range all {
+		slices.Sort(uids)
+	}
+	return &all
+}
+
+// on returns the UIDs for a node. r may be nil.
+func (r *releasedVolumes) on(node string) []string {
+	if r == nil {
+		return nil
+	}
+	return (*r)[node]
+}

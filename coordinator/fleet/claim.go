@@ -1,0 +1,77 @@
+package fleet
+
+import (
+	"slices"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Claim combines a volume claim with the location of its data.
+type Claim struct {
+	*spec.PersistentVolumeClaim
+	// Record is the claim's record.
+	Record *store.Record
+	// Volume is nil, and VolumeRevision is 0, until a pod with the claim is bound.
+	Volume         *spec.PersistentVolume
+	VolumeRevision int64
+}
+
+// LookupClaim returns a claim and reports whether it exists.
+func LookupClaim(v *store.View, namespace, name string) (c Claim, ok bool) {
+	if c.Record = v.Lookup(store.ClaimKey(spec.ObjectName{Namespace: namespace, Name: name})); c.Record == nil {
+		return c, false
+	}
+	c.PersistentVolumeClaim = c.Record.Value.(*spec.PersistentVolumeClaim)
+	c.Volume, c.VolumeRevision, _ = store.Get[*spec.PersistentVolume](v, store.VolumeKey(c.UID))
+	return c, true
+}
+
+// ClaimStatus returns the status of the claim with the given UID.
+func ClaimStatus(v *store.View, uid string) spec.PersistentVolumeClaimStatus {
+	volume, _, ok := store.Get[*spec.PersistentVolume](v, store.VolumeKey(uid))
+	if !ok {
+		return spec.PersistentVolumeClaimStatus{Phase: spec.ClaimBound}
+	}
+	if n, _ := LookupNode(v, volume.Node); n.Info == nil || n.Info.DataDirID != volume.DataDirID && !n.HasVolume(uid) {
+		return spec.PersistentVolumeClaimStatus{Phase: spec.ClaimLost, Node: volume.Node}
+	}
+	return spec.PersistentVolumeClaimStatus{Phase: spec.ClaimBound, Node: volume.Node}
+}
+
+// HasVolume reports whether the node's agent has reported the data of the claim with the given UID.
+func (n *Node) HasVolume(uid string) (has bool) {
+	if n.Info != nil {
+		_, has = n.Info.Volumes[uid]
+	}
+	return has
+}
+
+// Directory is the data of a claim on a node.
+type Directory struct{ Node, UID string }
+
+// Unrecorded finds a directory that a node reports although the store has no record of it, as after a restore from an older snapshot.
+// key is the UID or the "namespace/name" of the directory's claim. The result is zero if there is no such directory.
+func (s *Index) Unrecorded(key string) Directory {
+	if s.unrecorded == nil {
+		s.unrecorded = map[string]Directory{}
+		for rec := range s.View.All(store.NodeInfo) {
+			for uid, name := range rec.Value.(*spec.NodeInfo).Volumes {
+				if s.View.Lookup(store.VolumeKey(uid)) == nil {
+					s.unrecorded[uid], s.unrecorded[name] = Directory{rec.Key.Name, uid}, Directory{rec.Key.Name, uid}
+				}
+			}
+		}
+	}
+	return s.unrecorded[key]
+}
+
+// ClaimUsers returns the pods on a node that refer to a claim.
+func (s *Index) ClaimUsers(node string, claim spec.ObjectName) (users []*Pod) {
+	for _, p := range s.ByNode[node] {
+		if p.Namespace == claim.Namespace && slices.Contains(p.Spec.Claims(), claim.Name) {
+			users = append(users, p)
+		}
+	}
+	return users
+}

@@ -1,0 +1,54 @@
+package fleet
+
+import (
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// WorkloadKind names the families in which one kind of workload is stored.
+type WorkloadKind struct {
+	// Name is the OwnerRef.Kind of the workload's pods.
+	Name string
+	// Objects has the workloads, which users write. The leader writes their Status and the History of their templates.
+	Objects, Status, History store.Family
+}
+
+// Workloads lists all kinds of workloads.
+var Workloads = []WorkloadKind{
+	{spec.KindDeployment, store.Deployments, store.DeployState, store.DeployRevisions},
+	{spec.KindStatefulSet, store.StatefulSets, store.StatefulSetState, store.StatefulSetRevisions},
+}
+
+// WorkloadKindOf returns the named entry of Workloads. For an unknown name, it returns a kind that has no objects.
+func WorkloadKindOf(name string) WorkloadKind {
+	for _, k := range Workloads {
+		if k.Name == name {
+			return k
+		}
+	}
+	return WorkloadKind{}
+}
+
+// StatusKey returns the key of a workload's status.
+func (k WorkloadKind) StatusKey(n spec.ObjectName) store.Key {
+	return store.Key{Family: k.Status, Namespace: n.Namespace, Name: n.Name}
+}
+
+// WithStatus returns a copy of w with its stored status, and the revision of that status. The revision is 0 if there is none yet.
+func (k WorkloadKind) WithStatus(v *store.View, w spec.Workload) (spec.Workload, int64) {
+	status, revision, _ := store.Get[store.Value](v, k.StatusKey(w.ObjectMeta().Key()))
+	return w.WithStatus(status), revision
+}
+
+// Owner returns the workload that owns a pod, without its status. It returns nil if there is none.
+func Owner(v *store.View, p *spec.Pod) spec.Workload {
+	if p.Owner == nil {
+		return nil
+	}
+	key := store.Key{Family: WorkloadKindOf(p.Owner.Kind).Objects, Namespace: p.Namespace, Name: p.Owner.Name}
+	w, _, ok := store.Get[spec.Workload](v, key)
+	if !ok || w.ObjectMeta().UID != p.Owner.UID {
+		return nil
+	}
+	return w
+}

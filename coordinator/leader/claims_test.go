@@ -1,0 +1,202 @@
+package leader
+
+import (
+	"encoding/json"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// putClaim stores a claim whose UID is its name.
+func (w *world) putClaim(name string, mode spec.AccessMode, deleted time.Time) {
+	c := &spec.PersistentVolumeClaim{Meta: spec.Meta{Namespace: "default", Name: name, UID: name, DeleteTime: deleted}}
+	c.Spec.AccessModes = []spec.AccessMode{mode}
+	w.put(store.KeyOf(c), c)
+	time.Sleep(time.Second)
+}
+
+func (w *world) putClaimUser(name string, claims ...string) {
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: fleet.NewUID()}}
+	for _, claim := range claims {
+		p.Spec.Volumes = append(p.Spec.Volumes, spec.Volume{Name: claim, Claim: &spec.ClaimVolume{ClaimName: claim}})
+	}
+	w.put(store.KeyOf(p), p)
+}
+
+// nodeOf waits for the leader, and returns the node of a pod.
+func (w *world) nodeOf(pod string) string {
+	time.Sleep(time.Second)
+	return w.getPod(pod).Node()
+}
+
+// reportVolumes lets a node report directories. All belong to claims with the name "data".
+func (w *world) reportVolumes(node, dataDirID string, uids ...string) {
+	volumes := map[string]string{}
+	for _, uid := range uids {
+		volumes[uid] = "default/data"
+	}
+	w.put(infoKey(node), &spec.NodeInfo{GuardAddress: node, MaxPods: 10, DataDirID: dataDirID, Volumes: volumes})
+	time.Sleep(time.Second)
+}
+
+func (w *world) volume(uid string) *spec.PersistentVolume {
+	volume, _, _ := store.Get[*spec.PersistentVolume](w.cache.View(), store.VolumeKey(uid))
+	return volume
+}
+
+func TestPodsThatWaitForOneClaimGetOneNode(t *testing.T) {
+	for mode, wantBoth := range map[spec.AccessMode]bool{spec.ReadWriteOnce: true, spec.ReadWriteOncePod: false} {
+		lead(t, 3, func(w *world) {
+			w.putClaimUser("a", "data")
+			w.putClaimUser("b", "data")
+			if node := w.nodeOf("a"); node != "" {
+				t.Fatalf("bound to %s without its claim", node)
+			}
+			w.mustHaveEvent("FailedScheduling", `"data" not found`)
+			w.putClaim("data", mode, time.Time{})
+			if a, b := w.nodeOf("a"), w.nodeOf("b"); a != w.volume("data").Node || wantBoth && b != a || !wantBoth && b != "" {
+				t.Errorf("%s: the pods are on %q and %q, and the data is on %q", mode, a, b, w.volume("data").Node)
+			}
+		})
+	}
+}
+
+func TestAPodWaitsIfItsClaimsAreOnTwoNodes(t *testing.T) {
+	lead(t, 2, func(w *world) {
+		for claim, node := range map[string]string{"x": "n0", "y": "n1"} {
+			w.putClaim(claim, spec.ReadWriteOnce, time.Time{})
+			w.put(store.VolumeKey(claim), &spec.PersistentVolume{Node: node})
+		}
+		if w.putClaimUser("p", "x", "y"); w.nodeOf("p") != "" {
+			t.Error("it is bound")
+		}
+		w.mustHaveEvent("FailedScheduling", "another claim of the pod is on node n0")
+	})
+}
+
+func TestAPodWithAClaimAndItsSuccessorStayWithTheData(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
+		w.putClaimUser("p", "data")
+		home := w.nodeOf("p")
+		w.kill(home)
+		time.Sleep(time.Minute)
+		if err := w.leader.Move(t.Context(), w.getPod("p").Key(), true); !errors.Is(err, ErrPinned) || w.nodeOf("p") != home {
+			t.Errorf("Move: %v; the pod is on %q, want %s", err, w.nodeOf("p"), home)
+		}
+		w.mustHaveEvent("FailoverWaits", "the local volume claim data")
+		if w.putClaimUser("q", "data"); w.nodeOf("q") != "" {
+			t.Errorf("a second pod is on %s", w.nodeOf("q"))
+		}
+		w.mustHaveEvent("FailedScheduling", "2 without the data of the pod's volume claims, which is on "+home)
+	})
+}
+
+func TestAClaimIsLostWhileItsNodeHasANewDataDirectoryWithoutTheData(t *testing.T) {
+	lead(t, 1, func(w *world) {
+		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
+		w.put(store.VolumeKey("data"), &spec.PersistentVolume{Node: "n0", DataDirID: "old"})
+		w.reportVolumes("n0", "new")
+		if w.putClaimUser("p", "data"); w.nodeOf("p") != "" {
+			t.Error("the pod is bound")
+		}
+		w.mustHaveEvent("FailedScheduling", "has lost its data on node n0")
+		if w.reportVolumes("n0", "new", "data"); w.nodeOf("p") != "n0" {
+			t.Error("the pod still waits after the data has come back")
+		}
+	})
+}
+
+func TestAnUnusedClaimFromASnapshotWaitsForANodeWithItsData(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
+		text, err := json.Marshal(restore.State{Generation: w.cache.View().Revision() + 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.put(restore.Key, &spec.Blob{Data: text})
+		if w.putClaimUser("p", "data"); w.nodeOf("p") != "" {
+			t.Fatal("the pod is bound")
+		}
+		if w.reportVolumes("n2", "id", "data"); w.nodeOf("p") != "n2" || w.volume("data").DataDirID != "" {
+			t.Errorf("the pod is on %q, and the volume is %+v; want n2, and no right to create it", w.nodeOf("p"), w.volume("data"))
+		}
+	})
+}
+
+func TestANewClaimWaitsWhileANodeHasForgottenDataWithItsName(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		w.reportVolumes("n2", "id", "earlier")
+		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
+		if w.putClaimUser("p", "data"); w.nodeOf("p") != "" {
+			t.Fatal("the pod is bound")
+		}
+		w.mustHaveEvent("FailedScheduling", "rename volumes/earlier to volumes/data")
+		if w.reportVolumes("n2", "id", "data"); w.nodeOf("p") != "n2" {
+			t.Errorf("after the renaming, the pod is on %q", w.nodeOf("p"))
+		}
+	})
+}
+
+func TestANewClaimAvoidsANodeAtItsVolumeLimit(t *testing.T) {
+	lead(t, 1, func(w *world) {
+		var uids []string
+		for range spec.MaxNodeVolumes {
+			uids = append(uids, fleet.NewUID())
+		}
+		w.reportVolumes("n0", "id", uids...)
+		w.putClaim("other", spec.ReadWriteOnce, time.Time{})
+		w.putClaimUser("p", "other")
+		w.nodeOf("p")
+		w.mustHaveEvent("FailedScheduling", "1 at the volume limit")
+	})
+}
+
+func TestADeletedClaimIsReleasedAfterItsLastPodAndForgottenAfterItsData(t *testing.T) {
+	lead(t, 1, func(w *world) {
+		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
+		w.putClaimUser("p", "data")
+		w.reportVolumes("n0", "", "data")
+		w.putClaim("data", spec.ReadWriteOnce, time.Now())
+		if w.putClaimUser("late", "data"); w.nodeOf("late") != "" || w.volume("data").Released {
+			t.Fatalf("a new pod is on %q, and the volume is %+v", w.nodeOf("late"), w.volume("data"))
+		}
+		w.delete("p")
+		w.reportReady("p", true)
+		if _, exists := fleet.LookupClaim(w.cache.View(), "default", "data"); exists || !w.volume("data").Released {
+			t.Fatalf("the claim exists: %t; the volume is %+v", exists, w.volume("data"))
+		}
+		if w.reportVolumes("n0", ""); w.volume("data") != nil {
+			t.Error("the volume's record stays")
+		}
+	})
+}
+
+func TestAStatefulSetsPodOnALostNodeNeverRunsTwice(t *testing.T) {
+	for name, volumes := range map[string][]spec.Volume{"fenced": nil, "stay": {{Name: "v", HostPath: "/srv"}}} {
+		lead(t, 2, func(w *world) {
+			for _, node := range []string{"n0", "n1"} {
+				w.put(infoKey(node), &spec.NodeInfo{GuardAddress: node, MaxPods: 10, PrivilegedPods: true})
+			}
+			s := &spec.StatefulSet{Meta: spec.Meta{Name: "db", UID: "s"}, Spec: spec.StatefulSetSpec{Replicas: 1}}
+			s.Spec.Template.Spec = spec.PodSpec{Volumes: volumes, Containers: []spec.Container{{Mounts: []spec.Mount{{Volume: "v", Path: "/srv"}}}}}
+			spec.DefaultStatefulSet(s)
+			w.put(store.Key{Family: store.StatefulSets, Namespace: "default", Name: "db"}, s)
+			home := w.nodeOf("db-0")
+			if class := w.getPod("db-0").Binding.Class; string(class) != name {
+				t.Fatalf("the class is %s, want %s", class, name)
+			}
+			w.kill(home)
+			w.delete("db-0")
+			time.Sleep(time.Minute) // no grantor completes the seal, so the old instance may still run
+			if node := w.nodeOf("db-0"); node != "" && node != home {
+				t.Errorf("%s: a second instance is on %s", name, node)
+			}
+		})
+	}
+}

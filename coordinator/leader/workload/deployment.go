@@ -1,0 +1,188 @@
+package workload
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// decideDeployment keeps the number of replicas and rolls out a new template. There are no ReplicaSets: each pod has a label with the
+// hash of its template.
+func decideDeployment(d *spec.Deployment, in Input) Decision {
+	r := &rollout{Deployment: d, controller: newController(spec.KindDeployment, d, d.Spec.MinReady, in)}
+	surge, unavailable := d.Spec.Bounds()
+	r.surge, r.unavailable = int(surge), int(unavailable)
+	if d.Deleting() {
+		r.collectLive()
+		r.status()
+		return r.remove()
+	}
+	r.updateHistory(*d.Spec.RevisionHistoryLimit, d.Spec.Paused)
+	r.collectLive()
+	r.status()
+	switch {
+	case d.Spec.Paused:
+		r.scalePaused()
+	case d.Spec.Strategy.Type == spec.Recreate:
+		r.recreate()
+	default:
+		r.rollingUpdate()
+	}
+	return r.out
+}
+
+// rollout is the working state of one call of decideDeployment.
+type rollout struct {
+	*spec.Deployment
+	controller
+	surge, unavailable int
+	// live contains the pods that are not terminating. It omits finished pods once they are due for replacement.
+	live []Pod
+}
+
+func (r *rollout) want() int { return int(r.Spec.Replicas) }
+
+// collectLive fills r.live and deletes finished pods.
+func (r *rollout) collectLive() {
+	for _, p := range r.Pods {
+		switch {
+		case p.Deleting():
+		case !r.Deleting() && r.finished(p):
+			r.delete(p)
+		default:
+			r.live = append(r.live, p)
+		}
+	}
+}
+
+// remaining counts the pods in r.live that match the filter and have not been chosen for deletion. A nil filter matches all pods.
+func (r *rollout) remaining(which func(Pod) bool) int {
+	return count(r.live, func(p Pod) bool { return !r.gone[p.Pod] && (which == nil || which(p)) })
+}
+
+// partition splits the live pods into two lists: pods with the current template and pods with an old template. Both lists are
+// sorted by deletionOrder.
+func (r *rollout) partition() (fresh, stale []Pod) {
+	for _, p := range r.live {
+		if r.isCurrent(p) {
+			fresh = append(fresh, p)
+		} else {
+			stale = append(stale, p)
+		}
+	}
+	slices.SortFunc(fresh, r.deletionOrder)
+	slices.SortFunc(stale, r.deletionOrder)
+	return fresh, stale
+}
+
+// deleteSurplus deletes the pods that exceed the desired replica count, starting at the front of the list. It returns the remaining pods.
+func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
+	surplus := max(0, len(fresh)-r.want())
+	for _, p := range fresh[:surplus] {
+		r.delete(p)
+	}
+	return fresh[surplus:]
+}
+
+// rollingUpdate replaces the pods of old templates, within maxSurge and maxUnavailable.
+func (r *rollout) rollingUpdate() {
+	fresh, stale := r.partition()
+	fresh = r.deleteSurplus(fresh)
+	// As in Kubernetes, keep (old pods + available new pods) >= minAvailable. Old pods count even if they are unavailable,
+	// because they might recover. Unavailable old pods are deleted before available ones.
+	minAvailable, maxPods := r.want()-r.unavailable, r.want()+r.surge
+	available := r.remaining(r.available)
+	deletable := r.remaining(nil) - minAvailable - count(fresh, func(p Pod) bool { return !r.available(p) })
+	for _, p := range stale {
+		switch {
+		case deletable <= 0:
+		case !r.available(p):
+			deletable--
+			r.delete(p)
+		case available > minAvailable:
+			available--
+			deletable--
+			r.delete(p)
+		}
+	}
+	// The pod count exceeds maxPods only if the Deployment was scaled down during a rollout. Delete unavailable pods to meet the limit.
+	r.shrink(maxPods, slices.Concat(stale, fresh), func(p Pod) bool { return !r.available(p) })
+	for range min(r.want()-r.remaining(r.isCurrent), maxPods-r.remaining(nil)) {
+		r.createPod(r.hash, &r.Spec.Template)
+	}
+}
+
+// shrink deletes pods in the given order until at most maxPods remain. It skips pods for which the callback returns false.
+func (r *rollout) shrink(maxPods int, pods []Pod, which func(Pod) bool) {
+	over := r.remaining(nil) - maxPods
+	for _, p := range pods {
+		if over > 0 && !r.gone[p.Pod] && which(p) {
+			over--
+			r.delete(p)
+		}
+	}
+}
+
+// recreate deletes all old pods, and creates new ones only after the old ones have terminated.
+func (r *rollout) recreate() {
+	fresh, stale := r.partition()
+	for _, p := range stale {
+		r.delete(p)
+	}
+	fresh = r.deleteSurplus(fresh)
+	if slices.ContainsFunc(r.Pods, func(p Pod) bool { return !r.isCurrent(p) && !p.Phase.Final() }) {
+		return
+	}
+	for range r.want() - len(fresh) {
+		r.createPod(r.hash, &r.Spec.Template)
+	}
+}
+
+// scalePaused maintains the replica count of a paused Deployment without advancing the rollout. It creates missing pods from the
+// newest template in the rollout history.
+func (r *rollout) scalePaused() {
+	fresh, stale := r.partition()
+	all := slices.Concat(stale, fresh)
+	shrink := func(maxPods int) {
+		r.shrink(maxPods, all, func(p Pod) bool { return !r.available(p) })
+		r.shrink(maxPods, all, func(Pod) bool { return true })
+	}
+	shrink(r.want() + r.surge) // a paused rollout may keep up to maxSurge extra pods
+	hashes := map[string]bool{}
+	for _, p := range r.live {
+		if !r.gone[p.Pod] {
+			hashes[p.TemplateHash()] = true
+		}
+	}
+	if len(hashes) == 1 {
+		shrink(r.want())
+	}
+	if r.newest == nil {
+		return
+	}
+	for range r.want() - r.remaining(nil) {
+		r.createPod(r.newest.Hash, &r.newest.Template)
+	}
+}
+
+// deletionOrder sorts the least valuable pods first: unavailable, then unbound, then unready, then newest.
+func (r *rollout) deletionOrder(a, b Pod) int {
+	bit := func(v bool) int {
+		if v {
+			return 1
+		}
+		return 0
+	}
+	return cmp.Or(
+		cmp.Compare(bit(r.available(a)), bit(r.available(b))), cmp.Compare(bit(a.Bound), bit(b.Bound)), cmp.Compare(bit(a.Ready), bit(b.Ready)),
+		b.CreateTime.Compare(a.CreateTime), cmp.Compare(a.Name, b.Name),
+	)
+}
+
+// createPod builds a pod from a template and adds it to Decision.Create.
+func (r *rollout) createPod(hash string, t *spec.PodTemplate) {
+	p := r.newPod(joinName(r.Name, "-"+hash+"-"+r.Suffix()), t)
+	p.Labels[spec.LabelTemplateHash] = hash
+	r.out.Create = append(r.out.Create, p)
+}

@@ -1,0 +1,198 @@
+package workload
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// decideStatefulSet keeps one pod for each ordinal. It creates a pod only when no pod with that name exists, not even a terminating one.
+func decideStatefulSet(s *spec.StatefulSet, in Input) Decision {
+	c := &statefulSet{StatefulSet: s, controller: newController(spec.KindStatefulSet, s, s.Spec.MinReady, in)}
+	c.replicas = make([]*Pod, s.Spec.Replicas)
+	for i := range c.Pods {
+		p := &c.Pods[i]
+		if at := ordinalOf(p) - int(s.Spec.OrdinalsStart); at >= 0 && at < len(c.replicas) {
+			c.replicas[at] = p
+		} else {
+			c.surplus = append(c.surplus, p)
+		}
+	}
+	slices.SortFunc(c.surplus, func(a, b *Pod) int { return cmp.Compare(ordinalOf(b), ordinalOf(a)) })
+	if s.Deleting() {
+		return c.remove()
+	}
+	c.updateHistory(*s.Spec.RevisionHistoryLimit, false)
+	c.current = c.newest
+	for _, h := range c.History {
+		if c.revisionName(h.Hash) == s.Status.CurrentRevision {
+			c.current = h
+		}
+	}
+	c.out.Forget = slices.DeleteFunc(c.out.Forget, func(h *spec.ControllerRevision) bool { return h == c.current })
+	c.status()
+	if c.fill() && c.shrink() && s.Spec.UpdateStrategy.Type == spec.RollingUpdate {
+		c.rollingUpdate()
+	}
+	return c.out
+}
+
+// statefulSet is the working state of one call of decideStatefulSet.
+type statefulSet struct {
+	*spec.StatefulSet
+	controller
+	// replicas has the pod of each desired ordinal, or nil. The first entry is for Spec.OrdinalsStart.
+	replicas []*Pod
+	// surplus has the other pods, highest ordinal first.
+	surplus []*Pod
+	// current is the revision of the last complete rollout. Pods below the partition get its template.
+	current *spec.ControllerRevision
+}
+
+func ordinalOf(p *Pod) int {
+	n, _ := strconv.Atoi(p.Labels[spec.LabelPodIndex]) // users can't change this label
+	return n
+}
+
+func (c *statefulSet) revisionName(hash string) string { return joinName(c.Name, "-"+hash) }
+
+func (c *statefulSet) ordered() bool { return c.Spec.PodManagementPolicy == spec.OrderedReady }
+
+// healthy reports whether the pod exists, stays and is available.
+func (c *statefulSet) healthy(p *Pod) bool {
+	return p != nil && !p.Deleting() && !c.gone[p.Pod] && c.available(*p)
+}
+
+// outdated reports whether a rolling update must replace the pod at index i of c.replicas.
+func (c *statefulSet) outdated(i int) bool {
+	p, strategy := c.replicas[i], &c.Spec.UpdateStrategy
+	return p != nil && !p.Deleting() && !c.isCurrent(*p) && strategy.Type == spec.RollingUpdate && i >= int(strategy.Partition)
+}
+
+// fill creates the missing pods and deletes the finished ones. It returns false if an ordered StatefulSet must wait for a pod.
+func (c *statefulSet) fill() bool {
+	for i, p := range c.replicas {
+		switch {
+		case p == nil:
+			c.createPod(i)
+		case p.Deleting():
+		case c.finished(*p), c.ordered() && c.blocksRepair(i):
+			c.delete(*p)
+		case !p.Bound:
+			c.createClaims(p.Name) // a user may have deleted a claim whose node was lost
+		}
+		if c.ordered() && !c.healthy(p) {
+			return false
+		}
+	}
+	return true
+}
+
+// updateFails reports whether a pod with the new template is unhealthy.
+func (c *statefulSet) updateFails() bool {
+	return slices.ContainsFunc(c.Pods, func(p Pod) bool { return c.isCurrent(p) && !c.healthy(&p) })
+}
+
+// blocksRepair reports whether an ordered StatefulSet should replace an outdated pod that is not ready, instead of waiting for it. That
+// is so if the pod's template was abandoned during a rollout, or if no old pod is ready and the new template may be the fix.
+// Kubernetes waits for ever in both cases, until a user deletes the pod.
+func (c *statefulSet) blocksRepair(i int) bool {
+	p := c.replicas[i]
+	if !c.outdated(i) || p.Ready {
+		return false
+	}
+	oldAndReady := func(p Pod) bool { return p.Ready && !c.isCurrent(p) }
+	return p.TemplateHash() != c.current.Hash || !c.updateFails() && !slices.ContainsFunc(c.Pods, oldAndReady)
+}
+
+// shrink deletes the surplus pods. An ordered StatefulSet deletes one at a time, and shrink returns false until none is left. As in
+// Kubernetes, it keeps an unavailable pod while a lower one is unavailable too.
+func (c *statefulSet) shrink() bool {
+	for i, p := range c.surplus {
+		unhealthy := func(p *Pod) bool { return !c.healthy(p) }
+		if !p.Deleting() && (!c.ordered() || c.healthy(p) || !slices.ContainsFunc(c.surplus[i+1:], unhealthy)) {
+			c.delete(*p)
+		}
+		if c.ordered() {
+			return false
+		}
+	}
+	return true
+}
+
+// rollingUpdate deletes outdated pods from the highest ordinal, within maxUnavailable.
+func (c *statefulSet) rollingUpdate() {
+	room := 1
+	if limit := c.Spec.UpdateStrategy.MaxUnavailable; limit != nil {
+		room = max(1, int(limit.Of(c.Spec.Replicas, false)))
+	}
+	for _, p := range c.replicas {
+		if !c.healthy(p) {
+			room--
+		}
+	}
+	fails := c.updateFails()
+	for i, p := range slices.Backward(c.replicas) {
+		switch {
+		case !c.outdated(i):
+		case !p.Ready: // it already counts as unavailable, and it may recover while the new template does not work
+			if !fails || p.TemplateHash() != c.current.Hash {
+				c.delete(*p)
+			}
+		case room > 0:
+			room--
+			c.delete(*p)
+		}
+	}
+}
+
+// createPod creates the pod at index i of c.replicas, and its claims.
+func (c *statefulSet) createPod(i int) {
+	ordinal, revision := int(c.Spec.OrdinalsStart)+i, c.newest
+	if i < int(c.Spec.UpdateStrategy.Partition) {
+		revision = c.current
+	}
+	p := c.newPod(c.PodName(ordinal), &revision.Template)
+	p.Labels[spec.LabelControllerRevision] = c.revisionName(revision.Hash)
+	p.Labels[spec.LabelPodName], p.Labels[spec.LabelPodIndex] = p.Name, strconv.Itoa(ordinal)
+	p.Spec.Hostname, p.Spec.Subdomain, p.Spec.Volumes = p.Name, c.Spec.ServiceName, c.Spec.Volumes(p.Name, p.Spec.Volumes)
+	c.createClaims(p.Name)
+	c.out.Create = append(c.out.Create, p)
+}
+
+// createClaims creates the missing claims of a pod. They have no owner, so they outlive the StatefulSet.
+func (c *statefulSet) createClaims(pod string) {
+	for _, t := range c.Spec.VolumeClaimTemplates {
+		if c.Claim(t.ClaimName(pod)) != nil {
+			continue
+		}
+		labels := map[string]string{}
+		maps.Copy(labels, t.Labels)
+		maps.Copy(labels, c.Spec.Selector.Labels)
+		meta := spec.Meta{Namespace: c.Namespace, Name: t.ClaimName(pod), Labels: labels, Annotations: t.Annotations, Generation: 1}
+		c.out.Create = append(c.out.Create, &spec.PersistentVolumeClaim{Meta: meta, Spec: t.Spec})
+	}
+}
+
+// status computes the status. A rollout is complete when exactly the desired pods exist, and all are updated and ready.
+func (c *statefulSet) status() {
+	live := func(which func(Pod) bool) int32 {
+		return int32(count(c.Pods, func(p Pod) bool { return !p.Deleting() && which(p) }))
+	}
+	st := spec.StatefulSetStatus{
+		ObservedGeneration: c.Generation, Replicas: int32(len(c.Pods)), ReadyReplicas: live(func(p Pod) bool { return p.Ready }),
+		AvailableReplicas: live(c.available), UpdatedReplicas: live(c.isCurrent),
+		UpdateRevision: c.revisionName(c.hash), Revision: c.newest.Revision,
+	}
+	if want := c.Spec.Replicas; st.Replicas == want && st.UpdatedReplicas == want && st.ReadyReplicas == want {
+		c.current = c.newest
+	}
+	st.CurrentRevision = c.revisionName(c.current.Hash)
+	st.CurrentReplicas = live(func(p Pod) bool { return p.TemplateHash() == c.current.Hash })
+	if st != c.Status {
+		c.out.Status = &st
+	}
+}

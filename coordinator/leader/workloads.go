@@ -1,0 +1,191 @@
+package leader
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/workload"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// workloadMemo lets the leader skip a workload that has not changed since it was last reconciled. It is valid until the workload or
+// its pods change, or until the next check is due.
+type workloadMemo struct {
+	seen workloadInputs
+	due  time.Duration
+}
+
+// workloadInputs contains a workload's store revisions and the state of its restart limiter. The leader compares these values to
+// detect changes. They do not cover the workload's pods.
+type workloadInputs struct {
+	// history is the sum of the revisions of the history's records.
+	object, status, history int64
+	deferred                string
+	deferralUnknown         bool
+}
+
+// storedWorkload is a workload with its records.
+type storedWorkload struct {
+	spec.Workload
+	workloadInputs
+	kind      fleet.WorkloadKind
+	key       store.Key
+	revisions []*spec.ControllerRevision
+}
+
+func (w *storedWorkload) String() string {
+	return strings.ToLower(w.kind.Name) + " " + w.key.ObjectName().String()
+}
+
+// unchanged is the condition that the user has not changed the workload.
+func (w *storedWorkload) unchanged() store.Cond { return store.Cond{Key: w.key, Revision: w.object} }
+
+// revisionKey returns the key of the template with the given hash in the workload's history.
+func (w *storedWorkload) revisionKey(hash string) store.Key {
+	return store.Key{Family: w.kind.History, Namespace: w.key.Namespace, Name: w.key.Name + "@" + hash}
+}
+
+// reconcileWorkloads creates and deletes the pods of all workloads. It returns the time at which it should be called again.
+func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duration {
+	recheck, all := now+resyncInterval, t.loadWorkloads(v)
+	for uid, w := range all {
+		if was, ok := t.workloads[uid]; ok && was.seen == w.workloadInputs && now < was.due && !t.index.DirtyOwners[uid] {
+			recheck = min(recheck, was.due)
+			continue
+		}
+		failed := t.failed
+		t.failed = false
+		due := t.reconcileWorkload(now, v, w)
+		if t.failed { // retry in the next reconciliation
+			delete(t.workloads, uid)
+		} else {
+			t.workloads[uid] = workloadMemo{w.workloadInputs, due}
+			delete(t.index.DirtyOwners, uid)
+		}
+		t.failed = t.failed || failed
+		recheck = min(recheck, due)
+	}
+	maps.DeleteFunc(t.workloads, func(uid string, _ workloadMemo) bool { return all[uid] == nil })
+	maps.DeleteFunc(t.index.DirtyOwners, func(uid string, _ bool) bool { return all[uid] == nil })
+	return recheck
+}
+
+// loadWorkloads returns all workloads by UID. It deletes the history of those that no longer exist.
+func (t *loop) loadWorkloads(v *store.View) map[string]*storedWorkload {
+	all := map[string]*storedWorkload{}
+	for _, kind := range fleet.Workloads {
+		for rec := range v.All(kind.Objects) {
+			w := &storedWorkload{kind: kind, key: rec.Key, workloadInputs: workloadInputs{object: rec.Revision}}
+			w.Workload, w.status = kind.WithStatus(v, rec.Value.(spec.Workload))
+			if all[w.ObjectMeta().UID] = w; t.deps.RestartsDeferred != nil {
+				why, known := t.deps.RestartsDeferred(w.ObjectMeta().UID)
+				w.deferred, w.deferralUnknown = why, !known
+			}
+		}
+		for rec := range v.All(kind.History) {
+			r := rec.Value.(*spec.ControllerRevision)
+			if w := all[r.Owner]; w != nil {
+				w.revisions, w.history = append(w.revisions, r), w.history+rec.Revision
+				continue
+			}
+			_, err := t.commit(t.ctx, store.Swap(rec.Key, rec.Revision, nil))
+			t.writeFailed(err, "forget revision "+rec.Key.String())
+		}
+	}
+	return all
+}
+
+// reconcileWorkload calls workload.Decide and writes the result to the store. It returns the time at which the next call is due.
+func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWorkload) time.Duration {
+	in := workload.Input{
+		History: w.revisions, RestartsDeferred: w.deferred, DeferralUnknown: w.deferralUnknown, Suffix: t.deps.Suffix, Now: time.Now(),
+	}
+	in.Claim = func(name string) *spec.PersistentVolumeClaim {
+		c, _ := fleet.LookupClaim(v, w.key.Namespace, name)
+		return c.PersistentVolumeClaim
+	}
+	pods := t.index.ByOwner[w.ObjectMeta().UID]
+	for _, p := range pods {
+		shown := fleet.PodStatus(v, p)
+		one := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Bound: p.Binding != nil, Phase: shown.Phase, Evicted: shown.Reason == "Evicted"}
+		if c := shown.Condition(spec.ConditionReady); c != nil {
+			one.ReadySince = c.TransitionTime
+		}
+		in.Pods = append(in.Pods, one)
+	}
+	out := workload.Decide(w.Workload, in)
+	if t.restoring && slices.ContainsFunc(pods, func(p *fleet.Pod) bool { return restore.Unreported(p) && !onLostNode(v, p) }) {
+		// The store was restored from a snapshot, and the health of some pods is still unknown. Update only the status, and do
+		// not create or delete pods.
+		out = workload.Decision{Status: out.Status}
+	}
+	due := now + resyncInterval
+	if !out.Recheck.IsZero() {
+		due = min(due, now+max(0, out.Recheck.Sub(in.Now)))
+	}
+	statusKey := w.kind.StatusKey(w.key.ObjectName())
+	if out.Remove {
+		_, err := t.commit(t.ctx, store.Txn{If: []store.Cond{w.unchanged()}, Then: []store.Write{{Key: w.key}, {Key: statusKey}}})
+		t.writeFailed(err, "remove "+w.String())
+		return due
+	}
+	if !t.writeHistory(v, w, out) {
+		return due // do not create pods until their template is stored in the rollout history
+	}
+	t.writeObjects(v, w, out)
+	if out.Status != nil {
+		_, err := t.commit(t.ctx, store.Swap(statusKey, w.status, out.Status, w.unchanged()))
+		t.writeFailed(err, "status of "+w.String())
+	}
+	return due
+}
+
+// writeObjects creates and deletes the objects of a decision.
+func (t *loop) writeObjects(v *store.View, w *storedWorkload, out workload.Decision) {
+	var txns []store.Txn
+	for _, o := range out.Create {
+		key, m := store.KeyOf(o), o.ObjectMeta()
+		if v.Lookup(key) != nil {
+			ref := spec.ObjectRef{Kind: w.kind.Name, Namespace: w.key.Namespace, Name: w.key.Name, UID: w.ObjectMeta().UID}
+			t.deps.Events.Record(ref, spec.EventWarning, "FailedCreate", fmt.Sprintf("%s already exists, and has another owner or none", key))
+			continue
+		}
+		m.UID, m.CreateTime = fleet.NewUID(), time.Now()
+		txns = append(txns, store.Swap(key, 0, o, w.unchanged()))
+	}
+	for _, p := range out.Delete {
+		del := p.Clone()
+		del.DeleteTime, del.DeleteGrace = time.Now(), p.Spec.TerminationGrace
+		txns = append(txns, store.Swap(store.PodKey(p.Key()), t.index.Pod(p.Key()).PodRevision, del))
+	}
+	for i, r := range t.commitAll(txns) {
+		t.writeFailed(r.err, "create or delete "+txns[i].Then[0].Key.String())
+	}
+}
+
+// writeHistory adds a new template to a workload's rollout history, and removes old ones. It returns false if the new template
+// could not be written.
+func (t *loop) writeHistory(v *store.View, w *storedWorkload, out workload.Decision) bool {
+	if rec := out.Record; rec != nil {
+		key := w.revisionKey(rec.Hash)
+		_, revision, _ := store.Get[*spec.ControllerRevision](v, key)
+		_, err := t.commit(t.ctx, store.Swap(key, revision, rec, w.unchanged()))
+		if t.writeFailed(err, "revision of "+w.String()) {
+			return false
+		}
+		t.deps.Log.Info("rollout", strings.ToLower(w.kind.Name), w.key.ObjectName().String(), "revision", rec.Revision, "template", rec.Hash)
+	}
+	for _, old := range out.Forget {
+		key := w.revisionKey(old.Hash)
+		_, revision, _ := store.Get[*spec.ControllerRevision](v, key)
+		_, err := t.commit(t.ctx, store.Swap(key, revision, nil))
+		t.writeFailed(err, "forget revision "+key.String())
+	}
+	return true
+}

@@ -1,0 +1,62 @@
+package kind
+
+import (
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+)
+
+// Workload has the fields that the specs of all workloads share, in their protobuf form.
+type Workload struct{ workloadSpec }
+
+type workloadSpec interface {
+	proto.Message
+	GetSelector() *musterv1.LabelSelector
+	GetTemplate() *musterv1.PodTemplate
+}
+
+// WorkloadOf returns the spec of a workload, such as a Deployment. It returns nil for a message of another kind.
+func WorkloadOf(m proto.Message) *Workload {
+	if field := m.ProtoReflect().Descriptor().Fields().ByName("spec"); field != nil {
+		if s, ok := m.ProtoReflect().Get(field).Message().Interface().(workloadSpec); ok {
+			return &Workload{s}
+		}
+	}
+	return nil
+}
+
+// IsWorkload reports whether the objects of this kind create pods from a template.
+func (k *Kind) IsWorkload() bool { return !k.ReadOnly && WorkloadOf(k.message) != nil }
+
+func (w *Workload) replicasField() protoreflect.FieldDescriptor {
+	return w.ProtoReflect().Descriptor().Fields().ByName("replicas")
+}
+
+// Replicas returns the desired number of pods, and whether the field is set. The default is 1.
+func (w *Workload) Replicas() (n int32, set bool) {
+	if !w.ProtoReflect().Has(w.replicasField()) {
+		return 1, false
+	}
+	return w.ProtoReflect().Get(w.replicasField()).Interface().(int32), true
+}
+
+// SetReplicas sets the desired number of pods.
+func (w *Workload) SetReplicas(n int32) {
+	w.ProtoReflect().Set(w.replicasField(), protoreflect.ValueOfInt32(n))
+}
+
+// ClearReplicas unsets the desired number of pods.
+func (w *Workload) ClearReplicas() { w.ProtoReflect().Clear(w.replicasField()) }
+
+func containersColumn[M Message]() column[M] {
+	return column[M]{"CONTAINERS", wide, func(m M) string {
+		var names []string
+		for _, c := range WorkloadOf(m).GetTemplate().GetSpec().GetContainers() {
+			names = append(names, c.GetName())
+		}
+		return strings.Join(names, ",")
+	}}
+}

@@ -1,0 +1,181 @@
+package spec
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+)
+
+// PersistentVolumeClaim requests a directory that outlives pods.
+type PersistentVolumeClaim struct {
+	Meta
+	Spec PersistentVolumeClaimSpec
+	// Status is computed on every read, and never stored.
+	Status PersistentVolumeClaimStatus
+}
+
+// PersistentVolumeClaimSpec describes the requested storage.
+type PersistentVolumeClaimSpec struct {
+	// AccessModes has at least one mode.
+	AccessModes []AccessMode
+	// StorageClassName defaults to StorageLocal.
+	StorageClassName string
+	// StorageBytes is between 1 and MaxStorageBytes.
+	StorageBytes int64
+}
+
+// AccessMode limits who may use a claim at the same time.
+type AccessMode string
+
+// Kubernetes' access modes. ReadWriteOnce means one node, with any number of pods.
+const (
+	ReadWriteOnce    AccessMode = "ReadWriteOnce"
+	ReadWriteOncePod AccessMode = "ReadWriteOncePod"
+	ReadOnlyMany     AccessMode = "ReadOnlyMany"
+	ReadWriteMany    AccessMode = "ReadWriteMany"
+)
+
+const (
+	// StorageLocal is the storage class of a directory on one node.
+	StorageLocal = "local"
+	// MaxStorageBytes limits the size of a claim.
+	MaxStorageBytes = 1 << 50
+	// MaxNodeVolumes limits the claims whose data is on one node, because NodeInfo lists them.
+	MaxNodeVolumes = 1000
+)
+
+// PersistentVolumeClaimStatus is the observed state of a claim.
+type PersistentVolumeClaimStatus struct {
+	Phase ClaimPhase
+	// Node has the data. It is empty until a pod uses the claim.
+	Node string
+}
+
+// ClaimPhase is the state of a claim.
+type ClaimPhase string
+
+// A claim is ClaimBound even before a pod uses it, because Helm waits for that phase. It is ClaimLost if its node was deleted, or has a
+// new data directory without the claim's data.
+const (
+	ClaimBound ClaimPhase = "Bound"
+	ClaimLost  ClaimPhase = "Lost"
+)
+
+// PersistentVolume records where a claim's data is. The leader writes it together with the binding of the claim's first pod.
+type PersistentVolume struct {
+	Node string
+	// DataDirID identifies the only agent that may create the directory; see NodeInfo.DataDirID. It is empty if no agent may.
+	DataDirID string
+	// Released means that the claim was deleted. The record stays until the node has deleted the directory.
+	Released bool
+}
+
+// ClaimVolume is a pod's reference to a claim in its namespace.
+type ClaimVolume struct {
+	ClaimName string
+	// ReadOnly makes all mounts of the volume read-only.
+	ReadOnly bool
+}
+
+// AssignedVolume tells an agent the directory of one of a pod's claims. Its JSON form is part of the agent's state files.
+type AssignedVolume struct {
+	// Claim and UID identify the claim.
+	Claim, UID string
+	// Create allows the agent to create the directory, unless it has done so before.
+	Create       bool
+	StorageBytes int64
+}
+
+// Claims returns the names of the claims that the pod refers to, without duplicates.
+func (s *PodSpec) Claims() (names []string) {
+	for _, v := range s.Volumes {
+		if v.Claim != nil && !slices.Contains(names, v.Claim.ClaimName) {
+			names = append(names, v.Claim.ClaimName)
+		}
+	}
+	return names
+}
+
+// Pinned returns what ties the pod to one node for ever, such as "spec.nodeName". It returns "" if the pod can move.
+func (s *PodSpec) Pinned() string {
+	if claims := s.Claims(); len(claims) > 0 {
+		return "the local volume claim " + claims[0]
+	}
+	if s.NodeName != "" {
+		return "spec.nodeName"
+	}
+	return ""
+}
+
+// DefaultClaim applies the defaults to a claim.
+func DefaultClaim(c *PersistentVolumeClaim) {
+	c.Namespace = cmp.Or(c.Namespace, "default")
+	defaultClaimSpec(&c.Spec)
+}
+
+func defaultClaimSpec(s *PersistentVolumeClaimSpec) {
+	s.StorageClassName = cmp.Or(s.StorageClassName, StorageLocal)
+}
+
+// ValidateClaim validates a claim after defaulting.
+func ValidateClaim(claim *PersistentVolumeClaim) []FieldError {
+	c := &checker{}
+	c.meta("metadata", &claim.Meta, true)
+	c.claimSpec("spec", &claim.Spec)
+	return c.errs
+}
+
+func (c *checker) claimSpec(at string, s *PersistentVolumeClaimSpec) {
+	if s.StorageClassName == "shared" {
+		c.add(at+".storageClassName", NotBuilt, s.StorageClassName, "")
+	} else {
+		c.oneOf(at+".storageClassName", s.StorageClassName, StorageLocal)
+	}
+	modes := slices.Compact(slices.Sorted(slices.Values(s.AccessModes)))
+	switch {
+	case len(modes) == 0:
+		c.add(at+".accessModes", Required, nil, "at least 1 access mode is required")
+	case len(modes) > 1 && slices.Contains(modes, ReadWriteOncePod):
+		c.add(at+".accessModes", Forbidden, nil, "may not use ReadWriteOncePod with other access modes")
+	}
+	for _, mode := range modes {
+		if mode == ReadOnlyMany || mode == ReadWriteMany {
+			c.add(at+".accessModes", NotBuilt, string(mode), `the storage class "local" is on one node: use ReadWriteOnce`)
+		} else {
+			c.oneOf(at+".accessModes", string(mode), string(ReadWriteOnce), string(ReadWriteOncePod))
+		}
+	}
+	if s.StorageBytes == 0 {
+		c.add(at+".resources[storage]", Required, nil, "")
+	} else if s.StorageBytes < 0 || s.StorageBytes > MaxStorageBytes {
+		c.add(at+".resources[storage]", Invalid, s.StorageBytes, "must be greater than zero, and at most 1Pi")
+	}
+}
+
+// ValidateClaimUpdate allows only a larger size. Its errors are not marked as Immutable, or "apply --replace" would delete the data.
+func ValidateClaimUpdate(old, claim *PersistentVolumeClaim) []FieldError {
+	c := &checker{}
+	if !slices.Equal(old.Spec.AccessModes, claim.Spec.AccessModes) || old.Spec.StorageClassName != claim.Spec.StorageClassName {
+		c.add("spec", Forbidden, nil, "spec is immutable after creation except resources.requests")
+	}
+	if claim.Spec.StorageBytes < old.Spec.StorageBytes {
+		c.add("spec.resources.requests.storage", Forbidden, nil, "field can not be less than previous value")
+	}
+	return c.errs
+}
+
+// Quantity formats a number of bytes in the shortest exact form of a Kubernetes quantity, such as "8Gi" or "10G".
+func Quantity(bytes int64) string {
+	scaled := func(base int64, units ...string) string {
+		n := bytes
+		for ; n != 0 && n%base == 0 && len(units) > 1; units = units[1:] {
+			n /= base
+		}
+		return strconv.FormatInt(n, 10) + units[0]
+	}
+	binary, decimal := scaled(1024, "", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"), scaled(1000, "", "k", "M", "G", "T", "P", "E")
+	if len(decimal) < len(binary) {
+		return decimal
+	}
+	return binary
+}

@@ -1,0 +1,194 @@
+package spec
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// StatefulSet keeps numbered pods running. Each has a stable name and its own claims.
+type StatefulSet struct {
+	Meta
+	Spec   StatefulSetSpec
+	Status StatefulSetStatus
+}
+
+// Template implements Workload.
+func (s *StatefulSet) Template() *PodTemplate { return &s.Spec.Template }
+
+// Replicas implements Workload.
+func (s *StatefulSet) Replicas() *int32 { return &s.Spec.Replicas }
+
+// WithStatus implements Workload.
+func (s *StatefulSet) WithStatus(status any) Workload {
+	out := *s
+	if st, ok := status.(*StatefulSetStatus); ok {
+		out.Status = *st
+	}
+	return &out
+}
+
+// StatefulSetSpec is the desired state of a StatefulSet. Replicas, Selector, MinReady and RevisionHistoryLimit are as in DeploymentSpec.
+type StatefulSetSpec struct {
+	Replicas int32
+	Selector Selector
+	Template PodTemplate
+	// VolumeClaimTemplates, ServiceName and PodManagementPolicy cannot be changed.
+	VolumeClaimTemplates []ClaimTemplate
+	// ServiceName is the pods' Subdomain. It may be empty.
+	ServiceName          string
+	PodManagementPolicy  PodManagementPolicy
+	UpdateStrategy       UpdateStrategy
+	MinReady             time.Duration
+	RevisionHistoryLimit *int32
+	// OrdinalsStart is the first ordinal.
+	OrdinalsStart int32
+}
+
+// ClaimTemplate describes the claim that each pod of a StatefulSet gets.
+type ClaimTemplate struct {
+	// Name is also the name of the pod's volume.
+	Name                string
+	Labels, Annotations map[string]string
+	Spec                PersistentVolumeClaimSpec
+}
+
+// PodManagementPolicy determines whether a StatefulSet waits for one pod before it creates or deletes the next.
+type PodManagementPolicy string
+
+// The pod management policies. The default is OrderedReady.
+const (
+	OrderedReady PodManagementPolicy = "OrderedReady"
+	Parallel     PodManagementPolicy = "Parallel"
+)
+
+// UpdateStrategy defines how a StatefulSet replaces the pods of an old template.
+type UpdateStrategy struct {
+	// Type is RollingUpdate, the default, or OnDelete. The other fields must be zero for OnDelete.
+	Type StrategyType
+	// Partition is how many of the lowest ordinals keep the old template.
+	Partition int32
+	// MaxUnavailable is nil for one pod.
+	MaxUnavailable *IntOrPercent
+}
+
+// StatefulSetStatus is the observed state of a StatefulSet. The leader writes it.
+type StatefulSetStatus struct {
+	ObservedGeneration int64
+	// Replicas includes the pods that are being deleted, and the other numbers exclude them.
+	Replicas, ReadyReplicas, AvailableReplicas, CurrentReplicas, UpdatedReplicas int32
+	// CurrentRevision names the template of the last complete rollout, and UpdateRevision the one in the spec. Both are values of
+	// LabelControllerRevision.
+	CurrentRevision, UpdateRevision string
+	// Revision is the number of the latest ControllerRevision.
+	Revision int64
+}
+
+// The labels that a StatefulSet gives its pods, as in Kubernetes.
+const (
+	LabelControllerRevision = "controller-revision-hash"
+	LabelPodName            = "statefulset.kubernetes.io/pod-name"
+	LabelPodIndex           = "apps.kubernetes.io/pod-index"
+)
+
+// PodName returns the name of the pod with the given ordinal.
+func (s *StatefulSet) PodName(ordinal int) string { return s.Name + "-" + strconv.Itoa(ordinal) }
+
+// ClaimName returns the name of a pod's claim.
+func (t *ClaimTemplate) ClaimName(pod string) string { return t.Name + "-" + pod }
+
+// Volumes returns the volumes of the named pod: the given ones from a template, and one for each claim template. A claim replaces a
+// volume with the same name.
+func (s *StatefulSetSpec) Volumes(pod string, given []Volume) []Volume {
+	all := slices.Clone(given)
+	for _, t := range s.VolumeClaimTemplates {
+		claim := Volume{Name: t.Name, Claim: &ClaimVolume{ClaimName: t.ClaimName(pod)}}
+		if i := slices.IndexFunc(all, func(v Volume) bool { return v.Name == t.Name }); i >= 0 {
+			all[i] = claim
+		} else {
+			all = append(all, claim)
+		}
+	}
+	return all
+}
+
+// DefaultStatefulSet is like DefaultPod, for a StatefulSet and its templates.
+func DefaultStatefulSet(set *StatefulSet) []FieldError {
+	set.Namespace = cmp.Or(set.Namespace, "default")
+	s := &set.Spec
+	s.PodManagementPolicy, s.UpdateStrategy.Type = cmp.Or(s.PodManagementPolicy, OrderedReady), cmp.Or(s.UpdateStrategy.Type, RollingUpdate)
+	s.RevisionHistoryLimit = cmp.Or(s.RevisionHistoryLimit, new(int32(DefaultRevisionHistoryLimit)))
+	for i := range s.VolumeClaimTemplates {
+		defaultClaimSpec(&s.VolumeClaimTemplates[i].Spec)
+	}
+	return defaultTemplate(&s.Template)
+}
+
+// ValidateStatefulSet validates a StatefulSet after defaulting.
+func ValidateStatefulSet(set *StatefulSet, opts Options) []FieldError {
+	c, s := &checker{opts: opts}, &set.Spec
+	c.meta("metadata", &set.Meta, true)
+	c.noRestartLimit("metadata.annotations", set.Annotations)
+	// Kubernetes accepts a longer name, and then fails to create the pods.
+	if last := set.PodName(int(max(0, s.OrdinalsStart)) + int(max(1, s.Replicas)) - 1); len(c.errs) == 0 && checkDNSLabel(last) != "" {
+		c.add("metadata.name", Invalid, set.Name, "the pod's host name "+last+" is invalid: "+checkDNSLabel(last))
+	}
+	if s.ServiceName != "" {
+		c.syntax("spec.serviceName", s.ServiceName, checkDNSLabel)
+	}
+	c.oneOf("spec.podManagementPolicy", string(s.PodManagementPolicy), string(OrderedReady), string(Parallel))
+	c.updateStrategy("spec.updateStrategy", &s.UpdateStrategy)
+	c.history("spec", s.MinReady, s.RevisionHistoryLimit)
+	if s.OrdinalsStart < 0 || s.OrdinalsStart > math.MaxInt32-maxReplicas {
+		c.add("spec.ordinals.start", Invalid, s.OrdinalsStart, fmt.Sprint("must be between 0 and ", math.MaxInt32-maxReplicas))
+	}
+	names := map[string]bool{}
+	for i := range s.VolumeClaimTemplates {
+		at, t := fmt.Sprintf("spec.volumeClaimTemplates[%d]", i), &s.VolumeClaimTemplates[i]
+		c.name(at+".metadata.name", t.Name, names)
+		c.labels(at+".metadata.labels", t.Labels)
+		c.annotations(at+".metadata.annotations", t.Annotations)
+		c.claimSpec(at+".spec", &t.Spec)
+	}
+	if claims := int(s.Replicas) * len(s.VolumeClaimTemplates); claims > maxReplicas {
+		c.add("spec.volumeClaimTemplates", TooMany, claims, fmt.Sprintf("at most %d claims for all replicas together", maxReplicas))
+	}
+	template := s.Template
+	if c.atMost("spec.volumeClaimTemplates", len(s.VolumeClaimTemplates), maxVolumes); len(s.VolumeClaimTemplates) <= maxVolumes {
+		template.Spec.Volumes = s.Volumes("pod", template.Spec.Volumes)
+	}
+	c.workload(KindStatefulSet, &set.Meta, s.Replicas, &s.Selector, &template)
+	return c.errs
+}
+
+func (c *checker) updateStrategy(at string, s *UpdateStrategy) {
+	c.oneOf(at+".type", string(s.Type), string(OnDelete), string(RollingUpdate))
+	if s.Type == OnDelete && (s.Partition != 0 || s.MaxUnavailable != nil) {
+		c.add(at+".rollingUpdate", Invalid, nil, "only allowed for updateStrategy 'RollingUpdate'")
+	}
+	c.nonNegative(at+".rollingUpdate.partition", int64(s.Partition))
+	c.intOrPercent(at+".rollingUpdate.maxUnavailable", s.MaxUnavailable, true)
+	if s.MaxUnavailable != nil && s.MaxUnavailable.Value == 0 {
+		c.add(at+".rollingUpdate.maxUnavailable", Invalid, s.MaxUnavailable.String(), "cannot be 0")
+	}
+}
+
+// ValidateStatefulSetUpdate rejects changes to the immutable fields of an existing StatefulSet.
+func ValidateStatefulSetUpdate(old, set *StatefulSet) []FieldError {
+	was, is := &old.Spec, &set.Spec
+	sameClaim := func(a, b ClaimTemplate) bool {
+		return a.Name == b.Name && maps.Equal(a.Labels, b.Labels) && maps.Equal(a.Annotations, b.Annotations) &&
+			slices.Equal(a.Spec.AccessModes, b.Spec.AccessModes) && a.Spec.StorageClassName == b.Spec.StorageClassName &&
+			a.Spec.StorageBytes == b.Spec.StorageBytes
+	}
+	return slices.Concat(
+		mustKeep("spec.selector", sameSelector(was.Selector, is.Selector)),
+		mustKeep("spec.serviceName", was.ServiceName == is.ServiceName),
+		mustKeep("spec.podManagementPolicy", was.PodManagementPolicy == is.PodManagementPolicy),
+		mustKeep("spec.volumeClaimTemplates", slices.EqualFunc(was.VolumeClaimTemplates, is.VolumeClaimTemplates, sameClaim)),
+	)
+}
