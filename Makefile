@@ -12,6 +12,9 @@ goverter := go tool -modfile=internal/tools/gen/go.mod goverter
 e2e  := -parallel 7 ./test/cluster/...
 # The packages with the longest tests come first, so that they start first.
 rest  = $$(go list ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster)
+# These packages have only sequential code, and their tests are slow under the race detector.
+serial := checks/verdict|leader/failover|leader/placement|internal/fence|internal/manifest|muster/test/
+raced = $$(echo $(rest) | tr ' ' '\n' | grep -vE '$(serial)')
 # Package tests wait more than they compute, so more of them run at a time than there are cores. "make lint" includes go vet.
 unit  = -vet=off -p $$((2 * $$(nproc))) -parallel 6
 # The one cluster test of "make test".
@@ -83,15 +86,19 @@ test-slow: ## render the reports in a browser and, as root, repeat the container
 
 .PHONY: test-user
 test-user: build ## as root: run the cluster tests as a non-root user
-	internal/tools/as-user.sh $(test_uid) $(CURDIR)/bin/muster
+	internal/tools/as-user.sh $(test_uid) $(CURDIR)/bin/muster .
+
+.PHONY: test-user-quick
+test-user-quick: build ## as root: run the cluster tests of a first try, such as the README's, as a non-root user
+	internal/tools/as-user.sh $(test_uid) $(CURDIR)/bin/muster '$(main_test)|README|TestDev'
 
 .PHONY: build-race
 build-race: ## compile what test-race needs; CI does that while the cluster tests wait
-	CGO_ENABLED=1 go list -race -export -test $(rest) >/dev/null
+	CGO_ENABLED=1 go list -race -export -test $(raced) >/dev/null
 
 .PHONY: test-race
 test-race: ## run the short tests under the race detector (needs a C compiler)
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test $(unit) -race -short $(rest)
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test $(unit) -race -short $(raced)
 
 .PHONY: model
 model: ## check the fence's model with 300,000 seeded histories, and the verdicts of checks with 100
@@ -101,7 +108,8 @@ model: ## check the fence's model with 300,000 seeded histories, and the verdict
 soak: build ## run the long versions of the tests, with 20 rounds of each failure
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
-	if [ "$$(id -u)" = 0 ]; then $(MAKE) compare soak-images test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
+	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare soak-images test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
+	$(MAKE) mutants
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
 	$(MAKE) fuzz MUSTER_FUZZ=10m
@@ -241,5 +249,5 @@ tools-ci: ## install the tests' system dependencies with apt-get
 
 .PHONY: ci
 ci: ## run all checks that a change must pass
-	internal/tools/ci.sh test 'test-cluster test-user / lint lint-workflows gen-check proto-check crosscheck oracle model build-arm64 build-race' \
-		compare-recorded test-slow mutants fuzz test-race
+	internal/tools/ci.sh test 'test-cluster test-user-quick / lint lint-workflows gen-check proto-check crosscheck oracle model build-arm64 build-race' \
+		compare-recorded test-slow fuzz test-race

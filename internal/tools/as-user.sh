@@ -1,5 +1,5 @@
 #!/bin/sh
-# as-user.sh UID PROGRAM runs the cluster tests against the muster binary PROGRAM as user UID, with a temporary home directory.
+# as-user.sh UID PROGRAM PATTERN runs the matching cluster tests against the muster binary PROGRAM as user UID, with a temporary home.
 # It does nothing unless it is run as root.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -26,4 +26,4 @@ cd "$dir/home"
 # These tests of several coordinators take long, and don't depend on the user. The test of a restore stands in for them.
 skip='TestOneCoordinatorGrows|TestGrowingCompletes|TestCoordinatorsAreReplaced|TestPageSays'
 setpriv --reuid "$1" --regid "$1" --clear-groups env -i CI="${CI:-}" PATH="$PATH" HOME="$dir/home" TMPDIR="$dir/tmp" \
-	MUSTER_BIN="$dir/muster" MUSTER_SAMPLE="$dir/sample" MUSTER_EXAMPLES="$dir/project/deploy/examples" MUSTER_ROOT="$dir/project" MUSTER_ROUNDS="${MUSTER_ROUNDS:-}" "$dir/e2e" -test.timeout 15m -test.parallel 5 -test.skip "$skip"
+	MUSTER_BIN="$dir/muster" MUSTER_SAMPLE="$dir/sample" MUSTER_EXAMPLES="$dir/project/deploy/examples" MUSTER_ROOT="$dir/project" MUSTER_ROUNDS="${MUSTER_ROUNDS:-}" "$dir/e2e" -test.timeout 15m -test.parallel 5 -test.run "$3" -test.skip "$skip"
