@@ -12,8 +12,8 @@ goverter := go tool -modfile=internal/tools/gen/go.mod goverter
 e2e  := -parallel 7 ./test/cluster/...
 # The packages with the longest tests come first, so that they start first.
 rest  = $$(go list ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster)
-# These packages have only sequential code, and their tests are slow under the race detector.
-serial := checks/verdict|leader/failover|leader/placement|internal/fence|internal/manifest|muster/test/
+# These packages start no goroutines, and their tests are slow under the race detector.
+serial := checks/verdict|leader/failover|leader/placement|internal/fence|internal/manifest
 raced = $$(echo $(rest) | tr ' ' '\n' | grep -vE '$(serial)')
 # Package tests wait more than they compute, so more of them run at a time than there are cores. "make lint" includes go vet.
 unit  = -vet=off -p $$((2 * $$(nproc))) -parallel 6
