@@ -281,7 +281,7 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 // mounts. All IDs are then shifted. The supervisor's hostPathMap defines the mapping.
 type diskIDs struct{ shifted bool }
 
-// idsOf returns the relation for the file system of a path.
+// idsOf returns the diskIDs for the file system of a path.
 func idsOf(path string) diskIDs {
 	var disk unix.Statfs_t
 	return diskIDs{shifted: unix.Statfs(path, &disk) == nil && slices.Contains(unmappedFileSystems, uint32(disk.Type))}

@@ -37,7 +37,7 @@ func (r *Runner) watchClaims(ctx context.Context) {
 // while this node was unreachable, so a directory stays until that pod has stopped.
 func (r *Runner) removeReleased() (done bool) {
 	r.mu.Lock()
-	released := r.released
+	released := r.releasedVolumes
 	unused := slices.DeleteFunc(slices.Clone(released), r.mayUseLocked)
 	r.mu.Unlock()
 	done = len(unused) == len(released)

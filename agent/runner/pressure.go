@@ -83,10 +83,11 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 	for _, u := range e.pods.storageUsers() {
 		used[u.ref] = s.used(e.measure(ctx, u.ref))
 		pods = append(pods, candidate{u.ref, u.class == spec.Stay, used[u.ref], used[u.ref] - last.used[u.ref]})
-		if len(u.claims) > 0 {
-			claimed[u.ref] = s.used(e.pods.claimUsage(ctx, u.claims))
+		if len(u.claims) == 0 {
+			continue
 		}
-		if was, ok := last.claimed[u.ref]; ok && len(u.claims) > 0 {
+		claimed[u.ref] = s.used(e.pods.claimUsage(ctx, u.claims))
+		if was, ok := last.claimed[u.ref]; ok {
 			claims = append(claims, candidate{ref: u.ref, used: claimed[u.ref], growth: claimed[u.ref] - was})
 		}
 	}

@@ -48,10 +48,10 @@ type Runner struct {
 	removed []container.PodRef
 	// complete is true once a call of Runtime.List has returned all pods.
 	complete bool
+	// releasedVolumes has the UIDs of the deleted claims whose data the node must delete.
+	releasedVolumes []string
 	// mayPrune is true if the pods that are not assigned have left this node. It is false until assignments arrive.
 	mayPrune bool
-	// released is Assignments.ReleasedVolumes.
-	released []string
 	// pruning is true while the data of such pods is being deleted.
 	pruning     bool
 	diskFailed  bool
@@ -75,7 +75,7 @@ type podEntry struct {
 	failover   bool
 	stop       bool
 	stopReason string
-	// claims is Assignment.Volumes.
+	// claims identifies the directories of the pod's claims.
 	claims []spec.AssignedVolume
 	// restored is Assignment.Restored. It does not change once the pod has a state machine.
 	restored bool
@@ -365,8 +365,8 @@ func (pe *podEntry) precedes(next *podEntry) bool {
 	return pe.ref.Epoch < next.ref.Epoch && (pe.ref.UID == next.ref.UID || pe.pod != nil && pe.pod.Key() == next.pod.Key())
 }
 
-// blocked reports whether pe must wait for an older binding with the same pod UID or name to stop. It also waits for a pod that
-// the coordinator no longer knows, if they share a claim.
+// blocked reports whether pe must wait for an older binding with the same pod UID or name to stop. An older pod that is no longer
+// assigned also blocks pe if they share a claim.
 func (r *Runner) blocked(pe *podEntry) bool {
 	for _, o := range r.pods {
 		if !o.stopped && (o.precedes(pe) || (o.removed || o.spared) && o.ref.Epoch < pe.ref.Epoch && o.sharesClaim(pe)) {

@@ -33,9 +33,10 @@ type Store struct {
 	mu sync.Mutex // serializes the creation of directories
 }
 
-// validUID matches the UIDs that are safe to use as a file name. A directory has the suffix deleting while it is being deleted.
+// validUID matches the UIDs that are safe to use as a file name.
 var validUID = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
 
+// deleting is the suffix of a directory that is being deleted.
 const deleting = ".deleting"
 
 // Protect creates Dir if necessary, and closes it to other users of the node. The claims' own directories are writable for all.
@@ -49,7 +50,7 @@ func (s *Store) OwnDisk() bool {
 	return syscall.Stat(s.Dir, &dir) == nil && syscall.Stat(filepath.Dir(s.Dir), &parent) == nil && dir.Dev != parent.Dev
 }
 
-// List returns the directories, as in spec.NodeInfo.Volumes.
+// List returns the value for spec.NodeInfo.Volumes.
 func (s *Store) List() map[string]string {
 	entries, _ := os.ReadDir(s.Dir) // a missing directory has no volumes
 	claims := map[string]string{}
@@ -88,6 +89,7 @@ func (s *Store) Prepare(namespace string, v spec.AssignedVolume, owner Owner) (s
 	return path, nil
 }
 
+// ensure creates the directory if it is allowed to, and adds it to the ledger.
 func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -96,14 +98,14 @@ func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) erro
 	}
 	entry := filepath.Join(s.Ledger, v.UID)
 	_, err := os.Stat(path)
-	_, unrecorded := os.Stat(entry)
+	_, ledgerErr := os.Stat(entry)
 	if errors.Is(err, fs.ErrNotExist) {
-		if !v.Create || !errors.Is(unrecorded, fs.ErrNotExist) {
+		if !v.Create || !errors.Is(ledgerErr, fs.ErrNotExist) {
 			return fmt.Errorf("its data is missing: bring back %s, or delete the claim and the pod to begin without data", path)
 		}
 		err = s.create(path, root)
 	}
-	if err != nil || unrecorded == nil {
+	if err != nil || ledgerErr == nil {
 		return err
 	}
 	if err := os.MkdirAll(s.Ledger, 0o700); err != nil {

@@ -124,8 +124,11 @@ func (a *API) listRevisions(k *kind.Kind, req revisionsRequest) (revisions []*mu
 	slices.SortFunc(all, func(a, b spec.ControllerRevision) int { return cmp.Compare(a.Revision, b.Revision) })
 	key := func(r *spec.ControllerRevision) string { return fmt.Sprintf("%020d", r.Revision) }
 	items, next, err := page(all, key, req.GetPageSize(), req.GetPageToken())
+	if err != nil {
+		return nil, "", err
+	}
 	revisions, next = convertPage(items, key, next, func(i int) *musterv1.DeploymentRevision {
 		return wire.DeploymentRevisionToProto(&items[i])
 	})
-	return revisions, next, err
+	return revisions, next, nil
 }

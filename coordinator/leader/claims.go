@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// podClaims is what a pod's volume claims mean for its placement.
+// podClaims has a pod's volume claims, and the constraints that they put on its placement.
 type podClaims struct {
 	all []fleet.Claim
 	// node has the data of the claims. It is empty if they have none yet.
@@ -48,7 +48,8 @@ func claimsOf(f *fleet.Index, p *spec.Pod) (out podClaims) {
 		case node != "":
 			out.node = node
 		}
-		if out.all = append(out.all, c); why != "" {
+		out.all = append(out.all, c)
+		if why != "" {
 			out.blocked = fmt.Sprintf("persistentvolumeclaim %q %s", name, why)
 		}
 	}
@@ -96,7 +97,8 @@ func (p *podClaims) txn(v *store.View, node, dataDirID string) (txn store.Txn) {
 	return txn
 }
 
-// exclusive returns the UIDs of the claims that only one pod can get in a round of placement. The next pod must see that binding.
+// exclusive returns the UIDs of the claims that allow only one binding in a round of placement. A second pod must wait until the first
+// binding is stored.
 func (p *podClaims) exclusive() (uids []string) {
 	for _, c := range p.all {
 		if c.Volume == nil || slices.Contains(c.Spec.AccessModes, spec.ReadWriteOncePod) {

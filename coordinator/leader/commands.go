@@ -14,7 +14,7 @@ import (
 // ErrNoOtherNode means that a pod without an owner was not evicted, because it fits on no other node.
 var ErrNoOtherNode = errors.New("fits on no other node")
 
-// ErrPinned is the case of ErrNoOtherNode in which spec.PodSpec.Pinned ties the pod to its node.
+// ErrPinned is the case of ErrNoOtherNode in which the pod is tied to its node; see spec.PodSpec.Pinned.
 var ErrPinned = fmt.Errorf("%w, because spec.nodeName or a volume claim ties it to its node: leave it there, or delete it", ErrNoOtherNode)
 
 // Evict asks the agent to stop a pod that has no owner. The pod is then bound to another node. The conditions and writes in

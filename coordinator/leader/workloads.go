@@ -83,7 +83,8 @@ func (t *loop) loadWorkloads(v *store.View) map[string]*storedWorkload {
 		for rec := range v.All(kind.Objects) {
 			w := &storedWorkload{kind: kind, key: rec.Key, workloadInputs: workloadInputs{object: rec.Revision}}
 			w.Workload, w.status = kind.WithStatus(v, rec.Value.(spec.Workload))
-			if all[w.ObjectMeta().UID] = w; t.deps.RestartsDeferred != nil {
+			all[w.ObjectMeta().UID] = w
+			if t.deps.RestartsDeferred != nil {
 				why, known := t.deps.RestartsDeferred(w.ObjectMeta().UID)
 				w.deferred, w.deferralUnknown = why, !known
 			}
@@ -106,9 +107,8 @@ func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWork
 	in := workload.Input{
 		History: w.revisions, RestartsDeferred: w.deferred, DeferralUnknown: w.deferralUnknown, Suffix: t.deps.Suffix, Now: time.Now(),
 	}
-	in.Claim = func(name string) *spec.PersistentVolumeClaim {
-		c, _ := fleet.LookupClaim(v, w.key.Namespace, name)
-		return c.PersistentVolumeClaim
+	in.HasClaim = func(name string) bool {
+		return v.Lookup(store.ClaimKey(spec.ObjectName{Namespace: w.key.Namespace, Name: name})) != nil
 	}
 	pods := t.index.ByOwner[w.ObjectMeta().UID]
 	for _, p := range pods {

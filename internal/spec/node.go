@@ -69,7 +69,8 @@ type NodeInfo struct {
 	// ServiceProxyUnavailable is the reason why the cluster IPs of Services do not work on the node. It is empty if they work.
 	ServiceProxyUnavailable string
 	BootID                  string
-	// Volumes has up to MaxNodeVolumes claims whose data is on the node: their "namespace/name", or "" if that is unknown, by UID.
+	// Volumes maps the UID of each claim with data on the node to its "namespace/name", or to "" if that is unknown. It has at most
+	// MaxNodeVolumes entries.
 	Volumes map[string]string
 	// DataDirID is an ID that is generated when the agent's data directory is created.
 	DataDirID string

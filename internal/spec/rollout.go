@@ -154,7 +154,7 @@ func (c *checker) rollout(at string, s *DeploymentSpec) {
 	default:
 		c.add(at+".strategy.type", NotSupported, string(s.Strategy.Type), `supported values: "Recreate", "RollingUpdate"`)
 	}
-	c.history(at, s.MinReady, s.RevisionHistoryLimit)
+	c.minReadyAndHistory(at, s.MinReady, s.RevisionHistoryLimit)
 	if s.ProgressDeadline < 0 || s.ProgressDeadline > math.MaxInt32*time.Second {
 		c.add(at+".progressDeadlineSeconds", Invalid, seconds(s.ProgressDeadline), "must be greater than or equal to 0")
 	} else if s.ProgressDeadline <= s.MinReady {
@@ -162,8 +162,8 @@ func (c *checker) rollout(at string, s *DeploymentSpec) {
 	}
 }
 
-// history validates a workload's minReadySeconds and revisionHistoryLimit.
-func (c *checker) history(at string, minReady time.Duration, limit *int32) {
+// minReadyAndHistory validates a workload's minReadySeconds and revisionHistoryLimit.
+func (c *checker) minReadyAndHistory(at string, minReady time.Duration, limit *int32) {
 	if minReady < 0 || minReady > math.MaxInt32*time.Second {
 		c.add(at+".minReadySeconds", Invalid, seconds(minReady), "must be greater than or equal to 0")
 	}

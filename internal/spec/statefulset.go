@@ -142,7 +142,7 @@ func ValidateStatefulSet(set *StatefulSet, opts Options) []FieldError {
 	}
 	c.oneOf("spec.podManagementPolicy", string(s.PodManagementPolicy), string(OrderedReady), string(Parallel))
 	c.updateStrategy("spec.updateStrategy", &s.UpdateStrategy)
-	c.history("spec", s.MinReady, s.RevisionHistoryLimit)
+	c.minReadyAndHistory("spec", s.MinReady, s.RevisionHistoryLimit)
 	if s.OrdinalsStart < 0 || s.OrdinalsStart > math.MaxInt32-maxReplicas {
 		c.add("spec.ordinals.start", Invalid, s.OrdinalsStart, fmt.Sprint("must be between 0 and ", math.MaxInt32-maxReplicas))
 	}
@@ -186,9 +186,9 @@ func ValidateStatefulSetUpdate(old, set *StatefulSet) []FieldError {
 			a.Spec.StorageBytes == b.Spec.StorageBytes
 	}
 	return slices.Concat(
-		mustKeep("spec.selector", sameSelector(was.Selector, is.Selector)),
-		mustKeep("spec.serviceName", was.ServiceName == is.ServiceName),
-		mustKeep("spec.podManagementPolicy", was.PodManagementPolicy == is.PodManagementPolicy),
-		mustKeep("spec.volumeClaimTemplates", slices.EqualFunc(was.VolumeClaimTemplates, is.VolumeClaimTemplates, sameClaim)),
+		immutableField("spec.selector", sameSelector(was.Selector, is.Selector)),
+		immutableField("spec.serviceName", was.ServiceName == is.ServiceName),
+		immutableField("spec.podManagementPolicy", was.PodManagementPolicy == is.PodManagementPolicy),
+		immutableField("spec.volumeClaimTemplates", slices.EqualFunc(was.VolumeClaimTemplates, is.VolumeClaimTemplates, sameClaim)),
 	)
 }

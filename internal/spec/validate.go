@@ -253,15 +253,15 @@ func ValidateNode(n *Node) []FieldError {
 
 // ValidateDeploymentUpdate rejects a change to the selector of an existing Deployment.
 func ValidateDeploymentUpdate(old, d *Deployment) []FieldError {
-	return mustKeep("spec.selector", sameSelector(old.Spec.Selector, d.Spec.Selector))
+	return immutableField("spec.selector", sameSelector(old.Spec.Selector, d.Spec.Selector))
 }
 
 func sameSelector(a, b Selector) bool {
 	return maps.Equal(a.Labels, b.Labels) && fmt.Sprint(a.Expressions) == fmt.Sprint(b.Expressions)
 }
 
-// mustKeep returns an error for an immutable field unless it is unchanged.
-func mustKeep(path string, unchanged bool) []FieldError {
+// immutableField returns an error if the field has changed.
+func immutableField(path string, unchanged bool) []FieldError {
 	if unchanged {
 		return nil
 	}

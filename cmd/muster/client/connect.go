@@ -17,7 +17,6 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/kind"
 )
 
 // callTimeout limits each unary call, regardless of --timeout.
@@ -84,8 +83,8 @@ func (o *options) runOnPod(f func(ctx context.Context, c *client, name string) e
 	}
 }
 
-// runOnAnyPod is like runOnPod, but the argument may also be a workload. It then passes the name of one of the workload's pods.
-func (o *options) runOnAnyPod(f func(ctx context.Context, c *client, name string) error) func(*cobra.Command, []string) error {
+// runOnPodOrWorkload is like runOnPod. If the argument is a workload, it passes the name of one of its running pods.
+func (o *options) runOnPodOrWorkload(f func(ctx context.Context, c *client, name string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		t, err := parsePodOrObject(args[0])
 		if err != nil || !t.kind.IsWorkload() {
@@ -96,7 +95,7 @@ func (o *options) runOnAnyPod(f func(ctx context.Context, c *client, name string
 			if err != nil {
 				return err
 			}
-			pod, err := o.pickPod(ctx, c, t, selectorOf(kind.WorkloadOf(i.object)), ownedBy(i.uid))
+			pod, err := o.pickWorkloadPod(ctx, c, t, i)
 			if err != nil {
 				return err
 			}

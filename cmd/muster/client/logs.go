@@ -35,7 +35,7 @@ func logsCommand(o *options) *cobra.Command {
 			}
 			return nil
 		},
-		RunE: o.runOnAnyPod(func(ctx context.Context, c *client, name string) error {
+		RunE: o.runOnPodOrWorkload(func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Name = o.namespace, name
 			stream, err := c.Pods.ReadPodLogs(ctx, req)
 			if err == nil {

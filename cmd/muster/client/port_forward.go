@@ -134,8 +134,8 @@ func (o *options) resolveForward(ctx context.Context, c *client, t objectName, p
 	if err != nil {
 		return nil, nil, err
 	}
-	if w := kind.WorkloadOf(i.object); w != nil {
-		pod, err := o.pickPod(ctx, c, t, selectorOf(w), ownedBy(i.uid))
+	if t.kind.IsWorkload() {
+		pod, err := o.pickWorkloadPod(ctx, c, t, i)
 		return pod, ports, err
 	}
 	if object, ok := i.object.(*musterv1.Service); ok {
@@ -153,8 +153,10 @@ func (o *options) resolveForward(ctx context.Context, c *client, t objectName, p
 	return pod, ports, checkRunning(pod)
 }
 
-func ownedBy(uid string) func(*musterv1.Pod) bool {
-	return func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == uid }
+// pickWorkloadPod is pickPod for the pods that a workload owns.
+func (o *options) pickWorkloadPod(ctx context.Context, c *client, t objectName, workload item) (*musterv1.Pod, error) {
+	owned := func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == workload.uid }
+	return o.pickPod(ctx, c, t, selectorOf(kind.WorkloadOf(workload.object)), owned)
 }
 
 // pickPod returns a running pod of a workload or a Service. It prefers a ready pod.

@@ -53,11 +53,11 @@ func resumeRestarts(ctx context.Context, o *options, args []string) error {
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		for _, n := range names {
-			name := n.name
-			if _, err := c.Cluster.Resume(ctx, &musterv1.ResumeRequest{Target: "deployment/" + name, Namespace: o.namespace}); err != nil {
-				return objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
+			t := objectRef{deploymentKind, o.namespace, n.name}
+			if _, err := c.Cluster.Resume(ctx, &musterv1.ResumeRequest{Target: t.String(), Namespace: o.namespace}); err != nil {
+				return t.wrapNotFound(err)
 			}
-			fmt.Fprintf(o.env.Stdout, "deployment/%s: restarts resumed, one at a time\n", name)
+			fmt.Fprintf(o.env.Stdout, "%s: restarts resumed, one at a time\n", t)
 		}
 		return nil
 	})

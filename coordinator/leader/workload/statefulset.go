@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// decideStatefulSet keeps one pod for each ordinal. It creates a pod only when no pod with that name exists, not even a terminating one.
+// decideStatefulSet keeps one pod for each ordinal. It replaces a deleted pod only after that pod is gone.
 func decideStatefulSet(s *spec.StatefulSet, in Input) Decision {
 	c := &statefulSet{StatefulSet: s, controller: newController(spec.KindStatefulSet, s, s.Spec.MinReady, in)}
 	c.replicas = make([]*Pod, s.Spec.Replicas)
@@ -34,7 +34,7 @@ func decideStatefulSet(s *spec.StatefulSet, in Input) Decision {
 	}
 	c.out.Forget = slices.DeleteFunc(c.out.Forget, func(h *spec.ControllerRevision) bool { return h == c.current })
 	c.status()
-	if c.fill() && c.shrink() && s.Spec.UpdateStrategy.Type == spec.RollingUpdate {
+	if c.scaleUp() && c.scaleDown() && s.Spec.UpdateStrategy.Type == spec.RollingUpdate {
 		c.rollingUpdate()
 	}
 	return c.out
@@ -61,7 +61,7 @@ func (c *statefulSet) revisionName(hash string) string { return joinName(c.Name,
 
 func (c *statefulSet) ordered() bool { return c.Spec.PodManagementPolicy == spec.OrderedReady }
 
-// healthy reports whether the pod exists, stays and is available.
+// healthy reports whether the pod exists, is not being deleted, and is available.
 func (c *statefulSet) healthy(p *Pod) bool {
 	return p != nil && !p.Deleting() && !c.gone[p.Pod] && c.available(*p)
 }
@@ -72,14 +72,14 @@ func (c *statefulSet) outdated(i int) bool {
 	return p != nil && !p.Deleting() && !c.isCurrent(*p) && strategy.Type == spec.RollingUpdate && i >= int(strategy.Partition)
 }
 
-// fill creates the missing pods and deletes the finished ones. It returns false if an ordered StatefulSet must wait for a pod.
-func (c *statefulSet) fill() bool {
+// scaleUp creates the missing pods and deletes the finished ones. It returns false if an ordered StatefulSet must wait for a pod.
+func (c *statefulSet) scaleUp() bool {
 	for i, p := range c.replicas {
 		switch {
 		case p == nil:
 			c.createPod(i)
 		case p.Deleting():
-		case c.finished(*p), c.ordered() && c.blocksRepair(i):
+		case c.finished(*p), c.ordered() && c.stuck(i):
 			c.delete(*p)
 		case !p.Bound:
 			c.createClaims(p.Name) // a user may have deleted a claim whose node was lost
@@ -96,10 +96,9 @@ func (c *statefulSet) updateFails() bool {
 	return slices.ContainsFunc(c.Pods, func(p Pod) bool { return c.isCurrent(p) && !c.healthy(&p) })
 }
 
-// blocksRepair reports whether an ordered StatefulSet should replace an outdated pod that is not ready, instead of waiting for it. That
-// is so if the pod's template was abandoned during a rollout, or if no old pod is ready and the new template may be the fix.
-// Kubernetes waits for ever in both cases, until a user deletes the pod.
-func (c *statefulSet) blocksRepair(i int) bool {
+// stuck reports whether an outdated pod that is not ready would block an ordered rollout for ever. There are two cases: its template is
+// from an abandoned rollout, or all old pods are unready and the new template may fix them. In Kubernetes, a user must delete such a pod.
+func (c *statefulSet) stuck(i int) bool {
 	p := c.replicas[i]
 	if !c.outdated(i) || p.Ready {
 		return false
@@ -108,9 +107,9 @@ func (c *statefulSet) blocksRepair(i int) bool {
 	return p.TemplateHash() != c.current.Hash || !c.updateFails() && !slices.ContainsFunc(c.Pods, oldAndReady)
 }
 
-// shrink deletes the surplus pods. An ordered StatefulSet deletes one at a time, and shrink returns false until none is left. As in
+// scaleDown deletes the surplus pods. An ordered StatefulSet deletes one at a time, and scaleDown returns false until none is left. As in
 // Kubernetes, it keeps an unavailable pod while a lower one is unavailable too.
-func (c *statefulSet) shrink() bool {
+func (c *statefulSet) scaleDown() bool {
 	for i, p := range c.surplus {
 		unhealthy := func(p *Pod) bool { return !c.healthy(p) }
 		if !p.Deleting() && (!c.ordered() || c.healthy(p) || !slices.ContainsFunc(c.surplus[i+1:], unhealthy)) {
@@ -166,7 +165,7 @@ func (c *statefulSet) createPod(i int) {
 // createClaims creates the missing claims of a pod. They have no owner, so they outlive the StatefulSet.
 func (c *statefulSet) createClaims(pod string) {
 	for _, t := range c.Spec.VolumeClaimTemplates {
-		if c.Claim(t.ClaimName(pod)) != nil {
+		if c.HasClaim(t.ClaimName(pod)) {
 			continue
 		}
 		labels := map[string]string{}

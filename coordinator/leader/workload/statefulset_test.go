@@ -48,7 +48,7 @@ func (w *setWorld) pod(name string) *Pod {
 // step applies one decision, and describes it as in "+0:a -1".
 func (w *setWorld) step() string {
 	out := Decide(w.s, Input{
-		Pods: w.pods, History: w.history, Now: now, Claim: func(name string) *spec.PersistentVolumeClaim { return w.claims[name] },
+		Pods: w.pods, History: w.history, Now: now, HasClaim: func(name string) bool { return w.claims[name] != nil },
 	})
 	var changes []string
 	for _, o := range out.Create {

@@ -62,8 +62,8 @@ type Input struct {
 	// DeferralUnknown is true if the state of the restart limiter is not known yet. Decide then keeps the existing RestartsDeferred
 	// condition.
 	DeferralUnknown bool
-	// Claim returns the named claim in the workload's namespace, or nil.
-	Claim func(name string) *spec.PersistentVolumeClaim
+	// HasClaim reports whether the named claim exists in the workload's namespace.
+	HasClaim func(name string) bool
 	// Suffix returns a new random suffix for a pod name on each call.
 	Suffix func() string
 	Now    time.Time
