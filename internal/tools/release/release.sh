@@ -50,6 +50,7 @@ for arch; do
 	(
 		cd "$stage"
 		export ARCH="$arch" VERSION="$version"
+		find muster units -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} + # nfpm keeps the times of the files in a tree
 		for format in deb rpm; do
 			./nfpm package --config muster/deploy/package/nfpm.yaml --packager $format --target out/
 		done
