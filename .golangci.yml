@@ -71,6 +71,7 @@ linters:
           allow:
             - $gostd
             - github.com/musterhq/muster/internal/spec
+            - github.com/robfig/cron/v3 # only its parser is used
           deny:
             - pkg: context
               desc: pure packages must not block

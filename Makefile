@@ -127,6 +127,8 @@ soak-images: build $(IMAGES)/built ## as root: run nginx, redis, PostgreSQL, Jav
 test-guest: ## as root: test on Debian 12 under qemu, amd64 and arm64 (GUEST_ARCH=arm64 and CHECK=Fence select)
 	for arch in $(GUEST_ARCH); do internal/tools/guest/build.sh $(GUESTS)/$$arch $$arch || exit; done
 	$(MAKE) release DIST=bin/dist-guest RELEASE_ARCH='$(GUEST_ARCH)'
+	for arch in $(GUEST_ARCH); do for dir in agent/volume test/cluster; do \
+		GOARCH=$$arch go test -c -o bin/dist-guest/$${dir#*/}-$$arch.test ./$$dir || exit; done; done
 	$(MAKE) build
 	MUSTER_GUESTS='$(abspath $(GUEST_ARCH:%=$(GUESTS)/%))' MUSTER_DIST=$(CURDIR)/bin/dist-guest MUSTER_BIN=$(CURDIR)/bin/muster \
 		go test -count=1 -v -timeout 2h -run 'TestGuest//($(CHECK))' ./test/guest
@@ -146,7 +148,7 @@ crosscheck: ## compare cgroup handling with containerd/cgroups
 	cd agent/container/cgroup/crosscheck && go vet ./... && go test -count=1 ./...
 
 .PHONY: oracle
-oracle: ## compare defaulting and validation of generated pods with Kubernetes
+oracle: ## compare defaulting and validation of generated pods and workloads with Kubernetes
 	cd test/oracle && go vet ./... && go test -count=1 -v -timeout 1h -rapid.checks=$${MUSTER_ORACLE_PODS:-3000} -rapid.seed=$${MUSTER_ORACLE_SEED:-1} ./...
 
 $(KUBELET)/built: internal/tools/kubelet.sh

@@ -20,6 +20,8 @@ func (c *Config) checkAccess() error {
 	switch {
 	case slices.ContainsFunc(c.HostPortAllow, func(port int32) bool { return port < 1 || port > math.MaxUint16 }):
 		return fmt.Errorf("--host-port-allow %v: want ports from 1 to 65535", c.HostPortAllow)
+	case c.SharedVolumeDir != "" && !filepath.IsAbs(c.SharedVolumeDir):
+		return fmt.Errorf("--shared-volume-dir %q: want an absolute path", c.SharedVolumeDir)
 	case slices.ContainsFunc(c.HostPathAllow, func(path string) bool { return !filepath.IsAbs(path) }):
 		return fmt.Errorf("--host-path-allow %q: want absolute paths", c.HostPathAllow)
 	case badIDs(c.HostUserAllow) || badIDs(c.HostGroupAllow):

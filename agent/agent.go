@@ -96,6 +96,7 @@ type Agent struct {
 	probing        *Probing
 	usage          *usage.Meter
 	volumes        *volume.Store
+	shared         *volume.Shared
 	runner         *runner.Runner
 	gossip         *gossip
 	ports          portWatch
@@ -255,11 +256,14 @@ func (a *Agent) buildRunner(context.Context) error {
 	if err := a.volumes.Protect(); err != nil {
 		return err
 	}
+	if a.cfg.SharedVolumeDir != "" {
+		a.shared = volume.NewShared(a.cfg.SharedVolumeDir, a.path("state/shared-id"), a.volumes.Changed)
+	}
 	a.usage = usage.New(usage.Config{Node: a.cfg.Node, Machine: usage.Machine, Self: usage.Self, Probes: a.probing.Lateness}, a.runtime, a.log)
 	deps := runner.Deps{
 		Runtime: a.runtime, Addresses: a.podIPs, Lease: a.lease, Prober: a.probing, ProbeReports: a.reports, Events: a.events, Log: a.log,
 		ProbeUsage: a.probing.Usage, Attempts: a.probing.Last, Memory: a.usage.Memory, Failed: a.disk.request, HTTPHook: a.attempter.HTTPHook,
-		Space: a.disk.space, CollectImages: a.collectImages, ReservedPorts: a.scanPorts,
+		Space: a.disk.space, CollectImages: a.collectImages, ReservedPorts: a.scanPorts, FlushShared: a.shared.Sync,
 	}
 	if a.podNet != nil {
 		deps.PublishPorts, deps.AllowsProbeHost = a.publishPorts, a.podNet.AllowsProbeHost
@@ -270,7 +274,8 @@ func (a *Agent) buildRunner(context.Context) error {
 		RefuseImages: a.images.refusal(), Isolation: a.runtimeInfo.Isolation, PodNetwork: a.podNet != nil, PodPIDs: a.cfg.PodPIDs,
 		Capacity: a.capacity.ResourceList, Allocatable: a.allocatable.ResourceList, AllocatablePIDs: a.allocatable.PIDs,
 		DNS: a.dnsAddress, Resolv: func(p *spec.Pod) string { return a.resolvConf(p, a.dns.Bound(), dns.NodeResolv) },
-		MissingCapabilities: missingCapabilities(), Storage: runner.AllocatableStorage(a.disk.space()), Volumes: a.volumes,
+		MissingCapabilities: missingCapabilities(), Storage: runner.AllocatableStorage(a.disk.space()),
+		Volumes: a.volumes, Shared: a.shared,
 	}
 	a.runner, err = runner.New(runner.Config{
 		Node: node, StateDir: a.path("state/pods"), HostIP: a.address.String(), HostAddress: a.podNet == nil && a.guard.Info().Node == 0,
@@ -335,7 +340,7 @@ func (a *Agent) serve(stop context.Context) error {
 	if a.podNet == nil {
 		wake.WaitAtMost(ctx, a.dns.Tried(), time.Second) // the first pods need the DNS server's address
 	}
-	start(a.services.run, a.watchGuard, a.address.Run, a.disk.Run, a.dir.KeepReserve)
+	start(a.services.run, a.watchGuard, a.address.Run, a.disk.Run, a.dir.KeepReserve, a.shared.Run)
 	if a.images.mode == spec.ImagesRun {
 		a.inventory.refresh(ctx, a.runtime.Images(), a.standby.Keeps) // the first session must report the stored images
 		start(a.runImageStore, a.standby.Run)

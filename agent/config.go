@@ -57,6 +57,8 @@ type Config struct {
 	AllowPrivilegedPods bool
 	// HostPathAllow lists the files and directory trees that any pod may mount. The paths are absolute.
 	HostPathAllow []string
+	// SharedVolumeDir is the absolute path of the directory for claims of the class "shared", or "".
+	SharedVolumeDir string
 	// HostPortAllow lists the ports that host ports and node ports may take from a program of the node. It never applies to muster's ports.
 	HostPortAllow []int32
 	// HostUserAllow and HostGroupAllow list the IDs that a manifest may name for a host program, in addition to those of RunAs.

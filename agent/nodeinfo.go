@@ -35,7 +35,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		info, at := fixed, a.advertised()
 		info.Address, info.GuardAddress, info.GossipAddress, info.HTTPAddress = a.address.String(), at.Guard, at.Gossip, at.HTTP
 		info.CannotStart, info.ServiceProxyUnavailable = a.disk.Problem(), *a.services.status.Load()
-		info.ReservedPorts, info.Volumes = a.ports.report(), a.volumes.List()
+		info.ReservedPorts, info.Volumes, info.Shared = a.ports.report(), a.volumes.List(), a.shared.State()
 		info.StoredImages, info.NoSpaceFor = a.inventory.report()
 		if info.ShuttingDown = a.shuttingDown.Load(); a.podNet != nil {
 			info.NetworkUnavailable = a.podNet.Unavailable()

@@ -47,6 +47,9 @@ type Client struct {
 	ServiceAccounts        musterv1.ServiceAccountServiceClient
 	Services               musterv1.ServiceServiceClient
 	StatefulSets           musterv1.StatefulSetServiceClient
+	DaemonSets             musterv1.DaemonSetServiceClient
+	Jobs                   musterv1.JobServiceClient
+	CronJobs               musterv1.CronJobServiceClient
 	Usage                  musterv1.UsageServiceClient
 }
 
@@ -154,6 +157,9 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 		ServiceAccounts:        musterv1.NewServiceAccountServiceClient(conn),
 		Services:               musterv1.NewServiceServiceClient(conn),
 		StatefulSets:           musterv1.NewStatefulSetServiceClient(conn),
+		DaemonSets:             musterv1.NewDaemonSetServiceClient(conn),
+		Jobs:                   musterv1.NewJobServiceClient(conn),
+		CronJobs:               musterv1.NewCronJobServiceClient(conn),
 		Usage:                  musterv1.NewUsageServiceClient(conn),
 	}, nil
 }

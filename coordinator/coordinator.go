@@ -61,6 +61,9 @@ type Config struct {
 	Etcd *etcd.ClientConfig
 	// OpenMetrics allows access to metrics and health checks without authentication.
 	OpenMetrics bool
+	// StorageFenceCommand is a program that takes a lost node's access to the shared directory away, or "". Its arguments are the node's
+	// name and address.
+	StorageFenceCommand string
 	// Heap is notified when start-up begins and ends. It may be nil.
 	Heap Heap
 	Log  *slog.Logger

@@ -3,7 +3,6 @@ package coordinator
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -34,6 +33,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
@@ -201,8 +201,9 @@ func (t *term) buildLeader() {
 		cfg.LastLeader = t.now() - time.Since(t.lastLeader)
 	}
 	t.leader = leader.New(cfg, leader.Deps{
-		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: podNameSuffix,
-		CheckGuard: askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Members: memberStates(t.gossip), Rejoin: t.gossip.Rejoin,
+		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
+		FenceStorage: storageFence(t.cfg.StorageFenceCommand),
+		CheckGuard:   askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Members: memberStates(t.gossip), Rejoin: t.gossip.Rejoin,
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
 		Coordinators: t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
 	})
@@ -252,15 +253,4 @@ func (t *term) warnings() []string {
 		warnings = append(warnings, `the old CA is still valid: "muster rotate finish" ends the rotation`)
 	}
 	return warnings
-}
-
-// podNameSuffix returns a random suffix for the name of a Deployment's pod. As in Kubernetes, the suffix has no vowels, so that
-// it cannot form words.
-func podNameSuffix() string {
-	const letters = "bcdfghjklmnpqrstvwxz2456789"
-	b := make([]byte, 5)
-	for i := range b {
-		b[i] = letters[rand.IntN(len(letters))]
-	}
-	return string(b)
 }

@@ -122,6 +122,9 @@ data-dir: /var/lib/muster/agent
 # container runtimes of the node; only process is supported
 #runtime: ["process"]
 
+# directory that all nodes mount, such as an NFS export, for claims of the storage class "shared"
+#shared-volume-dir: ""
+
 # longest grace period of a pod when systemd shuts the machine down, up to 20m; 0 leaves the pods to
 # systemd
 #shutdown-grace-period: 1m0s

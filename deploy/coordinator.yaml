@@ -89,6 +89,10 @@ data-dir: /var/lib/muster/coordinator
 # number of automatic snapshots to keep, at least 1
 #snapshot-keep: 24
 
+# program that takes a lost node's access to --shared-volume-dir away; it gets the node's name and
+# address
+#storage-fence-command: ""
+
 # join token from "muster token create --role coordinator"; needed only for the first start
 #token: ""
 

@@ -63,6 +63,8 @@ type Node struct {
 	DNS func() string
 	// Volumes has the directories of claims. If it is nil, a container that mounts a claim does not start.
 	Volumes *volume.Store
+	// Shared has the directories of shared claims. It may be nil.
+	Shared *volume.Shared
 	// Resolv returns the content of a pod's /etc/resolv.conf. It may be nil.
 	Resolv func(*spec.Pod) string
 }

@@ -94,13 +94,27 @@ func (b *Builder) claim(p Pod, name string, mapped bool) (string, error) {
 	if i < 0 || b.Node.Volumes == nil {
 		return "", errors.New("its data is not on this node")
 	}
+	store, err := b.Node.VolumeStore(p.Volumes[i])
+	if err != nil {
+		return "", err
+	}
 	owner, onDisk := volume.Owner{Root: -1, FSGroup: -1}, func(id int) int { return id }
 	if mapped {
-		onDisk = idsOf(b.Node.Volumes.Dir).of
+		onDisk = idsOf(store.Dir).of
 		owner.Root = onDisk(0)
 	}
 	if g := p.Spec.Security.FSGroup; g != nil && b.Node.Isolation == container.IsolationFull {
-		owner.FSGroup = onDisk(int(*g))
+		if owner.FSGroup = onDisk(int(*g)); !p.Spec.Security.FSGroupOnRootMismatch {
+			owner.Pod = fmt.Sprint(p.Ref)
+		}
 	}
-	return b.Node.Volumes.Prepare(p.Namespace, p.Volumes[i], owner)
+	return store.Prepare(p.Namespace, p.Volumes[i], owner)
+}
+
+// VolumeStore returns the store that has a claim's data.
+func (n *Node) VolumeStore(v spec.AssignedVolume) (*volume.Store, error) {
+	if v.SharedID != "" {
+		return n.Shared.Open(v.SharedID)
+	}
+	return n.Volumes, nil
 }

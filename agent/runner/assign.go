@@ -22,7 +22,7 @@ func (r *Runner) Assign(set Assignments) {
 		wake.Clear(r.reopen)
 	}
 	r.session, r.mayPrune = set.Session, !set.RetainData
-	if r.releasedVolumes = set.ReleasedVolumes; len(r.releasedVolumes) > 0 {
+	if r.releasedVolumes = set.ReleasedVolumes; len(r.releasedVolumes)+len(r.cfg.Shared.State().Deleted) > 0 {
 		wake.Notify(r.claimsChanged)
 	}
 	touched := map[*podEntry]bool{}

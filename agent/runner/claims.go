@@ -2,8 +2,10 @@ package runner
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
@@ -41,19 +43,25 @@ func (r *Runner) removeReleased() (done bool) {
 	unused := slices.DeleteFunc(slices.Clone(released), r.mayUseLocked)
 	r.mu.Unlock()
 	done = len(unused) == len(released)
+	var shared []string
+	var err error
 	for _, uid := range unused {
-		if err := r.cfg.Volumes.Remove(uid); err != nil {
-			r.deps.Log.Warn("cannot delete the data of a deleted claim", "claim_uid", uid, "err", err)
-			done = false
+		if uid, ok := strings.CutPrefix(uid, spec.ReleasedShared); ok {
+			shared = append(shared, uid)
+		} else {
+			err = errors.Join(err, r.cfg.Volumes.Remove(uid))
 		}
 	}
-	return done
+	if err = errors.Join(err, r.cfg.Shared.Remove(shared)); err != nil {
+		r.deps.Log.Warn("cannot delete the data of a deleted claim", "err", err)
+	}
+	return done && err == nil
 }
 
 // mayUseLocked reports whether a process may use the claim with the given UID. A pod without a state file could use any claim.
 func (r *Runner) mayUseLocked(uid string) bool {
 	for _, pe := range r.pods {
-		if !pe.stopped && (pe.pod == nil || pe.hasClaim(uid)) {
+		if !pe.stopped && (pe.pod == nil || pe.hasClaim(strings.TrimPrefix(uid, spec.ReleasedShared))) {
 			return true
 		}
 	}
@@ -71,7 +79,14 @@ func (pe *podEntry) sharesClaim(other *podEntry) bool {
 func (r *Runner) checkClaimSizes(ctx context.Context) {
 	for _, u := range r.storageUsers() {
 		for _, v := range u.claims {
-			if used := r.cfg.Volumes.Usage(ctx, v.UID).Bytes; used > v.StorageBytes {
+			if v.SharedID != "" && v.SharedID != r.cfg.Shared.State().ID { // the directory may hang
+				continue
+			}
+			store, err := r.cfg.VolumeStore(v)
+			if err != nil || store.Resize(v) != nil { // the start of the pod's next container reports the error
+				continue
+			}
+			if used := store.Usage(ctx, v.UID).Bytes; used > v.StorageBytes {
 				r.warn(u.ref, "ClaimSizeExceeded",
 					fmt.Sprintf("The data of claim %s exceeds its size of %s. The size is not enforced.", v.Claim, spec.Quantity(v.StorageBytes)))
 			}
@@ -97,4 +112,26 @@ func (r *Runner) claimUsage(ctx context.Context, claims []spec.AssignedVolume) (
 		sum.Bytes, sum.Inodes = sum.Bytes+used.Bytes, sum.Inodes+used.Inodes
 	}
 	return sum
+}
+
+// unflushed reports whether the pod has ended, but the kernel may still have some of its writes to a shared claim. The coordinator must
+// not learn of the end yet, or those writes could arrive after the successor's.
+func (pe *podEntry) unflushed() bool {
+	shared := func(v spec.AssignedVolume) bool { return v.SharedID != "" }
+	return (pe.stopped || pe.status.Phase.Final()) && !pe.flushed && slices.ContainsFunc(pe.claims, shared)
+}
+
+// flushLocked starts to flush the writes of an unflushed pod, and reports its status when that is done.
+func (r *Runner) flushLocked(pe *podEntry) {
+	if pe.flushing || !pe.unflushed() {
+		return
+	}
+	pe.flushing = true
+	go func() { // Run does not wait for it, because the kernel can't cancel it
+		r.deps.FlushShared()
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		pe.flushed = true
+		r.queueStatusLocked(pe)
+	}()
 }

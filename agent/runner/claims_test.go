@@ -99,3 +99,30 @@ func TestAClaimBeyondItsSizeCausesAWarningAndOneThatFillsTheDiskLosesOnlyItsPod(
 		}
 	})
 }
+
+func TestAPodWithASharedClaimHasStoppedOnlyWhenItsWritesAreFlushed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, server := newFixture(t), make(chan struct{})
+		b.flushShared = func() { <-server }
+		b.start()
+		defer func() { b.stop() }()
+		a := runner.Assignment{Pod: pod("a"), Epoch: 1, Class: spec.Stay, Volumes: []spec.AssignedVolume{{UID: claimUID, SharedID: "x"}}}
+		b.fullSync(1, a)
+		b.settle(time.Second)
+		a.Stop = true
+		b.fullSync(2, a)
+		mustBeStopped := func(want bool) {
+			t.Helper()
+			b.settle(10 * time.Minute)
+			if all, _ := b.r.All(t.Context()); all[0].Stopped != want {
+				t.Errorf("status %+v, want Stopped to be %t", all[0], want)
+			}
+		}
+		mustBeStopped(false)
+		b.stop()
+		b.start()
+		mustBeStopped(false)
+		close(server)
+		mustBeStopped(true)
+	})
+}

@@ -127,6 +127,8 @@ type Deps struct {
 	// HTTPHook sends the request of an httpGet lifecycle hook. If it is nil, such hooks fail.
 	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port, dial attempt.DialFunc) error
 	Log      *slog.Logger
+	// FlushShared blocks until the kernel has no cached writes for the shared directory. It is needed only for pods with shared claims.
+	FlushShared func()
 }
 
 // Addresses allocates pod IP addresses. It is implemented by network.Allocator.

@@ -27,9 +27,10 @@ import (
 
 // fixture is a runner on a fake runtime. It also acts as the prober, lease and event recorder, and records their calls.
 type fixture struct {
-	t    *testing.T
-	dir  string
-	fake *containertest.Fake
+	flushShared func()
+	t           *testing.T
+	dir         string
+	fake        *containertest.Fake
 	// listTakes delays the return of Runtime.List, so that the runner receives an outdated list.
 	listTakes time.Duration
 	// failures counts the calls of Deps.Failed.
@@ -245,6 +246,7 @@ func (b *fixture) start() {
 	b.t.Helper()
 	b.reports = runner.NewProbeReports()
 	deps := runner.Deps{
+		FlushShared:  b.flushShared,
 		ProbeReports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage,
 		HTTPHook: b.httpHook, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
 		Space: func() datadir.Space { return b.disk.Load().space() }, CollectImages: func() { b.disk.Load().set("images", 0) },

@@ -77,6 +77,8 @@ type podEntry struct {
 	stopReason string
 	// claims identifies the directories of the pod's claims.
 	claims []spec.AssignedVolume
+	// flushing and flushed are set when flushLocked has begun and ended.
+	flushing, flushed bool
 	// restored is Assignment.Restored. It does not change once the pod has a state machine.
 	restored bool
 	// removed means that the pod is no longer assigned to this node. The Runner forgets the pod after it has stopped.
@@ -408,6 +410,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 		r.saveLocked(pe)
 		r.queueStatusLocked(pe)
 	}
+	r.flushLocked(pe)
 	r.syncLimiterLocked(pe)
 	r.probes.apply(pe, &plan)
 	if pe.recheck = plan.Recheck; w.Blocked && pe.recheck.IsZero() {

@@ -26,6 +26,12 @@ func (pe *podEntry) reportedStatus() spec.ReportedStatus {
 	if pe.pod == nil {
 		s.Status = spec.PodStatus{Phase: spec.PhaseRunning, PodIP: pe.seen.IP, Fence: pe.seen.Fence}
 	}
+	if pe.unflushed() {
+		s.Stopped, s.Status.Message = false, "The pod has ended, and waits until its writes have reached the shared directory."
+		if s.Status.Phase.Final() {
+			s.Status.Phase = spec.PhaseRunning
+		}
+	}
 	return s
 }
 

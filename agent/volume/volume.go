@@ -1,5 +1,5 @@
-// Package volume keeps the directories of local volume claims. It never replaces a missing directory with an empty one, and it deletes a
-// directory only when it is told to. agent/runner decides when.
+// Package volume keeps the directories of volume claims: a [Store] on the node's disk, and [Shared] for all nodes. It never
+// replaces a missing directory with an empty one, and it deletes a directory only when it is told to. agent/runner decides when.
 package volume
 
 import (
@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -30,7 +31,11 @@ type Store struct {
 	// Changed is called when the result of List has changed. It must not block.
 	Changed func()
 
+	shared bool // other nodes use Dir too
+
 	mu sync.Mutex // serializes the creation of directories
+	// grouped has, by a claim's UID, the last Owner whose FSGroup was applied.
+	grouped sync.Map
 }
 
 // validUID matches the UIDs that are safe to use as a file name.
@@ -51,11 +56,13 @@ func (s *Store) OwnDisk() bool {
 }
 
 // List returns the value for spec.NodeInfo.Volumes.
-func (s *Store) List() map[string]string {
+func (s *Store) List() map[string]string { return s.list(spec.MaxNodeVolumes) }
+
+func (s *Store) list(limit int) map[string]string {
 	entries, _ := os.ReadDir(s.Dir) // a missing directory has no volumes
 	claims := map[string]string{}
 	for _, e := range entries {
-		if uid := strings.TrimSuffix(e.Name(), deleting); validUID.MatchString(uid) && len(claims) < spec.MaxNodeVolumes {
+		if uid := strings.TrimSuffix(e.Name(), deleting); validUID.MatchString(uid) && len(claims) < limit {
 			name, _ := os.ReadFile(filepath.Join(s.Ledger, uid)) // an admin may have put the directory here
 			claims[uid] = strings.TrimSpace(string(name))
 		}
@@ -69,6 +76,8 @@ type Owner struct {
 	Root int
 	// FSGroup gets access to all files.
 	FSGroup int
+	// Pod identifies the pod's instance if FSGroup must be applied once for each pod. If it is empty, the top directory decides.
+	Pod string
 }
 
 // Prepare returns the path of a claim's directory. It creates a missing directory with the mode 0777, but only if v.Create is set and
@@ -81,8 +90,13 @@ func (s *Store) Prepare(namespace string, v spec.AssignedVolume, owner Owner) (s
 	if err := s.ensure(path, namespace+"/"+v.Claim, v, owner.Root); err != nil {
 		return "", err
 	}
+	if err := limitSize(path, v.StorageBytes); err != nil {
+		return "", fmt.Errorf("set its quota: %w", err)
+	}
 	if owner.FSGroup >= 0 {
-		if err := giveToGroup(path, owner.FSGroup); err != nil {
+		last, _ := s.grouped.Swap(v.UID, owner)
+		if err := giveToGroup(path, owner.FSGroup, owner.Pod != "" && last != owner); err != nil {
+			s.grouped.Delete(v.UID)
 			return "", fmt.Errorf("apply fsGroup: %w", err)
 		}
 	}
@@ -103,7 +117,9 @@ func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) erro
 		if !v.Create || !errors.Is(ledgerErr, fs.ErrNotExist) {
 			return fmt.Errorf("its data is missing: bring back %s, or delete the claim and the pod to begin without data", path)
 		}
-		err = s.create(path, root)
+		if err = s.checkNoEarlierData(claim, v.UID); err == nil {
+			err = s.create(path, root)
+		}
 	}
 	if err != nil || ledgerErr == nil {
 		return err
@@ -115,19 +131,38 @@ func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) erro
 	return errors.Join(atomicfile.SyncParent(s.Ledger), atomicfile.WriteDurable(entry, []byte(claim+"\n"), 0o600))
 }
 
-// create creates the directory under another name first, so that it never appears with a wrong owner or mode.
-func (s *Store) create(path string, root int) error {
-	if len(s.List()) >= spec.MaxNodeVolumes {
-		return fmt.Errorf("this node already has %d volumes", spec.MaxNodeVolumes)
+// checkNoEarlierData fails if a shared directory has data of another claim with the same name, as after a restore from an older snapshot.
+// For local claims, the leader checks that.
+func (s *Store) checkNoEarlierData(claim, uid string) error {
+	if !s.shared {
+		return nil
 	}
-	draft := filepath.Join(s.Dir, "new")
+	for other, name := range s.list(math.MaxInt) {
+		if name == claim && other != uid {
+			return fmt.Errorf("%s has data of an earlier claim with this name: unless it is being deleted, rename %s to %s or delete it",
+				s.Dir, other, uid)
+		}
+	}
+	return nil
+}
+
+// create creates the directory under another name first, so that it never appears with a wrong owner or mode. A shared directory is
+// created in place, because a rename could replace the one that another node has just created.
+func (s *Store) create(path string, root int) error {
+	draft := path
+	if !s.shared {
+		if draft = filepath.Join(s.Dir, "new"); len(s.List()) >= spec.MaxNodeVolumes {
+			return fmt.Errorf("this node already has %d volumes", spec.MaxNodeVolumes)
+		}
+	}
 	if err := os.MkdirAll(draft, 0o700); err != nil {
 		return err
 	}
-	if err := errors.Join(os.Chown(draft, root, root), os.Chmod(draft, 0o777)); err != nil {
-		return err
+	err := errors.Join(os.Chown(draft, root, root), os.Chmod(draft, 0o777), startProject(draft))
+	if err == nil && draft != path {
+		err = os.Rename(draft, path)
 	}
-	return errors.Join(os.Rename(draft, path), atomicfile.SyncParent(path), atomicfile.SyncParent(s.Dir))
+	return errors.Join(err, atomicfile.SyncParent(path), atomicfile.SyncParent(s.Dir))
 }
 
 // groupDirBits lets a directory's group do everything in it, and makes it the group of new files.
@@ -136,11 +171,11 @@ const groupDirBits = fs.ModeSetgid | 0o770
 // maxDepth limits how deep giveTree descends, because each level needs open files.
 const maxDepth = 256
 
-// giveToGroup lets a group read and write all files. Like the kubelet with the fsGroupChangePolicy OnRootMismatch, it does nothing if
-// the top directory is already right. That directory changes last, so an interrupted run is repeated.
-func giveToGroup(path string, gid int) error {
+// giveToGroup lets a group read and write all files. Unless always is true, it does nothing if the top directory is already right.
+// That directory changes last, so an interrupted run is repeated.
+func giveToGroup(path string, gid int, always bool) error {
 	info, err := os.Stat(path)
-	if err != nil || int(info.Sys().(*syscall.Stat_t).Gid) == gid && info.Mode()&groupDirBits == groupDirBits {
+	if err != nil || !always && int(info.Sys().(*syscall.Stat_t).Gid) == gid && info.Mode()&groupDirBits == groupDirBits {
 		return err
 	}
 	root, err := os.OpenRoot(path) // another pod may use the directory, and could replace a file with a link
@@ -198,6 +233,14 @@ func giveContent(parent *os.Root, name string, gid, depth int) error {
 	}
 }
 
+// Resize raises the quota of a claim that is in use.
+func (s *Store) Resize(v spec.AssignedVolume) error {
+	if !validUID.MatchString(v.UID) {
+		return fmt.Errorf("invalid UID %q", v.UID)
+	}
+	return limitSize(filepath.Join(s.Dir, v.UID), v.StorageBytes)
+}
+
 // Usage measures a claim's directory. The result is zero if that fails.
 func (s *Store) Usage(ctx context.Context, uid string) (used dirtree.Usage) {
 	if validUID.MatchString(uid) {
@@ -218,6 +261,7 @@ func (s *Store) Remove(uid string) error {
 	if err := dirtree.RemoveAll(path + deleting); err != nil {
 		return err
 	}
+	s.grouped.Delete(uid)
 	s.Changed()
 	return os.RemoveAll(filepath.Join(s.Ledger, uid))
 }

@@ -13,7 +13,7 @@ import (
 
 const uid = "0b0e7c5e-1111-4222-8333-444455556666"
 
-var unchanged = Owner{-1, -1}
+var unchanged = Owner{Root: -1, FSGroup: -1}
 
 func newStore(t *testing.T) *Store {
 	dir := t.TempDir()
@@ -97,7 +97,7 @@ func TestFSGroupGetsExistingFilesOnceAndFollowsNoLink(t *testing.T) {
 	must(t, os.Symlink(outside, filepath.Join(path, "link")))
 	mustHave := func(path string, mode fs.FileMode, gid int) {
 		t.Helper()
-		_, err := s.Prepare("ns", v, Owner{-1, gid})
+		_, err := s.Prepare("ns", v, Owner{Root: -1, FSGroup: gid})
 		must(t, err)
 		info, err := os.Stat(path)
 		if must(t, err); info.Mode() != mode || int(info.Sys().(*syscall.Stat_t).Gid) != gid {

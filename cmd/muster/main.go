@@ -17,6 +17,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	_ "time/tzdata" // a CronJob's time zone must not depend on the machine's packages
 
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/cmd/muster/cli"

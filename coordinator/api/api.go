@@ -165,6 +165,8 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 			s.RegisterService(k.ServiceDesc(h, musterv1.DeploymentService_ServiceDesc), &deploymentService{API: a})
 		case kind.StatefulSet:
 			s.RegisterService(k.ServiceDesc(h, musterv1.StatefulSetService_ServiceDesc), &statefulSetService{API: a})
+		case kind.DaemonSet:
+			s.RegisterService(k.ServiceDesc(h, musterv1.DaemonSetService_ServiceDesc), &daemonSetService{API: a})
 		case kind.Check:
 			s.RegisterService(k.ServiceDesc(h, musterv1.CheckService_ServiceDesc), &checkService{API: a})
 		default:
@@ -194,7 +196,7 @@ func (a *API) handlers(k *kind.Kind) kind.Handlers {
 	case kind.Endpoints:
 		s := &endpointsService{resource{API: a, kind: k, warn: a.selectorWarning}}
 		return kind.Handlers{Get: s.get, List: s.list, Watch: s.watch, Update: s.update, Delete: s.delete}
-	case kind.Deployment, kind.StatefulSet:
+	case kind.Deployment, kind.StatefulSet, kind.DaemonSet, kind.Job, kind.CronJob:
 		return a.workloads(k).handlers()
 	case kind.PersistentVolumeClaim:
 		return a.claims().handlers()

@@ -126,9 +126,9 @@ func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disrupti
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrNotBound)
 	case counted.Phase.Final():
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrFinished)
-	case p.Spec.Pinned() != "" && !p.RunsOnce():
+	case p.Pinned() && !p.RunsOnce():
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrPinned)
-	case n.Verdict() == spec.VerdictLost && p.StayReason() != "", p.RunsOnce() && fleet.Orphaned(v, p):
+	case n.Verdict() == spec.VerdictLost && p.StayReason() != "", fleet.Withheld(v, p):
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrSecondInstanceRisk)
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil

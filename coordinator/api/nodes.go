@@ -58,6 +58,18 @@ func (a *API) podsOn(node string) (n int32) {
 	return n
 }
 
+// podsThatNeed counts the pods that prevent the deletion of a node. A workload's finished pods don't.
+func (a *API) podsThatNeed(node string) (n int) {
+	a.deps.Fleet.Read(func(f *fleet.Index) {
+		for _, p := range f.ByNode[node] {
+			if !p.EndsWithNode() && (p.Owner == nil || !p.Phase().Final()) {
+				n++
+			}
+		}
+	})
+	return n
+}
+
 // podCounts returns the number of pods that are bound to each node.
 func podCounts(f *fleet.Index, nodes []fleet.Node) []int32 {
 	counts := make([]int32, len(nodes))
@@ -195,7 +207,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	if err != nil {
 		return nil, err
 	}
-	switch pods := s.podsOn(name); {
+	switch pods := s.podsThatNeed(name); {
 	case s.connected(&n) && !req.GetForce():
 		return nil, fmt.Errorf("%w: %s has a connected agent (--force disconnects it)", ErrNodeInUse, name)
 	case pods > 0 && req.GetForce():
@@ -226,7 +238,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	if err := s.deps.Cache.Wait(ctx, rev); err != nil {
 		return nil, err
 	}
-	if s.podsOn(name) > 0 { // a pod was bound just before the deletion
+	if s.podsThatNeed(name) > 0 { // a pod was bound just before the deletion
 		undo := store.Txn{If: []store.Cond{{Key: revocation.Key, Revision: rev}}, Then: []store.Write{{Key: revocation.Key}}}
 		if was := v.Lookup(revocation.Key); was != nil {
 			undo.Then[0].Value = was.Value

@@ -176,7 +176,10 @@ func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string
 		return nil, nil, invalid(r.kind.ObjectField(), err.Error())
 	}
 	m := object.ObjectMeta()
-	*m = spec.Meta{Namespace: r.namespace(m.Namespace), Name: m.Name, UID: m.UID, Labels: m.Labels, Annotations: m.Annotations}
+	*m = spec.Meta{
+		Namespace: r.namespace(m.Namespace), Name: m.Name, GenerateName: m.GenerateName, UID: m.UID, Labels: m.Labels,
+		Annotations: m.Annotations, Quantities: m.Quantities,
+	}
 	errs := r.kind.Admit(object, r.cfg.Validation)
 	if r.warn != nil {
 		errs = append(errs, r.warn(object)...)
@@ -187,12 +190,20 @@ func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string
 	return object, warnings, nil
 }
 
-func (r *resource) create(ctx context.Context, req kind.Request) (kind.Response, error) {
-	object, warnings, err := r.admit(req.Object)
-	if err != nil {
-		return kind.Response{}, err
+// maxGeneratedNames limits how many names create tries for an object with only a generateName.
+const maxGeneratedNames = 8
+
+func (r *resource) create(ctx context.Context, req kind.Request) (resp kind.Response, err error) {
+	for range maxGeneratedNames {
+		object, warnings, invalid := r.admit(req.Object)
+		if invalid != nil {
+			return resp, invalid
+		}
+		if resp, err = r.insert(ctx, req, object, warnings); !errors.Is(err, ErrExists) || req.Object.GetMeta().GetName() != "" {
+			break
+		}
 	}
-	return r.insert(ctx, req, object, warnings)
+	return resp, err
 }
 
 // insert assigns a UID and a creation time to a validated object, and stores it. It returns ErrExists if the name is taken.
@@ -216,6 +227,9 @@ func (r *resource) insert(ctx context.Context, req kind.Request, object spec.Obj
 }
 
 func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response, error) {
+	if req.AllowMissing && req.Object != nil && req.Object.GetMeta().GetName() == "" {
+		return r.create(ctx, req)
+	}
 	object, warnings, err := r.admit(req.Object)
 	resp := kind.Response{Result: musterv1.WriteResult_WRITE_RESULT_UNCHANGED, Warnings: warnings}
 	if err != nil {
@@ -266,7 +280,7 @@ func keepIdentity(m, old *spec.Meta) {
 	if m.UID == "" { // the stored object could not be decoded, so its UID is lost
 		m.UID, m.CreateTime = fleet.NewUID(), time.Now()
 	}
-	m.DeleteTime, m.DeleteGrace, m.Revision = old.DeleteTime, old.DeleteGrace, 0
+	m.DeleteTime, m.DeleteGrace, m.Revision, m.GenerateName = old.DeleteTime, old.DeleteGrace, 0, old.GenerateName
 	if old.Owner == nil {
 		return
 	}

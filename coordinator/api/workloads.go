@@ -25,6 +25,11 @@ type statefulSetService struct {
 	*API
 }
 
+type daemonSetService struct {
+	musterv1.UnimplementedDaemonSetServiceServer
+	*API
+}
+
 // workloads returns the API implementation for a kind in fleet.Workloads.
 func (a *API) workloads(k *kind.Kind) *resource {
 	stored := fleet.WorkloadKindOf(k.Name)
@@ -73,7 +78,7 @@ func keepUnappliedFields(req kind.Request, old, w spec.Workload) {
 	if !req.AllowMissing {
 		return
 	}
-	if _, set := kind.WorkloadOf(req.Object).Replicas(); !set {
+	if _, set := kind.WorkloadOf(req.Object).Replicas(); !set && w.Replicas() != nil {
 		*w.Replicas() = *old.Replicas()
 	}
 	if at, ok := old.Template().Annotations[spec.AnnotationRestartedAt]; ok {
@@ -95,6 +100,13 @@ func (s *statefulSetService) ListStatefulSetRevisions(
 ) (*musterv1.ListStatefulSetRevisionsResponse, error) {
 	revisions, next, err := s.listRevisions(kind.StatefulSet, req)
 	return &musterv1.ListStatefulSetRevisionsResponse{Revisions: revisions, NextPageToken: next}, err
+}
+
+func (s *daemonSetService) ListDaemonSetRevisions(
+	_ context.Context, req *musterv1.ListDaemonSetRevisionsRequest,
+) (*musterv1.ListDaemonSetRevisionsResponse, error) {
+	revisions, next, err := s.listRevisions(kind.DaemonSet, req)
+	return &musterv1.ListDaemonSetRevisionsResponse{Revisions: revisions, NextPageToken: next}, err
 }
 
 type revisionsRequest interface {

@@ -170,9 +170,8 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	pods := make([]fleet.Pod, 0, len(names))
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
-			if p.RunsOnce() && p.Orphaned(s.dataDirID) && !p.Deleting() {
-				// This pod must not run twice, and a previous agent with a different data directory may have started it. Skip the
-				// pod, so that the current agent neither starts it nor reports it as finished.
+			if p.Withheld(s.dataDirID) && (!p.Deleting() || p.Binding.LateWrites) {
+				// Skip the pod, so that the current agent neither starts it nor reports it as finished.
 				continue
 			}
 			p.InheritPullSecrets(v)

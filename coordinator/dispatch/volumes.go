@@ -11,12 +11,14 @@ import (
 // volumesOf returns the directories of a pod's claims, and the sum of the claims' revisions.
 //
 // An agent may create a directory only if it is the agent that the claim's first pod was bound to, and no restore has happened since.
-// Otherwise a pod could start without its data.
+// Otherwise a pod could start without its data. A shared directory has its own record of the claims that have had data.
 func (d *Dispatch) volumesOf(v *store.View, s *session, p *fleet.Pod) (all []spec.AssignedVolume, revisions int64) {
 	for _, name := range p.Spec.Claims() {
-		if c, _ := fleet.LookupClaim(v, p.Namespace, name); c.Volume != nil && c.Volume.Node == s.node {
-			create := c.Volume.DataDirID == s.dataDirID && c.VolumeRevision > d.cfg.Generation
-			all = append(all, spec.AssignedVolume{Claim: name, UID: c.UID, Create: create, StorageBytes: c.Spec.StorageBytes})
+		if c, _ := fleet.LookupClaim(v, p.Namespace, name); c.Volume != nil && (c.Volume.Node == s.node || c.Spec.Shared()) {
+			create := c.Spec.Shared() || c.Volume.DataDirID == s.dataDirID && c.VolumeRevision > d.cfg.Generation
+			all = append(all, spec.AssignedVolume{
+				Claim: name, UID: c.UID, Create: create, StorageBytes: c.Spec.StorageBytes, SharedID: c.Volume.SharedID,
+			})
 			revisions += c.Record.Revision
 		}
 	}
@@ -34,7 +36,9 @@ func changesRelease(c store.Change) bool {
 func releasedIn(v *store.View) *releasedVolumes {
 	all := releasedVolumes{}
 	for rec := range v.All(store.Volumes) {
-		if volume := rec.Value.(*spec.PersistentVolume); volume.Released {
+		if volume := rec.Value.(*spec.PersistentVolume); volume.Released && volume.SharedID != "" {
+			all[volume.Node] = append(all[volume.Node], spec.ReleasedShared+rec.Key.Name)
+		} else if volume.Released {
 			all[volume.Node] = append(all[volume.Node], rec.Key.Name)
 		}
 	}

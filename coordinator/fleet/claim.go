@@ -1,8 +1,6 @@
 package fleet
 
 import (
-	"slices"
-
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -30,7 +28,7 @@ func LookupClaim(v *store.View, namespace, name string) (c Claim, ok bool) {
 // ClaimStatus returns the status of the claim with the given UID.
 func ClaimStatus(v *store.View, uid string) spec.PersistentVolumeClaimStatus {
 	volume, _, ok := store.Get[*spec.PersistentVolume](v, store.VolumeKey(uid))
-	if !ok {
+	if !ok || volume.SharedID != "" {
 		return spec.PersistentVolumeClaimStatus{Phase: spec.ClaimBound}
 	}
 	if n, _ := LookupNode(v, volume.Node); n.Info == nil || n.Info.DataDirID != volume.DataDirID && !n.HasVolume(uid) {
@@ -66,12 +64,36 @@ func (s *Index) Unrecorded(key string) Directory {
 	return s.unrecorded[key]
 }
 
-// ClaimUsers returns the pods on a node that refer to a claim.
-func (s *Index) ClaimUsers(node string, claim spec.ObjectName) (users []*Pod) {
-	for _, p := range s.ByNode[node] {
-		if p.Namespace == claim.Namespace && slices.Contains(p.Spec.Claims(), claim.Name) {
-			users = append(users, p)
+// ClaimUsers returns the bound pods that refer to a claim, sorted by name.
+func (s *Index) ClaimUsers(claim spec.ObjectName) []*Pod {
+	if s.claimUsers == nil {
+		s.claimUsers = map[spec.ObjectName][]*Pod{}
+		for _, p := range s.Pods {
+			for _, name := range p.Spec.Claims() {
+				if key := (spec.ObjectName{Namespace: p.Namespace, Name: name}); p.Binding != nil {
+					s.claimUsers[key] = append(s.claimUsers[key], p)
+				}
+			}
 		}
 	}
-	return users
+	return s.claimUsers[claim]
+}
+
+// HasLocalClaim reports whether the pod is bound, and has a claim whose data is on that node.
+func (p *Pod) HasLocalClaim() bool {
+	return p.Binding != nil && !p.Binding.SharedClaims && len(p.Spec.Claims()) > 0
+}
+
+// FailoverClass is spec.Pod.FailoverClass with the storage classes from the pod's binding.
+func (p *Pod) FailoverClass() spec.FailoverClass { return p.FailoverClassWith(p.HasLocalClaim()) }
+
+// Pinned reports whether a local claim or spec.nodeName ties the pod to one node for ever.
+func (p *Pod) Pinned() bool { return p.HasLocalClaim() || p.Spec.NodeName != "" }
+
+// LocalData is spec.Pod.LocalData, but nil for a pod that never leaves its node.
+func (p *Pod) LocalData() []string {
+	if p.Pinned() {
+		return nil
+	}
+	return p.Pod.LocalData()
 }

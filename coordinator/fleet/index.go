@@ -29,6 +29,8 @@ type Index struct {
 	DirtyOwners map[string]bool
 	// DirtyNodes has the names of nodes that have changed, except in their leases, or whose pods have changed. The caller clears it.
 	DirtyNodes map[string]bool
+	// NodesRevision increases when a node changes, except in its lease.
+	NodesRevision int64
 
 	// unsettled has the pods that have no binding, have stopped, or are being deleted.
 	unsettled map[*Pod]bool
@@ -36,6 +38,8 @@ type Index struct {
 	oldByOwner map[string]map[store.Key]OldBinding
 	// unrecorded is the cache of Unrecorded, or nil.
 	unrecorded map[string]Directory
+	// claimUsers is the cache of ClaimUsers, or nil.
+	claimUsers map[spec.ObjectName][]*Pod
 	// states and phases are the last result of CountPods, or nil after a change.
 	states, phases map[string]int32
 }
@@ -63,7 +67,11 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	s.updateOldBindings(v, s.View)
 	s.View, s.unrecorded = v, nil
+	if len(dirty) > 0 {
+		s.NodesRevision = v.Revision()
+	}
 	if len(pods) > 0 {
+		s.claimUsers = nil
 		var bound, owned []groupChange
 		lookup := func(n spec.ObjectName) (Pod, bool) { return LookupPod(v, n) }
 		s.Pods = merge(s.Pods, pods, (*Pod).Key, lookup, func(before, current *Pod) {

@@ -9,21 +9,33 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if no consent is needed.
+// StayReason explains why a bound pod does not simply leave a lost node. It is ConsentReason, or else the risk of late writes.
+func (p *Pod) StayReason() string {
+	if why := p.ConsentReason(); why != "" || !p.Binding.LateWrites {
+		return why
+	}
+	return fmt.Sprintf("node %s may still send cached writes to the pod's shared volume, so the pod waits for the coordinator's "+
+		"--storage-fence-command: without one, run \"muster move %s --accept-risk -n %s\" once the node is switched off or has lost its "+
+		"access to the storage", p.Node(), p.Name, p.Namespace)
+}
+
+// ConsentReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if no consent is needed.
 //
 // A pod needs consent if its failover class is "stay". It also needs consent if it must not run twice, but was not bound as
 // "fenced". Such a pod keeps running after the node's lease has expired. A pinned pod can't leave at all.
-func (p *Pod) StayReason() string {
+func (p *Pod) ConsentReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {
 	case p.RunsOnce() && (current != spec.Fenced || class == spec.Stay):
 		return fmt.Sprintf("the pod has restartPolicy Never and may still run: \"muster move %s --accept-risk -n %s\" marks it as Failed, "+
 			"once you know that it no longer runs", p.Name, p.Namespace)
-	case len(p.Spec.Claims()) > 0 && !p.RunsOnce():
-		return fmt.Sprintf("the pod has %s, so it waits for node %s: if that node is gone for ever, delete the claim and run "+
-			"\"muster delete pod %s --allow-second-copy -n %s\"", p.Spec.Pinned(), p.Node(), p.Name, p.Namespace)
-	case p.Spec.Pinned() != "" && !p.RunsOnce():
-		return "the pod has " + p.Spec.Pinned() + ", so it waits for node " + p.Node() + " and never moves"
+	case p.OwnerRules().PerNode:
+		return "the pod belongs to a " + p.Owner.Kind + ", so it waits for node " + p.Node() + " and never moves"
+	case p.HasLocalClaim() && !p.RunsOnce():
+		return fmt.Sprintf("the pod has a local volume claim (%s), so it waits for node %s: if that node is gone for ever, delete the claim "+
+			"and run \"muster delete pod %s --allow-second-copy -n %s\"", strings.Join(p.Spec.Claims(), ", "), p.Node(), p.Name, p.Namespace)
+	case p.Pinned() && !p.RunsOnce():
+		return "the pod has spec.nodeName, so it waits for node " + p.Node() + " and never moves"
 	case len(p.LocalData()) > 0:
 		why = "the pod's failover class is stay, and a move leaves its data in " + strings.Join(p.LocalData(), ", ") + " behind"
 	case class == spec.Stay:

@@ -23,3 +23,18 @@ func Orphaned(v *store.View, p *Pod) bool {
 	info, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: p.Node()})
 	return ok && p.Orphaned(info.DataDirID)
 }
+
+// Withheld reports whether the agent with the given data directory must not get the pod, because it was bound to a previous agent of the
+// node. Either the pod must not run a second time, or the previous machine may still send its writes to a shared claim.
+func (p *Pod) Withheld(dataDirID string) bool {
+	return p.RunsOnce() && p.Orphaned(dataDirID) || p.BoundToOther(dataDirID) && p.Binding.LateWrites && !p.Phase().Final()
+}
+
+// Withheld is like [Pod.Withheld], but looks up the node's current agent in the store.
+func Withheld(v *store.View, p *Pod) bool {
+	if p.Binding == nil || !p.RunsOnce() && !p.Binding.LateWrites {
+		return false
+	}
+	info, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: p.Node()})
+	return ok && p.Withheld(info.DataDirID)
+}

@@ -53,7 +53,7 @@ func (p *Pod) State(v *store.View) PodState {
 
 func (p *Pod) unreachable(v *store.View) bool {
 	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
-	return ok && (node.PodsNotReady || p.RunsOnce() && Orphaned(v, p))
+	return ok && (node.PodsNotReady || Withheld(v, p))
 }
 
 func crashLooping(c spec.ContainerStatus) bool {

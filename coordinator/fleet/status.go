@@ -10,13 +10,13 @@ import (
 
 // PodStatus returns the status that users see. It is like Pod.LastStatus, but shows the pod as not ready in two more cases:
 //   - The node's status has PodsNotReady set.
-//   - The pod has restartPolicy Never and is orphaned (see [Pod.Orphaned]).
+//   - The pod is withheld from its node's new agent (see [Pod.Withheld]).
 func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 	var node *spec.NodeStatus
 	if p.Binding != nil {
 		node, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Binding.Node})
 	}
-	if node != nil && p.RunsOnce() && Orphaned(v, p) {
+	if node != nil && Withheld(v, p) {
 		node = &spec.NodeStatus{PodsNotReady: true, Since: node.Since, Cause: "its data directory was replaced; " + p.StayReason()}
 	}
 	return p.statusOn(node)

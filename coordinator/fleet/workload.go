@@ -9,7 +9,7 @@ import (
 type WorkloadKind struct {
 	// Name is the OwnerRef.Kind of the workload's pods.
 	Name string
-	// Objects has the workloads, which users write. The leader writes their Status and the History of their templates.
+	// Objects has the workloads, which users write. The leader writes their Status and the History of their templates, if any.
 	Objects, Status, History store.Family
 }
 
@@ -17,6 +17,9 @@ type WorkloadKind struct {
 var Workloads = []WorkloadKind{
 	{spec.KindDeployment, store.Deployments, store.DeployState, store.DeployRevisions},
 	{spec.KindStatefulSet, store.StatefulSets, store.StatefulSetState, store.StatefulSetRevisions},
+	{spec.KindDaemonSet, store.DaemonSets, store.DaemonSetState, store.DaemonSetRevisions},
+	{spec.KindJob, store.Jobs, store.JobState, ""},
+	{spec.KindCronJob, store.CronJobs, store.CronJobState, ""},
 }
 
 // WorkloadKindOf returns the named entry of Workloads. For an unknown name, it returns a kind that has no objects.

@@ -73,14 +73,14 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 				t.pacer.Moved(now)
 			}
 		}
-		one := choice{candidate: c, to: r.Node, move: t.newMove(now, c, r.Node)}
+		one := choice{candidate: c, to: r.Node, info: &spec.NodeInfo{}, move: t.newMove(now, c, r.Node)}
 		if info, revision, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: r.Node}); ok {
-			one.infoRevision, one.dataDirID = revision, info.DataDirID
+			one.info, one.infoRevision = info, revision
 		}
 		for _, uid := range c.claims.exclusive() {
 			claimed[uid] = true
 		}
-		chosen, txns = append(chosen, one), append(txns, mergeTxns(one.txn(), c.claims.txn(v, r.Node, one.dataDirID)))
+		chosen, txns = append(chosen, one), append(txns, mergeTxns(one.txn(), c.claims.txn(v, r.Node, one.info)))
 	}
 	var moved []*failover.Move
 	for i, w := range t.commitAll(txns) {
@@ -115,18 +115,18 @@ func (t *loop) sortByUrgency(v *store.View, candidates []candidate) {
 type choice struct {
 	candidate
 	to string
-	// infoRevision is the revision of the chosen node's NodeInfo record.
+	// info is the chosen node's NodeInfo record.
+	info         *spec.NodeInfo
 	infoRevision int64
-	// dataDirID is the ID of the agent's data directory on the chosen node.
-	dataDirID string
-	move      *failover.Move
+	move         *failover.Move
 }
 
 // txn returns the transaction that writes the new binding. The transaction fails if the pod, its current binding or the new node's
 // NodeInfo has changed. It also includes c.extraTxn (see mayLeave).
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
-	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, DataDirID: c.dataDirID}
+	b := &spec.Binding{UID: p.UID, Node: c.to, Cause: spec.CauseScheduled, DataDirID: c.info.DataDirID}
+	c.claims.complete(b, p.Pod, c.info)
 	if p.OwnerRules().Interchangeable {
 		b.Owner = p.Owner.UID
 	}

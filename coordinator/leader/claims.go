@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -14,46 +15,86 @@ import (
 // podClaims has a pod's volume claims, and the constraints that they put on its placement.
 type podClaims struct {
 	all []fleet.Claim
-	// node has the data of the claims. It is empty if they have none yet.
-	node string
+	// node is the only node that can provide the claims, or "". sharedID is the shared directory for their data, or "".
+	node, sharedID string
+	// fenced has the other users of a ReadWriteOnce claim that leave a lost node too.
+	fenced []*fleet.Pod
 	// missing and blocked explain why the pod can't be bound now. missing is about a claim that does not exist.
 	missing, blocked string
 }
 
-func claimsOf(f *fleet.Index, p *spec.Pod) (out podClaims) {
+// claimsOf looks up a pod's claims. The callback reports whether a bound pod can no longer write, although it still has its binding.
+func claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) bool) (out podClaims) {
 	for _, name := range p.Spec.Claims() {
 		c, ok := fleet.LookupClaim(f.View, p.Namespace, name)
 		if !ok {
 			out.missing = fmt.Sprintf("persistentvolumeclaim %q not found", name)
 			continue
 		}
-		node, known := locate(f, &c)
-		other := func(user *fleet.Pod) bool { return user.Key() != p.Key() && !finished(user) }
-		why := ""
+		node, why := "", ""
+		if !c.Spec.Shared() {
+			node, why = localNode(f, &c)
+		} else if c.Volume != nil {
+			if out.sharedID != "" && out.sharedID != c.Volume.SharedID {
+				why = "is in another shared directory than another claim of the pod"
+			}
+			out.sharedID = c.Volume.SharedID
+		}
+		for _, user := range f.ClaimUsers(c.Key()) {
+			switch {
+			case user.Key() == p.Key() || c.Spec.ManyNodes() || finished(user):
+			case c.Spec.Shared() && fenced(user):
+				out.fenced = append(out.fenced, user)
+			case slices.Contains(c.Spec.AccessModes, spec.ReadWriteOncePod):
+				why = cmp.Or(why, "has the access mode ReadWriteOncePod, and another pod uses it")
+			case c.Spec.Shared():
+				node = user.Node()
+			}
+		}
 		switch {
 		case c.Deleting():
 			why = "is being deleted"
-		case !known:
-			why = "may have data from before the restore, but no node reports it: start that node, or delete the claim to begin without data"
-		case node == "" && f.Unrecorded(c.Key().String()).Node != "":
-			old := f.Unrecorded(c.Key().String())
-			why = fmt.Sprintf("is new, but node %s has data of an earlier claim with this name: rename volumes/%s to volumes/%s "+
-				"or delete it, and restart the agent", old.Node, old.UID, c.UID)
-		case fleet.ClaimStatus(f.View, c.UID).Phase == spec.ClaimLost:
-			why = "has lost its data on node " + node + ": bring the data back, or delete the claim to begin without data"
 		case node != "" && out.node != "" && node != out.node:
 			why = "is on node " + node + ", but another claim of the pod is on node " + out.node
-		case slices.Contains(c.Spec.AccessModes, spec.ReadWriteOncePod) && slices.ContainsFunc(f.ClaimUsers(node, c.Key()), other):
-			why = "has the access mode ReadWriteOncePod, and another pod uses it"
-		case node != "":
-			out.node = node
 		}
-		out.all = append(out.all, c)
+		out.all, out.node = append(out.all, c), cmp.Or(out.node, node)
 		if why != "" {
 			out.blocked = fmt.Sprintf("persistentvolumeclaim %q %s", name, why)
 		}
 	}
+	if out.sharedID == "" && slices.ContainsFunc(out.all, func(c fleet.Claim) bool { return c.Spec.Shared() }) {
+		out.sharedID = commonSharedID(f.Nodes)
+	}
 	return out
+}
+
+// commonSharedID returns the first of the shared directories that the most nodes see, or "". New claims go there, because another
+// directory is probably a mount point without its file system.
+func commonSharedID(nodes []*fleet.Node) (common string) {
+	counts := map[string]int{}
+	for _, n := range nodes {
+		if n.Info != nil && n.Info.Shared.ID != "" {
+			if counts[n.Info.Shared.ID]++; counts[n.Info.Shared.ID] > counts[common] {
+				common = n.Info.Shared.ID
+			}
+		}
+	}
+	return common
+}
+
+// localNode returns the node that has a local claim's data, or "" if it has none yet. If no pod may use the claim now, why explains that.
+func localNode(f *fleet.Index, c *fleet.Claim) (node, why string) {
+	node, known := locate(f, c)
+	switch old := f.Unrecorded(c.Key().String()); {
+	case !known:
+		why = "may have data from before the restore, but no node reports it: start that node, or delete the claim to begin without data"
+	case node == "" && old.Node != "":
+		why = fmt.Sprintf("is new, but node %s has data of an earlier claim with this name: rename volumes/%s to volumes/%s "+
+			"or delete it, and restart the agent", old.Node, old.UID, c.UID)
+	case fleet.ClaimStatus(f.View, c.UID).Phase == spec.ClaimLost:
+		why = "has lost its data on node " + node + ": bring the data back, or delete the claim to begin without data"
+	}
+	return node, why
 }
 
 // locate returns the node that has a claim's data, or "" if it has none. A pod may have used a claim from a snapshot after the snapshot
@@ -74,22 +115,42 @@ func restored(v *store.View, c *fleet.Claim) bool {
 
 // constrain limits a pod's placement to the nodes that can provide its claims.
 func (p *podClaims) constrain(request *placement.Pod) {
-	request.VolumeNode = p.node
+	request.VolumeNode, request.SharedID = p.node, p.sharedID
 	for _, c := range p.all {
-		if c.Volume == nil {
+		if c.Spec.Shared() {
+			request.Shared = true
+		} else if c.Volume == nil {
 			request.NewVolumes++
 		}
 	}
 }
 
-// txn returns the part of a binding's transaction that records the node of the new claims. It fails if a claim has changed.
-func (p *podClaims) txn(v *store.View, node, dataDirID string) (txn store.Txn) {
+// complete sets the fields of a pod's new binding that depend on its claims.
+func (p *podClaims) complete(b *spec.Binding, pod *spec.Pod, node *spec.NodeInfo) {
+	local := slices.ContainsFunc(p.all, func(c fleet.Claim) bool { return !c.Spec.Shared() })
+	b.Class, b.SharedClaims = pod.FailoverClassWith(local), len(p.all) > 0 && !local
+	for _, c := range p.all {
+		if !c.Spec.Shared() || b.Class == spec.Fast && c.Spec.ManyNodes() {
+			continue
+		}
+		if b.Class == spec.Fast { // two instances would violate the access mode
+			b.Class = spec.Fenced
+		}
+		writes := func(v spec.Volume) bool { return v.Claim != nil && v.Claim.ClaimName == c.Name && !v.Claim.ReadOnly }
+		b.LateWrites = b.LateWrites || node.Shared.LateWrites && slices.ContainsFunc(pod.Spec.Volumes, writes)
+	}
+}
+
+// txn returns the part of a binding's transaction that records where the new claims are. It fails if a claim has changed.
+func (p *podClaims) txn(v *store.View, node string, info *spec.NodeInfo) (txn store.Txn) {
 	for _, c := range p.all {
 		txn.If = append(txn.If, store.Cond{Key: c.Record.Key, Revision: c.Record.Revision})
 		if c.Volume == nil {
 			volume := &spec.PersistentVolume{Node: node}
-			if !restored(v, &c) {
-				volume.DataDirID = dataDirID
+			if c.Spec.Shared() {
+				volume = &spec.PersistentVolume{SharedID: info.Shared.ID}
+			} else if !restored(v, &c) {
+				volume.DataDirID = info.DataDirID
 			}
 			txn.Then = append(txn.Then, store.Write{Key: store.VolumeKey(c.UID), Value: volume})
 		}
@@ -101,7 +162,7 @@ func (p *podClaims) txn(v *store.View, node, dataDirID string) (txn store.Txn) {
 // binding is stored.
 func (p *podClaims) exclusive() (uids []string) {
 	for _, c := range p.all {
-		if c.Volume == nil || slices.Contains(c.Spec.AccessModes, spec.ReadWriteOncePod) {
+		if c.Volume == nil || slices.Contains(c.Spec.AccessModes, spec.ReadWriteOncePod) || c.Spec.Shared() && !c.Spec.ManyNodes() {
 			uids = append(uids, c.UID)
 		}
 	}
@@ -117,25 +178,49 @@ func (t *loop) releaseClaims(v *store.View) {
 			continue
 		}
 		c, _ := fleet.LookupClaim(v, claim.Namespace, claim.Name)
-		node, _ := locate(&t.index, &c)
-		if len(t.index.ClaimUsers(node, c.Key())) > 0 {
+		if len(t.index.ClaimUsers(c.Key())) > 0 {
 			continue
 		}
-		txn := store.Swap(c.Record.Key, c.Record.Revision, nil)
-		if node != "" {
-			txn.Then = append(txn.Then, store.Write{Key: store.VolumeKey(c.UID), Value: &spec.PersistentVolume{Node: node, Released: true}})
+		txn, released := store.Swap(c.Record.Key, c.Record.Revision, nil), &spec.PersistentVolume{Released: true}
+		if released.Node, _ = locate(&t.index, &c); c.Volume != nil {
+			released.SharedID = c.Volume.SharedID
+		}
+		if released.Node != "" || released.SharedID != "" {
+			txn.Then = append(txn.Then, store.Write{Key: store.VolumeKey(c.UID), Value: released})
 		}
 		txns = append(txns, txn)
 		clear(t.workloads) // a StatefulSet may be waiting to create the claim again
 	}
 	for rec := range v.All(store.Volumes) {
 		if volume := rec.Value.(*spec.PersistentVolume); volume.Released {
-			if n, exists := fleet.LookupNode(v, volume.Node); !exists || n.Verdict() == spec.VerdictReady && !n.HasVolume(rec.Key.Name) {
-				txns = append(txns, store.Swap(rec.Key, rec.Revision, nil))
+			if next := t.afterRelease(rec.Key.Name, volume); next != rec.Value {
+				txns = append(txns, store.Swap(rec.Key, rec.Revision, next))
 			}
 		}
 	}
 	for i, w := range t.commitAll(txns) {
 		t.writeFailed(w.err, "remove "+txns[i].Then[0].Key.String())
 	}
+}
+
+// afterRelease returns the next value of a released volume's record, or nil if its data is gone. It chooses the node that deletes the
+// data of a shared claim.
+func (t *loop) afterRelease(uid string, volume *spec.PersistentVolume) store.Value {
+	n, exists := fleet.LookupNode(t.index.View, volume.Node)
+	if volume.SharedID == "" {
+		if !exists || n.Verdict() == spec.VerdictReady && !n.HasVolume(uid) {
+			return nil
+		}
+		return volume
+	}
+	canDelete := func(n *fleet.Node) bool {
+		return n.Verdict() == spec.VerdictReady && n.Info != nil && n.Info.Shared.ID == volume.SharedID
+	}
+	if n.Info != nil && slices.Contains(n.Info.Shared.Deleted, uid) {
+		return nil
+	}
+	if i := slices.IndexFunc(t.index.Nodes, canDelete); i >= 0 && !canDelete(&n) {
+		return &spec.PersistentVolume{Node: t.index.Nodes[i].Name, SharedID: volume.SharedID, Released: true}
+	}
+	return volume
 }

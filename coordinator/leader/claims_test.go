@@ -89,7 +89,7 @@ func TestAPodWithAClaimAndItsSuccessorStayWithTheData(t *testing.T) {
 		if err := w.leader.Move(t.Context(), w.getPod("p").Key(), true); !errors.Is(err, ErrPinned) || w.nodeOf("p") != home {
 			t.Errorf("Move: %v; the pod is on %q, want %s", err, w.nodeOf("p"), home)
 		}
-		w.mustHaveEvent("FailoverWaits", "the local volume claim data")
+		w.mustHaveEvent("FailoverWaits", "a local volume claim (data)")
 		if w.putClaimUser("q", "data"); w.nodeOf("q") != "" {
 			t.Errorf("a second pod is on %s", w.nodeOf("q"))
 		}

@@ -14,8 +14,8 @@ import (
 // ErrNoOtherNode means that a pod without an owner was not evicted, because it fits on no other node.
 var ErrNoOtherNode = errors.New("fits on no other node")
 
-// ErrPinned is the case of ErrNoOtherNode in which the pod is tied to its node; see spec.PodSpec.Pinned.
-var ErrPinned = fmt.Errorf("%w, because spec.nodeName or a volume claim ties it to its node: leave it there, or delete it", ErrNoOtherNode)
+// ErrPinned is the case of ErrNoOtherNode in which the pod is tied to its node; see fleet.Pod.Pinned.
+var ErrPinned = fmt.Errorf("%w, because spec.nodeName or a local claim ties it to its node: leave it there, or delete it", ErrNoOtherNode)
 
 // Evict asks the agent to stop a pod that has no owner. The pod is then bound to another node. The conditions and writes in
 // extraTxn become part of the same transaction. The caller must have checked the disruption budgets and that the pod fits
@@ -61,16 +61,20 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 		return l.dropOldBindings(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
 	case finished(&p):
 		return fmt.Errorf("pod %s %w", name, ErrFinished)
-	case p.RunsOnce() && fleet.Orphaned(v, &p):
+	case fleet.Withheld(v, &p):
 		if !acceptRisk {
 			return fmt.Errorf("pod %s: %w", name, ErrSecondInstanceRisk)
 		}
-		_, err := l.commit(ctx, failTxn(&p, reasonNodeLost, "The data directory of node "+p.Node()+" was replaced"))
+		txn := store.Swap(store.BindingKey(name), p.Epoch, nil)
+		if p.RunsOnce() {
+			txn = failTxn(&p, reasonNodeLost, "The data directory of node "+p.Node()+" was replaced")
+		}
+		_, err := l.commit(ctx, txn)
 		return err
 	}
 	n, _ := fleet.LookupNode(v, p.Node())
 	// For a pod that runs once on a lost node, Move only marks it as Failed.
-	if p.Spec.Pinned() != "" && (!p.RunsOnce() || n.Verdict() != spec.VerdictLost) {
+	if p.Pinned() && (!p.RunsOnce() || n.Verdict() != spec.VerdictLost) {
 		return fmt.Errorf("pod %s %w", name, ErrPinned)
 	}
 	if n.Verdict() == spec.VerdictLost {

@@ -31,10 +31,14 @@ func (o *dryRunner) nodes(omit ...spec.ObjectName) (nodes []placement.Node) {
 	return nodes
 }
 
-// request converts a pod for placement, with the current state of its claims.
+// request converts a pod for placement, with the current state of its claims. If the pod is bound, the other users of its claims are
+// assumed to move too.
 func (o *dryRunner) request(p *spec.Pod) (request placement.Pod, claims podClaims) {
 	if len(p.Spec.Claims()) > 0 {
-		o.fleet.Read(func(f *fleet.Index) { claims = claimsOf(f, p) })
+		o.fleet.Read(func(f *fleet.Index) {
+			stored := f.Pod(p.Key())
+			claims = claimsOf(f, p, func(user *fleet.Pod) bool { return stored != nil && stored.Node() == user.Node() })
+		})
 	}
 	request = placement.PodOf(p)
 	claims.constrain(&request)
@@ -93,7 +97,7 @@ func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 
 // ExplainMove checks whether a pod fits on a node other than its current node. It returns "" if so, and the reason if not.
 func (l *Leader) ExplainMove(p *fleet.Pod) string {
-	request := placement.PodOf(p.Pod)
+	request, _ := l.dryRun.request(p.Pod)
 	request.ExcludeNode = p.Node()
 	return placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{request})[0].Why
 }

@@ -2,7 +2,7 @@
 // health signals of the nodes. It gets decisions from packages that do no I/O, and writes the results.
 //
 // Package failover decides whether pods may leave a node, and package internal/fence decides when that is safe. Package placement
-// chooses the nodes for pods. Package workload decides which pods a Deployment needs.
+// chooses the nodes for pods. Package workload decides which pods each workload needs.
 //
 // A write succeeds only if this coordinator is still the leader, and if the records that the decision used are unchanged. A
 // conflict is harmless, because the competing write triggers another pass.
@@ -127,6 +127,8 @@ type Deps struct {
 	RestartsDeferred func(uid string) (why string, known bool)
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
+	// FenceStorage takes a lost node's access to the shared directory away. It must be idempotent. It is nil if there is no way to do that.
+	FenceStorage func(ctx context.Context, node, address string) error
 	// Restored tracks the waiting period after a restore from a snapshot, during which fenced pods are not bound. It may be nil.
 	Restored *restore.Recovery
 	Suffix   func() string

@@ -34,8 +34,9 @@ type loop struct {
 	// call of reconcile used. It is nil if work remains, for example after a failed write.
 	reconciled *store.View
 	// due is the monotonic time at which reconcile must run again, even if the store is unchanged.
-	due       time.Duration
-	workloads map[string]workloadMemo // by UID
+	due           time.Duration
+	workloads     map[string]workloadMemo  // by UID
+	storageFences map[string]*storageFence // the latest one of each node
 	// restoring is true after a restore from a snapshot, while leases granted before the restore may still be valid. During that
 	// time, the leader binds and moves only pods of the failover class "fast".
 	restoring bool
@@ -50,7 +51,7 @@ func (l *Leader) newLoop(ctx context.Context) *loop {
 	return &loop{
 		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{},
 		leaving:  map[spec.ObjectName]*failover.Move{},
-		podCIDRs: map[string]cidrAllocation{}, workloads: map[string]workloadMemo{},
+		podCIDRs: map[string]cidrAllocation{}, workloads: map[string]workloadMemo{}, storageFences: map[string]*storageFence{},
 		checking: checkGroup{rate: rate.NewLimiter(checksPerSecond, checkBurst)},
 	}
 }

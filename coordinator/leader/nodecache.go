@@ -65,7 +65,8 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 		HostPolicy: n.Info.HostPolicy, Rights: n.Info.Rights(), ReservedPorts: n.Info.ReservedPorts,
 		LacksNetwork: n.InNetwork() && n.Network == nil, SharesNetwork: !n.InNetwork(),
 		NetworkUnavailable: n.Info.NetworkUnavailable != "", ShuttingDown: n.Info.ShuttingDown,
-		Allocatable: n.Info.Allocatable, MaxPods: int(n.Info.MaxPods), Volumes: len(n.Info.Volumes), Bound: boundPods(pods, nil),
+		Allocatable: n.Info.Allocatable, MaxPods: int(n.Info.MaxPods), Bound: boundPods(pods, nil),
+		Volumes: len(n.Info.Volumes), SharedID: n.Info.Shared.ID,
 	}
 	if n.User != nil {
 		node.Cordoned, node.Taints = n.User.Unschedulable, n.User.Taints

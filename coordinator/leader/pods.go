@@ -2,6 +2,7 @@ package leader
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
@@ -35,6 +36,9 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			// its data. The recovery gives it a new epoch.
 			continue
 		}
+		if p.Deleting() && p.Owner != nil && t.index.DirtyOwners[p.Owner.UID] {
+			continue // its owner must first record the pod's last status, or a Job could lose a result
+		}
 		if txn := cleanupTxn(p); txn != nil {
 			if fleet.Orphaned(v, p) {
 				txn.Then = append(txn.Then, keepOldBinding(p)...)
@@ -46,6 +50,8 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 		switch {
 		case p.Deleting() && finished(p) && onLostNode(v, p): // no agent can report Stopped, and no process is left to wait for
 			ending, ends = append(ending, p), append(ends, removeTxn(p))
+		case p.Deleting() && p.EndsWithNode() && !nodeExists(v, p):
+			ending, ends = append(ending, p), append(ends, removeTxn(p))
 		case !ok:
 		case p.Deleting():
 			ending, ends = append(ending, p), append(ends, mergeTxns(removeTxn(p), extraTxn))
@@ -56,10 +62,19 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 				t.failLost(p, extraTxn)
 			}
 		default:
-			if t.restoring && p.FailoverClass() != spec.Fast {
+			if t.restoring && (p.FailoverClass() != spec.Fast || len(p.Spec.Claims()) > 0) {
 				continue
 			}
-			claims := claimsOf(&t.index, p.Pod)
+			claims := claimsOf(&t.index, p.Pod, func(user *fleet.Pod) bool {
+				_, fenced := t.mayLeave(now, user)
+				return fenced
+			})
+			// The other users of a claim follow in later passes. They must not start again if their node returns before that.
+			if i := slices.IndexFunc(claims.fenced, func(user *fleet.Pod) bool { return user.Stop == nil }); i >= 0 {
+				_, err := t.commit(t.ctx, stopTxn(claims.fenced[i], stopMove))
+				t.writeFailed(err, "stop pod "+claims.fenced[i].Key().String())
+				continue
+			}
 			if why := cmp.Or(t.index.WaitReason(p.Pod), claims.blocked, claims.missing); why != "" {
 				t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailedScheduling", why)
 				continue
@@ -87,10 +102,15 @@ func (t *loop) failLost(p *fleet.Pod, extraTxn store.Txn) {
 	t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, reasonNodeLost, cause+neverAgain)
 }
 
-// onLostNode reports whether a pod is bound to a lost node.
+// onLostNode reports whether a pod is bound to a lost or deleted node.
 func onLostNode(v *store.View, p *fleet.Pod) bool {
-	n, _ := fleet.LookupNode(v, p.Node())
-	return n.Verdict() == spec.VerdictLost
+	n, exists := fleet.LookupNode(v, p.Node())
+	return n.Verdict() == spec.VerdictLost || p.Binding != nil && !exists
+}
+
+func nodeExists(v *store.View, p *fleet.Pod) bool {
+	_, exists := fleet.LookupNode(v, p.Node())
+	return exists
 }
 
 func mergeTxns(a, b store.Txn) store.Txn {
@@ -110,17 +130,24 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 	t.mu.Lock()
 	accepted := t.riskAccepted[p.Epoch]
 	t.mu.Unlock()
-	why := p.StayReason()
-	switch (failover.Stranded{Class: p.Binding.Class, WantsToStay: why != "", Deleting: p.Deleting(), RiskAccepted: accepted}).Departure() {
+	why, daemon := p.ConsentReason(), p.OwnerRules().PerNode
+	stranded := failover.Stranded{Class: p.Binding.Class, WantsToStay: why != "", Deleting: p.Deleting(), RiskAccepted: accepted}
+	if p.EndsWithNode() && stranded.Class == spec.Stay {
+		stranded.Class = spec.Fast // its deletion need not wait, because its successor runs on the same node
+	}
+	switch stranded.Departure() {
 	case failover.AfterFence:
 		revision, ok := t.sealers[p.Node()].Expired(now)
+		if ok && p.Binding.LateWrites && !accepted {
+			ok = t.storageFenced(now, p, revision)
+		}
 		return store.Txn{If: []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: p.Node()}, Revision: revision}}}, ok
 	case failover.Overlapping:
 		return store.Txn{Then: keepOldBinding(p)}, true
 	case failover.Released:
 		return extraTxn, true
 	case failover.Stays:
-		if !p.Deleting() {
+		if !p.Deleting() && !daemon {
 			t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
 		}
 	}

@@ -22,7 +22,7 @@ func (t *loop) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Po
 			case p.Deleting() || finished(p):
 			case p.Stop != nil:
 				leaving = append(leaving, p)
-			case p.WithoutSandbox() && p.FailoverClass() != spec.Stay && p.Spec.Pinned() == "" && t.index.WaitReason(p.Pod) == "":
+			case p.WithoutSandbox() && p.FailoverClass() != spec.Stay && !p.Pinned() && t.index.WaitReason(p.Pod) == "":
 				waiting = append(waiting, p)
 			}
 		}
@@ -38,7 +38,9 @@ func (t *loop) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Po
 	var names []spec.ObjectName
 	var request []placement.Pod
 	for _, p := range slices.Concat(leaving, waiting) { // pods that are already leaving or have no node get their room first
-		names, request = append(names, p.Key()), append(request, placement.PodOf(p.Pod))
+		one, claims := placement.PodOf(p.Pod), claimsOf(&t.index, p.Pod, func(*fleet.Pod) bool { return true })
+		claims.constrain(&one)
+		names, request = append(names, p.Key()), append(request, one)
 	}
 	var txns []store.Txn
 	for i, r := range placement.Place(t.nodeCache.nodes(&t.index, names), request)[len(leaving):] {

@@ -81,6 +81,7 @@ func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]strin
 	groups := make([]placement.Group, len(all))
 	for i, g := range all {
 		groups[i] = placement.Group{Pod: placement.PodOf(g.newest.Pod), Nodes: g.nodes, Standby: previous[g.key]}
+		groups[i].Pod.Shared = g.newest.Binding.SharedClaims
 	}
 	chosen, images := map[groupKey]string{}, map[string][]spec.StandbyImage{}
 	for i, node := range placement.Standbys(nodes, groups) {
@@ -126,7 +127,7 @@ func groupPods(pods []fleet.Pod) (groups []*podGroup) {
 		if h == nil || h.Status.Phase.Final() || p.Deleting() || !p.Spec.HasImage() || !startedImage(&h.Status) {
 			continue
 		}
-		if len(p.Spec.Claims()) > 0 { // the pod never moves
+		if p.Pinned() {
 			continue
 		}
 		key := groupKey{uid: p.UID}

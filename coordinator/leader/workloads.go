@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -19,15 +20,17 @@ import (
 type workloadMemo struct {
 	seen workloadInputs
 	due  time.Duration
+	// nodes is the fleet.Index.NodesRevision that the decision has used, or 0 if it does not depend on the nodes.
+	nodes int64
 }
 
 // workloadInputs contains a workload's store revisions and the state of its restart limiter. The leader compares these values to
 // detect changes. They do not cover the workload's pods.
 type workloadInputs struct {
-	// history is the sum of the revisions of the history's records.
-	object, status, history int64
-	deferred                string
-	deferralUnknown         bool
+	// dependents is the sum of the revisions of the history's records and of the owned workloads.
+	object, status, dependents int64
+	deferred                   string
+	deferralUnknown            bool
 }
 
 // storedWorkload is a workload with its records.
@@ -37,10 +40,17 @@ type storedWorkload struct {
 	kind      fleet.WorkloadKind
 	key       store.Key
 	revisions []*spec.ControllerRevision
+	owned     []spec.Workload
+	// nodes is set to fleet.Index.NodesRevision when the decision reads the nodes.
+	nodes int64
 }
 
 func (w *storedWorkload) String() string {
 	return strings.ToLower(w.kind.Name) + " " + w.key.ObjectName().String()
+}
+
+func (w *storedWorkload) ref() spec.ObjectRef {
+	return spec.ObjectRef{Kind: w.kind.Name, Namespace: w.key.Namespace, Name: w.key.Name, UID: w.ObjectMeta().UID}
 }
 
 // unchanged is the condition that the user has not changed the workload.
@@ -55,7 +65,9 @@ func (w *storedWorkload) revisionKey(hash string) store.Key {
 func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duration {
 	recheck, all := now+resyncInterval, t.loadWorkloads(v)
 	for uid, w := range all {
-		if was, ok := t.workloads[uid]; ok && was.seen == w.workloadInputs && now < was.due && !t.index.DirtyOwners[uid] {
+		was, ok := t.workloads[uid]
+		sameNodes := was.nodes == 0 || was.nodes == t.index.NodesRevision
+		if ok && was.seen == w.workloadInputs && sameNodes && now < was.due && !t.index.DirtyOwners[uid] {
 			recheck = min(recheck, was.due)
 			continue
 		}
@@ -65,7 +77,7 @@ func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duratio
 		if t.failed { // retry in the next reconciliation
 			delete(t.workloads, uid)
 		} else {
-			t.workloads[uid] = workloadMemo{w.workloadInputs, due}
+			t.workloads[uid] = workloadMemo{w.workloadInputs, due, w.nodes}
 			delete(t.index.DirtyOwners, uid)
 		}
 		t.failed = t.failed || failed
@@ -92,33 +104,69 @@ func (t *loop) loadWorkloads(v *store.View) map[string]*storedWorkload {
 		for rec := range v.All(kind.History) {
 			r := rec.Value.(*spec.ControllerRevision)
 			if w := all[r.Owner]; w != nil {
-				w.revisions, w.history = append(w.revisions, r), w.history+rec.Revision
+				w.revisions, w.dependents = append(w.revisions, r), w.dependents+rec.Revision
 				continue
 			}
 			_, err := t.commit(t.ctx, store.Swap(rec.Key, rec.Revision, nil))
 			t.writeFailed(err, "forget revision "+rec.Key.String())
 		}
 	}
+	for _, w := range all {
+		if ref := w.ObjectMeta().Owner; ref != nil && all[ref.UID] != nil {
+			owner := all[ref.UID]
+			owner.owned, owner.dependents = append(owner.owned, w.Workload), owner.dependents+w.object+w.status
+		}
+	}
 	return all
 }
 
-// reconcileWorkload calls workload.Decide and writes the result to the store. It returns the time at which the next call is due.
-func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWorkload) time.Duration {
+// workloadInput collects what the decision for a workload may depend on.
+func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 	in := workload.Input{
-		History: w.revisions, RestartsDeferred: w.deferred, DeferralUnknown: w.deferralUnknown, Suffix: t.deps.Suffix, Now: time.Now(),
+		History: w.revisions, Owned: w.owned, RestartsDeferred: w.deferred, DeferralUnknown: w.deferralUnknown,
+		Exists: func(o spec.Object) bool { return v.Lookup(store.KeyOf(o)) != nil }, Suffix: t.deps.Suffix, Now: time.Now(),
 	}
-	in.HasClaim = func(name string) bool {
-		return v.Lookup(store.ClaimKey(spec.ObjectName{Namespace: w.key.Namespace, Name: name})) != nil
+	in.Nodes = func() (nodes []workload.Node) {
+		w.nodes = max(1, t.index.NodesRevision)
+		for _, n := range t.index.Nodes {
+			if n.Info == nil {
+				continue
+			}
+			one := workload.Node{Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady && !n.Info.ShuttingDown}
+			if n.User != nil {
+				one.Taints = n.User.Taints
+			}
+			nodes = append(nodes, one)
+		}
+		return nodes
 	}
-	pods := t.index.ByOwner[w.ObjectMeta().UID]
-	for _, p := range pods {
+	for _, p := range t.index.ByOwner[w.ObjectMeta().UID] {
 		shown := fleet.PodStatus(v, p)
 		one := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Bound: p.Binding != nil, Phase: shown.Phase, Evicted: shown.Reason == "Evicted"}
 		if c := shown.Condition(spec.ConditionReady); c != nil {
 			one.ReadySince = c.TransitionTime
 		}
+		if shown.Reason == reasonNodeLost {
+			one.LostWith = p.Node()
+		}
+		for _, list := range [][]spec.ContainerStatus{shown.InitContainers, shown.Containers} {
+			for i := range list {
+				c := &list[i]
+				if end := cmp.Or(c.State.Terminated, c.Last.Terminated); end != nil && end.ExitCode != 0 {
+					one.Failure = fmt.Sprintf("container %s exited with %d (%s)", c.Name, end.ExitCode, end.Reason)
+				}
+				one.Restarts += c.Restarts
+			}
+		}
+		one.Failure = cmp.Or(shown.Message, one.Failure)
 		in.Pods = append(in.Pods, one)
 	}
+	return in
+}
+
+// reconcileWorkload calls workload.Decide and writes the result to the store. It returns the time at which the next call is due.
+func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWorkload) time.Duration {
+	in, pods := t.workloadInput(v, w), t.index.ByOwner[w.ObjectMeta().UID]
 	out := workload.Decide(w.Workload, in)
 	if t.restoring && slices.ContainsFunc(pods, func(p *fleet.Pod) bool { return restore.Unreported(p) && !onLostNode(v, p) }) {
 		// The store was restored from a snapshot, and the health of some pods is still unknown. Update only the status, and do
@@ -141,7 +189,9 @@ func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWork
 	t.writeObjects(v, w, out)
 	if out.Status != nil {
 		_, err := t.commit(t.ctx, store.Swap(statusKey, w.status, out.Status, w.unchanged()))
-		t.writeFailed(err, "status of "+w.String())
+		if e := out.Event; !t.writeFailed(err, "status of "+w.String()) && e != nil {
+			t.deps.Events.Record(w.ref(), e.Type, e.Reason, e.Message)
+		}
 	}
 	return due
 }
@@ -152,17 +202,22 @@ func (t *loop) writeObjects(v *store.View, w *storedWorkload, out workload.Decis
 	for _, o := range out.Create {
 		key, m := store.KeyOf(o), o.ObjectMeta()
 		if v.Lookup(key) != nil {
-			ref := spec.ObjectRef{Kind: w.kind.Name, Namespace: w.key.Namespace, Name: w.key.Name, UID: w.ObjectMeta().UID}
-			t.deps.Events.Record(ref, spec.EventWarning, "FailedCreate", fmt.Sprintf("%s already exists, and has another owner or none", key))
+			t.deps.Events.Record(w.ref(), spec.EventWarning, "FailedCreate", fmt.Sprintf("%s already exists, and has another owner or none", key))
 			continue
 		}
 		m.UID, m.CreateTime = fleet.NewUID(), time.Now()
-		txns = append(txns, store.Swap(key, 0, o, w.unchanged()))
+		txns = append(txns, store.Swap(key, 0, o, w.unchanged(), store.Cond{Key: w.kind.StatusKey(w.key.ObjectName()), Revision: w.status}))
 	}
 	for _, p := range out.Delete {
 		del := p.Clone()
 		del.DeleteTime, del.DeleteGrace = time.Now(), p.Spec.TerminationGrace
 		txns = append(txns, store.Swap(store.PodKey(p.Key()), t.index.Pod(p.Key()).PodRevision, del))
+	}
+	for _, old := range out.DeleteWorkloads {
+		rec := v.Lookup(store.KeyOf(old))
+		del := rec.Value.(spec.Workload).WithStatus(nil)
+		del.ObjectMeta().DeleteTime = time.Now()
+		txns = append(txns, store.Swap(rec.Key, rec.Revision, del))
 	}
 	for i, r := range t.commitAll(txns) {
 		t.writeFailed(r.err, "create or delete "+txns[i].Then[0].Key.String())

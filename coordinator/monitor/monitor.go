@@ -9,6 +9,7 @@ package monitor
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
@@ -40,8 +41,14 @@ var help = telemetry.Help{
 	"muster_deployment_replicas_available":  "Available replicas of the Deployment.",
 	"muster_statefulset_replicas_desired":   "Replicas in the StatefulSet's spec.",
 	"muster_statefulset_replicas_available": "Available replicas of the StatefulSet.",
+	"muster_daemonset_replicas_desired":     "Nodes that should have a pod of the DaemonSet.",
+	"muster_daemonset_replicas_available":   "Nodes that have an available pod of the DaemonSet.",
+	"muster_job_active":                     "Running and pending pods of each Job that has not finished.",
+	"muster_job_failed":                     "1 for each failed Job, unless its CronJob has succeeded since then.",
 	"muster_failovers_in_progress":          "Pods that are waiting on a lost node, or starting on their new node.",
 	"muster_store_revision":                 "Newest store revision that this coordinator has seen.",
+
+	"muster_cronjob_last_success_timestamp_seconds": "Unix time at which a Job of the CronJob last completed, or 0.",
 }
 
 // Register adds the metrics about the cluster's state to m. They exist only while leads returns true, so no series is doubled.
@@ -60,8 +67,7 @@ func Register(m *telemetry.Metrics, index *fleet.SharedIndex, leads func() bool)
 		reportCapacity(report, nodes, pods)
 		reportPods(report, v, pods)
 		reportRestarts(report, pods)
-		reportDeployments(report, v)
-		reportStatefulSets(report, v)
+		reportWorkloads(report, v)
 	})
 }
 
@@ -193,22 +199,48 @@ func reportRestarts(report telemetry.Report, pods []fleet.Pod) {
 	}
 }
 
-func reportDeployments(report telemetry.Report, v *store.View) {
-	for rec := range v.All(store.Deployments) {
-		d, available := rec.Value.(*spec.Deployment), int32(0)
-		if s, _, ok := store.Get[*spec.DeploymentStatus](v, store.Key{Family: store.DeployState, Namespace: d.Namespace, Name: d.Name}); ok {
-			available = s.Available
+func reportWorkloads(report telemetry.Report, v *store.View) {
+	for _, kind := range fleet.Workloads {
+		name := strings.ToLower(kind.Name)
+		label := name
+		if kind.Name == spec.KindJob {
+			label = "job_name" // Prometheus reserves the label "job"
 		}
-		report("muster_deployment_replicas_desired", float64(d.Spec.Replicas), "namespace", d.Namespace, "deployment", d.Name)
-		report("muster_deployment_replicas_available", float64(available), "namespace", d.Namespace, "deployment", d.Name)
+		for stored := range store.AllOf[spec.Workload](v, kind.Objects) {
+			one := func(suffix string, value int64) {
+				report("muster_"+name+suffix, float64(value), "namespace", stored.ObjectMeta().Namespace, label, stored.ObjectMeta().Name)
+			}
+			replicas := func(desired, available int32) {
+				one("_replicas_desired", int64(desired))
+				one("_replicas_available", int64(available))
+			}
+			switch w, _ := kind.WithStatus(v, stored); w := w.(type) {
+			case *spec.Deployment:
+				replicas(w.Spec.Replicas, w.Status.Available)
+			case *spec.StatefulSet:
+				replicas(w.Spec.Replicas, w.Status.AvailableReplicas)
+			case *spec.DaemonSet:
+				replicas(w.Status.DesiredNumberScheduled, w.Status.NumberAvailable)
+			case *spec.Job:
+				if w.Status.Finished() == nil {
+					one("_active", int64(w.Status.Active))
+				} else if failed := w.Status.Holds(spec.JobFailed); failed != nil && lastSuccess(v, w).Before(failed.TransitionTime) {
+					one("_failed", 1)
+				}
+			case *spec.CronJob:
+				one("_last_success_timestamp_seconds", max(0, w.Status.LastSuccessfulTime.Unix()))
+			}
+		}
 	}
 }
 
-func reportStatefulSets(report telemetry.Report, v *store.View) {
-	for stored := range store.AllOf[spec.Workload](v, store.StatefulSets) {
-		w, _ := fleet.WorkloadKindOf(spec.KindStatefulSet).WithStatus(v, stored)
-		s := w.(*spec.StatefulSet)
-		report("muster_statefulset_replicas_desired", float64(s.Spec.Replicas), "namespace", s.Namespace, "statefulset", s.Name)
-		report("muster_statefulset_replicas_available", float64(s.Status.AvailableReplicas), "namespace", s.Namespace, "statefulset", s.Name)
+// lastSuccess returns when the CronJob of a Job last succeeded, or zero.
+func lastSuccess(v *store.View, j *spec.Job) time.Time {
+	if j.Owner != nil {
+		key := store.Key{Family: store.CronJobState, Namespace: j.Namespace, Name: j.Owner.Name}
+		if s, _, ok := store.Get[*spec.CronJobStatus](v, key); ok {
+			return s.LastSuccessfulTime
+		}
 	}
+	return time.Time{}
 }

@@ -77,6 +77,13 @@ const (
 	StatefulSets         Family = "statefulsets"         // *spec.StatefulSet, written by the user
 	StatefulSetState     Family = "statefulsetstate"     // *spec.StatefulSetStatus, written by the leader
 	StatefulSetRevisions Family = "statefulsetrevisions" // like DeployRevisions
+	DaemonSets           Family = "daemonsets"           // *spec.DaemonSet, written by the user
+	DaemonSetState       Family = "daemonsetstate"       // *spec.DaemonSetStatus, written by the leader
+	DaemonSetRevisions   Family = "daemonsetrevisions"   // like DeployRevisions
+	Jobs                 Family = "jobs"                 // *spec.Job, written by the user and the leader
+	JobState             Family = "jobstate"             // *spec.JobStatus, written by the leader
+	CronJobs             Family = "cronjobs"             // *spec.CronJob, written by the user
+	CronJobState         Family = "cronjobstate"         // *spec.CronJobStatus, written by the leader
 	Claims               Family = "claims"               // *spec.PersistentVolumeClaim, written by the user and the leader
 	Volumes              Family = "volumes"              // *spec.PersistentVolume, written by the leader; see VolumeKey
 	Budgets              Family = "budgets"              // *spec.PodDisruptionBudget, written by the user
@@ -112,8 +119,11 @@ func (k Key) ObjectName() spec.ObjectName {
 
 // KeyOf returns the key of an object that a workload creates. It panics for other kinds.
 func KeyOf(o spec.Object) Key {
-	if claim, ok := o.(*spec.PersistentVolumeClaim); ok {
-		return ClaimKey(claim.Key())
+	switch o := o.(type) {
+	case *spec.PersistentVolumeClaim:
+		return ClaimKey(o.Key())
+	case *spec.Job:
+		return Key{Jobs, o.Namespace, o.Name}
 	}
 	return PodKey(o.(*spec.Pod).Key())
 }

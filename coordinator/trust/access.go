@@ -89,6 +89,7 @@ var methods = map[string]class{
 	"/muster.v1.PlacementService/ExplainPod":                 read,
 	"/muster.v1.DeploymentService/ListDeploymentRevisions":   read,
 	"/muster.v1.StatefulSetService/ListStatefulSetRevisions": read,
+	"/muster.v1.DaemonSetService/ListDaemonSetRevisions":     read,
 
 	"/muster.v1.ImageService/ListImages": read,
 	"/muster.v1.ImageService/PullImage":  write, // editors can also cause a pull by creating a pod

@@ -274,6 +274,28 @@ groups:
           description: "StatefulSet {{ $labels.namespace }}/{{ $labels.statefulset }} is missing {{ $value }} of its replicas."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterstatefulsetreplicasmissing
 
+      - alert: MusterDaemonSetReplicasMissing
+        expr: max without (instance) (muster_daemonset_replicas_desired - muster_daemonset_replicas_available) > 0
+        for: 10m
+        keep_firing_for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A DaemonSet has no available pod on some nodes.
+          description: "DaemonSet {{ $labels.namespace }}/{{ $labels.daemonset }} is missing on {{ $value }} node(s)."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdaemonsetreplicasmissing
+
+      - alert: MusterJobFailed
+        expr: max without (instance) (muster_job_failed) > 0
+        for: 1m
+        keep_firing_for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A Job has failed.
+          description: "Job {{ $labels.namespace }}/{{ $labels.job_name }} has failed."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterjobfailed
+
       - alert: MusterRestartsDeferred
         expr: max without (instance) (muster_restarts_deferred{kind="deployments"}) > 0
         for: 5m

@@ -33,7 +33,12 @@ var PersistentVolumeClaim = declare(declaration[*spec.PersistentVolumeClaim, *cl
 			}
 			return wire.Text(c.GetStatus().GetPhase())
 		}},
-		{"NODE", always, func(c *claimProto) string { return display.OrNone(c.GetStatus().GetNode()) }},
+		{"NODE", always, func(c *claimProto) string {
+			if c.GetSpec().GetStorageClassName() == spec.StorageShared {
+				return "<any>"
+			}
+			return display.OrNone(c.GetStatus().GetNode())
+		}},
 		{"CAPACITY", always, func(c *claimProto) string { return spec.Quantity(c.GetSpec().GetStorageBytes()) }},
 		{"ACCESS MODES", always, accessModes},
 		{"STORAGECLASS", always, func(c *claimProto) string { return c.GetSpec().GetStorageClassName() }},
@@ -47,5 +52,5 @@ func accessModes(c *claimProto) string {
 	for _, mode := range c.GetSpec().GetAccessModes() {
 		modes = append(modes, wire.Text(mode))
 	}
-	return strings.NewReplacer("Read", "R", "Write", "W", "Once", "O", "Pod", "P").Replace(strings.Join(modes, ","))
+	return strings.NewReplacer("Read", "R", "Write", "W", "Once", "O", "Pod", "P", "Only", "O", "Many", "X").Replace(strings.Join(modes, ","))
 }

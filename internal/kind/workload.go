@@ -14,12 +14,15 @@ type Workload struct{ workloadSpec }
 
 type workloadSpec interface {
 	proto.Message
-	GetSelector() *musterv1.LabelSelector
 	GetTemplate() *musterv1.PodTemplate
 }
 
-// WorkloadOf returns the spec of a workload, such as a Deployment. It returns nil for a message of another kind.
+// WorkloadOf returns the spec of a workload, such as a Deployment. For a CronJob, that is the spec of its Jobs. It returns nil for a
+// message of another kind.
 func WorkloadOf(m proto.Message) *Workload {
+	if j, ok := m.(*musterv1.CronJob); ok {
+		return &Workload{j.GetSpec().GetJobTemplate().GetSpec()}
+	}
 	if field := m.ProtoReflect().Descriptor().Fields().ByName("spec"); field != nil {
 		if s, ok := m.ProtoReflect().Get(field).Message().Interface().(workloadSpec); ok {
 			return &Workload{s}
@@ -31,13 +34,29 @@ func WorkloadOf(m proto.Message) *Workload {
 // IsWorkload reports whether the objects of this kind create pods from a template.
 func (k *Kind) IsWorkload() bool { return !k.ReadOnly && WorkloadOf(k.message) != nil }
 
+// Scalable reports whether the objects of this kind have a number of replicas.
+func (k *Kind) Scalable() bool { return k.IsWorkload() && WorkloadOf(k.message).replicasField() != nil }
+
+// HasRollouts reports whether the objects of this kind replace their pods when the template changes.
+func (k *Kind) HasRollouts() bool { return k.IsWorkload() && k != Job && k != CronJob }
+
+// GetSelector returns nil for a kind without a selector.
+func (w *Workload) GetSelector() *musterv1.LabelSelector {
+	if s, ok := w.workloadSpec.(interface {
+		GetSelector() *musterv1.LabelSelector
+	}); ok {
+		return s.GetSelector()
+	}
+	return nil
+}
+
 func (w *Workload) replicasField() protoreflect.FieldDescriptor {
 	return w.ProtoReflect().Descriptor().Fields().ByName("replicas")
 }
 
 // Replicas returns the desired number of pods, and whether the field is set. The default is 1.
 func (w *Workload) Replicas() (n int32, set bool) {
-	if !w.ProtoReflect().Has(w.replicasField()) {
+	if w.replicasField() == nil || !w.ProtoReflect().Has(w.replicasField()) {
 		return 1, false
 	}
 	return w.ProtoReflect().Get(w.replicasField()).Interface().(int32), true

@@ -95,8 +95,8 @@ func mapRestartRules(m *Mapper, c *spec.Container, isInit bool) {
 
 func mapResources(m *Mapper, r *spec.Resources) {
 	if m.encoding() {
-		m.Field("requests", new(encodeResourceList(r.Requests)))
-		m.Field("limits", new(WithOptional(encodeResourceList(r.Limits), JSON{"ephemeral-storage": quantityText(r.EphemeralStorageLimit, "")})))
+		m.Field("requests", new(m.resourceList(r.Requests)))
+		m.Field("limits", new(WithOptional(m.resourceList(r.Limits), JSON{"ephemeral-storage": m.quantity(r.EphemeralStorageLimit, 0)})))
 		return
 	}
 	requests, limits := decodeResourceList(m, "requests", &r.Requests), decodeResourceList(m, "limits", &r.Limits)
@@ -117,8 +117,8 @@ func mapResources(m *Mapper, r *spec.Resources) {
 	checkZero(corev1.ResourceMemory, &r.Requests.MemoryBytes, r.Limits.MemoryBytes)
 }
 
-func encodeResourceList(r spec.ResourceList) JSON {
-	return nonEmpty(JSON{"cpu": quantityText(r.MilliCPU, "m"), "memory": quantityText(r.MemoryBytes, "")})
+func (p *pass) resourceList(r spec.ResourceList) JSON {
+	return nonEmpty(JSON{"cpu": p.quantity(r.MilliCPU, resource.Milli), "memory": p.quantity(r.MemoryBytes, 0)})
 }
 
 // decodeResourceList decodes the named field and returns all of its quantities. It also stores the CPU and memory amounts in *out.
@@ -130,6 +130,9 @@ func decodeResourceList(m *Mapper, field string, out *spec.ResourceList) (given 
 			out.MilliCPU = m.amount(path, given[name], resource.Milli, maxMilliCPU)
 		case corev1.ResourceMemory:
 			out.MemoryBytes = m.amount(path, given[name], 0, maxMemory)
+			if q := given[name]; out.MemoryBytes > 0 && q.CmpInt64(out.MemoryBytes) != 0 {
+				m.decoder.warn(join(m.path, path), q.String()+` is not a whole number of bytes: "m" means thousandths, and "Mi" mebibytes`)
+			}
 		case corev1.ResourceEphemeralStorage: // mapResources handles it
 		default:
 			if q := given[name]; !q.IsZero() {

@@ -54,12 +54,8 @@ func isEmptyValue(v any, t reflect.Type) bool {
 	return v == nil || v == "" && (t.Kind() == reflect.String || reflect.PointerTo(t).Implements(unmarshaler))
 }
 
-// dropAdmitted removes two things that Kubernetes leaves in a pod that it has stored: the prefix of a generated name, and the
-// volume with the ServiceAccount's token, which its admission plugin adds to every pod.
+// dropAdmitted removes the volume with the ServiceAccount's token, which Kubernetes' admission plugin adds to every pod.
 func (d *decoder) dropAdmitted(object JSON) {
-	if meta, _ := object["metadata"].(JSON); meta["name"] != nil && meta["generateName"] != nil {
-		delete(meta, "generateName")
-	}
 	pod, _ := object["spec"].(JSON)
 	volumes, _ := pod["volumes"].([]any)
 	at := slices.IndexFunc(volumes, func(v any) bool {

@@ -98,12 +98,8 @@ func mapResourceRef(m *Mapper, r *spec.ResourceRef) {
 	m.Field("containerName", &r.Container)
 	m.Field("resource", &r.Resource)
 	var divisor resource.Quantity
-	switch {
-	case m.Field("divisor", &divisor):
+	if m.Field("divisor", &divisor) {
 		r.DivisorMilli = m.amount("divisor", divisor, resource.Milli, maxMemory)
-	case r.DivisorMilli%1000 != 0:
-		m.emit(JSON{"divisor": quantityText(r.DivisorMilli, "m")})
-	case r.DivisorMilli != 0:
-		m.emit(JSON{"divisor": quantityText(r.DivisorMilli/1000, "")})
 	}
+	m.emit(nonEmpty(JSON{"divisor": m.quantity(r.DivisorMilli, resource.Milli)}))
 }

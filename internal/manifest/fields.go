@@ -48,26 +48,27 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 // Each key is a suffix of a field's path. If the field is a list, each item is compared with the values. The zero value of a
 // non-pointer field is always accepted, and so is an object without values.
 var acceptedValues = map[string][]string{
-	"spec.os":                  {`{"name":"linux"}`},
-	"spec.priority":            {`0`},
-	"spec.schedulerName":       {`"default-scheduler"`},
-	"spec.preemptionPolicy":    {`"PreemptLowerPriority"`, `"Never"`}, // all pods have the same priority
-	"defaultUser":              {`0`},
-	"items.user":               {`0`},
-	"emptyDir.mode":            {`511`},
-	"ports.hostIP":             {`"0.0.0.0"`},
-	"mountPropagation":         {`"None"`},
-	"recursiveReadOnly":        {`"Disabled"`, `"IfPossible"`},
-	"appArmorProfile":          {`{"type":"Unconfined"}`},
-	"fsGroupChangePolicy":      {`"Always"`, `"OnRootMismatch"`}, // both act like OnRootMismatch
-	"privileged":               {`false`},
-	"procMount":                {`"Default"`},
-	"seLinuxChangePolicy":      {`"MountOption"`, `"Recursive"`}, // both values behave the same unless seLinuxOptions is set
-	"supplementalGroupsPolicy": {`"Merge"`},
-	"windowsOptions":           {`{"hostProcess":false}`},
-	"spec.ipFamilies":          {`"IPv4"`},
-	"spec.ipFamilyPolicy":      {`"SingleStack"`, `"PreferDualStack"`},
-	"spec.volumeMode":          {`"Filesystem"`},
+	"spec.os":                   {`{"name":"linux"}`},
+	"spec.priority":             {`0`},
+	"spec.schedulerName":        {`"default-scheduler"`},
+	"spec.preemptionPolicy":     {`"PreemptLowerPriority"`, `"Never"`}, // all pods have the same priority
+	"defaultUser":               {`0`},
+	"items.user":                {`0`},
+	"emptyDir.mode":             {`511`},
+	"ports.hostIP":              {`"0.0.0.0"`},
+	"mountPropagation":          {`"None"`},
+	"recursiveReadOnly":         {`"Disabled"`, `"IfPossible"`},
+	"appArmorProfile":           {`{"type":"Unconfined"}`},
+	"spec.manualSelector":       {`false`},
+	"spec.podReplacementPolicy": {`"Failed"`, `"TerminatingOrFailed"`}, // both act like Failed
+	"privileged":                {`false`},
+	"procMount":                 {`"Default"`},
+	"seLinuxChangePolicy":       {`"MountOption"`, `"Recursive"`}, // both values behave the same unless seLinuxOptions is set
+	"supplementalGroupsPolicy":  {`"Merge"`},
+	"windowsOptions":            {`{"hostProcess":false}`},
+	"spec.ipFamilies":           {`"IPv4"`},
+	"spec.ipFamilyPolicy":       {`"SingleStack"`, `"PreferDualStack"`},
+	"spec.volumeMode":           {`"Filesystem"`},
 	"spec.persistentVolumeClaimRetentionPolicy": {
 		`{"whenDeleted":"Retain","whenScaled":"Retain"}`, `{"whenDeleted":"Retain"}`, `{"whenScaled":"Retain"}`,
 	},

@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"math/rand/v2"
 	"reflect"
 	"slices"
 	"strconv"
@@ -8,6 +9,7 @@ import (
 	"sync"
 
 	appsv1 "k8s.io/api/apps/v1"
+	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
 
@@ -41,7 +43,12 @@ func Register[K, T any, P interface {
 }](apiVersion string, mapping func(*Mapper, P), check func(P, spec.Options) []spec.FieldError) *Form {
 	form := &Form{APIVersion: apiVersion, Kind: reflect.TypeFor[K]().Name(), schema: reflect.TypeFor[K]()}
 	form.newValue = func() spec.Object { return P(new(T)) }
-	form.Check = func(o spec.Object, opts spec.Options) []spec.FieldError { return check(o.(P), opts) }
+	form.Check = func(o spec.Object, opts spec.Options) []spec.FieldError {
+		if m := o.ObjectMeta(); m.Name == "" && m.GenerateName != "" {
+			m.Name = m.GenerateName[:min(len(m.GenerateName), maxNamePrefix)] + NameSuffix()
+		}
+		return check(o.(P), opts)
+	}
 	form.mapping = func(m *Mapper, o spec.Object) {
 		mapMeta(m.Object("metadata"), o.ObjectMeta())
 		mapping(m, o.(P))
@@ -55,9 +62,15 @@ func Register[K, T any, P interface {
 	return form
 }
 
+// maxNamePrefix limits the part of a generated name that comes from metadata.generateName, so that the name is a valid label.
+const maxNamePrefix = 58
+
+// NameSuffix returns a random suffix for a generated name.
+func NameSuffix() string { return spec.NameSuffix(rand.Uint64()) }
+
 // Encode converts an object of kind f.Kind to a manifest. The result shares slices and maps with the object.
 func (f *Form) Encode(o spec.Object) JSON {
-	m := &Mapper{pass: &pass{}, object: JSON{"apiVersion": f.APIVersion, "kind": f.Kind}}
+	m := &Mapper{pass: &pass{quantities: o.ObjectMeta().Quantities}, object: JSON{"apiVersion": f.APIVersion, "kind": f.Kind}}
 	f.mapping(m, o)
 	return m.object
 }
@@ -79,6 +92,7 @@ func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 func (f *Form) read(fields JSON, p *pass) spec.Object {
 	o := f.newValue()
 	f.mapping(&Mapper{pass: p, object: fields}, o)
+	o.ObjectMeta().Quantities = p.quantities
 	return o
 }
 
@@ -112,6 +126,15 @@ var (
 	})
 	StatefulSetForm = Register[appsv1.StatefulSet]("apps/v1", mapStatefulSet, func(s *spec.StatefulSet, opts spec.Options) []spec.FieldError {
 		return append(spec.DefaultStatefulSet(s), spec.ValidateStatefulSet(s, opts)...)
+	})
+	DaemonSetForm = Register[appsv1.DaemonSet]("apps/v1", mapDaemonSet, func(o *spec.DaemonSet, opts spec.Options) []spec.FieldError {
+		return append(spec.DefaultDaemonSet(o), spec.ValidateDaemonSet(o, opts)...)
+	})
+	JobForm = Register[batchv1.Job]("batch/v1", mapJob, func(o *spec.Job, opts spec.Options) []spec.FieldError {
+		return append(spec.DefaultJob(o), spec.ValidateJob(o, opts)...)
+	})
+	CronJobForm = Register[batchv1.CronJob]("batch/v1", mapCronJob, func(o *spec.CronJob, opts spec.Options) []spec.FieldError {
+		return append(spec.DefaultCronJob(o), spec.ValidateCronJob(o, opts)...)
 	})
 	ClaimForm     = Register[corev1.PersistentVolumeClaim]("v1", mapClaim, withDefaults(spec.DefaultClaim, spec.ValidateClaim))
 	ServiceForm   = Register[corev1.Service]("v1", mapService, withDefaults(spec.DefaultService, spec.ValidateService))

@@ -216,8 +216,8 @@ var unstoredKinds = map[string]struct{ version, warning string }{
 // unsupportedKinds are common Kubernetes kinds that muster does not support. They are reported as "not built yet" instead of as
 // unknown kinds.
 var unsupportedKinds = []string{
-	"ControllerRevision", "CronJob", "CSIDriver", "CustomResourceDefinition", "DaemonSet", "EndpointSlice", "Event",
-	"HorizontalPodAutoscaler", "Ingress", "IngressClass", "Job", "Lease", "LimitRange", "MutatingWebhookConfiguration", "Node",
+	"ControllerRevision", "CSIDriver", "CustomResourceDefinition", "EndpointSlice", "Event",
+	"HorizontalPodAutoscaler", "Ingress", "IngressClass", "Lease", "LimitRange", "MutatingWebhookConfiguration", "Node",
 	"PersistentVolume", "PodTemplate", "PriorityClass", "ReplicaSet", "ReplicationController",
 	"ResourceQuota", "RuntimeClass", "StorageClass", "ValidatingWebhookConfiguration", "VolumeSnapshot",
 }

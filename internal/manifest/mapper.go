@@ -34,6 +34,8 @@ type pass struct {
 	// validating is set if the decoded value is used only for validation. Mapping functions must then not drop unsupported list
 	// items, so that the indexes in error messages match the manifest.
 	validating bool
+	// quantities is spec.Meta.Quantities. Decoding fills it, and encoding reads it.
+	quantities []string
 }
 
 // encode returns the JSON of v.
@@ -88,7 +90,11 @@ func List[T any](m *Mapper, name string, p *[]T, mapping func(*Mapper, *T)) {
 	case m.listed != nil:
 		mapping(m.Object(name), new(T))
 	case m.encoding():
-		m.Field(name, new(each(*p, func(v *T) JSON { return encode(v, mapping) })))
+		m.Field(name, new(each(*p, func(v *T) JSON {
+			item := &Mapper{pass: m.pass, object: JSON{}}
+			mapping(item, v)
+			return item.object
+		})))
 	case len(items) > 0:
 		*p = make([]T, len(items))
 		for i, item := range items {

@@ -79,6 +79,7 @@ func mapPodSecurity(m *Mapper, s *spec.PodSecurity) {
 	m.Field("runAsNonRoot", &s.RunAsNonRoot)
 	m.Field("supplementalGroups", &s.SupplementalGroups)
 	m.Field("fsGroup", &s.FSGroup)
+	m.choice("fsGroupChangePolicy", &s.FSGroupOnRootMismatch, "OnRootMismatch", "Always")
 	List(m, "sysctls", &s.Sysctls, func(m *Mapper, c *spec.Sysctl) {
 		m.Field("name", &c.Name)
 		m.Field("value", &c.Value)

@@ -89,10 +89,16 @@ func restrictValue(t *rapid.T, value any) {
 			*v = *v % 1000 * time.Second
 		}
 	case *spec.Meta:
-		v.UID, v.Owner, v.Generation, v.Revision = "", nil, 0, 0
+		v.UID, v.Owner, v.Generation, v.Revision, v.Quantities = "", nil, 0, 0, nil
 		v.CreateTime, v.DeleteTime, v.DeleteGrace = time.Time{}, time.Time{}, 0
 	case *spec.DeploymentStatus:
 		*v = spec.DeploymentStatus{}
+	case *spec.DaemonSetStatus:
+		*v = spec.DaemonSetStatus{}
+	case *spec.JobStatus:
+		*v = spec.JobStatus{}
+	case *spec.CronJobStatus:
+		*v = spec.CronJobStatus{}
 	case *spec.StatefulSetStatus:
 		*v = spec.StatefulSetStatus{}
 	case *spec.PersistentVolumeClaimStatus:

@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -48,7 +49,7 @@ func mapClaim(m *Mapper, c *spec.PersistentVolumeClaim) {
 	mapClaimSpec(m.Object("spec"), &c.Spec)
 	m.Ignore("status")
 	m.emit(JSON{"status": nonEmpty(JSON{
-		"phase": c.Status.Phase, "accessModes": c.Spec.AccessModes, "capacity": JSON{"storage": spec.Quantity(c.Spec.StorageBytes)},
+		"phase": c.Status.Phase, "accessModes": c.Spec.AccessModes, "capacity": JSON{"storage": m.quantity(c.Spec.StorageBytes, 0)},
 		"muster": nonEmpty(JSON{"node": c.Status.Node}),
 	})})
 }
@@ -60,7 +61,7 @@ func mapClaimSpec(m *Mapper, s *spec.PersistentVolumeClaimSpec) {
 	m = m.Object("resources")
 	var requests map[string]resource.Quantity
 	m.Field("requests", &requests)
-	m.emit(JSON{"requests": JSON{"storage": spec.Quantity(s.StorageBytes)}})
+	m.emit(JSON{"requests": JSON{"storage": cmp.Or(m.quantity(s.StorageBytes, 0), "0")}})
 	for _, name := range slices.Sorted(maps.Keys(requests)) {
 		if name == "storage" {
 			s.StorageBytes = m.amount("requests.storage", requests[name], 0, spec.MaxStorageBytes)

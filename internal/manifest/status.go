@@ -109,9 +109,10 @@ func EncodeNode(n *spec.Node, state *NodeState) JSON {
 		podCIDR = info.PodNet + "/24"
 	}
 	taints := each(n.Taints, func(t *spec.Taint) JSON { return nonEmpty(JSON{"key": t.Key, "value": t.Value, "effect": t.Effect}) })
-	pods := JSON{"pods": quantityText(int64(info.MaxPods), "")}
-	allocatable := WithOptional(encodeResourceList(info.Allocatable), pods)
-	capacity := WithOptional(encodeResourceList(cmp.Or(info.Capacity, info.Allocatable)), pods)
+	plain := &pass{}
+	pods := JSON{"pods": plain.quantity(int64(info.MaxPods), 0)}
+	allocatable := WithOptional(plain.resourceList(info.Allocatable), pods)
+	capacity := WithOptional(plain.resourceList(cmp.Or(info.Capacity, info.Allocatable)), pods)
 	addresses := []JSON{{"type": "InternalIP", "address": info.Address}, {"type": "Hostname", "address": n.Name}}
 	if info.Address == "" {
 		addresses = addresses[1:]

@@ -3,11 +3,14 @@ package manifest
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/util/intstr"
+	"k8s.io/utils/ptr"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -20,6 +23,7 @@ const ignoredMetadata = "creationTimestamp deletionGracePeriodSeconds deletionTi
 
 func mapMeta(m *Mapper, meta *spec.Meta) {
 	m.Field("name", &meta.Name)
+	m.Field("generateName", &meta.GenerateName)
 	m.Field("namespace", &meta.Namespace)
 	m.Field("labels", &meta.Labels)
 	m.Field("annotations", &meta.Annotations)
@@ -32,7 +36,11 @@ func mapMeta(m *Mapper, meta *spec.Meta) {
 		m.emit(JSON{"deletionTimestamp": timestamp(meta.DeleteTime), "deletionGracePeriodSeconds": wholeSeconds(meta.DeleteGrace)})
 	}
 	if o := meta.Owner; o != nil {
-		m.emit(JSON{"ownerReferences": []JSON{{"apiVersion": "apps/v1", "kind": o.Kind, "name": o.Name, "uid": o.UID, "controller": true}}})
+		version := "apps/v1"
+		if form := formOf(o.Kind); form != nil {
+			version = form.APIVersion
+		}
+		m.emit(JSON{"ownerReferences": []JSON{{"apiVersion": version, "kind": o.Kind, "name": o.Name, "uid": o.UID, "controller": true}}})
 	}
 }
 
@@ -69,6 +77,26 @@ func (m *Mapper) seconds(name string, d *time.Duration) (decoded bool) {
 	}
 	*d = time.Duration(n) * time.Second
 	return true
+}
+
+// optionalSeconds is like seconds, for a field in which 0 differs from an absent value.
+func (m *Mapper) optionalSeconds(name string, p **time.Duration) {
+	if d := ptr.Deref(*p, 0); m.seconds(name, &d) {
+		*p = &d
+	} else if *p != nil {
+		m.emit(JSON{name: 0})
+	}
+}
+
+// choice maps a field with two values to a bool. The value "no" is the default, and is not printed.
+func (m *Mapper) choice(name string, p *bool, yes, no string) {
+	if text := ""; m.Field(name, &text) {
+		if *p = text == yes; !*p && text != no {
+			m.fail(name, spec.NotSupported, text, fmt.Sprintf("supported values: %q, %q", no, yes))
+		}
+	} else if *p {
+		m.emit(JSON{name: yes})
+	}
 }
 
 // port encodes or decodes a manifest field that contains a port number or a port name.
@@ -117,13 +145,38 @@ func (m *Mapper) amount(name string, q resource.Quantity, scale resource.Scale, 
 		m.fail(name, spec.Invalid, q.String(), "must be at most "+resource.NewScaledQuantity(limit, scale).String())
 		return 0
 	}
-	return q.ScaledValue(scale)
+	n := q.ScaledValue(scale)
+	if text := q.String(); n != 0 && text != shortest(n, scale) && !slices.Contains(m.quantities, text) {
+		m.quantities = append(m.quantities, text)
+	}
+	return n
 }
 
-// quantityText returns n with a unit suffix, or "" if n is zero.
-func quantityText(n int64, suffix string) string {
+// quantity is the inverse of amount. Like Kubernetes, it keeps the kind of suffix that the manifest had. It returns "" for zero.
+func (p *pass) quantity(n int64, scale resource.Scale) string {
 	if n == 0 {
 		return ""
 	}
-	return strconv.FormatInt(n, 10) + suffix
+	for _, text := range p.quantities {
+		if len(text) > maxQuantity || strings.ContainsAny(text, "eE") { // a client of the API can store any text
+			continue
+		}
+		if q, err := resource.ParseQuantity(text); err == nil && q.Cmp(*resource.NewScaledQuantity(n, scale)) == 0 {
+			return text
+		}
+	}
+	return shortest(n, scale)
+}
+
+// maxQuantity is longer than the canonical form of any quantity.
+const maxQuantity = 32
+
+func shortest(n int64, scale resource.Scale) string {
+	switch {
+	case scale == 0:
+		return spec.Quantity(n)
+	case n%1000 == 0:
+		return spec.Quantity(n / 1000)
+	}
+	return strconv.FormatInt(n, 10) + "m"
 }

@@ -56,7 +56,7 @@ func mapEmptyDir(m *Mapper, e *spec.EmptyDir) {
 	var limit resource.Quantity
 	switch {
 	case !m.Field("sizeLimit", &limit):
-		m.emit(nonEmpty(JSON{"sizeLimit": quantityText(e.SizeLimit, "")}))
+		m.emit(nonEmpty(JSON{"sizeLimit": m.quantity(e.SizeLimit, 0)}))
 	case limit.Sign() < 0:
 		m.fail("sizeLimit", spec.Forbidden, nil, "SizeLimit field must be a valid resource quantity")
 	default:

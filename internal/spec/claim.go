@@ -24,6 +24,26 @@ type PersistentVolumeClaimSpec struct {
 	StorageBytes int64
 }
 
+// Shared reports whether the claim has the class StorageShared.
+func (s *PersistentVolumeClaimSpec) Shared() bool { return s.StorageClassName == StorageShared }
+
+// ManyNodes reports whether pods on several nodes may use the claim at the same time.
+func (s *PersistentVolumeClaimSpec) ManyNodes() bool {
+	return slices.Contains(s.AccessModes, ReadWriteMany) || slices.Contains(s.AccessModes, ReadOnlyMany)
+}
+
+// SharedStorage describes how a node sees the directory of the class StorageShared. It is zero if the node has no such directory.
+type SharedStorage struct {
+	// ID is the same on all nodes that see the same directory. It is empty if Problem is set.
+	ID string
+	// LateWrites is true if the kernel may send cached writes after their process has been killed, as an NFS client does.
+	LateWrites bool
+	// Problem is the reason why the node can't use the directory.
+	Problem string
+	// Deleted has the UIDs of the released claims whose data the node has deleted, at most MaxNodeVolumes.
+	Deleted []string
+}
+
 // AccessMode limits who may use a claim at the same time.
 type AccessMode string
 
@@ -38,6 +58,8 @@ const (
 const (
 	// StorageLocal is the storage class of a directory on one node.
 	StorageLocal = "local"
+	// StorageShared is the storage class of a directory that all nodes mount.
+	StorageShared = "shared"
 	// MaxStorageBytes limits the size of a claim.
 	MaxStorageBytes = 1 << 50
 	// MaxNodeVolumes limits the claims whose data is on one node, because NodeInfo lists them.
@@ -47,7 +69,7 @@ const (
 // PersistentVolumeClaimStatus is the observed state of a claim.
 type PersistentVolumeClaimStatus struct {
 	Phase ClaimPhase
-	// Node has the data. It is empty until a pod uses the claim.
+	// Node has the data. It is empty until a pod uses the claim, and for a shared claim.
 	Node string
 }
 
@@ -63,7 +85,10 @@ const (
 
 // PersistentVolume records where a claim's data is. The leader writes it together with the binding of the claim's first pod.
 type PersistentVolume struct {
+	// Node has the data. For a shared claim it is empty, until the leader chooses a node that deletes the data.
 	Node string
+	// SharedID is the SharedStorage.ID of the directory that has the data of a shared claim.
+	SharedID string
 	// DataDirID identifies the only agent that may create the directory; see NodeInfo.DataDirID. It is empty if no agent may.
 	DataDirID string
 	// Released means that the claim was deleted. The record stays until the node has deleted the directory.
@@ -84,7 +109,12 @@ type AssignedVolume struct {
 	// Create allows the agent to create the directory, unless it has done so before.
 	Create       bool
 	StorageBytes int64
+	// SharedID is PersistentVolume.SharedID.
+	SharedID string `json:",omitzero"`
 }
+
+// ReleasedShared is the prefix of a shared claim's UID in a list of released volumes.
+const ReleasedShared = "shared/"
 
 // Claims returns the names of the claims that the pod refers to, without duplicates.
 func (s *PodSpec) Claims() (names []string) {
@@ -94,17 +124,6 @@ func (s *PodSpec) Claims() (names []string) {
 		}
 	}
 	return names
-}
-
-// Pinned returns what ties the pod to one node for ever, such as "spec.nodeName". It returns "" if the pod can move.
-func (s *PodSpec) Pinned() string {
-	if claims := s.Claims(); len(claims) > 0 {
-		return "the local volume claim " + claims[0]
-	}
-	if s.NodeName != "" {
-		return "spec.nodeName"
-	}
-	return ""
 }
 
 // DefaultClaim applies the defaults to a claim.
@@ -126,11 +145,7 @@ func ValidateClaim(claim *PersistentVolumeClaim) []FieldError {
 }
 
 func (c *checker) claimSpec(at string, s *PersistentVolumeClaimSpec) {
-	if s.StorageClassName == "shared" {
-		c.add(at+".storageClassName", NotBuilt, s.StorageClassName, "")
-	} else {
-		c.oneOf(at+".storageClassName", s.StorageClassName, StorageLocal)
-	}
+	c.oneOf(at+".storageClassName", s.StorageClassName, StorageLocal, StorageShared)
 	modes := slices.Compact(slices.Sorted(slices.Values(s.AccessModes)))
 	switch {
 	case len(modes) == 0:
@@ -139,11 +154,10 @@ func (c *checker) claimSpec(at string, s *PersistentVolumeClaimSpec) {
 		c.add(at+".accessModes", Forbidden, nil, "may not use ReadWriteOncePod with other access modes")
 	}
 	for _, mode := range modes {
-		if mode == ReadOnlyMany || mode == ReadWriteMany {
-			c.add(at+".accessModes", NotBuilt, string(mode), `the storage class "local" is on one node: use ReadWriteOnce`)
-		} else {
-			c.oneOf(at+".accessModes", string(mode), string(ReadWriteOnce), string(ReadWriteOncePod))
-		}
+		c.oneOf(at+".accessModes", string(mode), string(ReadOnlyMany), string(ReadWriteMany), string(ReadWriteOnce), string(ReadWriteOncePod))
+	}
+	if s.ManyNodes() && s.StorageClassName == StorageLocal {
+		c.add(at+".accessModes", Forbidden, nil, `the storage class "local" is on one node: use ReadWriteOnce, or the class "shared"`)
 	}
 	if s.StorageBytes == 0 {
 		c.add(at+".resources[storage]", Required, nil, "")

@@ -44,7 +44,7 @@ func TestStatefulSetValidationNamesTheField(t *testing.T) {
 		},
 		"spec.template.spec.containers[0].volumeMounts[0].name": func(s *StatefulSet) { s.Spec.VolumeClaimTemplates = nil },
 		"spec.volumeClaimTemplates[0].spec.storageClassName": func(s *StatefulSet) {
-			s.Spec.VolumeClaimTemplates[0].Spec.StorageClassName = "shared"
+			s.Spec.VolumeClaimTemplates[0].Spec.StorageClassName = "fast"
 		},
 		"spec.volumeClaimTemplates[0].spec.accessModes": func(s *StatefulSet) {
 			s.Spec.VolumeClaimTemplates[0].Spec.AccessModes[0] = ReadWriteMany

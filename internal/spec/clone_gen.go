@@ -614,6 +614,7 @@ func (c *generatedCopier) specMetaToSpecMeta(source Meta) Meta {
 	var specMeta Meta
 	specMeta.Namespace = source.Namespace
 	specMeta.Name = source.Name
+	specMeta.GenerateName = source.GenerateName
 	specMeta.UID = source.UID
 	specMeta.Labels = copyLabels(source.Labels)
 	specMeta.Annotations = copyLabels(source.Annotations)
@@ -623,6 +624,12 @@ func (c *generatedCopier) specMetaToSpecMeta(source Meta) Meta {
 	specMeta.Owner = c.pSpecOwnerRefToPSpecOwnerRef(source.Owner)
 	specMeta.Generation = source.Generation
 	specMeta.Revision = source.Revision
+	if source.Quantities != nil {
+		specMeta.Quantities = make([]string, len(source.Quantities))
+		for i := 0; i < len(source.Quantities); i++ {
+			specMeta.Quantities[i] = source.Quantities[i]
+		}
+	}
 	return specMeta
 }
 func (c *generatedCopier) specMountToSpecMount(source Mount) Mount {
@@ -720,6 +727,7 @@ func (c *generatedCopier) specPodSecurityToSpecPodSecurity(source PodSecurity) P
 		xint643 := *source.FSGroup
 		specPodSecurity.FSGroup = &xint643
 	}
+	specPodSecurity.FSGroupOnRootMismatch = source.FSGroupOnRootMismatch
 	specPodSecurity.Seccomp = source.Seccomp
 	if source.Sysctls != nil {
 		specPodSecurity.Sysctls = make([]Sysctl, len(source.Sysctls))

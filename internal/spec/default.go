@@ -37,12 +37,12 @@ func DefaultPod(p *Pod) []FieldError {
 func DefaultDeployment(d *Deployment) []FieldError {
 	d.Namespace = cmp.Or(d.Namespace, "default")
 	defaultRollout(&d.Spec)
-	return defaultTemplate(&d.Spec.Template)
+	return defaultTemplate("spec.template", &d.Spec.Template)
 }
 
-func defaultTemplate(t *PodTemplate) []FieldError {
+func defaultTemplate(at string, t *PodTemplate) []FieldError {
 	defaultPodSpec(&t.Spec)
-	return applyOverrides("spec.template.metadata.annotations", t.Annotations, &t.Spec)
+	return applyOverrides(at+".metadata.annotations", t.Annotations, &t.Spec)
 }
 
 func defaultPodSpec(s *PodSpec) {

@@ -8,6 +8,8 @@ type Meta struct {
 	Namespace string
 	// Name is a DNS-1123 subdomain, unique in its namespace and kind.
 	Name string
+	// GenerateName is the prefix from which the coordinator makes a unique Name, if a new object has none.
+	GenerateName string
 	// UID is a random UUID that the coordinator assigns at creation. It never changes.
 	UID string
 	// Labels and Annotations are as in Kubernetes.
@@ -25,6 +27,9 @@ type Meta struct {
 	// Revision is the store revision of the object's latest change. If the object is stored under several keys, it is the highest
 	// of their revisions. This field is never stored.
 	Revision int64
+	// Quantities has the quantities that the manifest wrote with another kind of suffix than the shortest form, such as "67108864" for
+	// "64Mi". It affects only how the object is printed.
+	Quantities []string
 }
 
 // Object is a pointer to a struct that embeds Meta, such as *Pod.

@@ -125,3 +125,16 @@ func isHeaderName(s string) bool {
 	}
 	return s != ""
 }
+
+// NameSuffix returns five characters for a generated name. As in Kubernetes, they have no vowels, so that they cannot form words.
+// Any 14 million consecutive numbers give different results.
+func NameSuffix(n uint64) string {
+	const letters = "bcdfghjklmnpqrstvwxz2456789"
+	const base, step = uint64(len(letters)), 8_868_103 // step is not divisible by 3, so it only shuffles the results
+	n = n % (base * base * base * base * base) * step
+	b := make([]byte, 5)
+	for i := range b {
+		b[i], n = letters[n%base], n/base
+	}
+	return string(b)
+}

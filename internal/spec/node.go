@@ -72,6 +72,7 @@ type NodeInfo struct {
 	// Volumes maps the UID of each claim with data on the node to its "namespace/name", or to "" if that is unknown. It has at most
 	// MaxNodeVolumes entries.
 	Volumes map[string]string
+	Shared  SharedStorage `json:",omitzero"`
 	// DataDirID is an ID that is generated when the agent's data directory is created.
 	DataDirID string
 	Version   string
@@ -172,6 +173,10 @@ type Binding struct {
 	DataDirID string
 	// Owner is the UID of the pod's owner if its pods are interchangeable (see OwnerRules), and otherwise empty.
 	Owner string
+	// SharedClaims is true if the pod has claims, and all have the class StorageShared.
+	SharedClaims bool
+	// LateWrites is true if the node may write to a shared claim even after the fence; see SharedStorage.LateWrites.
+	LateWrites bool
 }
 
 const (

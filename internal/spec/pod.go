@@ -91,6 +91,8 @@ type PodSecurity struct {
 	SupplementalGroups []int64
 	// FSGroup is the group that owns the pod's emptyDir volumes and claims. It is also added to the supplemental groups.
 	FSGroup *int64
+	// FSGroupOnRootMismatch skips a claim whose top directory already belongs to FSGroup. Otherwise all files are checked for each new pod.
+	FSGroupOnRootMismatch bool `json:",omitzero"`
 	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. An empty value means SeccompUnconfined.
 	Seccomp string
 	// Sysctls are set in this order, in the pod's own namespaces.
@@ -270,25 +272,33 @@ const (
 	Stay FailoverClass = "stay"
 )
 
-// FailoverClass returns the class for the pod's next binding, as set by AnnotationFailover. The default is Stay for a pod
-// with a claim. Otherwise it is OwnerRules.Class, but Stay replaces Fenced if the pod has a writable hostPath or a NodeName.
-func (p *Pod) FailoverClass() FailoverClass {
+// FailoverClass returns the class for the pod's next binding, as set by AnnotationFailover. The default is OwnerRules.Class, but Fenced
+// replaces Fast if the pod has a claim, and Stay replaces Fenced if the pod has a writable hostPath or a NodeName.
+//
+// A pod's spec does not show the storage class of its claims. See FailoverClassWith for a pod that may have a local claim.
+func (p *Pod) FailoverClass() FailoverClass { return p.FailoverClassWith(false) }
+
+// FailoverClassWith is like FailoverClass, but the default is Stay if localClaim is true.
+func (p *Pod) FailoverClassWith(localClaim bool) FailoverClass {
 	switch c := FailoverClass(p.Annotations[AnnotationFailover]); c {
 	case Fast, Fenced, Stay:
 		return c
 	}
 	class := p.OwnerRules().Class
-	if len(p.Spec.Claims()) > 0 || class == Fenced && (len(p.Spec.WritableHostPaths()) > 0 || p.Spec.NodeName != "") {
+	if class == Fast && len(p.Spec.Claims()) > 0 {
+		class = Fenced
+	}
+	if localClaim || class == Fenced && (len(p.Spec.WritableHostPaths()) > 0 || p.Spec.NodeName != "") {
 		return Stay
 	}
 	return class
 }
 
 // LocalData describes the data that the pod may leave behind only if a user asks for it: the writable hostPath volumes and the emptyDir
-// volumes of a pod with the class Stay. A user who chooses another class declares that the data is shared or unimportant. A pod that is
-// Pinned never leaves.
+// volumes of a pod with the class Stay. A user who chooses another class declares that the data is shared or unimportant. A pod with a
+// NodeName never leaves.
 func (p *Pod) LocalData() []string {
-	if p.FailoverClass() != Stay || p.Spec.Pinned() != "" {
+	if p.FailoverClass() != Stay || p.Spec.NodeName != "" {
 		return nil
 	}
 	all := p.Spec.WritableHostPaths()

@@ -37,7 +37,7 @@ const (
 // StrategyType selects how a workload replaces its pods.
 type StrategyType string
 
-// The rollout strategies. The default is RollingUpdate. Recreate is for Deployments, and OnDelete for StatefulSets.
+// The rollout strategies. The default is RollingUpdate. Recreate is for Deployments, and OnDelete for the other kinds.
 const (
 	RollingUpdate StrategyType = "RollingUpdate"
 	Recreate      StrategyType = "Recreate"

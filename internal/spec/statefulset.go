@@ -72,7 +72,7 @@ type UpdateStrategy struct {
 	Type StrategyType
 	// Partition is how many of the lowest ordinals keep the old template.
 	Partition int32
-	// MaxUnavailable is nil for one pod.
+	// MaxUnavailable defaults to one pod.
 	MaxUnavailable *IntOrPercent
 }
 
@@ -121,11 +121,14 @@ func DefaultStatefulSet(set *StatefulSet) []FieldError {
 	set.Namespace = cmp.Or(set.Namespace, "default")
 	s := &set.Spec
 	s.PodManagementPolicy, s.UpdateStrategy.Type = cmp.Or(s.PodManagementPolicy, OrderedReady), cmp.Or(s.UpdateStrategy.Type, RollingUpdate)
+	if u := &s.UpdateStrategy; u.Type == RollingUpdate {
+		u.MaxUnavailable = cmp.Or(u.MaxUnavailable, &IntOrPercent{Value: 1})
+	}
 	s.RevisionHistoryLimit = cmp.Or(s.RevisionHistoryLimit, new(int32(DefaultRevisionHistoryLimit)))
 	for i := range s.VolumeClaimTemplates {
 		defaultClaimSpec(&s.VolumeClaimTemplates[i].Spec)
 	}
-	return defaultTemplate(&s.Template)
+	return defaultTemplate("spec.template", &s.Template)
 }
 
 // ValidateStatefulSet validates a StatefulSet after defaulting.

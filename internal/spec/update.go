@@ -41,7 +41,7 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 var kubernetesNames = map[string]string{
 	"PodSpec.TerminationGrace": "terminationGracePeriodSeconds", "PodSpec.Security": "securityContext",
 	"PodSpec.ActiveDeadline": "activeDeadlineSeconds", "Container.TTY": "tty",
-	"PodSecurity.FSGroup": "fsGroup", "PodSecurity.Seccomp": "seccompProfile.type",
+	"PodSecurity.FSGroupOnRootMismatch": "fsGroupChangePolicy", "PodSecurity.FSGroup": "fsGroup", "PodSecurity.Seccomp": "seccompProfile.type",
 	"Container.Security": "securityContext", "ContainerSecurity.Seccomp": "seccompProfile.type",
 	"ContainerSecurity.AddCapabilities": "capabilities.add", "ContainerSecurity.DropCapabilities": "capabilities.drop",
 	"Container.Mounts": "volumeMounts", "Container.Liveness": "livenessProbe", "Container.Readiness": "readinessProbe",

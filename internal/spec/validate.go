@@ -214,33 +214,40 @@ func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	return c.errs
 }
 
-// workload validates the fields that all workloads have.
+// workload validates the fields that all workloads with long-running pods have.
 func (c *checker) workload(kind string, m *Meta, replicas int32, selector *Selector, t *PodTemplate) {
-	for _, key := range []string{AnnotationFailover, AnnotationProbeOverride} {
-		if m.Annotations[key] != "" && m.Annotations[key] != t.Annotations[key] {
-			c.warn("metadata.annotations["+key+"]", "has no effect here; set it in spec.template.metadata.annotations")
-		}
-	}
-	if replicas < 0 {
-		c.add("spec.replicas", Invalid, replicas, "must be greater than or equal to 0")
-	} else if replicas > maxReplicas {
-		c.add("spec.replicas", Invalid, replicas, fmt.Sprintf("must be at most %d", maxReplicas))
-	}
+	c.podCount("spec.replicas", replicas)
 	c.selector("spec.selector", selector)
 	if selector.Empty() {
 		c.add("spec.selector", Required, nil, "")
 	} else if !selector.Matches(t.Labels) {
 		c.add("spec.template.metadata.labels", Invalid, nil, "`selector` does not match template `labels`")
 	}
-	c.labels("spec.template.metadata.labels", t.Labels)
-	c.annotations("spec.template.metadata.annotations", t.Annotations)
-	c.failover("spec.template.metadata.annotations", t.Annotations)
-	c.noRestartLimit("spec.template.metadata.annotations", t.Annotations)
 	c.oneOf("spec.template.spec.restartPolicy", string(t.Spec.RestartPolicy), string(RestartAlways))
 	if t.Spec.ActiveDeadline != 0 {
 		c.add("spec.template.spec.activeDeadlineSeconds", Forbidden, nil, "activeDeadlineSeconds in a "+kind+" is not supported")
 	}
-	c.podSpec("spec.template.spec", &t.Spec)
+	c.template("spec.template", m, t)
+}
+
+func (c *checker) podCount(at string, n int32) {
+	if c.nonNegative(at, int64(n)); n > maxReplicas {
+		c.add(at, Invalid, n, fmt.Sprintf("must be at most %d", maxReplicas))
+	}
+}
+
+// template validates the pod template of the workload with the metadata m.
+func (c *checker) template(at string, m *Meta, t *PodTemplate) {
+	for _, key := range []string{AnnotationFailover, AnnotationProbeOverride} {
+		if m.Annotations[key] != "" && m.Annotations[key] != t.Annotations[key] {
+			c.warn("metadata.annotations["+key+"]", "has no effect here; set it in "+at+".metadata.annotations")
+		}
+	}
+	c.labels(at+".metadata.labels", t.Labels)
+	c.annotations(at+".metadata.annotations", t.Annotations)
+	c.failover(at+".metadata.annotations", t.Annotations)
+	c.noRestartLimit(at+".metadata.annotations", t.Annotations)
+	c.podSpec(at+".spec", &t.Spec)
 }
 
 // ValidateNode validates a node's metadata and taints.
@@ -276,6 +283,12 @@ func (c *checker) meta(at string, m *Meta, namespaced bool) {
 	}
 	if namespaced {
 		c.syntax(at+".namespace", m.Namespace, checkDNSLabel)
+	}
+	if m.GenerateName != "" && checkSubdomain(m.GenerateName+"x") != "" {
+		c.add(at+".generateName", Invalid, m.GenerateName, checkSubdomain(m.GenerateName+"x"))
+	}
+	if size := len(strings.Join(m.Quantities, " ")); size > maxAnnotations {
+		c.add(at+".quantities", TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
 	}
 	c.labels(at+".labels", m.Labels)
 	c.annotations(at+".annotations", m.Annotations)

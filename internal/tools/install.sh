@@ -2,6 +2,7 @@
 # Installs the missing system dependencies of the tests: a C compiler for the race detector, musl as a second resolver, git for
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
 # mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
+# PostgreSQL for shared volumes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, iproute2 and curl for checks,
 # Chromium and axe-core for the page and for load tests' reports, grpcurl, Python and protoc for the examples of the API,
@@ -20,6 +21,7 @@ need fsfreeze util-linux
 need systemd-analyze systemd
 need busybox busybox-static
 need redis-server redis-server
+[ -n "$(find /usr/lib/postgresql -name initdb 2>/dev/null)" ] || packages="$packages postgresql"
 need node nodejs
 need npm npm
 need chromium "chromium fonts-dejavu-core"
@@ -69,6 +71,6 @@ fi
 DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends $packages
 # Keep the newly installed servers from starting at the next boot.
 for package in $packages; do
-	case $package in nginx | postfix | prometheus* | redis-server) systemctl disable "$package" ;; esac
+	case $package in nginx | postfix | postgresql | prometheus* | redis-server) systemctl disable "$package" ;; esac
 done
 install_axe

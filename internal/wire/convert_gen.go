@@ -49,6 +49,8 @@ func (c *decoding) binding(context *parser, source *v11.Binding) *spec.Binding {
 		specBinding.Cause = (*source).Cause
 		specBinding.DataDirID = (*source).DataDirId
 		specBinding.Owner = (*source).Owner
+		specBinding.SharedClaims = (*source).SharedClaims
+		specBinding.LateWrites = (*source).LateWrites
 		pSpecBinding = &specBinding
 	}
 	return pSpecBinding
@@ -263,6 +265,55 @@ func (c *decoding) containerState(context *parser, source *v11.ContainerState) s
 	}
 	return specContainerState
 }
+func (c *decoding) cronJob(context *parser, source *v11.CronJob) *spec.CronJob {
+	var pSpecCronJob *spec.CronJob
+	if source != nil {
+		var specCronJob spec.CronJob
+		specCronJob.Meta = c.meta(context, (*source).Meta)
+		specCronJob.Spec = c.pMusterv1CronJobSpecToSpecCronJobSpec((*source).Spec, context)
+		specCronJob.Status = c.pMusterv1CronJobStatusToSpecCronJobStatus((*source).Status, context)
+		pSpecCronJob = &specCronJob
+	}
+	return pSpecCronJob
+}
+func (c *decoding) cronJobStatus(context *parser, source *v11.CronJobStatus) *spec.CronJobStatus {
+	var pSpecCronJobStatus *spec.CronJobStatus
+	if source != nil {
+		var specCronJobStatus spec.CronJobStatus
+		specCronJobStatus.Active = (*source).Active
+		specCronJobStatus.LastScheduleTime = decodeTime(context, (*source).LastScheduleTime)
+		specCronJobStatus.LastSuccessfulTime = decodeTime(context, (*source).LastSuccessfulTime)
+		pSpecCronJobStatus = &specCronJobStatus
+	}
+	return pSpecCronJobStatus
+}
+func (c *decoding) daemonSet(context *parser, source *v11.DaemonSet) *spec.DaemonSet {
+	var pSpecDaemonSet *spec.DaemonSet
+	if source != nil {
+		var specDaemonSet spec.DaemonSet
+		specDaemonSet.Meta = c.meta(context, (*source).Meta)
+		specDaemonSet.Spec = c.pMusterv1DaemonSetSpecToSpecDaemonSetSpec((*source).Spec, context)
+		specDaemonSet.Status = c.pMusterv1DaemonSetStatusToSpecDaemonSetStatus((*source).Status)
+		pSpecDaemonSet = &specDaemonSet
+	}
+	return pSpecDaemonSet
+}
+func (c *decoding) daemonSetStatus(context *parser, source *v11.DaemonSetStatus) *spec.DaemonSetStatus {
+	var pSpecDaemonSetStatus *spec.DaemonSetStatus
+	if source != nil {
+		var specDaemonSetStatus spec.DaemonSetStatus
+		specDaemonSetStatus.ObservedGeneration = (*source).ObservedGeneration
+		specDaemonSetStatus.DesiredNumberScheduled = (*source).DesiredNumberScheduled
+		specDaemonSetStatus.NumberMisscheduled = (*source).NumberMisscheduled
+		specDaemonSetStatus.CurrentNumberScheduled = (*source).CurrentNumberScheduled
+		specDaemonSetStatus.UpdatedNumberScheduled = (*source).UpdatedNumberScheduled
+		specDaemonSetStatus.NumberReady = (*source).NumberReady
+		specDaemonSetStatus.NumberAvailable = (*source).NumberAvailable
+		specDaemonSetStatus.Revision = (*source).Revision
+		pSpecDaemonSetStatus = &specDaemonSetStatus
+	}
+	return pSpecDaemonSetStatus
+}
 func (c *decoding) deployment(context *parser, source *v11.Deployment) *spec.Deployment {
 	var pSpecDeployment *spec.Deployment
 	if source != nil {
@@ -410,6 +461,45 @@ func (c *decoding) hook(context *parser, source *v11.Hook) *spec.Hook {
 	}
 	return pSpecHook
 }
+func (c *decoding) job(context *parser, source *v11.Job) *spec.Job {
+	var pSpecJob *spec.Job
+	if source != nil {
+		var specJob spec.Job
+		specJob.Meta = c.meta(context, (*source).Meta)
+		specJob.Spec = c.pMusterv1JobSpecToSpecJobSpec((*source).Spec, context)
+		specJob.Status = c.pMusterv1JobStatusToSpecJobStatus((*source).Status, context)
+		pSpecJob = &specJob
+	}
+	return pSpecJob
+}
+func (c *decoding) jobStatus(context *parser, source *v11.JobStatus) *spec.JobStatus {
+	var pSpecJobStatus *spec.JobStatus
+	if source != nil {
+		var specJobStatus spec.JobStatus
+		specJobStatus.ObservedGeneration = (*source).ObservedGeneration
+		if (*source).Conditions != nil {
+			specJobStatus.Conditions = make([]spec.Condition, len((*source).Conditions))
+			for i := 0; i < len((*source).Conditions); i++ {
+				specJobStatus.Conditions[i] = c.pMusterv1ConditionToSpecCondition((*source).Conditions[i], context)
+			}
+		}
+		specJobStatus.StartTime = decodeTime(context, (*source).StartTime)
+		specJobStatus.CompletionTime = decodeTime(context, (*source).CompletionTime)
+		specJobStatus.Active = (*source).Active
+		specJobStatus.Ready = (*source).Ready
+		specJobStatus.Terminating = (*source).Terminating
+		specJobStatus.Succeeded = (*source).Succeeded
+		specJobStatus.Failed = (*source).Failed
+		specJobStatus.CompletedIndexes = (*source).CompletedIndexes
+		specJobStatus.Failures = (*source).Failures
+		specJobStatus.ConsecutiveFailures = (*source).ConsecutiveFailures
+		specJobStatus.RetryTime = decodeTime(context, (*source).RetryTime)
+		specJobStatus.NextPod = (*source).NextPod
+		specJobStatus.UncountedPods = (*source).UncountedPods
+		pSpecJobStatus = &specJobStatus
+	}
+	return pSpecJobStatus
+}
 func (c *decoding) leadership(context *parser, source *v11.Leadership) *spec.Leadership {
 	var pSpecLeadership *spec.Leadership
 	if source != nil {
@@ -425,6 +515,7 @@ func (c *decoding) meta(context *parser, source *v11.ObjectMeta) spec.Meta {
 	if source != nil {
 		specMeta.Namespace = (*source).Namespace
 		specMeta.Name = (*source).Name
+		specMeta.GenerateName = (*source).GenerateName
 		specMeta.UID = (*source).Uid
 		specMeta.Labels = (*source).Labels
 		specMeta.Annotations = (*source).Annotations
@@ -434,6 +525,7 @@ func (c *decoding) meta(context *parser, source *v11.ObjectMeta) spec.Meta {
 		specMeta.Owner = c.pMusterv1OwnerReferenceToPSpecOwnerRef((*source).Owner)
 		specMeta.Generation = (*source).Generation
 		specMeta.Revision = (*source).Revision
+		specMeta.Quantities = (*source).Quantities
 	}
 	return specMeta
 }
@@ -491,6 +583,7 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.ServiceProxyUnavailable = (*source).ServiceProxyUnavailable
 		specNodeInfo.BootID = (*source).BootId
 		specNodeInfo.Volumes = (*source).Volumes
+		specNodeInfo.Shared = c.pMusterv1SharedStorageToSpecSharedStorage((*source).Shared)
 		specNodeInfo.DataDirID = (*source).DataDirId
 		specNodeInfo.Version = (*source).Version
 		specNodeInfo.OS = (*source).Os
@@ -559,6 +652,7 @@ func (c *decoding) pAgentv1AssignedVolumeToSpecAssignedVolume(source *v1.Assigne
 		specAssignedVolume.UID = (*source).Uid
 		specAssignedVolume.Create = (*source).Create
 		specAssignedVolume.StorageBytes = (*source).StorageBytes
+		specAssignedVolume.SharedID = (*source).SharedId
 	}
 	return specAssignedVolume
 }
@@ -786,6 +880,63 @@ func (c *decoding) pMusterv1ContainerWaitingToPSpecWaiting(source *v11.Container
 		pSpecWaiting = &specWaiting
 	}
 	return pSpecWaiting
+}
+func (c *decoding) pMusterv1CronJobSpecToSpecCronJobSpec(source *v11.CronJobSpec, context *parser) spec.CronJobSpec {
+	var specCronJobSpec spec.CronJobSpec
+	if source != nil {
+		specCronJobSpec.Schedule = (*source).Schedule
+		specCronJobSpec.TimeZone = (*source).TimeZone
+		specCronJobSpec.ConcurrencyPolicy = decodeConcurrency(context, (*source).ConcurrencyPolicy)
+		specCronJobSpec.StartingDeadline = decodeOptionalDuration(context, (*source).StartingDeadline)
+		specCronJobSpec.Suspend = (*source).Suspend
+		specCronJobSpec.SuccessfulJobsHistoryLimit = (*source).SuccessfulJobsHistoryLimit
+		specCronJobSpec.FailedJobsHistoryLimit = (*source).FailedJobsHistoryLimit
+		specCronJobSpec.JobTemplate = c.pMusterv1JobTemplateToSpecJobTemplate((*source).JobTemplate, context)
+	}
+	return specCronJobSpec
+}
+func (c *decoding) pMusterv1CronJobStatusToSpecCronJobStatus(source *v11.CronJobStatus, context *parser) spec.CronJobStatus {
+	var specCronJobStatus spec.CronJobStatus
+	if source != nil {
+		specCronJobStatus.Active = (*source).Active
+		specCronJobStatus.LastScheduleTime = decodeTime(context, (*source).LastScheduleTime)
+		specCronJobStatus.LastSuccessfulTime = decodeTime(context, (*source).LastSuccessfulTime)
+	}
+	return specCronJobStatus
+}
+func (c *decoding) pMusterv1DaemonSetSpecToSpecDaemonSetSpec(source *v11.DaemonSetSpec, context *parser) spec.DaemonSetSpec {
+	var specDaemonSetSpec spec.DaemonSetSpec
+	if source != nil {
+		specDaemonSetSpec.Selector = c.selector(context, (*source).Selector)
+		specDaemonSetSpec.Template = c.template(context, (*source).Template)
+		specDaemonSetSpec.UpdateStrategy = c.pMusterv1DaemonSetUpdateStrategyToSpecDaemonSetUpdateStrategy((*source).UpdateStrategy, context)
+		specDaemonSetSpec.MinReady = decodeDuration(context, (*source).MinReady)
+		specDaemonSetSpec.RevisionHistoryLimit = (*source).RevisionHistoryLimit
+	}
+	return specDaemonSetSpec
+}
+func (c *decoding) pMusterv1DaemonSetStatusToSpecDaemonSetStatus(source *v11.DaemonSetStatus) spec.DaemonSetStatus {
+	var specDaemonSetStatus spec.DaemonSetStatus
+	if source != nil {
+		specDaemonSetStatus.ObservedGeneration = (*source).ObservedGeneration
+		specDaemonSetStatus.DesiredNumberScheduled = (*source).DesiredNumberScheduled
+		specDaemonSetStatus.NumberMisscheduled = (*source).NumberMisscheduled
+		specDaemonSetStatus.CurrentNumberScheduled = (*source).CurrentNumberScheduled
+		specDaemonSetStatus.UpdatedNumberScheduled = (*source).UpdatedNumberScheduled
+		specDaemonSetStatus.NumberReady = (*source).NumberReady
+		specDaemonSetStatus.NumberAvailable = (*source).NumberAvailable
+		specDaemonSetStatus.Revision = (*source).Revision
+	}
+	return specDaemonSetStatus
+}
+func (c *decoding) pMusterv1DaemonSetUpdateStrategyToSpecDaemonSetUpdateStrategy(source *v11.DaemonSetUpdateStrategy, context *parser) spec.DaemonSetUpdateStrategy {
+	var specDaemonSetUpdateStrategy spec.DaemonSetUpdateStrategy
+	if source != nil {
+		specDaemonSetUpdateStrategy.Type = decodeDaemonUpdate(context, (*source).Type)
+		specDaemonSetUpdateStrategy.MaxUnavailable = decodeIntOrPercent((*source).MaxUnavailable)
+		specDaemonSetUpdateStrategy.MaxSurge = decodeIntOrPercent((*source).MaxSurge)
+	}
+	return specDaemonSetUpdateStrategy
 }
 func (c *decoding) pMusterv1DeploymentStrategyToSpecStrategy(source *v11.DeploymentStrategy, context *parser) spec.Strategy {
 	var specStrategy spec.Strategy
@@ -1023,6 +1174,55 @@ func (c *decoding) pMusterv1HttpHeaderToSpecHeader(source *v11.HttpHeader) spec.
 	}
 	return specHeader
 }
+func (c *decoding) pMusterv1JobSpecToSpecJobSpec(source *v11.JobSpec, context *parser) spec.JobSpec {
+	var specJobSpec spec.JobSpec
+	if source != nil {
+		specJobSpec.Template = c.template(context, (*source).Template)
+		specJobSpec.Parallelism = (*source).Parallelism
+		specJobSpec.Completions = (*source).Completions
+		specJobSpec.Indexed = (*source).Indexed
+		specJobSpec.BackoffLimit = (*source).BackoffLimit
+		specJobSpec.ActiveDeadline = decodeOptionalDuration(context, (*source).ActiveDeadline)
+		specJobSpec.TTLAfterFinished = decodeOptionalDuration(context, (*source).TtlAfterFinished)
+		specJobSpec.Suspend = (*source).Suspend
+	}
+	return specJobSpec
+}
+func (c *decoding) pMusterv1JobStatusToSpecJobStatus(source *v11.JobStatus, context *parser) spec.JobStatus {
+	var specJobStatus spec.JobStatus
+	if source != nil {
+		specJobStatus.ObservedGeneration = (*source).ObservedGeneration
+		if (*source).Conditions != nil {
+			specJobStatus.Conditions = make([]spec.Condition, len((*source).Conditions))
+			for i := 0; i < len((*source).Conditions); i++ {
+				specJobStatus.Conditions[i] = c.pMusterv1ConditionToSpecCondition((*source).Conditions[i], context)
+			}
+		}
+		specJobStatus.StartTime = decodeTime(context, (*source).StartTime)
+		specJobStatus.CompletionTime = decodeTime(context, (*source).CompletionTime)
+		specJobStatus.Active = (*source).Active
+		specJobStatus.Ready = (*source).Ready
+		specJobStatus.Terminating = (*source).Terminating
+		specJobStatus.Succeeded = (*source).Succeeded
+		specJobStatus.Failed = (*source).Failed
+		specJobStatus.CompletedIndexes = (*source).CompletedIndexes
+		specJobStatus.Failures = (*source).Failures
+		specJobStatus.ConsecutiveFailures = (*source).ConsecutiveFailures
+		specJobStatus.RetryTime = decodeTime(context, (*source).RetryTime)
+		specJobStatus.NextPod = (*source).NextPod
+		specJobStatus.UncountedPods = (*source).UncountedPods
+	}
+	return specJobStatus
+}
+func (c *decoding) pMusterv1JobTemplateToSpecJobTemplate(source *v11.JobTemplate, context *parser) spec.JobTemplate {
+	var specJobTemplate spec.JobTemplate
+	if source != nil {
+		specJobTemplate.Labels = (*source).Labels
+		specJobTemplate.Annotations = (*source).Annotations
+		specJobTemplate.Spec = c.pMusterv1JobSpecToSpecJobSpec((*source).Spec, context)
+	}
+	return specJobTemplate
+}
 func (c *decoding) pMusterv1JsonAssertionToSpecJSONAssertion(source *v11.JsonAssertion) spec.JSONAssertion {
 	var specJSONAssertion spec.JSONAssertion
 	if source != nil {
@@ -1178,6 +1378,7 @@ func (c *decoding) pMusterv1PodSecurityToSpecPodSecurity(source *v11.PodSecurity
 		specPodSecurity.RunAsNonRoot = (*source).RunAsNonRoot
 		specPodSecurity.SupplementalGroups = (*source).SupplementalGroups
 		specPodSecurity.FSGroup = (*source).FsGroup
+		specPodSecurity.FSGroupOnRootMismatch = (*source).FsGroupOnRootMismatch
 		specPodSecurity.Seccomp = decodeSeccompProfile(context, (*source).Seccomp)
 		if (*source).Sysctls != nil {
 			specPodSecurity.Sysctls = make([]spec.Sysctl, len((*source).Sysctls))
@@ -1282,6 +1483,16 @@ func (c *decoding) pMusterv1SecretKeyRefToPSpecSecretKeyRef(source *v11.SecretKe
 		pSpecSecretKeyRef = &specSecretKeyRef
 	}
 	return pSpecSecretKeyRef
+}
+func (c *decoding) pMusterv1SharedStorageToSpecSharedStorage(source *v11.SharedStorage) spec.SharedStorage {
+	var specSharedStorage spec.SharedStorage
+	if source != nil {
+		specSharedStorage.ID = (*source).Id
+		specSharedStorage.LateWrites = (*source).LateWrites
+		specSharedStorage.Problem = (*source).Problem
+		specSharedStorage.Deleted = (*source).Deleted
+	}
+	return specSharedStorage
 }
 func (c *decoding) pMusterv1SleepActionToPSpecSleepAction(source *v11.SleepAction, context *parser) *spec.SleepAction {
 	var pSpecSleepAction *spec.SleepAction
@@ -1406,6 +1617,7 @@ func (c *decoding) persistentVolume(context *parser, source *v11.PersistentVolum
 	if source != nil {
 		var specPersistentVolume spec.PersistentVolume
 		specPersistentVolume.Node = (*source).Node
+		specPersistentVolume.SharedID = (*source).SharedId
 		specPersistentVolume.DataDirID = (*source).DataDirId
 		specPersistentVolume.Released = (*source).Released
 		pSpecPersistentVolume = &specPersistentVolume
@@ -1832,6 +2044,8 @@ func (c *encoding) binding(source *spec.Binding) *v11.Binding {
 		musterv1Binding.Cause = (*source).Cause
 		musterv1Binding.DataDirId = (*source).DataDirID
 		musterv1Binding.Owner = (*source).Owner
+		musterv1Binding.SharedClaims = (*source).SharedClaims
+		musterv1Binding.LateWrites = (*source).LateWrites
 		pMusterv1Binding = &musterv1Binding
 	}
 	return pMusterv1Binding
@@ -2115,6 +2329,64 @@ func (c *encoding) containerSecurity(source *spec.ContainerSecurity) *v11.Contai
 	}
 	return pMusterv1ContainerSecurity
 }
+func (c *encoding) cronJob(source *spec.CronJob) *v11.CronJob {
+	var pMusterv1CronJob *v11.CronJob
+	if source != nil {
+		var musterv1CronJob v11.CronJob
+		musterv1CronJob.Meta = c.meta((*source).Meta)
+		musterv1CronJob.Spec = c.specCronJobSpecToPMusterv1CronJobSpec((*source).Spec)
+		musterv1CronJob.Status = c.specCronJobStatusToPMusterv1CronJobStatus((*source).Status)
+		pMusterv1CronJob = &musterv1CronJob
+	}
+	return pMusterv1CronJob
+}
+func (c *encoding) cronJobStatus(source *spec.CronJobStatus) *v11.CronJobStatus {
+	var pMusterv1CronJobStatus *v11.CronJobStatus
+	if source != nil {
+		var musterv1CronJobStatus v11.CronJobStatus
+		musterv1CronJobStatus.Active = (*source).Active
+		musterv1CronJobStatus.LastScheduleTime = encodeTime((*source).LastScheduleTime)
+		musterv1CronJobStatus.LastSuccessfulTime = encodeTime((*source).LastSuccessfulTime)
+		pMusterv1CronJobStatus = &musterv1CronJobStatus
+	}
+	return pMusterv1CronJobStatus
+}
+func (c *encoding) daemonSet(source *spec.DaemonSet) *v11.DaemonSet {
+	var pMusterv1DaemonSet *v11.DaemonSet
+	if source != nil {
+		var musterv1DaemonSet v11.DaemonSet
+		musterv1DaemonSet.Meta = c.meta((*source).Meta)
+		musterv1DaemonSet.Spec = c.daemonSetSpec((*source).Spec)
+		musterv1DaemonSet.Status = c.specDaemonSetStatusToPMusterv1DaemonSetStatus((*source).Status)
+		pMusterv1DaemonSet = &musterv1DaemonSet
+	}
+	return pMusterv1DaemonSet
+}
+func (c *encoding) daemonSetSpec(source spec.DaemonSetSpec) *v11.DaemonSetSpec {
+	var musterv1DaemonSetSpec v11.DaemonSetSpec
+	musterv1DaemonSetSpec.Selector = encodeSelector(source.Selector)
+	musterv1DaemonSetSpec.Template = c.specPodTemplateToPMusterv1PodTemplate(source.Template)
+	musterv1DaemonSetSpec.UpdateStrategy = c.specDaemonSetUpdateStrategyToPMusterv1DaemonSetUpdateStrategy(source.UpdateStrategy)
+	musterv1DaemonSetSpec.MinReady = unsetIfZero(source.MinReady)
+	musterv1DaemonSetSpec.RevisionHistoryLimit = source.RevisionHistoryLimit
+	return &musterv1DaemonSetSpec
+}
+func (c *encoding) daemonSetStatus(source *spec.DaemonSetStatus) *v11.DaemonSetStatus {
+	var pMusterv1DaemonSetStatus *v11.DaemonSetStatus
+	if source != nil {
+		var musterv1DaemonSetStatus v11.DaemonSetStatus
+		musterv1DaemonSetStatus.ObservedGeneration = (*source).ObservedGeneration
+		musterv1DaemonSetStatus.DesiredNumberScheduled = (*source).DesiredNumberScheduled
+		musterv1DaemonSetStatus.NumberMisscheduled = (*source).NumberMisscheduled
+		musterv1DaemonSetStatus.CurrentNumberScheduled = (*source).CurrentNumberScheduled
+		musterv1DaemonSetStatus.UpdatedNumberScheduled = (*source).UpdatedNumberScheduled
+		musterv1DaemonSetStatus.NumberReady = (*source).NumberReady
+		musterv1DaemonSetStatus.NumberAvailable = (*source).NumberAvailable
+		musterv1DaemonSetStatus.Revision = (*source).Revision
+		pMusterv1DaemonSetStatus = &musterv1DaemonSetStatus
+	}
+	return pMusterv1DaemonSetStatus
+}
 func (c *encoding) deployment(source *spec.Deployment) *v11.Deployment {
 	var pMusterv1Deployment *v11.Deployment
 	if source != nil {
@@ -2287,6 +2559,45 @@ func (c *encoding) http(source *spec.HTTPAction) *v11.HttpGetAction {
 	}
 	return pMusterv1HttpGetAction
 }
+func (c *encoding) job(source *spec.Job) *v11.Job {
+	var pMusterv1Job *v11.Job
+	if source != nil {
+		var musterv1Job v11.Job
+		musterv1Job.Meta = c.meta((*source).Meta)
+		musterv1Job.Spec = c.specJobSpecToPMusterv1JobSpec((*source).Spec)
+		musterv1Job.Status = c.specJobStatusToPMusterv1JobStatus((*source).Status)
+		pMusterv1Job = &musterv1Job
+	}
+	return pMusterv1Job
+}
+func (c *encoding) jobStatus(source *spec.JobStatus) *v11.JobStatus {
+	var pMusterv1JobStatus *v11.JobStatus
+	if source != nil {
+		var musterv1JobStatus v11.JobStatus
+		musterv1JobStatus.ObservedGeneration = (*source).ObservedGeneration
+		if (*source).Conditions != nil {
+			musterv1JobStatus.Conditions = make([]*v11.Condition, len((*source).Conditions))
+			for i := 0; i < len((*source).Conditions); i++ {
+				musterv1JobStatus.Conditions[i] = c.specConditionToPMusterv1Condition((*source).Conditions[i])
+			}
+		}
+		musterv1JobStatus.StartTime = encodeTime((*source).StartTime)
+		musterv1JobStatus.CompletionTime = encodeTime((*source).CompletionTime)
+		musterv1JobStatus.Active = (*source).Active
+		musterv1JobStatus.Ready = (*source).Ready
+		musterv1JobStatus.Terminating = (*source).Terminating
+		musterv1JobStatus.Succeeded = (*source).Succeeded
+		musterv1JobStatus.Failed = (*source).Failed
+		musterv1JobStatus.CompletedIndexes = (*source).CompletedIndexes
+		musterv1JobStatus.Failures = (*source).Failures
+		musterv1JobStatus.ConsecutiveFailures = (*source).ConsecutiveFailures
+		musterv1JobStatus.RetryTime = encodeTime((*source).RetryTime)
+		musterv1JobStatus.NextPod = (*source).NextPod
+		musterv1JobStatus.UncountedPods = (*source).UncountedPods
+		pMusterv1JobStatus = &musterv1JobStatus
+	}
+	return pMusterv1JobStatus
+}
 func (c *encoding) leadership(source *spec.Leadership) *v11.Leadership {
 	var pMusterv1Leadership *v11.Leadership
 	if source != nil {
@@ -2321,6 +2632,8 @@ func (c *encoding) meta(source spec.Meta) *v11.ObjectMeta {
 	musterv1ObjectMeta.Owner = c.pSpecOwnerRefToPMusterv1OwnerReference(source.Owner)
 	musterv1ObjectMeta.Generation = source.Generation
 	musterv1ObjectMeta.Revision = source.Revision
+	musterv1ObjectMeta.GenerateName = source.GenerateName
+	musterv1ObjectMeta.Quantities = source.Quantities
 	return &musterv1ObjectMeta
 }
 func (c *encoding) node(source *spec.Node) *v11.Node {
@@ -2397,6 +2710,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.Outpost = (*source).Outpost
 		musterv1NodeInfo.MissingCapabilities = (*source).MissingCapabilities
 		musterv1NodeInfo.Volumes = (*source).Volumes
+		musterv1NodeInfo.Shared = encodeSharedStorage((*source).Shared)
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo
@@ -2631,6 +2945,7 @@ func (c *encoding) persistentVolume(source *spec.PersistentVolume) *v11.Persiste
 		musterv1PersistentVolume.Node = (*source).Node
 		musterv1PersistentVolume.DataDirId = (*source).DataDirID
 		musterv1PersistentVolume.Released = (*source).Released
+		musterv1PersistentVolume.SharedId = (*source).SharedID
 		pMusterv1PersistentVolume = &musterv1PersistentVolume
 	}
 	return pMusterv1PersistentVolume
@@ -2681,6 +2996,7 @@ func (c *encoding) podSecurity(source *spec.PodSecurity) *v11.PodSecurity {
 				musterv1PodSecurity.Sysctls[i] = c.specSysctlToPMusterv1Sysctl((*source).Sysctls[i])
 			}
 		}
+		musterv1PodSecurity.FsGroupOnRootMismatch = (*source).FSGroupOnRootMismatch
 		pMusterv1PodSecurity = &musterv1PodSecurity
 	}
 	return pMusterv1PodSecurity
@@ -2950,6 +3266,18 @@ func (c *encoding) serviceSpec(source spec.ServiceSpec) *v11.ServiceSpec {
 	musterv1ServiceSpec.ExternalTrafficPolicy = encodeTrafficPolicy(source.ExternalPolicy)
 	return &musterv1ServiceSpec
 }
+func (c *encoding) sharedStorage(source *spec.SharedStorage) *v11.SharedStorage {
+	var pMusterv1SharedStorage *v11.SharedStorage
+	if source != nil {
+		var musterv1SharedStorage v11.SharedStorage
+		musterv1SharedStorage.Id = (*source).ID
+		musterv1SharedStorage.LateWrites = (*source).LateWrites
+		musterv1SharedStorage.Problem = (*source).Problem
+		musterv1SharedStorage.Deleted = (*source).Deleted
+		pMusterv1SharedStorage = &musterv1SharedStorage
+	}
+	return pMusterv1SharedStorage
+}
 func (c *encoding) sleep(source *spec.SleepAction) *v11.SleepAction {
 	var pMusterv1SleepAction *v11.SleepAction
 	if source != nil {
@@ -2965,6 +3293,7 @@ func (c *encoding) specAssignedVolumeToPAgentv1AssignedVolume(source spec.Assign
 	agentv1AssignedVolume.Uid = source.UID
 	agentv1AssignedVolume.Create = source.Create
 	agentv1AssignedVolume.StorageBytes = source.StorageBytes
+	agentv1AssignedVolume.SharedId = source.SharedID
 	return &agentv1AssignedVolume
 }
 func (c *encoding) specCheckDayToPMusterv1CheckDay(source spec.CheckDay) *v11.CheckDay {
@@ -3052,11 +3381,49 @@ func (c *encoding) specContainerStatusToPMusterv1ContainerStatus(source spec.Con
 	musterv1ContainerStatus.ImageId = source.ImageID
 	return &musterv1ContainerStatus
 }
+func (c *encoding) specCronJobSpecToPMusterv1CronJobSpec(source spec.CronJobSpec) *v11.CronJobSpec {
+	var musterv1CronJobSpec v11.CronJobSpec
+	musterv1CronJobSpec.Schedule = source.Schedule
+	musterv1CronJobSpec.TimeZone = source.TimeZone
+	musterv1CronJobSpec.ConcurrencyPolicy = encodeConcurrency(source.ConcurrencyPolicy)
+	musterv1CronJobSpec.StartingDeadline = encodeOptionalDuration(source.StartingDeadline)
+	musterv1CronJobSpec.Suspend = source.Suspend
+	musterv1CronJobSpec.SuccessfulJobsHistoryLimit = source.SuccessfulJobsHistoryLimit
+	musterv1CronJobSpec.FailedJobsHistoryLimit = source.FailedJobsHistoryLimit
+	musterv1CronJobSpec.JobTemplate = c.specJobTemplateToPMusterv1JobTemplate(source.JobTemplate)
+	return &musterv1CronJobSpec
+}
+func (c *encoding) specCronJobStatusToPMusterv1CronJobStatus(source spec.CronJobStatus) *v11.CronJobStatus {
+	var musterv1CronJobStatus v11.CronJobStatus
+	musterv1CronJobStatus.Active = source.Active
+	musterv1CronJobStatus.LastScheduleTime = encodeTime(source.LastScheduleTime)
+	musterv1CronJobStatus.LastSuccessfulTime = encodeTime(source.LastSuccessfulTime)
+	return &musterv1CronJobStatus
+}
 func (c *encoding) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v11.DnsOption {
 	var musterv1DnsOption v11.DnsOption
 	musterv1DnsOption.Name = source.Name
 	musterv1DnsOption.Value = source.Value
 	return &musterv1DnsOption
+}
+func (c *encoding) specDaemonSetStatusToPMusterv1DaemonSetStatus(source spec.DaemonSetStatus) *v11.DaemonSetStatus {
+	var musterv1DaemonSetStatus v11.DaemonSetStatus
+	musterv1DaemonSetStatus.ObservedGeneration = source.ObservedGeneration
+	musterv1DaemonSetStatus.DesiredNumberScheduled = source.DesiredNumberScheduled
+	musterv1DaemonSetStatus.NumberMisscheduled = source.NumberMisscheduled
+	musterv1DaemonSetStatus.CurrentNumberScheduled = source.CurrentNumberScheduled
+	musterv1DaemonSetStatus.UpdatedNumberScheduled = source.UpdatedNumberScheduled
+	musterv1DaemonSetStatus.NumberReady = source.NumberReady
+	musterv1DaemonSetStatus.NumberAvailable = source.NumberAvailable
+	musterv1DaemonSetStatus.Revision = source.Revision
+	return &musterv1DaemonSetStatus
+}
+func (c *encoding) specDaemonSetUpdateStrategyToPMusterv1DaemonSetUpdateStrategy(source spec.DaemonSetUpdateStrategy) *v11.DaemonSetUpdateStrategy {
+	var musterv1DaemonSetUpdateStrategy v11.DaemonSetUpdateStrategy
+	musterv1DaemonSetUpdateStrategy.Type = encodeDaemonUpdate(source.Type)
+	musterv1DaemonSetUpdateStrategy.MaxUnavailable = encodeIntOrPercent(source.MaxUnavailable)
+	musterv1DaemonSetUpdateStrategy.MaxSurge = encodeIntOrPercent(source.MaxSurge)
+	return &musterv1DaemonSetUpdateStrategy
 }
 func (c *encoding) specEndpointPortToPMusterv1EndpointPort(source spec.EndpointPort) *v11.EndpointPort {
 	var musterv1EndpointPort v11.EndpointPort
@@ -3145,6 +3512,49 @@ func (c *encoding) specJSONAssertionToPMusterv1JsonAssertion(source spec.JSONAss
 	musterv1JsonAssertion.Path = source.Path
 	musterv1JsonAssertion.Equals = source.Equals
 	return &musterv1JsonAssertion
+}
+func (c *encoding) specJobSpecToPMusterv1JobSpec(source spec.JobSpec) *v11.JobSpec {
+	var musterv1JobSpec v11.JobSpec
+	musterv1JobSpec.Template = c.specPodTemplateToPMusterv1PodTemplate(source.Template)
+	musterv1JobSpec.Parallelism = source.Parallelism
+	musterv1JobSpec.Completions = source.Completions
+	musterv1JobSpec.Indexed = source.Indexed
+	musterv1JobSpec.BackoffLimit = source.BackoffLimit
+	musterv1JobSpec.ActiveDeadline = encodeOptionalDuration(source.ActiveDeadline)
+	musterv1JobSpec.TtlAfterFinished = encodeOptionalDuration(source.TTLAfterFinished)
+	musterv1JobSpec.Suspend = source.Suspend
+	return &musterv1JobSpec
+}
+func (c *encoding) specJobStatusToPMusterv1JobStatus(source spec.JobStatus) *v11.JobStatus {
+	var musterv1JobStatus v11.JobStatus
+	musterv1JobStatus.ObservedGeneration = source.ObservedGeneration
+	if source.Conditions != nil {
+		musterv1JobStatus.Conditions = make([]*v11.Condition, len(source.Conditions))
+		for i := 0; i < len(source.Conditions); i++ {
+			musterv1JobStatus.Conditions[i] = c.specConditionToPMusterv1Condition(source.Conditions[i])
+		}
+	}
+	musterv1JobStatus.StartTime = encodeTime(source.StartTime)
+	musterv1JobStatus.CompletionTime = encodeTime(source.CompletionTime)
+	musterv1JobStatus.Active = source.Active
+	musterv1JobStatus.Ready = source.Ready
+	musterv1JobStatus.Terminating = source.Terminating
+	musterv1JobStatus.Succeeded = source.Succeeded
+	musterv1JobStatus.Failed = source.Failed
+	musterv1JobStatus.CompletedIndexes = source.CompletedIndexes
+	musterv1JobStatus.Failures = source.Failures
+	musterv1JobStatus.ConsecutiveFailures = source.ConsecutiveFailures
+	musterv1JobStatus.RetryTime = encodeTime(source.RetryTime)
+	musterv1JobStatus.NextPod = source.NextPod
+	musterv1JobStatus.UncountedPods = source.UncountedPods
+	return &musterv1JobStatus
+}
+func (c *encoding) specJobTemplateToPMusterv1JobTemplate(source spec.JobTemplate) *v11.JobTemplate {
+	var musterv1JobTemplate v11.JobTemplate
+	musterv1JobTemplate.Labels = source.Labels
+	musterv1JobTemplate.Annotations = source.Annotations
+	musterv1JobTemplate.Spec = c.specJobSpecToPMusterv1JobSpec(source.Spec)
+	return &musterv1JobTemplate
 }
 func (c *encoding) specMountToPMusterv1VolumeMount(source spec.Mount) *v11.VolumeMount {
 	var musterv1VolumeMount v11.VolumeMount

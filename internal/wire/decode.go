@@ -108,6 +108,12 @@ type decoder interface {
 	// goverter:default unsetStatefulSetSpec
 	statefulSetSpec(p *parser, pb *musterv1.StatefulSetSpec) spec.StatefulSetSpec
 	statefulSetStatus(p *parser, pb *musterv1.StatefulSetStatus) *spec.StatefulSetStatus
+	daemonSet(p *parser, pb *musterv1.DaemonSet) *spec.DaemonSet
+	daemonSetStatus(p *parser, pb *musterv1.DaemonSetStatus) *spec.DaemonSetStatus
+	job(p *parser, pb *musterv1.Job) *spec.Job
+	jobStatus(p *parser, pb *musterv1.JobStatus) *spec.JobStatus
+	cronJob(p *parser, pb *musterv1.CronJob) *spec.CronJob
+	cronJobStatus(p *parser, pb *musterv1.CronJobStatus) *spec.CronJobStatus
 	claim(p *parser, pb *musterv1.PersistentVolumeClaim) *spec.PersistentVolumeClaim
 	persistentVolume(p *parser, pb *musterv1.PersistentVolume) *spec.PersistentVolume
 	assignedVolumes([]*agentv1.AssignedVolume) []spec.AssignedVolume

@@ -117,6 +117,15 @@ type encoder interface {
 	// goverter:map MinReady | unsetIfZero
 	statefulSetSpec(spec.StatefulSetSpec) *musterv1.StatefulSetSpec
 	statefulSetStatus(*spec.StatefulSetStatus) *musterv1.StatefulSetStatus
+	daemonSet(*spec.DaemonSet) *musterv1.DaemonSet
+	// goverter:map MinReady | unsetIfZero
+	daemonSetSpec(spec.DaemonSetSpec) *musterv1.DaemonSetSpec
+	daemonSetStatus(*spec.DaemonSetStatus) *musterv1.DaemonSetStatus
+	job(*spec.Job) *musterv1.Job
+	jobStatus(*spec.JobStatus) *musterv1.JobStatus
+	cronJob(*spec.CronJob) *musterv1.CronJob
+	cronJobStatus(*spec.CronJobStatus) *musterv1.CronJobStatus
+	sharedStorage(*spec.SharedStorage) *musterv1.SharedStorage
 	claim(*spec.PersistentVolumeClaim) *musterv1.PersistentVolumeClaim
 	persistentVolume(*spec.PersistentVolume) *musterv1.PersistentVolume
 	assignedVolumes([]spec.AssignedVolume) []*agentv1.AssignedVolume
@@ -202,6 +211,10 @@ func encodePodSecurity(s spec.PodSecurity) *musterv1.PodSecurity { return enc.po
 
 func encodeContainerSecurity(s spec.ContainerSecurity) *musterv1.ContainerSecurity {
 	return enc.containerSecurity(nonZero(&s))
+}
+
+func encodeSharedStorage(s spec.SharedStorage) *musterv1.SharedStorage {
+	return enc.sharedStorage(nonZero(&s))
 }
 
 func encodeAffinity(a spec.Affinity) *musterv1.Affinity { return enc.affinity(nonZero(&a)) }

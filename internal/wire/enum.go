@@ -55,6 +55,8 @@ var (
 
 	encodeUpdateType, decodeUpdateType       = byText[musterv1.StatefulSetUpdateStrategy_Type, spec.StrategyType](optional)
 	encodePodManagement, decodePodManagement = byText[musterv1.PodManagementPolicy, spec.PodManagementPolicy](optional)
+	encodeDaemonUpdate, decodeDaemonUpdate   = byText[musterv1.DaemonSetUpdateStrategy_Type, spec.StrategyType](optional)
+	encodeConcurrency, decodeConcurrency     = byText[musterv1.ConcurrencyPolicy, spec.ConcurrencyPolicy](optional)
 	encodeAccessMode, decodeAccessMode       = byText[musterv1.AccessMode, spec.AccessMode](required)
 	encodeClaimPhase, decodeClaimPhase       = byText[musterv1.ClaimPhase, spec.ClaimPhase](optional)
 

@@ -78,6 +78,26 @@ func StatefulSetFromProto(pb *musterv1.StatefulSet) (*spec.StatefulSet, error) {
 	return parse(pb, dec.statefulSet)
 }
 
+// DaemonSetToProto converts a DaemonSet with its status.
+func DaemonSetToProto(v *spec.DaemonSet) *musterv1.DaemonSet { return enc.daemonSet(v) }
+
+// DaemonSetFromProto is the inverse of DaemonSetToProto.
+func DaemonSetFromProto(pb *musterv1.DaemonSet) (*spec.DaemonSet, error) {
+	return parse(pb, dec.daemonSet)
+}
+
+// JobToProto converts a Job with its status.
+func JobToProto(v *spec.Job) *musterv1.Job { return enc.job(v) }
+
+// JobFromProto is the inverse of JobToProto.
+func JobFromProto(pb *musterv1.Job) (*spec.Job, error) { return parse(pb, dec.job) }
+
+// CronJobToProto converts a CronJob with its status.
+func CronJobToProto(v *spec.CronJob) *musterv1.CronJob { return enc.cronJob(v) }
+
+// CronJobFromProto is the inverse of CronJobToProto.
+func CronJobFromProto(pb *musterv1.CronJob) (*spec.CronJob, error) { return parse(pb, dec.cronJob) }
+
 // ClaimToProto converts a claim with its status.
 func ClaimToProto(v *spec.PersistentVolumeClaim) *musterv1.PersistentVolumeClaim { return enc.claim(v) }
 
@@ -169,7 +189,7 @@ func NodeInfoFromProto(pb *musterv1.NodeInfo) (*spec.NodeInfo, error) {
 	if n := len(pb.GetNoSpaceFor()); n > spec.MaxNoSpaceFor {
 		return nil, fmt.Errorf("no_space_for: %d, at most %d", n, spec.MaxNoSpaceFor)
 	}
-	if n := len(pb.GetVolumes()); n > spec.MaxNodeVolumes {
+	if n := max(len(pb.GetVolumes()), len(pb.GetShared().GetDeleted())); n > spec.MaxNodeVolumes {
 		return nil, fmt.Errorf("volumes: %d, at most %d", n, spec.MaxNodeVolumes)
 	}
 	ports, policy := pb.GetReservedPorts(), pb.GetHostPolicy()

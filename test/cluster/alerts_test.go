@@ -54,11 +54,14 @@ func TestAlertsFireInPrometheus(t *testing.T) {
 		podOn("node-1", "importer", `command: ["false"]`) + podOn("node-3", "backup", `command: [sleep, "1000000"]`) +
 		podOn("no-such-node", "trainer", `command: ["true"]`))
 	c.Apply(strings.Replace(ledger, "      containers:", "      nodeName: no-such-node\n      containers:", 1))
+	c.Apply(strings.Replace(daemonSetOf("logs"), alwaysReady, "readinessProbe: "+failing, 1) +
+		jobOf("name: migrate", "activeDeadlineSeconds: 0,", "true"))
 	c.Muster("create", "check", "untrusted", "https://"+c.Address("coordinator", "http")+"/", "--period=1s") // no node trusts its CA
 	p.awaitAlerts(
 		`DiskAlmostFull node="node-3"`, `NodeDiskPressure node="node-3"`, `PodCrashLooping pod="importer"`, `PodUnschedulable pod="trainer"`,
 		`DeploymentReplicasMissing deployment="cart"`, `DeploymentUnavailable deployment="cart"`, "RestartsDeferred", "SnapshotTooOld",
-		`StatefulSetReplicasMissing statefulset="ledger"`, `CheckDown check="untrusted"`)
+		`StatefulSetReplicasMissing statefulset="ledger"`, `DaemonSetReplicasMissing daemonset="logs"`, `JobFailed job_name="migrate"`,
+		`CheckDown check="untrusted"`)
 	for command, want := range map[string]string{
 		"status": `CrashLooping, .*Ready, .*1 Unreachable, \d Unschedulable`, "get pod database": `0/1 +Unreachable`,
 		"get pod trainer": "Pending,Unschedulable",

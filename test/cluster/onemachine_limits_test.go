@@ -15,7 +15,7 @@ func init() {
 			// Each worker is smaller than the agent and the coordinator. Together, they are larger than the machine.
 			name: "fills-memory", script: "for i in $(seq 40); do dd if=/dev/zero bs=20M count=1 | sleep 1000 & done; wait", reason: "OOMKilled",
 			check: func(t *testing.T, c *Cluster) {
-				want := fmt.Sprint(machineMemoryBytes, 474<<20)
+				want := fmt.Sprint(machineMemoryBytes>>20, "Mi 474Mi")
 				if got := c.Muster("get", "node", "node-1", "-o", "jsonpath={.status.capacity.memory} {.status.allocatable.memory}"); got != want {
 					t.Errorf("capacity and allocatable memory are %q, want %q", got, want)
 				}

@@ -63,6 +63,9 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 	c.Eventually(30*time.Second, "the pods are ready", func() bool { return c.running("app=web", 2) })
 	c.Apply(podOn("node-1", "crashing", `command: ["false"]`))
 	c.Apply(strings.Replace(ledger, "\nspec:\n", "\nspec:\n  replicas: 0\n", 1))
+	noNodes := strings.Replace(daemonSetOf("logs"), "      containers:", "      nodeName: none\n      containers:", 1)
+	c.Apply(noNodes + cronJobOf("yearly", `schedule: "@yearly",`) +
+		jobOf("name: late", "activeDeadlineSeconds: 0,", "true") + jobOf("name: waiting", "suspend: true,", "true"))
 	c.KillMachine("node-2")
 	// This metric appears only if the scraper has a client certificate, which this test does not use. TestAlertsFireInPrometheus
 	// checks the metric.

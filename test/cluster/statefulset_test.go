@@ -65,7 +65,7 @@ func TestOnHostsAPodWithALocalClaimNeverStartsWithoutItsData(t *testing.T) {
 	mustStartAgain("a drain")
 
 	rebootedMachine.begin(c, home)
-	c.eventuallyPrints("the local volume claim data-ledger-0, so it waits for node "+home, "why", "ledger-0")
+	c.eventuallyPrints("a local volume claim (data-ledger-0), so it waits for node "+home, "why", "ledger-0")
 	rebootedMachine.end(c, home)
 	mustStartAgain("a node loss")
 

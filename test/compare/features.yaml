@@ -13,6 +13,7 @@
 # Patterns for the accepted fields that no pod uses, and the reasons.
 excluded:
   metadata\.(creationTimestamp|deletion\w+|generation|managedFields|resourceVersion|selfLink|uid): only the server sets them
+  metadata\.generateName: only the server reads it
   spec\.(affinity|topologySpreadConstraints)\..*: they are for the scheduler, and the reference has none
   spec\.(preemptionPolicy|priorityClassName|schedulerName): they are for the scheduler, and muster ignores them
   spec\.volumes\.persistentVolumeClaim\..*: they need a volume controller, and the reference has none

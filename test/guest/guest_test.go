@@ -4,7 +4,7 @@
 // other. Each check restores the machine when it ends, so it also runs alone. The guest's disk never changes.
 //
 // MUSTER_GUESTS lists directories that internal/tools/guest/build.sh has filled, each named after its architecture. MUSTER_BIN is the
-// client on this machine, and MUSTER_DIST is the directory with the packages.
+// client on this machine, and MUSTER_DIST is the directory with the packages and the compiled tests.
 package guest
 
 import (
@@ -87,6 +87,7 @@ func TestGuest(t *testing.T) {
 				{"NetworkWorksWithDockerStartedLater", networkWorksWithDockerStartedLater},
 				{"NetworkWorksOrIsReportedWithUfw", networkWorksOrIsReportedWithUfw},
 				{"NetworkWorksOrIsReportedWithFirewalld", networkWorksOrIsReportedWithFirewalld},
+				{"LateNFSWritesAndQuotas", lateNFSWritesAndQuotas},
 				{"RebootStopsPodsInOrderAndKeepsData", rebootStopsPodsInOrderAndKeepsData},
 				{"RebootWithoutAnAgentIsQuick", rebootWithoutAnAgentIsQuick},
 			} {
@@ -138,8 +139,8 @@ func boot(t *testing.T, cache string) guest {
 	arch := filepath.Base(cache)
 	g := guest{T: t, machine: machines[arch], arch: arch, cache: cache, dir: dir, alive: t.Context()}
 
-	// A second disk brings the package. Under emulation, that is much faster than scp.
-	g.must(g.host("", "sh", "-c", `cd "$MUSTER_DIST" && tar -cf `+dir+"/files.tar muster_*_"+arch+".deb"))
+	// A second disk brings the package and some tests. Under emulation, that is much faster than scp.
+	g.must(g.host("", "sh", "-c", `cd "$MUSTER_DIST" && tar -cf `+dir+"/files.tar muster_*_"+arch+".deb *-"+arch+".test"))
 
 	// With -icount, the guest's clock counts instructions. So muster's time limits hold however slow or busy this machine is.
 	accel := []string{"-accel", "tcg", "-cpu", g.emulatedCPU, "-icount", "shift=0"}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,12 +84,14 @@ type outcome struct {
 	warnings []string
 	// node is the node on which a dry run would place a new pod, or empty.
 	node string
-	err  error
+	// generated is the name that the coordinator has made from metadata.generateName, or empty.
+	generated string
+	err       error
 }
 
 // printOutcome prints the warnings and the result for an object, and reports whether applying it failed.
 func (o *options) printOutcome(x *object, a applyFlags, r outcome) (failed bool) {
-	if o.printProblems(x, r) {
+	if x.name = cmp.Or(x.name, r.generated, x.value.GetMeta().GetGenerateName()); o.printProblems(x, r) {
 		return true
 	}
 	if r.done != "unchanged" {
@@ -190,6 +193,8 @@ func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
 	}
 	var r outcome
 	switch {
+	case x.name == "" && a.dryRun == "client":
+		r = outcome{done: "created"}
 	case a.dryRun == "client":
 		r = x.clientDryRun(ctx, c)
 	case a.dryRun == "server":
@@ -248,6 +253,9 @@ func (x object) checkReplaceable(ctx context.Context, c *client) error {
 // serverDryRun asks the coordinator to simulate a write. It returns the outcome and the object that would be stored. For a new
 // pod, the outcome includes the node on which the pod would run.
 func (x object) serverDryRun(ctx context.Context, c *client, replace bool) (outcome, item) {
+	if x.name == "" {
+		return x.dryRunCreate(ctx, c)
+	}
 	_, err := x.kind.get(ctx, c, x.namespace, x.name)
 	switch {
 	case err == nil:
@@ -324,6 +332,9 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 		return "", nil
 	}
 	r, _ := trial.dryRunCreate(ctx, c)
+	if x.kind != podKind && !x.kind.Scalable() { // one node would mislead: the pods run everywhere, later, or have already run
+		r.node = ""
+	}
 	return r.node, r.err
 }
 
@@ -348,7 +359,8 @@ func (e *unschedulableError) Error() string {
 // update creates or updates the object, and returns the stored version. If validateOnly is true, nothing is stored.
 func (x object) update(ctx context.Context, c *client, validateOnly bool) (outcome, item) {
 	r, err := x.kind.Call(ctx, c, kind.Update, kind.Request{Object: x.value, AllowMissing: true, ValidateOnly: validateOnly})
-	return outcome{done: wire.Text(r.Result), warnings: r.Warnings, err: err}, x.kind.item(r.Object)
+	stored := x.kind.item(r.Object)
+	return outcome{done: wire.Text(r.Result), warnings: r.Warnings, generated: stored.name, err: err}, stored
 }
 
 // clientDryRun returns the outcome that a write would have. It sends the object to the coordinator only if the object already
@@ -369,7 +381,7 @@ func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 // the live object, it returns a warning. For metadata.ownerReferences it returns an error instead, unless x.lenient is set. Users
 // expect this field to take effect.
 func (x object) checkServerFields(ctx context.Context, c *client) (warnings []string, err error) {
-	if len(x.serverFields) == 0 {
+	if len(x.serverFields) == 0 || x.name == "" {
 		return nil, nil
 	}
 	var live any

@@ -62,7 +62,7 @@ dialogues, DNS queries and monitoring plugins, apply a manifest.`,
 	f.BoolVar(&try, "try", false, "only make one attempt from each of --nodes nodes; exit with 1 if one fails or none passes")
 	o.configFlags(cmd)
 	o.namespaceFlag(cmd)
-	create := cli.Parent("create", "Create a check", cmd)
+	create := cli.Parent("create", "Create a check, or a Job from a CronJob", cmd, createJobCommand(o))
 	// Users of kubectl try "create -f FILE" and other kinds.
 	create.Args, create.FParseErrWhitelist.UnknownFlags = cobra.ArbitraryArgs, true
 	create.RunE = func(*cobra.Command, []string) error {

@@ -85,8 +85,8 @@ func (s *shell) ok(args ...string) string {
 func TestUnsupportedTypesAreRejectedByName(t *testing.T) {
 	s := newShell(t, nil)
 	for line, name := range map[string]string{
-		"get daemonsets": "type daemonsets", "get ds web": "type daemonsets", "get namespaces": "type namespaces",
-		"delete ds x": "type daemonsets",
+		"get replicasets": "type replicasets", "get rs web": "type replicasets", "get namespaces": "type namespaces",
+		"delete rs x": "type replicasets",
 	} {
 		a := s.run(strings.Fields(line)...)
 		if want := name + ": not built yet\n"; a.status != 1 || a.stderr != want || a.stdout != "" {

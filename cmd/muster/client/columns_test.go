@@ -65,7 +65,7 @@ func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
 		t.Errorf("--ignore-not-found with two names: %+v", a)
 	}
 	if a := s.run("get", "all", "-n", "none"); a.status != 0 ||
-		a.stderr != "no pods, services, deployments, statefulsets in namespace \"none\" (-A shows all)\n" {
+		a.stderr != "no pods, services, deployments, statefulsets, daemonsets, cronjobs, jobs in namespace \"none\" (-A shows all)\n" {
 		t.Errorf("get all without matches: %+v", a)
 	}
 	for line, want := range map[string]string{

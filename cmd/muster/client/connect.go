@@ -83,27 +83,6 @@ func (o *options) runOnPod(f func(ctx context.Context, c *client, name string) e
 	}
 }
 
-// runOnPodOrWorkload is like runOnPod. If the argument is a workload, it passes the name of one of its running pods.
-func (o *options) runOnPodOrWorkload(f func(ctx context.Context, c *client, name string) error) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
-		t, err := parsePodOrObject(args[0])
-		if err != nil || !t.kind.IsWorkload() {
-			return o.runOnPod(f)(cmd, args)
-		}
-		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-			i, err := t.kind.find(ctx, c, o.namespace, t.name)
-			if err != nil {
-				return err
-			}
-			pod, err := o.pickWorkloadPod(ctx, c, t, i)
-			if err != nil {
-				return err
-			}
-			return f(ctx, c, pod.GetMeta().GetName())
-		})
-	}
-}
-
 // receiveAll passes each message of the stream to the callback, until the stream ends or the callback fails. It returns nil if
 // the stream ends normally.
 func receiveAll[M any](stream interface{ Recv() (M, error) }, handle func(M) error) error {

@@ -173,18 +173,14 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		return "", err
 	}
 	uid = r.Object.GetMeta().GetUid()
-	w := kind.WorkloadOf(r.Object)
-	if w == nil || grace == nil {
+	if !t.kind.IsWorkload() || grace == nil {
 		return uid, nil
 	}
-	pods, _, err := listPods(ctx, c, kind.Request{Namespace: t.namespace, LabelSelector: selectorOf(w)})
+	pods, err := workloadPods(ctx, c, r.Object)
 	if err != nil {
 		return uid, err
 	}
 	for _, p := range pods {
-		if p.GetMeta().GetOwner().GetUid() != uid {
-			continue
-		}
 		_, err := c.Pods.DeletePod(ctx,
 			&musterv1.DeletePodRequest{Namespace: t.namespace, Name: p.GetMeta().GetName(), Uid: p.GetMeta().GetUid(), Grace: grace})
 		if err != nil && !isCode(err, codes.NotFound) {

@@ -111,13 +111,24 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		d.deployment(object)
 	case *musterv1.StatefulSet:
 		d.statefulSet(object)
+	case *musterv1.DaemonSet:
+		d.columns(i)
+		d.daemonSet(object.GetSpec())
+	case *musterv1.Job:
+		d.columns(i)
+		d.job(object)
+	case *musterv1.CronJob:
+		d.columns(i)
+		d.cronJob(object)
 	case *musterv1.PersistentVolumeClaim:
 		pods, _, err := listPods(ctx, c, kind.Request{Namespace: t.namespace})
 		if err != nil {
 			return "", err
 		}
 		d.columns(i)
-		d.line(0, "Used By", claimUsers(pods, t.name)...)
+		if d.line(0, "Used By", claimUsers(pods, t.name)...); object.GetMeta().GetDeleteTime() != nil {
+			d.line(0, "Waits For", "the deletion of these pods")
+		}
 	case *musterv1.Check:
 		d.columns(i)
 		d.line(0, "URLs", object.GetSpec().GetTargets()...)

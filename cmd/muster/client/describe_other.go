@@ -62,6 +62,11 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	default:
 		d.line(0, "Images", display.OrNone(wire.Text(f.GetImages())))
 	}
+	if s := f.GetShared(); s.GetLateWrites() {
+		d.line(0, "Shared Volumes", s.GetId()+"; with a client cache, so a failover needs --storage-fence-command")
+	} else {
+		d.optional(0, "Shared Volumes", s.GetId()+display.OneLine(s.GetProblem()))
+	}
 	d.line(0, "Allocatable", fmt.Sprintf("%s, %d pods", resources(f.GetAllocatable()), f.GetMaxPods()))
 	d.line(0, "Requested", requestedText(pods))
 	d.line(0, "System", fmt.Sprintf("%s/%s, kernel %s, muster %s", f.GetOs(), f.GetArch(), f.GetKernel(), f.GetVersion()))
@@ -130,6 +135,39 @@ func (d *description) statefulSet(x *musterv1.StatefulSet) {
 	d.line(0, "Volume Claims", each(s.GetVolumeClaimTemplates(), func(t *musterv1.ClaimTemplate) string {
 		return t.GetName() + ": " + spec.Quantity(t.GetSpec().GetStorageBytes()) + ", " + t.GetSpec().GetStorageClassName()
 	})...)
+}
+
+func (d *description) daemonSet(s *musterv1.DaemonSetSpec) {
+	strategy := wire.Text(s.GetUpdateStrategy().GetType())
+	if u := s.GetUpdateStrategy(); u.GetType() != musterv1.DaemonSetUpdateStrategy_TYPE_ON_DELETE {
+		strategy += fmt.Sprintf(", %s max unavailable, %s max surge",
+			display.IntOrPercent(u.GetMaxUnavailable()), display.IntOrPercent(u.GetMaxSurge()))
+	}
+	d.line(0, "Strategy", strategy)
+	d.template(s.GetTemplate())
+}
+
+func (d *description) job(x *musterv1.Job) {
+	s, st := x.GetSpec(), x.GetStatus()
+	d.line(0, "Parallelism", fmt.Sprint(s.GetParallelism()))
+	d.line(0, "Pods", fmt.Sprintf("%d active (%d ready), %d succeeded, %d failed",
+		st.GetActive(), st.GetReady(), st.GetSucceeded(), st.GetFailed()))
+	d.optional(0, "Completed Indexes", st.GetCompletedIndexes())
+	d.line(0, "Backoff Limit", fmt.Sprint(s.GetBackoffLimit()))
+	d.line(0, "State", batchState(x))
+	d.template(s.GetTemplate())
+	d.conditions(st.GetConditions())
+}
+
+func (d *description) cronJob(x *musterv1.CronJob) {
+	s := x.GetSpec()
+	d.line(0, "Concurrency", wire.Text(s.GetConcurrencyPolicy()))
+	d.line(0, "State", batchState(x))
+	if t := x.GetStatus().GetLastSuccessfulTime(); t != nil {
+		d.line(0, "Last Success", display.Age(t)+" ago")
+	}
+	d.optional(0, "Active Jobs", x.GetStatus().GetActive()...)
+	d.template(s.GetJobTemplate().GetSpec().GetTemplate())
 }
 
 // claimUsers returns the names of the pods that refer to a claim.

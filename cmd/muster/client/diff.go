@@ -99,7 +99,10 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
-	live, err := x.kind.get(ctx, c, x.namespace, x.name)
+	live, err := item{}, x.kind.notFound(x.namespace, x.name)
+	if x.name != "" { // an object with only a generateName is always new
+		live, err = x.kind.get(ctx, c, x.namespace, x.name)
+	}
 	if err != nil && !isCode(err, codes.NotFound) {
 		return outcome{err: err}
 	}

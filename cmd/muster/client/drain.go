@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -38,7 +39,8 @@ func drainCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "drain NODE…", Args: cobra.MinimumNArgs(1), Short: "Evict all pods from a node, for maintenance",
 		Long: `Cordon a node and evict its pods. Pods of a workload are deleted and replaced. Pods without an owner move to
-another node and keep their name and UID. Finished pods stay. "muster uncordon" makes the node schedulable again.
+another node and keep their name and UID. Finished pods and the pods of DaemonSets stay. "muster uncordon" makes
+the node schedulable again.
 
 If a pod would lose its data, the command names it and evicts nothing. See --delete-emptydir-data and --force.
 
@@ -186,12 +188,12 @@ func (d *drain) report(l remaining, why string) error {
 	return cli.ErrReported
 }
 
-// pods returns the pods that must leave the node. It omits finished pods that have no owner, because they stay on the node.
+// pods returns the pods that must leave the node. A DaemonSet's pods stay, and so do the finished pods of a Job or without an owner.
 func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 	pods, _, err := listPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {
-		phase := p.GetStatus().GetPhase()
-		stays := p.GetMeta().GetOwner() == nil && (phase == musterv1.PodPhase_POD_PHASE_SUCCEEDED || phase == musterv1.PodPhase_POD_PHASE_FAILED)
+		phase, owner := spec.Phase(wire.Text(p.GetStatus().GetPhase())), p.GetMeta().GetOwner().GetKind()
+		stays := owner == spec.KindDaemonSet || phase.Final() && (owner == "" || owner == spec.KindJob)
 		if e, ok := d.evicted[p.GetMeta().GetUid()]; ok && stays && p.GetStatus().GetReason() != "" {
 			fmt.Fprintf(d.o.env.Stdout, "pod/%s failed: %s\n", e.name, display.OneLine(p.GetStatus().GetMessage()))
 		}
@@ -221,8 +223,8 @@ func (d *drain) checkLocalStorage(ctx context.Context) error {
 		if slices.ContainsFunc(p.GetSpec().GetVolumes(), func(v *musterv1.Volume) bool { return v.GetEmptyDir() != nil }) {
 			emptyDirs = append(emptyDirs, fullName(p))
 		}
-		// Skip a pod that this client cannot decode. The coordinator checks each eviction too.
-		if pod, err := wire.PodFromProto(p); err == nil && !pod.Deleting() && len(pod.LocalData()) > 0 {
+		// Skip a pod that this client cannot decode, or that a local claim may keep on its node. The coordinator checks each eviction too.
+		if pod, err := wire.PodFromProto(p); err == nil && !pod.Deleting() && len(pod.Spec.Claims()) == 0 && len(pod.LocalData()) > 0 {
 			localData = append(localData, fmt.Sprintf("%s (%s)", fullName(p), strings.Join(pod.LocalData(), ", ")))
 		}
 	}

@@ -129,7 +129,10 @@ func (f *fake) start(t testing.TB) clientconfig.Context {
 	musterv1.RegisterPodServiceServer(s, podServer{fake: f})
 	musterv1.RegisterNodeServiceServer(s, f)
 	musterv1.RegisterDeploymentServiceServer(s, f)
-	musterv1.RegisterStatefulSetServiceServer(s, noStatefulSets{})
+	musterv1.RegisterStatefulSetServiceServer(s, noWorkloads{})
+	musterv1.RegisterDaemonSetServiceServer(s, noWorkloads{})
+	musterv1.RegisterJobServiceServer(s, noWorkloads{})
+	musterv1.RegisterCronJobServiceServer(s, noWorkloads{})
 	musterv1.RegisterPodDisruptionBudgetServiceServer(s, f)
 	musterv1.RegisterServiceServiceServer(s, f)
 	musterv1.RegisterEventServiceServer(s, f)
@@ -921,10 +924,25 @@ func (placementServer) ExplainPod(context.Context, *musterv1.ExplainPodRequest) 
 	return &musterv1.ExplainPodResponse{}, nil
 }
 
-type noStatefulSets struct {
+type noWorkloads struct {
 	musterv1.UnimplementedStatefulSetServiceServer
+	musterv1.UnimplementedDaemonSetServiceServer
+	musterv1.UnimplementedJobServiceServer
+	musterv1.UnimplementedCronJobServiceServer
 }
 
-func (noStatefulSets) ListStatefulSets(context.Context, *musterv1.ListStatefulSetsRequest) (*musterv1.ListStatefulSetsResponse, error) {
+func (noWorkloads) ListStatefulSets(context.Context, *musterv1.ListStatefulSetsRequest) (*musterv1.ListStatefulSetsResponse, error) {
 	return &musterv1.ListStatefulSetsResponse{}, nil
+}
+
+func (noWorkloads) ListDaemonSets(context.Context, *musterv1.ListDaemonSetsRequest) (*musterv1.ListDaemonSetsResponse, error) {
+	return &musterv1.ListDaemonSetsResponse{}, nil
+}
+
+func (noWorkloads) ListJobs(context.Context, *musterv1.ListJobsRequest) (*musterv1.ListJobsResponse, error) {
+	return &musterv1.ListJobsResponse{}, nil
+}
+
+func (noWorkloads) ListCronJobs(context.Context, *musterv1.ListCronJobsRequest) (*musterv1.ListCronJobsResponse, error) {
+	return &musterv1.ListCronJobsResponse{}, nil
 }

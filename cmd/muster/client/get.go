@@ -23,7 +23,7 @@ func getCommand(o *options) *cobra.Command {
 		Use: "get TYPE [NAME…] | TYPE/NAME… | all", Short: "List or show objects",
 		Long: "List or show objects. TYPE is one of:\n  " + strings.Join(typeNames(), ", ") + `
 
-"all" means pods, services and deployments. For probes and failovers, NAME is a pod.
+"all" means pods, services and workloads. For probes and failovers, NAME is a pod.
 
 --field-selector supports metadata.name and metadata.namespace, and for pods also spec.nodeName and status.phase.`,
 		Example: "  muster get pods -A -o wide\n  muster get probes --failing\n  muster get pod/web -o yaml\n" +

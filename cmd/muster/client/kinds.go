@@ -70,6 +70,7 @@ var (
 	podKind, deploymentKind, probeKind = typeOf(kind.Pod), typeOf(kind.Deployment), typeOf(kind.Probe)
 	serviceKind, endpointsKind         = typeOf(kind.Service), typeOf(kind.Endpoints)
 	secretKind, nodeKind, eventKind    = typeOf(kind.Secret), typeOf(kind.Node), typeOf(kind.Event)
+	jobKind, cronJobKind               = typeOf(kind.Job), typeOf(kind.CronJob)
 	checkKind, coordinatorKind         = typeOf(kind.Check), typeOf(kind.Coordinator)
 )
 
@@ -125,11 +126,11 @@ func (k *objectType) list(ctx context.Context, c *client, q query) ([]item, int6
 }
 
 // allKinds lists the types that "muster get all" shows.
-var allKinds = []*objectType{podKind, serviceKind, deploymentKind, typeOf(kind.StatefulSet)}
+var allKinds = []*objectType{podKind, serviceKind, deploymentKind, typeOf(kind.StatefulSet), typeOf(kind.DaemonSet), cronJobKind, jobKind}
 
 // unbuiltKinds lists the Kubernetes types that muster does not support yet. It maps each name of such a type to its plural name.
 var unbuiltKinds = map[string]string{
-	"daemonsets": "daemonsets", "daemonset": "daemonsets", "ds": "daemonsets",
+	"replicasets": "replicasets", "replicaset": "replicasets", "rs": "replicasets",
 	"namespaces": "namespaces", "namespace": "namespaces", "ns": "namespaces",
 }
 

@@ -17,7 +17,7 @@ func logsCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "logs POD|TYPE/NAME", Args: cobra.ExactArgs(1), Short: "Show the logs of a container",
 		Example: "  muster logs web\n  muster logs web -c sidecar -f --since 5m\n  muster logs web --previous --tail 100\n" +
-			"  muster logs statefulset/db     # one running pod, preferably a ready one",
+			"  muster logs job/migrate        # one pod: a ready one, or else the newest",
 		PreRunE: func(*cobra.Command, []string) error {
 			switch {
 			case tail < -1:
@@ -35,7 +35,7 @@ func logsCommand(o *options) *cobra.Command {
 			}
 			return nil
 		},
-		RunE: o.runOnPodOrWorkload(func(ctx context.Context, c *client, name string) error {
+		RunE: o.runOnPodOrWorkload(podWithLogs, func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Name = o.namespace, name
 			stream, err := c.Pods.ReadPodLogs(ctx, req)
 			if err == nil {

@@ -135,7 +135,7 @@ func (o *options) resolveForward(ctx context.Context, c *client, t objectName, p
 		return nil, nil, err
 	}
 	if t.kind.IsWorkload() {
-		pod, err := o.pickWorkloadPod(ctx, c, t, i)
+		pod, err := pickWorkloadPod(ctx, c, t, i, runningPod)
 		return pod, ports, err
 	}
 	if object, ok := i.object.(*musterv1.Service); ok {
@@ -153,28 +153,14 @@ func (o *options) resolveForward(ctx context.Context, c *client, t objectName, p
 	return pod, ports, checkRunning(pod)
 }
 
-// pickWorkloadPod is pickPod for the pods that a workload owns.
-func (o *options) pickWorkloadPod(ctx context.Context, c *client, t objectName, workload item) (*musterv1.Pod, error) {
-	owned := func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == workload.uid }
-	return o.pickPod(ctx, c, t, selectorOf(kind.WorkloadOf(workload.object)), owned)
-}
-
-// pickPod returns a running pod of a workload or a Service. It prefers a ready pod.
+// pickPod returns a running pod of a Service. It prefers a ready pod.
 func (o *options) pickPod(ctx context.Context, c *client, t objectName, selector string,
 	selected func(*musterv1.Pod) bool) (best *musterv1.Pod, err error) {
 	pods, _, err := listPods(ctx, c, kind.Request{Namespace: o.namespace, LabelSelector: selector})
 	if err != nil {
 		return nil, err
 	}
-	for _, p := range pods {
-		if selected(p) && p.GetMeta().GetDeleteTime() == nil && checkRunning(p) == nil && (best == nil || isReady(p) && !isReady(best)) {
-			best = p
-		}
-	}
-	if best == nil {
-		return nil, fmt.Errorf(`%s/%s has no running pod: "muster get pods" shows their status`, t.kind.Singular(), t.name)
-	}
-	return best, nil
+	return bestPod(t, slices.DeleteFunc(pods, func(p *musterv1.Pod) bool { return !selected(p) }), runningPod)
 }
 
 // targetPorts replaces each Service port with its target port.

@@ -25,7 +25,7 @@ func rolloutCommand(o *options) *cobra.Command {
 			Use: use + " TYPE/NAME", Short: short,
 			Example: "  muster rollout " + use + " deployment/site",
 			RunE: func(cmd *cobra.Command, args []string) error {
-				names, err := workloadNames("rollout "+use, args)
+				names, err := workloadNames("rollout "+use, args, (*kind.Kind).HasRollouts, "deployment/NAME, statefulset/NAME or daemonset/NAME")
 				if err != nil {
 					return err
 				}
@@ -70,7 +70,7 @@ func rolloutCommand(o *options) *cobra.Command {
 		return rolloutUndo(ctx, o, c, t, to)
 	})
 	undo.Flags().Int64Var(&to, "to-revision", 0, "revision to roll back to; 0 means the previous revision")
-	return cli.Parent("rollout", "Manage the rollout of a Deployment or StatefulSet",
+	return cli.Parent("rollout", "Manage the rollout of a Deployment, StatefulSet or DaemonSet",
 		status, history, undo,
 		simple("restart", "Replace all pods of a workload", "restarted", func(t objectRef, m kind.Message) error {
 			if isPaused(m) {
@@ -120,6 +120,9 @@ func rolloutProgress(m kind.Message, pinned int64) (text string, done bool, err 
 	case *musterv1.StatefulSet:
 		revision = w.GetStatus().GetRevision()
 		text, done, err = statefulSetProgress(w)
+	case *musterv1.DaemonSet:
+		revision = w.GetStatus().GetRevision()
+		text, done, err = daemonSetProgress(w)
 	}
 	if pinned > 0 && revision != pinned {
 		return "", false, fmt.Errorf("desired revision (%d) is different from the running revision (%d)", pinned, revision)
@@ -127,12 +130,30 @@ func rolloutProgress(m kind.Message, pinned int64) (text string, done bool, err 
 	return text, done, err
 }
 
+var errOnDelete = errors.New("rollout status is only available for RollingUpdate strategy type")
+
+func daemonSetProgress(d *musterv1.DaemonSet) (text string, done bool, err error) {
+	const waiting = "Waiting for daemon set %q rollout to finish: "
+	name, s := d.GetMeta().GetName(), d.GetStatus()
+	switch want := s.GetDesiredNumberScheduled(); {
+	case d.GetSpec().GetUpdateStrategy().GetType() == musterv1.DaemonSetUpdateStrategy_TYPE_ON_DELETE:
+		return "", false, errOnDelete
+	case d.GetMeta().GetGeneration() > s.GetObservedGeneration():
+		return "Waiting for daemon set spec update to be observed...", false, nil
+	case s.GetUpdatedNumberScheduled() < want:
+		return fmt.Sprintf(waiting+"%d out of %d new pods have been updated...", name, s.GetUpdatedNumberScheduled(), want), false, nil
+	case s.GetNumberAvailable() < want:
+		return fmt.Sprintf(waiting+"%d of %d updated pods are available...", name, s.GetNumberAvailable(), want), false, nil
+	}
+	return fmt.Sprintf("daemon set %q successfully rolled out", name), true, nil
+}
+
 func statefulSetProgress(set *musterv1.StatefulSet) (text string, done bool, err error) {
 	s, strategy := set.GetStatus(), set.GetSpec().GetUpdateStrategy()
 	want, _ := kind.WorkloadOf(set).Replicas()
 	switch update := max(0, want-strategy.GetPartition()); {
 	case strategy.GetType() == musterv1.StatefulSetUpdateStrategy_TYPE_ON_DELETE:
-		return "", false, errors.New("rollout status is only available for RollingUpdate strategy type")
+		return "", false, errOnDelete
 	case set.GetMeta().GetGeneration() > s.GetObservedGeneration():
 		return "Waiting for statefulset spec update to be observed...", false, nil
 	case s.GetAvailableReplicas() < want:
@@ -197,15 +218,19 @@ func rolloutStatus(ctx context.Context, o *options, c *client, t objectRef, watc
 		return done || !watch, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) && o.timeout > 0 {
-		return fmt.Errorf("timed out after %v waiting for %s %q; its rollout continues", o.timeout, t.kind.Singular(), t.name)
+		return fmt.Errorf(`timed out after %v waiting for %s %q; its rollout continues: see "muster why %s"`,
+			o.timeout, t.kind.Singular(), t.name, t)
 	}
 	return err
 }
 
 func revisionsOf(ctx context.Context, c *client, t objectRef) ([]*musterv1.DeploymentRevision, error) {
 	var req proto.Message = &musterv1.ListDeploymentRevisionsRequest{Namespace: t.namespace, Name: t.name}
-	if t.kind.Kind == kind.StatefulSet {
+	switch t.kind.Kind {
+	case kind.StatefulSet:
 		req = &musterv1.ListStatefulSetRevisionsRequest{Namespace: t.namespace, Name: t.name}
+	case kind.DaemonSet:
+		req = &musterv1.ListDaemonSetRevisionsRequest{Namespace: t.namespace, Name: t.name}
 	}
 	all, _, err := listPages[*musterv1.DeploymentRevision](ctx, c, req)
 	if err != nil {

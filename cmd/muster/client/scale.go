@@ -24,7 +24,7 @@ func scaleCommand(o *options) *cobra.Command {
 			case current < -1:
 				return cli.Usagef("--current-replicas %d: must be at least 0, or -1 for any", current)
 			}
-			names, err := workloadNames("scale", args)
+			names, err := workloadNames("scale", args, (*kind.Kind).Scalable, "deployment/NAME or statefulset/NAME")
 			if err != nil {
 				return err
 			}
@@ -53,12 +53,12 @@ func scaleCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// workloadNames parses args, which must name workloads.
-func workloadNames(verb string, args []string) ([]objectName, error) {
+// workloadNames parses args, which must name objects of the accepted kinds. want describes those.
+func workloadNames(verb string, args []string, accepted func(*kind.Kind) bool, want string) ([]objectName, error) {
 	objects, err := parseObjects(args)
 	for _, obj := range objects {
-		if !obj.kind.IsWorkload() || obj.name == "" {
-			return nil, cli.Usagef("%s: want deployment/NAME or statefulset/NAME", verb)
+		if !accepted(obj.kind.Kind) || obj.name == "" {
+			return nil, cli.Usagef("%s: want %s", verb, want)
 		}
 	}
 	return objects, err

@@ -14,8 +14,10 @@ import (
 
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 // week is the time to wait if --timeout is negative, as in kubectl.
@@ -38,7 +40,7 @@ Except with create, -l and --all select the objects that exist when the command 
 		Example: "  muster wait --for=condition=Ready pod/web --timeout=30s\n  muster wait --for=delete pods -l app=web\n" +
 			"  muster wait --for=jsonpath='{.status.phase}'=Succeeded pod/job\n" +
 			"  muster wait --for=condition=Ready=Unknown node/node-1 --timeout=5m\n" +
-			"  muster wait --for=create pod/web",
+			"  muster wait --for=condition=Complete job/migrate   # fails at once if the Job fails",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case o.timeout == 0:
@@ -311,6 +313,12 @@ func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 		return err
 	}
 	if ok, err := w.met(object); !ok || err != nil {
+		job, _ := ch.item.object.(*musterv1.Job)
+		if end := kind.JobCondition(job, spec.JobFailed); end != nil && strings.EqualFold(w.forWhat, "condition="+spec.JobComplete) {
+			delete(g.pending, t)
+			g.failed[t] = fmt.Errorf(`%s has failed: %s: see "muster why %[1]s"`, t, end.GetMessage())
+			out.set(t, "")
+		}
 		return err
 	}
 	g.done(t, "condition met", out)
@@ -351,7 +359,7 @@ func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string
 		switch {
 		case w.created:
 			more = "create it, or wait longer"
-		case t.kind == podKind || t.kind == nodeKind || t.kind == deploymentKind:
+		case t.kind == podKind || t.kind == nodeKind || t.kind.IsWorkload():
 			more = fmt.Sprintf(`see "muster describe %s %s"`, t.kind.Singular(), t.name)
 		}
 		if w.once {

@@ -21,13 +21,13 @@ import (
 func whyCommand(o *options) *cobra.Command {
 	container := ""
 	cmd := &cobra.Command{
-		Use: "why POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Explain a check's verdict, or a pod's last restart, unreadiness or move",
+		Use: "why POD|TYPE/NAME", Args: cobra.ExactArgs(1), Short: "Explain a check's verdict, or a pod's last restart, unreadiness or move",
 		Long: `Show the timeline that led to a pod's state: probe attempts, kills, container exits, restarts and moves. For a pending
 pod, show why it fits no node. If the node's agent is unreachable, show the last state known to the coordinator.
 
-For a check, show the vote of each node with its evidence.`,
+For a workload, such as job/NAME, explain its newest pod that is not ready. For a check, show the vote of each node with its evidence.`,
 		Example: "  muster why web\n  muster why web -c main -o json\n  muster why check/shop",
-		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
+		RunE: o.runOnPodOrWorkload(troubledPod, func(ctx context.Context, c *client, name string) error {
 			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: o.namespace, Name: name, Container: container})
 			if err != nil {
 				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)

@@ -323,7 +323,11 @@ func (d *Cluster) startAgent(name, join, token string) error {
 		"--gossip-listen", anyPort, "--http-listen", anyPort, "--guard-listen", anyPort,
 		"--allow-privileged-pods", "--check-allow", "127.0.0.0/8,::1",
 	}
-	args = append(args, d.cfg.AgentFlags...)
+	shared := d.dir(sharedDir)
+	if err := os.MkdirAll(shared, 0o700); err != nil {
+		return err
+	}
+	args = append(append(args, "--shared-volume-dir", shared), d.cfg.AgentFlags...)
 	if os.Geteuid() == 0 {
 		args = append(args, "--run-as", "root")
 	}
@@ -680,7 +684,7 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	if err != nil {
 		return processes, err
 	}
-	for _, name := range append(servers, "client.yaml", tokenFile, "muster.json", "pid", "addresses.json", "lock") {
+	for _, name := range append(servers, sharedDir, "client.yaml", tokenFile, "muster.json", "pid", "addresses.json", "lock") {
 		if err := dirtree.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return processes, err
 		}
@@ -690,6 +694,9 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	}
 	return processes, nil
 }
+
+// sharedDir is the directory of the storage class "shared", in the cluster's directory.
+const sharedDir = "shared-volumes"
 
 // removeContext removes the "dev" context from the user's client config, but only if that context refers to the cluster in dir.
 func removeContext(dir, contextFile string) error {

@@ -88,6 +88,8 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 		"allow any user and group, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and setuid programs in pods")
 	f.StringSliceVar(&cfg.HostPathAllow, "host-path-allow", nil,
 		"host files and directories that any pod may mount as a hostPath, with their subdirectories")
+	f.StringVar(&cfg.SharedVolumeDir, "shared-volume-dir", "",
+		`directory that all nodes mount, such as an NFS export, for claims of the storage class "shared"`)
 	f.Int32SliceVar(&cfg.HostPortAllow, "host-port-allow", nil, "ports that host ports and node ports may take from a program of the node")
 	f.Int64SliceVar(&cfg.HostUserAllow, "host-user-allow", nil, "user IDs, other than that of --run-as, for containers without an image")
 	f.Int64SliceVar(&cfg.HostGroupAllow, "host-group-allow", nil, "group IDs, other than that of --run-as, for containers without an image")

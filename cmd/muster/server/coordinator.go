@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"os/exec"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -27,6 +28,7 @@ type coordinatorFlags struct {
 	join                    []string
 	token                   string
 	settings                coordinator.Settings
+	storageFence            string
 	allowProbeHost          []string
 	podCIDR, serviceCIDR    string
 	etcd                    etcd.ClientConfig
@@ -54,6 +56,8 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.IntVar(&s.settings.Snapshots.Keep, "snapshot-keep", s.settings.Snapshots.Keep,
 		"number of automatic snapshots to keep, at least 1")
 	f.StringVar(&s.settings.Snapshots.Dir, "snapshot-dir", "", "directory for automatic snapshots (default: snapshots in the data directory)")
+	f.StringVar(&s.storageFence, "storage-fence-command", "",
+		"program that takes a lost node's access to --shared-volume-dir away; it gets the node's name and address")
 	ServiceCIDRFlag(f, &s.serviceCIDR)
 	AlertFlags(f, &s.settings.Alerts)
 	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "CIDR ranges that probes may reach in addition to the pod's address")
@@ -122,10 +126,13 @@ To change one for all, change it on any coordinator and restart that one.`,
 		if s.settings.ServiceCIDR, err = ParseServiceCIDR(s.serviceCIDR); err != nil {
 			return err
 		}
+		if _, err := exec.LookPath(s.storageFence); err != nil && s.storageFence != "" {
+			return cli.Usagef("--storage-fence-command: %w", err)
+		}
 		c, err := coordinator.New(coordinator.Config{
 			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
 			Name: s.name, Join: s.join, Token: s.token, Settings: s.settings, Etcd: external, OpenMetrics: s.metricsAuth == "none",
-			Heap: &tuning.Heap{Env: env}, Log: log,
+			StorageFenceCommand: s.storageFence, Heap: &tuning.Heap{Env: env}, Log: log,
 		})
 		if err != nil {
 			return cli.Usage(err)

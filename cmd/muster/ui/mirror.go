@@ -55,6 +55,7 @@ type copied struct {
 	nodes        map[string]*musterv1.Node
 	pods         map[string]*musterv1.Pod
 	deployments  map[string]*musterv1.Deployment
+	jobs         map[string]*musterv1.Job
 	diagnoses    map[string]diagnosis // by the pod's UID
 	coordinators *musterv1.ListCoordinatorsResponse
 	status       *musterv1.GetStatusResponse
@@ -102,6 +103,7 @@ func (m *mirror) run(ctx context.Context) {
 		start("nodes", follow(m, &m.nodes, &musterv1.WatchNodesRequest{}, objectKey))
 		start("pods", follow(m, &m.pods, &musterv1.WatchPodsRequest{}, objectKey))
 		start("deployments", follow(m, &m.deployments, &musterv1.WatchDeploymentsRequest{}, objectKey))
+		start("jobs", follow(m, &m.jobs, &musterv1.WatchJobsRequest{}, objectKey))
 		start("status", m.pollStatus)
 		group.Go(func() { m.diagnose(ctx) })
 	}
@@ -135,7 +137,7 @@ func (m *mirror) snapshot() *snapshot {
 	m.mu.Lock()
 	c := m.copied
 	c.checks, c.targets, c.nodes, c.pods = maps.Clone(c.checks), maps.Clone(c.targets), maps.Clone(c.nodes), maps.Clone(c.pods)
-	c.deployments, c.behind = maps.Clone(c.deployments), maps.Clone(c.behind)
+	c.deployments, c.jobs, c.behind = maps.Clone(c.deployments), maps.Clone(c.jobs), maps.Clone(c.behind)
 	m.mu.Unlock()
 	return newSnapshot(&c, m.cfg.Public, time.Now())
 }

@@ -13,7 +13,9 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 const (
@@ -280,6 +282,11 @@ func (s *snapshot) addProblems(c *copied) {
 	for _, k := range slices.Sorted(maps.Keys(c.deployments)) {
 		name := title(c.deployments[k].GetMeta().GetNamespace(), c.deployments[k].GetMeta().GetName())
 		add(len(c.deployments), problem{Kind: "deployment", Title: name, State: deploymentState(c.deployments[k]), Link: link("pods", "q", name)})
+	}
+	for _, j := range failedJobs(c.jobs) {
+		name, end := title(j.GetMeta().GetNamespace(), j.GetMeta().GetName()), kind.JobCondition(j, spec.JobFailed)
+		failed := state{Level: failing, Word: "Failed", Reason: end.GetMessage(), Since: end.GetTransitionTime(), claim: "has failed"}
+		add(len(c.jobs), problem{Kind: "job", Title: name, State: failed, Link: link("pods", "q", name)})
 	}
 	slices.SortStableFunc(s.Problems, func(a, b *problem) int { return int(b.State.Level - a.State.Level) })
 	if s.Headline = h.sentence("Nothing is wrong"); len(s.Problems)+len(s.Targets)+len(s.Pods) == 0 {

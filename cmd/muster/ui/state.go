@@ -3,6 +3,7 @@ package ui
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -160,7 +162,8 @@ func podState(p *musterv1.Pod, now time.Time) state {
 	}
 	switch age := now.Sub(s.Since.AsTime()); {
 	case s.Word == "Terminating" && age < startTime+p.GetMeta().GetDeleteGrace().AsDuration(),
-		status.GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED:
+		status.GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED,
+		status.GetPhase() == musterv1.PodPhase_POD_PHASE_FAILED && p.GetMeta().GetOwner().GetKind() == spec.KindJob: // see failedJobs
 		return state{Level: neutral, Word: s.Word, Since: s.Since}
 	case s.Word == "Terminating":
 		s.Level, s.claim = warning, "is slow to stop"
@@ -246,4 +249,21 @@ func deploymentState(d *musterv1.Deployment) state {
 		}
 	}
 	return state{}
+}
+
+// failedJobs returns the Jobs that have failed, sorted by name. It omits those whose CronJob has had a success since then.
+func failedJobs(jobs map[string]*musterv1.Job) (failed []*musterv1.Job) {
+	lastSuccess := map[string]time.Time{} // by the CronJob's UID
+	for _, j := range jobs {
+		if owner, at := j.GetMeta().GetOwner().GetUid(), j.GetStatus().GetCompletionTime().AsTime(); owner != "" && at.After(lastSuccess[owner]) {
+			lastSuccess[owner] = at
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(jobs)) {
+		end := kind.JobCondition(jobs[key], spec.JobFailed)
+		if end != nil && end.GetTransitionTime().AsTime().After(lastSuccess[jobs[key].GetMeta().GetOwner().GetUid()]) {
+			failed = append(failed, jobs[key])
+		}
+	}
+	return failed
 }

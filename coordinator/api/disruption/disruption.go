@@ -6,6 +6,9 @@ package disruption
 
 import "github.com/musterhq/muster/internal/spec"
 
+// NoReplicas is the Pod.Replicas of an owner without a desired size, such as a Job. Its pods count like pods without an owner.
+const NoReplicas = -1
+
 // Pod contains the state of a pod that matters to disruption budgets.
 type Pod struct {
 	*spec.Pod
@@ -33,7 +36,7 @@ func Count(b *spec.PodDisruptionBudget, pods []Pod) spec.PodDisruptionBudgetStat
 			st.CurrentHealthy++
 		}
 		switch {
-		case p.Owner == nil:
+		case p.Owner == nil || p.Replicas == NoReplicas:
 			st.ExpectedPods++
 		case !workloads[p.Owner.UID]:
 			workloads[p.Owner.UID] = true

@@ -86,6 +86,10 @@ func (n *node) filterStatic(p *Pod) reason {
 		return notNamed
 	case p.VolumeNode != "" && p.VolumeNode != n.Name:
 		return noVolume
+	case p.Shared && n.SharedID == "":
+		return noSharedDir
+	case p.SharedID != "" && p.SharedID != n.SharedID:
+		return otherSharedDir
 	case !n.Ready:
 		return notReady
 	case n.ShuttingDown:

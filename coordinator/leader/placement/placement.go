@@ -102,6 +102,8 @@ type Node struct {
 	MaxPods       int
 	// Volumes is the number of claims whose data is on the node.
 	Volumes int
+	// SharedID identifies the node's shared directory. It is empty if the node has none.
+	SharedID string
 	// Bound lists the pods that are already on the node.
 	Bound []Bound
 }
@@ -129,11 +131,14 @@ type Pod struct {
 	Selector map[string]string
 	// NodeName is the only node that the pod accepts, or "".
 	NodeName string
-	// VolumeNode is the node that has the data of the pod's claims, or "" if they have none yet. PodOf does not set it.
+	// VolumeNode is the only node that can provide the pod's claims, or "". PodOf does not set it.
 	VolumeNode string
 	// NewVolumes is the number of the pod's claims that have no node yet. PodOf does not set it.
 	NewVolumes int
-	Needs      Need
+	// Shared is true if the pod has a shared claim. SharedID is the directory for its data, or "" for any. PodOf sets neither.
+	Shared   bool
+	SharedID string
+	Needs    Need
 	// Privilege is the path of the first manifest field that needs a privilege, such as running as root. It is used to explain
 	// why the pod does not fit.
 	Privilege string

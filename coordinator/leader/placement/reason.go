@@ -15,6 +15,8 @@ const (
 	fits reason = iota
 	notNamed
 	noVolume
+	noSharedDir
+	otherSharedDir
 	notReady
 	shuttingDown
 	cannotStart
@@ -68,6 +70,8 @@ var texts = [reasons]string{
 	notSelected:          "without the labels of nodeSelector",
 	notMatched:           "not matched by node affinity",
 	full:                 "at the pod limit",
+	noSharedDir:          "without a working --shared-volume-dir",
+	otherSharedDir:       "with another --shared-volume-dir than that of the pod's claims",
 	tooManyVolumes:       "at the volume limit",
 	noCPU:                "insufficient cpu",
 	noMemory:             "insufficient memory",
@@ -103,6 +107,8 @@ func (r reason) text(n *node, p *Pod) string {
 	switch {
 	case r == notNamed:
 		return "not named " + p.NodeName + " (spec.nodeName)"
+	case r == noVolume && p.Shared:
+		return "unable to use the pod's volume claims, which are tied to " + p.VolumeNode
 	case r == noVolume:
 		return "without the data of the pod's volume claims, which is on " + p.VolumeNode
 	case r == noPrivilege:
@@ -165,7 +171,9 @@ func (t *tally) explain(nodes int, p *Pod) string {
 	}
 	var parts []part
 	for r, n := range t.counts {
-		if n > 0 {
+		if reason(r) == notNamed && n == nodes-1 { // only the named node matters
+			nodes = 1
+		} else if n > 0 {
 			parts = append(parts, part{n, reasonText{reason(r), reason(r).text(nil, p)}})
 		}
 	}

@@ -161,6 +161,8 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 	w.text(p.Owner)
 	w.text(p.NodeName)
 	w.text(p.VolumeNode)
+	w.bool(p.Shared)
+	w.text(p.SharedID)
 	w.num(int64(p.NewVolumes))
 	w.num(p.Requests.MilliCPU)
 	w.num(p.Requests.MemoryBytes)

@@ -165,14 +165,13 @@ func (c *statefulSet) createPod(i int) {
 // createClaims creates the missing claims of a pod. They have no owner, so they outlive the StatefulSet.
 func (c *statefulSet) createClaims(pod string) {
 	for _, t := range c.Spec.VolumeClaimTemplates {
-		if c.HasClaim(t.ClaimName(pod)) {
-			continue
-		}
 		labels := map[string]string{}
 		maps.Copy(labels, t.Labels)
 		maps.Copy(labels, c.Spec.Selector.Labels)
 		meta := spec.Meta{Namespace: c.Namespace, Name: t.ClaimName(pod), Labels: labels, Annotations: t.Annotations, Generation: 1}
-		c.out.Create = append(c.out.Create, &spec.PersistentVolumeClaim{Meta: meta, Spec: t.Spec})
+		if claim := (&spec.PersistentVolumeClaim{Meta: meta, Spec: t.Spec}); !c.Exists(claim) {
+			c.out.Create = append(c.out.Create, claim)
+		}
 	}
 }
 

@@ -48,7 +48,7 @@ func (w *setWorld) pod(name string) *Pod {
 // step applies one decision, and describes it as in "+0:a -1".
 func (w *setWorld) step() string {
 	out := Decide(w.s, Input{
-		Pods: w.pods, History: w.history, Now: now, HasClaim: func(name string) bool { return w.claims[name] != nil },
+		Pods: w.pods, History: w.history, Now: now, Exists: func(o spec.Object) bool { return w.claims[o.ObjectMeta().Name] != nil },
 	})
 	var changes []string
 	for _, o := range out.Create {

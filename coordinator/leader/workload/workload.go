@@ -32,6 +32,21 @@ type Pod struct {
 	Phase      spec.Phase
 	// Evicted is true if the pod's node has evicted it.
 	Evicted bool
+	// LostWith is the pod's node if the pod has failed because that node was lost.
+	LostWith string
+	// Restarts is the sum over all containers.
+	Restarts int32
+	// Failure describes the pod's latest failure, such as "container main exited with 3". It may be empty.
+	Failure string
+}
+
+// Node is a node that can run pods.
+type Node struct {
+	Name   string
+	Labels map[string]string
+	Taints []spec.Taint
+	// Ready is true if the node can start and stop pods now.
+	Ready bool
 }
 
 // Decision lists the next changes for a workload.
@@ -39,6 +54,8 @@ type Decision struct {
 	// Create contains the new objects, such as pods. The caller sets their UID and creation time.
 	Create []spec.Object
 	Delete []*spec.Pod
+	// DeleteWorkloads has workloads to mark as deleted. It may include the one that is being decided.
+	DeleteWorkloads []spec.Workload
 	// Remove tells the caller to remove the workload from the store. It is set when a deleted workload has no pods left.
 	Remove bool
 	// Record is a revision to store, or nil. The caller must store it before making any other change.
@@ -47,6 +64,8 @@ type Decision struct {
 	Forget []*spec.ControllerRevision
 	// Status is a pointer to the new status, such as a *spec.DeploymentStatus. It is nil if the status is unchanged.
 	Status any
+	// Event is what to record about the workload once the new Status is stored, or nil. It has a type, a reason and a message.
+	Event *spec.Event
 	// Recheck is the time at which Decide must be called again, even if the input is unchanged. It is zero if no such call is needed.
 	Recheck time.Time
 }
@@ -62,8 +81,12 @@ type Input struct {
 	// DeferralUnknown is true if the state of the restart limiter is not known yet. Decide then keeps the existing RestartsDeferred
 	// condition.
 	DeferralUnknown bool
-	// HasClaim reports whether the named claim exists in the workload's namespace.
-	HasClaim func(name string) bool
+	// Owned has the workloads that this one has created, with their status, in any order.
+	Owned []spec.Workload
+	// Nodes returns all nodes, sorted by name.
+	Nodes func() []Node
+	// Exists reports whether the store has an object with the same kind and name.
+	Exists func(spec.Object) bool
 	// Suffix returns a new random suffix for a pod name on each call.
 	Suffix func() string
 	Now    time.Time
@@ -76,6 +99,12 @@ func Decide(w spec.Workload, in Input) Decision {
 		return decideDeployment(w, in)
 	case *spec.StatefulSet:
 		return decideStatefulSet(w, in)
+	case *spec.DaemonSet:
+		return decideDaemonSet(w, in)
+	case *spec.Job:
+		return decideJob(w, in)
+	case *spec.CronJob:
+		return decideCronJob(w, in)
 	}
 	panic(fmt.Sprintf("%T has no controller", w))
 }
@@ -110,7 +139,10 @@ func (c *controller) remove() Decision {
 			c.delete(p)
 		}
 	}
-	c.out.Remove = len(c.Pods) == 0
+	for _, w := range c.Owned {
+		c.deleteWorkload(w)
+	}
+	c.out.Remove = len(c.Pods)+len(c.Owned) == 0
 	return c.out
 }
 
@@ -120,15 +152,7 @@ func (c *controller) isCurrent(p Pod) bool { return p.TemplateHash() == c.hash }
 // available reports whether a pod has been ready for at least minReadySeconds. If a ready pod must still wait, the method
 // schedules another check through Decision.Recheck.
 func (c *controller) available(p Pod) bool {
-	if !p.Ready {
-		return false
-	}
-	since := p.ReadySince.Add(c.minReady)
-	if c.minReady == 0 || !since.After(c.Now) {
-		return true
-	}
-	c.recheck(since)
-	return false
+	return p.Ready && (c.minReady == 0 || c.reached(p.ReadySince.Add(c.minReady)))
 }
 
 func (c *controller) recheck(at time.Time) {
@@ -147,11 +171,7 @@ func (c *controller) finished(p Pod) bool {
 	if p.Evicted {
 		life = minEvictedLife
 	}
-	if due := p.CreateTime.Add(life); due.After(c.Now) {
-		c.recheck(due)
-		return false
-	}
-	return true
+	return c.reached(p.CreateTime.Add(life))
 }
 
 func (c *controller) delete(p Pod) {
@@ -159,6 +179,20 @@ func (c *controller) delete(p Pod) {
 		c.gone[p.Pod] = true
 		c.out.Delete = append(c.out.Delete, p.Pod)
 	}
+}
+
+func (c *controller) deleteWorkload(w spec.Workload) {
+	if !w.ObjectMeta().Deleting() {
+		c.out.DeleteWorkloads = append(c.out.DeleteWorkloads, w)
+	}
+}
+
+// reached reports whether a time has come. If not, it schedules another decision for that time.
+func (c *controller) reached(at time.Time) bool {
+	if at.After(c.Now) {
+		c.recheck(at)
+	}
+	return !at.After(c.Now)
 }
 
 // updateHistory gives the current template the highest revision number, and prunes unused revisions beyond the history limit. A
@@ -233,12 +267,16 @@ func (c *controller) newPod(name string, t *spec.PodTemplate) *spec.Pod {
 	p := &spec.Pod{
 		Meta: spec.Meta{
 			Namespace: c.owner.Namespace, Name: name, Labels: map[string]string{}, Annotations: maps.Clone(t.Annotations),
-			Owner: &spec.OwnerRef{Kind: c.kind, Name: c.owner.Name, UID: c.owner.UID}, Generation: 1,
+			Owner: c.ownerRef(), Generation: 1, Quantities: c.owner.Quantities,
 		},
 		Spec: t.Spec.Clone(),
 	}
 	maps.Copy(p.Labels, t.Labels)
 	return p
+}
+
+func (c *controller) ownerRef() *spec.OwnerRef {
+	return &spec.OwnerRef{Kind: c.kind, Name: c.owner.Name, UID: c.owner.UID}
 }
 
 // maxName is the length limit of a hostname and of a label's value.

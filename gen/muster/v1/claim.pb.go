@@ -33,9 +33,9 @@ const (
 	AccessMode_ACCESS_MODE_READ_WRITE_ONCE AccessMode = 1
 	// One pod. This mode can't be combined with another.
 	AccessMode_ACCESS_MODE_READ_WRITE_ONCE_POD AccessMode = 2
-	// Readers on many nodes. No storage class supports this mode yet.
+	// Readers on many nodes. It needs the storage class "shared".
 	AccessMode_ACCESS_MODE_READ_ONLY_MANY AccessMode = 3
-	// Writers on many nodes. No storage class supports this mode yet.
+	// Writers on many nodes. It needs the storage class "shared".
 	AccessMode_ACCESS_MODE_READ_WRITE_MANY AccessMode = 4
 )
 
@@ -207,9 +207,10 @@ type PersistentVolumeClaimSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At least one mode.
 	AccessModes []AccessMode `protobuf:"varint,1,rep,packed,name=access_modes,json=accessModes,proto3,enum=muster.v1.AccessMode" json:"access_modes,omitempty"`
-	// The storage class. The only class is "local", the default: a directory on the node of the first pod that uses the claim.
+	// The storage class. "local", the default, is a directory on the node of the first pod that uses the claim. "shared" is
+	// a directory that all nodes mount.
 	StorageClassName string `protobuf:"bytes,2,opt,name=storage_class_name,json=storageClassName,proto3" json:"storage_class_name,omitempty"`
-	// The size, from 1 byte to 1 PiB. A pod gets a warning if the data exceeds it.
+	// The size, from 1 byte to 1 PiB. A project quota enforces it if the file system has them. Otherwise a pod gets a warning.
 	StorageBytes  int64 `protobuf:"varint,3,opt,name=storage_bytes,json=storageBytes,proto3" json:"storage_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -271,7 +272,7 @@ type PersistentVolumeClaimStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The state.
 	Phase ClaimPhase `protobuf:"varint,1,opt,name=phase,proto3,enum=muster.v1.ClaimPhase" json:"phase,omitempty"`
-	// The node that has the data. It is empty until a pod uses the claim.
+	// The node that has the data. It is empty until a pod uses the claim, and for a shared claim.
 	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -324,12 +325,14 @@ func (x *PersistentVolumeClaimStatus) GetNode() string {
 // PersistentVolume is the stored record of where a claim's data is. Its key is the claim's UID.
 type PersistentVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node's name.
+	// The node that has the data. For a shared claim, the node that must delete the data, or empty.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// The NodeInfo.data_dir_id of the only agent that may create the directory. It is empty if no agent may.
 	DataDirId string `protobuf:"bytes,2,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
 	// True if the claim was deleted, so the node must delete the directory.
-	Released      bool `protobuf:"varint,3,opt,name=released,proto3" json:"released,omitempty"`
+	Released bool `protobuf:"varint,3,opt,name=released,proto3" json:"released,omitempty"`
+	// For a shared claim, the SharedStorage.id of the directory that has the data.
+	SharedId      string `protobuf:"bytes,4,opt,name=shared_id,json=sharedId,proto3" json:"shared_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -383,6 +386,13 @@ func (x *PersistentVolume) GetReleased() bool {
 		return x.Released
 	}
 	return false
+}
+
+func (x *PersistentVolume) GetSharedId() string {
+	if x != nil {
+		return x.SharedId
+	}
+	return ""
 }
 
 // GetPersistentVolumeClaimRequest is the request of GetPersistentVolumeClaim.
@@ -1160,11 +1170,12 @@ const file_muster_v1_claim_proto_rawDesc = "" +
 	"\rstorage_bytes\x18\x03 \x01(\x03R\fstorageBytes\"^\n" +
 	"\x1bPersistentVolumeClaimStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.muster.v1.ClaimPhaseR\x05phase\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\"b\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\"\x7f\n" +
 	"\x10PersistentVolume\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\vdata_dir_id\x18\x02 \x01(\tR\tdataDirId\x12\x1a\n" +
-	"\breleased\x18\x03 \x01(\bR\breleased\"S\n" +
+	"\breleased\x18\x03 \x01(\bR\breleased\x12\x1b\n" +
+	"\tshared_id\x18\x04 \x01(\tR\bsharedId\"S\n" +
 	"\x1fGetPersistentVolumeClaimRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"|\n" +

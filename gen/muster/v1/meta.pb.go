@@ -293,7 +293,12 @@ type ObjectMeta struct {
 	Generation int64 `protobuf:"varint,10,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The store revision of the last change to any part of the object. An update with a non-zero revision fails if the
 	// object's metadata or spec has changed since that revision.
-	Revision      int64 `protobuf:"varint,11,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,11,opt,name=revision,proto3" json:"revision,omitempty"`
+	// If a new object has no name, the coordinator appends five random characters to at most 58 bytes of this prefix.
+	GenerateName string `protobuf:"bytes,12,opt,name=generate_name,json=generateName,proto3" json:"generate_name,omitempty"`
+	// The quantities that the manifest wrote with another kind of suffix than the shortest form, such as "67108864" for "64Mi".
+	// They affect only the object's Kubernetes form, and are limited to 256 KiB in total.
+	Quantities    []string `protobuf:"bytes,13,rep,name=quantities,proto3" json:"quantities,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -403,6 +408,20 @@ func (x *ObjectMeta) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *ObjectMeta) GetGenerateName() string {
+	if x != nil {
+		return x.GenerateName
+	}
+	return ""
+}
+
+func (x *ObjectMeta) GetQuantities() []string {
+	if x != nil {
+		return x.Quantities
+	}
+	return nil
 }
 
 // OwnerReference names the workload that an object belongs to, in the same namespace.
@@ -776,7 +795,7 @@ var File_muster_v1_meta_proto protoreflect.FileDescriptor
 
 const file_muster_v1_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x14muster/v1/meta.proto\x12\tmuster.v1\x1a google/protobuf/descriptor.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf5\x04\n" +
+	"\x14muster/v1/meta.proto\x12\tmuster.v1\x1a google/protobuf/descriptor.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xba\x05\n" +
 	"\n" +
 	"ObjectMeta\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
@@ -794,7 +813,11 @@ const file_muster_v1_meta_proto_rawDesc = "" +
 	"generation\x18\n" +
 	" \x01(\x03R\n" +
 	"generation\x12\x1a\n" +
-	"\brevision\x18\v \x01(\x03R\brevision\x1a9\n" +
+	"\brevision\x18\v \x01(\x03R\brevision\x12#\n" +
+	"\rgenerate_name\x18\f \x01(\tR\fgenerateName\x12\x1e\n" +
+	"\n" +
+	"quantities\x18\r \x03(\tR\n" +
+	"quantities\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

@@ -617,7 +617,9 @@ type NodeInfo struct {
 	// not root reports "ALL". The list has at most 64 names.
 	MissingCapabilities []string `protobuf:"bytes,47,rep,name=missing_capabilities,json=missingCapabilities,proto3" json:"missing_capabilities,omitempty"`
 	// Up to 1,000 claims whose data is on the node. The key is the UID. The value is NAMESPACE/NAME, or empty if that is unknown.
-	Volumes       map[string]string `protobuf:"bytes,48,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Volumes map[string]string `protobuf:"bytes,48,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// How the node sees the directory of the storage class "shared". It is unset if the node has none.
+	Shared        *SharedStorage `protobuf:"bytes,49,opt,name=shared,proto3" json:"shared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -890,6 +892,86 @@ func (x *NodeInfo) GetVolumes() map[string]string {
 	return nil
 }
 
+func (x *NodeInfo) GetShared() *SharedStorage {
+	if x != nil {
+		return x.Shared
+	}
+	return nil
+}
+
+// SharedStorage describes how a node sees the directory of the storage class "shared".
+type SharedStorage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Is the same on all nodes that see the same directory. It is empty if there is a problem.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// True if the kernel may send cached writes after their process was killed, as an NFS client does.
+	LateWrites bool `protobuf:"varint,2,opt,name=late_writes,json=lateWrites,proto3" json:"late_writes,omitempty"`
+	// Why the node can't use the directory, or empty.
+	Problem string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The UIDs of up to 1,000 released claims whose data the node has deleted.
+	Deleted       []string `protobuf:"bytes,4,rep,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SharedStorage) Reset() {
+	*x = SharedStorage{}
+	mi := &file_muster_v1_node_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SharedStorage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SharedStorage) ProtoMessage() {}
+
+func (x *SharedStorage) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SharedStorage.ProtoReflect.Descriptor instead.
+func (*SharedStorage) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SharedStorage) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *SharedStorage) GetLateWrites() bool {
+	if x != nil {
+		return x.LateWrites
+	}
+	return false
+}
+
+func (x *SharedStorage) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *SharedStorage) GetDeleted() []string {
+	if x != nil {
+		return x.Deleted
+	}
+	return nil
+}
+
 // ReservedPorts lists the ports that are in use on a node. Each list is sorted, and has the 256 lowest ports at most.
 type ReservedPorts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -905,7 +987,7 @@ type ReservedPorts struct {
 
 func (x *ReservedPorts) Reset() {
 	*x = ReservedPorts{}
-	mi := &file_muster_v1_node_proto_msgTypes[2]
+	mi := &file_muster_v1_node_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -917,7 +999,7 @@ func (x *ReservedPorts) String() string {
 func (*ReservedPorts) ProtoMessage() {}
 
 func (x *ReservedPorts) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[2]
+	mi := &file_muster_v1_node_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -930,7 +1012,7 @@ func (x *ReservedPorts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReservedPorts.ProtoReflect.Descriptor instead.
 func (*ReservedPorts) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ReservedPorts) GetMuster() []int32 {
@@ -969,7 +1051,7 @@ type HostPolicy struct {
 
 func (x *HostPolicy) Reset() {
 	*x = HostPolicy{}
-	mi := &file_muster_v1_node_proto_msgTypes[3]
+	mi := &file_muster_v1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -981,7 +1063,7 @@ func (x *HostPolicy) String() string {
 func (*HostPolicy) ProtoMessage() {}
 
 func (x *HostPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[3]
+	mi := &file_muster_v1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -994,7 +1076,7 @@ func (x *HostPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPolicy.ProtoReflect.Descriptor instead.
 func (*HostPolicy) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HostPolicy) GetRequireImage() bool {
@@ -1031,7 +1113,7 @@ type NodeImage struct {
 
 func (x *NodeImage) Reset() {
 	*x = NodeImage{}
-	mi := &file_muster_v1_node_proto_msgTypes[4]
+	mi := &file_muster_v1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1043,7 +1125,7 @@ func (x *NodeImage) String() string {
 func (*NodeImage) ProtoMessage() {}
 
 func (x *NodeImage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[4]
+	mi := &file_muster_v1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1056,7 +1138,7 @@ func (x *NodeImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeImage.ProtoReflect.Descriptor instead.
 func (*NodeImage) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *NodeImage) GetNames() []string {
@@ -1097,7 +1179,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_muster_v1_node_proto_msgTypes[5]
+	mi := &file_muster_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1109,7 +1191,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[5]
+	mi := &file_muster_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1122,7 +1204,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *NodeStatus) GetVerdict() NodeVerdict {
@@ -1185,7 +1267,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[6]
+	mi := &file_muster_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1197,7 +1279,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[6]
+	mi := &file_muster_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1210,7 +1292,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetNodeRequest) GetName() string {
@@ -1231,7 +1313,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1243,7 +1325,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1256,7 +1338,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -1281,7 +1363,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1375,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1388,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListNodesRequest) GetLabelSelector() string {
@@ -1345,7 +1427,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1357,7 +1439,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1370,7 +1452,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -1409,7 +1491,7 @@ type WatchNodesRequest struct {
 
 func (x *WatchNodesRequest) Reset() {
 	*x = WatchNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1503,7 @@ func (x *WatchNodesRequest) String() string {
 func (*WatchNodesRequest) ProtoMessage() {}
 
 func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1516,7 @@ func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*WatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WatchNodesRequest) GetLabelSelector() string {
@@ -1473,7 +1555,7 @@ type WatchNodesResponse struct {
 
 func (x *WatchNodesResponse) Reset() {
 	*x = WatchNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1567,7 @@ func (x *WatchNodesResponse) String() string {
 func (*WatchNodesResponse) ProtoMessage() {}
 
 func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1580,7 @@ func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*WatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WatchNodesResponse) GetType() ChangeType {
@@ -1533,7 +1615,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +1627,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +1640,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *UpdateNodeRequest) GetNode() *Node {
@@ -1581,7 +1663,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1675,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1688,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *UpdateNodeResponse) GetNode() *Node {
@@ -1638,7 +1720,7 @@ type DeleteNodeRequest struct {
 
 func (x *DeleteNodeRequest) Reset() {
 	*x = DeleteNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[14]
+	mi := &file_muster_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1650,7 +1732,7 @@ func (x *DeleteNodeRequest) String() string {
 func (*DeleteNodeRequest) ProtoMessage() {}
 
 func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[14]
+	mi := &file_muster_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1663,7 +1745,7 @@ func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DeleteNodeRequest) GetName() string {
@@ -1689,7 +1771,7 @@ type DeleteNodeResponse struct {
 
 func (x *DeleteNodeResponse) Reset() {
 	*x = DeleteNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[15]
+	mi := &file_muster_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1783,7 @@ func (x *DeleteNodeResponse) String() string {
 func (*DeleteNodeResponse) ProtoMessage() {}
 
 func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[15]
+	mi := &file_muster_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1796,7 @@ func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 // NodeLease is the stored state of a node's lease. It is written when a session opens and during sealing, but not on renewals.
@@ -1752,7 +1834,7 @@ type NodeLease struct {
 
 func (x *NodeLease) Reset() {
 	*x = NodeLease{}
-	mi := &file_muster_v1_node_proto_msgTypes[16]
+	mi := &file_muster_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +1846,7 @@ func (x *NodeLease) String() string {
 func (*NodeLease) ProtoMessage() {}
 
 func (x *NodeLease) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[16]
+	mi := &file_muster_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +1859,7 @@ func (x *NodeLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLease.ProtoReflect.Descriptor instead.
 func (*NodeLease) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *NodeLease) GetState() LeaseState {
@@ -1872,7 +1954,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xe8\v\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x9a\f\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1909,13 +1991,20 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x0echeck_handlers\x18- \x03(\x0e2\x17.muster.v1.CheckHandlerR\rcheckHandlers\x12\x18\n" +
 	"\aoutpost\x18. \x01(\bR\aoutpost\x121\n" +
 	"\x14missing_capabilities\x18/ \x03(\tR\x13missingCapabilities\x12:\n" +
-	"\avolumes\x180 \x03(\v2 .muster.v1.NodeInfo.VolumesEntryR\avolumes\x1a9\n" +
+	"\avolumes\x180 \x03(\v2 .muster.v1.NodeInfo.VolumesEntryR\avolumes\x120\n" +
+	"\x06shared\x181 \x01(\v2\x18.muster.v1.SharedStorageR\x06shared\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"t\n" +
+	"\rSharedStorage\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
+	"\vlate_writes\x18\x02 \x01(\bR\n" +
+	"lateWrites\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x18\n" +
+	"\adeleted\x18\x04 \x03(\tR\adeleted\"K\n" +
 	"\rReservedPorts\x12\x16\n" +
 	"\x06muster\x18\x01 \x03(\x05R\x06muster\x12\x10\n" +
 	"\x03tcp\x18\x02 \x03(\x05R\x03tcp\x12\x10\n" +
@@ -2041,7 +2130,7 @@ func file_muster_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_muster_v1_node_proto_goTypes = []any{
 	(Isolation)(0),                // 0: muster.v1.Isolation
 	(ImageMode)(0),                // 1: muster.v1.ImageMode
@@ -2052,79 +2141,81 @@ var file_muster_v1_node_proto_goTypes = []any{
 	(LeaseState)(0),               // 6: muster.v1.LeaseState
 	(*Node)(nil),                  // 7: muster.v1.Node
 	(*NodeInfo)(nil),              // 8: muster.v1.NodeInfo
-	(*ReservedPorts)(nil),         // 9: muster.v1.ReservedPorts
-	(*HostPolicy)(nil),            // 10: muster.v1.HostPolicy
-	(*NodeImage)(nil),             // 11: muster.v1.NodeImage
-	(*NodeStatus)(nil),            // 12: muster.v1.NodeStatus
-	(*GetNodeRequest)(nil),        // 13: muster.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),       // 14: muster.v1.GetNodeResponse
-	(*ListNodesRequest)(nil),      // 15: muster.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 16: muster.v1.ListNodesResponse
-	(*WatchNodesRequest)(nil),     // 17: muster.v1.WatchNodesRequest
-	(*WatchNodesResponse)(nil),    // 18: muster.v1.WatchNodesResponse
-	(*UpdateNodeRequest)(nil),     // 19: muster.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),    // 20: muster.v1.UpdateNodeResponse
-	(*DeleteNodeRequest)(nil),     // 21: muster.v1.DeleteNodeRequest
-	(*DeleteNodeResponse)(nil),    // 22: muster.v1.DeleteNodeResponse
-	(*NodeLease)(nil),             // 23: muster.v1.NodeLease
-	nil,                           // 24: muster.v1.NodeInfo.LabelsEntry
-	nil,                           // 25: muster.v1.NodeInfo.VolumesEntry
-	(*ObjectMeta)(nil),            // 26: muster.v1.ObjectMeta
-	(*Taint)(nil),                 // 27: muster.v1.Taint
-	(*ResourceList)(nil),          // 28: muster.v1.ResourceList
-	(CheckHandler)(0),             // 29: muster.v1.CheckHandler
-	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
-	(ChangeType)(0),               // 31: muster.v1.ChangeType
-	(WriteResult)(0),              // 32: muster.v1.WriteResult
-	(*durationpb.Duration)(nil),   // 33: google.protobuf.Duration
+	(*SharedStorage)(nil),         // 9: muster.v1.SharedStorage
+	(*ReservedPorts)(nil),         // 10: muster.v1.ReservedPorts
+	(*HostPolicy)(nil),            // 11: muster.v1.HostPolicy
+	(*NodeImage)(nil),             // 12: muster.v1.NodeImage
+	(*NodeStatus)(nil),            // 13: muster.v1.NodeStatus
+	(*GetNodeRequest)(nil),        // 14: muster.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),       // 15: muster.v1.GetNodeResponse
+	(*ListNodesRequest)(nil),      // 16: muster.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),     // 17: muster.v1.ListNodesResponse
+	(*WatchNodesRequest)(nil),     // 18: muster.v1.WatchNodesRequest
+	(*WatchNodesResponse)(nil),    // 19: muster.v1.WatchNodesResponse
+	(*UpdateNodeRequest)(nil),     // 20: muster.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),    // 21: muster.v1.UpdateNodeResponse
+	(*DeleteNodeRequest)(nil),     // 22: muster.v1.DeleteNodeRequest
+	(*DeleteNodeResponse)(nil),    // 23: muster.v1.DeleteNodeResponse
+	(*NodeLease)(nil),             // 24: muster.v1.NodeLease
+	nil,                           // 25: muster.v1.NodeInfo.LabelsEntry
+	nil,                           // 26: muster.v1.NodeInfo.VolumesEntry
+	(*ObjectMeta)(nil),            // 27: muster.v1.ObjectMeta
+	(*Taint)(nil),                 // 28: muster.v1.Taint
+	(*ResourceList)(nil),          // 29: muster.v1.ResourceList
+	(CheckHandler)(0),             // 30: muster.v1.CheckHandler
+	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
+	(ChangeType)(0),               // 32: muster.v1.ChangeType
+	(WriteResult)(0),              // 33: muster.v1.WriteResult
+	(*durationpb.Duration)(nil),   // 34: google.protobuf.Duration
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
-	26, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
+	27, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
 	8,  // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
-	12, // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
-	23, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
-	27, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
-	24, // 5: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
-	28, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
-	28, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
+	13, // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
+	24, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
+	28, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
+	25, // 5: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
+	29, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
+	29, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
 	0,  // 8: muster.v1.NodeInfo.isolation:type_name -> muster.v1.Isolation
 	1,  // 9: muster.v1.NodeInfo.images:type_name -> muster.v1.ImageMode
 	2,  // 10: muster.v1.NodeInfo.network:type_name -> muster.v1.NetworkMode
-	11, // 11: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
-	9,  // 12: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
-	10, // 13: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
-	29, // 14: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
-	25, // 15: muster.v1.NodeInfo.volumes:type_name -> muster.v1.NodeInfo.VolumesEntry
-	3,  // 16: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	30, // 17: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	5,  // 18: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
-	4,  // 19: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
-	7,  // 20: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	7,  // 21: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	31, // 22: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	7,  // 23: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	7,  // 24: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	7,  // 25: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	32, // 26: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	6,  // 27: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	33, // 28: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	33, // 29: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	33, // 30: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	13, // 31: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	15, // 32: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	17, // 33: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	19, // 34: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	21, // 35: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	14, // 36: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	16, // 37: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	18, // 38: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	20, // 39: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	22, // 40: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	36, // [36:41] is the sub-list for method output_type
-	31, // [31:36] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	12, // 11: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
+	10, // 12: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
+	11, // 13: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
+	30, // 14: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
+	26, // 15: muster.v1.NodeInfo.volumes:type_name -> muster.v1.NodeInfo.VolumesEntry
+	9,  // 16: muster.v1.NodeInfo.shared:type_name -> muster.v1.SharedStorage
+	3,  // 17: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
+	31, // 18: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	5,  // 19: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
+	4,  // 20: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
+	7,  // 21: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	7,  // 22: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	32, // 23: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	7,  // 24: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	7,  // 25: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	7,  // 26: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	33, // 27: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	6,  // 28: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	34, // 29: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	34, // 30: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	34, // 31: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	14, // 32: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	16, // 33: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	18, // 34: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	20, // 35: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	22, // 36: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	15, // 37: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	17, // 38: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	19, // 39: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	21, // 40: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	23, // 41: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	37, // [37:42] is the sub-list for method output_type
+	32, // [32:37] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
@@ -2142,7 +2233,7 @@ func file_muster_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_node_proto_rawDesc), len(file_muster_v1_node_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

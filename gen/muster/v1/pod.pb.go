@@ -1731,9 +1731,11 @@ type PodSecurity struct {
 	// The seccomp profile.
 	Seccomp SeccompProfile `protobuf:"varint,7,opt,name=seccomp,proto3,enum=muster.v1.SeccompProfile" json:"seccomp,omitempty"`
 	// Kernel parameters of the pod's own network and IPC namespaces, set in this order.
-	Sysctls       []*Sysctl `protobuf:"bytes,8,rep,name=sysctls,proto3" json:"sysctls,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Sysctls []*Sysctl `protobuf:"bytes,8,rep,name=sysctls,proto3" json:"sysctls,omitempty"`
+	// If true, fs_group is not applied to a claim whose top directory already has it.
+	FsGroupOnRootMismatch bool `protobuf:"varint,9,opt,name=fs_group_on_root_mismatch,json=fsGroupOnRootMismatch,proto3" json:"fs_group_on_root_mismatch,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *PodSecurity) Reset() {
@@ -1813,6 +1815,13 @@ func (x *PodSecurity) GetSysctls() []*Sysctl {
 		return x.Sysctls
 	}
 	return nil
+}
+
+func (x *PodSecurity) GetFsGroupOnRootMismatch() bool {
+	if x != nil {
+		return x.FsGroupOnRootMismatch
+	}
+	return false
 }
 
 // Sysctl is a kernel parameter.
@@ -6287,7 +6296,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\thostnames\x18\x02 \x03(\tR\thostnames\"5\n" +
 	"\tDnsOption\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\xe1\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\x9b\x03\n" +
 	"\vPodSecurity\x12#\n" +
 	"\vrun_as_user\x18\x01 \x01(\x03H\x00R\trunAsUser\x88\x01\x01\x12%\n" +
 	"\frun_as_group\x18\x02 \x01(\x03H\x01R\n" +
@@ -6296,7 +6305,8 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x13supplemental_groups\x18\x04 \x03(\x03R\x12supplementalGroups\x12\x1e\n" +
 	"\bfs_group\x18\x05 \x01(\x03H\x02R\afsGroup\x88\x01\x01\x123\n" +
 	"\aseccomp\x18\a \x01(\x0e2\x19.muster.v1.SeccompProfileR\aseccomp\x12+\n" +
-	"\asysctls\x18\b \x03(\v2\x11.muster.v1.SysctlR\asysctlsB\x0e\n" +
+	"\asysctls\x18\b \x03(\v2\x11.muster.v1.SysctlR\asysctls\x128\n" +
+	"\x19fs_group_on_root_mismatch\x18\t \x01(\bR\x15fsGroupOnRootMismatchB\x0e\n" +
 	"\f_run_as_userB\x0f\n" +
 	"\r_run_as_groupB\v\n" +
 	"\t_fs_group\"2\n" +

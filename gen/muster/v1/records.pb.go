@@ -175,7 +175,11 @@ type Binding struct {
 	// The ID of the agent's data directory (NodeInfo.data_dir_id) at the time when the pod was bound.
 	DataDirId string `protobuf:"bytes,5,opt,name=data_dir_id,json=dataDirId,proto3" json:"data_dir_id,omitempty"`
 	// The UID of the pod's owner, if a replacement for the pod gets a new name, as in a Deployment. Otherwise it is empty.
-	Owner         string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
+	Owner string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
+	// True if the pod has claims, and all have the storage class "shared".
+	SharedClaims bool `protobuf:"varint,7,opt,name=shared_claims,json=sharedClaims,proto3" json:"shared_claims,omitempty"`
+	// True if the node may write to a shared claim even after the pod was killed.
+	LateWrites    bool `protobuf:"varint,8,opt,name=late_writes,json=lateWrites,proto3" json:"late_writes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -250,6 +254,20 @@ func (x *Binding) GetOwner() string {
 		return x.Owner
 	}
 	return ""
+}
+
+func (x *Binding) GetSharedClaims() bool {
+	if x != nil {
+		return x.SharedClaims
+	}
+	return false
+}
+
+func (x *Binding) GetLateWrites() bool {
+	if x != nil {
+		return x.LateWrites
+	}
+	return false
 }
 
 // Stop is a stored request to stop a pod. The pod's agent confirms it by setting ReportedStatus.stopped.
@@ -823,14 +841,17 @@ var File_muster_v1_records_proto protoreflect.FileDescriptor
 
 const file_muster_v1_records_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"\xab\x01\n" +
+	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"\xf1\x01\n" +
 	"\aBinding\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12.\n" +
 	"\x05class\x18\x03 \x01(\x0e2\x18.muster.v1.FailoverClassR\x05class\x12\x14\n" +
 	"\x05cause\x18\x04 \x01(\tR\x05cause\x12\x1e\n" +
 	"\vdata_dir_id\x18\x05 \x01(\tR\tdataDirId\x12\x14\n" +
-	"\x05owner\x18\x06 \x01(\tR\x05owner\"K\n" +
+	"\x05owner\x18\x06 \x01(\tR\x05owner\x12#\n" +
+	"\rshared_claims\x18\a \x01(\bR\fsharedClaims\x12\x1f\n" +
+	"\vlate_writes\x18\b \x01(\bR\n" +
+	"lateWrites\"K\n" +
 	"\x04Stop\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x03R\x05epoch\x12-\n" +
 	"\x06reason\x18\x03 \x01(\x0e2\x15.muster.v1.StopReasonR\x06reason\"\x80\x01\n" +

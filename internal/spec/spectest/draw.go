@@ -40,6 +40,9 @@ func init() {
 	allow(spec.RollingUpdate, spec.Recreate)
 	allow(spec.UpdateStrategy{Type: spec.OnDelete}, spec.UpdateStrategy{Type: spec.RollingUpdate},
 		spec.UpdateStrategy{Type: spec.RollingUpdate, Partition: 2, MaxUnavailable: &spec.IntOrPercent{Value: 3}})
+	allow(spec.DaemonSetUpdateStrategy{Type: spec.OnDelete},
+		spec.DaemonSetUpdateStrategy{Type: spec.RollingUpdate, MaxSurge: &spec.IntOrPercent{Value: 2}, MaxUnavailable: &spec.IntOrPercent{}})
+	allow(spec.AllowConcurrent, spec.ForbidConcurrent, spec.ReplaceConcurrent)
 	allow(spec.OrderedReady, spec.Parallel)
 	allow(spec.ReadWriteOnce, spec.ReadWriteOncePod, spec.ReadOnlyMany, spec.ReadWriteMany)
 	allow(spec.ClaimBound, spec.ClaimLost)

@@ -3,7 +3,7 @@
 # It writes vmlinuz, initrd, disk.img and an ssh key to DIR, unless this version of the script has done so before. Remove DIR to get
 # newer packages.
 #
-# The machine is m1 of docs/operations.md, before step 1. Docker, ufw and firewalld are installed, but disabled.
+# The machine is m1 of docs/operations.md, before step 1. Docker, ufw, firewalld and an NFS server are installed, but disabled.
 # busybox.tar in the superuser's home is the image busybox:1, in the format of "docker save".
 set -eu
 umask 022
@@ -56,7 +56,7 @@ trap 'rm -rf --one-file-system root image' EXIT
 
 # tiny-initramfs only loads the disk's drivers. Debian's default takes much longer to build and to boot under emulation.
 packages=linux-image-cloud-$arch,tiny-initramfs,systemd-sysv,systemd-resolved,dbus,udev,kmod,apparmor,openssh-server
-packages=$packages,iproute2,nftables,procps,busybox-static,docker.io,ufw,firewalld
+packages=$packages,iproute2,nftables,procps,busybox-static,docker.io,ufw,firewalld,nfs-kernel-server,e2fsprogs,xfsprogs
 # shellcheck disable=SC2016 # mmdebstrap passes $1 to its hooks
 INITRD=No mmdebstrap --mode=root --variant=apt --architectures="$arch" --include="$packages" --skip=check/qemu \
 	--dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
@@ -83,7 +83,7 @@ END
 units=root/etc/systemd/system
 ln -s /lib/systemd/system/systemd-networkd.service $units/multi-user.target.wants/
 rm -f $units/*.wants/docker.* $units/*.wants/containerd.* $units/*.wants/firewalld.* $units/*FirewallD* $units/*.wants/e2scrub* \
-	$units/timers.target.wants/*
+	$units/timers.target.wants/* $units/*.wants/nfs-* $units/*.wants/rpcbind.*
 
 mkdir -p image/layer/bin
 cp root/bin/busybox image/layer/bin/

@@ -1793,6 +1793,7 @@ type Assignments struct {
 	// deletes them. The coordinator sets this while it recovers from a snapshot, because it may assign such pods again.
 	RetainData bool `protobuf:"varint,7,opt,name=retain_data,json=retainData,proto3" json:"retain_data,omitempty"`
 	// The UIDs of all deleted claims whose data the node must delete, sorted. Every message has the complete list.
+	// The UID of a shared claim has the prefix "shared/".
 	ReleasedVolumes []string `protobuf:"bytes,8,rep,name=released_volumes,json=releasedVolumes,proto3" json:"released_volumes,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -2090,7 +2091,9 @@ type AssignedVolume struct {
 	// If true, the agent may create the directory, unless it has done so before. Otherwise the pod needs an existing directory.
 	Create bool `protobuf:"varint,3,opt,name=create,proto3" json:"create,omitempty"`
 	// The claim's size.
-	StorageBytes  int64 `protobuf:"varint,4,opt,name=storage_bytes,json=storageBytes,proto3" json:"storage_bytes,omitempty"`
+	StorageBytes int64 `protobuf:"varint,4,opt,name=storage_bytes,json=storageBytes,proto3" json:"storage_bytes,omitempty"`
+	// For a shared claim, the ID of the directory that has its data.
+	SharedId      string `protobuf:"bytes,5,opt,name=shared_id,json=sharedId,proto3" json:"shared_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2151,6 +2154,13 @@ func (x *AssignedVolume) GetStorageBytes() int64 {
 		return x.StorageBytes
 	}
 	return 0
+}
+
+func (x *AssignedVolume) GetSharedId() string {
+	if x != nil {
+		return x.SharedId
+	}
+	return ""
 }
 
 // RestartPermits contains the restart limiter's decisions for up to 5,000 pods on the node. A pod that is not listed may
@@ -5191,12 +5201,13 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\avolumes\x18\f \x03(\v2\x1f.muster.agent.v1.AssignedVolumeR\avolumes\x1a;\n" +
 	"\rRestartsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"u\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\x92\x01\n" +
 	"\x0eAssignedVolume\x12\x14\n" +
 	"\x05claim\x18\x01 \x01(\tR\x05claim\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x16\n" +
 	"\x06create\x18\x03 \x01(\bR\x06create\x12#\n" +
-	"\rstorage_bytes\x18\x04 \x01(\x03R\fstorageBytes\"D\n" +
+	"\rstorage_bytes\x18\x04 \x01(\x03R\fstorageBytes\x12\x1b\n" +
+	"\tshared_id\x18\x05 \x01(\tR\bsharedId\"D\n" +
 	"\x0eRestartPermits\x122\n" +
 	"\x04pods\x18\x01 \x03(\v2\x1e.muster.agent.v1.RestartPermitR\x04pods\"\xc7\x01\n" +
 	"\rRestartPermit\x12\x10\n" +

@@ -1,0 +1,64 @@
+package leader
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// storageFenceTimeout limits one call of Deps.FenceStorage. It leaves time to switch a machine off.
+	storageFenceTimeout = time.Minute
+	// storageFenceRetry is the shortest time between the starts of two calls for one loss of a node.
+	storageFenceRetry = 10 * time.Second
+)
+
+// storageFence is a call of Deps.FenceStorage for one loss of a node.
+type storageFence struct {
+	// lease is the revision of the node's sealed lease. The node may have got its access back before a later loss.
+	lease            int64
+	began            time.Duration
+	ended, succeeded atomic.Bool
+}
+
+// storageFenced reports whether the lost node of a pod can no longer write to the shared directory. It starts to take that access away if
+// necessary. The node's sealed lease must have expired, and have the given revision.
+func (t *loop) storageFenced(now time.Duration, p *fleet.Pod, lease int64) bool {
+	if t.deps.FenceStorage == nil {
+		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+p.StayReason())
+		return false
+	}
+	if p.Stop == nil && !p.Deleting() { // if the node returns without its access, the pod must still leave
+		if _, err := t.commit(t.ctx, stopTxn(p, stopMove)); t.writeFailed(err, "stop pod "+p.Key().String()) {
+			return false
+		}
+	}
+	n, _ := fleet.LookupNode(t.index.View, p.Node())
+	switch last := t.storageFences[n.Name]; {
+	case last != nil && !last.ended.Load(), n.Info == nil:
+		return false
+	case last != nil && last.lease == lease && (last.succeeded.Load() || now < last.began+storageFenceRetry):
+		return last.succeeded.Load()
+	}
+	call, ref := &storageFence{lease: lease, began: now}, podRef(p.Pod)
+	t.storageFences[n.Name] = call
+	t.checking.Go(func() {
+		ctx, cancel := context.WithTimeout(t.ctx, storageFenceTimeout)
+		defer cancel()
+		if err := t.deps.FenceStorage(ctx, n.Name, n.Info.Address); err != nil {
+			t.deps.Log.Error("the storage fence command failed", "node", n.Name, "err", err)
+			t.deps.Events.Record(ref, spec.EventWarning, "StorageFenceFailed", "The command for node "+n.Name+" is retried: "+err.Error())
+		} else {
+			call.succeeded.Store(true)
+			t.deps.Log.Warn("the node has lost its access to the shared directory", "node", n.Name)
+			t.deps.Events.Record(spec.ObjectRef{Kind: "Node", Name: n.Name}, spec.EventWarning, "StorageFenced",
+				"The node has lost its access to the shared directory: reboot it before you give the access back")
+		}
+		call.ended.Store(true)
+		t.wake.Notify()
+	})
+	return false
+}

@@ -1,0 +1,140 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// share gives node i the shared directory ids[i], and creates the shared claim "data".
+func (w *world) share(mode spec.AccessMode, lateWrites bool, ids ...string) {
+	for i, id := range ids {
+		node := "n" + string(rune('0'+i))
+		w.put(infoKey(node), &spec.NodeInfo{GuardAddress: node, MaxPods: 10, Shared: spec.SharedStorage{ID: id, LateWrites: lateWrites}})
+	}
+	c := &spec.PersistentVolumeClaim{Meta: spec.Meta{Namespace: "default", Name: "data", UID: "data"}}
+	c.Spec = spec.PersistentVolumeClaimSpec{AccessModes: []spec.AccessMode{mode}, StorageClassName: spec.StorageShared}
+	w.put(store.KeyOf(c), c)
+}
+
+// lose kills a node, and waits until its fence has expired.
+func (w *world) lose(node string) {
+	w.kill(node)
+	time.Sleep(3 * time.Second)
+	w.completeSeal(node)
+	time.Sleep(10 * time.Second)
+}
+
+func TestPodsWithASharedClaimMoveTogetherToANodeWithTheSameDirectory(t *testing.T) {
+	lead(t, 5, func(w *world) {
+		w.share(spec.ReadWriteOnce, false, "x", "", "other", "x", "x")
+		for _, pod := range []string{"a", "b", "c"} {
+			w.putClaimUser(pod, "data")
+		}
+		mustBeOn := func(nodes ...string) {
+			t.Helper()
+			a, b, c := w.nodeOf("a"), w.nodeOf("b"), w.nodeOf("c")
+			if a != b || a != c || a != nodes[0] && a != nodes[1] || w.getPod("a").Binding.Class != spec.Fenced {
+				t.Fatalf("the pods are on %q, %q and %q, want all fenced on one of %v", a, b, c, nodes)
+			}
+		}
+		mustBeOn("n0", "n0")
+		w.lose("n0")
+		mustBeOn("n3", "n4")
+	})
+}
+
+func TestOnlyReadWriteManyLetsPodsOnSeveralNodesUseAClaim(t *testing.T) {
+	for mode, want := range map[spec.AccessMode]string{spec.ReadWriteMany: "n1", spec.ReadWriteOnce: "n0", spec.ReadWriteOncePod: ""} {
+		lead(t, 2, func(w *world) {
+			w.share(mode, false, "x", "x")
+			w.putClaimUser("a", "data")
+			w.putClaimUser("b", "data")
+			if a, b := w.nodeOf("a"), w.nodeOf("b"); a != "n0" || b != want {
+				t.Errorf("%s: the pods are on %q and %q, want n0 and %q", mode, a, b, want)
+			}
+		})
+	}
+}
+
+func TestWithLateWritesAPodAndItsSuccessorWaitForAUser(t *testing.T) {
+	for _, deleted := range []bool{false, true} {
+		lead(t, 2, func(w *world) {
+			w.share(spec.ReadWriteOnce, true, "x", "x")
+			w.putClaimUser("a", "data")
+			if w.nodeOf("a"); deleted {
+				w.delete("a")
+			}
+			w.lose("n0")
+			w.putClaimUser("b", "data")
+			err := w.leader.Move(t.Context(), w.getPod("a").Key(), false)
+			if !errors.Is(err, ErrSecondInstanceRisk) || w.nodeOf("a") != "n0" || w.nodeOf("b") != "" {
+				t.Fatalf("Move: %v; the pods are on %q and %q", err, w.nodeOf("a"), w.nodeOf("b"))
+			}
+			w.mustHaveEvent("FailoverWaits", "cached writes")
+			if w.acceptRisk(w.getPod("a")); w.nodeOf("b") != "n1" {
+				t.Errorf("after --accept-risk, the second pod is on %q", w.nodeOf("b"))
+			}
+		})
+	}
+}
+
+func TestWithLateWritesAPodMovesOnlyAfterTheCommandHasSucceeded(t *testing.T) {
+	lead(t, 2, func(w *world) {
+		var calls atomic.Int32
+		var works atomic.Bool
+		w.endTerm()
+		w.leader.deps.FenceStorage = func(_ context.Context, node, _ string) error {
+			if calls.Add(1); !works.Load() || node != "n0" {
+				return errors.New("no answer")
+			}
+			return nil
+		}
+		w.nextTerm()
+		w.share(spec.ReadWriteOnce, true, "x", "x")
+		w.putClaimUser("a", "data")
+		time.Sleep(5 * time.Second)
+		w.kill("n0")
+		if time.Sleep(10 * time.Second); calls.Load() > 0 {
+			t.Fatal("the command ran before the fence had expired")
+		}
+		w.completeSeal("n0")
+		if time.Sleep(time.Minute); w.nodeOf("a") != "n0" || calls.Load() < 2 || calls.Load() > 7 {
+			t.Fatalf("the pod is on %q after %d failed calls", w.nodeOf("a"), calls.Load())
+		}
+		w.mustHaveEvent("StorageFenceFailed", "no answer")
+		works.Store(true)
+		if time.Sleep(15 * time.Second); w.nodeOf("a") != "n1" {
+			t.Errorf("the pod is on %q", w.nodeOf("a"))
+		}
+	})
+}
+
+func TestWithLateWritesAPodWaitsForAUserAfterItsMachineWasReplaced(t *testing.T) {
+	lead(t, 1, func(w *world) {
+		w.share(spec.ReadWriteOnce, true, "x")
+		w.putClaimUser("a", "data")
+		w.nodeOf("a")
+		w.put(infoKey("n0"), &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, DataDirID: "new", Shared: spec.SharedStorage{ID: "x"}})
+		if w.nodeOf("a"); !w.getPod("a").Withheld("new") {
+			t.Fatal("the new machine gets the pod")
+		}
+		if w.acceptRisk(w.getPod("a")); w.nodeOf("a") != "n0" || w.getPod("a").Withheld("new") {
+			t.Error("the pod still waits after --accept-risk")
+		}
+	})
+}
+
+func TestANewSharedClaimGoesToTheDirectoryThatMostNodesSee(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		w.share(spec.ReadWriteOnce, false, "unmounted", "x", "x")
+		if w.putClaimUser("a", "data"); w.nodeOf("a") != "n1" {
+			t.Errorf("the pod is on %q", w.nodeOf("a"))
+		}
+	})
+}

@@ -1,0 +1,306 @@
+package workload
+
+import (
+	"cmp"
+	"hash/crc32"
+	"maps"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// The delay after a failed pod doubles from minBackoff to maxBackoff, as in Kubernetes' documentation.
+	minBackoff, maxBackoff = 10 * time.Second, 6 * time.Minute
+	// minTTL keeps a finished Job long enough for a client that starts to watch it after creating it, as Helm does.
+	minTTL = 5 * time.Second
+	// maxFinishedPods limits the succeeded pods that a Job keeps, and also the failed ones.
+	maxFinishedPods = 1000
+)
+
+// decideJob runs pods until enough have succeeded. It replaces a pod only after that pod has stopped.
+//
+// Each pod has a number, and the status lists the numbers that have no result yet. One write of the status removes a number and counts its
+// result, so no result counts twice. None is lost, because the leader removes a deleted pod only after that write.
+func decideJob(j *spec.Job, in Input) Decision {
+	c := &job{Job: j, controller: newController(spec.KindJob, j, 0, in), status: j.Status}
+	if j.Deleting() {
+		return c.remove()
+	}
+	st := &c.status
+	st.ObservedGeneration, st.Conditions, st.UncountedPods = j.Generation, slices.Clone(st.Conditions), nil
+	if end := st.Finished(); end == nil {
+		c.countResults()
+		c.advance()
+	} else if ttl := j.Spec.TTLAfterFinished; ttl != nil && c.reached(end.TransitionTime.Add(max(*ttl, minTTL))) {
+		c.deleteWorkload(j)
+	}
+	c.prune(spec.PhaseSucceeded)
+	c.prune(spec.PhaseFailed)
+	if !reflect.DeepEqual(*st, j.Status) {
+		c.out.Status = st
+	}
+	return c.out
+}
+
+// job is the working state of one call of decideJob.
+type job struct {
+	*spec.Job
+	controller
+	status spec.JobStatus
+	// active has the pods without a result, and stopping those that are being deleted and may still run.
+	active, stopping []Pod
+	// done has an entry for each index of an indexed Job, which is true if the index has succeeded.
+	done []bool
+}
+
+func labelNumber(p Pod, label string) int64 {
+	n, _ := strconv.ParseInt(p.Labels[label], 10, 64) // users can't change these labels
+	return n
+}
+
+// countResults adds the new results to the status, and fills c.active, c.stopping and c.done.
+func (c *job) countResults() {
+	st, lost, failures, succeeded := &c.status, map[string]bool{}, int32(0), c.status.Succeeded
+	if c.Spec.Indexed {
+		c.done = parseIndexes(st.CompletedIndexes, *c.Spec.Completions)
+	}
+	for _, p := range c.Pods {
+		n := labelNumber(p, spec.LabelJobPod)
+		_, uncounted := slices.BinarySearch(c.Status.UncountedPods, n)
+		counted := !uncounted && n < c.Status.NextPod
+		if !p.Phase.Final() && (p.Deleting() || counted) {
+			if c.stopping = append(c.stopping, p); !p.Deleting() { // an earlier deletion was not written
+				c.delete(p)
+			}
+		}
+		if counted {
+			continue
+		}
+		st.NextPod = max(st.NextPod, n+1)
+		switch index := labelNumber(p, spec.LabelCompletionIndex); {
+		case p.Phase == spec.PhaseSucceeded && !c.Spec.Indexed:
+			st.Succeeded++
+		case p.Phase == spec.PhaseSucceeded:
+			if !c.done[index] {
+				st.Succeeded, c.done[index] = st.Succeeded+1, true
+			}
+		case p.Deleting() && c.Spec.Suspend:
+		case p.LostWith != "":
+			st.Failed, lost[p.LostWith] = st.Failed+1, true
+		case p.Phase == spec.PhaseFailed || p.Deleting():
+			st.Failed, failures = st.Failed+1, failures+1
+		default:
+			c.active = append(c.active, p)
+		}
+	}
+	st.Failures += failures + int32(len(lost))
+	if st.Succeeded > succeeded {
+		st.ConsecutiveFailures, st.RetryTime, st.CompletedIndexes = 0, time.Time{}, formatIndexes(c.done)
+	}
+	if failures > 0 {
+		st.ConsecutiveFailures += failures
+		st.RetryTime = c.Now.Add(min(minBackoff<<min(st.ConsecutiveFailures-1, 10), maxBackoff))
+	}
+}
+
+// advance sets the conditions, and creates or deletes pods.
+func (c *job) advance() {
+	st, want := &c.status, c.wanted()
+	if c.Spec.Suspend {
+		c.setCondition(spec.JobSuspended, spec.ConditionTrue, "JobSuspended", "Job suspended")
+		st.StartTime = time.Time{}
+	} else if st.StartTime.IsZero() {
+		if st.StartTime = c.Now; st.Holds(spec.JobSuspended) != nil {
+			c.setCondition(spec.JobSuspended, spec.ConditionFalse, "JobResumed", "Job resumed")
+		}
+	}
+	complete := len(c.active) == 0 && (c.Spec.Completions == nil && st.Succeeded > 0 || c.Spec.Completions != nil && c.remaining() == 0)
+	switch deadline := c.Spec.ActiveDeadline; {
+	case st.Holds(spec.JobFailureTarget) != nil || complete:
+	case c.exceedsBackoffLimit():
+		message := "Job has reached the specified backoff limit" + c.lastFailure()
+		c.setCondition(spec.JobFailureTarget, spec.ConditionTrue, "BackoffLimitExceeded", message)
+	case deadline != nil && !c.Spec.Suspend && c.reached(st.StartTime.Add(*deadline)):
+		c.setCondition(spec.JobFailureTarget, spec.ConditionTrue, "DeadlineExceeded", "Job was active longer than specified deadline")
+	}
+	target := st.Holds(spec.JobFailureTarget)
+	if target != nil {
+		want, st.Failed = 0, st.Failed+int32(len(c.active))
+	}
+	c.scale(want)
+	switch {
+	case st.Terminating > 0:
+	case target != nil:
+		c.setCondition(spec.JobFailed, spec.ConditionTrue, target.Reason, target.Message)
+		c.out.Event = &spec.Event{Type: spec.EventWarning, Reason: target.Reason, Message: target.Message}
+	case complete:
+		c.setCondition(spec.JobComplete, spec.ConditionTrue, "CompletionsReached", "Reached expected number of succeeded pods")
+		st.CompletionTime, c.out.Event = c.Now, &spec.Event{Type: spec.EventNormal, Reason: "Completed", Message: "Job completed"}
+	}
+}
+
+// lastFailure returns the end of a message that describes the newest failed pod, which may be deleted soon. It returns "" if there is none.
+func (c *job) lastFailure() (text string) {
+	newest := int64(-1)
+	for _, p := range c.Pods {
+		if n := labelNumber(p, spec.LabelJobPod); n > newest && p.Failure != "" {
+			newest, text = n, ": pod "+p.Name+": "+p.Failure
+		}
+	}
+	return text
+}
+
+func (c *job) remaining() int { return int(max(0, *c.Spec.Completions-c.status.Succeeded)) }
+
+// wanted returns the number of pods that should run.
+func (c *job) wanted() int {
+	switch {
+	case c.Spec.Suspend:
+		return 0
+	case c.Spec.Completions != nil:
+		return min(c.remaining(), int(*c.Spec.Parallelism))
+	case c.status.Succeeded > 0: // the work queue is empty, so the other pods only finish their work
+		return len(c.active)
+	}
+	return int(*c.Spec.Parallelism)
+}
+
+// exceedsBackoffLimit follows Kubernetes: restarts within pods reach the limit one step earlier than failed pods.
+func (c *job) exceedsBackoffLimit() bool {
+	restarts, limit := int32(0), *c.Spec.BackoffLimit
+	for _, p := range c.active {
+		restarts += p.Restarts
+	}
+	return c.status.Failures > limit || c.template.Spec.RestartPolicy == spec.RestartOnFailure && restarts >= max(1, limit)
+}
+
+// scale moves toward the wanted number of pods, and counts the pods in the status. A pod that it deletes gets no result.
+func (c *job) scale(want int) {
+	st := &c.status
+	slices.SortFunc(c.active, func(a, b Pod) int {
+		return cmp.Compare(labelNumber(a, spec.LabelJobPod), labelNumber(b, spec.LabelJobPod))
+	})
+	kept := c.active[:min(want, len(c.active))]
+	for _, p := range c.active[len(kept):] {
+		c.delete(p)
+	}
+	for _, p := range kept {
+		st.UncountedPods = append(st.UncountedPods, labelNumber(p, spec.LabelJobPod))
+	}
+	st.Active, st.Ready = int32(len(kept)), int32(count(kept, func(p Pod) bool { return p.Ready }))
+	st.Terminating = int32(len(c.stopping) + len(c.active) - len(kept))
+	if missing := want - len(c.active) - len(c.stopping); missing > 0 && c.reached(st.RetryTime) {
+		c.createPods(missing)
+	}
+}
+
+// createPods creates n pods, with the lowest free indexes.
+func (c *job) createPods(n int) {
+	taken, index := slices.Clone(c.done), -1
+	for _, p := range slices.Concat(c.active, c.stopping) {
+		if c.Spec.Indexed {
+			taken[labelNumber(p, spec.LabelCompletionIndex)] = true
+		}
+	}
+	for next := c.status.NextPod; n > 0; n-- {
+		if c.Spec.Indexed {
+			free := slices.Index(taken[index+1:], false)
+			if free < 0 {
+				return
+			}
+			index += 1 + free
+		}
+		p := c.numberedPod(next, index)
+		for next++; c.Exists(p); next++ {
+			p = c.numberedPod(next, index)
+		}
+		c.out.Create = append(c.out.Create, p)
+	}
+}
+
+// numberedPod builds a pod. Its name follows from its number, so a write that is repeated creates no second pod. index is -1 for none.
+func (c *job) numberedPod(n int64, index int) *spec.Pod {
+	suffix := "-" + spec.NameSuffix(uint64(crc32.ChecksumIEEE([]byte(c.UID)))+uint64(n))
+	p := c.newPod(joinName(c.Name, suffix), c.template)
+	maps.Copy(p.Labels, map[string]string{
+		spec.LabelJobName: c.Name, "job-name": c.Name, spec.LabelControllerUID: c.UID, "controller-uid": c.UID,
+		spec.LabelJobPod: strconv.FormatInt(n, 10),
+	})
+	if index < 0 {
+		return p
+	}
+	text := strconv.Itoa(index)
+	p.Name, p.Spec.Hostname, p.Labels[spec.LabelCompletionIndex] = joinName(c.Name, "-"+text+suffix), c.Name+"-"+text, text
+	p.Annotations = map[string]string{spec.LabelCompletionIndex: text}
+	maps.Copy(p.Annotations, c.template.Annotations)
+	for _, container := range p.Spec.AllContainers() {
+		if v := (spec.EnvVar{Name: "JOB_COMPLETION_INDEX", Value: text}); !slices.ContainsFunc(container.Env, func(e spec.EnvVar) bool {
+			return e.Name == v.Name
+		}) {
+			container.Env = append(container.Env, v)
+		}
+	}
+	return p
+}
+
+// prune deletes the oldest pods with the given phase beyond maxFinishedPods.
+func (c *job) prune(phase spec.Phase) {
+	matches := func(p Pod) bool { return p.Phase == phase && !p.Deleting() }
+	if surplus := count(c.Pods, matches) - maxFinishedPods; surplus > 0 {
+		pods := slices.DeleteFunc(slices.Clone(c.Pods), func(p Pod) bool { return !matches(p) })
+		slices.SortFunc(pods, func(a, b Pod) int {
+			return cmp.Compare(labelNumber(a, spec.LabelJobPod), labelNumber(b, spec.LabelJobPod))
+		})
+		for _, p := range pods[:surplus] {
+			c.delete(p)
+		}
+	}
+}
+
+func (c *job) setCondition(kind string, status spec.ConditionStatus, reason, message string) {
+	all, next := c.status.Conditions, spec.Condition{Type: kind, Status: status, Reason: reason, Message: message, TransitionTime: c.Now}
+	if i := slices.IndexFunc(all, func(old spec.Condition) bool { return old.Type == kind }); i < 0 {
+		c.status.Conditions = append(all, next)
+	} else if all[i].Status != status {
+		all[i] = next
+	}
+}
+
+// parseIndexes is the inverse of formatIndexes. The result has n entries.
+func parseIndexes(text string, n int32) []bool {
+	done := make([]bool, n)
+	for part := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' }) {
+		from, to, _ := strings.Cut(part, "-")
+		first, _ := strconv.Atoi(from)
+		last, _ := strconv.Atoi(cmp.Or(to, from))
+		for i := first; i <= last && i < len(done); i++ {
+			done[i] = true
+		}
+	}
+	return done
+}
+
+// formatIndexes returns the positions of the true entries in Kubernetes' form, such as "0-4,7,8".
+func formatIndexes(done []bool) string {
+	var parts []string
+	for first, end := 0, 0; first < len(done); first = end + 1 {
+		for end = first; end < len(done) && done[end]; {
+			end++
+		}
+		switch from, to := strconv.Itoa(first), strconv.Itoa(end-1); end - first {
+		case 0:
+		case 1:
+			parts = append(parts, from)
+		case 2:
+			parts = append(parts, from, to)
+		default:
+			parts = append(parts, from+"-"+to)
+		}
+	}
+	return strings.Join(parts, ",")
+}

@@ -1,0 +1,278 @@
+package workload
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// jobWorld simulates one Job.
+type jobWorld struct {
+	j       *spec.Job
+	pods    []Pod
+	now     time.Time
+	expired bool
+}
+
+func newJobWorld(s spec.JobSpec) *jobWorld {
+	if s.Template.Spec.RestartPolicy == "" {
+		s.Template.Spec.RestartPolicy = spec.RestartNever
+	}
+	s.Template.Spec.Containers = []spec.Container{{Name: "main"}}
+	j := &spec.Job{Meta: spec.Meta{Name: "work", UID: "j1"}, Spec: s}
+	spec.DefaultJob(j)
+	return &jobWorld{j: j, now: now}
+}
+
+func (w *jobWorld) exists(o spec.Object) bool {
+	return slices.ContainsFunc(w.pods, func(p Pod) bool { return p.Name == o.ObjectMeta().Name })
+}
+
+// decide applies one decision. Without keepStatus, the leader fails before it writes the status.
+func (w *jobWorld) decide(keepStatus bool) {
+	out := Decide(w.j, Input{Pods: w.pods, Now: w.now, Exists: w.exists})
+	for _, o := range out.Create {
+		w.pods = append(w.pods, Pod{Pod: o.(*spec.Pod), Phase: spec.PhaseRunning})
+	}
+	for _, p := range out.Delete {
+		p.DeleteTime = w.now
+	}
+	if w.expired = len(out.DeleteWorkloads) > 0; keepStatus {
+		w.j = w.j.WithStatus(out.Status).(*spec.Job)
+	}
+}
+
+// settle lets some time pass, decides, and removes the deleted pods.
+func (w *jobWorld) settle(after time.Duration) {
+	w.now = w.now.Add(after)
+	for range 3 {
+		w.decide(true)
+		w.pods = slices.DeleteFunc(w.pods, func(p Pod) bool { return p.Deleting() })
+	}
+}
+
+func (w *jobWorld) running() (all []*Pod) {
+	for i, p := range w.pods {
+		if !p.Phase.Final() {
+			all = append(all, &w.pods[i])
+		}
+	}
+	return all
+}
+
+func (w *jobWorld) must(t *testing.T, want string) {
+	t.Helper()
+	st := &w.j.Status
+	got := fmt.Sprintf("%d running, %d succeeded, %d failed", len(w.running()), st.Succeeded, st.Failed)
+	if end := st.Finished(); end != nil {
+		got += ": " + end.Reason
+	}
+	if got != want {
+		t.Fatalf("%s; want %s", got, want)
+	}
+}
+
+func TestAJobHasExactlyItsCompletionsDespiteFailuresDeletionsAndLostWrites(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		n, parallel := rapid.Int32Range(0, 12).Draw(t, "completions"), rapid.Int32Range(1, 5).Draw(t, "parallelism")
+		w := newJobWorld(spec.JobSpec{
+			Completions: &n, Parallelism: &parallel, BackoffLimit: new(int32(1000)), Indexed: rapid.Bool().Draw(t, "indexed"),
+		})
+		successes := map[string]bool{}
+		succeed := func(p *Pod) {
+			key := p.Labels[spec.LabelCompletionIndex]
+			if key == "" {
+				key = p.Name
+			}
+			if successes[key] {
+				t.Fatalf("%s succeeded twice", key)
+			}
+			p.Phase, successes[key] = spec.PhaseSucceeded, true
+		}
+		for _, step := range rapid.SliceOfN(rapid.IntRange(0, 5), 0, 80).Draw(t, "steps") {
+			if running := w.running(); len(running) > int(parallel) {
+				t.Fatalf("%d pods run, at most %d", len(running), parallel)
+			} else if step < 2 && len(running) > 0 && !running[0].Deleting() {
+				if running[0].Phase = spec.PhaseFailed; step == 0 {
+					succeed(running[0])
+				}
+			} else if step == 2 && len(w.pods) > 0 {
+				w.pods[rapid.IntRange(0, len(w.pods)-1).Draw(t, "deleted")].DeleteTime = w.now
+			} else if step == 3 {
+				w.decide(false)
+			} else if step == 4 {
+				w.settle(time.Hour)
+			}
+		}
+		for i := 0; w.j.Status.Finished() == nil && i < 100; i++ {
+			w.settle(time.Hour)
+			for _, p := range w.running() {
+				succeed(p)
+			}
+		}
+		if st := &w.j.Status; st.Holds(spec.JobComplete) == nil || st.Succeeded != n || len(successes) != int(n) {
+			t.Fatalf("%d successes, want %d; status %+v", len(successes), n, st)
+		}
+	})
+}
+
+func TestAJobRetriesWithAGrowingDelayUntilItsBackoffLimit(t *testing.T) {
+	w := newJobWorld(spec.JobSpec{BackoffLimit: new(int32(2))})
+	w.settle(0)
+	for i, delay := range []time.Duration{10 * time.Second, 20 * time.Second} {
+		w.running()[0].Phase = spec.PhaseFailed
+		w.settle(0)
+		w.settle(delay - 1)
+		w.must(t, fmt.Sprintf("0 running, 0 succeeded, %d failed", i+1))
+		w.settle(1)
+	}
+	w.running()[0].Phase = spec.PhaseFailed
+	w.settle(0)
+	w.must(t, "0 running, 0 succeeded, 3 failed: BackoffLimitExceeded")
+}
+
+func TestALostNodeCostsAJobOneRetryAndNoDelay(t *testing.T) {
+	for limit, want := range []string{"0 running, 0 succeeded, 9 failed: BackoffLimitExceeded", "9 running, 0 succeeded, 9 failed"} {
+		w := newJobWorld(spec.JobSpec{Parallelism: new(int32(9)), BackoffLimit: new(int32(limit))})
+		w.settle(0)
+		for _, p := range w.running() {
+			p.Phase, p.LostWith = spec.PhaseFailed, "n1"
+		}
+		w.settle(0)
+		w.must(t, want)
+	}
+}
+
+func TestRestartsInPlaceCountAgainstTheBackoffLimit(t *testing.T) {
+	w := newJobWorld(spec.JobSpec{Template: spec.PodTemplate{Spec: spec.PodSpec{RestartPolicy: spec.RestartOnFailure}}})
+	w.settle(0)
+	w.pods[0].Restarts = 5
+	w.settle(0)
+	w.must(t, "1 running, 0 succeeded, 0 failed")
+	w.pods[0].Restarts = 6
+	w.decide(true)
+	w.must(t, "1 running, 0 succeeded, 1 failed") // the Job fails only when its pod has stopped
+	w.settle(0)
+	w.must(t, "0 running, 0 succeeded, 1 failed: BackoffLimitExceeded")
+}
+
+func TestSuspensionStopsThePodsAndRestartsTheDeadline(t *testing.T) {
+	w := newJobWorld(spec.JobSpec{ActiveDeadline: new(time.Minute)})
+	w.settle(0)
+	w.j.Spec.Suspend = true
+	w.settle(time.Hour)
+	w.must(t, "0 running, 0 succeeded, 0 failed")
+	w.j.Spec.Suspend = false
+	w.settle(0)
+	w.settle(59 * time.Second)
+	w.must(t, "1 running, 0 succeeded, 0 failed")
+	w.settle(time.Second)
+	w.must(t, "0 running, 0 succeeded, 1 failed: DeadlineExceeded")
+}
+
+func TestAJobRepeatsADeletionThatWasNotWritten(t *testing.T) {
+	w := newJobWorld(spec.JobSpec{})
+	w.settle(0)
+	w.j.Spec.Suspend = true
+	w.decide(true)
+	w.pods[0].DeleteTime = time.Time{}
+	w.settle(0)
+	w.must(t, "0 running, 0 succeeded, 0 failed")
+}
+
+func TestAWorkQueueEndsAfterTheFirstSuccessAndExpiresNotAtOnce(t *testing.T) {
+	w := newJobWorld(spec.JobSpec{Parallelism: new(int32(2)), TTLAfterFinished: new(time.Duration(0))})
+	w.settle(0)
+	w.pods[0].Phase = spec.PhaseSucceeded
+	w.settle(0)
+	w.must(t, "1 running, 1 succeeded, 0 failed")
+	w.pods[1].Phase = spec.PhaseSucceeded
+	if w.settle(0); w.expired {
+		t.Error("the Job is deleted before a client can see its result")
+	}
+	w.must(t, "0 running, 2 succeeded, 0 failed: CompletionsReached")
+	if w.settle(minTTL); !w.expired {
+		t.Error("the Job stays")
+	}
+}
+
+func TestIndexesHaveKubernetesForm(t *testing.T) {
+	const text = "0-2,4,6,7,9-11"
+	if got := formatIndexes(parseIndexes(text, 12)); got != text {
+		t.Errorf("got %q, want %q", got, text)
+	}
+}
+
+// runCron decides at the given minutes after midnight UTC, and returns the changes. No Job ever finishes.
+func runCron(s spec.CronJobSpec, keepStatus bool, minutes ...float64) string {
+	start := time.Date(2026, 7, 1, 0, 0, 0, 0, time.UTC)
+	j := &spec.CronJob{Meta: spec.Meta{Name: "tick", CreateTime: start}, Spec: s}
+	spec.DefaultCronJob(j)
+	var jobs []spec.Workload
+	var changes []string
+	note := func(sign string, m *spec.Meta) {
+		at, _ := time.Parse(time.RFC3339, m.Annotations[spec.AnnotationScheduledTime])
+		changes = append(changes, fmt.Sprint(sign, at.Sub(start).Minutes()))
+	}
+	for _, minute := range minutes {
+		for range 3 {
+			at := start.Add(time.Duration(minute * float64(time.Minute)))
+			out := Decide(j, Input{Owned: jobs, Now: at})
+			for _, o := range out.Create {
+				o.ObjectMeta().CreateTime, jobs = at, append(jobs, o.(*spec.Job))
+				note("+", o.ObjectMeta())
+			}
+			for _, old := range out.DeleteWorkloads {
+				jobs = slices.DeleteFunc(jobs, func(w spec.Workload) bool { return w == old })
+				note("-", old.ObjectMeta())
+			}
+			if keepStatus {
+				j = j.WithStatus(out.Status).(*spec.CronJob)
+			}
+		}
+	}
+	return strings.Join(changes, " ")
+}
+
+func TestACronJobCreatesEachDueJobOnceEvenIfItsStatusIsLost(t *testing.T) {
+	const each = "* * * * *"
+	for _, tc := range []struct {
+		spec    spec.CronJobSpec
+		minutes []float64
+		want    string
+	}{
+		{spec.CronJobSpec{Schedule: each}, []float64{0.5, 1, 1.5, 2.9, 7.1}, "+1 +2 +7"},
+		{spec.CronJobSpec{Schedule: each, ConcurrencyPolicy: spec.ForbidConcurrent}, []float64{1, 2}, "+1"},
+		{spec.CronJobSpec{Schedule: each, ConcurrencyPolicy: spec.ReplaceConcurrent}, []float64{1, 2}, "+1 -1 +2"},
+		{spec.CronJobSpec{Schedule: each, StartingDeadline: new(10 * time.Second)}, []float64{1.5, 2.1}, "+2"},
+		{spec.CronJobSpec{Schedule: each, Suspend: true}, []float64{1}, ""},
+		{spec.CronJobSpec{Schedule: "0 3 * * *", TimeZone: "Europe/Berlin"}, []float64{59, 60, 180}, "+60"},
+		{spec.CronJobSpec{Schedule: "0 0 30 2 *"}, []float64{1e6}, ""},
+	} {
+		for _, keepStatus := range []bool{true, false} {
+			if got := runCron(tc.spec, keepStatus, tc.minutes...); got != tc.want {
+				t.Errorf("%+v, with status %t: %q, want %q", tc.spec, keepStatus, got, tc.want)
+			}
+		}
+	}
+}
+
+func TestACronJobKeepsOnlyItsNewestFinishedJobs(t *testing.T) {
+	j := &spec.CronJob{Spec: spec.CronJobSpec{Suspend: true}}
+	spec.DefaultCronJob(j)
+	var jobs []spec.Workload
+	for i, end := range []string{spec.JobComplete, spec.JobFailed, spec.JobComplete, spec.JobFailed, spec.JobComplete, spec.JobComplete} {
+		job := &spec.Job{Meta: spec.Meta{Name: fmt.Sprint(i), CreateTime: now.Add(time.Duration(i))}}
+		job.Status.Conditions = []spec.Condition{{Type: end, Status: spec.ConditionTrue}}
+		jobs = append(jobs, job)
+	}
+	if got := Decide(j, Input{Owned: jobs, Now: now}).DeleteWorkloads; !slices.Equal(got, []spec.Workload{jobs[1], jobs[0]}) {
+		t.Errorf("deletes %v, want the Jobs 1 and 0", got)
+	}
+}

@@ -1,0 +1,35 @@
+package coordinator
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// storageFence returns the leader's FenceStorage, which runs a program. It returns nil if program is empty.
+func storageFence(program string) func(ctx context.Context, node, address string) error {
+	if program == "" {
+		return nil
+	}
+	return func(ctx context.Context, node, address string) error {
+		var output firstBytes
+		cmd := exec.CommandContext(ctx, program, node, address)
+		cmd.Stdout, cmd.Stderr, cmd.WaitDelay, cmd.SysProcAttr = &output, &output, time.Second, &syscall.SysProcAttr{Setpgid: true}
+		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+		if err := cmd.Run(); err != nil && (cmd.ProcessState == nil || !cmd.ProcessState.Success()) {
+			return fmt.Errorf("%w: %s", err, strings.ToValidUTF8(strings.TrimSpace(string(output)), ""))
+		}
+		return nil
+	}
+}
+
+// firstBytes keeps the start of a program's output, for an event.
+type firstBytes []byte
+
+func (b *firstBytes) Write(p []byte) (int, error) {
+	*b = append(*b, p[:min(len(p), 512-len(*b))]...)
+	return len(p), nil
+}

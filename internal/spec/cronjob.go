@@ -1,0 +1,152 @@
+package spec
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/robfig/cron/v3"
+)
+
+// CronJob creates Jobs on a schedule.
+type CronJob struct {
+	Meta
+	Spec   CronJobSpec
+	Status CronJobStatus
+}
+
+// Template implements Workload.
+func (j *CronJob) Template() *PodTemplate { return &j.Spec.JobTemplate.Spec.Template }
+
+// Replicas implements Workload.
+func (j *CronJob) Replicas() *int32 { return nil }
+
+// WithStatus implements Workload.
+func (j *CronJob) WithStatus(status any) Workload {
+	out := *j
+	if s, ok := status.(*CronJobStatus); ok {
+		out.Status = *s
+	}
+	return &out
+}
+
+// CronJobSpec is the desired state of a CronJob.
+type CronJobSpec struct {
+	// Schedule has the five fields of a crontab, or is a macro such as "@hourly".
+	Schedule string
+	// TimeZone is a name such as "Europe/Berlin". Empty means UTC.
+	TimeZone          string
+	ConcurrencyPolicy ConcurrencyPolicy
+	// StartingDeadline is how late a run may start. Nil means until the next run is due.
+	StartingDeadline *time.Duration
+	// Suspend creates no more Jobs. Running Jobs go on.
+	Suspend bool
+	// These limit the finished Jobs that are kept. They default to 3 and 1.
+	SuccessfulJobsHistoryLimit, FailedJobsHistoryLimit *int32
+	JobTemplate                                        JobTemplate
+}
+
+// JobTemplate describes the Jobs that a CronJob creates.
+type JobTemplate struct {
+	Labels, Annotations map[string]string
+	Spec                JobSpec
+}
+
+// ConcurrencyPolicy says what happens if a run is due while an earlier Job has not finished.
+type ConcurrencyPolicy string
+
+// The concurrency policies: run both (the default), wait for the earlier Job, or delete it.
+const (
+	AllowConcurrent   ConcurrencyPolicy = "Allow"
+	ForbidConcurrent  ConcurrencyPolicy = "Forbid"
+	ReplaceConcurrent ConcurrencyPolicy = "Replace"
+)
+
+// CronJobStatus is the observed state of a CronJob. The leader writes it.
+type CronJobStatus struct {
+	// Active has the sorted names of the Jobs that have not finished.
+	Active []string
+	// LastScheduleTime is when the latest Job was due. LastSuccessfulTime is when a Job last completed.
+	LastScheduleTime, LastSuccessfulTime time.Time
+}
+
+// AnnotationScheduledTime has the time at which a CronJob's Job was due, in RFC 3339.
+const AnnotationScheduledTime = "batch.kubernetes.io/cronjob-scheduled-timestamp"
+
+// maxCronJobName leaves room for the suffix of a Job's name. The value is Kubernetes'.
+const maxCronJobName = 52
+
+// NewJob returns a Job from the template, without an owner and without defaults.
+func (j *CronJob) NewJob(name string) *Job {
+	t := &j.Spec.JobTemplate
+	job := &Job{Meta: Meta{Namespace: j.Namespace, Name: name, Labels: t.Labels, Annotations: map[string]string{}}, Spec: t.Spec}
+	maps.Copy(job.Annotations, t.Annotations)
+	job.Spec.Template.Spec = t.Spec.Template.Spec.Clone()
+	return job
+}
+
+// Timetable returns a function that finds the first time of the schedule after t. That time is zero if there is none within five years,
+// or if the spec is invalid.
+func (s *CronJobSpec) Timetable() func(t time.Time) time.Time {
+	schedule, err := s.parse()
+	zone, zoneErr := time.LoadLocation(s.TimeZone)
+	if err != nil || zoneErr != nil {
+		return func(time.Time) time.Time { return time.Time{} }
+	}
+	return func(t time.Time) time.Time { return schedule.Next(t.In(zone)) }
+}
+
+// parse uses the same library as Kubernetes.
+func (s *CronJobSpec) parse() (cron.Schedule, error) {
+	if strings.Contains(s.Schedule, "TZ") {
+		return nil, errors.New("cannot use TZ or CRON_TZ in schedule, use timeZone field instead")
+	}
+	schedule, err := cron.ParseStandard(s.Schedule)
+	if every, ok := schedule.(cron.ConstantDelaySchedule); ok && every.Delay < time.Minute {
+		return nil, errors.New("must not run more often than once a minute") // a Job is named after its minute
+	}
+	if f, ok := schedule.(*cron.SpecSchedule); ok && min(f.Minute, f.Hour, f.Dom, f.Month, f.Dow) == 0 {
+		return nil, errors.New("a field has no value")
+	}
+	return schedule, err
+}
+
+// DefaultCronJob is like DefaultPod, for a CronJob and its pod template.
+func DefaultCronJob(j *CronJob) []FieldError {
+	j.Namespace = cmp.Or(j.Namespace, "default")
+	s := &j.Spec
+	s.ConcurrencyPolicy = cmp.Or(s.ConcurrencyPolicy, AllowConcurrent)
+	s.SuccessfulJobsHistoryLimit = cmp.Or(s.SuccessfulJobsHistoryLimit, new(int32(3)))
+	s.FailedJobsHistoryLimit = cmp.Or(s.FailedJobsHistoryLimit, new(int32(1)))
+	return defaultTemplate("spec.jobTemplate.spec.template", j.Template())
+}
+
+// ValidateCronJob validates a CronJob after defaulting.
+func ValidateCronJob(j *CronJob, opts Options) []FieldError {
+	c, s := jobChecker{&checker{opts: opts}}, &j.Spec
+	if c.meta("metadata", &j.Meta, true); len(j.Name) > maxCronJobName {
+		c.add("metadata.name", Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))
+	}
+	c.jobSpec("spec.jobTemplate.spec", &j.Meta, j.Name+"-30000000", &s.JobTemplate.Spec)
+	c.labels("spec.jobTemplate.metadata.labels", s.JobTemplate.Labels)
+	c.annotations("spec.jobTemplate.metadata.annotations", s.JobTemplate.Annotations)
+	if schedule, err := s.parse(); s.Schedule == "" {
+		c.add("spec.schedule", Required, nil, "")
+	} else if err != nil {
+		c.add("spec.schedule", Invalid, s.Schedule, err.Error())
+	} else if schedule.Next(time.Unix(0, 0).UTC()).IsZero() {
+		c.warn("spec.schedule", "this date does not exist, so no Job will run")
+	}
+	if _, err := time.LoadLocation(s.TimeZone); err != nil || strings.EqualFold(s.TimeZone, "Local") {
+		c.add("spec.timeZone", Invalid, s.TimeZone, `must be a name from the tz database, such as "Europe/Berlin"`)
+	}
+	c.oneOf("spec.concurrencyPolicy", string(s.ConcurrencyPolicy),
+		string(AllowConcurrent), string(ForbidConcurrent), string(ReplaceConcurrent))
+	c.optionalSeconds("spec.startingDeadlineSeconds", s.StartingDeadline)
+	c.optionalCount("spec.successfulJobsHistoryLimit", s.SuccessfulJobsHistoryLimit)
+	c.optionalCount("spec.failedJobsHistoryLimit", s.FailedJobsHistoryLimit)
+	return c.errs
+}

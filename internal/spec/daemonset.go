@@ -1,0 +1,93 @@
+package spec
+
+import (
+	"cmp"
+	"time"
+)
+
+// DaemonSet keeps one pod on each node that its template selects.
+type DaemonSet struct {
+	Meta
+	Spec   DaemonSetSpec
+	Status DaemonSetStatus
+}
+
+// Template implements Workload.
+func (d *DaemonSet) Template() *PodTemplate { return &d.Spec.Template }
+
+// Replicas implements Workload.
+func (d *DaemonSet) Replicas() *int32 { return nil }
+
+// WithStatus implements Workload.
+func (d *DaemonSet) WithStatus(status any) Workload {
+	out := *d
+	if s, ok := status.(*DaemonSetStatus); ok {
+		out.Status = *s
+	}
+	return &out
+}
+
+// DaemonSetSpec is the desired state of a DaemonSet. Selector, MinReady and RevisionHistoryLimit are as in DeploymentSpec.
+type DaemonSetSpec struct {
+	Selector             Selector
+	Template             PodTemplate
+	UpdateStrategy       DaemonSetUpdateStrategy
+	MinReady             time.Duration
+	RevisionHistoryLimit *int32
+}
+
+// DaemonSetUpdateStrategy defines how a DaemonSet replaces the pods of an old template.
+type DaemonSetUpdateStrategy struct {
+	// Type is RollingUpdate, the default, or OnDelete, which ignores the other fields.
+	Type StrategyType
+	// MaxUnavailable and MaxSurge are numbers of nodes. They default to 1 and 0, and exactly one of them must be 0.
+	MaxUnavailable, MaxSurge *IntOrPercent
+}
+
+// DaemonSetStatus is the observed state of a DaemonSet. The leader writes it. All numbers count nodes.
+type DaemonSetStatus struct {
+	ObservedGeneration int64
+	// DesiredNumberScheduled counts the nodes that should have a pod. NumberMisscheduled counts the other nodes that have one.
+	DesiredNumberScheduled, NumberMisscheduled int32
+	// These count the desired nodes with any pod, an updated one, a ready one and an available one.
+	CurrentNumberScheduled, UpdatedNumberScheduled, NumberReady, NumberAvailable int32
+	// Revision is the number of the latest ControllerRevision.
+	Revision int64
+}
+
+// DefaultDaemonSet is like DefaultPod, for a DaemonSet and its template.
+func DefaultDaemonSet(d *DaemonSet) []FieldError {
+	d.Namespace = cmp.Or(d.Namespace, "default")
+	s := &d.Spec.UpdateStrategy
+	if s.Type = cmp.Or(s.Type, RollingUpdate); s.Type == RollingUpdate {
+		s.MaxUnavailable, s.MaxSurge = cmp.Or(s.MaxUnavailable, &IntOrPercent{Value: 1}), cmp.Or(s.MaxSurge, &IntOrPercent{})
+	}
+	d.Spec.RevisionHistoryLimit = cmp.Or(d.Spec.RevisionHistoryLimit, new(int32(DefaultRevisionHistoryLimit)))
+	return defaultTemplate("spec.template", &d.Spec.Template)
+}
+
+// ValidateDaemonSet validates a DaemonSet after defaulting.
+func ValidateDaemonSet(d *DaemonSet, opts Options) []FieldError {
+	const at = "spec.updateStrategy.rollingUpdate"
+	c, s := &checker{opts: opts}, &d.Spec.UpdateStrategy
+	c.meta("metadata", &d.Meta, true)
+	c.noRestartLimit("metadata.annotations", d.Annotations)
+	if s.Type == RollingUpdate {
+		c.intOrPercent(at+".maxUnavailable", s.MaxUnavailable, true)
+		c.intOrPercent(at+".maxSurge", s.MaxSurge, true)
+		if s.MaxUnavailable.Value == 0 && s.MaxSurge.Value == 0 {
+			c.add(at+".maxUnavailable", Required, nil, "cannot be 0 when maxSurge is 0")
+		} else if s.MaxUnavailable.Value != 0 && s.MaxSurge.Value != 0 {
+			c.add(at+".maxSurge", Invalid, s.MaxSurge.String(), "may not be set when maxUnavailable is non-zero")
+		}
+	}
+	c.oneOf("spec.updateStrategy", string(s.Type), string(RollingUpdate), string(OnDelete))
+	c.minReadyAndHistory("spec", d.Spec.MinReady, d.Spec.RevisionHistoryLimit)
+	c.workload(KindDaemonSet, &d.Meta, 0, &d.Spec.Selector, &d.Spec.Template)
+	return c.errs
+}
+
+// ValidateDaemonSetUpdate rejects a change to the selector of an existing DaemonSet.
+func ValidateDaemonSetUpdate(old, d *DaemonSet) []FieldError {
+	return immutableField("spec.selector", sameSelector(old.Spec.Selector, d.Spec.Selector))
+}

@@ -1,0 +1,175 @@
+package spec
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"reflect"
+	"slices"
+	"time"
+)
+
+// Job runs pods until a number of them have succeeded.
+type Job struct {
+	Meta
+	Spec   JobSpec
+	Status JobStatus
+}
+
+// Template implements Workload.
+func (j *Job) Template() *PodTemplate { return &j.Spec.Template }
+
+// Replicas implements Workload.
+func (j *Job) Replicas() *int32 { return nil }
+
+// WithStatus implements Workload.
+func (j *Job) WithStatus(status any) Workload {
+	out := *j
+	if s, ok := status.(*JobStatus); ok {
+		out.Status = *s
+	}
+	return &out
+}
+
+// JobSpec is the desired state of a Job. Template, Completions and Indexed cannot be changed.
+type JobSpec struct {
+	// Template must have the restart policy Never or OnFailure.
+	Template PodTemplate
+	// Parallelism limits the pods that run at the same time. It is between 0 and 10,000, and defaults to 1.
+	Parallelism *int32
+	// Completions is the number of pods that must succeed. It defaults to 1 if Parallelism is nil too. Otherwise nil means that no pod is
+	// created after the first success.
+	Completions *int32
+	// Indexed gives each pod an index below Completions. Each index must succeed once.
+	Indexed bool
+	// BackoffLimit is the number of retries, by default 6.
+	BackoffLimit *int32
+	// ActiveDeadline is how long after JobStatus.StartTime the Job fails. Nil means no limit.
+	ActiveDeadline *time.Duration
+	// TTLAfterFinished is how long a finished Job is kept. Nil means for ever.
+	TTLAfterFinished *time.Duration
+	// Suspend deletes the running pods, and creates no more.
+	Suspend bool
+}
+
+// JobStatus is the observed state of a Job. The leader writes it. It counts each pod once, so a finished pod may be deleted.
+type JobStatus struct {
+	ObservedGeneration int64
+	Conditions         []Condition
+	// StartTime is when the Job was last started or resumed. CompletionTime is set if it has succeeded.
+	StartTime, CompletionTime time.Time
+	// Active and Ready exclude the pods that are Terminating.
+	Active, Ready, Terminating int32
+	Succeeded, Failed          int32
+	// CompletedIndexes has a form such as "0-4,7".
+	CompletedIndexes string
+	// Failures is what counts against the BackoffLimit. Unlike in Failed, the pods that were lost with one node count once.
+	Failures int32
+	// ConsecutiveFailures is the number of failures since the last success. No pod is created before RetryTime.
+	ConsecutiveFailures int32
+	RetryTime           time.Time
+	// NextPod is above the LabelJobPod of all pods that this status has seen. UncountedPods has the numbers of those without a result.
+	NextPod       int64
+	UncountedPods []int64
+}
+
+// The types of a Job's conditions, as in Kubernetes. JobFailureTarget becomes JobFailed when all pods have stopped.
+const (
+	JobComplete      = "Complete"
+	JobFailed        = "Failed"
+	JobFailureTarget = "FailureTarget"
+	JobSuspended     = "Suspended"
+)
+
+// Holds returns the condition of the given type if it is true, and otherwise nil.
+func (s *JobStatus) Holds(kind string) *Condition {
+	if i := slices.IndexFunc(s.Conditions, func(c Condition) bool { return c.Type == kind && c.Status == ConditionTrue }); i >= 0 {
+		return &s.Conditions[i]
+	}
+	return nil
+}
+
+// Finished returns the condition JobComplete or JobFailed, or nil if the Job has not finished.
+func (s *JobStatus) Finished() *Condition { return cmp.Or(s.Holds(JobComplete), s.Holds(JobFailed)) }
+
+// The labels of a Job's pods. LabelJobPod numbers them from 0, and the others are Kubernetes'.
+const (
+	LabelJobName         = "batch.kubernetes.io/job-name"
+	LabelControllerUID   = "batch.kubernetes.io/controller-uid"
+	LabelCompletionIndex = "batch.kubernetes.io/job-completion-index"
+	LabelJobPod          = "muster.dev/job-pod"
+)
+
+// maxIndexes limits the completions of an indexed Job, so that CompletedIndexes fits into a record.
+const maxIndexes = 100_000
+
+// DefaultJob is like DefaultPod, for a Job and its template.
+func DefaultJob(j *Job) []FieldError {
+	j.Namespace = cmp.Or(j.Namespace, "default")
+	s := &j.Spec
+	if s.Completions == nil && s.Parallelism == nil {
+		s.Completions = new(int32(1))
+	}
+	s.Parallelism, s.BackoffLimit = cmp.Or(s.Parallelism, new(int32(1))), cmp.Or(s.BackoffLimit, new(int32(6)))
+	return defaultTemplate("spec.template", &s.Template)
+}
+
+// ValidateJob validates a Job after defaulting.
+func ValidateJob(j *Job, opts Options) []FieldError {
+	c := jobChecker{&checker{opts: opts}}
+	c.meta("metadata", &j.Meta, true)
+	if why := CheckLabelValue(j.Name); len(c.errs) == 0 && why != "" {
+		c.add("metadata.name", Invalid, j.Name, "it is the value of the pods' label "+LabelJobName+": "+why)
+	}
+	c.jobSpec("spec", &j.Meta, j.Name, &j.Spec)
+	return c.errs
+}
+
+// jobChecker validates the parts of Jobs and CronJobs.
+type jobChecker struct{ *checker }
+
+// jobSpec validates the spec of a Job with the given name. m is the metadata of the Job or its CronJob.
+func (c jobChecker) jobSpec(at string, m *Meta, name string, s *JobSpec) {
+	if s.Indexed && s.Completions == nil {
+		c.add(at+".completions", Required, nil, "when completion mode is Indexed")
+	} else if s.Indexed && *s.Completions > maxIndexes {
+		c.add(at+".completions", Invalid, *s.Completions, fmt.Sprintf("must be at most %d when completion mode is Indexed", maxIndexes))
+	} else if s.Indexed && *s.Completions > 0 && len(c.errs) == 0 {
+		if host := fmt.Sprint(name, "-", *s.Completions-1); checkDNSLabel(host) != "" {
+			c.add("metadata.name", Invalid, m.Name, "the pod's host name "+host+" is invalid: "+checkDNSLabel(host))
+		}
+	}
+	c.noRestartLimit("metadata.annotations", m.Annotations)
+	if s.Parallelism != nil {
+		c.podCount(at+".parallelism", *s.Parallelism)
+	}
+	c.optionalCount(at+".completions", s.Completions)
+	c.optionalCount(at+".backoffLimit", s.BackoffLimit)
+	c.optionalSeconds(at+".activeDeadlineSeconds", s.ActiveDeadline)
+	c.optionalSeconds(at+".ttlSecondsAfterFinished", s.TTLAfterFinished)
+	if s.Template.Spec.RestartPolicy == RestartAlways {
+		c.add(at+".template.spec.restartPolicy", Required, nil, `valid values: "OnFailure", "Never"`)
+	}
+	c.template(at+".template", m, &s.Template)
+}
+
+func (c jobChecker) optionalCount(at string, n *int32) {
+	if n != nil {
+		c.nonNegative(at, int64(*n))
+	}
+}
+
+func (c jobChecker) optionalSeconds(at string, d *time.Duration) {
+	if d != nil && (*d < 0 || *d > math.MaxInt32*time.Second) {
+		c.add(at, Invalid, seconds(*d), fmt.Sprint("must be between 0 and ", math.MaxInt32))
+	}
+}
+
+// ValidateJobUpdate rejects changes to the immutable fields of an existing Job.
+func ValidateJobUpdate(old, j *Job) []FieldError {
+	return slices.Concat(
+		immutableField("spec.completions", reflect.DeepEqual(old.Spec.Completions, j.Spec.Completions)),
+		immutableField("spec.completionMode", old.Spec.Indexed == j.Spec.Indexed),
+		immutableField("spec.template", TemplateHash(old.Template()) == TemplateHash(j.Template())),
+	)
+}
