@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/musterhq/muster/internal/netdump"
 )
 
 // bridgePrefix is the name prefix of the network bridges for pods. The addresses of these bridges must not be advertised to other
@@ -27,7 +29,7 @@ func State(ip netip.Addr) (assigned, hasCarrier bool) {
 	if ip.Is6() {
 		family = netlink.FAMILY_V6
 	}
-	all, err := netlink.AddrList(nil, family)
+	all, err := netdump.Complete(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, family) })
 	if err != nil {
 		return true, true
 	}

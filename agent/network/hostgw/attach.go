@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/internal/netdump"
 )
 
 // podLink is the name of the interface inside a pod.
@@ -97,11 +98,13 @@ func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 	if err != nil || eth.Attrs().Flags&net.FlagUp == 0 {
 		return false
 	}
-	routes, err := in.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE)
+	routes, err := netdump.Complete(func() ([]netlink.Route, error) {
+		return in.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE)
+	})
 	if err != nil {
 		return false
 	}
-	addresses, err := in.AddrList(eth, netlink.FAMILY_V4)
+	addresses, err := netdump.Complete(func() ([]netlink.Addr, error) { return in.AddrList(eth, netlink.FAMILY_V4) })
 	if err != nil {
 		return false
 	}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/netdump"
 )
 
 // staleFlows matches the UDP conntrack entries that still forward a host port to its previous target. NAT rules apply only to the
@@ -42,7 +44,7 @@ func (m *staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 
 // deleteStaleFlows deletes the conntrack entries that send UDP traffic for a host port to an outdated destination.
 func (k *kernel) deleteStaleFlows(w *desired) error {
-	addresses, err := k.handle.AddrList(nil, netlink.FAMILY_V4)
+	addresses, err := netdump.Complete(func() ([]netlink.Addr, error) { return k.handle.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return fmt.Errorf("list addresses: %w", err)
 	}

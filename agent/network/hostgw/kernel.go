@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/internal/netdump"
 )
 
 const forwardingFile = "/proc/sys/net/ipv4/ip_forward"
@@ -75,7 +76,7 @@ func (k *kernel) observe(n names) (*observed, error) {
 	if s.forwarding, err = k.forwarding(); err != nil {
 		return nil, err
 	}
-	links, err := k.handle.LinkList()
+	links, err := netdump.Complete(func() ([]netlink.Link, error) { return k.handle.LinkList() })
 	if err != nil {
 		return nil, fmt.Errorf("list links: %w", err)
 	}
@@ -90,7 +91,7 @@ func (k *kernel) observe(n names) (*observed, error) {
 			up: a.Flags&net.FlagUp != 0, mtu: a.MTU,
 		})
 	}
-	addresses, err := k.handle.AddrList(nil, netlink.FAMILY_V4)
+	addresses, err := netdump.Complete(func() ([]netlink.Addr, error) { return k.handle.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
@@ -99,7 +100,9 @@ func (k *kernel) observe(n names) (*observed, error) {
 			s.addresses = append(s.addresses, address{byIndex[a.LinkIndex], p})
 		}
 	}
-	routes, err := k.handle.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE)
+	routes, err := netdump.Complete(func() ([]netlink.Route, error) {
+		return k.handle.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("list routes: %w", err)
 	}

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/network/nft"
+	"github.com/musterhq/muster/internal/netdump"
 )
 
 const (
@@ -234,7 +235,7 @@ func (k *kernel) queueDeleteUnusedChains(d delta) error {
 // claim checks that this cluster can use cidr. It fails if the machine or another running cluster uses addresses in that range.
 // If a stopped cluster used the range, claim removes that cluster's route and table.
 func (k *kernel) claim(cidr netip.Prefix) error {
-	routes, err := k.ip.RouteList(nil, netlink.FAMILY_V4)
+	routes, err := netdump.Complete(func() ([]netlink.Route, error) { return k.ip.RouteList(nil, netlink.FAMILY_V4) })
 	for _, r := range routes {
 		to, _ := netip.ParsePrefix(r.Dst.String())
 		switch other, ours := owner(r.Priority), r.Protocol == routeProtocol; {
@@ -271,7 +272,7 @@ func (k *kernel) remove(o owner) error {
 	if _, err := k.conn.ListTableOfFamily(o.table().Name, nftables.TableFamilyIPv4); err == nil {
 		k.queueDelete(o.table())
 	}
-	routes, err := k.ip.RouteList(nil, netlink.FAMILY_V4)
+	routes, err := netdump.Complete(func() ([]netlink.Route, error) { return k.ip.RouteList(nil, netlink.FAMILY_V4) })
 	for _, r := range routes {
 		if r.Protocol == routeProtocol && owner(r.Priority) == o {
 			err = errors.Join(err, k.ip.RouteDel(&r))

@@ -8,6 +8,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/netdump"
 )
 
 // staleFilter finds the UDP flows, unanswered TCP handshakes and session affinity records that lead to a removed endpoint.
@@ -55,7 +57,7 @@ func addrOf(ip []byte) netip.Addr {
 
 // sweep deletes stale session affinity records and conntrack entries. They do not expire while the client keeps sending packets.
 func (p *Proxy) sweep() error {
-	addresses, err := p.kernel.ip.AddrList(nil, netlink.FAMILY_V4)
+	addresses, err := netdump.Complete(func() ([]netlink.Addr, error) { return p.kernel.ip.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return err
 	}
