@@ -144,7 +144,7 @@ rpc.mountd -N 3 >/dev/null 2>&1; rpc.nfsd -N 3 -G 10 -L 10 2>/dev/null`, export)
 	for _, node := range []string{"node-1", "node-2"} {
 		c.runOn(node, "unshare", "--uts", "sh", "-ec", `hostname $0; mount -t nfs -o vers=4.2 $1:/ $2`, node, c.host("coordinator"), mount)
 		c.StartAgent(node, "--shared-volume-dir", mount)
-		defer c.KillMachine(node) // the last process of a client can exit only while the server runs
+		defer c.runOn(node, "umount", "--lazy", mount) // this would hang once the host has lost its network
 	}
 	// The first instance keeps writing to an open file, so its kernel always has cached writes. A later one replaces the content once.
 	c.Apply(sharedSet(`cd /mnt/data; if [ -e f ]; then echo new >f; exec sleep 3600; fi
@@ -173,4 +173,5 @@ echo old >f; exec 3<>f; while :; do echo old >&3; sleep 0.2; done`))
 	t.Log("the old node gets its access back without a reboot, which shows that it has kept a write")
 	c.runOn("coordinator", "nft", "delete", "table", "ip", "nfs")
 	c.Eventually(3*time.Minute, "the late write arrives", has("old"))
+	c.Muster("delete", "statefulset", "db")
 }
