@@ -90,8 +90,9 @@ func (s *Shared) Run(ctx context.Context) error {
 			var disk unix.Statfs_t
 			err := unix.Statfs(s.dir, &disk) // unlike a read, this always asks the server
 			id, idErr := s.identify()
-			if silent.Stop(); errors.Join(idErr, err) != nil {
-				report("", false, errors.Join(idErr, err).Error())
+			silent.Stop()
+			if err = errors.Join(idErr, err); err != nil {
+				report("", false, err.Error())
 			} else {
 				report(id, !slices.Contains(directFileSystems, uint32(disk.Type)), "")
 			}

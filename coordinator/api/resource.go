@@ -195,9 +195,9 @@ const maxGeneratedNames = 8
 
 func (r *resource) create(ctx context.Context, req kind.Request) (resp kind.Response, err error) {
 	for range maxGeneratedNames {
-		object, warnings, invalid := r.admit(req.Object)
-		if invalid != nil {
-			return resp, invalid
+		object, warnings, admitErr := r.admit(req.Object)
+		if admitErr != nil {
+			return resp, admitErr
 		}
 		if resp, err = r.insert(ctx, req, object, warnings); !errors.Is(err, ErrExists) || req.Object.GetMeta().GetName() != "" {
 			break

@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// StayReason explains why a bound pod does not simply leave a lost node. It is ConsentReason, or else the risk of late writes.
+// StayReason explains why a bound pod waits on a lost node. It is ConsentReason, or else the risk of late writes.
 func (p *Pod) StayReason() string {
 	if why := p.ConsentReason(); why != "" || !p.Binding.LateWrites {
 		return why

@@ -68,7 +68,7 @@ func claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) bool) (out po
 	return out
 }
 
-// commonSharedID returns the first of the shared directories that the most nodes see, or "". New claims go there, because another
+// commonSharedID returns the ID of the shared directory that most nodes report, or "". New claims go there, because another
 // directory is probably a mount point without its file system.
 func commonSharedID(nodes []*fleet.Node) (common string) {
 	counts := map[string]int{}

@@ -148,10 +148,14 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 		return extraTxn, true
 	case failover.Stays:
 		if !p.Deleting() && !daemon {
-			t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
+			t.recordWait(p, why)
 		}
 	}
 	return extraTxn, false
+}
+
+func (t *loop) recordWait(p *fleet.Pod, why string) {
+	t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
 }
 
 // beginVoluntaryMove starts to record a pod's move to another node. It is called once the pod has stopped at the leader's request.

@@ -37,7 +37,7 @@ func podWithLogs(p *musterv1.Pod) int {
 	return 2 + runningPod(p)
 }
 
-// troubledPod prefers a pod that is neither ready nor has succeeded.
+// troubledPod prefers a pod that is not ready and has not succeeded.
 func troubledPod(p *musterv1.Pod) int {
 	if isReady(p) || p.GetStatus().GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED {
 		return 1

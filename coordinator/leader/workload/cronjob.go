@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// decideCronJob creates a Job when one is due, and deletes old ones. After a pause it makes up only for the latest run, as Kubernetes does.
+// decideCronJob creates a Job when one is due, and deletes old ones. Of several missed runs, it starts only the latest, as in Kubernetes.
 //
 // A Job's name follows from its time, and that time counts as done only when the Job exists. So a takeover neither loses nor doubles a run.
 func decideCronJob(j *spec.CronJob, in Input) Decision {

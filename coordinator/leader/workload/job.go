@@ -58,9 +58,8 @@ type job struct {
 	done []bool
 }
 
-func labelNumber(p Pod, label string) int64 {
-	n, _ := strconv.ParseInt(p.Labels[label], 10, 64) // users can't change these labels
-	return n
+func byPodNumber(a, b Pod) int {
+	return cmp.Compare(labelNumber(a, spec.LabelJobPod), labelNumber(b, spec.LabelJobPod))
 }
 
 // countResults adds the new results to the status, and fills c.active, c.stopping and c.done.
@@ -182,9 +181,7 @@ func (c *job) exceedsBackoffLimit() bool {
 // scale moves toward the wanted number of pods, and counts the pods in the status. A pod that it deletes gets no result.
 func (c *job) scale(want int) {
 	st := &c.status
-	slices.SortFunc(c.active, func(a, b Pod) int {
-		return cmp.Compare(labelNumber(a, spec.LabelJobPod), labelNumber(b, spec.LabelJobPod))
-	})
+	slices.SortFunc(c.active, byPodNumber)
 	kept := c.active[:min(want, len(c.active))]
 	for _, p := range c.active[len(kept):] {
 		c.delete(p)
@@ -238,11 +235,10 @@ func (c *job) numberedPod(n int64, index int) *spec.Pod {
 	p.Name, p.Spec.Hostname, p.Labels[spec.LabelCompletionIndex] = joinName(c.Name, "-"+text+suffix), c.Name+"-"+text, text
 	p.Annotations = map[string]string{spec.LabelCompletionIndex: text}
 	maps.Copy(p.Annotations, c.template.Annotations)
+	const variable = "JOB_COMPLETION_INDEX"
 	for _, container := range p.Spec.AllContainers() {
-		if v := (spec.EnvVar{Name: "JOB_COMPLETION_INDEX", Value: text}); !slices.ContainsFunc(container.Env, func(e spec.EnvVar) bool {
-			return e.Name == v.Name
-		}) {
-			container.Env = append(container.Env, v)
+		if !slices.ContainsFunc(container.Env, func(e spec.EnvVar) bool { return e.Name == variable }) {
+			container.Env = append(container.Env, spec.EnvVar{Name: variable, Value: text})
 		}
 	}
 	return p
@@ -253,9 +249,7 @@ func (c *job) prune(phase spec.Phase) {
 	matches := func(p Pod) bool { return p.Phase == phase && !p.Deleting() }
 	if surplus := count(c.Pods, matches) - maxFinishedPods; surplus > 0 {
 		pods := slices.DeleteFunc(slices.Clone(c.Pods), func(p Pod) bool { return !matches(p) })
-		slices.SortFunc(pods, func(a, b Pod) int {
-			return cmp.Compare(labelNumber(a, spec.LabelJobPod), labelNumber(b, spec.LabelJobPod))
-		})
+		slices.SortFunc(pods, byPodNumber)
 		for _, p := range pods[:surplus] {
 			c.delete(p)
 		}

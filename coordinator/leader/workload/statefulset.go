@@ -52,10 +52,7 @@ type statefulSet struct {
 	current *spec.ControllerRevision
 }
 
-func ordinalOf(p *Pod) int {
-	n, _ := strconv.Atoi(p.Labels[spec.LabelPodIndex]) // users can't change this label
-	return n
-}
+func ordinalOf(p *Pod) int { return int(labelNumber(*p, spec.LabelPodIndex)) }
 
 func (c *statefulSet) revisionName(hash string) string { return joinName(c.Name, "-"+hash) }
 

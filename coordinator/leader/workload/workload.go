@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -250,6 +251,12 @@ func (c *controller) updateHistory(limit int32, paused bool) {
 			c.out.Forget = append(c.out.Forget, h)
 		}
 	}
+}
+
+// labelNumber returns the number in one of spec.OwnerLabels. Users can't change these labels, so it is always valid.
+func labelNumber(p Pod, label string) int64 {
+	n, _ := strconv.ParseInt(p.Labels[label], 10, 64)
+	return n
 }
 
 func count(pods []Pod, which func(Pod) bool) int {
