@@ -112,7 +112,7 @@ soak: build ## run the long versions of the tests, with 20 rounds of each failur
 	$(MAKE) mutants
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
-	$(MAKE) fuzz MUSTER_FUZZ=10m
+	$(MAKE) fuzz MUSTER_FUZZ=120000
 
 $(IMAGES)/built: internal/tools/images/build.sh $(wildcard internal/tools/images/*/*)
 	$< $(IMAGES)
@@ -169,10 +169,11 @@ compare-recorded: build ## as root: compare muster with the kubelet's recorded r
 mutants: ## check that the tests catch bugs injected into the probe rules and the fence
 	MUSTER_MUTANTS=1 go test -count=1 -v -timeout 20m ./test/mutants
 
+# The limit is a number of inputs. With a duration, Go 1.26 sometimes fails the run when the time is up (go.dev/issue/75804).
 .PHONY: fuzz
-fuzz: ## compare the results of muster's own HTTP and gRPC probes with those of net/http and grpc-go (twice 10s, or MUSTER_FUZZ)
+fuzz: ## compare the results of muster's own HTTP and gRPC probes with those of net/http and grpc-go (2,000 inputs each, or MUSTER_FUZZ)
 	for name in HTTPAttempt HTTP2Attempt; do \
-		go test -run '^$$' -fuzz $$name -fuzztime $${MUSTER_FUZZ:-10s} -fuzzminimizetime 20x ./agent/probing/attempt || exit; \
+		go test -run '^$$' -fuzz $$name -fuzztime $${MUSTER_FUZZ:-2000}x -fuzzminimizetime 20x ./agent/probing/attempt || exit; \
 	done
 
 .PHONY: bench
