@@ -23,7 +23,8 @@ func (r *Runner) Assign(set Assignments) {
 	}
 	r.session, r.mayPrune = set.Session, !set.RetainData
 	if r.releasedVolumes = set.ReleasedVolumes; len(r.releasedVolumes)+len(r.cfg.Shared.State().Deleted) > 0 {
-		wake.Notify(r.claimsChanged)
+		wake.Notify(r.localClaims.changed)
+		wake.Notify(r.sharedClaims.changed)
 	}
 	touched := map[*podEntry]bool{}
 	named := map[container.PodRef]bool{}

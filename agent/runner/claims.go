@@ -17,19 +17,26 @@ import (
 // claimInterval is the shortest time between two measurements of the claims' sizes.
 const claimInterval = time.Minute
 
-// watchClaims deletes the data of deleted claims, and warns of claims that exceed their size. It returns when ctx ends.
-func (r *Runner) watchClaims(ctx context.Context) {
-	if r.cfg.Volumes == nil {
+// claimWatcher looks after the claims of one storage class. Each class has its own, because a shared directory may hang.
+type claimWatcher struct {
+	*Runner
+	shared  bool
+	changed chan struct{} // wakes run
+}
+
+// run deletes the data of deleted claims, and warns of claims that exceed their size. It returns when ctx ends.
+func (w claimWatcher) run(ctx context.Context) {
+	if w.cfg.Volumes == nil {
 		return
 	}
 	for measureAt := time.Now().Add(claimInterval); ctx.Err() == nil; {
 		pause := time.Until(measureAt)
-		if !r.removeReleased() {
+		if !w.removeReleased() {
 			pause = min(pause, retryInterval)
 		}
-		wake.WaitAtMost(ctx, r.claimsChanged, pause)
+		wake.WaitAtMost(ctx, w.changed, pause)
 		if begun := time.Now(); !begun.Before(measureAt) {
-			r.checkClaimSizes(ctx)
+			w.checkSizes(ctx)
 			measureAt = nextMeasurement(begun, claimInterval)
 		}
 	}
@@ -37,23 +44,30 @@ func (r *Runner) watchClaims(ctx context.Context) {
 
 // removeReleased deletes the directories of deleted claims, and reports whether all are gone. The coordinator may have removed a pod
 // while this node was unreachable, so a directory stays until that pod has stopped.
-func (r *Runner) removeReleased() (done bool) {
-	r.mu.Lock()
-	released := r.releasedVolumes
-	unused := slices.DeleteFunc(slices.Clone(released), r.mayUseLocked)
-	r.mu.Unlock()
-	done = len(unused) == len(released)
-	var shared []string
-	var err error
-	for _, uid := range unused {
-		if uid, ok := strings.CutPrefix(uid, spec.ReleasedShared); ok {
-			shared = append(shared, uid)
-		} else {
-			err = errors.Join(err, r.cfg.Volumes.Remove(uid))
+func (w claimWatcher) removeReleased() (done bool) {
+	var unused []string
+	done = true
+	w.mu.Lock()
+	for _, released := range w.releasedVolumes {
+		switch uid, shared := strings.CutPrefix(released, spec.ReleasedShared); {
+		case shared != w.shared:
+		case w.mayUseLocked(uid):
+			done = false
+		default:
+			unused = append(unused, uid)
 		}
 	}
-	if err = errors.Join(err, r.cfg.Shared.Remove(shared)); err != nil {
-		r.deps.Log.Warn("cannot delete the data of a deleted claim", "err", err)
+	w.mu.Unlock()
+	var err error
+	if w.shared {
+		err = w.cfg.Shared.Remove(unused)
+	} else {
+		for _, uid := range unused {
+			err = errors.Join(err, w.cfg.Volumes.Remove(uid))
+		}
+	}
+	if err != nil {
+		w.deps.Log.Warn("cannot delete the data of a deleted claim", "err", err)
 	}
 	return done && err == nil
 }
@@ -61,7 +75,7 @@ func (r *Runner) removeReleased() (done bool) {
 // mayUseLocked reports whether a process may use the claim with the given UID. A pod without a state file could use any claim.
 func (r *Runner) mayUseLocked(uid string) bool {
 	for _, pe := range r.pods {
-		if !pe.stopped && (pe.pod == nil || pe.hasClaim(strings.TrimPrefix(uid, spec.ReleasedShared))) {
+		if !pe.stopped && (pe.pod == nil || pe.hasClaim(uid)) {
 			return true
 		}
 	}
@@ -76,18 +90,18 @@ func (pe *podEntry) sharesClaim(other *podEntry) bool {
 	return slices.ContainsFunc(other.claims, func(v spec.AssignedVolume) bool { return pe.hasClaim(v.UID) })
 }
 
-func (r *Runner) checkClaimSizes(ctx context.Context) {
-	for _, u := range r.storageUsers() {
+func (w claimWatcher) checkSizes(ctx context.Context) {
+	for _, u := range w.storageUsers() {
 		for _, v := range u.claims {
-			if v.SharedID != "" && v.SharedID != r.cfg.Shared.State().ID { // the directory may hang
+			if (v.SharedID != "") != w.shared {
 				continue
 			}
-			store, err := r.cfg.VolumeStore(v)
+			store, err := w.cfg.VolumeStore(v)
 			if err != nil || store.Resize(v) != nil { // the start of the pod's next container reports the error
 				continue
 			}
 			if used := store.Usage(ctx, v.UID).Bytes; used > v.StorageBytes {
-				r.warn(u.ref, "ClaimSizeExceeded",
+				w.warn(u.ref, "ClaimSizeExceeded",
 					fmt.Sprintf("The data of claim %s exceeds its size of %s. The size is not enforced.", v.Claim, spec.Quantity(v.StorageBytes)))
 			}
 		}

@@ -1,8 +1,11 @@
 package runner_test
 
 import (
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -125,4 +128,41 @@ func TestAPodWithASharedClaimHasStoppedOnlyWhenItsWritesAreFlushed(t *testing.T)
 		close(server)
 		mustBeStopped(true)
 	})
+}
+
+// Time is real here, because a goroutine in a system call stops the clock of a synctest bubble.
+func TestASharedDirectoryThatHangsDelaysNeitherLocalClaimsNorTheExit(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	await := func(what string, holds func() bool) {
+		t.Helper()
+		for end := time.Now().Add(30 * time.Second); !holds(); time.Sleep(5 * time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatal("timed out waiting for " + what)
+			}
+		}
+	}
+	b, dir := newFixture(t), t.TempDir()
+	b.cfg.Volumes = &volume.Store{Dir: b.dir + "/volumes", Ledger: b.dir + "/ledger", Changed: func() {}}
+	identified, stopChecks := context.WithCancel(t.Context())
+	b.cfg.Shared = volume.NewShared(dir, dir+"/seen", stopChecks)
+	must(b.cfg.Shared.Run(identified))
+	idFile, data := dir+"/muster-id", filepath.Join(b.cfg.Volumes.Dir, claimUID)
+	must(errors.Join(os.Remove(idFile), syscall.Mkfifo(idFile, 0o600), os.MkdirAll(data, 0o700)))
+	b.start()
+	defer b.stop()
+	b.r.Assign(runner.Assignments{Session: 1, Full: true, ReleasedVolumes: []string{spec.ReleasedShared + claimUID}})
+	await("a reader of the pipe", func() bool {
+		pipe, err := os.OpenFile(idFile, os.O_WRONLY|syscall.O_NONBLOCK, 0)
+		if err == nil {
+			t.Cleanup(func() { pipe.Close() })
+		}
+		return err == nil
+	})
+	b.r.Assign(runner.Assignments{Session: 1, ReleasedVolumes: []string{claimUID, spec.ReleasedShared + claimUID}})
+	await("the deletion of the local claim", func() bool { return !exists(data) })
 }

@@ -26,6 +26,8 @@ type Runner struct {
 	probes  probeSync
 	volumes volumeWriter
 
+	localClaims, sharedClaims claimWatcher
+
 	wg            sync.WaitGroup
 	writeSlots    chan struct{}
 	listNow       chan struct{} // makes listLoop list the runtime's pods immediately
@@ -33,7 +35,6 @@ type Runner struct {
 	statusReady   chan struct{} // wakes the method Next
 	reopen        chan struct{} // asks the agent to reconnect; see Reopen
 	restartsReady chan struct{} // wakes NextRestarts
-	claimsChanged chan struct{} // wakes watchClaims
 	// listedOnce is closed when the runtime has returned a complete list of its pods for the first time.
 	listedOnce chan struct{}
 
@@ -147,12 +148,13 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{},
 		state: stateDir(cfg.StateDir), starts: make(startSlots, maxStarts), writeSlots: make(chan struct{}, maxWriters),
 		listNow: make(chan struct{}, 1), wake: make(chan struct{}, 1), statusReady: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
-		listedOnce: make(chan struct{}), restartsReady: make(chan struct{}, 1), claimsChanged: make(chan struct{}, 1),
+		listedOnce: make(chan struct{}), restartsReady: make(chan struct{}, 1),
 		disconnectedAt: time.Now(), releasedAt: map[string]time.Time{},
 	}
 	r.host.Store(&cfg.HostIP)
 	r.builder = podconfig.Builder{Node: cfg.Node, RunsImages: deps.Runtime.Images() != nil, HostIP: r.hostIP}
 	r.probes, r.volumes = probeSync{&r.cfg, &r.deps}, volumeWriter{r, make(chan struct{}, 1)}
+	r.localClaims, r.sharedClaims = claimWatcher{r, false, make(chan struct{}, 1)}, claimWatcher{r, true, make(chan struct{}, 1)}
 	if err := r.load(); err != nil {
 		return nil, err
 	}
@@ -176,7 +178,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.wg.Go(func() { evictor{&r.deps, r}.run(ctx) })
 	r.wg.Go(func() { r.volumes.run(ctx) })
 	r.wg.Go(func() { r.reportLimitHits(ctx) })
-	r.wg.Go(func() { r.watchClaims(ctx) })
+	r.wg.Go(func() { r.localClaims.run(ctx) })
+	go r.sharedClaims.run(ctx) // Run does not wait for it, because the kernel can't cancel a call to a file server
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
