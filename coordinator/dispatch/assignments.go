@@ -170,7 +170,7 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	pods := make([]fleet.Pod, 0, len(names))
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
-			if p.Withheld(s.dataDirID) && (!p.Deleting() || p.Binding.LateWrites) {
+			if p.Withheld(s.dataDirID) && !p.Deleting() || p.MayStillWrite(s.dataDirID) {
 				// Skip the pod, so that the current agent neither starts it nor reports it as finished.
 				continue
 			}

@@ -330,9 +330,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 		name := c.Key.ObjectName()
 		switch c.Key.Family {
 		case store.Claims: // the size may have changed
-			if claim, _ := fleet.LookupClaim(d.deps.Cache.View(), name.Namespace, name.Name); claim.Volume != nil {
-				d.wakeLocked(claim.Volume.Node)
-			}
+			d.wakeClaimUsersLocked(name)
 		case store.Bindings:
 			node := ""
 			if c.Record != nil {

@@ -326,7 +326,8 @@ func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.
 	return d.Register(ctx, node, info)
 }
 
-// Register stores a node's info if it has changed. For a new node, it also creates the Node object.
+// Register stores a node's info if it has changed. For a new node, it also creates the Node object. A record from a snapshot is
+// always stored again, so that the leader can tell which nodes have connected since the restore.
 func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInfo) (err error) {
 	key := store.Key{Family: store.NodeInfo, Name: node}
 	var rec store.Record
@@ -334,7 +335,7 @@ func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInf
 		rec = *known
 	}
 	for {
-		if rec.Revision != 0 && wire.Equal(rec.Value, info) {
+		if rec.Revision != 0 && rec.Revision >= d.cfg.Generation && wire.Equal(rec.Value, info) {
 			return nil // the usual case for a reconnecting agent
 		}
 		txn := store.Swap(key, rec.Revision, info)

@@ -25,6 +25,19 @@ func (d *Dispatch) volumesOf(v *store.View, s *session, p *fleet.Pod) (all []spe
 	return all, revisions
 }
 
+// wakeClaimUsersLocked wakes the sessions that may have a pod with the claim. For a shared claim, that is every session.
+func (d *Dispatch) wakeClaimUsersLocked(name spec.ObjectName) {
+	switch c, _ := fleet.LookupClaim(d.deps.Cache.View(), name.Namespace, name.Name); {
+	case c.Volume == nil:
+	case c.Spec.Shared():
+		for _, s := range d.sessions {
+			s.wake()
+		}
+	default:
+		d.wakeLocked(c.Volume.Node)
+	}
+}
+
 // releasedVolumes has the UIDs of the deleted claims whose data each node must delete, sorted. It is replaced, and never modified.
 type releasedVolumes map[string][]string
 

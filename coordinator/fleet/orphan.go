@@ -1,6 +1,8 @@
 package fleet
 
 import (
+	"fmt"
+
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -24,15 +26,35 @@ func Orphaned(v *store.View, p *Pod) bool {
 	return ok && p.Orphaned(info.DataDirID)
 }
 
+// MayStillWrite reports whether the pod's instance under a previous agent of its node may still change a shared claim. Either its
+// machine has cached writes, or no fence ends its processes. The argument is the same as for [Pod.Orphaned].
+func (p *Pod) MayStillWrite(dataDirID string) bool {
+	return p.BoundToOther(dataDirID) && p.writesPastFence() && !p.Phase().Final()
+}
+
 // Withheld reports whether the agent with the given data directory must not get the pod, because it was bound to a previous agent of the
-// node. Either the pod must not run a second time, or the previous machine may still send its writes to a shared claim.
+// node. Either the pod must not run a second time, or it [Pod.MayStillWrite].
 func (p *Pod) Withheld(dataDirID string) bool {
-	return p.RunsOnce() && p.Orphaned(dataDirID) || p.BoundToOther(dataDirID) && p.Binding.LateWrites && !p.Phase().Final()
+	return p.RunsOnce() && p.Orphaned(dataDirID) || p.MayStillWrite(dataDirID)
+}
+
+// writesPastFence reports whether a bound pod can change a shared claim after its node's lease has expired.
+func (p *Pod) writesPastFence() bool {
+	return p.Binding.LateWrites || p.Binding.SharedClaims && p.Binding.Class == spec.Stay
+}
+
+// withheldReason explains why a withheld pod waits, and how to end the wait.
+func (p *Pod) withheldReason() string {
+	if p.RunsOnce() {
+		return p.StayReason()
+	}
+	return fmt.Sprintf("the old instance may still write to the pod's shared volume: run \"muster move %s --accept-risk -n %s\" once "+
+		"you know that it can't", p.Name, p.Namespace)
 }
 
 // Withheld is like [Pod.Withheld], but looks up the node's current agent in the store.
 func Withheld(v *store.View, p *Pod) bool {
-	if p.Binding == nil || !p.RunsOnce() && !p.Binding.LateWrites {
+	if p.Binding == nil || !p.RunsOnce() && !p.writesPastFence() {
 		return false
 	}
 	info, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: p.Node()})

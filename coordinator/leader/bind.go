@@ -150,6 +150,7 @@ func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 		return nil
 	}
 	delete(t.leaving, name)
+	t.mayStartEmpty.Delete(p.UID)
 	t.mu.Lock()
 	delete(t.avoid, name)
 	delete(t.riskAccepted, p.Epoch)

@@ -21,10 +21,12 @@ type podClaims struct {
 	fenced []*fleet.Pod
 	// missing and blocked explain why the pod can't be bound now. missing is about a claim that does not exist.
 	missing, blocked string
+	// inDoubt is true if a new claim may have data that the cluster does not know. That blocks the pod, unless a user accepts the risk.
+	inDoubt bool
 }
 
 // claimsOf looks up a pod's claims. The callback reports whether a bound pod can no longer write, although it still has its binding.
-func claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) bool) (out podClaims) {
+func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) bool) (out podClaims) {
 	for _, name := range p.Spec.Claims() {
 		c, ok := fleet.LookupClaim(f.View, p.Namespace, name)
 		if !ok {
@@ -33,7 +35,13 @@ func claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) bool) (out po
 		}
 		node, why := "", ""
 		if !c.Spec.Shared() {
-			node, why = localNode(f, &c)
+			if node, why = localNode(f, &c); node == "" && why == "" {
+				why = doubtAfterRestore(f, p)
+				out.inDoubt = out.inDoubt || why != ""
+				if _, accepted := l.mayStartEmpty.Load(p.UID); accepted {
+					why = ""
+				}
+			}
 		} else if c.Volume != nil {
 			if out.sharedID != "" && out.sharedID != c.Volume.SharedID {
 				why = "is in another shared directory than another claim of the pod"
@@ -95,6 +103,30 @@ func localNode(f *fleet.Index, c *fleet.Claim) (node, why string) {
 		why = "has lost its data on node " + node + ": bring the data back, or delete the claim to begin without data"
 	}
 	return node, why
+}
+
+// doubtAfterRestore explains why a pod must wait with a new local claim. It returns "" unless a node's list of volumes is from a snapshot.
+func doubtAfterRestore(f *fleet.Index, p *spec.Pod) string {
+	s, _, ok, _ := restore.Load(f.View) // a coordinator does not start with a damaged record
+	if !ok {
+		return ""
+	}
+	i := slices.IndexFunc(f.Nodes, func(n *fleet.Node) bool { return n.Info != nil && n.InfoRevision < s.Generation })
+	if i < 0 {
+		return ""
+	}
+	return fmt.Sprintf("is new, but node %s has not connected since the restore, and may have data with that name: start or delete "+
+		"that node, or run \"muster move %s --accept-risk -n %s\" to begin without data", f.Nodes[i].Name, p.Name, p.Namespace)
+}
+
+// acceptEmptyClaims lets an unbound pod start although its claims are in doubt. It reports whether they are.
+func (l *Leader) acceptEmptyClaims(p *spec.Pod) bool {
+	_, claims := l.request(p)
+	if claims.inDoubt {
+		l.mayStartEmpty.Store(p.UID, true)
+		l.wake.Notify()
+	}
+	return claims.inDoubt
 }
 
 // locate returns the node that has a claim's data, or "" if it has none. A pod may have used a claim from a snapshot after the snapshot

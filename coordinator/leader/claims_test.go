@@ -3,6 +3,7 @@ package leader
 import (
 	"encoding/json"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -112,14 +113,46 @@ func TestAClaimIsLostWhileItsNodeHasANewDataDirectoryWithoutTheData(t *testing.T
 	})
 }
 
+// restore makes all records that exist now look like those of a snapshot.
+func (w *world) restore() {
+	text, err := json.Marshal(restore.State{Generation: w.cache.View().Revision() + 1})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.put(restore.Key, &spec.Blob{Data: text})
+}
+
+func TestAfterARestoreANewClaimWaitsForEveryNodeOrForAUser(t *testing.T) {
+	for name, endWait := range map[string]func(*world){
+		"the node connects":       func(w *world) { w.reportVolumes("n1", "id") },
+		"the node is deleted":     func(w *world) { w.put(infoKey("n1"), nil) },
+		"a user accepts the risk": func(w *world) { _ = w.leader.Move(w.t.Context(), w.getPod("p").Key(), true) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			lead(t, 2, func(w *world) {
+				w.restore()
+				w.reportVolumes("n0", "id")
+				w.putClaim("data", spec.ReadWriteOnce, time.Time{})
+				w.putClaimUser("p", "data")
+				w.nodeOf("p")
+				if err := w.leader.Move(w.t.Context(), w.getPod("p").Key(), false); err == nil || w.nodeOf("p") != "" {
+					w.t.Fatalf("Move: %v; the pod is on %q, although n1 may have its data", err, w.nodeOf("p"))
+				}
+				if why := w.leader.Explain(w.getPod("p").Pod); !strings.Contains(why, "node n1 has not connected since the restore") {
+					w.t.Errorf("the explanation is %q", why)
+				}
+				if endWait(w); w.nodeOf("p") == "" {
+					w.t.Error("the pod still waits")
+				}
+			})
+		})
+	}
+}
+
 func TestAnUnusedClaimFromASnapshotWaitsForANodeWithItsData(t *testing.T) {
 	lead(t, 3, func(w *world) {
 		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
-		text, err := json.Marshal(restore.State{Generation: w.cache.View().Revision() + 1})
-		if err != nil {
-			t.Fatal(err)
-		}
-		w.put(restore.Key, &spec.Blob{Data: text})
+		w.restore()
 		if w.putClaimUser("p", "data"); w.nodeOf("p") != "" {
 			t.Fatal("the pod is bound")
 		}

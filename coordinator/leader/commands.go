@@ -47,6 +47,7 @@ var (
 //
 // A pod on a lost node normally moves automatically. Some pods do not, because their old instance may still be running. For such
 // a pod, Move returns ErrSecondInstanceRisk unless acceptRisk is true. See fleet.Pod.StayReason and fleet.Index.WaitReason.
+// After a restore, acceptRisk also lets a pod start on a new local claim although a silent node may have its data.
 func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool) error {
 	v := l.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, name)
@@ -54,6 +55,9 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	case !ok:
 		return fmt.Errorf("pod %s: %w", name, store.ErrNotFound)
 	case p.Binding == nil && l.waitReason(p.Pod) == "":
+		if acceptRisk && l.acceptEmptyClaims(p.Pod) {
+			return nil
+		}
 		return fmt.Errorf("pod %s %w", name, ErrNotBound)
 	case p.Binding == nil && !acceptRisk:
 		return fmt.Errorf("pod %s: %w", name, ErrSecondInstanceRisk)

@@ -33,11 +33,11 @@ func (o *dryRunner) nodes(omit ...spec.ObjectName) (nodes []placement.Node) {
 
 // request converts a pod for placement, with the current state of its claims. If the pod is bound, the other users of its claims are
 // assumed to move too.
-func (o *dryRunner) request(p *spec.Pod) (request placement.Pod, claims podClaims) {
+func (l *Leader) request(p *spec.Pod) (request placement.Pod, claims podClaims) {
 	if len(p.Spec.Claims()) > 0 {
-		o.fleet.Read(func(f *fleet.Index) {
+		l.deps.Fleet.Read(func(f *fleet.Index) {
 			stored := f.Pod(p.Key())
-			claims = claimsOf(f, p, func(user *fleet.Pod) bool { return stored != nil && stored.Node() == user.Node() })
+			claims = l.claimsOf(f, p, func(user *fleet.Pod) bool { return stored != nil && stored.Node() == user.Node() })
 		})
 	}
 	request = placement.PodOf(p)
@@ -63,7 +63,7 @@ func (l *Leader) Explain(p *spec.Pod) string {
 	if why := l.waitReason(p); why != "" {
 		return why
 	}
-	request, claims := l.dryRun.request(p)
+	request, claims := l.request(p)
 	if why := cmp.Or(claims.blocked, claims.missing); why != "" {
 		return why
 	}
@@ -76,7 +76,7 @@ func (l *Leader) Explain(p *spec.Pod) string {
 
 // ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains the reason.
 func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
-	request, claims := l.dryRun.request(p)
+	request, claims := l.request(p)
 	all := placement.Explain(l.dryRun.nodes(p.Key()), request)
 	for i := range all {
 		all[i].Why = cmp.Or(claims.blocked, claims.missing, all[i].Why)
@@ -87,7 +87,7 @@ func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
 // DryRun returns the node that a pod would be bound to now. If no node fits, it returns the reason. It does not reserve any resources.
 // It treats a missing claim as a new one, because a dry run has not stored the claims from the same file.
 func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
-	request, claims := l.dryRun.request(p)
+	request, claims := l.request(p)
 	if claims.blocked != "" {
 		return "", claims.blocked
 	}
@@ -97,7 +97,7 @@ func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 
 // ExplainMove checks whether a pod fits on a node other than its current node. It returns "" if so, and the reason if not.
 func (l *Leader) ExplainMove(p *fleet.Pod) string {
-	request, _ := l.dryRun.request(p.Pod)
+	request, _ := l.request(p.Pod)
 	request.ExcludeNode = p.Node()
 	return placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{request})[0].Why
 }

@@ -165,6 +165,8 @@ type Leader struct {
 	dryRun dryRunner
 	// lastWrite is the revision of this leader's latest write.
 	lastWrite atomic.Int64
+	// mayStartEmpty has the UIDs of the unbound pods for which a user has overruled podClaims.inDoubt.
+	mayStartEmpty sync.Map
 
 	mu           sync.Mutex
 	tracker      *failover.Tracker

@@ -65,7 +65,7 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			if t.restoring && (p.FailoverClass() != spec.Fast || len(p.Spec.Claims()) > 0) {
 				continue
 			}
-			claims := claimsOf(&t.index, p.Pod, func(user *fleet.Pod) bool {
+			claims := t.claimsOf(&t.index, p.Pod, func(user *fleet.Pod) bool {
 				_, fenced := t.mayLeave(now, user)
 				return fenced
 			})

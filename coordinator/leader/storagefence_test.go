@@ -130,6 +130,25 @@ func TestWithLateWritesAPodWaitsForAUserAfterItsMachineWasReplaced(t *testing.T)
 	})
 }
 
+func TestAPodThatOutlivesItsAgentKeepsItsSharedClaimUntilAUserAcceptsTheRisk(t *testing.T) {
+	lead(t, 1, func(w *world) {
+		w.share(spec.ReadWriteOncePod, false, "x")
+		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "a"}}
+		p.Annotations = map[string]string{spec.AnnotationFailover: string(spec.Stay)}
+		p.Spec.Volumes = []spec.Volume{{Name: "v", Claim: &spec.ClaimVolume{ClaimName: "data"}}}
+		w.put(store.KeyOf(p), p)
+		w.nodeOf("a")
+		w.put(infoKey("n0"), &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, DataDirID: "new", Shared: spec.SharedStorage{ID: "x"}})
+		w.delete("a")
+		if w.putClaimUser("b", "data"); w.nodeOf("b") != "" || !w.getPod("a").Withheld("new") {
+			t.Fatalf("the second pod is on %q, or the new agent may report the first one as stopped", w.nodeOf("b"))
+		}
+		if w.acceptRisk(w.getPod("a")); w.nodeOf("b") != "n0" {
+			t.Error("the second pod still waits after --accept-risk")
+		}
+	})
+}
+
 func TestANewSharedClaimGoesToTheDirectoryThatMostNodesSee(t *testing.T) {
 	lead(t, 3, func(w *world) {
 		w.share(spec.ReadWriteOnce, false, "unmounted", "x", "x")

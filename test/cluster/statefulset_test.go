@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -96,6 +97,66 @@ func TestOnHostsAPodWithALocalClaimNeverStartsWithoutItsData(t *testing.T) {
 	c.Muster("delete", "pod", "ledger-0", "--allow-second-copy")
 	starts = 0
 	mustStartAgain("giving up a dead node's data")
+}
+
+func TestOnHostsALocalClaimKeepsItsDataAfterARestoreFromAnOlderSnapshotAndWithANewDataDirectory(t *testing.T) {
+	Binary(t)
+	if rounds(t) < 20 {
+		t.Skip("it waits two minutes for the end of a recovery: make soak runs it")
+	}
+	t.Parallel()
+	c := Start(t, 2, OnHosts(t, 2), WithImages("--allow-privileged-pods=false", "--run-as=nobody", "--host-group-allow=2000"))
+	snapshot := filepath.Join(c.Dir, "a.snapshot")
+	c.Muster("snapshot", "save", snapshot)
+	c.Apply(ledger)
+	id, home := newInstance(c, "ledger-0", ""), c.Pod("ledger-0").Spec.NodeName
+	volumes := filepath.Join(c.dataDir(home), "volumes")
+	claimDir := func() string {
+		return filepath.Join(volumes, c.Muster("get", "pvc", "data-ledger-0", "-o", "jsonpath={.metadata.uid}"))
+	}
+	mustHaveStarted := func(times int) {
+		t.Helper()
+		id = newInstance(c, "ledger-0", id)
+		if got := c.Muster("exec", "ledger-0", "--", "sh", "-c", "wc -l </mnt/data/f"); got != fmt.Sprintln(times) {
+			t.Fatalf("the file has %q lines, want %d", got, times)
+		}
+	}
+	rename := func(from, to string) {
+		t.Helper()
+		if err := os.Rename(from, to); err != nil {
+			t.Fatal(err)
+		}
+	}
+	data := claimDir()
+
+	c.KillMachine(home)
+	c.signal(syscall.SIGKILL, c.Process("coordinator").Pid())
+	c.Process("coordinator").Wait(t, 5*time.Second)
+	c.restore(snapshot)
+	c.StartCoordinator()
+	c.Eventually(4*time.Minute, "the recovery ends", func() bool { return !strings.Contains(c.Muster("status"), "restored from a snapshot") })
+	c.Apply(ledger)
+	c.eventuallyPrints("node "+home+" has not connected since the restore", "why", "ledger-0")
+	rebootedMachine.end(c, home)
+	c.eventuallyPrints("rename volumes/"+filepath.Base(data), "why", "ledger-0")
+	c.KillMachine(home)
+	rename(data, claimDir())
+	rebootedMachine.end(c, home)
+	mustHaveStarted(2)
+
+	data, oldDir := claimDir(), filepath.Join(c.Dir, "old")
+	c.KillMachine(home)
+	rename(c.dataDir(home), oldDir)
+	c.eventuallyPrints("--allow-second-copy", "why", "ledger-0")
+	c.Muster("delete", "pod", "ledger-0", "--allow-second-copy")
+	c.Muster("delete", "node", home)
+	rebootedMachine.end(c, home)
+	c.Eventually(time.Minute, "the new agent joins", func() bool { return len(c.ReadyNodes()) == 2 })
+	c.eventuallyPrints("has lost its data on node "+home, "why", "ledger-0")
+	c.KillMachine(home)
+	rename(filepath.Join(oldDir, "volumes", filepath.Base(data)), data)
+	rebootedMachine.end(c, home)
+	mustHaveStarted(3)
 }
 
 func TestPostgreSQLAsAStatefulSetKeepsItsRows(t *testing.T) {
