@@ -45,6 +45,9 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 		if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictLost {
 			f.Refusal = s.whyNotMoved(&p)
 		}
+		if fleet.Withheld(v, &p) {
+			f.Withheld = p.WithheldReason()
+		}
 		samePod := func(r *probes.Row) bool { return r.ID.PodUID == p.UID }
 		rows := s.deps.Probes.List(probes.Filter{Namespace: p.Namespace, Pod: p.Name, Match: samePod})
 		for i := range rows {

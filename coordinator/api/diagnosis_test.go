@@ -189,3 +189,20 @@ func TestDiagnosisShowsFailedSandboxesAndMissingPullSecrets(t *testing.T) {
 		t.Errorf("got %v, %v; want the events' messages", r, err)
 	}
 }
+
+func TestDiagnosisNamesTheRemedyForAPodThatItsNodesNewAgentDoesNotGet(t *testing.T) {
+	w := serve(t)
+	a := w.create("a")
+	w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "a"}),
+		&spec.Binding{UID: a.GetMeta().GetUid(), Node: "n1", DataDirID: "old", Class: spec.Stay, WritesShared: true})
+	w.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{DataDirID: "new"})
+	for _, state := range []string{"not started", "being deleted"} {
+		r, err := w.pods.GetPodDiagnosis(t.Context(), &musterv1.GetPodDiagnosisRequest{Name: "a"})
+		if err != nil || !strings.Contains(r.GetDiagnosis().GetSummary(), "muster move a --accept-risk") {
+			t.Errorf("%s: got %v, %v", state, r, err)
+		}
+		if _, err := w.pods.DeletePod(t.Context(), &musterv1.DeletePodRequest{Name: "a"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

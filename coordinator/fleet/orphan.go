@@ -40,15 +40,16 @@ func (p *Pod) Withheld(dataDirID string) bool {
 
 // writesPastFence reports whether a bound pod can change a shared claim after its node's lease has expired.
 func (p *Pod) writesPastFence() bool {
-	return p.Binding.LateWrites || p.Binding.SharedClaims && p.Binding.Class == spec.Stay
+	return p.Binding.LateWrites || p.Binding.WritesShared && p.Binding.Class == spec.Stay
 }
 
-// withheldReason explains why a withheld pod waits, and how to end the wait.
-func (p *Pod) withheldReason() string {
+// WithheldReason explains why a withheld pod waits, and how to end the wait.
+func (p *Pod) WithheldReason() string {
+	why := "the data directory of node " + p.Node() + " was replaced; "
 	if p.RunsOnce() {
-		return p.StayReason()
+		return why + p.StayReason()
 	}
-	return fmt.Sprintf("the old instance may still write to the pod's shared volume: run \"muster move %s --accept-risk -n %s\" once "+
+	return why + fmt.Sprintf("the old instance may still write to the pod's shared volume: run \"muster move %s --accept-risk -n %s\" once "+
 		"you know that it can't", p.Name, p.Namespace)
 }
 

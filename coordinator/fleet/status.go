@@ -17,7 +17,7 @@ func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 		node, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Binding.Node})
 	}
 	if node != nil && Withheld(v, p) {
-		node = &spec.NodeStatus{PodsNotReady: true, Since: node.Since, Cause: "its data directory was replaced; " + p.withheldReason()}
+		node = &spec.NodeStatus{PodsNotReady: true, Since: node.Since, Cause: p.WithheldReason()}
 	}
 	return p.statusOn(node)
 }

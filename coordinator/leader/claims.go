@@ -53,6 +53,8 @@ func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) b
 			case user.Key() == p.Key() || c.Spec.ManyNodes() || finished(user):
 			case c.Spec.Shared() && fenced(user):
 				out.fenced = append(out.fenced, user)
+			case c.Spec.Shared() && fleet.Withheld(f.View, user): // the node's name may belong to another machine now
+				why = "is in use by pod " + user.Name + ": " + user.WithheldReason()
 			case slices.Contains(c.Spec.AccessModes, spec.ReadWriteOncePod):
 				why = cmp.Or(why, "has the access mode ReadWriteOncePod, and another pod uses it")
 			case c.Spec.Shared():
@@ -169,8 +171,9 @@ func (p *podClaims) complete(b *spec.Binding, pod *spec.Pod, node *spec.NodeInfo
 			b.Class = spec.Fenced
 		}
 		writes := func(v spec.Volume) bool { return v.Claim != nil && v.Claim.ClaimName == c.Name && !v.Claim.ReadOnly }
-		b.LateWrites = b.LateWrites || node.Shared.LateWrites && slices.ContainsFunc(pod.Spec.Volumes, writes)
+		b.WritesShared = b.WritesShared || slices.ContainsFunc(pod.Spec.Volumes, writes)
 	}
+	b.LateWrites = b.WritesShared && node.Shared.LateWrites
 }
 
 // txn returns the part of a binding's transaction that records where the new claims are. It fails if a claim has changed.

@@ -138,15 +138,15 @@ func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, whic
 	return nil
 }
 
-// Forget makes the name of a deleted pod available again, even though the pod's processes may still be running on a lost node. If
-// the node is not lost, Forget does nothing and the agent stops the pod as usual.
+// Forget makes the name of a deleted pod available again, even though the pod's processes may still be running on a lost node, or
+// under a node's previous agent. Otherwise, Forget does nothing and the agent stops the pod as usual.
 func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 	if err := l.deps.Cache.Wait(ctx, l.lastWrite.Load()); err != nil { // the leader may have just removed the pod
 		return err
 	}
 	v := l.deps.Cache.View()
 	if p, ok := fleet.LookupPod(v, name); ok {
-		if n, _ := fleet.LookupNode(v, p.Node()); n.Verdict() != spec.VerdictLost {
+		if n, _ := fleet.LookupNode(v, p.Node()); n.Verdict() != spec.VerdictLost && !fleet.Withheld(v, &p) {
 			return nil
 		}
 		l.deps.Log.Warn("pod removed without waiting for its fence: a second copy may run",

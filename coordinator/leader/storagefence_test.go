@@ -130,21 +130,55 @@ func TestWithLateWritesAPodWaitsForAUserAfterItsMachineWasReplaced(t *testing.T)
 	})
 }
 
+// putOrphan binds the stay pod "a" with the given claims to n0, and then gives n0 a new data directory.
+func (w *world) putOrphan(claims ...spec.ClaimVolume) {
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "a"}}
+	p.Annotations = map[string]string{spec.AnnotationFailover: string(spec.Stay)}
+	for _, c := range claims {
+		p.Spec.Volumes = append(p.Spec.Volumes, spec.Volume{Name: c.ClaimName, Claim: &c})
+	}
+	w.put(store.KeyOf(p), p)
+	if w.nodeOf("a") != "n0" {
+		w.t.Fatal("the pod is not bound")
+	}
+	w.put(infoKey("n0"), &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, DataDirID: "new", Shared: spec.SharedStorage{ID: "x"}})
+}
+
 func TestAPodThatOutlivesItsAgentKeepsItsSharedClaimUntilAUserAcceptsTheRisk(t *testing.T) {
+	move := func(w *world) { w.acceptRisk(w.getPod("a")) }
+	forget := func(w *world) { _ = w.leader.Forget(w.t.Context(), w.getPod("a").Key()) }
+	for name, tt := range map[string]struct {
+		mode    spec.AccessMode
+		claims  []spec.ClaimVolume
+		endWait func(*world)
+	}{
+		"one pod":            {spec.ReadWriteOncePod, []spec.ClaimVolume{{ClaimName: "data"}}, move},
+		"one node":           {spec.ReadWriteOnce, []spec.ClaimVolume{{ClaimName: "data"}}, move},
+		"with a local claim": {spec.ReadWriteOnce, []spec.ClaimVolume{{ClaimName: "data"}, {ClaimName: "local"}}, forget},
+	} {
+		t.Run(name, func(t *testing.T) {
+			lead(t, 1, func(w *world) {
+				w.share(tt.mode, false, "x")
+				w.putClaim("local", spec.ReadWriteOnce, time.Time{})
+				w.putOrphan(tt.claims...)
+				w.delete("a")
+				if w.putClaimUser("b", "data"); w.nodeOf("b") != "" || !w.getPod("a").MayStillWrite("new") {
+					w.t.Fatalf("the second pod is on %q, or the new agent may report the first one as stopped", w.nodeOf("b"))
+				}
+				w.mustHaveEvent("FailedScheduling", "muster move a --accept-risk")
+				if tt.endWait(w); w.nodeOf("b") != "n0" {
+					w.t.Error("the second pod still waits")
+				}
+			})
+		})
+	}
+}
+
+func TestANewAgentGetsAPodThatOnlyReadsItsSharedClaim(t *testing.T) {
 	lead(t, 1, func(w *world) {
-		w.share(spec.ReadWriteOncePod, false, "x")
-		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "a"}}
-		p.Annotations = map[string]string{spec.AnnotationFailover: string(spec.Stay)}
-		p.Spec.Volumes = []spec.Volume{{Name: "v", Claim: &spec.ClaimVolume{ClaimName: "data"}}}
-		w.put(store.KeyOf(p), p)
-		w.nodeOf("a")
-		w.put(infoKey("n0"), &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, DataDirID: "new", Shared: spec.SharedStorage{ID: "x"}})
-		w.delete("a")
-		if w.putClaimUser("b", "data"); w.nodeOf("b") != "" || !w.getPod("a").Withheld("new") {
-			t.Fatalf("the second pod is on %q, or the new agent may report the first one as stopped", w.nodeOf("b"))
-		}
-		if w.acceptRisk(w.getPod("a")); w.nodeOf("b") != "n0" {
-			t.Error("the second pod still waits after --accept-risk")
+		w.share(spec.ReadWriteMany, false, "x")
+		if w.putOrphan(spec.ClaimVolume{ClaimName: "data", ReadOnly: true}); w.getPod("a").Withheld("new") {
+			t.Error("it is withheld")
 		}
 	})
 }

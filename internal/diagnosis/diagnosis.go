@@ -28,6 +28,8 @@ type Input struct {
 	Status spec.PodStatus
 	// Refusal is the reason why the pod is not scheduled, or why it stays on a lost node.
 	Refusal string
+	// Withheld is the reason why the agent of the pod's node does not get the pod, or "".
+	Withheld string
 	// NodeStatus is the status of the pod's node, or nil if it is unknown.
 	NodeStatus *spec.NodeStatus
 	// Moves lists the pod's failovers and other moves, oldest first.
@@ -140,6 +142,8 @@ func (t *builder) build() {
 			t.Node, t.AgentError)
 	}
 	switch {
+	case t.Withheld != "":
+		t.conclude(Pending, time.Time{}, "the pod waits: "+t.Withheld)
 	case t.Pod.Deleting():
 		t.explainDeleting()
 	case t.Node == "":

@@ -175,6 +175,8 @@ type Binding struct {
 	Owner string
 	// SharedClaims is true if the pod has claims, and all have the class StorageShared.
 	SharedClaims bool
+	// WritesShared is true if the pod may write to a shared claim. It is false for the class Fast.
+	WritesShared bool
 	// LateWrites is true if the node may write to a shared claim even after the fence; see SharedStorage.LateWrites.
 	LateWrites bool
 }

@@ -50,6 +50,7 @@ func (c *decoding) binding(context *parser, source *v11.Binding) *spec.Binding {
 		specBinding.DataDirID = (*source).DataDirId
 		specBinding.Owner = (*source).Owner
 		specBinding.SharedClaims = (*source).SharedClaims
+		specBinding.WritesShared = (*source).WritesShared
 		specBinding.LateWrites = (*source).LateWrites
 		pSpecBinding = &specBinding
 	}
@@ -2046,6 +2047,7 @@ func (c *encoding) binding(source *spec.Binding) *v11.Binding {
 		musterv1Binding.Owner = (*source).Owner
 		musterv1Binding.SharedClaims = (*source).SharedClaims
 		musterv1Binding.LateWrites = (*source).LateWrites
+		musterv1Binding.WritesShared = (*source).WritesShared
 		pMusterv1Binding = &musterv1Binding
 	}
 	return pMusterv1Binding

@@ -179,7 +179,9 @@ type Binding struct {
 	// True if the pod has claims, and all have the storage class "shared".
 	SharedClaims bool `protobuf:"varint,7,opt,name=shared_claims,json=sharedClaims,proto3" json:"shared_claims,omitempty"`
 	// True if the node may write to a shared claim even after the pod was killed.
-	LateWrites    bool `protobuf:"varint,8,opt,name=late_writes,json=lateWrites,proto3" json:"late_writes,omitempty"`
+	LateWrites bool `protobuf:"varint,8,opt,name=late_writes,json=lateWrites,proto3" json:"late_writes,omitempty"`
+	// True if the pod may write to a shared claim. It is false for the failover class "fast".
+	WritesShared  bool `protobuf:"varint,9,opt,name=writes_shared,json=writesShared,proto3" json:"writes_shared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -266,6 +268,13 @@ func (x *Binding) GetSharedClaims() bool {
 func (x *Binding) GetLateWrites() bool {
 	if x != nil {
 		return x.LateWrites
+	}
+	return false
+}
+
+func (x *Binding) GetWritesShared() bool {
+	if x != nil {
+		return x.WritesShared
 	}
 	return false
 }
@@ -841,7 +850,7 @@ var File_muster_v1_records_proto protoreflect.FileDescriptor
 
 const file_muster_v1_records_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"\xf1\x01\n" +
+	"\x17muster/v1/records.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\"\x96\x02\n" +
 	"\aBinding\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12.\n" +
@@ -851,7 +860,8 @@ const file_muster_v1_records_proto_rawDesc = "" +
 	"\x05owner\x18\x06 \x01(\tR\x05owner\x12#\n" +
 	"\rshared_claims\x18\a \x01(\bR\fsharedClaims\x12\x1f\n" +
 	"\vlate_writes\x18\b \x01(\bR\n" +
-	"lateWrites\"K\n" +
+	"lateWrites\x12#\n" +
+	"\rwrites_shared\x18\t \x01(\bR\fwritesShared\"K\n" +
 	"\x04Stop\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x03R\x05epoch\x12-\n" +
 	"\x06reason\x18\x03 \x01(\x0e2\x15.muster.v1.StopReasonR\x06reason\"\x80\x01\n" +
