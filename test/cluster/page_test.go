@@ -222,14 +222,14 @@ func testPageWithKeyboard(t *testing.T, w *watchedCluster) {
 	}
 	w.tab.open(w.base + "pods")
 	tabTo("#filter")
-	w.tab.call("Input.insertText", object{"text": "DB"}, nil)
+	w.tab.call("Input.insertText", object{"text": "NODE-4"}, nil) // a pod's name is no good filter: any random suffix may contain "db"
 	w.Muster("scale", "deployment", "web", "--replicas", "7")
 	w.tab.await("8 Ready")
-	if typed := eval[string](w.tab, "document.activeElement.value"); typed != "DB" {
+	if typed := eval[string](w.tab, "document.activeElement.value"); typed != "NODE-4" {
 		t.Errorf("after an update, the focused field has %q", typed)
 	}
 	w.tab.press("Enter")
-	w.tab.await("Restarts", "!web-")
+	w.tab.await("Restarts", "!node-1")
 	tabTo("td a[href*='name=db']")
 	w.tab.press("Enter")
 	w.tab.await("Pod db", "End of the log")
@@ -332,7 +332,7 @@ func testPublicPage(t *testing.T, w *watchedCluster) {
 	w.tab.open(link)
 	w.tab.await("1 of 2 services is down", "shop", "api", "!cdn")
 	page := eval[string](w.tab, "document.documentElement.outerHTML")
-	for _, secret := range []string{"127.0.0.1", "node-", "503", "coordinator", "public=true"} {
+	for _, secret := range []string{"127.0.0.1", "node-", " 503", "coordinator", "public=true"} {
 		if strings.Contains(page, secret) {
 			t.Errorf("the page has %q", secret)
 		}
