@@ -332,7 +332,7 @@ func testPublicPage(t *testing.T, w *watchedCluster) {
 	w.tab.open(link)
 	w.tab.await("1 of 2 services is down", "shop", "api", "!cdn")
 	page := eval[string](w.tab, "document.documentElement.outerHTML")
-	for _, secret := range []string{"127.0.0.1", "node-", " 503", "coordinator", "public=true"} {
+	for _, secret := range []string{"127.0.0.1", "node-", "503", "coordinator", "public=true"} {
 		if strings.Contains(page, secret) {
 			t.Errorf("the page has %q", secret)
 		}
