@@ -177,7 +177,7 @@ func (s *Shared) Open(id string) (*Store, error) {
 
 // Sync returns when the kernel has no more cached writes for the directory. It has either sent them, or dropped them after an error.
 func (s *Shared) Sync() {
-	if s == nil || s.State().ID != "" && !s.State().LateWrites {
+	if state := s.State(); s == nil || state.ID != "" && !state.LateWrites {
 		return
 	}
 	if dir, err := os.Open(s.dir); err == nil {

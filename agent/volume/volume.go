@@ -41,6 +41,14 @@ type Store struct {
 // validUID matches the UIDs that are safe to use as a file name.
 var validUID = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
 
+// pathOf returns the path of a claim's directory. It fails if the UID is not safe as a file name.
+func (s *Store) pathOf(uid string) (string, error) {
+	if !validUID.MatchString(uid) {
+		return "", fmt.Errorf("invalid UID %q", uid)
+	}
+	return filepath.Join(s.Dir, uid), nil
+}
+
 // deleting is the suffix of a directory that is being deleted.
 const deleting = ".deleting"
 
@@ -83,10 +91,10 @@ type Owner struct {
 // Prepare returns the path of a claim's directory. It creates a missing directory with the mode 0777, but only if v.Create is set and
 // the directory has never existed.
 func (s *Store) Prepare(namespace string, v spec.AssignedVolume, owner Owner) (string, error) {
-	if !validUID.MatchString(v.UID) {
-		return "", fmt.Errorf("invalid UID %q", v.UID)
+	path, err := s.pathOf(v.UID)
+	if err != nil {
+		return "", err
 	}
-	path := filepath.Join(s.Dir, v.UID)
 	if err := s.ensure(path, namespace+"/"+v.Claim, v, owner.Root); err != nil {
 		return "", err
 	}
@@ -235,26 +243,27 @@ func giveContent(parent *os.Root, name string, gid, depth int) error {
 
 // Resize raises the quota of a claim that is in use.
 func (s *Store) Resize(v spec.AssignedVolume) error {
-	if !validUID.MatchString(v.UID) {
-		return fmt.Errorf("invalid UID %q", v.UID)
+	path, err := s.pathOf(v.UID)
+	if err != nil {
+		return err
 	}
-	return limitSize(filepath.Join(s.Dir, v.UID), v.StorageBytes)
+	return limitSize(path, v.StorageBytes)
 }
 
 // Usage measures a claim's directory. The result is zero if that fails.
 func (s *Store) Usage(ctx context.Context, uid string) (used dirtree.Usage) {
-	if validUID.MatchString(uid) {
-		used, _ = dirtree.DiskUsage(ctx, filepath.Join(s.Dir, uid), nil)
+	if path, err := s.pathOf(uid); err == nil {
+		used, _ = dirtree.DiskUsage(ctx, path, nil)
 	}
 	return used
 }
 
 // Remove deletes a claim's directory. It renames the directory first, so that no pod can get half of the data.
 func (s *Store) Remove(uid string) error {
-	if !validUID.MatchString(uid) {
-		return fmt.Errorf("invalid UID %q", uid)
+	path, err := s.pathOf(uid)
+	if err != nil {
+		return err
 	}
-	path := filepath.Join(s.Dir, uid)
 	if err := os.Rename(path, path+deleting); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

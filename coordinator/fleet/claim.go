@@ -69,10 +69,12 @@ func (s *Index) ClaimUsers(claim spec.ObjectName) []*Pod {
 	if s.claimUsers == nil {
 		s.claimUsers = map[spec.ObjectName][]*Pod{}
 		for _, p := range s.Pods {
+			if p.Binding == nil {
+				continue
+			}
 			for _, name := range p.Spec.Claims() {
-				if key := (spec.ObjectName{Namespace: p.Namespace, Name: name}); p.Binding != nil {
-					s.claimUsers[key] = append(s.claimUsers[key], p)
-				}
+				key := spec.ObjectName{Namespace: p.Namespace, Name: name}
+				s.claimUsers[key] = append(s.claimUsers[key], p)
 			}
 		}
 	}

@@ -33,7 +33,7 @@ func (p *Pod) MayStillWrite(dataDirID string) bool {
 }
 
 // Withheld reports whether the agent with the given data directory must not get the pod, because it was bound to a previous agent of the
-// node. Either the pod must not run a second time, or it [Pod.MayStillWrite].
+// node. Either the pod must not run a second time, or its old instance may still write to a shared claim.
 func (p *Pod) Withheld(dataDirID string) bool {
 	return p.RunsOnce() && p.Orphaned(dataDirID) || p.MayStillWrite(dataDirID)
 }

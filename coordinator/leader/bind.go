@@ -126,7 +126,7 @@ type choice struct {
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Cause: spec.CauseScheduled, DataDirID: c.info.DataDirID}
-	c.claims.complete(b, p.Pod, c.info)
+	c.claims.fillBinding(b, p.Pod, c.info)
 	if p.OwnerRules().Interchangeable {
 		b.Owner = p.Owner.UID
 	}

@@ -25,7 +25,7 @@ type podClaims struct {
 	inDoubt bool
 }
 
-// claimsOf looks up a pod's claims. The callback reports whether a bound pod can no longer write, although it still has its binding.
+// claimsOf looks up a pod's claims. fenced reports whether a bound pod can no longer write, although it still has its binding.
 func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) bool) (out podClaims) {
 	for _, name := range p.Spec.Claims() {
 		c, ok := fleet.LookupClaim(f.View, p.Namespace, name)
@@ -159,8 +159,8 @@ func (p *podClaims) constrain(request *placement.Pod) {
 	}
 }
 
-// complete sets the fields of a pod's new binding that depend on its claims.
-func (p *podClaims) complete(b *spec.Binding, pod *spec.Pod, node *spec.NodeInfo) {
+// fillBinding sets the fields of a pod's new binding that depend on its claims.
+func (p *podClaims) fillBinding(b *spec.Binding, pod *spec.Pod, node *spec.NodeInfo) {
 	local := slices.ContainsFunc(p.all, func(c fleet.Claim) bool { return !c.Spec.Shared() })
 	b.Class, b.SharedClaims = pod.FailoverClassWith(local), len(p.all) > 0 && !local
 	for _, c := range p.all {

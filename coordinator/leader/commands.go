@@ -47,7 +47,7 @@ var (
 //
 // A pod on a lost node normally moves automatically. Some pods do not, because their old instance may still be running. For such
 // a pod, Move returns ErrSecondInstanceRisk unless acceptRisk is true. See fleet.Pod.StayReason and fleet.Index.WaitReason.
-// After a restore, acceptRisk also lets a pod start on a new local claim although a silent node may have its data.
+// After a restore, acceptRisk also lets a pod start on a new local claim before all nodes have connected.
 func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool) error {
 	v := l.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, name)

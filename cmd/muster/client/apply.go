@@ -91,7 +91,8 @@ type outcome struct {
 
 // printOutcome prints the warnings and the result for an object, and reports whether applying it failed.
 func (o *options) printOutcome(x *object, a applyFlags, r outcome) (failed bool) {
-	if x.name = cmp.Or(x.name, r.generated, x.value.GetMeta().GetGenerateName()); o.printProblems(x, r) {
+	x.name = cmp.Or(x.name, r.generated, x.value.GetMeta().GetGenerateName())
+	if o.printProblems(x, r) {
 		return true
 	}
 	if r.done != "unchanged" {

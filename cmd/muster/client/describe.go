@@ -126,7 +126,8 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 			return "", err
 		}
 		d.columns(i)
-		if d.line(0, "Used By", claimUsers(pods, t.name)...); object.GetMeta().GetDeleteTime() != nil {
+		d.line(0, "Used By", claimUsers(pods, t.name)...)
+		if object.GetMeta().GetDeleteTime() != nil {
 			d.line(0, "Waits For", "the deletion of these pods")
 		}
 	case *musterv1.Check:

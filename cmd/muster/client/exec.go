@@ -43,7 +43,7 @@ func execCommand(o *options) *cobra.Command {
 			start.Command = args[1:]
 			return nil
 		},
-		RunE: o.runOnPodOrWorkload(runningPod, func(ctx context.Context, c *client, name string) error {
+		RunE: o.runOnPodOrWorkload(o.chooseBest(runningPod), func(ctx context.Context, c *client, name string) error {
 			start.Namespace, start.Name = o.namespace, name
 			return o.exec(ctx, c, start)
 		}),

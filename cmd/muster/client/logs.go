@@ -35,7 +35,7 @@ func logsCommand(o *options) *cobra.Command {
 			}
 			return nil
 		},
-		RunE: o.runOnPodOrWorkload(podWithLogs, func(ctx context.Context, c *client, name string) error {
+		RunE: o.runOnPodOrWorkload(o.chooseBest(podWithLogs), func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Name = o.namespace, name
 			stream, err := c.Pods.ReadPodLogs(ctx, req)
 			if err == nil {

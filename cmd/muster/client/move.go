@@ -17,7 +17,7 @@ func moveCommand(o *options) *cobra.Command {
 
 A pod waits for a lost node if an old instance may still run there. This affects the failover class stay, and fenced
 pods whose old instance was not fenced. "muster why POD" names the node, and --accept-risk ends the wait.
-After a restore, it also ends the wait of a new local claim for a node that may have its data.
+After a restore, a pod with a new local claim waits until all nodes have connected. --accept-risk starts it without data.
 
 A pod with restartPolicy Never that may have started does not move. On a lost node, --accept-risk marks it as Failed.`,
 		Example: `  muster move web

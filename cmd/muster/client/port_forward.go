@@ -135,7 +135,11 @@ func (o *options) resolveForward(ctx context.Context, c *client, t objectName, p
 		return nil, nil, err
 	}
 	if t.kind.IsWorkload() {
-		pod, err := pickWorkloadPod(ctx, c, t, i, runningPod)
+		pods, err := workloadPods(ctx, c, i.object)
+		if err != nil {
+			return nil, nil, err
+		}
+		pod, err := bestPod(t, pods, runningPod)
 		return pod, ports, err
 	}
 	if object, ok := i.object.(*musterv1.Service); ok {

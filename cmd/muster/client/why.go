@@ -27,7 +27,7 @@ pod, show why it fits no node. If the node's agent is unreachable, show the last
 
 For a workload, such as job/NAME, explain its newest pod that is not ready. For a check, show the vote of each node with its evidence.`,
 		Example: "  muster why web\n  muster why web -c main -o json\n  muster why check/shop",
-		RunE: o.runOnPodOrWorkload(troubledPod, func(ctx context.Context, c *client, name string) error {
+		RunE: o.runOnPodOrWorkload(o.choosePodToExplain, func(ctx context.Context, c *client, name string) error {
 			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: o.namespace, Name: name, Container: container})
 			if err != nil {
 				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
@@ -40,6 +40,17 @@ For a workload, such as job/NAME, explain its newest pod that is not ready. For 
 	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json", "yaml")
 	return cmd
+}
+
+// choosePodToExplain is the podChooser of "muster why". In text output, it first prints the state of a Job or a CronJob.
+func (o *options) choosePodToExplain(t objectName, workload item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
+	state := batchState(workload.object)
+	if state == "" || o.output == "json" || o.output == "yaml" {
+		return o.chooseBest(troubledPod)(t, workload, pods)
+	}
+	fmt.Fprintf(o.env.Stdout, "%s: %s\n", workload.ref(), state)
+	pod, _ := bestPod(t, pods, troubledPod) // without a pod, the state is the whole explanation
+	return pod, nil
 }
 
 func printDiagnosis(out io.Writer, format string, s *musterv1.PodDiagnosis) error {

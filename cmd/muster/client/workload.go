@@ -82,9 +82,29 @@ func workloadPods(ctx context.Context, c *client, w kind.Message) ([]*musterv1.P
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool { return !slices.Contains(owners, p.GetMeta().GetOwner().GetUid()) }), err
 }
 
-// runOnPodOrWorkload is like runOnPod. If the argument is a workload, it passes the name of its best pod.
+// podChooser picks the pod of a workload that a command acts on. A nil pod without an error means that the command is done.
+type podChooser func(t objectName, workload item, pods []*musterv1.Pod) (*musterv1.Pod, error)
+
+// chooseBest returns a podChooser for the pod with the highest rank. It names that pod if there are several.
+func (o *options) chooseBest(rank podRank) podChooser {
+	return func(t objectName, workload item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
+		pod, err := bestPod(t, pods, rank)
+		if err != nil {
+			if state := batchState(workload.object); state != "" {
+				err = fmt.Errorf("%s has no running pod: %s", workload.ref(), state)
+			}
+			return nil, err
+		}
+		if len(pods) > 1 {
+			fmt.Fprintf(o.env.Stderr, "Found %d pods, using pod/%s\n", len(pods), pod.GetMeta().GetName())
+		}
+		return pod, nil
+	}
+}
+
+// runOnPodOrWorkload is like runOnPod. If the argument is a workload, it passes the name of the chosen pod.
 func (o *options) runOnPodOrWorkload(
-	rank podRank, f func(ctx context.Context, c *client, name string) error,
+	choose podChooser, f func(ctx context.Context, c *client, name string) error,
 ) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		t, err := parsePodOrObject(args[0])
@@ -100,19 +120,9 @@ func (o *options) runOnPodOrWorkload(
 			if err != nil {
 				return err
 			}
-			state := batchState(i.object)
-			pod, err := bestPod(t, pods, rank)
-			switch explains := cmd.Name() == "why" && state != "" && o.output != "json" && o.output != "yaml"; {
-			case explains:
-				if fmt.Fprintf(o.env.Stdout, "%s: %s\n", i.ref(), state); err != nil {
-					return nil //nolint:nilerr // without a pod, that is the whole explanation
-				}
-			case err != nil && state != "":
-				return fmt.Errorf("%s has no running pod: %s", i.ref(), state)
-			case err != nil:
+			pod, err := choose(t, i, pods)
+			if pod == nil {
 				return err
-			case len(pods) > 1:
-				fmt.Fprintf(o.env.Stderr, "Found %d pods, using pod/%s\n", len(pods), pod.GetMeta().GetName())
 			}
 			return f(ctx, c, pod.GetMeta().GetName())
 		})
@@ -142,14 +152,6 @@ func batchState(m kind.Message) string {
 		return fmt.Sprintf("%d of its pods are active", x.GetStatus().GetActive())
 	}
 	return ""
-}
-
-func pickWorkloadPod(ctx context.Context, c *client, t objectName, workload item, rank podRank) (*musterv1.Pod, error) {
-	pods, err := workloadPods(ctx, c, workload.object)
-	if err != nil {
-		return nil, err
-	}
-	return bestPod(t, pods, rank)
 }
 
 func createJobCommand(o *options) *cobra.Command {
