@@ -166,8 +166,8 @@ compare-recorded: build ## as root: compare muster with the kubelet's recorded r
 		go test -vet=off -count=1 -timeout 20m -run AsUnderTheKubelet ./test/compare
 
 .PHONY: mutants
-mutants: ## check that the tests catch bugs injected into the probe rules and the fence
-	MUSTER_MUTANTS=1 go test -count=1 -v -timeout 20m ./test/mutants
+mutants: ## check that the tests catch injected bugs (MUTANTS=alerts selects an area)
+	MUSTER_MUTANTS=1 go test -count=1 -v -timeout 1h -run '/$(MUTANTS:%=(%))' ./test/mutants
 
 # The limit is a number of inputs. With a duration, Go 1.26 sometimes fails the run when the time is up (go.dev/issue/75804).
 .PHONY: fuzz

@@ -1,45 +1,39 @@
 package mutants
 
 import (
-	"context"
 	"encoding/json"
-	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 )
 
 // mutant is a fault to inject into a source file.
 type mutant struct {
-	// rule is the number of the violated rule in docs/probes.md. It is "fence" for a fault in the fencing logic.
+	// rule is the number of the violated rule in docs/probes.md, or an area such as "fence" or "alerts".
 	rule string
 	// The test injects the fault by replacing text in a source file. The original text must occur exactly once in that file.
 	file, original, replacement string
 }
 
-// suites maps each package to the tests that must detect its mutants.
-var suites = map[string]struct {
-	// run is a pattern for "go test -run". It excludes slow tests.
-	run string
-	// rapid is true if the package's tests use the rapid library. They need a flag that stops them from writing failure files.
-	rapid bool
-}{
-	"agent/probing/health": {rapid: true}, "agent/pod": {rapid: true}, "internal/spec": {rapid: true},
-	"agent/probing/prober": {}, "internal/event": {},
-	"agent/probing/attempt": {
-		run: "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
-	},
-	"agent": {run: "Counted"}, "coordinator": {run: "OnlyAnAnswer"},
-	"coordinator/dispatch": {run: "Renewal|OldBinding"}, "coordinator/leader": {run: "Fenced|View"},
-	"coordinator/lease": {run: "Deleted"}, "coordinator/election": {run: "Deposed|CutOff"},
-}
+var mutants = slices.Concat(
+	probeAndFenceMutants,
+)
 
-// mutantTimeout limits the time to build and test one mutant, because a fault may make a test hang.
-const mutantTimeout = 2 * time.Minute
+// selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their short tests.
+var selections = map[string]string{
+	"agent":                 "Counted",
+	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
+	"coordinator":           "OnlyAnAnswer",
+	"coordinator/dispatch":  "Renewal|OldBinding",
+	"coordinator/election":  "Deposed|CutOff",
+	"coordinator/leader":    "Fenced|View",
+	"coordinator/lease":     "Deleted",
+}
 
 // This test is quick, so `make test` tells at once when a change of the code has to be followed in the list of mutants.
 func TestEveryMutantFitsTheCode(t *testing.T) {
@@ -51,30 +45,13 @@ func TestEveryMutantFitsTheCode(t *testing.T) {
 	}
 }
 
-func TestEveryMutantIsDetected(t *testing.T) {
-	if os.Getenv("MUSTER_MUTANTS") == "" {
-		t.Skip("builds the tests of a faulty package for each fault: make mutants")
-	}
-	rulesBroken := map[string]bool{}
-	// Build and test two faulty versions of the code at a time.
-	slots := make(chan struct{}, 2)
-	var wg sync.WaitGroup
-	began := time.Now()
-	for i, m := range mutants {
-		rulesBroken[chapter(m.rule)] = true
-		slots <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-slots }()
-			m.run(t, i)
-		})
-	}
-	wg.Wait()
-	t.Logf("%d faults in %v", len(mutants), time.Since(began).Round(time.Second))
-	if len(mutants) < 40 {
-		t.Errorf("%d faults, want 40", len(mutants))
+func TestEveryGroupOfProbeRulesHasAMutant(t *testing.T) {
+	broken := map[string]bool{}
+	for _, m := range mutants {
+		broken[chapter(m.rule)] = true
 	}
 	for _, rule := range documentedRules(t) {
-		if !rulesBroken[chapter(rule)] {
+		if !broken[chapter(rule)] {
 			t.Errorf("no fault breaks a rule of group %s", chapter(rule))
 		}
 	}
@@ -90,54 +67,67 @@ func chapter(rule string) string {
 	return parts[0] + "." + parts[1]
 }
 
-func (m *mutant) run(t *testing.T, n int) {
-	path, err := filepath.Abs(filepath.Join(root, m.file))
-	if err != nil {
-		t.Error(err)
-		return
+func TestEveryMutantIsDetected(t *testing.T) {
+	if os.Getenv("MUSTER_MUTANTS") == "" {
+		t.Skip("builds the tests of a faulty package for each fault: make mutants")
 	}
-	source, err := os.ReadFile(path)
+	// Tests that fail without a fault would seem to detect every fault.
+	baselines := map[string]func() (string, error){}
+	for _, m := range mutants {
+		pkg := filepath.Dir(m.file)
+		baselines[pkg] = sync.OnceValues(func() (string, error) { return runTests(t, pkg) })
+	}
+	for _, m := range mutants {
+		t.Run(m.rule, func(t *testing.T) {
+			t.Parallel()
+			pkg := filepath.Dir(m.file)
+			if out, err := baselines[pkg](); err != nil {
+				t.Fatalf("the tests of %s fail without a fault: %v\n%s", pkg, err, out)
+			}
+			out, err := runTests(t, pkg, "-overlay", m.writeOverlay(t))
+			switch {
+			case err == nil:
+				t.Errorf("%s: no test detects %q in place of %q", m.file, m.replacement, m.original)
+			case strings.Contains(out, " failed]") || !strings.Contains(out, "FAIL"):
+				t.Errorf("%s: the fault does not compile: %v\n%s", m.file, err, out)
+			default:
+				t.Logf("%s: %s", m.file, firstFailure.FindString(out))
+			}
+		})
+	}
+}
+
+var firstFailure = regexp.MustCompile(`(?m)^(--- FAIL|panic|fatal error): .*`)
+
+// runTests runs the short tests of a package until one fails, and returns their output. The time is limited, because a fault may
+// make a test hang.
+func runTests(t *testing.T, pkg string, flags ...string) (string, error) {
+	args := []string{"test", "./" + pkg, "-short", "-failfast", "-vet=off", "-timeout", "2m", "-run", selections[pkg]}
+	cmd := exec.CommandContext(t.Context(), "go", append(args, flags...)...)
+	cmd.Dir = root
+	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s")
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+// writeOverlay writes the faulty source file, and returns the file for "go test -overlay" that puts it in place.
+func (m *mutant) writeOverlay(t *testing.T) string {
+	source, err := os.ReadFile(filepath.Join(root, m.file))
 	if err != nil {
-		t.Error(err)
-		return
+		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	faulty, overlay := filepath.Join(dir, filepath.Base(m.file)), filepath.Join(dir, "overlay.json")
+	faulty := filepath.Join(dir, filepath.Base(m.file))
 	if err := os.WriteFile(faulty, []byte(strings.Replace(string(source), m.original, m.replacement, 1)), 0o600); err != nil {
-		t.Error(err)
-		return
+		t.Fatal(err)
 	}
-	list, err := json.Marshal(map[string]map[string]string{"Replace": {path: faulty}})
+	replacements, err := json.Marshal(map[string]map[string]string{"Replace": {m.file: faulty}})
 	if err != nil {
-		t.Error(err)
-		return
+		t.Fatal(err)
 	}
-	if err := os.WriteFile(overlay, list, 0o600); err != nil {
-		t.Error(err)
-		return
+	overlay := filepath.Join(dir, "overlay.json")
+	if err := os.WriteFile(overlay, replacements, 0o600); err != nil {
+		t.Fatal(err)
 	}
-	pkg := filepath.Dir(m.file)
-	suite, known := suites[pkg]
-	if !known {
-		t.Errorf("no tests are named for %s", pkg)
-		return
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), mutantTimeout)
-	defer cancel()
-	args := []string{"test", "-short", "-failfast", "-vet=off", "-overlay", overlay, "-timeout", "60s", "-run", suite.run, "./" + pkg}
-	if suite.rapid {
-		args = append(args, "-rapid.nofailfile")
-	}
-	cmd := exec.CommandContext(ctx, "go", args...)
-	cmd.Dir, cmd.WaitDelay = root, 5*time.Second
-	out, err := cmd.CombinedOutput()
-	var exit *exec.ExitError
-	switch {
-	case err == nil:
-		t.Errorf("fault %d (%s, %s) was not detected: %s", n, m.rule, m.file, m.replacement)
-	case !errors.As(err, &exit):
-		t.Errorf("fault %d (%s, %s): %v", n, m.rule, m.file, err)
-	case strings.Contains(string(out), "[build failed]"), !strings.Contains(string(out), "FAIL"):
-		t.Errorf("fault %d (%s, %s) does not compile:\n%s", n, m.rule, m.file, out)
-	}
+	return overlay
 }

@@ -13,7 +13,7 @@ const (
 	checkGo   = "internal/spec/validate.go"
 )
 
-var mutants = []mutant{
+var probeAndFenceMutants = []mutant{
 	// Validation and defaults of probe fields.
 	{"2.1", checkGo, `n := p.SuccessThreshold; kind != Readiness && n != 1 {`, `n := p.SuccessThreshold; kind == Liveness && n != 1 {`},
 	{"2.2", "internal/spec/default.go", `cmp.Or(p.FailureThreshold, DefaultFailureThreshold)`, `cmp.Or(p.FailureThreshold, 1)`},
