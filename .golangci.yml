@@ -170,6 +170,7 @@ linters:
             - "!${base-path}/client/*.go"
             - "!${base-path}/cmd/muster/**"
             - "!${base-path}/loadtest/**"
+            - "!${base-path}/test/bench/**"
             - "!${base-path}/agent/session/*.go"
             - "!${base-path}/agent/checks/stream.go"
             - "!${base-path}/agent/checks/voter.go"

@@ -182,24 +182,24 @@ bench: ## run the benchmarks
 
 .PHONY: bench-services
 bench-services: build ## as root: compare muster with kube-proxy at 5,000 Services (needs nft)
-	cd loadtest/peers/kubelet && go test -c -o $(CURDIR)/bin/kube-proxy.test ./kubeproxy
+	cd test/bench/peers/kubelet && go test -c -o $(CURDIR)/bin/kube-proxy.test ./kubeproxy
 	MUSTER_KUBE_PROXY=$(CURDIR)/bin/kube-proxy.test go test -run '^$$' -bench . -benchtime 3s ./agent/network/proxy
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -run OneOf20000 ./test/cluster
 
 .PHONY: bench-peers
 bench-peers: build ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (30 min; PEERS=--quick only prints, 5 min)
-	cd loadtest/peers/kubelet && go vet ./... && go test ./... && go build -o $(CURDIR)/bin/kubelet-prober .
-	go build -o bin/bench-peers ./loadtest/peers
+	cd test/bench/peers/kubelet && go vet ./... && go test ./... && go build -o $(CURDIR)/bin/kubelet-prober .
+	go build -o bin/bench-peers ./test/bench/peers
 	bin/bench-peers --write docs/performance.md $(PEERS)
 
 .PHONY: bench-checks
 bench-checks: build ## print only the rows of bench-peers about checks (5 min; PEERS=--quick, 1 min)
-	go build -o bin/bench-peers ./loadtest/peers
+	go build -o bin/bench-peers ./test/bench/peers
 	bin/bench-peers --loads check-http:1000:10s,check-https:1000:10s $(PEERS)
 
 .PHONY: bench-images
 bench-images: build $(IMAGES)/built ## as root: compare muster with containerd; updates docs/performance.md (needs mmdebstrap, containerd)
-	cd loadtest/peers/containerd && go build -tags supervisor_embedded -o $(CURDIR)/bin/bench-images .
+	cd test/bench/peers/containerd && go build -tags supervisor_embedded -o $(CURDIR)/bin/bench-images .
 	bin/bench-images --images $(IMAGES) $(or $(BENCH),--write docs/performance.md)
 
 .PHONY: cover

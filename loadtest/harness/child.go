@@ -122,7 +122,7 @@ func readLine(r *bufio.Reader, v any) error {
 	return json.Unmarshal(line, v)
 }
 
-// Counts asks the child process for its current counters. Only the probe target server and the programs in loadtest/peers
+// Counts asks the child process for its current counters. Only the probe target server and the programs in test/bench/peers
 // support this request.
 func (p *Child) Counts() (counts map[string]int64, err error) {
 	if _, err = io.WriteString(p.stdin, "\n"); err == nil {

@@ -4,10 +4,10 @@ import (
 	"math"
 
 	"github.com/musterhq/muster/loadtest/checks"
-	"github.com/musterhq/muster/loadtest/failover"
 	"github.com/musterhq/muster/loadtest/fleet"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/probes"
+	"github.com/musterhq/muster/test/bench/failover"
 )
 
 // This file contains fixed, fake results, which make the report tests deterministic.

@@ -24,7 +24,7 @@ import (
 
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/proc"
-	"github.com/musterhq/muster/internal/simhost/simhosttest"
+	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
 // Cluster is a running coordinator and its agents. It uses the same directory layout as "muster dev".

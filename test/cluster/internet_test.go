@@ -28,8 +28,8 @@ import (
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/simhost/simhosttest"
 	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/simhost"
-	"github.com/musterhq/muster/loadtest/failover"
+	"github.com/musterhq/muster/test/bench/failover"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // loadtestFailover returns a "muster loadtest failover" command and its temporary directory.

@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/simhost/simhosttest"
+	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
 // The size of the machine in TestBadPodHurtsOnlyItself.

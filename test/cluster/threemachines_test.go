@@ -25,7 +25,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/simhost/simhosttest"
+	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
 const (

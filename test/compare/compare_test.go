@@ -16,7 +16,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/internal/proc"
-	"github.com/musterhq/muster/internal/simhost"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // kind is one entry of differences.yaml.

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/image/imagetest"
-	"github.com/musterhq/muster/internal/simhost/simhosttest"
+	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
 const (

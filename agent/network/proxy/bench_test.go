@@ -39,7 +39,7 @@ func withServices(b *testing.B, n int) *agent {
 	return a
 }
 
-// withKubeProxy is like withServices, but the rules are written by kube-proxy (see loadtest/peers/kubelet/kubeproxy).
+// withKubeProxy is like withServices, but the rules are written by kube-proxy (see test/bench/peers/kubelet/kubeproxy).
 func withKubeProxy(b *testing.B, n int) *agent {
 	a := withServices(b, 1) // adds the route to the service CIDR; the Service itself is not needed
 	a.model.kernel.conn.FlushRuleset()

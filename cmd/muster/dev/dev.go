@@ -38,8 +38,8 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/dirtree"
-	"github.com/musterhq/muster/internal/simhost"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // ContextName is the name of the cluster's context in the client config.

@@ -16,7 +16,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/dirtree"
-	"github.com/musterhq/muster/internal/simhost"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // Machines is the cluster of the failover load test. The test can kill, pause, disconnect and restore its nodes. The servers run

@@ -12,8 +12,8 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/dev"
-	"github.com/musterhq/muster/internal/simhost"
-	"github.com/musterhq/muster/loadtest/failover"
+	"github.com/musterhq/muster/test/bench/failover"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 func failoverCommand(o *options) *cobra.Command {

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/simhost"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // initArg is the argument that runs a test binary as a host's init process.

@@ -1,8 +1,8 @@
-module github.com/musterhq/muster/loadtest/peers/containerd
+module github.com/musterhq/muster/test/bench/peers/containerd
 
 go 1.26.3
 
-replace github.com/musterhq/muster => ../../..
+replace github.com/musterhq/muster => ../../../..
 
 require (
 	github.com/google/go-containerregistry v0.22.1

@@ -12,9 +12,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/internal/simhost"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/loadtest/harness"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // Limits of Config.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/simhost"
+	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 func TestDetectsOverlappingInstances(t *testing.T) {

@@ -36,7 +36,7 @@ import (
 
 const maxTargets = 200_000
 
-// job describes the probes. It mirrors peerJob in loadtest/peers.
+// job describes the probes. It mirrors peerJob in test/bench/peers.
 type job struct {
 	// Kind is http, https, tcp or grpc.
 	Kind string

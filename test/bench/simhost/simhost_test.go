@@ -20,8 +20,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/simhost"
-	"github.com/musterhq/muster/internal/simhost/simhosttest"
+	"github.com/musterhq/muster/test/bench/simhost"
+	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 
 // network extends simhosttest.Net with helpers for these tests.

@@ -1,4 +1,4 @@
-module github.com/musterhq/muster/loadtest/peers/kubelet
+module github.com/musterhq/muster/test/bench/peers/kubelet
 
 go 1.26.0
 

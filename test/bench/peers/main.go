@@ -62,7 +62,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f.BoolVar(&quick, "quick", false, fmt.Sprintf("run %d round of %v for a rough result, and ignore --write", quickRounds, quickDuration))
 	f.StringVar(&write, "write", "", "replace the table between the marker lines in this file")
 	f.StringVar(&cfg.Muster, "muster", cfg.Muster, "path of the muster binary")
-	f.StringVar(&cfg.Kubelet, "kubelet", cfg.Kubelet, "path of the binary built from loadtest/peers/kubelet")
+	f.StringVar(&cfg.Kubelet, "kubelet", cfg.Kubelet, "path of the binary built from test/bench/peers/kubelet")
 	f.StringVar(&cfg.Blackbox, "blackbox", cfg.Blackbox, "path or name of blackbox_exporter; skipped if not found")
 	if err := f.Parse(args); err != nil {
 		return err
