@@ -24,40 +24,16 @@ func CheckToProto(c *spec.Check, status *spec.CheckStatus) *musterv1.Check {
 	return pb
 }
 
-// CheckFromProto is the inverse of CheckToProto. It ignores the status.
-func CheckFromProto(pb *musterv1.Check) (*spec.Check, error) { return parse(pb, dec.check) }
-
-// CheckStatusFromProto converts the status of a check.
-func CheckStatusFromProto(pb *musterv1.CheckStatus) (*spec.CheckStatus, error) {
-	return parse(pb, dec.checkStatus)
-}
-
 // CheckProbeToProto converts the part of a check that nodes get.
 func CheckProbeToProto(p *spec.CheckProbe) *musterv1.CheckProbe { return enc.checkProbe(*p) }
-
-// CheckProbeFromProto is the inverse of CheckProbeToProto.
-func CheckProbeFromProto(pb *musterv1.CheckProbe) (spec.CheckProbe, error) {
-	return parse(pb, dec.checkProbe)
-}
 
 // CheckVerdictFromProto converts a verdict. UNSPECIFIED becomes "".
 func CheckVerdictFromProto(v musterv1.CheckVerdict) (spec.CheckVerdict, error) {
 	return parseEnum(v, decodeCheckVerdict)
 }
 
-// CheckTargetToProto converts the state of a target.
-func CheckTargetToProto(t *spec.CheckTarget) *musterv1.CheckTarget { return enc.checkTarget(t) }
-
-// TargetRecordToProto converts the history of a target.
-func TargetRecordToProto(r *spec.TargetRecord) *musterv1.TargetRecord { return enc.targetRecord(r) }
-
 // TargetRecordSize returns the size of a record in the store, in bytes.
 func TargetRecordSize(r *spec.TargetRecord) int { return proto.Size(enc.targetRecord(r)) }
-
-// CheckResultsToProto converts attempts with their targets and nodes.
-func CheckResultsToProto(results []spec.CheckResult) []*musterv1.CheckResult {
-	return enc.checkResults(results)
-}
 
 func encodeCheckHandler(h spec.CheckHandler) musterv1.CheckHandler {
 	return Enum[musterv1.CheckHandler](h)

@@ -23,9 +23,6 @@ func SecretToProto(s *spec.Secret) *musterv1.Secret {
 	return pb
 }
 
-// SecretFromProto is the inverse of SecretToProto.
-func SecretFromProto(pb *musterv1.Secret) (*spec.Secret, error) { return parse(pb, dec.secret) }
-
 var errNoKey = errors.New("there is no key to decrypt it with")
 
 // Sealer encrypts and decrypts Secrets for the store. Seal encrypts, and Open decrypts. The path identifies the Secret, and must

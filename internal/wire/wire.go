@@ -15,13 +15,66 @@ import (
 	"net/netip"
 	"strings"
 
-	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MetaToProto converts an object's metadata.
-func MetaToProto(m spec.Meta) *musterv1.ObjectMeta { return enc.meta(m) }
+// These generated functions convert a plain value to its message.
+var (
+	AssignedVolumesToProto    = enc.assignedVolumes
+	CheckResultsToProto       = enc.checkResults
+	CheckTargetToProto        = enc.checkTarget
+	ClaimToProto              = enc.claim
+	ConfigMapToProto          = enc.configMap
+	CronJobToProto            = enc.cronJob
+	DaemonSetToProto          = enc.daemonSet
+	DeploymentRevisionToProto = enc.deploymentRevision
+	DeploymentToProto         = enc.deployment
+	EndpointsToProto          = enc.endpoints
+	EventToProto              = enc.event
+	FailoverToProto           = enc.failover
+	JobToProto                = enc.job
+	MetaToProto               = enc.meta
+	NodeInfoToProto           = enc.nodeInfo
+	NodeLeaseToProto          = enc.nodeLease
+	NodeStatusToProto         = enc.nodeStatus
+	NodeToProto               = enc.node
+	PodToProto                = enc.pod
+	ReportedStatusToProto     = enc.reportedStatus
+	ServiceAccountToProto     = enc.serviceAccount
+	ServiceToProto            = enc.service
+	StatefulSetToProto        = enc.statefulSet
+	TaintsToProto             = enc.taints
+	TargetRecordToProto       = enc.targetRecord
+)
+
+// These generated functions convert a message to its plain value. They ignore the fields that the plain value lacks, such as the
+// status of a pod. An unset replica count becomes 1.
+var (
+	AssignedVolumesFromProto     = dec.assignedVolumes
+	CheckFromProto               = parseWith(dec.check)
+	CheckProbeFromProto          = parseWith(dec.checkProbe)
+	CheckStatusFromProto         = parseWith(dec.checkStatus)
+	ClaimFromProto               = parseWith(dec.claim)
+	ConfigMapFromProto           = parseWith(dec.configMap)
+	CronJobFromProto             = parseWith(dec.cronJob)
+	DaemonSetFromProto           = parseWith(dec.daemonSet)
+	DeploymentFromProto          = parseWith(dec.deployment)
+	EndpointsFromProto           = parseWith(dec.endpoints)
+	EventFromProto               = parseWith(dec.event)
+	FailoverFromProto            = parseWith(dec.failover)
+	JobFromProto                 = parseWith(dec.job)
+	NodeFromProto                = parseWith(dec.node)
+	NodeLeaseFromProto           = parseWith(dec.nodeLease)
+	NodeStatusFromProto          = parseWith(dec.nodeStatus)
+	PodDisruptionBudgetFromProto = parseWith(dec.budget)
+	PodFromProto                 = parseWith(dec.pod)
+	ReportedStatusFromProto      = parseWith(dec.reportedStatus)
+	SecretFromProto              = parseWith(dec.secret)
+	ServiceAccountFromProto      = parseWith(dec.serviceAccount)
+	ServiceFromProto             = parseWith(dec.service)
+	StatefulSetFromProto         = parseWith(dec.statefulSet)
+)
 
 // MetaFromProto is the inverse of MetaToProto.
 func MetaFromProto(pb *musterv1.ObjectMeta) (spec.Meta, error) {
@@ -32,12 +85,6 @@ func MetaFromProto(pb *musterv1.ObjectMeta) (spec.Meta, error) {
 	return m, err
 }
 
-// PodToProto converts a pod's metadata and spec.
-func PodToProto(v *spec.Pod) *musterv1.Pod { return enc.pod(v) }
-
-// PodFromProto is the inverse of PodToProto. It ignores the status and the binding.
-func PodFromProto(pb *musterv1.Pod) (*spec.Pod, error) { return parse(pb, dec.pod) }
-
 // PodStatusToProto converts a pod's status.
 func PodStatusToProto(v *spec.PodStatus) *musterv1.PodStatus { return enc.podStatus(*v) }
 
@@ -47,139 +94,12 @@ func PodStatusFromProto(pb *musterv1.PodStatus) (spec.PodStatus, error) {
 	return reported.Status, err
 }
 
-// ReportedStatusToProto converts the status that an agent reports for a binding.
-func ReportedStatusToProto(v *spec.ReportedStatus) *musterv1.ReportedStatus {
-	return enc.reportedStatus(v)
-}
-
-// ReportedStatusFromProto is the inverse of ReportedStatusToProto.
-func ReportedStatusFromProto(pb *musterv1.ReportedStatus) (*spec.ReportedStatus, error) {
-	return parse(pb, dec.reportedStatus)
-}
-
-// DeploymentToProto converts a Deployment with its status.
-func DeploymentToProto(v *spec.Deployment) *musterv1.Deployment { return enc.deployment(v) }
-
-// DeploymentFromProto is the inverse of DeploymentToProto. An unset replica count becomes 1.
-func DeploymentFromProto(pb *musterv1.Deployment) (*spec.Deployment, error) {
-	return parse(pb, dec.deployment)
-}
-
-// DeploymentRevisionToProto converts a revision of a workload.
-func DeploymentRevisionToProto(v *spec.ControllerRevision) *musterv1.DeploymentRevision {
-	return enc.deploymentRevision(v)
-}
-
-// StatefulSetToProto converts a StatefulSet with its status.
-func StatefulSetToProto(v *spec.StatefulSet) *musterv1.StatefulSet { return enc.statefulSet(v) }
-
-// StatefulSetFromProto is the inverse of StatefulSetToProto. An unset replica count becomes 1.
-func StatefulSetFromProto(pb *musterv1.StatefulSet) (*spec.StatefulSet, error) {
-	return parse(pb, dec.statefulSet)
-}
-
-// DaemonSetToProto converts a DaemonSet with its status.
-func DaemonSetToProto(v *spec.DaemonSet) *musterv1.DaemonSet { return enc.daemonSet(v) }
-
-// DaemonSetFromProto is the inverse of DaemonSetToProto.
-func DaemonSetFromProto(pb *musterv1.DaemonSet) (*spec.DaemonSet, error) {
-	return parse(pb, dec.daemonSet)
-}
-
-// JobToProto converts a Job with its status.
-func JobToProto(v *spec.Job) *musterv1.Job { return enc.job(v) }
-
-// JobFromProto is the inverse of JobToProto.
-func JobFromProto(pb *musterv1.Job) (*spec.Job, error) { return parse(pb, dec.job) }
-
-// CronJobToProto converts a CronJob with its status.
-func CronJobToProto(v *spec.CronJob) *musterv1.CronJob { return enc.cronJob(v) }
-
-// CronJobFromProto is the inverse of CronJobToProto.
-func CronJobFromProto(pb *musterv1.CronJob) (*spec.CronJob, error) { return parse(pb, dec.cronJob) }
-
-// ClaimToProto converts a claim with its status.
-func ClaimToProto(v *spec.PersistentVolumeClaim) *musterv1.PersistentVolumeClaim { return enc.claim(v) }
-
-// ClaimFromProto is the inverse of ClaimToProto.
-func ClaimFromProto(pb *musterv1.PersistentVolumeClaim) (*spec.PersistentVolumeClaim, error) {
-	return parse(pb, dec.claim)
-}
-
-// AssignedVolumesToProto converts the volumes of an assignment.
-func AssignedVolumesToProto(v []spec.AssignedVolume) []*agentv1.AssignedVolume {
-	return enc.assignedVolumes(v)
-}
-
-// AssignedVolumesFromProto is the inverse of AssignedVolumesToProto.
-func AssignedVolumesFromProto(pb []*agentv1.AssignedVolume) []spec.AssignedVolume {
-	return dec.assignedVolumes(pb)
-}
-
 // PodDisruptionBudgetToProto converts a budget and its status, which may be nil.
 func PodDisruptionBudgetToProto(b *spec.PodDisruptionBudget, status *spec.PodDisruptionBudgetStatus) *musterv1.PodDisruptionBudget {
 	pb := enc.budget(b)
 	pb.Status = enc.budgetStatus(status)
 	return pb
 }
-
-// PodDisruptionBudgetFromProto is the inverse of PodDisruptionBudgetToProto. It ignores the status.
-func PodDisruptionBudgetFromProto(pb *musterv1.PodDisruptionBudget) (*spec.PodDisruptionBudget, error) {
-	return parse(pb, dec.budget)
-}
-
-// ServiceAccountToProto converts a ServiceAccount.
-func ServiceAccountToProto(a *spec.ServiceAccount) *musterv1.ServiceAccount {
-	return enc.serviceAccount(a)
-}
-
-// ServiceAccountFromProto is the inverse of ServiceAccountToProto.
-func ServiceAccountFromProto(pb *musterv1.ServiceAccount) (*spec.ServiceAccount, error) {
-	return parse(pb, dec.serviceAccount)
-}
-
-// ServiceToProto converts a Service.
-func ServiceToProto(v *spec.Service) *musterv1.Service { return enc.service(v) }
-
-// ServiceFromProto is the inverse of ServiceToProto.
-func ServiceFromProto(pb *musterv1.Service) (*spec.Service, error) { return parse(pb, dec.service) }
-
-// EndpointsToProto converts the endpoints of a Service.
-func EndpointsToProto(v *spec.Endpoints) *musterv1.Endpoints { return enc.endpoints(v) }
-
-// EndpointsFromProto is the inverse of EndpointsToProto.
-func EndpointsFromProto(pb *musterv1.Endpoints) (*spec.Endpoints, error) {
-	return parse(pb, dec.endpoints)
-}
-
-// ConfigMapToProto converts a ConfigMap.
-func ConfigMapToProto(v *spec.ConfigMap) *musterv1.ConfigMap { return enc.configMap(v) }
-
-// ConfigMapFromProto is the inverse of ConfigMapToProto.
-func ConfigMapFromProto(pb *musterv1.ConfigMap) (*spec.ConfigMap, error) {
-	return parse(pb, dec.configMap)
-}
-
-// EventToProto converts an event.
-func EventToProto(v *spec.Event) *musterv1.Event { return enc.event(v) }
-
-// EventFromProto is the inverse of EventToProto.
-func EventFromProto(pb *musterv1.Event) (*spec.Event, error) { return parse(pb, dec.event) }
-
-// FailoverToProto converts the record of a failover.
-func FailoverToProto(v *spec.Failover) *musterv1.Failover { return enc.failover(v) }
-
-// FailoverFromProto is the inverse of FailoverToProto.
-func FailoverFromProto(pb *musterv1.Failover) (*spec.Failover, error) { return parse(pb, dec.failover) }
-
-// NodeStatusToProto converts the leader's verdict on a node.
-func NodeStatusToProto(v *spec.NodeStatus) *musterv1.NodeStatus { return enc.nodeStatus(v) }
-
-// NodeLeaseToProto converts a node's lease.
-func NodeLeaseToProto(v *spec.NodeLease) *musterv1.NodeLease { return enc.nodeLease(v) }
-
-// NodeInfoToProto converts the information that an agent reports about its node.
-func NodeInfoToProto(v *spec.NodeInfo) *musterv1.NodeInfo { return enc.nodeInfo(v) }
 
 // NodeInfoFromProto is the inverse of NodeInfoToProto. It returns an error if pb lists too many images.
 func NodeInfoFromProto(pb *musterv1.NodeInfo) (*spec.NodeInfo, error) {
@@ -205,9 +125,6 @@ func NodeInfoFromProto(pb *musterv1.NodeInfo) (*spec.NodeInfo, error) {
 	return parse(pb, dec.nodeInfo)
 }
 
-// TaintsToProto converts the taints of a node.
-func TaintsToProto(taints []spec.Taint) []*musterv1.Taint { return enc.taints(taints) }
-
 // TaintsFromProto is the inverse of TaintsToProto.
 func TaintsFromProto(pb []*musterv1.Taint) ([]spec.Taint, error) {
 	n, err := parse(&musterv1.Node{Taints: pb}, dec.node)
@@ -224,20 +141,4 @@ func nodeNetworkFromProto(pb *musterv1.NodeNetwork) (*spec.NodeNetwork, error) {
 		return nil, fmt.Errorf("pod_cidr: %w", err)
 	}
 	return &spec.NodeNetwork{PodCIDR: cidr}, nil
-}
-
-// NodeToProto converts the fields of a node that users set.
-func NodeToProto(n *spec.Node) *musterv1.Node { return enc.node(n) }
-
-// NodeFromProto is the inverse of NodeToProto.
-func NodeFromProto(pb *musterv1.Node) (*spec.Node, error) { return parse(pb, dec.node) }
-
-// NodeStatusFromProto is the inverse of NodeStatusToProto.
-func NodeStatusFromProto(pb *musterv1.NodeStatus) (*spec.NodeStatus, error) {
-	return parse(pb, dec.nodeStatus)
-}
-
-// NodeLeaseFromProto is the inverse of NodeLeaseToProto.
-func NodeLeaseFromProto(pb *musterv1.NodeLease) (*spec.NodeLease, error) {
-	return parse(pb, dec.nodeLease)
 }
