@@ -143,11 +143,8 @@ func (c *Coordinator) Run(ctx context.Context) error {
 			gossipKey = r.authority.GossipKey()
 			continue
 		}
-		if errors.Is(err, store.ErrTooNew) {
+		if errors.Is(err, store.ErrTooNew) || errors.Is(err, version.ErrFormat) {
 			return &RepairError{err, "run that version again, or restore a snapshot from before the upgrade"}
-		}
-		if errors.Is(err, version.ErrTooOld) {
-			return &RepairError{err, "start it on an etcd without keys below /muster/"}
 		}
 		if errors.Is(err, etcd.ErrRemoved) {
 			return &RepairError{etcd.ErrRemoved, "to join again, delete " + dir.Path() + " and pass --join with a new token"}

@@ -98,8 +98,8 @@ func TestEmbeddedStoreOfFormat1IsRefusedAndUnchanged(t *testing.T) {
 		must(0, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
 	before := contents(dir)
-	if err := runRefused(t, dir, nil); !errors.Is(err, version.ErrTooOld) || !strings.Contains(err.Error(), dir) {
-		t.Errorf("got %v, want ErrTooOld with the directory's name", err)
+	if err := runRefused(t, dir, nil); !errors.Is(err, version.ErrFormat) || !strings.Contains(err.Error(), dir) {
+		t.Errorf("got %v, want ErrFormat with the directory's name", err)
 	}
 	if diff := cmp.Diff(before, contents(dir)); diff != "" {
 		t.Errorf("the data directory has changed:\n%s", diff)
@@ -107,8 +107,8 @@ func TestEmbeddedStoreOfFormat1IsRefusedAndUnchanged(t *testing.T) {
 
 	// Without the directory's format, etcd must start before the store's own format can be read.
 	must(0, os.Remove(filepath.Join(dir, "muster.json")))
-	if err := runRefused(t, dir, nil); !errors.Is(err, version.ErrTooOld) {
-		t.Errorf("without muster.json: got %v, want ErrTooOld", err)
+	if err := runRefused(t, dir, nil); !errors.Is(err, version.ErrFormat) {
+		t.Errorf("without muster.json: got %v, want ErrFormat", err)
 	}
 	db = openEmbedded(t, dir)
 	defer db.Close()
@@ -123,12 +123,12 @@ func TestExternalStoreOfAnotherFormatIsRefusedAndUnchanged(t *testing.T) {
 	}
 	db := must(etcd.Connect(t.Context(), cfg))
 	defer db.Close()
-	for format, want := range map[int]error{0: version.ErrTooOld, 99: store.ErrTooNew} {
+	for _, format := range []int{0, 99} {
 		createCluster(t, db, format)
 		revision := revisionOf(t, db)
 		err := runRefused(t, t.TempDir(), &cfg)
-		if _, repair := errors.AsType[*RepairError](err); !repair || !errors.Is(err, want) {
-			t.Errorf("format %d: got %v, want a RepairError with %v", format, err, want)
+		if _, repair := errors.AsType[*RepairError](err); !repair || !errors.Is(err, version.ErrFormat) {
+			t.Errorf("format %d: got %v, want a RepairError with ErrFormat", format, err)
 		}
 		if got := revisionOf(t, db); got != revision {
 			t.Errorf("format %d: the revision went from %d to %d", format, revision, got)
@@ -148,8 +148,8 @@ func TestSnapshotOfFormat1IsNotRestored(t *testing.T) {
 	must(0, os.WriteFile(file, append(body, sum[:]...), 0o600))
 	before := contents(dir)
 	options := restore.Options{Now: time.Now(), Log: slog.New(slog.DiscardHandler)}
-	if _, _, err := restore.CreateDataDir(t.Context(), file, filepath.Join(dir, "new", "data"), options); !errors.Is(err, version.ErrTooOld) {
-		t.Errorf("got %v, want ErrTooOld", err)
+	if _, _, err := restore.CreateDataDir(t.Context(), file, filepath.Join(dir, "new", "data"), options); !errors.Is(err, version.ErrFormat) {
+		t.Errorf("got %v, want ErrFormat", err)
 	}
 	if diff := cmp.Diff(before, contents(dir)); diff != "" {
 		t.Errorf("files have changed:\n%s", diff)

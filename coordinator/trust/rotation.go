@@ -53,7 +53,7 @@ func (a *Authority) Advance(ctx context.Context, restartsLast string) (revision 
 		return b.save(ctx)
 	}
 	if a.ca.MaxPathLenZero {
-		return 0, fmt.Errorf("%w: a build before the first release has created this CA, and it can't sign a successor", ErrRotationBlocked)
+		return 0, fmt.Errorf("%w: the CA's certificate does not allow it to sign a successor", ErrRotationBlocked)
 	}
 	// The subject keeps the cluster's ID. It must also differ from the old subject, or the bridge would look self-signed.
 	err = b.createCA(pkix.Name{

@@ -99,10 +99,10 @@ type caRecord struct {
 	NextGossip []byte `json:"next_gossip,omitempty"`
 }
 
-// storeFormat is the format of stores that this build reads and writes. Format 1 has no number in its caRecord.
+// storeFormat is the format of stores that this build reads and writes.
 const storeFormat = 2
 
-// CheckFormat returns version.ErrTooOld or store.ErrTooNew if the store has another format. It writes nothing, so call it before the
+// CheckFormat returns version.ErrFormat if the store has another format. It writes nothing, so call it before the
 // first write. An empty store passes. So does a damaged CA record, which Open reports.
 func CheckFormat(ctx context.Context, s Store) error {
 	rec, err := s.Get(ctx, caKey)
@@ -110,12 +110,10 @@ func CheckFormat(ctx context.Context, s Store) error {
 	switch blob, ok := rec.Value.(*spec.Blob); {
 	case err != nil && !errors.Is(err, store.ErrNotFound):
 		return fmt.Errorf("read the store's format: %w", err)
-	case !ok || json.Unmarshal(blob.Data, &r) != nil || r.Format == storeFormat:
+	case !ok || json.Unmarshal(blob.Data, &r) != nil:
 		return nil
-	case r.Format < storeFormat:
-		return fmt.Errorf("the store was %w", version.ErrTooOld)
 	}
-	return fmt.Errorf("the store was %w (format %d, this one knows %d)", store.ErrTooNew, r.Format, storeFormat)
+	return version.CheckFormat("the store", r.Format, storeFormat)
 }
 
 // New returns an Authority with a new CA. It can only issue certificates before Load. If now is nil, time.Now is used.

@@ -149,12 +149,10 @@ func (d *Dir) checkMarker(kind Kind, name string) error {
 	if err := json.Unmarshal(b, &m); err != nil {
 		return fmt.Errorf("%s is damaged (%w): choose another directory with --data-dir", file, err)
 	}
+	if err := version.CheckFormat("data directory "+d.path, m.Format, Format); err != nil {
+		return fmt.Errorf("%w: use that version", err)
+	}
 	switch {
-	case m.Format > Format:
-		return fmt.Errorf("data directory %s was written by a newer muster (format %d, this one knows %d): use that version",
-			d.path, m.Format, Format)
-	case m.Format < Format:
-		return fmt.Errorf("data directory %s was %w: give each server a new --data-dir", d.path, version.ErrTooOld)
 	case m.Kind != kind:
 		return fmt.Errorf("data directory %s belongs to muster %s, not %s: choose another with --data-dir", d.path, m.Kind, kind)
 	case m.Name != name:

@@ -99,7 +99,7 @@ func TestLockRejectsForeignOrInvalidDirectory(t *testing.T) {
 	}{
 		{used, "n2", "belongs to node n1, not n2", Agent},
 		{used, "", "belongs to muster agent, not coordinator", Coordinator},
-		{newer, "n1", "written by a newer muster (format 99", Agent},
+		{newer, "n1", "written by another version of muster (format 99", Agent},
 		{damaged, "n1", "is damaged", Agent},
 		{file, "n1", "is not a directory", Agent},
 		{"", "n1", "pass --data-dir", Agent},
@@ -123,8 +123,8 @@ func TestDirectoryOfFormat1IsRefusedAndUnchanged(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if _, err := Lock(dir, kind, ""); !errors.Is(err, version.ErrTooOld) {
-			t.Errorf("%s: got %v, want ErrTooOld", kind, err)
+		if _, err := Lock(dir, kind, ""); !errors.Is(err, version.ErrFormat) {
+			t.Errorf("%s: got %v, want ErrFormat", kind, err)
 		}
 		entries, err := os.ReadDir(dir)
 		if err != nil || len(entries) != len(want) {

@@ -1,7 +1,10 @@
 // Package version provides the version of this build.
 package version
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+)
 
 // build is the suffix of the version. "make build" sets it through the linker to "+COMMIT", or to "+COMMIT.dirty" if there are
 // uncommitted changes. It is empty in other builds.
@@ -14,6 +17,13 @@ var release = "0.1.0"
 // version.
 var Version = release + build
 
-// ErrTooOld means that a data directory, a store or a snapshot has format 1. No release has used that format, and none reads it.
-var ErrTooOld = errors.New(`written by an earlier, incompatible build of muster, and is left unchanged: ` +
-	`use that build to export your objects with "muster get KIND -A -o yaml", and apply them to a new cluster`)
+// ErrFormat means that this version can't read the format of a data directory, a store or a snapshot.
+var ErrFormat = errors.New("written by another version of muster")
+
+// CheckFormat returns ErrFormat if the format that was found differs from the known one. subject names the data, such as "the store".
+func CheckFormat(subject string, found, known int) error {
+	if found != known {
+		return fmt.Errorf("%s was %w (format %d, this one knows %d)", subject, ErrFormat, found, known)
+	}
+	return nil
+}

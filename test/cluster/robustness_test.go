@@ -106,7 +106,7 @@ func testStartupErrors(t *testing.T, c, other *Cluster) {
 		{"second agent", agent("node-1", "node-1"), "is in use by process", 1},
 		{"API port", coordinator("new", "--listen", taken), "listen for the API: listen tcp " + taken, 1},
 		{"HTTPS port", coordinator("new", "--http-listen", taken), "listen for HTTPS: listen tcp " + taken, 1},
-		{"newer directory", coordinator("newer"), "written by a newer muster (format 99", 1},
+		{"newer directory", coordinator("newer"), "written by another version of muster (format 99", 1},
 		{"directory is a file", coordinator("file"), "is not a directory", 1},
 		{"no token", agent("a1", "a1"), "muster token create", 1},
 		{"no token at all", agent("a1", "a1", "--token", "rubbish"), "not a join token", 1},

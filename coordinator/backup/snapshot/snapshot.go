@@ -44,8 +44,6 @@ var (
 	ErrNotSnapshot = errors.New("not a muster snapshot")
 	// ErrDamaged means that the file was truncated or modified.
 	ErrDamaged = errors.New("damaged: it was truncated or modified")
-	// ErrFormat means that the file was written by a newer version of muster.
-	ErrFormat = errors.New("written by a newer muster")
 )
 
 // Header describes the origin of a snapshot.
@@ -210,7 +208,7 @@ func (w *Writer) Close() error {
 }
 
 // Read verifies the checksum of a file and then passes each record to the callback, which may be nil. A record is valid only
-// until the callback returns. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged, ErrFormat or version.ErrTooOld.
+// until the callback returns. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged or version.ErrFormat.
 func Read(path string, each func(Record) error) (*Summary, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -259,10 +257,9 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 	if !bytes.Equal(sum.Sum(nil), s.SHA256[:]) {
 		return nil, fmt.Errorf("%w: checksum mismatch", ErrDamaged)
 	}
-	if format := binary.BigEndian.Uint32(head[len(magic):]); format < Format {
-		return nil, fmt.Errorf("the snapshot was %w", version.ErrTooOld)
-	} else if format > Format {
-		return nil, fmt.Errorf("%w: format %d, but this version supports %d", ErrFormat, format, Format)
+	format := binary.BigEndian.Uint32(head[len(magic):])
+	if err := version.CheckFormat("the snapshot", int(format), Format); err != nil {
+		return nil, err
 	}
 	s.Format = Format
 	if err := s.frames(io.NewSectionReader(f, int64(preambleSize), body-int64(preambleSize)), each); err != nil {

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/internal/version"
 )
 
 var head = Header{
@@ -113,8 +115,8 @@ func TestNewerFormatIsRejected(t *testing.T) {
 	b := file(t, head, some)
 	b = b[:len(b)-sha256.Size]
 	binary.BigEndian.PutUint32(b[len(magic):], Format+1)
-	if _, _, err := readBytes(withChecksum(b)); !errors.Is(err, ErrFormat) {
-		t.Errorf("got %v, want %v", err, ErrFormat)
+	if _, _, err := readBytes(withChecksum(b)); !errors.Is(err, version.ErrFormat) {
+		t.Errorf("got %v, want %v", err, version.ErrFormat)
 	}
 }
 
