@@ -20,7 +20,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 	fixed := spec.NodeInfo{
 		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), MaxPods: container.MaxPods,
 		Capacity: a.capacity.ResourceList, Allocatable: a.allocatable.ResourceList,
-		Runtimes: []string{"process"}, Isolation: a.runtimeInfo.Isolation, Images: a.images.mode, NoImages: a.images.reason,
+		Isolation: a.runtimeInfo.Isolation, Images: a.images.mode, NoImages: a.images.reason,
 		BootID: proc.BootID(), DataDirID: a.lease.Incarnation().DataDirID, Version: version.Version, OS: "linux", Arch: arch,
 		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: podconfig.WithResolvedPaths(a.cfg.HostPathAllow),
 		HostPolicy: a.hostPolicy(), MissingCapabilities: missingCapabilities(), CheckHandlers: a.checkHandlers,

@@ -119,9 +119,6 @@ data-dir: /var/lib/muster/agent
 # otherwise the agent's user)
 #run-as: ""
 
-# container runtimes of the node; only process is supported
-#runtime: ["process"]
-
 # directory that all nodes mount, such as an NFS export, for claims of the storage class "shared"
 #shared-volume-dir: ""
 

@@ -161,7 +161,7 @@ func (n *NodeState) musterStatus() JSON {
 		"isolation": info.Isolation, "pods": n.Pods,
 	}, JSON{
 		"since": timestamp(n.Status.Since), "cause": n.Status.Cause, "lease_ttl_ms": n.Lease.TTL.Milliseconds(),
-		"runtimes": info.Runtimes, "images": info.Images, "no_images": info.NoImages, "no_space_for": info.NoSpaceFor,
+		"images": info.Images, "no_images": info.NoImages, "no_space_for": info.NoSpaceFor,
 		"network": info.Network, "version": info.Version, "guard": info.GuardAddress, "gossip": info.GossipAddress, "http": info.HTTPAddress,
 	})
 }

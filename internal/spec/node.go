@@ -27,8 +27,6 @@ type NodeInfo struct {
 	Capacity    ResourceList `json:",omitzero"`
 	// MaxPods is at most 1000.
 	MaxPods int32
-	// Runtimes lists the node's container runtimes. Only "process" exists.
-	Runtimes []string
 	// Isolation is full, user or none.
 	Isolation string
 	// Images is ImagesRun, ImagesIgnore or ImagesRefuse.

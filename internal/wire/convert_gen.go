@@ -558,7 +558,6 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.Allocatable = c.pMusterv1ResourceListToSpecResourceList((*source).Allocatable)
 		specNodeInfo.Capacity = c.pMusterv1ResourceListToSpecResourceList((*source).Capacity)
 		specNodeInfo.MaxPods = (*source).MaxPods
-		specNodeInfo.Runtimes = (*source).Runtimes
 		specNodeInfo.Isolation = decodeIsolation(context, (*source).Isolation)
 		specNodeInfo.Images = decodeImageMode(context, (*source).Images)
 		specNodeInfo.NoImages = (*source).NoImages
@@ -2676,7 +2675,6 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.Allocatable = encodeResourceList((*source).Allocatable)
 		musterv1NodeInfo.Capacity = encodeResourceList((*source).Capacity)
 		musterv1NodeInfo.MaxPods = (*source).MaxPods
-		musterv1NodeInfo.Runtimes = (*source).Runtimes
 		musterv1NodeInfo.Isolation = encodeIsolation((*source).Isolation)
 		musterv1NodeInfo.Images = encodeImageMode((*source).Images)
 		musterv1NodeInfo.PodNet = (*source).PodNet

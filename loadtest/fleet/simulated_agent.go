@@ -140,7 +140,6 @@ func newSimulatedAgent(
 	}
 	info := spec.NodeInfo{
 		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50},
-		Runtimes:  []string{"process"},
 		Isolation: "full", Images: "ignore", BootID: node, DataDirID: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
 		Labels: map[string]string{simulatedLabel: testLabel},
 	}

@@ -52,7 +52,6 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.line(0, "Gossip", display.OrNone(f.GetGossipAddress()))
 	d.line(0, "HTTP", display.OrNone(f.GetHttpAddress()))
 	d.line(0, "Pod Network", display.OrNone(cmp.Or(n.GetPodCidr(), f.GetPodNet())))
-	d.line(0, "Runtimes", display.OrNone(strings.Join(f.GetRuntimes(), ",")))
 	d.line(0, "Isolation", display.OrNone(wire.Text(f.GetIsolation())))
 	switch {
 	case f.GetNoImages() != "":

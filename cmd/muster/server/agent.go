@@ -64,10 +64,10 @@ func (s *ImageFlags) Args() (args []string) {
 type agentFlags struct {
 	serverFlags
 	// cfg holds the settings that need no conversion.
-	cfg                              agent.Config
-	images                           ImageFlags
-	checks                           bool
-	runtimes, labels, systemReserved []string
+	cfg                    agent.Config
+	images                 ImageFlags
+	checks                 bool
+	labels, systemReserved []string
 }
 
 func (s *agentFlags) add(f *pflag.FlagSet) {
@@ -79,7 +79,6 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.StringSliceVar(&cfg.Join, "join", nil, "API addresses of coordinators, HOST:PORT (required)")
 	f.StringVar(&cfg.Token, "token", "", "join token from \"muster token create\"; needed only for the first start")
 	f.StringVar(&cfg.GuardListen, "guard-listen", ":7704", "HOST:PORT of the node's guard process (TCP); port 0 picks a free port")
-	f.StringSliceVar(&s.runtimes, "runtime", []string{"process"}, "container runtimes of the node; only process is supported")
 	s.images.Add(f)
 	f.StringSliceVar(&s.labels, "labels", nil, "node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch")
 	f.StringVar(&cfg.RunAs, "run-as", "", "default user for containers without an image "+
@@ -128,20 +127,6 @@ func CheckFlags(f *pflag.FlagSet, to *handler.Config) {
 	config.Secret(f, "check-proxy")
 }
 
-// checkAgent validates the flags that are not part of agent.Config.
-func (s *agentFlags) checkAgent() error {
-	for _, r := range s.runtimes {
-		switch r {
-		case "process":
-		case "cri":
-			return cli.NotBuilt("agent --runtime cri")
-		default:
-			return cli.Usagef("--runtime %s: want process", r)
-		}
-	}
-	return s.images.Check()
-}
-
 func (s *agentFlags) nodeLabels() (map[string]string, error) {
 	labels := map[string]string{}
 	for _, l := range s.labels {
@@ -159,7 +144,7 @@ func (s *agentFlags) nodeLabels() (map[string]string, error) {
 
 // agentConfig validates the flags and converts them to the agent's configuration.
 func (s *agentFlags) agentConfig() (cfg agent.Config, err error) {
-	if err := s.checkAgent(); err != nil {
+	if err := s.images.Check(); err != nil {
 		return cfg, err
 	}
 	cfg = s.cfg

@@ -559,8 +559,6 @@ type NodeInfo struct {
 	Capacity *ResourceList `protobuf:"bytes,35,opt,name=capacity,proto3" json:"capacity,omitempty"`
 	// The node's pod capacity, at most 1,000.
 	MaxPods int32 `protobuf:"varint,7,opt,name=max_pods,json=maxPods,proto3" json:"max_pods,omitempty"`
-	// The node's container runtimes, by name. The set is open, but only "process" exists.
-	Runtimes []string `protobuf:"bytes,8,rep,name=runtimes,proto3" json:"runtimes,omitempty"`
 	// How the node isolates pods.
 	Isolation Isolation `protobuf:"varint,36,opt,name=isolation,proto3,enum=muster.v1.Isolation" json:"isolation,omitempty"`
 	// What the node does with a container's image.
@@ -708,13 +706,6 @@ func (x *NodeInfo) GetMaxPods() int32 {
 		return x.MaxPods
 	}
 	return 0
-}
-
-func (x *NodeInfo) GetRuntimes() []string {
-	if x != nil {
-		return x.Runtimes
-	}
-	return nil
 }
 
 func (x *NodeInfo) GetIsolation() Isolation {
@@ -1954,7 +1945,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x9a\f\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x8e\f\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1963,8 +1954,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x06labels\x18\x05 \x03(\v2\x1f.muster.v1.NodeInfo.LabelsEntryR\x06labels\x129\n" +
 	"\vallocatable\x18\x06 \x01(\v2\x17.muster.v1.ResourceListR\vallocatable\x123\n" +
 	"\bcapacity\x18# \x01(\v2\x17.muster.v1.ResourceListR\bcapacity\x12\x19\n" +
-	"\bmax_pods\x18\a \x01(\x05R\amaxPods\x12\x1a\n" +
-	"\bruntimes\x18\b \x03(\tR\bruntimes\x122\n" +
+	"\bmax_pods\x18\a \x01(\x05R\amaxPods\x122\n" +
 	"\tisolation\x18$ \x01(\x0e2\x14.muster.v1.IsolationR\tisolation\x12,\n" +
 	"\x06images\x18% \x01(\x0e2\x14.muster.v1.ImageModeR\x06images\x12\x17\n" +
 	"\apod_net\x18\v \x01(\tR\x06podNet\x12\x17\n" +
@@ -1998,7 +1988,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"t\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\b\x10\tR\bruntimes\"t\n" +
 	"\rSharedStorage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vlate_writes\x18\x02 \x01(\bR\n" +
