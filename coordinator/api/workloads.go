@@ -117,7 +117,7 @@ type revisionsRequest interface {
 }
 
 // listRevisions returns one page of a workload's history, oldest first.
-func (a *API) listRevisions(k *kind.Kind, req revisionsRequest) (revisions []*musterv1.DeploymentRevision, next string, err error) {
+func (a *API) listRevisions(k *kind.Kind, req revisionsRequest) (revisions []*musterv1.ControllerRevision, next string, err error) {
 	name, err := objectName(req.GetNamespace(), req.GetName())
 	if err != nil {
 		return nil, "", err
@@ -139,8 +139,8 @@ func (a *API) listRevisions(k *kind.Kind, req revisionsRequest) (revisions []*mu
 	if err != nil {
 		return nil, "", err
 	}
-	revisions, next = convertPage(items, key, next, func(i int) *musterv1.DeploymentRevision {
-		return wire.DeploymentRevisionToProto(&items[i])
+	revisions, next = convertPage(items, key, next, func(i int) *musterv1.ControllerRevision {
+		return wire.ControllerRevisionToProto(&items[i])
 	})
 	return revisions, next, nil
 }

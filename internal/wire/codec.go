@@ -51,7 +51,7 @@ var internalRecords = []Record{
 	NewRecord("nodestatus", NodeStatusToProto, NodeStatusFromProto),
 	NewRecord("nodelease", NodeLeaseToProto, NodeLeaseFromProto),
 	NewRecord("nodenetwork", nodeNetworkToProto, nodeNetworkFromProto),
-	NewRecord("deployrevisions", DeploymentRevisionToProto, parseWith(dec.deploymentRevision)),
+	NewRecord("deployrevisions", ControllerRevisionToProto, parseWith(dec.controllerRevision)),
 	NewRecord("failovers", FailoverToProto, FailoverFromProto),
 	NewRecord("deploystate",
 		func(v *spec.DeploymentStatus) *musterv1.DeploymentStatus { return enc.deploymentStatus(*v) },
@@ -59,9 +59,9 @@ var internalRecords = []Record{
 			s, err := parse(m, dec.deploymentStatus)
 			return &s, err
 		}),
-	NewRecord("statefulsetrevisions", DeploymentRevisionToProto, parseWith(dec.deploymentRevision)),
+	NewRecord("statefulsetrevisions", ControllerRevisionToProto, parseWith(dec.controllerRevision)),
 	NewRecord("statefulsetstate", enc.statefulSetStatus, parseWith(dec.statefulSetStatus)),
-	NewRecord("daemonsetrevisions", DeploymentRevisionToProto, parseWith(dec.deploymentRevision)),
+	NewRecord("daemonsetrevisions", ControllerRevisionToProto, parseWith(dec.controllerRevision)),
 	NewRecord("daemonsetstate", enc.daemonSetStatus, parseWith(dec.daemonSetStatus)),
 	NewRecord("jobstate", enc.jobStatus, parseWith(dec.jobStatus)),
 	NewRecord("cronjobstate", enc.cronJobStatus, parseWith(dec.cronJobStatus)),

@@ -266,6 +266,20 @@ func (c *decoding) containerState(context *parser, source *v11.ContainerState) s
 	}
 	return specContainerState
 }
+func (c *decoding) controllerRevision(context *parser, source *v11.ControllerRevision) *spec.ControllerRevision {
+	var pSpecControllerRevision *spec.ControllerRevision
+	if source != nil {
+		var specControllerRevision spec.ControllerRevision
+		specControllerRevision.Owner = (*source).OwnerUid
+		specControllerRevision.Revision = (*source).Revision
+		specControllerRevision.Hash = (*source).TemplateHash
+		specControllerRevision.Template = c.template(context, (*source).Template)
+		specControllerRevision.CreateTime = decodeTime(context, (*source).CreateTime)
+		specControllerRevision.ChangeCause = (*source).ChangeCause
+		pSpecControllerRevision = &specControllerRevision
+	}
+	return pSpecControllerRevision
+}
 func (c *decoding) cronJob(context *parser, source *v11.CronJob) *spec.CronJob {
 	var pSpecCronJob *spec.CronJob
 	if source != nil {
@@ -325,20 +339,6 @@ func (c *decoding) deployment(context *parser, source *v11.Deployment) *spec.Dep
 		pSpecDeployment = &specDeployment
 	}
 	return pSpecDeployment
-}
-func (c *decoding) deploymentRevision(context *parser, source *v11.DeploymentRevision) *spec.ControllerRevision {
-	var pSpecControllerRevision *spec.ControllerRevision
-	if source != nil {
-		var specControllerRevision spec.ControllerRevision
-		specControllerRevision.Owner = (*source).DeploymentUid
-		specControllerRevision.Revision = (*source).Revision
-		specControllerRevision.Hash = (*source).TemplateHash
-		specControllerRevision.Template = c.template(context, (*source).Template)
-		specControllerRevision.CreateTime = decodeTime(context, (*source).CreateTime)
-		specControllerRevision.ChangeCause = (*source).ChangeCause
-		pSpecControllerRevision = &specControllerRevision
-	}
-	return pSpecControllerRevision
 }
 func (c *decoding) deploymentSpec(context *parser, source *v11.DeploymentSpec) spec.DeploymentSpec {
 	specDeploymentSpec := unsetDeploymentSpec()
@@ -2330,6 +2330,20 @@ func (c *encoding) containerSecurity(source *spec.ContainerSecurity) *v11.Contai
 	}
 	return pMusterv1ContainerSecurity
 }
+func (c *encoding) controllerRevision(source *spec.ControllerRevision) *v11.ControllerRevision {
+	var pMusterv1ControllerRevision *v11.ControllerRevision
+	if source != nil {
+		var musterv1ControllerRevision v11.ControllerRevision
+		musterv1ControllerRevision.Revision = (*source).Revision
+		musterv1ControllerRevision.Template = c.specPodTemplateToPMusterv1PodTemplate((*source).Template)
+		musterv1ControllerRevision.CreateTime = encodeTime((*source).CreateTime)
+		musterv1ControllerRevision.ChangeCause = (*source).ChangeCause
+		musterv1ControllerRevision.OwnerUid = (*source).Owner
+		musterv1ControllerRevision.TemplateHash = (*source).Hash
+		pMusterv1ControllerRevision = &musterv1ControllerRevision
+	}
+	return pMusterv1ControllerRevision
+}
 func (c *encoding) cronJob(source *spec.CronJob) *v11.CronJob {
 	var pMusterv1CronJob *v11.CronJob
 	if source != nil {
@@ -2398,20 +2412,6 @@ func (c *encoding) deployment(source *spec.Deployment) *v11.Deployment {
 		pMusterv1Deployment = &musterv1Deployment
 	}
 	return pMusterv1Deployment
-}
-func (c *encoding) deploymentRevision(source *spec.ControllerRevision) *v11.DeploymentRevision {
-	var pMusterv1DeploymentRevision *v11.DeploymentRevision
-	if source != nil {
-		var musterv1DeploymentRevision v11.DeploymentRevision
-		musterv1DeploymentRevision.Revision = (*source).Revision
-		musterv1DeploymentRevision.Template = c.specPodTemplateToPMusterv1PodTemplate((*source).Template)
-		musterv1DeploymentRevision.CreateTime = encodeTime((*source).CreateTime)
-		musterv1DeploymentRevision.ChangeCause = (*source).ChangeCause
-		musterv1DeploymentRevision.DeploymentUid = (*source).Owner
-		musterv1DeploymentRevision.TemplateHash = (*source).Hash
-		pMusterv1DeploymentRevision = &musterv1DeploymentRevision
-	}
-	return pMusterv1DeploymentRevision
 }
 func (c *encoding) deploymentSpec(source spec.DeploymentSpec) *v11.DeploymentSpec {
 	var musterv1DeploymentSpec v11.DeploymentSpec

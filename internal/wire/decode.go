@@ -100,9 +100,9 @@ type decoder interface {
 	// goverter:map ReadyReplicas Ready
 	// goverter:map AvailableReplicas Available
 	deploymentStatus(p *parser, pb *musterv1.DeploymentStatus) spec.DeploymentStatus
-	// goverter:map DeploymentUid Owner
+	// goverter:map OwnerUid Owner
 	// goverter:map TemplateHash Hash
-	deploymentRevision(p *parser, pb *musterv1.DeploymentRevision) *spec.ControllerRevision
+	controllerRevision(p *parser, pb *musterv1.ControllerRevision) *spec.ControllerRevision
 
 	statefulSet(p *parser, pb *musterv1.StatefulSet) *spec.StatefulSet
 	// goverter:default unsetStatefulSetSpec

@@ -109,9 +109,9 @@ type encoder interface {
 	// goverter:map Ready ReadyReplicas
 	// goverter:map Available AvailableReplicas
 	deploymentStatus(spec.DeploymentStatus) *musterv1.DeploymentStatus
-	// goverter:map Owner DeploymentUid
+	// goverter:map Owner OwnerUid
 	// goverter:map Hash TemplateHash
-	deploymentRevision(*spec.ControllerRevision) *musterv1.DeploymentRevision
+	controllerRevision(*spec.ControllerRevision) *musterv1.ControllerRevision
 
 	statefulSet(*spec.StatefulSet) *musterv1.StatefulSet
 	// goverter:map MinReady | unsetIfZero

@@ -26,9 +26,9 @@ var (
 	CheckTargetToProto        = enc.checkTarget
 	ClaimToProto              = enc.claim
 	ConfigMapToProto          = enc.configMap
+	ControllerRevisionToProto = enc.controllerRevision
 	CronJobToProto            = enc.cronJob
 	DaemonSetToProto          = enc.daemonSet
-	DeploymentRevisionToProto = enc.deploymentRevision
 	DeploymentToProto         = enc.deployment
 	EndpointsToProto          = enc.endpoints
 	EventToProto              = enc.event

@@ -59,7 +59,7 @@ type fake struct {
 	resultsErr     error
 	verdictChanges []*musterv1.VerdictChange
 	failovers      []*musterv1.Failover
-	revisions      []*musterv1.DeploymentRevision
+	revisions      []*musterv1.ControllerRevision
 	budgets        map[string]*musterv1.PodDisruptionBudget
 	// evict, if set, may reject an eviction. An accepted eviction deletes or moves the pod after deleteAfter.
 	evict func(*musterv1.Pod) error

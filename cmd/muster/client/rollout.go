@@ -224,7 +224,7 @@ func rolloutStatus(ctx context.Context, o *options, c *client, t objectRef, watc
 	return err
 }
 
-func revisionsOf(ctx context.Context, c *client, t objectRef) ([]*musterv1.DeploymentRevision, error) {
+func revisionsOf(ctx context.Context, c *client, t objectRef) ([]*musterv1.ControllerRevision, error) {
 	var req proto.Message = &musterv1.ListDeploymentRevisionsRequest{Namespace: t.namespace, Name: t.name}
 	switch t.kind.Kind {
 	case kind.StatefulSet:
@@ -232,7 +232,7 @@ func revisionsOf(ctx context.Context, c *client, t objectRef) ([]*musterv1.Deplo
 	case kind.DaemonSet:
 		req = &musterv1.ListDaemonSetRevisionsRequest{Namespace: t.namespace, Name: t.name}
 	}
-	all, _, err := listPages[*musterv1.DeploymentRevision](ctx, c, req)
+	all, _, err := listPages[*musterv1.ControllerRevision](ctx, c, req)
 	if err != nil {
 		return nil, t.wrapNotFound(err)
 	}
@@ -242,8 +242,8 @@ func revisionsOf(ctx context.Context, c *client, t objectRef) ([]*musterv1.Deplo
 	return all, nil
 }
 
-func findRevision(all []*musterv1.DeploymentRevision, number int64) (*musterv1.DeploymentRevision, error) {
-	i := slices.IndexFunc(all, func(r *musterv1.DeploymentRevision) bool { return r.GetRevision() == number })
+func findRevision(all []*musterv1.ControllerRevision, number int64) (*musterv1.ControllerRevision, error) {
+	i := slices.IndexFunc(all, func(r *musterv1.ControllerRevision) bool { return r.GetRevision() == number })
 	if i < 0 {
 		return nil, fmt.Errorf(`unable to find specified revision %d in history: "muster rollout history" lists them`, number)
 	}

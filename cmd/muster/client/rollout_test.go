@@ -116,8 +116,8 @@ func TestRolloutPauseResumeRestartAndConditionalScale(t *testing.T) {
 	do("deployment/site scaled", "scale", "deployment/site", "--replicas", "2")
 }
 
-func revisionOf(n int64, command, cause string) *musterv1.DeploymentRevision {
-	return &musterv1.DeploymentRevision{Revision: n, ChangeCause: cause, Template: &musterv1.PodTemplate{
+func revisionOf(n int64, command, cause string) *musterv1.ControllerRevision {
+	return &musterv1.ControllerRevision{Revision: n, ChangeCause: cause, Template: &musterv1.PodTemplate{
 		Labels: map[string]string{"app": "web"}, Spec: &musterv1.PodSpec{
 			Containers: []*musterv1.Container{{Name: "main", Command: []string{command}}},
 		},
@@ -131,7 +131,7 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 		!strings.Contains(a.stderr, `no rollout history found for deployment "site"`) {
 		t.Errorf("without history: %d %q", a.status, a.stderr)
 	}
-	f.revisions = []*musterv1.DeploymentRevision{revisionOf(2, "two", "a\nreason"), revisionOf(4, "four", ""), revisionOf(5, "five", "")}
+	f.revisions = []*musterv1.ControllerRevision{revisionOf(2, "two", "a\nreason"), revisionOf(4, "four", ""), revisionOf(5, "five", "")}
 	f.site(func(d *musterv1.Deployment) { d.Spec.Template = revisionOf(5, "five", "").GetTemplate() })
 	sameWords(t, "history", s.ok("rollout", "history", "deployment/site"), "deployment/site",
 		"REVISION CHANGE-CAUSE", "2 a reason", "4 <none>", "5 <none>")

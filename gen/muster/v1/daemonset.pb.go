@@ -474,8 +474,8 @@ func (x *ListDaemonSetRevisionsRequest) GetPageToken() string {
 // ListDaemonSetRevisionsResponse is the response of ListDaemonSetRevisions.
 type ListDaemonSetRevisionsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The retained revisions, oldest first, in the same form as a Deployment's. deployment_uid has the DaemonSet's UID.
-	Revisions []*DeploymentRevision `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	// The retained revisions, oldest first.
+	Revisions []*ControllerRevision `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
 	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -512,7 +512,7 @@ func (*ListDaemonSetRevisionsResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_daemonset_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *ListDaemonSetRevisionsResponse) GetRevisions() []*DeploymentRevision {
+func (x *ListDaemonSetRevisionsResponse) GetRevisions() []*ControllerRevision {
 	if x != nil {
 		return x.Revisions
 	}
@@ -1326,7 +1326,7 @@ const file_muster_v1_daemonset_proto_rawDesc = "" +
 	"\n" +
 	"page_token\x18\x04 \x01(\tR\tpageToken\"\x85\x01\n" +
 	"\x1eListDaemonSetRevisionsResponse\x12;\n" +
-	"\trevisions\x18\x01 \x03(\v2\x1d.muster.v1.DeploymentRevisionR\trevisions\x12&\n" +
+	"\trevisions\x18\x01 \x03(\v2\x1d.muster.v1.ControllerRevisionR\trevisions\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"G\n" +
 	"\x13GetDaemonSetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
@@ -1430,7 +1430,7 @@ var file_muster_v1_daemonset_proto_goTypes = []any{
 	(*PodTemplate)(nil),                    // 22: muster.v1.PodTemplate
 	(*durationpb.Duration)(nil),            // 23: google.protobuf.Duration
 	(*IntOrPercent)(nil),                   // 24: muster.v1.IntOrPercent
-	(*DeploymentRevision)(nil),             // 25: muster.v1.DeploymentRevision
+	(*ControllerRevision)(nil),             // 25: muster.v1.ControllerRevision
 	(ChangeType)(0),                        // 26: muster.v1.ChangeType
 	(WriteResult)(0),                       // 27: muster.v1.WriteResult
 }
@@ -1445,7 +1445,7 @@ var file_muster_v1_daemonset_proto_depIdxs = []int32{
 	0,  // 7: muster.v1.DaemonSetUpdateStrategy.type:type_name -> muster.v1.DaemonSetUpdateStrategy.Type
 	24, // 8: muster.v1.DaemonSetUpdateStrategy.max_unavailable:type_name -> muster.v1.IntOrPercent
 	24, // 9: muster.v1.DaemonSetUpdateStrategy.max_surge:type_name -> muster.v1.IntOrPercent
-	25, // 10: muster.v1.ListDaemonSetRevisionsResponse.revisions:type_name -> muster.v1.DeploymentRevision
+	25, // 10: muster.v1.ListDaemonSetRevisionsResponse.revisions:type_name -> muster.v1.ControllerRevision
 	1,  // 11: muster.v1.GetDaemonSetResponse.daemon_set:type_name -> muster.v1.DaemonSet
 	19, // 12: muster.v1.ListDaemonSetsRequest.filter:type_name -> muster.v1.DaemonSetFilter
 	1,  // 13: muster.v1.ListDaemonSetsResponse.daemon_sets:type_name -> muster.v1.DaemonSet

@@ -484,7 +484,7 @@ type DeploymentStatus struct {
 	// The conditions "Available" and "Progressing". The condition "RestartsDeferred" is added when restarts are first
 	// deferred.
 	Conditions []*Condition `protobuf:"bytes,6,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	// The number of the latest DeploymentRevision, or 0 if there is none yet.
+	// The number of the latest ControllerRevision, or 0 if there is none yet.
 	Revision int64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
 	// When the rollout last made progress.
 	ProgressTime  *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=progress_time,json=progressTime,proto3" json:"progress_time,omitempty"`
@@ -578,8 +578,8 @@ func (x *DeploymentStatus) GetProgressTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// DeploymentRevision records a current or past template of a Deployment. The leader writes it.
-type DeploymentRevision struct {
+// ControllerRevision records a current or past template of a Deployment, StatefulSet or DaemonSet. The leader writes it.
+type ControllerRevision struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Starts at 1 and increases with every change of the template. A rollback assigns a new number to the old template.
 	Revision int64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -587,30 +587,30 @@ type DeploymentRevision struct {
 	Template *PodTemplate `protobuf:"bytes,2,opt,name=template,proto3" json:"template,omitempty"`
 	// When the template was first seen.
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// A copy of the Deployment's kubernetes.io/change-cause annotation, truncated to 1 KiB. It may be empty.
+	// A copy of the owner's kubernetes.io/change-cause annotation, truncated to 1 KiB. It may be empty.
 	ChangeCause string `protobuf:"bytes,4,opt,name=change_cause,json=changeCause,proto3" json:"change_cause,omitempty"`
-	// The Deployment's UID.
-	DeploymentUid string `protobuf:"bytes,5,opt,name=deployment_uid,json=deploymentUid,proto3" json:"deployment_uid,omitempty"`
-	// The value of the pod-template-hash label on this revision's pods.
+	// The UID of the workload that owns the revision.
+	OwnerUid string `protobuf:"bytes,5,opt,name=owner_uid,json=ownerUid,proto3" json:"owner_uid,omitempty"`
+	// The hash of the template. The revision's pods have it in the label pod-template-hash or controller-revision-hash.
 	TemplateHash  string `protobuf:"bytes,6,opt,name=template_hash,json=templateHash,proto3" json:"template_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *DeploymentRevision) Reset() {
-	*x = DeploymentRevision{}
+func (x *ControllerRevision) Reset() {
+	*x = ControllerRevision{}
 	mi := &file_muster_v1_deployment_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *DeploymentRevision) String() string {
+func (x *ControllerRevision) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*DeploymentRevision) ProtoMessage() {}
+func (*ControllerRevision) ProtoMessage() {}
 
-func (x *DeploymentRevision) ProtoReflect() protoreflect.Message {
+func (x *ControllerRevision) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_v1_deployment_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -622,47 +622,47 @@ func (x *DeploymentRevision) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use DeploymentRevision.ProtoReflect.Descriptor instead.
-func (*DeploymentRevision) Descriptor() ([]byte, []int) {
+// Deprecated: Use ControllerRevision.ProtoReflect.Descriptor instead.
+func (*ControllerRevision) Descriptor() ([]byte, []int) {
 	return file_muster_v1_deployment_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *DeploymentRevision) GetRevision() int64 {
+func (x *ControllerRevision) GetRevision() int64 {
 	if x != nil {
 		return x.Revision
 	}
 	return 0
 }
 
-func (x *DeploymentRevision) GetTemplate() *PodTemplate {
+func (x *ControllerRevision) GetTemplate() *PodTemplate {
 	if x != nil {
 		return x.Template
 	}
 	return nil
 }
 
-func (x *DeploymentRevision) GetCreateTime() *timestamppb.Timestamp {
+func (x *ControllerRevision) GetCreateTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.CreateTime
 	}
 	return nil
 }
 
-func (x *DeploymentRevision) GetChangeCause() string {
+func (x *ControllerRevision) GetChangeCause() string {
 	if x != nil {
 		return x.ChangeCause
 	}
 	return ""
 }
 
-func (x *DeploymentRevision) GetDeploymentUid() string {
+func (x *ControllerRevision) GetOwnerUid() string {
 	if x != nil {
-		return x.DeploymentUid
+		return x.OwnerUid
 	}
 	return ""
 }
 
-func (x *DeploymentRevision) GetTemplateHash() string {
+func (x *ControllerRevision) GetTemplateHash() string {
 	if x != nil {
 		return x.TemplateHash
 	}
@@ -1507,7 +1507,7 @@ func (x *ListDeploymentRevisionsRequest) GetPageToken() string {
 type ListDeploymentRevisionsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The retained revisions, oldest first. The last entry of the last page is the current revision.
-	Revisions []*DeploymentRevision `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	Revisions []*ControllerRevision `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
 	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1544,7 +1544,7 @@ func (*ListDeploymentRevisionsResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_deployment_proto_rawDescGZIP(), []int{21}
 }
 
-func (x *ListDeploymentRevisionsResponse) GetRevisions() []*DeploymentRevision {
+func (x *ListDeploymentRevisionsResponse) GetRevisions() []*ControllerRevision {
 	if x != nil {
 		return x.Revisions
 	}
@@ -1613,14 +1613,14 @@ const file_muster_v1_deployment_proto_rawDesc = "" +
 	"conditions\x12\x1a\n" +
 	"\brevision\x18\n" +
 	" \x01(\x03R\brevision\x12?\n" +
-	"\rprogress_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\fprogressTime\"\x90\x02\n" +
-	"\x12DeploymentRevision\x12\x1a\n" +
+	"\rprogress_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\fprogressTime\"\x86\x02\n" +
+	"\x12ControllerRevision\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x122\n" +
 	"\btemplate\x18\x02 \x01(\v2\x16.muster.v1.PodTemplateR\btemplate\x12;\n" +
 	"\vcreate_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12!\n" +
-	"\fchange_cause\x18\x04 \x01(\tR\vchangeCause\x12%\n" +
-	"\x0edeployment_uid\x18\x05 \x01(\tR\rdeploymentUid\x12#\n" +
+	"\fchange_cause\x18\x04 \x01(\tR\vchangeCause\x12\x1b\n" +
+	"\towner_uid\x18\x05 \x01(\tR\bownerUid\x12#\n" +
 	"\rtemplate_hash\x18\x06 \x01(\tR\ftemplateHash\"k\n" +
 	"\x10DeploymentFilter\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
@@ -1688,7 +1688,7 @@ const file_muster_v1_deployment_proto_rawDesc = "" +
 	"\n" +
 	"page_token\x18\x04 \x01(\tR\tpageToken\"\x86\x01\n" +
 	"\x1fListDeploymentRevisionsResponse\x12;\n" +
-	"\trevisions\x18\x01 \x03(\v2\x1d.muster.v1.DeploymentRevisionR\trevisions\x12&\n" +
+	"\trevisions\x18\x01 \x03(\v2\x1d.muster.v1.ControllerRevisionR\trevisions\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken2\xa9\x05\n" +
 	"\x11DeploymentService\x12R\n" +
 	"\rGetDeployment\x12\x1f.muster.v1.GetDeploymentRequest\x1a .muster.v1.GetDeploymentResponse\x12X\n" +
@@ -1721,7 +1721,7 @@ var file_muster_v1_deployment_proto_goTypes = []any{
 	(*IntOrPercent)(nil),                    // 4: muster.v1.IntOrPercent
 	(*PodTemplate)(nil),                     // 5: muster.v1.PodTemplate
 	(*DeploymentStatus)(nil),                // 6: muster.v1.DeploymentStatus
-	(*DeploymentRevision)(nil),              // 7: muster.v1.DeploymentRevision
+	(*ControllerRevision)(nil),              // 7: muster.v1.ControllerRevision
 	(*DeploymentFilter)(nil),                // 8: muster.v1.DeploymentFilter
 	(*GetDeploymentRequest)(nil),            // 9: muster.v1.GetDeploymentRequest
 	(*GetDeploymentResponse)(nil),           // 10: muster.v1.GetDeploymentResponse
@@ -1765,8 +1765,8 @@ var file_muster_v1_deployment_proto_depIdxs = []int32{
 	28, // 13: muster.v1.PodTemplate.spec:type_name -> muster.v1.PodSpec
 	29, // 14: muster.v1.DeploymentStatus.conditions:type_name -> muster.v1.Condition
 	30, // 15: muster.v1.DeploymentStatus.progress_time:type_name -> google.protobuf.Timestamp
-	5,  // 16: muster.v1.DeploymentRevision.template:type_name -> muster.v1.PodTemplate
-	30, // 17: muster.v1.DeploymentRevision.create_time:type_name -> google.protobuf.Timestamp
+	5,  // 16: muster.v1.ControllerRevision.template:type_name -> muster.v1.PodTemplate
+	30, // 17: muster.v1.ControllerRevision.create_time:type_name -> google.protobuf.Timestamp
 	1,  // 18: muster.v1.GetDeploymentResponse.deployment:type_name -> muster.v1.Deployment
 	8,  // 19: muster.v1.ListDeploymentsRequest.filter:type_name -> muster.v1.DeploymentFilter
 	1,  // 20: muster.v1.ListDeploymentsResponse.deployments:type_name -> muster.v1.Deployment
@@ -1779,7 +1779,7 @@ var file_muster_v1_deployment_proto_depIdxs = []int32{
 	1,  // 27: muster.v1.UpdateDeploymentResponse.deployment:type_name -> muster.v1.Deployment
 	32, // 28: muster.v1.UpdateDeploymentResponse.result:type_name -> muster.v1.WriteResult
 	1,  // 29: muster.v1.DeleteDeploymentResponse.deployment:type_name -> muster.v1.Deployment
-	7,  // 30: muster.v1.ListDeploymentRevisionsResponse.revisions:type_name -> muster.v1.DeploymentRevision
+	7,  // 30: muster.v1.ListDeploymentRevisionsResponse.revisions:type_name -> muster.v1.ControllerRevision
 	9,  // 31: muster.v1.DeploymentService.GetDeployment:input_type -> muster.v1.GetDeploymentRequest
 	11, // 32: muster.v1.DeploymentService.ListDeployments:input_type -> muster.v1.ListDeploymentsRequest
 	13, // 33: muster.v1.DeploymentService.WatchDeployments:input_type -> muster.v1.WatchDeploymentsRequest

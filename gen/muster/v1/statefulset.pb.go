@@ -654,8 +654,8 @@ func (x *ListStatefulSetRevisionsRequest) GetPageToken() string {
 // ListStatefulSetRevisionsResponse is the response of ListStatefulSetRevisions.
 type ListStatefulSetRevisionsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The retained revisions, oldest first, in the same form as a Deployment's. deployment_uid has the StatefulSet's UID.
-	Revisions []*DeploymentRevision `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	// The retained revisions, oldest first.
+	Revisions []*ControllerRevision `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
 	// The token with which to request the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -692,7 +692,7 @@ func (*ListStatefulSetRevisionsResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_statefulset_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *ListStatefulSetRevisionsResponse) GetRevisions() []*DeploymentRevision {
+func (x *ListStatefulSetRevisionsResponse) GetRevisions() []*ControllerRevision {
 	if x != nil {
 		return x.Revisions
 	}
@@ -1525,7 +1525,7 @@ const file_muster_v1_statefulset_proto_rawDesc = "" +
 	"\n" +
 	"page_token\x18\x04 \x01(\tR\tpageToken\"\x87\x01\n" +
 	" ListStatefulSetRevisionsResponse\x12;\n" +
-	"\trevisions\x18\x01 \x03(\v2\x1d.muster.v1.DeploymentRevisionR\trevisions\x12&\n" +
+	"\trevisions\x18\x01 \x03(\v2\x1d.muster.v1.ControllerRevisionR\trevisions\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"I\n" +
 	"\x15GetStatefulSetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
@@ -1630,7 +1630,7 @@ var file_muster_v1_statefulset_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),              // 27: google.protobuf.Duration
 	(*PersistentVolumeClaimSpec)(nil),        // 28: muster.v1.PersistentVolumeClaimSpec
 	(*IntOrPercent)(nil),                     // 29: muster.v1.IntOrPercent
-	(*DeploymentRevision)(nil),               // 30: muster.v1.DeploymentRevision
+	(*ControllerRevision)(nil),               // 30: muster.v1.ControllerRevision
 	(ChangeType)(0),                          // 31: muster.v1.ChangeType
 	(WriteResult)(0),                         // 32: muster.v1.WriteResult
 }
@@ -1649,7 +1649,7 @@ var file_muster_v1_statefulset_proto_depIdxs = []int32{
 	28, // 11: muster.v1.ClaimTemplate.spec:type_name -> muster.v1.PersistentVolumeClaimSpec
 	1,  // 12: muster.v1.StatefulSetUpdateStrategy.type:type_name -> muster.v1.StatefulSetUpdateStrategy.Type
 	29, // 13: muster.v1.StatefulSetUpdateStrategy.max_unavailable:type_name -> muster.v1.IntOrPercent
-	30, // 14: muster.v1.ListStatefulSetRevisionsResponse.revisions:type_name -> muster.v1.DeploymentRevision
+	30, // 14: muster.v1.ListStatefulSetRevisionsResponse.revisions:type_name -> muster.v1.ControllerRevision
 	2,  // 15: muster.v1.GetStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
 	21, // 16: muster.v1.ListStatefulSetsRequest.filter:type_name -> muster.v1.StatefulSetFilter
 	2,  // 17: muster.v1.ListStatefulSetsResponse.stateful_sets:type_name -> muster.v1.StatefulSet
