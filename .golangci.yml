@@ -66,11 +66,13 @@ linters:
             - "${base-path}/internal/spec/*.go"
             - "${base-path}/cmd/muster/client/probelint/*.go"
             - "${base-path}/internal/diagnosis/*.go"
+            - "${base-path}/internal/excerpt/*.go"
             - "${base-path}/internal/fence/*.go"
             - "!$test"
           allow:
             - $gostd
             - github.com/musterhq/muster/internal/spec
+            - github.com/musterhq/muster/internal/excerpt
             - github.com/robfig/cron/v3 # only its parser is used
           deny:
             - pkg: context

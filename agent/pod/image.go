@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -73,7 +74,7 @@ func (m *Machine) planPulls(now time.Time, w *Desired, due []*spec.Container, pl
 			plan.recheck(backOff)
 		default:
 			text := fmt.Sprintf("Back-off pulling image %q", sc.Image)
-			c.waiting = spec.Waiting{Reason: reasonImagePullBackOff, Message: truncate(text + ": " + c.waiting.Message)}
+			c.waiting = spec.Waiting{Reason: reasonImagePullBackOff, Message: excerpt.Truncate(text+": "+c.waiting.Message, maxText)}
 			m.event(spec.EventNormal, "BackOff", text, sc.Name)
 		}
 		plan.recheck(next)
@@ -101,14 +102,14 @@ func (m *Machine) pulled(now time.Time, sc *spec.Container, c *container, r Resu
 		reason, event, text = reasonNeverPull, reasonNeverPull, message
 	}
 	c.pull = pull{failedAt: now, delay: min(max(2*c.pull.delay, BackoffFirst), BackoffMax)}
-	c.waiting = spec.Waiting{Reason: reason, Message: truncate(message)}
-	m.event(spec.EventWarning, event, truncate(text), sc.Name)
+	c.waiting = spec.Waiting{Reason: reason, Message: excerpt.Truncate(message, maxText)}
+	m.event(spec.EventWarning, event, excerpt.Truncate(text, maxText), sc.Name)
 }
 
 // PullProgress sets the waiting message of a container while its image is pulled.
 func (m *Machine) PullProgress(name, text string) {
 	if m.pending(PullImage, name) {
-		m.containers[name].pull.progress = truncate(text)
+		m.containers[name].pull.progress = excerpt.Truncate(text, maxText)
 	}
 }
 

@@ -5,9 +5,9 @@ import (
 	"iter"
 	"reflect"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -197,7 +197,7 @@ func (m *Machine) Evict(why string) {
 	if m.evictedMessage != "" || m.stopped || m.status.Phase.Final() {
 		return
 	}
-	m.evictedMessage, m.changed = truncate(why), true
+	m.evictedMessage, m.changed = excerpt.Truncate(why, maxText), true
 	m.event(spec.EventWarning, ReasonEvicted, m.evictedMessage, "")
 }
 
@@ -220,7 +220,7 @@ func (m *Machine) Done(now time.Time, w Desired, seq int, r Result) {
 	delete(m.inflight, seq)
 	m.changed = true
 	c := m.containers[a.Container]
-	text := truncate(r.Text)
+	text := excerpt.Truncate(r.Text, maxText)
 	switch a.Kind {
 	case EnsureSandbox, RemoveSandbox:
 		switch r.Failure {
@@ -302,7 +302,7 @@ func (m *Machine) Probe(n ProbeReport) (changed bool) {
 		c.Instance.ID != n.Instance || !c.Instance.Running {
 		return false
 	}
-	v, output, title := &c.verdicts[n.Kind], truncate(n.Output), n.Kind.Title()
+	v, output, title := &c.verdicts[n.Kind], excerpt.Truncate(n.Output, maxText), n.Kind.Title()
 	warn := func(reason, message string) {
 		if m.stopSince.IsZero() { // probes are expected to fail while the pod terminates
 			m.event(spec.EventWarning, reason, message, n.Container)
@@ -453,9 +453,7 @@ func (m *Machine) reportHints() {
 // observeInstance records the state of an instance. It ignores instances that are older than the recorded one.
 func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 	in.StartedAt, in.FinishedAt = wall(in.StartedAt), wall(in.FinishedAt)
-	if share := maxMessages / len(m.containers); len(in.Message) > share {
-		in.Message = strings.ToValidUTF8(in.Message[:share], "")
-	}
+	in.Message = excerpt.Head(in.Message, maxMessages/len(m.containers))
 	if !in.Running && c.Reset == in.Attempt+1 && !c.CausedReset {
 		in.Reason, in.Message = reasonRestartingAll, restartingAllText
 	}
@@ -856,11 +854,3 @@ func podText(p *spec.Pod) string { return fmt.Sprintf("%s_%s(%s)", p.Name, p.Nam
 
 // wall returns t in UTC without its monotonic reading, so that it compares equal after being stored and loaded.
 func wall(t time.Time) time.Time { return t.Round(0).UTC() }
-
-// truncate shortens s to maxText bytes and replaces invalid UTF-8.
-func truncate(s string) string {
-	if len(s) > maxText {
-		s = s[:maxText-len("…")] + "…"
-	}
-	return strings.ToValidUTF8(s, "\uFFFD")
-}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -256,5 +257,5 @@ func (m *Machine) probeErrors(w *Desired) string {
 			}
 		}
 	}
-	return truncate(strings.Join(all, "; "))
+	return excerpt.Truncate(strings.Join(all, "; "), maxText)
 }

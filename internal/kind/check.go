@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -63,7 +64,7 @@ func checkReason(c *checkProto) string {
 	}
 	until := (&spec.Check{Meta: spec.Meta{Annotations: c.GetMeta().GetAnnotations()}}).PausedUntil()
 	if left := time.Until(until); left > 0 {
-		return display.OneLine("Paused for " + display.Duration(left) + ". " + text)
+		return excerpt.OneLine("Paused for " + display.Duration(left) + ". " + text)
 	}
 	return text
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -48,7 +49,7 @@ var CronJob = declare(declaration[*spec.CronJob, *musterv1.CronJob]{
 	},
 	columns: []column[*musterv1.CronJob]{
 		nameColumn[*musterv1.CronJob](),
-		{"SCHEDULE", always, func(o *musterv1.CronJob) string { return display.OneLine(o.GetSpec().GetSchedule()) }},
+		{"SCHEDULE", always, func(o *musterv1.CronJob) string { return excerpt.OneLine(o.GetSpec().GetSchedule()) }},
 		{"TIMEZONE", always, func(o *musterv1.CronJob) string { return display.OrNone(o.GetSpec().GetTimeZone()) }},
 		{"SUSPEND", always, func(o *musterv1.CronJob) string { return fmt.Sprint(o.GetSpec().GetSuspend()) }},
 		{"ACTIVE", always, func(o *musterv1.CronJob) string { return fmt.Sprint(len(o.GetStatus().GetActive())) }},

@@ -2,8 +2,8 @@ package manifest
 
 import (
 	"fmt"
-	"strings"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -46,9 +46,9 @@ func (d *decoder) record(f spec.FieldError) {
 	if f.Warning {
 		d.counts.warnings++
 	}
-	f.Path, f.Message = truncate(f.Path), truncate(f.Message)
+	f.Path, f.Message = excerpt.Truncate(f.Path, maxText), excerpt.Truncate(f.Message, maxText)
 	if s, ok := f.Value.(string); ok {
-		f.Value = truncate(s)
+		f.Value = excerpt.Truncate(s, maxText)
 	}
 	d.object.Errors = append(d.object.Errors, f)
 }
@@ -65,14 +65,6 @@ func (d *decoder) reportOmitted() {
 	})
 }
 
-// truncate shortens s to maxText bytes and marks the cut with an ellipsis.
-func truncate(s string) string {
-	if len(s) <= maxText {
-		return s
-	}
-	return strings.ToValidUTF8(s[:maxText], "") + "…"
-}
-
 // notBuilt reports a field that Kubernetes has but muster does not support.
 func (d *decoder) notBuilt(path string) {
 	if d.opts.IgnoreUnsupported {
@@ -87,7 +79,7 @@ func (d *decoder) notBuilt(path string) {
 func (d *decoder) addValidationErrors(found []spec.FieldError) {
 	own := len(d.object.Errors)
 	for _, f := range found {
-		f.Path = truncate(f.Path)
+		f.Path = excerpt.Truncate(f.Path, maxText)
 		known := f.Warning
 		for i := range own {
 			o := &d.object.Errors[i]

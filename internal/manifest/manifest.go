@@ -23,6 +23,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -227,7 +228,7 @@ func (d *decoder) identify(fields map[string]any) bool {
 	meta, _ := fields["metadata"].(map[string]any)
 	name, _ := meta["name"].(string)
 	namespace, _ := meta["namespace"].(string)
-	d.object.Name, d.object.Namespace = truncate(name), truncate(namespace)
+	d.object.Name, d.object.Namespace = excerpt.Truncate(name, maxText), excerpt.Truncate(namespace, maxText)
 	text := func(name string) (string, bool) {
 		s, isString := fields[name].(string)
 		if value, _ := describe(fields[name]); !isString && fields[name] != nil {
@@ -239,7 +240,7 @@ func (d *decoder) identify(fields map[string]any) bool {
 	}
 	kind, hasKind := text("kind")
 	version, hasVersion := text("apiVersion")
-	d.object.Kind = truncate(kind)
+	d.object.Kind = excerpt.Truncate(kind, maxText)
 	if !hasKind || !hasVersion {
 		return false
 	}

@@ -3,6 +3,8 @@ package spec
 import (
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/excerpt"
 )
 
 // ProbeKind distinguishes liveness, readiness and startup probes.
@@ -296,6 +298,6 @@ func (a *Attempt) AsCause() *Attempt {
 		return nil
 	}
 	cause := *a
-	cause.Instance, cause.Output = "", strings.Clone(strings.ToValidUTF8(a.Output[:min(len(a.Output), MaxCauseOutput)], ""))
+	cause.Instance, cause.Output = "", strings.Clone(excerpt.Head(a.Output, MaxCauseOutput))
 	return &cause
 }

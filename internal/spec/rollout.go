@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/excerpt"
 )
 
 // The defaults of a Deployment, as in Kubernetes.
@@ -119,11 +121,7 @@ type ControllerRevision struct {
 
 // ChangeCause returns the value of AnnotationChangeCause, truncated to 1 KiB.
 func (m *Meta) ChangeCause() string {
-	cause := m.Annotations[AnnotationChangeCause]
-	if len(cause) > maxChangeCause {
-		cause = strings.ToValidUTF8(cause[:maxChangeCause], "")
-	}
-	return cause
+	return excerpt.Head(m.Annotations[AnnotationChangeCause], maxChangeCause)
 }
 
 func defaultRollout(s *DeploymentSpec) {

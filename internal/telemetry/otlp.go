@@ -2,7 +2,6 @@ package telemetry
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net/url"
@@ -25,6 +24,8 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/trace"
 	"go.opentelemetry.io/otel/trace/noop"
+
+	"github.com/musterhq/muster/internal/excerpt"
 )
 
 const (
@@ -334,16 +335,7 @@ func (c *exportStatus) record(err error) {
 	c.failed.Add(1)
 	if now := time.Now(); !c.down || now.Sub(c.lastWarning) >= warnInterval {
 		c.down, c.lastWarning = true, now
-		c.log.Warn("export by OTLP failed", "signal", c.signal, "failed", c.failed.Load(), "err", truncateError(err))
+		cause := excerpt.OneLine(excerpt.Truncate(err.Error(), 300)) // the error may contain the collector's whole response
+		c.log.Warn("export by OTLP failed", "signal", c.signal, "failed", c.failed.Load(), "err", cause)
 	}
-}
-
-// truncateError shortens err to one line, because it may contain the collector's whole response.
-func truncateError(err error) error {
-	const maxLen = 300
-	text := strings.ReplaceAll(err.Error(), "\n", " ")
-	if len(text) > maxLen {
-		text = text[:maxLen] + "…"
-	}
-	return errors.New(text)
 }

@@ -24,12 +24,12 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode"
 
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/net/http/httpproxy"
 	"golang.org/x/sync/semaphore"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
 )
@@ -184,7 +184,7 @@ func (p *Probe) Attempt(ctx context.Context, target *spec.Target) (r *spec.Check
 		err = p.run(a)
 	}
 	verdict := a.conclude(err)
-	r.Outcome, r.Reason, r.Message = verdict.outcome, verdict.reason, oneLine(verdict.message, spec.MaxCheckMessage)
+	r.Outcome, r.Reason, r.Message = verdict.outcome, verdict.reason, excerpt.OneLine(excerpt.Head(verdict.message, spec.MaxCheckMessage))
 	return r
 }
 
@@ -238,13 +238,7 @@ func (a *attempt) evidence(text string) string {
 	if len(a.secrets) > 0 || text == "" {
 		return ""
 	}
-	return ": " + oneLine(text, 256)
-}
-
-// oneLine returns at most limit bytes of valid UTF-8 without control characters.
-func oneLine(text string, limit int) string {
-	text = strings.ToValidUTF8(text[:min(len(text), limit)], "")
-	return strings.TrimSpace(strings.Join(strings.FieldsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }), " "))
+	return ": " + excerpt.OneLine(excerpt.Head(text, 256))
 }
 
 // problem is the outcome of an attempt, with its explanation.

@@ -12,6 +12,7 @@ import (
 	"k8s.io/cli-runtime/pkg/printers"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 )
@@ -76,7 +77,7 @@ func (p *printer) customRows(items []item, options printers.PrintOptions) error 
 			if err != nil {
 				return fmt.Errorf("column %s of %s: %w", c.name, i.ref(), err)
 			}
-			cells = append(cells, display.OneLine(display.OrNone(strings.Join(each(found, scalarText), ","))))
+			cells = append(cells, excerpt.OneLine(display.OrNone(strings.Join(each(found, scalarText), ","))))
 		}
 		fmt.Fprintln(p.table, strings.Join(cells, "\t"))
 	}

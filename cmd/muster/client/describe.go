@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/wire"
@@ -171,7 +172,7 @@ func (d *description) line(level int, key string, values ...string) {
 		if i > 0 {
 			head = ""
 		}
-		text := fmt.Sprintf("%s%-*s %s", indent, 17-len(indent), head, display.OneLine(v))
+		text := fmt.Sprintf("%s%-*s %s", indent, 17-len(indent), head, excerpt.OneLine(v))
 		d.b.WriteString(strings.TrimRight(text, " ") + "\n")
 	}
 }
@@ -231,7 +232,7 @@ func (d *description) conditions(conditions []*musterv1.Condition) {
 	}
 	d.table("Conditions", []string{"TYPE", "STATUS", "SINCE", "REASON", "MESSAGE"}, each(conditions, func(c *musterv1.Condition) []string {
 		age := display.Age(c.GetTransitionTime())
-		return []string{c.GetType(), wire.Text(c.GetStatus()), age, c.GetReason(), display.OneLine(c.GetMessage())}
+		return []string{c.GetType(), wire.Text(c.GetStatus()), age, c.GetReason(), excerpt.OneLine(c.GetMessage())}
 	}))
 }
 
@@ -241,7 +242,7 @@ func (d *description) events(events []*musterv1.Event) {
 		if e.GetCount() > 1 {
 			seen += fmt.Sprintf(" (x%d over %s)", e.GetCount(), display.Age(e.GetFirstTime()))
 		}
-		return []string{wire.Text(e.GetType()), e.GetReason(), seen, wire.Text(e.GetSource()), display.OneLine(e.GetMessage())}
+		return []string{wire.Text(e.GetType()), e.GetReason(), seen, wire.Text(e.GetSource()), excerpt.OneLine(e.GetMessage())}
 	}))
 }
 

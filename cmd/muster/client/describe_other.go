@@ -9,6 +9,7 @@ import (
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -64,7 +65,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	if s := f.GetShared(); s.GetLateWrites() {
 		d.line(0, "Shared Volumes", s.GetId()+"; with a client cache, so a failover needs --storage-fence-command")
 	} else {
-		d.optional(0, "Shared Volumes", s.GetId()+display.OneLine(s.GetProblem()))
+		d.optional(0, "Shared Volumes", s.GetId()+excerpt.OneLine(s.GetProblem()))
 	}
 	d.line(0, "Allocatable", fmt.Sprintf("%s, %d pods", resources(f.GetAllocatable()), f.GetMaxPods()))
 	d.line(0, "Requested", requestedText(pods))
@@ -248,13 +249,13 @@ func (d *description) config(m *musterv1.ObjectMeta, texts map[string]string, si
 		d.b.WriteString("  <none>\n")
 	}
 	for _, k := range slices.Sorted(maps.Keys(texts)) {
-		fmt.Fprintf(&d.b, "  %s:\n", display.OneLine(k))
+		fmt.Fprintf(&d.b, "  %s:\n", excerpt.OneLine(k))
 		for line := range strings.SplitSeq(strings.TrimRight(texts[k], "\n"), "\n") {
-			fmt.Fprintf(&d.b, "    %s\n", display.OneLine(line))
+			fmt.Fprintf(&d.b, "    %s\n", excerpt.OneLine(line))
 		}
 	}
 	for _, k := range slices.Sorted(maps.Keys(sizes)) {
-		fmt.Fprintf(&d.b, "  %s: %d bytes\n", display.OneLine(k), sizes[k])
+		fmt.Fprintf(&d.b, "  %s: %d bytes\n", excerpt.OneLine(k), sizes[k])
 	}
 }
 

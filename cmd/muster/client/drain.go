@@ -15,8 +15,8 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -183,7 +183,7 @@ func (d *drain) report(l remaining, why string) error {
 	all := l.all()
 	fmt.Fprintf(d.o.env.Stderr, "node/%s is cordoned, but not drained: %d pods are left %s\n", d.node, len(all), why)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		fmt.Fprintln(d.o.env.Stderr, display.OneLine(all[name]))
+		fmt.Fprintln(d.o.env.Stderr, excerpt.OneLine(all[name]))
 	}
 	return cli.ErrReported
 }
@@ -195,7 +195,7 @@ func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 		phase, owner := spec.Phase(wire.Text(p.GetStatus().GetPhase())), p.GetMeta().GetOwner().GetKind()
 		stays := owner == spec.KindDaemonSet || phase.Final() && (owner == "" || owner == spec.KindJob)
 		if e, ok := d.evicted[p.GetMeta().GetUid()]; ok && stays && p.GetStatus().GetReason() != "" {
-			fmt.Fprintf(d.o.env.Stdout, "pod/%s failed: %s\n", e.name, display.OneLine(p.GetStatus().GetMessage()))
+			fmt.Fprintf(d.o.env.Stdout, "pod/%s failed: %s\n", e.name, excerpt.OneLine(p.GetStatus().GetMessage()))
 		}
 		if stays {
 			delete(d.evicted, p.GetMeta().GetUid())
@@ -314,7 +314,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	}
 	if d.lastError[m.GetUid()] != text {
 		d.lastError[m.GetUid()] = text
-		fmt.Fprintln(d.o.env.Stderr, display.OneLine(text)+again)
+		fmt.Fprintln(d.o.env.Stderr, excerpt.OneLine(text)+again)
 	}
 	return nil
 }

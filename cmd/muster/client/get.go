@@ -11,8 +11,8 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -219,7 +219,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 	}
 	for _, i := range items {
 		if why := i.meta().GetAnnotations()[spec.AnnotationUnreadable]; why != "" {
-			fmt.Fprintf(o.env.Stderr, "%s can't be read: %s\n", i.ref(), display.OneLine(why))
+			fmt.Fprintf(o.env.Stderr, "%s can't be read: %s\n", i.ref(), excerpt.OneLine(why))
 			missing = true
 		}
 	}

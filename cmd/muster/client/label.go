@@ -12,8 +12,8 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -234,7 +234,7 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 			indent = " "
 		}
 		for _, key := range slices.Sorted(maps.Keys(after)) {
-			fmt.Fprintf(o.env.Stdout, "%s%s=%s\n", indent, key, display.OneLine(after[key]))
+			fmt.Fprintf(o.env.Stdout, "%s%s=%s\n", indent, key, excerpt.OneLine(after[key]))
 		}
 	}
 	return nil

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 )
 
@@ -132,7 +132,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 			if f.Errors[i].Warning {
 				line = "warning: " + strings.TrimPrefix(f.Errors[i].Path+": ", ": ") + f.Errors[i].Message
 			}
-			fmt.Fprintf(o.env.Stderr, "%s: %s\n", ref, display.OneLine(line))
+			fmt.Fprintf(o.env.Stderr, "%s: %s\n", ref, excerpt.OneLine(line))
 		}
 		namespace, err := o.namespaceOf(&f)
 		if err != nil {
@@ -175,7 +175,7 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 		case f.Kind == "List" && !f.Failed():
 			continue // skip the List itself, because its items are decoded as separate objects
 		case f.Name != "" && f.Kind != "" && !f.StoredKind:
-			ref := display.OneLine(strings.ToLower(f.Kind) + "/" + f.Name)
+			ref := excerpt.OneLine(strings.ToLower(f.Kind) + "/" + f.Name)
 			fmt.Fprintf(o.env.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)
 			bad = bad || f.Failed() && !ignoreMissing
 		case f.Name == "" || kerr != nil:

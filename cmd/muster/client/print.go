@@ -17,7 +17,7 @@ import (
 	"k8s.io/cli-runtime/pkg/printers"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/excerpt"
 )
 
 // formats lists the output formats of "muster get". A format with "=…" takes a template as its argument. If the format's name
@@ -110,7 +110,7 @@ func (p *printer) list(items []item, revision int64, bare bool) error {
 func (p *printer) valueOf(i item) any {
 	v := i.value()
 	if u, ok := v.(unreadable); ok && u.approximation != nil {
-		fmt.Fprintf(p.warnings, "%s: warning: %s; showing defaults instead\n", i.ref(), display.OneLine(u.explain().Error()))
+		fmt.Fprintf(p.warnings, "%s: warning: %s; showing defaults instead\n", i.ref(), excerpt.OneLine(u.explain().Error()))
 	}
 	return v
 }
@@ -198,7 +198,7 @@ func (p *printer) standardRows(items []item, options printers.PrintOptions) erro
 	}
 	for _, i := range items {
 		meta := metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Namespace: i.namespace, Labels: i.meta().GetLabels()}}
-		cells := each(i.cells, func(cell string) any { return display.OneLine(cell) })
+		cells := each(i.cells, func(cell string) any { return excerpt.OneLine(cell) })
 		if p.withKind && cells[0] == i.name {
 			cells[0] = i.ref()
 		}
@@ -242,7 +242,7 @@ func align(lines [][]string, widths []int) string {
 // printFields prints "key: value" lines, with the values starting at the given column.
 func printFields(out io.Writer, column int, fields [][2]string) error {
 	for _, f := range fields {
-		if _, err := fmt.Fprintf(out, "%-*s%s\n", column, f[0]+":", display.OneLine(f[1])); err != nil {
+		if _, err := fmt.Fprintf(out, "%-*s%s\n", column, f[0]+":", excerpt.OneLine(f[1])); err != nil {
 			return err
 		}
 	}

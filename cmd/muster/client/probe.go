@@ -13,6 +13,7 @@ import (
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
 )
 
@@ -106,7 +107,7 @@ func attemptCells(a *musterv1.ProbeAttempt) []string {
 	return []string{
 		a.GetTime().AsTime().Local().Format("15:04:05.000"), a.GetContainer(), display.ProbeKind(a.GetKind()),
 		display.ProbeOutcome(a.GetOutcome()), display.ProbeResult(a.GetResult()),
-		durationCell(a.GetDuration()), durationCell(a.GetCpu()), durationCell(a.GetLag()), display.OneLine(a.GetOutput()),
+		durationCell(a.GetDuration()), durationCell(a.GetCpu()), durationCell(a.GetLag()), excerpt.OneLine(a.GetOutput()),
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -131,7 +132,7 @@ func (x object) podWithDefaults() (*spec.Pod, error) {
 	}
 	// Hosts are restricted to protect agents. That is not needed here, because these probes run on the user's machine.
 	if _, wrong := spec.SplitWarnings(x.kind.Admit(value, manifest.AnyHost)); len(wrong) > 0 {
-		return nil, errors.New(strings.Join(each(wrong, func(f spec.FieldError) string { return display.OneLine(f.String()) }), "\n"))
+		return nil, errors.New(strings.Join(each(wrong, func(f spec.FieldError) string { return excerpt.OneLine(f.String()) }), "\n"))
 	}
 	if w, ok := value.(spec.Workload); ok {
 		m, t := w.ObjectMeta(), w.Template()
@@ -223,7 +224,7 @@ func (o *options) trialLines(trials []trial) func(trial, *spec.Attempt) error {
 	widths := widthsOf(known)
 	lines := [][]string{header}
 	return func(t trial, a *spec.Attempt) error {
-		lines = append(lines, cells(t, a.Outcome.String(), display.ShortDuration(a.Duration).String(), display.OneLine(a.Output)))
+		lines = append(lines, cells(t, a.Outcome.String(), display.ShortDuration(a.Duration).String(), excerpt.OneLine(a.Output)))
 		_, err := io.WriteString(o.env.Stdout, align(lines, widths))
 		lines = nil
 		return err

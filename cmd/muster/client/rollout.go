@@ -14,6 +14,7 @@ import (
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
@@ -269,7 +270,7 @@ func rolloutHistory(ctx context.Context, o *options, c *client, t objectRef, num
 	fmt.Fprintln(o.env.Stdout, t)
 	var rows [][]string
 	for _, r := range all {
-		rows = append(rows, []string{fmt.Sprint(r.GetRevision()), display.OrNone(display.OneLine(r.GetChangeCause()))})
+		rows = append(rows, []string{fmt.Sprint(r.GetRevision()), display.OrNone(excerpt.OneLine(r.GetChangeCause()))})
 	}
 	return table(o.env.Stdout, []string{"REVISION", "CHANGE-CAUSE"}, rows)
 }

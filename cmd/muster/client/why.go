@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/wire"
@@ -65,7 +66,7 @@ func printDiagnosis(out io.Writer, format string, s *musterv1.PodDiagnosis) erro
 	if s.GetSince() != nil {
 		when = fmt.Sprintf(" (%s, %s ago)", stepTime(s.GetSince(), s), display.Duration(s.GetTime().AsTime().Sub(s.GetSince().AsTime())))
 	}
-	fmt.Fprintf(out, "pod %s/%s%s: %s%s\n", s.GetPod().GetNamespace(), s.GetPod().GetName(), where, display.OneLine(s.GetSummary()), when)
+	fmt.Fprintf(out, "pod %s/%s%s: %s%s\n", s.GetPod().GetNamespace(), s.GetPod().GetName(), where, excerpt.OneLine(s.GetSummary()), when)
 	if len(s.GetSteps()) > 0 {
 		fmt.Fprintln(out)
 	}
@@ -75,7 +76,7 @@ func printDiagnosis(out io.Writer, format string, s *musterv1.PodDiagnosis) erro
 		if step.GetTime() != nil {
 			at, ago = stepTime(step.GetTime(), s), agoText(s.GetTime().AsTime().Sub(step.GetTime().AsTime()))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", at, ago, cmp.Or(step.GetContainer(), "-"), display.OneLine(step.GetText()))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", at, ago, cmp.Or(step.GetContainer(), "-"), excerpt.OneLine(step.GetText()))
 	}
 	if err := w.Flush(); err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
@@ -59,7 +60,7 @@ func explainTarget(out io.Writer, t *musterv1.CheckTarget, transitions []*muster
 			node += " (" + v.GetZone() + ")"
 		}
 		if v.GetVote() == musterv1.Vote_VOTE_MISSING {
-			rows = append(rows, []string{"-", node, "has no vote: " + display.OneLine(v.GetMissing())})
+			rows = append(rows, []string{"-", node, "has no vote: " + excerpt.OneLine(v.GetMissing())})
 			continue
 		}
 		verb := map[musterv1.Vote]string{musterv1.Vote_VOTE_PASS: "passes", musterv1.Vote_VOTE_WARN: "warns", musterv1.Vote_VOTE_FAIL: "fails"}

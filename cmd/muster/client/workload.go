@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
@@ -143,7 +144,7 @@ func batchState(m kind.Message) string {
 	case *musterv1.Job:
 		for _, name := range []string{spec.JobComplete, spec.JobFailureTarget, spec.JobSuspended} {
 			if c := kind.JobCondition(x, name); c != nil {
-				return display.OneLine(c.GetMessage())
+				return excerpt.OneLine(c.GetMessage())
 			}
 		}
 		if wait := time.Until(x.GetStatus().GetRetryTime().AsTime()); wait > 0 {

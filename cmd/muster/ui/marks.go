@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
 )
 
@@ -115,7 +116,7 @@ func nodeLane(d *details, node string, period *durationpb.Duration) strip {
 		}
 	}
 	return lane(attempts, d.Time, period, func(a *musterv1.CheckAttempt) string {
-		return display.OneLine(display.ProbeOutcome(a.GetOutcome()) + " in " + display.Latency(a.GetDuration()) + " " + display.CheckAttempt(a))
+		return excerpt.OneLine(display.ProbeOutcome(a.GetOutcome()) + " in " + display.Latency(a.GetDuration()) + " " + display.CheckAttempt(a))
 	})
 }
 

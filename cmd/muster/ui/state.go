@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
@@ -205,11 +206,11 @@ func explanation(d *musterv1.PodDiagnosis) string {
 	for _, step := range d.GetSteps() {
 		switch {
 		case step.GetAttempt().GetOutcome() == musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE && step.GetAttempt().GetOutput() != "":
-			evidence = []string{display.OneLine(step.GetAttempt().GetOutput())}
+			evidence = []string{excerpt.OneLine(step.GetAttempt().GetOutput())}
 		case step.GetTerminated() != nil && d.GetKind() != musterv1.DiagnosisKind_DIAGNOSIS_KIND_LIVENESS:
 			evidence = []string{step.GetText()}
 		case step.GetKind() == musterv1.DiagnosisStepKind_DIAGNOSIS_STEP_KIND_OUTPUT:
-			evidence = append(first(evidence, 1), display.OneLine(step.GetText()))
+			evidence = append(first(evidence, 1), excerpt.OneLine(step.GetText()))
 		}
 	}
 	switch d.GetKind() {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/musterhq/muster/internal/excerpt"
 )
 
 // reason identifies the filter that rejects a node.
@@ -130,11 +132,7 @@ func (r reason) text(n *node, p *Pod) string {
 	case r != tainted:
 		return texts[r]
 	}
-	taint := n.untolerated(p).String()
-	if len(taint) > maxTaint {
-		taint = taint[:maxTaint] + "…"
-	}
-	return "untolerated taint {" + taint + "}"
+	return "untolerated taint {" + excerpt.Truncate(n.untolerated(p).String(), maxTaint) + "}"
 }
 
 // tally counts rejected nodes by reason.

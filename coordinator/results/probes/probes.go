@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
@@ -153,7 +154,7 @@ func clip(s string) string {
 	if len(s) <= maxText {
 		return s
 	}
-	return strings.Clone(strings.ToValidUTF8(s[:maxText], ""))
+	return strings.Clone(excerpt.Head(s, maxText))
 }
 
 func micros(d time.Duration) uint32 { return uint32(min(max(d/time.Microsecond, 0), math.MaxUint32)) }

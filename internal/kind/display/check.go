@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -22,9 +23,9 @@ func CheckVerdict(v musterv1.CheckVerdict) string { return cmp.Or(wire.Text(v), 
 // CheckReason returns a text such as "Status: got 503, want 2xx". Without a reason, it returns only the message.
 func CheckReason(reason musterv1.CheckReason, message string) string {
 	if reason == musterv1.CheckReason_CHECK_REASON_UNSPECIFIED {
-		return OneLine(message)
+		return excerpt.OneLine(message)
 	}
-	return wire.Text(reason) + ": " + OneLine(message)
+	return wire.Text(reason) + ": " + excerpt.OneLine(message)
 }
 
 // CountVotes returns how many of a target's nodes have one of the votes.
@@ -74,9 +75,9 @@ func TargetSummary(t *musterv1.CheckTarget) string {
 		return fmt.Sprintf("%d of %d nodes pass", passing, len(t.GetVotes()))
 	case musterv1.CheckVerdict_CHECK_VERDICT_DOWN:
 		return fmt.Sprintf("%d of %d nodes fail: %s", CountVotes(t, musterv1.Vote_VOTE_FAIL), len(t.GetVotes()),
-			OneLine(t.GetMessage()))
+			excerpt.OneLine(t.GetMessage()))
 	}
-	return OneLine(t.GetMessage())
+	return excerpt.OneLine(t.GetMessage())
 }
 
 // CheckAttempt returns what an attempt saw, such as "Status: got 503, want 2xx at 192.0.2.7".

@@ -148,16 +148,6 @@ func ShortDuration(d time.Duration) time.Duration {
 	return d.Round(time.Microsecond)
 }
 
-// OneLine replaces control characters with spaces, so that untrusted text cannot break a table or send escape sequences.
-func OneLine(s string) string {
-	return strings.TrimSpace(strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0x7f {
-			return ' '
-		}
-		return r
-	}, s))
-}
-
 // Timestamp formats t as RFC 3339 with fractional seconds. It returns nil if t is nil.
 func Timestamp(t *timestamppb.Timestamp) *string {
 	if t == nil {

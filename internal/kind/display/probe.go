@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -28,11 +29,11 @@ func ProbeVerdict(p *musterv1.ProbeState) string {
 // ProbeLast summarizes the last attempt of a probe. Most attempts arrive without output, so it adds that of the verdict's cause.
 func ProbeLast(p *musterv1.ProbeState) string {
 	if p.GetErroredReason() != "" {
-		return "errored: " + OneLine(p.GetErroredReason())
+		return "errored: " + excerpt.OneLine(p.GetErroredReason())
 	}
 	text, last, cause := AttemptSummary(p.GetLast()), p.GetLast(), p.GetCause()
 	if last.GetOutput() == "" && cause.GetOutput() != "" && p.GetVerdict() == musterv1.ProbeResult_PROBE_RESULT_FAILURE {
-		text += "; cause: " + OneLine(cause.GetOutput())
+		text += "; cause: " + excerpt.OneLine(cause.GetOutput())
 	}
 	return text
 }
@@ -44,7 +45,7 @@ func AttemptSummary(a *musterv1.ProbeAttempt) string {
 	}
 	text := fmt.Sprintf("%s in %v", ProbeOutcome(a.GetOutcome()), ShortDuration(a.GetDuration().AsDuration()))
 	if a.GetOutput() != "" && a.GetOutcome() != musterv1.ProbeOutcome_PROBE_OUTCOME_SUCCESS {
-		text += ": " + OneLine(a.GetOutput())
+		text += ": " + excerpt.OneLine(a.GetOutput())
 	}
 	return text
 }

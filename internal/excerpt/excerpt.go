@@ -1,0 +1,26 @@
+// Package excerpt makes untrusted text, such as the output of a probe, fit into a message or a table. All results are valid UTF-8,
+// which protobuf requires.
+package excerpt
+
+import (
+	"strings"
+	"unicode"
+)
+
+// Head returns the first limit bytes of s, without invalid bytes and without a character that the limit splits.
+func Head(s string, limit int) string { return strings.ToValidUTF8(s[:min(len(s), limit)], "") }
+
+// Truncate returns at most limit bytes of s, and marks a cut with an ellipsis. Invalid bytes become U+FFFD. limit must be at least 3.
+func Truncate(s string, limit int) string {
+	s = strings.ToValidUTF8(s, "\uFFFD")
+	if len(s) <= limit {
+		return s
+	}
+	return Head(s, limit-len("…")) + "…"
+}
+
+// OneLine replaces each run of unprintable characters with a space, so that s cannot break a table or send escape sequences.
+func OneLine(s string) string {
+	parts := strings.FieldsFunc(strings.ToValidUTF8(s, "\uFFFD"), func(r rune) bool { return !unicode.IsPrint(r) })
+	return strings.TrimSpace(strings.Join(parts, " "))
+}
