@@ -73,6 +73,7 @@ linters:
             - $gostd
             - github.com/musterhq/muster/internal/spec
             - github.com/musterhq/muster/internal/excerpt
+            - github.com/dustin/go-humanize/english
             - github.com/robfig/cron/v3 # only its parser is used
           deny:
             - pkg: context

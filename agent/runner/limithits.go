@@ -48,7 +48,7 @@ func (r *Runner) hitText(p *spec.Pod, hit container.LimitHit) string {
 	}
 	text := "The kernel killed a process of container " + hit.Container + ": out of memory. "
 	if c := p.Spec.Container(hit.Container); c != nil && c.Resources.Limits.MemoryBytes > 0 {
-		text += "Its limit is " + bytesText(c.Resources.Limits.MemoryBytes) + ". "
+		text += "Its limit is " + spec.Quantity(c.Resources.Limits.MemoryBytes) + ". "
 	}
 	return text + fmt.Sprintf("All pods of the node together may use %dMi", r.cfg.Allocatable.MemoryBytes>>20)
 }

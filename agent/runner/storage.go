@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -109,7 +108,7 @@ func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
 	used, why := sync.OnceValue(func() container.DiskUsage { return e.measure(ctx, u.ref) }), ""
 	check := func(bytes, limit int64, format string, args ...any) {
 		if c.headroom = min(c.headroom, limit-bytes); bytes > limit && why == "" {
-			why = fmt.Sprintf(format, append(args, bytesText(limit))...)
+			why = fmt.Sprintf(format, append(args, spec.Quantity(limit))...)
 		}
 	}
 	for _, v := range u.spec.Volumes {
@@ -139,16 +138,6 @@ func (r *Runner) runningInstances(ref container.PodRef) []pod.Instance {
 		return slices.DeleteFunc(slices.Clone(pe.seen.Instances), func(in pod.Instance) bool { return !in.Running })
 	}
 	return nil
-}
-
-// bytesText formats n with the largest binary unit that divides it, such as "3Mi".
-func bytesText(n int64) string {
-	units := [...]string{"", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"}
-	unit := 0
-	for ; n != 0 && n%1024 == 0; unit++ {
-		n /= 1024
-	}
-	return strconv.FormatInt(n, 10) + units[unit]
 }
 
 // evict ends a pod permanently and deletes its volumes and logs. It kills the containers without a grace period, because they could

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -158,7 +160,7 @@ func (t *builder) explainNotStarted(sc *spec.Container, st *spec.ContainerStatus
 	t.addResults(sc, spec.Startup, st.ID)
 	text := "the container is killed after " + thresholdText(sc.Startup)
 	if t.FromAgent {
-		text = count(consecutiveFailures(results), "failure") + " so far; " + text
+		text = english.Plural(consecutiveFailures(results), "failure", "") + " so far; " + text
 	}
 	t.step(Step{Kind: State, Container: sc.Name, Text: text})
 }
@@ -192,7 +194,7 @@ func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
 	t.conclude(Unready, since, "container "+sc.Name+" is not ready: "+why)
 	text := "not ready"
 	if sc.Readiness != nil {
-		successes := count(int(max(sc.Readiness.SuccessThreshold, 1)), "success")
+		successes := english.Plural(int(max(sc.Readiness.SuccessThreshold, 1)), "success", "")
 		text += "; becomes ready after " + successes + " and unready after " + thresholdText(sc.Readiness)
 	}
 	t.step(Step{Time: since, Kind: State, Container: sc.Name, Text: text})
@@ -284,7 +286,7 @@ func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) 
 	}
 	if e.Reason == "OOMKilled" && e.MemoryBytes > 0 {
 		t.step(Step{Time: e.MemoryTime, Kind: State, Container: sc.Name,
-			Text: "used " + bytesText(e.MemoryBytes) + " of memory when last measured"})
+			Text: fmt.Sprintf("used %.0fMi of memory when last measured", float64(e.MemoryBytes)/(1<<20))})
 	}
 	t.step(Step{Time: e.FinishedAt, Kind: Ended, Container: sc.Name, Text: t.terminationText(sc, e), Terminated: &e.Terminated})
 	if own := t.terminations(sc.Name); e.StopTime.IsZero() && len(own) > 0 && own[len(own)-1].ID == e.ID {
@@ -302,7 +304,7 @@ func (t *builder) terminationText(sc *spec.Container, e *spec.TerminationRecord)
 	if e.Reason == "OOMKilled" {
 		text = "was killed by the kernel: out of memory" + exitNote(e)
 		if limit := sc.Resources.Limits.MemoryBytes; limit > 0 {
-			text += "; its limit is " + bytesText(limit)
+			text += "; its limit is " + spec.Quantity(limit)
 		}
 	}
 	if !e.StopTime.IsZero() {

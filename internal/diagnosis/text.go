@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -68,18 +70,8 @@ func consecutiveFailures(results []spec.ProbeAttempt) (n int) {
 
 // thresholdText describes the failure threshold, period and timeout of a probe.
 func thresholdText(p *spec.Probe) string {
-	return fmt.Sprintf("%s in a row (period %s, timeout %s)", count(int(max(p.FailureThreshold, 1)), "failure"), durationText(p.Period),
-		durationText(p.Timeout))
-}
-
-func count(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	if strings.HasSuffix(what, "s") {
-		return fmt.Sprintf("%d %ses", n, what)
-	}
-	return fmt.Sprintf("%d %ss", n, what)
+	return fmt.Sprintf("%s in a row (period %s, timeout %s)",
+		english.Plural(int(max(p.FailureThreshold, 1)), "failure", ""), durationText(p.Period), durationText(p.Timeout))
 }
 
 func startedText(attempt int32) string {
@@ -104,18 +96,6 @@ func durationText(d time.Duration) string {
 		d = d.Round(time.Microsecond)
 	}
 	return d.String()
-}
-
-func bytesText(n int64) string {
-	for _, u := range []struct {
-		name string
-		size int64
-	}{{"Gi", 1 << 30}, {"Mi", 1 << 20}, {"Ki", 1 << 10}} {
-		if n >= u.size {
-			return strings.TrimSuffix(fmt.Sprintf("%.1f", float64(n)/float64(u.size)), ".0") + u.name
-		}
-	}
-	return fmt.Sprint(n)
 }
 
 // causeText returns the reason why a pod left its node.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -42,7 +43,7 @@ func compileDNS(p *Probe) (runFunc, error) {
 				return failure(spec.CheckContent, "no record matches %#.100q%s", re, a.evidence(strings.Join(records, "; ")))
 			}
 		}
-		a.passed = code + " with " + count(len(records), "record")
+		a.passed = code + " with " + english.Plural(len(records), "record", "")
 		return nil
 	}, err
 }

@@ -25,6 +25,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/net/http/httpproxy"
 	"golang.org/x/sync/semaphore"
@@ -203,7 +204,8 @@ func (a *attempt) conclude(err error) *problem {
 	case expires && left < 0: // only without verification
 		return warning(spec.CheckCertificateExpires, "the certificate expired on %s", date(r.CertificateExpiry))
 	case expires:
-		return warning(spec.CheckCertificateExpires, "the certificate expires in %s, on %s", count(int(left), "day"), date(r.CertificateExpiry))
+		return warning(spec.CheckCertificateExpires, "the certificate expires in %s, on %s",
+			english.Plural(int(left), "day", ""), date(r.CertificateExpiry))
 	case a.spec.WarnAfter > 0 && r.Duration > a.spec.WarnAfter:
 		return warning(spec.CheckSlow, "took %v, more than %v", r.Duration.Round(time.Millisecond), a.spec.WarnAfter)
 	}
@@ -211,13 +213,6 @@ func (a *attempt) conclude(err error) *problem {
 }
 
 func date(t time.Time) string { return t.UTC().Format(time.DateOnly) }
-
-func count(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprint(n, " ", noun)
-}
 
 // lap adds the time since the last lap to a phase.
 func (a *attempt) lap(phase *time.Duration) {

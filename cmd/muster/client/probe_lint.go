@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -150,13 +150,10 @@ func (o *options) printLint(all []lintWarning) error {
 			return err
 		}
 	}
-	switch len(all) {
-	case 0:
+	if len(all) == 0 {
 		return nil
-	case 1:
-		return errors.New("1 problem found")
 	}
-	return fmt.Errorf("%d problems found", len(all))
+	return fmt.Errorf("%s found", english.Plural(len(all), "problem", ""))
 }
 
 // maxProbeWarnings limits the lint warnings that apply prints per object.
