@@ -35,7 +35,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 		d.line(0, "Shutdown", "node is shutting down")
 	}
 	d.line(0, "Unschedulable", fmt.Sprint(n.GetUnschedulable()))
-	d.line(0, "Taints", taintTexts(n.GetTaints())...)
+	d.line(0, "Taints", display.Taints(n.GetTaints())...)
 	session := "down"
 	if n.GetSessionUp() {
 		session = "up"
@@ -43,7 +43,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.line(0, "Session", session)
 	d.line(0, "Member", display.OrNone(wire.Text(s.GetMember())))
 	d.line(0, "Lease", fmt.Sprintf("%s, %v, session %d", display.LeaseState(l.GetState()), l.GetTtl().AsDuration(), l.GetSession()))
-	probes := lateProbes(late)
+	probes := display.LateProbes(late)
 	if late.GetStarted() > 0 {
 		probes += fmt.Sprintf(", by at most %v", late.GetMax().AsDuration().Round(time.Millisecond))
 	}
@@ -213,7 +213,7 @@ func (d *description) service(s *musterv1.Service, e *musterv1.Endpoints) {
 	for _, p := range in.GetPorts() {
 		name := cmp.Or(p.GetName(), "<unset>")
 		d.line(0, "Port", fmt.Sprintf("%s  %d/%s", name, p.GetPort(), wire.Text(p.GetProtocol())))
-		d.line(0, "TargetPort", fmt.Sprintf("%v/%s", portValue(p.GetTargetPort()), wire.Text(p.GetProtocol())))
+		d.line(0, "TargetPort", fmt.Sprintf("%v/%s", display.Port(p.GetTargetPort()), wire.Text(p.GetProtocol())))
 		if p.GetNodePort() != 0 {
 			d.line(0, "NodePort", fmt.Sprintf("%s  %d/%s", name, p.GetNodePort(), wire.Text(p.GetProtocol())))
 		}

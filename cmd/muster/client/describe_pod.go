@@ -183,9 +183,9 @@ func probeText(p *musterv1.Probe) string {
 		handler = "exec " + quoteArgs(h.Exec.GetCommand())
 	case *musterv1.Probe_HttpGet:
 		scheme := cmp.Or(wire.Text(h.HttpGet.GetScheme()), "HTTP")
-		handler = fmt.Sprintf("%s GET %s:%v%s", scheme, h.HttpGet.GetHost(), portValue(h.HttpGet.GetPort()), h.HttpGet.GetPath())
+		handler = fmt.Sprintf("%s GET %s:%v%s", scheme, h.HttpGet.GetHost(), display.Port(h.HttpGet.GetPort()), h.HttpGet.GetPath())
 	case *musterv1.Probe_TcpSocket:
-		handler = fmt.Sprintf("TCP %s:%v", h.TcpSocket.GetHost(), portValue(h.TcpSocket.GetPort()))
+		handler = fmt.Sprintf("TCP %s:%v", h.TcpSocket.GetHost(), display.Port(h.TcpSocket.GetPort()))
 	case *musterv1.Probe_Grpc:
 		handler = fmt.Sprintf("gRPC :%d %s", h.Grpc.GetPort(), h.Grpc.GetService())
 	}

@@ -83,14 +83,6 @@ func each[T, U any](in []T, of func(T) U) []U {
 	return out
 }
 
-// portValue returns the port's name if it has one, and otherwise its number.
-func portValue(p *musterv1.PortReference) any {
-	if p.GetName() != "" {
-		return p.GetName()
-	}
-	return p.GetNumber()
-}
-
 // genericJSON converts v to maps, slices and scalars by encoding and decoding it as JSON.
 func genericJSON(v any) (any, error) {
 	b, err := json.Marshal(v)

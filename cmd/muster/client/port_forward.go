@@ -186,7 +186,7 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 			if p.same {
 				p.local, p.same = int(port.GetPort()), false
 			}
-			p.remote = fmt.Sprint(portValue(port.GetTargetPort()))
+			p.remote = fmt.Sprint(display.Port(port.GetTargetPort()))
 			break
 		}
 		if !found && udp {

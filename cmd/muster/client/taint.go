@@ -161,12 +161,3 @@ func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (o
 	}
 	return out, done, errors.Join(wrong...)
 }
-
-// taintTexts formats taints as KEY=VALUE:EFFECT.
-func taintTexts(pb []*musterv1.Taint) []string {
-	taints, err := wire.TaintsFromProto(pb)
-	if err != nil {
-		return []string{"<unknown>"}
-	}
-	return each(taints, spec.Taint.String)
-}

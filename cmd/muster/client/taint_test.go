@@ -8,6 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -17,7 +18,7 @@ func TestTaintsAreAddedAndRemoved(t *testing.T) {
 	f := aCluster()
 	f.nodes[0].Meta.Labels, f.nodes[0].Meta.Revision = map[string]string{"zone": "a"}, 9
 	s := newShell(t, f)
-	taints := func() string { return strings.Join(taintTexts(f.nodes[0].GetTaints()), " ") }
+	taints := func() string { return strings.Join(display.Taints(f.nodes[0].GetTaints()), " ") }
 	for _, tc := range []struct{ line, says, then string }{
 		{"taint nodes n1 gpu=yes:NoSchedule", "node/n1 tainted\n", "gpu=yes:NoSchedule"},
 		{"taint node/n1 gpu=yes:NoSchedule old:PreferNoSchedule", "node/n1 tainted\n", "gpu=yes:NoSchedule old:PreferNoSchedule"},

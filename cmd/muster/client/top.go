@@ -195,24 +195,13 @@ func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name stri
 		rows = append(rows, []string{
 			n.GetName(), cores(m), percent(microCPU(m), of.GetMilliCpu()*1000),
 			mebibytes(m), percent(memoryBytes(m), of.GetMemoryBytes()), fmt.Sprint(n.GetPods()),
-			cores(n.GetAgent()), mebibytes(n.GetAgent()), cores(n.GetSupervisors()), lateProbes(n.GetProbes()),
+			cores(n.GetAgent()), mebibytes(n.GetAgent()), cores(n.GetSupervisors()), display.LateProbes(n.GetProbes()),
 		})
 	}
 	return table(o.env.Stdout, []string{
 		"NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)", "PODS", "AGENT(cores)", "AGENT(bytes)",
 		"SUPERVISORS(cores)", "PROBES(late)",
 	}, rows)
-}
-
-// lateProbes formats how many probe attempts of a node started late, and whether the node is overloaded.
-func lateProbes(l *musterv1.ProbeLateness) string {
-	switch {
-	case l == nil:
-		return unknown
-	case l.GetOverloaded():
-		return fmt.Sprintf("%d of %d: overloaded", l.GetLate(), l.GetStarted())
-	}
-	return fmt.Sprintf("%d of %d", l.GetLate(), l.GetStarted())
 }
 
 func topProbesCommand(o *options) *cobra.Command {

@@ -179,3 +179,34 @@ func Some(names []string) string {
 	}
 	return strings.Join(names, ", ")
 }
+
+// LateProbes formats how many probe attempts of a node started late, and whether the node is overloaded.
+func LateProbes(l *musterv1.ProbeLateness) string {
+	switch {
+	case l == nil:
+		return "<unknown>"
+	case l.GetOverloaded():
+		return fmt.Sprintf("%d of %d: overloaded", l.GetLate(), l.GetStarted())
+	}
+	return fmt.Sprintf("%d of %d", l.GetLate(), l.GetStarted())
+}
+
+// Taints formats taints as KEY=VALUE:EFFECT.
+func Taints(pb []*musterv1.Taint) (texts []string) {
+	taints, err := wire.TaintsFromProto(pb)
+	if err != nil {
+		return []string{"<unknown>"}
+	}
+	for _, t := range taints {
+		texts = append(texts, t.String())
+	}
+	return texts
+}
+
+// Port returns the port's name if it has one, and otherwise its number.
+func Port(p *musterv1.PortReference) any {
+	if p.GetName() != "" {
+		return p.GetName()
+	}
+	return p.GetNumber()
+}
