@@ -18,9 +18,14 @@ const maxCommand = 4096
 
 // ExecPod runs a command in a container and relays its input and output.
 func (s *podService) ExecPod(stream musterv1.PodService_ExecPodServer) (err error) {
-	start, err := execStart(stream)
-	if err != nil {
+	start, err := receiveStart(stream.Recv)
+	switch n := len(start.GetCommand()); {
+	case err != nil:
 		return err
+	case n == 0 || start.GetCommand()[0] == "":
+		return invalid("start.command", "required")
+	case n > maxCommand:
+		return invalid("start.command", fmt.Sprintf("%d arguments, at most %d", n, maxCommand))
 	}
 	defer func() {
 		trust.Audit(stream.Context(), s.deps.Log, musterv1.PodService_ExecPod_FullMethodName, start, err)
@@ -68,23 +73,6 @@ func (s *podService) ExecPod(stream musterv1.PodService_ExecPodServer) (err erro
 		return status.Errorf(codes.Unavailable, "node %s closed the stream without an exit code", p.Node())
 	}
 	return err
-}
-
-// execStart receives and validates the first message of ExecPod.
-func execStart(stream musterv1.PodService_ExecPodServer) (*musterv1.ExecStart, error) {
-	m, err := firstMessage(stream.Recv)
-	start := m.GetStart()
-	switch n := len(start.GetCommand()); {
-	case err != nil:
-		return nil, err
-	case start == nil:
-		return nil, invalid("start", "required in the first message")
-	case n == 0 || start.GetCommand()[0] == "":
-		return nil, invalid("start.command", "required")
-	case n > maxCommand:
-		return nil, invalid("start.command", fmt.Sprintf("%d arguments, at most %d", n, maxCommand))
-	}
-	return start, nil
 }
 
 func execInput(m *musterv1.ExecPodRequest) (*agentv1.InteractResponse, error) {

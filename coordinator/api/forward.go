@@ -19,9 +19,12 @@ const connectTimeout = 15 * time.Second
 
 // PortForwardPod relays one TCP connection between the client and a port of a pod.
 func (s *podService) PortForwardPod(stream musterv1.PodService_PortForwardPodServer) (err error) {
-	start, err := forwardStart(stream)
-	if err != nil {
+	start, err := receiveStart(stream.Recv)
+	switch {
+	case err != nil:
 		return err
+	case start.GetPort() < 1 || start.GetPort() > 65535:
+		return invalid("start.port", fmt.Sprintf("%d: must be between 1 and 65535", start.GetPort()))
 	}
 	defer func() {
 		trust.Audit(stream.Context(), s.deps.Log, musterv1.PodService_PortForwardPod_FullMethodName, start, err)
@@ -66,21 +69,6 @@ func (s *podService) PortForwardPod(stream musterv1.PodService_PortForwardPodSer
 		return status.Errorf(codes.Unavailable, "node %s closed the connection unexpectedly", p.Node())
 	}
 	return err
-}
-
-// forwardStart receives and validates the first message of PortForwardPod.
-func forwardStart(stream musterv1.PodService_PortForwardPodServer) (*musterv1.PortForwardStart, error) {
-	m, err := firstMessage(stream.Recv)
-	start := m.GetStart()
-	switch {
-	case err != nil:
-		return nil, err
-	case start == nil:
-		return nil, invalid("start", "required in the first message")
-	case start.GetPort() < 1 || start.GetPort() > 65535:
-		return nil, invalid("start.port", fmt.Sprintf("%d: must be between 1 and 65535", start.GetPort()))
-	}
-	return start, nil
 }
 
 func forwardInput(m *musterv1.PortForwardPodRequest) (*agentv1.InteractResponse, error) {

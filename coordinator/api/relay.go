@@ -23,9 +23,9 @@ const (
 var errNotInput = invalid("start", "allowed only in the first message; later messages must have input")
 
 // firstMessage receives the first message of a stream within startTimeout.
-func firstMessage[M any](recv func() (*M, error)) (*M, error) {
+func firstMessage[M any](recv func() (M, error)) (M, error) {
 	type result struct {
-		m   *M
+		m   M
 		err error
 	}
 	c := make(chan result, 1)
@@ -35,7 +35,7 @@ func firstMessage[M any](recv func() (*M, error)) (*M, error) {
 	}()
 	select {
 	case <-time.After(startTimeout):
-		return nil, status.Errorf(codes.DeadlineExceeded, "the client sent no message within %v", startTimeout)
+		return *new(M), status.Errorf(codes.DeadlineExceeded, "the client sent no message within %v", startTimeout)
 	case r := <-c:
 		return r.m, r.err
 	}
@@ -93,4 +93,13 @@ func (a *API) ask(ctx context.Context, node string, ask *agentv1.Ask, take func(
 		}
 		return take(m)
 	})
+}
+
+// receiveStart returns the start of an exec or a port forward, which must be the first message of the stream.
+func receiveStart[S any, M interface{ GetStart() *S }](recv func() (M, error)) (*S, error) {
+	m, err := firstMessage(recv)
+	if err == nil && m.GetStart() == nil {
+		return nil, invalid("start", "required in the first message")
+	}
+	return m.GetStart(), err
 }
