@@ -22,6 +22,7 @@ type mutant struct {
 
 var mutants = slices.Concat(
 	probeAndFenceMutants,
+	coordinatorMutants,
 )
 
 // selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their short tests.
@@ -30,8 +31,6 @@ var selections = map[string]string{
 	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
 	"coordinator":           "OnlyAnAnswer",
 	"coordinator/dispatch":  "Renewal|OldBinding",
-	"coordinator/election":  "Deposed|CutOff",
-	"coordinator/leader":    "Fenced|View",
 	"coordinator/lease":     "Deleted",
 }
 

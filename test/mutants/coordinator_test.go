@@ -1,0 +1,56 @@
+package mutants
+
+const (
+	workloadsGo = "coordinator/leader/workloads.go"
+	claimsGo    = "coordinator/leader/claims.go"
+	tokensGo    = "coordinator/trust/tokens.go"
+	usersGo     = "coordinator/trust/users.go"
+)
+
+var coordinatorMutants = []mutant{
+	// The leader creates a pod although the workload's status has changed since the decision.
+	{"workloads", workloadsGo, `, store.Cond{Key: w.kind.StatusKey(w.key.ObjectName()), Revision: w.status}))`, `))`},
+	// A CronJob does not notice that its Job has finished.
+	{"workloads", workloadsGo, `owner.dependents+w.object+w.status`, `owner.dependents+w.object`},
+	// The delay after a Job's failed pods has no limit.
+	{"workloads", "coordinator/leader/workload/job.go", `min(minBackoff<<min(st.ConsecutiveFailures-1, 10), maxBackoff)`,
+		`minBackoff<<min(st.ConsecutiveFailures-1, 10)`},
+	// A StatefulSet forgets the template of the pods below its partition.
+	{"workloads", "coordinator/leader/workload/statefulset.go", `{ return h == c.current }`, `{ return h == c.newest }`},
+	// A DaemonSet with maxSurge deletes a working pod before its successor works.
+	{"workloads", "coordinator/leader/workload/daemonset.go", `if works(n.fresh) || `, `if n.fresh.Ready || `},
+
+	// A pod is bound although its claim was deleted since the decision.
+	{"claims", claimsGo, `txn.If = append(txn.If, store.Cond{Key: c.Record.Key, Revision: c.Record.Revision})`, ``},
+	// One round binds two users of a shared ReadWriteOnce claim to different nodes.
+	{"claims", claimsGo, ` || c.Spec.Shared() && !c.Spec.ManyNodes() {`, ` {`},
+	// A node with another shared directory is told to delete a claim's data.
+	{"claims", claimsGo, `n.Info.Shared.ID == volume.SharedID`, `n.Info.Shared.ID != ""`},
+	// A pod's new claim hides the node of its earlier claim.
+	{"claims", claimsGo, `cmp.Or(out.node, node)`, `node`},
+	// The record of a claim's data counts as absent, so a new claim waits for the data of a deleted one.
+	{"claims", "coordinator/fleet/claim.go", `s.View.Lookup(store.VolumeKey(uid)) == nil`, `s.View.Lookup(store.VolumeKey(name)) == nil`},
+
+	// A login overwrites a concurrent revocation.
+	{"trust", usersGo, `t.If = append(t.If, store.Cond{Key: usersKey, Revision: table.revision})`, ``},
+	// A used token admits more nodes if they have the same key.
+	{"trust", tokensGo, `string(role)+"/"+node, req`, `string(role), req`},
+	// A damaged record of a node is deleted, and its revoked certificates are valid again.
+	{"trust", tokensGo, `obsolete = err == nil && !node.Expires.IsZero()`, `obsolete = err != nil || !node.Expires.IsZero()`},
+	// A join takes the name of a node that registers during the call.
+	{"trust", "coordinator/trust/nodes.go", `t.If = append(t.If, store.Cond{Key: k})`, `_ = k`},
+	// A node may call in the name of an admin.
+	{"trust", "coordinator/trust/access.go", `if p.Kind != identity.KindCoordinator {`, `if p.Kind == "" || p.Kind == identity.KindUser {`},
+
+	// A confirmed read comes from a cache that lacks the latest writes.
+	{"coordinators", "coordinator/election/term.go", `t.elector.cache.Wait(ctx, revision)`,
+		`t.elector.cache.Wait(ctx, min(revision, t.Revision))`},
+	// A deposed leader can still write batches.
+	{"coordinators", "coordinator/election/term.go", `guarded[i] = s.term.guard(txn)`, `guarded[i] = txn`},
+	// A late heartbeat of a deposed leader replaces the current leader.
+	{"coordinators", "coordinator/peers/peers.go", `, l != nil && req.GetRevision() < l.revision:`, `:`},
+	// The coordinator that is being removed counts for the quorum that remains.
+	{"coordinators", "coordinator/peers/members.go", `f.count(slices.Delete(all, i, i+1))`, `f.count(all)`},
+	// A follower repeats a write whose response is lost.
+	{"coordinators", "coordinator/router/forward.go", `lost && c.repeatable()`, `lost`},
+}
