@@ -182,7 +182,7 @@ linters:
             - "!${base-path}/coordinator/api/*.go"
             - "!${base-path}/coordinator/checks/*.go"
             - "!${base-path}/coordinator/dispatch/*.go"
-            - "!${base-path}/coordinator/peers/*.go"
+            - "!${base-path}/coordinator/cluster/peers/*.go"
             - "!${base-path}/coordinator/store/etcd/*.go"
             - "!${base-path}/internal/locator/*.go"
           deny:

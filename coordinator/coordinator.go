@@ -17,7 +17,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/datadir"

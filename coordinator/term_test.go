@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/coordinator/election"
+	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/datadir"

@@ -43,14 +43,14 @@ var coordinatorMutants = []mutant{
 	{"trust", "coordinator/trust/access.go", `if p.Kind != identity.KindCoordinator {`, `if p.Kind == "" || p.Kind == identity.KindUser {`},
 
 	// A confirmed read comes from a cache that lacks the latest writes.
-	{"coordinators", "coordinator/election/term.go", `t.elector.cache.Wait(ctx, revision)`,
+	{"coordinators", "coordinator/cluster/election/term.go", `t.elector.cache.Wait(ctx, revision)`,
 		`t.elector.cache.Wait(ctx, min(revision, t.Revision))`},
 	// A deposed leader can still write batches.
-	{"coordinators", "coordinator/election/term.go", `guarded[i] = s.term.guard(txn)`, `guarded[i] = txn`},
+	{"coordinators", "coordinator/cluster/election/term.go", `guarded[i] = s.term.guard(txn)`, `guarded[i] = txn`},
 	// A late heartbeat of a deposed leader replaces the current leader.
-	{"coordinators", "coordinator/peers/peers.go", `, l != nil && req.GetRevision() < l.revision:`, `:`},
+	{"coordinators", "coordinator/cluster/peers/peers.go", `, l != nil && req.GetRevision() < l.revision:`, `:`},
 	// The coordinator that is being removed counts for the quorum that remains.
-	{"coordinators", "coordinator/peers/members.go", `f.count(slices.Delete(all, i, i+1))`, `f.count(all)`},
+	{"coordinators", "coordinator/cluster/peers/members.go", `f.count(slices.Delete(all, i, i+1))`, `f.count(all)`},
 	// A follower repeats a write whose response is lost.
-	{"coordinators", "coordinator/router/forward.go", `lost && c.repeatable()`, `lost`},
+	{"coordinators", "coordinator/cluster/router/forward.go", `lost && c.repeatable()`, `lost`},
 }
