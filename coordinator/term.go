@@ -203,7 +203,7 @@ func (t *term) buildLeader() {
 	t.leader = leader.New(cfg, leader.Deps{
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
 		FenceStorage: storageFence(t.cfg.StorageFenceCommand),
-		CheckGuard:   askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Members: memberStates(t.gossip), Rejoin: t.gossip.Rejoin,
+		AskGuard:     askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Members: memberStates(t.gossip), Rejoin: t.gossip.Rejoin,
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
 		Coordinators: t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
 	})

@@ -53,9 +53,9 @@ func memberStates(m *membership.Membership) func() map[string]string {
 // ringSeed is the hash seed that chooseWitnesses uses to place member names on a hash ring.
 var ringSeed = maphash.MakeSeed()
 
-// chooseWitnesses selects agents to check a silent node, up to the given limit. It prefers agents outside the node's zone.
+// chooseWitnesses selects agents to poll a silent node, up to the given limit. It prefers agents outside the node's zone.
 //
-// The choice uses consistent hashing of the node's name and the round number. This spreads the checks over many agents after a
+// The choice uses consistent hashing of the node's name and the round number. This spreads the polls over many agents after a
 // large outage. It also keeps the choice stable while other members join or leave.
 func chooseWitnesses(node, zone string, round int, members []membership.Member, limit int) []membership.Member {
 	type candidate struct {
@@ -93,7 +93,7 @@ func chooseWitnesses(node, zone string, round int, members []membership.Member, 
 }
 
 // independentMembers removes the members that run on the coordinator's machine, in place. They are useless as witnesses, because
-// they share the coordinator's network faults. If the node to check (guardAddress) also runs on that machine, all members stay.
+// they share the coordinator's network faults. If the node to poll (guardAddress) also runs on that machine, all members stay.
 func independentMembers(members []membership.Member, guardAddress string, local func(address string) bool) []membership.Member {
 	if local(guardAddress) {
 		return members
@@ -106,9 +106,9 @@ func liveMembers(members []membership.Member, renewing map[string]bool) []member
 	return slices.DeleteFunc(members, func(m membership.Member) bool { return m.State != membership.Alive && !renewing[m.Name] })
 }
 
-// askWitnesses returns a leader.WitnessChecker that uses gossip members as witnesses. The checker queries the witnesses in
+// askWitnesses returns a leader.WitnessPoller that uses gossip members as witnesses. The poller queries the witnesses in
 // parallel and waits up to 1.5 s.
-func askWitnesses(m *membership.Membership, local func(address string) bool) leader.WitnessChecker {
+func askWitnesses(m *membership.Membership, local func(address string) bool) leader.WitnessPoller {
 	return func(ctx context.Context, q leader.WitnessRequest, report func(failover.Witness)) int {
 		ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
 		defer cancel()

@@ -7,7 +7,7 @@
 // A write succeeds only if this coordinator is still the leader, and if the records that the decision used are unchanged. A
 // conflict is harmless, because the competing write triggers another pass.
 //
-// loop.go contains the loop and the steps of a pass. nodes.go checks nodes and seals their leases, pods.go decides which pods
+// loop.go contains the loop and the steps of a pass. nodes.go polls nodes and seals their leases, pods.go decides which pods
 // need a node, and bind.go writes the bindings. commands.go and dryrun.go serve API requests.
 package leader
 
@@ -43,11 +43,11 @@ const (
 	resyncInterval = 10 * time.Second
 	// maxConcurrentWrites limits the leader's transactions in flight.
 	maxConcurrentWrites = 64
-	// checksPerSecond limits the rate at which silent nodes are checked. Without a limit, a new leader would check all nodes at
+	// pollsPerSecond limits the rate at which silent nodes are polled. Without a limit, a new leader would poll all nodes at
 	// once, while it is already busy with reconnecting agents.
-	checksPerSecond = 1000
-	// checkBurst is the number of node checks that may start at once.
-	checkBurst = 500
+	pollsPerSecond = 1000
+	// pollBurst is the number of node polls that may start at once.
+	pollBurst = 500
 	// avoidFor is how long a moved or evicted pod is kept away from its previous node.
 	avoidFor = 30 * time.Second
 	// maxFailoverRecords is the number of failover records kept in the store.
@@ -59,14 +59,14 @@ type Leases interface {
 	Activity(node string) lease.Activity
 }
 
-// GuardChecker asks the guard at the given address whether the node's agent and pods are running. The guard has 400 ms to respond.
-type GuardChecker func(ctx context.Context, address string) failover.GuardResult
+// GuardPoller asks the guard at the given address whether the node's agent and pods are running. The guard has 400 ms to respond.
+type GuardPoller func(ctx context.Context, address string) failover.GuardResult
 
-// WitnessChecker asks live gossip members whether they can reach a node, preferring members in other zones. It passes each report
+// WitnessPoller asks live gossip members whether they can reach a node, preferring members in other zones. It passes each report
 // to the callback as it arrives, and returns the number of members that responded.
-type WitnessChecker func(ctx context.Context, q WitnessRequest, heard func(failover.Witness)) (answered int)
+type WitnessPoller func(ctx context.Context, q WitnessRequest, heard func(failover.Witness)) (answered int)
 
-// WitnessRequest describes a request to other gossip members (witnesses) to check whether they can reach a node.
+// WitnessRequest describes a request to other gossip members (witnesses) to poll a node.
 type WitnessRequest struct {
 	Node *fleet.Node
 	// Max is the number of witnesses to ask.
@@ -109,8 +109,8 @@ type Deps struct {
 	// Fleet is the index of pods and nodes that is used for API requests. The leader loop has a separate index.
 	Fleet        *fleet.SharedIndex
 	Leases       Leases
-	CheckGuard   GuardChecker
-	AskWitnesses WitnessChecker
+	AskGuard     GuardPoller
+	AskWitnesses WitnessPoller
 	// Members returns the gossip state of each member by name.
 	Members func() map[string]string
 	// Rejoin contacts the known gossip members again. It is called after an outage of the coordinator's network.
@@ -174,7 +174,7 @@ type Leader struct {
 	delivered    map[int64]time.Duration // when each binding was sent to its agent, by epoch
 	riskAccepted map[int64]bool          // by epoch: true if a user has accepted that the pod may run twice
 	avoid        map[spec.ObjectName]avoided
-	checks       map[string]*nodeCheck
+	polls        map[string]*nodePoll
 	standby      map[string][]spec.StandbyImage // by node
 }
 
@@ -189,7 +189,7 @@ func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
 		delivered: map[int64]time.Duration{}, riskAccepted: map[int64]bool{}, avoid: map[spec.ObjectName]avoided{},
-		checks: map[string]*nodeCheck{}, dryRun: dryRunner{fleet: deps.Fleet, now: cfg.Now},
+		polls: map[string]*nodePoll{}, dryRun: dryRunner{fleet: deps.Fleet, now: cfg.Now},
 	}
 }
 

@@ -88,7 +88,7 @@ func (w *world) Moved(m *failover.Move, now time.Duration, outcome string) {
 	w.ended = append(w.ended, fmt.Sprint(m.Pod.Name, " ", outcome, " ", spans[len(spans)-1].Phase))
 }
 
-func (w *world) totalChecks() (n int) {
+func (w *world) totalPolls() (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, asked := range w.guardAsked {
@@ -176,7 +176,7 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 			PodCIDR: netip.MustParsePrefix("10.77.0.0/22"), Now: w.now}, Deps{
 			Store: w.store, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache),
 			Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
-			CheckGuard: func(_ context.Context, address string) failover.GuardResult {
+			AskGuard: func(_ context.Context, address string) failover.GuardResult {
 				w.mu.Lock()
 				defer w.mu.Unlock()
 				w.guardAsked[address]++
@@ -653,7 +653,7 @@ func TestDeploymentPodsAreCreatedAndDeleted(t *testing.T) {
 	})
 }
 
-func TestNodeChecksAreFairAndRateLimited(t *testing.T) {
+func TestNodePollsAreFairAndRateLimited(t *testing.T) {
 	const nodes = 1200
 	lead(t, nodes, func(w *world) {
 		w.mu.Lock()
@@ -661,17 +661,17 @@ func TestNodeChecksAreFairAndRateLimited(t *testing.T) {
 			w.dead[fmt.Sprint("n", i)], w.guard[fmt.Sprint("n", i)] = w.now(), failover.GuardAgentRuns
 		}
 		w.mu.Unlock()
-		for w.totalChecks() == 0 {
+		for w.totalPolls() == 0 {
 			time.Sleep(10 * time.Millisecond)
 		}
 		for second := range 6 {
-			before := w.totalChecks()
+			before := w.totalPolls()
 			if second == 0 {
 				before = 0
 			}
 			time.Sleep(time.Second)
-			if n := w.totalChecks() - before; n > checksPerSecond+checkBurst || second > 0 && n > checksPerSecond+100 || n < checksPerSecond-100 {
-				t.Errorf("%d checks in second %d", n, second)
+			if n := w.totalPolls() - before; n > pollsPerSecond+pollBurst || second > 0 && n > pollsPerSecond+100 || n < pollsPerSecond-100 {
+				t.Errorf("%d polls in second %d", n, second)
 			}
 		}
 		w.mu.Lock()
@@ -682,7 +682,7 @@ func TestNodeChecksAreFairAndRateLimited(t *testing.T) {
 			least, most = min(least, n), max(most, n)
 		}
 		if least < 3 || most-least > 2 {
-			t.Errorf("checks per node range from %d to %d", least, most)
+			t.Errorf("polls per node range from %d to %d", least, most)
 		}
 	})
 }

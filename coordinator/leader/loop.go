@@ -22,12 +22,12 @@ type loop struct {
 	moves        map[int64]*failover.Move // moves in progress, keyed by the epoch of the new binding
 	leaving      map[spec.ObjectName]*failover.Move
 	pacer        failover.Pacer
-	checking     checkGroup
+	polling      pollGroup
 	plan         failover.Plan
 	signals      []failover.Signals        // buffer that collectSignals reuses
 	podCIDRs     map[string]cidrAllocation // allocations not yet in the store cache, by node
 	cidrShortage string                    // the last logged message about exhausted pod CIDRs
-	nextCheck    int                       // index of the node at which checkNodes continues
+	nextPoll     int                       // index of the node at which pollNodes continues
 	index        fleet.Index
 	nodeCache    nodeCache
 	// reconciled lets the leader loop skip reconcile while the store is unchanged. It is the view of the store that the last
@@ -52,7 +52,7 @@ func (l *Leader) newLoop(ctx context.Context) *loop {
 		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{},
 		leaving:  map[spec.ObjectName]*failover.Move{},
 		podCIDRs: map[string]cidrAllocation{}, workloads: map[string]workloadMemo{}, storageFences: map[string]*storageFence{},
-		checking: checkGroup{rate: rate.NewLimiter(checksPerSecond, checkBurst)},
+		polling: pollGroup{rate: rate.NewLimiter(pollsPerSecond, pollBurst)},
 	}
 }
 
@@ -62,7 +62,7 @@ func (l *Leader) Run(ctx context.Context) error {
 	defer standby.Wait()
 	standby.Go(func() { l.runStandby(ctx) })
 	t := l.newLoop(ctx)
-	defer t.checking.Wait()
+	defer t.polling.Wait()
 	defer func() {
 		for _, m := range t.moves {
 			l.deps.Traces.Moved(m, l.cfg.Now(), OutcomeLeadershipLost)
@@ -84,7 +84,7 @@ func (l *Leader) Run(ctx context.Context) error {
 		case <-time.After(max(pause, due-l.cfg.Now())):
 		case <-changed:
 			due = l.cfg.Now() + pause
-		// A user request or the result of a node check has arrived, so do not wait for minPause. Pause only for as long as the
+		// A user request or the result of a node poll has arrived, so do not wait for minPause. Pause only for as long as the
 		// last iteration took. This limits the loop to half of a CPU.
 		case <-l.wake:
 			due, notified = max(l.cfg.Now(), now+2*took), true
@@ -121,7 +121,7 @@ func (t *loop) pass(woke, lag time.Duration, notified bool) time.Duration {
 	if t.plan.Frozen != wasFrozen {
 		t.frozenChanged()
 	}
-	idle := len(t.plan.Status)+len(t.plan.Check)+len(t.plan.Evacuate)+len(t.moves) == 0
+	idle := len(t.plan.Status)+len(t.plan.Poll)+len(t.plan.Evacuate)+len(t.moves) == 0
 	if idle && !notified && v == t.reconciled && now < t.due {
 		return min(t.plan.Recheck, t.due)
 	}
@@ -142,7 +142,7 @@ func (t *loop) pass(woke, lag time.Duration, notified bool) time.Duration {
 func (t *loop) reconcile(now time.Duration, v *store.View) {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	t.writeVerdicts(v, nodes)
-	t.checkNodes(now, nodes)
+	t.pollNodes(now, nodes)
 	t.allocatePodCIDRs(v, nodes)
 	t.due, t.restoring = now+resyncInterval, false
 	if t.deps.Restored != nil {

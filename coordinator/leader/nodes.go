@@ -20,19 +20,19 @@ import (
 // labelZone is the label that contains a node's failure domain.
 const labelZone = "topology.kubernetes.io/zone"
 
-// checkGroup tracks the running checks of silent nodes, and limits their rate.
-type checkGroup struct {
+// pollGroup tracks the running polls of silent nodes, and limits their rate.
+type pollGroup struct {
 	sync.WaitGroup
 	rate *rate.Limiter
 }
 
-// nodeCheck collects the results of all checks of a node since the node was last Ready. It is protected by Leader.mu.
-type nodeCheck struct {
+// nodePoll collects the results of all polls of a node since the node was last Ready. It is protected by Leader.mu.
+type nodePoll struct {
 	running   bool
 	last      time.Duration
 	guard     failover.GuardResult
 	witnesses map[string]failover.Witness
-	// responded is the number of witnesses that responded in the last completed check. It is -1 until the first check completes.
+	// responded is the number of witnesses that responded in the last completed poll. It is -1 until the first poll completes.
 	responded int
 }
 
@@ -76,11 +76,11 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 		}
 		s.LeaseExpired = activity.Expired
 		t.mu.Lock()
-		if check := t.checks[n.Name]; check != nil {
-			s.Guard, s.Responded = check.guard, check.responded
-			for member, w := range check.witnesses {
+		if poll := t.polls[n.Name]; poll != nil {
+			s.Guard, s.Responded = poll.guard, poll.responded
+			for member, w := range poll.witnesses {
 				if w.Expired(now) {
-					delete(check.witnesses, member)
+					delete(poll.witnesses, member)
 					continue
 				}
 				s.Witnesses = append(s.Witnesses, w)
@@ -140,27 +140,27 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// checkNodes starts contacting the guard and the witnesses of each node in t.plan.Check. For all other nodes, it discards the
-// results of earlier checks. Checks are rate-limited, so some nodes may have to wait for the next call.
-func (t *loop) checkNodes(now time.Duration, nodes []*fleet.Node) {
-	first := t.nextCheck
+// pollNodes starts contacting the guard and the witnesses of each node in t.plan.Poll. For all other nodes, it discards the
+// results of earlier polls. Polls are rate-limited, so some nodes may have to wait for the next call.
+func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
+	first := t.nextPoll
 	renewing := sync.OnceValue(func() map[string]bool { return t.renewingWithoutGossip(now) })
 	for i := range nodes {
 		at := (first + i) % len(nodes)
 		n := nodes[at]
-		if witnesses := t.plan.Check[n.Name]; witnesses > 0 {
-			if t.startCheck(now, n, witnesses, renewing) {
-				t.nextCheck = at + 1
+		if witnesses := t.plan.Poll[n.Name]; witnesses > 0 {
+			if t.startPoll(now, n, witnesses, renewing) {
+				t.nextPoll = at + 1
 			}
 			continue
 		}
 		t.mu.Lock()
-		if check := t.checks[n.Name]; check != nil && !check.running {
-			delete(t.checks, n.Name)
+		if poll := t.polls[n.Name]; poll != nil && !poll.running {
+			delete(t.polls, n.Name)
 		}
 		t.mu.Unlock()
 	}
-	if t.checking.rate.TokensAt(time.Time{}.Add(now)) < 1 {
+	if t.polling.rate.TokensAt(time.Time{}.Add(now)) < 1 {
 		t.plan.Recheck = min(t.plan.Recheck, now+minPause)
 	}
 }
@@ -176,40 +176,40 @@ func (t *loop) renewingWithoutGossip(now time.Duration) map[string]bool {
 	return names
 }
 
-// startCheck contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is
-// already being checked or was checked too recently, or if the rate limit is reached.
-func (t *loop) startCheck(now time.Duration, n *fleet.Node, witnesses int, renewing func() map[string]bool) bool {
+// startPoll contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is
+// already being polled or was polled too recently, or if the rate limit is reached.
+func (t *loop) startPoll(now time.Duration, n *fleet.Node, witnesses int, renewing func() map[string]bool) bool {
 	t.mu.Lock()
-	check := t.checks[n.Name]
-	if check == nil {
-		check = &nodeCheck{witnesses: map[string]failover.Witness{}, responded: -1, last: now - failover.CheckInterval}
-		t.checks[n.Name] = check
+	poll := t.polls[n.Name]
+	if poll == nil {
+		poll = &nodePoll{witnesses: map[string]failover.Witness{}, responded: -1, last: now - failover.PollInterval}
+		t.polls[n.Name] = poll
 	}
-	if check.running || now-check.last < failover.CheckInterval || n.Info == nil || !t.checking.rate.AllowN(time.Time{}.Add(now), 1) {
+	if poll.running || now-poll.last < failover.PollInterval || n.Info == nil || !t.polling.rate.AllowN(time.Time{}.Add(now), 1) {
 		t.mu.Unlock()
 		return false
 	}
-	check.running, check.last = true, now
+	poll.running, poll.last = true, now
 	node := *n
 	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}, Renewing: renewing()}
 	frozen := t.plan.Frozen != ""
-	// While failover is frozen, many nodes are checked, each by many witnesses. To reduce the load, do not ask a witness again
+	// While failover is frozen, many nodes are polled, each by many witnesses. To reduce the load, do not ask a witness again
 	// while its last report is still valid.
 	if frozen {
 		q.Round = int(now / failover.AskAgainAfter)
-		for member, w := range check.witnesses {
+		for member, w := range poll.witnesses {
 			q.Answered[member] = w.Reusable(now)
 		}
 	}
 	t.mu.Unlock()
-	t.checking.Go(func() {
+	t.polling.Go(func() {
 		ctx, cancel := context.WithTimeout(t.ctx, 2*time.Second)
 		defer cancel()
 		asking := sync.WaitGroup{}
 		asking.Go(func() {
-			g := t.deps.CheckGuard(ctx, node.Info.GuardAddress)
+			g := t.deps.AskGuard(ctx, node.Info.GuardAddress)
 			t.mu.Lock()
-			check.guard = g
+			poll.guard = g
 			t.mu.Unlock()
 			t.wake.Notify()
 		})
@@ -217,22 +217,22 @@ func (t *loop) startCheck(now time.Duration, n *fleet.Node, witnesses int, renew
 			responded := t.deps.AskWitnesses(ctx, q, func(w failover.Witness) {
 				t.mu.Lock()
 				w.At = t.cfg.Now()
-				check.witnesses[w.Member] = w
+				poll.witnesses[w.Member] = w
 				t.mu.Unlock()
 				t.wake.Notify()
 			})
 			t.mu.Lock()
-			check.responded = responded
+			poll.responded = responded
 			if responded >= witnesses && !frozen {
-				// All witnesses of this check have responded. Drop the reports from earlier checks that say that the node is alive.
+				// All witnesses of this poll have responded. Drop the reports from earlier polls that say that the node is alive.
 				// These outdated reports would delay the verdict Lost.
-				maps.DeleteFunc(check.witnesses, func(_ string, w failover.Witness) bool { return w.At < now && !w.Silent() })
+				maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.At < now && !w.Silent() })
 			}
 			t.mu.Unlock()
 		})
 		asking.Wait()
 		t.mu.Lock()
-		check.running = false
+		poll.running = false
 		t.mu.Unlock()
 		t.wake.Notify()
 	})

@@ -45,7 +45,7 @@ func (t *loop) storageFenced(now time.Duration, p *fleet.Pod, lease int64) bool 
 	}
 	call, ref := &storageFence{lease: lease, began: now}, podRef(p.Pod)
 	t.storageFences[n.Name] = call
-	t.checking.Go(func() {
+	t.polling.Go(func() {
 		ctx, cancel := context.WithTimeout(t.ctx, storageFenceTimeout)
 		defer cancel()
 		if err := t.deps.FenceStorage(ctx, n.Name, n.Info.Address); err != nil {

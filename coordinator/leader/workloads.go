@@ -16,7 +16,7 @@ import (
 )
 
 // workloadMemo lets the leader skip a workload that has not changed since it was last reconciled. It is valid until the workload or
-// its pods change, or until the next check is due.
+// its pods change, or until the next decision is due.
 type workloadMemo struct {
 	seen workloadInputs
 	due  time.Duration

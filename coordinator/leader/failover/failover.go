@@ -9,7 +9,7 @@
 //	                     witnesses get no response,  v                                             | has passed
 //	                     or the lease has expired   Lost <-----------------------------------------+
 //
-// The leader checks an unreachable node in two ways. It contacts the node's guard, a small process that outlives the agent. It
+// The leader polls an unreachable node in two ways. It contacts the node's guard, a small process that outlives the agent. It
 // also asks other nodes, the witnesses, to try the same (signals.go).
 //
 // To a coordinator, a fault in its own network looks like the loss of many nodes. Failover is therefore frozen, and no pod
@@ -38,10 +38,10 @@ const (
 	// MaxLoopLag is the longest normal delay of the leader loop. After a longer delay, nodes get extra time to renew their leases.
 	// The extra time equals the delay.
 	MaxLoopLag = 250 * time.Millisecond
-	// CheckInterval is how often the leader checks a node that is not Ready.
-	CheckInterval = 500 * time.Millisecond
+	// PollInterval is how often the leader polls a node that is not Ready.
+	PollInterval = 500 * time.Millisecond
 	// reconnectWait is how long a new leader waits for an agent to reconnect. Agents retry within 5 s. The wait starts again
-	// whenever another node reconnects. It ends early if a check of the node's guard shows a failure.
+	// whenever another node reconnects. It ends early if a poll of the node's guard shows a failure.
 	reconnectWait = 5 * time.Second
 	// reconnectWaitPerNode is added to reconnectWait for each disconnected node, because TLS handshakes compete for CPU time.
 	reconnectWaitPerNode = 5 * time.Millisecond
@@ -54,7 +54,7 @@ const (
 	// If more than manyMissing Ready nodes have not renewed for overloadAge, the coordinator is probably too busy to read their renewals.
 	// The value is below MaxRenewalAge, so that the leader notices the crowd before it judges the first of them.
 	overloadAge = 1250 * time.Millisecond
-	// maxWitnesses is the maximum number of witnesses in one check of a node.
+	// maxWitnesses is the maximum number of witnesses in one poll of a node.
 	maxWitnesses = 15
 	// AskAgainAfter is how long the leader waits before it repeats a question to a witness that could not reach a node. This wait
 	// applies only while failover is frozen. Any witness's answer expires after 1.5 × AskAgainAfter.
@@ -108,8 +108,8 @@ type Input struct {
 type Plan struct {
 	// Status contains the node statuses to write.
 	Status map[string]spec.NodeStatus
-	// Check contains the nodes that the leader should check. The value is the number of witnesses to ask.
-	Check map[string]int
+	// Poll contains the nodes that the leader should poll. The value is the number of witnesses to ask.
+	Poll map[string]int
 	// Evacuate contains the nodes whose pods may move. The value is the reason. Fenced pods must still wait until their old
 	// instance is certainly dead.
 	Evacuate map[string]string
@@ -165,7 +165,7 @@ func (t *Tracker) Timing(name string) (lastSeen, suspected, judged time.Duration
 // Decide updates the verdict of each node, decides whether to freeze failover, and returns the resulting plan.
 func (t *Tracker) Decide(in Input) Plan {
 	p := Plan{
-		Status: map[string]spec.NodeStatus{}, Check: map[string]int{}, Evacuate: map[string]string{}, Flapping: map[string]bool{},
+		Status: map[string]spec.NodeStatus{}, Poll: map[string]int{}, Evacuate: map[string]string{}, Flapping: map[string]bool{},
 		Recheck: in.Now + time.Second,
 	}
 	if t.nodes == nil {
@@ -186,13 +186,13 @@ func (t *Tracker) Decide(in Input) Plan {
 		}
 		if verdict != spec.VerdictReady || !n.reconnected {
 			if verdict != spec.VerdictReady || s.Member == "dead" || !p.ManyReconnecting {
-				p.Check[s.Node] = 3
+				p.Poll[s.Node] = 3
 			}
-			p.Recheck = min(p.Recheck, in.Now+CheckInterval)
+			p.Recheck = min(p.Recheck, in.Now+PollInterval)
 		} else if late := n.lastSeen + MaxRenewalAge; late >= in.Now {
 			p.Recheck = min(p.Recheck, max(late, in.Now+time.Millisecond))
 		} else { // it has extra time, because the coordinator is busy
-			p.Recheck = min(p.Recheck, in.Now+CheckInterval)
+			p.Recheck = min(p.Recheck, in.Now+PollInterval)
 		}
 		if why := n.evacuationCause(s, &in); why != "" {
 			lost[s.Node] = why

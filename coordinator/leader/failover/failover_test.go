@@ -170,7 +170,7 @@ func TestVerdicts(t *testing.T) {
 		{"all witnesses confirm", silentTo("a", "a"), 500 * ms, spec.VerdictLost, "Lost"},
 		{"no response from the guard or any witness", silentTo(), 500 * ms, spec.VerdictUnreachable, ""},
 		{
-			"witnesses confirm before the leader's own check", func(s *Signals) { silentTo("a", "b")(s); s.Guard = GuardUnknown },
+			"witnesses confirm before the leader's own poll", func(s *Signals) { silentTo("a", "b")(s); s.Guard = GuardUnknown },
 			500 * ms, spec.VerdictUnreachable, "",
 		},
 		{
@@ -192,8 +192,8 @@ func TestVerdicts(t *testing.T) {
 			if got := p.Evacuate["n1"]; got != c.leaves {
 				t.Errorf("evacuation cause %q, want %q", got, c.leaves)
 			}
-			if (p.Check["n1"] > 0) != (c.want != spec.VerdictReady) {
-				t.Errorf("requested checks: %v", p.Check)
+			if (p.Poll["n1"] > 0) != (c.want != spec.VerdictReady) {
+				t.Errorf("requested polls: %v", p.Poll)
 			}
 			if p.Recheck <= f.now || p.Recheck > f.now+sec {
 				t.Errorf("recheck after %v, want within 1 s", p.Recheck-f.now)
@@ -358,8 +358,8 @@ func TestRestartKeepsVerdictsOfReconnectingAgents(t *testing.T) {
 	f.restart()
 	f.writes = 0
 	f.tick(0)
-	if f.plan.Check["n1"] == 0 {
-		t.Error("its guard is not checked during the wait")
+	if f.plan.Poll["n1"] == 0 {
+		t.Error("its guard is not polled during the wait")
 	}
 	f.node("n1").Guard, f.node("n2").Guard, f.node("n3").Guard = GuardAgentRuns, GuardAgentRuns, GuardAgentRuns
 	f.runFor(4800 * ms)
@@ -725,8 +725,8 @@ func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 			for i := range 110 {
 				f.cut(f.nodes[i].Node, GuardSilent, w...)
 			}
-			if p := f.tick(500 * ms); (p.Frozen != "") != frozen || p.Check["n1"] > 15 {
-				t.Errorf("%d domains, %d confirm: frozen %q, %d are asked", domains, confirm, p.Frozen, p.Check["n1"])
+			if p := f.tick(500 * ms); (p.Frozen != "") != frozen || p.Poll["n1"] > 15 {
+				t.Errorf("%d domains, %d confirm: frozen %q, %d are asked", domains, confirm, p.Frozen, p.Poll["n1"])
 			}
 		}
 	}
@@ -752,8 +752,8 @@ func TestAFreezeOutlastsItsWindow(t *testing.T) {
 	if f.runFor(10 * time.Minute); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
-	if f.plan.Check["n1"] < 5 {
-		t.Errorf("%d witnesses requested, want at least 5", f.plan.Check["n1"])
+	if f.plan.Poll["n1"] < 5 {
+		t.Errorf("%d witnesses requested, want at least 5", f.plan.Poll["n1"])
 	}
 }
 
@@ -1039,7 +1039,7 @@ func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 				case s.Guard == GuardAgentRuns && !s.LeaseExpired:
 					t.Fatalf("%s is evacuated although its agent runs and its lease is valid: %+v", name, s)
 				case s.Guard == GuardUnknown && s.Stored != spec.VerdictLost:
-					t.Fatalf("%s is evacuated without a check: %+v", name, s)
+					t.Fatalf("%s is evacuated without a poll: %+v", name, s)
 				}
 			}
 			for i := range f.nodes {
@@ -1067,8 +1067,8 @@ func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 		name := f.nodes[rapid.IntRange(0, n-1).Draw(t, "which")].Node
 		f.silent[name] = true // the node stops renewing, but its connection stays open
 		f.runFor(MaxRenewalAge + 100*ms)
-		if f.plan.Check[name] == 0 {
-			t.Fatal("the node is not checked")
+		if f.plan.Poll[name] == 0 {
+			t.Fatal("the node is not polled")
 		}
 		var w []string
 		for i := range min(3, n-1) {
@@ -1084,18 +1084,18 @@ func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 	})
 }
 
-func TestMissingNodesAreNotCheckedWhileManyReconnect(t *testing.T) {
+func TestMissingNodesAreNotPolledWhileManyReconnect(t *testing.T) {
 	f := newFleet(3*manyMissing, 1)
 	f.restart()
 	f.node("n300").Member = "dead"
 	for i := range manyMissing {
 		f.reconnect(fmt.Sprint("n", i+1))
-		if plan := f.tick(100 * ms); len(plan.Check) != 1 || plan.Check["n300"] == 0 {
-			t.Fatalf("%d nodes are checked, want only the one that gossip reports as dead", len(plan.Check))
+		if plan := f.tick(100 * ms); len(plan.Poll) != 1 || plan.Poll["n300"] == 0 {
+			t.Fatalf("%d nodes are polled, want only the one that gossip reports as dead", len(plan.Poll))
 		}
 	}
-	if plan := f.runFor(reconnectGap); len(plan.Check) != 2*manyMissing {
-		t.Errorf("%d nodes are checked after the others have stopped coming, want all %d missing ones", len(plan.Check), 2*manyMissing)
+	if plan := f.runFor(reconnectGap); len(plan.Poll) != 2*manyMissing {
+		t.Errorf("%d nodes are polled after the others have stopped coming, want all %d missing ones", len(plan.Poll), 2*manyMissing)
 	}
 }
 

@@ -32,7 +32,7 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	if t.freezeReason != "" {
 		t.lostAtFreeze, t.readyAtFreeze = c.recentlyLost, c.readyBefore
 		p.Frozen = t.freezeReason
-		p.Recheck = min(p.Recheck, in.Now+CheckInterval)
+		p.Recheck = min(p.Recheck, in.Now+PollInterval)
 		return
 	}
 	t.lostAtFreeze = nil
@@ -99,10 +99,10 @@ func (t *Tracker) confirmLosses(p *Plan, in *Input, c *nodeCounts) bool {
 		switch s := &in.Nodes[i]; {
 		case !c.recentlyLost[s.Node]:
 		case t.confirmed(s, in):
-			p.Check[s.Node] = min(p.Check[s.Node], 1) // the node's loss is already confirmed, so ask at most one witness
+			p.Poll[s.Node] = min(p.Poll[s.Node], 1) // the node's loss is already confirmed, so ask at most one witness
 		default:
 			all = false
-			p.Check[s.Node] = max(p.Check[s.Node], min(c.readyNow, maxWitnesses))
+			p.Poll[s.Node] = max(p.Poll[s.Node], min(c.readyNow, maxWitnesses))
 		}
 	}
 	return all

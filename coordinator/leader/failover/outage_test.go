@@ -36,9 +36,9 @@ type path struct {
 	missed time.Duration // when this node became silent while most other nodes were reachable
 	// gossip is the simulated time of the next change to the node's gossip state.
 	gossip time.Duration
-	// tested is the simulated time at which the current guard check completes.
+	// tested is the simulated time at which the current guard poll completes.
 	tested time.Duration
-	// found is the result of the current guard check.
+	// found is the result of the current guard poll.
 	found GuardResult
 }
 
@@ -114,7 +114,7 @@ func (w *network) step(d time.Duration) {
 		w.silent[s.Node] = true // keep fleet.tick from overwriting LastSeen
 		s.LeaseExpired = now-max(s.LastSeen, w.began) >= lease+margin
 		w.updateGossip(i, now)
-		w.checkNode(i, now)
+		w.pollNode(i, now)
 	}
 	w.loopLag = max(0, d-100*ms)
 	w.tick(d)
@@ -144,10 +144,10 @@ func (w *network) updateGossip(i int, now time.Duration) {
 	}
 }
 
-// checkNode simulates how the leader checks a node through its guard and through witnesses.
-func (w *network) checkNode(i int, now time.Duration) {
+// pollNode simulates how the leader polls a node through its guard and through witnesses.
+func (w *network) pollNode(i int, now time.Duration) {
 	p, s := &w.paths[i], &w.nodes[i]
-	if w.plan.Check[s.Node] == 0 {
+	if w.plan.Poll[s.Node] == 0 {
 		s.Guard, s.Witnesses, s.Responded, p.tested = GuardUnknown, nil, -1, never
 		return
 	}

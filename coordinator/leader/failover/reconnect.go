@@ -102,7 +102,7 @@ func (n *node) awaited(in *Input) bool {
 }
 
 // manyReconnecting reports whether many nodes are missing while others keep reconnecting. Nearly all of the missing ones are then
-// healthy. Checking them would take the CPU time that they need to come back.
+// healthy. Polling them would take the CPU time that they need to come back.
 func (t *Tracker) manyReconnecting(in *Input) bool {
 	return len(in.Nodes)-in.connected > manyMissing && in.Now-max(t.lastReconnect, t.startedAt) < reconnectGap
 }

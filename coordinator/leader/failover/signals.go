@@ -28,7 +28,7 @@ const (
 // answered reports whether the guard sent a valid response.
 func (g GuardResult) answered() bool { return g >= GuardAgentRuns }
 
-// Witness is the report of a gossip member that has checked a node for the leader.
+// Witness is the report of a gossip member that has polled a node for the leader.
 type Witness struct {
 	Member, Domain string
 	// Guard is the result of the witness's attempt to contact the node's guard.
@@ -68,7 +68,7 @@ type Signals struct {
 	Guard GuardResult
 	// Witnesses contains the latest report of each witness since the node was last Ready.
 	Witnesses []Witness
-	// Responded is the number of witnesses that responded in the last completed check, or -1 if no check has completed.
+	// Responded is the number of witnesses that responded in the last completed poll, or -1 if no poll has completed.
 	Responded int
 	// HasPods is true if an unfinished pod is bound to the node. The caller does not need to set it if OnTime returns true.
 	HasPods bool

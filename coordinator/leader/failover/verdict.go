@@ -9,7 +9,7 @@ import (
 )
 
 // Silent reports whether a node has stopped responding without closing its session. This suggests a power or network failure,
-// because an agent that merely restarts would close its session. It is false if a check has reached the node's guard or agent.
+// because an agent that merely restarts would close its session. It is false if a poll has reached the node's guard or agent.
 func Silent(s *spec.NodeStatus) bool { return s.UnreachableReason == spec.RenewalsLate }
 
 // node is the Tracker's state for one node.
@@ -35,9 +35,9 @@ type node struct {
 	lostInOutage bool
 	// graceExpired is true if the node is Lost because its agent was down for longer than Input.AgentGrace.
 	graceExpired bool
-	// lastSeenRunning is the last monotonic time at which a check found the agent running but not renewing its lease.
+	// lastSeenRunning is the last monotonic time at which a poll found the agent running but not renewing its lease.
 	lastSeenRunning time.Duration
-	// lastSeenDown is the last monotonic time at which a check found the agent down.
+	// lastSeenDown is the last monotonic time at which a poll found the agent down.
 	lastSeenDown time.Duration
 	waitStart    time.Duration // when the tracker began to wait for the node to reconnect
 	// reconnected is true if the node has renewed its lease since waitStart.
@@ -77,7 +77,7 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	case n.verdict == spec.VerdictReady && in.overloaded() && mayRun && grace > 0 && ago <= MaxRenewalAge+grace:
 		return spec.VerdictReady, n.cause // its session may have timed out because of the coordinator
 	case n.staleVerdict && n.verdict != "" && n.verdict != spec.VerdictReady && s.Guard == GuardUnknown:
-		return n.verdict, n.cause // keep the earlier verdict until the guard has been checked
+		return n.verdict, n.cause // keep the earlier verdict until the guard has been polled
 	}
 	verdict, cause, known := n.judgeAbsent(s, in)
 	n.staleVerdict = n.staleVerdict && !known
