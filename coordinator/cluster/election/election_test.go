@@ -341,3 +341,50 @@ func TestConfirmEndsWithItsContextWhileTheDiskHangs(t *testing.T) {
 		}
 	})
 }
+
+func TestConfirmNeedsTheStoreAndACacheWithAllEarlierWrites(t *testing.T) {
+	bothStores(t, func(t *testing.T, start func(string) *candidate) {
+		a, term := leader(t, start, "a")
+		a.HoldWatches()
+		a.Commit(t.Context(), store.Swap(other, 0, &spec.Blob{}))
+		time.AfterFunc(time.Second, a.ReleaseWatches)
+		if err := term.Confirm(t.Context()); err != nil || term.elector.cache.View().Lookup(other) == nil {
+			t.Errorf("Confirm returns %v before the cache has the write", err)
+		}
+		a.cut()
+		if err := term.Confirm(t.Context()); !errors.Is(err, errCut) {
+			t.Errorf("without the store: got %v, want %v", err, errCut)
+		}
+	})
+}
+
+func TestATermBeginsOnlyWhenTheCacheHasItsClaim(t *testing.T) {
+	bubble(t, true, func(t *testing.T, start func(string) *candidate) {
+		a := start("a")
+		a.HoldWatches()
+		a.leads.Store(true)
+		sleep(time.Second)
+		early := a.terms.Load()
+		a.ReleaseWatches()
+		sleep(0)
+		if early > 0 || !a.certain() {
+			t.Errorf("%d terms with an old cache; leads with a current one: %t", early, a.certain())
+		}
+	})
+}
+
+func TestAReplacedTermEndsAtOnceOrWithoutAWatchAtItsNextProof(t *testing.T) {
+	for _, delay := range []time.Duration{0, proofInterval} {
+		bothStores(t, func(t *testing.T, start func(string) *candidate) {
+			a, term := leader(t, start, "a")
+			if delay > 0 {
+				a.HoldWatches()
+			}
+			a.Commit(t.Context(), store.Swap(Key, term.Revision, &spec.Leadership{Home: "b"}))
+			sleep(delay)
+			if term.Certain() {
+				t.Errorf("it is still certain after %v", delay)
+			}
+		})
+	}
+}
