@@ -177,14 +177,17 @@ func (r *run) stopAndWait() error {
 func (r *run) buildPeers() error {
 	r.cache, r.id = store.NewCache(r.db, r.log), r.directory
 	r.fleet, r.users = fleet.NewSharedIndex(r.cache), trust.NewUsers(r.cache.View)
-	raft := r.db.Member()
-	if r.several = r.known.several(); raft != nil {
-		r.id, r.several = peers.RaftID(raft.ID()), r.several || !raft.Alone()
+	r.several = r.known.several()
+	deps := peers.Deps{Cache: r.cache, Log: r.log}
+	if raft := r.db.Member(); raft != nil {
+		deps.Raft = raft
+		r.id = peers.RaftID(raft.ID())
+		r.several = r.several || !raft.Alone()
 	}
 	r.peers = peers.New(peers.Config{
 		ID: r.id, Name: r.cfg.Name, Address: r.addresses.Listen, Known: r.known.Coordinators,
 		TLS: func() *tls.Config { return identity.ClientTLS(&r.certificate, r.credentials.Roots()...) },
-	}, peers.Deps{Cache: r.cache, Raft: raft, Log: r.log})
+	}, deps)
 	own := router.Services{}
 	r.peers.RegisterServices(own)
 	r.router = router.New(r.peers, own)

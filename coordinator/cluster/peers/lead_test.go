@@ -1,11 +1,15 @@
 package peers
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/cluster/election"
+	"github.com/musterhq/muster/coordinator/store/storetest"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
+	"github.com/musterhq/muster/internal/fence"
 )
 
 func TestFollowerWhoseCopyStandsStillIsNotReady(t *testing.T) {
@@ -28,6 +32,166 @@ func TestFollowerWhoseCopyStandsStillIsNotReady(t *testing.T) {
 			if got := (status{answer: f.answers["b"], reachable: true}).ready(); got != phase.ready {
 				t.Errorf("%s: ready is %t", phase.what, got)
 			}
+		}
+	})
+}
+
+func TestFollowerWithAnEmptyOrDistantCopyIsNotReady(t *testing.T) {
+	for _, tt := range []struct {
+		revision, lag int64
+		ready         bool
+	}{{0, 0, false}, {1, maxLag, true}, {1, maxLag + 1, false}} {
+		s := status{reachable: true, answer: answer{HeartbeatResponse: &peerv1.HeartbeatResponse{Revision: tt.revision}, lag: tt.lag}}
+		if s.ready() != tt.ready {
+			t.Errorf("%+v: ready is %t", tt, s.ready())
+		}
+	}
+}
+
+func TestALeaderAnnouncesItsTermOnlyWhileItIsCertain(t *testing.T) {
+	inCluster(t, "ok ok", func(w *world) {
+		term := w.lead().term
+		w.equal("heartbeat", w.announced.Load(), &peerv1.HeartbeatRequest{Term: term.ID, Revision: term.Revision, Address: "host1:1"})
+		w.store.On(func(storetest.Call) storetest.Fault { return storetest.Fault{Refuse: errBroken} })
+		sleep(fence.Certainty)
+		w.announced.Store(nil)
+		sleep(time.Second)
+		w.equal("sends heartbeats in doubt", w.announced.Load() != nil, false)
+		w.equal("seconds in doubt", w.report().GetSinceLeader().GetSeconds(), 1)
+		<-w.ended
+		state, _ := w.State()
+		w.equal("leads after its term", state.GetLeads(), false)
+	})
+}
+
+func TestOnlyTheHeartbeatOfALaterTermDeposesALeader(t *testing.T) {
+	inCluster(t, "ok ok", func(w *world) {
+		term := w.lead().term
+		w.equal("leads after an earlier term", w.hear(term.Revision-1).Self, true)
+		w.equal("leads after a later term", w.hear(term.Revision+1).Self, false)
+		sleep(lastAnswers)
+		w.equal("certain", term.Certain(), false)
+	})
+}
+
+func TestAFollowerIsReachableUntilItIsSilentForTwoSeconds(t *testing.T) {
+	inCluster(t, "ok ok", func(w *world) {
+		f := w.lead()
+		w.equal("all answer", w.AllAnswer(w.t.Context()), true)
+		w.states.Store(2, "dead")
+		sleep(maxSilence - heartbeatInterval)
+		w.equal("reachable", f.Reachable(), "[host2:1 host3:1]")
+		sleep(heartbeatInterval)
+		w.equal("reachable", f.Reachable(), "[host3:1]")
+		w.equal("problem", f.List().GetCoordinators()[1].GetMessage(), "no answer for 2s")
+		w.equal("tolerated failures", f.List().GetFailuresTolerated(), 0)
+		w.equal("all answer", w.AllAnswer(w.t.Context()), false)
+	})
+}
+
+func TestLastLeaderIsTheLatestThatAnyCoordinatorKnows(t *testing.T) {
+	inCluster(t, "ok led led dead", func(w *world) {
+		began := time.Now()
+		w.equal("age", began.Sub(w.LastLeader(w.t.Context())), 3*time.Second)
+		w.hear(5)
+		w.equal("age after a heartbeat", time.Since(w.LastLeader(w.t.Context())), "0s")
+		w.equal("time of both calls", time.Since(began), heartbeatInterval)
+	})
+}
+
+func TestTheListShowsWhichCoordinatorsMayStop(t *testing.T) {
+	for others, want := range map[string]struct {
+		tolerated int
+		mayStop   string
+		// role and problem are those of the last coordinator.
+		role, problem string
+	}{
+		"":                  {0, "", "LEADER", ""},
+		"ok":                {0, "", "FOLLOWER", ""},
+		"learner":           {0, "c2", "LEARNER", "gets its vote together"},
+		"ok full":           {1, "c1 c2 c3", "FOLLOWER", "its disk is full"},
+		"ok dead":           {0, "c3", "FOLLOWER", "no answer for at least 1s"},
+		"ok stuck":          {0, "", "FOLLOWER", "is catching up"},
+		"dead dead":         {0, "", "FOLLOWER", "no answer"},
+		"ok ok ok":          {1, "c1 c2 c3 c4", "FOLLOWER", ""},
+		"ok ok ok ok":       {2, "c1 c2 c3 c4 c5", "FOLLOWER", ""},
+		"external: dead ok": {1, "c1 c2 c3", "FOLLOWER", ""},
+	} {
+		inCluster(t, others, func(w *world) {
+			f := w.lead()
+			if strings.Contains(others, "stuck") {
+				sleep(2 * maxSilence)
+			}
+			list := f.List()
+			var mayStop []string
+			for _, c := range list.GetCoordinators() {
+				if c.GetMayStop() {
+					mayStop = append(mayStop, c.GetName())
+				}
+			}
+			w.equal("tolerated failures", list.GetFailuresTolerated(), want.tolerated)
+			w.equal("may stop", strings.Join(mayStop, " "), want.mayStop)
+			last := list.GetCoordinators()[len(w.Members())-1]
+			w.equal("role", last.GetRole(), "COORDINATOR_ROLE_"+want.role)
+			if got := last.GetMessage(); !strings.HasPrefix(got, want.problem) || (got == "") != (want.problem == "") {
+				w.t.Errorf("the problem is %q, want %q", got, want.problem)
+			}
+		})
+	}
+}
+
+func TestALeaderHandsOverOnlyToAVoterThatCanWork(t *testing.T) {
+	for others, want := range map[string]string{
+		"dead stuck full dead learner":       "",
+		"dead stuck full ok learner+popular": "hand over to 5",
+		"ok popular ok":                      "hand over to 3",
+	} {
+		inCluster(t, others, func(w *world) {
+			w.arriving.Store(true)
+			f := w.lead()
+			sleep(2 * maxSilence)
+			w.raft.broken.Store(true)
+			w.equal("hands over without Raft", f.HandOver(w.t.Context(), "test") || !f.term.Certain(), false)
+			w.raft.broken.Store(false)
+			w.equal("hands over", f.HandOver(w.t.Context(), "test"), want != "")
+			w.equal("still leads", f.term.Certain(), want == "")
+			w.equal("Raft", w.raft.history(), want)
+		})
+	}
+}
+
+func TestALeaderHandsOverIfMoreAgentsKeepReachingAnotherCoordinator(t *testing.T) {
+	inCluster(t, "external: popular", func(w *world) {
+		f := w.lead()
+		for _, phase := range []struct {
+			what            string
+			onTime          int32
+			rounds          time.Duration
+			arriving, leads bool
+		}{
+			{"for a moment", 2, 1, false, true},
+			{"equally many", 3, 9, false, true},
+			{"while agents arrive", 2, 9, true, true},
+			{"twice in a row", 2, 2, false, false},
+		} {
+			w.onTime.Store(phase.onTime)
+			w.arriving.Store(phase.arriving)
+			sleep(phase.rounds * heartbeatInterval)
+			w.equal(phase.what, f.term.Certain(), phase.leads)
+		}
+	})
+}
+
+func TestALeaderWithAFullDiskHandsOverAtALimitedRate(t *testing.T) {
+	inCluster(t, "ok ok", func(w *world) {
+		w.raft.full.Store(true)
+		w.lead()
+		for more := range 2 {
+			sleep(handOverPause)
+			w.equal("ended terms", len(w.ended), handOverBurst+more)
+		}
+		for len(w.ended) > 0 {
+			w.expect(<-w.ended, election.ErrHandOver)
 		}
 	})
 }

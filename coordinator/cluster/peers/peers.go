@@ -26,6 +26,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
@@ -63,11 +64,25 @@ type Config struct {
 	TLS func() *tls.Config
 }
 
+// Raft is this coordinator's member of the embedded etcd. The methods are documented on etcd.Member.
+type Raft interface {
+	election.Raft
+	Votes(id uint64) bool
+	Addresses() []string
+	DiskFull() bool
+	Removed() <-chan struct{}
+	Advertise(ctx context.Context, address string) error
+	AddLearner(ctx context.Context, id uint64, address string) error
+	Promote(ctx context.Context, id uint64) error
+	Remove(ctx context.Context, id uint64) error
+	HandOver(ctx context.Context, id uint64) error
+}
+
 // Deps are the components that Peers uses.
 type Deps struct {
 	Cache *store.Cache
 	// Raft is nil with an external etcd.
-	Raft *etcd.Member
+	Raft Raft
 	Log  *slog.Logger
 }
 
