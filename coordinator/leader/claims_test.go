@@ -233,3 +233,48 @@ func TestAStatefulSetsPodOnALostNodeNeverRunsTwice(t *testing.T) {
 		})
 	}
 }
+
+func TestAFinishedPodLeavesItsClaimToTheNextPod(t *testing.T) {
+	lead(t, 2, func(w *world) {
+		w.putClaim("data", spec.ReadWriteOncePod, time.Time{})
+		w.putClaimUser("a", "data")
+		home := w.nodeOf("a")
+		w.finish("a", false)
+		w.putClaimUser("b", "data")
+		if got := w.nodeOf("b"); got != home {
+			t.Errorf("the next pod is on %q, want %s", got, home)
+		}
+	})
+}
+
+func TestAnotherNodeDeletesSharedDataIfTheFirstIsLost(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		w.share(spec.ReadWriteOnce, false, "other", "x", "x")
+		w.put(store.VolumeKey("data"), &spec.PersistentVolume{SharedID: "x", Released: true})
+		time.Sleep(time.Second)
+		w.kill(w.volume("data").Node)
+		time.Sleep(5 * time.Second)
+		if got, want := *w.volume("data"), (spec.PersistentVolume{Node: "n2", SharedID: "x", Released: true}); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+		w.put(infoKey("n2"), &spec.NodeInfo{Shared: spec.SharedStorage{ID: "x", Deleted: []string{"data"}}})
+		time.Sleep(time.Second)
+		if w.volume("data") != nil {
+			t.Error("the record outlives the data")
+		}
+	})
+}
+
+func TestAllUsersOfASharedClaimAreStoppedBeforeOneLeavesTheirLostNode(t *testing.T) {
+	lead(t, 2, func(w *world) {
+		w.share(spec.ReadWriteOnce, false, "x", "x")
+		w.putClaimUser("a", "data")
+		w.putClaimUser("b", "data")
+		home := w.nodeOf("b")
+		w.refuseWrites(store.Stops)
+		w.lose(home)
+		if a, b := w.nodeOf("a"), w.nodeOf("b"); a != home || b != home {
+			t.Errorf("the pods are on %q and %q, although %s could start the other one again", a, b, home)
+		}
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -35,7 +36,7 @@ func (w *daemonWorld) roll(command, want string) {
 		w.d = w.d.WithStatus(out.Status).(*spec.DaemonSet)
 		var changes []string
 		for _, o := range out.Create {
-			p := Pod{Pod: o.(*spec.Pod), Ready: command != "broken"}
+			p := Pod{Pod: o.(*spec.Pod), Ready: command != "broken", ReadySince: now}
 			w.pods, changes = append(w.pods, p), append(changes, "+"+p.Spec.NodeName)
 		}
 		for _, p := range out.Delete {
@@ -90,4 +91,54 @@ func TestADaemonSetFollowsNodesAndTaints(t *testing.T) {
 	w.roll("1", "+e -b -c")
 	w.d.Spec.Template.Spec.NodeSelector = map[string]string{"disk": "ssd"}
 	w.roll("1", "-a -e")
+}
+
+func TestEachStepOfADaemonSetsUpdateWaitsForMinReady(t *testing.T) {
+	for _, tt := range []struct {
+		strategy spec.DaemonSetUpdateStrategy
+		steps    []string
+	}{
+		{spec.DaemonSetUpdateStrategy{}, []string{"-a, +a", "-b, +b", "-c, +c"}},
+		{spec.DaemonSetUpdateStrategy{MaxUnavailable: percent(50)}, []string{"-a -b, +a +b", "-c, +c"}},
+		{spec.DaemonSetUpdateStrategy{MaxSurge: percent(1), MaxUnavailable: number(0)}, []string{"+a", "-a, +b", "-b, +c", "-c"}},
+	} {
+		w := newDaemonWorld(t, tt.strategy)
+		w.d.Spec.MinReady = time.Minute
+		for _, step := range tt.steps {
+			for i := range w.pods {
+				w.pods[i].ReadySince = now.Add(-time.Minute)
+			}
+			w.roll("2", step)
+		}
+	}
+}
+
+func TestADaemonSetKeepsOnePodOnANodeAndWaitsForOneThatStops(t *testing.T) {
+	w := newDaemonWorld(t, spec.DaemonSetUpdateStrategy{})
+	twin := Pod{Pod: w.pods[0].Clone()}
+	twin.CreateTime = now
+	w.pods[1].Phase = spec.PhaseFailed
+	w.pods[2].DeleteTime = now
+	w.pods = slices.Insert(w.pods, 0, twin)
+	w.d.Spec.MinReady = time.Minute
+	w.roll("1", "-a -b, +b")
+	if st := w.d.Status; st.CurrentNumberScheduled != 2 || st.NumberReady != 2 || st.NumberAvailable != 0 {
+		t.Errorf("status %+v", st)
+	}
+}
+
+func TestADaemonStartsDespiteSoftAndToleratedTaintsAndACordon(t *testing.T) {
+	w := newDaemonWorld(t, spec.DaemonSetUpdateStrategy{Type: spec.OnDelete})
+	soft := spec.Taint{Key: "soft", Effect: spec.PreferNoSchedule}
+	w.pods = nil
+	w.nodes[0].Taints = []spec.Taint{soft}
+	w.nodes[1].Taints = []spec.Taint{{Key: "known", Effect: spec.NoExecute}}
+	w.nodes[2].Taints = []spec.Taint{{Key: "hard", Effect: spec.NoSchedule}, soft}
+	w.d.Spec.Template.Spec.Tolerations = []spec.Toleration{{Key: "known", Operator: spec.TolerationExists}}
+	w.roll("1", "+a +b")
+	if !slices.ContainsFunc(w.pods[0].Spec.Tolerations, func(t spec.Toleration) bool { return t.Tolerates(&spec.TaintUnschedulable) }) {
+		t.Error("the pod does not tolerate a cordon")
+	}
+	w.d.Spec.Template.Spec.NodeName = "b"
+	w.roll("1", "-a")
 }

@@ -276,3 +276,102 @@ func TestACronJobKeepsOnlyItsNewestFinishedJobs(t *testing.T) {
 		t.Errorf("deletes %v, want the Jobs 1 and 0", got)
 	}
 }
+
+func TestAJobsDelayDoublesUpToSixMinutesAndASuccessResetsIt(t *testing.T) {
+	w := newJobWorld(spec.JobSpec{Completions: new(int32(2)), BackoffLimit: new(int32(1000))})
+	w.settle(0)
+	for range 2 {
+		want := 10 * time.Second
+		for failure := range 70 { // enough to overflow a shift
+			w.running()[0].Phase = spec.PhaseFailed
+			w.settle(0)
+			if got := Decide(w.j, Input{Pods: w.pods, Now: w.now, Exists: w.exists}).Recheck.Sub(w.now); got != want {
+				t.Fatalf("failure %d: the delay is %v, want %v", failure+1, got, want)
+			}
+			w.settle(want)
+			want = min(2*want, 6*time.Minute)
+		}
+		w.running()[0].Phase = spec.PhaseSucceeded
+		w.settle(0)
+	}
+}
+
+func TestAJobKeepsOnlyItsNewestFinishedPods(t *testing.T) {
+	for _, phase := range []spec.Phase{spec.PhaseSucceeded, spec.PhaseFailed} {
+		w := newJobWorld(spec.JobSpec{Parallelism: new(int32(maxFinishedPods + 2))})
+		w.settle(0)
+		for _, p := range w.running() {
+			p.Phase = phase
+		}
+		slices.Reverse(w.pods)
+		w.settle(0)
+		if oldest := labelNumber(slices.MinFunc(w.pods, byPodNumber), spec.LabelJobPod); len(w.pods) != maxFinishedPods || oldest != 2 {
+			t.Errorf("%s: %d pods are left, from number %d", phase, len(w.pods), oldest)
+		}
+	}
+}
+
+func TestAJobKeepsItsFirstOutcomeAfterItsDeadline(t *testing.T) {
+	for phase, want := range map[spec.Phase]string{
+		spec.PhaseSucceeded: "0 running, 1 succeeded, 0 failed: CompletionsReached",
+		spec.PhaseFailed:    "0 running, 0 succeeded, 1 failed: BackoffLimitExceeded",
+	} {
+		w := newJobWorld(spec.JobSpec{ActiveDeadline: new(time.Minute), BackoffLimit: new(int32(0)), TTLAfterFinished: new(time.Hour)})
+		w.settle(0)
+		w.pods[0].Phase = phase
+		w.settle(time.Hour)
+		w.settle(time.Hour - 1)
+		w.must(t, want)
+		if end := w.j.Status.CompletionTime; end.IsZero() != (phase == spec.PhaseFailed) || w.expired {
+			t.Errorf("%s: completed at %v, expired: %t", phase, end, w.expired)
+		}
+	}
+}
+
+func TestTheSuspendedConditionFollowsTheJobAndStoppedPodsAreNoFailures(t *testing.T) {
+	w := newJobWorld(spec.JobSpec{})
+	w.settle(0)
+	for _, suspend := range []bool{true, false, true} {
+		w.j.Spec.Suspend = suspend
+		w.decide(false)
+		w.settle(0)
+		was := slices.Clone(w.j.Status.Conditions)
+		w.settle(time.Hour)
+		if st := &w.j.Status; (st.Holds(spec.JobSuspended) != nil) != suspend || st.Failed > 0 || !slices.Equal(st.Conditions, was) {
+			t.Errorf("suspend %t: the status is %+v", suspend, st)
+		}
+	}
+}
+
+func TestAJobSkipsTakenNamesAndTellsEachPodItsIndex(t *testing.T) {
+	w := newJobWorld(spec.JobSpec{Completions: new(int32(2)), Parallelism: new(int32(2)), Indexed: true})
+	w.decide(false) // its pods now count as those of another owner
+	created := Decide(w.j, Input{Now: now, Exists: w.exists}).Create
+	for i, index := range []string{"0", "1"} {
+		p := created[i].(*spec.Pod)
+		env := p.Spec.Containers[0].Env
+		if w.exists(p) || p.Spec.Hostname != "work-"+index || len(env) != 1 || env[0].Value != index {
+			t.Errorf("pod %s has the host name %q and the variables %v", p.Name, p.Spec.Hostname, env)
+		}
+	}
+}
+
+func TestACronJobIgnoresAScheduledTimeInTheFuture(t *testing.T) {
+	j := &spec.CronJob{Meta: spec.Meta{CreateTime: now}, Spec: spec.CronJobSpec{Schedule: "* * * * *"}}
+	spec.DefaultCronJob(j)
+	edited := &spec.Job{Meta: spec.Meta{CreateTime: now, Annotations: map[string]string{spec.AnnotationScheduledTime: "2100-01-01T00:00:00Z"}}}
+	if out := Decide(j, Input{Owned: []spec.Workload{edited}, Now: now.Add(time.Minute)}); len(out.Create) != 1 {
+		t.Errorf("it creates %d Jobs, want 1", len(out.Create))
+	}
+}
+
+func TestADeletedCronJobIsRemovedAfterItsJobs(t *testing.T) {
+	j := &spec.CronJob{Meta: spec.Meta{DeleteTime: now}}
+	jobs := []spec.Workload{&spec.Job{}, &spec.Job{Meta: j.Meta}}
+	if out := Decide(j, Input{Owned: jobs}); out.Remove || !slices.Equal(out.DeleteWorkloads, jobs[:1]) {
+		t.Errorf("with Jobs: %+v", out)
+	}
+	if !Decide(j, Input{}).Remove {
+		t.Error("it stays without Jobs")
+	}
+}

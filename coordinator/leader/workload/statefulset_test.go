@@ -240,3 +240,38 @@ func TestAStatefulSetConvergesAfterAnyChanges(t *testing.T) {
 		}
 	})
 }
+
+func TestTheTemplateBelowThePartitionOutlivesItsPods(t *testing.T) {
+	w := newSetWorld(t, 3, spec.OrderedReady, "a")
+	w.s.Spec.RevisionHistoryLimit = new(int32(0))
+	w.settle()
+	w.use("b")
+	w.s.Spec.UpdateStrategy.Partition = 2
+	w.settle()
+	w.pods = nil
+	w.must("+0:a, +1:a, +2:b")
+}
+
+func TestAStatefulSetsUpdateWaitsForMinReady(t *testing.T) {
+	for _, policy := range []spec.PodManagementPolicy{spec.OrderedReady, spec.Parallel} {
+		w := newSetWorld(t, 2, policy, "a")
+		w.settle()
+		w.use("b")
+		w.s.Spec.MinReady = time.Minute
+		w.s.Spec.UpdateStrategy.MaxUnavailable = percent(1) // at least one pod
+		w.pod("db-0").ReadySince = now
+		w.must("")
+		w.pod("db-0").ReadySince = now.Add(-time.Minute)
+		w.must("-1, +1:b, -0, +0:b")
+	}
+}
+
+func TestAnOrderedStatefulSetKeepsAnUnreadyPodWhileALowerOneIsUnready(t *testing.T) {
+	w := newSetWorld(t, 3, spec.OrderedReady, "a")
+	w.settle()
+	w.s.Spec.Replicas = 1
+	w.pod("db-1").Ready, w.pod("db-2").Ready = false, false
+	w.must("")
+	w.pod("db-1").Ready = true
+	w.must("-2, -1")
+}
