@@ -107,39 +107,70 @@ func (c *job) countResults() {
 	}
 }
 
-// advance sets the conditions, and creates or deletes pods.
+// advance sets the conditions, and creates or deletes pods. A Job ends only after all its pods have stopped.
 func (c *job) advance() {
-	st, want := &c.status, c.wanted()
+	st := &c.status
+	c.followSuspension()
+	if st.Holds(spec.JobFailureTarget) == nil && !c.complete() {
+		c.enforceLimits()
+	}
+	failure := st.Holds(spec.JobFailureTarget)
+	if failure != nil {
+		st.Failed += int32(len(c.active))
+		c.scale(0)
+	} else {
+		c.scale(c.wanted())
+	}
+	if st.Terminating > 0 {
+		return
+	}
+	if failure != nil {
+		c.setCondition(spec.JobFailed, spec.ConditionTrue, failure.Reason, failure.Message)
+		c.out.Event = &spec.Event{Type: spec.EventWarning, Reason: failure.Reason, Message: failure.Message}
+	} else if c.complete() {
+		c.setCondition(spec.JobComplete, spec.ConditionTrue, "CompletionsReached", "Reached expected number of succeeded pods")
+		st.CompletionTime = c.Now
+		c.out.Event = &spec.Event{Type: spec.EventNormal, Reason: "Completed", Message: "Job completed"}
+	}
+}
+
+// followSuspension sets the condition Suspended and the start time. A resumed Job gets a new start time.
+func (c *job) followSuspension() {
+	st := &c.status
 	if c.Spec.Suspend {
 		c.setCondition(spec.JobSuspended, spec.ConditionTrue, "JobSuspended", "Job suspended")
 		st.StartTime = time.Time{}
-	} else if st.StartTime.IsZero() {
-		if st.StartTime = c.Now; st.Holds(spec.JobSuspended) != nil {
-			c.setCondition(spec.JobSuspended, spec.ConditionFalse, "JobResumed", "Job resumed")
-		}
+		return
 	}
-	complete := len(c.active) == 0 && (c.Spec.Completions == nil && st.Succeeded > 0 || c.Spec.Completions != nil && c.remaining() == 0)
-	switch deadline := c.Spec.ActiveDeadline; {
-	case st.Holds(spec.JobFailureTarget) != nil || complete:
-	case c.exceedsBackoffLimit():
+	if st.StartTime.IsZero() {
+		st.StartTime = c.Now
+	}
+	if st.Holds(spec.JobSuspended) != nil {
+		c.setCondition(spec.JobSuspended, spec.ConditionFalse, "JobResumed", "Job resumed")
+	}
+}
+
+// complete reports whether enough pods have succeeded, and all others have a result.
+func (c *job) complete() bool {
+	if len(c.active) > 0 {
+		return false
+	}
+	if c.Spec.Completions == nil {
+		return c.status.Succeeded > 0
+	}
+	return c.remaining() == 0
+}
+
+// enforceLimits sets the condition FailureTarget if the Job has failed too often, or has run too long.
+func (c *job) enforceLimits() {
+	if c.exceedsBackoffLimit() {
 		message := "Job has reached the specified backoff limit" + c.lastFailure()
 		c.setCondition(spec.JobFailureTarget, spec.ConditionTrue, "BackoffLimitExceeded", message)
-	case deadline != nil && !c.Spec.Suspend && c.reached(st.StartTime.Add(*deadline)):
+		return
+	}
+	deadline := c.Spec.ActiveDeadline
+	if deadline != nil && !c.Spec.Suspend && c.reached(c.status.StartTime.Add(*deadline)) {
 		c.setCondition(spec.JobFailureTarget, spec.ConditionTrue, "DeadlineExceeded", "Job was active longer than specified deadline")
-	}
-	target := st.Holds(spec.JobFailureTarget)
-	if target != nil {
-		want, st.Failed = 0, st.Failed+int32(len(c.active))
-	}
-	c.scale(want)
-	switch {
-	case st.Terminating > 0:
-	case target != nil:
-		c.setCondition(spec.JobFailed, spec.ConditionTrue, target.Reason, target.Message)
-		c.out.Event = &spec.Event{Type: spec.EventWarning, Reason: target.Reason, Message: target.Message}
-	case complete:
-		c.setCondition(spec.JobComplete, spec.ConditionTrue, "CompletionsReached", "Reached expected number of succeeded pods")
-		st.CompletionTime, c.out.Event = c.Now, &spec.Event{Type: spec.EventNormal, Reason: "Completed", Message: "Job completed"}
 	}
 }
 
