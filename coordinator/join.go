@@ -150,15 +150,21 @@ func (r *run) join(ctx context.Context) error {
 // install saves what the cluster has sent, and removes the remains of an earlier attempt to start the embedded etcd.
 func (r *run) install(resp *peerv1.JoinResponse) error {
 	credentials, err := identity.NewCredentials(r.credentials.Key, resp.GetCertificate(), resp.GetCa())
-	if err == nil {
-		err = errors.Join(r.setCredentials(credentials), atomicfile.WriteDurable(r.secretKey.Path(), resp.GetSecretsKey(), 0o600))
+	if err != nil {
+		return err
 	}
-	if err == nil && !etcd.HasLog(r.etcdDir()) {
-		err = os.RemoveAll(r.etcdDir())
+	if err := r.setCredentials(credentials); err != nil {
+		return err
 	}
-	if err == nil {
-		r.secretKey, err = trust.FindSecretKey(r.dir.Path())
+	if err := atomicfile.WriteDurable(r.secretKey.Path(), resp.GetSecretsKey(), 0o600); err != nil {
+		return err
 	}
+	if !etcd.HasLog(r.etcdDir()) {
+		if err := os.RemoveAll(r.etcdDir()); err != nil {
+			return err
+		}
+	}
+	r.secretKey, err = trust.FindSecretKey(r.dir.Path())
 	if err != nil {
 		return err
 	}
