@@ -57,6 +57,7 @@ linters:
             - "${base-path}/agent/pod/*.go"
             - "${base-path}/agent/probing/health/*.go"
             - "${base-path}/coordinator/checks/verdict/*.go"
+            - "${base-path}/coordinator/leader/claims/*.go"
             - "${base-path}/coordinator/leader/failover/*.go"
             - "${base-path}/coordinator/leader/placement/*.go"
             - "${base-path}/coordinator/network/podnet/*.go"
@@ -213,7 +214,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/checks/verdict|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

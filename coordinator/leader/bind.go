@@ -31,9 +31,8 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	t.mu.Lock()
 	for _, c := range candidates {
 		names = append(names, c.pod.Key())
-		p := placement.PodOf(c.pod.Pod)
+		p := requestWith(c.pod.Pod, c.claims)
 		p.ExcludeNode, p.Moving = c.from, c.from != "" || t.leaving[p.Name] != nil
-		c.claims.constrain(&p)
 		a, ok := t.avoid[p.Name]
 		a.until = cmp.Or(a.until, now+avoidFor)
 		if ok && a.uid == c.pod.UID && now < a.until {
@@ -59,7 +58,7 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	var txns []store.Txn
 	round, claimed := placement.NewRound(nodes, request), map[string]bool{}
 	for i, c := range candidates {
-		if c.from != "" && budget == 0 || slices.ContainsFunc(c.claims.exclusive(), func(uid string) bool { return claimed[uid] }) {
+		if c.from != "" && budget == 0 || slices.ContainsFunc(c.claims.Exclusive(), func(uid string) bool { return claimed[uid] }) {
 			continue
 		}
 		r := round.Place(&request[i])
@@ -77,10 +76,10 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 		if info, revision, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: r.Node}); ok {
 			one.info, one.infoRevision = info, revision
 		}
-		for _, uid := range c.claims.exclusive() {
+		for _, uid := range c.claims.Exclusive() {
 			claimed[uid] = true
 		}
-		chosen, txns = append(chosen, one), append(txns, mergeTxns(one.txn(), c.claims.txn(v, r.Node, one.info)))
+		chosen, txns = append(chosen, one), append(txns, mergeTxns(one.txn(), one.claimsTxn(v)))
 	}
 	var moved []*failover.Move
 	for i, w := range t.commitAll(txns) {
@@ -126,7 +125,7 @@ type choice struct {
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Cause: spec.CauseScheduled, DataDirID: c.info.DataDirID}
-	c.claims.fillBinding(b, p.Pod, c.info)
+	c.claims.FillBinding(b, p.Pod, c.info)
 	if p.OwnerRules().Interchangeable {
 		b.Owner = p.Owner.UID
 	}

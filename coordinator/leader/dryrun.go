@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/claims"
 	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -33,16 +34,14 @@ func (o *dryRunner) nodes(omit ...spec.ObjectName) (nodes []placement.Node) {
 
 // request converts a pod for placement, with the current state of its claims. If the pod is bound, the other users of its claims are
 // assumed to move too.
-func (l *Leader) request(p *spec.Pod) (request placement.Pod, claims podClaims) {
+func (l *Leader) request(p *spec.Pod) (_ placement.Pod, set claims.Set) {
 	if len(p.Spec.Claims()) > 0 {
 		l.deps.Fleet.Read(func(f *fleet.Index) {
 			stored := f.Pod(p.Key())
-			claims = l.claimsOf(f, p, func(user *fleet.Pod) bool { return stored != nil && stored.Node() == user.Node() })
+			set, _ = l.claimsOf(f, p, func(user *fleet.Pod) bool { return stored != nil && stored.Node() == user.Node() })
 		})
 	}
-	request = placement.PodOf(p)
-	claims.constrain(&request)
-	return request, claims
+	return requestWith(p, set), set
 }
 
 // fits is a quick check whether the pod fits on some node. It uses cached node data, and may return false for a pod that does fit.
@@ -63,8 +62,8 @@ func (l *Leader) Explain(p *spec.Pod) string {
 	if why := l.waitReason(p); why != "" {
 		return why
 	}
-	request, claims := l.request(p)
-	if why := cmp.Or(claims.blocked, claims.missing); why != "" {
+	request, set := l.request(p)
+	if why := cmp.Or(set.Blocked, set.Missing); why != "" {
 		return why
 	}
 	if l.dryRun.fits(&request) {
@@ -76,10 +75,10 @@ func (l *Leader) Explain(p *spec.Pod) string {
 
 // ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains the reason.
 func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
-	request, claims := l.request(p)
+	request, set := l.request(p)
 	all := placement.Explain(l.dryRun.nodes(p.Key()), request)
 	for i := range all {
-		all[i].Why = cmp.Or(claims.blocked, claims.missing, all[i].Why)
+		all[i].Why = cmp.Or(set.Blocked, set.Missing, all[i].Why)
 	}
 	return all
 }
@@ -87,9 +86,9 @@ func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
 // DryRun returns the node that a pod would be bound to now. If no node fits, it returns the reason. It does not reserve any resources.
 // It treats a missing claim as a new one, because a dry run has not stored the claims from the same file.
 func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
-	request, claims := l.request(p)
-	if claims.blocked != "" {
-		return "", claims.blocked
+	request, set := l.request(p)
+	if set.Blocked != "" {
+		return "", set.Blocked
 	}
 	d := placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{request})[0]
 	return d.Node, d.Why

@@ -2,7 +2,7 @@
 // health signals of the nodes. It gets decisions from packages that do no I/O, and writes the results.
 //
 // Package failover decides whether pods may leave a node, and package internal/fence decides when that is safe. Package placement
-// chooses the nodes for pods. Package workload decides which pods each workload needs.
+// chooses the nodes for pods, within the limits from package claims. Package workload decides which pods each workload needs.
 //
 // A write succeeds only if this coordinator is still the leader, and if the records that the decision used are unchanged. A
 // conflict is harmless, because the competing write triggers another pass.
@@ -165,7 +165,7 @@ type Leader struct {
 	dryRun dryRunner
 	// lastWrite is the revision of this leader's latest write.
 	lastWrite atomic.Int64
-	// mayStartEmpty has the UIDs of the unbound pods for which a user has overruled podClaims.inDoubt.
+	// mayStartEmpty has the UIDs of the unbound pods for which a user has overruled claims.Set.InDoubt.
 	mayStartEmpty sync.Map
 
 	mu           sync.Mutex

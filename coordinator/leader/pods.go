@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/claims"
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
@@ -21,7 +22,7 @@ type candidate struct {
 	extraTxn store.Txn
 	cause    string
 	from     string
-	claims   podClaims
+	claims   claims.Set
 }
 
 // reconcilePods completes the deletion of pods, removes the bindings of stopped pods, and binds the pods that need a node. It
@@ -65,21 +66,21 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			if t.restoring && (p.FailoverClass() != spec.Fast || len(p.Spec.Claims()) > 0) {
 				continue
 			}
-			claims := t.claimsOf(&t.index, p.Pod, func(user *fleet.Pod) bool {
+			set, leaving := t.claimsOf(&t.index, p.Pod, func(user *fleet.Pod) bool {
 				_, fenced := t.mayLeave(now, user)
 				return fenced
 			})
 			// The other users of a claim follow in later passes. They must not start again if their node returns before that.
-			if i := slices.IndexFunc(claims.fenced, func(user *fleet.Pod) bool { return user.Stop == nil }); i >= 0 {
-				_, err := t.commit(t.ctx, stopTxn(claims.fenced[i], stopMove))
-				t.writeFailed(err, "stop pod "+claims.fenced[i].Key().String())
+			if i := slices.IndexFunc(leaving, func(user *fleet.Pod) bool { return user.Stop == nil }); i >= 0 {
+				_, err := t.commit(t.ctx, stopTxn(leaving[i], stopMove))
+				t.writeFailed(err, "stop pod "+leaving[i].Key().String())
 				continue
 			}
-			if why := cmp.Or(t.index.WaitReason(p.Pod), claims.blocked, claims.missing); why != "" {
+			if why := cmp.Or(t.index.WaitReason(p.Pod), set.Blocked, set.Missing); why != "" {
 				t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailedScheduling", why)
 				continue
 			}
-			candidates = append(candidates, candidate{pod: p, extraTxn: extraTxn, cause: t.plan.Evacuate[p.Node()], from: p.Node(), claims: claims})
+			candidates = append(candidates, candidate{pod: p, extraTxn: extraTxn, cause: t.plan.Evacuate[p.Node()], from: p.Node(), claims: set})
 		}
 	}
 	for i, w := range t.commitAll(ends) {

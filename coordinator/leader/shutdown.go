@@ -38,9 +38,9 @@ func (t *loop) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Po
 	var names []spec.ObjectName
 	var request []placement.Pod
 	for _, p := range slices.Concat(leaving, waiting) { // pods that are already leaving or have no node get their room first
-		one, claims := placement.PodOf(p.Pod), t.claimsOf(&t.index, p.Pod, func(*fleet.Pod) bool { return true })
-		claims.constrain(&one)
-		names, request = append(names, p.Key()), append(request, one)
+		set, _ := t.claimsOf(&t.index, p.Pod, func(*fleet.Pod) bool { return true })
+		names = append(names, p.Key())
+		request = append(request, requestWith(p.Pod, set))
 	}
 	var txns []store.Txn
 	for i, r := range placement.Place(t.nodeCache.nodes(&t.index, names), request)[len(leaving):] {

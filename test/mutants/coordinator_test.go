@@ -2,7 +2,6 @@ package mutants
 
 const (
 	workloadsGo = "coordinator/leader/workloads.go"
-	claimsGo    = "coordinator/leader/claims.go"
 	tokensGo    = "coordinator/trust/tokens.go"
 	usersGo     = "coordinator/trust/users.go"
 )
@@ -21,13 +20,14 @@ var coordinatorMutants = []mutant{
 	{"workloads", "coordinator/leader/workload/daemonset.go", `if works(n.fresh) || `, `if n.fresh.Ready || `},
 
 	// A pod is bound although its claim was deleted since the decision.
-	{"claims", claimsGo, `txn.If = append(txn.If, store.Cond{Key: c.Record.Key, Revision: c.Record.Revision})`, ``},
+	{"claims", "coordinator/leader/claims.go", `txn.If = append(txn.If, store.Cond{Key: key, Revision: v.Lookup(key).Revision})`, `_ = key`},
 	// One round binds two users of a shared ReadWriteOnce claim to different nodes.
-	{"claims", claimsGo, ` || c.Spec.Shared() && !c.Spec.ManyNodes() {`, ` {`},
+	{"claims", "coordinator/leader/claims/bind.go", `c.Spec.Shared() && !c.Spec.ManyNodes()`, `false`},
 	// A node with another shared directory is told to delete a claim's data.
-	{"claims", claimsGo, `n.Info.Shared.ID == volume.SharedID`, `n.Info.Shared.ID != ""`},
+	{"claims", "coordinator/leader/claims/release.go", `n.Info.Shared.ID == volume.SharedID`, `n.Info.Shared.ID != ""`},
 	// A pod's new claim hides the node of its earlier claim.
-	{"claims", claimsGo, `cmp.Or(out.node, node)`, `node`},
+	{"claims", "coordinator/leader/claims/claims.go", `s.Node = cmp.Or(s.Node, node)`,
+		`s.Node = cmp.Or(s.Node, node); defer func() { s.Node = node }()`},
 	// The record of a claim's data counts as absent, so a new claim waits for the data of a deleted one.
 	{"claims", "coordinator/fleet/claim.go", `s.View.Lookup(store.VolumeKey(uid)) == nil`, `s.View.Lookup(store.VolumeKey(name)) == nil`},
 

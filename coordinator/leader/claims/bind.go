@@ -1,0 +1,49 @@
+package claims
+
+import (
+	"slices"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Exclusive returns the UIDs of the claims that allow only one binding in a round of placement. A second pod must wait until the first
+// binding is stored.
+func (s *Set) Exclusive() (uids []string) {
+	for _, c := range s.All {
+		followsFirstPod := c.Spec.Shared() && !c.Spec.ManyNodes()
+		if c.Volume == nil || c.onePod() || followsFirstPod {
+			uids = append(uids, c.UID)
+		}
+	}
+	return uids
+}
+
+// FillBinding sets the fields of a pod's new binding that depend on its claims.
+func (s *Set) FillBinding(b *spec.Binding, pod *spec.Pod, node *spec.NodeInfo) {
+	local := slices.ContainsFunc(s.All, func(c *Claim) bool { return !c.Spec.Shared() })
+	b.Class = pod.FailoverClassWith(local)
+	b.SharedClaims = s.Shared && !local
+	for _, c := range s.All {
+		mayOverlap := b.Class == spec.Fast && c.Spec.ManyNodes()
+		if !c.Spec.Shared() || mayOverlap {
+			continue
+		}
+		if b.Class == spec.Fast { // two instances would violate the access mode
+			b.Class = spec.Fenced
+		}
+		writes := func(v spec.Volume) bool { return v.Claim != nil && v.Claim.ClaimName == c.Name && !v.Claim.ReadOnly }
+		b.WritesShared = b.WritesShared || slices.ContainsFunc(pod.Spec.Volumes, writes)
+	}
+	b.LateWrites = b.WritesShared && node.Shared.LateWrites
+}
+
+// NewVolume returns the Volume for a claim whose first pod is bound to the given node.
+func (c *Claim) NewVolume(node string, info *spec.NodeInfo) *spec.PersistentVolume {
+	switch {
+	case c.Spec.Shared():
+		return &spec.PersistentVolume{SharedID: info.Shared.ID}
+	case c.Restored: // the data exists, so no agent may create it
+		return &spec.PersistentVolume{Node: node}
+	}
+	return &spec.PersistentVolume{Node: node, DataDirID: info.DataDirID}
+}

@@ -1,0 +1,191 @@
+// Package claims has the rules for volume claims: where they let a pod run and why they make it wait (this file), what its binding
+// records (bind.go), and which node deletes the data of a deleted claim (release.go). It does no I/O. Package leader collects the facts,
+// and writes the results.
+package claims
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"slices"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Claim is a volume claim with the facts about its data.
+type Claim struct {
+	*spec.PersistentVolumeClaim
+	// Volume is nil until a pod with the claim is bound.
+	Volume *spec.PersistentVolume
+	// Lost is true if the node of Volume no longer has the data.
+	Lost bool
+	// Rivals has the other bound pods that can still use the claim. It is empty if many nodes may use the claim.
+	Rivals []Rival
+
+	// The remaining fields matter only without a Volume.
+
+	// Restored is true if the claim may come from a snapshot. A pod may have used it after the snapshot was taken.
+	Restored bool
+	// FoundOn is a node that reports the claim's data, or "".
+	FoundOn string
+	// Earlier is the data of a forgotten claim with the same name, or zero.
+	Earlier struct{ Node, UID string }
+}
+
+// Rival is a pod that uses a claim.
+type Rival struct {
+	Name, Node string
+	// Withheld explains why the pod's node does not get the pod. It is empty unless that node has a new agent.
+	Withheld string
+}
+
+// Node is a node that may have data.
+type Node struct {
+	Name string
+	// Info is nil until an agent registers. A sequence of nodes omits such a node.
+	Info  *spec.NodeInfo
+	Ready bool
+	// Restored is true if Info comes from a snapshot.
+	Restored bool
+}
+
+// Input is what the placement of one pod's claims depends on.
+type Input struct {
+	Pod *spec.Pod
+	// Claims has the pod's claims that exist, by name.
+	Claims map[string]*Claim
+	// Nodes is sorted by name.
+	Nodes iter.Seq[Node]
+	// MayStartEmpty is true if a user has overruled Set.InDoubt.
+	MayStartEmpty bool
+}
+
+// Set has a pod's claims, and the constraints that they put on its placement.
+type Set struct {
+	All []*Claim
+	// Node is the only node that can provide the claims, or "".
+	Node string
+	// Shared is true if a claim needs a shared directory. SharedID identifies that directory, if there is one.
+	Shared   bool
+	SharedID string
+	// NewVolumes counts the local claims without a Volume.
+	NewVolumes int
+	// Missing and Blocked explain why the pod can't be bound now. Missing is about a claim that does not exist.
+	Missing, Blocked string
+	// InDoubt is true if a new claim may have data that the cluster does not know. That blocks the pod, unless a user accepts the risk.
+	InDoubt bool
+}
+
+// Resolve combines the constraints of a pod's claims.
+func Resolve(in Input) (s Set) {
+	for _, name := range in.Pod.Spec.Claims() {
+		c := in.Claims[name]
+		if c == nil {
+			s.Missing = fmt.Sprintf("persistentvolumeclaim %q not found", name)
+			continue
+		}
+		if why := s.add(c, in); why != "" {
+			s.Blocked = fmt.Sprintf("persistentvolumeclaim %q %s", name, why)
+		}
+	}
+	if s.Shared && s.SharedID == "" {
+		s.SharedID = commonSharedID(in.Nodes)
+	}
+	return s
+}
+
+// add adds the constraints of one claim. It returns why the pod can't use the claim now, or "".
+func (s *Set) add(c *Claim, in Input) (why string) {
+	var node string
+	if c.Spec.Shared() {
+		node, why = s.addShared(c)
+	} else {
+		node, why = s.addLocal(c, in)
+	}
+	s.All = append(s.All, c)
+	s.Node = cmp.Or(s.Node, node)
+	switch {
+	case c.Deleting():
+		return "is being deleted"
+	case node != "" && node != s.Node:
+		return "is on node " + node + ", but another claim of the pod is on node " + s.Node
+	case why == "" && c.onePod() && len(c.Rivals) > 0:
+		return "has the access mode ReadWriteOncePod, and another pod uses it"
+	}
+	return why
+}
+
+// addShared returns the node on which other pods use a shared claim, and why the pod must wait. Both may be empty.
+func (s *Set) addShared(c *Claim) (node, why string) {
+	s.Shared = true
+	if c.Volume != nil {
+		if s.SharedID != "" && s.SharedID != c.Volume.SharedID {
+			why = "is in another shared directory than another claim of the pod"
+		}
+		s.SharedID = c.Volume.SharedID
+	}
+	for _, rival := range c.Rivals {
+		if rival.Withheld != "" { // the node's name may belong to another machine now
+			why = "is in use by pod " + rival.Name + ": " + rival.Withheld
+		} else if !c.onePod() {
+			node = rival.Node
+		}
+	}
+	return node, why
+}
+
+// addLocal returns the node that has a local claim's data, and why the pod must wait. Both may be empty.
+func (s *Set) addLocal(c *Claim, in Input) (node, why string) {
+	if c.Volume != nil {
+		if c.Lost {
+			why = "has lost its data on node " + c.Volume.Node + ": bring the data back, or delete the claim to begin without data"
+		}
+		return c.Volume.Node, why
+	}
+	s.NewVolumes++
+	switch {
+	case c.FoundOn != "":
+		return c.FoundOn, ""
+	case c.Restored:
+		return "", "may have data from before the restore, but no node reports it: start that node, or delete the claim to begin without data"
+	case c.Earlier.Node != "":
+		return "", fmt.Sprintf("is new, but node %s has data of an earlier claim with this name: rename volumes/%s to volumes/%s "+
+			"or delete it, and restart the agent", c.Earlier.Node, c.Earlier.UID, c.UID)
+	}
+	absent := firstNode(in.Nodes, func(n Node) bool { return n.Restored })
+	s.InDoubt = absent != ""
+	if !s.InDoubt || in.MayStartEmpty {
+		return "", ""
+	}
+	return "", fmt.Sprintf("is new, but node %s has not connected since the restore, and may have data with that name: start or delete "+
+		"that node, or run \"muster move %s --accept-risk -n %s\" to begin without data", absent, in.Pod.Name, in.Pod.Namespace)
+}
+
+func (c *Claim) onePod() bool { return slices.Contains(c.Spec.AccessModes, spec.ReadWriteOncePod) }
+
+// firstNode returns the name of the first node that matches, or "".
+func firstNode(nodes iter.Seq[Node], matches func(Node) bool) string {
+	for n := range nodes {
+		if matches(n) {
+			return n.Name
+		}
+	}
+	return ""
+}
+
+// commonSharedID returns the ID of the shared directory that most nodes report, or "". New claims go there, because another
+// directory is probably a mount point without its file system.
+func commonSharedID(nodes iter.Seq[Node]) (common string) {
+	counts := map[string]int{}
+	for n := range nodes {
+		id := n.Info.Shared.ID
+		if id == "" {
+			continue
+		}
+		counts[id]++
+		if counts[id] > counts[common] {
+			common = id
+		}
+	}
+	return common
+}

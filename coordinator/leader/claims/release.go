@@ -1,0 +1,41 @@
+package claims
+
+import (
+	"iter"
+	"slices"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Release returns the record that orders the deletion of a deleted claim's data, or nil if the claim has no data.
+func (c *Claim) Release() *spec.PersistentVolume {
+	switch {
+	case c.Volume != nil:
+		return &spec.PersistentVolume{Node: c.Volume.Node, SharedID: c.Volume.SharedID, Released: true}
+	case c.FoundOn != "":
+		return &spec.PersistentVolume{Node: c.FoundOn, Released: true}
+	}
+	return nil
+}
+
+// Gone reports whether the data of a released volume is gone. deleter is the volume's node, or zero if there is no such node.
+func Gone(uid string, volume *spec.PersistentVolume, deleter Node) bool {
+	local := volume.SharedID == ""
+	if deleter.Info == nil {
+		return local && deleter.Name == ""
+	}
+	if local {
+		_, reported := deleter.Info.Volumes[uid]
+		return deleter.Ready && !reported
+	}
+	return slices.Contains(deleter.Info.Shared.Deleted, uid)
+}
+
+// NextDeleter returns the node that takes over the deletion of a released volume's data, or "" for no change. deleter is as for Gone.
+func NextDeleter(volume *spec.PersistentVolume, deleter Node, nodes iter.Seq[Node]) string {
+	canDelete := func(n Node) bool { return n.Ready && n.Info != nil && n.Info.Shared.ID == volume.SharedID }
+	if volume.SharedID == "" || canDelete(deleter) {
+		return ""
+	}
+	return firstNode(nodes, canDelete)
+}
