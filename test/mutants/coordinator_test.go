@@ -22,7 +22,7 @@ var coordinatorMutants = []mutant{
 	// A pod is bound although its claim was deleted since the decision.
 	{"claims", "coordinator/leader/claims.go", `txn.If = append(txn.If, store.Cond{Key: key, Revision: v.Lookup(key).Revision})`, `_ = key`},
 	// One round binds two users of a shared ReadWriteOnce claim to different nodes.
-	{"claims", "coordinator/leader/claims/bind.go", `c.Spec.Shared() && !c.Spec.ManyNodes()`, `false`},
+	{"claims", "coordinator/leader/claims/bind.go", ` || c.sharedByOneNode()`, ``},
 	// A node with another shared directory is told to delete a claim's data.
 	{"claims", "coordinator/leader/claims/release.go", `n.Info.Shared.ID == volume.SharedID`, `n.Info.Shared.ID != ""`},
 	// A pod's new claim hides the node of its earlier claim.

@@ -10,26 +10,26 @@ import (
 // binding is stored.
 func (s *Set) Exclusive() (uids []string) {
 	for _, c := range s.All {
-		followsFirstPod := c.Spec.Shared() && !c.Spec.ManyNodes()
-		if c.Volume == nil || c.onePod() || followsFirstPod {
+		if c.Volume == nil || c.onePod() || c.sharedByOneNode() {
 			uids = append(uids, c.UID)
 		}
 	}
 	return uids
 }
 
+func (c *Claim) sharedByOneNode() bool { return c.Spec.Shared() && !c.Spec.ManyNodes() }
+
 // FillBinding sets the fields of a pod's new binding that depend on its claims.
 func (s *Set) FillBinding(b *spec.Binding, pod *spec.Pod, node *spec.NodeInfo) {
 	local := slices.ContainsFunc(s.All, func(c *Claim) bool { return !c.Spec.Shared() })
 	b.Class = pod.FailoverClassWith(local)
 	b.SharedClaims = s.Shared && !local
+	if b.Class == spec.Fast && slices.ContainsFunc(s.All, (*Claim).sharedByOneNode) {
+		b.Class = spec.Fenced // two instances would violate the access mode
+	}
 	for _, c := range s.All {
-		mayOverlap := b.Class == spec.Fast && c.Spec.ManyNodes()
-		if !c.Spec.Shared() || mayOverlap {
+		if !c.Spec.Shared() || b.Class == spec.Fast {
 			continue
-		}
-		if b.Class == spec.Fast { // two instances would violate the access mode
-			b.Class = spec.Fenced
 		}
 		writes := func(v spec.Volume) bool { return v.Claim != nil && v.Claim.ClaimName == c.Name && !v.Claim.ReadOnly }
 		b.WritesShared = b.WritesShared || slices.ContainsFunc(pod.Spec.Volumes, writes)

@@ -160,6 +160,7 @@ func TestABindingRecordsWhatItsPodCanWriteInAnyOrderOfClaims(t *testing.T) {
 		"fast, local":       {class: spec.Fast, written: []*Claim{on("a")}, want: spec.Binding{Class: spec.Fast}},
 		"fast, many nodes":  {class: spec.Fast, written: []*Claim{many}, want: spec.Binding{Class: spec.Fast, SharedClaims: true}},
 		"fast, one node":    {class: spec.Fast, written: []*Claim{one}, want: writer},
+		"fast, both modes":  {class: spec.Fast, written: []*Claim{many}, read: []*Claim{one}, want: writer},
 	} {
 		in := input(nil, slices.Concat(tt.read, tt.written)...)
 		in.Pod.Annotations = map[string]string{spec.AnnotationFailover: string(tt.class)}
