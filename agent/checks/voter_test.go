@@ -59,7 +59,10 @@ func start(t *testing.T, maxInFlight int) *fixture {
 
 func (f *fixture) attempt(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
 	f.mu.Lock()
-	a := &spec.CheckAttempt{Time: time.Now(), Outcome: f.outcome, Duration: f.takes}
+	a := &spec.CheckAttempt{Time: time.Now(), Outcome: f.outcome, Duration: f.takes, Message: "scripted"}
+	if a.Outcome == spec.OutcomeFailure {
+		a.Reason = spec.CheckRefused
+	}
 	f.attempts[target.Host] = append(f.attempts[target.Host], a.Time)
 	f.running++
 	f.most = max(f.most, f.running)

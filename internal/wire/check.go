@@ -1,10 +1,13 @@
 package wire
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 	"time"
+	"unicode"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -55,7 +58,7 @@ func VoteRequestToProto(reports, trials []spec.VoteReport, now time.Time) *agent
 }
 
 // VoteRequestFromProto is the inverse of VoteRequestToProto. now is the coordinator's clock. The times of attempts and votes are shifted
-// to it, and are never after it, so a node's wrong clock can't distort a verdict or an uptime.
+// to it, and are never after it, so a node's wrong clock can't distort a verdict or an uptime. It refuses a report that contradicts itself.
 func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, trials []spec.VoteReport, err error) {
 	shift := func(t time.Time) time.Time { return now.Add(min(0, t.Sub(pb.GetSendTime().AsTime()))) }
 	convert := func(field string, pbs []*agentv1.VoteReport) ([]spec.VoteReport, error) {
@@ -65,10 +68,7 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 		out := make([]spec.VoteReport, len(pbs))
 		for i, pb := range pbs {
 			r, err := parse(pb, dec.voteReport)
-			if err == nil {
-				err = checkAttemptError(r.Attempt)
-			}
-			if err != nil {
+			if err := cmp.Or(err, validateReport(r)); err != nil {
 				return nil, fmt.Errorf("%s[%d].%w", field, i, err)
 			}
 			r.Since, r.Attempt.Time = shift(r.Since), shift(r.Attempt.Time)
@@ -76,18 +76,50 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 		}
 		return out, nil
 	}
-	if reports, err = convert("reports", pb.GetReports()); err == nil {
-		trials, err = convert("trials", pb.GetTrials())
+	if reports, err = convert("reports", pb.GetReports()); err != nil {
+		return nil, nil, err
 	}
+	trials, err = convert("trials", pb.GetTrials())
 	return reports, trials, err
 }
 
-func checkAttemptError(a *spec.CheckAttempt) error {
-	if a == nil || len(a.Message) > spec.MaxCheckMessage {
+// validateReport refuses what no agent sends. Any vote may come with any outcome, because a vote changes only at a threshold.
+func validateReport(r spec.VoteReport) error {
+	a := r.Attempt
+	switch {
+	case a == nil || len(a.Message) > spec.MaxCheckMessage:
 		return fmt.Errorf("attempt: required, with a message of at most %d bytes", spec.MaxCheckMessage)
-	}
-	if ip, err := netip.ParseAddr(a.Address); a.Address != "" && (err != nil || len(ip.Zone()) > 15) {
+	case a.Address != "" && !isAddress(a.Address):
 		return errors.New("attempt.address: must be an IP address")
+	case strings.ContainsFunc(a.Message+a.Address, unicode.IsControl):
+		return errors.New("attempt: must not contain control characters")
+	case a.Outcome == spec.OutcomeErrored && a.Message == "":
+		return errors.New("attempt.message: required for an errored attempt")
+	case !explains(a.Reason, a.Outcome):
+		return fmt.Errorf("attempt.reason: %q contradicts the outcome %s", a.Reason, a.Outcome)
+	case a.Duration < 0:
+		return errors.New("attempt.duration: must not be negative")
+	case r.Vote != spec.VoteMissing && r.Since.IsZero():
+		return errors.New("since: required with a vote")
 	}
 	return nil
+}
+
+// isAddress reports whether text is an IP address. Its zone must fit the name of an interface.
+func isAddress(text string) bool {
+	ip, err := netip.ParseAddr(text)
+	return err == nil && len(ip.Zone()) <= 15
+}
+
+// explains reports whether an attempt with this outcome can have the reason.
+func explains(reason spec.CheckReason, outcome spec.Outcome) bool {
+	switch reason {
+	case "":
+		return outcome == spec.OutcomeSuccess || outcome == spec.OutcomeErrored
+	case spec.CheckDenied:
+		return outcome == spec.OutcomeErrored
+	case spec.CheckPartial, spec.CheckDependency, spec.CheckErrored, spec.CheckNoNodes, spec.CheckUnconfirmed:
+		return false // only a verdict has these reasons
+	}
+	return outcome == spec.OutcomeWarning || outcome == spec.OutcomeFailure
 }

@@ -442,3 +442,19 @@ func TestRedirectThatDropsTheBodyIsAFailure(t *testing.T) {
 		t.Error("the notification counts as delivered")
 	}
 }
+
+func TestIncompleteRecordsStopNoAlert(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t)
+		for i, text := range []string{``, `null`, `{}`, `{"Alert":{}}`} {
+			write := store.Write{Key: store.Key{Family: store.Alerts, Name: fmt.Sprint(i)}, Value: &spec.Blob{Data: []byte(text)}}
+			if _, err := f.deps.Store.Commit(t.Context(), store.Txn{Then: []store.Write{write}}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		f.apply(1)
+		f.restart()
+		f.script(spec.OutcomeFailure)
+		f.want(2*time.Minute, "CheckDown firing")
+	})
+}

@@ -35,7 +35,7 @@ func (a *Alerter) loadRecords() {
 	defer a.mu.Unlock()
 	for blob := range store.AllOf[*spec.Blob](a.deps.Cache.View(), store.Alerts) {
 		var stored record
-		if json.Unmarshal(blob.Data, &stored) != nil || stored.Alert == nil {
+		if json.Unmarshal(blob.Data, &stored) != nil || stored.Alert == nil || stored.Alert.Annotations == nil {
 			continue // at worst, the alert is sent again
 		}
 		if a.unstored[stored.Key] = true; stored.Alert.firing() { // its receivers may have changed

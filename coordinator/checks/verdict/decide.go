@@ -76,9 +76,8 @@ func (v *vote) failedOffline() bool {
 // needsRetry reports whether the node has failed offline, and has made no attempt since.
 func (v *vote) needsRetry() bool { return v.failedOffline() && v.last.Time.Before(v.node.Connected) }
 
-// missing returns why a vote does not count, or "" if it does.
-func (v *vote) missing(p *spec.CheckProbe, now time.Time) string {
-	current := v.cause != nil && now.Sub(v.counted.Time) <= 2*p.Period+p.Timeout
+// missing returns why a vote does not count, or "" if it does. A vote that counts always has a cause.
+func (v *vote) missing(probe *spec.CheckProbe, now time.Time) string {
 	switch {
 	case !v.node.Ready:
 		return "the node is not Ready"
@@ -86,10 +85,10 @@ func (v *vote) missing(p *spec.CheckProbe, now time.Time) string {
 		return "the node is suspect: it fails many targets that other nodes reach"
 	case v.failedOffline():
 		return "the node has failed only while it was disconnected"
-	case current:
+	case v.cause != nil && now.Sub(v.counted.Time) <= 2*probe.Period+probe.Timeout:
 		return ""
 	case v.last != v.counted:
-		return v.last.Message
+		return cmp.Or(v.last.Message, "the attempt is errored")
 	case v.cause == nil:
 		return "no result yet"
 	}

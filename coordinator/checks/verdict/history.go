@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -33,7 +34,9 @@ func Flapping(r *spec.TargetRecord, now time.Time) bool {
 // current returns the last transition. Before the first one, a target is Unknown.
 func (g *target) current() spec.CheckTransition {
 	if n := len(g.record.Transitions); n > 0 {
-		return g.record.Transitions[n-1]
+		last := g.record.Transitions[n-1]
+		last.Verdict = cmp.Or(last.Verdict, spec.CheckUnknown) // the field is optional in the store
+		return last
 	}
 	return spec.CheckTransition{Time: g.record.CreateTime, Verdict: spec.CheckUnknown, Reason: spec.CheckNoNodes, Message: "no result yet"}
 }

@@ -105,7 +105,11 @@ func (t *Table) History(id TargetID, now time.Time) *spec.TargetRecord {
 
 // SetNotified records the first delivery of a notification about a target's current verdict. It ignores other verdicts.
 func (t *Table) SetNotified(id TargetID, verdict spec.CheckVerdict, now time.Time) {
-	if g := t.target(id); g != nil && g.current().Verdict == verdict && g.current().NotifyTime.IsZero() {
+	g := t.target(id)
+	if g == nil || len(g.record.Transitions) == 0 {
+		return
+	}
+	if state := g.current(); state.Verdict == verdict && state.NotifyTime.IsZero() {
 		g.record.Transitions = slices.Clone(g.record.Transitions)
 		g.record.Transitions[len(g.record.Transitions)-1].NotifyTime = now
 		t.changed(g, true)

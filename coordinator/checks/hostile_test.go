@@ -1,0 +1,182 @@
+package checks
+
+import (
+	"context"
+	"io"
+	"math"
+	"math/rand/v2"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+	"unicode"
+
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/musterhq/muster/coordinator/checks/alert"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// rawCall is a call of Vote whose messages the test writes itself. It ignores the responses.
+type rawCall struct {
+	grpc.ServerStream
+	ctx      context.Context
+	requests chan *agentv1.VoteRequest
+	ended    chan error
+}
+
+func (c *rawCall) Context() context.Context         { return c.ctx }
+func (c *rawCall) Send(*agentv1.VoteResponse) error { return nil }
+
+func (c *rawCall) Recv() (*agentv1.VoteRequest, error) {
+	select {
+	case request := <-c.requests:
+		return request, nil
+	case <-c.ctx.Done():
+		return nil, io.EOF
+	}
+}
+
+// send passes a message to the coordinator, and returns the error with which the call has ended, if any.
+func (c *rawCall) send(request *agentv1.VoteRequest) error {
+	c.requests <- request
+	synctest.Wait()
+	select {
+	case err := <-c.ended:
+		return err
+	default:
+		return nil
+	}
+}
+
+func (f *fixture) open(node string) *rawCall {
+	call := &rawCall{
+		ctx:      metadata.NewIncomingContext(f.t.Context(), metadata.Pairs("node", node)),
+		requests: make(chan *agentv1.VoteRequest, 1),
+		ended:    make(chan error, 1),
+	}
+	go func() { call.ended <- f.Vote(call) }()
+	f.sleep(time.Second)
+	return call
+}
+
+func pick[T any](random *rand.Rand, values ...T) T { return values[random.IntN(len(values))] }
+
+// hostileRequest returns a plausible report about the first target, in which up to three fields are replaced.
+func hostileRequest(random *rand.Rand) *agentv1.VoteRequest {
+	now := time.Now()
+	plausible := pick(random,
+		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeSuccess},
+		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeWarning, Reason: spec.CheckSlow},
+		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeFailure, Reason: spec.CheckRefused},
+		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeErrored, Reason: pick(random, "", spec.CheckDenied)})
+	plausible.Message = pick(random, "", "text", strings.Repeat("<", spec.MaxCheckMessage))
+	reports := []spec.VoteReport{{Handle: 1, Vote: plausible.Outcome.Vote(), Since: now, Attempt: plausible}}
+	request := wire.VoteRequestToProto(reports, nil, now)
+	report := request.Reports[0]
+	attempt := report.Attempt
+	for range random.IntN(4) {
+		instant := pick(random, nil, timestamppb.New(time.Time{}), timestamppb.New(now.Add(-time.Hour)), timestamppb.New(now.AddDate(7999, 0, 0)),
+			&timestamppb.Timestamp{Seconds: math.MinInt64})
+		duration := pick(random, nil, durationpb.New(-1), durationpb.New(math.MaxInt64-2*time.Second), durationpb.New(math.MaxInt64))
+		pick(random,
+			func() { request.SendTime = instant },
+			func() { request.Trials = request.Reports },
+			func() { report.Handle = random.Uint64N(3) },
+			func() { report.Vote = musterv1.Vote(random.IntN(6)) },
+			func() { report.Vote = musterv1.Vote_VOTE_FAIL },
+			func() { report.Since = instant },
+			func() { report.Resent = true },
+			func() { report.Attempt = nil },
+			func() { attempt.Time = instant },
+			func() { attempt.CertificateExpiry = instant },
+			func() { attempt.Duration = duration },
+			func() { attempt.Phases.Connect = duration },
+			func() { attempt.Outcome = musterv1.ProbeOutcome(random.IntN(7)) },
+			func() { attempt.Reason = musterv1.CheckReason(random.IntN(20)) },
+			func() { attempt.Address = pick(random, "::1", "fe80::1%\x1b[2J", "host") },
+			func() { attempt.HttpVersion = float32(math.NaN()) },
+		)()
+	}
+	return request
+}
+
+// The seeds run as a test. "go test -fuzz Reports" tries further ones.
+func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
+	for seed := range uint64(9) {
+		fuzz.Add(seed)
+	}
+	fuzz.Fuzz(func(t *testing.T, seed uint64) {
+		synctest.Test(t, func(t *testing.T) {
+			random := rand.New(rand.NewPCG(seed, 0))
+			nodes := []string{"n1", "n2", "n3"}[:1+seed%3]
+			f := start(t, nodes...)
+			f.apply(func(c *spec.Check) { c.Spec.AlertAfter = new(time.Duration) })
+			deps := alert.Deps{Do: f.Do, Flush: f.Flush, Store: f.store, Cache: f.cache, Log: f.deps.Log}
+			var alerter sync.WaitGroup
+			alerter.Go(func() { alert.New(alert.Config{Webhooks: []string{"nowhere://"}}, deps).Run(t.Context()) })
+			t.Cleanup(alerter.Wait)
+			calls := map[string]*rawCall{}
+			for range 150 {
+				node := pick(random, nodes...)
+				if calls[node] == nil {
+					calls[node] = f.open(node)
+				}
+				if err := calls[node].send(hostileRequest(random)); status.Code(err) == codes.InvalidArgument {
+					delete(calls, node)
+				} else if err != nil {
+					t.Fatal(err)
+				}
+				f.readEverything()
+				f.sleep(pick(random, 0, 0, 0, time.Second, time.Second, 10*time.Second, verdict.Grace))
+			}
+		})
+	})
+}
+
+// readEverything reads the check as the API, its clients and Prometheus do.
+func (f *fixture) readEverything() {
+	targets := f.Targets(shop)
+	check := wire.CheckToProto(newCheck(), new(verdict.Summarize(targets)))
+	if _, err := wire.CheckStatusFromProto(check.GetStatus()); err != nil {
+		f.t.Fatalf("a client can't read the status: %v", err)
+	}
+	target := wire.CheckTargetToProto(targets[0])
+	texts := append(display.TargetNotes(target), display.TargetSummary(target))
+	f.Do(func(table *verdict.Table, now time.Time) {
+		id := verdict.TargetID{Check: shop, URL: shopURL}
+		for _, result := range wire.CheckResultsToProto(table.Results(id, 5)) {
+			texts = append(texts, display.CheckAttempt(result.GetAttempt()))
+		}
+		target.History = wire.TargetRecordToProto(table.History(id, now))
+	})
+	if _, err := proto.Marshal(target); err != nil || strings.ContainsFunc(strings.Join(texts, ""), unicode.IsControl) {
+		f.t.Fatalf("the target is shown as %q: %v", texts, err)
+	}
+	stored, _ := proto.Marshal(wire.TargetRecordToProto(f.stored()))
+	if _, err := (wire.Codec{}).Decode(string(store.CheckStates), stored); err != nil || len(stored) > maxRecordBytes {
+		f.t.Fatalf("the next leader gets a record of %d bytes: %v", len(stored), err)
+	}
+	response := httptest.NewRecorder()
+	f.ServeHTTP(response, httptest.NewRequest("GET", "/metrics/checks", nil))
+	parser := expfmt.NewTextParser(model.LegacyValidation)
+	if _, err := parser.TextToMetricFamilies(response.Body); err != nil {
+		f.t.Fatal(err)
+	}
+}

@@ -1,0 +1,102 @@
+package verdict
+
+import (
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// anyTime draws a time that is usually recent.
+func anyTime(t *rapid.T, now time.Time) time.Time {
+	times := []time.Time{now, now.Add(-time.Second), now.Add(-time.Hour), now.Add(time.Hour), now.AddDate(7000, 0, 0), {}}
+	return rapid.SampledFrom(times).Draw(t, "time")
+}
+
+var (
+	anyVote    = rapid.SampledFrom([]spec.Vote{spec.VoteFail, spec.VotePass, spec.VoteWarn, spec.VoteMissing, ""})
+	anyVerdict = rapid.SampledFrom([]spec.CheckVerdict{"", spec.CheckUp, spec.CheckWarning, spec.CheckDown, spec.CheckUnknown})
+	anyReason  = rapid.SampledFrom([]spec.CheckReason{"", spec.CheckTimeout, spec.CheckDenied, spec.CheckPartial, spec.CheckDependency})
+)
+
+func anyReport(t *rapid.T, now time.Time) spec.VoteReport {
+	attempt := &spec.CheckAttempt{
+		Time:     anyTime(t, now),
+		Duration: time.Duration(rapid.Int64().Draw(t, "duration")),
+		Outcome:  spec.Outcome(rapid.IntRange(0, 5).Draw(t, "outcome")),
+		Reason:   anyReason.Draw(t, "reason"),
+		Message:  rapid.SampledFrom([]string{"", "text"}).Draw(t, "message"),
+	}
+	report := spec.VoteReport{Vote: attempt.Outcome.Vote(), Since: anyTime(t, now), Attempt: attempt, Resent: rapid.Bool().Draw(t, "resent")}
+	if rapid.Bool().Draw(t, "disagrees") {
+		report.Vote = anyVote.Draw(t, "vote")
+	}
+	return report
+}
+
+func anyRecord(t *rapid.T, uid string, now time.Time) *spec.TargetRecord {
+	record := &spec.TargetRecord{CheckUID: uid, CreateTime: anyTime(t, now)}
+	for range rapid.IntRange(0, 7).Draw(t, "transitions") {
+		record.Transitions = append(record.Transitions, spec.CheckTransition{
+			Time: anyTime(t, now), Verdict: anyVerdict.Draw(t, "verdict"), Reason: anyReason.Draw(t, "reason"),
+			Paused: rapid.Bool().Draw(t, "paused"), Votes: []spec.NodeVote{{Vote: anyVote.Draw(t, "vote")}},
+		})
+		record.Days = append(record.Days, spec.CheckDay{Day: dayOf(anyTime(t, now)), Down: time.Duration(rapid.Int64().Draw(t, "down"))})
+	}
+	return record
+}
+
+// The table does not rely on the validation of reports, or on the writer of a record.
+func TestEveryVoteHasEvidenceAfterAnyReportsAndRecords(test *testing.T) {
+	rapid.Check(test, func(t *rapid.T) {
+		w := newWorld(test, rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b"}), 1, 4).Draw(t, "zones")...)
+		w.stored[idOf("uplink", 0)] = anyRecord(t, "uid-uplink", w.now)
+		w.stored[idOf("web", 0)] = anyRecord(t, "uid-web", w.now)
+		w.apply("uplink", 1)
+		w.apply("web", suspectHosts, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+		anyNode := rapid.SampledFrom(slices.Sorted(maps.Keys(w.agents)))
+		anyID := rapid.SampledFrom([]TargetID{idOf("web", 0), idOf("uplink", 0)})
+		t.Repeat(map[string]func(*rapid.T){
+			"report": func(t *rapid.T) {
+				report := anyReport(t, w.now)
+				for _, node := range rapid.SliceOfN(anyNode, 1, 6).Draw(t, "nodes") {
+					_, targets := w.table.Assignment(node, anyID.Draw(t, "check").Check)
+					for _, target := range targets {
+						report.Handle = target.Handle
+						w.table.Observe(node, report, w.now)
+					}
+				}
+			},
+			"tick": func(t *rapid.T) {
+				w.now = w.now.Add(rapid.SampledFrom([]time.Duration{time.Second, Grace}).Draw(t, "wait"))
+				w.table.Tick(w.now)
+			},
+			"ready":  func(t *rapid.T) { w.setReady(anyNode.Draw(t, "node"), rapid.IntRange(0, 3).Draw(t, "ready") < 3) },
+			"notify": func(t *rapid.T) { w.table.SetNotified(anyID.Draw(t, "target"), anyVerdict.Draw(t, "verdict"), w.now) },
+			"":       func(t *rapid.T) { readEverything(t, w.table, w.now) },
+		})
+	})
+}
+
+func readEverything(t *rapid.T, table *Table, now time.Time) {
+	table.Problems(func(TargetID) spec.CheckVerdict { return spec.CheckDown }, now)
+	for _, id := range table.IDs(func(spec.ObjectName) bool { return true }) {
+		target := table.Target(id, now)
+		for _, vote := range target.Votes {
+			if vote.Vote == spec.VoteMissing && vote.Missing == "" {
+				t.Fatalf("a vote is missing without a reason: %+v", vote)
+			}
+			if vote.Vote != spec.VoteMissing && vote.Cause == nil {
+				t.Fatalf("a vote counts without an attempt: %+v", vote)
+			}
+		}
+		Summarize([]*spec.CheckTarget{target})
+		table.History(id, now)
+		table.Results(id, 3)
+		table.Serving(id.Check)
+	}
+}
