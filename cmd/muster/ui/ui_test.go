@@ -59,6 +59,9 @@ type fakeCluster struct {
 	responses map[string][]proto.Message // by method
 	calls     map[string]int
 	down      bool
+	// handlers replace methods, and watches has the latest call of each method.
+	handlers map[string]func(grpc.ServerStream)
+	watches  map[string]grpc.ServerStream
 }
 
 func (f *fakeCluster) serve(_ any, stream grpc.ServerStream) error {
@@ -67,7 +70,13 @@ func (f *fakeCluster) serve(_ any, stream grpc.ServerStream) error {
 	f.mu.Lock()
 	f.calls[method]++
 	responses, down := f.responses[method], f.down
+	handler := f.handlers[method]
+	f.watches[method] = stream
 	f.mu.Unlock()
+	if handler != nil {
+		handler(stream)
+		return nil
+	}
 	if stream.RecvMsg(&emptypb.Empty{}); down {
 		return status.Error(codes.Unavailable, "dial 10.9.0.1: connection refused")
 	}
@@ -117,6 +126,8 @@ func newCluster(n int, text string) *fakeCluster {
 		"ListFailovers":    {parse[musterv1.ListFailoversResponse](`failovers {pod: %q from: %[1]q}`, text)},
 		"ListCoordinators": {parse[musterv1.ListCoordinatorsResponse](`coordinators {name: "secret" reachable: true version: %q}`, text)},
 	}}
+	f.handlers = map[string]func(grpc.ServerStream){}
+	f.watches = map[string]grpc.ServerStream{}
 	add := func(method string, m proto.Message) { f.responses[method] = append(f.responses[method], m) }
 	for i := range n {
 		meta := fmt.Sprintf(`meta {namespace: "default" name: "n%03d" uid: "%[1]d" labels {key: "label" value: %q}}`, i, text)
