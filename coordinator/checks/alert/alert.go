@@ -70,7 +70,7 @@ type Alerter struct {
 	// changed is notified when unstored has grown.
 	changed chan struct{}
 	// writing keeps the batches of records in order.
-	writing sync.Mutex
+	writing chan struct{}
 
 	mu     sync.Mutex
 	firing map[key]*alert
@@ -82,7 +82,7 @@ type Alerter struct {
 func New(cfg Config, deps Deps) *Alerter {
 	return &Alerter{
 		deps: deps, receivers: cfg.receivers(), heartbeats: cfg.Heartbeats, changed: make(chan struct{}, 1), firing: map[key]*alert{},
-		unstored: map[key]bool{},
+		unstored: map[key]bool{}, writing: make(chan struct{}, 1),
 	}
 }
 

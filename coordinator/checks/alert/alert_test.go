@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
+	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -26,9 +27,13 @@ import (
 // fixture is an Alerter with a real table, three scripted nodes and fake receivers. It needs a synctest bubble.
 type fixture struct {
 	*Alerter
-	t    *testing.T
-	deps Deps
-	stop func()
+	t      *testing.T
+	deps   Deps
+	stop   func()
+	kept   *memory.Store
+	faults *storetest.Faults
+	// config replaces the usual receivers at the next restart.
+	config *Config
 
 	mu    sync.Mutex
 	table *verdict.Table
@@ -36,6 +41,7 @@ type fixture struct {
 	outcome func(node, url string) spec.Outcome
 	// broken is the host that refuses requests.
 	broken   string
+	respond  func(*http.Request) int
 	requests map[string][]message // by host
 	chats    []string
 }
@@ -55,8 +61,9 @@ var nodes = []string{"n1", "n2", "n3"}
 func start(t *testing.T) *fixture {
 	f := &fixture{t: t, table: verdict.New(nil), requests: map[string][]message{}}
 	f.script(spec.OutcomeSuccess)
-	kept := memory.New()
-	f.deps = Deps{Store: kept, Cache: store.NewCache(kept, slog.New(slog.DiscardHandler)), Log: slog.New(slog.DiscardHandler)}
+	f.kept = memory.New()
+	f.faults = storetest.NewFaults(f.kept)
+	f.deps = Deps{Store: f.faults, Cache: store.NewCache(f.faults, slog.New(slog.DiscardHandler)), Log: slog.New(slog.DiscardHandler)}
 	f.deps.Do = func(do func(*verdict.Table, time.Time)) { f.locked(func() { do(f.table, time.Now()) }) }
 	for _, name := range nodes {
 		f.table.SetNode(verdict.Node{Name: name, Handlers: []spec.CheckHandler{spec.HandlerHTTP}, Ready: true}, time.Now())
@@ -70,7 +77,7 @@ func start(t *testing.T) *fixture {
 	})
 	<-f.deps.Cache.Ready()
 	client.Transport = f
-	t.Cleanup(func() { f.stop(); kept.Close(); wg.Wait(); client.Transport = nil })
+	t.Cleanup(func() { f.stop(); f.faults.Close(); wg.Wait(); client.Transport = nil })
 	f.restart()
 	return f
 }
@@ -87,6 +94,9 @@ func (f *fixture) restart() {
 		f.locked(func() { f.chats = append(f.chats, chatText(alerts)) })
 		return nil
 	}
+	if f.config != nil {
+		f.Alerter = New(*f.config, f.deps)
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { f.Run(ctx) })
@@ -102,7 +112,11 @@ func (f *fixture) locked(do func()) {
 func (f *fixture) step(t *verdict.Table, now time.Time) {
 	t.Tick(now)
 	for _, node := range nodes {
-		_, targets := t.Assignment(node, spec.ObjectName{Namespace: "default", Name: "shop"})
+		var targets []verdict.AssignedTarget
+		for _, name := range t.AssignedChecks(node) {
+			_, assigned := t.Assignment(node, name)
+			targets = append(targets, assigned...)
+		}
 		for _, g := range targets {
 			a := &spec.CheckAttempt{Time: now, Outcome: f.outcome(node, g.URL), Reason: spec.CheckStatusCode, Message: "got 503"}
 			t.Observe(node, spec.VoteReport{Handle: g.Handle, Vote: a.Outcome.Vote(), Since: now, Attempt: a}, now)
@@ -111,6 +125,16 @@ func (f *fixture) step(t *verdict.Table, now time.Time) {
 }
 
 func (f *fixture) RoundTrip(req *http.Request) (*http.Response, error) {
+	var respond func(*http.Request) int
+	f.locked(func() { respond = f.respond })
+	status := http.StatusOK
+	if respond != nil && req.URL.Host == "hook" {
+		status = respond(req)
+	}
+	response := &http.Response{StatusCode: status, Body: http.NoBody}
+	if status/100 != 2 {
+		return response, nil
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if req.URL.Host == f.broken {
@@ -125,7 +149,7 @@ func (f *fixture) RoundTrip(req *http.Request) (*http.Response, error) {
 		err = json.NewDecoder(req.Body).Decode(&m)
 	}
 	f.requests[req.URL.Host] = append(f.requests[req.URL.Host], m)
-	return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, err
+	return response, err
 }
 
 func (f *fixture) script(all spec.Outcome) {

@@ -63,8 +63,8 @@ func (a *Alerter) writeRecords(ctx context.Context) {
 
 // writeBatch writes some of the changed records, and reports whether it has written any.
 func (a *Alerter) writeBatch(ctx context.Context) bool {
-	a.writing.Lock()
-	defer a.writing.Unlock()
+	a.writing <- struct{}{}
+	defer func() { <-a.writing }()
 	var txn store.Txn
 	var keys []key
 	a.mu.Lock()
