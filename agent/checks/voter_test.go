@@ -259,8 +259,9 @@ func TestFullUpdateInChunksKeepsTheVotesOfLaterChunks(t *testing.T) {
 
 func TestChangedSettingsDiscardTheVote(t *testing.T) {
 	for name, change := range map[string]func(*agentv1.CheckAssignment){
-		"probe":  func(pb *agentv1.CheckAssignment) { pb.Probe.FailureThreshold = 5 },
-		"secret": func(pb *agentv1.CheckAssignment) { pb.Secrets = map[string][]byte{"a/b": {1}} },
+		"probe":   func(pb *agentv1.CheckAssignment) { pb.Probe.FailureThreshold = 5 },
+		"handler": func(pb *agentv1.CheckAssignment) { pb.Targets[0].Url = "tcp://t0:1" },
+		"secret":  func(pb *agentv1.CheckAssignment) { pb.Secrets = map[string][]byte{"a/b": {1}} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -272,6 +273,9 @@ func TestChangedSettingsDiscardTheVote(t *testing.T) {
 				change(changed)
 				f.assign(&agentv1.CheckAssignments{Checks: []*agentv1.CheckAssignment{changed}})
 				f.want(time.Second, "2:Missing:failure")
+				if f.voter.checks["t"].handler != handlerOf(changed) {
+					t.Error("the check keeps its old handler")
+				}
 			})
 		})
 	}
@@ -323,5 +327,30 @@ func TestTrialMakesOneAttemptAndKeepsNothing(t *testing.T) {
 				t.Errorf("trials %+v, attempts %v", f.trials, f.attempts)
 			}
 		})
+	})
+}
+
+func TestStreamEndsWhenTooManyReportsWait(t *testing.T) {
+	ctx, abort := context.WithCancelCause(t.Context())
+	defer abort(nil)
+	v := New(Config{})
+	v.setOutbox(&outbox{abort: abort, reports: make([]spec.VoteReport, maxUnsent)})
+	v.reportLocked(&target{handle: 1}, &spec.CheckAttempt{}, false, false)
+	if ctx.Err() == nil || len(v.out.reports) > maxUnsent {
+		t.Errorf("%d reports wait: %v", len(v.out.reports), ctx.Err())
+	}
+}
+
+func TestNewStreamGetsAllVotesInMessagesThatTheCoordinatorAccepts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const targets = wire.MaxVoteReports + 1
+		f := start(t, MaxInFlight)
+		f.assignAll(assignment("t", targets, 1, true))
+		f.after(5 * time.Second)
+		f.out <- nil
+		f.assignAll(assignment("t", targets, 1, false)) // the same leader assigns the same handles
+		if n := strings.Count(f.after(time.Second), "*"); n != targets {
+			t.Errorf("%d votes were resent, want %d", n, targets)
+		}
 	})
 }

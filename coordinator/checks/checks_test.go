@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
+	"github.com/musterhq/muster/coordinator/store/storetest"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
@@ -37,6 +38,7 @@ type fixture struct {
 	*Checks
 	t          *testing.T
 	store      *memory.Store
+	faults     *storetest.Faults
 	cache      *store.Cache
 	lastLeader time.Time
 	conn       *grpc.ClientConn
@@ -53,8 +55,9 @@ type fixture struct {
 type agent struct {
 	disconnect func()
 	// fixture.mu guards these fields.
-	checks map[string]*agentv1.CheckAssignment
-	err    error
+	checks   map[string]*agentv1.CheckAssignment
+	triggers []uint64
+	err      error
 }
 
 var shop = spec.ObjectName{Namespace: "default", Name: "shop"}
@@ -63,6 +66,7 @@ const shopURL = `http://10.0.0.1/?q="a\b"`
 
 func start(t *testing.T, nodes ...string) *fixture {
 	f := &fixture{t: t, store: memory.New(), agents: map[string]*agent{}, changed: map[spec.ObjectName]bool{}}
+	f.faults = storetest.NewFaults(f.store)
 	f.cache = store.NewCache(f.store, slog.New(slog.DiscardHandler))
 	var wg sync.WaitGroup
 	wg.Go(func() { f.cache.Run(t.Context()) })
@@ -78,7 +82,7 @@ func start(t *testing.T, nodes ...string) *fixture {
 
 func (f *fixture) startCoordinator() {
 	f.Checks = New(Deps{
-		Store: f.store, Cache: f.cache, LastRun: f.lastLeader, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
+		Store: f.faults, Cache: f.cache, LastRun: f.lastLeader, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
 		Register: func(_ context.Context, node string, info *spec.NodeInfo) error {
 			f.put(store.Key{Family: store.NodeInfo, Name: node}, info)
 			return nil
@@ -131,6 +135,7 @@ func (f *fixture) connect(name string, outpost *spec.NodeInfo) *agent {
 		for m, err := stream.Recv(); ; m, err = stream.Recv() {
 			f.locked(func() {
 				a.err, trials = err, append(trials, m.GetTrial().GetCheck().GetTargets()...)
+				a.triggers = append(a.triggers, m.GetTrigger().GetHandles()...)
 				for _, uid := range m.GetAssignments().GetRemoved() {
 					delete(a.checks, uid)
 				}

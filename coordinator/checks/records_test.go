@@ -1,0 +1,181 @@
+package checks
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/storetest"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// inject applies a fault to all writes of the coordinator.
+func (f *fixture) inject(fault storetest.Fault) {
+	f.faults.On(func(storetest.Call) storetest.Fault { return fault })
+}
+
+// restartAfter replaces the coordinator. The agents don't reconnect.
+func (f *fixture) restartAfter(downtime time.Duration) {
+	f.stop()
+	f.lastLeader = time.Now()
+	f.sleep(downtime)
+	f.startCoordinator()
+	f.sleep(time.Second)
+}
+
+func manyTargets(n int) func(*spec.Check) {
+	return func(c *spec.Check) {
+		for i := range n - 1 {
+			c.Spec.Targets = append(c.Spec.Targets, fmt.Sprint("http://10.0.0.1/", i))
+		}
+	}
+}
+
+func TestStoreCatchesUpAfterFailedAndSlowWrites(t *testing.T) {
+	for _, fault := range []storetest.Fault{{Refuse: store.ErrFull}, {Unanswered: true}, {Delay: 5 * time.Second}} {
+		synctest.Test(t, func(t *testing.T) {
+			f := start(t, "n1")
+			during := func(change func()) {
+				f.inject(fault)
+				change()
+				f.sleep(time.Second)
+				f.inject(storetest.Fault{})
+				f.sleep(10 * time.Second)
+			}
+			during(func() {
+				f.apply()
+				f.fail(true)
+			})
+			f.want(spec.CheckDown)
+			during(func() { f.restartAfter(time.Hour) })
+			during(func() { f.put(shopKey, nil) })
+			if gaps := f.cache.View().Lookup(gapsKey); gaps == nil || f.stored() != nil {
+				t.Errorf("%+v: gaps %v, record %v", fault, gaps, f.stored())
+			}
+		})
+	}
+}
+
+func TestFlushAndStopStoreAllTargetsEvenIfTheyFlap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1")
+		f.apply(manyTargets(store.MaxOps + 1))
+		wantAll := func(want spec.CheckVerdict) {
+			t.Helper()
+			synctest.Wait()
+			for record := range store.AllOf[*spec.TargetRecord](f.cache.View(), store.CheckStates) {
+				if last := record.Transitions[len(record.Transitions)-1]; last.Verdict != want || time.Since(last.Time) > 3*time.Second {
+					t.Fatalf("stored %+v, want %s", last, want)
+				}
+			}
+			f.want(want)
+		}
+		for i := range 7 {
+			f.fail(i%2 == 0)
+		}
+		f.Flush(t.Context())
+		wantAll(spec.CheckDown)
+		f.fail(false)
+		f.stop()
+		wantAll(spec.CheckUp)
+	})
+}
+
+func TestEachTargetHasItsOwnRecord(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1")
+		names := []spec.ObjectName{shop, {Namespace: "other", Name: "shop"}, {Namespace: "default", Name: "shop.eu"}}
+		for _, name := range names {
+			check := newCheck(manyTargets(2))
+			check.Meta = spec.Meta{Namespace: name.Namespace, Name: name.Name, UID: name.String()}
+			f.put(store.Key{Family: store.Checks, Namespace: name.Namespace, Name: name.Name}, check)
+		}
+		f.fail(true)
+		f.restartAfter(time.Second)
+		for _, name := range names {
+			owner := CheckOf(recordKey(verdict.TargetID{Check: name, URL: shopURL}))
+			if got := verdict.Summarize(f.Targets(name)); got.Down != 2 || owner != name {
+				t.Errorf("%s: got %+v, in the records of %s", name, got, owner)
+			}
+		}
+		if n := f.cache.View().Len(store.CheckStates); n != 6 {
+			t.Errorf("%d records, want 6", n)
+		}
+	})
+}
+
+func TestGapsAreLongDisjointRecentAndFew(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t)
+		want := func(n int) (gaps []verdict.Gap) {
+			t.Helper()
+			if blob, _, ok := store.Get[*spec.Blob](f.cache.View(), gapsKey); ok {
+				json.Unmarshal(blob.Data, &gaps)
+			}
+			if len(gaps) != n {
+				t.Fatalf("%d gaps, want %d", len(gaps), n)
+			}
+			return gaps
+		}
+		f.restartAfter(time.Hour) // without checks
+		f.apply()
+		f.restartAfter(minGap - time.Second)
+		want(0)
+		f.restartAfter(minGap)
+		f.restartAfter(time.Hour)
+		before := want(2)[1]
+		f.stop()
+		f.lastLeader = before.From.Add(time.Minute)
+		f.startCoordinator()
+		f.sleep(time.Second)
+		if merged := want(2)[1]; !merged.From.Equal(before.From) || !merged.To.After(before.To) {
+			t.Errorf("%v has become %v", before, merged)
+		}
+		for _, c := range []struct{ days, kept int }{{verdict.KeptDays - 1, maxGaps}, {verdict.KeptDays + 1, 1}} {
+			end := time.Now().AddDate(0, 0, -c.days)
+			data, _ := json.Marshal(slices.Repeat([]verdict.Gap{{From: end, To: end}}, maxGaps))
+			f.put(gapsKey, &spec.Blob{Data: data})
+			f.restartAfter(minGap)
+			want(c.kept)
+		}
+	})
+}
+
+func TestStatusOfAnOutpostIsNotStoredAfterTheNodeHasChanged(t *testing.T) {
+	for _, replacement := range []store.Value{nil, &spec.NodeInfo{}} {
+		synctest.Test(t, func(t *testing.T) {
+			f := start(t)
+			f.inject(storetest.Fault{Delay: 5 * time.Second})
+			f.connect("outpost", &spec.NodeInfo{})
+			f.sleep(time.Second)
+			f.put(store.Key{Family: store.NodeInfo, Name: "outpost"}, replacement)
+			f.sleep(time.Minute)
+			if f.cache.View().Len(store.NodeStatus) != 0 {
+				t.Errorf("the node %v has got the status of an outpost", replacement)
+			}
+		})
+	}
+}
+
+func TestEachOfManyOutpostsGetsItsStatusOnceDespiteFailedWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t)
+		f.inject(storetest.Fault{Refuse: store.ErrFull})
+		for i := range store.MaxOps + 1 {
+			f.put(store.Key{Family: store.NodeInfo, Name: fmt.Sprint("outpost", i)}, &spec.NodeInfo{Outpost: true})
+		}
+		f.sleep(2 * outpostGrace)
+		f.inject(storetest.Fault{})
+		f.sleep(time.Second)
+		before := f.cache.View()
+		f.sleep(outpostGrace)
+		if writes := f.cache.View().Revision() - before.Revision(); before.Len(store.NodeStatus) != store.MaxOps+1 || writes > 0 {
+			t.Errorf("%d statuses, and then %d more writes", before.Len(store.NodeStatus), writes)
+		}
+	})
+}

@@ -1,0 +1,386 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// cast makes the nodes n1, n2 and so on vote on a target now. Each has one letter: Pass, Warn, Fail, Timeout (which fails too),
+// Errored, or "-" for no report.
+func (w *world) cast(id TargetID, letters string) {
+	attempts := map[rune]spec.CheckAttempt{
+		'P': {Outcome: spec.OutcomeSuccess},
+		'W': {Outcome: spec.OutcomeWarning, Reason: spec.CheckSlow},
+		'F': {Outcome: spec.OutcomeFailure, Reason: spec.CheckRefused},
+		'T': {Outcome: spec.OutcomeFailure, Reason: spec.CheckTimeout},
+		'E': {Outcome: spec.OutcomeErrored},
+	}
+	for i, letter := range letters {
+		if attempt, ok := attempts[letter]; ok {
+			attempt.Time = w.now
+			report := spec.VoteReport{Handle: w.table.target(id).handle, Vote: attempt.Outcome.Vote(), Since: w.now, Attempt: &attempt}
+			w.table.Observe(fmt.Sprint("n", i+1), report, w.now)
+		}
+	}
+}
+
+// skip lets time pass without attempts.
+func (w *world) skip(d time.Duration) {
+	w.now = w.now.Add(d)
+	w.table.Tick(w.now)
+}
+
+// documented returns what the table in docs/checks.md gives for votes that have held for some minutes.
+func documented(letters string, quorum int) (spec.CheckVerdict, spec.CheckReason) {
+	failing, warning := strings.Count(letters, "F"), strings.Count(letters, "W")
+	passing := strings.Count(letters, "P") + warning
+	switch {
+	case failing >= quorum:
+		return spec.CheckDown, spec.CheckRefused
+	case passing == 0 && failing > 0:
+		return spec.CheckUnknown, spec.CheckUnconfirmed
+	case passing == 0 && strings.Contains(letters, "E"):
+		return spec.CheckUnknown, spec.CheckErrored
+	case passing == 0:
+		return spec.CheckUnknown, spec.CheckNoNodes
+	case failing > 0:
+		return spec.CheckWarning, spec.CheckPartial
+	case 2*warning > passing:
+		return spec.CheckWarning, spec.CheckSlow
+	}
+	return spec.CheckUp, ""
+}
+
+func TestEveryCombinationOfVotesGetsTheDocumentedVerdict(t *testing.T) {
+	var extend func(letters string)
+	extend = func(letters string) {
+		for quorum := range len(letters) + 1 {
+			w := newWorld(t, make([]string, len(letters))...)
+			w.apply("web", 1, func(c *spec.Check) { c.Spec.From = spec.CheckFrom{Nodes: 4, Quorum: int32(quorum)} })
+			for range 6 {
+				w.cast(idOf("web", 0), letters)
+				w.skip(30 * time.Second)
+			}
+			verdict, reason := documented(letters, cmp.Or(quorum, len(letters)/2+1))
+			w.want("web", verdict, reason)
+		}
+		if len(letters) < 4 {
+			for _, letter := range "PWFE-" {
+				extend(letters + string(letter))
+			}
+		}
+	}
+	extend("")
+}
+
+func TestVerdictWaitsOnlyForMissingVotesThatCouldCompleteAQuorum(t *testing.T) {
+	for letters, want := range map[string]spec.CheckVerdict{"EPF": spec.CheckDown, "EEP": spec.CheckDown, "EPP": spec.CheckUp} {
+		w := healthy(t, 1)
+		for range 2 { // each outage gets the whole wait
+			w.cast(idOf("web", 0), "FFF")
+			w.cast(idOf("web", 0), letters)
+			w.skip(Grace - time.Second)
+			if got := w.target("web", 0).Verdict; got != want {
+				t.Errorf("%s: got %s, want %s", letters, got, want)
+			}
+			w.skip(time.Second)
+			w.want("web", spec.CheckUp, "")
+		}
+	}
+}
+
+func TestOutageHasTheMostFrequentReason(t *testing.T) {
+	w := healthy(t, 1)
+	for _, letters := range []string{"TFF", "FTF", "FFT"} {
+		w.cast(idOf("web", 0), letters)
+		w.want("web", spec.CheckDown, spec.CheckRefused)
+	}
+}
+
+func TestVoteExpiresAfterTwoPeriodsAndTheTimeout(t *testing.T) {
+	w := healthy(t, 1)
+	w.cast(idOf("web", 0), "PPP")
+	w.skip(voteLifetime)
+	before := w.target("web", 0).Votes[0]
+	w.skip(time.Second)
+	if after := w.target("web", 0).Votes[0]; before.Vote != spec.VotePass || after.Missing != "no recent attempt" {
+		t.Errorf("got %+v, and then %+v", before, after)
+	}
+}
+
+func TestEachCheckGetsExactlyItsEligibleNodesAfterAnyChange(test *testing.T) {
+	rapid.Check(test, func(t *rapid.T) {
+		w := newWorld(test)
+		nodes := map[string]Node{}
+		anyName := rapid.SampledFrom([]string{"a", "b", "c"})
+		anyLabels := rapid.SampledFrom([]map[string]string{nil, {"site": "x"}, {"site": "y"}})
+		anyURL := rapid.SampledFrom([]string{"https://host/", "tls://host:1"})
+		t.Repeat(map[string]func(*rapid.T){
+			"set node": func(t *rapid.T) {
+				node := Node{
+					Name: anyName.Draw(t, "name"), Labels: anyLabels.Draw(t, "labels"), Outpost: rapid.Bool().Draw(t, "outpost"), Ready: true,
+					Handlers: []spec.CheckHandler{spec.HandlerOf(anyURL.Draw(t, "handler"))},
+				}
+				nodes[node.Name] = node
+				w.table.SetNode(node, w.now)
+			},
+			"remove node": func(t *rapid.T) {
+				name := anyName.Draw(t, "name")
+				delete(nodes, name)
+				w.table.RemoveNode(name)
+			},
+			"set check": func(t *rapid.T) {
+				w.apply(anyName.Draw(t, "name"), 0, func(c *spec.Check) {
+					c.Spec.Targets = []string{anyURL.Draw(t, "target")}
+					c.Spec.From = spec.CheckFrom{NodeSelector: anyLabels.Draw(t, "selector"), SecretsOnOutposts: rapid.Bool().Draw(t, "shared")}
+					c.Spec.Probe.TLS = rapid.SampledFrom([]*spec.CheckTLS{nil, {SecretName: "s"}}).Draw(t, "tls")
+				})
+			},
+			"": func(t *rapid.T) {
+				w.table.Reassign(w.now)
+				for _, c := range w.checks {
+					for _, name := range []string{"a", "b", "c"} {
+						node := nodes[name]
+						trusted := !node.Outpost || c.Spec.Probe.TLS == nil || c.Spec.From.SecretsOnOutposts
+						selected := c.Spec.From.NodeSelector == nil || maps.Equal(c.Spec.From.NodeSelector, node.Labels)
+						want := trusted && selected && slices.Contains(node.Handlers, c.Handler())
+						_, targets := w.table.Assignment(name, c.Key())
+						_, listed := w.table.AssignedChecks(name)[c.UID]
+						tries := slices.Contains(w.table.TrialNodes(c)[c.Spec.Targets[0]], name)
+						if (len(targets) > 0) != want || listed != want || tries != want {
+							t.Fatalf("%+v has %v of %+v (listed %t, in a trial %t)", node, targets, c.Spec, listed, tries)
+						}
+					}
+				}
+			},
+		})
+	})
+}
+
+func TestLostNodeIsReplacedAtOnceAndAnUnreadyOneAfterAWait(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		w := newWorld(t, "", "", "", "")
+		w.apply("web", 1)
+		w.run(time.Minute)
+		name := w.nodesOf("web", 0)[0]
+		w.agents[name].Lost = lost
+		w.setReady(name, false)
+		w.skip(replaceAfter - time.Second)
+		if slices.Contains(w.nodesOf("web", 0), name) == lost {
+			t.Errorf("%s is lost: %t; nodes %v", name, lost, w.nodesOf("web", 0))
+		}
+	}
+}
+
+func TestNewLeaderKnowsThatAZoneWasLostLongAgo(t *testing.T) {
+	w := newWorld(t, "a", "a", "b")
+	w.agents["n3"].Lost = true
+	w.agents["n3"].UnreadySince = w.now.Add(-time.Hour)
+	w.setReady("n3", false)
+	w.apply("web", 1)
+	w.cast(idOf("web", 0), "FF")
+	w.want("web", spec.CheckDown, spec.CheckRefused)
+}
+
+func TestChangedSecretDiscardsTheVotes(t *testing.T) {
+	w := healthy(t, 1)
+	w.table.SetCheck(w.checks["web"], "changed", nil, w.now)
+	w.table.Reassign(w.now)
+	if vote := w.target("web", 0).Votes[0]; vote.Vote != spec.VoteMissing || w.table.Len() != 1 {
+		t.Errorf("got %+v, and %d targets", vote, w.table.Len())
+	}
+}
+
+func TestRecreatedCheckAndRemovedTargetLeaveNothing(t *testing.T) {
+	w := healthy(t, 2)
+	w.apply("web", 1)
+	w.deliver()
+	w.apply("web", 1, func(c *spec.Check) { c.UID = "second" })
+	w.wantVerdicts("web", "[]")
+	if w.stored[idOf("web", 1)] != nil || w.table.Len() != 1 || len(w.table.AssignedChecks("n1")) != 1 {
+		t.Errorf("records %v, %d targets, checks %v", w.stored, w.table.Len(), w.table.AssignedChecks("n1"))
+	}
+}
+
+func TestDependenciesFormChainsWithinTheirNamespace(t *testing.T) {
+	w := newWorld(t, "", "", "")
+	w.apply("uplink", 1)
+	w.apply("db", 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+	w.apply("web", 1, func(c *spec.Check) { c.Spec.DependsOn = "db" })
+	w.apply("foreign", 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" }, func(c *spec.Check) { c.Namespace = "other" })
+	w.failAll()
+	w.run(5 * time.Minute)
+	w.want("web", spec.CheckUnknown, spec.CheckDependency)
+	if got := w.table.Verdicts(); got["Down"] != 2 || got["Unknown"] != 2 {
+		t.Errorf("got %v, want only the uplink and the foreign check Down", got)
+	}
+}
+
+func TestSilentDependencyDelaysAnOutageOnlyForTheGrace(t *testing.T) {
+	w := healthy(t, 1)
+	w.apply("uplink", 1)
+	w.apply("web", 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+	began := w.now
+	w.cast(idOf("web", 0), "FFF")
+	w.skip(Grace - time.Second)
+	w.want("web", spec.CheckUp, "")
+	w.skip(time.Second)
+	if since := w.want("web", spec.CheckDown, spec.CheckRefused).Since; !since.Equal(began) {
+		t.Errorf("Down since %v, want %v", since, began)
+	}
+}
+
+func TestSuspectIsOutvotedOnFiveHostsAndHalfOfItsTargets(t *testing.T) {
+	for _, c := range []struct{ targets, outvoted, suspects int }{{4, 4, 0}, {5, 5, 1}, {12, 6, 1}, {13, 6, 0}} {
+		w := healthy(t, c.targets)
+		for i := range c.outvoted {
+			w.cast(idOf("web", i), "FPP")
+		}
+		w.skip(time.Second)
+		if got := w.table.Suspects(); len(got) != c.suspects {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}
+
+func TestNewSuspectCancelsOnlyRecentOutagesThatNeededIt(t *testing.T) {
+	w := healthy(t, 10)
+	w.cast(idOf("web", 0), "FFP")
+	w.skip(cancelWithin)
+	w.cast(idOf("web", 1), "FFF")
+	w.cast(idOf("web", 2), "FFP")
+	began := w.now
+	for i := 3; i < 10; i++ {
+		w.cast(idOf("web", i), "FPP")
+	}
+	w.skip(time.Second)
+	got := w.verdicts("web", 0) + w.verdicts("web", 1) + w.verdicts("web", 2)
+	if since := w.target("web", 1).Since; got != "[Up Down][Up Down][Up]" || !since.Equal(began) {
+		t.Errorf("got %s; the second is Down since %v, want %v", got, since, began)
+	}
+}
+
+func TestAddressServesWhileAllItsTargetsWereLastSeenUp(t *testing.T) {
+	w := newWorld(t, "")
+	urls := []string{"http://10.0.0.1/a", "http://10.0.0.1/b", "http://[2001:db8::1]/", "http://name/"}
+	w.apply("db", 0, func(c *spec.Check) { c.Spec.Targets = urls })
+	name := w.checks["db"].Key()
+	for step := range strings.SplitSeq("P- false,PW true,EE true,FP false,EP false,PF false", ",") {
+		w.cast(TargetID{name, urls[0]}, step[:1])
+		w.cast(TargetID{name, urls[1]}, step[1:2])
+		w.skip(Grace)
+		if got := fmt.Sprint(w.table.Serving(name)); got != "map[10.0.0.1:"+step[3:]+"]" {
+			t.Errorf("%s: got %s", step, got)
+		}
+	}
+}
+
+func TestEveryChangeIsPublishedAndNoPublishedRecordChanges(t *testing.T) {
+	w := healthy(t, 1)
+	id := idOf("web", 0)
+	visible := func() string {
+		target := w.target("web", 0)
+		return fmt.Sprint(target.Verdict, target.Reason, target.Votes[0].Vote, target.Votes[1].Vote, target.Votes[2].Vote)
+	}
+	random := rand.New(rand.NewPCG(1, 1))
+	for step := range 400 {
+		record := w.table.Record(id)
+		wasStored, wasVisible := fmt.Sprint(record), visible()
+		switch random.IntN(4) {
+		case 0:
+			w.skip(10 * time.Second)
+		case 1:
+			w.table.SetNotified(id, spec.CheckDown, w.now)
+		default:
+			w.cast(id, strings.Repeat("-", random.IntN(3))+string("PWFTE"[random.IntN(5)]))
+		}
+		w.table.History(id, w.now)
+		mustStore, published := w.table.Take().Targets[id]
+		if fmt.Sprint(record) != wasStored {
+			t.Fatalf("step %d has modified a record that a reader holds", step)
+		}
+		changed := fmt.Sprint(w.table.Record(id)) != wasStored
+		if mustStore != changed || published != (changed || visible() != wasVisible) {
+			t.Fatalf("step %d, from %s to %s: published %t, stored %t, changed %t", step, wasVisible, visible(), published, mustStore, changed)
+		}
+	}
+}
+
+func TestOnlyTheFirstNotificationOfTheCurrentVerdictIsRecorded(t *testing.T) {
+	w := healthy(t, 1)
+	w.cast(idOf("web", 0), "FFF")
+	w.table.SetNotified(idOf("web", 0), spec.CheckWarning, w.now.Add(-time.Second))
+	w.table.SetNotified(idOf("web", 0), spec.CheckDown, w.now)
+	w.table.SetNotified(idOf("web", 0), spec.CheckDown, w.now.Add(time.Second))
+	if got := w.table.Record(idOf("web", 0)).Transitions[1].NotifyTime; !got.Equal(w.now) {
+		t.Errorf("got %v, want %v", got, w.now)
+	}
+}
+
+func TestUptimeForgetsAnOutageAfterThirtyDays(t *testing.T) {
+	w := healthy(t, 1)
+	w.cast(idOf("web", 0), "FFF")
+	w.skip(time.Minute)
+	w.cast(idOf("web", 0), "PPP")
+	after := func(d time.Duration) float64 { return *w.table.Target(idOf("web", 0), w.now.Add(d)).Uptime }
+	if after(29*day) == 1 || after(30*day) != 1 {
+		t.Errorf("got %v, and then %v", after(29*day), after(30*day))
+	}
+}
+
+func TestResultsHaveEachAttemptOfTheirTargetOnce(t *testing.T) {
+	w := newWorld(t, "")
+	w.apply("web", 2)
+	for _, letter := range "PPFTP" {
+		w.cast(idOf("web", 0), string(letter))
+		w.cast(idOf("web", 1), "W")
+		w.skip(time.Second)
+	}
+	w.table.Observe("n1", spec.VoteReport{Handle: 1, Vote: spec.VotePass, Attempt: w.target("web", 0).Last, Resent: true}, w.now)
+	var got []spec.CheckReason
+	for _, result := range w.table.Results(idOf("web", 0), 100) {
+		got = append(got, result.Attempt.Reason)
+	}
+	if !slices.Equal(got, []spec.CheckReason{"", "", spec.CheckRefused, spec.CheckTimeout, ""}) {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestSummaryNamesTheOldestOfTheWorstTargetsInAnyOrder(t *testing.T) {
+	at := func(second int64) time.Time { return time.Unix(second, 0) }
+	votes := func(vote spec.Vote, n int64) []spec.NodeVote {
+		return []spec.NodeVote{{Vote: vote, Cause: &spec.CheckAttempt{Duration: time.Duration(n), CertificateExpiry: at(n)}}}
+	}
+	targets := []*spec.CheckTarget{
+		{Verdict: spec.CheckUp, Since: at(9), Uptime: new(1.0), Votes: votes(spec.VotePass, 10)},
+		{Verdict: spec.CheckUnknown, Since: at(1), Votes: votes(spec.VoteMissing, 1)},
+		{Verdict: spec.CheckWarning, Since: at(2), Votes: votes(spec.VoteWarn, 20)},
+		{Verdict: spec.CheckDown, Since: at(3), Target: "oldest", Uptime: new(0.5), Votes: votes(spec.VoteFail, 5)},
+		{Verdict: spec.CheckDown, Since: at(4)},
+	}
+	want := spec.CheckStatus{
+		Verdict: spec.CheckDown, Target: "oldest", Since: at(4), Up: 1, Warning: 1, Down: 2, Unknown: 1, PassingVotes: 2, Votes: 4, Duration: 15,
+		Uptime: new(0.75), CertificateExpiry: at(5),
+	}
+	for i, worst := range targets {
+		if got := Summarize(targets[:i+1]).Verdict; got != worst.Verdict {
+			t.Errorf("got %s, want %s", got, worst.Verdict)
+		}
+	}
+	rapid.Check(t, func(t *rapid.T) {
+		if got := Summarize(rapid.Permutation(targets).Draw(t, "targets")); !reflect.DeepEqual(got, want) {
+			t.Fatalf("got %+v, want %+v", got, want)
+		}
+	})
+}
