@@ -23,6 +23,7 @@ type mutant struct {
 var mutants = slices.Concat(
 	probeAndFenceMutants,
 	coordinatorMutants,
+	checkMutants,
 )
 
 // selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their short tests.
