@@ -175,7 +175,7 @@ func inOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 
 // object is a decoded object of a manifest.
 type object struct {
-	kind            *objectType
+	kind            *kind.Kind
 	source          string
 	namespace, name string
 	value           kind.Message
@@ -240,7 +240,7 @@ func (x object) write(ctx context.Context, c *client, replace bool) outcome {
 
 // checkReplaceable rejects --replace for a pod that has an owner, because the owner would create its own replacement.
 func (x object) checkReplaceable(ctx context.Context, c *client) error {
-	if x.kind != podKind {
+	if x.kind != kind.Pod {
 		return nil
 	}
 	r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
@@ -257,7 +257,7 @@ func (x object) serverDryRun(ctx context.Context, c *client, replace bool) (outc
 	if x.name == "" {
 		return x.dryRunCreate(ctx, c)
 	}
-	_, err := x.kind.get(ctx, c, x.namespace, x.name)
+	_, err := c.get(ctx, x.kind, x.namespace, x.name)
 	switch {
 	case err == nil:
 		r, applied := x.update(ctx, c, true)
@@ -279,13 +279,13 @@ func (x object) serverDryRun(ctx context.Context, c *client, replace bool) (outc
 // dryRunCreate asks the coordinator to simulate the creation of an object. It is used if the object does not exist yet or is
 // being replaced.
 func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
-	if !x.kind.supports(kind.Create) {
+	if x.kind.FullMethod(kind.Create) == "" {
 		return x.update(ctx, c, true)
 	}
 	r, err := x.kind.Call(ctx, c, kind.Create, kind.Request{Object: x.value, ValidateOnly: true})
-	applied, warnings := x.kind.item(r.Object), r.Warnings
+	applied, warnings := newItem(x.kind, r.Object), r.Warnings
 	out := outcome{done: "created", warnings: warnings, err: err}
-	if err != nil || x.kind != podKind {
+	if err != nil || x.kind != kind.Pod {
 		return out, applied
 	}
 	out.node = r.Object.(*musterv1.Pod).GetNode()
@@ -298,9 +298,9 @@ func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 // place returns the node that the scheduler would choose for an existing, unbound pod, or for one replica of a workload. For
 // any other object, it returns "".
 func (x object) place(ctx context.Context, c *client) (node string, err error) {
-	trial := object{kind: podKind}
+	trial := object{kind: kind.Pod}
 	switch w := kind.WorkloadOf(x.value); {
-	case x.kind == podKind:
+	case x.kind == kind.Pod:
 		live, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
 		if err != nil || live.GetPod().GetNode() != "" {
 			return "", err
@@ -333,7 +333,7 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 		return "", nil
 	}
 	r, _ := trial.dryRunCreate(ctx, c)
-	if x.kind != podKind && !x.kind.Scalable() { // one node would mislead: the pods run everywhere, later, or have already run
+	if x.kind != kind.Pod && !x.kind.Scalable() { // one node would mislead: the pods run everywhere, later, or have already run
 		r.node = ""
 	}
 	return r.node, r.err
@@ -360,14 +360,14 @@ func (e *unschedulableError) Error() string {
 // update creates or updates the object, and returns the stored version. If validateOnly is true, nothing is stored.
 func (x object) update(ctx context.Context, c *client, validateOnly bool) (outcome, item) {
 	r, err := x.kind.Call(ctx, c, kind.Update, kind.Request{Object: x.value, AllowMissing: true, ValidateOnly: validateOnly})
-	stored := x.kind.item(r.Object)
+	stored := newItem(x.kind, r.Object)
 	return outcome{done: wire.Text(r.Result), warnings: r.Warnings, generated: stored.name, err: err}, stored
 }
 
 // clientDryRun returns the outcome that a write would have. It sends the object to the coordinator only if the object already
 // exists, to find out whether it has changed.
 func (x object) clientDryRun(ctx context.Context, c *client) outcome {
-	_, err := x.kind.get(ctx, c, x.namespace, x.name)
+	_, err := c.get(ctx, x.kind, x.namespace, x.name)
 	switch {
 	case err == nil:
 		r, _ := x.update(ctx, c, true)
@@ -386,7 +386,7 @@ func (x object) checkServerFields(ctx context.Context, c *client) (warnings []st
 		return nil, nil
 	}
 	var live any
-	i, err := x.kind.get(ctx, c, x.namespace, x.name)
+	i, err := c.get(ctx, x.kind, x.namespace, x.name)
 	switch {
 	case err == nil:
 		if live, err = genericJSON(i.value()); err != nil {

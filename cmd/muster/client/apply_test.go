@@ -15,6 +15,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 )
 
@@ -103,14 +104,14 @@ func TestInOrderKeepsOrderAndStopsEarly(t *testing.T) {
 }
 
 func TestBatchEndsAtNewKindOrRepeatedName(t *testing.T) {
-	x := func(k *objectType, name string) object { return object{kind: k, namespace: "default", name: name} }
+	x := func(k *kind.Kind, name string) object { return object{kind: k, namespace: "default", name: name} }
 	for _, c := range []struct {
 		objects []object
 		want    int
 	}{
-		{[]object{x(podKind, "a")}, 1},
-		{[]object{x(podKind, "a"), x(podKind, "b"), x(podKind, "a")}, 2},
-		{[]object{x(deploymentKind, "a"), x(podKind, "a")}, 1},
+		{[]object{x(kind.Pod, "a")}, 1},
+		{[]object{x(kind.Pod, "a"), x(kind.Pod, "b"), x(kind.Pod, "a")}, 2},
+		{[]object{x(kind.Deployment, "a"), x(kind.Pod, "a")}, 1},
 	} {
 		if got := batchSize(c.objects); got != c.want {
 			t.Errorf("%v: %d, want %d", c.objects, got, c.want)

@@ -38,7 +38,7 @@ dialogues, DNS queries and monitoring plugins, apply a manifest.`,
 			if s.Targets = args[1:]; s.Probe.Period == 0 || s.From.Nodes == 0 { // the API would use its defaults
 				return cli.Usagef("--period and --nodes must not be 0")
 			}
-			x := object{kind: checkKind, namespace: o.namespace, name: args[0]}
+			x := object{kind: kind.Check, namespace: o.namespace, name: args[0]}
 			x.value = kind.Check.ToProto(&spec.Check{Meta: spec.Meta{Namespace: x.namespace, Name: x.name}, Spec: s})
 			if try {
 				return tryCheck(ctx, o, c, x.value.(*musterv1.Check))
@@ -221,7 +221,7 @@ func pauseCommand(o *options) *cobra.Command {
 
 // setPause pauses a check until a time in RFC 3339 format, or resumes it if until is empty.
 func setPause(ctx context.Context, o *options, c *client, name, until string) error {
-	changed, err := editIfChanged(ctx, c, objectRef{checkKind, o.namespace, name}, func(check *musterv1.Check) error {
+	changed, err := editIfChanged(ctx, c, objectRef{kind.Check, o.namespace, name}, func(check *musterv1.Check) error {
 		if check.Meta.Annotations == nil {
 			check.Meta.Annotations = map[string]string{}
 		}
@@ -244,7 +244,7 @@ func setPause(ctx context.Context, o *options, c *client, name, until string) er
 
 // checkName returns NAME for the arguments "check/NAME" and "check NAME", and otherwise "".
 func checkName(args []string) string {
-	if objects, _ := parseObjects(args); len(objects) == 1 && objects[0].kind == checkKind {
+	if objects, _ := parseObjects(args); len(objects) == 1 && objects[0].kind == kind.Check {
 		return objects[0].name
 	}
 	return ""
@@ -267,7 +267,7 @@ func (o *options) alsoForCheck(cmd *cobra.Command, f func(ctx context.Context, c
 			return o.suggestCheck(cmd.Context(), run(cmd, args))
 		}
 		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-			return objectRef{checkKind, o.namespace, name}.wrapNotFound(f(ctx, c, name))
+			return objectRef{kind.Check, o.namespace, name}.wrapNotFound(f(ctx, c, name))
 		})
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
@@ -146,7 +147,7 @@ func TestCustomColumnJoinsAllMatches(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	i := item{kind: podKind, value: func() any { return map[string]any{"a": []any{"x", 1, true}, "b": map[string]any{"k": "<v>"}} }}
+	i := item{kind: kind.Pod, value: func() any { return map[string]any{"a": []any{"x", 1, true}, "b": map[string]any{"k": "<v>"}} }}
 	err = p.one(i)
 	cells := strings.Fields(out.String())
 	if want := []string{"A", "B", "C", "x,1,true", `{"k":"<v>"}`, "<none>"}; err != nil || !slices.Equal(cells, want) {

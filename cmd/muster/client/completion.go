@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/internal/kind"
 )
 
 // completeObjects returns a shell completion function for the arguments "TYPE NAME...", as in "pods web".
@@ -23,7 +25,7 @@ func completeObjects(o *options) cobra.CompletionFunc {
 
 // completeNames returns the names of the objects of one kind, for shell completion. It returns nil if the request fails or takes
 // more than two seconds.
-func (o *options) completeNames(ctx context.Context, k *objectType) []string {
+func (o *options) completeNames(ctx context.Context, k *kind.Kind) []string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	var items []item
@@ -39,12 +41,12 @@ func completePod(o *options) cobra.CompletionFunc {
 		if len(args) > 0 {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
-		return o.completeNames(cmd.Context(), podKind), cobra.ShellCompDirectiveNoFileComp
+		return o.completeNames(cmd.Context(), kind.Pod), cobra.ShellCompDirectiveNoFileComp
 	}
 }
 
 func completeNodes(o *options) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-		return o.completeNames(cmd.Context(), nodeKind), cobra.ShellCompDirectiveNoFileComp
+		return o.completeNames(cmd.Context(), kind.Node), cobra.ShellCompDirectiveNoFileComp
 	}
 }

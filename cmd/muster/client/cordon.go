@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 // cordonCommand returns "muster cordon" or, if unschedulable is false, "muster uncordon".
@@ -34,7 +35,7 @@ func cordonCommand(o *options, unschedulable bool) *cobra.Command {
 }
 
 func setCordon(ctx context.Context, o *options, c *client, name, verb string, unschedulable bool) error {
-	changed, err := editIfChanged(ctx, c, objectRef{nodeKind, "", name}, func(n *musterv1.Node) error {
+	changed, err := editIfChanged(ctx, c, objectRef{kind.Node, "", name}, func(n *musterv1.Node) error {
 		n.Unschedulable = unschedulable
 		return nil
 	})

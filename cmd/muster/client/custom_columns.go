@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 )
@@ -177,9 +178,9 @@ func parseFields(text string) ([]fieldTerm, error) {
 }
 
 // checkFields returns an error if --field-selector uses a field that the kind does not support.
-func checkFields(k *objectType, terms []fieldTerm) error {
+func checkFields(k *kind.Kind, terms []fieldTerm) error {
 	supported := fieldsToSelect
-	if k == podKind {
+	if k == kind.Pod {
 		supported = slices.Concat(fieldsToSelect, podFieldsToSelect)
 	}
 	if len(terms) > 0 && k.ReadOnly {

@@ -81,11 +81,11 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		}
 		for _, n := range named {
 			switch {
-			case !n.kind.supports(kind.Delete):
+			case n.kind.FullMethod(kind.Delete) == "":
 				return cli.Usagef("%s cannot be deleted", n.kind.Plural())
-			case n.kind == coordinatorKind && (n.name == "" || len(named) > 1):
+			case n.kind == kind.Coordinator && (n.name == "" || len(named) > 1):
 				return cli.Usagef("delete one coordinator at a time, by its name")
-			case d.secondCopy && (n.kind != podKind || n.name == ""):
+			case d.secondCopy && (n.kind != kind.Pod || n.name == ""):
 				return cli.Usagef("--allow-second-copy requires pod names")
 			}
 		}
@@ -95,7 +95,7 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 	if err := o.checkSelection("delete", named, d.all); err != nil {
 		return err
 	}
-	if d.force && !slices.ContainsFunc(named, func(n objectName) bool { return n.kind == nodeKind || n.kind == coordinatorKind }) {
+	if d.force && !slices.ContainsFunc(named, func(n objectName) bool { return n.kind == kind.Node || n.kind == kind.Coordinator }) {
 		fmt.Fprintln(o.env.Stderr, "--force changes nothing: use --grace-period=0 to kill immediately, or --allow-second-copy to skip fencing")
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
@@ -132,7 +132,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 		return true
 	})
 	for _, w := range waiting {
-		if d.wait && w.kind != coordinatorKind { // a coordinator is removed when the call returns
+		if d.wait && w.kind != kind.Coordinator { // a coordinator is removed when the call returns
 			if err := waitForDeletion(ctx, c, w.objectRef, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
 					err = fmt.Errorf("%s/%s is still being deleted after --timeout %v: \"muster describe %s %s\" shows what it waits for",
@@ -152,7 +152,7 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		grace = durationpb.New(time.Duration(d.grace) * time.Second)
 	}
 	switch t.kind {
-	case podKind:
+	case kind.Pod:
 		if d.secondCopy {
 			fmt.Fprintf(o.env.Stderr,
 				"--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data\n",
@@ -161,10 +161,10 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		r, err := c.Pods.DeletePod(ctx,
 			&musterv1.DeletePodRequest{Namespace: t.namespace, Name: t.name, Grace: grace, AllowSecondCopy: d.secondCopy})
 		return r.GetPod().GetMeta().GetUid(), err
-	case nodeKind:
+	case kind.Node:
 		_, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.name, Force: d.force})
 		return "", err
-	case coordinatorKind:
+	case kind.Coordinator:
 		_, err := c.Coordinators.DeleteCoordinator(ctx, &musterv1.DeleteCoordinatorRequest{Name: t.name, Force: d.force})
 		return "", err
 	}

@@ -37,7 +37,7 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 		return err
 	}
 	for _, obj := range objects {
-		if obj.kind.ReadOnly || obj.kind == eventKind {
+		if obj.kind.ReadOnly || obj.kind == kind.Event {
 			return cli.Usagef(`describe does not support %s: use "muster get %s -o yaml"`, obj.kind.Plural(), obj.kind.Plural())
 		}
 	}
@@ -61,7 +61,7 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 
 func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 	var d description
-	i, err := t.kind.get(ctx, c, t.namespace, t.name)
+	i, err := c.get(ctx, t.kind, t.namespace, t.name)
 	if err != nil {
 		return "", t.wrapNotFound(err)
 	}

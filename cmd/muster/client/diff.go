@@ -15,6 +15,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 )
 
@@ -99,9 +100,9 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
-	live, err := item{}, x.kind.notFound(x.namespace, x.name)
+	live, err := item{}, &notFoundError{kind: x.kind, namespace: x.namespace, name: x.name}
 	if x.name != "" { // an object with only a generateName is always new
-		live, err = x.kind.get(ctx, c, x.namespace, x.name)
+		live, err = c.get(ctx, x.kind, x.namespace, x.name)
 	}
 	if err != nil && !isCode(err, codes.NotFound) {
 		return outcome{err: err}
@@ -124,7 +125,7 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	if r.err != nil {
 		return r
 	}
-	if x.kind == secretKind {
+	if x.kind == kind.Secret {
 		mask(before, after)
 	}
 	if before != nil {

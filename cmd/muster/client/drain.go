@@ -114,7 +114,7 @@ func (d *drain) cordon(ctx context.Context) error {
 	}
 	r, err := d.c.Nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: d.node})
 	if err != nil {
-		return objectRef{nodeKind, "", d.node}.wrapNotFound(err)
+		return objectRef{kind.Node, "", d.node}.wrapNotFound(err)
 	}
 	done := "cordoned"
 	if r.GetNode().GetUnschedulable() {

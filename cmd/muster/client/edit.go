@@ -24,7 +24,7 @@ const maxEdits = 10
 // callback returns an error, edit returns that error without writing.
 func edit[M kind.Message](ctx context.Context, c *client, t objectRef, change func(M) error) (kind.Response, error) {
 	for try := 1; ; try++ {
-		i, err := t.kind.find(ctx, c, t.namespace, t.name)
+		i, err := c.find(ctx, t.kind, t.namespace, t.name)
 		if err == nil {
 			err = change(i.object.(M))
 		}

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -34,8 +35,8 @@ func reportedIf(failed bool) error {
 // wrapPodNotFound first looks up the pod. Unless the pod is missing, it returns err unchanged.
 func wrapPodNotFound(ctx context.Context, c *client, namespace, name string, err error) error {
 	if reason.Of(err) == reason.NotFound {
-		if _, podErr := podKind.get(ctx, c, namespace, name); reason.Of(podErr) == reason.NotFound {
-			return podKind.notFound(namespace, name)
+		if _, podErr := c.get(ctx, kind.Pod, namespace, name); reason.Of(podErr) == reason.NotFound {
+			return &notFoundError{kind: kind.Pod, namespace: namespace, name: name}
 		}
 	}
 	return err

@@ -63,7 +63,7 @@ type getFlags struct {
 }
 
 // query builds the query for kind k from the flags. It rejects flags that do not apply to k.
-func (o *options) query(k *objectType, g getFlags) (query, error) {
+func (o *options) query(k *kind.Kind, g getFlags) (query, error) {
 	q := query{Request: kind.Request{Namespace: o.namespace, LabelSelector: o.selector, Container: g.container}}
 	if g.failing {
 		q.Verdict = musterv1.ProbeResult_PROBE_RESULT_FAILURE
@@ -71,10 +71,10 @@ func (o *options) query(k *objectType, g getFlags) (query, error) {
 	if o.allNamespaces || !k.Namespaced {
 		q.Namespace = ""
 	}
-	if k != probeKind && (g.failing || g.container != "" || g.kind != "") {
+	if k != kind.Probe && (g.failing || g.container != "" || g.kind != "") {
 		return q, cli.Usagef("--failing, -c and --kind are for probes, not for %s", k.Plural())
 	}
-	if k != eventKind && g.involved != "" {
+	if k != kind.Event && g.involved != "" {
 		return q, cli.Usagef("--for is for events, not for %s", k.Plural())
 	}
 	if o.selector != "" && k.Unlabeled {
@@ -193,8 +193,8 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 			return err
 		}
 		q.Name = obj.name
-		if obj.name != "" && obj.kind.gettable() {
-			i, err := obj.kind.find(ctx, c, q.Namespace, obj.name)
+		if obj.name != "" && gettable(obj.kind) {
+			i, err := c.find(ctx, obj.kind, q.Namespace, obj.name)
 			if _, gone := errors.AsType[*notFoundError](err); gone {
 				if !g.ignoreMissing {
 					fmt.Fprintln(o.env.Stderr, err)
@@ -208,7 +208,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 			ofKind = append(ofKind, i)
 			continue
 		}
-		some, at, err := obj.kind.list(ctx, c, q)
+		some, at, err := c.list(ctx, obj.kind, q)
 		if err != nil {
 			return err
 		}
@@ -223,7 +223,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 			missing = true
 		}
 	}
-	single := len(objects) == 1 && objects[0].name != "" && objects[0].kind.gettable()
+	single := len(objects) == 1 && objects[0].name != "" && gettable(objects[0].kind)
 	if missing && len(items) == 0 {
 		return cli.ErrReported
 	}

@@ -2,6 +2,7 @@ package client
 
 import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/wire"
@@ -60,6 +61,6 @@ func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 		s.GetVersion(), s.GetClusterId(), s.GetLeader(), s.GetRevision(), s.GetNodes(), s.GetPods(), s.GetPodStates(),
 		s.GetProbes(), s.GetCheckTargets(), s.GetFrozen(),
 		s.GetFrozenReason(), s.GetWritable(), display.Millis(s.GetLeaseTtl()), s.GetAddresses(), s.GetWarnings(),
-		valuesOf(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return jsonValue(coordinatorKind.Kind, c) }), s.GetFailuresTolerated(),
+		valuesOf(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return jsonValue(kind.Coordinator, c) }), s.GetFailuresTolerated(),
 	}
 }

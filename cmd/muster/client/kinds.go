@@ -19,7 +19,7 @@ import (
 
 // item is an object prepared for printing.
 type item struct {
-	kind            *objectType
+	kind            *kind.Kind
 	namespace, name string
 	uid             string
 	// id is unique among the items of one kind.
@@ -60,45 +60,24 @@ type change struct {
 	item item
 }
 
-// objectType describes a TYPE argument of a command. It adds the client's operations to a kind.
-type objectType struct{ *kind.Kind }
+// gettable reports whether [Client.Get] works for the kind.
+func gettable(k *kind.Kind) bool { return k.FullMethod(kind.Get) != "" || k == kind.Coordinator }
 
-var kinds = each(kind.Listable(), func(k *kind.Kind) *objectType { return &objectType{k} })
-
-// These are the kinds that some commands treat specially.
-var (
-	podKind, deploymentKind, probeKind = typeOf(kind.Pod), typeOf(kind.Deployment), typeOf(kind.Probe)
-	serviceKind, endpointsKind         = typeOf(kind.Service), typeOf(kind.Endpoints)
-	secretKind, nodeKind, eventKind    = typeOf(kind.Secret), typeOf(kind.Node), typeOf(kind.Event)
-	jobKind, cronJobKind               = typeOf(kind.Job), typeOf(kind.CronJob)
-	checkKind, coordinatorKind         = typeOf(kind.Check), typeOf(kind.Coordinator)
-)
-
-func typeOf(k *kind.Kind) *objectType {
-	return kinds[slices.IndexFunc(kinds, func(t *objectType) bool { return t.Kind == k })]
-}
-
-// supports reports whether the API has the standard method v for the type.
-func (k *objectType) supports(v kind.Verb) bool { return k.FullMethod(v) != "" }
-
-// gettable reports whether objectType.get works for the type.
-func (k *objectType) gettable() bool { return k.supports(kind.Get) || k == coordinatorKind }
-
-// item prepares an API object for printing. If the object is nil, it returns an empty item.
-func (k *objectType) item(m proto.Message) item {
+// newItem prepares an API object for printing. If the object is nil, it returns an empty item.
+func newItem(k *kind.Kind, m proto.Message) item {
 	if m == nil {
 		return item{kind: k}
 	}
 	id := k.ID(m)
-	i := item{kind: k, namespace: id.Namespace, name: id.Name, id: id, cells: k.Row(m), value: func() any { return jsonValue(k.Kind, m) }}
+	i := item{kind: k, namespace: id.Namespace, name: id.Name, id: id, cells: k.Row(m), value: func() any { return jsonValue(k, m) }}
 	if object, ok := m.(kind.Message); ok {
 		i.object, i.uid = object, object.GetMeta().GetUid()
 	}
 	return i
 }
 
-func (k *objectType) request(q query) kind.Request {
-	if k == eventKind { // events are filtered by the object that they are about
+func (q query) request(k *kind.Kind) kind.Request {
+	if k == kind.Event { // events are filtered by the object that they are about
 		if q.Name = q.involved.name; q.involved.kind != nil {
 			q.InvolvedKind = q.involved.kind.Name
 		}
@@ -106,27 +85,33 @@ func (k *objectType) request(q query) kind.Request {
 	return q.Request
 }
 
-func (k *objectType) get(ctx context.Context, c *client, namespace, name string) (item, error) {
-	if k == coordinatorKind { // the API only lists them
-		found, _, err := k.list(ctx, c, query{Request: kind.Request{Name: name}})
+func (c *client) get(ctx context.Context, k *kind.Kind, namespace, name string) (item, error) {
+	if k == kind.Coordinator { // the API only lists them
+		found, _, err := c.list(ctx, k, query{Request: kind.Request{Name: name}})
 		if len(found) == 0 {
-			return item{}, cmp.Or(err, k.notFound("", name))
+			return item{}, cmp.Or[error](err, &notFoundError{kind: k, namespace: "", name: name})
 		}
 		return found[0], nil
 	}
 	r, err := k.Call(ctx, c, kind.Get, kind.Request{Namespace: namespace, Name: name})
-	return k.item(r.Object), err
+	return newItem(k, r.Object), err
 }
 
 // list returns the matching objects in display order, and the revision after which a watch can start.
-func (k *objectType) list(ctx context.Context, c *client, q query) ([]item, int64, error) {
-	objects, revision, err := listAll[proto.Message](ctx, c, k.Kind, k.request(q))
-	// Filter by name here, because the API can't do that for lists of events, nodes and members.
-	return slices.DeleteFunc(each(objects, k.item), func(i item) bool { return q.Name != "" && i.name != q.Name }), revision, err
+func (c *client) list(ctx context.Context, k *kind.Kind, q query) ([]item, int64, error) {
+	objects, revision, err := listAll[proto.Message](ctx, c, k, q.request(k))
+	var items []item
+	for _, m := range objects {
+		// Filter by name here, because the API can't do that for lists of events, nodes and members.
+		if q.Name == "" || k.ID(m).Name == q.Name {
+			items = append(items, newItem(k, m))
+		}
+	}
+	return items, revision, err
 }
 
 // allKinds lists the types that "muster get all" shows.
-var allKinds = []*objectType{podKind, serviceKind, deploymentKind, typeOf(kind.StatefulSet), typeOf(kind.DaemonSet), cronJobKind, jobKind}
+var allKinds = []*kind.Kind{kind.Pod, kind.Service, kind.Deployment, kind.StatefulSet, kind.DaemonSet, kind.CronJob, kind.Job}
 
 // unbuiltKinds lists the Kubernetes types that muster does not support yet. It maps each name of such a type to its plural name.
 var unbuiltKinds = map[string]string{
@@ -135,9 +120,9 @@ var unbuiltKinds = map[string]string{
 }
 
 // kindOf looks up a type by its singular, plural or short name. It ignores case and a group suffix, as in "deployments.apps".
-func kindOf(word string) (*objectType, error) {
+func kindOf(word string) (*kind.Kind, error) {
 	name, _, _ := strings.Cut(strings.ToLower(word), ".")
-	for _, k := range kinds {
+	for _, k := range kind.Listable() {
 		if name == k.Singular() || name == k.Plural() || slices.Contains(k.ShortNames, name) {
 			return k, nil
 		}
@@ -148,11 +133,17 @@ func kindOf(word string) (*objectType, error) {
 	return nil, cli.Usagef("unknown type %q: want one of %s", word, strings.Join(typeNames(), ", "))
 }
 
-func typeNames() []string { return each(kinds, func(k *objectType) string { return k.Plural() }) }
+// typeNames returns the plural names of all kinds.
+func typeNames() (names []string) {
+	for _, k := range kind.Listable() {
+		names = append(names, k.Plural())
+	}
+	return names
+}
 
 // objectName is a parsed TYPE or TYPE/NAME argument. An empty name means all objects of the type.
 type objectName struct {
-	kind *objectType
+	kind *kind.Kind
 	name string
 }
 
@@ -204,19 +195,15 @@ func parseObjects(args []string) ([]objectName, error) {
 }
 
 // find fetches an object. If the object does not exist, it returns a [notFoundError].
-func (k *objectType) find(ctx context.Context, c *client, namespace, name string) (item, error) {
-	i, err := k.get(ctx, c, namespace, name)
+func (c *client) find(ctx context.Context, k *kind.Kind, namespace, name string) (item, error) {
+	i, err := c.get(ctx, k, namespace, name)
 	return i, objectRef{k, namespace, name}.wrapNotFound(err)
 }
 
 // notFoundError is the error for a missing object. Its message suggests how to list the existing ones.
 type notFoundError struct {
-	kind            *objectType
+	kind            *kind.Kind
 	namespace, name string
-}
-
-func (k *objectType) notFound(namespace, name string) error {
-	return &notFoundError{k, namespace, name}
 }
 
 func (e *notFoundError) Error() string {
@@ -256,7 +243,7 @@ func listPods(ctx context.Context, c *client, req kind.Request) ([]*musterv1.Pod
 // podName parses NAME or pod/NAME.
 func podName(word string) (string, error) {
 	obj, err := parsePodOrObject(word)
-	if err == nil && obj.kind != podKind {
+	if err == nil && obj.kind != kind.Pod {
 		err = cli.Usagef("%s: want a pod", word)
 	}
 	return obj.name, err
@@ -265,7 +252,7 @@ func podName(word string) (string, error) {
 // parsePodOrObject parses TYPE/NAME, or NAME for a pod.
 func parsePodOrObject(word string) (objectName, error) {
 	if !strings.Contains(word, "/") {
-		return objectName{podKind, word}, nil
+		return objectName{kind.Pod, word}, nil
 	}
 	objects, err := parseObjects([]string{word})
 	if err != nil {
@@ -276,7 +263,7 @@ func parsePodOrObject(word string) (objectName, error) {
 
 // objectRef identifies an object by kind, namespace and name.
 type objectRef struct {
-	kind            *objectType
+	kind            *kind.Kind
 	namespace, name string
 }
 
@@ -286,7 +273,7 @@ func (t objectRef) String() string { return t.kind.Singular() + "/" + t.name }
 // wrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
 func (t objectRef) wrapNotFound(err error) error {
 	if isCode(err, codes.NotFound) {
-		return t.kind.notFound(t.namespace, t.name)
+		return &notFoundError{kind: t.kind, namespace: t.namespace, name: t.name}
 	}
 	return err
 }

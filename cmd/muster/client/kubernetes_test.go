@@ -162,8 +162,8 @@ func TestGetWarnsOfEnumValuesFromANewerCoordinator(t *testing.T) {
 
 // No cluster-wide kind can be used in a manifest yet, so this test pretends that pods are cluster-wide.
 func TestClusterWideObjectHasNoNamespace(t *testing.T) {
-	podKind.Namespaced = false
-	defer func() { podKind.Namespaced = true }()
+	kind.Pod.Namespaced = false
+	defer func() { kind.Pod.Namespaced = true }()
 	const text = "{apiVersion: v1, kind: Pod, metadata: {name: p, namespace: a}, spec: {containers: [{name: c, command: [x]}]}}"
 	s := newShell(t, newFake())
 	if got := s.runWith(text, "diff", "-n", "b", "-f", "-"); !strings.Contains(got.stdout, "applied/Pod.p\n") {

@@ -140,7 +140,7 @@ func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []
 		}
 	}
 	for _, obj := range objects {
-		if !obj.kind.supports(kind.Update) || obj.kind == endpointsKind {
+		if obj.kind.FullMethod(kind.Update) == "" || obj.kind == kind.Endpoints {
 			return cli.Usagef("%s cannot be %s", obj.kind.Plural(), m.done)
 		}
 	}
@@ -208,7 +208,7 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 			continue
 		}
 		hint := "its owner sets it"
-		if t.kind == nodeKind {
+		if t.kind == kind.Node {
 			hint = "change the agent's --labels"
 		}
 		return fmt.Errorf("%s: %s %s stays %q: %s", ref, m.noun, ch.key, v, hint)

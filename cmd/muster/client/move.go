@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 func moveCommand(o *options) *cobra.Command {
@@ -24,7 +25,7 @@ A pod with restartPolicy Never that may have started does not move. On a lost no
   muster move web --accept-risk   # only if you know that the old instance is dead`,
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
 			if _, err := c.Pods.MovePod(ctx, &musterv1.MovePodRequest{Namespace: o.namespace, Name: name, AcceptRisk: risk}); err != nil {
-				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
+				return objectRef{kind.Pod, o.namespace, name}.wrapNotFound(err)
 			}
 			result := "moving"
 			if r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name}); err == nil && runsOnce(r.GetPod()) {

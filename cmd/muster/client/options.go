@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 // options are the environment and the flag values that most commands share.
@@ -135,11 +136,11 @@ func (o *options) targets(
 }
 
 // list returns the objects of a kind that match -n, -A and -l.
-func (o *options) list(ctx context.Context, c *client, k *objectType) ([]item, error) {
+func (o *options) list(ctx context.Context, c *client, k *kind.Kind) ([]item, error) {
 	q, err := o.query(k, getFlags{})
 	if err != nil {
 		return nil, err
 	}
-	items, _, err := k.list(ctx, c, q)
+	items, _, err := c.list(ctx, k, q)
 	return items, err
 }

@@ -47,7 +47,7 @@ func forwardCommand(o *options) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if k := target.kind; k != podKind && !k.IsWorkload() && k != serviceKind {
+			if k := target.kind; k != kind.Pod && !k.IsWorkload() && k != kind.Service {
 				return cli.Usagef("%s: want a pod, a workload or a service", args[0])
 			}
 			ports, err := parseForwards(args[1:])
@@ -130,7 +130,7 @@ func parseAddresses(words []string) (hosts []string, err error) {
 // resolveForward returns a running pod for t, which names a pod, a workload or a Service. For a Service, it also translates the
 // ports into target ports.
 func (o *options) resolveForward(ctx context.Context, c *client, t objectName, ports []portPair) (*musterv1.Pod, []portPair, error) {
-	i, err := t.kind.find(ctx, c, o.namespace, t.name)
+	i, err := c.find(ctx, t.kind, o.namespace, t.name)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -353,7 +353,7 @@ func (f *forwarder) serve(ctx context.Context, conn *net.TCPConn, port int) {
 		return
 	}
 	if reason.Of(err) == reason.NotFound {
-		f.stop(objectRef{podKind, f.namespace, f.pod}.wrapNotFound(err))
+		f.stop(objectRef{kind.Pod, f.namespace, f.pod}.wrapNotFound(err))
 		return
 	}
 	f.printf(f.env.Stderr, "connection from %s to port %d of pod/%s: %s", from, port, f.pod, cli.Explain(err))

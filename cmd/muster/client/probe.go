@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 )
 
@@ -40,7 +41,7 @@ For a check, the coordinator keeps 20 attempts of each node and target, and stor
 		},
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Pod = o.namespace, name
-			return objectRef{podKind, o.namespace, name}.wrapNotFound(probeHistory(ctx, o, c, req, onlyChanges))
+			return objectRef{kind.Pod, o.namespace, name}.wrapNotFound(probeHistory(ctx, o, c, req, onlyChanges))
 		}),
 	}
 	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error {

@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/probelint"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -107,7 +108,7 @@ func (o *options) lintFiles(ctx context.Context, files []string, opts manifest.O
 func (o *options) lintPods(ctx context.Context, c *client, names []string) error {
 	var all []lintWarning
 	for _, name := range names {
-		t := objectRef{podKind, o.namespace, name}
+		t := objectRef{kind.Pod, o.namespace, name}
 		r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name})
 		if err != nil {
 			return t.wrapNotFound(err)

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -123,7 +124,7 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 // podWithDefaults returns the object as a pod, after applying defaults and validating it. For a workload, the pod is built from
 // the template. For other kinds, it returns an empty pod.
 func (x object) podWithDefaults() (*spec.Pod, error) {
-	if x.kind != podKind && !x.kind.IsWorkload() {
+	if x.kind != kind.Pod && !x.kind.IsWorkload() {
 		return &spec.Pod{}, nil
 	}
 	value, err := x.kind.FromProto(x.value)

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 )
 
@@ -26,7 +27,7 @@ and their number is printed to stderr.`,
 		},
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Pod = o.namespace, name
-			return objectRef{podKind, o.namespace, name}.wrapNotFound(tailProbes(ctx, o, c, req))
+			return objectRef{kind.Pod, o.namespace, name}.wrapNotFound(tailProbes(ctx, o, c, req))
 		}),
 	}
 	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error { return tailCheck(ctx, o, c, name) })

@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 func resumeCommand(o *options) *cobra.Command {
@@ -48,12 +49,12 @@ func resumeRestarts(ctx context.Context, o *options, args []string) error {
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(names, func(n objectName) bool { return n.kind != deploymentKind || n.name == "" }) {
+	if slices.ContainsFunc(names, func(n objectName) bool { return n.kind != kind.Deployment || n.name == "" }) {
 		return cli.Usagef("resume: want deployment/NAME")
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		for _, n := range names {
-			t := objectRef{deploymentKind, o.namespace, n.name}
+			t := objectRef{kind.Deployment, o.namespace, n.name}
 			if _, err := c.Cluster.Resume(ctx, &musterv1.ResumeRequest{Target: t.String(), Namespace: o.namespace}); err != nil {
 				return t.wrapNotFound(err)
 			}

@@ -204,7 +204,7 @@ func rolloutStatus(ctx context.Context, o *options, c *client, t objectRef, watc
 			return false, fmt.Errorf("%s was deleted during the rollout", t)
 		case api.Synced:
 			if printed == "" {
-				return false, t.kind.notFound(t.namespace, t.name)
+				return false, &notFoundError{kind: t.kind, namespace: t.namespace, name: t.name}
 			}
 			return false, nil
 		}
@@ -227,7 +227,7 @@ func rolloutStatus(ctx context.Context, o *options, c *client, t objectRef, watc
 
 func revisionsOf(ctx context.Context, c *client, t objectRef) ([]*musterv1.ControllerRevision, error) {
 	var req proto.Message = &musterv1.ListDeploymentRevisionsRequest{Namespace: t.namespace, Name: t.name}
-	switch t.kind.Kind {
+	switch t.kind {
 	case kind.StatefulSet:
 		req = &musterv1.ListStatefulSetRevisionsRequest{Namespace: t.namespace, Name: t.name}
 	case kind.DaemonSet:

@@ -57,7 +57,7 @@ func scaleCommand(o *options) *cobra.Command {
 func workloadNames(verb string, args []string, accepted func(*kind.Kind) bool, want string) ([]objectName, error) {
 	objects, err := parseObjects(args)
 	for _, obj := range objects {
-		if !accepted(obj.kind.Kind) || obj.name == "" {
+		if !accepted(obj.kind) || obj.name == "" {
 			return nil, cli.Usagef("%s: want %s", verb, want)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -63,7 +64,7 @@ func parseTaints(args []string) (nodes []string, changes []taintChange, err erro
 		return nil, nil, err
 	}
 	for _, obj := range objects {
-		if obj.kind != nodeKind || obj.name == "" {
+		if obj.kind != kind.Node || obj.name == "" {
 			return nil, nil, cli.Usagef("taint: want nodes NAME or node/NAME")
 		}
 		nodes = append(nodes, obj.name)
@@ -106,7 +107,7 @@ func parseTaint(word string) (taintChange, error) {
 
 func setTaints(ctx context.Context, o *options, c *client, name string, changes []taintChange, overwrite bool) error {
 	var done string
-	_, err := edit(ctx, c, objectRef{nodeKind, "", name}, func(n *musterv1.Node) error {
+	_, err := edit(ctx, c, objectRef{kind.Node, "", name}, func(n *musterv1.Node) error {
 		taints, err := wire.TaintsFromProto(n.GetTaints())
 		if err == nil {
 			taints, done, err = changeTaints(taints, changes, overwrite)

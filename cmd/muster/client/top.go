@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -121,7 +122,7 @@ func topPods(ctx context.Context, o *options, c *client, t *topFlags, name strin
 		return err
 	}
 	if name != "" && len(pods) == 0 {
-		if _, err := podKind.find(ctx, c, o.namespace, name); err != nil {
+		if _, err := c.find(ctx, kind.Pod, o.namespace, name); err != nil {
 			return err
 		}
 	}
@@ -130,7 +131,7 @@ func topPods(ctx context.Context, o *options, c *client, t *topFlags, name strin
 		return o.printer.value(listValue(valuesOf(pods, podUsageValue), 0))
 	}
 	if len(pods) == 0 {
-		return o.printNoObjects([]objectName{{kind: podKind}}, getFlags{})
+		return o.printNoObjects([]objectName{{kind: kind.Pod}}, getFlags{})
 	}
 	type row struct {
 		names []string
@@ -180,14 +181,14 @@ func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name stri
 		return err
 	}
 	if name != "" && len(nodes) == 0 {
-		return nodeKind.notFound("", name)
+		return &notFoundError{kind: kind.Node, namespace: "", name: name}
 	}
 	sortUsages(t, nodes, (*musterv1.NodeUsage).GetMachine)
 	if o.output == "json" {
 		return o.printer.value(listValue(valuesOf(nodes, nodeUsageValue), 0))
 	}
 	if len(nodes) == 0 {
-		return o.printNoObjects([]objectName{{kind: nodeKind}}, getFlags{})
+		return o.printNoObjects([]objectName{{kind: kind.Node}}, getFlags{})
 	}
 	rows := [][]string{}
 	for _, n := range nodes {
@@ -229,7 +230,7 @@ func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name str
 		return err
 	}
 	if name != "" && len(probes) == 0 {
-		if _, err := podKind.find(ctx, c, o.namespace, name); err != nil {
+		if _, err := c.find(ctx, kind.Pod, o.namespace, name); err != nil {
 			return err
 		}
 	}
@@ -241,7 +242,7 @@ func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name str
 		return o.printer.value(listValue(valuesOf(probes, probeUsageValue), 0))
 	}
 	if len(probes) == 0 {
-		return o.printNoObjects([]objectName{{kind: probeKind}}, getFlags{})
+		return o.printNoObjects([]objectName{{kind: kind.Probe}}, getFlags{})
 	}
 	header := o.namespacedRow("NAMESPACE", "POD", "CONTAINER", "KIND", "HANDLER", "ATTEMPTS/MIN", "CPU/ATTEMPT", "CPU/MIN", "LIMIT(%)")
 	rows := [][]string{}

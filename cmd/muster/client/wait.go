@@ -158,7 +158,7 @@ func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []stri
 		return err
 	}
 	for _, obj := range objects {
-		if !obj.kind.supports(kind.Watch) || obj.kind.ReadOnly {
+		if obj.kind.FullMethod(kind.Watch) == "" || obj.kind.ReadOnly {
 			return cli.Usagef("cannot wait for %s", obj.kind.Plural())
 		}
 	}
@@ -193,7 +193,7 @@ func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []stri
 
 // waitGroup tracks all objects of one kind that the command waits for. It uses a single watch for them.
 type waitGroup struct {
-	kind  *objectType
+	kind  *kind.Kind
 	query query
 	// any is true while --for=create waits for the first object that matches a selector.
 	any bool
@@ -210,7 +210,7 @@ type waitGroup struct {
 func (o *options) waitGroups(
 	ctx context.Context, c *client, w *waitSpec, objects []objectName,
 ) (groups []*waitGroup, order []objectRef, err error) {
-	byKind := map[*objectType]*waitGroup{}
+	byKind := map[*kind.Kind]*waitGroup{}
 	for _, obj := range objects {
 		q, err := o.query(obj.kind, getFlags{})
 		if err != nil {
@@ -237,7 +237,7 @@ func (o *options) waitGroups(
 			g.any = true
 			continue
 		}
-		items, _, err := obj.kind.list(ctx, c, q)
+		items, _, err := c.list(ctx, obj.kind, q)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -338,7 +338,7 @@ func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 			g.done(t, "deleted", out)
 		default:
 			delete(g.pending, t)
-			g.failed[t] = t.kind.notFound(t.namespace, t.name)
+			g.failed[t] = &notFoundError{kind: t.kind, namespace: t.namespace, name: t.name}
 			out.set(t, "")
 		}
 	}
@@ -359,7 +359,7 @@ func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string
 		switch {
 		case w.created:
 			more = "create it, or wait longer"
-		case t.kind == podKind || t.kind == nodeKind || t.kind.IsWorkload():
+		case t.kind == kind.Pod || t.kind == kind.Node || t.kind.IsWorkload():
 			more = fmt.Sprintf(`see "muster describe %s %s"`, t.kind.Singular(), t.name)
 		}
 		if w.once {

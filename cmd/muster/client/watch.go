@@ -20,7 +20,7 @@ func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *pri
 	if len(objects) > 1 {
 		return cli.Usagef("-w watches one type, or one object")
 	}
-	if !k.supports(kind.Watch) {
+	if k.FullMethod(kind.Watch) == "" {
 		return cli.Usagef("-w: %s cannot be watched; run the command again", k.Plural())
 	}
 	q, err := o.query(k, g)
@@ -28,7 +28,7 @@ func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *pri
 		return err
 	}
 	q.Name = objects[0].name
-	if k == eventKind && q.Name != "" {
+	if k == kind.Event && q.Name != "" {
 		return cli.Usagef("-w: one event cannot be watched: pass --for TYPE/NAME")
 	}
 	if g.order != nil {
@@ -105,9 +105,9 @@ const reconnectTimeout = time.Minute
 // follow watches objects and calls the function handle for each change, and once for the end of the initial list. It stops when
 // that function returns true or an error, or when ctx is canceled. It also fails if the connection is lost before the initial list
 // is complete, or later for reconnectTimeout. A change of the leader does not count as such a loss.
-func follow(ctx context.Context, conn grpc.ClientConnInterface, k *objectType, q query, handle func(change) (done bool, err error)) error {
+func follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q query, handle func(change) (done bool, err error)) error {
 	synced, lost := false, time.Time{}
-	for e, err := range api.Watch[proto.Message](ctx, conn, k.RequestMessage(kind.Watch, k.request(q))) {
+	for e, err := range api.Watch[proto.Message](ctx, conn, k.RequestMessage(kind.Watch, q.request(k))) {
 		if err != nil {
 			return err
 		}
@@ -123,7 +123,7 @@ func follow(ctx context.Context, conn grpc.ClientConnInterface, k *objectType, q
 			}
 			synced = true
 		}
-		if done, err := handle(change{e.Type, k.item(e.Object)}); done || err != nil {
+		if done, err := handle(change{e.Type, newItem(k, e.Object)}); done || err != nil {
 			return err
 		}
 	}

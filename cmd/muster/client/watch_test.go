@@ -14,6 +14,7 @@ import (
 
 	api "github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 // flakyServer serves a number of probe watches. Each has an empty list, and breaks after an hour. Later watches fail at once.
@@ -56,7 +57,7 @@ func TestWatchGivesUpOneMinuteAfterLastContact(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var got []api.EventType
-		err := follow(t.Context(), &flakyServer{watches: 3}, probeKind, query{}, func(ch change) (bool, error) {
+		err := follow(t.Context(), &flakyServer{watches: 3}, kind.Probe, query{}, func(ch change) (bool, error) {
 			got = append(got, ch.what)
 			return false, nil
 		})
@@ -72,7 +73,7 @@ func TestWatchGivesUpOneMinuteAfterLastContact(t *testing.T) {
 func TestWatchFailsAtOnceIfCoordinatorIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		if err := follow(t.Context(), &flakyServer{}, probeKind, query{}, nil); !isCode(err, codes.Unavailable) || time.Since(began) != 0 {
+		if err := follow(t.Context(), &flakyServer{}, kind.Probe, query{}, nil); !isCode(err, codes.Unavailable) || time.Since(began) != 0 {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})
@@ -81,7 +82,7 @@ func TestWatchFailsAtOnceIfCoordinatorIsAway(t *testing.T) {
 func TestWatchBeginsDuringATakeover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		done := func(change) (bool, error) { return true, nil }
-		if err := follow(t.Context(), &flakyServer{takeovers: 2, watches: 1}, probeKind, query{}, done); err != nil {
+		if err := follow(t.Context(), &flakyServer{takeovers: 2, watches: 1}, kind.Probe, query{}, done); err != nil {
 			t.Error(err)
 		}
 	})

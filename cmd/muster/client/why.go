@@ -14,6 +14,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/wire"
@@ -31,7 +32,7 @@ For a workload, such as job/NAME, explain its newest pod that is not ready. For 
 		RunE: o.runOnPodOrWorkload(o.choosePodToExplain, func(ctx context.Context, c *client, name string) error {
 			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: o.namespace, Name: name, Container: container})
 			if err != nil {
-				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
+				return objectRef{kind.Pod, o.namespace, name}.wrapNotFound(err)
 			}
 			return printDiagnosis(o.env.Stdout, o.output, r.GetDiagnosis())
 		}),

@@ -25,7 +25,7 @@ const maxExplained = 10
 func whyCheck(ctx context.Context, o *options, c *client, name string) error {
 	targets, _, err := listAll[*musterv1.CheckTarget](ctx, c, kind.CheckTarget, kind.Request{Namespace: o.namespace, Name: name})
 	if err != nil || len(targets) == 0 {
-		return cmp.Or(err, checkKind.notFound(o.namespace, name))
+		return cmp.Or[error](err, &notFoundError{kind: kind.Check, namespace: o.namespace, name: name})
 	}
 	rank := func(t *musterv1.CheckTarget) int {
 		return slices.Index([]string{"Down", "Warning", "Unknown", "Up"}, display.CheckVerdict(t.GetVerdict()))

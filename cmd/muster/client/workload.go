@@ -113,7 +113,7 @@ func (o *options) runOnPodOrWorkload(
 			return o.runOnPod(f)(cmd, args)
 		}
 		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-			i, err := t.kind.find(ctx, c, o.namespace, t.name)
+			i, err := c.find(ctx, t.kind, o.namespace, t.name)
 			if err != nil {
 				return err
 			}
@@ -163,11 +163,11 @@ func createJobCommand(o *options) *cobra.Command {
 		Example: "  muster create job backup-now --from cronjob/backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			source, err := parsePodOrObject(from)
-			if err != nil || source.kind != cronJobKind || len(args) > 1 {
+			if err != nil || source.kind != kind.CronJob || len(args) > 1 {
 				return cli.Usagef(`want "create job NAME --from cronjob/NAME"; for other Jobs, use "muster apply -f FILE"`)
 			}
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				i, err := cronJobKind.find(ctx, c, o.namespace, source.name)
+				i, err := c.find(ctx, kind.CronJob, o.namespace, source.name)
 				if err != nil {
 					return err
 				}
@@ -176,7 +176,7 @@ func createJobCommand(o *options) *cobra.Command {
 					return err
 				}
 				job := kind.Job.ToProto(cronJob.(*spec.CronJob).NewJob(args[0]))
-				if _, err = jobKind.Call(ctx, c, kind.Create, kind.Request{Object: job}); err == nil {
+				if _, err = kind.Job.Call(ctx, c, kind.Create, kind.Request{Object: job}); err == nil {
 					fmt.Fprintf(o.env.Stdout, "job/%s created\n", args[0])
 				}
 				return err
