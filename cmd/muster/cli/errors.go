@@ -174,3 +174,11 @@ func TransportCause(msg string) string {
 	parts := strings.Split(strings.Trim(msg, `"`), ": ")
 	return strings.Trim(parts[len(parts)-1], `"`)
 }
+
+// ReportedIf returns [ErrReported] if failed is true, and otherwise nil.
+func ReportedIf(failed bool) error {
+	if failed {
+		return ErrReported
+	}
+	return nil
+}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -73,7 +74,7 @@ func runApply(ctx context.Context, o *options, a applyFlags) error {
 			})
 			objects = objects[n:]
 		}
-		return reportedIf(failed || ctx.Err() != nil)
+		return cli.ReportedIf(failed || ctx.Err() != nil)
 	})
 }
 
@@ -227,7 +228,7 @@ func (x object) write(ctx context.Context, c *client, replace bool) outcome {
 	}
 	t := objectRef{x.kind, x.namespace, x.name}
 	uid, err := deleteOne(ctx, nil, c, deleteFlags{}, t)
-	if err != nil && !isCode(err, codes.NotFound) {
+	if err != nil && status.Code(err) != codes.NotFound {
 		return outcome{err: err}
 	}
 	if err := waitForDeletion(ctx, c, t, uid); err != nil {
@@ -270,7 +271,7 @@ func (x object) serverDryRun(ctx context.Context, c *client, replace bool) (outc
 		r, applied = x.dryRunCreate(ctx, c)
 		r.done = "replaced"
 		return r, applied
-	case isCode(err, codes.NotFound):
+	case status.Code(err) == codes.NotFound:
 		return x.dryRunCreate(ctx, c)
 	}
 	return outcome{err: err}, item{}
@@ -372,7 +373,7 @@ func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 	case err == nil:
 		r, _ := x.update(ctx, c, true)
 		return r
-	case isCode(err, codes.NotFound):
+	case status.Code(err) == codes.NotFound:
 		return outcome{done: "created"}
 	}
 	return outcome{err: err}
@@ -392,7 +393,7 @@ func (x object) checkServerFields(ctx context.Context, c *client) (warnings []st
 		if live, err = genericJSON(i.value()); err != nil {
 			return nil, err
 		}
-	case !isCode(err, codes.NotFound):
+	case status.Code(err) != codes.NotFound:
 		return nil, err
 	}
 	var rejected error

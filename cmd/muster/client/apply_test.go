@@ -2,6 +2,8 @@ package client
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -221,5 +223,16 @@ func TestReplaceReportsDeletionAfterTimeout(t *testing.T) {
 	a := s.runWith(strings.Replace(stored, "[serve]", "[other]", 1), "apply", "-f", "-", "--replace", "--timeout", "2s")
 	if a.status != 1 || !strings.Contains(a.stderr, "was not recreated") {
 		t.Errorf("got %+v, want exit 1 and a report of the deletion", a)
+	}
+}
+
+func TestManifestsFromAnUntrustedServerAreRefused(t *testing.T) {
+	server := httptest.NewTLSServer(http.NotFoundHandler())
+	defer server.Close()
+	s := newShell(t, newFake())
+	for _, verb := range []string{"apply", "diff", "delete"} {
+		if a := s.run(verb, "-f", server.URL+"/app.yaml"); a.status == 0 || !strings.Contains(a.stderr, "certificate") {
+			t.Errorf("%s from an untrusted server: exit %d, %q", verb, a.status, a.stderr)
+		}
 	}
 }

@@ -23,7 +23,7 @@ import (
 // firstVerdictWait limits how long "muster create check" waits for a verdict. It is enough for a target that refuses connections.
 const firstVerdictWait = 6 * time.Second
 
-func createCommand(o *options) *cobra.Command {
+func createCheckCommand(o *options) *cobra.Command {
 	s, try := spec.CheckSpec{AlertAfter: new(time.Duration)}, false
 	cmd := &cobra.Command{
 		Use: "check NAME TARGET…", Args: cobra.MinimumNArgs(2), Short: "Probe services from several nodes",
@@ -62,13 +62,7 @@ dialogues, DNS queries and monitoring plugins, apply a manifest.`,
 	f.BoolVar(&try, "try", false, "only make one attempt from each of --nodes nodes; exit with 1 if one fails or none passes")
 	o.configFlags(cmd)
 	o.namespaceFlag(cmd)
-	create := cli.Parent("create", "Create a check, or a Job from a CronJob", cmd, createJobCommand(o))
-	// Users of kubectl try "create -f FILE" and other kinds.
-	create.Args, create.FParseErrWhitelist.UnknownFlags = cobra.ArbitraryArgs, true
-	create.RunE = func(*cobra.Command, []string) error {
-		return cli.Usagef(`want "create check NAME TARGET…"; for other objects, use "muster apply -f FILE"`)
-	}
-	return create
+	return cmd
 }
 
 // firstVerdict polls a new check until all its nodes have voted, and returns its status. After an error or firstVerdictWait, it
@@ -114,7 +108,7 @@ func tryCheck(ctx context.Context, o *options, c *client, check *musterv1.Check)
 	}
 	outcomes := each(r.GetResults(), func(r *musterv1.CheckResult) string { return wire.Text(r.GetAttempt().GetOutcome()) })
 	passed := slices.Contains(outcomes, "success") || slices.Contains(outcomes, "warning")
-	return cmp.Or(printResults(o, r.GetResults()), reportedIf(!passed || slices.Contains(outcomes, "failure")))
+	return cmp.Or(printResults(o, r.GetResults()), cli.ReportedIf(!passed || slices.Contains(outcomes, "failure")))
 }
 
 var resultHeader = []string{"TIME", "NODE", "OUTCOME", "DURATION", "TARGET", "MESSAGE"}
@@ -219,9 +213,14 @@ func pauseCommand(o *options) *cobra.Command {
 	return cmd
 }
 
+// resumeCheck ends the pause of a check.
+func resumeCheck(ctx context.Context, o *options, c *client, name string) error {
+	return setPause(ctx, o, c, name, "")
+}
+
 // setPause pauses a check until a time in RFC 3339 format, or resumes it if until is empty.
 func setPause(ctx context.Context, o *options, c *client, name, until string) error {
-	changed, err := editIfChanged(ctx, c, objectRef{kind.Check, o.namespace, name}, func(check *musterv1.Check) error {
+	changed, err := editIfChanged(ctx, c, o.ref(kind.Check, name), func(check *musterv1.Check) error {
 		if check.Meta.Annotations == nil {
 			check.Meta.Annotations = map[string]string{}
 		}
@@ -251,7 +250,7 @@ func checkName(args []string) string {
 }
 
 // alsoForCheck makes a command call f instead if its arguments name a check.
-func (o *options) alsoForCheck(cmd *cobra.Command, f func(ctx context.Context, c *client, name string) error) {
+func (o *options) alsoForCheck(cmd *cobra.Command, f func(ctx context.Context, o *options, c *client, name string) error) {
 	validate, run := cmd.Args, cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if checkName(args) == "" {
@@ -267,7 +266,7 @@ func (o *options) alsoForCheck(cmd *cobra.Command, f func(ctx context.Context, c
 			return o.suggestCheck(cmd.Context(), run(cmd, args))
 		}
 		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-			return objectRef{kind.Check, o.namespace, name}.wrapNotFound(f(ctx, c, name))
+			return o.ref(kind.Check, name).wrapNotFound(f(ctx, o, c, name))
 		})
 	}
 }

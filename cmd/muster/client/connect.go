@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	api "github.com/musterhq/muster/client"
@@ -35,6 +34,11 @@ func (o *options) connect() (*client, error) {
 		return nil, err
 	}
 	o.namespaceGiven, o.namespace = o.namespace != "", cmp.Or(o.namespace, target.Namespace, "default")
+	return dial(target)
+}
+
+// dial returns a client for the cluster of a context. It does not send a request.
+func dial(target clientconfig.Context) (*client, error) {
 	c, err := api.New(
 		api.Config{
 			Server: target.Server, Coordinators: target.Coordinators, Learned: target.Learned,
@@ -148,6 +152,3 @@ func (s *namedStream) RecvMsg(m any) error {
 	}
 	return &cli.ServerError{Target: s.target, Err: err}
 }
-
-// isCode reports whether err is a gRPC error with the given code.
-func isCode(err error, code codes.Code) bool { return status.Code(err) == code }

@@ -25,7 +25,7 @@ If something can't be translated, the command names it on stderr, prints the res
 		manifests, problems := convert.Files(*from, files, readFile, env.Getenv)
 		_, err := fmt.Fprint(env.Stdout, manifests)
 		fmt.Fprint(env.Stderr, problems)
-		return cmp.Or(err, reportedIf(problems != ""))
+		return cmp.Or(err, cli.ReportedIf(problems != ""))
 	}
 	return cmd
 }

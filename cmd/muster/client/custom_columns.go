@@ -102,9 +102,10 @@ func scalarText(v any) string {
 	return strings.TrimSpace(b.String())
 }
 
-// sortItems sorts items by the value at path. Numbers and times are compared by value, and other types as text.
+// sortItems sorts items of one kind by the value at path. Numbers and times are compared by value, and other types as text.
 // Items without a value come first.
 func sortItems(items []item, path *jsonPath) error {
+	keys := map[kind.ID]any{}
 	for n := range items {
 		object, err := genericJSON(items[n].value())
 		if err != nil {
@@ -115,10 +116,10 @@ func sortItems(items []item, path *jsonPath) error {
 			return fmt.Errorf("--sort-by: %s: %w", items[n].ref(), err)
 		}
 		if len(found) > 0 {
-			items[n].sortKey = found[0]
+			keys[items[n].id] = found[0]
 		}
 	}
-	slices.SortStableFunc(items, func(a, b item) int { return compareValues(a.sortKey, b.sortKey) })
+	slices.SortStableFunc(items, func(a, b item) int { return compareValues(keys[a.id], keys[b.id]) })
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	api "github.com/musterhq/muster/client"
@@ -103,7 +104,7 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		if err != nil {
 			return err
 		}
-		return cmp.Or(deleteAll(ctx, o, c, d, targets), reportedIf(bad))
+		return cmp.Or(deleteAll(ctx, o, c, d, targets), cli.ReportedIf(bad))
 	})
 }
 
@@ -125,7 +126,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 	}, func(_ int, r deletion) bool {
 		if r.err == nil {
 			waiting = append(waiting, r)
-		} else if !d.ignoreMissing || !isCode(r.err, codes.NotFound) {
+		} else if !d.ignoreMissing || status.Code(r.err) != codes.NotFound {
 			fmt.Fprintln(o.env.Stderr, cli.Explain(r.wrapNotFound(r.err)))
 			failed = true
 		}
@@ -143,7 +144,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 		}
 		fmt.Fprintf(o.env.Stdout, "%s/%s deleted\n", w.kind.Singular(), w.name)
 	}
-	return reportedIf(failed)
+	return cli.ReportedIf(failed)
 }
 
 func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t objectRef) (uid string, err error) {
@@ -183,7 +184,7 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 	for _, p := range pods {
 		_, err := c.Pods.DeletePod(ctx,
 			&musterv1.DeletePodRequest{Namespace: t.namespace, Name: p.GetMeta().GetName(), Uid: p.GetMeta().GetUid(), Grace: grace})
-		if err != nil && !isCode(err, codes.NotFound) {
+		if err != nil && status.Code(err) != codes.NotFound {
 			return uid, err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -74,7 +75,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		d.pod(object, probes)
 		if object.GetNode() == "" && object.GetMeta().GetDeleteTime() == nil {
 			fits, err := c.Placement.ExplainPod(ctx, &musterv1.ExplainPodRequest{Namespace: t.namespace, Name: t.name})
-			if err != nil && !isCode(err, codes.NotFound) {
+			if err != nil && status.Code(err) != codes.NotFound {
 				return "", err
 			}
 			d.fits(fits.GetNodes())
@@ -95,7 +96,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		d.node(object, pods, late)
 	case *musterv1.Service:
 		e, err := c.Endpoints.GetEndpoints(ctx, &musterv1.GetEndpointsRequest{Namespace: t.namespace, Name: t.name})
-		if err != nil && !isCode(err, codes.NotFound) {
+		if err != nil && status.Code(err) != codes.NotFound {
 			return "", err
 		}
 		d.service(object, e.GetEndpoints())
@@ -154,6 +155,13 @@ func probeStates(ctx context.Context, c *client, t objectRef) (map[string]*muste
 		by[p.GetContainer()+"/"+display.ProbeKind(p.GetKind())] = p
 	}
 	return by, err
+}
+
+// describeTemplate returns the description of a pod template.
+func describeTemplate(t *musterv1.PodTemplate) string {
+	var d description
+	d.template(t)
+	return d.b.String()
 }
 
 // description builds the output of "muster describe".

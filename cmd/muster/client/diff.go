@@ -12,6 +12,7 @@ import (
 	"github.com/rogpeppe/go-internal/diff"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -104,7 +105,7 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	if x.name != "" { // an object with only a generateName is always new
 		live, err = c.get(ctx, x.kind, x.namespace, x.name)
 	}
-	if err != nil && !isCode(err, codes.NotFound) {
+	if err != nil && status.Code(err) != codes.NotFound {
 		return outcome{err: err}
 	}
 	r, applied := x.serverDryRun(ctx, c, replace)

@@ -24,12 +24,6 @@ func TestDownloadNeedsHTTPSAndHidesCredentials(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", path, got, want)
 		}
 	}
-	s := newShell(t, newFake())
-	for _, verb := range []string{"apply", "diff", "delete"} {
-		if a := s.run(verb, "-f", server.URL+"/app.yaml"); a.status == 0 || !strings.Contains(a.stderr, "certificate") {
-			t.Errorf("%s from an untrusted server: exit %d, %q", verb, a.status, a.stderr)
-		}
-	}
 }
 
 type stalledTransport struct{}

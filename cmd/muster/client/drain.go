@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -147,7 +148,7 @@ func (d *drain) run(ctx context.Context) error {
 		now, err := d.evictAll(ctx)
 		if err == nil {
 			last = now
-		} else if ctx.Err() != nil || !isCode(err, codes.Unavailable) || d.flags.dryRun != "none" {
+		} else if ctx.Err() != nil || status.Code(err) != codes.Unavailable || d.flags.dryRun != "none" {
 			return d.timedOut(ctx, last, err)
 		}
 		switch {
@@ -172,7 +173,7 @@ func (d *drain) run(ctx context.Context) error {
 // timedOut prints the remaining pods if --timeout has expired. Otherwise it returns err. A DeadlineExceeded error from the server
 // also counts as a timeout, because it may arrive just before ctx expires.
 func (d *drain) timedOut(ctx context.Context, l remaining, err error) error {
-	if d.o.timeout > 0 && (isCode(err, codes.DeadlineExceeded) || errors.Is(context.Cause(ctx), context.DeadlineExceeded)) {
+	if d.o.timeout > 0 && (status.Code(err) == codes.DeadlineExceeded || errors.Is(context.Cause(ctx), context.DeadlineExceeded)) {
 		return d.report(l, fmt.Sprintf("after --timeout %v", d.o.timeout))
 	}
 	return err
@@ -293,7 +294,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	case err == nil:
 		d.markLeaving(p, r.GetEviction(), l)
 		return nil
-	case isCode(err, codes.NotFound): // the pod left after it was listed
+	case status.Code(err) == codes.NotFound: // the pod left after it was listed
 		d.markGone(m.GetUid())
 		return nil
 	case why == reason.Finished: // the pod finished after it was listed, so it stays
@@ -303,7 +304,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 		return nil
 	case why == reason.DisruptionBudget:
 		l.refused[name] = err.Error()
-	case isCode(err, codes.FailedPrecondition):
+	case status.Code(err) == codes.FailedPrecondition:
 		l.stuck[name] = "pod " + name + " (the reason is above)"
 	default:
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/kind"
@@ -20,15 +21,7 @@ func isImmutableError(err error) bool {
 			return false
 		}
 	}
-	return isCode(err, codes.InvalidArgument) && len(violations) > 0
-}
-
-// reportedIf returns [cli.ErrReported] if failed is true, and otherwise nil.
-func reportedIf(failed bool) error {
-	if failed {
-		return cli.ErrReported
-	}
-	return nil
+	return status.Code(err) == codes.InvalidArgument && len(violations) > 0
 }
 
 // wrapPodNotFound replaces a NotFound error with one that names the pod. NotFound can also mean that only a container is missing, so

@@ -63,13 +63,11 @@ type getFlags struct {
 }
 
 // query builds the query for kind k from the flags. It rejects flags that do not apply to k.
-func (o *options) query(k *kind.Kind, g getFlags) (query, error) {
-	q := query{Request: kind.Request{Namespace: o.namespace, LabelSelector: o.selector, Container: g.container}}
+func (g *getFlags) query(o *options, k *kind.Kind) (query, error) {
+	q, err := o.query(k)
+	q.Container = g.container
 	if g.failing {
 		q.Verdict = musterv1.ProbeResult_PROBE_RESULT_FAILURE
-	}
-	if o.allNamespaces || !k.Namespaced {
-		q.Namespace = ""
 	}
 	if k != kind.Probe && (g.failing || g.container != "" || g.kind != "") {
 		return q, cli.Usagef("--failing, -c and --kind are for probes, not for %s", k.Plural())
@@ -77,10 +75,9 @@ func (o *options) query(k *kind.Kind, g getFlags) (query, error) {
 	if k != kind.Event && g.involved != "" {
 		return q, cli.Usagef("--for is for events, not for %s", k.Plural())
 	}
-	if o.selector != "" && k.Unlabeled {
-		return q, cli.Usagef("-l: %s have no labels", k.Plural())
+	if err != nil {
+		return q, err
 	}
-	var err error
 	if q.ProbeKind, err = parseProbeKind(g.kind); err != nil {
 		return q, err
 	}
@@ -188,7 +185,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 				return err
 			}
 		}
-		q, err := o.query(obj.kind, g)
+		q, err := g.query(o, obj.kind)
 		if err != nil {
 			return err
 		}
@@ -236,7 +233,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 	if len(items) == 0 && single { // do not print an empty list for a missing object
 		return nil
 	}
-	return cmp.Or(p.list(items, revision, single), reportedIf(missing))
+	return cmp.Or(p.list(items, revision, single), cli.ReportedIf(missing))
 }
 
 // printNoObjects prints a message such as "no pods in namespace …" to stderr.
@@ -251,10 +248,5 @@ func (o *options) printNoObjects(objects []objectName, g getFlags) error {
 	if g.failing {
 		what = "failing " + what
 	}
-	where := ""
-	if k.Namespaced && !o.allNamespaces {
-		where = fmt.Sprintf(" in namespace %q (-A shows all)", o.namespace)
-	}
-	_, err := fmt.Fprintf(o.env.Stderr, "no %s%s\n", what, where)
-	return err
+	return o.printNone(k, what)
 }

@@ -193,7 +193,7 @@ func (r *imageRun) finish() (err error) {
 			fmt.Fprintln(r.env.Stdout, name)
 		}
 	case !r.printer.isTable():
-		err = r.printer.value(listValue(valuesOf(r.results, nodeImage.value), 0))
+		err = r.printer.value(listOf(r.results, nodeImage.value))
 	}
 	if r.failed {
 		return cmp.Or(err, cli.ErrReported)

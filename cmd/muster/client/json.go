@@ -61,6 +61,7 @@ func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 		s.GetVersion(), s.GetClusterId(), s.GetLeader(), s.GetRevision(), s.GetNodes(), s.GetPods(), s.GetPodStates(),
 		s.GetProbes(), s.GetCheckTargets(), s.GetFrozen(),
 		s.GetFrozenReason(), s.GetWritable(), display.Millis(s.GetLeaseTtl()), s.GetAddresses(), s.GetWarnings(),
-		valuesOf(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return jsonValue(kind.Coordinator, c) }), s.GetFailuresTolerated(),
+		append([]any{}, each(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return jsonValue(kind.Coordinator, c) })...),
+		s.GetFailuresTolerated(),
 	}
 }

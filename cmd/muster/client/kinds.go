@@ -30,8 +30,6 @@ type item struct {
 	cells []string
 	// value returns the object as "-o json" prints it.
 	value func() any
-	// sortKey is the value that --sort-by selects. sortItems sets it.
-	sortKey any
 }
 
 // ref returns TYPE/NAME, such as "pod/web".
@@ -272,7 +270,7 @@ func (t objectRef) String() string { return t.kind.Singular() + "/" + t.name }
 
 // wrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
 func (t objectRef) wrapNotFound(err error) error {
-	if isCode(err, codes.NotFound) {
+	if status.Code(err) == codes.NotFound {
 		return &notFoundError{kind: t.kind, namespace: t.namespace, name: t.name}
 	}
 	return err

@@ -159,7 +159,7 @@ func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []
 				}
 			}
 		}
-		return reportedIf(bad)
+		return cli.ReportedIf(bad)
 	})
 }
 

@@ -25,7 +25,7 @@ A pod with restartPolicy Never that may have started does not move. On a lost no
   muster move web --accept-risk   # only if you know that the old instance is dead`,
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
 			if _, err := c.Pods.MovePod(ctx, &musterv1.MovePodRequest{Namespace: o.namespace, Name: name, AcceptRisk: risk}); err != nil {
-				return objectRef{kind.Pod, o.namespace, name}.wrapNotFound(err)
+				return o.ref(kind.Pod, name).wrapNotFound(err)
 			}
 			result := "moving"
 			if r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name}); err == nil && runsOnce(r.GetPod()) {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -116,7 +117,7 @@ func (o *options) targets(
 	}
 	for _, obj := range objects {
 		if obj.name != "" {
-			targets = append(targets, objectRef{obj.kind, o.namespace, obj.name})
+			targets = append(targets, o.ref(obj.kind, obj.name))
 			continue
 		}
 		items, err := o.list(ctx, c, obj.kind)
@@ -124,7 +125,7 @@ func (o *options) targets(
 			return nil, false, err
 		}
 		if len(items) == 0 {
-			if err := o.printNoObjects([]objectName{obj}, getFlags{}); err != nil {
+			if err := o.printNone(obj.kind, obj.kind.Plural()); err != nil {
 				return nil, false, err
 			}
 		}
@@ -137,10 +138,36 @@ func (o *options) targets(
 
 // list returns the objects of a kind that match -n, -A and -l.
 func (o *options) list(ctx context.Context, c *client, k *kind.Kind) ([]item, error) {
-	q, err := o.query(k, getFlags{})
+	q, err := o.query(k)
 	if err != nil {
 		return nil, err
 	}
 	items, _, err := c.list(ctx, k, q)
 	return items, err
+}
+
+// query returns the query for the objects of a kind that match -n, -A and -l.
+func (o *options) query(k *kind.Kind) (query, error) {
+	q := query{Request: kind.Request{LabelSelector: o.selector}}
+	if k.Namespaced && !o.allNamespaces {
+		q.Namespace = o.namespace
+	}
+	if o.selector != "" && k.Unlabeled {
+		return q, cli.Usagef("-l: %s have no labels", k.Plural())
+	}
+	return q, nil
+}
+
+// printNone prints a message such as "no pods in namespace …" to stderr. what names the missing objects, which are of kind k.
+func (o *options) printNone(k *kind.Kind, what string) error {
+	if k.Namespaced && !o.allNamespaces {
+		what += fmt.Sprintf(" in namespace %q (-A shows all)", o.namespace)
+	}
+	_, err := fmt.Fprintln(o.env.Stderr, "no", what)
+	return err
+}
+
+// ref returns a reference to an object in the selected namespace.
+func (o *options) ref(k *kind.Kind, name string) objectRef {
+	return objectRef{kind: k, namespace: o.namespace, name: name}
 }

@@ -142,29 +142,23 @@ func (o *options) resolveForward(ctx context.Context, c *client, t objectName, p
 		pod, err := bestPod(t, pods, runningPod)
 		return pod, ports, err
 	}
-	if object, ok := i.object.(*musterv1.Service); ok {
-		selector := object.GetSpec().GetSelector()
+	if service, ok := i.object.(*musterv1.Service); ok {
+		selector := service.GetSpec().GetSelector()
 		if len(selector) == 0 {
 			return nil, nil, fmt.Errorf("service/%s has no selector: specify a pod instead", t.name)
 		}
-		if ports, err = targetPorts(object, ports); err != nil {
+		if ports, err = targetPorts(service, ports); err != nil {
 			return nil, nil, err
 		}
-		pod, err := o.pickPod(ctx, c, t, strings.Join(display.Labels(selector), ","), func(*musterv1.Pod) bool { return true })
+		pods, _, err := listPods(ctx, c, kind.Request{Namespace: o.namespace, LabelSelector: strings.Join(display.Labels(selector), ",")})
+		if err != nil {
+			return nil, nil, err
+		}
+		pod, err := bestPod(t, pods, runningPod)
 		return pod, ports, err
 	}
 	pod := i.object.(*musterv1.Pod)
 	return pod, ports, checkRunning(pod)
-}
-
-// pickPod returns a running pod of a Service. It prefers a ready pod.
-func (o *options) pickPod(ctx context.Context, c *client, t objectName, selector string,
-	selected func(*musterv1.Pod) bool) (best *musterv1.Pod, err error) {
-	pods, _, err := listPods(ctx, c, kind.Request{Namespace: o.namespace, LabelSelector: selector})
-	if err != nil {
-		return nil, err
-	}
-	return bestPod(t, slices.DeleteFunc(pods, func(p *musterv1.Pod) bool { return !selected(p) }), runningPod)
 }
 
 // targetPorts replaces each Service port with its target port.

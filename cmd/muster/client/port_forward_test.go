@@ -164,7 +164,7 @@ func TestPortForwardLimitsConnections(t *testing.T) {
 	defer stop()
 	open := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 80\n`)[1]
 	var conns []net.Conn
-	for range maxForwarded + 1 {
+	for range 101 {
 		conn, err := net.Dial("tcp", open)
 		if err != nil {
 			t.Fatal(err)

@@ -102,7 +102,7 @@ func (p *printer) list(items []item, revision int64, bare bool) error {
 	case bare && len(items) == 1:
 		return p.value(p.valueOf(items[0]))
 	}
-	return p.value(listValue(valuesOf(items, p.valueOf), revision))
+	return p.value(listValue(each(items, p.valueOf), revision))
 }
 
 // valueOf returns the value that "-o json" prints for an item. Enum values that this client does not know are replaced with
@@ -116,13 +116,16 @@ func (p *printer) valueOf(i item) any {
 }
 
 // listValue wraps values in a Kubernetes List.
-func listValue(values []any, revision int64) any {
+func listValue[V any](values []V, revision int64) any {
 	meta := map[string]any{"resourceVersion": ""}
 	if revision != 0 {
 		meta["resourceVersion"] = strconv.FormatInt(revision, 10)
 	}
-	return map[string]any{"apiVersion": "v1", "kind": "List", "metadata": meta, "items": values}
+	return map[string]any{"apiVersion": "v1", "kind": "List", "metadata": meta, "items": append([]V{}, values...)}
 }
+
+// listOf converts each element with value, and wraps the results in a Kubernetes List.
+func listOf[T, V any](all []T, value func(T) V) any { return listValue(each(all, value), 0) }
 
 // one prints a single item that a watch has delivered.
 func (p *printer) one(i item) error { return p.list([]item{i}, 0, true) }

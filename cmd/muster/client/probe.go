@@ -41,10 +41,10 @@ For a check, the coordinator keeps 20 attempts of each node and target, and stor
 		},
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Pod = o.namespace, name
-			return objectRef{kind.Pod, o.namespace, name}.wrapNotFound(probeHistory(ctx, o, c, req, onlyChanges))
+			return o.ref(kind.Pod, name).wrapNotFound(probeHistory(ctx, o, c, req, onlyChanges))
 		}),
 	}
-	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error {
+	o.alsoForCheck(cmd, func(ctx context.Context, o *options, c *client, name string) error {
 		return checkHistory(ctx, o, c, name, min(cmp.Or(req.Limit, 100), 2000), onlyChanges)
 	})
 	probeFilterFlags(cmd, &req.Container, &kindWord)

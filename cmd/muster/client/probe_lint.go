@@ -102,13 +102,13 @@ func (o *options) lintFiles(ctx context.Context, files []string, opts manifest.O
 		}
 		all = append(all, lintWarnings(x.ref(), x.lint())...)
 	}
-	return cmp.Or(o.printLint(all), reportedIf(bad))
+	return cmp.Or(o.printLint(all), cli.ReportedIf(bad))
 }
 
 func (o *options) lintPods(ctx context.Context, c *client, names []string) error {
 	var all []lintWarning
 	for _, name := range names {
-		t := objectRef{kind.Pod, o.namespace, name}
+		t := o.ref(kind.Pod, name)
 		r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name})
 		if err != nil {
 			return t.wrapNotFound(err)

@@ -30,7 +30,7 @@ func TestEachBadExampleTriggersItsRule(t *testing.T) {
 			}
 			continue
 		}
-		var u lintWarning
+		var u struct{ Object, Path, Container, Rule string }
 		if err := json.Unmarshal([]byte(got.stdout), &u); err != nil || got.status != 1 {
 			t.Errorf("%s: exit %d, %q, %q: %v", f, got.status, got.stdout, got.stderr, err)
 			continue

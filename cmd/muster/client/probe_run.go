@@ -132,8 +132,12 @@ func (x object) podWithDefaults() (*spec.Pod, error) {
 		return nil, err
 	}
 	// Hosts are restricted to protect agents. That is not needed here, because these probes run on the user's machine.
-	if _, wrong := spec.SplitWarnings(x.kind.Admit(value, manifest.AnyHost)); len(wrong) > 0 {
-		return nil, errors.New(strings.Join(each(wrong, func(f spec.FieldError) string { return excerpt.OneLine(f.String()) }), "\n"))
+	_, wrong := spec.SplitWarnings(x.kind.Admit(value, manifest.AnyHost))
+	for _, f := range wrong {
+		err = errors.Join(err, errors.New(excerpt.OneLine(f.String())))
+	}
+	if err != nil {
+		return nil, err
 	}
 	if w, ok := value.(spec.Workload); ok {
 		m, t := w.ObjectMeta(), w.Template()

@@ -27,10 +27,10 @@ and their number is printed to stderr.`,
 		},
 		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
 			req.Namespace, req.Pod = o.namespace, name
-			return objectRef{kind.Pod, o.namespace, name}.wrapNotFound(tailProbes(ctx, o, c, req))
+			return o.ref(kind.Pod, name).wrapNotFound(tailProbes(ctx, o, c, req))
 		}),
 	}
-	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error { return tailCheck(ctx, o, c, name) })
+	o.alsoForCheck(cmd, tailCheck)
 	probeFilterFlags(cmd, &req.Container, &kindWord)
 	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json")

@@ -38,7 +38,7 @@ With a check, end its pause.`,
 			})
 		},
 	}
-	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error { return setPause(ctx, o, c, name, "") })
+	o.alsoForCheck(cmd, resumeCheck)
 	o.objectFlags(cmd, completeObjects(o))
 	return cmd
 }
@@ -54,7 +54,7 @@ func resumeRestarts(ctx context.Context, o *options, args []string) error {
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		for _, n := range names {
-			t := objectRef{kind.Deployment, o.namespace, n.name}
+			t := o.ref(kind.Deployment, n.name)
 			if _, err := c.Cluster.Resume(ctx, &musterv1.ResumeRequest{Target: t.String(), Namespace: o.namespace}); err != nil {
 				return t.wrapNotFound(err)
 			}

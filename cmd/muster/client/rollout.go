@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -31,7 +30,7 @@ func rolloutCommand(o *options) *cobra.Command {
 					return err
 				}
 				for _, w := range names {
-					t := objectRef{w.kind, o.namespace, w.name}
+					t := o.ref(w.kind, w.name)
 					if err := o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return run(ctx, c, t) }); err != nil {
 						return err
 					}
@@ -261,10 +260,7 @@ func rolloutHistory(ctx context.Context, o *options, c *client, t objectRef, num
 		if err != nil {
 			return err
 		}
-		var d description
-		fmt.Fprintf(&d.b, "%s with revision #%d\n", t, number)
-		d.template(r.GetTemplate())
-		_, err = io.WriteString(o.env.Stdout, d.b.String())
+		_, err = fmt.Fprintf(o.env.Stdout, "%s with revision #%d\n%s", t, number, describeTemplate(r.GetTemplate()))
 		return err
 	}
 	fmt.Fprintln(o.env.Stdout, t)

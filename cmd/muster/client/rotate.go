@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -58,7 +59,7 @@ func (o *options) awaitRotation(ctx context.Context, c *client, done string) err
 		r, err := c.Credentials.GetRotation(ctx, &musterv1.GetRotationRequest{})
 		now := waiting
 		switch {
-		case isCode(err, codes.Unavailable): // the coordinators restart
+		case status.Code(err) == codes.Unavailable: // the coordinators restart
 		case err != nil:
 			return err
 		case len(r.GetPendingCoordinators()) > 0:

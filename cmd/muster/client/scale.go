@@ -30,7 +30,7 @@ func scaleCommand(o *options) *cobra.Command {
 			}
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				for _, w := range names {
-					t := objectRef{w.kind, o.namespace, w.name}
+					t := o.ref(w.kind, w.name)
 					_, err := editIfChanged(ctx, c, t, func(m kind.Message) error {
 						if is, _ := kind.WorkloadOf(m).Replicas(); current >= 0 && is != current {
 							return fmt.Errorf("%s: expected replicas to be %d, was %d: correct or omit --current-replicas", t, current, is)

@@ -100,7 +100,7 @@ func (o *options) listTokens(ctx context.Context, c *client, _ []string) error {
 		return err
 	}
 	if o.printer.format != "table" {
-		return o.printer.value(listValue(valuesOf(r.GetTokens(), tokenValue), 0))
+		return o.printer.value(listOf(r.GetTokens(), tokenValue))
 	}
 	rows := [][]string{}
 	for _, t := range r.GetTokens() {
@@ -111,5 +111,5 @@ func (o *options) listTokens(ctx context.Context, c *client, _ []string) error {
 		rows = append(rows,
 			[]string{t.GetId(), wire.Text(t.GetRole()), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
 	}
-	return table(o.printer.out, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
+	return table(o.env.Stdout, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
 }

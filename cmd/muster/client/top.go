@@ -128,10 +128,10 @@ func topPods(ctx context.Context, o *options, c *client, t *topFlags, name strin
 	}
 	sortUsages(t, pods, (*musterv1.PodUsage).GetUsage)
 	if o.output == "json" {
-		return o.printer.value(listValue(valuesOf(pods, podUsageValue), 0))
+		return o.printer.value(listOf(pods, podUsageValue))
 	}
 	if len(pods) == 0 {
-		return o.printNoObjects([]objectName{{kind: kind.Pod}}, getFlags{})
+		return o.printNone(kind.Pod, "pods")
 	}
 	type row struct {
 		names []string
@@ -185,10 +185,10 @@ func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name stri
 	}
 	sortUsages(t, nodes, (*musterv1.NodeUsage).GetMachine)
 	if o.output == "json" {
-		return o.printer.value(listValue(valuesOf(nodes, nodeUsageValue), 0))
+		return o.printer.value(listOf(nodes, nodeUsageValue))
 	}
 	if len(nodes) == 0 {
-		return o.printNoObjects([]objectName{{kind: kind.Node}}, getFlags{})
+		return o.printNone(kind.Node, "nodes")
 	}
 	rows := [][]string{}
 	for _, n := range nodes {
@@ -239,10 +239,10 @@ func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name str
 	}
 	slices.SortStableFunc(probes, func(a, b *musterv1.ProbeUsage) int { return cmp.Compare(price(b), price(a)) })
 	if o.output == "json" {
-		return o.printer.value(listValue(valuesOf(probes, probeUsageValue), 0))
+		return o.printer.value(listOf(probes, probeUsageValue))
 	}
 	if len(probes) == 0 {
-		return o.printNoObjects([]objectName{{kind: kind.Probe}}, getFlags{})
+		return o.printNone(kind.Probe, "probes")
 	}
 	header := o.namespacedRow("NAMESPACE", "POD", "CONTAINER", "KIND", "HANDLER", "ATTEMPTS/MIN", "CPU/ATTEMPT", "CPU/MIN", "LIMIT(%)")
 	rows := [][]string{}
@@ -268,14 +268,6 @@ func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name str
 		rows = append(rows, row)
 	}
 	return table(o.env.Stdout, header, rows)
-}
-
-func valuesOf[T, V any](all []T, value func(T) V) []any {
-	values := make([]any, len(all))
-	for i, v := range all {
-		values[i] = value(v)
-	}
-	return values
 }
 
 // unknown is the table cell for a missing measurement.

@@ -187,7 +187,7 @@ func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []stri
 				fmt.Fprintln(o.env.Stderr, problem)
 			}
 		}
-		return reportedIf(failed)
+		return cli.ReportedIf(failed)
 	})
 }
 
@@ -212,7 +212,7 @@ func (o *options) waitGroups(
 ) (groups []*waitGroup, order []objectRef, err error) {
 	byKind := map[*kind.Kind]*waitGroup{}
 	for _, obj := range objects {
-		q, err := o.query(obj.kind, getFlags{})
+		q, err := o.query(obj.kind)
 		if err != nil {
 			return nil, nil, err
 		}

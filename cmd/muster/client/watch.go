@@ -23,7 +23,7 @@ func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *pri
 	if k.FullMethod(kind.Watch) == "" {
 		return cli.Usagef("-w: %s cannot be watched; run the command again", k.Plural())
 	}
-	q, err := o.query(k, g)
+	q, err := g.query(o, k)
 	if err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (w *watcher) printInitial() error {
 		}
 	}
 	if w.printer.isTable() {
-		return w.printer.rows(w.first)
+		return w.printer.list(w.first, 0, false)
 	}
 	for _, i := range w.first {
 		if err := w.printer.one(i); err != nil {

@@ -61,7 +61,7 @@ func TestWatchGivesUpOneMinuteAfterLastContact(t *testing.T) {
 			got = append(got, ch.what)
 			return false, nil
 		})
-		if took := time.Since(began) - 3*time.Hour; !isCode(err, codes.Unavailable) || took < time.Minute || took > time.Minute+5*time.Second {
+		if took := time.Since(began) - 3*time.Hour; status.Code(err) != codes.Unavailable || took < time.Minute || took > time.Minute+5*time.Second {
 			t.Errorf("after %v: %v", took, err)
 		}
 		if !slices.Equal(got, []api.EventType{api.Synced}) {
@@ -73,7 +73,7 @@ func TestWatchGivesUpOneMinuteAfterLastContact(t *testing.T) {
 func TestWatchFailsAtOnceIfCoordinatorIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		if err := follow(t.Context(), &flakyServer{}, kind.Probe, query{}, nil); !isCode(err, codes.Unavailable) || time.Since(began) != 0 {
+		if err := follow(t.Context(), &flakyServer{}, kind.Probe, query{}, nil); status.Code(err) != codes.Unavailable || time.Since(began) != 0 {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})

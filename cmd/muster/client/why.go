@@ -32,12 +32,15 @@ For a workload, such as job/NAME, explain its newest pod that is not ready. For 
 		RunE: o.runOnPodOrWorkload(o.choosePodToExplain, func(ctx context.Context, c *client, name string) error {
 			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: o.namespace, Name: name, Container: container})
 			if err != nil {
-				return objectRef{kind.Pod, o.namespace, name}.wrapNotFound(err)
+				return o.ref(kind.Pod, name).wrapNotFound(err)
 			}
-			return printDiagnosis(o.env.Stdout, o.output, r.GetDiagnosis())
+			if !o.printer.isTable() {
+				return o.printer.value(diagnosisValue(r.GetDiagnosis()))
+			}
+			return printDiagnosis(o.env.Stdout, r.GetDiagnosis())
 		}),
 	}
-	o.alsoForCheck(cmd, func(ctx context.Context, c *client, name string) error { return whyCheck(ctx, o, c, name) })
+	o.alsoForCheck(cmd, whyCheck)
 	cmd.Flags().StringVarP(&container, "container", "c", "", "limit the diagnosis to this container")
 	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json", "yaml")
@@ -55,10 +58,7 @@ func (o *options) choosePodToExplain(t objectName, workload item, pods []*muster
 	return pod, nil
 }
 
-func printDiagnosis(out io.Writer, format string, s *musterv1.PodDiagnosis) error {
-	if format == "json" || format == "yaml" {
-		return (&printer{out: out, format: format}).value(diagnosisValue(s))
-	}
+func printDiagnosis(out io.Writer, s *musterv1.PodDiagnosis) error {
 	where := ""
 	if s.GetNode() != "" {
 		where = " on " + s.GetNode()

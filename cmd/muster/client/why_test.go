@@ -154,7 +154,7 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := diagnosis.Diagnose(f)
 			var got strings.Builder
-			if err := printDiagnosis(&got, "", wire.DiagnosisToProto(&s)); err != nil {
+			if err := printDiagnosis(&got, wire.DiagnosisToProto(&s)); err != nil {
 				t.Fatal(err)
 			}
 			golden := filepath.Join("testdata", "why", name+".golden")

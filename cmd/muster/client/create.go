@@ -1,0 +1,17 @@
+package client
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+)
+
+func createCommand(o *options) *cobra.Command {
+	create := cli.Parent("create", "Create a check, or a Job from a CronJob", createCheckCommand(o), createJobCommand(o))
+	// Users of kubectl try "create -f FILE" and other kinds.
+	create.Args, create.FParseErrWhitelist.UnknownFlags = cobra.ArbitraryArgs, true
+	create.RunE = func(*cobra.Command, []string) error {
+		return cli.Usagef(`want "create check NAME TARGET…"; for other objects, use "muster apply -f FILE"`)
+	}
+	return create
+}
