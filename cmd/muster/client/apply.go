@@ -16,7 +16,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/probelint"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/reason"
@@ -123,13 +125,6 @@ func (o *options) printProblems(x *object, r outcome) bool {
 	return r.err != nil
 }
 
-// report prints the error for an object, with one line per field error.
-func (o *options) report(obj object, err error) {
-	for line := range strings.SplitSeq(cli.Explain(err), "\n") {
-		fmt.Fprintf(o.env.Stderr, "%s: %s: %s\n", obj.source, obj.ref(), line)
-	}
-}
-
 // maxConcurrentWrites limits the number of objects that are written in parallel. The limit is high because the store commits
 // parallel writes with a single disk sync.
 const maxConcurrentWrites = 256
@@ -173,19 +168,6 @@ func inOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 		}
 	}
 }
-
-// object is a decoded object of a manifest.
-type object struct {
-	kind            *kind.Kind
-	source          string
-	namespace, name string
-	value           kind.Message
-	// serverFields has the values that the manifest gives for server-set fields, such as metadata.uid.
-	serverFields []manifest.ServerField
-	lenient      bool
-}
-
-func (x object) ref() string { return x.kind.Singular() + "/" + x.name }
 
 // apply stores the object, or performs the requested dry run.
 func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
@@ -414,4 +396,32 @@ func (x object) checkServerFields(ctx context.Context, c *client) (warnings []st
 		}
 	}
 	return warnings, rejected
+}
+
+// isImmutableError reports whether a write was rejected only because it changes immutable fields. It returns false if there is
+// also another field error, because then recreating the object would fail too.
+func isImmutableError(err error) bool {
+	violations := cli.FieldViolations(err)
+	for _, v := range violations {
+		if v.GetReason() != spec.ReasonImmutable {
+			return false
+		}
+	}
+	return status.Code(err) == codes.InvalidArgument && len(violations) > 0
+}
+
+// maxProbeWarnings limits the lint warnings that apply prints per object.
+const maxProbeWarnings = 5
+
+// warnOfProbes prints lint warnings for an applied object. It omits the "no-liveness" warning, which most new manifests would get.
+func (o *options) warnOfProbes(x *object) {
+	found := slices.DeleteFunc(x.lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
+	for i, f := range found {
+		if i == maxProbeWarnings {
+			fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %d more: muster probe lint -f %s\n", x.source, x.ref(), len(found)-i,
+				strings.SplitN(x.source, ":document", 2)[0])
+			break
+		}
+		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), excerpt.OneLine(f.String()))
+	}
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 )
 
@@ -331,26 +330,6 @@ func TestAPIErrorsSuggestNextStep(t *testing.T) {
 	}
 	if out := s.ok("move", "web", "--accept-risk"); out != "pod/web moving\n" {
 		t.Errorf("move --accept-risk: %q", out)
-	}
-}
-
-func TestTypesHaveKubectlsNames(t *testing.T) {
-	for word, want := range map[string]*kind.Kind{
-		"po": kind.Pod, "pod": kind.Pod, "pods": kind.Pod, "Pods": kind.Pod, "no": kind.Node, "nodes": kind.Node, "deploy": kind.Deployment,
-		"deployment": kind.Deployment, "deployments.apps": kind.Deployment, "ev": kind.Event, "events": kind.Event, "member": kind.Member,
-		"probes": kind.Probe, "failover": kind.Failover,
-	} {
-		if got, err := kindOf(word); got != want {
-			t.Errorf("kindOf(%q) = %v, %v", word, got, err)
-		}
-	}
-	got, err := parseObjects([]string{"po,deploy", "a", "b"})
-	if err != nil || len(got) != 4 || got[1] != (objectName{kind.Pod, "b"}) || got[2] != (objectName{kind.Deployment, "a"}) {
-		t.Errorf("TYPE,TYPE NAME NAME: %v, %v", got, err)
-	}
-	got, err = parseObjects([]string{"po/a", "deploy/b"})
-	if err != nil || len(got) != 2 || got[1] != (objectName{kind.Deployment, "b"}) {
-		t.Errorf("TYPE/NAME TYPE/NAME: %v, %v", got, err)
 	}
 }
 

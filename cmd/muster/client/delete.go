@@ -17,7 +17,6 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/kind/display"
 )
 
 type deleteFlags struct {
@@ -189,14 +188,6 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		}
 	}
 	return uid, nil
-}
-
-// selectorOf returns a workload's selector in the syntax of -l, or "" if it matches all pods.
-func selectorOf(w *kind.Workload) string {
-	if s := display.Selector(w.GetSelector()); s != "<none>" {
-		return s
-	}
-	return ""
 }
 
 // waitForDeletion blocks until the object no longer exists. If uid is set, it also returns when an object with another UID has

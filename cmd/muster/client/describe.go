@@ -147,16 +147,6 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 	return d.b.String(), nil
 }
 
-// probeStates returns the states of a pod's probes, keyed by "CONTAINER/KIND".
-func probeStates(ctx context.Context, c *client, t objectRef) (map[string]*musterv1.ProbeState, error) {
-	all, _, err := listAll[*musterv1.ProbeState](ctx, c, kind.Probe, kind.Request{Namespace: t.namespace, Name: t.name})
-	by := map[string]*musterv1.ProbeState{}
-	for _, p := range all {
-		by[p.GetContainer()+"/"+display.ProbeKind(p.GetKind())] = p
-	}
-	return by, err
-}
-
 // describeTemplate returns the description of a pod template.
 func describeTemplate(t *musterv1.PodTemplate) string {
 	var d description

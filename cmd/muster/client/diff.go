@@ -139,18 +139,6 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	return r
 }
 
-// userFields returns an object as generic JSON without its server-set fields.
-func userFields(value any) (any, error) {
-	if u, ok := value.(unreadable); ok {
-		return nil, u.explain() // this client can't fully decode the object, so the diff could miss a change
-	}
-	object, err := genericJSON(value)
-	if err != nil {
-		return nil, err
-	}
-	return manifest.WithoutServerFields(object), nil
-}
-
 // mask replaces the values in two versions of a Secret with asterisks. It marks the values that differ, so that they still appear
 // in the diff.
 func mask(before, after any) {

@@ -14,7 +14,6 @@ import (
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
 )
 
 func getCommand(o *options) *cobra.Command {
@@ -89,14 +88,6 @@ func (g *getFlags) query(o *options, k *kind.Kind) (query, error) {
 		q.involved = objects[0]
 	}
 	return q, nil
-}
-
-// parseProbeKind parses --kind. An empty value matches all kinds.
-func parseProbeKind(word string) (musterv1.ProbeKind, error) {
-	if k := wire.Enum[musterv1.ProbeKind](strings.ToLower(word)); k >= 0 {
-		return k, nil
-	}
-	return 0, cli.Usagef("--kind %s: want liveness, readiness or startup", word)
 }
 
 func runGet(ctx context.Context, o *options, g getFlags, args []string) error {

@@ -1,17 +1,11 @@
 package client
 
 import (
-	"cmp"
-	"context"
-	"fmt"
 	"slices"
 	"strings"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
@@ -43,24 +37,6 @@ func (i *item) meta() *musterv1.ObjectMeta {
 	return i.object.GetMeta()
 }
 
-// query selects objects of one kind.
-type query struct {
-	// Request has the filter. An empty field matches all objects.
-	kind.Request
-	// involved, if set, limits a list of events to those about this object.
-	involved objectName
-}
-
-// change is one event of a watch.
-type change struct {
-	what api.EventType
-	// item is the changed object. It is empty for a Synced event, which marks the end of the initial list.
-	item item
-}
-
-// gettable reports whether [Client.Get] works for the kind.
-func gettable(k *kind.Kind) bool { return k.FullMethod(kind.Get) != "" || k == kind.Coordinator }
-
 // newItem prepares an API object for printing. If the object is nil, it returns an empty item.
 func newItem(k *kind.Kind, m proto.Message) item {
 	if m == nil {
@@ -72,40 +48,6 @@ func newItem(k *kind.Kind, m proto.Message) item {
 		i.object, i.uid = object, object.GetMeta().GetUid()
 	}
 	return i
-}
-
-func (q query) request(k *kind.Kind) kind.Request {
-	if k == kind.Event { // events are filtered by the object that they are about
-		if q.Name = q.involved.name; q.involved.kind != nil {
-			q.InvolvedKind = q.involved.kind.Name
-		}
-	}
-	return q.Request
-}
-
-func (c *client) get(ctx context.Context, k *kind.Kind, namespace, name string) (item, error) {
-	if k == kind.Coordinator { // the API only lists them
-		found, _, err := c.list(ctx, k, query{Request: kind.Request{Name: name}})
-		if len(found) == 0 {
-			return item{}, cmp.Or[error](err, &notFoundError{kind: k, namespace: "", name: name})
-		}
-		return found[0], nil
-	}
-	r, err := k.Call(ctx, c, kind.Get, kind.Request{Namespace: namespace, Name: name})
-	return newItem(k, r.Object), err
-}
-
-// list returns the matching objects in display order, and the revision after which a watch can start.
-func (c *client) list(ctx context.Context, k *kind.Kind, q query) ([]item, int64, error) {
-	objects, revision, err := listAll[proto.Message](ctx, c, k, q.request(k))
-	var items []item
-	for _, m := range objects {
-		// Filter by name here, because the API can't do that for lists of events, nodes and members.
-		if q.Name == "" || k.ID(m).Name == q.Name {
-			items = append(items, newItem(k, m))
-		}
-	}
-	return items, revision, err
 }
 
 // allKinds lists the types that "muster get all" shows.
@@ -192,52 +134,6 @@ func parseObjects(args []string) ([]objectName, error) {
 	return objects, nil
 }
 
-// find fetches an object. If the object does not exist, it returns a [notFoundError].
-func (c *client) find(ctx context.Context, k *kind.Kind, namespace, name string) (item, error) {
-	i, err := c.get(ctx, k, namespace, name)
-	return i, objectRef{k, namespace, name}.wrapNotFound(err)
-}
-
-// notFoundError is the error for a missing object. Its message suggests how to list the existing ones.
-type notFoundError struct {
-	kind            *kind.Kind
-	namespace, name string
-}
-
-func (e *notFoundError) Error() string {
-	if !e.kind.Namespaced {
-		return fmt.Sprintf(`%s %q not found: "muster get %s" lists them`, e.kind.Singular(), e.name, e.kind.Plural())
-	}
-	return fmt.Sprintf(`%s %q not found in namespace %q: "muster get %s -A" lists them`,
-		e.kind.Singular(), e.name, e.namespace, e.kind.Plural())
-}
-
-// GRPCStatus gives the error the code NotFound, like the API error that it replaces.
-func (e *notFoundError) GRPCStatus() *status.Status { return status.New(codes.NotFound, e.Error()) }
-
-const pageSize = 1000
-
-// listPages returns the objects of all pages of a List request, and the newest revision among the pages.
-func listPages[M proto.Message](ctx context.Context, c *client, req proto.Message) (objects []M, revision int64, err error) {
-	for page, err := range api.Pages[M](ctx, c, req) {
-		if err != nil {
-			return nil, 0, err
-		}
-		objects, revision = append(objects, page.Objects...), max(revision, page.Revision)
-	}
-	return objects, revision, nil
-}
-
-// listAll is like listPages, for the standard List method of a kind.
-func listAll[M proto.Message](ctx context.Context, c *client, k *kind.Kind, req kind.Request) (objects []M, revision int64, err error) {
-	req.PageSize = pageSize
-	return listPages[M](ctx, c, k.RequestMessage(kind.List, req))
-}
-
-func listPods(ctx context.Context, c *client, req kind.Request) ([]*musterv1.Pod, int64, error) {
-	return listAll[*musterv1.Pod](ctx, c, kind.Pod, req)
-}
-
 // podName parses NAME or pod/NAME.
 func podName(word string) (string, error) {
 	obj, err := parsePodOrObject(word)
@@ -267,11 +163,3 @@ type objectRef struct {
 
 // String returns TYPE/NAME.
 func (t objectRef) String() string { return t.kind.Singular() + "/" + t.name }
-
-// wrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
-func (t objectRef) wrapNotFound(err error) error {
-	if status.Code(err) == codes.NotFound {
-		return &notFoundError{kind: t.kind, namespace: t.namespace, name: t.name}
-	}
-	return err
-}

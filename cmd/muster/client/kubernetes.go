@@ -74,15 +74,6 @@ func terminatedValue(pb *musterv1.ContainerTerminated) any {
 	return manifest.EncodeTerminated(status.Containers[0].State.Terminated)
 }
 
-// each applies a function to every element of a slice and returns the results. It returns nil if the slice is empty.
-func each[T, U any](in []T, of func(T) U) []U {
-	var out []U
-	for _, x := range in {
-		out = append(out, of(x))
-	}
-	return out
-}
-
 // genericJSON converts v to maps, slices and scalars by encoding and decoding it as JSON.
 func genericJSON(v any) (any, error) {
 	b, err := json.Marshal(v)
@@ -92,4 +83,16 @@ func genericJSON(v any) (any, error) {
 	var out any
 	err = json.Unmarshal(b, &out)
 	return out, err
+}
+
+// userFields returns an object as generic JSON without its server-set fields.
+func userFields(value any) (any, error) {
+	if u, ok := value.(unreadable); ok {
+		return nil, u.explain() // this client can't fully decode the object, so the diff could miss a change
+	}
+	object, err := genericJSON(value)
+	if err != nil {
+		return nil, err
+	}
+	return manifest.WithoutServerFields(object), nil
 }

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
@@ -74,26 +74,6 @@ func expandDirectory(f string) (names []string, err error) {
 		err = fmt.Errorf("%s: the directory has no *.yaml, *.yml or *.json files", f)
 	}
 	return names, err
-}
-
-func readFile(name string) ([]byte, error) {
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return readAll(name, f)
-}
-
-func readAll(name string, r io.Reader) ([]byte, error) {
-	text, err := io.ReadAll(io.LimitReader(r, manifest.MaxFile+1))
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", name, err)
-	}
-	if len(text) > manifest.MaxFile {
-		return nil, fmt.Errorf("%s: more than %d bytes: split it into smaller files", name, manifest.MaxFile)
-	}
-	return text, nil
 }
 
 // decodeFiles decodes the manifests in order. If a file cannot be parsed, decodeFiles prints the error and continues with the
@@ -204,4 +184,11 @@ func (o *options) namespaceOf(f *manifest.Object) (string, error) {
 		return "", fmt.Errorf("metadata.namespace: %q does not match -n %q: omit one of them", own, o.namespace)
 	}
 	return own, nil
+}
+
+// report prints the error for an object, with one line per field error.
+func (o *options) report(obj object, err error) {
+	for line := range strings.SplitSeq(cli.Explain(err), "\n") {
+		fmt.Fprintf(o.env.Stderr, "%s: %s: %s\n", obj.source, obj.ref(), line)
+	}
 }

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/liggitt/tabwriter"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -208,46 +207,4 @@ func (p *printer) standardRows(items []item, options printers.PrintOptions) erro
 		t.Rows = append(t.Rows, metav1.TableRow{Cells: cells, Object: runtime.RawExtension{Object: &meta}})
 	}
 	return printers.NewTablePrinter(options).PrintObj(&t, p.table)
-}
-
-// table prints a table whose rows are not API objects.
-func table(out io.Writer, header []string, rows [][]string) error {
-	lines := append([][]string{header}, rows...)
-	_, err := io.WriteString(out, align(lines, widthsOf(lines)))
-	return err
-}
-
-func widthsOf(lines [][]string) []int {
-	widths := make([]int, len(lines[0]))
-	for _, l := range lines {
-		for i, cell := range l {
-			widths[i] = max(widths[i], utf8.RuneCountInString(cell))
-		}
-	}
-	return widths
-}
-
-// align pads the cells to the given widths and separates them by three spaces. The last cell of a line is not padded.
-func align(lines [][]string, widths []int) string {
-	var b strings.Builder
-	for _, l := range lines {
-		for i, cell := range l {
-			b.WriteString(cell)
-			if i < len(l)-1 {
-				b.WriteString(strings.Repeat(" ", max(0, widths[i]-utf8.RuneCountInString(cell))+3))
-			}
-		}
-		b.WriteByte('\n')
-	}
-	return b.String()
-}
-
-// printFields prints "key: value" lines, with the values starting at the given column.
-func printFields(out io.Writer, column int, fields [][2]string) error {
-	for _, f := range fields {
-		if _, err := fmt.Fprintf(out, "%-*s%s\n", column, f[0]+":", excerpt.OneLine(f[1])); err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 func probeCommand(o *options) *cobra.Command {
@@ -118,4 +120,16 @@ func durationCell(d *durationpb.Duration) string {
 		return "-"
 	}
 	return fmt.Sprint(display.ShortDuration(d.AsDuration()))
+}
+
+// changeValue returns the line of "probe history -o json" for a change of a verdict.
+func changeValue(c *musterv1.VerdictChange) manifest.JSON {
+	return manifest.JSON{
+		"time": display.Timestamp(c.GetTime()), "node": c.GetNode(), "container": c.GetContainer(), "kind": display.ProbeKind(c.GetKind()),
+		"verdict": display.ProbeResult(c.GetVerdict()), "reason": changeReason(c), "cause": display.CauseValue(c.GetCause()),
+	}
+}
+
+func changeReason(c *musterv1.VerdictChange) string {
+	return wire.Text(c.GetReason())
 }

@@ -5,8 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
@@ -14,7 +12,6 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/probelint"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
@@ -73,19 +70,6 @@ func lintWarnings(ref string, found []probelint.Warning) (all []lintWarning) {
 		all = append(all, lintWarning{ref, f.Path, f.Container, f.Rule, f.Message, f.Fix})
 	}
 	return all
-}
-
-// lint checks the probes of a pod or a workload. It returns nil for other kinds.
-func (x object) lint() []probelint.Warning {
-	pod, err := x.podWithDefaults()
-	if err != nil {
-		return nil // the caller reports invalid objects
-	}
-	at := "spec"
-	if x.kind.IsWorkload() {
-		at = "spec.template.spec"
-	}
-	return probelint.Pod(at, &pod.Spec, nil)
 }
 
 func (o *options) lintFiles(ctx context.Context, files []string, opts manifest.Options) error {
@@ -155,22 +139,6 @@ func (o *options) printLint(all []lintWarning) error {
 		return nil
 	}
 	return fmt.Errorf("%s found", english.Plural(len(all), "problem", ""))
-}
-
-// maxProbeWarnings limits the lint warnings that apply prints per object.
-const maxProbeWarnings = 5
-
-// warnOfProbes prints lint warnings for an applied object. It omits the "no-liveness" warning, which most new manifests would get.
-func (o *options) warnOfProbes(x *object) {
-	found := slices.DeleteFunc(x.lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
-	for i, f := range found {
-		if i == maxProbeWarnings {
-			fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %d more: muster probe lint -f %s\n", x.source, x.ref(), len(found)-i,
-				strings.SplitN(x.source, ":document", 2)[0])
-			break
-		}
-		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), excerpt.OneLine(f.String()))
-	}
 }
 
 // fetchOutputs adds the missing output and HTTP status to the last attempt of each liveness probe. The coordinator receives them

@@ -16,7 +16,6 @@ import (
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -119,31 +118,6 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 		return errors.New("no probes to run")
 	}
 	return nil
-}
-
-// podWithDefaults returns the object as a pod, after applying defaults and validating it. For a workload, the pod is built from
-// the template. For other kinds, it returns an empty pod.
-func (x object) podWithDefaults() (*spec.Pod, error) {
-	if x.kind != kind.Pod && !x.kind.IsWorkload() {
-		return &spec.Pod{}, nil
-	}
-	value, err := x.kind.FromProto(x.value)
-	if err != nil {
-		return nil, err
-	}
-	// Hosts are restricted to protect agents. That is not needed here, because these probes run on the user's machine.
-	_, wrong := spec.SplitWarnings(x.kind.Admit(value, manifest.AnyHost))
-	for _, f := range wrong {
-		err = errors.Join(err, errors.New(excerpt.OneLine(f.String())))
-	}
-	if err != nil {
-		return nil, err
-	}
-	if w, ok := value.(spec.Workload); ok {
-		m, t := w.ObjectMeta(), w.Template()
-		return &spec.Pod{Meta: spec.Meta{Namespace: m.Namespace, Name: m.Name, Labels: t.Labels, Annotations: t.Annotations}, Spec: t.Spec}, nil
-	}
-	return value.(*spec.Pod), nil
 }
 
 // runTrials runs each probe once, in sequence, and prints the results.

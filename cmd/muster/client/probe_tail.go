@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 
@@ -53,12 +52,6 @@ func tailProbes(ctx context.Context, o *options, c *client, req *musterv1.WatchP
 	})
 }
 
-func (o *options) warnOfDropped(n uint64) {
-	if n > 0 {
-		fmt.Fprintf(o.env.Stderr, "%d attempts dropped: the output is read too slowly\n", n)
-	}
-}
-
 // attemptWidths are column widths that fit typical values. They are fixed because the rows of a stream are not known in advance.
 var attemptWidths = []int{12, 12, 9, 7, 7, 8, 8, 8, 0}
 
@@ -76,16 +69,4 @@ func attemptLines(out io.Writer, format string) func([]*musterv1.ProbeAttempt) e
 		header = nil
 		return err
 	}
-}
-
-// jsonLines prints each value as one line of JSON.
-func jsonLines[T any](out io.Writer, values []T) error {
-	enc := json.NewEncoder(out)
-	enc.SetEscapeHTML(false)
-	for _, v := range values {
-		if err := enc.Encode(v); err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 )
 
@@ -105,4 +106,35 @@ func counts(by map[string]int32) string {
 		}
 	}
 	return cmp.Or(strings.Join(parts, ", "), "none")
+}
+
+type statusJSON struct {
+	Version      string            `json:"version"`
+	ClusterID    string            `json:"cluster_id"`
+	Leader       string            `json:"leader"`
+	Revision     int64             `json:"revision"`
+	Nodes        map[string]int32  `json:"nodes"`
+	Pods         map[string]int32  `json:"pods"`
+	PodStates    map[string]int32  `json:"pod_states,omitempty"`
+	Probes       map[string]int32  `json:"probes"`
+	CheckTargets map[string]int32  `json:"check_targets,omitempty"`
+	Frozen       bool              `json:"frozen"`
+	FrozenReason string            `json:"frozen_reason"`
+	Writable     bool              `json:"writable"`
+	LeaseTTLMS   *float64          `json:"lease_ttl_ms"`
+	Addresses    map[string]string `json:"addresses"`
+	Warnings     []string          `json:"warnings"`
+
+	Coordinators      []any `json:"coordinators"`
+	FailuresTolerated int32 `json:"failures_tolerated"`
+}
+
+func statusValue(s *musterv1.GetStatusResponse) statusJSON {
+	return statusJSON{
+		s.GetVersion(), s.GetClusterId(), s.GetLeader(), s.GetRevision(), s.GetNodes(), s.GetPods(), s.GetPodStates(),
+		s.GetProbes(), s.GetCheckTargets(), s.GetFrozen(),
+		s.GetFrozenReason(), s.GetWritable(), display.Millis(s.GetLeaseTtl()), s.GetAddresses(), s.GetWarnings(),
+		append([]any{}, each(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return jsonValue(kind.Coordinator, c) })...),
+		s.GetFailuresTolerated(),
+	}
 }

@@ -113,3 +113,16 @@ func (o *options) listTokens(ctx context.Context, c *client, _ []string) error {
 	}
 	return table(o.env.Stdout, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
 }
+
+type tokenJSON struct {
+	ID         string  `json:"id"`
+	Role       string  `json:"role"`
+	ExpireTime *string `json:"expire_time"`
+	CreateTime *string `json:"create_time"`
+	UsesLeft   int32   `json:"uses_left"`
+}
+
+func tokenValue(t *musterv1.Token) tokenJSON {
+	return tokenJSON{t.GetId(), wire.Text(t.GetRole()), display.Timestamp(t.GetExpireTime()),
+		display.Timestamp(t.GetCreateTime()), t.GetUsesLeft()}
+}

@@ -1,14 +1,9 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"time"
-
-	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -93,37 +88,6 @@ func (w *watcher) printInitial() error {
 	}
 	for _, i := range w.first {
 		if err := w.printer.one(i); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// reconnectTimeout is how long a watch retries while the coordinator is unreachable.
-const reconnectTimeout = time.Minute
-
-// follow watches objects and calls the function handle for each change, and once for the end of the initial list. It stops when
-// that function returns true or an error, or when ctx is canceled. It also fails if the connection is lost before the initial list
-// is complete, or later for reconnectTimeout. A change of the leader does not count as such a loss.
-func follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q query, handle func(change) (done bool, err error)) error {
-	synced, lost := false, time.Time{}
-	for e, err := range api.Watch[proto.Message](ctx, conn, k.RequestMessage(kind.Watch, q.request(k))) {
-		if err != nil {
-			return err
-		}
-		switch e.Type {
-		case api.Disconnected:
-			if lost = cmp.Or(lost, time.Now()); !synced && !errors.Is(e.Err, api.ErrNotLeader) || time.Since(lost) > reconnectTimeout {
-				return e.Err
-			}
-			continue
-		case api.Synced:
-			if lost = (time.Time{}); synced {
-				continue
-			}
-			synced = true
-		}
-		if done, err := handle(change{e.Type, newItem(k, e.Object)}); done || err != nil {
 			return err
 		}
 	}

@@ -1,0 +1,27 @@
+package client
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/kind"
+)
+
+func TestCustomColumnJoinsAllMatches(t *testing.T) {
+	var out strings.Builder
+	p, err := newPrinter(cli.Env{Stdout: &out}, "custom-columns=A:.a[*],B:.b,C:.c")
+	if err != nil {
+		t.Fatal(err)
+	}
+	i := item{kind: kind.Pod, value: func() any { return map[string]any{"a": []any{"x", 1, true}, "b": map[string]any{"k": "<v>"}} }}
+	err = p.one(i)
+	cells := strings.Fields(out.String())
+	if want := []string{"A", "B", "C", "x,1,true", `{"k":"<v>"}`, "<none>"}; err != nil || !slices.Equal(cells, want) {
+		t.Errorf("%q, %v, want %q", cells, err, want)
+	}
+	if _, err := parseJSONPath(".a["); err == nil {
+		t.Error("an incomplete JSONPath was accepted")
+	}
+}
