@@ -194,9 +194,7 @@ linters:
             - "!${base-path}/internal/manifest/*.go"
             - "!${base-path}/internal/kind/*.go"
             - "!${base-path}/agent/checks/handler/http_body.go"
-            - "!${base-path}/cmd/muster/client/print.go"
-            - "!${base-path}/cmd/muster/client/jsonpath.go"
-            - "!${base-path}/cmd/muster/client/custom_columns.go"
+            - "!${base-path}/cmd/muster/client/output/*.go"
           deny:
             - pkg: k8s.io
               desc: only manifests, kinds and printers may import Kubernetes types

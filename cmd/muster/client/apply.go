@@ -16,6 +16,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/probelint"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -32,7 +34,7 @@ type applyFlags struct {
 	replace, ignoreUnsupported bool
 }
 
-func applyCommand(o *options) *cobra.Command {
+func applyCommand(o *command.Options) *cobra.Command {
 	var a applyFlags
 	cmd := &cobra.Command{
 		Use: "apply -f FILE|DIR|URL|-", Args: cobra.NoArgs, Short: "Create or update objects from manifests",
@@ -47,31 +49,31 @@ You can apply the output of "muster get -o yaml". The status and other server-se
 		RunE: func(cmd *cobra.Command, _ []string) error { return runApply(cmd.Context(), o, a) },
 	}
 	f := cmd.Flags()
-	filenameFlag(cmd, &a.files)
+	command.FilenameFlag(cmd, &a.files)
 	f.StringVar(&a.dryRun, "dry-run", "none", "none, server (validate, default and schedule without storing) or client (validate locally)")
 	f.BoolVar(&a.replace, "replace", false, "delete and recreate an object if an immutable field has changed")
-	ignoreUnsupportedFlag(cmd, &a.ignoreUnsupported)
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
+	command.IgnoreUnsupportedFlag(cmd, &a.ignoreUnsupported)
+	o.ConnectFlags(cmd)
+	o.NamespaceFlag(cmd)
 	return cmd
 }
 
-func runApply(ctx context.Context, o *options, a applyFlags) error {
+func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 	if len(a.files) == 0 {
 		return cli.Usagef("-f is required: a file, a directory, or - for stdin")
 	}
 	if !slices.Contains([]string{"none", "server", "client"}, a.dryRun) {
 		return cli.Usagef("--dry-run=%s: want none, server or client", a.dryRun)
 	}
-	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		objects, failed, err := o.readManifests(ctx, a.files, manifest.Options{IgnoreUnsupported: a.ignoreUnsupported, KeepServerFields: true})
+	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		objects, failed, err := o.ReadManifests(ctx, a.files, manifest.Options{IgnoreUnsupported: a.ignoreUnsupported, KeepServerFields: true})
 		if err != nil {
 			return err
 		}
 		for len(objects) > 0 && ctx.Err() == nil {
 			n := batchSize(objects)
-			inOrder(n, maxConcurrentWrites, func(i int) outcome { return objects[i].apply(ctx, c, a) }, func(i int, r outcome) bool {
-				failed = o.printOutcome(&objects[i], a, r) || failed
+			inOrder(n, maxConcurrentWrites, func(i int) outcome { return applyObject(ctx, objects[i], c, a) }, func(i int, r outcome) bool {
+				failed = printOutcome(o, &objects[i], a, r) || failed
 				return ctx.Err() == nil
 			})
 			objects = objects[n:]
@@ -93,13 +95,13 @@ type outcome struct {
 }
 
 // printOutcome prints the warnings and the result for an object, and reports whether applying it failed.
-func (o *options) printOutcome(x *object, a applyFlags, r outcome) (failed bool) {
-	x.name = cmp.Or(x.name, r.generated, x.value.GetMeta().GetGenerateName())
-	if o.printProblems(x, r) {
+func printOutcome(o *command.Options, x *object.Manifest, a applyFlags, r outcome) (failed bool) {
+	x.Name = cmp.Or(x.Name, r.generated, x.Value.GetMeta().GetGenerateName())
+	if printProblems(o, x, r) {
 		return true
 	}
 	if r.done != "unchanged" {
-		o.warnOfProbes(x)
+		warnOfProbes(o, x)
 	}
 	switch a.dryRun {
 	case "server":
@@ -108,19 +110,19 @@ func (o *options) printOutcome(x *object, a applyFlags, r outcome) (failed bool)
 		r.done += " (dry run)"
 	}
 	if r.node != "" {
-		fmt.Fprintf(o.env.Stderr, "%s: %s: would run on node %s\n", x.source, x.ref(), r.node)
+		fmt.Fprintf(o.Env.Stderr, "%s: %s: would run on node %s\n", x.Source, x.Ref(), r.node)
 	}
-	fmt.Fprintf(o.env.Stdout, "%s %s\n", x.ref(), r.done)
+	fmt.Fprintf(o.Env.Stdout, "%s %s\n", x.Ref(), r.done)
 	return false
 }
 
 // printProblems prints the warnings and the error of r, and reports whether there is an error.
-func (o *options) printProblems(x *object, r outcome) bool {
+func printProblems(o *command.Options, x *object.Manifest, r outcome) bool {
 	for _, w := range r.warnings {
-		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), w)
+		fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: %s\n", x.Source, x.Ref(), w)
 	}
 	if r.err != nil {
-		o.report(*x, r.err)
+		o.Report(*x, r.err)
 	}
 	return r.err != nil
 }
@@ -131,11 +133,11 @@ const maxConcurrentWrites = 256
 
 // batchSize returns how many objects at the start of the list can be written concurrently. These objects have the same kind and
 // different names. An object of another kind ends the batch, because that object may depend on the earlier objects.
-func batchSize(objects []object) int {
+func batchSize(objects []object.Manifest) int {
 	seen := map[string]bool{}
 	for i := range objects {
-		name := objects[i].namespace + "/" + objects[i].name
-		if objects[i].kind != objects[0].kind || seen[name] {
+		name := objects[i].Namespace + "/" + objects[i].Name
+		if objects[i].Kind != objects[0].Kind || seen[name] {
 			return i
 		}
 		seen[name] = true
@@ -169,24 +171,24 @@ func inOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 	}
 }
 
-// apply stores the object, or performs the requested dry run.
-func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
-	warnings, err := x.checkServerFields(ctx, c)
+// applyObject stores the object, or performs the requested dry run.
+func applyObject(ctx context.Context, x object.Manifest, c *object.Client, a applyFlags) outcome {
+	warnings, err := checkServerFields(ctx, x, c)
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
 	var r outcome
 	switch {
-	case x.name == "" && a.dryRun == "client":
+	case x.Name == "" && a.dryRun == "client":
 		r = outcome{done: "created"}
 	case a.dryRun == "client":
-		r = x.clientDryRun(ctx, c)
+		r = clientDryRun(ctx, x, c)
 	case a.dryRun == "server":
-		if r, _ = x.serverDryRun(ctx, c, a.replace); r.err == nil && r.node == "" {
-			r.node, r.err = x.place(ctx, c)
+		if r, _ = serverDryRun(ctx, x, c, a.replace); r.err == nil && r.node == "" {
+			r.node, r.err = place(ctx, x, c)
 		}
 	default:
-		r = x.write(ctx, c, a.replace)
+		r = writeObject(ctx, x, c, a.replace)
 	}
 	r.warnings = append(warnings, r.warnings...)
 	return r
@@ -195,20 +197,20 @@ func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
 // maxApplies is the maximum number of tries for a write that keeps failing with a conflict.
 const maxApplies = 5
 
-func (x object) write(ctx context.Context, c *client, replace bool) outcome {
+func writeObject(ctx context.Context, x object.Manifest, c *object.Client, replace bool) outcome {
 	var r outcome
 	for range maxApplies {
-		if r, _ = x.update(ctx, c, false); reason.Of(r.err) != "REVISION_CONFLICT" {
+		if r, _ = updateObject(ctx, x, c, false); reason.Of(r.err) != "REVISION_CONFLICT" {
 			break
 		}
 	}
 	if !replace || !isImmutableError(r.err) {
 		return r
 	}
-	if err := x.checkReplaceable(ctx, c); err != nil {
+	if err := checkReplaceable(ctx, x, c); err != nil {
 		return outcome{err: err}
 	}
-	t := objectRef{x.kind, x.namespace, x.name}
+	t := object.Ref{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}
 	uid, err := deleteOne(ctx, nil, c, deleteFlags{}, t)
 	if err != nil && status.Code(err) != codes.NotFound {
 		return outcome{err: err}
@@ -216,17 +218,17 @@ func (x object) write(ctx context.Context, c *client, replace bool) outcome {
 	if err := waitForDeletion(ctx, c, t, uid); err != nil {
 		return outcome{err: fmt.Errorf("it is being deleted and was not recreated (%s): apply it again once it is gone", cli.Explain(err))}
 	}
-	r, _ = x.update(ctx, c, false)
+	r, _ = updateObject(ctx, x, c, false)
 	r.done = "replaced"
 	return r
 }
 
 // checkReplaceable rejects --replace for a pod that has an owner, because the owner would create its own replacement.
-func (x object) checkReplaceable(ctx context.Context, c *client) error {
-	if x.kind != kind.Pod {
+func checkReplaceable(ctx context.Context, x object.Manifest, c *object.Client) error {
+	if x.Kind != kind.Pod {
 		return nil
 	}
-	r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
+	r, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.Namespace, Name: x.Name})
 	if o := r.GetPod().GetMeta().GetOwner(); err == nil && o != nil {
 		return fmt.Errorf("it belongs to %s/%s, which would create another pod: change the owner instead",
 			strings.ToLower(o.GetKind()), o.GetName())
@@ -236,39 +238,39 @@ func (x object) checkReplaceable(ctx context.Context, c *client) error {
 
 // serverDryRun asks the coordinator to simulate a write. It returns the outcome and the object that would be stored. For a new
 // pod, the outcome includes the node on which the pod would run.
-func (x object) serverDryRun(ctx context.Context, c *client, replace bool) (outcome, item) {
-	if x.name == "" {
-		return x.dryRunCreate(ctx, c)
+func serverDryRun(ctx context.Context, x object.Manifest, c *object.Client, replace bool) (outcome, object.Item) {
+	if x.Name == "" {
+		return dryRunCreate(ctx, x, c)
 	}
-	_, err := c.get(ctx, x.kind, x.namespace, x.name)
+	_, err := c.Get(ctx, x.Kind, x.Namespace, x.Name)
 	switch {
 	case err == nil:
-		r, applied := x.update(ctx, c, true)
+		r, applied := updateObject(ctx, x, c, true)
 		if !replace || !isImmutableError(r.err) {
 			return r, applied
 		}
-		if err := x.checkReplaceable(ctx, c); err != nil {
+		if err := checkReplaceable(ctx, x, c); err != nil {
 			return outcome{err: err}, applied
 		}
-		r, applied = x.dryRunCreate(ctx, c)
+		r, applied = dryRunCreate(ctx, x, c)
 		r.done = "replaced"
 		return r, applied
 	case status.Code(err) == codes.NotFound:
-		return x.dryRunCreate(ctx, c)
+		return dryRunCreate(ctx, x, c)
 	}
-	return outcome{err: err}, item{}
+	return outcome{err: err}, object.Item{}
 }
 
 // dryRunCreate asks the coordinator to simulate the creation of an object. It is used if the object does not exist yet or is
 // being replaced.
-func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
-	if x.kind.FullMethod(kind.Create) == "" {
-		return x.update(ctx, c, true)
+func dryRunCreate(ctx context.Context, x object.Manifest, c *object.Client) (outcome, object.Item) {
+	if x.Kind.FullMethod(kind.Create) == "" {
+		return updateObject(ctx, x, c, true)
 	}
-	r, err := x.kind.Call(ctx, c, kind.Create, kind.Request{Object: x.value, ValidateOnly: true})
-	applied, warnings := newItem(x.kind, r.Object), r.Warnings
+	r, err := x.Kind.Call(ctx, c, kind.Create, kind.Request{Object: x.Value, ValidateOnly: true})
+	applied, warnings := object.NewItem(x.Kind, r.Object), r.Warnings
 	out := outcome{done: "created", warnings: warnings, err: err}
-	if err != nil || x.kind != kind.Pod {
+	if err != nil || x.Kind != kind.Pod {
 		return out, applied
 	}
 	out.node = r.Object.(*musterv1.Pod).GetNode()
@@ -280,43 +282,43 @@ func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 
 // place returns the node that the scheduler would choose for an existing, unbound pod, or for one replica of a workload. For
 // any other object, it returns "".
-func (x object) place(ctx context.Context, c *client) (node string, err error) {
-	trial := object{kind: kind.Pod}
-	switch w := kind.WorkloadOf(x.value); {
-	case x.kind == kind.Pod:
-		live, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
+func place(ctx context.Context, x object.Manifest, c *object.Client) (node string, err error) {
+	trial := object.Manifest{Kind: kind.Pod}
+	switch w := kind.WorkloadOf(x.Value); {
+	case x.Kind == kind.Pod:
+		live, err := c.Pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.Namespace, Name: x.Name})
 		if err != nil || live.GetPod().GetNode() != "" {
 			return "", err
 		}
-		trial.value = x.value
+		trial.Value = x.Value
 	case w != nil:
 		if n, _ := w.Replicas(); n == 0 {
 			return "", nil
 		}
-		pods, _, err := listPods(ctx, c, kind.Request{Namespace: x.namespace, LabelSelector: selectorOf(w)})
+		pods, _, err := object.ListPods(ctx, c, kind.Request{Namespace: x.Namespace, LabelSelector: object.SelectorOf(w)})
 		if err != nil {
 			return "", err
 		}
 		template := w.GetTemplate()
-		meta := &musterv1.ObjectMeta{Namespace: x.namespace, Name: "muster-dry-run", Labels: template.GetLabels()}
+		meta := &musterv1.ObjectMeta{Namespace: x.Namespace, Name: "muster-dry-run", Labels: template.GetLabels()}
 		// Give the dry-run pod the name of an existing replica. The scheduler then treats it as a replacement for that replica,
 		// and not as an additional pod.
 		for _, p := range pods {
-			if p.GetMeta().GetOwner().GetName() == x.name && p.GetNode() != "" {
+			if p.GetMeta().GetOwner().GetName() == x.Name && p.GetNode() != "" {
 				meta.Name = p.GetMeta().GetName()
 			}
 		}
-		trial.value = &musterv1.Pod{Meta: meta, Spec: template.GetSpec()}
-		if set, ok := x.value.(*musterv1.StatefulSet); ok {
-			if trial.value, err = withClaims(set, meta); err != nil {
+		trial.Value = &musterv1.Pod{Meta: meta, Spec: template.GetSpec()}
+		if set, ok := x.Value.(*musterv1.StatefulSet); ok {
+			if trial.Value, err = withClaims(set, meta); err != nil {
 				return "", err
 			}
 		}
 	default:
 		return "", nil
 	}
-	r, _ := trial.dryRunCreate(ctx, c)
-	if x.kind != kind.Pod && !x.kind.Scalable() { // one node would mislead: the pods run everywhere, later, or have already run
+	r, _ := dryRunCreate(ctx, trial, c)
+	if x.Kind != kind.Pod && !x.Kind.Scalable() { // one node would mislead: the pods run everywhere, later, or have already run
 		r.node = ""
 	}
 	return r.node, r.err
@@ -340,20 +342,20 @@ func (e *unschedulableError) Error() string {
 	return fmt.Sprintf(`it would not fit on any node: %s: "muster describe nodes" shows the nodes`, e.why)
 }
 
-// update creates or updates the object, and returns the stored version. If validateOnly is true, nothing is stored.
-func (x object) update(ctx context.Context, c *client, validateOnly bool) (outcome, item) {
-	r, err := x.kind.Call(ctx, c, kind.Update, kind.Request{Object: x.value, AllowMissing: true, ValidateOnly: validateOnly})
-	stored := newItem(x.kind, r.Object)
-	return outcome{done: wire.Text(r.Result), warnings: r.Warnings, generated: stored.name, err: err}, stored
+// updateObject creates or updates the object, and returns the stored version. If validateOnly is true, nothing is stored.
+func updateObject(ctx context.Context, x object.Manifest, c *object.Client, validateOnly bool) (outcome, object.Item) {
+	r, err := x.Kind.Call(ctx, c, kind.Update, kind.Request{Object: x.Value, AllowMissing: true, ValidateOnly: validateOnly})
+	stored := object.NewItem(x.Kind, r.Object)
+	return outcome{done: wire.Text(r.Result), warnings: r.Warnings, generated: stored.Name, err: err}, stored
 }
 
 // clientDryRun returns the outcome that a write would have. It sends the object to the coordinator only if the object already
 // exists, to find out whether it has changed.
-func (x object) clientDryRun(ctx context.Context, c *client) outcome {
-	_, err := c.get(ctx, x.kind, x.namespace, x.name)
+func clientDryRun(ctx context.Context, x object.Manifest, c *object.Client) outcome {
+	_, err := c.Get(ctx, x.Kind, x.Namespace, x.Name)
 	switch {
 	case err == nil:
-		r, _ := x.update(ctx, c, true)
+		r, _ := updateObject(ctx, x, c, true)
 		return r
 	case status.Code(err) == codes.NotFound:
 		return outcome{done: "created"}
@@ -364,27 +366,27 @@ func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 // checkServerFields checks the manifest for fields that only the server may set, such as metadata.uid. If such a field differs from
 // the live object, it returns a warning. For metadata.ownerReferences it returns an error instead, unless x.lenient is set. Users
 // expect this field to take effect.
-func (x object) checkServerFields(ctx context.Context, c *client) (warnings []string, err error) {
-	if len(x.serverFields) == 0 || x.name == "" {
+func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client) (warnings []string, err error) {
+	if len(x.ServerFields) == 0 || x.Name == "" {
 		return nil, nil
 	}
 	var live any
-	i, err := c.get(ctx, x.kind, x.namespace, x.name)
+	i, err := c.Get(ctx, x.Kind, x.Namespace, x.Name)
 	switch {
 	case err == nil:
-		if live, err = genericJSON(i.value()); err != nil {
+		if live, err = object.GenericJSON(i.Value()); err != nil {
 			return nil, err
 		}
 	case status.Code(err) != codes.NotFound:
 		return nil, err
 	}
 	var rejected error
-	for _, claim := range x.serverFields {
+	for _, claim := range x.ServerFields {
 		is := manifest.Lookup(live, claim.Path)
 		isRequest := claim.Path == "metadata.ownerReferences"
 		switch {
 		case reflect.DeepEqual(is, claim.Value):
-		case isRequest && !x.lenient:
+		case isRequest && !x.Lenient:
 			f := spec.FieldError{Path: claim.Path, Kind: spec.NotBuilt, Message: "leave it out"}
 			rejected = errors.New(f.String())
 		case isRequest:
@@ -414,14 +416,14 @@ func isImmutableError(err error) bool {
 const maxProbeWarnings = 5
 
 // warnOfProbes prints lint warnings for an applied object. It omits the "no-liveness" warning, which most new manifests would get.
-func (o *options) warnOfProbes(x *object) {
-	found := slices.DeleteFunc(x.lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
+func warnOfProbes(o *command.Options, x *object.Manifest) {
+	found := slices.DeleteFunc(x.Lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
 	for i, f := range found {
 		if i == maxProbeWarnings {
-			fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %d more: muster probe lint -f %s\n", x.source, x.ref(), len(found)-i,
-				strings.SplitN(x.source, ":document", 2)[0])
+			fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: %d more: muster probe lint -f %s\n", x.Source, x.Ref(), len(found)-i,
+				strings.SplitN(x.Source, ":document", 2)[0])
 			break
 		}
-		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), excerpt.OneLine(f.String()))
+		fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: %s\n", x.Source, x.Ref(), excerpt.OneLine(f.String()))
 	}
 }

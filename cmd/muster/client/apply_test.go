@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/kind"
@@ -106,14 +107,16 @@ func TestInOrderKeepsOrderAndStopsEarly(t *testing.T) {
 }
 
 func TestBatchEndsAtNewKindOrRepeatedName(t *testing.T) {
-	x := func(k *kind.Kind, name string) object { return object{kind: k, namespace: "default", name: name} }
+	x := func(k *kind.Kind, name string) object.Manifest {
+		return object.Manifest{Kind: k, Namespace: "default", Name: name}
+	}
 	for _, c := range []struct {
-		objects []object
+		objects []object.Manifest
 		want    int
 	}{
-		{[]object{x(kind.Pod, "a")}, 1},
-		{[]object{x(kind.Pod, "a"), x(kind.Pod, "b"), x(kind.Pod, "a")}, 2},
-		{[]object{x(kind.Deployment, "a"), x(kind.Pod, "a")}, 1},
+		{[]object.Manifest{x(kind.Pod, "a")}, 1},
+		{[]object.Manifest{x(kind.Pod, "a"), x(kind.Pod, "b"), x(kind.Pod, "a")}, 2},
+		{[]object.Manifest{x(kind.Deployment, "a"), x(kind.Pod, "a")}, 1},
 	} {
 		if got := batchSize(c.objects); got != c.want {
 			t.Errorf("%v: %d, want %d", c.objects, got, c.want)

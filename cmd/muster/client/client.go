@@ -1,13 +1,12 @@
-// Package client implements the commands that use a cluster, such as apply, get and logs. They turn arguments into API calls and
-// responses into text. The coordinator decides what happens to the objects.
+// Package client lists the commands that use a cluster, and implements those that work alike for every kind, such as apply and get.
+// Commands turn arguments into API calls and responses into text. The coordinator decides what happens to the objects.
 //
-// Each command has its own file, such as apply.go, with its flags and help text. These files are shared:
-//   - options.go: common flags
-//   - connect.go: the API connection
-//   - kinds.go: parsing of TYPE/NAME arguments
-//   - print.go: output formats
+// The packages checks, workloads, describe and admin have the other commands. All commands build on three packages:
+//   - command: the shared flags
+//   - object: TYPE/NAME arguments and API calls
+//   - output: tables and the formats of -o
 //
-// The table columns of each kind are declared in package internal/kind.
+// The tests that run a whole command line are in this package, because they share one fake coordinator.
 package client
 
 import (
@@ -17,23 +16,25 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/admin"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/describe"
+	"github.com/musterhq/muster/cmd/muster/client/workloads"
 )
 
 // Commands returns all client commands.
 func Commands(env cli.Env) []*cobra.Command {
-	o := &options{env: env}
+	o := &command.Options{Env: env}
 	return slices.Concat(
-		cli.InGroup(cli.GroupObjects, createCommand(o), applyCommand(o), diffCommand(o), getCommand(o), describeCommand(o), deleteCommand(o),
-			waitCommand(env), scaleCommand(o), rolloutCommand(o), metaCommand(o, labelsField), metaCommand(o, annotationsField),
+		cli.InGroup(cli.GroupObjects, createCommand(o), applyCommand(o), diffCommand(o), getCommand(o), describe.Command(o), deleteCommand(o),
+			waitCommand(env), workloads.ScaleCommand(o), workloads.RolloutCommand(o), metaCommand(o, labelsField), metaCommand(o, annotationsField),
 			convertCommand(env)),
-		cli.InGroup(cli.GroupPods, logsCommand(o), execCommand(o), forwardCommand(o), probeCommand(o), whyCommand(o), topCommand(o)),
-		cli.InGroup(cli.GroupCluster, statusCommand(o), pauseCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false),
-			drainCommand(o), moveCommand(o), taintCommand(o), tokenCommand(o), userCommand(o), rotateCommand(o), imageCommand(o),
-			configCommand(o), snapshotCommand(o), versionCommand(o)),
+		cli.InGroup(cli.GroupPods, workloads.PodCommands(o)...),
+		cli.InGroup(cli.GroupCluster, admin.Commands(o)...),
 	)
 }
 
 // Apply runs "muster apply" for the given manifest files with the given client config.
 func Apply(ctx context.Context, env cli.Env, configFile string, files []string) error {
-	return runApply(ctx, &options{env: env, config: cli.ConfigFlags{File: configFile}}, applyFlags{files: files, dryRun: "none"})
+	return runApply(ctx, &command.Options{Env: env, Config: cli.ConfigFlags{File: configFile}}, applyFlags{files: files, dryRun: "none"})
 }

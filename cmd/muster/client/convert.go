@@ -8,6 +8,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/convert"
+	"github.com/musterhq/muster/cmd/muster/client/object"
 )
 
 func convertCommand(env cli.Env) *cobra.Command {
@@ -22,7 +23,7 @@ If something can't be translated, the command names it on stderr, prints the res
 		if (*from != "gatus" || len(files) != 1) && (*from != "blackbox" || len(files) != 2) {
 			return cli.Usagef("want --from gatus FILE, or --from blackbox MODULES TARGETS")
 		}
-		manifests, problems := convert.Files(*from, files, readFile, env.Getenv)
+		manifests, problems := convert.Files(*from, files, object.ReadFile, env.Getenv)
 		_, err := fmt.Fprint(env.Stdout, manifests)
 		fmt.Fprint(env.Stderr, problems)
 		return cmp.Or(err, cli.ReportedIf(problems != ""))

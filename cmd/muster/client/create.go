@@ -4,10 +4,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/checks"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/workloads"
 )
 
-func createCommand(o *options) *cobra.Command {
-	create := cli.Parent("create", "Create a check, or a Job from a CronJob", createCheckCommand(o), createJobCommand(o))
+func createCommand(o *command.Options) *cobra.Command {
+	create := cli.Parent("create", "Create a check, or a Job from a CronJob", checks.CreateCommand(o), workloads.CreateJobCommand(o))
 	// Users of kubectl try "create -f FILE" and other kinds.
 	create.Args, create.FParseErrWhitelist.UnknownFlags = cobra.ArbitraryArgs, true
 	create.RunE = func(*cobra.Command, []string) error {

@@ -15,6 +15,8 @@ import (
 
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 )
@@ -27,7 +29,7 @@ type deleteFlags struct {
 	graceSet                             bool
 }
 
-func deleteCommand(o *options) *cobra.Command {
+func deleteCommand(o *command.Options) *cobra.Command {
 	var d deleteFlags
 	cmd := &cobra.Command{
 		Use:   "delete TYPE NAME… | TYPE/NAME… | TYPE -l SELECTOR | TYPE --all | -f FILE",
@@ -47,7 +49,7 @@ A pod on an unreachable node is removed only when it is guaranteed to have stopp
 		},
 	}
 	f := cmd.Flags()
-	filenameFlag(cmd, &d.files)
+	command.FilenameFlag(cmd, &d.files)
 	f.BoolVar(&d.all, "all", false, "delete all objects of the type in the namespace")
 	f.BoolVar(&d.wait, "wait", true, "wait until the objects are gone; if false, return once the deletion is recorded")
 	f.Int64Var(&d.grace, "grace-period", 0, "seconds between SIGTERM and SIGKILL (default: the pod's grace period)")
@@ -56,50 +58,50 @@ A pod on an unreachable node is removed only when it is guaranteed to have stopp
 	f.BoolVar(&d.force, "force", false,
 		"revoke a node's certificate and close its session even if it has pods; delete a running coordinator even if two remain")
 	f.BoolVar(&d.secondCopy, "allow-second-copy", false, "delete a pod on a lost node immediately, although it may still be running")
-	o.objectFlags(cmd, completeObjects(o))
-	o.selectorFlag(cmd)
+	o.ObjectFlags(cmd, command.CompleteObjects(o))
+	o.SelectorFlag(cmd)
 	return cmd
 }
 
-func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) error {
+func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []string) error {
 	switch {
 	case d.graceSet && d.now:
 		return cli.Usagef("--grace-period and --now cannot be used together")
 	case d.graceSet && d.grace < 0:
 		return cli.Usagef("--grace-period %d: must be at least 0", d.grace)
-	case len(d.files) > 0 && (len(args) > 0 || o.selector != "" || d.all):
+	case len(d.files) > 0 && (len(args) > 0 || o.Selector != "" || d.all):
 		return cli.Usagef("-f cannot be used together with names, -l or --all")
 	}
 	if d.now {
 		d.grace, d.graceSet = 1, true
 	}
-	var named []objectName
+	var named []object.Name
 	if len(d.files) == 0 {
 		var err error
-		if named, err = parseObjects(args); err != nil {
+		if named, err = object.ParseNames(args); err != nil {
 			return err
 		}
 		for _, n := range named {
 			switch {
-			case n.kind.FullMethod(kind.Delete) == "":
-				return cli.Usagef("%s cannot be deleted", n.kind.Plural())
-			case n.kind == kind.Coordinator && (n.name == "" || len(named) > 1):
+			case n.Kind.FullMethod(kind.Delete) == "":
+				return cli.Usagef("%s cannot be deleted", n.Kind.Plural())
+			case n.Kind == kind.Coordinator && (n.Name == "" || len(named) > 1):
 				return cli.Usagef("delete one coordinator at a time, by its name")
-			case d.secondCopy && (n.kind != kind.Pod || n.name == ""):
+			case d.secondCopy && (n.Kind != kind.Pod || n.Name == ""):
 				return cli.Usagef("--allow-second-copy requires pod names")
 			}
 		}
 	} else if d.secondCopy {
 		return cli.Usagef("--allow-second-copy requires pod names")
 	}
-	if err := o.checkSelection("delete", named, d.all); err != nil {
+	if err := o.CheckSelection("delete", named, d.all); err != nil {
 		return err
 	}
-	if d.force && !slices.ContainsFunc(named, func(n objectName) bool { return n.kind == kind.Node || n.kind == kind.Coordinator }) {
-		fmt.Fprintln(o.env.Stderr, "--force changes nothing: use --grace-period=0 to kill immediately, or --allow-second-copy to skip fencing")
+	if d.force && !slices.ContainsFunc(named, func(n object.Name) bool { return n.Kind == kind.Node || n.Kind == kind.Coordinator }) {
+		fmt.Fprintln(o.Env.Stderr, "--force changes nothing: use --grace-period=0 to kill immediately, or --allow-second-copy to skip fencing")
 	}
-	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		targets, bad, err := o.targets(ctx, c, named, d.files, d.ignoreMissing)
+	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		targets, bad, err := o.Targets(ctx, c, named, d.files, d.ignoreMissing)
 		if err != nil {
 			return err
 		}
@@ -111,10 +113,10 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 const maxConcurrentDeletes = 16
 
 // deleteAll requests all deletions first and then waits for them, so that their grace periods overlap.
-func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, targets []objectRef) error {
+func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d deleteFlags, targets []object.Ref) error {
 	failed := false
 	type deletion struct {
-		objectRef
+		object.Ref
 		uid string
 		err error
 	}
@@ -126,63 +128,63 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 		if r.err == nil {
 			waiting = append(waiting, r)
 		} else if !d.ignoreMissing || status.Code(r.err) != codes.NotFound {
-			fmt.Fprintln(o.env.Stderr, cli.Explain(r.wrapNotFound(r.err)))
+			fmt.Fprintln(o.Env.Stderr, cli.Explain(r.WrapNotFound(r.err)))
 			failed = true
 		}
 		return true
 	})
 	for _, w := range waiting {
-		if d.wait && w.kind != kind.Coordinator { // a coordinator is removed when the call returns
-			if err := waitForDeletion(ctx, c, w.objectRef, w.uid); err != nil {
+		if d.wait && w.Kind != kind.Coordinator { // a coordinator is removed when the call returns
+			if err := waitForDeletion(ctx, c, w.Ref, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
 					err = fmt.Errorf("%s/%s is still being deleted after --timeout %v: \"muster describe %s %s\" shows what it waits for",
-						w.kind.Singular(), w.name, o.timeout, w.kind.Singular(), w.name)
+						w.Kind.Singular(), w.Name, o.Timeout, w.Kind.Singular(), w.Name)
 				}
 				return err
 			}
 		}
-		fmt.Fprintf(o.env.Stdout, "%s/%s deleted\n", w.kind.Singular(), w.name)
+		fmt.Fprintf(o.Env.Stdout, "%s/%s deleted\n", w.Kind.Singular(), w.Name)
 	}
 	return cli.ReportedIf(failed)
 }
 
-func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t objectRef) (uid string, err error) {
+func deleteOne(ctx context.Context, o *command.Options, c *object.Client, d deleteFlags, t object.Ref) (uid string, err error) {
 	var grace *durationpb.Duration
 	if d.graceSet {
 		grace = durationpb.New(time.Duration(d.grace) * time.Second)
 	}
-	switch t.kind {
+	switch t.Kind {
 	case kind.Pod:
 		if d.secondCopy {
-			fmt.Fprintf(o.env.Stderr,
+			fmt.Fprintf(o.Env.Stderr,
 				"--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data\n",
-				t.namespace, t.name)
+				t.Namespace, t.Name)
 		}
 		r, err := c.Pods.DeletePod(ctx,
-			&musterv1.DeletePodRequest{Namespace: t.namespace, Name: t.name, Grace: grace, AllowSecondCopy: d.secondCopy})
+			&musterv1.DeletePodRequest{Namespace: t.Namespace, Name: t.Name, Grace: grace, AllowSecondCopy: d.secondCopy})
 		return r.GetPod().GetMeta().GetUid(), err
 	case kind.Node:
-		_, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.name, Force: d.force})
+		_, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.Name, Force: d.force})
 		return "", err
 	case kind.Coordinator:
-		_, err := c.Coordinators.DeleteCoordinator(ctx, &musterv1.DeleteCoordinatorRequest{Name: t.name, Force: d.force})
+		_, err := c.Coordinators.DeleteCoordinator(ctx, &musterv1.DeleteCoordinatorRequest{Name: t.Name, Force: d.force})
 		return "", err
 	}
-	r, err := t.kind.Call(ctx, c, kind.Delete, kind.Request{Namespace: t.namespace, Name: t.name})
+	r, err := t.Kind.Call(ctx, c, kind.Delete, kind.Request{Namespace: t.Namespace, Name: t.Name})
 	if err != nil {
 		return "", err
 	}
 	uid = r.Object.GetMeta().GetUid()
-	if !t.kind.IsWorkload() || grace == nil {
+	if !t.Kind.IsWorkload() || grace == nil {
 		return uid, nil
 	}
-	pods, err := workloadPods(ctx, c, r.Object)
+	pods, err := object.WorkloadPods(ctx, c, r.Object)
 	if err != nil {
 		return uid, err
 	}
 	for _, p := range pods {
 		_, err := c.Pods.DeletePod(ctx,
-			&musterv1.DeletePodRequest{Namespace: t.namespace, Name: p.GetMeta().GetName(), Uid: p.GetMeta().GetUid(), Grace: grace})
+			&musterv1.DeletePodRequest{Namespace: t.Namespace, Name: p.GetMeta().GetName(), Uid: p.GetMeta().GetUid(), Grace: grace})
 		if err != nil && status.Code(err) != codes.NotFound {
 			return uid, err
 		}
@@ -192,20 +194,20 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 
 // waitForDeletion blocks until the object no longer exists. If uid is set, it also returns when an object with another UID has
 // taken the name.
-func waitForDeletion(ctx context.Context, c *client, t objectRef, uid string) error {
-	q := query{Request: kind.Request{Namespace: t.namespace, Name: t.name}}
-	if !t.kind.Namespaced {
+func waitForDeletion(ctx context.Context, c *object.Client, t object.Ref, uid string) error {
+	q := object.Query{Request: kind.Request{Namespace: t.Namespace, Name: t.Name}}
+	if !t.Kind.Namespaced {
 		q.Namespace = ""
 	}
 	exists := false
-	return follow(ctx, c, t.kind, q, func(ch change) (bool, error) {
-		if ch.what == api.Synced {
+	return object.Follow(ctx, c, t.Kind, q, func(ch object.Change) (bool, error) {
+		if ch.Type == api.Synced {
 			return !exists, nil
 		}
-		if uid != "" && ch.item.uid != uid {
+		if uid != "" && ch.Item.UID != uid {
 			return true, nil // the object has already been recreated
 		}
-		exists = ch.what != api.Deleted
+		exists = ch.Type != api.Deleted
 		return !exists, nil
 	})
 }

@@ -16,6 +16,8 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 )
@@ -29,7 +31,7 @@ const (
 	exitDiffFailed = 2
 )
 
-func diffCommand(o *options) *cobra.Command {
+func diffCommand(o *command.Options) *cobra.Command {
 	var d applyFlags
 	cmd := &cobra.Command{
 		Use: "diff -f FILE|DIR|URL|-", Short: "Show what apply would change",
@@ -50,17 +52,17 @@ of the live and the applied objects as arguments, and determines the exit status
 				return err
 			}
 			if !errors.Is(err, cli.ErrReported) {
-				fmt.Fprintln(o.env.Stderr, cli.Explain(err))
+				fmt.Fprintln(o.Env.Stderr, cli.Explain(err))
 			}
 			return cli.ExitCode(exitDiffFailed)
 		},
 	}
 	f := cmd.Flags()
-	filenameFlag(cmd, &d.files)
+	command.FilenameFlag(cmd, &d.files)
 	f.BoolVar(&d.replace, "replace", false, "if an immutable field has changed, show what apply --replace would do")
-	ignoreUnsupportedFlag(cmd, &d.ignoreUnsupported)
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
+	command.IgnoreUnsupportedFlag(cmd, &d.ignoreUnsupported)
+	o.ConnectFlags(cmd)
+	o.NamespaceFlag(cmd)
 	return cmd
 }
 
@@ -71,23 +73,23 @@ type comparison struct {
 	live, applied []byte
 }
 
-func runDiff(ctx context.Context, o *options, d applyFlags) error {
-	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		objects, failed, err := o.readManifests(ctx, d.files, manifest.Options{IgnoreUnsupported: d.ignoreUnsupported, KeepServerFields: true})
+func runDiff(ctx context.Context, o *command.Options, d applyFlags) error {
+	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		objects, failed, err := o.ReadManifests(ctx, d.files, manifest.Options{IgnoreUnsupported: d.ignoreUnsupported, KeepServerFields: true})
 		if err != nil {
 			return err
 		}
 		all := make([]comparison, len(objects))
 		inOrder(len(objects), maxConcurrentWrites, func(i int) outcome {
-			return objects[i].compare(ctx, c, d.replace, &all[i])
+			return compare(ctx, objects[i], c, d.replace, &all[i])
 		}, func(i int, r outcome) bool {
-			failed = o.printProblems(&objects[i], r) || failed
+			failed = printProblems(o, &objects[i], r) || failed
 			return ctx.Err() == nil
 		})
 		if ctx.Err() != nil {
 			return cli.ErrReported
 		}
-		err = o.showDiff(ctx, all)
+		err = showDiff(ctx, o, all)
 		if _, differs := errors.AsType[cli.ExitCode](err); failed && (err == nil || differs) {
 			return cli.ErrReported
 		}
@@ -96,19 +98,19 @@ func runDiff(ctx context.Context, o *options, d applyFlags) error {
 }
 
 // compare fetches the live object and performs a server dry run. It stores both versions of the object in *out.
-func (x object) compare(ctx context.Context, c *client, replace bool, out *comparison) outcome {
-	warnings, err := x.checkServerFields(ctx, c)
+func compare(ctx context.Context, x object.Manifest, c *object.Client, replace bool, out *comparison) outcome {
+	warnings, err := checkServerFields(ctx, x, c)
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
-	live, err := item{}, &notFoundError{kind: x.kind, namespace: x.namespace, name: x.name}
-	if x.name != "" { // an object with only a generateName is always new
-		live, err = c.get(ctx, x.kind, x.namespace, x.name)
+	live, err := object.Item{}, &object.NotFoundError{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}
+	if x.Name != "" { // an object with only a generateName is always new
+		live, err = c.Get(ctx, x.Kind, x.Namespace, x.Name)
 	}
 	if err != nil && status.Code(err) != codes.NotFound {
 		return outcome{err: err}
 	}
-	r, applied := x.serverDryRun(ctx, c, replace)
+	r, applied := serverDryRun(ctx, x, c, replace)
 	if _, pending := errors.AsType[*unschedulableError](r.err); pending {
 		r.err = nil // not an error, because "muster apply" stores a pod even if it fits no node
 	}
@@ -118,15 +120,15 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	}
 	var before, after any
 	if err == nil {
-		before, r.err = userFields(live.value())
+		before, r.err = object.UserFields(live.Value())
 	}
 	if r.err == nil {
-		after, r.err = userFields(applied.value())
+		after, r.err = object.UserFields(applied.Value())
 	}
 	if r.err != nil {
 		return r
 	}
-	if x.kind == kind.Secret {
+	if x.Kind == kind.Secret {
 		mask(before, after)
 	}
 	if before != nil {
@@ -135,15 +137,15 @@ func (x object) compare(ctx context.Context, c *client, replace bool, out *compa
 	if r.err == nil {
 		out.applied, r.err = yaml.Marshal(after)
 	}
-	out.name = x.kind.Name + "." + strings.TrimPrefix(x.namespace+"."+x.name, ".")
+	out.name = x.Kind.Name + "." + strings.TrimPrefix(x.Namespace+"."+x.Name, ".")
 	return r
 }
 
 // mask replaces the values in two versions of a Secret with asterisks. It marks the values that differ, so that they still appear
 // in the diff.
 func mask(before, after any) {
-	data := func(object any) map[string]any {
-		fields, _ := object.(map[string]any)
+	data := func(document any) map[string]any {
+		fields, _ := document.(map[string]any)
 		values, _ := fields["data"].(map[string]any)
 		return values
 	}
@@ -163,9 +165,9 @@ func mask(before, after any) {
 }
 
 // showDiff prints the differences and returns the exit code exitDiffers if there are any.
-func (o *options) showDiff(ctx context.Context, all []comparison) error {
-	if program := strings.Fields(o.env.Getenv(envDiff)); len(program) > 0 {
-		return o.externalDiff(ctx, program, all)
+func showDiff(ctx context.Context, o *command.Options, all []comparison) error {
+	if program := strings.Fields(o.Env.Getenv(envDiff)); len(program) > 0 {
+		return externalDiff(ctx, o, program, all)
 	}
 	differs := false
 	for _, x := range all {
@@ -174,7 +176,7 @@ func (o *options) showDiff(ctx context.Context, all []comparison) error {
 			continue
 		}
 		differs = true
-		if _, err := o.env.Stdout.Write(text); err != nil {
+		if _, err := o.Env.Stdout.Write(text); err != nil {
 			return err
 		}
 	}
@@ -185,7 +187,7 @@ func (o *options) showDiff(ctx context.Context, all []comparison) error {
 }
 
 // externalDiff writes the changed objects to two temporary directories and runs the user's diff program on them.
-func (o *options) externalDiff(ctx context.Context, program []string, all []comparison) error {
+func externalDiff(ctx context.Context, o *command.Options, program []string, all []comparison) error {
 	dir, err := os.MkdirTemp("", "muster-diff-")
 	if err != nil {
 		return err
@@ -209,7 +211,7 @@ func (o *options) externalDiff(ctx context.Context, program []string, all []comp
 		}
 	}
 	cmd := exec.CommandContext(ctx, program[0], append(program[1:], live, applied)...)
-	cmd.Stdout, cmd.Stderr, cmd.Env = o.env.Stdout, o.env.Stderr, o.env.Environ()
+	cmd.Stdout, cmd.Stderr, cmd.Env = o.Env.Stdout, o.Env.Stderr, o.Env.Environ()
 	err = cmd.Run()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
 		return cli.ExitCode(exit.ExitCode())

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 )
@@ -16,22 +18,22 @@ import (
 
 // sortItems sorts items of one kind by the value at path. Numbers and times are compared by value, and other types as text.
 // Items without a value come first.
-func sortItems(items []item, path *jsonPath) error {
+func sortItems(items []object.Item, path *output.JSONPath) error {
 	keys := map[kind.ID]any{}
 	for n := range items {
-		object, err := genericJSON(items[n].value())
+		document, err := object.GenericJSON(items[n].Value())
 		if err != nil {
 			return err
 		}
-		found, err := path.Find(object)
+		found, err := path.Find(document)
 		if err != nil {
-			return fmt.Errorf("--sort-by: %s: %w", items[n].ref(), err)
+			return fmt.Errorf("--sort-by: %s: %w", items[n].Ref(), err)
 		}
 		if len(found) > 0 {
-			keys[items[n].id] = found[0]
+			keys[items[n].ID] = found[0]
 		}
 	}
-	slices.SortStableFunc(items, func(a, b item) int { return compareValues(keys[a.id], keys[b.id]) })
+	slices.SortStableFunc(items, func(a, b object.Item) int { return compareValues(keys[a.ID], keys[b.ID]) })
 	return nil
 }
 
@@ -48,7 +50,7 @@ func rankOf(v any) (rank int, number float64, at time.Time, text string) {
 		}
 		return 3, 0, at, v
 	}
-	return 3, 0, at, scalarText(v)
+	return 3, 0, at, output.ScalarText(v)
 }
 
 func compareValues(a, b any) int {
@@ -108,16 +110,16 @@ func checkFields(k *kind.Kind, terms []fieldTerm) error {
 }
 
 // matchFields reports whether the object satisfies all conditions of --field-selector.
-func matchFields(i *item, terms []fieldTerm) (bool, error) {
+func matchFields(i *object.Item, terms []fieldTerm) (bool, error) {
 	if len(terms) == 0 {
 		return true, nil
 	}
-	object, err := genericJSON(i.value())
+	document, err := object.GenericJSON(i.Value())
 	if err != nil {
 		return false, err
 	}
 	for _, t := range terms {
-		text, _ := manifest.Lookup(object, t.path).(string)
+		text, _ := manifest.Lookup(document, t.path).(string)
 		if (text == t.value) == t.not {
 			return false, nil
 		}

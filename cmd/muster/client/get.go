@@ -10,17 +10,20 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func getCommand(o *options) *cobra.Command {
+func getCommand(o *command.Options) *cobra.Command {
 	var g getFlags
 	cmd := &cobra.Command{
 		Use: "get TYPE [NAME…] | TYPE/NAME… | all", Short: "List or show objects",
-		Long: "List or show objects. TYPE is one of:\n  " + strings.Join(typeNames(), ", ") + `
+		Long: "List or show objects. TYPE is one of:\n  " + strings.Join(object.TypeNames(), ", ") + `
 
 "all" means pods, services and workloads. For probes and failovers, NAME is a pod.
 
@@ -41,11 +44,11 @@ func getCommand(o *options) *cobra.Command {
 	f.StringVar(&g.fields, "field-selector", "", "comma-separated field selector: FIELD=VALUE or FIELD!=VALUE")
 	f.BoolVar(&g.ignoreMissing, "ignore-not-found", false, "succeed if the object does not exist")
 	f.BoolVar(&g.failing, "failing", false, "show only failing probes")
-	probeFilterFlags(cmd, &g.container, &g.kind)
+	command.ProbeFilterFlags(cmd, &g.container, &g.kind)
 	f.StringVar(&g.involved, "for", "", "show only events of this object (TYPE/NAME)")
-	o.objectFlags(cmd, completeObjects(o))
-	o.listFlags(cmd)
-	o.outputFlag(cmd, formats...)
+	o.ObjectFlags(cmd, command.CompleteObjects(o))
+	o.ListFlags(cmd)
+	o.OutputFlag(cmd, output.Formats...)
 	return cmd
 }
 
@@ -58,12 +61,12 @@ type getFlags struct {
 	// terms is the parsed value of --field-selector.
 	terms []fieldTerm
 	// order is the parsed value of --sort-by.
-	order *jsonPath
+	order *output.JSONPath
 }
 
 // query builds the query for kind k from the flags. It rejects flags that do not apply to k.
-func (g *getFlags) query(o *options, k *kind.Kind) (query, error) {
-	q, err := o.query(k)
+func (g *getFlags) query(o *command.Options, k *kind.Kind) (object.Query, error) {
+	q, err := o.Query(k)
 	q.Container = g.container
 	if g.failing {
 		q.Verdict = musterv1.ProbeResult_PROBE_RESULT_FAILURE
@@ -77,42 +80,42 @@ func (g *getFlags) query(o *options, k *kind.Kind) (query, error) {
 	if err != nil {
 		return q, err
 	}
-	if q.ProbeKind, err = parseProbeKind(g.kind); err != nil {
+	if q.ProbeKind, err = command.ParseProbeKind(g.kind); err != nil {
 		return q, err
 	}
 	if g.involved != "" {
-		objects, err := parseObjects([]string{g.involved})
-		if err != nil || objects[0].name == "" {
+		objects, err := object.ParseNames([]string{g.involved})
+		if err != nil || objects[0].Name == "" {
 			return q, cli.Usagef("--for %s: want TYPE/NAME", g.involved)
 		}
-		q.involved = objects[0]
+		q.Involved = objects[0]
 	}
 	return q, nil
 }
 
-func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
-	objects, err := parseObjects(args)
+func runGet(ctx context.Context, o *command.Options, g getFlags, args []string) error {
+	objects, err := object.ParseNames(args)
 	if err != nil {
 		return err
 	}
-	p := o.printer
+	p := o.Printer
 	if err := g.parse(p); err != nil {
 		return err
 	}
 	for _, obj := range objects {
-		if err := checkFields(obj.kind, g.terms); err != nil {
+		if err := checkFields(obj.Kind, g.terms); err != nil {
 			return err
 		}
-		p.withKind = p.withKind || obj.kind != objects[0].kind
-		if obj.name != "" && o.selector != "" {
+		p.WithKind = p.WithKind || obj.Kind != objects[0].Kind
+		if obj.Name != "" && o.Selector != "" {
 			return cli.Usagef("a name and -l cannot be used together")
 		}
-		if obj.name != "" && o.allNamespaces && obj.kind.Namespaced {
+		if obj.Name != "" && o.AllNamespaces && obj.Kind.Namespaced {
 			return cli.Usagef("a name and -A cannot be used together: pass -n NAMESPACE")
 		}
 	}
-	p.options.WithNamespace = o.allNamespaces
-	return o.withClient(ctx, func(ctx context.Context, c *client) error {
+	p.Options.WithNamespace = o.AllNamespaces
+	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
 		if g.watch || g.watchOnly {
 			return watchObjects(ctx, o, g, c, p, objects)
 		}
@@ -121,10 +124,10 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 }
 
 // parse validates and parses the flags, and configures p with them.
-func (g *getFlags) parse(p *printer) (err error) {
-	p.options.NoHeaders, p.options.ShowLabels, p.options.ColumnLabels = g.noHeaders, g.showLabels, g.labels
-	if len(g.labels) > maxColumns {
-		return cli.Usagef("-L: %d labels, at most %d", len(g.labels), maxColumns)
+func (g *getFlags) parse(p *output.Printer) (err error) {
+	p.Options.NoHeaders, p.Options.ShowLabels, p.Options.ColumnLabels = g.noHeaders, g.showLabels, g.labels
+	if len(g.labels) > output.MaxColumns {
+		return cli.Usagef("-L: %d labels, at most %d", len(g.labels), output.MaxColumns)
 	}
 	for _, key := range g.labels {
 		if why := spec.CheckLabelKey(key); why != "" {
@@ -137,7 +140,7 @@ func (g *getFlags) parse(p *printer) (err error) {
 		}
 	}
 	if g.sortBy != "" {
-		if g.order, err = parseJSONPath(g.sortBy); err != nil {
+		if g.order, err = output.ParseJSONPath(g.sortBy); err != nil {
 			return cli.Usagef("--sort-by: %w", err)
 		}
 	}
@@ -145,8 +148,8 @@ func (g *getFlags) parse(p *printer) (err error) {
 }
 
 // filterAndSort applies --field-selector and --sort-by.
-func (g *getFlags) filterAndSort(items []item) ([]item, error) {
-	var kept []item
+func (g *getFlags) filterAndSort(items []object.Item) ([]object.Item, error) {
+	var kept []object.Item
 	for n := range items {
 		ok, err := matchFields(&items[n], g.terms)
 		if err != nil {
@@ -162,8 +165,8 @@ func (g *getFlags) filterAndSort(items []item) ([]item, error) {
 	return kept, nil
 }
 
-func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *printer, objects []objectName) error {
-	var items, ofKind []item
+func listObjects(ctx context.Context, o *command.Options, g getFlags, c *object.Client, p *output.Printer, objects []object.Name) error {
+	var items, ofKind []object.Item
 	revision, missing := int64(0), false
 	flush := func() error {
 		kept, err := g.filterAndSort(ofKind)
@@ -171,21 +174,21 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 		return err
 	}
 	for n, obj := range objects {
-		if n > 0 && obj.kind != objects[n-1].kind {
+		if n > 0 && obj.Kind != objects[n-1].Kind {
 			if err := flush(); err != nil {
 				return err
 			}
 		}
-		q, err := g.query(o, obj.kind)
+		q, err := g.query(o, obj.Kind)
 		if err != nil {
 			return err
 		}
-		q.Name = obj.name
-		if obj.name != "" && gettable(obj.kind) {
-			i, err := c.find(ctx, obj.kind, q.Namespace, obj.name)
-			if _, gone := errors.AsType[*notFoundError](err); gone {
+		q.Name = obj.Name
+		if obj.Name != "" && object.Gettable(obj.Kind) {
+			i, err := c.Find(ctx, obj.Kind, q.Namespace, obj.Name)
+			if _, gone := errors.AsType[*object.NotFoundError](err); gone {
 				if !g.ignoreMissing {
-					fmt.Fprintln(o.env.Stderr, err)
+					fmt.Fprintln(o.Env.Stderr, err)
 					missing = true
 				}
 				continue
@@ -196,7 +199,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 			ofKind = append(ofKind, i)
 			continue
 		}
-		some, at, err := c.list(ctx, obj.kind, q)
+		some, at, err := c.List(ctx, obj.Kind, q)
 		if err != nil {
 			return err
 		}
@@ -206,38 +209,38 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 		return err
 	}
 	for _, i := range items {
-		if why := i.meta().GetAnnotations()[spec.AnnotationUnreadable]; why != "" {
-			fmt.Fprintf(o.env.Stderr, "%s can't be read: %s\n", i.ref(), excerpt.OneLine(why))
+		if why := i.Meta().GetAnnotations()[spec.AnnotationUnreadable]; why != "" {
+			fmt.Fprintf(o.Env.Stderr, "%s can't be read: %s\n", i.Ref(), excerpt.OneLine(why))
 			missing = true
 		}
 	}
-	single := len(objects) == 1 && objects[0].name != "" && gettable(objects[0].kind)
+	single := len(objects) == 1 && objects[0].Name != "" && object.Gettable(objects[0].Kind)
 	if missing && len(items) == 0 {
 		return cli.ErrReported
 	}
-	if len(items) == 0 && p.isTable() {
+	if len(items) == 0 && p.IsTable() {
 		if single && g.ignoreMissing {
 			return nil
 		}
-		return o.printNoObjects(objects, g)
+		return printNoObjects(o, objects, g)
 	}
 	if len(items) == 0 && single { // do not print an empty list for a missing object
 		return nil
 	}
-	return cmp.Or(p.list(items, revision, single), cli.ReportedIf(missing))
+	return cmp.Or(p.List(items, revision, single), cli.ReportedIf(missing))
 }
 
 // printNoObjects prints a message such as "no pods in namespace …" to stderr.
-func (o *options) printNoObjects(objects []objectName, g getFlags) error {
-	k := objects[0].kind
+func printNoObjects(o *command.Options, objects []object.Name, g getFlags) error {
+	k := objects[0].Kind
 	what := k.Plural()
 	for n, obj := range objects[1:] {
-		if obj.kind != objects[n].kind {
-			what += ", " + obj.kind.Plural()
+		if obj.Kind != objects[n].Kind {
+			what += ", " + obj.Kind.Plural()
 		}
 	}
 	if g.failing {
 		what = "failing " + what
 	}
-	return o.printNone(k, what)
+	return o.PrintNone(k, what)
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind"
@@ -60,7 +62,7 @@ type metaFlags struct {
 }
 
 // metaCommand returns "muster label" or "muster annotate".
-func metaCommand(o *options, m *metaField) *cobra.Command {
+func metaCommand(o *command.Options, m *metaField) *cobra.Command {
 	var f metaFlags
 	cmd := &cobra.Command{
 		Use:   m.verb + " TYPE NAME… | TYPE/NAME… | TYPE -l SELECTOR | TYPE --all | -f FILE  KEY=VALUE… KEY-…",
@@ -72,12 +74,12 @@ func metaCommand(o *options, m *metaField) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error { return runMeta(cmd.Context(), o, m, f, args) },
 	}
 	flags := cmd.Flags()
-	filenameFlag(cmd, &f.files)
+	command.FilenameFlag(cmd, &f.files)
 	flags.BoolVar(&f.overwrite, "overwrite", false, "allow changing existing values")
 	flags.BoolVar(&f.all, "all", false, "select all objects of the type in the namespace")
 	flags.BoolVar(&f.list, "list", false, "show the "+m.plural+" after the change")
-	o.objectFlags(cmd, completeObjects(o))
-	o.listFlags(cmd)
+	o.ObjectFlags(cmd, command.CompleteObjects(o))
+	o.ListFlags(cmd)
 	return cmd
 }
 
@@ -119,7 +121,7 @@ func (m *metaField) parse(args []string) (objects []string, changes []metaChange
 	return objects, changes, nil
 }
 
-func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []string) error {
+func runMeta(ctx context.Context, o *command.Options, m *metaField, f metaFlags, args []string) error {
 	words, changes, err := m.parse(args)
 	if err != nil {
 		return err
@@ -127,32 +129,32 @@ func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []
 	if len(changes) == 0 && !f.list {
 		return cli.Usagef("at least one KEY=VALUE or KEY- is required, or --list")
 	}
-	if len(f.files) > 0 && (len(words) > 0 || o.selector != "" || f.all) {
+	if len(f.files) > 0 && (len(words) > 0 || o.Selector != "" || f.all) {
 		return cli.Usagef("-f cannot be used together with names, -l or --all")
 	}
-	var objects []objectName
+	var objects []object.Name
 	if len(f.files) == 0 {
-		if objects, err = parseObjects(words); err != nil {
+		if objects, err = object.ParseNames(words); err != nil {
 			return err
 		}
-		if err := o.checkSelection(m.verb, objects, f.all); err != nil {
+		if err := o.CheckSelection(m.verb, objects, f.all); err != nil {
 			return err
 		}
 	}
 	for _, obj := range objects {
-		if obj.kind.FullMethod(kind.Update) == "" || obj.kind == kind.Endpoints {
-			return cli.Usagef("%s cannot be %s", obj.kind.Plural(), m.done)
+		if obj.Kind.FullMethod(kind.Update) == "" || obj.Kind == kind.Endpoints {
+			return cli.Usagef("%s cannot be %s", obj.Kind.Plural(), m.done)
 		}
 	}
-	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		targets, bad, err := o.targets(ctx, c, objects, f.files, false)
+	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		targets, bad, err := o.Targets(ctx, c, objects, f.files, false)
 		if err != nil {
 			return err
 		}
 		f.many = len(targets) > 1
 		for _, t := range targets {
-			if err := o.editMeta(ctx, c, m, f, changes, t); err != nil {
-				fmt.Fprintf(o.env.Stderr, "%s\n", cli.Explain(t.wrapNotFound(err)))
+			if err := editMeta(ctx, o, c, m, f, changes, t); err != nil {
+				fmt.Fprintf(o.Env.Stderr, "%s\n", cli.Explain(t.WrapNotFound(err)))
 				bad = true
 				if ctx.Err() != nil {
 					break
@@ -164,13 +166,15 @@ func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []
 }
 
 // editMeta applies the changes to one object and prints the result.
-func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaFlags, changes []metaChange, t objectRef) error {
-	ref := t.kind.Singular() + "/" + t.name
+func editMeta(
+	ctx context.Context, o *command.Options, c *object.Client, m *metaField, f metaFlags, changes []metaChange, t object.Ref,
+) error {
+	ref := t.Kind.Singular() + "/" + t.Name
 	var after map[string]string
 	var missing []string
 	set := false
-	r, err := edit(ctx, c, t, func(object kind.Message) error {
-		have := m.of(object.GetMeta())
+	r, err := object.Edit(ctx, c, t, func(stored kind.Message) error {
+		have := m.of(stored.GetMeta())
 		missing, set = nil, false
 		after = map[string]string{}
 		maps.Copy(after, *have)
@@ -188,12 +192,12 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 			}
 		}
 		if maps.Equal(after, *have) {
-			return errUnchanged
+			return object.ErrUnchanged
 		}
 		*have = after
 		return nil
 	})
-	same := errors.Is(err, errUnchanged)
+	same := errors.Is(err, object.ErrUnchanged)
 	if err != nil && !same {
 		return err
 	}
@@ -208,13 +212,13 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 			continue
 		}
 		hint := "its owner sets it"
-		if t.kind == kind.Node {
+		if t.Kind == kind.Node {
 			hint = "change the agent's --labels"
 		}
 		return fmt.Errorf("%s: %s %s stays %q: %s", ref, m.noun, ch.key, v, hint)
 	}
 	for _, key := range missing {
-		fmt.Fprintf(o.env.Stdout, "%s %q not found.\n", m.noun, key)
+		fmt.Fprintf(o.Env.Stdout, "%s %q not found.\n", m.noun, key)
 	}
 	if len(changes) > 0 {
 		done := m.done
@@ -225,16 +229,16 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 		case !set:
 			done = "un" + m.done
 		}
-		fmt.Fprintf(o.env.Stdout, "%s %s\n", ref, done)
+		fmt.Fprintf(o.Env.Stdout, "%s %s\n", ref, done)
 	}
 	if f.list {
 		indent := ""
 		if f.many {
-			fmt.Fprintf(o.env.Stdout, "Listing %s for %s:\n", m.plural, ref)
+			fmt.Fprintf(o.Env.Stdout, "Listing %s for %s:\n", m.plural, ref)
 			indent = " "
 		}
 		for _, key := range slices.Sorted(maps.Keys(after)) {
-			fmt.Fprintf(o.env.Stdout, "%s%s=%s\n", indent, key, excerpt.OneLine(after[key]))
+			fmt.Fprintf(o.Env.Stdout, "%s%s=%s\n", indent, key, excerpt.OneLine(after[key]))
 		}
 	}
 	return nil

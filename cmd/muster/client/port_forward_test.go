@@ -49,7 +49,7 @@ func (s podServer) PortForwardPod(stream grpc.BidiStreamingServer[musterv1.PortF
 		text = append(text, m.GetData()...)
 	}
 	for len(text) > 0 {
-		n := min(len(text), forwardChunk)
+		n := min(len(text), 32<<10)
 		if err := stream.Send(&musterv1.PortForwardPodResponse{Output: &musterv1.PortForwardPodResponse_Data{Data: text[:n]}}); err != nil {
 			return err
 		}

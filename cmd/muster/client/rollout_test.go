@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/cmd/muster/client/admin"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -163,11 +164,11 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 	}
 }
 
-// drainFast shortens drainInterval for one test.
+// drainFast shortens admin.DrainInterval for one test.
 func drainFast(t *testing.T) {
-	every := drainInterval
-	drainInterval = 20 * time.Millisecond
-	t.Cleanup(func() { drainInterval = every })
+	every := admin.DrainInterval
+	admin.DrainInterval = 20 * time.Millisecond
+	t.Cleanup(func() { admin.DrainInterval = every })
 }
 
 func TestDrainDryRunFailsIfTheServerIsUnavailable(t *testing.T) {

@@ -14,6 +14,9 @@ import (
 
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
@@ -24,7 +27,7 @@ import (
 const week = 7 * 24 * time.Hour
 
 func waitCommand(env cli.Env) *cobra.Command {
-	o := &options{env: env, timeout: 30 * time.Second} // not shared with other commands, whose --timeout defaults to 0
+	o := &command.Options{Env: env, Timeout: 30 * time.Second} // not shared with other commands, whose --timeout defaults to 0
 	w, all := waitSpec{}, false
 	cmd := &cobra.Command{
 		Use:   "wait --for=condition=C[=V]|delete|create|jsonpath=PATH[=V] TYPE/NAME… | TYPE -l SELECTOR | TYPE --all",
@@ -43,24 +46,24 @@ Except with create, -l and --all select the objects that exist when the command 
 			"  muster wait --for=condition=Complete job/migrate   # fails at once if the Job fails",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
-			case o.timeout == 0:
+			case o.Timeout == 0:
 				w.once = true
-			case o.timeout < 0:
-				o.timeout = week
+			case o.Timeout < 0:
+				o.Timeout = week
 			}
 			return runWait(cmd.Context(), o, &w, all, args)
 		},
 	}
 	cmd.Flags().StringVar(&w.forWhat, "for", "", "condition to wait for (required)")
 	cmd.Flags().BoolVar(&all, "all", false, "select all objects of the type in the namespace")
-	o.objectFlags(cmd, completeObjects(o))
+	o.ObjectFlags(cmd, command.CompleteObjects(o))
 	cmd.Flags().Lookup("timeout").Usage = "maximum time to wait; 0 checks once, negative waits a week"
-	o.listFlags(cmd)
+	o.ListFlags(cmd)
 	return cmd
 }
 
 // condition reports whether an object, given as generic JSON, is in the desired state.
-type condition func(object any) (bool, error)
+type condition func(document any) (bool, error)
 
 // waitSpec is the parsed form of --for.
 type waitSpec struct {
@@ -94,17 +97,17 @@ func (w *waitSpec) parse() error {
 		if name == "" || want == "" {
 			return cli.Usagef("--for=%s: want condition=TYPE or condition=TYPE=STATUS", w.forWhat)
 		}
-		w.met = func(object any) (bool, error) { return hasCondition(object, name, want), nil }
+		w.met = func(document any) (bool, error) { return hasCondition(document, name, want), nil }
 		return nil
 	case "jsonpath":
 		expr, want, anyValue := cutJSONPath(rest)
-		path, err := parseJSONPath(expr)
+		path, err := output.ParseJSONPath(expr)
 		if err != nil {
 			return cli.Usagef("--for=%s: %w", w.forWhat, err)
 		}
-		w.met = func(object any) (bool, error) {
-			values, err := path.Find(object)
-			return slices.ContainsFunc(values, func(v any) bool { return anyValue || scalarText(v) == want }), err
+		w.met = func(document any) (bool, error) {
+			values, err := path.Find(document)
+			return slices.ContainsFunc(values, func(v any) bool { return anyValue || output.ScalarText(v) == want }), err
 		}
 		return nil
 	}
@@ -129,12 +132,12 @@ func cutJSONPath(s string) (expr, want string, anyValue bool) {
 
 // hasCondition reports whether status.conditions has the named condition with the wanted status, ignoring case. It returns false
 // if the status is from an older generation.
-func hasCondition(object any, name, want string) bool {
-	generation, _ := manifest.Lookup(object, "metadata.generation").(float64)
-	if seen, ok := manifest.Lookup(object, "status.observedGeneration").(float64); ok && seen < generation {
+func hasCondition(document any, name, want string) bool {
+	generation, _ := manifest.Lookup(document, "metadata.generation").(float64)
+	if seen, ok := manifest.Lookup(document, "status.observedGeneration").(float64); ok && seen < generation {
 		return false
 	}
-	list, _ := manifest.Lookup(object, "status.conditions").([]any)
+	list, _ := manifest.Lookup(document, "status.conditions").([]any)
 	for _, entry := range list {
 		c, _ := entry.(map[string]any)
 		typ, _ := c["type"].(string)
@@ -146,31 +149,31 @@ func hasCondition(object any, name, want string) bool {
 	return false
 }
 
-func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []string) error {
+func runWait(ctx context.Context, o *command.Options, w *waitSpec, all bool, args []string) error {
 	if w.forWhat == "" {
 		return cli.Usagef("--for is required: condition=…, delete, create or jsonpath=…")
 	}
 	if err := w.parse(); err != nil {
 		return err
 	}
-	objects, err := parseObjects(args)
+	objects, err := object.ParseNames(args)
 	if err != nil {
 		return err
 	}
 	for _, obj := range objects {
-		if obj.kind.FullMethod(kind.Watch) == "" || obj.kind.ReadOnly {
-			return cli.Usagef("cannot wait for %s", obj.kind.Plural())
+		if obj.Kind.FullMethod(kind.Watch) == "" || obj.Kind.ReadOnly {
+			return cli.Usagef("cannot wait for %s", obj.Kind.Plural())
 		}
 	}
-	if err := o.checkSelection("wait for", objects, all); err != nil {
+	if err := o.CheckSelection("wait for", objects, all); err != nil {
 		return err
 	}
-	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		groups, order, err := o.waitGroups(ctx, c, w, objects)
+	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		groups, order, err := waitGroups(ctx, o, c, w, objects)
 		if err != nil {
 			return err
 		}
-		out := &orderedOutput{o: o, order: order, lines: map[objectRef]string{}}
+		out := &orderedOutput{o: o, order: order, lines: map[object.Ref]string{}}
 		g, ctx := errgroup.WithContext(ctx)
 		for _, group := range groups {
 			g.Go(func() error { return group.run(ctx, c, w, out) })
@@ -182,9 +185,9 @@ func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []stri
 		}
 		failed := false
 		for _, group := range groups {
-			for _, problem := range group.problems(w, o.timeout) {
+			for _, problem := range group.problems(w, o.Timeout) {
 				failed = true
-				fmt.Fprintln(o.env.Stderr, problem)
+				fmt.Fprintln(o.Env.Stderr, problem)
 			}
 		}
 		return cli.ReportedIf(failed)
@@ -194,55 +197,55 @@ func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []stri
 // waitGroup tracks all objects of one kind that the command waits for. It uses a single watch for them.
 type waitGroup struct {
 	kind  *kind.Kind
-	query query
+	query object.Query
 	// any is true while --for=create waits for the first object that matches a selector.
 	any bool
 	// pending contains the objects that do not meet the condition yet. The value is the object's last known UID.
-	pending map[objectRef]string
+	pending map[object.Ref]string
 	// failed contains the objects that can no longer meet the condition.
-	failed map[objectRef]error
+	failed map[object.Ref]error
 	// seen contains the objects that the watch has reported.
-	seen map[objectRef]bool
+	seen map[object.Ref]bool
 }
 
 // waitGroups finds the objects that the arguments refer to, and returns one group per kind. The second result lists the objects
 // in the order of the arguments.
-func (o *options) waitGroups(
-	ctx context.Context, c *client, w *waitSpec, objects []objectName,
-) (groups []*waitGroup, order []objectRef, err error) {
+func waitGroups(
+	ctx context.Context, o *command.Options, c *object.Client, w *waitSpec, objects []object.Name,
+) (groups []*waitGroup, order []object.Ref, err error) {
 	byKind := map[*kind.Kind]*waitGroup{}
 	for _, obj := range objects {
-		q, err := o.query(obj.kind)
+		q, err := o.Query(obj.Kind)
 		if err != nil {
 			return nil, nil, err
 		}
-		g := byKind[obj.kind]
+		g := byKind[obj.Kind]
 		if g == nil {
-			g = &waitGroup{kind: obj.kind, query: q, pending: map[objectRef]string{}, failed: map[objectRef]error{}, seen: map[objectRef]bool{}}
-			byKind[obj.kind] = g
+			g = &waitGroup{kind: obj.Kind, query: q, pending: map[object.Ref]string{}, failed: map[object.Ref]error{}, seen: map[object.Ref]bool{}}
+			byKind[obj.Kind] = g
 			groups = append(groups, g)
 		}
 		add := func(namespace, name string) {
-			t := objectRef{obj.kind, namespace, name}
+			t := object.Ref{Kind: obj.Kind, Namespace: namespace, Name: name}
 			if _, twice := g.pending[t]; !twice {
 				g.pending[t] = ""
 				order = append(order, t)
 			}
 		}
-		if obj.name != "" {
-			add(q.Namespace, obj.name)
+		if obj.Name != "" {
+			add(q.Namespace, obj.Name)
 			continue
 		}
 		if w.created {
 			g.any = true
 			continue
 		}
-		items, _, err := c.list(ctx, obj.kind, q)
+		items, _, err := c.List(ctx, obj.Kind, q)
 		if err != nil {
 			return nil, nil, err
 		}
 		for _, i := range items {
-			add(i.namespace, i.name)
+			add(i.Namespace, i.Name)
 		}
 		if len(items) == 0 && !w.gone {
 			return nil, nil, errors.New("nothing matches: check -l and -n, or wait for it with --for=create")
@@ -251,10 +254,10 @@ func (o *options) waitGroups(
 	for _, g := range groups {
 		g.query.LabelSelector = "" // keep waiting for an object even if its labels change
 		if g.any {
-			g.query.LabelSelector = o.selector
+			g.query.LabelSelector = o.Selector
 		} else if len(g.pending) == 1 {
 			for t := range g.pending {
-				g.query.Name = t.name
+				g.query.Name = t.Name
 			}
 		}
 	}
@@ -263,12 +266,12 @@ func (o *options) waitGroups(
 
 // run watches the group's objects until each has met the condition or failed. A timeout is not an error here, because the caller
 // reports the remaining objects.
-func (g *waitGroup) run(ctx context.Context, c *client, w *waitSpec, out *orderedOutput) error {
+func (g *waitGroup) run(ctx context.Context, c *object.Client, w *waitSpec, out *orderedOutput) error {
 	if g.over() {
 		return nil
 	}
-	err := follow(ctx, c, g.kind, g.query, func(ch change) (bool, error) {
-		if ch.what == api.Synced {
+	err := object.Follow(ctx, c, g.kind, g.query, func(ch object.Change) (bool, error) {
+		if ch.Type == api.Synced {
 			g.synced(w, out)
 			return w.once || g.over(), nil
 		}
@@ -283,10 +286,10 @@ func (g *waitGroup) run(ctx context.Context, c *client, w *waitSpec, out *ordere
 
 func (g *waitGroup) over() bool { return len(g.pending) == 0 && !g.any }
 
-func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
-	t := objectRef{g.kind, ch.item.namespace, ch.item.name}
+func (g *waitGroup) handle(w *waitSpec, ch object.Change, out *orderedOutput) error {
+	t := object.Ref{Kind: g.kind, Namespace: ch.Item.Namespace, Name: ch.Item.Name}
 	uid, selected := g.pending[t]
-	deleted := ch.what == api.Deleted
+	deleted := ch.Type == api.Deleted
 	if !deleted && g.any {
 		g.any = false
 		out.add(t)
@@ -296,24 +299,24 @@ func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 		return nil
 	}
 	switch {
-	case w.gone && (deleted || uid != "" && ch.item.uid != uid): // a different UID means that the object was recreated
+	case w.gone && (deleted || uid != "" && ch.Item.UID != uid): // a different UID means that the object was recreated
 		g.done(t, "deleted", out)
 		return nil
 	case deleted && !w.created:
 		delete(g.pending, t)
-		g.failed[t] = fmt.Errorf("%s/%s was deleted while waiting: use --for=create to wait for a new one", t.kind.Singular(), t.name)
+		g.failed[t] = fmt.Errorf("%s/%s was deleted while waiting: use --for=create to wait for a new one", t.Kind.Singular(), t.Name)
 		out.set(t, "")
 		return nil
 	case deleted:
 		return nil
 	}
-	g.seen[t], g.pending[t] = true, ch.item.uid
-	object, err := genericJSON(ch.item.value())
+	g.seen[t], g.pending[t] = true, ch.Item.UID
+	document, err := object.GenericJSON(ch.Item.Value())
 	if err != nil {
 		return err
 	}
-	if ok, err := w.met(object); !ok || err != nil {
-		job, _ := ch.item.object.(*musterv1.Job)
+	if ok, err := w.met(document); !ok || err != nil {
+		job, _ := ch.Item.Object.(*musterv1.Job)
 		if end := kind.JobCondition(job, spec.JobFailed); end != nil && strings.EqualFold(w.forWhat, "condition="+spec.JobComplete) {
 			delete(g.pending, t)
 			g.failed[t] = fmt.Errorf(`%s has failed: %s: see "muster why %[1]s"`, t, end.GetMessage())
@@ -338,15 +341,15 @@ func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 			g.done(t, "deleted", out)
 		default:
 			delete(g.pending, t)
-			g.failed[t] = &notFoundError{kind: t.kind, namespace: t.namespace, name: t.name}
+			g.failed[t] = &object.NotFoundError{Kind: t.Kind, Namespace: t.Namespace, Name: t.Name}
 			out.set(t, "")
 		}
 	}
 }
 
-func (g *waitGroup) done(t objectRef, word string, out *orderedOutput) {
+func (g *waitGroup) done(t object.Ref, word string, out *orderedOutput) {
 	delete(g.pending, t)
-	out.set(t, fmt.Sprintf("%s/%s %s\n", t.kind.Singular(), t.name, word))
+	out.set(t, fmt.Sprintf("%s/%s %s\n", t.Kind.Singular(), t.Name, word))
 }
 
 // problems returns an error message for each object that has not met the condition. The messages are sorted.
@@ -355,17 +358,17 @@ func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string
 		lines = append(lines, err.Error())
 	}
 	for t := range g.pending {
-		more := fmt.Sprintf(`see "muster get %s %s -o yaml"`, t.kind.Singular(), t.name)
+		more := fmt.Sprintf(`see "muster get %s %s -o yaml"`, t.Kind.Singular(), t.Name)
 		switch {
 		case w.created:
 			more = "create it, or wait longer"
-		case t.kind == kind.Pod || t.kind == kind.Node || t.kind.IsWorkload():
-			more = fmt.Sprintf(`see "muster describe %s %s"`, t.kind.Singular(), t.name)
+		case t.Kind == kind.Pod || t.Kind == kind.Node || t.Kind.IsWorkload():
+			more = fmt.Sprintf(`see "muster describe %s %s"`, t.Kind.Singular(), t.Name)
 		}
 		if w.once {
-			lines = append(lines, fmt.Sprintf("%s of %s/%s is not met: %s", w.forWhat, t.kind.Singular(), t.name, more))
+			lines = append(lines, fmt.Sprintf("%s of %s/%s is not met: %s", w.forWhat, t.Kind.Singular(), t.Name, more))
 		} else {
-			lines = append(lines, fmt.Sprintf("timed out after %v waiting for %s of %s/%s: %s", timeout, w.forWhat, t.kind.Singular(), t.name, more))
+			lines = append(lines, fmt.Sprintf("timed out after %v waiting for %s of %s/%s: %s", timeout, w.forWhat, t.Kind.Singular(), t.Name, more))
 		}
 	}
 	if g.any {
@@ -378,20 +381,20 @@ func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string
 // orderedOutput prints one line per object, in the order of the arguments. It delays a line until the results of all earlier
 // objects are known. It is safe for concurrent use.
 type orderedOutput struct {
-	o     *options
+	o     *command.Options
 	mu    sync.Mutex
-	order []objectRef
+	order []object.Ref
 	// lines contains the output line of each object whose result is known. The line may be empty.
-	lines map[objectRef]string
+	lines map[object.Ref]string
 }
 
-func (l *orderedOutput) add(t objectRef) {
+func (l *orderedOutput) add(t object.Ref) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.order = append(l.order, t)
 }
 
-func (l *orderedOutput) set(t objectRef, line string) {
+func (l *orderedOutput) set(t object.Ref, line string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lines[t] = line
@@ -400,7 +403,7 @@ func (l *orderedOutput) set(t objectRef, line string) {
 		if !ok {
 			return
 		}
-		fmt.Fprint(l.o.env.Stdout, line)
+		fmt.Fprint(l.o.Env.Stdout, line)
 		l.order = l.order[1:]
 	}
 }
@@ -410,7 +413,7 @@ func (l *orderedOutput) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, t := range l.order {
-		fmt.Fprint(l.o.env.Stdout, l.lines[t])
+		fmt.Fprint(l.o.Env.Stdout, l.lines[t])
 	}
 	l.order = nil
 }

@@ -7,11 +7,14 @@ import (
 
 	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
 	"github.com/musterhq/muster/internal/kind"
 )
 
-func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *printer, objects []objectName) error {
-	k := objects[0].kind
+func watchObjects(ctx context.Context, o *command.Options, g getFlags, c *object.Client, p *output.Printer, objects []object.Name) error {
+	k := objects[0].Kind
 	if len(objects) > 1 {
 		return cli.Usagef("-w watches one type, or one object")
 	}
@@ -22,15 +25,15 @@ func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *pri
 	if err != nil {
 		return err
 	}
-	q.Name = objects[0].name
+	q.Name = objects[0].Name
 	if k == kind.Event && q.Name != "" {
 		return cli.Usagef("-w: one event cannot be watched: pass --for TYPE/NAME")
 	}
 	if g.order != nil {
-		fmt.Fprintln(o.env.Stderr, "--sort-by orders only the initial list, not later changes")
+		fmt.Fprintln(o.Env.Stderr, "--sort-by orders only the initial list, not later changes")
 	}
 	w := &watcher{flags: g, printer: p, known: map[kind.ID]bool{}}
-	err = follow(ctx, c, k, q, func(ch change) (bool, error) { return false, w.handle(ch) })
+	err = object.Follow(ctx, c, k, q, func(ch object.Change) (bool, error) { return false, w.handle(ch) })
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil // --timeout is the normal end of a watch
 	}
@@ -40,25 +43,25 @@ func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *pri
 // watcher prints the output of "get --watch": the initial list, then each change.
 type watcher struct {
 	flags   getFlags
-	printer *printer
-	first   []item
+	printer *output.Printer
+	first   []object.Item
 	synced  bool
 	// known has the IDs of the objects that currently match --field-selector.
 	known map[kind.ID]bool
 }
 
-func (w *watcher) handle(ch change) error {
-	if ch.what == api.Synced {
+func (w *watcher) handle(ch object.Change) error {
+	if ch.Type == api.Synced {
 		w.synced = true
 		return w.printInitial()
 	}
-	ok, err := matchFields(&ch.item, w.flags.terms)
+	ok, err := matchFields(&ch.Item, w.flags.terms)
 	if err != nil {
 		return err
 	}
-	id := ch.item.id
+	id := ch.Item.ID
 	had := w.known[id]
-	if ch.what == api.Deleted || !ok {
+	if ch.Type == api.Deleted || !ok {
 		delete(w.known, id)
 	} else {
 		w.known[id] = true
@@ -67,10 +70,10 @@ func (w *watcher) handle(ch change) error {
 	case !ok && !had: // the object does not match --field-selector, and did not match before this change
 		return nil
 	case !w.synced:
-		w.first = append(w.first, ch.item)
+		w.first = append(w.first, ch.Item)
 		return nil
 	}
-	return w.printer.one(ch.item)
+	return w.printer.One(ch.Item)
 }
 
 // printInitial prints the initial list of objects. A table is printed as a whole, so that all its rows determine the column widths.
@@ -83,11 +86,11 @@ func (w *watcher) printInitial() error {
 			return err
 		}
 	}
-	if w.printer.isTable() {
-		return w.printer.list(w.first, 0, false)
+	if w.printer.IsTable() {
+		return w.printer.List(w.first, 0, false)
 	}
 	for _, i := range w.first {
-		if err := w.printer.one(i); err != nil {
+		if err := w.printer.One(i); err != nil {
 			return err
 		}
 	}

@@ -1,0 +1,193 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v2"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+func configCommand(o *command.Options) *cobra.Command {
+	view := &cobra.Command{
+		Use: "view", Args: cobra.NoArgs, Short: "Show the client config without private keys",
+		Example: "  muster config view",
+		RunE: func(*cobra.Command, []string) error {
+			conf, _, err := loadConfig(o)
+			if err != nil {
+				return err
+			}
+			for i := range conf.Contexts {
+				conf.Contexts[i].Key = "REDACTED"
+			}
+			b, err := yaml.Marshal(conf)
+			if err == nil {
+				_, err = o.Env.Stdout.Write(b)
+			}
+			return err
+		},
+	}
+	contexts := &cobra.Command{
+		Use: "get-contexts", Short: "List the contexts; * marks the current one", Args: cobra.NoArgs,
+		Example: "  muster config get-contexts",
+		RunE: func(*cobra.Command, []string) error {
+			conf, _, err := loadConfig(o)
+			if err != nil {
+				return err
+			}
+			current, _ := conf.Context(o.Config.ContextName(o.Env)) // list the contexts even if none is current
+			rows := [][]string{}
+			for _, c := range conf.Contexts {
+				mark := ""
+				if c.Name == current.Name {
+					mark = "*"
+				}
+				rows = append(rows, []string{mark, c.Name, c.Server, cmp.Or(c.Namespace, "default")})
+			}
+			return output.Table(o.Env.Stdout, []string{"CURRENT", "NAME", "SERVER", "NAMESPACE"}, rows)
+		},
+	}
+	use := &cobra.Command{
+		Use: "use-context NAME", Args: cobra.ExactArgs(1), Short: "Set the current context",
+		Example: "  muster config use-context dev",
+		RunE: func(_ *cobra.Command, args []string) error {
+			conf, path, err := loadConfig(o)
+			if err != nil {
+				return err
+			}
+			if _, err := conf.Context(args[0]); err != nil {
+				return fmt.Errorf("%s: %w", path, err)
+			}
+			conf.CurrentContext = args[0]
+			if err := conf.Save(path); err != nil {
+				return err
+			}
+			fmt.Fprintf(o.Env.Stdout, "current context is now %q\n", args[0])
+			return nil
+		},
+	}
+	role, user := "", ""
+	export := &cobra.Command{
+		Use: "export DIR", Short: "Write ca.pem, cert.pem, key.pem and client.yaml for other clients", Args: cobra.ExactArgs(1),
+		Long: `Write the credentials of the current context to DIR, or new ones with --role. Print a command that tests them.
+A colleague copies client.yaml to ~/.config/muster/config.yaml. Other programs use the PEM files.`,
+		Example: "  muster config export pem\n  grpcurl -cacert pem/ca.pem -cert pem/cert.pem -key pem/key.pem HOST:PORT list\n" +
+			"  muster config export --role viewer --user prometheus /etc/prometheus/muster     # a new read-only certificate",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if role == "" && user != "" {
+				return cli.Usagef("--user requires --role")
+			}
+			target, err := o.Config.Target(o.Env)
+			if err == nil && role != "" {
+				target, err = issueContext(cmd.Context(), o, target, role, cmp.Or(user, strings.ToLower(role)))
+			}
+			if err == nil {
+				err = exportContext(o, target, args[0])
+			}
+			if err == nil && role != "" {
+				fmt.Fprintf(o.Env.Stderr, "%s is valid for a year: its user copies it to ~/.config/muster/config.yaml\n",
+					filepath.Join(args[0], "client.yaml"))
+			}
+			return err
+		},
+	}
+	export.Flags().StringVar(&role, "role", "", "issue a new one-year certificate with this role: viewer, editor or admin")
+	export.Flags().StringVar(&user, "user", "", `name in the new certificate, by which "muster user revoke" revokes it (default: the role)`)
+	for _, c := range []*cobra.Command{view, contexts, use, export} {
+		o.ConfigFlags(c)
+	}
+	return cli.Parent("config", "View and modify the client config", view, contexts, use, export)
+}
+
+func loadConfig(o *command.Options) (*clientconfig.Config, string, error) {
+	path, _ := o.Config.Path(o.Env)
+	conf, err := clientconfig.Load(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, path, fmt.Errorf(`no client config %s: start a cluster with "muster dev", or pass --config FILE`, path)
+	}
+	return conf, path, err
+}
+
+// issueContext returns a copy of the client context, with a new key and a certificate for the given role. The user must have the
+// admin role.
+func issueContext(ctx context.Context, o *command.Options, target clientconfig.Context, role, user string) (clientconfig.Context, error) {
+	n := wire.Enum[musterv1.Role](strings.ToLower(role))
+	if !identity.Role(strings.ToLower(role)).ForUsers() {
+		return target, cli.Usagef("--role %s: want viewer, editor or admin", role)
+	}
+	key, err := identity.NewKey()
+	if err != nil {
+		return target, err
+	}
+	csr, err := identity.Request(key, user)
+	if err != nil {
+		return target, err
+	}
+	err = o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: n, Ttl: durationpb.New(time.Minute), Uses: 1})
+		if err != nil {
+			return err
+		}
+		token, err := identity.ParseToken(r.GetToken())
+		if err != nil {
+			return err
+		}
+		login, err := c.Cluster.Login(ctx, &musterv1.LoginRequest{TokenId: token.ID, Secret: token.Secret, Csr: csr})
+		if err != nil {
+			return err
+		}
+		creds, err := identity.NewCredentials(key, login.GetCertificate(), login.GetCa())
+		if err != nil {
+			return err
+		}
+		ca, cert, private, err := creds.PEM()
+		target.CA, target.Certificate, target.Key = string(ca), string(cert), string(private)
+		return err
+	})
+	return target, err
+}
+
+func exportContext(o *command.Options, target clientconfig.Context, dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	// The directory may belong to another user, such as Prometheus. Use os.Root, so that this user cannot redirect the writes
+	// with symbolic links.
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	conf, err := yaml.Marshal(clientconfig.Config{CurrentContext: target.Name, Contexts: []clientconfig.Context{target}})
+	if err != nil {
+		return err
+	}
+	for _, f := range []struct{ name, text string }{
+		{"ca.pem", target.CA}, {"cert.pem", target.Certificate}, {"key.pem", target.Key}, {"client.yaml", string(conf)},
+	} {
+		// Chmod is needed because WriteFile does not change the mode of an existing file. The file keeps its owner.
+		if err := cmp.Or(root.WriteFile(f.name, []byte(f.text), 0o600), root.Chmod(f.name, 0o600)); err != nil {
+			return fmt.Errorf("export to %s: %w", dir, err)
+		}
+	}
+	fmt.Fprintf(o.Env.Stdout, "grpcurl -cacert %s -cert %s -key %s %s list\n",
+		filepath.Join(dir, "ca.pem"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), target.Server)
+	return nil
+}

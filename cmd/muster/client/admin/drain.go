@@ -1,0 +1,345 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// DrainInterval is the pause before "muster drain" checks the node again and retries evictions. Tests shorten it.
+var DrainInterval = time.Second
+
+type drainFlags struct {
+	dryRun   string
+	emptyDir bool
+	force    bool
+	grace    int64
+	selector string
+}
+
+func drainCommand(o *command.Options) *cobra.Command {
+	var f drainFlags
+	cmd := &cobra.Command{
+		Use: "drain NODE…", Args: cobra.MinimumNArgs(1), Short: "Evict all pods from a node, for maintenance",
+		Long: `Cordon a node and evict its pods. Pods of a workload are deleted and replaced. Pods without an owner move to
+another node and keep their name and UID. Finished pods and the pods of DaemonSets stay. "muster uncordon" makes
+the node schedulable again.
+
+If a pod would lose its data, the command names it and evicts nothing. See --delete-emptydir-data and --force.
+
+Evictions that a disruption budget blocks are retried until --timeout. If pods remain, the command prints the reasons
+and exits with status 1.`,
+		Example: "  muster drain node-1\n  muster drain node-1 --timeout 5m",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if f.grace < -1 {
+				return cli.Usagef("--grace-period %d: must be at least 0, or -1 for each pod's grace period", f.grace)
+			}
+			if f.dryRun != "none" && f.dryRun != "server" {
+				return cli.Usagef("--dry-run=%s: want server", f.dryRun)
+			}
+			return runDrain(cmd.Context(), o, f, args)
+		},
+	}
+	fl := cmd.Flags()
+	fl.StringVar(&f.dryRun, "dry-run", "none", "none, or server to show which pods would be evicted without changing anything")
+	fl.Lookup("dry-run").NoOptDefVal = "server"
+	fl.BoolVar(&f.emptyDir, "delete-emptydir-data", false, "also evict pods with emptyDir volumes, whose data is lost")
+	fl.Int64Var(&f.grace, "grace-period", -1, "seconds between SIGTERM and SIGKILL for deleted pods, not moved ones; -1 uses the pod's value")
+	fl.StringVar(&f.selector, "pod-selector", "", "evict only pods that match this label selector")
+	fl.BoolVar(&f.force, "force", false, "also evict pods with the failover class stay whose hostPath or emptyDir data would stay behind")
+	fl.Bool("ignore-daemonsets", false, "ignored; accepted for compatibility with kubectl")
+	o.ConnectFlags(cmd)
+	fl.Lookup("timeout").Usage = "maximum time to wait; 0 means no limit"
+	cmd.ValidArgsFunction = command.CompleteNodes(o)
+	return cmd
+}
+
+func runDrain(ctx context.Context, o *command.Options, f drainFlags, args []string) error {
+	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		var drains []*drain
+		for _, arg := range args {
+			d := &drain{o: o, c: c, flags: f, node: strings.TrimPrefix(arg, "node/"), evicted: map[string]evicted{}, lastError: map[string]string{}}
+			if err := d.cordon(ctx); err != nil {
+				return err
+			}
+			drains = append(drains, d)
+		}
+		for _, d := range drains {
+			if err := d.run(ctx); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// drain is the state of draining one node.
+type drain struct {
+	o     *command.Options
+	c     *object.Client
+	flags drainFlags
+	node  string
+	// evicted has the pods whose eviction is in progress, by UID.
+	evicted map[string]evicted
+	// lastError maps a pod's UID to the last eviction error that was printed for the pod. It is used to avoid printing the same
+	// error again.
+	lastError map[string]string
+}
+
+type evicted struct {
+	name string
+	how  musterv1.Eviction
+}
+
+func (d *drain) cordon(ctx context.Context) error {
+	if d.flags.dryRun == "none" {
+		return setCordon(ctx, d.o, d.c, d.node, "cordon", true)
+	}
+	r, err := d.c.Nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: d.node})
+	if err != nil {
+		return object.Ref{Kind: kind.Node, Namespace: "", Name: d.node}.WrapNotFound(err)
+	}
+	done := "cordoned"
+	if r.GetNode().GetUnschedulable() {
+		done = "already cordoned"
+	}
+	fmt.Fprintf(d.o.Env.Stdout, "node/%s %s (server dry run)\n", d.node, done)
+	return nil
+}
+
+// remaining has a message for each pod that is still on the node, keyed by "NAMESPACE/NAME".
+type remaining struct {
+	leaving map[string]string // pods that are being evicted
+	refused map[string]string // pods that a disruption budget protects
+	stuck   map[string]string // pods that can't be evicted until the user acts
+}
+
+func (l remaining) all() map[string]string {
+	all := maps.Clone(l.leaving)
+	maps.Copy(all, l.refused)
+	maps.Copy(all, l.stuck)
+	return all
+}
+
+func (d *drain) run(ctx context.Context) error {
+	if err := d.checkLocalStorage(ctx); err != nil {
+		return d.timedOut(ctx, remaining{}, err)
+	}
+	var last remaining
+	for {
+		now, err := d.evictAll(ctx)
+		if err == nil {
+			last = now
+		} else if ctx.Err() != nil || status.Code(err) != codes.Unavailable || d.flags.dryRun != "none" {
+			return d.timedOut(ctx, last, err)
+		}
+		switch {
+		case d.flags.dryRun != "none":
+			if n := len(last.refused) + len(last.stuck); n > 0 {
+				return cli.ErrReported
+			}
+			fmt.Fprintf(d.o.Env.Stdout, "node/%s drained (server dry run)\n", d.node)
+			return nil
+		case err == nil && len(last.all()) == 0:
+			fmt.Fprintf(d.o.Env.Stdout, "node/%s drained\n", d.node)
+			return nil
+		case err == nil && len(last.leaving)+len(last.refused) == 0:
+			return d.report(last, "and cannot be evicted")
+		}
+		if !wake.Sleep(ctx, DrainInterval) {
+			return d.timedOut(ctx, last, ctx.Err())
+		}
+	}
+}
+
+// timedOut prints the remaining pods if --timeout has expired. Otherwise it returns err. A DeadlineExceeded error from the server
+// also counts as a timeout, because it may arrive just before ctx expires.
+func (d *drain) timedOut(ctx context.Context, l remaining, err error) error {
+	if d.o.Timeout > 0 && (status.Code(err) == codes.DeadlineExceeded || errors.Is(context.Cause(ctx), context.DeadlineExceeded)) {
+		return d.report(l, fmt.Sprintf("after --timeout %v", d.o.Timeout))
+	}
+	return err
+}
+
+// report prints why each remaining pod is still on the node.
+func (d *drain) report(l remaining, why string) error {
+	all := l.all()
+	fmt.Fprintf(d.o.Env.Stderr, "node/%s is cordoned, but not drained: %d pods are left %s\n", d.node, len(all), why)
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		fmt.Fprintln(d.o.Env.Stderr, excerpt.OneLine(all[name]))
+	}
+	return cli.ErrReported
+}
+
+// pods returns the pods that must leave the node. A DaemonSet's pods stay, and so do the finished pods of a Job or without an owner.
+func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
+	pods, _, err := object.ListPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
+	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {
+		phase, owner := spec.Phase(wire.Text(p.GetStatus().GetPhase())), p.GetMeta().GetOwner().GetKind()
+		stays := owner == spec.KindDaemonSet || phase.Final() && (owner == "" || owner == spec.KindJob)
+		if e, ok := d.evicted[p.GetMeta().GetUid()]; ok && stays && p.GetStatus().GetReason() != "" {
+			fmt.Fprintf(d.o.Env.Stdout, "pod/%s failed: %s\n", e.name, excerpt.OneLine(p.GetStatus().GetMessage()))
+		}
+		if stays {
+			delete(d.evicted, p.GetMeta().GetUid())
+		}
+		return stays
+	}), err
+}
+
+func runsOnce(p *musterv1.Pod) bool {
+	return p.GetSpec().GetRestartPolicy() == musterv1.RestartPolicy_RESTART_POLICY_NEVER
+}
+
+func fullName(p *musterv1.Pod) string {
+	return p.GetMeta().GetNamespace() + "/" + p.GetMeta().GetName()
+}
+
+// checkLocalStorage fails if a pod would lose its data, unless the matching flag allows that. The error names all such pods.
+func (d *drain) checkLocalStorage(ctx context.Context) error {
+	pods, err := d.pods(ctx)
+	if err != nil {
+		return err
+	}
+	var emptyDirs, localData, problems []string
+	for _, p := range pods {
+		if slices.ContainsFunc(p.GetSpec().GetVolumes(), func(v *musterv1.Volume) bool { return v.GetEmptyDir() != nil }) {
+			emptyDirs = append(emptyDirs, fullName(p))
+		}
+		// Skip a pod that this client cannot decode, or that a local claim may keep on its node. The coordinator checks each eviction too.
+		if pod, err := wire.PodFromProto(p); err == nil && !pod.Deleting() && len(pod.Spec.Claims()) == 0 && len(pod.LocalData()) > 0 {
+			localData = append(localData, fmt.Sprintf("%s (%s)", fullName(p), strings.Join(pod.LocalData(), ", ")))
+		}
+	}
+	if len(emptyDirs) > 0 && !d.flags.emptyDir {
+		problems = append(problems,
+			"cannot evict pods with local storage (use --delete-emptydir-data to override): "+strings.Join(emptyDirs, ", "))
+	}
+	if len(localData) > 0 && !d.flags.force {
+		problems = append(problems,
+			"cannot evict pods whose data would stay behind (use --force to override): "+strings.Join(localData, ", "))
+	}
+	if len(problems) == 0 {
+		return nil
+	}
+	return fmt.Errorf("node/%s is not drained: %s", d.node, strings.Join(problems, "; "))
+}
+
+// evictAll tries once to evict each pod that is still on the node. It also prints the pods that have left since the previous call.
+func (d *drain) evictAll(ctx context.Context) (remaining, error) {
+	l := remaining{leaving: map[string]string{}, refused: map[string]string{}, stuck: map[string]string{}}
+	pods, err := d.pods(ctx)
+	if err != nil {
+		return l, err
+	}
+	there := map[string]bool{}
+	for _, p := range pods {
+		there[p.GetMeta().GetUid()] = true
+	}
+	for _, uid := range slices.Sorted(maps.Keys(d.evicted)) {
+		if !there[uid] {
+			d.markGone(uid)
+		}
+	}
+	for _, p := range pods {
+		if err := d.evict(ctx, p, l); err != nil {
+			return l, err
+		}
+	}
+	return l, nil
+}
+
+// markGone prints that a pod has left the node, if its eviction was in progress.
+func (d *drain) markGone(uid string) {
+	e, known := d.evicted[uid]
+	if !known {
+		return
+	}
+	delete(d.evicted, uid)
+	done := "evicted"
+	if e.how == musterv1.Eviction_EVICTION_MOVE {
+		done = "moved"
+	}
+	fmt.Fprintf(d.o.Env.Stdout, "pod/%s %s\n", e.name, done)
+}
+
+func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
+	m, name := p.GetMeta(), fullName(p)
+	req := &musterv1.EvictPodRequest{Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Node: d.node,
+		ValidateOnly: d.flags.dryRun != "none", Force: d.flags.force}
+	if d.flags.grace >= 0 {
+		req.Grace = durationpb.New(time.Duration(d.flags.grace) * time.Second)
+	}
+	r, err := d.c.Pods.EvictPod(ctx, req)
+	why := reason.Of(err)
+	switch {
+	case err == nil:
+		d.markLeaving(p, r.GetEviction(), l)
+		return nil
+	case status.Code(err) == codes.NotFound: // the pod left after it was listed
+		d.markGone(m.GetUid())
+		return nil
+	case why == reason.Finished: // the pod finished after it was listed, so it stays
+		return nil
+	case why == "REVISION_CONFLICT": // the next call of evictAll tries again
+		l.leaving[name] = "pod " + name + " is changing"
+		return nil
+	case why == reason.DisruptionBudget:
+		l.refused[name] = err.Error()
+	case status.Code(err) == codes.FailedPrecondition:
+		l.stuck[name] = "pod " + name + " (the reason is above)"
+	default:
+		return err
+	}
+	text, again := cli.Explain(err), ""
+	if why == reason.DisruptionBudget && d.flags.dryRun == "none" {
+		again = " (will retry)"
+	}
+	if d.lastError[m.GetUid()] != text {
+		d.lastError[m.GetUid()] = text
+		fmt.Fprintln(d.o.Env.Stderr, excerpt.OneLine(text)+again)
+	}
+	return nil
+}
+
+// markLeaving records that the coordinator has accepted the eviction of a pod. It prints at most one message per pod.
+func (d *drain) markLeaving(p *musterv1.Pod, how musterv1.Eviction, l remaining) {
+	m, name := p.GetMeta(), fullName(p)
+	dry := ""
+	if d.flags.dryRun != "none" {
+		dry = " (server dry run)"
+	}
+	l.leaving[name] = "pod " + name + " is stopping"
+	if _, known := d.evicted[m.GetUid()]; known {
+		return
+	}
+	switch {
+	case how == musterv1.Eviction_EVICTION_DELETE, how == musterv1.Eviction_EVICTION_MOVE && runsOnce(p):
+		fmt.Fprintf(d.o.Env.Stdout, "evicting pod %s%s\n", name, dry)
+	case how == musterv1.Eviction_EVICTION_MOVE:
+		fmt.Fprintf(d.o.Env.Stdout, "moving pod %s%s\n", name, dry)
+	case m.GetOwner() == nil && m.GetDeleteTime() == nil: // a move was already in progress
+		how = musterv1.Eviction_EVICTION_MOVE
+	}
+	d.evicted[m.GetUid()] = evicted{m.GetName(), how}
+}

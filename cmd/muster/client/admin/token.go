@@ -1,0 +1,131 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+func tokenCommand(o *command.Options) *cobra.Command {
+	role, ttl, uses, command := "node", time.Hour, int32(1), false
+	create := &cobra.Command{
+		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
+		Example: `  muster token create   # lets one agent join within an hour
+  muster token create --role coordinator --uses 2 --print-join-command
+  muster token create --role viewer --ttl 24h`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			n := wire.Enum[musterv1.Role](strings.ToLower(role))
+			if n <= 0 {
+				return cli.Usagef("--role %s: want node, outpost, coordinator, viewer, editor or admin", role)
+			}
+			if uses < 1 || uses > 1000 {
+				return cli.Usagef("--uses %d: want 1 to 1000", uses)
+			}
+			if command && identity.Role(wire.Text(n)).ForUsers() {
+				return cli.Usagef(`--print-join-command is for servers: give a user a certificate with "muster config export --role %s"`, role)
+			}
+			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) (err error) {
+				prefix := ""
+				if command {
+					if prefix, err = joinCommand(ctx, c, n); err != nil {
+						return err
+					}
+				}
+				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: n, Ttl: durationpb.New(ttl), Uses: uses})
+				if err != nil {
+					return err
+				}
+				fmt.Fprintln(o.Env.Stdout, prefix+r.GetToken())
+				return nil
+			})
+		},
+	}
+	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, outpost, coordinator, viewer, editor or admin")
+	create.Flags().DurationVar(&ttl, "ttl", ttl, "time until the token expires, 1m to 720h")
+	create.Flags().Int32Var(&uses, "uses", uses, "number of times that the token can be used, 1 to 1000")
+	create.Flags().BoolVar(&command, "print-join-command", false, "print the whole command for the new machine, and not only the token")
+	list := &cobra.Command{
+		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
+		Example: "  muster token list",
+		RunE:    o.Run(func(ctx context.Context, c *object.Client, _ []string) error { return listTokens(ctx, o, c) }),
+	}
+	o.OutputFlag(list, "table", "json", "yaml", "jsonpath=…")
+	revoke := &cobra.Command{
+		Use: "revoke ID", Args: cobra.ExactArgs(1), Short: "Revoke a token",
+		Example: "  muster token revoke ID     # \"muster token list\" shows the ids",
+		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
+			_, err := c.Cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: args[0]})
+			if reason.Of(err) == reason.NotFound {
+				return fmt.Errorf(`no token %q: "muster token list" shows the ids`, args[0])
+			}
+			if err == nil {
+				fmt.Fprintf(o.Env.Stdout, "token %s revoked\n", args[0])
+			}
+			return err
+		}),
+	}
+	for _, c := range []*cobra.Command{create, list, revoke} {
+		o.ConnectFlags(c)
+	}
+	return cli.Parent("token", "Manage join and access tokens", create, list, revoke)
+}
+
+// joinCommand returns the command with which a machine joins in the given role, up to the token.
+func joinCommand(ctx context.Context, c *object.Client, role musterv1.Role) (string, error) {
+	s, err := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+	command := "muster join " + s.GetAddresses()["listen"]
+	if strings.Contains(command, "[") { // a shell would take an IPv6 address for a pattern
+		command = "muster join '" + s.GetAddresses()["listen"] + "'"
+	}
+	if role != musterv1.Role_ROLE_NODE {
+		command += " --" + wire.Text(role)
+	}
+	return command + " --token ", err
+}
+
+func listTokens(ctx context.Context, o *command.Options, c *object.Client) error {
+	r, err := c.Cluster.ListTokens(ctx, &musterv1.ListTokensRequest{})
+	if err != nil {
+		return err
+	}
+	if o.Printer.Format != "table" {
+		return o.Printer.Value(output.List(r.GetTokens(), tokenValue))
+	}
+	rows := [][]string{}
+	for _, t := range r.GetTokens() {
+		left := "expired"
+		if d := time.Until(t.GetExpireTime().AsTime()); d > 0 {
+			left = display.Duration(d)
+		}
+		rows = append(rows,
+			[]string{t.GetId(), wire.Text(t.GetRole()), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
+	}
+	return output.Table(o.Env.Stdout, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
+}
+
+type tokenJSON struct {
+	ID         string  `json:"id"`
+	Role       string  `json:"role"`
+	ExpireTime *string `json:"expire_time"`
+	CreateTime *string `json:"create_time"`
+	UsesLeft   int32   `json:"uses_left"`
+}
+
+func tokenValue(t *musterv1.Token) tokenJSON {
+	return tokenJSON{t.GetId(), wire.Text(t.GetRole()), display.Timestamp(t.GetExpireTime()),
+		display.Timestamp(t.GetCreateTime()), t.GetUsesLeft()}
+}

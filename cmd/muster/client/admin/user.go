@@ -1,0 +1,64 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+func userCommand(o *command.Options) *cobra.Command {
+	list := &cobra.Command{
+		Use: "list", Short: "List the names that have a user's certificate", Args: cobra.NoArgs,
+		Long: `List the names for which "muster config export --role" has issued certificates, with their highest role.
+The certificates in the coordinators' client.yaml are not listed. Their name is admin.`,
+		Example: "  muster user list",
+		RunE: o.Run(func(ctx context.Context, c *object.Client, _ []string) error {
+			r, err := c.Credentials.ListUsers(ctx, &musterv1.ListUsersRequest{})
+			if err != nil {
+				return err
+			}
+			rows := [][]string{}
+			for _, u := range r.GetUsers() {
+				left := display.Duration(time.Until(u.GetExpireTime().AsTime()))
+				if u.GetRole() == musterv1.Role_ROLE_UNSPECIFIED {
+					left = "-"
+				} else if u.GetOldCa() {
+					left = "(old CA)"
+				}
+				rows = append(rows, []string{u.GetName(), cmp.Or(wire.Text(u.GetRole()), "(revoked)"), left})
+			}
+			return output.Table(o.Env.Stdout, []string{"NAME", "ROLE", "EXPIRES IN"}, rows)
+		}),
+	}
+	revoke := &cobra.Command{
+		Use: "revoke NAME", Args: cobra.ExactArgs(1), Short: "Revoke all certificates of a user",
+		Long: `Revoke all certificates that were issued for a name so far. Their open watches, logs and execs end.
+Later certificates with this name are valid. After "muster user revoke admin", each coordinator writes a new client.yaml.`,
+		Example: "  muster user revoke ada",
+		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
+			r, err := c.Credentials.RevokeUser(ctx, &musterv1.RevokeUserRequest{Name: args[0]})
+			if err != nil {
+				return err
+			}
+			if !r.GetKnown() {
+				return fmt.Errorf(`the name %q is revoked, but no certificate was known for it: "muster user list" shows the names`, args[0])
+			}
+			fmt.Fprintf(o.Env.Stdout, "user %s revoked\n", args[0])
+			return nil
+		}),
+	}
+	o.ConnectFlags(list)
+	o.ConnectFlags(revoke)
+	return cli.Parent("user", "List and revoke the certificates of users", list, revoke)
+}

@@ -1,0 +1,118 @@
+package checks
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/manifest"
+)
+
+// maxExplained limits the targets that "muster why" explains as text.
+const maxExplained = 10
+
+// Why explains the verdicts of a check's targets, worst first.
+func Why(ctx context.Context, o *command.Options, c *object.Client, name string) error {
+	targets, _, err := object.ListAll[*musterv1.CheckTarget](ctx, c, kind.CheckTarget, kind.Request{Namespace: o.Namespace, Name: name})
+	if err != nil || len(targets) == 0 {
+		return cmp.Or[error](err, &object.NotFoundError{Kind: kind.Check, Namespace: o.Namespace, Name: name})
+	}
+	rank := func(t *musterv1.CheckTarget) int {
+		return slices.Index([]string{"Down", "Warning", "Unknown", "Up"}, display.CheckVerdict(t.GetVerdict()))
+	}
+	slices.SortStableFunc(targets, func(a, b *musterv1.CheckTarget) int { return rank(a) - rank(b) })
+	if o.Output == "json" || o.Output == "yaml" {
+		return o.Printer.Value(manifest.JSON{"targets": output.Map(targets, func(t *musterv1.CheckTarget) any { return kind.ProtoJSON(t) })})
+	}
+	for i, t := range targets[:min(len(targets), maxExplained)] {
+		r, err := c.Checks.GetCheckHistory(ctx, &musterv1.GetCheckHistoryRequest{Namespace: o.Namespace, Name: name, Target: t.GetTarget()})
+		if err != nil {
+			return err
+		}
+		if i > 0 {
+			fmt.Fprintln(o.Env.Stdout)
+		}
+		explainTarget(o.Env.Stdout, t, r.GetHistory().GetTransitions())
+	}
+	if more := len(targets) - maxExplained; more > 0 {
+		fmt.Fprintf(o.Env.Stdout, "\n\"muster get targets %s\" lists the other %d targets.\n", name, more)
+	}
+	return nil
+}
+
+func explainTarget(out io.Writer, t *musterv1.CheckTarget, transitions []*musterv1.CheckTransition) {
+	fmt.Fprintf(out, "%s is %s: %s (since %s, %s ago)\n", t.GetTarget(), display.CheckVerdict(t.GetVerdict()), display.TargetSummary(t),
+		clockTime(t.GetSince()), display.Age(t.GetSince()))
+	var rows [][]string
+	for _, v := range t.GetVotes() {
+		node := v.GetNode()
+		if v.GetZone() != "" {
+			node += " (" + v.GetZone() + ")"
+		}
+		if v.GetVote() == musterv1.Vote_VOTE_MISSING {
+			rows = append(rows, []string{"-", node, "has no vote: " + excerpt.OneLine(v.GetMissing())})
+			continue
+		}
+		verb := map[musterv1.Vote]string{musterv1.Vote_VOTE_PASS: "passes", musterv1.Vote_VOTE_WARN: "warns", musterv1.Vote_VOTE_FAIL: "fails"}
+		rows = append(rows, []string{clockTime(v.GetSince()), node,
+			verb[v.GetVote()] + ": " + display.CheckAttempt(v.GetCause()) + phaseText(v.GetCause())})
+	}
+	if len(rows) > 0 {
+		fmt.Fprint(out, "\n", output.Align(rows, output.WidthsOf(rows)))
+	}
+	for _, note := range targetNotes(t, transitions) {
+		fmt.Fprintln(out, note)
+	}
+}
+
+// phaseText returns a text such as " (connect 9ms, tls 21ms, response 4ms)", or "".
+func phaseText(a *musterv1.CheckAttempt) string {
+	var parts []string
+	for _, p := range display.CheckPhases(a) {
+		if d := display.Latency(p.Took); d != "-" && d != "0.0ms" {
+			parts = append(parts, p.Name+" "+d)
+		}
+	}
+	if len(parts) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(parts, ", ") + ")"
+}
+
+func targetNotes(t *musterv1.CheckTarget, transitions []*musterv1.CheckTransition) []string {
+	notes := display.TargetNotes(t)
+	if expiry := t.GetLast().GetCertificateExpiry(); expiry != nil {
+		notes = append(notes, fmt.Sprintf("The certificate is valid until %s (%s).", clockTime(expiry), display.DaysLeft(expiry)))
+	}
+	if n := len(transitions); n > 0 && transitions[n-1].GetNotifyTime() != nil {
+		notes = append(notes, "A notification was delivered at "+clockTime(transitions[n-1].GetNotifyTime())+".")
+	}
+	// A pause splits a verdict into several transitions.
+	transitions = slices.CompactFunc(transitions, func(a, b *musterv1.CheckTransition) bool { return a.GetVerdict() == b.GetVerdict() })
+	for i := len(transitions) - 2; i >= 0; i-- {
+		if was := transitions[i]; was.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN {
+			length := display.Duration(transitions[i+1].GetTime().AsTime().Sub(was.GetTime().AsTime()))
+			return append(notes, fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetTime()), length,
+				display.CheckReason(was.GetReason(), was.GetMessage())))
+		}
+	}
+	return notes
+}
+
+// clockTime formats t as a time of day. It adds the date unless that is today.
+func clockTime(t *timestamppb.Timestamp) string {
+	return strings.TrimPrefix(t.AsTime().Local().Format(time.DateTime), time.Now().Format(time.DateOnly+" "))
+}

@@ -1,0 +1,56 @@
+package command
+
+import (
+	"context"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
+	"github.com/musterhq/muster/internal/kind"
+)
+
+// CompleteObjects returns a shell completion function for the arguments "TYPE NAME...", as in "pods web".
+func CompleteObjects(o *Options) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
+		if len(args) == 0 {
+			return object.TypeNames(), cobra.ShellCompDirectiveNoFileComp
+		}
+		k, err := object.KindOf(args[0])
+		if err != nil {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return o.completeNames(cmd.Context(), k), cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+// completeNames returns the names of the objects of one kind, for shell completion. It returns nil if the request fails or takes
+// more than two seconds.
+func (o *Options) completeNames(ctx context.Context, k *kind.Kind) []string {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	var items []object.Item
+	_ = o.WithClient(ctx, func(ctx context.Context, c *object.Client) (err error) { // a completion cannot show errors
+		items, err = o.list(ctx, c, k)
+		return err
+	})
+	return output.Map(items, func(i object.Item) string { return i.Name })
+}
+
+// CompletePod returns a shell completion function for a first argument that is a pod.
+func CompletePod(o *Options) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+		if len(args) > 0 {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return o.completeNames(cmd.Context(), kind.Pod), cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+// CompleteNodes returns a shell completion function for names of nodes.
+func CompleteNodes(o *Options) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+		return o.completeNames(cmd.Context(), kind.Node), cobra.ShellCompDirectiveNoFileComp
+	}
+}

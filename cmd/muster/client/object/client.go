@@ -1,0 +1,106 @@
+package object
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+
+	api "github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/cmd/muster/cli"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+)
+
+// callTimeout limits each unary call, regardless of --timeout.
+const callTimeout = 30 * time.Second
+
+// Client is a connection to a coordinator's API.
+type Client struct {
+	*api.Client
+	Target clientconfig.Context
+}
+
+// Dial returns a client for the cluster of a context. It does not send a request.
+func Dial(target clientconfig.Context) (*Client, error) {
+	c, err := api.New(
+		api.Config{
+			Server: target.Server, Coordinators: target.Coordinators, Learned: target.Learned,
+			CA: []byte(target.CA), Certificate: []byte(target.Certificate), Key: []byte(target.Key),
+		},
+		grpc.WithChainUnaryInterceptor(unaryInterceptor(target)), grpc.WithChainStreamInterceptor(streamInterceptor(target)))
+	if err != nil {
+		return nil, fmt.Errorf("context %q: %w", target.Name, err)
+	}
+	return &Client{c, target}, nil
+}
+
+// ReceiveAll passes each message of the stream to the callback, until the stream ends or the callback fails. It returns nil if
+// the stream ends normally.
+func ReceiveAll[M any](stream interface{ Recv() (M, error) }, handle func(M) error) error {
+	for {
+		m, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err == nil {
+			err = handle(m)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// CopyData writes the data of all messages of a stream to out.
+func CopyData[M interface{ GetData() []byte }](out io.Writer, stream interface{ Recv() (M, error) }) error {
+	return ReceiveAll(stream, func(m M) error {
+		_, err := out.Write(m.GetData())
+		return err
+	})
+}
+
+// unaryInterceptor applies callTimeout and adds the server's address to errors.
+func unaryInterceptor(target clientconfig.Context) grpc.UnaryClientInterceptor {
+	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
+		opts ...grpc.CallOption) error {
+		if method != musterv1.ImageService_PullImage_FullMethodName { // a pull may be slow; the agent cancels it if it stalls
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, callTimeout)
+			defer cancel()
+		}
+		if err := invoke(ctx, method, req, reply, cc, opts...); err != nil {
+			return &cli.ServerError{Target: target, Err: err}
+		}
+		return nil
+	}
+}
+
+func streamInterceptor(target clientconfig.Context) grpc.StreamClientInterceptor {
+	return func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+		opts ...grpc.CallOption) (grpc.ClientStream, error) {
+		s, err := open(ctx, desc, cc, method, opts...)
+		if err != nil {
+			return nil, &cli.ServerError{Target: target, Err: err}
+		}
+		return &namedStream{s, target}, nil
+	}
+}
+
+type namedStream struct {
+	grpc.ClientStream
+	target clientconfig.Context
+}
+
+// RecvMsg adds the server's address to gRPC errors.
+func (s *namedStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if _, ok := status.FromError(err); err == nil || !ok {
+		return err
+	}
+	return &cli.ServerError{Target: s.target, Err: err}
+}

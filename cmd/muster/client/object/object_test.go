@@ -1,0 +1,27 @@
+package object
+
+import (
+	"testing"
+
+	"github.com/musterhq/muster/internal/kind"
+)
+
+func TestTypesHaveKubectlsNames(t *testing.T) {
+	for word, want := range map[string]*kind.Kind{
+		"po": kind.Pod, "pod": kind.Pod, "pods": kind.Pod, "Pods": kind.Pod, "no": kind.Node, "nodes": kind.Node, "deploy": kind.Deployment,
+		"deployment": kind.Deployment, "deployments.apps": kind.Deployment, "ev": kind.Event, "events": kind.Event, "member": kind.Member,
+		"probes": kind.Probe, "failover": kind.Failover,
+	} {
+		if got, err := KindOf(word); got != want {
+			t.Errorf("kindOf(%q) = %v, %v", word, got, err)
+		}
+	}
+	got, err := ParseNames([]string{"po,deploy", "a", "b"})
+	if err != nil || len(got) != 4 || got[1] != (Name{kind.Pod, "b"}) || got[2] != (Name{kind.Deployment, "a"}) {
+		t.Errorf("TYPE,TYPE NAME NAME: %v, %v", got, err)
+	}
+	got, err = ParseNames([]string{"po/a", "deploy/b"})
+	if err != nil || len(got) != 2 || got[1] != (Name{kind.Deployment, "b"}) {
+		t.Errorf("TYPE/NAME TYPE/NAME: %v, %v", got, err)
+	}
+}

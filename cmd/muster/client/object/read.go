@@ -1,0 +1,124 @@
+package object
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	api "github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/internal/kind"
+)
+
+// Query selects objects of one kind.
+type Query struct {
+	// Request has the filter. An empty field matches all objects.
+	kind.Request
+	// Involved, if set, limits a list of events to those about this object.
+	Involved Name
+}
+
+func (q Query) request(k *kind.Kind) kind.Request {
+	if k == kind.Event { // events are filtered by the object that they are about
+		if q.Name = q.Involved.Name; q.Involved.Kind != nil {
+			q.InvolvedKind = q.Involved.Kind.Name
+		}
+	}
+	return q.Request
+}
+
+// Gettable reports whether [Client.Get] works for the kind.
+func Gettable(k *kind.Kind) bool { return k.FullMethod(kind.Get) != "" || k == kind.Coordinator }
+
+// Get fetches an object. Unlike Find, it returns the error of the API unchanged.
+func (c *Client) Get(ctx context.Context, k *kind.Kind, namespace, name string) (Item, error) {
+	if k == kind.Coordinator { // the API only lists them
+		found, _, err := c.List(ctx, k, Query{Request: kind.Request{Name: name}})
+		if len(found) == 0 {
+			return Item{}, cmp.Or[error](err, &NotFoundError{Kind: k, Namespace: "", Name: name})
+		}
+		return found[0], nil
+	}
+	r, err := k.Call(ctx, c, kind.Get, kind.Request{Namespace: namespace, Name: name})
+	return NewItem(k, r.Object), err
+}
+
+// Find fetches an object. If the object does not exist, it returns a [NotFoundError].
+func (c *Client) Find(ctx context.Context, k *kind.Kind, namespace, name string) (Item, error) {
+	i, err := c.Get(ctx, k, namespace, name)
+	return i, Ref{k, namespace, name}.WrapNotFound(err)
+}
+
+// List returns the matching objects in display order, and the revision after which a watch can start.
+func (c *Client) List(ctx context.Context, k *kind.Kind, q Query) ([]Item, int64, error) {
+	objects, revision, err := ListAll[proto.Message](ctx, c, k, q.request(k))
+	var items []Item
+	for _, m := range objects {
+		// Filter by name here, because the API can't do that for lists of events, nodes and members.
+		if q.Name == "" || k.ID(m).Name == q.Name {
+			items = append(items, NewItem(k, m))
+		}
+	}
+	return items, revision, err
+}
+
+// PageSize is the number of objects that one List request asks for.
+const PageSize = 1000
+
+// ListPages returns the objects of all pages of a List request, and the newest revision among the pages.
+func ListPages[M proto.Message](ctx context.Context, c *Client, req proto.Message) (objects []M, revision int64, err error) {
+	for page, err := range api.Pages[M](ctx, c, req) {
+		if err != nil {
+			return nil, 0, err
+		}
+		objects, revision = append(objects, page.Objects...), max(revision, page.Revision)
+	}
+	return objects, revision, nil
+}
+
+// ListAll is like ListPages, for the standard List method of a kind.
+func ListAll[M proto.Message](ctx context.Context, c *Client, k *kind.Kind, req kind.Request) (objects []M, revision int64, err error) {
+	req.PageSize = PageSize
+	return ListPages[M](ctx, c, k.RequestMessage(kind.List, req))
+}
+
+// Change is one event of a watch.
+type Change struct {
+	Type api.EventType
+	// Item is the changed object. It is empty for a Synced event, which marks the end of the initial list.
+	Item Item
+}
+
+// reconnectTimeout is how long a watch retries while the coordinator is unreachable.
+const reconnectTimeout = time.Minute
+
+// Follow watches objects and calls the function handle for each change, and once for the end of the initial list. It stops when
+// that function returns true or an error, or when ctx is canceled. It also fails if the connection is lost before the initial list
+// is complete, or later for reconnectTimeout. A change of the leader does not count as such a loss.
+func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q Query, handle func(Change) (done bool, err error)) error {
+	synced, lost := false, time.Time{}
+	for e, err := range api.Watch[proto.Message](ctx, conn, k.RequestMessage(kind.Watch, q.request(k))) {
+		if err != nil {
+			return err
+		}
+		switch e.Type {
+		case api.Disconnected:
+			if lost = cmp.Or(lost, time.Now()); !synced && !errors.Is(e.Err, api.ErrNotLeader) || time.Since(lost) > reconnectTimeout {
+				return e.Err
+			}
+			continue
+		case api.Synced:
+			if lost = (time.Time{}); synced {
+				continue
+			}
+			synced = true
+		}
+		if done, err := handle(Change{e.Type, NewItem(k, e.Object)}); done || err != nil {
+			return err
+		}
+	}
+	return nil
+}

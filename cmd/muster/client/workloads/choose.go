@@ -1,0 +1,103 @@
+package workloads
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+)
+
+// podRank says how well a pod suits a command that was given a workload. The highest rank wins, and 0 excludes the pod.
+type podRank func(*musterv1.Pod) int
+
+// runningPod prefers a ready pod to one that only runs.
+func runningPod(p *musterv1.Pod) int {
+	switch {
+	case p.GetMeta().GetDeleteTime() != nil || checkRunning(p) != nil:
+		return 0
+	case isReady(p):
+		return 2
+	}
+	return 1
+}
+
+// podWithLogs is like runningPod, but also accepts a pod that has finished or keeps crashing.
+func podWithLogs(p *musterv1.Pod) int {
+	if p.GetStatus().GetPhase() == musterv1.PodPhase_POD_PHASE_PENDING && runningPod(p) == 0 {
+		return 1
+	}
+	return 2 + runningPod(p)
+}
+
+// troubledPod prefers a pod that is not ready and has not succeeded.
+func troubledPod(p *musterv1.Pod) int {
+	if isReady(p) || p.GetStatus().GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED {
+		return 1
+	}
+	return 2
+}
+
+// bestPod returns the newest of the pods with the highest rank.
+func bestPod(t object.Name, pods []*musterv1.Pod, rank podRank) (best *musterv1.Pod, err error) {
+	for _, p := range pods {
+		if rank(p) > 0 && (best == nil || rank(p) > rank(best) ||
+			rank(p) == rank(best) && p.GetMeta().GetCreateTime().AsTime().After(best.GetMeta().GetCreateTime().AsTime())) {
+			best = p
+		}
+	}
+	if best == nil {
+		return nil, fmt.Errorf(`%s/%s has no running pod: "muster get pods" shows their status`, t.Kind.Singular(), t.Name)
+	}
+	return best, nil
+}
+
+// podChooser picks the pod of a workload that a command acts on. A nil pod without an error means that the command is done.
+type podChooser func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error)
+
+// chooseBest returns a podChooser for the pod with the highest rank. It names that pod if there are several.
+func chooseBest(rank podRank) podChooser {
+	return func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
+		pod, err := bestPod(t, pods, rank)
+		if err != nil {
+			if state := object.BatchState(workload.Object); state != "" {
+				err = fmt.Errorf("%s has no running pod: %s", workload.Ref(), state)
+			}
+			return nil, err
+		}
+		if len(pods) > 1 {
+			fmt.Fprintf(o.Env.Stderr, "Found %d pods, using pod/%s\n", len(pods), pod.GetMeta().GetName())
+		}
+		return pod, nil
+	}
+}
+
+// runOnPodOrWorkload is like RunOnPod. If the argument is a workload, it passes the name of the chosen pod.
+func runOnPodOrWorkload(
+	o *command.Options, choose podChooser, f func(ctx context.Context, c *object.Client, name string) error,
+) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		t, err := object.ParsePodOrObject(args[0])
+		if err != nil || !t.Kind.IsWorkload() {
+			return o.RunOnPod(f)(cmd, args)
+		}
+		return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
+			i, err := c.Find(ctx, t.Kind, o.Namespace, t.Name)
+			if err != nil {
+				return err
+			}
+			pods, err := object.WorkloadPods(ctx, c, i.Object)
+			if err != nil {
+				return err
+			}
+			pod, err := choose(o, t, i, pods)
+			if pod == nil {
+				return err
+			}
+			return f(ctx, c, pod.GetMeta().GetName())
+		})
+	}
+}

@@ -1,0 +1,133 @@
+package workloads
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/musterhq/muster/cmd/muster/client/checks"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+func whyCommand(o *command.Options) *cobra.Command {
+	container := ""
+	cmd := &cobra.Command{
+		Use: "why POD|TYPE/NAME", Args: cobra.ExactArgs(1), Short: "Explain a check's verdict, or a pod's last restart, unreadiness or move",
+		Long: `Show the timeline that led to a pod's state: probe attempts, kills, container exits, restarts and moves. For a pending
+pod, show why it fits no node. If the node's agent is unreachable, show the last state known to the coordinator.
+
+For a workload, such as job/NAME, explain its newest pod that is not ready. For a check, show the vote of each node with its evidence.`,
+		Example: "  muster why web\n  muster why web -c main -o json\n  muster why check/shop",
+		RunE: runOnPodOrWorkload(o, choosePodToExplain, func(ctx context.Context, c *object.Client, name string) error {
+			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: o.Namespace, Name: name, Container: container})
+			if err != nil {
+				return o.Ref(kind.Pod, name).WrapNotFound(err)
+			}
+			if !o.Printer.IsTable() {
+				return o.Printer.Value(diagnosisValue(r.GetDiagnosis()))
+			}
+			return printDiagnosis(o.Env.Stdout, r.GetDiagnosis())
+		}),
+	}
+	checks.Accept(o, cmd, checks.Why)
+	cmd.Flags().StringVarP(&container, "container", "c", "", "limit the diagnosis to this container")
+	o.ObjectFlags(cmd, command.CompletePod(o))
+	o.OutputFlag(cmd, "table", "json", "yaml")
+	return cmd
+}
+
+// choosePodToExplain is the podChooser of "muster why". In text output, it first prints the state of a Job or a CronJob.
+func choosePodToExplain(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
+	state := object.BatchState(workload.Object)
+	if state == "" || o.Output == "json" || o.Output == "yaml" {
+		return chooseBest(troubledPod)(o, t, workload, pods)
+	}
+	fmt.Fprintf(o.Env.Stdout, "%s: %s\n", workload.Ref(), state)
+	pod, _ := bestPod(t, pods, troubledPod) // without a pod, the state is the whole explanation
+	return pod, nil
+}
+
+func printDiagnosis(out io.Writer, s *musterv1.PodDiagnosis) error {
+	where := ""
+	if s.GetNode() != "" {
+		where = " on " + s.GetNode()
+	}
+	when := ""
+	if s.GetSince() != nil {
+		when = fmt.Sprintf(" (%s, %s ago)", stepTime(s.GetSince(), s), display.Duration(s.GetTime().AsTime().Sub(s.GetSince().AsTime())))
+	}
+	fmt.Fprintf(out, "pod %s/%s%s: %s%s\n", s.GetPod().GetNamespace(), s.GetPod().GetName(), where, excerpt.OneLine(s.GetSummary()), when)
+	if len(s.GetSteps()) > 0 {
+		fmt.Fprintln(out)
+	}
+	w := tabwriter.NewWriter(out, 0, 8, 3, ' ', 0)
+	for _, step := range s.GetSteps() {
+		at, ago := "", ""
+		if step.GetTime() != nil {
+			at, ago = stepTime(step.GetTime(), s), agoText(s.GetTime().AsTime().Sub(step.GetTime().AsTime()))
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", at, ago, cmp.Or(step.GetContainer(), "-"), excerpt.OneLine(step.GetText()))
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	if len(s.GetNotes()) > 0 {
+		_, err := fmt.Fprintf(out, "\nnote: %s\n", strings.Join(s.GetNotes(), "\nnote: "))
+		return err
+	}
+	return nil
+}
+
+// stepTime formats t as a time of day. It adds the date if the diagnosis was made on a different day.
+func stepTime(t *timestamppb.Timestamp, s *musterv1.PodDiagnosis) string {
+	at, now := t.AsTime().Local(), s.GetTime().AsTime().Local()
+	if at.Format(time.DateOnly) == now.Format(time.DateOnly) {
+		return at.Format("15:04:05.000")
+	}
+	return at.Format("2006-01-02 15:04:05.000")
+}
+
+func agoText(d time.Duration) string {
+	if d < 0 {
+		return "in " + display.Duration(-d+time.Second-1)
+	}
+	return display.Duration(d) + " ago"
+}
+
+// diagnosisValue returns the output of "why -o json". Unknown times are null.
+func diagnosisValue(s *musterv1.PodDiagnosis) any {
+	steps := []manifest.JSON{}
+	for _, step := range s.GetSteps() {
+		f := manifest.WithOptional(
+			manifest.JSON{"time": display.Timestamp(step.GetTime()), "kind": wire.Text(step.GetKind()), "text": step.GetText()},
+			manifest.JSON{"container": step.GetContainer(), "phase": wire.Text(step.GetPhase()),
+				"attempt": display.AttemptValue(step.GetAttempt())})
+		if t := step.GetTerminated(); t != nil {
+			f["terminated"] = object.TerminatedValue(t)
+		}
+		if step.GetDuration() != nil {
+			f["duration_ms"] = step.GetDuration().AsDuration().Milliseconds()
+		}
+		steps = append(steps, f)
+	}
+	return manifest.JSON{
+		"pod":  display.PodRefValue(s.GetPod()),
+		"node": s.GetNode(), "kind": wire.Text(s.GetKind()), "summary": s.GetSummary(),
+		"since": display.Timestamp(s.GetSince()),
+		"time":  display.Timestamp(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
+	}
+}

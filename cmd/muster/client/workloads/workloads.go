@@ -1,0 +1,13 @@
+// Package workloads implements the commands that control workloads and inspect their pods, such as rollout, logs and why.
+package workloads
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/client/command"
+)
+
+// PodCommands returns the commands that inspect running pods.
+func PodCommands(o *command.Options) []*cobra.Command {
+	return []*cobra.Command{logsCommand(o), execCommand(o), forwardCommand(o), probeCommand(o), whyCommand(o), topCommand(o)}
+}
