@@ -1,0 +1,31 @@
+package structure
+
+import (
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+	"testing"
+)
+
+// maxCommandFiles limits the files of a package in cmd, without its tests. Most commands have a file of their own, so these packages
+// grow with every feature.
+const maxCommandFiles = 20
+
+func TestNoPackageInCmdHasMoreThan20Files(t *testing.T) {
+	files := map[string]int{}
+	err := fs.WalkDir(os.DirFS(root), "cmd", func(name string, _ fs.DirEntry, err error) error {
+		if path.Ext(name) == ".go" && !strings.HasSuffix(name, "_test.go") {
+			files[path.Dir(name)]++
+		}
+		return err
+	})
+	if err != nil || len(files) == 0 {
+		t.Fatalf("found %d packages: %v", len(files), err)
+	}
+	for dir, n := range files {
+		if n > maxCommandFiles {
+			t.Errorf("%s has %d files, at most %d: move commands with a common purpose into a package of their own", dir, n, maxCommandFiles)
+		}
+	}
+}
