@@ -21,6 +21,7 @@ type mutant struct {
 }
 
 var mutants = slices.Concat(
+	handlerMutants,
 	probeAndFenceMutants,
 	coordinatorMutants,
 	checkMutants,

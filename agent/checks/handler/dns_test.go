@@ -104,6 +104,21 @@ func TestDNSRepeatsTruncatedQueryOverTCP(t *testing.T) {
 	withQuery("dns://"+onlyUDP, spec.DNSCheck{}).want(t, "Refused: connect: connection refused")
 }
 
+func TestDNSAsksOneServerAlthoughItsNameMoves(t *testing.T) {
+	if !inNamespace(t) { // the server needs one port for UDP and TCP
+		return
+	}
+	address := serveUDP(t, "127.0.0.1", replies(func(r *dns.Msg) {
+		r.Truncated = true
+		names.Store("moving.test", "127.0.0.2")
+	}))
+	go (&dns.Server{Listener: must(net.Listen("tcp", address)), Handler: dns.HandlerFunc(resolve)}).ActivateAndServe()
+	r := withQuery("dns://"+named("moving.test", address), spec.DNSCheck{}).want(t, "ok: NOERROR with 1 record")
+	if r.Address != "127.0.0.1" {
+		t.Errorf("got the address %s, want that of the first query", r.Address)
+	}
+}
+
 func TestDNSKnowsAllValidTypesAndCodes(t *testing.T) {
 	t.Parallel()
 	for _, name := range spec.DNSQueryTypes {

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -77,6 +78,14 @@ func TestProxyFaultsAreErroredAndTargetFaultsAreNot(t *testing.T) {
 	check{target: "https://site.test"}.from(via(serve(t, drain))).wantAtTimeout(t, "Timeout: connect through the proxy: timed out after …")
 	tunnel := serveProxy(t, serve(t, overTLS(siteTLS, says("HTTP/1.1 407 X\r\n\r\n"))), make(chan string, 1))
 	check{target: "https://site.test"}.from(via(tunnel)).want(t, "Status: got 407, want 2xx")
+}
+
+func TestHeadersFromProxyAreLimited(t *testing.T) {
+	t.Parallel()
+	proxy := serve(t, says(okHeader+strings.Repeat("Name: value\r\n", maxHeader/10)+"\r\n"))
+	node := newNode(Config{Proxy: "http://" + proxy})
+	check{target: "https://site.test"}.from(node).want(t, "errored: the proxy of --check-proxy: response: …")
+	check{target: "http://site.test"}.from(node).want(t, "Content: response: the header is larger than 64 KiB")
 }
 
 func TestProxyWorksWhileNodesNameServerIsSilent(t *testing.T) {

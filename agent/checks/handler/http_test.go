@@ -215,6 +215,29 @@ func TestHTTPSendsHeadersOnlyToOwnHost(t *testing.T) {
 	}
 }
 
+// A redirect keeps the credentials only within the target's origin, or for the step from HTTP to HTTPS on its host.
+func TestRedirectIsOwnOnlyForSameOriginOrUpgrade(t *testing.T) {
+	t.Parallel()
+	var origins []spec.Target
+	for _, scheme := range []string{"http://", "https://"} {
+		for _, address := range []string{"a.test:80", "a.test:443", "b.test:80", "b.test:443"} {
+			origins = append(origins, must(spec.ParseTarget(scheme+address)))
+		}
+	}
+	for _, target := range origins {
+		for _, via := range origins {
+			for _, to := range origins {
+				a := &attempt{target: &target}
+				resp := &http.Response{StatusCode: http.StatusFound, Header: http.Header{"Location": {to.URL.String()}}}
+				isUpgrade := to.Host == target.Host && to.TLS && !target.TLS
+				if got, want := must(a.redirect(&hop{Target: via}, resp)).own, to == target || isUpgrade; got != want {
+					t.Errorf("from %s through %s to %s: got own=%t, want %t", target.URL, via.URL, to.URL, got, want)
+				}
+			}
+		}
+	}
+}
+
 func TestHTTPAppliesPatterns(t *testing.T) {
 	t.Parallel()
 	const body = "<title>Shop</title>\nv1.2 in read-only mode, größer"

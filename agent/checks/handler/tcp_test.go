@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 
@@ -33,6 +34,20 @@ func TestDialogueMatchesLines(t *testing.T) {
 	}
 	withDialogue("tcp://"+serve(t, hangs(t, "login: ")), step{Expect: "login"}).
 		wantAtTimeout(t, "Content: no complete line matches `login`: login:")
+}
+
+func TestDialogueFailsAtEveryKindOfStepAfterReset(t *testing.T) {
+	t.Parallel()
+	target := "tcp://" + serve(t, func(c net.Conn) {
+		c.Read(make([]byte, 1))
+		c.(*net.TCPConn).SetLinger(0)
+		c.Close()
+	})
+	// The sockets can't buffer this much, so one of the writes sees the reset.
+	sends := slices.Repeat([]step{{Send: strings.Repeat("x", 1<<20)}}, 256)
+	withDialogue(target, sends...).want(t, "Refused: send: …")
+	withDialogue(target, step{Send: "a"}, step{Expect: "b"}).want(t, "Refused: wait for `b`: …")
+	withDialogue(target, step{StartTLS: true}).want(t, "Refused: handshake: …")
 }
 
 // serveMail returns the address of a small SMTP server, and a channel with the commands of each connection. The server sends extra

@@ -167,6 +167,34 @@ func TestChainCacheHoldsOnlyForSameNameRootsAndTime(t *testing.T) {
 	}
 }
 
+func TestChainCacheNeverChangesResult(t *testing.T) {
+	t.Parallel()
+	issuer := testCA.issue("Issuer", 100*day)
+	lapsed := *issuer.Certificate
+	lapsed.NotAfter = time.Now().Add(-day)
+	leaf := issuer.issue("site", 200*day, "site.test", "127.0.0.1")
+	otherCA := (*identity)(nil).issue("Other CA", 100*day)
+	var checks []check
+	for _, cfg := range []*tls.Config{
+		leaf.config(issuer), leaf.config(), leaf.config(otherCA), leaf.config(otherCA, issuer), leaf.config(testCA.sign(&lapsed, issuer.key)),
+		issuer.issue("old", -day, "site.test", "127.0.0.1").config(issuer),
+	} {
+		c := tlsTarget(t, cfg)
+		checks = append(checks, c, c.withTLS(spec.CheckTLS{ServerName: "wrong.test"}),
+			c.withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()), c.withTLS(spec.CheckTLS{}, "ca.crt", otherCA.certPEM()))
+	}
+	warm := newNode(Config{})
+	for _, c := range checks {
+		c.from(warm).run()
+	}
+	for i, c := range checks {
+		cold := c.run()
+		if got := c.from(warm).want(t, summary(cold)); !got.CertificateExpiry.Equal(cold.CertificateExpiry) {
+			t.Errorf("check %d: got the expiry %v from the cache, want %v", i, got.CertificateExpiry, cold.CertificateExpiry)
+		}
+	}
+}
+
 func TestPrivateCAComesFromAgentOrSecret(t *testing.T) {
 	t.Parallel()
 	private := (*identity)(nil).issue("Private CA", 100*day)
