@@ -113,7 +113,8 @@ func (a *access) ownAddresses() ([]rule, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.own, a.listed = nil, time.Now()
+	a.own = nil
+	a.listed = time.Now()
 	for _, address := range addresses {
 		if p, err := netip.ParsePrefix(address.String()); err == nil && p.Addr().IsGlobalUnicast() {
 			a.own = append(a.own, rule{netip.PrefixFrom(p.Addr(), p.Addr().BitLen()), "the node's own address"})

@@ -44,22 +44,26 @@ func (a *attempt) dialIf(allowed func(netip.Addr) error, network, host string, p
 		ip   netip.Addr
 		time time.Time
 	}
-	d := net.Dialer{KeepAlive: -1, Control: func(_, address string, _ syscall.RawConn) error {
+	dialer := net.Dialer{KeepAlive: -1, Control: func(_, address string, _ syscall.RawConn) error {
 		to, _ := netip.ParseAddrPort(address)
 		ip := cmp.Or(to.Addr().Unmap(), netip.IPv4Unspecified()) // the rules deny it, if the dialer ever passes no address
 		first.Do(func() { first.ip, first.time = ip, time.Now() })
 		return allowed(ip)
 	}}
-	socket, err := d.DialContext(a.ctx, network, net.JoinHostPort(host, strconv.Itoa(port)))
+	socket, err := dialer.DialContext(a.ctx, network, net.JoinHostPort(host, strconv.Itoa(port)))
 	first.Do(func() { first.time = time.Now() })
-	a.result.Phases.Resolve, a.lapStart = a.result.Phases.Resolve+first.time.Sub(a.lapStart), first.time
+	a.result.Phases.Resolve += first.time.Sub(a.lapStart)
+	a.lapStart = first.time
 	a.lap(&a.result.Phases.Connect)
-	a.result.Address, a.result.TLS = "", false
+	a.result.Address = ""
+	a.result.TLS = false
 	if err != nil && !first.ip.IsValid() {
 		return nil, a.explain("resolve", err)
-	} else if errors.Is(err, syscall.ENETUNREACH) && first.ip.Is6() && !hasRoute(first.ip) { // many healthy nodes have no IPv6
+	}
+	if errors.Is(err, syscall.ENETUNREACH) && first.ip.Is6() && !hasRoute(first.ip) { // many healthy nodes have no IPv6
 		return nil, errored("connect: the node has no IPv6 route to %s", first.ip)
-	} else if err != nil {
+	}
+	if err != nil {
 		a.result.Address = first.ip.String()
 		return nil, a.explain("connect", err)
 	}
@@ -101,7 +105,8 @@ func (c *conn) closeWrite() error {
 
 // end stops the clock and closes the connection. It does not wait for a target that has timed out.
 func (a *attempt) end(c *conn) error {
-	if a.stopClock(); a.result.Duration >= a.spec.Timeout {
+	a.stopClock()
+	if a.result.Duration >= a.spec.Timeout {
 		c.abort()
 		return nil
 	}
@@ -116,12 +121,15 @@ func (a *attempt) explain(phase string, err error) *problem {
 	errno, _ := errors.AsType[syscall.Errno](err)
 	lookup, isLookup := errors.AsType[*net.DNSError](err)
 	_, noAddress := errors.AsType[*net.AddrError](err)
+	lacksAddress := noAddress || isLookup && lookup.IsNotFound
+	// A DNSError wraps no cause, so only its text shows this.
+	cannotQuery := isLookup && (strings.Contains(lookup.Err, "socket: ") || strings.HasSuffix(lookup.Err, "refused"))
 	switch {
-	case a.spec.IPFamily != "" && (noAddress || isLookup && lookup.IsNotFound):
+	case a.spec.IPFamily != "" && lacksAddress:
 		return failure(spec.CheckDNS, "resolve: the host has no %s address", a.spec.IPFamily)
 	case isLookup && lookup.IsTimeout:
 		return failure(spec.CheckDNS, "resolve: no response from the node's name server")
-	case isLookup && (strings.Contains(lookup.Err, "socket: ") || strings.HasSuffix(lookup.Err, "refused")): // it wraps no cause
+	case cannotQuery:
 		return errored("resolve: the node can't query its name server: %s", lookup.Err)
 	case isLookup:
 		return failure(spec.CheckDNS, "resolve: %s", lookup.Err)

@@ -16,31 +16,32 @@ import (
 const ednsSize = 1232
 
 func compileDNS(p *Probe) (runFunc, error) {
-	q := cmp.Or(p.spec.DNS, &spec.DNSCheck{})
-	valid := cmp.Or(strings.Join(q.ValidRcodes, " or "), "NOERROR")
-	patterns, err := compilePatterns(q.FailIfNoneMatchesRegexp)
+	settings := cmp.Or(p.spec.DNS, &spec.DNSCheck{})
+	valid := cmp.Or(strings.Join(settings.ValidRcodes, " or "), "NOERROR")
+	patterns, err := compilePatterns(settings.FailIfNoneMatchesRegexp)
 	return func(a *attempt) error {
-		query := new(dns.Msg).SetQuestion(dns.Fqdn(q.QueryName), dns.StringToType[cmp.Or(q.QueryType, "A")]).SetEdns0(ednsSize, false)
-		r, err := a.query("udp", a.target.Host, query)
-		if r != nil && r.Truncated { // it has some of the records, or none
-			r, err = a.query("tcp", a.result.Address, query)
+		query := new(dns.Msg).SetQuestion(dns.Fqdn(settings.QueryName), dns.StringToType[cmp.Or(settings.QueryType, "A")]).SetEdns0(ednsSize, false)
+		response, err := a.query("udp", a.target.Host, query)
+		if response != nil && response.Truncated { // it has some of the records, or none
+			response, err = a.query("tcp", a.result.Address, query)
 		}
 		if err != nil {
 			return err
-		} else if !r.Response {
+		}
+		if !response.Response {
 			return failure(spec.CheckContent, "response: the target sent a query, so it is not a name server")
 		}
-		code := cmp.Or(dns.RcodeToString[r.Rcode], fmt.Sprint("code ", r.Rcode))
-		if code != valid && !slices.Contains(q.ValidRcodes, code) {
+		code := cmp.Or(dns.RcodeToString[response.Rcode], fmt.Sprint("code ", response.Rcode))
+		if code != valid && !slices.Contains(settings.ValidRcodes, code) {
 			return failure(spec.CheckStatusCode, "got %s, want %s", code, valid)
 		}
 		var records []string
-		for _, record := range r.Answer {
+		for _, record := range response.Answer {
 			records = append(records, record.String())
 		}
-		for _, re := range patterns {
-			if !slices.ContainsFunc(records, func(record string) bool { return a.match(re, record) }) {
-				return failure(spec.CheckContent, "no record matches %#.100q%s", re, a.evidence(strings.Join(records, "; ")))
+		for _, pattern := range patterns {
+			if !slices.ContainsFunc(records, func(record string) bool { return a.match(pattern, record) }) {
+				return failure(spec.CheckContent, "no record matches %#.100q%s", pattern, a.evidence(strings.Join(records, "; ")))
 			}
 		}
 		a.passed = code + " with " + english.Plural(len(records), "record", "")
@@ -56,6 +57,6 @@ func (a *attempt) query(network, host string, query *dns.Msg) (*dns.Msg, error) 
 	defer c.abort() // the response has been read in full, so this sends no reset
 	defer a.lap(&a.result.Phases.Processing)
 	// Without Timeout, the client would shorten the context's deadline to 2 s.
-	r, _, err := (&dns.Client{Timeout: a.spec.Timeout}).ExchangeWithConnContext(a.ctx, query, &dns.Conn{Conn: c.socket})
-	return r, err
+	response, _, err := (&dns.Client{Timeout: a.spec.Timeout}).ExchangeWithConnContext(a.ctx, query, &dns.Conn{Conn: c.socket})
+	return response, err
 }

@@ -27,17 +27,21 @@ func compileExec(p *Probe) (runFunc, error) {
 	}
 	program, err := filepath.Abs(filepath.Join(p.cfg.PluginDir, command[0]))
 	return func(a *attempt) error {
-		cmd, out := exec.CommandContext(a.ctx, program), &firstBytes{}
+		cmd := exec.CommandContext(a.ctx, program)
 		for _, arg := range command[1:] {
 			cmd.Args = append(cmd.Args, strings.ReplaceAll(arg, "$(TARGET)", a.target.Host))
 		}
-		cmd.Dir, cmd.Env = "/", []string{"PATH=/usr/local/bin:/usr/bin:/bin", "LC_ALL=C"}
-		cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = out, out, &syscall.SysProcAttr{Setpgid: true}
+		cmd.Dir = "/"
+		cmd.Env = []string{"PATH=/usr/local/bin:/usr/bin:/bin", "LC_ALL=C"}
+		out := &firstBytes{}
+		cmd.Stdout, cmd.Stderr = out, out
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 		if os.Geteuid() == 0 {
 			cmd.SysProcAttr.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
 		}
 		killGroup := func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-		cmd.Cancel, cmd.WaitDelay = killGroup, stallAfter/2
+		cmd.Cancel = killGroup
+		cmd.WaitDelay = stallAfter / 2
 		if err := cmd.Start(); err != nil {
 			return errored("start the plugin %s of --check-plugins: %v", command[0], cmp.Or(errors.Unwrap(err), err))
 		}

@@ -107,7 +107,8 @@ func TestPluginLeavesNoProcessBehind(t *testing.T) {
 		c := withScript(t, "trap '' TERM; sleep 600 >/dev/null 2>&1 & echo $! >"+file+"; "+rest)
 		for c.Timeout = 100 * time.Millisecond; c.Timeout < patience; c.Timeout *= 4 { // a busy machine starts the script late
 			r := c.run()
-			if pid, _ = os.ReadFile(file); len(pid) > 0 && fits(r, want) {
+			pid, _ = os.ReadFile(file)
+			if len(pid) > 0 && fits(r, want) {
 				break
 			}
 		}

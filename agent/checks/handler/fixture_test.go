@@ -211,7 +211,8 @@ func (c check) want(t *testing.T, want string) *spec.CheckAttempt {
 func (c check) wantAtTimeout(t *testing.T, want string) (r *spec.CheckAttempt) {
 	t.Helper()
 	for _, c.Timeout = range []time.Duration{100 * time.Millisecond, time.Second, 4 * time.Second} {
-		if r = c.run(); fits(r, want) {
+		r = c.run()
+		if fits(r, want) {
 			break
 		}
 	}

@@ -25,21 +25,21 @@ const maxGRPCMessage = 4 << 10
 func compileGRPC(p *Probe) (runFunc, error) {
 	req := &healthpb.HealthCheckRequest{Service: cmp.Or(p.spec.GRPC, &spec.GRPCCheck{}).Service}
 	return func(a *attempt) error {
-		t := a.target
-		c, err := a.dial("tcp", t.Host, t.Port)
+		target := a.target
+		c, err := a.dial("tcp", target.Host, target.Port)
 		if err != nil {
 			return err
 		}
 		defer c.abort()
 		creds := insecure.NewCredentials()
-		if t.TLS {
-			if err := a.handshake(c, t.Host, true, "h2"); err != nil {
+		if target.TLS {
+			if err := a.handshake(c, target.Host, true, "h2"); err != nil {
 				return err
 			}
 			creds = alreadySecure{creds}
 		}
 		var used atomic.Bool
-		client, err := grpc.NewClient("passthrough:///"+net.JoinHostPort(cmp.Or(a.tls.ServerName, t.Host), strconv.Itoa(t.Port)),
+		client, err := grpc.NewClient("passthrough:///"+net.JoinHostPort(cmp.Or(a.tls.ServerName, target.Host), strconv.Itoa(target.Port)),
 			grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 				if used.Swap(true) {
 					return nil, errors.New("the connection was closed")
@@ -56,25 +56,25 @@ func compileGRPC(p *Probe) (runFunc, error) {
 			defer time.AfterFunc(closeWait, c.abort).Stop() // Close alone may take 10 s
 			client.Close()
 		}()
-		r, err := healthpb.NewHealthClient(client).Check(a.ctx, req)
+		response, err := healthpb.NewHealthClient(client).Check(a.ctx, req)
 		a.lap(&a.result.Phases.Processing)
 		a.stopClock()
-		if t.TLS && status.Code(err) == codes.Unavailable { // gRPC may have hidden an alert, which each later read returns again
+		if target.TLS && status.Code(err) == codes.Unavailable { // gRPC may have hidden an alert, which each later read returns again
 			if last := a.end(c); isAlert(last) {
 				return a.explain("handshake", last)
 			}
 		}
 		a.passed = "SERVING"
-		return a.judgeHealth(r, err)
+		return a.judgeHealth(response, err)
 	}, nil
 }
 
-func (a *attempt) judgeHealth(r *healthpb.HealthCheckResponse, err error) error {
+func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error) error {
 	switch s := status.Convert(err); {
-	case r.GetStatus() == healthpb.HealthCheckResponse_SERVING:
+	case response.GetStatus() == healthpb.HealthCheckResponse_SERVING:
 		return nil
 	case err == nil:
-		return failure(spec.CheckStatusCode, "got %s, want SERVING", r.GetStatus())
+		return failure(spec.CheckStatusCode, "got %s, want SERVING", response.GetStatus())
 	case a.result.Duration > a.spec.Timeout-10*time.Millisecond: // the server knows the deadline, and may report it first
 		return a.explain("response", context.DeadlineExceeded)
 	case s.Code() == codes.Unimplemented:

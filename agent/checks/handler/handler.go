@@ -93,7 +93,8 @@ func New(cfg Config) (h *Handlers, err error) {
 	if cfg.CAFile != "" {
 		if private, err = os.ReadFile(cfg.CAFile); err != nil {
 			return nil, fmt.Errorf("--check-ca: %w", err)
-		} else if !x509.NewCertPool().AppendCertsFromPEM(private) {
+		}
+		if !x509.NewCertPool().AppendCertsFromPEM(private) {
 			return nil, fmt.Errorf("--check-ca %s: the file has no certificate in PEM format", cfg.CAFile)
 		}
 	}
@@ -103,11 +104,15 @@ func New(cfg Config) (h *Handlers, err error) {
 		pool.AppendCertsFromPEM(private)
 		return pool
 	})
-	if u, err := url.Parse(cfg.Proxy); cfg.Proxy != "" && (err != nil || u.Scheme != "http" || u.Hostname() == "") {
+	proxy, err := url.Parse(cfg.Proxy)
+	isValidProxy := err == nil && proxy.Scheme == "http" && proxy.Hostname() != ""
+	if cfg.Proxy != "" && !isValidProxy {
 		return nil, errors.New("--check-proxy: want http://[USER:PASSWORD@]HOST[:PORT]")
 	}
 	h.proxy = (&httpproxy.Config{HTTPProxy: cfg.Proxy, HTTPSProxy: cfg.Proxy, NoProxy: strings.Join(cfg.NoProxy, ",")}).ProxyFunc()
-	if dir, err := os.Stat(cfg.PluginDir); cfg.PluginDir != "" && (err != nil || !dir.IsDir()) {
+	plugins, err := os.Stat(cfg.PluginDir)
+	isDir := err == nil && plugins.IsDir()
+	if cfg.PluginDir != "" && !isDir {
 		return nil, fmt.Errorf("--check-plugins %s: not a directory", cfg.PluginDir)
 	}
 	return h, nil
@@ -116,7 +121,13 @@ func New(cfg Config) (h *Handlers, err error) {
 // Supported returns the sorted handlers that work on this node.
 func (h *Handlers) Supported() []spec.CheckHandler {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(handlers)), func(name spec.CheckHandler) bool {
-		return name == spec.HandlerExec && h.cfg.PluginDir == "" || name == spec.HandlerICMP && !canPing()
+		switch name {
+		case spec.HandlerExec:
+			return h.cfg.PluginDir == ""
+		case spec.HandlerICMP:
+			return !canPing()
+		}
+		return false
 	})
 }
 
@@ -133,16 +144,23 @@ type Probe struct {
 // example because a Secret is missing, every attempt is errored and names the cause.
 func (h *Handlers) Compile(name spec.CheckHandler, settings *spec.CheckProbe, secrets map[string][]byte) *Probe {
 	p := &Probe{Handlers: h, spec: settings, secrets: secrets}
-	err := p.compileTLS()
-	if compile := handlers[name]; compile == nil {
-		err = fmt.Errorf("this agent does not have the handler %q", name)
-	} else if err == nil {
-		p.run, err = compile(p)
-	}
+	var err error
+	p.run, err = p.compile(name)
 	if err != nil {
 		p.run = func(*attempt) error { return errored("%v", err) }
 	}
 	return p
+}
+
+func (p *Probe) compile(name spec.CheckHandler) (runFunc, error) {
+	compile := handlers[name]
+	if compile == nil {
+		return nil, fmt.Errorf("this agent does not have the handler %q", name)
+	}
+	if err := p.compileTLS(); err != nil {
+		return nil, err
+	}
+	return compile(p)
 }
 
 // attempt is the state of one attempt. A handler fills in the result as it goes.
@@ -181,7 +199,9 @@ func (p *Probe) Attempt(ctx context.Context, target *spec.Target) (r *spec.Check
 	}()
 	err := p.run(a)
 	if a.handshakeRefused { // the target may accept only post-quantum key exchanges
-		*r, a.curves, a.lapStart = spec.CheckAttempt{Time: r.Time}, nil, time.Now()
+		*r = spec.CheckAttempt{Time: r.Time}
+		a.curves = nil
+		a.lapStart = time.Now()
 		err = p.run(a)
 	}
 	verdict := a.conclude(err)
@@ -192,20 +212,22 @@ func (p *Probe) Attempt(ctx context.Context, target *spec.Target) (r *spec.Check
 // conclude turns the result of a runFunc into the attempt's outcome.
 func (a *attempt) conclude(err error) *problem {
 	a.stopClock()
-	r, days := a.result, *cmp.Or(a.spec.CertificateWarningDays, new(int32))
-	left := r.CertificateExpiry.Sub(r.Time).Hours() / 24
-	switch expires := days > 0 && !r.CertificateExpiry.IsZero() && left < float64(days); {
+	r := a.result
+	warningDays := *cmp.Or(a.spec.CertificateWarningDays, new(int32))
+	daysLeft := r.CertificateExpiry.Sub(r.Time).Hours() / 24
+	expires := warningDays > 0 && !r.CertificateExpiry.IsZero() && daysLeft < float64(warningDays)
+	switch {
 	case a.overrun:
 		return errored("the assertions took too long on this node: use fewer or simpler ones, or raise timeoutSeconds")
 	case err != nil && r.Duration > a.spec.Timeout+stallAfter:
 		return errored("the agent was stalled for %v during the attempt", (r.Duration - a.spec.Timeout).Round(time.Second))
 	case err != nil:
 		return a.explain("response", err)
-	case expires && left < 0: // only without verification
+	case expires && daysLeft < 0: // only without verification
 		return warning(spec.CheckCertificateExpires, "the certificate expired on %s", date(r.CertificateExpiry))
 	case expires:
 		return warning(spec.CheckCertificateExpires, "the certificate expires in %s, on %s",
-			english.Plural(int(left), "day", ""), date(r.CertificateExpiry))
+			english.Plural(int(daysLeft), "day", ""), date(r.CertificateExpiry))
 	case a.spec.WarnAfter > 0 && r.Duration > a.spec.WarnAfter:
 		return warning(spec.CheckSlow, "took %v, more than %v", r.Duration.Round(time.Millisecond), a.spec.WarnAfter)
 	}
@@ -217,7 +239,8 @@ func date(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 // lap adds the time since the last lap to a phase.
 func (a *attempt) lap(phase *time.Duration) {
 	now := time.Now()
-	*phase, a.lapStart = *phase+now.Sub(a.lapStart), now
+	*phase += now.Sub(a.lapStart)
+	a.lapStart = now
 }
 
 // stopClock sets the attempt's duration, unless it is set. Work after that, such as closing the connection, does not count.

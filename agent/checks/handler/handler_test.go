@@ -113,7 +113,8 @@ func TestMessageIsOneShortLine(t *testing.T) {
 	if len(m) > spec.MaxCheckMessage || !utf8.ValidString(m) || strings.ContainsAny(m, "\x1b\r\u202e") {
 		t.Errorf("got %d bytes: %q", len(m), m)
 	}
-	if m = withDialogue(target, step{Expect: "y"}).want(t, "Content: …€").Message; strings.Count(m, "€") > 256/len("€") {
+	m = withDialogue(target, step{Expect: "y"}).want(t, "Content: …€").Message
+	if strings.Count(m, "€") > 256/len("€") {
 		t.Errorf("got more than 256 bytes from the target: %q", m)
 	}
 }
@@ -150,7 +151,8 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
 			tc.check.want(t, tc.want)
-			if runtime.ReadMemStats(&after); after.TotalAlloc-before.TotalAlloc > 16*maxBody {
+			runtime.ReadMemStats(&after)
+			if after.TotalAlloc-before.TotalAlloc > 16*maxBody {
 				t.Errorf("%s: allocated %d bytes", tc.want, after.TotalAlloc-before.TotalAlloc)
 			}
 		}
@@ -173,7 +175,8 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 		} {
 			slow.Go(func() { c.wantAtTimeout(t, want) })
 		}
-		if slow.Wait(); time.Since(began) > patience {
+		slow.Wait()
+		if time.Since(began) > patience {
 			t.Errorf("the slow targets took %v", time.Since(began))
 		}
 		client := regexp.MustCompile(`handler\.\(\*(conn|attempt)\)|google\.golang\.org/grpc`)
@@ -202,7 +205,8 @@ func TestCanceledAttemptEndsEarly(t *testing.T) {
 			c = withQuery("dns://"+serveUDP(t, "127.0.0.1", func([]byte) [][]byte { cancel(); return nil }), spec.DNSCheck{})
 		}
 		began := time.Now()
-		if c.compile()(ctx); time.Since(began) > patience/2 {
+		c.compile()(ctx)
+		if time.Since(began) > patience/2 {
 			t.Errorf("%s: the attempt took %v", scheme, time.Since(began))
 		}
 		cancel()

@@ -52,7 +52,8 @@ func compileHTTP(p *Probe) (_ runFunc, err error) {
 	for _, header := range h.Headers {
 		if ref := header.Secret; ref != nil {
 			value, ok := p.secrets[ref.String()]
-			if header.Value = strings.TrimSpace(string(value)); !ok || !spec.IsHeaderValue(header.Value) {
+			header.Value = strings.TrimSpace(string(value))
+			if !ok || !spec.IsHeaderValue(header.Value) {
 				return nil, fmt.Errorf("the key %s of the Secret %s does not exist, or is not a valid value of a header", ref.Key, ref.Name)
 			}
 		}
@@ -64,9 +65,10 @@ func compileHTTP(p *Probe) (_ runFunc, err error) {
 		}
 	}
 	h.host = h.header.Get("Host")
-	if h.forbidden, err = compilePatterns(h.FailIfBodyMatchesRegexp); err == nil {
-		h.required, err = compilePatterns(h.FailIfBodyNotMatchesRegexp)
+	if h.forbidden, err = compilePatterns(h.FailIfBodyMatchesRegexp); err != nil {
+		return nil, err
 	}
+	h.required, err = compilePatterns(h.FailIfBodyNotMatchesRegexp)
 	return h.run, err
 }
 
@@ -78,9 +80,11 @@ func (h *httpProbe) run(a *attempt) error {
 			p := a.explain("response", err)
 			p.message += " (after a redirect" + strings.Replace(a.evidence(at.URL.Scheme+"://"+at.URL.Host), ":", " to", 1) + ")"
 			return p
-		} else if at = next; at == nil {
+		}
+		if next == nil {
 			return err
 		}
+		at = next
 	}
 	return failure(spec.CheckStatusCode, "more than %d redirects", maxRedirects)
 }
@@ -111,17 +115,20 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	limit := &io.LimitedReader{R: c, N: maxHeader}
 	reader := readers.Get().(*bufio.Reader)
 	reader.Reset(limit)
-	defer func() { reader.Reset(nil); readers.Put(reader) }()
+	defer readers.Put(reader)
+	defer reader.Reset(nil)
 	resp, err := http.ReadResponse(reader, req)
 	for err == nil && resp.StatusCode/100 == 1 && resp.StatusCode != http.StatusSwitchingProtocols {
 		resp, err = http.ReadResponse(reader, req)
 	}
-	if a.lap(&a.result.Phases.Processing); err != nil && limit.N == 0 {
+	a.lap(&a.result.Phases.Processing)
+	if err != nil && limit.N == 0 {
 		return nil, failure(spec.CheckContent, "response: the header is larger than %d KiB", maxHeader>>10)
 	} else if err != nil {
 		return nil, a.explain("response", err)
 	}
-	a.result.StatusCode, a.result.HTTPVersion = int32(resp.StatusCode), float32(resp.ProtoMajor)+float32(resp.ProtoMinor)/10
+	a.result.StatusCode = int32(resp.StatusCode)
+	a.result.HTTPVersion = float32(resp.ProtoMajor) + float32(resp.ProtoMinor)/10
 	if resp.StatusCode == http.StatusProxyAuthRequired && proxy != nil && !at.TLS {
 		return nil, errored("the proxy wants other credentials in --check-proxy")
 	}
@@ -153,17 +160,21 @@ func (h *httpProbe) request(at *hop) *http.Request {
 func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 	location := resp.Header.Get("Location")
 	u, err := from.URL.Parse(location)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" {
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP || u.Hostname() == "" {
 		return nil, failure(spec.CheckContent, "the redirect has no valid URL%s", a.evidence(location))
 	}
+	u.User = nil
 	// The query of a redirect may be much longer than ParseTarget allows. It may also have spaces, which browsers encode.
-	u.User, u.RawQuery = nil, strings.ReplaceAll(u.RawQuery, " ", "%20")
+	u.RawQuery = strings.ReplaceAll(u.RawQuery, " ", "%20")
 	to := *from
 	if to.Target, err = spec.ParseTarget(u.Scheme + "://" + u.Host); err != nil {
 		return nil, failure(spec.CheckContent, "the redirect has no valid host%s", a.evidence(location))
 	}
 	to.URL = u
-	to.own = strings.EqualFold(to.Host, a.target.Host) && (to.Port == a.target.Port && to.TLS == a.target.TLS || to.TLS && !a.target.TLS)
+	sameService := to.Port == a.target.Port && to.TLS == a.target.TLS
+	isUpgrade := to.TLS && !a.target.TLS
+	to.own = strings.EqualFold(to.Host, a.target.Host) && (sameService || isUpgrade)
 	if resp.StatusCode <= http.StatusSeeOther && to.method != http.MethodHead {
 		to.method, to.body = http.MethodGet, ""
 	}
@@ -178,14 +189,17 @@ func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 
 func (h *httpProbe) judge(a *attempt, resp *http.Response) error {
 	code := a.result.StatusCode
-	if valid := h.ValidStatusCodes; !slices.Contains(valid, code) && (len(valid) > 0 || code/100 != 2) {
+	valid := h.ValidStatusCodes
+	passesByDefault := len(valid) == 0 && code/100 == 2
+	if !passesByDefault && !slices.Contains(valid, code) {
 		want := strings.ReplaceAll(strings.Trim(fmt.Sprint(valid), "[]"), " ", " or ")
 		if len(valid) > 8 {
 			want = "one of validStatusCodes"
 		}
 		return failure(spec.CheckStatusCode, "got %d, want %s", code, cmp.Or(want, "2xx"))
 	}
-	if a.passed = "status " + strconv.Itoa(int(code)); !h.NeedsBody() {
+	a.passed = "status " + strconv.Itoa(int(code))
+	if !h.NeedsBody() {
 		return nil
 	}
 	return h.readBody(a, resp)

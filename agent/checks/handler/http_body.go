@@ -28,20 +28,24 @@ func (h *httpProbe) readBody(a *attempt, resp *http.Response) error {
 	if err == nil {
 		_, err = io.CopyBuffer(&body, io.LimitReader(decoded, smallBody), make([]byte, 4<<10))
 	}
-	if asked := time.Now(); err == nil && body.Len() == smallBody {
+	if err == nil && body.Len() == smallBody {
+		asked := time.Now()
 		admitted := a.largeBodies.Acquire(a.ctx, 1) == nil
 		waited := time.Since(asked)
 		if admitted {
 			defer a.largeBodies.Release(1)
 			_, err = io.Copy(&body, io.LimitReader(decoded, maxBody-smallBody))
 		}
-		if !admitted || err != nil && waited > a.spec.Timeout/10 { // the target did not get its full time
+		lackedTime := err != nil && waited > a.spec.Timeout/10
+		if !admitted || lackedTime {
 			return errored("the node is busy with the large bodies of other targets")
 		}
-		a.lapStart, a.result.Duration = a.lapStart.Add(waited), time.Since(a.result.Time)-waited
+		a.lapStart = a.lapStart.Add(waited)
+		a.result.Duration = time.Since(a.result.Time) - waited
 	}
 	a.lap(&a.result.Phases.Transfer)
-	if a.stopClock(); err != nil {
+	a.stopClock()
+	if err != nil {
 		return a.explain("body", err)
 	}
 	return h.judgeBody(a, body.String())
@@ -66,14 +70,14 @@ func (h *httpProbe) judgeBody(a *attempt, body string) error {
 		subject = "the first MiB of the body"
 	}
 	start := body[:min(len(body), 100)]
-	for _, re := range h.forbidden {
-		if a.match(re, body) {
-			return failure(spec.CheckContent, "%s matches %#.100q", subject, re)
+	for _, pattern := range h.forbidden {
+		if a.match(pattern, body) {
+			return failure(spec.CheckContent, "%s matches %#.100q", subject, pattern)
 		}
 	}
-	for _, re := range h.required {
-		if !a.match(re, body) {
-			return failure(spec.CheckContent, "%s does not match %#.100q%s", subject, re, a.evidence(start))
+	for _, pattern := range h.required {
+		if !a.match(pattern, body) {
+			return failure(spec.CheckContent, "%s does not match %#.100q%s", subject, pattern, a.evidence(start))
 		}
 	}
 	if len(h.JSON) == 0 {
@@ -99,7 +103,8 @@ func (a *attempt) judgeJSON(want spec.JSONAssertion, document any) error {
 	path := jsonpath.New("").AllowMissingKeys(true) // as in kubectl, a filter skips the items that lack its field
 	if err := path.Parse(want.Template()); err != nil {
 		return errored("the JSON path %s: %v", want.Path, err)
-	} else if document == nil {
+	}
+	if document == nil {
 		return failure(spec.CheckContent, "the JSON body is null")
 	}
 	found, err := path.FindResults(document)

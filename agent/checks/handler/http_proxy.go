@@ -42,7 +42,9 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 	ctx, cancel := context.WithTimeout(a.ctx, a.spec.Timeout/4)
 	defer cancel()
 	addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-	if last := host[strings.LastIndexByte(strings.TrimSuffix(host, "."), '.')+1:]; len(addresses) == 0 && last[0] >= '0' && last[0] <= '9' {
+	lastLabel := host[strings.LastIndexByte(strings.TrimSuffix(host, "."), '.')+1:]
+	isNumeric := lastLabel[0] >= '0' && lastLabel[0] <= '9'
+	if len(addresses) == 0 && isNumeric {
 		return nil, errored("the host is neither a name nor an IP address in standard form")
 	}
 	for _, ip := range addresses {
@@ -52,7 +54,8 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 	}
 	port, _ := strconv.Atoi(cmp.Or(proxy.Port(), "80")) // url.Parse allows only digits
 	c, err := a.dialIf(func(netip.Addr) error { return nil }, "tcp", proxy.Hostname(), port)
-	if a.result.Address = ""; err != nil {
+	a.result.Address = ""
+	if err != nil {
 		return nil, errored("the proxy of --check-proxy: %v", err)
 	}
 	return c, nil
@@ -72,14 +75,17 @@ func (a *attempt) tunnel(proxy *url.URL, host string, port int) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	address, header := net.JoinHostPort(host, strconv.Itoa(port)), withProxyCredentials(http.Header{"User-Agent": {userAgent}}, proxy)
+	address := net.JoinHostPort(host, strconv.Itoa(port))
+	header := withProxyCredentials(http.Header{"User-Agent": {userAgent}}, proxy)
 	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: header}
 	_ = req.Write(c) // the read fails too
 	resp, err := http.ReadResponse(bufio.NewReader(io.LimitReader(c, maxHeader)), req)
-	if a.lap(&a.result.Phases.Connect); err == nil && resp.StatusCode/100 == 2 {
+	a.lap(&a.result.Phases.Connect)
+	if err == nil && resp.StatusCode/100 == 2 {
 		return c, nil
 	}
-	switch c.abort(); {
+	c.abort()
+	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded): // a proxy is silent while the target is
 		return nil, a.explain("connect through the proxy", err)
 	case err != nil:

@@ -23,7 +23,8 @@ func serveProxy(t *testing.T, server string, seen chan<- string) string {
 		seen <- fmt.Sprintf("%s %s [%s] [%s]", r.Method, r.RequestURI, r.Header.Get("Proxy-Authorization"), r.Header.Get("X-Key"))
 		up := must(net.Dial("tcp", server))
 		defer up.Close()
-		if r.Header.Del("Proxy-Authorization"); r.Method == http.MethodConnect {
+		r.Header.Del("Proxy-Authorization")
+		if r.Method == http.MethodConnect {
 			io.WriteString(c, "HTTP/1.1 200 Connection established\r\n\r\n")
 			go io.Copy(up, c)
 		} else {

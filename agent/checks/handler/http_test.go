@@ -60,7 +60,8 @@ func TestHTTPSendsConfiguredRequest(t *testing.T) {
 		`PUT /a%2Fb?q=1 HTTP/1.1, host site.test, SNI "site.test", map[Accept:[*/*] Authorization:[Bearer abc] Connection:[close] ` +
 			`Content-Length:[5] User-Agent:[mine] X-Two:[1 2]], "hello"`: full,
 	} {
-		if c.want(t, "ok: status 200"); t.Failed() {
+		c.want(t, "ok: status 200")
+		if t.Failed() {
 			return
 		}
 		if got := <-seen; got != want {

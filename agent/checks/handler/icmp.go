@@ -37,10 +37,13 @@ func ping(a *attempt) error {
 	}
 	route.abort()
 	ip := netip.MustParseAddr(a.result.Address)
-	family, request, reply := syscall.AF_INET6, icmp.Type(ipv6.ICMPTypeEchoRequest), byte(ipv6.ICMPTypeEchoReply)
+	family := syscall.AF_INET6
+	request, reply := icmp.Type(ipv6.ICMPTypeEchoRequest), byte(ipv6.ICMPTypeEchoReply)
 	to := syscall.Sockaddr(&syscall.SockaddrInet6{Addr: ip.As16()})
 	if ip.Is4() {
-		family, request, reply, to = syscall.AF_INET, ipv4.ICMPTypeEcho, byte(ipv4.ICMPTypeEchoReply), &syscall.SockaddrInet4{Addr: ip.As4()}
+		family = syscall.AF_INET
+		request, reply = ipv4.ICMPTypeEcho, byte(ipv4.ICMPTypeEchoReply)
+		to = &syscall.SockaddrInet4{Addr: ip.As4()}
 	}
 	fd, err := pingSocket(family, request.Protocol())
 	if err != nil {
@@ -60,7 +63,9 @@ func ping(a *attempt) error {
 	a.lap(&a.result.Phases.Connect)
 	defer a.lap(&a.result.Phases.Processing)
 	_, err = socket.Write(packet)
-	for buffer, n := make([]byte, 256), 0; err == nil; {
+	buffer := make([]byte, 256)
+	for err == nil {
+		var n int
 		n, err = socket.Read(buffer)
 		// A reply is as long as the request, and begins with its type. A raw IPv4 socket puts the IP header before it.
 		if n >= len(packet) && buffer[n-len(packet)] == reply && bytes.HasSuffix(buffer[:n], payload) {

@@ -39,7 +39,8 @@ func TestPingWorksWithRawAndPingSockets(t *testing.T) {
 		}
 		fd := must(pingSocket(syscall.AF_INET, syscall.IPPROTO_ICMP))
 		kind := must(syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_TYPE))
-		if syscall.Close(fd); kind != tc.kind {
+		syscall.Close(fd)
+		if kind != tc.kind {
 			t.Fatalf("got a socket of the type %d, want %d", kind, tc.kind)
 		}
 		sysctl(t, "ipv4/icmp_echo_ignore_all", "0")

@@ -57,7 +57,9 @@ func (r *turnReader) ReadRune() (rune, int, error) {
 	if r.Len()%256 < 4 && time.Now().After(r.turnEnd) { // the clock costs more than a character, which has at most 4 bytes
 		r.judges.Release(r.places)
 		_ = r.judges.Acquire(context.Background(), 1) // it serves the callers in order, and their turns are short
-		if r.places, r.turnEnd = 1, time.Now().Add(turn); !r.mayJudge() {
+		r.places = 1
+		r.turnEnd = time.Now().Add(turn)
+		if !r.mayJudge() {
 			return 0, 0, io.EOF
 		}
 	}

@@ -73,7 +73,8 @@ func TestPatternsTakeTurns(t *testing.T) {
 		t.Error("the short match has found nothing")
 	}
 	cancel()
-	if <-done; !long.overrun {
+	<-done
+	if !long.overrun {
 		t.Error("the long match has ended before the short one")
 	}
 }

@@ -38,13 +38,16 @@ func compileTCP(p *Probe) (runFunc, error) {
 			return err
 		}
 		d := &dialogue{attempt: a, conn: c, limit: io.LimitedReader{R: c, N: maxDialogue}}
-		if a.passed = "connected"; a.target.TLS {
+		a.passed = "connected"
+		if a.target.TLS {
 			err = a.handshake(c, a.target.Host, true)
 		}
 		for i := 0; i < len(steps) && err == nil; i++ {
-			a.passed, err = "the dialogue is complete", d.step(steps[i], expected[i])
+			a.passed = "the dialogue is complete"
+			err = d.step(steps[i], expected[i])
 		}
-		if strings.HasPrefix(d.greeting, "220") && !strings.EqualFold(strings.TrimSpace(d.sent), "QUIT") && err == nil {
+		inMailSession := strings.HasPrefix(d.greeting, "220") && !strings.EqualFold(strings.TrimSpace(d.sent), "QUIT")
+		if err == nil && inMailSession {
 			_, _ = io.WriteString(c, "QUIT\r\n") // otherwise a mail server logs a lost connection
 		}
 		// With TLS 1.3, a server refuses a missing client certificate only after the client's handshake has succeeded.
@@ -80,11 +83,14 @@ func (d *dialogue) expect(pattern *regexp.Regexp) error {
 	if d.lines == nil {
 		d.lines = bufio.NewReader(&d.limit)
 	}
-	for last := ""; ; {
+	last := ""
+	for {
 		line, err := d.lines.ReadString('\n')
 		if line != "" {
 			last = strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r")
-			if d.greeting = cmp.Or(d.greeting, last); (err == nil || errors.Is(err, io.EOF)) && d.match(pattern, last) {
+			d.greeting = cmp.Or(d.greeting, last)
+			isComplete := err == nil || errors.Is(err, io.EOF)
+			if isComplete && d.match(pattern, last) {
 				return nil
 			}
 		}

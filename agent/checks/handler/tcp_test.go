@@ -57,7 +57,8 @@ func serveMail(t *testing.T, extra string) (string, <-chan string) {
 	var talk func(c net.Conn, commands *[]string)
 	talk = func(c net.Conn, commands *[]string) {
 		for lines := bufio.NewScanner(c); lines.Scan(); {
-			switch *commands = append(*commands, lines.Text()); strings.ToUpper(lines.Text()) {
+			*commands = append(*commands, lines.Text())
+			switch strings.ToUpper(lines.Text()) {
 			case "STARTTLS":
 				io.WriteString(c, "220 go ahead\r\n"+extra)
 				overTLS(siteTLS, func(c net.Conn) { talk(c, commands) })(c)

@@ -44,7 +44,8 @@ type tlsSettings struct {
 
 func (p *Probe) compileTLS() error {
 	t := &p.tls
-	if t.CheckTLS = *cmp.Or(p.spec.TLS, &spec.CheckTLS{}); t.SecretName == "" {
+	t.CheckTLS = *cmp.Or(p.spec.TLS, &spec.CheckTLS{})
+	if t.SecretName == "" {
 		return nil
 	}
 	value := func(key string) []byte { return p.secrets[spec.SecretKeyRef{Name: t.SecretName, Key: key}.String()] }
@@ -53,7 +54,9 @@ func (p *Probe) compileTLS() error {
 		return fmt.Errorf("the Secret %s does not exist, or has none of the keys ca.crt, tls.crt and tls.key", t.SecretName)
 	}
 	if len(ca) > 0 {
-		if t.roots, t.rootsHash = x509.NewCertPool(), sha256.Sum256(ca); !t.roots.AppendCertsFromPEM(ca) {
+		t.roots = x509.NewCertPool()
+		t.rootsHash = sha256.Sum256(ca)
+		if !t.roots.AppendCertsFromPEM(ca) {
 			return fmt.Errorf("ca.crt of the Secret %s has no certificate in PEM format", t.SecretName)
 		}
 	}
@@ -76,7 +79,8 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	cfg := &tls.Config{ServerName: strings.TrimSuffix(host, "."), NextProtos: protocols, InsecureSkipVerify: true}
 	cfg.CurvePreferences = a.curves
 	if own {
-		cfg.ServerName, cfg.Certificates = cmp.Or(a.tls.ServerName, cfg.ServerName), a.tls.certificates
+		cfg.ServerName = cmp.Or(a.tls.ServerName, cfg.ServerName)
+		cfg.Certificates = a.tls.certificates
 	}
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
 		expiry, err := a.verify(s.PeerCertificates, cfg.ServerName, own)
@@ -87,8 +91,10 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	}
 	client := tls.Client(c.Conn, cfg)
 	err := client.Handshake()
-	if a.lap(&a.result.Phases.TLS); err == nil {
-		c.Conn, a.result.TLS = client, true
+	a.lap(&a.result.Phases.TLS)
+	if err == nil {
+		c.Conn = client
+		a.result.TLS = true
 		return nil
 	}
 	a.handshakeRefused = isAlert(err)
@@ -110,7 +116,8 @@ func (a *attempt) verify(certs []*x509.Certificate, name string, own bool) (expi
 	if a.tls.roots != nil {
 		expiry, err = a.verifyChain(certs, name, a.tls.roots, a.tls.rootsHash)
 	}
-	if a.tls.roots == nil || err != nil && !own { // a private site may redirect to a public one
+	mayBePublic := err != nil && !own // a private site may redirect to a public one
+	if a.tls.roots == nil || mayBePublic {
 		if a.roots().Equal(x509.NewCertPool()) {
 			return leaf.NotAfter, errored("the node has no CA certificates: install ca-certificates, or start the agent with --check-ca")
 		}
@@ -141,7 +148,8 @@ func (a *attempt) certificateFault(certs []*x509.Certificate, err error) string 
 
 // verifyChain returns when the longest-lived valid chain expires. Certificates that no chain needs are ignored.
 func (h *Handlers) verifyChain(certs []*x509.Certificate, name string, roots *x509.CertPool, rootsHash digest) (time.Time, error) {
-	sum, now := sha256.New(), time.Now()
+	now := time.Now()
+	sum := sha256.New()
 	fmt.Fprintf(sum, "%x %q", rootsHash, name)
 	for _, c := range certs {
 		sum.Write(c.Raw)

@@ -104,7 +104,8 @@ func TestExpiryIsEarliestOfAllHops(t *testing.T) {
 		scheme := map[bool]string{true: "https://", false: "http://"}[hops[1] != nil]
 		first := serveHTTP(t, hops[0], redirectTo(scheme+serveHTTP(t, hops[1], page(""))))
 		r := check{target: "https://" + first}.want(t, "ok: status 200")
-		if wantExpiry(t, r, short); r.TLS != (hops[1] != nil) {
+		wantExpiry(t, r, short)
+		if r.TLS != (hops[1] != nil) {
 			t.Errorf("got TLS %v after a redirect to %s", r.TLS, scheme)
 		}
 	}
@@ -249,7 +250,8 @@ func TestClientCertificateAndServerNameGoOnlyToOwnHost(t *testing.T) {
 	cfg.ClientAuth = tls.RequestClientCert
 	seen := make(chan string, 2)
 	address := serveHTTP(t, cfg, func(w http.ResponseWriter, r *http.Request) {
-		if seen <- fmt.Sprint(r.TLS.ServerName, " ", len(r.TLS.PeerCertificates)); r.URL.Path == "/" {
+		seen <- fmt.Sprint(r.TLS.ServerName, " ", len(r.TLS.PeerCertificates))
+		if r.URL.Path == "/" {
 			http.Redirect(w, r, "https://"+named("other.test", r.Host)+"/end", http.StatusFound)
 		}
 	})
