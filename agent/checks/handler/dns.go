@@ -16,11 +16,10 @@ import (
 const ednsSize = 1232
 
 func compileDNS(p *Probe) (runFunc, error) {
-	settings := cmp.Or(p.spec.DNS, &spec.DNSCheck{})
-	valid := cmp.Or(strings.Join(settings.ValidRcodes, " or "), "NOERROR")
+	settings := p.spec.DNS.WithDefaults()
 	patterns, err := compilePatterns(settings.FailIfNoneMatchesRegexp)
 	return func(a *attempt) error {
-		query := new(dns.Msg).SetQuestion(dns.Fqdn(settings.QueryName), dns.StringToType[cmp.Or(settings.QueryType, "A")]).SetEdns0(ednsSize, false)
+		query := new(dns.Msg).SetQuestion(dns.Fqdn(settings.QueryName), dns.StringToType[settings.QueryType]).SetEdns0(ednsSize, false)
 		response, err := a.query("udp", a.target.Host, query)
 		if response != nil && response.Truncated { // it has some of the records, or none
 			response, err = a.query("tcp", a.result.Address, query)
@@ -32,8 +31,8 @@ func compileDNS(p *Probe) (runFunc, error) {
 			return failure(spec.CheckContent, "response: the target sent a query, so it is not a name server")
 		}
 		code := cmp.Or(dns.RcodeToString[response.Rcode], fmt.Sprint("code ", response.Rcode))
-		if code != valid && !slices.Contains(settings.ValidRcodes, code) {
-			return failure(spec.CheckStatusCode, "got %s, want %s", code, valid)
+		if !slices.Contains(settings.ValidRcodes, code) {
+			return failure(spec.CheckStatusCode, "got %s, want %s", code, strings.Join(settings.ValidRcodes, " or "))
 		}
 		var records []string
 		for _, record := range response.Answer {

@@ -26,14 +26,17 @@ const okHeader = "HTTP/1.1 200 OK\r\n"
 
 func TestEveryHandlerOfAPIIsImplemented(t *testing.T) {
 	t.Parallel()
+	var inAPI []spec.CheckHandler
 	for name, number := range musterv1.CheckHandler_value {
-		scheme := strings.ToLower(strings.TrimPrefix(name, "CHECK_HANDLER_"))
-		if h := spec.CheckHandler(scheme); number != 0 && (handlers[h] == nil || spec.HandlerOf(scheme+"://host") != h) {
-			t.Errorf("%s needs a line in the table handlers, and a scheme of the same name", name)
+		if number != 0 {
+			inAPI = append(inAPI, spec.CheckHandler(strings.ToLower(strings.TrimPrefix(name, "CHECK_HANDLER_"))))
 		}
 	}
-	if got, want := len(handlers), len(musterv1.CheckHandler_value)-1; got != want {
-		t.Errorf("the API has %d handlers, but the table has %v", want, slices.Sorted(maps.Keys(handlers)))
+	slices.Sort(inAPI)
+	declared := slices.Sorted(slices.Values(spec.CheckHandlers()))
+	implemented := slices.Sorted(maps.Keys(handlers))
+	if !slices.Equal(inAPI, declared) || !slices.Equal(inAPI, implemented) {
+		t.Errorf("the API has %v, package spec declares %v, and the table handlers has %v", inAPI, declared, implemented)
 	}
 }
 

@@ -47,7 +47,7 @@ type hop struct {
 }
 
 func compileHTTP(p *Probe) (_ runFunc, err error) {
-	h := &httpProbe{HTTPCheck: cmp.Or(p.spec.HTTP, &spec.HTTPCheck{}), header: http.Header{}}
+	h := &httpProbe{HTTPCheck: p.spec.HTTP.WithDefaults(), header: http.Header{}}
 	h.plainHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
 	for _, header := range h.Headers {
 		if ref := header.Secret; ref != nil {
@@ -73,7 +73,7 @@ func compileHTTP(p *Probe) (_ runFunc, err error) {
 }
 
 func (h *httpProbe) run(a *attempt) error {
-	at := &hop{Target: *a.target, method: cmp.Or(h.Method, http.MethodGet), body: h.Body, own: true}
+	at := &hop{Target: *a.target, method: h.Method, body: h.Body, own: true}
 	for redirects := range maxRedirects + 1 {
 		next, err := h.exchange(a, at)
 		if err != nil && redirects > 0 {

@@ -48,7 +48,7 @@ func init() {
 	allow(spec.ClaimBound, spec.ClaimLost)
 	allow(spec.IfHealthyBudget, spec.AlwaysAllow)
 	allow("", spec.IPv4, spec.IPv6)
-	allow(spec.HandlerHTTP, spec.HandlerTCP, spec.HandlerDNS, spec.HandlerICMP, spec.HandlerGRPC, spec.HandlerExec)
+	allow(spec.CheckHandlers()...)
 	allow(spec.VoteMissing, spec.VotePass, spec.VoteWarn, spec.VoteFail)
 	allow(spec.CheckUp, spec.CheckWarning, spec.CheckDown, spec.CheckUnknown)
 	allow("", spec.CheckDNS, spec.CheckStatusCode, spec.CheckSlow, spec.CheckUnconfirmed)

@@ -34,8 +34,8 @@ func CreateCommand(o *command.Options) *cobra.Command {
 		Use: "check NAME TARGET…", Args: cobra.MinimumNArgs(2), Short: "Probe services from several nodes",
 		Long: `Create a check, and print its first verdict. The exit status is 0 once the check is stored, whatever the verdict.
 
-A target is a URL with http://, https://, tcp://, tls://, grpc://, grpcs:// or icmp://. For headers, assertions,
-dialogues, DNS queries and monitoring plugins, apply a manifest.`,
+A target is a URL with ` + spec.SchemesWithoutSettings() + `.
+For headers, assertions, dialogues, DNS queries and monitoring plugins, apply a manifest.`,
 		Example: `  muster create check shop https://shop.example.test/
   muster create check db tcp://10.0.0.11:5432 tcp://10.0.0.12:5432 --period 10s
   muster create check shop https://shop.example.test/ --try`,

@@ -163,7 +163,7 @@ func (d draft) emit(path, title string, targets ...string) {
 	if spec.HandlerOf(targets[0]) == spec.HandlerHTTP {
 		targets[0] = d.setHTTP(targets[0], &secret)
 	}
-	if handler := spec.HandlerOf(targets[0]); handler != spec.HandlerDNS && handler != spec.HandlerICMP {
+	if spec.HandlerOf(targets[0]).UsesTLS() {
 		d.setTLS(&secret)
 	}
 	exposed := slices.ContainsFunc(targets, credentialField.MatchString) || credentialField.MatchString(d.http.Body)

@@ -1,0 +1,250 @@
+package spec
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file declares the protocols of checks. Each has a section with its schemes, settings, defaults, validation and Secret keys.
+// docs/extending.md shows how to add one.
+
+// CheckProbe is what a node needs to probe a target. A change of it discards the votes. At most one of the handlers' settings is set.
+type CheckProbe struct {
+	Period, Timeout                    time.Duration
+	FailureThreshold, SuccessThreshold int32
+	// WarnAfter makes a slower attempt pass with a warning. Zero turns that off.
+	WarnAfter time.Duration
+	// CertificateWarningDays makes an attempt pass with a warning if a certificate expires sooner. Zero turns that off. It is nil
+	// only before defaulting.
+	CertificateWarningDays *int32
+	IPFamily               IPFamily
+	TLS                    *CheckTLS
+
+	HTTP *HTTPCheck
+	TCP  *TCPCheck
+	DNS  *DNSCheck
+	GRPC *GRPCCheck
+	Exec *ExecAction
+}
+
+// CheckHandler names the code that probes a target. Nodes report which handlers they have.
+type CheckHandler string
+
+// The handlers.
+const (
+	HandlerHTTP CheckHandler = "http"
+	HandlerTCP  CheckHandler = "tcp"
+	HandlerDNS  CheckHandler = "dns"
+	HandlerICMP CheckHandler = "icmp"
+	HandlerGRPC CheckHandler = "grpc"
+	HandlerExec CheckHandler = "exec"
+)
+
+// protocols is in the order of help texts and errors.
+var protocols = []*protocol{&httpProtocol, &tcpProtocol, &grpcProtocol, &dnsProtocol, &icmpProtocol, &execProtocol}
+
+// HTTP
+
+var httpProtocol = protocol{
+	handler:     HandlerHTTP,
+	schemes:     []scheme{{name: "http", port: 80}, {name: "https", port: 443, tls: true}},
+	allowsPath:  true,
+	hasSettings: func(p *CheckProbe) bool { return p.HTTP != nil },
+	validate:    checkChecker.http,
+	secretKeys:  func(p *CheckProbe) []SecretKeyRef { return headerSecretKeys(p.HTTP.Headers) },
+}
+
+// HTTPCheck configures the request of an http:// or https:// target, and judges the response.
+type HTTPCheck struct {
+	// Method is GET if empty.
+	Method      string
+	Headers     []CheckHeader
+	Body        string
+	NoRedirects bool
+	// ValidStatusCodes is 200 to 299 if empty.
+	ValidStatusCodes           []int32
+	FailIfBodyMatchesRegexp    []string
+	FailIfBodyNotMatchesRegexp []string
+	JSON                       []JSONAssertion
+}
+
+// WithDefaults returns a copy that has a method. h may be nil.
+func (h *HTTPCheck) WithDefaults() *HTTPCheck {
+	settings := *cmp.Or(h, &HTTPCheck{})
+	settings.Method = cmp.Or(settings.Method, "GET")
+	return &settings
+}
+
+// NeedsBody reports whether an assertion reads the response's body.
+func (h *HTTPCheck) NeedsBody() bool {
+	return len(h.FailIfBodyMatchesRegexp)+len(h.FailIfBodyNotMatchesRegexp)+len(h.JSON) > 0
+}
+
+// JSONAssertion requires a value in a JSON body. If Equals is nil, the path only has to exist.
+type JSONAssertion struct {
+	// Path is in kubectl's JSONPath, without braces.
+	Path   string
+	Equals *string
+}
+
+// Template returns the path as a JSONPath template. The path's leading dot is optional.
+func (a JSONAssertion) Template() string {
+	if strings.IndexAny(a.Path, ".[$") != 0 {
+		return "{." + a.Path + "}"
+	}
+	return "{" + a.Path + "}"
+}
+
+func (c checkChecker) http(at string, p *CheckProbe) {
+	h := p.HTTP
+	c.oneOfIfSet(at+".method", h.Method, "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PROPFIND", "PUT")
+	c.text(at+".body", h.Body, maxCheckBody)
+	eachItem(c, at+".httpHeaders", h.Headers, c.header)
+	c.atMost(at+".validStatusCodes", len(h.ValidStatusCodes), 500)
+	if i := slices.IndexFunc(h.ValidStatusCodes, func(code int32) bool { return code < 100 || code > 599 }); i >= 0 {
+		c.between(fmt.Sprintf("%s.validStatusCodes[%d]", at, i), int64(h.ValidStatusCodes[i]), 100, 599)
+	}
+	eachItem(c, at+".failIfBodyMatchesRegexp", h.FailIfBodyMatchesRegexp, c.pattern)
+	eachItem(c, at+".failIfBodyNotMatchesRegexp", h.FailIfBodyNotMatchesRegexp, c.pattern)
+	eachItem(c, at+".json", h.JSON, func(at string, a JSONAssertion) {
+		// With recursion or unions, the work could grow much faster than the size of the body.
+		isPlain := a.Path != "" && !strings.Contains(a.Path, "..") && !strings.ContainsAny(a.Path, "{},")
+		if c.text(at+".path", a.Path, 256) && !isPlain {
+			c.add(at+".path", Invalid, a.Path, `must be a path such as .items[0].name, without braces, commas or ".."`)
+		}
+		if a.Equals != nil {
+			c.text(at+".equals", *a.Equals, maxCheckText)
+		}
+	})
+	if h.Method == "HEAD" && h.NeedsBody() {
+		c.add(at+".method", Invalid, h.Method, "the response to HEAD has no body for the assertions")
+	}
+}
+
+// TCP
+
+var tcpProtocol = protocol{
+	handler: HandlerTCP,
+	schemes: []scheme{{name: "tcp", port: portRequired}, {name: "tls", port: portRequired, tls: true}},
+	portWarnings: map[int]string{
+		3306: "MySQL and MariaDB can block a node's address after 100 connections without a login: " +
+			"raise max_connect_errors, or use the plugin check_mysql",
+	},
+	hasSettings: func(p *CheckProbe) bool { return p.TCP != nil },
+	validate:    checkChecker.tcp,
+}
+
+// TCPCheck is a dialogue with a tcp:// or tls:// target.
+type TCPCheck struct{ QueryResponse []QueryResponse }
+
+// QueryResponse is one step of a dialogue. Its parts run in the order of the fields, as in blackbox_exporter.
+type QueryResponse struct {
+	// Expect reads lines until one matches this regular expression.
+	Expect string
+	// Send is written with a newline after it.
+	Send     string
+	StartTLS bool
+}
+
+func (c checkChecker) tcp(at string, p *CheckProbe) {
+	eachItem(c, at+".queryResponse", p.TCP.QueryResponse, func(at string, step QueryResponse) {
+		if step == (QueryResponse{}) {
+			c.add(at, Required, nil, "expect, send or starttls")
+		}
+		c.pattern(at+".expect", step.Expect)
+		c.text(at+".send", step.Send, maxCheckText)
+	})
+}
+
+// gRPC
+
+var grpcProtocol = protocol{
+	handler:     HandlerGRPC,
+	schemes:     []scheme{{name: "grpc", port: portRequired}, {name: "grpcs", port: portRequired, tls: true}},
+	hasSettings: func(p *CheckProbe) bool { return p.GRPC != nil },
+	validate:    func(c checkChecker, at string, p *CheckProbe) { c.text(at+".service", p.GRPC.Service, maxCheckText) },
+}
+
+// GRPCCheck names the service whose health a grpc:// or grpcs:// target must report. Empty means the whole server.
+type GRPCCheck struct{ Service string }
+
+// DNS
+
+var dnsProtocol = protocol{
+	handler:       HandlerDNS,
+	schemes:       []scheme{{name: "dns", port: 53}},
+	needsSettings: true,
+	hasSettings:   func(p *CheckProbe) bool { return p.DNS != nil },
+	validate:      checkChecker.query,
+}
+
+// DNSCheck is the query for a dns:// target.
+type DNSCheck struct {
+	QueryName string
+	// QueryType is A if empty.
+	QueryType string
+	// ValidRcodes is NOERROR if empty.
+	ValidRcodes []string
+	// FailIfNoneMatchesRegexp lists patterns of which each must match a record of the answer, in zone file format.
+	FailIfNoneMatchesRegexp []string
+}
+
+// DNSQueryTypes and DNSRcodes are the values of DNSCheck.QueryType and DNSCheck.ValidRcodes.
+var (
+	DNSQueryTypes = strings.Fields("A AAAA ANY CAA CNAME DNSKEY DS HTTPS MX NAPTR NS PTR SOA SRV SSHFP SVCB TLSA TXT")
+	DNSRcodes     = strings.Fields("NOERROR FORMERR SERVFAIL NXDOMAIN NOTIMP REFUSED")
+)
+
+// WithDefaults returns a copy that has a query type and response codes. d may be nil.
+func (d *DNSCheck) WithDefaults() *DNSCheck {
+	settings := *cmp.Or(d, &DNSCheck{})
+	settings.QueryType = cmp.Or(settings.QueryType, "A")
+	if len(settings.ValidRcodes) == 0 {
+		settings.ValidRcodes = []string{"NOERROR"}
+	}
+	return &settings
+}
+
+func (c checkChecker) query(at string, p *CheckProbe) {
+	if name := p.DNS.QueryName; name != "." {
+		c.requiredSyntax(at+".queryName", name, checkHost)
+	}
+	c.oneOfIfSet(at+".queryType", p.DNS.QueryType, DNSQueryTypes...)
+	eachItem(c, at+".validRcodes", p.DNS.ValidRcodes, func(at, code string) { c.oneOf(at, code, DNSRcodes...) })
+	eachItem(c, at+".failIfNoneMatchesRegexp", p.DNS.FailIfNoneMatchesRegexp, c.pattern)
+}
+
+// ICMP
+
+var icmpProtocol = protocol{
+	handler:         HandlerICMP,
+	schemes:         []scheme{{name: "icmp", port: noPort}},
+	nodeRequirement: "CAP_NET_RAW or the sysctl net.ipv4.ping_group_range",
+	hasSettings:     func(*CheckProbe) bool { return false },
+}
+
+// Monitoring plugins
+
+var execProtocol = protocol{
+	handler:         HandlerExec,
+	schemes:         []scheme{{name: "exec", port: noPort}},
+	nodeRequirement: "the agent's --check-plugins",
+	needsSettings:   true,
+	hasSettings:     func(p *CheckProbe) bool { return p.Exec != nil },
+	validate:        checkChecker.plugin,
+}
+
+func (c checkChecker) plugin(at string, p *CheckProbe) {
+	if command := p.Exec.Command; len(command) == 0 {
+		c.add(at+".command", Required, nil, "")
+	} else if !hasOnlyKeyCharacters(command[0]) || strings.Trim(command[0], ".") == "" {
+		c.add(at+".command[0]", Invalid, command[0], "must be the name of a file in the agent's --check-plugins, without a directory")
+	}
+	eachItem(c, at+".command", p.Exec.Command, func(at, arg string) { c.text(at, arg, maxCheckText) })
+	if p.IPFamily != "" {
+		c.add("spec.ipFamily", Forbidden, nil, "a plugin chooses its addresses itself")
+	}
+}

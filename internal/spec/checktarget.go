@@ -1,0 +1,155 @@
+package spec
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+)
+
+// protocol declares the targets and settings of one handler. The declarations are in checkprotocols.go.
+type protocol struct {
+	// handler is also the name of the settings in a manifest.
+	handler CheckHandler
+	schemes []scheme
+	// allowsPath is true if a target may have a path and a query.
+	allowsPath bool
+	// portWarnings has a warning for each port whose usual server suffers from probes.
+	portWarnings map[int]string
+	// nodeRequirement is empty if every node can run the handler.
+	nodeRequirement string
+
+	// needsSettings is true if a URL alone does not describe an attempt.
+	needsSettings bool
+	// hasSettings reports whether a probe has the protocol's settings. The functions below are called only for such a probe.
+	hasSettings func(*CheckProbe) bool
+	// validate reports the errors of the settings, whose path in a manifest is at.
+	validate func(c checkChecker, at string, p *CheckProbe)
+	// secretKeys returns the values of Secrets that the settings name. Nodes receive no others. It may be nil.
+	secretKeys func(*CheckProbe) []SecretKeyRef
+}
+
+// scheme is a URL scheme that selects a protocol.
+type scheme struct {
+	name string
+	// port is the default port, or portRequired or noPort.
+	port int
+	// tls is true if the connection begins with a TLS handshake.
+	tls bool
+}
+
+const portRequired, noPort = -1, 0
+
+// lookupScheme returns a nil protocol for an unknown scheme.
+func lookupScheme(name string) (*protocol, scheme) {
+	for _, p := range protocols {
+		for _, s := range p.schemes {
+			if s.name == name {
+				return p, s
+			}
+		}
+	}
+	return nil, scheme{}
+}
+
+// HandlerOf returns the handler for the URL of a target, or "" for an unknown scheme.
+func HandlerOf(target string) CheckHandler {
+	name, _, _ := strings.Cut(target, ":")
+	if p, _ := lookupScheme(strings.ToLower(name)); p != nil {
+		return p.handler
+	}
+	return ""
+}
+
+// CheckHandlers returns all handlers of this build.
+func CheckHandlers() (handlers []CheckHandler) {
+	for _, p := range protocols {
+		handlers = append(handlers, p.handler)
+	}
+	return handlers
+}
+
+// protocol returns the handler's declaration. It is empty for an unknown handler.
+func (h CheckHandler) protocol() *protocol {
+	for _, p := range protocols {
+		if p.handler == h {
+			return p
+		}
+	}
+	return &protocol{}
+}
+
+// UsesTLS reports whether the handler accepts CheckProbe.TLS.
+func (h CheckHandler) UsesTLS() bool {
+	return slices.ContainsFunc(h.protocol().schemes, func(s scheme) bool { return s.tls })
+}
+
+// NodeRequirement describes what a node needs to run the handler, such as a flag. It is "" if every node can.
+func (h CheckHandler) NodeRequirement() string { return h.protocol().nodeRequirement }
+
+// SchemesWithoutSettings lists the schemes for which a URL alone makes a check, as in "http://, https:// or icmp://".
+func SchemesWithoutSettings() string {
+	return listSchemes(slices.DeleteFunc(slices.Clone(protocols), func(p *protocol) bool { return p.needsSettings }))
+}
+
+func listSchemes(protocols []*protocol) string {
+	var names []string
+	for _, p := range protocols {
+		for _, s := range p.schemes {
+			names = append(names, s.name+"://")
+		}
+	}
+	last := len(names) - 1
+	return strings.Join(names[:last], ", ") + " or " + names[last]
+}
+
+// maxTargetBytes limits the length of a target's URL.
+const maxTargetBytes = 1024
+
+// Target is a parsed target of a check.
+type Target struct {
+	URL     *url.URL
+	Handler CheckHandler
+	// TLS is true if the connection begins with a TLS handshake.
+	TLS bool
+	// Host is a name or an IP address, without brackets.
+	Host string
+	// Port is 0 for icmp:// and exec://.
+	Port int
+}
+
+// ParseTarget parses the URL of a target. Its errors do not repeat the URL, which may contain a password.
+func ParseTarget(text string) (Target, error) {
+	if len(text) > maxTargetBytes {
+		return Target{}, fmt.Errorf("must have at most %d bytes", maxTargetBytes)
+	}
+	u, err := url.Parse(text)
+	if err != nil || u.Opaque != "" || HandlerOf(u.Scheme) == "" {
+		return Target{}, errors.New("must be a valid URL with " + listSchemes(protocols))
+	}
+	protocol, scheme := lookupScheme(u.Scheme)
+	t := Target{URL: u, Handler: protocol.handler, TLS: scheme.tls, Host: u.Hostname(), Port: scheme.port}
+	if u.Port() != "" {
+		t.Port, _ = strconv.Atoi(u.Port()) // url.Parse allows only digits
+	}
+	hasValidPort := t.Port >= 1 && t.Port <= 65535
+	hasPath := strings.Trim(u.Path, "/") != "" || u.RawQuery != ""
+	switch {
+	case u.User != nil:
+		err = errors.New("must not contain a user or password, because viewers see targets: send an Authorization header from a Secret")
+	case checkHost(t.Host) != "":
+		err = errors.New("its host " + checkHost(t.Host))
+	case strings.ContainsFunc(text, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) }):
+		err = errors.New("must not contain spaces or invisible characters: write a space as %20")
+	case scheme.port == noPort && u.Port() != "":
+		err = fmt.Errorf("must not have a port with %s://", u.Scheme)
+	case scheme.port != noPort && !hasValidPort:
+		err = errors.New("must have a port between 1 and 65535")
+	case hasPath && !protocol.allowsPath:
+		err = fmt.Errorf("must not have a path or query with %s://", u.Scheme)
+	}
+	return t, err
+}
