@@ -4,88 +4,14 @@ import (
 	"fmt"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/util/jsonpath"
 
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// CheckForm converts checks. docs/checks.md describes the fields.
-var CheckForm = Register[Check]("muster.dev/v1", mapCheck, withDefaults(spec.DefaultCheck, validateCheck))
-
-// Check is the schema of a check's manifest. The field names come from Kubernetes' probes, and otherwise from blackbox_exporter.
-type Check struct {
-	metav1.TypeMeta `json:",inline"`
-	Metadata        metav1.ObjectMeta `json:"metadata"`
-	Status          map[string]any    `json:"status"`
-	Spec            struct {
-		Targets                []string `json:"targets"`
-		PeriodSeconds          int32    `json:"periodSeconds"`
-		TimeoutSeconds         int32    `json:"timeoutSeconds"`
-		FailureThreshold       int32    `json:"failureThreshold"`
-		SuccessThreshold       int32    `json:"successThreshold"`
-		WarnAfter              string   `json:"warnAfter"`
-		CertificateWarningDays int32    `json:"certificateWarningDays"`
-		IPFamily               string   `json:"ipFamily"`
-		DependsOn              string   `json:"dependsOn"`
-		Alert                  bool     `json:"alert"`
-		AlertAfterSeconds      int32    `json:"alertAfterSeconds"`
-		From                   struct {
-			Nodes             int32             `json:"nodes"`
-			Quorum            int32             `json:"quorum"`
-			NodeSelector      map[string]string `json:"nodeSelector"`
-			SecretsOnOutposts bool              `json:"secretsOnOutposts"`
-		} `json:"from"`
-		TLSConfig struct {
-			SecretName         string `json:"secretName"`
-			ServerName         string `json:"serverName"`
-			InsecureSkipVerify bool   `json:"insecureSkipVerify"`
-		} `json:"tlsConfig"`
-		HTTP httpSchema `json:"http"`
-		TCP  struct {
-			QueryResponse []struct {
-				Expect   string `json:"expect"`
-				Send     string `json:"send"`
-				StartTLS bool   `json:"starttls"`
-			} `json:"queryResponse"`
-		} `json:"tcp"`
-		DNS struct {
-			QueryName               string   `json:"queryName"`
-			QueryType               string   `json:"queryType"`
-			ValidRcodes             []string `json:"validRcodes"`
-			FailIfNoneMatchesRegexp []string `json:"failIfNoneMatchesRegexp"`
-		} `json:"dns"`
-		GRPC struct {
-			Service string `json:"service"`
-		} `json:"grpc"`
-		Exec struct {
-			Command []string `json:"command"`
-		} `json:"exec"`
-	} `json:"spec"`
-}
-
-type httpSchema struct {
-	Method      string `json:"method"`
-	HTTPHeaders []struct {
-		Name      string `json:"name"`
-		Value     string `json:"value"`
-		ValueFrom struct {
-			SecretKeyRef struct {
-				Name string `json:"name"`
-				Key  string `json:"key"`
-			} `json:"secretKeyRef"`
-		} `json:"valueFrom"`
-	} `json:"httpHeaders"`
-	Body                       string   `json:"body"`
-	FollowRedirects            bool     `json:"followRedirects"`
-	ValidStatusCodes           []int32  `json:"validStatusCodes"`
-	FailIfBodyMatchesRegexp    []string `json:"failIfBodyMatchesRegexp"`
-	FailIfBodyNotMatchesRegexp []string `json:"failIfBodyNotMatchesRegexp"`
-	JSON                       []struct {
-		Path   string `json:"path"`
-		Equals any    `json:"equals"`
-	} `json:"json"`
-}
+// CheckForm converts checks. docs/checks.md describes the fields. Their names come from Kubernetes' probes, and otherwise from
+// blackbox_exporter.
+var CheckForm = RegisterOwn("Check", mapCheck, withDefaults(spec.DefaultCheck, validateCheck))
 
 func mapCheck(m *Mapper, c *spec.Check) {
 	m.Ignore("status")
@@ -100,11 +26,7 @@ func mapCheck(m *Mapper, c *spec.Check) {
 	from.Field("secretsOnOutposts", &s.From.SecretsOnOutposts)
 	m.Field("dependsOn", &s.DependsOn)
 	m.negated("alert", &s.NoAlert)
-	if after := new(time.Duration); m.encoding() && s.AlertAfter != nil {
-		m.emit(JSON{"alertAfterSeconds": wholeSeconds(*s.AlertAfter)})
-	} else if m.seconds("alertAfterSeconds", after) {
-		s.AlertAfter = after
-	}
+	m.optionalSeconds("alertAfterSeconds", &s.AlertAfter)
 }
 
 func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
@@ -153,27 +75,33 @@ func mapHTTPCheck(m *Mapper, h *spec.HTTPCheck) {
 	m.Field("validStatusCodes", &h.ValidStatusCodes)
 	m.Field("failIfBodyMatchesRegexp", &h.FailIfBodyMatchesRegexp)
 	m.Field("failIfBodyNotMatchesRegexp", &h.FailIfBodyNotMatchesRegexp)
-	List(m, "json", &h.JSON, func(m *Mapper, a *spec.JSONAssertion) {
-		m.Field("path", &a.Path)
-		switch v := m.object["equals"].(type) {
-		case bool, int64, float64: // values are compared as text, so they need no quotes
-			a.Equals = new(fmt.Sprint(v))
-		case JSON, []any:
-			m.fail("equals", spec.Invalid, nil, "must be a string, a number or a boolean")
-		default:
-			m.Field("equals", &a.Equals)
-		}
-	})
+	List(m, "json", &h.JSON, mapJSONAssertion)
+}
+
+func mapJSONAssertion(m *Mapper, a *spec.JSONAssertion) {
+	m.Field("path", &a.Path)
+	var equals any
+	if a.Equals != nil {
+		equals = *a.Equals
+	}
+	if !m.Field("equals", &equals) {
+		return
+	}
+	switch value := m.object["equals"].(type) { // Field has rounded large integers
+	case JSON, []any:
+		m.fail("equals", spec.Invalid, nil, "must be a string, a number or a boolean")
+	default: // values are compared as text, so they need no quotes
+		a.Equals = new(fmt.Sprint(value))
+	}
 }
 
 // negated maps a boolean that is true by default to its opposite.
 func (m *Mapper) negated(name string, off *bool) {
-	var on *bool
-	if *off {
-		on = new(false)
-	}
+	var on bool
 	if m.Field(name, &on) {
-		*off = !*on
+		*off = !on
+	} else if *off {
+		m.emit(JSON{name: false})
 	}
 }
 

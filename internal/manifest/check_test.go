@@ -71,6 +71,29 @@ func TestInvalidChecksNameTheField(t *testing.T) {
 	}
 }
 
+func TestMappingDefinesFieldsAndTypesOfOwnKind(t *testing.T) {
+	for fields, want := range map[string]string{
+		`alert: "no"`:                     `spec.alert: Invalid value: "no": must be a boolean`,
+		`warnAfter: 5`:                    "spec.warnAfter: Invalid value: 5: must be a string",
+		`periodSeconds: 5s`:               `spec.periodSeconds: Invalid value: "5s": must be a whole number`,
+		`periodSeconds: 4294967301`:       "spec.periodSeconds: Invalid value: 4294967301",
+		`from: {nodes: 4294967297}`:       "spec.from.nodes: Invalid value: 4294967297: must be within 32 bits",
+		`from: []`:                        "spec.from: Invalid value: must be an object",
+		`from: {nodeSelector: {a: 1}}`:    "spec.from.nodeSelector[a]: Invalid value: 1: must be a string",
+		`http: {httpHeaders: {a: b}}`:     "spec.http.httpHeaders: Invalid value: must be a list",
+		`http: {httpHeaders: [{nam: a}]}`: "spec.http.httpHeaders[0].nam: Invalid value: unknown field; did you mean name?",
+	} {
+		text := `{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {targets: ["http://a/"], ` + fields + "}}"
+		objects, err := Decode([]byte(text), "f", Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := objects[0].Errors; !objects[0].Failed() || !strings.Contains(got[0].String(), want) {
+			t.Errorf("%s: got %v, want %q", fields, got, want)
+		}
+	}
+}
+
 func TestJSONAssertionsNeedNoQuotesAndZeroIsNotTheDefault(t *testing.T) {
 	objects, _ := Decode([]byte(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {targets: ["http://[::1]/"],
   alertAfterSeconds: 0, certificateWarningDays: 0, http: {json: [{path: a, equals: 14}, {path: b, equals: false},

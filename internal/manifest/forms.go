@@ -22,7 +22,7 @@ type Form struct {
 	// Check applies the kind's defaults to an object, validates it, and returns the errors and warnings.
 	Check func(spec.Object, spec.Options) []spec.FieldError
 
-	schema   reflect.Type      // the Kubernetes type, which defines the known fields
+	schema   reflect.Type      // a struct with the known fields: the Kubernetes type, or one that the mapping defines
 	fields   func() fieldTable // computed on first use
 	newValue func() spec.Object
 	mapping  func(*Mapper, spec.Object)
@@ -53,12 +53,20 @@ func Register[K, T any, P interface {
 		mapMeta(m.Object("metadata"), o.ObjectMeta())
 		mapping(m, o.(P))
 	}
-	form.fields = sync.OnceValue(func() fieldTable {
-		table := fieldTable{"apiVersion": supported, "kind": supported}
-		form.read(nil, &pass{decoder: discardErrors(), listed: table})
-		return table
-	})
+	form.fields = sync.OnceValue(func() fieldTable { return form.list().listed })
 	forms = append(forms, form)
+	return form
+}
+
+// RegisterOwn is like Register, for a kind of muster.dev/v1. Kubernetes has no type for it, so the mapping defines which fields exist
+// and what types they have.
+func RegisterOwn[T any, P interface {
+	*T
+	spec.Object
+}](kind string, mapping func(*Mapper, P), check func(P, spec.Options) []spec.FieldError) *Form {
+	form := Register[struct{}]("muster.dev/v1", mapping, check)
+	form.Kind = kind
+	form.schema = form.list().schema("")
 	return form
 }
 

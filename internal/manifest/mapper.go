@@ -16,9 +16,9 @@ type JSON = map[string]any
 // Mapper connects the fields of one JSON object in a manifest to the fields of a Go value.
 //
 // Each type has one mapping function, such as mapContainer, that names each field once. The function runs in three modes:
-//   - Decoding copies from the JSON to the value. The JSON has already been checked against its Kubernetes type.
+//   - Decoding copies from the JSON to the value. The JSON has already been checked against its schema.
 //   - Encoding copies from the value to the JSON. It must not modify the value.
-//   - Listing records the paths of the supported fields. It acts like decoding a manifest that has all nested objects but no values.
+//   - Listing records the supported fields and their types. It acts like decoding a manifest that has all nested objects but no values.
 type Mapper struct {
 	*pass
 	object JSON   // nil if the object is absent; when encoding, the first write creates it
@@ -29,8 +29,9 @@ type Mapper struct {
 
 // pass is the state that all Mappers of one manifest share.
 type pass struct {
-	decoder *decoder   // collects errors; nil when encoding
-	listed  fieldTable // collects the supported fields; nil when decoding or encoding
+	decoder *decoder       // collects errors; nil when encoding
+	listed  fieldTable     // collects the supported fields; nil when decoding or encoding
+	types   fieldTypeTable // collects the types of the listed fields
 	// validating is set if the decoded value is used only for validation. Mapping functions must then not drop unsupported list
 	// items, so that the indexes in error messages match the manifest.
 	validating bool
@@ -51,6 +52,7 @@ func (m *Mapper) Field(name string, p any) (decoded bool) {
 	switch {
 	case m.listed != nil:
 		m.listed.set(m.path, name, supported)
+		m.types[join(m.path, name)] = reflect.TypeOf(p).Elem()
 	case m.encoding():
 		if v := reflect.ValueOf(p).Elem(); !isEmpty(v) {
 			m.emit(JSON{name: v.Interface()})
@@ -88,6 +90,7 @@ func Optional[T any](m *Mapper, name string, p **T, mapping func(*Mapper, *T)) {
 func List[T any](m *Mapper, name string, p *[]T, mapping func(*Mapper, *T)) {
 	switch items, _ := m.object[name].([]any); {
 	case m.listed != nil:
+		m.types[join(m.path, name)] = objectList
 		mapping(m.Object(name), new(T))
 	case m.encoding():
 		m.Field(name, new(each(*p, func(v *T) JSON {

@@ -1,0 +1,61 @@
+package manifest
+
+import (
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+// fieldTypeTable has the Go type of each field with a value, by the paths of a fieldTable. Nested objects have no entry.
+type fieldTypeTable map[string]reflect.Type
+
+// objectList marks a list of objects in a fieldTypeTable.
+var objectList = reflect.TypeFor[[]struct{}]()
+
+// list runs the form's mapping in the listing mode.
+func (f *Form) list() *pass {
+	p := &pass{
+		decoder: discardErrors(),
+		listed:  fieldTable{"apiVersion": supported, "kind": supported},
+		types: fieldTypeTable{
+			"apiVersion": reflect.TypeFor[string](),
+			"kind":       reflect.TypeFor[string](),
+			"metadata":   reflect.TypeFor[metav1.ObjectMeta](),
+		},
+	}
+	f.read(nil, p)
+	return p
+}
+
+// schema returns a struct type with the listed fields of one object. prefix is the object's path and a dot, or "" for the manifest.
+func (p *pass) schema(prefix string) reflect.Type {
+	var fields []reflect.StructField
+	for _, path := range slices.Sorted(maps.Keys(p.listed)) {
+		name, isInside := strings.CutPrefix(path, prefix)
+		if !isInside || strings.Contains(name, ".") {
+			continue
+		}
+		fields = append(fields, reflect.StructField{
+			Name: fmt.Sprint("Field", len(fields)),
+			Type: p.typeAt(path),
+			Tag:  reflect.StructTag(fmt.Sprintf("json:%q", name)),
+		})
+	}
+	return reflect.StructOf(fields)
+}
+
+func (p *pass) typeAt(path string) reflect.Type {
+	switch {
+	case p.listed[path] == ignored:
+		return reflect.TypeFor[any]()
+	case p.types[path] == objectList:
+		return reflect.SliceOf(p.schema(path + "."))
+	case p.types[path] == nil:
+		return p.schema(path + ".")
+	}
+	return p.types[path]
+}
