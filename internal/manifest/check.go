@@ -62,20 +62,22 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 
 func mapHTTPCheck(m *Mapper, h *spec.HTTPCheck) {
 	m.Field("method", &h.Method)
-	List(m, "httpHeaders", &h.Headers, func(m *Mapper, header *spec.CheckHeader) {
-		m.Field("name", &header.Name)
-		m.Field("value", &header.Value)
-		Optional(m, "valueFrom", &header.Secret, func(m *Mapper, ref *spec.SecretKeyRef) {
-			m.Object("secretKeyRef").Field("name", &ref.Name)
-			m.Object("secretKeyRef").Field("key", &ref.Key)
-		})
-	})
+	List(m, "httpHeaders", &h.Headers, mapCheckHeader)
 	m.Field("body", &h.Body)
 	m.negated("followRedirects", &h.NoRedirects)
 	m.Field("validStatusCodes", &h.ValidStatusCodes)
 	m.Field("failIfBodyMatchesRegexp", &h.FailIfBodyMatchesRegexp)
 	m.Field("failIfBodyNotMatchesRegexp", &h.FailIfBodyNotMatchesRegexp)
 	List(m, "json", &h.JSON, mapJSONAssertion)
+}
+
+func mapCheckHeader(m *Mapper, header *spec.CheckHeader) {
+	m.Field("name", &header.Name)
+	m.Field("value", &header.Value)
+	Optional(m, "valueFrom", &header.Secret, func(m *Mapper, ref *spec.SecretKeyRef) {
+		m.Object("secretKeyRef").Field("name", &ref.Name)
+		m.Object("secretKeyRef").Field("key", &ref.Key)
+	})
 }
 
 func mapJSONAssertion(m *Mapper, a *spec.JSONAssertion) {

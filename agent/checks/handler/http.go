@@ -27,12 +27,14 @@ const (
 
 var readers = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
 
+// defaultHeader has the headers of every request, unless the check replaces them.
+var defaultHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
+
 // httpProbe speaks HTTP/1.1 without http.Transport, whose pool and goroutines would double the cost of an attempt.
 type httpProbe struct {
 	*spec.HTTPCheck
-	// header and host are for the target's own host. plainHeader is for the other hosts of redirects.
-	header, plainHeader http.Header
-	host                string
+	// header is for the target's own host. The other hosts of redirects get defaultHeader.
+	header http.Header
 	// forbidden and required are the patterns for the body.
 	forbidden, required []*regexp.Regexp
 }
@@ -47,29 +49,36 @@ type hop struct {
 }
 
 func compileHTTP(p *Probe) (_ runFunc, err error) {
-	h := &httpProbe{HTTPCheck: p.spec.HTTP.WithDefaults(), header: http.Header{}}
-	h.plainHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
-	for _, header := range h.Headers {
-		if ref := header.Secret; ref != nil {
-			value, ok := p.secrets[ref.String()]
-			header.Value = strings.TrimSpace(string(value))
-			if !ok || !spec.IsHeaderValue(header.Value) {
-				return nil, fmt.Errorf("the key %s of the Secret %s does not exist, or is not a valid value of a header", ref.Key, ref.Name)
-			}
-		}
-		h.header.Add(header.Name, header.Value)
+	h := &httpProbe{HTTPCheck: p.spec.HTTP.WithDefaults()}
+	if h.header, err = p.compileHeaders(h.Headers); err != nil {
+		return nil, err
 	}
-	for name, values := range h.plainHeader {
-		if h.header[name] == nil {
-			h.header[name] = values
-		}
-	}
-	h.host = h.header.Get("Host")
 	if h.forbidden, err = compilePatterns(h.FailIfBodyMatchesRegexp); err != nil {
 		return nil, err
 	}
 	h.required, err = compilePatterns(h.FailIfBodyNotMatchesRegexp)
 	return h.run, err
+}
+
+// compileHeaders returns a check's headers with the values of their Secrets, and the default headers.
+func (p *Probe) compileHeaders(headers []spec.CheckHeader) (http.Header, error) {
+	compiled := http.Header{}
+	for _, header := range headers {
+		if ref := header.Secret; ref != nil {
+			value, exists := p.secrets[ref.String()]
+			header.Value = strings.TrimSpace(string(value))
+			if !exists || !spec.IsHeaderValue(header.Value) {
+				return nil, fmt.Errorf("the key %s of the Secret %s does not exist, or is not a valid value of a header", ref.Key, ref.Name)
+			}
+		}
+		compiled.Add(header.Name, header.Value)
+	}
+	for name, values := range defaultHeader {
+		if compiled[name] == nil {
+			compiled[name] = values
+		}
+	}
+	return compiled, nil
 }
 
 func (h *httpProbe) run(a *attempt) error {
@@ -106,8 +115,7 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 		}
 	}()
 	if at.TLS {
-		// As in blackbox_exporter, a Host header also names the server in the handshake.
-		if err := a.handshake(c, cmp.Or((&url.URL{Host: req.Host}).Hostname(), at.Host), at.own, "http/1.1"); err != nil {
+		if err := a.handshakeHTTP(c, req, at.own); err != nil {
 			return nil, err
 		}
 	}
@@ -117,18 +125,10 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	reader.Reset(limit)
 	defer readers.Put(reader)
 	defer reader.Reset(nil)
-	resp, err := http.ReadResponse(reader, req)
-	for err == nil && resp.StatusCode/100 == 1 && resp.StatusCode != http.StatusSwitchingProtocols {
-		resp, err = http.ReadResponse(reader, req)
+	resp, err := a.readResponse(req, reader, limit)
+	if err != nil {
+		return nil, err
 	}
-	a.lap(&a.result.Phases.Processing)
-	if err != nil && limit.N == 0 {
-		return nil, failure(spec.CheckContent, "response: the header is larger than %d KiB", maxHeader>>10)
-	} else if err != nil {
-		return nil, a.explain("response", err)
-	}
-	a.result.StatusCode = int32(resp.StatusCode)
-	a.result.HTTPVersion = float32(resp.ProtoMajor) + float32(resp.ProtoMinor)/10
 	if resp.StatusCode == http.StatusProxyAuthRequired && proxy != nil && !at.TLS {
 		return nil, errored("the proxy wants other credentials in --check-proxy")
 	}
@@ -139,10 +139,34 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	return nil, h.judge(a, resp)
 }
 
+// handshakeHTTP starts TLS for a request. As in blackbox_exporter, a Host header also names the server in the handshake.
+func (a *attempt) handshakeHTTP(c *conn, req *http.Request, own bool) error {
+	return a.handshake(c, cmp.Or((&url.URL{Host: req.Host}).Hostname(), req.URL.Hostname()), own, "http/1.1")
+}
+
+// readResponse skips informational responses, and records the status of the final one. reader must read from limit, which allows
+// maxHeader bytes.
+func (a *attempt) readResponse(req *http.Request, reader *bufio.Reader, limit *io.LimitedReader) (*http.Response, error) {
+	resp, err := http.ReadResponse(reader, req)
+	for err == nil && resp.StatusCode/100 == 1 && resp.StatusCode != http.StatusSwitchingProtocols {
+		resp, err = http.ReadResponse(reader, req)
+	}
+	a.lap(&a.result.Phases.Processing)
+	if err != nil && limit.N == 0 {
+		return nil, failure(spec.CheckContent, "response: the header is larger than %d KiB", maxHeader>>10)
+	}
+	if err != nil {
+		return nil, a.explain("response", err)
+	}
+	a.result.StatusCode = int32(resp.StatusCode)
+	a.result.HTTPVersion = float32(resp.ProtoMajor) + float32(resp.ProtoMinor)/10
+	return resp, nil
+}
+
 func (h *httpProbe) request(at *hop) *http.Request {
-	req := &http.Request{Method: at.method, URL: at.URL, Header: h.plainHeader, Close: true}
+	req := &http.Request{Method: at.method, URL: at.URL, Header: defaultHeader, Close: true}
 	if at.own {
-		req.Header, req.Host = h.header, h.host
+		req.Header, req.Host = h.header, h.header.Get("Host")
 	}
 	if at.body != "" {
 		req.Body, req.ContentLength = io.NopCloser(strings.NewReader(at.body)), int64(len(at.body))
