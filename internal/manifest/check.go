@@ -43,6 +43,13 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 		m.Field("insecureSkipVerify", &t.InsecureSkipVerify)
 	})
 	Optional(m, "http", &p.HTTP, mapHTTPCheck)
+	Optional(m, "websocket", &p.WebSocket, func(m *Mapper, w *spec.WebSocketCheck) {
+		List(m, "httpHeaders", &w.Headers, mapCheckHeader)
+		List(m, "queryResponse", &w.QueryResponse, func(m *Mapper, step *spec.WebSocketStep) {
+			m.Field("expect", &step.Expect)
+			m.Field("send", &step.Send)
+		})
+	})
 	Optional(m, "tcp", &p.TCP, func(m *Mapper, t *spec.TCPCheck) {
 		List(m, "queryResponse", &t.QueryResponse, func(m *Mapper, step *spec.QueryResponse) {
 			m.Field("expect", &step.Expect)

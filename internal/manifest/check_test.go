@@ -12,6 +12,7 @@ import (
 
 func TestInvalidChecksNameTheField(t *testing.T) {
 	const web = `targets: ["http://a/"], `
+	const socket = `targets: ["wss://a/b?c"], websocket: `
 	for fields, want := range map[string]string{
 		``:                                                              "spec.targets: Required",
 		`targets: [shop.example.test]`:                                  "spec.targets[0]: Invalid value: must be a valid URL with http://",
@@ -34,6 +35,14 @@ func TestInvalidChecksNameTheField(t *testing.T) {
 		`targets: ["exec://a"], exec: {command: [../sh]}`:               "spec.exec.command[0]: Invalid",
 		`targets: ["tcp://a:1"], tcp: {queryResponse: [{}]}`:            "spec.tcp.queryResponse[0]: Required",
 		`targets: ["tcp://a:1"], tcp: {queryResponse: [{expect: "("}]}`: "spec.tcp.queryResponse[0].expect: Invalid",
+		socket + `{}, http: {}`:                                         "spec.http: Forbidden",
+		socket + `{queryResponse: [{}]}`:                                "spec.websocket.queryResponse[0]: Required",
+		socket + `{queryResponse: [{expect: "("}]}`:                     "spec.websocket.queryResponse[0].expect: Invalid",
+		socket + `{queryResponse: [{send: a, starttls: true}]}`:         "spec.websocket.queryResponse[0].starttls: Invalid",
+		socket + `{httpHeaders: [{name: Upgrade, value: h2c}]}`:         "spec.websocket.httpHeaders[0].name: Forbidden",
+		socket + `{httpHeaders: [{name: Sec-WebSocket-Extensions}]}`:    "spec.websocket.httpHeaders[0].name: Forbidden",
+		socket + `{httpHeaders: [{name: A, value: "1\nB: 2"}]}`:         "spec.websocket.httpHeaders[0].value: Invalid",
+		web + `websocket: {}`:                                           "spec.websocket: Forbidden",
 		web + `tcp: {}`:                                                 "spec.tcp: Forbidden",
 		web + `period: 5`:                                               "spec.period: Invalid value: unknown field; did you mean periodSeconds?",
 		web + `periodSeconds: -1`:                                       "spec.periodSeconds: Invalid",

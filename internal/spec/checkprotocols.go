@@ -23,11 +23,12 @@ type CheckProbe struct {
 	IPFamily               IPFamily
 	TLS                    *CheckTLS
 
-	HTTP *HTTPCheck
-	TCP  *TCPCheck
-	DNS  *DNSCheck
-	GRPC *GRPCCheck
-	Exec *ExecAction
+	HTTP      *HTTPCheck
+	WebSocket *WebSocketCheck
+	TCP       *TCPCheck
+	DNS       *DNSCheck
+	GRPC      *GRPCCheck
+	Exec      *ExecAction
 }
 
 // CheckHandler names the code that probes a target. Nodes report which handlers they have.
@@ -35,16 +36,17 @@ type CheckHandler string
 
 // The handlers.
 const (
-	HandlerHTTP CheckHandler = "http"
-	HandlerTCP  CheckHandler = "tcp"
-	HandlerDNS  CheckHandler = "dns"
-	HandlerICMP CheckHandler = "icmp"
-	HandlerGRPC CheckHandler = "grpc"
-	HandlerExec CheckHandler = "exec"
+	HandlerHTTP      CheckHandler = "http"
+	HandlerWebSocket CheckHandler = "websocket"
+	HandlerTCP       CheckHandler = "tcp"
+	HandlerDNS       CheckHandler = "dns"
+	HandlerICMP      CheckHandler = "icmp"
+	HandlerGRPC      CheckHandler = "grpc"
+	HandlerExec      CheckHandler = "exec"
 )
 
 // protocols is in the order of help texts and errors.
-var protocols = []*protocol{&httpProtocol, &tcpProtocol, &grpcProtocol, &dnsProtocol, &icmpProtocol, &execProtocol}
+var protocols = []*protocol{&httpProtocol, &webSocketProtocol, &tcpProtocol, &grpcProtocol, &dnsProtocol, &icmpProtocol, &execProtocol}
 
 // HTTP
 
@@ -122,6 +124,50 @@ func (c checkChecker) http(at string, p *CheckProbe) {
 	if h.Method == "HEAD" && h.NeedsBody() {
 		c.add(at+".method", Invalid, h.Method, "the response to HEAD has no body for the assertions")
 	}
+}
+
+// WebSocket
+
+var webSocketProtocol = protocol{
+	handler:     HandlerWebSocket,
+	schemes:     []scheme{{name: "ws", port: 80}, {name: "wss", port: 443, tls: true}},
+	allowsPath:  true,
+	hasSettings: func(p *CheckProbe) bool { return p.WebSocket != nil },
+	validate:    checkChecker.webSocket,
+	secretKeys:  func(p *CheckProbe) []SecretKeyRef { return headerSecretKeys(p.WebSocket.Headers) },
+}
+
+// WebSocketCheck configures the upgrade request of a ws:// or wss:// target, and a dialogue after it.
+type WebSocketCheck struct {
+	Headers       []CheckHeader
+	QueryResponse []WebSocketStep
+}
+
+// WebSocketStep is one step of a dialogue. Its parts run in the order of the fields.
+type WebSocketStep struct {
+	// Expect reads messages until one matches this regular expression.
+	Expect string
+	// Send is written as one text message.
+	Send string
+}
+
+func (c checkChecker) webSocket(at string, p *CheckProbe) {
+	eachItem(c, at+".httpHeaders", p.WebSocket.Headers, func(at string, header CheckHeader) {
+		switch strings.ToLower(header.Name) {
+		case "connection", "upgrade", "sec-websocket-key", "sec-websocket-version":
+			c.add(at+".name", Forbidden, header.Name, "muster sets this header")
+		case "sec-websocket-extensions":
+			c.add(at+".name", Forbidden, header.Name, "muster supports no extensions")
+		}
+		c.header(at, header)
+	})
+	eachItem(c, at+".queryResponse", p.WebSocket.QueryResponse, func(at string, step WebSocketStep) {
+		if step == (WebSocketStep{}) {
+			c.add(at, Required, nil, "expect or send")
+		}
+		c.pattern(at+".expect", step.Expect)
+		c.text(at+".send", step.Send, maxCheckText)
+	})
 }
 
 // TCP

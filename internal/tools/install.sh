@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs the missing system dependencies of the tests: a C compiler for the race detector, musl as a second resolver, git for
 # make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
-# mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node as a server for probes,
+# mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node and ws as servers for probes,
 # PostgreSQL for shared volumes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, iproute2 and curl for checks,
@@ -23,6 +23,7 @@ need busybox busybox-static
 need redis-server redis-server
 [ -n "$(find /usr/lib/postgresql -name initdb 2>/dev/null)" ] || packages="$packages postgresql"
 need node nodejs
+[ -e /usr/share/nodejs/ws ] || packages="$packages node-ws"
 need npm npm
 need chromium "chromium fonts-dejavu-core"
 need prometheus prometheus

@@ -117,6 +117,7 @@ func (c *decoding) checkProbe(context *parser, source *v11.CheckProbe) spec.Chec
 		specCheckProbe.IPFamily = decodeIPFamily(context, (*source).IpFamily)
 		specCheckProbe.TLS = c.pMusterv1CheckTlsToPSpecCheckTLS((*source).Tls)
 		specCheckProbe.HTTP = c.pMusterv1HttpCheckToPSpecHTTPCheck((*source).Http)
+		specCheckProbe.WebSocket = c.pMusterv1WebSocketCheckToPSpecWebSocketCheck((*source).Websocket)
 		specCheckProbe.TCP = c.pMusterv1TcpCheckToPSpecTCPCheck((*source).Tcp)
 		specCheckProbe.DNS = c.pMusterv1DnsCheckToPSpecDNSCheck((*source).Dns)
 		specCheckProbe.GRPC = c.pMusterv1GrpcCheckToPSpecGRPCCheck((*source).Grpc)
@@ -1604,6 +1605,34 @@ func (c *decoding) pMusterv1VolumeToSpecVolume(source *v11.Volume, context *pars
 	}
 	return specVolume
 }
+func (c *decoding) pMusterv1WebSocketCheckToPSpecWebSocketCheck(source *v11.WebSocketCheck) *spec.WebSocketCheck {
+	var pSpecWebSocketCheck *spec.WebSocketCheck
+	if source != nil {
+		var specWebSocketCheck spec.WebSocketCheck
+		if (*source).Headers != nil {
+			specWebSocketCheck.Headers = make([]spec.CheckHeader, len((*source).Headers))
+			for i := 0; i < len((*source).Headers); i++ {
+				specWebSocketCheck.Headers[i] = c.pMusterv1CheckHeaderToSpecCheckHeader((*source).Headers[i])
+			}
+		}
+		if (*source).QueryResponse != nil {
+			specWebSocketCheck.QueryResponse = make([]spec.WebSocketStep, len((*source).QueryResponse))
+			for j := 0; j < len((*source).QueryResponse); j++ {
+				specWebSocketCheck.QueryResponse[j] = c.pMusterv1WebSocketStepToSpecWebSocketStep((*source).QueryResponse[j])
+			}
+		}
+		pSpecWebSocketCheck = &specWebSocketCheck
+	}
+	return pSpecWebSocketCheck
+}
+func (c *decoding) pMusterv1WebSocketStepToSpecWebSocketStep(source *v11.WebSocketStep) spec.WebSocketStep {
+	var specWebSocketStep spec.WebSocketStep
+	if source != nil {
+		specWebSocketStep.Expect = (*source).Expect
+		specWebSocketStep.Send = (*source).Send
+	}
+	return specWebSocketStep
+}
 func (c *decoding) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v11.WeightedPodTerm, context *parser) spec.WeightedPodTerm {
 	var specWeightedPodTerm spec.WeightedPodTerm
 	if source != nil {
@@ -2153,6 +2182,7 @@ func (c *encoding) checkProbe(source spec.CheckProbe) *v11.CheckProbe {
 	musterv1CheckProbe.Dns = c.pSpecDNSCheckToPMusterv1DnsCheck(source.DNS)
 	musterv1CheckProbe.Grpc = c.pSpecGRPCCheckToPMusterv1GrpcCheck(source.GRPC)
 	musterv1CheckProbe.Exec = c.exec(source.Exec)
+	musterv1CheckProbe.Websocket = c.pSpecWebSocketCheckToPMusterv1WebSocketCheck(source.WebSocket)
 	return &musterv1CheckProbe
 }
 func (c *encoding) checkResults(source []spec.CheckResult) []*v11.CheckResult {
@@ -2937,6 +2967,26 @@ func (c *encoding) pSpecTCPCheckToPMusterv1TcpCheck(source *spec.TCPCheck) *v11.
 		pMusterv1TcpCheck = &musterv1TcpCheck
 	}
 	return pMusterv1TcpCheck
+}
+func (c *encoding) pSpecWebSocketCheckToPMusterv1WebSocketCheck(source *spec.WebSocketCheck) *v11.WebSocketCheck {
+	var pMusterv1WebSocketCheck *v11.WebSocketCheck
+	if source != nil {
+		var musterv1WebSocketCheck v11.WebSocketCheck
+		if (*source).Headers != nil {
+			musterv1WebSocketCheck.Headers = make([]*v11.CheckHeader, len((*source).Headers))
+			for i := 0; i < len((*source).Headers); i++ {
+				musterv1WebSocketCheck.Headers[i] = c.specCheckHeaderToPMusterv1CheckHeader((*source).Headers[i])
+			}
+		}
+		if (*source).QueryResponse != nil {
+			musterv1WebSocketCheck.QueryResponse = make([]*v11.WebSocketStep, len((*source).QueryResponse))
+			for j := 0; j < len((*source).QueryResponse); j++ {
+				musterv1WebSocketCheck.QueryResponse[j] = c.specWebSocketStepToPMusterv1WebSocketStep((*source).QueryResponse[j])
+			}
+		}
+		pMusterv1WebSocketCheck = &musterv1WebSocketCheck
+	}
+	return pMusterv1WebSocketCheck
 }
 func (c *encoding) persistentVolume(source *spec.PersistentVolume) *v11.PersistentVolume {
 	var pMusterv1PersistentVolume *v11.PersistentVolume
@@ -3732,6 +3782,12 @@ func (c *encoding) specVoteReportToPAgentv1VoteReport(source spec.VoteReport) *v
 	agentv1VoteReport.Attempt = c.checkAttempt(source.Attempt)
 	agentv1VoteReport.Resent = source.Resent
 	return &agentv1VoteReport
+}
+func (c *encoding) specWebSocketStepToPMusterv1WebSocketStep(source spec.WebSocketStep) *v11.WebSocketStep {
+	var musterv1WebSocketStep v11.WebSocketStep
+	musterv1WebSocketStep.Expect = source.Expect
+	musterv1WebSocketStep.Send = source.Send
+	return &musterv1WebSocketStep
 }
 func (c *encoding) specWeightedPodTermToPMusterv1WeightedPodTerm(source spec.WeightedPodTerm) *v11.WeightedPodTerm {
 	var musterv1WeightedPodTerm v11.WeightedPodTerm

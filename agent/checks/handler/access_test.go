@@ -79,7 +79,7 @@ func TestDenialNamesSettingThatLiftsIt(t *testing.T) {
 
 // networkChecks returns a check of each scheme that connects to a host.
 func networkChecks(address string) (checks []check) {
-	for scheme := range strings.FieldsSeq("http https tcp tls grpc grpcs dns") {
+	for scheme := range strings.FieldsSeq("http https ws wss tcp tls grpc grpcs dns") {
 		checks = append(checks, withQuery(scheme+"://"+address, spec.DNSCheck{}))
 	}
 	return append(checks, check{target: "icmp://" + address[:strings.LastIndex(address, ":")]})

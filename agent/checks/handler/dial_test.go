@@ -52,6 +52,8 @@ func healthyChecks(t *testing.T, ip string) []check {
 	return []check{
 		{target: "http://" + serveHTTPOn(t, politeListener{listen(t, ip), ""}, nil, large)},
 		{target: "https://" + serveHTTPOn(t, politeListener{listen(t, ip), ""}, siteTLS, large)},
+		{target: "ws://" + serveHTTPOn(t, politeListener{listen(t, ip), ""}, nil, echoMessages)},
+		{target: "wss://" + serveHTTPOn(t, politeListener{listen(t, ip), ""}, siteTLS, echoMessages)},
 		{target: "tcp://" + serveOn(t, listen(t, ip), says("220 hello\r\n"))},
 		{target: "tls://" + serveOn(t, listen(t, ip), overTLS(siteTLS, says("220 hello\r\n")))},
 		{target: "grpc://" + serveGRPC(t, politeListener{listen(t, ip), "late"}, nil)},
@@ -99,7 +101,7 @@ func TestFaultsOfTargetAreFailuresInEveryHandler(t *testing.T) {
 		check{target: "http://" + host, CheckProbe: spec.CheckProbe{IPFamily: spec.IPv4}}.want(t, "DNS: resolve: the host has no IPv4 address")
 	}
 	check{target: "http://silent.test"}.wantAtTimeout(t, "DNS: resolve: no response from the node's name server")
-	for _, c := range networkChecks(closedPort(t))[:6] {
+	for _, c := range networkChecks(closedPort(t))[:8] {
 		if r := c.want(t, "Refused: connect: connection refused"); r.Address != "127.0.0.1" {
 			t.Errorf("%s: got the address %q", c.target, r.Address)
 		}

@@ -43,6 +43,8 @@ var handlers = map[spec.CheckHandler]func(*Probe) (runFunc, error){
 	spec.HandlerICMP: compileICMP,
 	spec.HandlerGRPC: compileGRPC,
 	spec.HandlerExec: compileExec,
+
+	spec.HandlerWebSocket: compileWebSocket,
 }
 
 // runFunc makes one attempt. It returns nil if the target passes, and a *problem otherwise. It is called concurrently.

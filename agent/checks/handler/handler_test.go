@@ -133,6 +133,9 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 	t.Run("attempts", func(t *testing.T) {
 		web := func(server func(net.Conn)) check { return withHTTP("http://"+serve(t, server), body) }
 		lines := func(server func(net.Conn)) check { return withDialogue("tcp://"+serve(t, server), step{Expect: "end"}) }
+		frames := func(server func(net.Conn)) check {
+			return withMessages("ws://"+serve(t, answersUpgrade(switching+"\r\n", server)), message{Expect: "end"})
+		}
 		const large, cut = "Content: response: the header is larger than 64 KiB", "Content: the first MiB of the body does not match…"
 		for _, tc := range []struct {
 			check
@@ -145,6 +148,9 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 			{web(repeats(okHeader+"Transfer-Encoding: chunked\r\n\r\n", "10\r\n0123456789abcdef\r\n")), cut},
 			{web(repeats("HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n", "x")), "Status: more than 10 redirects"},
 			{check{target: "https://" + serve(t, overTLS(siteTLS, repeats(okHeader+"\r\n", "x")))}, "ok: status 200"},
+			{withMessages("ws://" + serve(t, repeats(switching, "Name: value\r\n"))), large},
+			{frames(repeats("", frame(textFrame, "some text"))), "Content: no message in the first 64 KiB matches…"},
+			{frames(repeats(frame(firstFragment, ""), frame(0, "some text"))), "Content: no message in the first 64 KiB matches…"},
 			{lines(repeats("", "x")), "Content: no complete line matches…"},
 			{lines(repeats("", "\n")), "Content: no complete line matches…"},
 			{check{target: "tcp://" + serve(t, repeats("", "x"))}, "ok: connected"},
@@ -170,6 +176,7 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 			"Timeout: response: timed out after …s":   web(hangs(t, okHeader)),
 			"Timeout: body: timed out after …":        web(hangs(t, okHeader+"\r\nstart")),
 			"Timeout: wait for `end`: timed out aft…": lines(hangs(t, "")),
+			"Timeout: wait for `end`: timed out af…":  frames(hangs(t, "")),
 			"Timeout: body: timed out after …s": web(func(c net.Conn) {
 				for _, err := c.Write([]byte(okHeader + "\r\n")); err == nil; time.Sleep(10 * time.Millisecond) {
 					_, err = c.Write([]byte("x"))
@@ -197,7 +204,7 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 
 func TestCanceledAttemptEndsEarly(t *testing.T) {
 	t.Parallel()
-	for _, scheme := range []string{"http", "https", "tcp", "grpc", "dns"} {
+	for _, scheme := range []string{"http", "https", "ws", "tcp", "grpc", "dns"} {
 		ctx, cancel := context.WithCancel(t.Context())
 		c := withDialogue(scheme+"://"+serve(t, func(c net.Conn) {
 			c.Read(make([]byte, 1))

@@ -43,6 +43,8 @@ const (
 	CheckHandler_CHECK_HANDLER_GRPC CheckHandler = 5
 	// For exec://.
 	CheckHandler_CHECK_HANDLER_EXEC CheckHandler = 6
+	// For ws:// and wss://.
+	CheckHandler_CHECK_HANDLER_WEBSOCKET CheckHandler = 7
 )
 
 // Enum value maps for CheckHandler.
@@ -55,6 +57,7 @@ var (
 		4: "CHECK_HANDLER_ICMP",
 		5: "CHECK_HANDLER_GRPC",
 		6: "CHECK_HANDLER_EXEC",
+		7: "CHECK_HANDLER_WEBSOCKET",
 	}
 	CheckHandler_value = map[string]int32{
 		"CHECK_HANDLER_UNSPECIFIED": 0,
@@ -64,6 +67,7 @@ var (
 		"CHECK_HANDLER_ICMP":        4,
 		"CHECK_HANDLER_GRPC":        5,
 		"CHECK_HANDLER_EXEC":        6,
+		"CHECK_HANDLER_WEBSOCKET":   7,
 	}
 )
 
@@ -450,9 +454,8 @@ func (x *Check) GetStatus() *CheckStatus {
 // CheckSpec is the desired state of a Check.
 type CheckSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 1,000 different URLs of at most 1,024 bytes. The scheme selects the handler, which must be the same for all:
-	// http:// and https://, tcp:// and tls://, grpc:// and grpcs://, dns://, icmp:// or exec://. A cluster has at most
-	// 100,000 targets.
+	// 1 to 1,000 different URLs of at most 1,024 bytes. The scheme selects a CheckHandler, which must be the same for all.
+	// A cluster has at most 100,000 targets.
 	Targets []string `protobuf:"bytes,1,rep,name=targets,proto3" json:"targets,omitempty"`
 	// How a node probes a target. A change discards the current votes.
 	Probe *CheckProbe `protobuf:"bytes,2,opt,name=probe,proto3" json:"probe,omitempty"`
@@ -569,7 +572,9 @@ type CheckProbe struct {
 	Grpc *GrpcCheck `protobuf:"bytes,12,opt,name=grpc,proto3" json:"grpc,omitempty"`
 	// The monitoring plugin for exec://. Required for it. The command is a file name in the agent's --check-plugins, and
 	// $(TARGET) in an argument becomes the target's host. Exit code 0 passes, 1 warns, 2 fails, and others are errored.
-	Exec          *ExecAction `protobuf:"bytes,13,opt,name=exec,proto3" json:"exec,omitempty"`
+	Exec *ExecAction `protobuf:"bytes,13,opt,name=exec,proto3" json:"exec,omitempty"`
+	// The settings for ws:// and wss://.
+	Websocket     *WebSocketCheck `protobuf:"bytes,14,opt,name=websocket,proto3" json:"websocket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -691,6 +696,13 @@ func (x *CheckProbe) GetGrpc() *GrpcCheck {
 func (x *CheckProbe) GetExec() *ExecAction {
 	if x != nil {
 		return x.Exec
+	}
+	return nil
+}
+
+func (x *CheckProbe) GetWebsocket() *WebSocketCheck {
+	if x != nil {
+		return x.Websocket
 	}
 	return nil
 }
@@ -1345,6 +1357,116 @@ func (x *GrpcCheck) GetService() string {
 	return ""
 }
 
+// WebSocketCheck upgrades a connection to WebSocket (RFC 6455). Redirects are not followed.
+type WebSocketCheck struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 32 headers of the upgrade request, such as Origin or Sec-WebSocket-Protocol.
+	Headers []*CheckHeader `protobuf:"bytes,1,rep,name=headers,proto3" json:"headers,omitempty"`
+	// At most 32 steps, in order. Together they read at most 64 KiB. Without steps, the upgrade alone passes.
+	QueryResponse []*WebSocketStep `protobuf:"bytes,2,rep,name=query_response,json=queryResponse,proto3" json:"query_response,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WebSocketCheck) Reset() {
+	*x = WebSocketCheck{}
+	mi := &file_muster_v1_check_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WebSocketCheck) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WebSocketCheck) ProtoMessage() {}
+
+func (x *WebSocketCheck) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WebSocketCheck.ProtoReflect.Descriptor instead.
+func (*WebSocketCheck) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *WebSocketCheck) GetHeaders() []*CheckHeader {
+	if x != nil {
+		return x.Headers
+	}
+	return nil
+}
+
+func (x *WebSocketCheck) GetQueryResponse() []*WebSocketStep {
+	if x != nil {
+		return x.QueryResponse
+	}
+	return nil
+}
+
+// WebSocketStep is one step of a dialogue. Its parts run in the order of the fields, and have at most 4 KiB each.
+type WebSocketStep struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Text and binary messages are read until one matches this RE2 pattern.
+	Expect string `protobuf:"bytes,1,opt,name=expect,proto3" json:"expect,omitempty"`
+	// This text is sent as one message, without a newline.
+	Send          string `protobuf:"bytes,2,opt,name=send,proto3" json:"send,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WebSocketStep) Reset() {
+	*x = WebSocketStep{}
+	mi := &file_muster_v1_check_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WebSocketStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WebSocketStep) ProtoMessage() {}
+
+func (x *WebSocketStep) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WebSocketStep.ProtoReflect.Descriptor instead.
+func (*WebSocketStep) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *WebSocketStep) GetExpect() string {
+	if x != nil {
+		return x.Expect
+	}
+	return ""
+}
+
+func (x *WebSocketStep) GetSend() string {
+	if x != nil {
+		return x.Send
+	}
+	return ""
+}
+
 // CheckStatus sums up the targets of a check.
 type CheckStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1382,7 +1504,7 @@ type CheckStatus struct {
 
 func (x *CheckStatus) Reset() {
 	*x = CheckStatus{}
-	mi := &file_muster_v1_check_proto_msgTypes[13]
+	mi := &file_muster_v1_check_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1516,7 @@ func (x *CheckStatus) String() string {
 func (*CheckStatus) ProtoMessage() {}
 
 func (x *CheckStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[13]
+	mi := &file_muster_v1_check_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1529,7 @@ func (x *CheckStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStatus.ProtoReflect.Descriptor instead.
 func (*CheckStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CheckStatus) GetVerdict() CheckVerdict {
@@ -1539,7 +1661,7 @@ type CheckAttempt struct {
 
 func (x *CheckAttempt) Reset() {
 	*x = CheckAttempt{}
-	mi := &file_muster_v1_check_proto_msgTypes[14]
+	mi := &file_muster_v1_check_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1551,7 +1673,7 @@ func (x *CheckAttempt) String() string {
 func (*CheckAttempt) ProtoMessage() {}
 
 func (x *CheckAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[14]
+	mi := &file_muster_v1_check_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1564,7 +1686,7 @@ func (x *CheckAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAttempt.ProtoReflect.Descriptor instead.
 func (*CheckAttempt) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CheckAttempt) GetTime() *timestamppb.Timestamp {
@@ -1663,7 +1785,7 @@ type CheckPhases struct {
 
 func (x *CheckPhases) Reset() {
 	*x = CheckPhases{}
-	mi := &file_muster_v1_check_proto_msgTypes[15]
+	mi := &file_muster_v1_check_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1675,7 +1797,7 @@ func (x *CheckPhases) String() string {
 func (*CheckPhases) ProtoMessage() {}
 
 func (x *CheckPhases) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[15]
+	mi := &file_muster_v1_check_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1688,7 +1810,7 @@ func (x *CheckPhases) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPhases.ProtoReflect.Descriptor instead.
 func (*CheckPhases) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CheckPhases) GetResolve() *durationpb.Duration {
@@ -1747,7 +1869,7 @@ type NodeVote struct {
 
 func (x *NodeVote) Reset() {
 	*x = NodeVote{}
-	mi := &file_muster_v1_check_proto_msgTypes[16]
+	mi := &file_muster_v1_check_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +1881,7 @@ func (x *NodeVote) String() string {
 func (*NodeVote) ProtoMessage() {}
 
 func (x *NodeVote) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[16]
+	mi := &file_muster_v1_check_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +1894,7 @@ func (x *NodeVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeVote.ProtoReflect.Descriptor instead.
 func (*NodeVote) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *NodeVote) GetNode() string {
@@ -1856,7 +1978,7 @@ type CheckTarget struct {
 
 func (x *CheckTarget) Reset() {
 	*x = CheckTarget{}
-	mi := &file_muster_v1_check_proto_msgTypes[17]
+	mi := &file_muster_v1_check_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1868,7 +1990,7 @@ func (x *CheckTarget) String() string {
 func (*CheckTarget) ProtoMessage() {}
 
 func (x *CheckTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[17]
+	mi := &file_muster_v1_check_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1881,7 +2003,7 @@ func (x *CheckTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTarget.ProtoReflect.Descriptor instead.
 func (*CheckTarget) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CheckTarget) GetNamespace() string {
@@ -2012,7 +2134,7 @@ type CheckTransition struct {
 
 func (x *CheckTransition) Reset() {
 	*x = CheckTransition{}
-	mi := &file_muster_v1_check_proto_msgTypes[18]
+	mi := &file_muster_v1_check_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2146,7 @@ func (x *CheckTransition) String() string {
 func (*CheckTransition) ProtoMessage() {}
 
 func (x *CheckTransition) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[18]
+	mi := &file_muster_v1_check_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2159,7 @@ func (x *CheckTransition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransition.ProtoReflect.Descriptor instead.
 func (*CheckTransition) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{18}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CheckTransition) GetTime() *timestamppb.Timestamp {
@@ -2104,7 +2226,7 @@ type CheckDay struct {
 
 func (x *CheckDay) Reset() {
 	*x = CheckDay{}
-	mi := &file_muster_v1_check_proto_msgTypes[19]
+	mi := &file_muster_v1_check_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2116,7 +2238,7 @@ func (x *CheckDay) String() string {
 func (*CheckDay) ProtoMessage() {}
 
 func (x *CheckDay) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[19]
+	mi := &file_muster_v1_check_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2129,7 +2251,7 @@ func (x *CheckDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckDay.ProtoReflect.Descriptor instead.
 func (*CheckDay) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{19}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CheckDay) GetDay() int32 {
@@ -2172,7 +2294,7 @@ type TargetRecord struct {
 
 func (x *TargetRecord) Reset() {
 	*x = TargetRecord{}
-	mi := &file_muster_v1_check_proto_msgTypes[20]
+	mi := &file_muster_v1_check_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2184,7 +2306,7 @@ func (x *TargetRecord) String() string {
 func (*TargetRecord) ProtoMessage() {}
 
 func (x *TargetRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[20]
+	mi := &file_muster_v1_check_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2197,7 +2319,7 @@ func (x *TargetRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetRecord.ProtoReflect.Descriptor instead.
 func (*TargetRecord) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{20}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TargetRecord) GetCheckUid() string {
@@ -2250,7 +2372,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_muster_v1_check_proto_msgTypes[21]
+	mi := &file_muster_v1_check_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2262,7 +2384,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[21]
+	mi := &file_muster_v1_check_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2275,7 +2397,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{21}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CheckResult) GetTarget() string {
@@ -2318,7 +2440,7 @@ type CheckTargetFilter struct {
 
 func (x *CheckTargetFilter) Reset() {
 	*x = CheckTargetFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[22]
+	mi := &file_muster_v1_check_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2330,7 +2452,7 @@ func (x *CheckTargetFilter) String() string {
 func (*CheckTargetFilter) ProtoMessage() {}
 
 func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[22]
+	mi := &file_muster_v1_check_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2343,7 +2465,7 @@ func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTargetFilter.ProtoReflect.Descriptor instead.
 func (*CheckTargetFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{22}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CheckTargetFilter) GetNamespace() string {
@@ -2398,7 +2520,7 @@ type ListCheckTargetsRequest struct {
 
 func (x *ListCheckTargetsRequest) Reset() {
 	*x = ListCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[23]
+	mi := &file_muster_v1_check_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2532,7 @@ func (x *ListCheckTargetsRequest) String() string {
 func (*ListCheckTargetsRequest) ProtoMessage() {}
 
 func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[23]
+	mi := &file_muster_v1_check_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2423,7 +2545,7 @@ func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{23}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -2467,7 +2589,7 @@ type ListCheckTargetsResponse struct {
 
 func (x *ListCheckTargetsResponse) Reset() {
 	*x = ListCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[24]
+	mi := &file_muster_v1_check_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2479,7 +2601,7 @@ func (x *ListCheckTargetsResponse) String() string {
 func (*ListCheckTargetsResponse) ProtoMessage() {}
 
 func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[24]
+	mi := &file_muster_v1_check_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2492,7 +2614,7 @@ func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{24}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListCheckTargetsResponse) GetTargets() []*CheckTarget {
@@ -2522,7 +2644,7 @@ type WatchCheckTargetsRequest struct {
 
 func (x *WatchCheckTargetsRequest) Reset() {
 	*x = WatchCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +2656,7 @@ func (x *WatchCheckTargetsRequest) String() string {
 func (*WatchCheckTargetsRequest) ProtoMessage() {}
 
 func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +2669,7 @@ func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WatchCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -2577,7 +2699,7 @@ type WatchCheckTargetsResponse struct {
 
 func (x *WatchCheckTargetsResponse) Reset() {
 	*x = WatchCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2589,7 +2711,7 @@ func (x *WatchCheckTargetsResponse) String() string {
 func (*WatchCheckTargetsResponse) ProtoMessage() {}
 
 func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2602,7 +2724,7 @@ func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WatchCheckTargetsResponse) GetType() ChangeType {
@@ -2634,7 +2756,7 @@ type GetCheckHistoryRequest struct {
 
 func (x *GetCheckHistoryRequest) Reset() {
 	*x = GetCheckHistoryRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2646,7 +2768,7 @@ func (x *GetCheckHistoryRequest) String() string {
 func (*GetCheckHistoryRequest) ProtoMessage() {}
 
 func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2659,7 +2781,7 @@ func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetCheckHistoryRequest) GetNamespace() string {
@@ -2694,7 +2816,7 @@ type GetCheckHistoryResponse struct {
 
 func (x *GetCheckHistoryResponse) Reset() {
 	*x = GetCheckHistoryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2706,7 +2828,7 @@ func (x *GetCheckHistoryResponse) String() string {
 func (*GetCheckHistoryResponse) ProtoMessage() {}
 
 func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2719,7 +2841,7 @@ func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetCheckHistoryResponse) GetHistory() *TargetRecord {
@@ -2746,7 +2868,7 @@ type ListCheckResultsRequest struct {
 
 func (x *ListCheckResultsRequest) Reset() {
 	*x = ListCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2758,7 +2880,7 @@ func (x *ListCheckResultsRequest) String() string {
 func (*ListCheckResultsRequest) ProtoMessage() {}
 
 func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2771,7 +2893,7 @@ func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListCheckResultsRequest) GetNamespace() string {
@@ -2813,7 +2935,7 @@ type ListCheckResultsResponse struct {
 
 func (x *ListCheckResultsResponse) Reset() {
 	*x = ListCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2825,7 +2947,7 @@ func (x *ListCheckResultsResponse) String() string {
 func (*ListCheckResultsResponse) ProtoMessage() {}
 
 func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2838,7 +2960,7 @@ func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListCheckResultsResponse) GetResults() []*CheckResult {
@@ -2863,7 +2985,7 @@ type WatchCheckResultsRequest struct {
 
 func (x *WatchCheckResultsRequest) Reset() {
 	*x = WatchCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2875,7 +2997,7 @@ func (x *WatchCheckResultsRequest) String() string {
 func (*WatchCheckResultsRequest) ProtoMessage() {}
 
 func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2888,7 +3010,7 @@ func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WatchCheckResultsRequest) GetNamespace() string {
@@ -2925,7 +3047,7 @@ type WatchCheckResultsResponse struct {
 
 func (x *WatchCheckResultsResponse) Reset() {
 	*x = WatchCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3059,7 @@ func (x *WatchCheckResultsResponse) String() string {
 func (*WatchCheckResultsResponse) ProtoMessage() {}
 
 func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3072,7 @@ func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *WatchCheckResultsResponse) GetResults() []*CheckResult {
@@ -2978,7 +3100,7 @@ type RunCheckRequest struct {
 
 func (x *RunCheckRequest) Reset() {
 	*x = RunCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2990,7 +3112,7 @@ func (x *RunCheckRequest) String() string {
 func (*RunCheckRequest) ProtoMessage() {}
 
 func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3003,7 +3125,7 @@ func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckRequest.ProtoReflect.Descriptor instead.
 func (*RunCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RunCheckRequest) GetCheck() *Check {
@@ -3024,7 +3146,7 @@ type RunCheckResponse struct {
 
 func (x *RunCheckResponse) Reset() {
 	*x = RunCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3036,7 +3158,7 @@ func (x *RunCheckResponse) String() string {
 func (*RunCheckResponse) ProtoMessage() {}
 
 func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3049,7 +3171,7 @@ func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckResponse.ProtoReflect.Descriptor instead.
 func (*RunCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RunCheckResponse) GetResults() []*CheckResult {
@@ -3072,7 +3194,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3084,7 +3206,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3097,7 +3219,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetCheckRequest) GetNamespace() string {
@@ -3125,7 +3247,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3137,7 +3259,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3150,7 +3272,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetCheckResponse) GetCheck() *Check {
@@ -3175,7 +3297,7 @@ type ListChecksRequest struct {
 
 func (x *ListChecksRequest) Reset() {
 	*x = ListChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3187,7 +3309,7 @@ func (x *ListChecksRequest) String() string {
 func (*ListChecksRequest) ProtoMessage() {}
 
 func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3200,7 +3322,7 @@ func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksRequest.ProtoReflect.Descriptor instead.
 func (*ListChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListChecksRequest) GetFilter() *CheckFilter {
@@ -3239,7 +3361,7 @@ type ListChecksResponse struct {
 
 func (x *ListChecksResponse) Reset() {
 	*x = ListChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3251,7 +3373,7 @@ func (x *ListChecksResponse) String() string {
 func (*ListChecksResponse) ProtoMessage() {}
 
 func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3264,7 +3386,7 @@ func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksResponse.ProtoReflect.Descriptor instead.
 func (*ListChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListChecksResponse) GetChecks() []*Check {
@@ -3301,7 +3423,7 @@ type WatchChecksRequest struct {
 
 func (x *WatchChecksRequest) Reset() {
 	*x = WatchChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3435,7 @@ func (x *WatchChecksRequest) String() string {
 func (*WatchChecksRequest) ProtoMessage() {}
 
 func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3448,7 @@ func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksRequest.ProtoReflect.Descriptor instead.
 func (*WatchChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WatchChecksRequest) GetFilter() *CheckFilter {
@@ -3358,7 +3480,7 @@ type WatchChecksResponse struct {
 
 func (x *WatchChecksResponse) Reset() {
 	*x = WatchChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3492,7 @@ func (x *WatchChecksResponse) String() string {
 func (*WatchChecksResponse) ProtoMessage() {}
 
 func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3505,7 @@ func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksResponse.ProtoReflect.Descriptor instead.
 func (*WatchChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *WatchChecksResponse) GetType() ChangeType {
@@ -3420,7 +3542,7 @@ type CreateCheckRequest struct {
 
 func (x *CreateCheckRequest) Reset() {
 	*x = CreateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3432,7 +3554,7 @@ func (x *CreateCheckRequest) String() string {
 func (*CreateCheckRequest) ProtoMessage() {}
 
 func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3445,7 +3567,7 @@ func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckRequest.ProtoReflect.Descriptor instead.
 func (*CreateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CreateCheckRequest) GetCheck() *Check {
@@ -3475,7 +3597,7 @@ type CreateCheckResponse struct {
 
 func (x *CreateCheckResponse) Reset() {
 	*x = CreateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3487,7 +3609,7 @@ func (x *CreateCheckResponse) String() string {
 func (*CreateCheckResponse) ProtoMessage() {}
 
 func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3500,7 +3622,7 @@ func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckResponse.ProtoReflect.Descriptor instead.
 func (*CreateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CreateCheckResponse) GetCheck() *Check {
@@ -3532,7 +3654,7 @@ type UpdateCheckRequest struct {
 
 func (x *UpdateCheckRequest) Reset() {
 	*x = UpdateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3544,7 +3666,7 @@ func (x *UpdateCheckRequest) String() string {
 func (*UpdateCheckRequest) ProtoMessage() {}
 
 func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3557,7 +3679,7 @@ func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckRequest.ProtoReflect.Descriptor instead.
 func (*UpdateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *UpdateCheckRequest) GetCheck() *Check {
@@ -3596,7 +3718,7 @@ type UpdateCheckResponse struct {
 
 func (x *UpdateCheckResponse) Reset() {
 	*x = UpdateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3608,7 +3730,7 @@ func (x *UpdateCheckResponse) String() string {
 func (*UpdateCheckResponse) ProtoMessage() {}
 
 func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3621,7 +3743,7 @@ func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckResponse.ProtoReflect.Descriptor instead.
 func (*UpdateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *UpdateCheckResponse) GetCheck() *Check {
@@ -3660,7 +3782,7 @@ type DeleteCheckRequest struct {
 
 func (x *DeleteCheckRequest) Reset() {
 	*x = DeleteCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3672,7 +3794,7 @@ func (x *DeleteCheckRequest) String() string {
 func (*DeleteCheckRequest) ProtoMessage() {}
 
 func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3685,7 +3807,7 @@ func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DeleteCheckRequest) GetNamespace() string {
@@ -3720,7 +3842,7 @@ type DeleteCheckResponse struct {
 
 func (x *DeleteCheckResponse) Reset() {
 	*x = DeleteCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3732,7 +3854,7 @@ func (x *DeleteCheckResponse) String() string {
 func (*DeleteCheckResponse) ProtoMessage() {}
 
 func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3745,7 +3867,7 @@ func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckResponse.ProtoReflect.Descriptor instead.
 func (*DeleteCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DeleteCheckResponse) GetCheck() *Check {
@@ -3770,7 +3892,7 @@ type CheckFilter struct {
 
 func (x *CheckFilter) Reset() {
 	*x = CheckFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3782,7 +3904,7 @@ func (x *CheckFilter) String() string {
 func (*CheckFilter) ProtoMessage() {}
 
 func (x *CheckFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3795,7 +3917,7 @@ func (x *CheckFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFilter.ProtoReflect.Descriptor instead.
 func (*CheckFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CheckFilter) GetNamespace() string {
@@ -3836,7 +3958,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"depends_on\x18\x04 \x01(\tR\tdependsOn\x12\x19\n" +
 	"\bno_alert\x18\x05 \x01(\bR\anoAlert\x12:\n" +
 	"\valert_after\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\n" +
-	"alertAfter\"\x8a\x05\n" +
+	"alertAfter\"\xc3\x05\n" +
 	"\n" +
 	"CheckProbe\x121\n" +
 	"\x06period\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06period\x123\n" +
@@ -3853,7 +3975,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	" \x01(\v2\x13.muster.v1.TcpCheckR\x03tcp\x12%\n" +
 	"\x03dns\x18\v \x01(\v2\x13.muster.v1.DnsCheckR\x03dns\x12(\n" +
 	"\x04grpc\x18\f \x01(\v2\x14.muster.v1.GrpcCheckR\x04grpc\x12)\n" +
-	"\x04exec\x18\r \x01(\v2\x15.muster.v1.ExecActionR\x04execB\x1b\n" +
+	"\x04exec\x18\r \x01(\v2\x15.muster.v1.ExecActionR\x04exec\x127\n" +
+	"\twebsocket\x18\x0e \x01(\v2\x19.muster.v1.WebSocketCheckR\twebsocketB\x1b\n" +
 	"\x19_certificate_warning_days\"\xf7\x01\n" +
 	"\tCheckFrom\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\x05R\x05nodes\x12\x16\n" +
@@ -3903,7 +4026,13 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\fvalid_rcodes\x18\x03 \x03(\tR\vvalidRcodes\x12<\n" +
 	"\x1bfail_if_none_matches_regexp\x18\x04 \x03(\tR\x17failIfNoneMatchesRegexp\"%\n" +
 	"\tGrpcCheck\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\x91\x04\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\x83\x01\n" +
+	"\x0eWebSocketCheck\x120\n" +
+	"\aheaders\x18\x01 \x03(\v2\x16.muster.v1.CheckHeaderR\aheaders\x12?\n" +
+	"\x0equery_response\x18\x02 \x03(\v2\x18.muster.v1.WebSocketStepR\rqueryResponse\";\n" +
+	"\rWebSocketStep\x12\x16\n" +
+	"\x06expect\x18\x01 \x01(\tR\x06expect\x12\x12\n" +
+	"\x04send\x18\x02 \x01(\tR\x04send\"\x91\x04\n" +
 	"\vCheckStatus\x121\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x17.muster.v1.CheckVerdictR\averdict\x12.\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x16.muster.v1.CheckReasonR\x06reason\x12\x18\n" +
@@ -4081,7 +4210,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\vCheckFilter\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
 	"\x0elabel_selector\x18\x02 \x01(\tR\rlabelSelector\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name*\xbb\x01\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name*\xd8\x01\n" +
 	"\fCheckHandler\x12\x1d\n" +
 	"\x19CHECK_HANDLER_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12CHECK_HANDLER_HTTP\x10\x01\x12\x15\n" +
@@ -4089,7 +4218,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x11CHECK_HANDLER_DNS\x10\x03\x12\x16\n" +
 	"\x12CHECK_HANDLER_ICMP\x10\x04\x12\x16\n" +
 	"\x12CHECK_HANDLER_GRPC\x10\x05\x12\x16\n" +
-	"\x12CHECK_HANDLER_EXEC\x10\x06*a\n" +
+	"\x12CHECK_HANDLER_EXEC\x10\x06\x12\x1b\n" +
+	"\x17CHECK_HANDLER_WEBSOCKET\x10\a*a\n" +
 	"\bIpFamily\x12\x19\n" +
 	"\x15IP_FAMILY_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x0eIP_FAMILY_IPV4\x10\x01\x1a\b\x82\xb5\x18\x04IPv4\x12\x1c\n" +
@@ -4157,7 +4287,7 @@ func file_muster_v1_check_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_muster_v1_check_proto_goTypes = []any{
 	(CheckHandler)(0),                 // 0: muster.v1.CheckHandler
 	(IpFamily)(0),                     // 1: muster.v1.IpFamily
@@ -4177,161 +4307,166 @@ var file_muster_v1_check_proto_goTypes = []any{
 	(*QueryResponse)(nil),             // 15: muster.v1.QueryResponse
 	(*DnsCheck)(nil),                  // 16: muster.v1.DnsCheck
 	(*GrpcCheck)(nil),                 // 17: muster.v1.GrpcCheck
-	(*CheckStatus)(nil),               // 18: muster.v1.CheckStatus
-	(*CheckAttempt)(nil),              // 19: muster.v1.CheckAttempt
-	(*CheckPhases)(nil),               // 20: muster.v1.CheckPhases
-	(*NodeVote)(nil),                  // 21: muster.v1.NodeVote
-	(*CheckTarget)(nil),               // 22: muster.v1.CheckTarget
-	(*CheckTransition)(nil),           // 23: muster.v1.CheckTransition
-	(*CheckDay)(nil),                  // 24: muster.v1.CheckDay
-	(*TargetRecord)(nil),              // 25: muster.v1.TargetRecord
-	(*CheckResult)(nil),               // 26: muster.v1.CheckResult
-	(*CheckTargetFilter)(nil),         // 27: muster.v1.CheckTargetFilter
-	(*ListCheckTargetsRequest)(nil),   // 28: muster.v1.ListCheckTargetsRequest
-	(*ListCheckTargetsResponse)(nil),  // 29: muster.v1.ListCheckTargetsResponse
-	(*WatchCheckTargetsRequest)(nil),  // 30: muster.v1.WatchCheckTargetsRequest
-	(*WatchCheckTargetsResponse)(nil), // 31: muster.v1.WatchCheckTargetsResponse
-	(*GetCheckHistoryRequest)(nil),    // 32: muster.v1.GetCheckHistoryRequest
-	(*GetCheckHistoryResponse)(nil),   // 33: muster.v1.GetCheckHistoryResponse
-	(*ListCheckResultsRequest)(nil),   // 34: muster.v1.ListCheckResultsRequest
-	(*ListCheckResultsResponse)(nil),  // 35: muster.v1.ListCheckResultsResponse
-	(*WatchCheckResultsRequest)(nil),  // 36: muster.v1.WatchCheckResultsRequest
-	(*WatchCheckResultsResponse)(nil), // 37: muster.v1.WatchCheckResultsResponse
-	(*RunCheckRequest)(nil),           // 38: muster.v1.RunCheckRequest
-	(*RunCheckResponse)(nil),          // 39: muster.v1.RunCheckResponse
-	(*GetCheckRequest)(nil),           // 40: muster.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),          // 41: muster.v1.GetCheckResponse
-	(*ListChecksRequest)(nil),         // 42: muster.v1.ListChecksRequest
-	(*ListChecksResponse)(nil),        // 43: muster.v1.ListChecksResponse
-	(*WatchChecksRequest)(nil),        // 44: muster.v1.WatchChecksRequest
-	(*WatchChecksResponse)(nil),       // 45: muster.v1.WatchChecksResponse
-	(*CreateCheckRequest)(nil),        // 46: muster.v1.CreateCheckRequest
-	(*CreateCheckResponse)(nil),       // 47: muster.v1.CreateCheckResponse
-	(*UpdateCheckRequest)(nil),        // 48: muster.v1.UpdateCheckRequest
-	(*UpdateCheckResponse)(nil),       // 49: muster.v1.UpdateCheckResponse
-	(*DeleteCheckRequest)(nil),        // 50: muster.v1.DeleteCheckRequest
-	(*DeleteCheckResponse)(nil),       // 51: muster.v1.DeleteCheckResponse
-	(*CheckFilter)(nil),               // 52: muster.v1.CheckFilter
-	nil,                               // 53: muster.v1.CheckFrom.NodeSelectorEntry
-	(*ObjectMeta)(nil),                // 54: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),       // 55: google.protobuf.Duration
-	(*ExecAction)(nil),                // 56: muster.v1.ExecAction
-	(*timestamppb.Timestamp)(nil),     // 57: google.protobuf.Timestamp
-	(ProbeOutcome)(0),                 // 58: muster.v1.ProbeOutcome
-	(ChangeType)(0),                   // 59: muster.v1.ChangeType
-	(WriteResult)(0),                  // 60: muster.v1.WriteResult
+	(*WebSocketCheck)(nil),            // 18: muster.v1.WebSocketCheck
+	(*WebSocketStep)(nil),             // 19: muster.v1.WebSocketStep
+	(*CheckStatus)(nil),               // 20: muster.v1.CheckStatus
+	(*CheckAttempt)(nil),              // 21: muster.v1.CheckAttempt
+	(*CheckPhases)(nil),               // 22: muster.v1.CheckPhases
+	(*NodeVote)(nil),                  // 23: muster.v1.NodeVote
+	(*CheckTarget)(nil),               // 24: muster.v1.CheckTarget
+	(*CheckTransition)(nil),           // 25: muster.v1.CheckTransition
+	(*CheckDay)(nil),                  // 26: muster.v1.CheckDay
+	(*TargetRecord)(nil),              // 27: muster.v1.TargetRecord
+	(*CheckResult)(nil),               // 28: muster.v1.CheckResult
+	(*CheckTargetFilter)(nil),         // 29: muster.v1.CheckTargetFilter
+	(*ListCheckTargetsRequest)(nil),   // 30: muster.v1.ListCheckTargetsRequest
+	(*ListCheckTargetsResponse)(nil),  // 31: muster.v1.ListCheckTargetsResponse
+	(*WatchCheckTargetsRequest)(nil),  // 32: muster.v1.WatchCheckTargetsRequest
+	(*WatchCheckTargetsResponse)(nil), // 33: muster.v1.WatchCheckTargetsResponse
+	(*GetCheckHistoryRequest)(nil),    // 34: muster.v1.GetCheckHistoryRequest
+	(*GetCheckHistoryResponse)(nil),   // 35: muster.v1.GetCheckHistoryResponse
+	(*ListCheckResultsRequest)(nil),   // 36: muster.v1.ListCheckResultsRequest
+	(*ListCheckResultsResponse)(nil),  // 37: muster.v1.ListCheckResultsResponse
+	(*WatchCheckResultsRequest)(nil),  // 38: muster.v1.WatchCheckResultsRequest
+	(*WatchCheckResultsResponse)(nil), // 39: muster.v1.WatchCheckResultsResponse
+	(*RunCheckRequest)(nil),           // 40: muster.v1.RunCheckRequest
+	(*RunCheckResponse)(nil),          // 41: muster.v1.RunCheckResponse
+	(*GetCheckRequest)(nil),           // 42: muster.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),          // 43: muster.v1.GetCheckResponse
+	(*ListChecksRequest)(nil),         // 44: muster.v1.ListChecksRequest
+	(*ListChecksResponse)(nil),        // 45: muster.v1.ListChecksResponse
+	(*WatchChecksRequest)(nil),        // 46: muster.v1.WatchChecksRequest
+	(*WatchChecksResponse)(nil),       // 47: muster.v1.WatchChecksResponse
+	(*CreateCheckRequest)(nil),        // 48: muster.v1.CreateCheckRequest
+	(*CreateCheckResponse)(nil),       // 49: muster.v1.CreateCheckResponse
+	(*UpdateCheckRequest)(nil),        // 50: muster.v1.UpdateCheckRequest
+	(*UpdateCheckResponse)(nil),       // 51: muster.v1.UpdateCheckResponse
+	(*DeleteCheckRequest)(nil),        // 52: muster.v1.DeleteCheckRequest
+	(*DeleteCheckResponse)(nil),       // 53: muster.v1.DeleteCheckResponse
+	(*CheckFilter)(nil),               // 54: muster.v1.CheckFilter
+	nil,                               // 55: muster.v1.CheckFrom.NodeSelectorEntry
+	(*ObjectMeta)(nil),                // 56: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),       // 57: google.protobuf.Duration
+	(*ExecAction)(nil),                // 58: muster.v1.ExecAction
+	(*timestamppb.Timestamp)(nil),     // 59: google.protobuf.Timestamp
+	(ProbeOutcome)(0),                 // 60: muster.v1.ProbeOutcome
+	(ChangeType)(0),                   // 61: muster.v1.ChangeType
+	(WriteResult)(0),                  // 62: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
-	54, // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
+	56, // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
 	6,  // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
-	18, // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
+	20, // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
 	7,  // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
 	8,  // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
-	55, // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
-	55, // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
-	55, // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
-	55, // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
+	57, // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
+	57, // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
+	57, // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
+	57, // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
 	1,  // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
 	9,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
 	10, // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
 	14, // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
 	16, // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
 	17, // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
-	56, // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
-	53, // 16: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
-	11, // 17: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
-	13, // 18: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
-	12, // 19: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
-	15, // 20: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
-	2,  // 21: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
-	3,  // 22: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	57, // 23: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	55, // 24: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	57, // 25: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	57, // 26: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	55, // 27: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	58, // 28: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	3,  // 29: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	57, // 30: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
-	20, // 31: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
-	55, // 32: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	55, // 33: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	55, // 34: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	55, // 35: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	55, // 36: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
-	4,  // 37: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	57, // 38: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
-	19, // 39: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
-	2,  // 40: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
-	3,  // 41: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	57, // 42: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
-	21, // 43: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
-	19, // 44: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	25, // 45: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	57, // 46: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	57, // 47: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	2,  // 48: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	3,  // 49: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	21, // 50: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	57, // 51: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	55, // 52: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	55, // 53: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	57, // 54: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	23, // 55: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	24, // 56: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	19, // 57: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	2,  // 58: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	27, // 59: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	22, // 60: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	27, // 61: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	59, // 62: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	22, // 63: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	25, // 64: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	26, // 65: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	26, // 66: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 67: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	26, // 68: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 69: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	52, // 70: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	5,  // 71: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	52, // 72: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	59, // 73: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	5,  // 74: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	5,  // 75: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 76: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	5,  // 77: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 78: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	60, // 79: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	5,  // 80: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	40, // 81: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	42, // 82: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	44, // 83: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	46, // 84: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	48, // 85: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	50, // 86: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	28, // 87: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	30, // 88: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	32, // 89: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	34, // 90: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	36, // 91: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	38, // 92: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	41, // 93: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	43, // 94: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	45, // 95: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	47, // 96: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	49, // 97: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	51, // 98: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	29, // 99: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	31, // 100: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	33, // 101: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	35, // 102: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	37, // 103: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	39, // 104: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	93, // [93:105] is the sub-list for method output_type
-	81, // [81:93] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	58, // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
+	18, // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
+	55, // 17: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	11, // 18: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
+	13, // 19: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
+	12, // 20: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
+	15, // 21: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
+	11, // 22: muster.v1.WebSocketCheck.headers:type_name -> muster.v1.CheckHeader
+	19, // 23: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
+	2,  // 24: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
+	3,  // 25: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
+	59, // 26: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	57, // 27: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	59, // 28: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	59, // 29: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	57, // 30: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	60, // 31: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	3,  // 32: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
+	59, // 33: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	22, // 34: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
+	57, // 35: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	57, // 36: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	57, // 37: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	57, // 38: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	57, // 39: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	4,  // 40: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
+	59, // 41: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	21, // 42: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
+	2,  // 43: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
+	3,  // 44: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
+	59, // 45: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	23, // 46: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
+	21, // 47: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
+	27, // 48: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	59, // 49: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	59, // 50: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	2,  // 51: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	3,  // 52: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	23, // 53: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	59, // 54: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	57, // 55: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	57, // 56: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	59, // 57: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	25, // 58: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	26, // 59: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	21, // 60: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	2,  // 61: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	29, // 62: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	24, // 63: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	29, // 64: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	61, // 65: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	24, // 66: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	27, // 67: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	28, // 68: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	28, // 69: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	5,  // 70: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	28, // 71: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	5,  // 72: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	54, // 73: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	5,  // 74: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	54, // 75: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	61, // 76: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	5,  // 77: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	5,  // 78: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	5,  // 79: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	5,  // 80: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	5,  // 81: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	62, // 82: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	5,  // 83: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	42, // 84: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	44, // 85: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	46, // 86: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	48, // 87: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	50, // 88: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	52, // 89: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	30, // 90: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	32, // 91: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	34, // 92: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	36, // 93: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	38, // 94: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	40, // 95: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	43, // 96: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	45, // 97: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	47, // 98: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	49, // 99: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	51, // 100: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	53, // 101: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	31, // 102: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	33, // 103: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	35, // 104: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	37, // 105: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	39, // 106: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	41, // 107: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	96, // [96:108] is the sub-list for method output_type
+	84, // [84:96] is the sub-list for method input_type
+	84, // [84:84] is the sub-list for extension type_name
+	84, // [84:84] is the sub-list for extension extendee
+	0,  // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
@@ -4343,15 +4478,15 @@ func file_muster_v1_check_proto_init() {
 	file_muster_v1_probe_proto_init()
 	file_muster_v1_check_proto_msgTypes[2].OneofWrappers = []any{}
 	file_muster_v1_check_proto_msgTypes[8].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[13].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[17].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[15].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_check_proto_rawDesc), len(file_muster_v1_check_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   49,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

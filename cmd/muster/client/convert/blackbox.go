@@ -91,7 +91,7 @@ func (j job) staticConfig(n node, moduleName string) {
 
 // The modules
 
-const probers = "http tcp dns icmp grpc"
+const probers = "http tcp dns icmp grpc websocket"
 
 // tlsSchemes has the schemes for the probers with the setting "tls".
 var tlsSchemes = map[string]string{"tcp": "tls", "grpc": "grpcs"}
@@ -134,12 +134,46 @@ func (m *module) section() fields {
 	}.ignoring("enable_http2")
 }
 
+// webSocketSection describes the prober websocket. It shares some settings with the others, in a layout of its own.
+func (m *module) webSocketSection() fields {
+	shared := m.section()
+	section := shared.pick("preferred_ip_protocol ip_protocol_fallback query_response")
+	section["http_config"] = shared.pick("tls_config basic_auth authorization bearer_token bearer_token_file").
+		ignoring("follow_redirects enable_http2")
+	section["headers"] = m.readHeaderLists
+	return section
+}
+
+// readHeaderLists reads headers that have lists of values, secrets and files. The values of a header are joined with commas.
+func (m *module) readHeaderLists(n node) {
+	var headers map[string]yaml.Node
+	m.read(n, &headers)
+	m.headers = map[string]string{}
+	for name, header := range headers {
+		var values, secrets, contents []string
+		readFile := func(n node) {
+			var content string
+			m.file(&content)(n)
+			contents = append(contents, content)
+		}
+		m.read(node{header, n.path + "." + name}, fields{"values": &values, "secrets": &secrets, "files": readFile})
+		m.headers[name] = strings.Join(slices.Concat(values, secrets, contents), ", ")
+		if len(secrets)+len(contents) > 0 {
+			m.secretHeaders = append(m.secretHeaders, name)
+		}
+	}
+}
+
 // translate reads the module into the draft, which has the times of the job so far.
 func (m *module) translate(n node) {
 	m.prober = n.scalars()["prober"]
 	var timeout time.Duration
+	section := m.section()
+	if m.prober == "websocket" {
+		section = m.webSocketSection()
+	}
 	// The sections of the other probers have no effect.
-	m.read(n, fields{"timeout": &timeout, m.prober: m.section()}.ignoring("prober "+probers))
+	m.read(n, fields{"timeout": &timeout, m.prober: section}.ignoring("prober "+probers))
 	m.reportIf(!slices.Contains(strings.Fields(probers), m.prober), m.path+".prober", untranslated)
 	m.reportIf(len(m.httpVersions) > 0 && !slices.Contains(m.httpVersions, "HTTP/1.1"), m.path+".http.valid_http_versions", untranslated)
 	m.Period = cmp.Or(m.Period, time.Minute)
@@ -165,6 +199,11 @@ func (m *module) addStep(n node) {
 	m.read(n, fields{"expect": &step.Expect, "send": &step.Send, "starttls": &step.StartTLS}.ignoring("labels"))
 	sendsMatch := step.Expect != "" && matchReference.MatchString(step.Send)
 	m.refuseIf(sendsMatch || !utf8.ValidString(step.Send), n.path, "left out: it sends a match or binary data")
+	if m.prober == "websocket" {
+		m.reportIf(step.StartTLS, n.path+".starttls", untranslated)
+		m.webSocket.QueryResponse = append(m.webSocket.QueryResponse, spec.WebSocketStep{Expect: step.Expect, Send: step.Send})
+		return
+	}
 	m.tcp.QueryResponse = append(m.tcp.QueryResponse, step)
 }
 
@@ -189,9 +228,11 @@ func (m *module) file(content *string) func(node) {
 
 // target returns the URL for an address of Prometheus.
 func (m *module) target(address string) string {
-	if m.prober == "http" && spec.HandlerOf(address) == spec.HandlerHTTP && strings.Contains(address, "://") {
+	takesURL := m.prober == "http" || m.prober == "websocket"
+	if takesURL && string(spec.HandlerOf(address)) == m.prober && strings.Contains(address, "://") {
 		return address
-	} else if m.useTLS {
+	}
+	if m.useTLS {
 		return targetURL(tlsSchemes[m.prober], address)
 	}
 	return targetURL(m.prober, address)
@@ -204,8 +245,11 @@ func (m *module) emitChecks(path string, addresses []string) {
 		target := m.target(address)
 		alwaysTLS := strings.HasPrefix(strings.ToLower(target), "https://") && m.http.NoRedirects
 		m.reportIf(m.needsTLS && !alwaysTLS, m.path+".http.fail_if_not_ssl", untranslated+", except for https:// without redirects")
-		if _, err := spec.ParseTarget(target); err != nil { // it has a password, or emit reports the error
-			m.emit(fmt.Sprintf("%s.targets[%d]", path, i), m.name, target)
+		targetPath := fmt.Sprintf("%s.targets[%d]", path, i)
+		if m.prober == "websocket" && target != address {
+			m.reportIf(true, targetPath, "left out: the prober websocket needs ws:// or wss://")
+		} else if _, err := spec.ParseTarget(target); err != nil { // it has a password, or emit reports the error
+			m.emit(targetPath, m.name, target)
 		} else if !slices.Contains(valid, target) {
 			valid = append(valid, target)
 		}

@@ -51,9 +51,12 @@ type shared struct {
 type draft struct {
 	*shared
 	spec.CheckProbe
-	http    spec.HTTPCheck
-	tls     spec.CheckTLS
-	headers map[string]string
+	http      spec.HTTPCheck
+	webSocket spec.WebSocketCheck
+	tls       spec.CheckTLS
+	headers   map[string]string
+	// secretHeaders names the headers that the input marks as confidential.
+	secretHeaders []string
 	// ca, cert and key are in PEM format.
 	user, password, tokenType, token, ca, cert, key string
 	// refused omits the check. lacksFile omits only its Secret, so that the check is Unknown, and not Down, until the user adds it.
@@ -102,6 +105,15 @@ func (f fields) ignoring(keys string) fields {
 		f[key] = cmp.Or[any](f[key], new(any))
 	}
 	return f
+}
+
+// pick returns a table with some of the keys, which spaces separate.
+func (f fields) pick(keys string) fields {
+	picked := fields{}
+	for key := range strings.FieldsSeq(keys) {
+		picked[key] = f[key]
+	}
+	return picked
 }
 
 // load reads each YAML document of a file by a table, after expand has changed the file's text.
@@ -160,14 +172,23 @@ func (d draft) emit(path, title string, targets ...string) {
 	name := d.freeName(title)
 	// The suffix keeps "muster apply" from replacing the Secret of an application.
 	secret := spec.Secret{Meta: spec.Meta{Name: name + "-check"}, Data: map[string][]byte{}}
-	if spec.HandlerOf(targets[0]) == spec.HandlerHTTP {
-		targets[0] = d.setHTTP(targets[0], &secret)
+	handler := spec.HandlerOf(targets[0])
+	switch handler {
+	case spec.HandlerHTTP:
+		targets[0] = d.addHeaders(&d.http.Headers, targets[0], &secret)
+		d.HTTP = nilIfZero(d.http)
+	case spec.HandlerWebSocket:
+		targets[0] = d.addHeaders(&d.webSocket.Headers, targets[0], &secret)
+		d.WebSocket = nilIfZero(d.webSocket)
 	}
-	if spec.HandlerOf(targets[0]).UsesTLS() {
+	if handler.UsesTLS() {
 		d.setTLS(&secret)
 	}
-	exposed := slices.ContainsFunc(targets, credentialField.MatchString) || credentialField.MatchString(d.http.Body)
-	d.reportIf(exposed, path, "a credential in a URL or body can't become a Secret")
+	public := append([]string{d.http.Body}, targets...)
+	for _, step := range d.webSocket.QueryResponse {
+		public = append(public, step.Send)
+	}
+	d.reportIf(slices.ContainsFunc(public, credentialField.MatchString), path, "a credential in a URL or body can't become a Secret")
 	d.fitTimes(path)
 	check := spec.Check{Meta: spec.Meta{Name: name}, Spec: spec.CheckSpec{Targets: targets, Probe: d.CheckProbe}}
 	// Validation adds the defaults, so it gets copies.
@@ -196,8 +217,8 @@ func (d *draft) freeName(title string) (name string) {
 	return name
 }
 
-// setHTTP completes the HTTP settings. Credentials move into the Secret, so it returns the target without its user and password.
-func (d *draft) setHTTP(target string, secret *spec.Secret) string {
+// addHeaders appends the request's headers to a list. Credentials move into the Secret, so it returns the target without its user and password.
+func (d *draft) addHeaders(list *[]spec.CheckHeader, target string, secret *spec.Secret) string {
 	if u, err := url.Parse(target); err == nil && u.User != nil {
 		d.password, _ = u.User.Password()
 		d.user, u.User = u.User.Username(), nil
@@ -212,13 +233,12 @@ func (d *draft) setHTTP(target string, secret *spec.Secret) string {
 	maps.Copy(headers, d.headers)
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
 		header := spec.CheckHeader{Name: name, Value: headers[name]}
-		if credentialName.MatchString(name) {
+		if credentialName.MatchString(name) || slices.Contains(d.secretHeaders, name) {
 			secret.Data[name] = []byte(header.Value)
 			header = spec.CheckHeader{Name: name, Secret: &spec.SecretKeyRef{Name: secret.Name, Key: name}}
 		}
-		d.http.Headers = append(d.http.Headers, header)
+		*list = append(*list, header)
 	}
-	d.HTTP = nilIfZero(d.http)
 	return target
 }
 

@@ -175,7 +175,7 @@ func TestGatusEndpoints(t *testing.T) {
 		{name: "DNS with any response code", in: zone + up,
 			want: `dns: {queryName: a.test, queryType: MX, validRcodes: [NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED]}`},
 		{name: "DNS without a query", in: `url: "dns://a.test", conditions: ["[DNS_RCODE] == NOERROR"]`, problems: []string{"[DNS_RCODE]"}},
-		{name: "another protocol", in: up + `, url: "wss://a.test/"`, problems: []string{"(e): left out: spec.targets[0]"}},
+		{name: "another protocol", in: up + `, url: "sctp://a.test:1"`, problems: []string{"(e): left out: spec.targets[0]"}},
 	} {
 		t.Run(r.name, func(t *testing.T) { r.compare(t, translate(t, "gatus", "endpoints: [{name: e, "+r.in+"}]")) })
 	}
@@ -277,12 +277,57 @@ func TestBlackboxModules(t *testing.T) {
 		{name: "a reference to a match", in: `prober: tcp, tcp: {query_response: [{expect: "PING (.*)", send: "PONG ${1}"}]}`,
 			problems: []string{"query_response[0]: left out"}},
 		{name: "a binary line", in: `prober: tcp, tcp: {query_response: [{send: !!binary /w==}]}`, problems: []string{"binary data"}},
-		{name: "another prober", in: `prober: websocket`, problems: []string{"modules.m.prober", "(j).static_configs[0].targets[0]: left out"}},
+		{name: "another prober", in: `prober: unix`, problems: []string{"modules.m.prober", "(j).static_configs[0].targets[0]: left out"}},
 	} {
 		t.Run(r.name, func(t *testing.T) {
 			r.compare(t, translate(t, "blackbox", "modules: {m: {"+r.in+"}}", probeJob("a.test:1")))
 		})
 	}
+}
+
+// Gatus sends its body with the Origin http://localhost/, and [CONNECTED] needs a message in return (client/client.go at 08c46354).
+func TestGatusWebSockets(t *testing.T) {
+	const origin = `httpHeaders: [{name: Origin, value: "http://localhost/"}]`
+	const up = `conditions: ["[CONNECTED] == true"]`
+	for _, r := range []row{
+		{name: "no body", in: up + `, client: {insecure: true}`,
+			want: `targets: ["wss://a.test/x"], http: null, tlsConfig: {insecureSkipVerify: true}, websocket: {` + origin + `}`},
+		{name: "a body needs a reply", in: up + `, body: hi`, want: `websocket: {` + origin + `, queryResponse: [{send: hi}, {expect: ^}]}`},
+		{name: "one condition on the reply", in: `body: hi, conditions: ["[BODY] == pat(*a*)", "[BODY] == pat(*b*)", "[BODY].c == 1"]`,
+			want: `websocket: {` + origin + `, queryResponse: [{send: hi}, {expect: "(?s)a"}]}`, problems: []string{"pat(*b*)", "[BODY].c"}},
+		{name: "a greeting", in: `conditions: ["[BODY] == pat(*a*)"]`, want: `websocket: {` + origin + `, queryResponse: [{expect: "(?s)a"}]}`},
+		{name: "headers", in: up + `, headers: {origin: b, Cookie: c}`, secrets: map[string]string{"e-check/Cookie": "c"},
+			want: `websocket: {httpHeaders: [{name: Cookie, valueFrom: {secretKeyRef: {name: e-check, key: Cookie}}}, {name: origin, value: b}]}`},
+		{name: "a placeholder", in: up + `, body: "[LOCAL_ADDRESS]"`, want: `http: null`, problems: []string{"(e).body"}},
+	} {
+		t.Run(r.name, func(t *testing.T) {
+			r.compare(t, translate(t, "gatus", `endpoints: [{name: e, url: "wss://a.test/x", `+r.in+`}]`))
+		})
+	}
+}
+
+// Unlike its prober http, blackbox_exporter 0.29.1's websocket has credentials under http_config, and lists for the values of a header.
+func TestBlackboxWebSockets(t *testing.T) {
+	for _, r := range []row{
+		{name: "defaults", want: `targets: ["wss://a.test/x"], websocket: null, ipFamily: null`},
+		{name: "a dialogue", in: `query_response: [{send: a}, {expect: b, send: c}]`,
+			want: `tcp: null, websocket: {queryResponse: [{send: a}, {expect: b, send: c}]}`},
+		{name: "a reference to a match", in: `query_response: [{expect: "(a)", send: "${1}"}]`, problems: []string{"query_response[0]: left out"}},
+		{name: "a credential in a message", in: `query_response: [{send: "token=a"}]`, want: `tcp: null`, problems: []string{"a credential"}},
+		{name: "http_config", in: `http_config: {basic_auth: {username: me, password: pw}, tls_config: {server_name: b.test}, proxy_url: x}`,
+			want: `http: null, tlsConfig: {serverName: b.test}`, problems: []string{"http_config.proxy_url"},
+			secrets: map[string]string{"j-check/Authorization": "Basic bWU6cHc="}},
+		{name: "plain headers", in: `headers: {A: {values: [b, c]}}`, want: `websocket: {httpHeaders: [{name: A, value: "b, c"}]}`},
+		{name: "confidential headers", in: `headers: {A: {secrets: [b]}, C: {files: [token]}}`, want: `http: null`,
+			secrets: map[string]string{"j-check/A": "b", "j-check/C": "abc"}},
+		{name: "a setting of another prober", in: `method: POST`, want: `http: null`, problems: []string{"websocket.method"}},
+	} {
+		t.Run(r.name, func(t *testing.T) {
+			r.compare(t, translate(t, "blackbox", "modules: {m: {prober: websocket, websocket: {"+r.in+"}}}", probeJob(`"wss://a.test/x"`)))
+		})
+	}
+	row{problems: []string{"targets[0]: left out: the prober websocket needs ws://", "targets[1]: left out"}}.
+		compare(t, translate(t, "blackbox", "modules: {m: {prober: websocket}}", probeJob(`a.test:1, "https://a.test/"`)))
 }
 
 func TestFailIfNotSSLIsHarmlessOnlyForHTTPSWithoutRedirects(t *testing.T) {

@@ -54,7 +54,9 @@ type endpoint struct {
 	url, scheme string
 	graphQL     bool
 	conditions  []string
-	query       spec.DNSCheck
+	// reply is the pattern for the response to a WebSocket's message, or "".
+	reply string
+	query spec.DNSCheck
 }
 
 func (d *draft) endpoint(n node) {
@@ -77,9 +79,13 @@ func (d *draft) endpoint(n node) {
 	e.refuseIf(unset != "", n.path, "left out: set the environment variable "+strings.TrimPrefix(unset, "UNSET_"))
 	target := e.setProtocol()
 	e.setBody(n.path + ".body")
-	if e.addConditions(n.path) {
-		e.emit(n.path, title, target)
+	if !e.addConditions(n.path) {
+		return
 	}
+	if e.isWebSocket() {
+		e.setWebSocket()
+	}
+	e.emit(n.path, title, target)
 }
 
 // setProtocol sets the defaults of Gatus for the endpoint's protocol, and returns the target. Unless a condition says otherwise,
@@ -98,7 +104,7 @@ func (e *endpoint) setProtocol() (target string) {
 			e.http.ValidStatusCodes = append(e.http.ValidStatusCodes, code)
 		}
 		e.CertificateWarningDays = new(int32(0))
-	case "tls", "grpcs":
+	case "tls", "grpcs", "wss":
 		e.CertificateWarningDays = new(int32(0))
 	case "starttls":
 		e.scheme, e.CertificateWarningDays = "tcp", new(int32(0))
@@ -110,10 +116,28 @@ func (e *endpoint) setProtocol() (target string) {
 
 func (e *endpoint) isHTTP() bool { return e.scheme == "http" || e.scheme == "https" }
 
+func (e *endpoint) isWebSocket() bool { return e.scheme == "ws" || e.scheme == "wss" }
+
+// setWebSocket follows Gatus, which has a default Origin, sends the body, and counts as connected only after a message has come back.
+func (e *endpoint) setWebSocket() {
+	isOrigin := func(name string) bool { return strings.EqualFold(name, "Origin") }
+	if !slices.ContainsFunc(slices.Collect(maps.Keys(e.headers)), isOrigin) {
+		e.webSocket.Headers = []spec.CheckHeader{{Name: "Origin", Value: "http://localhost/"}}
+	}
+	switch {
+	case e.http.Body != "":
+		e.webSocket.QueryResponse = []spec.WebSocketStep{{Send: e.http.Body}, {Expect: cmp.Or(e.reply, "^")}}
+	case e.reply != "":
+		e.webSocket.QueryResponse = []spec.WebSocketStep{{Expect: e.reply}}
+	}
+}
+
 // setBody reports a body that a check can't send, and wraps a GraphQL query in JSON.
 func (e *endpoint) setBody(path string) {
-	e.reportIf(e.http.Body != "" && !e.isHTTP() || bodyPlaceholder.MatchString(e.http.Body), path, untranslated)
-	if e.graphQL {
+	isDropped := e.http.Body != "" && !e.isHTTP() && !e.isWebSocket()
+	namesAddress := e.isWebSocket() && strings.Contains(e.http.Body, "[LOCAL_ADDRESS]")
+	e.reportIf(isDropped || namesAddress || bodyPlaceholder.MatchString(e.http.Body), path, untranslated)
+	if e.graphQL && e.isHTTP() {
 		body, _ := json.Marshal(map[string]string{"query": e.http.Body}) // a string can always be encoded
 		e.http.Body = string(body)
 		if cmp.Or(e.headers["Content-Type"], e.headers["Content-type"], e.headers["content-type"]) == "" {
@@ -161,6 +185,9 @@ func (e *endpoint) add(c condition) bool {
 		h.JSON = append(h.JSON, spec.JSONAssertion{Path: field[1]})
 	case e.isHTTP() && field != nil && c.left == "[BODY]"+field[1] && c.op == "==" && c.function == "":
 		h.JSON = append(h.JSON, spec.JSONAssertion{Path: field[1], Equals: &c.right})
+
+	case e.isWebSocket() && c.left == "[BODY]" && c.op == "==" && e.reply == "": // a second pattern would wait for a second message
+		e.reply = c.bodyPattern()
 
 	case e.DNS != nil && c.left == "[DNS_RCODE]":
 		return narrow(&e.DNS.ValidRcodes, c)

@@ -1,0 +1,191 @@
+package handler
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/coder/websocket"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// webSocketProbe upgrades a connection to WebSocket (RFC 6455), and runs a dialogue on it.
+type webSocketProbe struct {
+	options websocket.DialOptions
+	steps   []spec.WebSocketStep
+	// expected has the pattern of each step.
+	expected []*regexp.Regexp
+}
+
+func compileWebSocket(p *Probe) (runFunc, error) {
+	settings := cmp.Or(p.spec.WebSocket, &spec.WebSocketCheck{})
+	header, err := p.compileHeaders(settings.Headers)
+	if err != nil {
+		return nil, err
+	}
+	w := &webSocketProbe{options: websocket.DialOptions{HTTPHeader: header, Host: header.Get("Host")}, steps: settings.QueryResponse}
+	// The library refuses a subprotocol that is not in its options.
+	for _, offered := range header.Values("Sec-WebSocket-Protocol") {
+		w.options.Subprotocols = append(w.options.Subprotocols, strings.Fields(strings.ReplaceAll(offered, ",", " "))...)
+	}
+	var patterns []string
+	for _, step := range w.steps {
+		patterns = append(patterns, step.Expect)
+	}
+	w.expected, err = compilePatterns(patterns)
+	return w.run, err
+}
+
+// run passes no deadline to the library, because the connection has that of the attempt.
+func (w *webSocketProbe) run(a *attempt) error {
+	session := &webSocketSession{attempt: a}
+	defer session.close()
+	if err := session.open(w.options); err != nil {
+		return err
+	}
+	a.passed = "upgraded to WebSocket"
+	defer a.lap(&a.result.Phases.Transfer)
+	for i, step := range w.steps {
+		if step.Expect != "" {
+			if err := session.expect(w.expected[i]); err != nil {
+				return err
+			}
+		}
+		if step.Send != "" {
+			if err := session.messages.Write(context.Background(), websocket.MessageText, []byte(step.Send)); err != nil {
+				return a.explain("send", err)
+			}
+		}
+		a.passed = "the dialogue is complete"
+	}
+	return nil
+}
+
+// webSocketSession is the state of one attempt at a ws:// or wss:// target. The library uses it as its transport and reader.
+type webSocketSession struct {
+	*attempt
+	conn     *conn // nil until the target is connected
+	limit    io.LimitedReader
+	reader   *bufio.Reader
+	messages *websocket.Conn // nil until the upgrade is verified
+}
+
+func (s *webSocketSession) open(options websocket.DialOptions) error {
+	options.HTTPClient = &http.Client{Transport: s}
+	messages, resp, err := websocket.Dial(context.Background(), s.target.URL.String(), &options)
+	if err != nil && resp != nil {
+		return failure(spec.CheckContent, "the upgrade is invalid%s", s.evidence(cmp.Or(errors.Unwrap(err), err).Error()))
+	}
+	if err != nil {
+		return err
+	}
+	messages.SetReadLimit(maxDialogue)
+	s.limit.N = int64(maxDialogue - s.reader.Buffered())
+	s.messages = messages
+	return nil
+}
+
+// RoundTrip connects and sends the upgrade request. Any status but 101 is a failure, also a redirect, as in browsers.
+func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) {
+	if err := s.connect(req); err != nil {
+		return nil, err
+	}
+	// Go writes "Sec-Websocket-Key", but small servers may look for the spelling of the RFC.
+	sent := *req
+	sent.Header = http.Header{}
+	for name, values := range req.Header {
+		sent.Header[strings.Replace(name, "Sec-Websocket-", "Sec-WebSocket-", 1)] = values
+	}
+	_ = sent.Write(s.conn) // after a failed write, the read explains more
+	s.limit = io.LimitedReader{R: s.conn, N: maxHeader}
+	s.reader = bufio.NewReader(&s.limit)
+	resp, err := s.readResponse(req, s.reader, &s.limit)
+	if err != nil {
+		return nil, err
+	}
+	if resp.StatusCode != http.StatusSwitchingProtocols {
+		return nil, failure(spec.CheckStatusCode, "got %d, want 101", resp.StatusCode)
+	}
+	resp.Body = struct {
+		io.ReadCloser
+		io.Writer
+	}{io.NopCloser(s), s.conn}
+	return resp, nil
+}
+
+// Read returns the bytes after the response's header.
+func (s *webSocketSession) Read(p []byte) (int, error) {
+	if s.messages == nil { // the library would wait for the body of an invalid upgrade
+		return 0, io.EOF
+	}
+	n, err := s.reader.Read(p)
+	if errors.Is(err, io.EOF) { // the library would take it for the end of the current message
+		err = io.ErrUnexpectedEOF
+	}
+	return n, err
+}
+
+// connect opens the connection. A proxy gets a tunnel also for ws:// (RFC 6455, 4.1).
+func (s *webSocketSession) connect(req *http.Request) (err error) {
+	if proxy, _ := s.proxy(req.URL); proxy != nil { // New has validated the proxy
+		s.conn, err = s.tunnel(proxy, s.target.Host, s.target.Port)
+	} else {
+		s.conn, err = s.dial("tcp", s.target.Host, s.target.Port)
+	}
+	if err != nil || !s.target.TLS {
+		return err
+	}
+	return s.handshakeHTTP(s.conn, req, true)
+}
+
+// expect reads text and binary messages until one matches.
+func (s *webSocketSession) expect(pattern *regexp.Regexp) error {
+	last := ""
+	for {
+		_, message, err := s.messages.Read(context.Background())
+		if err != nil {
+			return s.explainWait(pattern, last, err)
+		}
+		last = string(message)
+		if s.match(pattern, last) {
+			return nil
+		}
+	}
+}
+
+// explainWait converts the error that has ended the wait for a pattern. last is the last message before it, or "".
+func (s *webSocketSession) explainWait(pattern *regexp.Regexp, last string, err error) *problem {
+	phase := fmt.Sprintf("wait for %#.100q", pattern)
+	closed, isClosed := errors.AsType[websocket.CloseError](err)
+	switch {
+	case s.limit.N == 0:
+		return failure(spec.CheckContent, "no message in the first %d KiB matches %#.100q%s", maxDialogue>>10, pattern, s.evidence(last))
+	case last != "":
+		return failure(spec.CheckContent, "no message matches %#.100q%s", pattern, s.evidence(last))
+	case isClosed:
+		return failure(spec.CheckRefused, "%s: the target closed with the code %d%s", phase, closed.Code, s.evidence(closed.Reason))
+	}
+	return s.explain(phase, err)
+}
+
+// close exchanges close frames, so that the server logs no abnormal closure, and then closes the connection. Its errors don't count.
+func (s *webSocketSession) close() {
+	if s.conn == nil {
+		return
+	}
+	s.stopClock()
+	defer time.AfterFunc(closeWait, s.conn.abort).Stop() // one limit for both steps
+	if s.messages != nil {
+		s.limit.N = closeBytes
+		_ = s.messages.Close(websocket.StatusNormalClosure, "")
+	}
+	_ = s.end(s.conn)
+}
