@@ -3,7 +3,10 @@
 
 # All builds except -race use the same flags, so that they share the build cache.
 export CGO_ENABLED := 0
-export GOFLAGS := -trimpath -buildvcs=false
+go_flags := -trimpath -buildvcs=false
+# The caller can add flags, as in "GOFLAGS=-count=1 make test".
+override GOFLAGS := $(strip $(go_flags) $(filter-out $(go_flags),$(GOFLAGS)))
+export GOFLAGS
 
 buf  := go tool -modfile=internal/tools/buf/go.mod buf
 lint := go tool -modfile=internal/tools/lint/go.mod golangci-lint
@@ -22,6 +25,10 @@ main_test := TestProbesReportAndActAndPodsLeaveADeadMachine
 # The package tests that need too much CPU time for "make test", and their packages.
 slow_tests    := TestAllAsNonRootUser|TestReportsRenderInBrowser|TestBrowserCheckDetectsBrokenReports
 slow_packages := ./agent/container/process ./loadtest/harness
+# It runs "go test", and names the failed tests at the end.
+summary := internal/tools/flaky/summary.sh
+# How often test-flaky runs the tests on the idle machine, and again on the busy one.
+ROUNDS ?= 4
 # The unprivileged user for test-user.
 test_uid := 65534
 # Where the images of real servers are cached.
@@ -55,7 +62,9 @@ build: ## build bin/muster, with the binaries of the supervisor and the DNS serv
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/dns ./cmd/muster-dns
 	go build -ldflags '-s -w $(stamp)' -tags supervisor_embedded -o $(out) ./cmd/muster
 
+# A release must be reproducible, so it ignores the flags in the environment.
 .PHONY: release
+release: override GOFLAGS := $(go_flags)
 release: ## write archives, deb and rpm packages, OCI images, licenses and checksums to dist/ (RELEASE_ARCH=amd64 selects)
 	MAKE='$(MAKE)' internal/tools/release/release.sh '$(DIST)' '$(VERSION)' $(RELEASE_ARCH)
 
@@ -73,16 +82,22 @@ demo: build ## show a check, a failing probe, and the loss of a node and of the 
 
 .PHONY: test
 test: build ## run the package tests, then one test of a real cluster (needs neither root nor a network)
-	go test $(unit) -skip '^($(slow_tests))$$' $(rest)
-	MUSTER_BIN=$(CURDIR)/bin/muster go test -vet=off -run '^$(main_test)$$' $(e2e)
+	$(summary) go test $(unit) -skip '^($(slow_tests))$$' $(or $(PACKAGES),$(rest))
+ifndef PACKAGES
+	MUSTER_BIN=$(CURDIR)/bin/muster $(summary) go test -vet=off -run '^$(main_test)$$' $(e2e)
+endif
+
+.PHONY: test-flaky
+test-flaky: ## repeat "make test" without the cache, idle and with busy loops, and count the failures (ROUNDS=4 and PACKAGES=./agent/... select)
+	internal/tools/flaky/repeat.sh '$(ROUNDS)' .cache/flaky $(MAKE) test GOFLAGS='-count=1 $(GOFLAGS)'
 
 .PHONY: test-cluster
 test-cluster: build ## run the other cluster tests (those on simulated hosts need root)
-	MUSTER_BIN=$(CURDIR)/bin/muster go test -vet=off -timeout 15m -skip '^$(main_test)$$' $(e2e)
+	MUSTER_BIN=$(CURDIR)/bin/muster $(summary) go test -vet=off -timeout 15m -skip '^$(main_test)$$' $(e2e)
 
 .PHONY: test-slow
 test-slow: ## render the reports in a browser and, as root, repeat the container runtime's tests as a non-root user
-	go test $(unit) -run '^($(slow_tests))$$' $(slow_packages)
+	$(summary) go test $(unit) -run '^($(slow_tests))$$' $(slow_packages)
 
 .PHONY: test-user
 test-user: build ## as root: run the cluster tests as a non-root user
@@ -98,7 +113,7 @@ build-race: ## compile what test-race needs; CI does that while the cluster test
 
 .PHONY: test-race
 test-race: ## run the short tests under the race detector (needs a C compiler)
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test $(unit) -race -short $(raced)
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(summary) go test $(unit) -race -short $(raced)
 
 .PHONY: model
 model: ## check the fence's model with 300,000 seeded histories, and the verdicts of checks with 100
@@ -109,6 +124,7 @@ soak: build ## run the long versions of the tests, with 20 rounds of each failur
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
 	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare soak-images test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
+	$(MAKE) test-flaky
 	$(MAKE) mutants
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
