@@ -45,9 +45,11 @@ func TestDamagedFilesAreReported(t *testing.T) {
 	for name, damage := range map[string]func(db, log []byte){
 		"the beginning of the database": func(db, _ []byte) { clear(db[:2*page]) },
 		"all other pages":               func(db, _ []byte) { clear(db[2*page:]) },
+		// bbolt leaves old copies of a record in free pages, and any copy can be the last in the file. So this damages all of them.
 		"a record": func(db, _ []byte) {
-			at := bytes.LastIndex(db, []byte(root+"config/a"))
-			db[at-1] = 0xff // corrupt the length of the record's key
+			const key = root + "config/a"
+			withLength := func(length byte) []byte { return append([]byte{length}, key...) }
+			copy(db, bytes.ReplaceAll(db, withLength(byte(len(key))), withLength(0xff)))
 		},
 		"the log": func(_, log []byte) { log[bytes.LastIndex(log, []byte(root+"config/a"))+100] ^= 1 },
 	} {
