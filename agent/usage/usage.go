@@ -136,6 +136,9 @@ func (m *Meter) Memory(uid, name string) (memory int64, at time.Time) {
 	return 0, time.Time{}
 }
 
+// containerTimeout limits the measurement of one container, so that a stuck supervisor does not block the others.
+const containerTimeout = 500 * time.Millisecond
+
 // measure reads the CPU and memory counters, and publishes the usage since the previous call.
 func (m *Meter) measure(ctx context.Context) error {
 	now := readings{machine: m.cfg.Machine(), self: m.cfg.Self(), supervisors: Reading{-1, -1}}
@@ -160,7 +163,9 @@ func (m *Meter) measure(ctx context.Context) error {
 			if !c.Running {
 				continue
 			}
-			cur, uerr := m.runtime.Usage(ctx, c.ID)
+			limited, cancel := context.WithTimeout(ctx, containerTimeout)
+			cur, uerr := m.runtime.Usage(limited, c.ID)
+			cancel()
 			if errors.Is(uerr, container.ErrNotFound) || errors.Is(uerr, container.ErrNotRunning) {
 				continue // the container exited after List returned
 			}

@@ -209,3 +209,27 @@ func TestMachineUsageIsReadFromProc(t *testing.T) {
 		t.Errorf("this process uses %+v", r)
 	}
 }
+
+// stuckRuntime never responds about the usage of one container.
+type stuckRuntime struct {
+	Runtime
+	stuck container.ContainerID
+}
+
+func (r stuckRuntime) Usage(ctx context.Context, id container.ContainerID) (container.Usage, error) {
+	if id == r.stuck {
+		<-ctx.Done()
+		return container.Usage{}, ctx.Err()
+	}
+	return r.Runtime.Usage(ctx, id)
+}
+
+func TestStuckContainerDoesNotBlockTheOthers(t *testing.T) {
+	withMeter(t, func(t *testing.T, m *Meter, r *containertest.Fake) {
+		m.runtime = stuckRuntime{r, run(t, r, "stuck")}
+		run(t, r, "working")
+		if got := next(t, m, new(uint64)).Containers; len(got) != 1 || got[0].Container != "working" {
+			t.Errorf("got %+v, want only the working container", got)
+		}
+	})
+}

@@ -633,20 +633,10 @@ func volumes(t *testing.T, s *suite) {
 	}
 }
 
-// measure calls Usage, and retries if the runtime times out internally.
-func (s *suite) measure(id container.ContainerID) (container.Usage, error) {
-	for {
-		u, err := s.Usage(s.ctx, id)
-		if !errors.Is(err, context.DeadlineExceeded) || s.ctx.Err() != nil {
-			return u, err
-		}
-	}
-}
-
 // mustMeasure returns a running container's usage, and fails the test if any value is unknown.
 func (s *suite) mustMeasure(t *testing.T, id container.ContainerID) container.Usage {
 	t.Helper()
-	u, err := s.measure(id)
+	u, err := s.Usage(s.ctx, id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -702,13 +692,13 @@ func usageNotRunning(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Exit3)
 	s.waitForExit(t, c.ID)
-	if u, err := s.measure(c.ID); !errors.Is(err, container.ErrNotRunning) {
+	if u, err := s.Usage(s.ctx, c.ID); !errors.Is(err, container.ErrNotRunning) {
 		t.Errorf("got %+v, %v, want ErrNotRunning", u, err)
 	}
 	for _, id := range []container.ContainerID{
 		"process://unknown/main/0-00000000", "process://" + container.ContainerID(ref.UID) + "/main/9-ffffffff",
 	} {
-		if u, err := s.measure(id); !errors.Is(err, container.ErrNotFound) {
+		if u, err := s.Usage(s.ctx, id); !errors.Is(err, container.ErrNotFound) {
 			t.Errorf("%s: got %+v, %v, want ErrNotFound", id, u, err)
 		}
 	}

@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	// stateTimeout is how long a supervisor may take to respond to a state request.
+	// stateTimeout is how long List waits for a supervisor before it reads the state from disk.
 	stateTimeout = 500 * time.Millisecond
 	// launchTimeout is how long a new supervisor may take to become ready.
 	launchTimeout = 10 * time.Second

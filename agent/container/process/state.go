@@ -73,6 +73,8 @@ func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	answered := out.Dead
 	var recs []supervisor.ContainerRecord
 	if !out.Dead && !p.suspended() {
+		ctx, cancel := context.WithTimeout(ctx, stateTimeout)
+		defer cancel()
 		var err error
 		recs, err = p.records(ctx)
 		answered = err == nil
@@ -126,8 +128,6 @@ func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error)
 	if valid {
 		return last, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
-	defer cancel()
 	st, err := p.client.State(ctx)
 	if err != nil {
 		return nil, err

@@ -3,7 +3,11 @@ package process
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net"
+	"os"
 	"testing"
+	"time"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
@@ -50,6 +54,27 @@ func TestStateIsCachedUntilInvalidated(t *testing.T) {
 	want(cacheMiss, "the watch has ended")
 	p.changed(state(4, 2))
 	want(2, "watched again")
+}
+
+// Interact and Usage have no other source for the state, and a supervisor on a busy node can be slow.
+func TestCallerLimitsWaitForState(t *testing.T) {
+	t.Parallel()
+	dir, err := os.Open(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dir.Close()
+	silent, err := net.Listen("unix", fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), supervisor.SocketFile)) // the full path can be too long
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	time.AfterFunc(2*stateTimeout, cancel)
+	p := newPod(container.PodRef{UID: "uid", Epoch: 1}, dir.Name())
+	if _, err := p.records(ctx); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want a wait until the caller cancels", err)
+	}
 }
 
 func TestWaitingForRemovalHonorsContext(t *testing.T) {
