@@ -334,9 +334,7 @@ func TestGuardOfAnotherBuildIsReplaced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(old, program, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	containertest.WriteProgram(t, old, program)
 	ensure(t, dir, func(cfg *guard.Config) { cfg.Argv = []string{old} })
 	before := identity(t, dir)
 	changed := make(chan error, 8)
@@ -425,6 +423,8 @@ func TestErrorNamesPortInUse(t *testing.T) {
 // freePort returns an unused port below the ephemeral range, so that the kernel does not assign it to another socket.
 func freePort(t *testing.T) string {
 	t.Helper()
+	syscall.ForkLock.RLock() // a child of a parallel test would keep the listener open until its execve
+	defer syscall.ForkLock.RUnlock()
 	for range 100 {
 		port := strconv.Itoa(10000 + rand.IntN(20000))
 		if l, err := net.Listen("tcp", ":"+port); err == nil {
@@ -439,7 +439,7 @@ func freePort(t *testing.T) string {
 func TestRunningGuardMovesToAnotherPort(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	a := ensure(t, dir)
+	a := ensure(t, dir, func(cfg *guard.Config) { cfg.Listen = "127.0.0.3:0" }) // on 127.0.0.1, another guard could get the port next
 	addr := net.JoinHostPort("127.0.0.1", freePort(t))
 	b := ensure(t, dir, func(cfg *guard.Config) { cfg.Listen = addr })
 	if b.Info().Addr != addr || b.Info().PID != a.Info().PID {
@@ -518,10 +518,10 @@ func TestNodeNumbersAreDistinctAndKept(t *testing.T) {
 func TestGuardExitsAfterAgentAndSupervisors(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
+	sup, agent := sleeper(t), sleeper(t)
+	record(t, dir, "a-1", sup) // without it, the guard could exit before the agent has registered
 	c := ensure(t, dir, func(cfg *guard.Config) { cfg.Linger = 100 * time.Millisecond })
 	rec := identity(t, dir)
-	sup, agent := sleeper(t), sleeper(t)
-	record(t, dir, "a-1", sup)
 	register(t, dir, agent)
 	agent.Process.Kill()
 	agent.Wait()

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"testing"
 )
 
@@ -64,6 +65,17 @@ func BuildSupervisorWithC(t testing.TB) string {
 		t.Fatalf("build muster-supervisor with C: %v\n%s", err, out)
 	}
 	return path
+}
+
+// WriteProgram writes an executable file. It blocks forks during the write: a child of a parallel test would inherit the open file,
+// and the program would fail to start with "text file busy" (go.dev/issue/22315).
+func WriteProgram(t testing.TB, path string, content []byte) {
+	t.Helper()
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	if err := os.WriteFile(path, content, 0o755); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // RemoveSupervisor deletes the binary that BuildSupervisor built, if any. Call it from TestMain after m.Run.

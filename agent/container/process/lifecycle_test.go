@@ -468,6 +468,7 @@ func TestExecTimeoutKillsTheWholeTree(t *testing.T) {
 	eachMode(t, func(t *testing.T, b *fixture) {
 		keep, sleep := unique(), unique()
 		c := b.sh("sleep " + keep)
+		b.until("the container's own process", func() bool { return running("sleep", keep) == 1 })
 		_, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
 			Argv: []string{"sh", "-c", daemonise(sleep) + "sleep " + sleep + " & sleep " + sleep}, Timeout: 500 * time.Millisecond,
 		})

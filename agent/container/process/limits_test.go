@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/proc"
@@ -172,9 +173,7 @@ func TestEachPodHasItsOwnInotifyInstances(t *testing.T) {
 		t.Skip("the rest needs a static test binary")
 	}
 	program := t.TempDir() + "/program"
-	if err := os.WriteFile(program, self, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	containertest.WriteProgram(t, program, self)
 	useUp := func(name string, uid int) string {
 		c := b.sh("exec /program "+inotifyArg, func(c *container.ContainerConfig) {
 			c.Name, c.UID, c.Mounts = name, uid, []container.Mount{{Source: program, Target: "/program", ReadOnly: true}}

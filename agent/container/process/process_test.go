@@ -91,9 +91,7 @@ func TestAllAsNonRootUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	binary := filepath.Join(dir, "process.test")
-	if err := os.WriteFile(binary, self, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	containertest.WriteProgram(t, binary, self)
 	env := []string{
 		envNonRoot + "=1", containertest.EnvSupervisor + "=" + containertest.BuildSupervisor(t), "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH"),
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
@@ -57,7 +58,8 @@ func TestEscalationInAUserNamespaceNeverGivesTheNodesRoot(t *testing.T) {
 	setuid.Name, setuid.Mode = "setuid/sh", 0o4755
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, setuid))
 	program := filepath.Join(host, "sh")
-	if err := errors.Join(os.WriteFile(program, []byte(setuid.Content), 0o700), os.Chmod(program, 0o755|os.ModeSetuid)); err != nil {
+	containertest.WriteProgram(t, program, []byte(setuid.Content))
+	if err := os.Chmod(program, 0o755|os.ModeSetuid); err != nil {
 		t.Fatal(err)
 	}
 	// BusyBox gives up its raised user at once. But the kernel has then taken the process's files in /proc from their user.
