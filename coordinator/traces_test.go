@@ -36,8 +36,8 @@ func TestFailoverTraceMatchesItsRecord(t *testing.T) {
 	if root.Name != "failover" || root.Parent.IsValid() || root.Status.Code != codes.Unset || root.EndTime.Sub(root.StartTime) != 16*sec {
 		t.Errorf("root %q of %v, parent %v, status %v", root.Name, root.EndTime.Sub(root.StartTime), root.Parent.IsValid(), root.Status)
 	}
-	if early := before.Sub(root.EndTime); early > 4*sec || early < 3900*time.Millisecond {
-		t.Errorf("it ended %v ago, want 4 s", early)
+	if called := root.EndTime.Add(4 * sec); called.Before(before) || called.After(time.Now()) {
+		t.Errorf("it ended %v before the call, want 4 s", before.Sub(root.EndTime))
 	}
 	attributes := map[string]string{}
 	for _, a := range root.Attributes {

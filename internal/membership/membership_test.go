@@ -655,25 +655,13 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 			}
 		})
 	}
-	start := time.Now()
-	for {
-		// Wait until member "c" can ping n1. The Member method may already return n1 while ping still fails.
-		if _, err := ms["c"].ping("n1", ""); !errors.Is(err, ErrNotMember) {
-			break
-		}
-		if time.Since(start) > 10*time.Second {
-			t.Fatal("no meeting within 10 s")
-		}
-		<-time.After(5 * time.Millisecond)
-	}
-	rtt, err := ms["c"].ping("n1", "")
-	if err != nil {
-		t.Error(err)
-	}
+	until(t, 10*time.Second, "n1 answers a ping", func() bool {
+		_, err := ms["c"].ping("n1", "")
+		return err == nil
+	})
 	if _, err := ms["c"].ping("n2", ""); !errors.Is(err, ErrNotMember) {
 		t.Errorf("ping of an unknown member: %v", err)
 	}
-	t.Logf("met after %v, ping %v", time.Since(start), rtt)
 	cancel()
 	wg.Wait()
 	if _, err := ms["c"].ping("n1", ""); !errors.Is(err, ErrNotMember) {
@@ -704,14 +692,6 @@ func TestQueryGuardClassifiesResponses(t *testing.T) {
 		}()
 		return l.Addr().String()
 	}
-	refusing := func() string {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close()
-		return l.Addr().String()
-	}
 	answer := fence.GuardStatus{BootID: "abc", Agent: fence.AgentStopped, Supervisors: 3}
 	for _, row := range []struct {
 		name, address string
@@ -723,7 +703,7 @@ func TestQueryGuardClassifiesResponses(t *testing.T) {
 		{"says too much", serve(strings.Repeat("x", 1<<16), 0), GuardResult{State: GuardSilent}},
 		{"closes", serve("", 0), GuardResult{State: GuardSilent}},
 		{"too late", serve(answer.String()+"\n", 2*time.Second), GuardResult{State: GuardSilent}},
-		{"refuses", refusing(), GuardResult{State: GuardRefused}},
+		{"refuses", "127.0.0.1:1", GuardResult{State: GuardRefused}}, // the kernel gives this port to no other test
 		{"no address", "nonsense", GuardResult{State: GuardSilent}},
 	} {
 		t.Run(row.name, func(t *testing.T) {

@@ -481,11 +481,10 @@ spec:
 		p := c.Pod("sick")
 		return p.Restarts() >= 1
 	})
-	events := c.Muster("get", "events", "--for", "pod/sick")
 	for _, want := range []string{"Unhealthy", "Killing", "Container main failed liveness probe, will be restarted"} {
-		if !strings.Contains(events, want) {
-			t.Errorf("events lack %q:\n%s", want, events)
-		}
+		c.Eventually(20*time.Second, "an event says "+want, func() bool { // events are stored apart from the status, and can be later
+			return strings.Contains(c.Muster("get", "events", "--for", "pod/sick"), want)
+		})
 	}
 	c.Muster("delete", "pod", "sick")
 	if p := c.Pod("sick"); p.Metadata.Name != "" {

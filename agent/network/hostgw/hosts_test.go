@@ -389,9 +389,10 @@ func TestPodsReachOtherHostsWithoutNAT(t *testing.T) {
 	}
 	for _, h := range hosts {
 		for _, to := range pods {
-			if _, err := h.queryTCP(to.ip + ":8080"); err != nil {
-				t.Errorf("node %s to pod %s: %v", h.name, to.ip, err)
-			}
+			must(t, func() error {
+				_, err := h.queryTCP(to.ip + ":8080")
+				return err
+			})
 		}
 	}
 }
@@ -994,11 +995,14 @@ func TestPodsAreRefusedOutsideThePodCIDRsOfNodes(t *testing.T) {
 	if err := errors.Join(h.net.Set(c), h.net.reconcile()); err != nil {
 		t.Fatal(err)
 	}
-	for range 20 { // enough connections to exceed the kernel's rate limit for ICMP errors
-		if _, err := client.queryTCP(server.ip + ":8080"); !errors.Is(err, unix.ECONNREFUSED) {
-			t.Fatalf("got %v, want a refused connection", err)
+	must(t, func() error {
+		for range 20 { // enough connections to exceed the kernel's rate limit for ICMP errors
+			if _, err := client.queryTCP(server.ip + ":8080"); !errors.Is(err, unix.ECONNREFUSED) {
+				return fmt.Errorf("got %w, want a refused connection", err)
+			}
 		}
-	}
+		return nil
+	})
 
 	// Simulate an unrelated network that overlaps the cluster CIDR. The server pod now acts as a machine in that network.
 	h.route("10.0.0.0/8", hosts[1].net.self.String())

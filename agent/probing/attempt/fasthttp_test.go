@@ -189,12 +189,7 @@ func FuzzBothPathsOfAnHTTPAttemptAgree(f *testing.F) {
 }
 
 func TestBothPathsReportDialErrorsAlike(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	refused := int32(l.Addr().(*net.TCPAddr).Port)
-	l.Close()
+	refused := closedPort(t)
 	tcp := func(port int32, address string) *Request {
 		return &Request{
 			Probe: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}, Timeout: enough}, Address: address,
