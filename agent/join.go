@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
@@ -72,8 +73,8 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 			return nil, fmt.Errorf("%s is for %s, not for node %s", c.path, p, cfg.Node)
 		}
 		if role := creds.Principal().Role; (role == identity.RoleOutpost) != cfg.Outpost {
-			return nil, fmt.Errorf("--outpost=%t, but %s has joined with the role %s: to change that, delete the node and its data directory",
-				cfg.Outpost, cfg.Node, role)
+			return nil, fmt.Errorf("--outpost=%t, but %s has joined with the role %s: to change that, delete the node, and %s",
+				cfg.Outpost, cfg.Node, role, datadir.MoveAway(dir))
 		}
 		c.use(creds)
 		return c, nil

@@ -23,6 +23,9 @@ import (
 // These files in the data directory have the coordinator's key and certificate, and the CA. The embedded etcd reads them.
 const identityFile, caFile = "identity.pem", "ca.pem"
 
+// clientFile is the admin's client config in the data directory.
+const clientFile = "client.yaml"
+
 // errOtherCA makes Run restart the coordinator. It happens once, if the store is older than the coordinator's files.
 var errOtherCA = errors.New("the store has another CA than the one with which etcd was started")
 
@@ -140,7 +143,7 @@ func (r *run) writeClientConfig(coordinators []string) error {
 	if len(coordinators) > 1 {
 		context.Coordinators = coordinators
 	}
-	return (&clientconfig.Config{CurrentContext: context.Name, Contexts: []clientconfig.Context{context}}).Save(r.path("client.yaml"))
+	return (&clientconfig.Config{CurrentContext: context.Name, Contexts: []clientconfig.Context{context}}).Save(r.path(clientFile))
 }
 
 // tokenAdapter implements api.Tokens by converting between the types of package trust and proto messages.

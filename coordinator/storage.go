@@ -44,6 +44,14 @@ const (
 
 func (r *run) etcdDir() string { return r.path("etcd") }
 
+// HasCluster reports whether a coordinator's data directory belongs to a cluster. A restored directory has only the embedded store.
+// With an external etcd, the only proof is the client config, which a coordinator writes when it serves. Keys prove nothing, because
+// a failed join leaves them too.
+func HasCluster(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, clientFile))
+	return err == nil || etcd.HasLog(filepath.Join(dir, "etcd"))
+}
+
 // joinAndOpenStore opens the store, after a join if that is needed. Call it after opening the coordinator's ports, so that etcd's log
 // output cannot hide an error about a port conflict.
 func (r *run) joinAndOpenStore() error {

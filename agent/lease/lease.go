@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
 )
 
@@ -119,7 +120,8 @@ func New(cfg Config, newID func() string) (*Lease, error) {
 	var id sessionRecord
 	if err == nil {
 		if err := json.Unmarshal(b, &id); err != nil || id.DataDirID == "" || id.Session < 0 {
-			return nil, fmt.Errorf("%s is damaged, and session numbers must never be reused: remove the data directory to start over", l.path())
+			return nil, fmt.Errorf("%s is damaged, and session numbers must never be reused: to start over, %s",
+				l.path(), datadir.MoveAway("the data directory"))
 		}
 		l.moved = cfg.Here.UsesOtherDataDir(fence.Incarnation{Boot: id.Boot, Directory: id.Directory, Machine: id.Machine})
 	}

@@ -282,6 +282,11 @@ func (d *Dir) write(name string, b []byte) error {
 	return atomicfile.Write(filepath.Join(d.path, name), b, 0o644)
 }
 
+// MoveAway returns the advice for a user who needs an empty data directory. No message may advise deleting one.
+func MoveAway(dir string) string {
+	return "move " + dir + " away (keep the files, which include any volumes and snapshots)"
+}
+
 // explain wraps a file system error with advice for the user. It returns nil if err is nil.
 func explain(dir string, err error) error {
 	switch {

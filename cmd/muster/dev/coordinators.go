@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/musterhq/muster/coordinator"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
@@ -30,15 +31,12 @@ func coordinatorName(i int) string {
 
 var isCoordinator = regexp.MustCompile(`^coordinator(-\d)?$`).MatchString
 
-// adminConfig returns the path of the client config that a coordinator writes once it belongs to a cluster.
-func (d *Cluster) adminConfig(name string) string { return filepath.Join(d.dir(name), "client.yaml") }
-
 // startCoordinators starts all coordinators of an earlier run together, because none may serve before a quorum runs. In a new
 // directory, it starts the first coordinator. It waits until one listens, and returns its addresses and the admin's settings.
 func (d *Cluster) startCoordinators(ctx context.Context) (addresses datadir.Addresses, admin clientconfig.Context, err error) {
 	var names []string
 	for i := range d.cfg.Coordinators {
-		if exists(d.adminConfig(coordinatorName(i))) {
+		if coordinator.HasCluster(d.dir(coordinatorName(i))) {
 			names = append(names, coordinatorName(i))
 		}
 	}
@@ -53,7 +51,7 @@ func (d *Cluster) startCoordinators(ctx context.Context) (addresses datadir.Addr
 	var conf *clientconfig.Config
 	err = d.poll(ctx, func() (bool, error) {
 		if addresses, err = datadir.ReadAddresses(d.dir(names[0])); err == nil && addresses.Listen != "" {
-			conf, err = clientconfig.Load(d.adminConfig(names[0]))
+			conf, err = clientconfig.Load(filepath.Join(d.dir(names[0]), "client.yaml"))
 		}
 		return conf != nil, ignore(err, fs.ErrNotExist)
 	})
@@ -67,7 +65,7 @@ func (d *Cluster) startCoordinators(ctx context.Context) (addresses datadir.Addr
 func (d *Cluster) addCoordinators(ctx context.Context, conn grpc.ClientConnInterface, join string) (addresses []string, err error) {
 	for i := range d.cfg.Coordinators {
 		name := coordinatorName(i)
-		if exists(d.adminConfig(name)) {
+		if coordinator.HasCluster(d.dir(name)) {
 			continue
 		}
 		token, err := d.createToken(ctx, conn, musterv1.Role_ROLE_COORDINATOR, 1)

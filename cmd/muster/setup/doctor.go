@@ -29,6 +29,7 @@ import (
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/localaddr"
 	"github.com/musterhq/muster/internal/locator"
@@ -294,7 +295,7 @@ func (m *machine) checkCluster(address string, ca *x509.Certificate) *problem {
 	if len(dirs) == 0 {
 		return nil
 	}
-	return fails(fmt.Sprintf(`run "muster reset", and move %s away`, strings.Join(dirs, " and ")),
+	return fails(`run "muster reset", and `+datadir.MoveAway(strings.Join(dirs, " and ")),
 		"this machine belongs to another cluster than %s", address)
 }
 

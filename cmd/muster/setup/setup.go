@@ -28,6 +28,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/cmd/muster/server"
+	control "github.com/musterhq/muster/coordinator"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/atomicfile"
 	"github.com/musterhq/muster/internal/datadir"
@@ -158,7 +159,20 @@ func (m *machine) dataFile(server, name string) string {
 
 // joined reports whether a server on this machine has been part of a cluster.
 func (m *machine) joined(server string) bool {
-	return exists(m.dataFile(server, map[string]string{agent: "identity.pem", coordinator: "client.yaml"}[server]))
+	if server == coordinator {
+		return control.HasCluster(m.settings[coordinator]["data-dir"])
+	}
+	return exists(m.dataFile(agent, "identity.pem"))
+}
+
+// refuseSecondCluster fails if "muster init" would create a new cluster on a node of another one.
+func (m *machine) refuseSecondCluster() error {
+	if m.join != "" || !m.joined(agent) || m.joined(coordinator) {
+		return nil
+	}
+	return fmt.Errorf(`this machine is a node of a cluster already: to add a coordinator to that cluster, use "muster join --coordinator"; `+
+		`to restore the cluster, run "muster snapshot restore" first; to leave it, run "muster reset", and %s`,
+		datadir.MoveAway(m.settings[agent]["data-dir"]))
 }
 
 // setUp checks the machine and starts its servers.
@@ -171,9 +185,8 @@ func (m *machine) setUp(ctx context.Context) error {
 	if why := spec.CheckNodeName(m.node); why != "" && !m.noAgent {
 		return cli.Usagef("--node %q: %s", m.node, why)
 	}
-	if m.join == "" && m.joined(agent) && !m.joined(coordinator) {
-		return fmt.Errorf(`this machine is a node of a cluster already: to add a coordinator to that cluster, use "muster join --coordinator"; `+
-			`to leave it, run "muster reset" and delete %s`, m.settings[agent]["data-dir"])
+	if err := m.refuseSecondCluster(); err != nil {
+		return err
 	}
 	if !m.skipDoctor && !m.report(ctx, m.env.Stderr, false) {
 		return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
@@ -285,22 +298,31 @@ func (m *machine) localToken(ctx context.Context) (address, token string, err er
 	}
 }
 
+// mergeSettings returns a server's new setup.yaml, from the old one and the non-empty settings.
+func (m *machine) mergeSettings(server string, old []byte, settings map[string]any) ([]byte, error) {
+	merged := map[string]any{}
+	if err := yaml.Unmarshal(old, &merged); err != nil {
+		return nil, err
+	}
+	if !m.joined(server) { // the old settings belong to data that is gone
+		clear(merged)
+	}
+	delete(merged, "join") // a restored coordinator refuses to start with it
+	maps.DeleteFunc(settings, func(_ string, value any) bool { return value == "" || value == false })
+	maps.Copy(merged, settings)
+	return yaml.Marshal(merged)
+}
+
 // start writes the non-empty settings, and enables and starts a server. The token is on disk only until the server has started. If
 // the start fails, the settings are as before, and a server that was not enabled is stopped.
 func (m *machine) start(ctx context.Context, server, token string, settings map[string]any) (err error) {
 	dir := configFile(server) + ".d"
 	file, tokenFile := filepath.Join(dir, "setup.yaml"), filepath.Join(dir, "token.yaml")
 	old, _ := os.ReadFile(file) // it is missing at first
-	merged := map[string]any{}
-	if err := errors.Join(yaml.Unmarshal(old, &merged), os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {
+	text, err := m.mergeSettings(server, old, settings)
+	if err := errors.Join(err, os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
-	if !m.joined(server) { // the old settings belong to data that was deleted
-		clear(merged)
-	}
-	maps.DeleteFunc(settings, func(_ string, value any) bool { return value == "" || value == false })
-	maps.Copy(merged, settings)
-	text, _ := yaml.Marshal(merged) // never fails
 	wasEnabled, began := systemctl(ctx, "is-enabled", unit(server)) == nil, time.Now()
 	defer func() {
 		os.Remove(tokenFile)

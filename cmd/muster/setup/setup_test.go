@@ -1,0 +1,84 @@
+package setup
+
+import (
+	"bytes"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/backup/snapshot"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// joinedNode returns a machine whose agent has joined a cluster. Its coordinator has only the given files.
+func joinedNode(t *testing.T, files ...string) *machine {
+	dir := filepath.Join(t.TempDir(), coordinator)
+	m := &machine{settings: map[string]map[string]string{agent: {"data-dir": t.TempDir()}, coordinator: {"data-dir": dir}}}
+	must(t, os.WriteFile(m.dataFile(agent, "identity.pem"), nil, 0o600))
+	for _, name := range files {
+		must(t, os.MkdirAll(dir, 0o700))
+		must(t, os.WriteFile(m.dataFile(coordinator, name), nil, 0o600))
+	}
+	return m
+}
+
+// restoredNode returns a joinedNode after "muster snapshot restore".
+func restoredNode(t *testing.T) *machine {
+	var data bytes.Buffer
+	w, err := snapshot.NewWriter(&data, snapshot.Header{Muster: "x", Cluster: "c", Generation: 1, Revision: 1, Time: time.Now()})
+	must(t, err)
+	must(t, w.Close())
+	file := filepath.Join(t.TempDir(), "manual.snapshot")
+	must(t, os.WriteFile(file, data.Bytes(), 0o600))
+	m := joinedNode(t)
+	options := restore.Options{Now: time.Now(), Log: slog.New(slog.DiscardHandler)}
+	_, _, err = restore.CreateDataDir(t.Context(), file, m.settings[coordinator]["data-dir"], options)
+	must(t, err)
+	return m
+}
+
+const oldSettings = "advertise: 10.9.0.2\njoin: 10.9.0.1:7700\n"
+
+func TestInitAndDoctorRecognizeACoordinatorThatHasACluster(t *testing.T) {
+	for name, m := range map[string]*machine{"restored": restoredNode(t), "external etcd": joinedNode(t, "client.yaml")} {
+		if err := m.refuseSecondCluster(); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		got, err := m.mergeSettings(coordinator, []byte(oldSettings), map[string]any{"advertise": "", "join": ""})
+		if want := "advertise: 10.9.0.2\n"; err != nil || string(got) != want {
+			t.Errorf("%s: the settings are %q, %v, want %q", name, got, err, want)
+		}
+		m.assumeRole()
+		if !m.coordinator {
+			t.Errorf("%s: the doctor does not check the coordinator", name)
+		}
+	}
+}
+
+func TestNodeMayJoinAsCoordinatorButNotCreateACluster(t *testing.T) {
+	for name, m := range map[string]*machine{
+		"no directory": joinedNode(t),
+		"failed join":  joinedNode(t, "muster.json", "directory.id", "identity.pem", "ca.pem"),
+	} {
+		err := m.refuseSecondCluster()
+		if err == nil || strings.Contains(err.Error(), "delete") || !strings.Contains(err.Error(), "volumes") {
+			t.Errorf("%s: init gives %v, want the advice to keep the volumes", name, err)
+		}
+		m.join = "10.9.0.3:7700"
+		must(t, m.refuseSecondCluster())
+		got, err := m.mergeSettings(coordinator, []byte(oldSettings), map[string]any{"advertise": "", "join": m.join})
+		if want := "join: 10.9.0.3:7700\n"; err != nil || string(got) != want {
+			t.Errorf("%s: the settings are %q, %v, want %q", name, got, err, want)
+		}
+	}
+}
