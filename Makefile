@@ -154,7 +154,7 @@ $(GUESTS)/nspawn/built: internal/tools/guest/nspawn.sh
 	touch $@
 
 .PHONY: test-package
-test-package: $(GUESTS)/nspawn/built ## as root: install, reboot, upgrade and purge the package on three machines (needs systemd-nspawn, lintian)
+test-package: $(GUESTS)/nspawn/built ## as root: install, reboot, upgrade, restore and purge three machines with the package (needs systemd-nspawn, lintian)
 	$(MAKE) release DIST=bin/dist-old RELEASE_ARCH=$$(go env GOHOSTARCH)
 	$(MAKE) release DIST=bin/dist-new RELEASE_ARCH=$$(go env GOHOSTARCH) VERSION=$(basename $(VERSION)).99
 	MUSTER_NSPAWN=$(abspath $(GUESTS))/nspawn MUSTER_DIST=$(CURDIR)/bin/dist go test -count=1 -v -timeout 30m ./test/release

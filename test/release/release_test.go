@@ -211,15 +211,48 @@ func (m *machine) awaitLines(command string, n int, pattern string) {
 	})
 }
 
-// step returns the shell commands of a numbered step of docs/operations.md.
-func step(t *testing.T, n int) string {
+// commands returns the blocks of shell commands in the section of docs/operations.md whose heading begins with title. It fails unless
+// there are n, so the test can't miss a new one.
+func commands(t *testing.T, title string, n int) (blocks []string) {
+	t.Helper()
 	page, err := os.ReadFile("../../docs/operations.md")
-	block := regexp.MustCompile(fmt.Sprintf("(?s)\n### %d\\. .*?```sh\n(.*?)```", n)).FindSubmatch(page)
-	if block == nil {
-		t.Fatalf("docs/operations.md has no commands in step %d: %v", n, err)
+	_, section, _ := strings.Cut(string(page), "## "+title)
+	section, _, _ = strings.Cut(section, "\n##")
+	for _, match := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, -1) {
+		blocks = append(blocks, match[1])
 	}
-	return string(block[1])
+	if len(blocks) != n {
+		t.Fatalf("docs/operations.md has %d blocks of commands under %q, want %d: %v", len(blocks), title, n, err)
+	}
+	return blocks
 }
+
+// step returns the shell commands of a numbered step of docs/operations.md.
+func step(t *testing.T, n int) string { return commands(t, fmt.Sprint(n, ". "), 1)[0] }
+
+// newNetwork creates the network of the machines, and serves the target of the guide's check.
+func newNetwork(t *testing.T) {
+	dist(t, "old", "*.deb") // skips the test unless it has its own namespaces
+	sh(t, "mount -t tmpfs none /run; ip link set lo up; ip link add lan up type bridge; ip address add 10.9.0.9/24 dev lan")
+	shop := &http.Server{Addr: "10.9.0.9:80", Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}
+	go shop.ListenAndServe()
+	t.Cleanup(func() {
+		shop.Close()
+		sh(t, "ip link delete lan")
+	})
+}
+
+// awaitHealthy waits until the cluster is as after step 4.
+func (m *machine) awaitHealthy() {
+	m.Helper()
+	m.awaitLines("muster get coordinators", 3, `(Leader|Follower) +yes +\d+ +yes`)
+	m.awaitLines("muster get nodes", 3, `^m\d +Ready `)
+	m.awaitLines("muster get pods", 3, `^web-\S+ +1/1 +Running`)
+	m.awaitLines("muster get checks", 1, `^shop +Up .* 3/3 `)
+}
+
+// awaitBoot ignores failed units, because some of Debian's can't work in a container.
+const awaitBoot = "systemctl is-system-running --wait || true"
 
 // kernelState lists what a purge must remove.
 const kernelState = `ps -e -o comm= | grep -Ev '^(systemd|dbus|agetty|\(|ps$|grep$|sh$|sort$|nsenter$)' || true
@@ -229,25 +262,15 @@ find /sys/fs/cgroup -name '*muster*'; find /etc /usr /run -name '*muster*'`
 
 func TestPackageFormsAClusterThatSurvivesRebootAndUpgradeAndLeavesOnlyData(t *testing.T) {
 	newer := dist(t, "new", "*.deb")
-	sh(t, "mount -t tmpfs none /run; ip link set lo up; ip link add lan up type bridge; ip address add 10.9.0.9/24 dev lan")
-	shop := &http.Server{Addr: "10.9.0.9:80", Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}
-	go shop.ListenAndServe()
-	defer shop.Close()
+	newNetwork(t)
 	all := []*machine{newMachine(t, 1), newMachine(t, 2), newMachine(t, 3)}
 	m1, m3 := all[0], all[2]
 	var clean string
 	for _, m := range all {
 		m.boot()
-		m.sh("systemctl is-system-running --wait || true")
+		m.sh(awaitBoot)
 		clean = m.sh(kernelState)
 		m.sh(step(t, 1))
-	}
-	awaitHealthy := func() {
-		t.Helper()
-		m3.awaitLines("muster get coordinators", 3, `(Leader|Follower) +yes +\d+ +yes`)
-		m3.awaitLines("muster get nodes", 3, `^m\d +Ready `)
-		m3.awaitLines("muster get pods", 3, `^web-\S+ +1/1 +Running`)
-		m3.awaitLines("muster get checks", 1, `^shop +Up .* 3/3 `)
 	}
 
 	t.Log(m1.sh(step(t, 2)))
@@ -259,7 +282,7 @@ func TestPackageFormsAClusterThatSurvivesRebootAndUpgradeAndLeavesOnlyData(t *te
 		t.Log(m.sh(join))
 	}
 	m3.sh(step(t, 4))
-	awaitHealthy()
+	m3.awaitHealthy()
 	for _, m := range all {
 		if out := m.sh("muster doctor; grep -r muster:v1: /etc || true"); out != "" {
 			t.Errorf("%s has a problem, or still has its token: %s", m.name, out)
@@ -274,13 +297,13 @@ func TestPackageFormsAClusterThatSurvivesRebootAndUpgradeAndLeavesOnlyData(t *te
 		t.Errorf("a join with a used token succeeds: %s", out)
 	}
 	all[1].sh(m1.sh("muster token create --print-join-command"))
-	awaitHealthy()
+	m3.awaitHealthy()
 
 	t.Log("the CA is rotated")
 	m3.sh(`muster config export --role viewer --user ada ada; muster rotate start
 muster rotate finish 2>&1 | grep 'no new certificate yet: ada'
 muster user revoke ada; muster rotate finish`)
-	awaitHealthy()
+	m3.awaitHealthy()
 
 	t.Log("the image runs as an outpost")
 	image := regexp.MustCompile(`muster:[\d.]+`).FindString(m1.sh("muster image import *.oci.tar"))
@@ -306,7 +329,7 @@ END`, image))
 	for _, m := range all {
 		m.boot()
 	}
-	awaitHealthy()
+	m3.awaitHealthy()
 	m1.awaitLines("muster get nodes", 1, `^pod +Ready`)
 
 	t.Log("all machines upgrade")
@@ -316,7 +339,7 @@ END`, image))
 	for _, m := range all {
 		sh(t, "rm "+m.root+"/srv/*.deb; cp "+newer+" "+m.root+"/srv/")
 		m.sh(step(t, 1))
-		awaitHealthy()
+		m3.awaitHealthy()
 	}
 	m1.awaitLines("muster get coordinators; muster get nodes -o wide", 6, `\.99\+`)
 	if after := m1.sh(containers); after != before {
