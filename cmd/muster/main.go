@@ -9,7 +9,8 @@
 //   - dev: a whole cluster on one machine
 //   - load: loadtest
 //
-// Package cli is their common base. Package tuning adjusts the heap and the timers of server processes.
+// Package cli is their common base. Package tuning adjusts the heap and the timers of server processes. Package teardown ends them
+// for "muster reset" and "muster dev".
 package main
 
 import (

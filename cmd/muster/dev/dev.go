@@ -4,8 +4,7 @@
 // removes the processes and files that a killed cluster has left behind. [Machines] is a variant of Cluster for the failover load
 // test.
 //
-// The flags are declared in command.go. coordinators.go starts the coordinators. processes.go searches /proc for the processes of a
-// node.
+// The flags are declared in command.go. coordinators.go starts the coordinators.
 package dev
 
 import (
@@ -31,8 +30,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/musterhq/muster/agent"
-	"github.com/musterhq/muster/agent/container/cgroup"
+	"github.com/musterhq/muster/cmd/muster/teardown"
 	"github.com/musterhq/muster/cmd/muster/ui"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -192,7 +190,7 @@ func (d *Cluster) signals(parent context.Context) (ctx, force context.Context, r
 
 // killLeftovers kills the remaining processes of an earlier cluster in the same directory.
 func (d *Cluster) killLeftovers(ctx context.Context) error {
-	n, err := kill(ctx, d.processes)
+	n, err := teardown.Kill(ctx, d.processes)
 	if n > 0 {
 		d.logf("killed %d processes left by an earlier muster dev", n)
 	}
@@ -494,7 +492,7 @@ func (d *Cluster) stop(force context.Context) error {
 	terminate(force, d.agents(), agentStopTime)
 	d.stopPods(force)
 	terminate(force, d.coordinators, coordinatorStopTime)
-	if _, err := kill(context.WithoutCancel(force), d.processes); err != nil {
+	if _, err := teardown.Kill(context.WithoutCancel(force), d.processes); err != nil {
 		return err
 	}
 	return cleanKernel(d.cfg.Dir)
@@ -524,17 +522,17 @@ func (d *Cluster) stopPods(force context.Context) {
 		}
 		supervisors := map[int]bool{}
 		for _, p := range found {
-			supervisors[p.pid] = p.isSupervisor()
+			supervisors[p.PID] = p.IsSupervisor()
 		}
 		left := 0
 		for _, p := range found {
-			if !supervisors[p.parent] {
+			if !supervisors[p.Parent] {
 				continue
 			}
 			left++
-			if !signaled[p.pid] {
-				signaled[p.pid] = true
-				_ = p.signal(syscall.SIGTERM) // if this fails, Cluster.stop kills the process later
+			if !signaled[p.PID] {
+				signaled[p.PID] = true
+				_ = p.Signal(syscall.SIGTERM) // if this fails, Cluster.stop kills the process later
 			}
 		}
 		if left == 0 || !wake.Sleep(ctx, 20*time.Millisecond) {
@@ -543,15 +541,10 @@ func (d *Cluster) stopPods(force context.Context) {
 	}
 }
 
-// isSupervisor reports whether the process is a pod's supervisor.
-func (p process) isSupervisor() bool {
-	return slices.Contains(p.argv[min(1, len(p.argv)):min(3, len(p.argv))], "pod")
-}
-
-func (d *Cluster) processes() ([]process, error) { return clusterProcesses(d.cfg.Dir) }
+func (d *Cluster) processes() ([]teardown.Process, error) { return clusterProcesses(d.cfg.Dir) }
 
 // clusterProcesses returns the processes of all servers whose data directory is directly below dir.
-func clusterProcesses(dir string) ([]process, error) {
+func clusterProcesses(dir string) ([]teardown.Process, error) {
 	servers, err := serverNames(dir)
 	if err != nil {
 		return nil, err
@@ -559,7 +552,7 @@ func clusterProcesses(dir string) ([]process, error) {
 	for i := range servers {
 		servers[i] = filepath.Join(dir, servers[i])
 	}
-	return findProcesses(subdirsOf(dir), servers...)
+	return teardown.FindBelow(dir, servers)
 }
 
 // serverNames returns the names of the servers that have a data directory in dir.
@@ -587,54 +580,11 @@ func cleanKernel(dir string) error {
 		if isCoordinator(p) {
 			continue
 		}
-		if err := cleanNode(filepath.Join(dir, p)); err != nil {
+		if err := teardown.CleanNode(filepath.Join(dir, p)); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-func cleanNode(dataDir string) error {
-	agent.UnmountVolumes(dataDir)
-	groups, err := cgroup.New(cgroup.Config{DataDir: dataDir})
-	if err != nil {
-		return err
-	}
-	_, err = groups.Sweep(func(string) bool { return false }, 2*time.Second)
-	if groups.Close(); err != nil {
-		return err
-	}
-	return ignore(agent.CleanNetwork(dataDir), agent.ErrNoIdentity)
-}
-
-// StopNode ends all processes of the agent with this data directory, and removes what they have left in the kernel. The processes of
-// pods get SIGTERM, and SIGKILL after the grace period. The files in the directory stay.
-func StopNode(ctx context.Context, dataDir string, grace time.Duration) error {
-	if !datadir.Is(dataDir) {
-		return nil
-	}
-	set := singleDir(dataDir)
-	find := func() ([]process, error) { return findProcesses(set, dataDir) }
-	found, err := find()
-	for _, p := range found {
-		if r := p.role(set); r != roleGuard && r != roleDNS { // the pods need both while they stop
-			err = errors.Join(err, p.signal(syscall.SIGTERM))
-		}
-	}
-	isPod := func(p process) bool { return p.role(set) == rolePod }
-	// A supervisor that has got SIGTERM exits with its last container.
-	for end := time.Now().Add(grace); err == nil && slices.ContainsFunc(found, isPod) && time.Now().Before(end); found, err = find() {
-		if !wake.Sleep(ctx, 100*time.Millisecond) {
-			return ctx.Err()
-		}
-	}
-	if err == nil {
-		_, err = kill(ctx, find)
-	}
-	if err != nil {
-		return err
-	}
-	return cleanNode(dataDir)
 }
 
 // Kill simulates a power failure of a node or coordinator of the cluster in dir. It sends SIGKILL to the server, and to a node's
@@ -645,7 +595,7 @@ func Kill(ctx context.Context, dir, name string) (int, error) {
 		return 0, err
 	}
 	if dataDir := filepath.Join(dir, name); slices.Contains(servers, name) {
-		return kill(ctx, func() ([]process, error) { return findProcesses(singleDir(dataDir), dataDir) })
+		return teardown.Kill(ctx, func() ([]teardown.Process, error) { return teardown.Find(dataDir) })
 	}
 	if len(servers) == 0 {
 		return 0, fmt.Errorf("no nodes in %s: pass the directory of a running muster dev with --data-dir", dir)
@@ -671,7 +621,7 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 		return 0, err
 	}
 	defer lock.Close()
-	if processes, err = kill(ctx, func() ([]process, error) { return clusterProcesses(dir) }); err != nil {
+	if processes, err = teardown.Kill(ctx, func() ([]teardown.Process, error) { return clusterProcesses(dir) }); err != nil {
 		return processes, err
 	}
 	if err := removeContext(dir, contextFile); err != nil {

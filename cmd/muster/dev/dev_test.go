@@ -29,6 +29,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
+	"github.com/musterhq/muster/cmd/muster/teardown"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
@@ -238,8 +239,8 @@ func newCluster(t *testing.T, how string) *testCluster {
 	c.contextFile = filepath.Join(t.TempDir(), "config.yaml")
 	t.Cleanup(func() {
 		for _, p := range c.processes() {
-			t.Errorf("left behind: %d %v", p.pid, p.argv)
-			if err := p.signal(syscall.SIGKILL); err != nil {
+			t.Errorf("left behind: %v", p)
+			if err := p.Signal(syscall.SIGKILL); err != nil {
 				t.Error(err)
 			}
 		}
@@ -247,7 +248,7 @@ func newCluster(t *testing.T, how string) *testCluster {
 	return c
 }
 
-func (c *testCluster) processes() []process {
+func (c *testCluster) processes() []teardown.Process {
 	c.t.Helper()
 	found, err := clusterProcesses(c.dir)
 	if err != nil {
@@ -455,7 +456,7 @@ func TestLeftoverProcessesAreKilled(t *testing.T) {
 	c.untilReady()
 	eventually(t, "all processes", func() bool { return len(c.processes()) == 9 })
 	// Call kill directly, not through Cleanup. Cleanup would fail, because the running cluster has locked its directory.
-	n, err := kill(t.Context(), func() ([]process, error) { return clusterProcesses(c.dir) })
+	n, err := teardown.Kill(t.Context(), func() ([]teardown.Process, error) { return clusterProcesses(c.dir) })
 	if n != 9 || err != nil {
 		t.Errorf("kill = %d, %v, want 9", n, err)
 	}
@@ -489,65 +490,6 @@ func TestDirectoryKeepsItsCoordinators(t *testing.T) {
 		if got != c.want {
 			t.Errorf("--coordinators %d on a directory with %q: got %d, want %d", c.asked, c.has, got, c.want)
 		}
-	}
-}
-
-func TestRoleIsDerivedFromCommandLine(t *testing.T) {
-	one, all := singleDir("/d/node-1"), subdirsOf("/d")
-	for _, c := range []struct {
-		argv string
-		want role
-	}{
-		{"/x/muster agent --data-dir /d/node-1 --node n", roleServer},
-		{"muster agent --node n --data-dir=/d/node-1/", roleServer},
-		{"muster coordinator --data-dir /d/node-1", roleServer},
-		{"muster agent --data-dir /d/node-10", roleNone},
-		{"muster agent --data-dir", roleNone},
-		{"muster get pods --data-dir /d/node-1", roleNone},
-		{"/d/node-1/bin/supervisor-abc pod /d/node-1 /d/node-1/pods/x", rolePod},
-		{"muster pod-supervisor pod /d/node-1 /d/node-1/pods/x", rolePod},
-		{"/d/node-1/bin/supervisor-abc init /d/node-1 uid main", rolePod},
-		{"/d/node-1/bin/supervisor-abc guard /d/node-1 :7704", roleGuard},
-		{"muster dns-server /d/node-1", roleDNS},
-		{"muster pod-supervisor guard /d/node-1 :7704", roleGuard},
-		{"tail -f /d/node-1/log", roleNone},
-		{"vi pod /d/node-2", roleNone},
-		{"", roleNone},
-	} {
-		p := process{argv: strings.Fields(c.argv)}
-		if got := p.role(one); got != c.want {
-			t.Errorf("role of %q = %d, want %d", c.argv, got, c.want)
-		}
-		if got := p.role(all); c.want != roleNone && got != c.want {
-			t.Errorf("role of %q in the whole cluster = %d, want %d", c.argv, got, c.want)
-		}
-	}
-}
-
-// A PID file can refer to an unrelated process. This happens if the file was written in another PID namespace, or if the PID was reused.
-func TestPIDFileAloneDoesNotIdentifyAServer(t *testing.T) {
-	dir := t.TempDir()
-	lock, err := datadir.Lock(dir, datadir.Dev, "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer lock.Close()
-	other := exec.Command("sleep", "60")
-	if err := other.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		_ = other.Process.Kill()
-		_ = other.Wait()
-	}()
-	if err := os.WriteFile(filepath.Join(dir, "pid"), fmt.Appendln(nil, other.Process.Pid), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if pid, err := datadir.Holder(dir); pid != other.Process.Pid || err != nil {
-		t.Fatalf("the PID file has %d, %v", pid, err)
-	}
-	if found, err := findProcesses(singleDir(dir), dir); err != nil || len(found) != 0 {
-		t.Errorf("found %v, %v", found, err)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
+	"github.com/musterhq/muster/cmd/muster/teardown"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/dirtree"
 	"github.com/musterhq/muster/test/bench/simhost"
@@ -123,15 +124,15 @@ func (m *Machines) start(node, token string) error {
 }
 
 // nodeProcesses returns the processes of a node, in the order in which they should be killed.
-func (m *Machines) nodeProcesses(node string) ([]process, error) {
+func (m *Machines) nodeProcesses(node string) ([]teardown.Process, error) {
 	dir := m.cluster.dir(node)
-	return findProcesses(singleDir(dir), dir)
+	return teardown.Find(dir)
 }
 
 // Kill kills all processes of a node, like a power failure. It calls onFault just before it sends the first signal.
 func (m *Machines) Kill(ctx context.Context, node string, onFault func()) error {
 	delete(m.agents, node)
-	n, err := kill(ctx, func() ([]process, error) {
+	n, err := teardown.Kill(ctx, func() ([]teardown.Process, error) {
 		found, err := m.nodeProcesses(node)
 		if onFault != nil && len(found) > 0 {
 			onFault()
@@ -147,7 +148,7 @@ func (m *Machines) Kill(ctx context.Context, node string, onFault func()) error 
 
 // Hang pauses all processes of a node with SIGSTOP. It calls onFault just before it sends the first signal.
 func (m *Machines) Hang(ctx context.Context, node string, onFault func()) error {
-	stopped := map[processID]bool{}
+	stopped := map[teardown.ID]bool{}
 	for ctx.Err() == nil {
 		found, err := m.nodeProcesses(node)
 		if err != nil {
@@ -155,7 +156,7 @@ func (m *Machines) Hang(ctx context.Context, node string, onFault func()) error 
 		}
 		fresh := 0
 		for _, p := range found {
-			id := processID{p.pid, p.start}
+			id := p.ID
 			if stopped[id] {
 				continue
 			}
@@ -164,8 +165,8 @@ func (m *Machines) Hang(ctx context.Context, node string, onFault func()) error 
 				onFault = nil
 			}
 			fresh++
-			if err := p.signal(unix.SIGSTOP); err != nil {
-				return fmt.Errorf("stop process %d: %w", p.pid, err)
+			if err := p.Signal(unix.SIGSTOP); err != nil {
+				return fmt.Errorf("stop process %d: %w", p.PID, err)
 			}
 		}
 		switch { // loop until no new process is found, because a process may fork just before it is stopped
@@ -178,12 +179,6 @@ func (m *Machines) Hang(ctx context.Context, node string, onFault func()) error 
 	return ctx.Err()
 }
 
-// processID identifies a process even if its PID is reused.
-type processID struct {
-	pid   int
-	start uint64
-}
-
 // Wake resumes the processes of a node that Hang has paused.
 func (m *Machines) Wake(node string) error {
 	found, err := m.nodeProcesses(node)
@@ -191,8 +186,8 @@ func (m *Machines) Wake(node string) error {
 		return err
 	}
 	for _, p := range found {
-		if err := p.signal(unix.SIGCONT); err != nil {
-			return fmt.Errorf("wake process %d: %w", p.pid, err)
+		if err := p.Signal(unix.SIGCONT); err != nil {
+			return fmt.Errorf("wake process %d: %w", p.PID, err)
 		}
 	}
 	return nil
@@ -239,7 +234,7 @@ func (m *Machines) Stop(ctx context.Context) error {
 	if m.cluster.hosts != nil {
 		err = m.cluster.hosts.Close() // also kills the processes on the hosts
 	}
-	_, killed := kill(context.WithoutCancel(ctx), m.cluster.processes)
+	_, killed := teardown.Kill(context.WithoutCancel(ctx), m.cluster.processes)
 	for _, p := range m.cluster.children {
 		<-p.done
 	}
@@ -255,7 +250,7 @@ func Discard(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := kill(context.WithoutCancel(ctx), func() ([]process, error) { return clusterProcesses(dir) }); err != nil {
+	if _, err := teardown.Kill(context.WithoutCancel(ctx), func() ([]teardown.Process, error) { return clusterProcesses(dir) }); err != nil {
 		return err
 	}
 	if err := cleanKernel(dir); err != nil {

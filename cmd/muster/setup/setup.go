@@ -26,8 +26,8 @@ import (
 
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/cmd/muster/server"
+	"github.com/musterhq/muster/cmd/muster/teardown"
 	control "github.com/musterhq/muster/coordinator"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/atomicfile"
@@ -407,7 +407,7 @@ The cluster treats the machine as dead, so run "muster drain" first.`,
 			if err != nil { // a typo must not block the removal of the package
 				fmt.Fprintf(env.Stderr, "%v: assuming that the agent's data is in %s\n", err, settings["data-dir"])
 			}
-			if err := dev.StopNode(ctx, settings["data-dir"], grace); err != nil {
+			if err := teardown.StopNode(ctx, settings["data-dir"], grace); err != nil {
 				return err
 			}
 			fmt.Fprintln(env.Stdout, "muster is stopped, and its data is kept")

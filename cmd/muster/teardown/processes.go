@@ -1,4 +1,4 @@
-package dev
+package teardown
 
 import (
 	"context"
@@ -19,12 +19,23 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// process is an entry of /proc.
-type process struct {
-	pid, parent int
-	// start is the start time in clock ticks. It distinguishes processes with the same PID.
+// Process is an entry of /proc.
+type Process struct {
+	ID
+	Parent int
+	argv   []string
+}
+
+// ID identifies a process even if its PID is reused.
+type ID struct {
+	PID int
+	// start is the start time in clock ticks.
 	start uint64
-	argv  []string
+}
+
+// IsSupervisor reports whether the process is a pod's supervisor.
+func (p Process) IsSupervisor() bool {
+	return slices.Contains(p.argv[min(1, len(p.argv)):min(3, len(p.argv))], "pod")
 }
 
 // role is the type of a process on a node. Processes are killed in ascending order of role. Agents, guards and supervisors thus
@@ -41,10 +52,10 @@ const (
 )
 
 // listProcesses returns all processes except zombies.
-func listProcesses() (all []process) {
+func listProcesses() (all []Process) {
 	for _, s := range proc.Stats() {
 		if !s.Dead() {
-			all = append(all, process{pid: s.PID, parent: s.PPID, start: s.StartTime, argv: proc.Cmdline(s.PID)})
+			all = append(all, Process{ID: ID{s.PID, s.StartTime}, Parent: s.PPID, argv: proc.Cmdline(s.PID)})
 		}
 	}
 	return all
@@ -71,7 +82,7 @@ func subdirsOf(dir string) dirSet {
 
 // role classifies the process by its command line. It returns roleNone if the process is not a muster command, or if its data
 // directory is not in the given set.
-func (p process) role(c dirSet) role {
+func (p Process) role(c dirSet) role {
 	for i, a := range p.argv {
 		if i+1 >= len(p.argv) {
 			break
@@ -101,8 +112,8 @@ func (p process) role(c dirSet) role {
 
 // inPod reports whether the process is part of a pod on one of the servers in c. It checks the process's environment variables.
 // Checking the parent is not enough: without PID namespaces, a process can detach from its supervisor.
-func (p process) inPod(c dirSet) bool {
-	env, _ := proc.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid)) // empty if the process has exited or belongs to another user
+func (p Process) inPod(c dirSet) bool {
+	env, _ := proc.ReadFile(fmt.Sprintf("/proc/%d/environ", p.PID)) // empty if the process has exited or belongs to another user
 	for v := range strings.SplitSeq(env, "\x00") {
 		// If the container runs from an image, MUSTER_POD_DIR is a path inside the container. MUSTER_SANDBOX then has the host path.
 		name, path, _ := strings.Cut(v, "=")
@@ -116,12 +127,12 @@ func (p process) inPod(c dirSet) bool {
 
 // hasLockOpen reports whether the process has opened the lock file of the given data directory. Callers use it to verify a PID
 // from a PID file, which may have been written in another PID namespace.
-func (p process) hasLockOpen(dir string) bool {
+func (p Process) hasLockOpen(dir string) bool {
 	lock, err := os.Stat(filepath.Join(dir, "lock"))
 	if err != nil {
 		return false
 	}
-	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.pid)) // Glob fails only for an invalid pattern
+	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.PID)) // Glob fails only for an invalid pattern
 	return slices.ContainsFunc(files, func(f string) bool {
 		open, err := os.Stat(f)
 		return err == nil && os.SameFile(lock, open)
@@ -143,11 +154,19 @@ func pathSpellings(dir string) []string {
 	return slices.Compact(dirs)
 }
 
+// Find returns the processes of the server with this data directory, in the right order for [Kill].
+func Find(dataDir string) ([]Process, error) { return findProcesses(singleDir(dataDir), dataDir) }
+
+// FindBelow is like Find, for all servers directly below dir. dataDirs are those of their data directories that still exist.
+func FindBelow(dir string, dataDirs []string) ([]Process, error) {
+	return findProcesses(subdirsOf(dir), dataDirs...)
+}
+
 // findProcesses returns the processes of the servers that c selects, including their guards, supervisors, containers and all
 // descendants. The result is in the right order for killing them. It never includes the calling process.
 //
 // The optional arguments are data directories. A process that has locked one of these directories also counts as a server.
-func findProcesses(c dirSet, holders ...string) ([]process, error) {
+func findProcesses(c dirSet, holders ...string) ([]Process, error) {
 	all := listProcesses()
 	if len(all) == 0 { // this process is always there
 		return nil, errors.New("cannot list the processes in /proc")
@@ -165,49 +184,56 @@ func findProcesses(c dirSet, holders ...string) ([]process, error) {
 		r := p.role(c)
 		switch {
 		case r != roleNone:
-		case holding[p.pid] != "" && p.hasLockOpen(holding[p.pid]):
+		case holding[p.PID] != "" && p.hasLockOpen(holding[p.PID]):
 			r = roleServer
 		case p.inPod(c):
 			r = roleContainer
 		}
-		roles[p.pid], parents[p.pid] = r, p.parent
+		roles[p.PID], parents[p.PID] = r, p.Parent
 	}
-	var found []process
+	var found []Process
 	for _, p := range all {
-		for up := p.parent; up > 1 && roles[p.pid] == roleNone; up = parents[up] {
+		for up := p.Parent; up > 1 && roles[p.PID] == roleNone; up = parents[up] {
 			if roles[up] != roleNone {
-				roles[p.pid] = roleContainer
+				roles[p.PID] = roleContainer
 			}
 		}
-		if roles[p.pid] != roleNone && p.pid != os.Getpid() {
+		if roles[p.PID] != roleNone && p.PID != os.Getpid() {
 			found = append(found, p)
 		}
 	}
-	slices.SortStableFunc(found, func(a, b process) int { return int(roles[a.pid] - roles[b.pid]) })
+	slices.SortStableFunc(found, func(a, b Process) int { return int(roles[a.PID] - roles[b.PID]) })
 	return found, nil
 }
 
-// signal sends s to the process. It does nothing if the process has exited, even if its PID has been reused.
-func (p process) signal(s unix.Signal) error {
-	fd, err := unix.PidfdOpen(p.pid, 0)
+// Signal sends s to the process. It does nothing if the process has exited, even if its PID has been reused.
+func (p Process) Signal(s unix.Signal) error {
+	fd, err := unix.PidfdOpen(p.PID, 0)
 	if err != nil {
-		return ignore(err, unix.ESRCH)
+		return ignoreExited(err)
 	}
 	defer unix.Close(fd)
-	if now, err := proc.ReadStat(p.pid); err != nil || now.Dead() || now.StartTime != p.start {
+	if now, err := proc.ReadStat(p.PID); err != nil || now.Dead() || now.StartTime != p.start {
 		return nil
 	}
-	return ignore(unix.PidfdSendSignal(fd, s, nil, 0), unix.ESRCH)
+	return ignoreExited(unix.PidfdSendSignal(fd, s, nil, 0))
+}
+
+func ignoreExited(err error) error {
+	if errors.Is(err, unix.ESRCH) {
+		return nil
+	}
+	return err
 }
 
 const killTimeout = 10 * time.Second
 
-// kill calls find and sends SIGKILL to the processes that it returns. It repeats this until find returns none, for at most
+// Kill calls find and sends SIGKILL to the processes that it returns. It repeats this until find returns none, for at most
 // killTimeout. It returns the number of killed processes.
-func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
+func Kill(ctx context.Context, find func() ([]Process, error)) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	seen := map[processID]bool{}
+	seen := map[ID]bool{}
 	for {
 		found, err := find()
 		if err != nil || len(found) == 0 {
@@ -216,10 +242,10 @@ func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 		}
 		var left []string
 		for _, p := range found {
-			seen[processID{p.pid, p.start}] = true
-			left = append(left, strconv.Itoa(p.pid))
-			if err := p.signal(unix.SIGKILL); err != nil {
-				return len(seen), fmt.Errorf("kill process %d: %w", p.pid, err)
+			seen[p.ID] = true
+			left = append(left, strconv.Itoa(p.PID))
+			if err := p.Signal(unix.SIGKILL); err != nil {
+				return len(seen), fmt.Errorf("kill process %d: %w", p.PID, err)
 			}
 		}
 		if !wake.Sleep(ctx, 5*time.Millisecond) {
@@ -230,12 +256,12 @@ func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 
 // awaitExit waits up to 2 s until all threads of the killed processes have exited. A dying process loses its command line, and can
 // become a zombie, while its last thread still has its locks and ports.
-func awaitExit(ctx context.Context, killed map[processID]bool) {
+func awaitExit(ctx context.Context, killed map[ID]bool) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	exited := func(id processID) bool {
-		s, err := proc.ReadStat(id.pid)
-		return err != nil || s.StartTime != id.start || s.Dead() && len(proc.Numbered(fmt.Sprintf("/proc/%d/task", id.pid))) <= 1
+	exited := func(id ID) bool {
+		s, err := proc.ReadStat(id.PID)
+		return err != nil || s.StartTime != id.start || s.Dead() && len(proc.Numbered(fmt.Sprintf("/proc/%d/task", id.PID))) <= 1
 	}
 	for id := range killed {
 		for !exited(id) && wake.Sleep(ctx, 5*time.Millisecond) {
