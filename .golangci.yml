@@ -160,10 +160,15 @@ linters:
             - pkg: github.com/musterhq/muster/loadtest
               desc: internal is the lowest layer
         cmd:
-          files: ["!${base-path}/cmd/**"]
+          files: ["!${base-path}/cmd/**", "!${base-path}/test/bench/*.go"]
           deny:
             - pkg: github.com/musterhq/muster/cmd
               desc: the command line is the top layer
+        bench:
+          files: ["!$test", "!${base-path}/test/**"]
+          deny:
+            - pkg: github.com/musterhq/muster/test
+              desc: benchmarks and simulated hosts are not part of the binary
         gen:
           files:
             - "!$test"

@@ -62,6 +62,10 @@ build: ## build bin/muster, with the binaries of the supervisor and the DNS serv
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/dns ./cmd/muster-dns
 	go build -ldflags '-s -w $(stamp)' -tags supervisor_embedded -o $(out) ./cmd/muster
 
+.PHONY: build-bench
+build-bench: build ## build bin/muster and bin/bench, which has the benchmarks of failover and of other probers
+	go build -ldflags '-s -w $(stamp)' -o bin/bench ./test/bench
+
 # A release must be reproducible, so it ignores the flags in the environment.
 .PHONY: release
 release: override GOFLAGS := $(go_flags)
@@ -92,7 +96,7 @@ test-flaky: ## repeat "make test" without the cache, idle and with busy loops, a
 	internal/tools/flaky/repeat.sh '$(ROUNDS)' .cache/flaky $(MAKE) test GOFLAGS='-count=1 $(GOFLAGS)'
 
 .PHONY: test-cluster
-test-cluster: build ## run the other cluster tests (those on simulated hosts need root)
+test-cluster: build-bench ## run the other cluster tests (those on simulated hosts need root)
 	MUSTER_BIN=$(CURDIR)/bin/muster $(summary) go test -vet=off -timeout 15m -skip '^$(main_test)$$' $(e2e)
 
 .PHONY: test-slow
@@ -100,7 +104,7 @@ test-slow: ## render the reports in a browser and, as root, repeat the container
 	$(summary) go test $(unit) -run '^($(slow_tests))$$' $(slow_packages)
 
 .PHONY: test-user
-test-user: build ## as root: run the cluster tests as a non-root user
+test-user: build-bench ## as root: run the cluster tests as a non-root user
 	internal/tools/as-user.sh $(test_uid) $(CURDIR)/bin/muster .
 
 .PHONY: test-user-quick
@@ -120,7 +124,7 @@ model: ## check the fence's model with 300,000 seeded histories, and the verdict
 	MUSTER_MODEL_HISTORIES=$${MUSTER_MODEL_HISTORIES:-300000} go test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict
 
 .PHONY: soak
-soak: build ## run the long versions of the tests, with 20 rounds of each failure
+soak: build-bench ## run the long versions of the tests, with 20 rounds of each failure
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
 	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare soak-images test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
@@ -202,16 +206,18 @@ bench-services: build ## as root: compare muster with kube-proxy at 5,000 Servic
 	MUSTER_KUBE_PROXY=$(CURDIR)/bin/kube-proxy.test go test -run '^$$' -bench . -benchtime 3s ./agent/network/proxy
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -run OneOf20000 ./test/cluster
 
+.PHONY: bench-failover
+bench-failover: build-bench ## measure how fast pods move off lost nodes (FAILOVER='--agents 10' passes flags; cutting a node off needs root)
+	bin/bench failover $(FAILOVER)
+
 .PHONY: bench-peers
-bench-peers: build ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (30 min; PEERS=--quick only prints, 5 min)
+bench-peers: build-bench ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (30 min; PEERS=--quick only prints, 5 min)
 	cd test/bench/peers/kubelet && go vet ./... && go test ./... && go build -o $(CURDIR)/bin/kubelet-prober .
-	go build -o bin/bench-peers ./test/bench/peers
-	bin/bench-peers --write docs/performance.md $(PEERS)
+	bin/bench peers --write docs/performance.md $(PEERS)
 
 .PHONY: bench-checks
-bench-checks: build ## print only the rows of bench-peers about checks (5 min; PEERS=--quick, 1 min)
-	go build -o bin/bench-peers ./test/bench/peers
-	bin/bench-peers --loads check-http:1000:10s,check-https:1000:10s $(PEERS)
+bench-checks: build-bench ## print only the rows of bench-peers about checks (5 min; PEERS=--quick, 1 min)
+	bin/bench peers --loads check-http:1000:10s,check-https:1000:10s $(PEERS)
 
 .PHONY: bench-images
 bench-images: build $(IMAGES)/built ## as root: compare muster with containerd; updates docs/performance.md (needs mmdebstrap, containerd)

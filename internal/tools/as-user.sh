@@ -17,6 +17,7 @@ trap 'rm -rf "$dir"' EXIT
 go test -c -o "$dir/e2e" ./test/cluster
 go build -o "$dir/sample" ./deploy/examples/sample
 cp "$2" "$dir/muster"
+[ ! -e "${2%/*}/bench" ] || cp "${2%/*}/bench" "$dir/" # only the tests of the failover benchmark need it
 mkdir -p "$dir/project/deploy" "$dir/home" "$dir/tmp"
 cp -r README.md docs "$dir/project/"
 cp -r deploy/examples "$dir/project/deploy/"

@@ -15,9 +15,15 @@ import (
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
-// loadtestFailover returns a "muster loadtest failover" command and its temporary directory.
-func loadtestFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string) {
+// benchBinary returns the path of the program in test/bench, which is next to the muster binary.
+func benchBinary(t *testing.T) string { return filepath.Join(filepath.Dir(Binary(t)), "bench") }
+
+// benchFailover returns a "bench failover" command and its temporary directory.
+func benchFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string) {
 	t.Helper()
+	if _, err := os.Stat(benchBinary(t)); err != nil {
+		t.Fatalf(`%v: run "make build-bench"`, err)
+	}
 	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // not in /tmp, because pods can't see the host's /tmp
 	if err != nil {
 		t.Fatal(err)
@@ -26,7 +32,7 @@ func loadtestFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string)
 	if err := os.Chmod(dir, 0o711); err != nil {
 		t.Fatal(err)
 	}
-	cmd = exec.Command(Binary(t), append([]string{"loadtest", "failover", "-o", "json"}, flags...)...)
+	cmd = exec.Command(benchBinary(t), append([]string{"failover", "--muster", Binary(t), "-o", "json"}, flags...)...)
 	cmd.Env = append(os.Environ(), "TMPDIR="+dir)
 	return cmd, dir
 }
@@ -53,20 +59,20 @@ func leftoverProcesses(t *testing.T, dir string) (left []string) {
 	}
 	for _, p := range all {
 		if b, err := os.ReadFile(p); err == nil &&
-			(bytes.Contains(b, []byte(dir)) || bytes.HasPrefix(b, []byte(Binary(t)+"\x00loadtest\x00host\x00"))) {
+			(bytes.Contains(b, []byte(dir)) || bytes.HasPrefix(b, []byte(benchBinary(t)+"\x00host\x00"))) {
 			left = append(left, strings.ReplaceAll(string(b), "\x00", " "))
 		}
 	}
 	return left
 }
 
-func TestFailoverLoadtestMeasuresMovesAndCleansUp(t *testing.T) {
+func TestFailoverBenchmarkMeasuresMovesAndCleansUp(t *testing.T) {
 	t.Parallel()
 	forEachLossKind(t, measuresAndLeavesNothing)
 }
 
 func measuresAndLeavesNothing(t *testing.T, kind string) {
-	cmd, dir := loadtestFailover(t, "--rounds", "1", "--kinds", kind)
+	cmd, dir := benchFailover(t, "--rounds", "1", "--kinds", kind)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -96,12 +102,12 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 }
 
 // The test is not parallel, because leftoverProcesses would find the simulated hosts of the other load test.
-func TestKilledFailoverLoadtestCleansUp(t *testing.T) {
+func TestKilledFailoverBenchmarkCleansUp(t *testing.T) {
 	forEachLossKind(t, killedLeavesNothing)
 }
 
 func killedLeavesNothing(t *testing.T, kind string) {
-	cmd, dir := loadtestFailover(t, "--kinds", kind)
+	cmd, dir := benchFailover(t, "--kinds", kind)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

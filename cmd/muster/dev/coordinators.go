@@ -110,7 +110,7 @@ func (d *Cluster) startCoordinator(name string, env []string) error {
 			d.logf("port %s is taken: %s uses a free port instead (see %s)", l.port, l.what, addressFile)
 			port = "0"
 		}
-		args = append(args, l.flag, net.JoinHostPort(d.address(name), port))
+		args = append(args, l.flag, net.JoinHostPort(d.hosts.Address(name), port))
 	}
 	// A killed coordinator leaves this file behind with stale ports.
 	if err := os.Remove(addressFile); ignore(err, fs.ErrNotExist) != nil {

@@ -1,8 +1,7 @@
 // Package dev implements "muster dev", which runs coordinators and agents as child processes on one machine.
 //
 // [Cluster] starts and stops these servers. It never restarts a server. [Kill] simulates a power failure of a server, and [Cleanup]
-// removes the processes and files that a killed cluster has left behind. [Machines] is a variant of Cluster for the failover load
-// test.
+// removes the processes and files that a killed cluster has left behind. [Temporary] is a variant of Cluster for load tests.
 //
 // The flags are declared in command.go. coordinators.go starts the coordinators.
 package dev
@@ -37,7 +36,6 @@ import (
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/dirtree"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/test/bench/simhost"
 )
 
 // ContextName is the name of the cluster's context in the client config.
@@ -65,9 +63,6 @@ type Config struct {
 	CoordinatorFlags []string
 	// FreePorts makes the first coordinator and the page listen on arbitrary free ports, even if their default ports are available.
 	FreePorts bool
-	// Host is the command that starts a simulated host (see simhost.New). If it is set, [Machines] runs each server on a separate
-	// simulated host. Otherwise, all servers use loopback.
-	Host []string
 	// ContextFile is the path of a client config. If it is set, the cluster is added to that file as the current context.
 	ContextFile string
 	// Files are manifests to apply once the cluster is ready.
@@ -90,9 +85,21 @@ type Cluster struct {
 	children, coordinators []*child
 	// waiters tracks the goroutines that wait for the child processes to exit.
 	waiters sync.WaitGroup
-	// hosts has one simulated host per server. It is nil if the servers use loopback.
-	hosts *simhost.Net
+	hosts   Hosts
 }
+
+// Hosts are the machines on which the servers run. The methods take the name of a server.
+type Hosts interface {
+	// Address returns the IP address of the server's machine.
+	Address(name string) string
+	Start(name string, cmd *exec.Cmd) error
+}
+
+// loopback runs all servers on this machine.
+type loopback struct{}
+
+func (loopback) Address(string) string               { return "127.0.0.1" }
+func (loopback) Start(_ string, cmd *exec.Cmd) error { return cmd.Start() }
 
 // child is the process of a coordinator or agent.
 type child struct {
@@ -129,7 +136,7 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	}
 	mu := &sync.Mutex{}
 	return &Cluster{
-		cfg: cfg, apply: apply, exited: make(chan *child, cfg.Nodes+cfg.Coordinators),
+		cfg: cfg, apply: apply, hosts: loopback{}, exited: make(chan *child, cfg.Nodes+cfg.Coordinators),
 		stdout: &prefixWriter{mu: mu, out: stdout},
 		stderr: &prefixWriter{mu: mu, out: stderr, width: len(coordinatorName(cfg.Coordinators - 1))},
 	}, nil
@@ -289,14 +296,6 @@ func (d *Cluster) agents() []*child { return d.children[len(d.coordinators):] }
 
 func nodeName(i int) string { return fmt.Sprintf("node-%d", i+1) }
 
-// address returns the IP address of the named server.
-func (d *Cluster) address(name string) string {
-	if d.hosts != nil {
-		return d.hosts.Address(name)
-	}
-	return "127.0.0.1"
-}
-
 func (d *Cluster) dir(name string) string { return filepath.Join(d.cfg.Dir, name) }
 
 func (d *Cluster) clientConfig() string { return filepath.Join(d.cfg.Dir, "client.yaml") }
@@ -314,7 +313,7 @@ func exists(path string) bool {
 }
 
 func (d *Cluster) startAgent(name, join, token string) error {
-	address := d.address(name)
+	address := d.hosts.Address(name)
 	anyPort := net.JoinHostPort(address, "0")
 	args := []string{
 		"agent", "--data-dir", d.dir(name), "--node", name, "--join", join, "--advertise", address,
@@ -344,7 +343,7 @@ func (d *Cluster) start(name string, env []string, args ...string) (*child, erro
 	cmd.Stdout, cmd.Stderr = log, log
 	// Limit the wait for output after an agent exits, because its child processes may keep its stderr open.
 	cmd.WaitDelay = 200 * time.Millisecond
-	if err := d.launch(name, cmd); err != nil {
+	if err := d.hosts.Start(name, cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
 	p := &child{name: name, cmd: cmd, done: make(chan struct{})}
@@ -356,18 +355,6 @@ func (d *Cluster) start(name string, env []string, args ...string) (*child, erro
 		d.exited <- p
 	})
 	return p, nil
-}
-
-// launch starts cmd. If the cluster uses simulated hosts, cmd runs on the host of the named server. That host is booted if necessary.
-func (d *Cluster) launch(name string, cmd *exec.Cmd) error {
-	if d.hosts == nil {
-		return cmd.Start()
-	}
-	if err := d.hosts.Boot(name); err != nil {
-		return err
-	}
-	cmd.Env = append(cmd.Env, "NO_PROXY=*") // a simulated host cannot reach any proxy
-	return d.hosts.Start(name, cmd)
 }
 
 func (p *child) exitStatus() string {

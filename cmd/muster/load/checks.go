@@ -28,7 +28,7 @@ CPU time and memory come from /metrics. Ctrl-C prints the figures so far and exi
 With --config or --context, the nodes of a running cluster probe this machine at --listen. The test needs the admin
 role. Its checks are in the namespace loadtest, cause no alerts, and are deleted at the end, even after Ctrl-C.`
 
-func checksCommand(o *options) *cobra.Command {
+func checksCommand(o *Options) *cobra.Command {
 	var cfg checks.Config
 	cmd := &cobra.Command{
 		Use: "checks", Args: cobra.NoArgs, Short: "Measure the cost of checks, and how fast they report a failure", Long: checksHelp,
@@ -44,13 +44,13 @@ func checksCommand(o *options) *cobra.Command {
 	f.DurationVar(&cfg.Duration, "duration", 20*time.Second, "duration of the measurement, 1s to 24h")
 	f.IntVar(&cfg.Failures, "failures", 100, "number of targets that fail at the end")
 	f.StringVar(&cfg.Listen, "listen", "127.0.0.1:0", "IP:PORT of the targets; the nodes of a running cluster must reach it")
-	o.reportFlag(cmd)
+	o.ReportFlag(cmd)
 	o.clusterFlags(cmd)
-	o.outputFlag(cmd)
+	o.OutputFlag(cmd)
 	return cmd
 }
 
-func runChecks(cmd *cobra.Command, o *options, cfg *checks.Config) (err error) {
+func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 	if err := errors.Join(harness.CheckRange("agents", cfg.Agents, 1, dev.MaxNodes), harness.CheckRange("targets", cfg.Targets, 1, 100_000),
 		harness.CheckRange("per-check", cfg.PerCheck, 1, 1000), harness.CheckRange("failures", cfg.Failures, 0, 100_000),
 		harness.CheckRange("period", cfg.Period, time.Second, time.Hour),
@@ -74,8 +74,8 @@ func runChecks(cmd *cobra.Command, o *options, cfg *checks.Config) (err error) {
 		target, _ := harness.LoadContext(filepath.Join(cfg.Dir, "client.yaml")) // the cluster has used it
 		cfg.Cluster = &target
 	}
-	_, err = measure(cmd, o, cfg.Run, func(s checks.Sample) string {
-		return bar(s.Done, 1) + fmt.Sprintf("%s  %.0f attempts/s  coordinator cpu %.0f%%", s.Phase, s.Attempts, 100*s.Coordinator)
+	_, err = Measure(cmd, o, cfg.Run, func(s checks.Sample) string {
+		return Bar(s.Done, 1) + fmt.Sprintf("%s  %.0f attempts/s  coordinator cpu %.0f%%", s.Phase, s.Attempts, 100*s.Coordinator)
 	})
 	return err
 }
@@ -86,7 +86,7 @@ func runCluster(ctx context.Context, in io.Reader, out io.Writer) error {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // keep running after the parent exits
 	var cfg dev.Config
 	ctx, cancel, _, err := harness.ReadJob(ctx, in, &cfg)
-	m, invalid := dev.NewMachines(cfg, os.Stderr)
+	m, invalid := dev.NewTemporary(cfg, nil, os.Stderr)
 	if err := errors.Join(err, invalid, os.Mkdir(cfg.Dir, 0o700)); err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-func ingestCommand(o *options) *cobra.Command {
+func ingestCommand(o *Options) *cobra.Command {
 	cfg := fleet.Config{Agents: 100, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
 		Warmup: 5 * time.Second, Cores: -1, Runs: 1, Seed: 1}
 	cmd := &cobra.Command{
@@ -47,7 +47,7 @@ and the records of used tokens and deleted nodes remain.
 Do not use a production cluster. The simulated nodes do not gossip, so they count as lost when one second late.
 Killing the test can therefore freeze failover. The next run then explains how to remove the leftovers.`
 
-func fleetCommand(o *options) *cobra.Command {
+func fleetCommand(o *Options) *cobra.Command {
 	cfg := fleet.Config{Agents: 5000, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
 		Warmup: 10 * time.Second, Runs: 1, Seed: 1, Churn: true}
 	cmd := &cobra.Command{
@@ -73,7 +73,7 @@ A running coordinator is not killed, no connections are cut, and store writes do
 }
 
 // runFleet runs the ingest or the fleet test.
-func runFleet(cmd *cobra.Command, o *options, cfg fleet.Config) error {
+func runFleet(cmd *cobra.Command, o *Options, cfg fleet.Config) error {
 	if err := o.selectCoordinator(&cfg); err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func runFleet(cmd *cobra.Command, o *options, cfg fleet.Config) error {
 	if err != nil {
 		return cli.Usage(err)
 	}
-	result, err := measure(cmd, o, test.Run, func(p fleet.Progress) string { return ingestProgress(&cfg, p) })
+	result, err := Measure(cmd, o, test.Run, func(p fleet.Progress) string { return ingestProgress(&cfg, p) })
 	if cfg.Churn && result != nil && len(result.Failures) > 0 {
 		err = errors.Join(err, fmt.Errorf("loadtest fleet: %s", strings.Join(result.Failures, "; ")))
 	}
@@ -101,7 +101,7 @@ func ingestProgress(cfg *fleet.Config, p fleet.Progress) string {
 	}
 	text := ""
 	if s.WarmUp || s.Run > 0 { // the later phases of the fleet test have no known duration, and so no progress bar
-		text = bar(s.At, int((cfg.Warmup + time.Duration(cfg.Runs)*cfg.Duration).Seconds()))
+		text = Bar(s.At, int((cfg.Warmup + time.Duration(cfg.Runs)*cfg.Duration).Seconds()))
 	}
 	text += fmt.Sprintf("run %d/%d  %s  %.0f results/s offered", p.Run, p.Runs, s.Phase, s.Offered/s.Seconds)
 	if s.CPU >= 0 && s.RSS >= 0 {
@@ -111,7 +111,7 @@ func ingestProgress(cfg *fleet.Config, p fleet.Progress) string {
 }
 
 // ingestFlags declares the flags that the ingest and fleet tests share. The values in cfg are the defaults.
-func (o *options) ingestFlags(cmd *cobra.Command, cfg *fleet.Config) {
+func (o *Options) ingestFlags(cmd *cobra.Command, cfg *fleet.Config) {
 	maxAgents, maxProbes := cfg.Limits()
 	f := cmd.Flags()
 	f.IntVar(&cfg.Agents, "agents", cfg.Agents, fmt.Sprintf("number of agents, 1 to %d", maxAgents))
@@ -124,19 +124,19 @@ func (o *options) ingestFlags(cmd *cobra.Command, cfg *fleet.Config) {
 		"pin the coordinator to this many CPUs and the agents to the others; 0 disables pinning; negative means half of the CPUs")
 	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", harness.MaxRuns))
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
-	o.reportFlag(cmd)
+	o.ReportFlag(cmd)
 	o.clusterFlags(cmd)
-	o.outputFlag(cmd)
+	o.OutputFlag(cmd)
 }
 
 // clusterFlags declares the flags that select a running cluster.
-func (o *options) clusterFlags(cmd *cobra.Command) {
+func (o *Options) clusterFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.config.File, "config", "", "measure the running cluster of this client config instead of starting one")
 	cmd.Flags().StringVar(&o.config.Context, "context", "", "measure the running cluster of this context instead of starting one")
 }
 
 // selectCoordinator sets the command lines of the load test's child processes in cfg, and the running coordinator if there is one.
-func (o *options) selectCoordinator(cfg *fleet.Config) error {
+func (o *Options) selectCoordinator(cfg *fleet.Config) error {
 	program, err := os.Executable()
 	cfg.CoordinatorArgv, cfg.AgentsArgv = []string{program, "loadtest", "coordinator"}, []string{program, "loadtest", "agents"}
 	if err == nil {
@@ -147,10 +147,10 @@ func (o *options) selectCoordinator(cfg *fleet.Config) error {
 
 // running returns the cluster of --config or --context, or nil. Environment variables alone never select a cluster, which protects
 // real clusters from accidental load.
-func (o *options) running() (*clientconfig.Context, error) {
+func (o *Options) running() (*clientconfig.Context, error) {
 	if o.config == (cli.ConfigFlags{}) {
 		return nil, nil
 	}
-	target, err := o.config.Target(o.env)
+	target, err := o.config.Target(o.Env)
 	return &target, err
 }

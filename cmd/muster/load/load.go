@@ -1,5 +1,5 @@
 // Package load implements "muster loadtest": its flags, progress line and output. The packages in loadtest/ do the measuring.
-// Hidden subcommands are the child processes that the tests start.
+// Hidden subcommands are the child processes that the tests start. The benchmarks in test/bench share the exported helpers.
 package load
 
 import (
@@ -20,27 +20,25 @@ import (
 
 // Command returns "muster loadtest".
 func Command(env cli.Env) *cobra.Command {
-	o := &options{env: env}
-	c := cli.Parent("loadtest", "Measure muster's performance on this machine",
-		probesCommand(o), checksCommand(o), ingestCommand(o), fleetCommand(o), targetCommand(o), childCommand(o.env, "cluster", runCluster),
-		agentChildCommand(o.env, "engine", probes.RunEngine), agentChildCommand(o.env, "check-engine", probes.RunChecks),
-		childCommand(o.env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.env})
-		}), childCommand(o.env, "agents", fleet.RunAgents))
-	c.AddCommand(failoverCommand(o), machinesCommand(o), hostCommand(), writerCommand(o.env))
-	return c
+	o := &Options{Env: env}
+	return cli.Parent("loadtest", "Measure muster's performance on this machine",
+		probesCommand(o), checksCommand(o), ingestCommand(o), fleetCommand(o), targetCommand(o), ChildCommand(o.Env, "cluster", runCluster),
+		agentChildCommand(o.Env, "engine", probes.RunEngine), agentChildCommand(o.Env, "check-engine", probes.RunChecks),
+		ChildCommand(o.Env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
+			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.Env})
+		}), ChildCommand(o.Env, "agents", fleet.RunAgents))
 }
 
-// bar returns a progress bar that shows the fraction done/steps.
-func bar(done float64, steps int) string {
+// Bar returns a progress bar that shows the fraction done/steps.
+func Bar(done float64, steps int) string {
 	const width = 20
 	n := int(width * min(done/float64(steps), 1))
 	return "[" + strings.Repeat("#", n) + strings.Repeat("-", width-n) + "]  "
 }
 
-// childCommand returns a hidden command that runs as a child process of a load test. The command returns only the text of an error
+// ChildCommand returns a hidden command that runs as a child process of a load test. The command returns only the text of an error
 // and drops its type. Otherwise the CLI would add hints that are meant for users.
-func childCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
+func ChildCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
 	return &cobra.Command{
 		Use: name, Hidden: true, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -52,27 +50,28 @@ func childCommand(env cli.Env, name string, run func(ctx context.Context, in io.
 	}
 }
 
-// agentChildCommand is like childCommand, but tunes the process as an agent does.
+// agentChildCommand is like ChildCommand, but tunes the process as an agent does.
 func agentChildCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
-	return childCommand(env, name, func(ctx context.Context, in io.Reader, out io.Writer) error {
+	return ChildCommand(env, name, func(ctx context.Context, in io.Reader, out io.Writer) error {
 		tuning.ReduceGCPercent(env)
 		tuning.RaiseTimerSlack(env)
 		return run(ctx, in, out)
 	})
 }
 
-// options are the flags that the load tests share.
-type options struct {
-	env            cli.Env
+// Options are the flags that the load tests share.
+type Options struct {
+	Env            cli.Env
 	config         cli.ConfigFlags
-	output, report string
+	Output, report string
 }
 
-func (o *options) outputFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&o.output, "output", "o", "", "output format: table|json")
+// OutputFlag declares --output.
+func (o *Options) OutputFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVarP(&o.Output, "output", "o", "", "output format: table|json")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
-		if o.output != "" && o.output != "table" && o.output != "json" {
-			return cli.Usagef("-o %s: unknown format; want table or json", o.output)
+		if o.Output != "" && o.Output != "table" && o.Output != "json" {
+			return cli.Usagef("-o %s: unknown format; want table or json", o.Output)
 		}
 		return nil
 	}
@@ -86,6 +85,7 @@ func printTable(out io.Writer, rows [][]string) error {
 	return w.Flush()
 }
 
-func (o *options) reportFlag(cmd *cobra.Command) {
+// ReportFlag declares --report.
+func (o *Options) ReportFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.report, "report", "", "write an HTML report with plots to this file")
 }

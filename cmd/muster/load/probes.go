@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/loadtest/probes"
 )
 
-func probesCommand(o *options) *cobra.Command {
+func probesCommand(o *Options) *cobra.Command {
 	cfg := probes.Config{Kind: probes.KindHTTP, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: -1, Runs: 1,
 		SlowBy: 250 * time.Millisecond, Body: 3, Seed: 1}
 	var address string
@@ -57,9 +57,9 @@ failed (sums) and max (overall maximum). Ctrl-C prints the figures so far and ex
 	f.DurationVar(&cfg.SlowBy, "slow-by", cfg.SlowBy, "response delay of the --slow targets, 0 to 1m")
 	f.IntVar(&cfg.Body, "body", cfg.Body, fmt.Sprintf("size of HTTP response bodies in bytes, 0 to %d", probes.MaxBody))
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
-	o.reportFlag(cmd)
+	o.ReportFlag(cmd)
 	f.StringVar(&cfg.Profile, "profile", "", "write a CPU profile of the last run's engine to this file, for go tool pprof")
-	o.outputFlag(cmd)
+	o.OutputFlag(cmd)
 	return cmd
 }
 
@@ -74,7 +74,7 @@ func targetAddress(text string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), nil
 }
 
-func runProbes(cmd *cobra.Command, o *options, cfg probes.Config, address string) (err error) {
+func runProbes(cmd *cobra.Command, o *Options, cfg probes.Config, address string) (err error) {
 	if cfg.Address, err = targetAddress(address); err != nil {
 		return err
 	}
@@ -94,8 +94,8 @@ func runProbes(cmd *cobra.Command, o *options, cfg probes.Config, address string
 	if err := checkWritable(cfg.Profile); err != nil {
 		return fmt.Errorf("write the profile: %w", err)
 	}
-	_, err = measure(cmd, o, test.Run, func(p probes.Progress) string {
-		return bar(float64(p.Run-1)+p.Sample.At/(p.Warmup+cfg.Duration).Seconds(), p.Runs) + probesProgress(p)
+	_, err = Measure(cmd, o, test.Run, func(p probes.Progress) string {
+		return Bar(float64(p.Run-1)+p.Sample.At/(p.Warmup+cfg.Duration).Seconds(), p.Runs) + probesProgress(p)
 	})
 	return err
 }
@@ -111,7 +111,7 @@ func probesProgress(p probes.Progress) string {
 		p.Run, p.Runs, phase, s.At, float64(s.Attempts)/s.Seconds, 100*s.CPU/s.Seconds, s.LagP99, s.LatencyP99, s.Missed, s.Failed, s.RSS>>20)
 }
 
-func targetCommand(o *options) *cobra.Command {
+func targetCommand(o *Options) *cobra.Command {
 	kinds, port, delay, body, driven, caFile := probes.TargetKinds, 0, 250*time.Millisecond, 3, false, ""
 	cmd := &cobra.Command{
 		Use: "target", Args: cobra.NoArgs, Short: "Run servers for probes to check",
@@ -139,7 +139,7 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 				return cli.Usagef("--body %d: must be 0 to %d", body, probes.MaxBody)
 			}
 			if driven {
-				return probes.RunTargets(cmd.Context(), targets, o.env.Stdin, o.env.Stdout)
+				return probes.RunTargets(cmd.Context(), targets, o.Env.Stdin, o.Env.Stdout)
 			}
 			return probes.Serve(cmd.Context(), targets, func(all []*probes.Listening) error { return showPorts(o, all) })
 		},
@@ -151,19 +151,19 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 	f.DurationVar(&delay, "delay", delay, "response delay of kind slow, 0 to 1m")
 	f.StringVar(&caFile, "ca-file", "", "give kind https a certificate chain for \"localhost\", and write its root to this file")
 	f.BoolVar(&driven, "driven", false, "print the connection counts for each line on stdin, and exit at EOF")
-	o.outputFlag(cmd)
+	o.OutputFlag(cmd)
 	return cmd
 }
 
 // showPorts prints the ports on which the servers of "muster loadtest target" listen.
-func showPorts(o *options, all []*probes.Listening) error {
+func showPorts(o *Options, all []*probes.Listening) error {
 	ports, rows := map[string]int{}, [][]string{{"KIND", "ADDRESS"}}
 	for _, l := range all {
 		ports[l.Kind] = l.Port
 		rows = append(rows, []string{l.Kind, fmt.Sprintf("127.0.0.1:%d", l.Port)})
 	}
-	if o.output == "json" {
-		return json.NewEncoder(o.env.Stdout).Encode(ports)
+	if o.Output == "json" {
+		return json.NewEncoder(o.Env.Stdout).Encode(ports)
 	}
-	return printTable(o.env.Stdout, rows)
+	return printTable(o.Env.Stdout, rows)
 }

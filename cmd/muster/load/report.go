@@ -25,18 +25,18 @@ type result[R any] interface {
 	Report(io.Writer) error
 }
 
-// measure runs a load test and shows its progress. It then writes the --report file and prints the result. If the test fails or
-// is interrupted, measure may return a partial result together with the error.
-func measure[P, R any, PR result[R]](cmd *cobra.Command, o *options, run func(context.Context, func(P)) (PR, error),
+// Measure runs a load test and shows its progress. It then writes the --report file and prints the result. If the test fails or
+// is interrupted, Measure may return a partial result together with the error.
+func Measure[P, R any, PR result[R]](cmd *cobra.Command, o *Options, run func(context.Context, func(P)) (PR, error),
 	progress func(P) string) (PR, error) {
 	if err := checkWritable(o.report); err != nil {
 		return nil, fmt.Errorf("write the report: %w", err)
 	}
 	ctx := cmd.Context()
-	r, err := run(ctx, func(p P) { redraw(o.env.Stderr, progress(p)) })
-	redraw(o.env.Stderr, "")
+	r, err := run(ctx, func(p P) { redraw(o.Env.Stderr, progress(p)) })
+	redraw(o.Env.Stderr, "")
 	if err != nil {
-		err = cli.ReportIfInterrupted(ctx, o.env.Stderr, fmt.Errorf("loadtest %s: %w", cmd.Name(), err))
+		err = cli.ReportIfInterrupted(ctx, o.Env.Stderr, fmt.Errorf("%s %s: %w", cmd.Parent().Name(), cmd.Name(), err))
 	}
 	if r == nil {
 		return nil, err
@@ -51,10 +51,10 @@ func measure[P, R any, PR result[R]](cmd *cobra.Command, o *options, run func(co
 			err = errors.Join(err, fmt.Errorf("write the report: %w", reportErr))
 		}
 	}
-	if o.output != "json" {
-		return r, errors.Join(err, printTable(o.env.Stdout, r.Table()), ctx.Err())
+	if o.Output != "json" {
+		return r, errors.Join(err, printTable(o.Env.Stdout, r.Table()), ctx.Err())
 	}
-	enc := json.NewEncoder(o.env.Stdout)
+	enc := json.NewEncoder(o.Env.Stdout)
 	enc.SetIndent("", "  ")
 	return r, errors.Join(err, enc.Encode(r), ctx.Err())
 }

@@ -82,7 +82,7 @@ func needsHosts(kinds []string) bool { return slices.Contains(kinds, LossCut) }
 // RunCluster implements the child process that runs the cluster and injects faults. When the test is complete or the
 // input is closed, it stops the cluster and removes the cluster's directory.
 func RunCluster(
-	ctx context.Context, in io.Reader, out io.Writer, machines func(dir string, agents int, hosts bool, log io.Writer) (Machines, error),
+	ctx context.Context, in io.Reader, out io.Writer, machines func(cfg Config, dir string, hosts bool, log io.Writer) (Machines, error),
 	discard func(context.Context, string) error,
 ) (err error) {
 	pipe := make(chan os.Signal, 1)
@@ -97,7 +97,7 @@ func RunCluster(
 	defer cancel()
 	defer func() { err = errors.Join(err, discard(ctx, j.Dir)) }()
 	log := &harness.TailBuffer{}
-	m, err := machines(j.Dir, j.Agents, needsHosts(j.Kinds), log)
+	m, err := machines(j.Config, j.Dir, needsHosts(j.Kinds), log)
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-// Package failover implements "muster loadtest failover". It injects faults into a real local cluster, and measures how quickly
+// Package failover implements "make bench-failover". It injects faults into a real local cluster, and measures how quickly
 // pods move. A child process runs the cluster (RunCluster), and each pod writes a journal that shows when it ran (RunWriter).
 package failover
 
@@ -41,6 +41,8 @@ type Config struct {
 	Kinds []string
 	// Seed determines which nodes fail, and when.
 	Seed uint64
+	// Muster is the path of the binary that the servers run.
+	Muster string
 	// Argv is the command line of the child process that runs the cluster. That program must call RunCluster.
 	Argv []string
 	// WriterArgv is the command line of the test's pods. That program must call RunWriter.

@@ -189,3 +189,16 @@ func TestNearestRanks(t *testing.T) {
 		}
 	}
 }
+
+func TestRejectsInvalidConfig(t *testing.T) {
+	for want, cfg := range map[string]Config{
+		"agents 2: must be 3 to 100": {Agents: 2, Rounds: 1},
+		"pods 101: must be 1 to 100": {Agents: 3, Pods: 101, Rounds: 1},
+		"rounds 0: must be 1 to 100": {Agents: 3},
+		"at most once":               {Agents: 3, Rounds: 1, Kinds: []string{LossKill, LossKill}},
+	} {
+		if _, err := New(cfg); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+}

@@ -1,4 +1,4 @@
-package main
+package peers
 
 import (
 	"cmp"
@@ -96,7 +96,7 @@ type config struct {
 	// Muster, Kubelet and Blackbox are paths of executables. Blackbox may also be a name to look up in PATH. If blackbox_exporter
 	// is not found, the comparison runs without it.
 	Muster, Kubelet, Blackbox string
-	// ScrapeArgv is the command line of a program that calls runScraper.
+	// ScrapeArgv is the command line of a program that calls RunScraper.
 	ScrapeArgv []string
 }
 

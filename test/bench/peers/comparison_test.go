@@ -1,4 +1,4 @@
-package main
+package peers
 
 import (
 	"errors"
@@ -355,7 +355,7 @@ func TestBlackboxVersion(t *testing.T) {
 	}
 }
 
-// fakeExporter implements the parts of blackbox_exporter that runScraper uses. It really connects to the targets.
+// fakeExporter implements the parts of blackbox_exporter that RunScraper uses. It really connects to the targets.
 func fakeExporter(args []string) error {
 	if args[0] == "--version" {
 		_, err := fmt.Println("blackbox_exporter, version 0.0.1 (branch: b, revision: r)\n  go version:       go1.19")

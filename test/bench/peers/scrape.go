@@ -1,4 +1,4 @@
-package main
+package peers
 
 import (
 	"bytes"
@@ -55,14 +55,14 @@ type scrapeJob struct {
 	CPU      int
 }
 
-// runScraper implements a child process of the comparison. It starts blackbox_exporter and scrapes each probe once per period. The
+// RunScraper implements a child process of the comparison. It starts blackbox_exporter and scrapes each probe once per period. The
 // scrapes are spread evenly over the period. Unlike Prometheus, it disables compression, so the exporter has less work.
 //
-// The first input line is the configuration, and runScraper responds to each line with the exporter's PID and
+// The first input line is the configuration, and RunScraper responds to each line with the exporter's PID and
 // the counts of probe results. It returns when the input is closed.
 //
 // The calling goroutine must be locked to the main thread. If the calling thread exited, the kernel would kill the exporter.
-func runScraper(ctx context.Context, in io.Reader, out io.Writer) error {
+func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	var j scrapeJob
 	ctx, cancel, queries, err := harness.ReadJob(ctx, in, &j)
 	if err != nil {

@@ -1,4 +1,4 @@
-package main
+package peers
 
 import (
 	"context"
@@ -6,11 +6,16 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/musterhq/muster/loadtest/probes"
 )
+
+func init() {
+	runtime.LockOSThread() // RunScraper must run on the main thread
+}
 
 // TestMain runs the tests. The tests also start this binary in place of muster, this command and blackbox_exporter.
 func TestMain(m *testing.M) {
@@ -23,8 +28,8 @@ func TestMain(m *testing.M) {
 		err = probes.RunChecks(ctx, os.Stdin, os.Stdout)
 	case strings.HasPrefix(args, "loadtest target --kind "):
 		err = probes.RunTargets(ctx, []probes.Target{{Kind: os.Args[4], CAFile: os.Args[6]}}, os.Stdin, os.Stdout)
-	case args == scrape:
-		err = runScraper(ctx, os.Stdin, os.Stdout)
+	case args == Scrape:
+		err = RunScraper(ctx, os.Stdin, os.Stdout)
 	case args == "--version" || strings.HasPrefix(args, "--config.file"):
 		err = fakeExporter(os.Args[1:])
 	default:
@@ -59,7 +64,7 @@ func TestRejectsInvalidArgumentsBeforeMeasuring(t *testing.T) {
 		"rounds 0": "--rounds 0", "nowhere": "--muster /nowhere",
 		"want one line": "--write " + document, "no such file": "--write " + document + ".not", "unknown flag": "--fast",
 	} {
-		if err := run(t.Context(), strings.Fields(args), io.Discard, io.Discard); err == nil || !strings.Contains(err.Error(), want) {
+		if err := Run(t.Context(), strings.Fields(args), io.Discard, io.Discard); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want it to say %q", args, err, want)
 		}
 	}

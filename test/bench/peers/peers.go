@@ -1,6 +1,6 @@
-// Command peers compares muster's prober with the kubelet's prober and blackbox_exporter, and prints a table. Run it with "make
+// Package peers compares muster's prober with the kubelet's prober and blackbox_exporter, and prints a table. Run it with "make
 // bench-peers", which builds the required programs.
-package main
+package peers
 
 import (
 	"context"
@@ -8,17 +8,14 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/signal"
-	"runtime"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
 )
 
-// scrape is the subcommand that starts blackbox_exporter and sends it probe requests.
-const scrape = "scrape"
+// Scrape is the subcommand that must call RunScraper.
+const Scrape = "scrape"
 
 // Settings for --quick.
 const (
@@ -26,26 +23,8 @@ const (
 	quickDuration = 5 * time.Second
 )
 
-func init() {
-	runtime.LockOSThread() // runScraper must run on the main thread
-}
-
-func main() {
-	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer cancel()
-	var err error
-	if len(os.Args) == 2 && os.Args[1] == scrape {
-		err = runScraper(ctx, os.Stdin, os.Stdout)
-	} else {
-		err = run(ctx, os.Args[1:], os.Stdout, os.Stderr)
-	}
-	if err != nil && !errors.Is(err, pflag.ErrHelp) {
-		fmt.Fprintln(os.Stderr, "peers:", err)
-		os.Exit(1)
-	}
-}
-
-func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+// Run compares the probers as the flags in args say. It starts this program again with the argument Scrape.
+func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	cfg := config{
 		Rounds: 5, Duration: 8 * time.Second, Muster: "bin/muster", Kubelet: "bin/kubelet-prober", Blackbox: "prometheus-blackbox-exporter",
 	}
@@ -64,7 +43,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f.StringVar(&cfg.Muster, "muster", cfg.Muster, "path of the muster binary")
 	f.StringVar(&cfg.Kubelet, "kubelet", cfg.Kubelet, "path of the binary built from test/bench/peers/kubelet")
 	f.StringVar(&cfg.Blackbox, "blackbox", cfg.Blackbox, "path or name of blackbox_exporter; skipped if not found")
-	if err := f.Parse(args); err != nil {
+	switch err := f.Parse(args); {
+	case errors.Is(err, pflag.ErrHelp):
+		return nil
+	case err != nil:
 		return err
 	}
 	if f.NArg() > 0 {
@@ -93,7 +75,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	cfg.ScrapeArgv = []string{program, scrape}
+	cfg.ScrapeArgv = []string{program, Scrape}
 	peers, err := newComparison(cfg)
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-package load
+package main
 
 import (
 	"context"
@@ -6,17 +6,19 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/dev"
+	"github.com/musterhq/muster/cmd/muster/load"
 	"github.com/musterhq/muster/test/bench/failover"
 	"github.com/musterhq/muster/test/bench/simhost"
 )
 
-func failoverCommand(o *options) *cobra.Command {
+func failoverCommand(o *load.Options) *cobra.Command {
 	cfg := failover.Config{Agents: failover.MinAgents, Rounds: 5, Seed: 1}
 	cmd := &cobra.Command{
 		Use: "failover", Args: cobra.NoArgs, Short: "Measure how fast pods move off lost nodes",
@@ -33,7 +35,7 @@ Ready (ready), and until the new instance writes (started). The pods have no rea
 doubled counts old instances that wrote after their replacement (they write every 20ms); if any did, the test fails.
 busy is the CPU utilization; near 100%, the figures show the limits of this machine.
 Ctrl-C prints the completed rounds and exits with status 1. The cluster is removed even if the test is killed.`,
-		Example: "  muster loadtest failover\n  muster loadtest failover --agents 10 --rounds 5 --kinds kill,cut --report report.html",
+		Example: "  bin/bench failover\n  bin/bench failover --agents 10 --rounds 5 --kinds kill,cut --report report.html",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return runFailover(cmd, o, cfg)
 		},
@@ -47,54 +49,58 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds,
 		"kinds of loss: "+strings.Join(failover.LossKinds, ", ")+" (default: all; cut only as root)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")
-	o.reportFlag(cmd)
-	o.outputFlag(cmd)
+	f.StringVar(&cfg.Muster, "muster", "bin/muster", "path of the muster binary")
+	o.ReportFlag(cmd)
+	o.OutputFlag(cmd)
 	return cmd
 }
 
-func runFailover(cmd *cobra.Command, o *options, cfg failover.Config) error {
+func runFailover(cmd *cobra.Command, o *load.Options, cfg failover.Config) error {
 	program, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	cfg.Argv, cfg.WriterArgv = []string{program, "loadtest", "machines"}, []string{program, "loadtest", "writer"}
+	if cfg.Muster, err = filepath.Abs(cfg.Muster); err != nil {
+		return err
+	}
+	cfg.Argv, cfg.WriterArgv = []string{program, "machines"}, []string{program, "writer"}
 	cfg.Discard = dev.Discard
 	test, err := failover.New(cfg)
 	if err != nil {
 		return cli.Usage(err)
 	}
-	result, err := measure(cmd, o, test.Run, func(p failover.Progress) string {
+	result, err := load.Measure(cmd, o, test.Run, func(p failover.Progress) string {
 		if p.Round == 0 {
 			return p.Activity
 		}
-		return bar(float64(p.Round-1), p.Rounds) + fmt.Sprintf("round %d/%d  %s", p.Round, p.Rounds, p.Activity)
+		return load.Bar(float64(p.Round-1), p.Rounds) + fmt.Sprintf("round %d/%d  %s", p.Round, p.Rounds, p.Activity)
 	})
 	if result == nil {
 		return err
 	}
-	if o.output != "json" {
-		_, writeErr := io.WriteString(o.env.Stdout, result.Notes())
+	if o.Output != "json" {
+		_, writeErr := io.WriteString(o.Env.Stdout, result.Notes())
 		err = errors.Join(err, writeErr)
 	}
 	if result.Doubled > 0 {
-		err = errors.Join(err, fmt.Errorf("loadtest failover: %d single-instance pods had two writers at a time", result.Doubled))
+		err = errors.Join(err, fmt.Errorf("bench failover: %d single-instance pods had two writers at a time", result.Doubled))
 	}
 	return err
 }
 
 // machinesCommand returns the hidden command that runs the cluster of the failover test.
-func machinesCommand(o *options) *cobra.Command {
-	return childCommand(o.env, "machines", func(ctx context.Context, in io.Reader, out io.Writer) error {
+func machinesCommand(o *load.Options) *cobra.Command {
+	return load.ChildCommand(o.Env, "machines", func(ctx context.Context, in io.Reader, out io.Writer) error {
 		program, err := os.Executable()
 		if err != nil {
 			return err
 		}
-		return failover.RunCluster(ctx, in, out, func(dir string, agents int, hosts bool, log io.Writer) (failover.Machines, error) {
-			cfg := dev.Config{Program: program, Dir: dir, Nodes: agents}
+		return failover.RunCluster(ctx, in, out, func(cfg failover.Config, dir string, hosts bool, log io.Writer) (failover.Machines, error) {
+			var initArgv []string
 			if hosts {
-				cfg.Host = []string{program, "loadtest", "host"}
+				initArgv = []string{program, "host"}
 			}
-			return dev.NewMachines(cfg, log)
+			return newMachines(dev.Config{Program: cfg.Muster, Dir: dir, Nodes: cfg.Agents}, initArgv, log)
 		}, dev.Discard)
 	})
 }
