@@ -264,9 +264,9 @@ func (f *fleet) run(ctx context.Context) error {
 // runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
 func (f *fleet) runPhases(ctx context.Context) error {
 	release, measure := func() {}, f.measure
-	// In the fleet test, pause garbage collection, because it can delay lease renewals. Late renewals cause store writes, and that test
-	// expects no writes in the steady state.
-	if f.job.Churn {
+	// Pause garbage collection, because it can delay lease renewals. Late renewals cause store writes, and the steady state must
+	// have none.
+	if !f.job.IngestOnly {
 		release, measure = pauseGC(), f.measureSteady
 	}
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
@@ -282,7 +282,7 @@ func (f *fleet) runPhases(ctx context.Context) error {
 		}
 	}
 	release()
-	if f.job.Churn {
+	if !f.job.IngestOnly {
 		if err := f.churn(ctx); err != nil {
 			return err
 		}

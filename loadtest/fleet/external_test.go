@@ -160,7 +160,7 @@ func tableText(rows [][]string) string {
 }
 
 func TestUnknownUsageIsNullAndExplained(t *testing.T) {
-	r := (&Test{}).result(&outcome{
+	r := (&Test{cfg: Config{IngestOnly: true}}).result(&outcome{
 		external: &ExternalCoordinator{Server: "10.0.0.1:7400", Version: "0.1.0", Unmeasured: "read the coordinator's metrics: refused"},
 		runs:     []measurement{{Seconds: 20, Offered: 180_000, Ingested: 179_000, CPU: -1, CPUSeconds: 20, RSS: -1, Anon: -1}},
 	})

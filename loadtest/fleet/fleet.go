@@ -1,5 +1,5 @@
-// Package fleet implements "muster loadtest ingest" and "muster loadtest fleet". It measures what the probe results of simulated
-// agents cost a coordinator. The fleet test is the ingest test with more phases; see Config.Churn.
+// Package fleet implements "muster loadtest fleet". It measures what the probe results of simulated agents cost a coordinator, and
+// how the coordinator handles churn and a restart.
 //
 // The coordinator (RunCoordinator) and the agents (RunAgents) are separate child processes. The agents' process also drives the
 // phases and takes the measurements.
@@ -23,6 +23,8 @@ import (
 )
 
 const (
+	// MaxAgents and MaxProbes limit the size of the fleet, which runs in one process.
+	MaxAgents, MaxProbes = 10_000, 1_000_000
 	// MaxAgentPods limits the number of pods per agent.
 	MaxAgentPods    = 1000
 	maxProbesPerPod = 3
@@ -33,14 +35,14 @@ const (
 
 // Config configures a Test.
 type Config struct {
-	// Churn selects the fleet test, which has two more phases. The first replaces pods, cuts connections, rolls out a Deployment
-	// and loses nodes. The second kills and restarts the coordinator, unless it is external.
-	Churn bool
-	// Agents is the number of agents, from 1 to the value that Limits returns.
+	// IngestOnly leaves out the last two phases. The first replaces pods, cuts connections, rolls out a Deployment and loses nodes.
+	// The second kills and restarts the coordinator, unless it is external.
+	IngestOnly bool
+	// Agents is the number of agents, from 1 to MaxAgents.
 	Agents int
 	// Pods is the number of pods per agent, from 1 to MaxAgentPods.
 	Pods int
-	// Probes is the number of probes per pod, from 1 to 3. Limits returns the highest total. Each agent can send at most 15,000
+	// Probes is the number of probes per pod, from 1 to 3. MaxProbes limits the total. Each agent can send at most 15,000
 	// results per second.
 	Probes int
 	// Period is the probe period, from 100 ms to harness.MaxPeriod.
@@ -72,16 +74,8 @@ type Config struct {
 	TempDir string
 }
 
-// Limits returns the highest number of agents, and the highest total number of probes. They depend only on c.Churn.
-func (c *Config) Limits() (agents, probes int) {
-	if c.Churn {
-		return 10_000, 1_000_000
-	}
-	return 1000, 100_000
-}
-
 // restarts reports whether the test kills and restarts the coordinator.
-func (c *Config) restarts() bool { return c.Churn && c.External == nil }
+func (c *Config) restarts() bool { return !c.IngestOnly && c.External == nil }
 
 // Progress is a progress report of a running test. It contains either a description of the current step or a sample of
 // measurements.
@@ -101,9 +95,8 @@ type Test struct {
 // New validates cfg and returns the test.
 func New(cfg Config) (*Test, error) {
 	cfg.LeaseTTL, cfg.Coordinators = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL), cmp.Or(cfg.Coordinators, 1)
-	maxAgents, maxProbes := cfg.Limits()
 	err := errors.Join(
-		harness.CheckRange("agents", cfg.Agents, 1, maxAgents), harness.CheckRange("pods", cfg.Pods, 1, MaxAgentPods),
+		harness.CheckRange("agents", cfg.Agents, 1, MaxAgents), harness.CheckRange("pods", cfg.Pods, 1, MaxAgentPods),
 		harness.CheckRange("probes", cfg.Probes, 1, maxProbesPerPod), harness.CheckRange("runs", cfg.Runs, 1, harness.MaxRuns),
 		harness.CheckRange("period", cfg.Period, harness.MinPeriod, harness.MaxPeriod),
 		harness.CheckRange("duration", cfg.Duration, time.Second, harness.MaxDuration),
@@ -113,8 +106,8 @@ func New(cfg Config) (*Test, error) {
 		return nil, err
 	case !slices.Contains([]int{1, 3, 5}, cfg.Coordinators):
 		return nil, fmt.Errorf("coordinators: %d, must be 1, 3 or 5", cfg.Coordinators)
-	case cfg.Agents*cfg.Pods*cfg.Probes > maxProbes:
-		return nil, fmt.Errorf("%d agents × %d pods × %d probes: must be at most %d probes", cfg.Agents, cfg.Pods, cfg.Probes, maxProbes)
+	case cfg.Agents*cfg.Pods*cfg.Probes > MaxProbes:
+		return nil, fmt.Errorf("%d agents × %d pods × %d probes: must be at most %d probes", cfg.Agents, cfg.Pods, cfg.Probes, MaxProbes)
 	case float64(cfg.Pods*cfg.Probes) > maxAgentResults*cfg.Period.Seconds():
 		return nil, fmt.Errorf("%d pods × %d probes every %v: an agent can send at most %d results per second",
 			cfg.Pods, cfg.Probes, cfg.Period, maxAgentResults)
@@ -141,7 +134,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 	return t.result(o), err
 }
 
-// outcome collects the raw measurements of an ingest or fleet test.
+// outcome collects the raw measurements of a test.
 type outcome struct {
 	machine     harness.Machine
 	external    *ExternalCoordinator
@@ -158,7 +151,7 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 	cfg, j := &t.cfg, job{Config: t.cfg}
 	o = &outcome{machine: harness.ThisMachine()}
 	done := func() bool {
-		return len(o.runs) >= cfg.Runs && (!cfg.Churn || o.churned != nil) && (!cfg.restarts() || o.restarted != nil)
+		return len(o.runs) >= cfg.Runs && (cfg.IngestOnly || o.churned != nil) && (!cfg.restarts() || o.restarted != nil)
 	}
 	defer func() { o.machine.LoadAfter, o.interrupted = harness.LoadAverage(), !done() }()
 	c := &coordinators{test: t, running: map[string]*harness.Child{}}
@@ -252,7 +245,7 @@ func (o *outcome) phase(cfg *Config, warmUp bool) string {
 		return "warming up"
 	case len(o.runs) < cfg.Runs:
 		return measuring
-	case cfg.Churn && o.churned == nil:
+	case !cfg.IngestOnly && o.churned == nil:
 		return "churn"
 	}
 	return "restart"

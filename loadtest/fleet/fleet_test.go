@@ -47,7 +47,7 @@ func ingestConfig() Config {
 	}
 	return Config{
 		Agents: 3, Pods: 4, Probes: 3, Period: 100 * time.Millisecond, Warmup: time.Second, Duration: 2 * time.Second, Runs: 1, Seed: 1,
-		CoordinatorArgv: []string{self, "coordinator"}, AgentsArgv: []string{self, "agents"},
+		IngestOnly: true, CoordinatorArgv: []string{self, "coordinator"}, AgentsArgv: []string{self, "agents"},
 	}
 }
 
@@ -122,7 +122,7 @@ func TestRejectsInvalidConfig(t *testing.T) {
 		"pods 1001":    func(c *Config) { c.Pods = 1001 },
 		"probes 4":     func(c *Config) { c.Probes = 4 },
 		"15000 resul":  func(c *Config) { c.Agents, c.Pods, c.Probes = 1, 501, 3 },
-		"100000 prob":  func(c *Config) { c.Agents, c.Pods = 1000, 100 },
+		"1000000 prob": func(c *Config) { c.Agents, c.Pods = 10_000, 100 },
 		"period 99ms":  func(c *Config) { c.Period = 99 * time.Millisecond },
 		"duration 1ms": func(c *Config) { c.Duration = time.Millisecond },
 		"warm-up -1s":  func(c *Config) { c.Warmup = -time.Second },

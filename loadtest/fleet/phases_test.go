@@ -69,13 +69,13 @@ func TestChurnSizes(t *testing.T) {
 		cfg                   Config
 		rolling, losing, room int
 	}{
-		"the largest":   {Config{Agents: 10_000, Pods: 30, Churn: true}, maxDeployed, 100, 33},
-		"the smallest":  {Config{Agents: 1, Pods: 1, Churn: true}, 1, 0, 1},
-		"a few":         {Config{Agents: 20, Pods: 3, Churn: true}, 6, 1, 4},
-		"two":           {Config{Agents: 2, Pods: 30, Churn: true}, 6, 1, 60},
-		"ten":           {Config{Agents: 10, Pods: 30, Churn: true}, 30, 1, 34},
-		"without churn": {Config{Agents: 20, Pods: 3}, 0, 0, 3},
-		"external":      {Config{Agents: 20, Pods: 3, Churn: true, External: given}, 0, 0, 3},
+		"the largest":   {Config{Agents: 10_000, Pods: 30}, maxDeployed, 100, 33},
+		"the smallest":  {Config{Agents: 1, Pods: 1}, 1, 0, 1},
+		"a few":         {Config{Agents: 20, Pods: 3}, 6, 1, 4},
+		"two":           {Config{Agents: 2, Pods: 30}, 6, 1, 60},
+		"ten":           {Config{Agents: 10, Pods: 30}, 30, 1, 34},
+		"without churn": {Config{Agents: 20, Pods: 3, IngestOnly: true}, 0, 0, 3},
+		"external":      {Config{Agents: 20, Pods: 3, External: given}, 0, 0, 3},
 	} {
 		f := &fleet{job: &job{Config: c.cfg}}
 		if f.rolloutPods() != c.rolling || f.nodesToLose() != c.losing || f.podCapacity() != c.room {
@@ -174,7 +174,7 @@ func TestSimulatedPodStopsWhenDeletedOrStopped(t *testing.T) {
 // measureFleet runs a fleet test and fails t on error.
 func measureFleet(t *testing.T, cfg Config) *Result {
 	t.Helper()
-	cfg.Churn = true
+	cfg.IngestOnly = false
 	r, err := start(t.Context(), cfg, func(Progress) {})
 	if err != nil {
 		t.Fatal(err)
@@ -218,7 +218,7 @@ func TestRestartViolationsAreListedAsFailures(t *testing.T) {
 	seen.polled = pollResult{CorrectAfter: 1500 * time.Millisecond, Wrong: 2}
 	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_SUCCESS, 2*time.Second)
 	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_FAILURE, 3*time.Second)
-	test := &Test{cfg: Config{Churn: true, Period: time.Second, LeaseTTL: 10 * time.Second}}
+	test := &Test{cfg: Config{Period: time.Second, LeaseTTL: 10 * time.Second}}
 	r := test.result(&outcome{
 		runs: []measurement{{Seconds: 1, CPUSeconds: 1}}, restarted: seen.finish(&RestartResult{LastAck: 11_000, LateAcks: 5}),
 	})

@@ -8,10 +8,10 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// Result is the result of a Test. Each measured value is the median of all runs. The JSON form of the ingest test always has
-// the same keys, and so has that of the fleet test.
+// Result is the result of a Test. Each measured value is the median of all runs. The keys of the JSON form depend only on
+// Config.IngestOnly.
 type Result struct {
-	// Test is "ingest" or "fleet".
+	// Test is "fleet".
 	Test    string          `json:"test"`
 	Version string          `json:"version"`
 	Machine harness.Machine `json:"machine"`
@@ -52,7 +52,7 @@ type Result struct {
 	// Spread contains the minimum and maximum of the main measurements across all runs. The key is the measurement's JSON name.
 	// The value is nil if the measurement is unknown.
 	Spread map[string]*harness.Spread `json:"spread"`
-	// Resilience is nil in the ingest test, whose JSON form omits these keys.
+	// Resilience is nil with Config.IngestOnly. The JSON form then omits these keys.
 	*Resilience
 
 	// Series contains one sample per second, for the HTML report.
@@ -93,7 +93,7 @@ func latencyOf(runs []measurement) *WatcherLatency {
 	}
 }
 
-// Resilience is the part of a Result that only the fleet test has. The steady state can be measured several times, and its figures
+// Resilience is the part of a Result that Config.IngestOnly omits. The steady state can be measured several times, and its figures
 // are medians. The churn phase and the coordinator restart are measured only once.
 type Resilience struct {
 	// Writes is the number of store transactions per second in the steady state. It should be 0, unless other clients use the
@@ -205,7 +205,7 @@ func knownMedian[T int64 | float64](runs []measurement, of func(*measurement) *T
 func (t *Test) result(o *outcome) *Result {
 	cfg, runs := &t.cfg, o.runs
 	r := &Result{
-		Test: "ingest", Version: version.Version, Machine: o.machine, ResultsPerSecond: harness.Median(runs, (*measurement).rate),
+		Test: "fleet", Version: version.Version, Machine: o.machine, ResultsPerSecond: harness.Median(runs, (*measurement).rate),
 		Offered:         harness.Median(runs, (*measurement).offered),
 		ChangeToWatcher: latencyOf(runs), External: o.external, Cores: cfg.Cores, CoordinatorCPUs: t.coordinatorCPUs,
 		Agents: cfg.Agents, Pods: cfg.Pods, Probes: cfg.Probes, Period: cfg.Period.Seconds(),
@@ -224,7 +224,7 @@ func (t *Test) result(o *outcome) *Result {
 		at := &runs[i]
 		r.Runs = append(r.Runs, RunFigures{at.rate(), at.offered(), at.cpu(), at.rss(), at.Seconds})
 	}
-	if cfg.Churn {
+	if !cfg.IngestOnly {
 		t.addResilience(r, o)
 	}
 	return r
@@ -234,10 +234,11 @@ func msOf(d time.Duration) float64 { return float64(d) / float64(time.Millisecon
 
 func (r *measurement) writes() float64 { return float64(r.Writes) / r.Seconds }
 
-// addResilience turns the result of an ingest test into that of a fleet test.
+// addResilience adds the figures and the violations of all phases.
 func (t *Test) addResilience(r *Result, o *outcome) {
 	r.Resilience = &Resilience{Churn: o.churned, Restart: o.restarted, Failures: []string{}}
-	r.Test, r.CPUCores, r.Writes = "fleet", r.Busy, harness.Median(o.runs, (*measurement).writes)
+	r.CPUCores = r.Busy
+	r.Writes = harness.Median(o.runs, (*measurement).writes)
 	r.Spread["etcd_writes_per_second"] = new(harness.SpreadOf(o.runs, (*measurement).writes))
 	fail := func(n int, what string) {
 		if n > 0 {

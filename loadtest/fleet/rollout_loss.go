@@ -61,7 +61,7 @@ func serveFakeGuard() (net.Listener, error) {
 
 // rolloutPods returns the number of replicas of the Deployment that the test rolls out, or 0 if there is no rollout.
 func (f *fleet) rolloutPods() int {
-	if !f.job.Churn || f.job.External != nil {
+	if f.job.IngestOnly || f.job.External != nil {
 		return 0
 	}
 	return min(maxDeployed, max(1, f.job.Agents*f.job.Pods/deployedDivisor))
@@ -69,7 +69,7 @@ func (f *fleet) rolloutPods() int {
 
 // nodesToLose returns the number of agents that loseNodes disconnects. They are at the end of f.agents.
 func (f *fleet) nodesToLose() int {
-	if !f.job.Churn || f.job.External != nil || f.job.Agents < 2 {
+	if f.job.IngestOnly || f.job.External != nil || f.job.Agents < 2 {
 		return 0
 	}
 	return max(1, f.job.Agents/lostDivisor)

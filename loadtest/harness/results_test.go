@@ -104,7 +104,7 @@ func aSeries(phases ...string) (series []fleet.Sample) {
 // anIngestResult returns a result of an ingest test with two runs.
 func anIngestResult() *fleet.Result {
 	return &fleet.Result{
-		Test: "ingest", Machine: aMachine(), Agents: 100, Pods: 30, Probes: 3, Period: 1, WarmUp: 10, Duration: 10,
+		Test: "fleet", Machine: aMachine(), Agents: 100, Pods: 30, Probes: 3, Period: 1, WarmUp: 10, Duration: 10,
 		ResultsPerSecond: 8450, Offered: 9000, Saturated: true, Runs: []fleet.RunFigures{{ResultsPerSecond: 8950}, {ResultsPerSecond: 7950}},
 		CPU: new(35.6), Busy: new(0.3), RSS: new(int64(751 << 20)), Anon: new(int64(700 << 20)),
 		ChangeToWatcher: &fleet.WatcherLatency{P50: 0.9, P99: 51, Changes: 400},
@@ -124,7 +124,7 @@ func anExternalIngestResult() *fleet.Result {
 // aFleetResult returns a result that includes all phases.
 func aFleetResult() *fleet.Result {
 	r := anIngestResult()
-	r.Test, r.Series = "fleet", aSeries("warming up", "measuring", "measuring", "churn", "churn", "restart", "restart", "restart")
+	r.Series = aSeries("warming up", "measuring", "measuring", "churn", "churn", "restart", "restart", "restart")
 	r.Resilience = &fleet.Resilience{
 		Churn: &fleet.ChurnResult{Replaced: 600, Cuts: 20, Settled: 300, CPUCores: r.Busy, ChangeToWatcher: r.ChangeToWatcher},
 		Restart: &fleet.RestartResult{

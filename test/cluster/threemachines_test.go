@@ -311,7 +311,7 @@ func (m *machines) startSimulatedAgents() {
 	m.simulate(m.cfg.simulated, 1, time.Second, guard)
 }
 
-// simulate runs the agents of "muster loadtest ingest" in a warm-up that outlasts the test. No other node may exist yet, because it
+// simulate runs the agents of "muster loadtest fleet" in a warm-up that outlasts the test. No other node may exist yet, because it
 // would get their pods.
 func (m *machines) simulate(agents, podsEach int, period time.Duration, guard string) {
 	m.t.Helper()
@@ -330,7 +330,7 @@ func (m *machines) simulate(agents, podsEach int, period time.Duration, guard st
 		close(p.done)
 	}()
 	m.noError(json.NewEncoder(job).Encode(map[string]any{
-		"Agents": agents, "Pods": podsEach, "Probes": 1, "Period": period, "Warmup": day, "Guard": guard,
+		"Agents": agents, "Pods": podsEach, "Probes": 1, "Period": period, "Warmup": day, "IngestOnly": true, "Guard": guard,
 		"ClientConfig": filepath.Join(m.dataDir(m.clientAt), "client.yaml"), "CoordinatorPID": 1, // any process will do for the samples
 	}))
 	m.Eventually(5*time.Minute, "the simulated agents have their pods", func() bool {

@@ -16,43 +16,8 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-func ingestCommand(o *Options) *cobra.Command {
-	cfg := fleet.Config{Agents: 100, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
-		Warmup: 5 * time.Second, Cores: -1, Runs: 1, Seed: 1}
-	cmd := &cobra.Command{
-		Use: "ingest", Args: cobra.NoArgs, Short: "Measure how many probe results a coordinator can process",
-		Long: `Measure the cost of probe results for a coordinator. The test starts a coordinator in a temporary directory, and
-simulated agents in another process. They have real certificates, sessions and leases, but fake pods and results.
-
-results_per_second is the coordinator's own count. Results arrive once per second, so short runs are imprecise.
-cpu_us_per_result is the coordinator's total CPU time per result, including the store and lease renewals.
-change_to_watcher_ms is the time from an agent's report of a changed verdict (ten per second) to a watching client.
-With several runs, figures are medians. Ctrl-C prints the completed runs and exits with status 1.` + runningHelp,
-		Example: `  muster loadtest ingest --agents 50 --pods 100 --period 100ms --cores 1 --report report.html
-  muster loadtest ingest --agents 10 --context staging`,
-		RunE: func(cmd *cobra.Command, _ []string) error { return runFleet(cmd, o, cfg) },
-	}
-	o.ingestFlags(cmd, &cfg)
-	return cmd
-}
-
-// runningHelp explains --config and --context in the help of "loadtest ingest" and "loadtest fleet".
-const runningHelp = `
-
-With --config or --context, the test measures a running coordinator and needs the admin role. CPU time and memory
-come from /metrics and are null if it cannot be read. The test creates tainted nodes loadtest-N and pods in the
-namespace loadtest; these names must be unused. It deletes them at the end, even after Ctrl-C. Events (for an hour)
-and the records of used tokens and deleted nodes remain.
-
-Do not use a production cluster. The simulated nodes do not gossip, so they count as lost when one second late.
-Killing the test can therefore freeze failover. The next run then explains how to remove the leftovers.`
-
-func fleetCommand(o *Options) *cobra.Command {
-	cfg := fleet.Config{Agents: 5000, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
-		Warmup: 10 * time.Second, Runs: 1, Seed: 1, Churn: true}
-	cmd := &cobra.Command{
-		Use: "fleet", Args: cobra.NoArgs, Short: "Measure a coordinator with thousands of simulated agents",
-		Long: `Measure a coordinator with a large fleet. Setup and figures are those of "muster loadtest ingest". The phases are:
+const fleetHelp = `Measure a coordinator with a large fleet. The test starts a coordinator in a temporary directory, and simulated
+agents in another process. They have real certificates, sessions and leases, but fake pods and results. The phases are:
 
   1. Verdicts change for up to 10s. Then comes a steady state of --duration, which must not write to the store.
   2. Churn for --duration: each second, 0.1% of the pods are replaced and 0.1% of the agents lose their connection.
@@ -60,19 +25,54 @@ func fleetCommand(o *Options) *cobra.Command {
   4. The leader is killed, and restarted if it is the only coordinator. Every agent must renew before its fenced pods
      would stop. The API must show all correct probe verdicts within one period, and no verdict may flip.
 
-Violations are reported with exit status 1. Vary --lease-ttl to find the value that your fleet needs.` + runningHelp + `
-A running coordinator is not killed, no connections are cut, and store writes do not count as violations.`,
+Violations are reported with exit status 1. Vary --lease-ttl to find the value that your fleet needs.
+With --ingest-only, there is one phase instead: results arrive and verdicts change for --duration.
+
+results_per_second is the coordinator's own count. Results arrive once per second, so short runs are imprecise.
+cpu_us_per_result is the coordinator's total CPU time per result, including the store and lease renewals.
+change_to_watcher_ms is the time from an agent's report of a changed verdict (ten per second) to a watching client.
+With several runs, figures are medians. Ctrl-C prints the completed runs and exits with status 1.
+
+With --config or --context, the test measures a running coordinator and needs the admin role. CPU time and memory
+come from /metrics and are null if it cannot be read. The test creates tainted nodes loadtest-N and pods in the
+namespace loadtest; these names must be unused. It deletes them at the end, even after Ctrl-C. Events (for an hour)
+and the records of used tokens and deleted nodes remain.
+A running coordinator is not killed, no connections are cut, and store writes do not count as violations.
+
+Do not use a production cluster. The simulated nodes do not gossip, so they count as lost when one second late.
+Killing the test can therefore freeze failover. The next run then explains how to remove the leftovers.`
+
+func fleetCommand(o *Options) *cobra.Command {
+	cfg := fleet.Config{Agents: 5000, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
+		Warmup: 10 * time.Second, Runs: 1, Seed: 1}
+	cmd := &cobra.Command{
+		Use: "fleet", Args: cobra.NoArgs, Short: "Measure a coordinator with thousands of simulated agents",
+		Long: fleetHelp,
 		Example: `  muster loadtest fleet --agents 1000 --report fleet.html
+  muster loadtest fleet --ingest-only --agents 50 --pods 100 --period 100ms --cores 1
   muster loadtest fleet --agents 100 --context staging`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return runFleet(cmd, o, cfg) },
 	}
-	o.ingestFlags(cmd, &cfg)
-	cmd.Flags().DurationVar(&cfg.LeaseTTL, "lease-ttl", fence.DefaultTTL, "the coordinator's --lease-ttl, 3s to 10m")
-	cmd.Flags().IntVar(&cfg.Coordinators, "coordinators", 1, "number of coordinators: 1, 3 or 5")
+	f := cmd.Flags()
+	f.IntVar(&cfg.Agents, "agents", cfg.Agents, fmt.Sprintf("number of agents, 1 to %d", fleet.MaxAgents))
+	f.IntVar(&cfg.Pods, "pods", cfg.Pods, fmt.Sprintf("pods per agent, 1 to %d", fleet.MaxAgentPods))
+	f.IntVar(&cfg.Probes, "probes", cfg.Probes, fmt.Sprintf("probes per pod, 1 to 3; at most %d in total", fleet.MaxProbes))
+	f.DurationVar(&cfg.Period, "period", cfg.Period, "period of each probe, 100ms to 1h")
+	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "duration of each run, 1s to 24h")
+	f.DurationVar(&cfg.Warmup, "warmup", cfg.Warmup, "warm-up time, 0 to 24h")
+	f.IntVar(&cfg.Cores, "cores", cfg.Cores,
+		"pin the coordinator to this many CPUs and the agents to the others; 0 disables pinning; negative means half of the CPUs")
+	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", harness.MaxRuns))
+	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
+	f.DurationVar(&cfg.LeaseTTL, "lease-ttl", fence.DefaultTTL, "the coordinator's --lease-ttl, 3s to 10m")
+	f.IntVar(&cfg.Coordinators, "coordinators", 1, "number of coordinators: 1, 3 or 5")
+	f.BoolVar(&cfg.IngestOnly, "ingest-only", false, "measure only the cost of probe results, without churn, rollout, node loss and restart")
+	o.ReportFlag(cmd)
+	o.clusterFlags(cmd)
+	o.OutputFlag(cmd)
 	return cmd
 }
 
-// runFleet runs the ingest or the fleet test.
 func runFleet(cmd *cobra.Command, o *Options, cfg fleet.Config) error {
 	if err := o.selectCoordinator(&cfg); err != nil {
 		return err
@@ -86,15 +86,15 @@ func runFleet(cmd *cobra.Command, o *Options, cfg fleet.Config) error {
 	if err != nil {
 		return cli.Usage(err)
 	}
-	result, err := Measure(cmd, o, test.Run, func(p fleet.Progress) string { return ingestProgress(&cfg, p) })
-	if cfg.Churn && result != nil && len(result.Failures) > 0 {
+	result, err := Measure(cmd, o, test.Run, func(p fleet.Progress) string { return fleetProgress(&cfg, p) })
+	if !cfg.IngestOnly && result != nil && len(result.Failures) > 0 {
 		err = errors.Join(err, fmt.Errorf("loadtest fleet: %s", strings.Join(result.Failures, "; ")))
 	}
 	return err
 }
 
-// ingestProgress returns the progress line of the ingest and fleet tests.
-func ingestProgress(cfg *fleet.Config, p fleet.Progress) string {
+// fleetProgress returns the progress line of the fleet test.
+func fleetProgress(cfg *fleet.Config, p fleet.Progress) string {
 	s := p.Sample
 	if s == nil {
 		return p.Activity
@@ -108,25 +108,6 @@ func ingestProgress(cfg *fleet.Config, p fleet.Progress) string {
 		text += fmt.Sprintf("  coordinator cpu %.0f%%  %d MiB", 100*s.CPU/s.Seconds, s.RSS>>20)
 	}
 	return text
-}
-
-// ingestFlags declares the flags that the ingest and fleet tests share. The values in cfg are the defaults.
-func (o *Options) ingestFlags(cmd *cobra.Command, cfg *fleet.Config) {
-	maxAgents, maxProbes := cfg.Limits()
-	f := cmd.Flags()
-	f.IntVar(&cfg.Agents, "agents", cfg.Agents, fmt.Sprintf("number of agents, 1 to %d", maxAgents))
-	f.IntVar(&cfg.Pods, "pods", cfg.Pods, fmt.Sprintf("pods per agent, 1 to %d", fleet.MaxAgentPods))
-	f.IntVar(&cfg.Probes, "probes", cfg.Probes, fmt.Sprintf("probes per pod, 1 to 3; at most %d in total", maxProbes))
-	f.DurationVar(&cfg.Period, "period", cfg.Period, "period of each probe, 100ms to 1h")
-	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "duration of each run, 1s to 24h")
-	f.DurationVar(&cfg.Warmup, "warmup", cfg.Warmup, "warm-up time, 0 to 24h")
-	f.IntVar(&cfg.Cores, "cores", cfg.Cores,
-		"pin the coordinator to this many CPUs and the agents to the others; 0 disables pinning; negative means half of the CPUs")
-	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", harness.MaxRuns))
-	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
-	o.ReportFlag(cmd)
-	o.clusterFlags(cmd)
-	o.OutputFlag(cmd)
 }
 
 // clusterFlags declares the flags that select a running cluster.

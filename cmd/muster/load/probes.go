@@ -19,7 +19,7 @@ import (
 )
 
 func probesCommand(o *Options) *cobra.Command {
-	cfg := probes.Config{Kind: probes.KindHTTP, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: -1, Runs: 1,
+	cfg := probes.Config{Kind: probes.KindHTTP, Period: 10 * time.Second, Duration: 20 * time.Second, Runs: 1,
 		SlowBy: 250 * time.Millisecond, Body: 3, Seed: 1}
 	var address string
 	cmd := &cobra.Command{
@@ -38,6 +38,9 @@ failed (sums) and max (overall maximum). Ctrl-C prints the figures so far and ex
 		Example: "  muster loadtest probes --kind http --period 0 --cores 1\n" +
 			"  muster loadtest probes --kind http --targets 10000 --period 10s --cores 1 --runs 5 --report report.html",
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if !cmd.Flags().Changed("warmup") {
+				cfg.Warmup = -1 // selects the default
+			}
 			return runProbes(cmd, o, cfg, address)
 		},
 	}
@@ -48,7 +51,7 @@ failed (sums) and max (overall maximum). Ctrl-C prints the figures so far and ex
 		fmt.Sprintf("number of probes, 1 to %d (default: 1000, exec 100; in a closed loop 5000 per CPU, exec 1000)", probes.MaxTargets))
 	f.DurationVar(&cfg.Period, "period", cfg.Period, "period of each probe, 100ms to 1h; 0 runs a closed loop")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "duration of each run, 100ms to 24h")
-	f.DurationVar(&cfg.Warmup, "warmup", -1, "warm-up time, 0 to 24h; negative means one period plus 2s")
+	f.DurationVar(&cfg.Warmup, "warmup", 0, "warm-up time, 0 to 24h (default: one period plus 2s)")
 	f.IntVar(&cfg.Cores, "cores", 0, "pin the engine to this many CPUs and the targets to the others; 0 disables pinning")
 	f.StringVar(&address, "address", "", "probe an existing server at IP:PORT; in 127.0.0.0/8, each further probe uses the next address")
 	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", harness.MaxRuns))
@@ -151,6 +154,7 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 	f.DurationVar(&delay, "delay", delay, "response delay of kind slow, 0 to 1m")
 	f.StringVar(&caFile, "ca-file", "", "give kind https a certificate chain for \"localhost\", and write its root to this file")
 	f.BoolVar(&driven, "driven", false, "print the connection counts for each line on stdin, and exit at EOF")
+	f.Lookup("driven").Hidden = true // only the load tests pass it
 	o.OutputFlag(cmd)
 	return cmd
 }
