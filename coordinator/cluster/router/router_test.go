@@ -96,12 +96,12 @@ func authenticate(ctx context.Context, info *tap.Info) (context.Context, error) 
 	return peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{}, AuthInfo: credentials.TLSInfo{State: state}}), err
 }
 
-// forEach runs a test for each method, with two new coordinators that know no leader.
+// forEach runs a test for each method, with the new coordinators a, b and c. They know no leader.
 func forEach(t *testing.T, methods []method, test func(m method, a, b *coordinator)) {
 	for _, m := range methods {
 		synctest.Test(t, func(t *testing.T) {
 			all, log := map[string]*coordinator{}, slog.New(slog.DiscardHandler)
-			for _, name := range []string{"a", "b"} {
+			for _, name := range []string{"a", "b", "c"} {
 				c := &coordinator{t: t, name: name, all: all, listener: bufconn.Listen(1 << 16)}
 				all[name] = c
 				unary, streams := trust.Access(log, trust.NewUsers(func() *store.View { return &store.View{} }))
@@ -290,7 +290,8 @@ func TestAnUnsentCallWaitsFiveSecondsForAnotherLeader(t *testing.T) {
 
 func TestACallIsPassedOnOnlyOnce(t *testing.T) {
 	forEach(t, []method{write}, func(m method, a, b *coordinator) {
-		a.follow(b)
+		a.all["c"].lead(succeed)
+		a.follow(a.all["c"])
 		b.follow(a)
 		b.call(watch).after(0, reason.NotLeader) // its request is consumed, so only the caller can repeat it
 		call := b.call(m)
