@@ -38,7 +38,11 @@ type outbox struct {
 // Serve keeps a stream open on the connection of a node's session, until ctx ends.
 func (v *Voter) Serve(ctx context.Context, conn grpc.ClientConnInterface) {
 	var repeats telemetry.Repeats
-	for err := v.Vote(ctx, conn, nil, nil); wake.Sleep(ctx, time.Second); err = v.Vote(ctx, conn, nil, nil) {
+	for {
+		err := v.Vote(ctx, conn, nil, nil)
+		if !wake.Sleep(ctx, time.Second) {
+			return
+		}
 		if repeats.Due(err.Error()) {
 			v.cfg.Log.Warn("the stream of checks has ended", "err", err)
 		}
@@ -50,7 +54,7 @@ func (v *Voter) Serve(ctx context.Context, conn grpc.ClientConnInterface) {
 func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost *spec.NodeInfo, accepted func()) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
-	g, ctx := errgroup.WithContext(ctx)
+	group, ctx := errgroup.WithContext(ctx)
 	stream, err := agentv1.NewVoterServiceClient(conn).Vote(ctx)
 	if err != nil {
 		return err
@@ -61,9 +65,12 @@ func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost
 	out := &outbox{pending: make(chan struct{}, 1), urgent: make(chan struct{}, 1), abort: abort}
 	v.setOutbox(out)
 	defer v.setOutbox(nil)
-	g.Go(func() error { v.send(ctx, stream, out); return nil })
-	g.Go(func() error { return v.receive(stream, out, accepted) })
-	_ = g.Wait() // the context has the first error
+	group.Go(func() error {
+		v.send(ctx, stream, out)
+		return nil
+	})
+	group.Go(func() error { return v.receive(stream, out, accepted) })
+	_ = group.Wait() // the context has the first error
 	return context.Cause(ctx)
 }
 
@@ -71,23 +78,27 @@ func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost
 func (v *Voter) setOutbox(out *outbox) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, g := range v.handles {
-		g.handle = 0
+	for _, target := range v.handles {
+		target.handle = 0
 	}
-	v.out, v.handles = out, map[uint64]*target{}
+	v.out = out
+	v.handles = map[uint64]*target{}
 }
 
-func (v *Voter) reportLocked(g *target, a *spec.CheckAttempt, resent, urgent bool) {
+// reportLocked queues an attempt with the target's vote, if the open stream has assigned the target.
+func (v *Voter) reportLocked(target *target, attempt *spec.CheckAttempt, resent, urgent bool) {
 	out := v.out
-	if out == nil || g.handle == 0 {
+	if out == nil || target.handle == 0 {
 		return
 	}
 	if len(out.reports) >= maxUnsent {
 		out.abort(errors.New("the coordinator reads the reports too slowly"))
 		return
 	}
-	out.reports = append(out.reports, spec.VoteReport{Handle: g.handle, Vote: g.vote, Since: g.since, Attempt: a, Resent: resent})
-	if wake.Notify(out.pending); urgent || len(out.reports) >= wire.MaxVoteReports {
+	out.reports = append(out.reports,
+		spec.VoteReport{Handle: target.handle, Vote: target.vote, Since: target.since, Attempt: attempt, Resent: resent})
+	wake.Notify(out.pending)
+	if urgent || len(out.reports) >= wire.MaxVoteReports {
 		wake.Notify(out.urgent)
 	}
 }
@@ -100,11 +111,12 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 		out.reports, out.trials = nil, nil
 		v.mu.Unlock()
 		for len(reports)+len(trials) > 0 {
-			r, t := min(len(reports), wire.MaxVoteReports), min(len(trials), wire.MaxVoteReports)
-			if stream.Send(wire.VoteRequestToProto(reports[:r], trials[:t], time.Now())) != nil {
+			reportCount, trialCount := min(len(reports), wire.MaxVoteReports), min(len(trials), wire.MaxVoteReports)
+			request := wire.VoteRequestToProto(reports[:reportCount], trials[:trialCount], time.Now())
+			if err := stream.Send(request); err != nil {
 				return // Recv returns the cause
 			}
-			reports, trials = reports[r:], trials[t:]
+			reports, trials = reports[reportCount:], trials[trialCount:]
 		}
 		wake.Sleep(ctx, sendPause)
 	}
@@ -113,7 +125,7 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 func (v *Voter) receive(stream agentv1.VoterService_VoteClient, out *outbox, accepted func()) error {
 	listed := map[string]bool{} // the checks of a full update so far
 	for first := true; ; first = false {
-		m, err := stream.Recv()
+		message, err := stream.Recv()
 		if err != nil {
 			return err
 		}
@@ -121,13 +133,13 @@ func (v *Voter) receive(stream agentv1.VoterService_VoteClient, out *outbox, acc
 			accepted()
 		}
 		v.mu.Lock()
-		v.assignLocked(m.GetAssignments(), listed)
-		for _, handle := range m.GetTrigger().GetHandles() {
-			if g := v.handles[handle]; g != nil {
-				v.hurryLocked(g)
+		v.assignLocked(message.GetAssignments(), listed)
+		for _, handle := range message.GetTrigger().GetHandles() {
+			if target := v.handles[handle]; target != nil {
+				v.hurryLocked(target)
 			}
 		}
-		v.tryLocked(m.GetTrial().GetCheck(), out)
+		v.tryLocked(message.GetTrial().GetCheck(), out)
 		v.mu.Unlock()
 	}
 }
@@ -136,9 +148,10 @@ func (v *Voter) assignLocked(update *agentv1.CheckAssignments, listed map[string
 	for _, uid := range update.GetRemoved() {
 		v.removeCheckLocked(uid)
 	}
-	for _, pb := range update.GetChecks() {
-		if v.setCheckLocked(pb); update.GetFull() {
-			listed[pb.GetUid()] = true
+	for _, assignment := range update.GetChecks() {
+		v.setCheckLocked(assignment)
+		if update.GetFull() {
+			listed[assignment.GetUid()] = true
 		}
 	}
 	if update.GetFull() && !update.GetMore() {
@@ -152,76 +165,86 @@ func (v *Voter) assignLocked(update *agentv1.CheckAssignments, listed map[string
 }
 
 // setCheckLocked replaces the node's part of a check. A target keeps its vote and its schedule unless the settings have changed.
-func (v *Voter) setCheckLocked(pb *agentv1.CheckAssignment) {
-	c := v.checks[pb.GetUid()]
-	if c == nil || !proto.Equal(c.settings, &agentv1.CheckAssignment{Probe: pb.GetProbe(), Secrets: pb.GetSecrets()}) ||
-		c.handler != handlerOf(pb) {
-		v.removeCheckLocked(pb.GetUid())
-		c = v.compile(pb)
-		v.checks[pb.GetUid()] = c
+func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
+	uid := assignment.GetUid()
+	check := v.checks[uid]
+	if check == nil || check.handler != handlerOf(assignment) || !proto.Equal(check.settings, settingsOf(assignment)) {
+		v.removeCheckLocked(uid)
+		check = v.compile(assignment)
+		v.checks[uid] = check
 	}
-	old := maps.Clone(c.targets)
-	for _, assigned := range pb.GetTargets() {
-		g := c.targets[assigned.GetUrl()]
-		if delete(old, assigned.GetUrl()); g == nil {
-			parsed, _ := spec.ParseTarget(assigned.GetUrl()) // the coordinator has validated it
-			g = v.newTargetLocked(c, parsed)
-			if c.targets[assigned.GetUrl()] = g; assigned.GetUrgent() {
-				v.hurryLocked(g)
+	removed := maps.Clone(check.targets)
+	for _, assigned := range assignment.GetTargets() {
+		url := assigned.GetUrl()
+		delete(removed, url)
+		if check.targets[url] == nil {
+			parsed, _ := spec.ParseTarget(url) // the coordinator has validated it
+			check.targets[url] = v.newTargetLocked(check, parsed)
+			if assigned.GetUrgent() {
+				v.hurryLocked(check.targets[url])
 			}
 		}
-		if g.handle == assigned.GetHandle() {
-			continue
-		}
-		delete(v.handles, g.handle)
-		g.handle, v.handles[assigned.GetHandle()] = assigned.GetHandle(), g
-		if g.cause != nil {
-			v.reportLocked(g, g.cause, true, true)
-		}
-		if g.last != g.cause {
-			v.reportLocked(g, g.last, true, true)
-		}
+		v.setHandleLocked(check.targets[url], assigned.GetHandle())
 	}
-	for url, g := range old {
-		v.removeTargetLocked(g)
-		delete(c.targets, url)
+	for url, target := range removed {
+		v.removeTargetLocked(target)
+		delete(check.targets, url)
 	}
 }
 
-func handlerOf(pb *agentv1.CheckAssignment) spec.CheckHandler {
-	return spec.HandlerOf(cmp.Or(pb.GetTargets()...).GetUrl())
+// setHandleLocked resends a target's vote with its evidence if the handle is new.
+func (v *Voter) setHandleLocked(target *target, handle uint64) {
+	if target.handle == handle {
+		return
+	}
+	delete(v.handles, target.handle)
+	target.handle = handle
+	v.handles[handle] = target
+	const resent, urgent = true, true
+	if target.cause != nil {
+		v.reportLocked(target, target.cause, resent, urgent)
+	}
+	if target.last != target.cause {
+		v.reportLocked(target, target.last, resent, urgent)
+	}
+}
+
+func settingsOf(assignment *agentv1.CheckAssignment) *agentv1.CheckAssignment {
+	return &agentv1.CheckAssignment{Probe: assignment.GetProbe(), Secrets: assignment.GetSecrets()}
+}
+
+func handlerOf(assignment *agentv1.CheckAssignment) spec.CheckHandler {
+	return spec.HandlerOf(cmp.Or(assignment.GetTargets()...).GetUrl())
 }
 
 // compile prepares a check. If the agent can't read it, all its attempts are errored.
-func (v *Voter) compile(pb *agentv1.CheckAssignment) *check {
-	c := &check{
-		settings: &agentv1.CheckAssignment{Probe: pb.GetProbe(), Secrets: pb.GetSecrets()}, handler: handlerOf(pb), targets: map[string]*target{},
+func (v *Voter) compile(assignment *agentv1.CheckAssignment) *check {
+	probe, err := wire.CheckProbeFromProto(assignment.GetProbe())
+	check := &check{settings: settingsOf(assignment), handler: handlerOf(assignment), probe: probe, targets: map[string]*target{}}
+	if err == nil && probe.Period > 0 {
+		check.attempt = v.cfg.Compile(check.handler, &check.probe, assignment.GetSecrets())
+		return check
 	}
-	var err error
-	if c.probe, err = wire.CheckProbeFromProto(pb.GetProbe()); err == nil && c.probe.Period > 0 {
-		c.attempt = v.cfg.Compile(c.handler, &c.probe, pb.GetSecrets())
-		return c
-	}
-	c.probe.Period = time.Minute
-	c.attempt = func(context.Context, *spec.Target) *spec.CheckAttempt {
+	check.probe.Period = time.Minute
+	check.attempt = func(context.Context, *spec.Target) *spec.CheckAttempt {
 		return &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("upgrade the agent: %.400v", err)}
 	}
-	return c
+	return check
 }
 
 // tryLocked starts one attempt at each target of a trial. The coordinator limits their number.
-func (v *Voter) tryLocked(pb *agentv1.CheckAssignment, out *outbox) {
-	if pb == nil || v.ctx.Err() != nil {
+func (v *Voter) tryLocked(assignment *agentv1.CheckAssignment, out *outbox) {
+	if assignment == nil || v.ctx.Err() != nil {
 		return
 	}
-	c := v.compile(pb)
-	for _, assigned := range pb.GetTargets() {
+	check := v.compile(assignment)
+	for _, assigned := range assignment.GetTargets() {
 		v.attempts.Go(func() {
 			parsed, _ := spec.ParseTarget(assigned.GetUrl())
-			if a := v.attempt(c, &parsed); a != nil {
+			if attempt := v.attempt(check, &parsed); attempt != nil {
 				v.mu.Lock()
 				defer v.mu.Unlock()
-				out.trials = append(out.trials, spec.VoteReport{Handle: assigned.GetHandle(), Vote: spec.VoteMissing, Attempt: a})
+				out.trials = append(out.trials, spec.VoteReport{Handle: assigned.GetHandle(), Vote: spec.VoteMissing, Attempt: attempt})
 				wake.Notify(out.pending)
 				wake.Notify(out.urgent)
 			}

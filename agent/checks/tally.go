@@ -14,36 +14,59 @@ type tally struct {
 	// last is the latest attempt, and cause is the latest one that agrees with the vote.
 	last, cause *spec.CheckAttempt
 
-	// The latest run attempts in a row imply the vote next. The first of them was at runStart.
-	next     spec.Vote
-	run      int32
-	runStart time.Time
+	run run
 	// passed counts the latest attempts in a row that passed, with or without a warning.
 	passed int32
 }
 
+// run is the latest series of attempts that imply the same vote.
+type run struct {
+	vote   spec.Vote
+	start  time.Time
+	length int32
+}
+
 // add counts an attempt, and reports whether it differs from the resulting vote. An errored attempt changes nothing.
-func (t *tally) add(a *spec.CheckAttempt, p *spec.CheckProbe) (undecided bool) {
-	t.last = a
-	next := a.Outcome.Vote()
-	if next == spec.VoteMissing {
+func (t *tally) add(attempt *spec.CheckAttempt, probe *spec.CheckProbe) (undecided bool) {
+	t.last = attempt
+	implied := attempt.Outcome.Vote()
+	if implied == spec.VoteMissing {
 		return false
 	}
-	if next != t.next {
-		t.next, t.run, t.runStart = next, 0, a.Time
+
+	if implied != t.run.vote {
+		t.run = run{vote: implied, start: attempt.Time}
 	}
-	if t.run, t.passed = t.run+1, t.passed+1; next == spec.VoteFail {
+	t.run.length++
+	if implied == spec.VoteFail {
 		t.passed = 0
+	} else {
+		t.passed++
 	}
-	reached := t.run >= p.FailureThreshold && (t.vote != spec.VoteFail || t.passed >= p.SuccessThreshold)
-	if next == spec.VotePass {
-		reached = t.run >= p.SuccessThreshold || t.vote != spec.VoteWarn && t.passed >= p.SuccessThreshold
+
+	if implied != t.vote {
+		if !t.thresholdReached(probe) {
+			return true
+		}
+		t.vote, t.since = implied, t.run.start
 	}
-	if reached && next != t.vote {
-		t.vote, t.since = next, t.runStart
-	}
-	if next == t.vote {
-		t.cause = a
-	}
-	return next != t.vote
+	t.cause = attempt
+	return false
 }
+
+// thresholdReached reports whether a run that differs from the vote replaces it.
+func (t *tally) thresholdReached(probe *spec.CheckProbe) bool {
+	recovered := t.passed >= probe.SuccessThreshold
+	switch {
+	case t.vote == spec.VoteFail && !recovered:
+		return false
+	case t.run.vote != spec.VotePass: // failures and warnings share a threshold
+		return t.run.length >= probe.FailureThreshold
+	case t.vote == spec.VoteWarn: // only successes end a warning
+		return t.run.length >= probe.SuccessThreshold
+	}
+	return recovered
+}
+
+// errored reports whether the latest attempt was errored. There must be one.
+func (t *tally) errored() bool { return t.last.Outcome == spec.OutcomeErrored }

@@ -107,80 +107,86 @@ func (v *Voter) Clear() {
 }
 
 func (v *Voter) removeCheckLocked(uid string) {
-	if c := v.checks[uid]; c != nil {
-		for _, g := range c.targets {
-			v.removeTargetLocked(g)
+	if check := v.checks[uid]; check != nil {
+		for _, target := range check.targets {
+			v.removeTargetLocked(target)
 		}
 		delete(v.checks, uid)
 	}
 }
 
-func (v *Voter) removeTargetLocked(g *target) {
-	g.removed = true
-	g.timer.Stop()
-	delete(v.handles, g.handle)
+func (v *Voter) removeTargetLocked(target *target) {
+	target.removed = true
+	target.timer.Stop()
+	delete(v.handles, target.handle)
 }
 
-func (v *Voter) newTargetLocked(c *check, parsed spec.Target) *target {
-	g := &target{check: c, parsed: parsed, phase: rand.N(c.probe.Period), tally: tally{vote: spec.VoteMissing}}
-	g.due = v.nextSlot(g, time.Now())
-	g.timer = time.AfterFunc(time.Until(g.due), func() { v.probe(g) })
-	return g
+func (v *Voter) newTargetLocked(check *check, parsed spec.Target) *target {
+	target := &target{check: check, parsed: parsed, phase: rand.N(check.probe.Period), tally: tally{vote: spec.VoteMissing}}
+	target.due = v.nextSlot(target, time.Now())
+	target.timer = time.AfterFunc(time.Until(target.due), func() { v.probe(target) })
+	return target
 }
 
-// nextSlot returns the first time in the target's schedule after t.
-func (v *Voter) nextSlot(g *target, t time.Time) time.Time {
-	period := g.check.probe.Period
-	return t.Add(period - (t.Sub(v.start)+g.phase)%period)
+// nextSlot returns the first time in the target's schedule after the given one.
+func (v *Voter) nextSlot(target *target, after time.Time) time.Time {
+	period := target.check.probe.Period
+	return after.Add(period - (after.Sub(v.start)+target.phase)%period)
 }
 
 // hurryLocked moves a target's next attempt forward, and has its result sent at once.
-func (v *Voter) hurryLocked(g *target) {
-	g.awaited = true
+func (v *Voter) hurryLocked(target *target) {
+	target.awaited = true
 	due := v.hurried.Add(hurryGap)
 	if now := time.Now(); due.Before(now) {
 		due = now
 	}
-	if !g.running && due.Before(g.due) {
-		v.hurried, g.due = due, due
-		g.timer.Reset(time.Until(due))
+	if !target.running && due.Before(target.due) {
+		v.hurried = due
+		target.due = due
+		target.timer.Reset(time.Until(due))
 	}
 }
 
 // probe makes a target's attempt and schedules the next one.
-func (v *Voter) probe(g *target) {
+func (v *Voter) probe(target *target) {
 	v.mu.Lock()
-	if g.running || g.removed || v.ctx.Err() != nil {
+	if target.running || target.removed || v.ctx.Err() != nil {
 		v.mu.Unlock()
 		return
 	}
-	g.running = true
+	target.running = true
 	v.attempts.Add(1)
 	v.mu.Unlock()
 	defer v.attempts.Done()
-	a := v.attempt(g.check, &g.parsed)
+	attempt := v.attempt(target.check, &target.parsed)
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if g.running = false; g.removed || a == nil {
+	target.running = false
+	if target.removed || attempt == nil {
 		return
 	}
-	was, first := g.vote, g.last == nil || (g.last.Outcome == spec.OutcomeErrored) != (a.Outcome == spec.OutcomeErrored)
-	g.due = v.nextSlot(g, a.Time)
-	if g.add(a, &g.check.probe) {
-		g.due = a.Time.Add(min(retryAfter, g.check.probe.Period))
+	before := target.tally
+	undecided := target.add(attempt, &target.check.probe)
+	if undecided {
+		target.due = attempt.Time.Add(min(retryAfter, target.check.probe.Period))
+	} else {
+		target.due = v.nextSlot(target, attempt.Time)
 	}
-	g.timer.Reset(time.Until(g.due))
-	v.reportLocked(g, a, false, g.awaited || first || g.vote != was)
-	g.awaited = false
+	target.timer.Reset(time.Until(target.due))
+	changed := before.last == nil || target.vote != before.vote || target.errored() != before.errored()
+	v.reportLocked(target, attempt, false, target.awaited || changed)
+	target.awaited = false
 }
 
 // attempt waits for a slot and makes an attempt. It returns nil if the Voter stops.
-func (v *Voter) attempt(c *check, target *spec.Target) *spec.CheckAttempt {
+func (v *Voter) attempt(check *check, target *spec.Target) *spec.CheckAttempt {
 	v.slots <- struct{}{} // running attempts end soon after v.ctx
 	defer func() { <-v.slots }()
-	if a := c.attempt(v.ctx, target); v.ctx.Err() == nil {
-		return a
+	attempt := check.attempt(v.ctx, target)
+	if v.ctx.Err() != nil {
+		return nil
 	}
-	return nil
+	return attempt
 }
