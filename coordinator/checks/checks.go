@@ -95,25 +95,27 @@ func (c *Checks) Run(ctx context.Context) error {
 		workers.Go(func() { work(ctx) })
 	}
 	tick := time.Tick(time.Second)
-	for due := false; ctx.Err() == nil; wake.Sleep(ctx, syncPause) {
+	tickDue := false
+	for ctx.Err() == nil {
 		changed := c.deps.Cache.Changed()
-		c.Do(func(t *verdict.Table, now time.Time) {
-			if due {
-				t.Tick(now)
+		c.Do(func(table *verdict.Table, now time.Time) {
+			if tickDue {
+				table.Tick(now)
 			}
 		})
-		due = false
+		tickDue = false
 		select {
 		case <-ctx.Done():
 		case <-changed:
 		case <-c.woken:
 		case <-tick:
-			due = true
+			tickDue = true
 		}
+		wake.Sleep(ctx, syncPause)
 	}
 	c.mu.Lock()
-	for _, s := range c.streams {
-		s.cancel(errStopping)
+	for _, stream := range c.streams {
+		stream.cancel(errStopping)
 	}
 	c.mu.Unlock()
 	workers.Wait()
@@ -122,7 +124,7 @@ func (c *Checks) Run(ctx context.Context) error {
 
 // Do calls f with the table, which then includes all writes that the store's cache has seen. f must be quick and must not keep
 // the table, because votes wait while it runs.
-func (c *Checks) Do(f func(t *verdict.Table, now time.Time)) {
+func (c *Checks) Do(f func(table *verdict.Table, now time.Time)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
@@ -134,106 +136,112 @@ func (c *Checks) Do(f func(t *verdict.Table, now time.Time)) {
 
 // Targets returns the current state of a check's targets, sorted by URL. It is empty if the check does not exist.
 func (c *Checks) Targets(name spec.ObjectName) (targets []*spec.CheckTarget) {
-	c.Do(func(t *verdict.Table, now time.Time) { targets = t.Targets(name, now) })
+	c.Do(func(table *verdict.Table, now time.Time) { targets = table.Targets(name, now) })
 	return targets
 }
 
 // Target returns the current state of a target and its check, or nil if it does not exist.
 func (c *Checks) Target(id verdict.TargetID) (target *spec.CheckTarget, check *spec.Check) {
-	c.Do(func(t *verdict.Table, now time.Time) { target, check = t.Target(id, now), t.Check(id.Check) })
+	c.Do(func(table *verdict.Table, now time.Time) {
+		target, check = table.Target(id, now), table.Check(id.Check)
+	})
 	return target, check
 }
 
 // Serving is like verdict.Table.Serving.
 func (c *Checks) Serving(name spec.ObjectName) (serving map[netip.Addr]bool) {
-	c.Do(func(t *verdict.Table, _ time.Time) { serving = t.Serving(name) })
+	c.Do(func(table *verdict.Table, _ time.Time) { serving = table.Serving(name) })
 	return serving
 }
 
 // syncLocked passes the changes of nodes, checks and Secrets to the table.
 func (c *Checks) syncLocked(now time.Time) {
-	v := c.deps.Cache.View()
-	changed := func(families ...store.Family) map[spec.ObjectName]bool {
-		names := map[spec.ObjectName]bool{}
-		for _, f := range families {
-			if c.synced[f] == nil {
-				c.synced[f] = &store.View{}
-			}
-			for key := range v.Since(c.synced[f], f) {
-				names[key.ObjectName()] = true
-			}
-			c.synced[f] = v.Only(f)
-		}
-		return names
-	}
-	if c.synced[store.Checks] != nil && c.synced[store.Checks].Revision() == v.Revision() && len(c.staleNodes) == 0 {
+	view := c.deps.Cache.View()
+	if last := c.synced[store.Checks]; last != nil && last.Revision() == view.Revision() && len(c.staleNodes) == 0 {
 		return
 	}
-	for name := range changed(store.Nodes, store.NodeInfo, store.NodeStatus) {
+	for name := range c.takeChanged(view, store.Nodes, store.NodeInfo, store.NodeStatus) {
 		c.staleNodes[name.Name] = true
 	}
 	for name := range c.staleNodes {
-		c.syncNode(v, name, now)
+		c.syncNode(view, name, now)
 	}
 	clear(c.staleNodes)
-	checks := changed(store.Checks)
-	if secrets := changed(store.Secrets); len(secrets) > 0 {
-		for rec := range v.All(store.Checks) {
-			for _, name := range rec.Value.(*spec.Check).Spec.Probe.Secrets() {
-				if secrets[spec.ObjectName{Namespace: rec.Key.Namespace, Name: name}] {
-					checks[rec.Key.ObjectName()] = true
+	checks := c.takeChanged(view, store.Checks)
+	if secrets := c.takeChanged(view, store.Secrets); len(secrets) > 0 {
+		for check := range store.AllOf[*spec.Check](view, store.Checks) {
+			for _, name := range check.Spec.Probe.Secrets() {
+				if secrets[spec.ObjectName{Namespace: check.Namespace, Name: name}] {
+					checks[check.Key()] = true
 				}
 			}
 		}
 	}
 	for name := range checks {
-		c.syncCheck(v, name, now)
+		c.syncCheck(view, name, now)
 	}
 	c.table.Reassign(now)
 }
 
-func (c *Checks) syncNode(v *store.View, name string, now time.Time) {
-	n, _ := fleet.LookupNode(v, name)
-	s, connected := c.streams[name], time.Time{}
-	if s != nil {
-		connected = s.opened
-		if _, err := c.deps.Caller(s.ctx); err != nil { // deleting a node revokes its certificate
-			s.cancel(err)
+// takeChanged returns the names of the records that have changed since the last call for their family.
+func (c *Checks) takeChanged(view *store.View, families ...store.Family) map[spec.ObjectName]bool {
+	names := map[spec.ObjectName]bool{}
+	for _, family := range families {
+		if c.synced[family] == nil {
+			c.synced[family] = &store.View{}
+		}
+		for key := range view.Since(c.synced[family], family) {
+			names[key.ObjectName()] = true
+		}
+		c.synced[family] = view.Only(family)
+	}
+	return names
+}
+
+func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
+	node, _ := fleet.LookupNode(view, name)
+	stream := c.streams[name]
+	if stream != nil {
+		if _, err := c.deps.Caller(stream.ctx); err != nil { // deleting a node revokes its certificate
+			stream.cancel(err)
 		}
 	}
-	if !n.Outpost() {
+	if !node.Outpost() {
 		delete(c.outposts, name)
 	} else if c.outposts[name].IsZero() {
 		c.outposts[name] = now
 	}
-	if n.Info == nil {
+	if node.Info == nil {
 		c.table.RemoveNode(name)
 		return
 	}
-	var since time.Time
-	if n.Status != nil && n.Verdict() != spec.VerdictReady {
-		since = n.Status.Since
+	update := verdict.Node{Name: name, Labels: node.Meta().Labels, Handlers: node.Info.CheckHandlers, Outpost: node.Outpost()}
+	healthy := node.Status == nil || node.Verdict() == spec.VerdictReady
+	if !healthy {
+		update.UnreadySince = node.Status.Since
 	}
-	c.table.SetNode(verdict.Node{
-		Name: name, Labels: n.Meta().Labels, Handlers: n.Info.CheckHandlers, Outpost: n.Outpost(), Connected: connected,
-		Ready: s != nil && (n.Outpost() || n.Status == nil || n.Verdict() == spec.VerdictReady),
-		Lost:  s == nil && n.Verdict() == spec.VerdictLost, UnreadySince: since,
-	}, now)
+	if stream != nil {
+		update.Connected = stream.opened
+		update.Ready = healthy || node.Outpost() // the status of an outpost only follows its stream
+	} else {
+		update.Lost = node.Verdict() == spec.VerdictLost
+	}
+	c.table.SetNode(update, now)
 }
 
-func (c *Checks) syncCheck(v *store.View, name spec.ObjectName, now time.Time) {
-	check, _, ok := store.Get[*spec.Check](v, store.Key{Family: store.Checks, Namespace: name.Namespace, Name: name.Name})
+func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time) {
+	check, _, ok := store.Get[*spec.Check](view, store.Key{Family: store.Checks, Namespace: name.Namespace, Name: name.Name})
 	if !ok {
 		c.table.RemoveCheck(name)
 		return
 	}
-	var secrets []int64
+	var secretRevisions []int64
 	for _, secret := range check.Spec.Probe.Secrets() {
-		_, revision, _ := store.Get[*spec.Secret](v, store.Key{Family: store.Secrets, Namespace: name.Namespace, Name: secret})
-		secrets = append(secrets, revision)
+		_, revision, _ := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: name.Namespace, Name: secret})
+		secretRevisions = append(secretRevisions, revision)
 	}
-	c.table.SetCheck(check, fmt.Sprint(secrets), func(url string) *spec.TargetRecord {
-		record, _, _ := store.Get[*spec.TargetRecord](v, recordKey(verdict.TargetID{Check: name, URL: url}))
+	c.table.SetCheck(check, fmt.Sprint(secretRevisions), func(url string) *spec.TargetRecord {
+		record, _, _ := store.Get[*spec.TargetRecord](view, recordKey(verdict.TargetID{Check: name, URL: url}))
 		return record
 	}, now)
 }
@@ -242,26 +250,27 @@ func (c *Checks) syncCheck(v *store.View, name spec.ObjectName, now time.Time) {
 func (c *Checks) publishLocked() {
 	changes := c.table.Take()
 	for node, checks := range changes.Assignments {
-		if s := c.streams[node]; s != nil {
-			maps.Copy(s.checks, checks)
-			wake.Notify(s.woken)
+		if stream := c.streams[node]; stream != nil {
+			maps.Copy(stream.checks, checks)
+			wake.Notify(stream.woken)
 		}
 	}
 	for node, handles := range changes.Triggers {
-		if s := c.streams[node]; s != nil {
+		if stream := c.streams[node]; stream != nil {
 			for _, handle := range handles {
-				s.triggers[handle] = true
+				stream.triggers[handle] = true
 			}
-			wake.Notify(s.woken)
+			wake.Notify(stream.woken)
 		}
 	}
-	for id, record := range changes.Targets {
-		if record {
-			c.unstored[id], c.unreported[id.Check] = true, true
+	for id, recordChanged := range changes.Targets {
+		if recordChanged {
+			c.unstored[id] = true
+			c.unreported[id.Check] = true
 			wake.Notify(c.transitioned)
 		}
-		for w := range c.watches {
-			w.add(id)
+		for watch := range c.watches {
+			watch.add(id)
 		}
 	}
 }

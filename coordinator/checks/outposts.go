@@ -1,7 +1,6 @@
 package checks
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -35,7 +34,10 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	ctx, cancel := context.WithTimeout(call.Context(), helloTimeout)
 	defer cancel()
 	received := make(chan *agentv1.VoteRequest, 1)
-	go func() { m, _ := call.Recv(); received <- m }() // it ends with the call
+	go func() { // it ends with the call
+		message, _ := call.Recv()
+		received <- message
+	}()
 	var hello *agentv1.VoteRequest
 	select {
 	case hello = <-received:
@@ -48,8 +50,9 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "outpost: %v", err)
 	}
-	if _, bad := spec.SplitWarnings(spec.ValidateNode(&spec.Node{Meta: spec.Meta{Name: node, Labels: given.Labels}})); len(bad) > 0 {
-		return status.Errorf(codes.InvalidArgument, "outpost: %s", bad[0].String())
+	problems := spec.ValidateNode(&spec.Node{Meta: spec.Meta{Name: node, Labels: given.Labels}})
+	if _, invalid := spec.SplitWarnings(problems); len(invalid) > 0 {
+		return status.Errorf(codes.InvalidArgument, "outpost: %s", invalid[0].String())
 	}
 	if _, err := c.deps.Caller(ctx); err != nil { // the node may have been deleted during the wait
 		return err
@@ -62,27 +65,36 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 // judgeOutposts stores the verdicts of outposts until ctx ends. The stream alone decides them. The leader ignores outposts.
 func (c *Checks) judgeOutposts(ctx context.Context) {
 	for wake.Sleep(ctx, 250*time.Millisecond) {
-		var txns []store.Txn
-		v, now := c.deps.Cache.View(), time.Now()
-		c.mu.Lock()
-		for name, seen := range c.outposts {
-			want := &spec.NodeStatus{Verdict: spec.VerdictReady, Since: now}
-			switch {
-			case c.streams[name] != nil:
-				c.outposts[name] = now
-			case now.Sub(seen) < outpostGrace:
-				continue
-			default:
-				want.Verdict, want.Cause = spec.VerdictUnreachable, "the outpost is not connected"
-			}
-			key, info := store.Key{Family: store.NodeStatus, Name: name}, v.Lookup(store.Key{Family: store.NodeInfo, Name: name})
-			if was, _, _ := store.Get[*spec.NodeStatus](v, key); info != nil && cmp.Or(was, &spec.NodeStatus{}).Verdict != want.Verdict {
-				txns = append(txns, store.Txn{If: []store.Cond{{Key: info.Key, Revision: info.Revision}}, Then: []store.Write{{Key: key, Value: want}}})
-			}
-		}
-		c.mu.Unlock()
-		if len(txns) > 0 {
+		if txns := c.outpostChanges(c.deps.Cache.View(), time.Now()); len(txns) > 0 {
 			_, _, _ = c.deps.Store.CommitEach(ctx, txns[:min(len(txns), store.MaxOps)]) // the next round retries
 		}
 	}
+}
+
+// outpostChanges notes which outposts are connected, and returns a transaction for each whose stored verdict is out of date.
+func (c *Checks) outpostChanges(view *store.View, now time.Time) (txns []store.Txn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for name, seen := range c.outposts {
+		want := &spec.NodeStatus{Verdict: spec.VerdictReady, Since: now}
+		switch {
+		case c.streams[name] != nil:
+			c.outposts[name] = now
+		case now.Sub(seen) < outpostGrace:
+			continue
+		default:
+			want.Verdict, want.Cause = spec.VerdictUnreachable, "the outpost is not connected"
+		}
+		key := store.Key{Family: store.NodeStatus, Name: name}
+		if stored, _, ok := store.Get[*spec.NodeStatus](view, key); ok && stored.Verdict == want.Verdict {
+			continue
+		}
+		if info := view.Lookup(store.Key{Family: store.NodeInfo, Name: name}); info != nil {
+			txns = append(txns, store.Txn{
+				If:   []store.Cond{{Key: info.Key, Revision: info.Revision}},
+				Then: []store.Write{{Key: key, Value: want}},
+			})
+		}
+	}
+	return txns
 }

@@ -127,18 +127,18 @@ func (c *Checks) writeBatch(ctx context.Context, flapping map[verdict.TargetID]t
 }
 
 // fit drops the oldest votes of a record until it has at most maxRecordBytes.
-func fit(r *spec.TargetRecord) *spec.TargetRecord {
-	for i := range r.Transitions {
-		if r.Transitions[i].Votes == nil {
+func fit(record *spec.TargetRecord) *spec.TargetRecord {
+	for i := range record.Transitions {
+		if record.Transitions[i].Votes == nil {
 			continue
 		}
-		if wire.TargetRecordSize(r) <= maxRecordBytes {
+		if wire.TargetRecordSize(record) <= maxRecordBytes {
 			break
 		}
-		r.Transitions = slices.Clone(r.Transitions)
-		r.Transitions[i].Votes = nil
+		record.Transitions = slices.Clone(record.Transitions)
+		record.Transitions[i].Votes = nil
 	}
-	return r
+	return record
 }
 
 // loadGaps reads the stored gaps.
@@ -153,16 +153,20 @@ func (c *Checks) loadGaps() {
 // noteGapLocked records a gap if the coordinator has not run for minGap, because it was stopped, frozen or suspended.
 func (c *Checks) noteGapLocked(now time.Time) {
 	gap := verdict.Gap{From: c.lastRun, To: now.Round(0)} // the monotonic clock stands still during a suspend
-	if c.lastRun = gap.To; gap.From.IsZero() || gap.To.Sub(gap.From) < minGap || c.deps.Cache.View().Len(store.Checks) == 0 {
+	c.lastRun = gap.To
+	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap || c.deps.Cache.View().Len(store.Checks) == 0 {
 		return
 	}
-	c.gaps = slices.DeleteFunc(c.gaps[max(0, len(c.gaps)+1-maxGaps):], func(g verdict.Gap) bool {
-		if g.To.After(gap.From) { // the last term ended before its time was recorded
-			gap.From = slices.MinFunc([]time.Time{g.From, gap.From}, time.Time.Compare)
-			return true
+	var kept []verdict.Gap
+	for _, old := range c.gaps[max(0, len(c.gaps)+1-maxGaps):] {
+		switch {
+		case old.To.After(gap.From): // they overlap, because the last term ended before its time was recorded
+			gap.From = slices.MinFunc([]time.Time{old.From, gap.From}, time.Time.Compare)
+		case now.Sub(old.To) <= verdict.KeptDays*24*time.Hour:
+			kept = append(kept, old)
 		}
-		return now.Sub(g.To) > verdict.KeptDays*24*time.Hour
-	})
-	c.gaps, c.gapsUnstored = append(c.gaps, gap), true
+	}
+	c.gaps = append(kept, gap)
+	c.gapsUnstored = true
 	c.table.SetGaps(c.gaps)
 }

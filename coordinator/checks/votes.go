@@ -55,78 +55,81 @@ type stream struct {
 // Vote implements VoterService.
 func (c *Checks) Vote(call agentv1.VoterService_VoteServer) error {
 	caller, err := c.deps.Caller(call.Context())
-	node := caller.Name
-	if err == nil && caller.Role == identity.RoleOutpost {
-		err = c.registerOutpost(call, node)
-	}
 	if err != nil {
 		return err
 	}
-	s := &stream{
-		node: node, opened: time.Now(), woken: make(chan struct{}, 1), checks: map[string]spec.ObjectName{}, triggers: map[uint64]bool{},
+	if caller.Role == identity.RoleOutpost {
+		if err := c.registerOutpost(call, caller.Name); err != nil {
+			return err
+		}
 	}
-	s.ctx, s.cancel = context.WithCancelCause(call.Context())
-	defer s.cancel(nil)
-	c.addStream(s)
-	defer c.removeStream(s)
+	stream := &stream{
+		node: caller.Name, opened: time.Now(), woken: make(chan struct{}, 1),
+		checks: map[string]spec.ObjectName{}, triggers: map[uint64]bool{},
+	}
+	stream.ctx, stream.cancel = context.WithCancelCause(call.Context())
+	defer stream.cancel(nil)
+	c.addStream(stream)
+	defer c.removeStream(stream)
 	// A goroutine sends, because Send can block for as long as the agent does not read. It ends when this handler returns.
-	go func() { s.cancel(c.send(call, s)) }()
-	go func() { s.cancel(c.receive(call, s)) }()
-	<-s.ctx.Done()
-	if err := context.Cause(s.ctx); !errors.Is(err, io.EOF) {
+	go func() { stream.cancel(c.send(call, stream)) }()
+	go func() { stream.cancel(c.receive(call, stream)) }()
+	<-stream.ctx.Done()
+	if err := context.Cause(stream.ctx); !errors.Is(err, io.EOF) {
 		return err
 	}
 	return nil
 }
 
-// addStream makes s the stream of its node, and ends the previous one.
-func (c *Checks) addStream(s *stream) {
+// addStream registers the stream of a node, and ends the previous one.
+func (c *Checks) addStream(stream *stream) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if previous := c.streams[s.node]; previous != nil {
+	if previous := c.streams[stream.node]; previous != nil {
 		previous.cancel(errReplaced)
 	}
-	c.streams[s.node], c.staleNodes[s.node] = s, true
+	c.streams[stream.node] = stream
+	c.staleNodes[stream.node] = true
 	wake.Notify(c.woken)
 }
 
-// removeStream forgets s, unless a newer stream of its node has replaced it.
-func (c *Checks) removeStream(s *stream) {
+// removeStream forgets a stream, unless a newer stream of its node has replaced it.
+func (c *Checks) removeStream(stream *stream) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.streams[s.node] == s {
-		delete(c.streams, s.node)
-		c.staleNodes[s.node] = true
+	if c.streams[stream.node] == stream {
+		delete(c.streams, stream.node)
+		c.staleNodes[stream.node] = true
 		wake.Notify(c.woken)
 	}
 }
 
 // send sends the node's checks, and then changes, triggers and trials.
-func (c *Checks) send(call agentv1.VoterService_VoteServer, s *stream) error {
-	wake.Sleep(s.ctx, 2*syncPause) // let Run assign targets to all nodes that connect together
-	for full := true; full || wake.Wait(s.ctx, s.woken); full = false {
+func (c *Checks) send(call agentv1.VoterService_VoteServer, stream *stream) error {
+	wake.Sleep(stream.ctx, 2*syncPause) // let Run assign targets to all nodes that connect together
+	for full := true; full || wake.Wait(stream.ctx, stream.woken); full = false {
 		var changed []*agentv1.CheckAssignment
 		var removed []string
-		var others []*agentv1.VoteResponse
-		c.Do(func(t *verdict.Table, _ time.Time) {
+		var requests []*agentv1.VoteResponse
+		c.Do(func(table *verdict.Table, _ time.Time) {
 			if full {
-				s.checks = t.AssignedChecks(s.node)
+				stream.checks = table.AssignedChecks(stream.node)
 			}
-			changed, removed = c.takeAssignments(t, s)
-			others = s.takeRequests()
+			changed, removed = c.takeAssignments(table, stream)
+			requests = stream.takeRequests()
 		})
 		if full || len(changed)+len(removed) > 0 {
-			same := func(a *agentv1.CheckAssignment) *agentv1.CheckAssignment { return a }
+			same := func(assignment *agentv1.CheckAssignment) *agentv1.CheckAssignment { return assignment }
 			err := wire.SendChunks(changed, removed, same, func(chunk []*agentv1.CheckAssignment, removed []string, more bool) error {
-				m := &agentv1.CheckAssignments{Full: full, Checks: chunk, Removed: removed, More: more}
-				return call.Send(&agentv1.VoteResponse{Message: &agentv1.VoteResponse_Assignments{Assignments: m}})
+				message := &agentv1.CheckAssignments{Full: full, Checks: chunk, Removed: removed, More: more}
+				return call.Send(&agentv1.VoteResponse{Message: &agentv1.VoteResponse_Assignments{Assignments: message}})
 			})
 			if err != nil {
 				return err
 			}
 		}
-		for _, m := range others {
-			if err := call.Send(m); err != nil {
+		for _, message := range requests {
+			if err := call.Send(message); err != nil {
 				return err
 			}
 		}
@@ -134,15 +137,15 @@ func (c *Checks) send(call agentv1.VoterService_VoteServer, s *stream) error {
 	return nil
 }
 
-func (c *Checks) takeAssignments(t *verdict.Table, s *stream) (changed []*agentv1.CheckAssignment, removed []string) {
-	for uid, name := range s.checks {
-		if check, targets := t.Assignment(s.node, name); len(targets) > 0 && check.UID == uid {
+func (c *Checks) takeAssignments(table *verdict.Table, stream *stream) (changed []*agentv1.CheckAssignment, removed []string) {
+	for uid, name := range stream.checks {
+		if check, targets := table.Assignment(stream.node, name); len(targets) > 0 && check.UID == uid {
 			changed = append(changed, c.assignment(check, targets))
 		} else {
 			removed = append(removed, uid)
 		}
 	}
-	s.checks = map[string]spec.ObjectName{}
+	stream.checks = map[string]spec.ObjectName{}
 	return changed, removed
 }
 
@@ -154,53 +157,57 @@ func (s *stream) takeRequests() (requests []*agentv1.VoteResponse) {
 	for _, trial := range s.trials {
 		requests = append(requests, &agentv1.VoteResponse{Message: &agentv1.VoteResponse_Trial{Trial: trial}})
 	}
-	s.triggers, s.trials = map[uint64]bool{}, nil
+	s.triggers = map[uint64]bool{}
+	s.trials = nil
 	return requests
 }
 
 // assignment converts a node's part of a check. It adds only those values of Secrets that the check names.
 func (c *Checks) assignment(check *spec.Check, targets []verdict.AssignedTarget) *agentv1.CheckAssignment {
-	pb := &agentv1.CheckAssignment{Uid: check.UID, Probe: wire.CheckProbeToProto(&check.Spec.Probe), Secrets: map[string][]byte{}}
-	for _, g := range targets {
-		pb.Targets = append(pb.Targets, &agentv1.AssignedTarget{Handle: g.Handle, Url: g.URL, Urgent: g.Urgent})
+	assignment := &agentv1.CheckAssignment{Uid: check.UID, Probe: wire.CheckProbeToProto(&check.Spec.Probe), Secrets: map[string][]byte{}}
+	for _, target := range targets {
+		assignment.Targets = append(assignment.Targets, &agentv1.AssignedTarget{Handle: target.Handle, Url: target.URL, Urgent: target.Urgent})
 	}
-	v, size := c.deps.Cache.View(), 0
+	view := c.deps.Cache.View()
+	size := 0
 	for _, ref := range check.Spec.Probe.SecretKeys() {
-		secret, _, ok := store.Get[*spec.Secret](v, store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: ref.Name})
+		secret, _, ok := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: ref.Name})
 		if !ok {
 			continue
 		}
 		if value, ok := secret.Data[ref.Key]; ok && size+len(value) <= maxSecretBytes {
-			pb.Secrets[ref.String()], size = value, size+len(value)
+			assignment.Secrets[ref.String()] = value
+			size += len(value)
 		}
 	}
-	return pb
+	return assignment
 }
 
 // receive applies the agent's reports until the stream ends.
-func (c *Checks) receive(call agentv1.VoterService_VoteServer, s *stream) error {
+func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream) error {
 	for {
-		m, err := call.Recv()
+		message, err := call.Recv()
 		if err != nil {
 			return err
 		}
-		reports, trials, err := wire.VoteRequestFromProto(m, time.Now())
+		reports, trials, err := wire.VoteRequestFromProto(message, time.Now())
 		if err != nil {
 			return status.Errorf(codes.InvalidArgument, "%v", err)
 		}
-		c.Do(func(t *verdict.Table, now time.Time) {
-			if c.streams[s.node] != s {
+		c.Do(func(table *verdict.Table, now time.Time) {
+			if c.streams[stream.node] != stream {
 				return
 			}
-			for _, r := range reports {
-				if id, ok := t.Observe(s.node, r, now); ok && !r.Resent {
-					c.tailLocked(id, spec.CheckResult{Target: id.URL, Node: s.node, Attempt: r.Attempt})
+			for _, report := range reports {
+				id, assigned := table.Observe(stream.node, report, now)
+				if assigned && !report.Resent {
+					c.tailLocked(id, spec.CheckResult{Target: id.URL, Node: stream.node, Attempt: report.Attempt})
 				}
 			}
-			for _, r := range trials {
-				if trial, ok := c.trials[r.Handle]; ok && trial.node == s.node {
-					delete(c.trials, r.Handle)
-					*trial.attempt = *r.Attempt
+			for _, report := range trials {
+				if trial, ok := c.trials[report.Handle]; ok && trial.node == stream.node {
+					delete(c.trials, report.Handle)
+					*trial.attempt = *report.Attempt
 					trial.done <- struct{}{}
 				}
 			}
@@ -221,26 +228,29 @@ type trial struct {
 func (c *Checks) Try(ctx context.Context, check *spec.Check) (results []spec.CheckResult, err error) {
 	done := make(chan struct{}, 2*MaxTrialTargets*spec.MaxCheckNodes) // suspect nodes can double the nodes of a target
 	var handles []uint64
-	c.Do(func(t *verdict.Table, now time.Time) {
+	c.Do(func(table *verdict.Table, now time.Time) {
 		if len(c.trials) >= maxTrialAttempts {
 			err = ErrTooManyTrials
 			return
 		}
-		nodes, targets := t.TrialNodes(check), map[*stream][]verdict.AssignedTarget{}
+		nodes := table.TrialNodes(check)
+		targets := map[*stream][]verdict.AssignedTarget{}
 		for _, url := range check.Spec.Targets {
 			for _, node := range slices.Sorted(slices.Values(nodes[url])) {
 				silence := &spec.CheckAttempt{Time: now, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", node)}
 				results = append(results, spec.CheckResult{Target: url, Node: node, Attempt: silence})
-				if s := c.streams[node]; s != nil {
+				if stream := c.streams[node]; stream != nil {
 					c.lastTrial++
-					c.trials[c.lastTrial], handles = trial{node, silence, done}, append(handles, c.lastTrial)
-					targets[s] = append(targets[s], verdict.AssignedTarget{Handle: c.lastTrial, URL: url})
+					c.trials[c.lastTrial] = trial{node, silence, done}
+					handles = append(handles, c.lastTrial)
+					targets[stream] = append(targets[stream], verdict.AssignedTarget{Handle: c.lastTrial, URL: url})
 				}
 			}
 		}
-		for s := range targets {
-			s.trials = append(s.trials[max(0, len(s.trials)-maxTrialAttempts):], &agentv1.Trial{Check: c.assignment(check, targets[s])})
-			wake.Notify(s.woken)
+		for stream := range targets {
+			dropped := max(0, len(stream.trials)-maxTrialAttempts) // the agent may have stopped reading
+			stream.trials = append(stream.trials[dropped:], &agentv1.Trial{Check: c.assignment(check, targets[stream])})
+			wake.Notify(stream.woken)
 		}
 	})
 	ctx, cancel := context.WithTimeout(ctx, check.Spec.Probe.Timeout+trialSlack)

@@ -30,17 +30,21 @@ type Watch struct {
 }
 
 // Watch returns a Watch of the checks whose names match, and their current targets. match must be quick. Close the Watch after use.
-func (c *Checks) Watch(match func(spec.ObjectName) bool) (w *Watch, current []verdict.TargetID) {
-	w = &Watch{checks: c, match: match, woken: make(chan struct{}, 1), changed: map[verdict.TargetID]bool{}}
-	c.Do(func(t *verdict.Table, _ time.Time) { c.watches[w], current = true, t.IDs(match) })
-	return w, current
+func (c *Checks) Watch(match func(spec.ObjectName) bool) (watch *Watch, current []verdict.TargetID) {
+	watch = &Watch{checks: c, match: match, woken: make(chan struct{}, 1), changed: map[verdict.TargetID]bool{}}
+	c.Do(func(table *verdict.Table, _ time.Time) {
+		c.watches[watch] = true
+		current = table.IDs(match)
+	})
+	return watch, current
 }
 
 func (w *Watch) add(id verdict.TargetID) {
 	if w.changed == nil || !w.match(id.Check) {
 		return
 	}
-	if w.changed[id] = true; len(w.changed) > 2*spec.MaxClusterTargets {
+	w.changed[id] = true
+	if len(w.changed) > 2*spec.MaxClusterTargets {
 		w.changed = nil
 	}
 	wake.Notify(w.woken)

@@ -9,12 +9,12 @@ var checkMutants = []mutant{
 	// An outpost that was just deleted gets a status.
 	{"verdicts", "coordinator/checks/outposts.go", `[]store.Cond{{Key: info.Key, Revision: info.Revision}}`, `nil`},
 	// A late report on a replaced stream overwrites the node's newer vote.
-	{"verdicts", "coordinator/checks/votes.go", `if c.streams[s.node] != s {`, `if c.streams[s.node] == nil {`},
+	{"verdicts", "coordinator/checks/votes.go", `if c.streams[stream.node] != stream {`, `if c.streams[stream.node] == nil {`},
 	// A failure counts as the first success toward successThreshold.
 	{"verdicts", "agent/checks/tally.go", `t.passed = 0`, `t.passed = 1`},
 
 	// The end of an alert is lost if it comes while the start is being delivered.
-	{"alerts", "coordinator/checks/alert/receivers.go", `if r.pending[k] == state {`, `if state != nil {`},
+	{"alerts", "coordinator/checks/alert/receivers.go", `if receiver.pending[k] == state {`, `if state != nil {`},
 	// The alerts about two nodes share one record.
 	{"alerts", "coordinator/checks/alert/records.go", `fmt.Sprintf("%q", k)`, `fmt.Sprintf("%q", key{Name: k.Name, Target: k.Target})`},
 	// An alert is stored before its verdict.
@@ -22,7 +22,7 @@ var checkMutants = []mutant{
 	// An alert takes any number of labels from its check.
 	{"alerts", "coordinator/checks/alert/alert.go", ` && len(labels) < maxLabels`, ``},
 	// A new leader ends the alerts about nodes before it has any evidence.
-	{"alerts", "coordinator/checks/alert/alert.go", ` || starting && k.Target.URL == ""`, ``},
+	{"alerts", "coordinator/checks/alert/alert.go", `starting && !k.hasTarget()`, `false`},
 
 	// The containers of a pod share one log.
 	{"page", "cmd/muster/ui/views.go", `"pod "+id+v.Container`, `"pod "+id`},

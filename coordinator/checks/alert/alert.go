@@ -7,6 +7,7 @@
 package alert
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -40,6 +41,8 @@ type key struct {
 	Subject string
 }
 
+func (k key) hasTarget() bool { return k.Target.URL != "" }
+
 // alert is one state of an alert, in Alertmanager's format. It is never modified.
 type alert struct {
 	Labels      map[string]string `json:"labels"`
@@ -50,6 +53,15 @@ type alert struct {
 }
 
 func (a *alert) firing() bool { return a.EndsAt.IsZero() }
+
+// ended returns the last state of a firing alert.
+func (a *alert) ended(resolution string, now time.Time) *alert {
+	last := *a
+	last.EndsAt = now
+	last.Annotations = maps.Clone(a.Annotations)
+	last.Annotations["resolution"] = resolution
+	return &last
+}
 
 // Deps are the components that an Alerter uses.
 type Deps struct {
@@ -98,86 +110,109 @@ func (a *Alerter) Run(ctx context.Context) error {
 	}
 	a.loadRecords()
 	senders.Go(func() { a.writeRecords(ctx) })
-	for _, r := range a.receivers {
-		senders.Go(func() { a.deliver(ctx, r) })
+	for _, receiver := range a.receivers {
+		senders.Go(func() { a.deliver(ctx, receiver) })
 	}
-	for started := time.Now(); wake.Sleep(ctx, time.Second); {
-		a.deps.Do(func(t *verdict.Table, now time.Time) { a.update(t, now, now.Sub(started) < verdict.Grace) })
+	started := time.Now()
+	for wake.Sleep(ctx, time.Second) {
+		a.deps.Do(func(table *verdict.Table, now time.Time) { a.update(table, now, now.Sub(started) < verdict.Grace) })
 	}
 	return nil
 }
 
-func targetKey(id verdict.TargetID, v spec.CheckVerdict) key {
-	return key{Name: "Check" + string(v), Target: id}
+func targetKey(id verdict.TargetID, state spec.CheckVerdict) key {
+	return key{Name: "Check" + string(state), Target: id}
 }
 
-func (a *Alerter) firingVerdict(id verdict.TargetID) spec.CheckVerdict {
-	for _, v := range []spec.CheckVerdict{spec.CheckDown, spec.CheckWarning} {
-		if a.firing[targetKey(id, v)] != nil {
-			return v
+// update queues the alerts that begin or end.
+func (a *Alerter) update(table *verdict.Table, now time.Time, starting bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for k, state := range changes(table, a.firing, now, starting) {
+		if state.firing() {
+			a.firing[k] = state
+		} else {
+			delete(a.firing, k)
 		}
+		a.queueLocked(k, state)
+	}
+}
+
+// changes returns the new state of each alert that begins or ends. starting means that the evidence about nodes is still incomplete,
+// because the term has just begun.
+func changes(table *verdict.Table, firing map[key]*alert, now time.Time, starting bool) map[key]*alert {
+	changed := map[key]*alert{}
+	wanted := wantedAlerts(table, firing, now)
+	for k, create := range wanted {
+		tooEarly := starting && k.Name == checksUnknown
+		if firing[k] == nil && !tooEarly {
+			changed[k] = create()
+		}
+	}
+	for k, state := range firing {
+		tooEarly := starting && !k.hasTarget()
+		if wanted[k] == nil && !tooEarly {
+			changed[k] = state.ended(resolution(table, k, now), now)
+		}
+	}
+	return changed
+}
+
+// wantedAlerts returns the alerts that should fire. It does not create them, because most of them fire already.
+func wantedAlerts(table *verdict.Table, firing map[key]*alert, now time.Time) map[key]func() *alert {
+	wanted := map[key]func() *alert{}
+	problems := table.Problems(func(id verdict.TargetID) spec.CheckVerdict { return firingVerdict(firing, id) }, now)
+
+	// Each target with a problem has an alert.
+	for id, problem := range problems.Targets {
+		wanted[targetKey(id, problem.Verdict)] = func() *alert { return targetAlert(id, problem) }
+	}
+
+	// Each suspect node has an alert.
+	for node, since := range table.Suspects() {
+		wanted[key{Name: nodeSuspect, Subject: node}] = func() *alert {
+			return newAlert(nodeSuspect, since, map[string]string{"node": node},
+				"Node "+node+" fails many targets that other nodes reach", "Its votes don't count until it recovers. Look at its network.")
+		}
+	}
+
+	// The Unknown targets share one alert for each cause, so that a check with a mistake can't hide the loss of all nodes.
+	for cause, ids := range map[string][]verdict.TargetID{"nodes": problems.UnknownByNodes, "checks": problems.UnknownByChecks} {
+		if len(ids) == 0 {
+			continue
+		}
+		wanted[key{Name: checksUnknown, Subject: cause}] = func() *alert {
+			example := table.Target(ids[0], now)
+			return newAlert(checksUnknown, now, map[string]string{"cause": cause},
+				fmt.Sprintf("%d of %d targets are Unknown", len(ids), table.Len()),
+				fmt.Sprintf("For example check/%s: %s", example.Check.Name, example.Message))
+		}
+	}
+	return wanted
+}
+
+// firingVerdict returns the verdict of a target's alert, or "".
+func firingVerdict(firing map[key]*alert, id verdict.TargetID) spec.CheckVerdict {
+	switch {
+	case firing[key{Name: checkDown, Target: id}] != nil:
+		return spec.CheckDown
+	case firing[key{Name: checkWarning, Target: id}] != nil:
+		return spec.CheckWarning
 	}
 	return ""
 }
 
-// update queues the alerts that begin or end. While the coordinator is starting, the evidence about nodes is incomplete, so
-// checksUnknown does not begin, and only alerts about targets end.
-func (a *Alerter) update(t *verdict.Table, now time.Time, starting bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	wanted := map[key]bool{}
-	want := func(k key, create func() *alert) {
-		if wanted[k] = true; a.firing[k] == nil {
-			a.firing[k] = create()
-			a.queueLocked(k, a.firing[k])
-		}
-	}
-	problems, unknown := t.Problems(a.firingVerdict, now)
-	for id, p := range problems {
-		want(targetKey(id, p.Verdict), func() *alert { return targetAlert(id, p) })
-	}
-	for node, since := range t.Suspects() {
-		want(key{Name: nodeSuspect, Subject: node}, func() *alert {
-			return newAlert(nodeSuspect, since, map[string]string{"node": node},
-				"Node "+node+" fails many targets that other nodes reach", "Its votes don't count until it recovers. Look at its network.")
-		})
-	}
-	for unready, ids := range unknown {
-		cause := "checks" // it has its own alert, so that a check with a mistake can't hide the loss of all nodes
-		if unready {
-			cause = "nodes"
-		}
-		if k := (key{Name: checksUnknown, Subject: cause}); !starting {
-			want(k, func() *alert {
-				g := t.Target(ids[0], now)
-				return newAlert(checksUnknown, now, map[string]string{"cause": cause}, fmt.Sprintf("%d of %d targets are Unknown", len(ids), t.Len()),
-					fmt.Sprintf("For example check/%s: %s", g.Check.Name, g.Message))
-			})
-		}
-	}
-	for k, was := range a.firing {
-		if wanted[k] || starting && k.Target.URL == "" {
-			continue
-		}
-		ended := *was
-		ended.EndsAt, ended.Annotations = now, maps.Clone(was.Annotations)
-		ended.Annotations["resolution"] = resolution(t, k, now)
-		delete(a.firing, k)
-		a.queueLocked(k, &ended)
-	}
-}
-
 // resolution says why an alert has ended.
-func resolution(t *verdict.Table, k key, now time.Time) string {
-	switch g := t.Target(k.Target, now); {
-	case k.Target.URL == "":
+func resolution(table *verdict.Table, k key, now time.Time) string {
+	switch target := table.Target(k.Target, now); {
+	case !k.hasTarget():
 		return "resolved"
-	case g == nil:
+	case target == nil:
 		return "no longer checked"
-	case g.Paused || t.Check(g.Check).Spec.NoAlert:
+	case target.Paused || table.Check(target.Check).Spec.NoAlert:
 		return "paused"
 	default:
-		return "now " + string(g.Verdict)
+		return "now " + string(target.Verdict)
 	}
 }
 
@@ -185,24 +220,27 @@ func resolution(t *verdict.Table, k key, now time.Time) string {
 var notInLabel = regexp.MustCompile(`^[0-9]|\W`)
 
 // targetAlert returns the alert for a problem. The reason is an annotation, because a changed label would make a second alert.
-func targetAlert(id verdict.TargetID, p verdict.Problem) *alert {
+func targetAlert(id verdict.TargetID, problem verdict.Problem) *alert {
 	labels := map[string]string{}
-	for _, name := range slices.Sorted(maps.Keys(p.Check.Labels)) {
-		if value := p.Check.Labels[name]; value != "" && len(labels) < maxLabels {
+	for _, name := range slices.Sorted(maps.Keys(problem.Check.Labels)) {
+		if value := problem.Check.Labels[name]; value != "" && len(labels) < maxLabels {
 			labels[notInLabel.ReplaceAllString(name, "_")] = value
 		}
 	}
-	labels["namespace"], labels["check"], labels["instance"] = id.Check.Namespace, id.Check.Name, id.URL
-	a := newAlert(targetKey(id, p.Verdict).Name, p.Since, labels, fmt.Sprintf("%s is %s (check/%s)", id.URL, p.Verdict, id.Check.Name),
-		p.Message)
-	a.Annotations["reason"] = string(p.Reason)
-	return a
+	labels["namespace"] = id.Check.Namespace
+	labels["check"] = id.Check.Name
+	labels["instance"] = id.URL
+	summary := fmt.Sprintf("%s is %s (check/%s)", id.URL, problem.Verdict, id.Check.Name)
+	state := newAlert(targetKey(id, problem.Verdict).Name, problem.Since, labels, summary, problem.Message)
+	state.Annotations["reason"] = string(problem.Reason)
+	return state
 }
 
 func newAlert(name string, since time.Time, labels map[string]string, summary, description string) *alert {
-	if labels["alertname"] = name; name == checkDown && labels["severity"] == "" {
-		labels["severity"] = "critical"
-	} else if name != checkDown {
+	labels["alertname"] = name
+	if name == checkDown {
+		labels["severity"] = cmp.Or(labels["severity"], "critical")
+	} else {
 		labels["severity"] = "warning"
 	}
 	return &alert{Labels: labels, Annotations: map[string]string{"summary": summary, "description": description}, StartsAt: since}
@@ -211,11 +249,11 @@ func newAlert(name string, since time.Time, labels map[string]string, summary, d
 func (a *Alerter) queueLocked(k key, state *alert) {
 	a.unstored[k] = true
 	wake.Notify(a.changed)
-	for _, r := range a.receivers {
-		if len(r.pending) < maxPending || r.pending[k] != nil {
-			r.pending[k] = state
+	for _, receiver := range a.receivers {
+		if len(receiver.pending) < maxPending || receiver.pending[k] != nil {
+			receiver.pending[k] = state
 		}
-		wake.Notify(r.woken)
+		wake.Notify(receiver.woken)
 	}
 }
 
@@ -223,9 +261,9 @@ func (a *Alerter) queueLocked(k key, state *alert) {
 func (a *Alerter) Failures() (failures []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, r := range a.receivers {
-		if r.failure != "" {
-			failures = append(failures, fmt.Sprintf("%d notifications wait for %s: %s", len(r.pending), r.name, r.failure))
+	for _, receiver := range a.receivers {
+		if receiver.failure != "" {
+			failures = append(failures, fmt.Sprintf("%d notifications wait for %s: %s", len(receiver.pending), receiver.name, receiver.failure))
 		}
 	}
 	return failures

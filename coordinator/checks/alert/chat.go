@@ -41,16 +41,14 @@ func sendToChat(ctx context.Context, url string, alerts []*alert) error {
 // chatText returns one line for each alert, as far as they fit. Several alerts get a first line with their numbers.
 func chatText(alerts []*alert) string {
 	var lines []string
-	size, firing := 0, 0
-	for _, a := range alerts {
-		line := a.Annotations["summary"] + ": " + a.Annotations["description"]
-		if a.firing() {
+	var size, firing int
+	for _, alert := range alerts {
+		if alert.firing() {
 			firing++
-		} else if line = "Resolved: " + a.Annotations["summary"]; a.Labels["instance"] != "" {
-			line = fmt.Sprintf("%s is %s (check/%s), after %v %s", a.Labels["instance"], a.Annotations["resolution"], a.Labels["check"],
-				a.EndsAt.Sub(a.StartsAt).Round(time.Second), strings.TrimPrefix(a.Labels["alertname"], "Check"))
 		}
-		if size += len(line) + 1; size <= maxChatBytes || len(lines) == 0 {
+		line := alert.chatLine()
+		size += len(line) + 1
+		if size <= maxChatBytes || len(lines) == 0 {
 			lines = append(lines, line)
 		}
 	}
@@ -61,6 +59,17 @@ func chatText(alerts []*alert) string {
 		return lines[0]
 	}
 	return fmt.Sprintf("muster: %d new problems, %d resolved\n%s", firing, len(alerts)-firing, strings.Join(lines, "\n"))
+}
+
+func (a *alert) chatLine() string {
+	switch {
+	case a.firing():
+		return a.Annotations["summary"] + ": " + a.Annotations["description"]
+	case a.Labels["instance"] == "":
+		return "Resolved: " + a.Annotations["summary"]
+	}
+	return fmt.Sprintf("%s is %s (check/%s), after %v %s", a.Labels["instance"], a.Annotations["resolution"], a.Labels["check"],
+		a.EndsAt.Sub(a.StartsAt).Round(time.Second), strings.TrimPrefix(a.Labels["alertname"], "Check"))
 }
 
 var (

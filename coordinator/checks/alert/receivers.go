@@ -46,7 +46,8 @@ type Config struct {
 func (c *Config) Check() error {
 	for flag, urls := range map[string][]string{"--alertmanager": c.Alertmanagers, "--webhook": c.Webhooks, "--heartbeat": c.Heartbeats} {
 		for _, text := range urls {
-			if u, err := url.Parse(text); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" {
+			parsed, err := url.Parse(text)
+			if err != nil || !slices.Contains([]string{"http", "https"}, parsed.Scheme) || parsed.Hostname() == "" {
 				return fmt.Errorf("%s: want a URL with http:// or https://", flag)
 			}
 		}
@@ -54,7 +55,8 @@ func (c *Config) Check() error {
 	for _, text := range c.Chats {
 		if strings.HasPrefix(text, "http") {
 			return errors.New("--notify: write generic+http://… for plain text, or use --webhook for JSON")
-		} else if _, err := newChat(text); err != nil {
+		}
+		if _, err := newChat(text); err != nil {
 			return fmt.Errorf("--notify: %s: docs/checks.md has examples", withoutSecrets(err, text))
 		}
 	}
@@ -80,10 +82,13 @@ type receiver struct {
 }
 
 func (c *Config) receivers() (all []*receiver) {
-	add := func(flag string, urls []string, r receiver) {
+	add := func(flag string, urls []string, template receiver) {
 		for i, url := range urls {
-			r.name, r.url, r.woken, r.pending = fmt.Sprint(flag, " ", i+1), url, make(chan struct{}, 1), map[key]*alert{}
-			all = append(all, new(r))
+			template.name = fmt.Sprint(flag, " ", i+1)
+			template.url = url
+			template.woken = make(chan struct{}, 1)
+			template.pending = map[key]*alert{}
+			all = append(all, new(template))
 		}
 	}
 	add("--alertmanager", c.Alertmanagers, receiver{send: sendToAlertmanager, batch: maxBatch, repeats: true})
@@ -93,33 +98,41 @@ func (c *Config) receivers() (all []*receiver) {
 }
 
 // deliver sends a receiver's notifications until ctx ends. It is the receiver's only sender, which keeps them in order.
-func (a *Alerter) deliver(ctx context.Context, r *receiver) {
+func (a *Alerter) deliver(ctx context.Context, receiver *receiver) {
 	var repeated time.Time
-	for pause := minRetry; ctx.Err() == nil; {
+	pause := minRetry
+	for ctx.Err() == nil {
 		a.mu.Lock()
-		if r.repeats && time.Since(repeated) >= repeatEvery {
+		if receiver.repeats && time.Since(repeated) >= repeatEvery {
 			repeated = time.Now()
-			maps.Copy(r.pending, a.firing)
+			maps.Copy(receiver.pending, a.firing)
 		}
-		idle := len(r.pending) == 0
+		idle := len(receiver.pending) == 0
 		a.mu.Unlock()
 		if idle {
-			wake.WaitAtMost(ctx, r.woken, time.Second)
-		} else if wake.Sleep(ctx, r.collect) && a.sendBatch(ctx, r) {
-			pause = minRetry
-		} else {
+			wake.WaitAtMost(ctx, receiver.woken, time.Second)
+			continue
+		}
+		if !wake.Sleep(ctx, receiver.collect) {
+			return
+		}
+		if err := a.sendBatch(ctx, receiver); err != nil {
+			a.noteFailure(ctx, receiver, err)
 			wake.Sleep(ctx, pause)
 			pause = min(2*pause, maxRetry)
+		} else {
+			pause = minRetry
 		}
 	}
 }
 
-// sendBatch sends some of the pending notifications, and reports whether that has succeeded.
-func (a *Alerter) sendBatch(ctx context.Context, r *receiver) bool {
+// sendBatch sends some of the pending notifications.
+func (a *Alerter) sendBatch(ctx context.Context, receiver *receiver) error {
 	batch := map[key]*alert{}
 	a.mu.Lock()
-	for k, state := range r.pending {
-		if batch[k] = state; len(batch) == r.batch {
+	for k, state := range receiver.pending {
+		batch[k] = state
+		if len(batch) == receiver.batch {
 			break
 		}
 	}
@@ -130,67 +143,82 @@ func (a *Alerter) sendBatch(ctx context.Context, r *receiver) bool {
 		return cmp.Or(a.EndsAt.Compare(b.EndsAt), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]),
 			cmp.Compare(a.Labels["instance"], b.Labels["instance"]))
 	})
-	sending, cancel := context.WithTimeout(ctx, sendTimeout)
+	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
-	err := r.send(sending, r.url, alerts)
-	a.deps.Do(func(t *verdict.Table, now time.Time) {
+	if err := receiver.send(ctx, receiver.url, alerts); err != nil {
+		return err
+	}
+	a.noteDelivery(receiver, batch)
+	return nil
+}
+
+func (a *Alerter) noteDelivery(receiver *receiver, batch map[key]*alert) {
+	a.deps.Do(func(table *verdict.Table, now time.Time) {
 		for k, state := range batch {
-			if err == nil && state.firing() {
-				t.SetNotified(k.Target, spec.CheckVerdict(strings.TrimPrefix(k.Name, "Check")), now)
+			if state.firing() {
+				table.SetNotified(k.Target, spec.CheckVerdict(strings.TrimPrefix(k.Name, "Check")), now)
 			}
 		}
 	})
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if err != nil {
-		if text := withoutSecrets(err, r.url); text != r.failure && ctx.Err() == nil {
-			r.failure = text
-			a.deps.Log.Warn("cannot deliver notifications: retrying", "receiver", r.name, "err", text)
-		}
-		return false
-	}
-	r.failure = ""
+	receiver.failure = ""
 	for k, state := range batch {
-		if r.pending[k] == state {
-			delete(r.pending, k)
+		if receiver.pending[k] == state { // the alert may have changed during the delivery
+			delete(receiver.pending, k)
 			a.unstored[k] = true
 		}
 	}
 	wake.Notify(a.changed)
-	return true
+}
+
+func (a *Alerter) noteFailure(ctx context.Context, receiver *receiver, err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if text := withoutSecrets(err, receiver.url); text != receiver.failure && ctx.Err() == nil {
+		receiver.failure = text
+		a.deps.Log.Warn("cannot deliver notifications: retrying", "receiver", receiver.name, "err", text)
+	}
 }
 
 func sendToAlertmanager(ctx context.Context, base string, alerts []*alert) error {
 	body := make([]alert, len(alerts))
-	for i, a := range alerts {
-		if body[i] = *a; a.firing() {
+	for i, alert := range alerts {
+		body[i] = *alert
+		if alert.firing() {
 			body[i].EndsAt = time.Now().Add(expireAfter)
 		}
 	}
-	u, _ := url.Parse(base) // it is valid
-	u.Path = strings.TrimSuffix(strings.TrimSuffix(u.Path, "/"), "/api/v2/alerts") + "/api/v2/alerts"
-	return request(ctx, http.MethodPost, u.String(), body)
+	endpoint, _ := url.Parse(base) // it is valid
+	endpoint.Path = strings.TrimSuffix(strings.TrimSuffix(endpoint.Path, "/"), "/api/v2/alerts") + "/api/v2/alerts"
+	return request(ctx, http.MethodPost, endpoint.String(), body)
 }
 
 // sendToWebhook sends the JSON of Alertmanager's webhook, version 4.
 func sendToWebhook(ctx context.Context, url string, alerts []*alert) error {
-	status := map[bool]string{true: "firing", false: "resolved"}
-	labels, annotations := maps.Clone(alerts[0].Labels), maps.Clone(alerts[0].Annotations)
+	commonLabels, commonAnnotations := maps.Clone(alerts[0].Labels), maps.Clone(alerts[0].Annotations)
 	var list []map[string]any
-	for _, a := range alerts {
-		maps.DeleteFunc(labels, func(name, value string) bool { return a.Labels[name] != value })
-		maps.DeleteFunc(annotations, func(name, value string) bool { return a.Annotations[name] != value })
+	for _, alert := range alerts {
+		maps.DeleteFunc(commonLabels, func(name, value string) bool { return alert.Labels[name] != value })
+		maps.DeleteFunc(commonAnnotations, func(name, value string) bool { return alert.Annotations[name] != value })
 		fingerprint := fnv.New64a()
-		fmt.Fprintf(fingerprint, "%q", a.Labels) // in the order of the names
+		fmt.Fprintf(fingerprint, "%q", alert.Labels) // in the order of the names
 		list = append(list, map[string]any{
-			"status": status[a.firing()], "labels": a.Labels, "annotations": a.Annotations, "startsAt": a.StartsAt, "endsAt": a.EndsAt,
-			"generatorURL": "", "fingerprint": fmt.Sprintf("%016x", fingerprint.Sum64()),
+			"status": alert.status(), "labels": alert.Labels, "annotations": alert.Annotations,
+			"startsAt": alert.StartsAt, "endsAt": alert.EndsAt, "generatorURL": "", "fingerprint": fmt.Sprintf("%016x", fingerprint.Sum64()),
 		})
 	}
 	return request(ctx, http.MethodPost, url, map[string]any{
-		"version": "4", "receiver": "muster", "status": status[alerts[0].firing()], "alerts": list, "truncatedAlerts": 0, "externalURL": "",
-		"groupKey": "{}:{}", "groupLabels": map[string]string{}, "commonLabels": labels, "commonAnnotations": annotations,
+		"version": "4", "receiver": "muster", "status": alerts[0].status(), "alerts": list, "truncatedAlerts": 0, "externalURL": "",
+		"groupKey": "{}:{}", "groupLabels": map[string]string{}, "commonLabels": commonLabels, "commonAnnotations": commonAnnotations,
 	})
+}
+
+func (a *alert) status() string {
+	if a.firing() {
+		return "firing"
+	}
+	return "resolved"
 }
 
 // client does not follow a redirect that would turn a POST into a GET, because the alerts would be lost.
@@ -217,7 +245,8 @@ func request(ctx context.Context, method, url string, body any) error {
 		return cmp.Or(errors.Unwrap(err), err)
 	}
 	defer resp.Body.Close()
-	if _, _ = io.CopyN(io.Discard, resp.Body, 64<<10); resp.StatusCode/100 != 2 {
+	_, _ = io.CopyN(io.Discard, resp.Body, 64<<10) // so that the connection is reused
+	if resp.StatusCode/100 != 2 {
 		return fmt.Errorf("status %d", resp.StatusCode)
 	}
 	return nil
@@ -225,13 +254,16 @@ func request(ctx context.Context, method, url string, body any) error {
 
 // beat tells an outside watchdog every minute that the coordinator runs.
 func (a *Alerter) beat(ctx context.Context, number int, url string) {
-	for failed := false; ctx.Err() == nil; wake.Sleep(ctx, repeatEvery) {
+	failed := false
+	for ctx.Err() == nil {
 		a.deps.Do(func(*verdict.Table, time.Time) {}) // if the verdicts are stuck, so is the heartbeat
 		sending, cancel := context.WithTimeout(ctx, sendTimeout)
 		err := request(sending, http.MethodGet, url, nil)
-		if cancel(); err != nil && !failed && ctx.Err() == nil {
+		cancel()
+		if err != nil && !failed && ctx.Err() == nil {
 			a.deps.Log.Warn("cannot send the heartbeat", "receiver", fmt.Sprint("--heartbeat ", number), "err", withoutSecrets(err, url))
 		}
 		failed = err != nil
+		wake.Sleep(ctx, repeatEvery)
 	}
 }

@@ -18,39 +18,57 @@ type Problem struct {
 	Check   *spec.Check
 }
 
-// Problems returns the targets for which an alert should fire, and those that have been Unknown for so long that people should
-// know. The key of unknown is whether one of the target's nodes is not Ready. firing returns the verdict of a target's current
-// alert, or "".
-//
-// An alert begins when its verdict has held for the check's AlertAfter. It ends when the target is better, paused or deleted. An Unknown
-// target keeps its alert, because there is no evidence that it has recovered.
-func (t *Table) Problems(
-	firing func(TargetID) spec.CheckVerdict, now time.Time,
-) (problems map[TargetID]Problem, unknown map[bool][]TargetID) {
-	problems, unknown = map[TargetID]Problem{}, map[bool][]TargetID{}
-	for name, c := range t.checks {
+// Problems is what people should know about the targets.
+type Problems struct {
+	// Targets has the targets for which an alert should fire.
+	Targets map[TargetID]Problem
+	// These targets have been Unknown for too long. Those in UnknownByNodes have a node that is not Ready, and UnknownByChecks has the rest.
+	UnknownByNodes, UnknownByChecks []TargetID
+}
+
+// Problems returns the problems of all checks that may alert. firing returns the verdict of a target's current alert, or "".
+func (t *Table) Problems(firing func(TargetID) spec.CheckVerdict, now time.Time) Problems {
+	problems := Problems{Targets: map[TargetID]Problem{}}
+	for _, c := range t.checks {
 		if c.Spec.NoAlert || now.Before(c.pausedUntil) {
 			continue
 		}
 		for _, g := range c.targets {
-			state, id := g.current(), TargetID{name, g.url}
+			state := g.current()
 			if state.Verdict == spec.CheckUp || state.Paused {
 				continue
 			}
-			p, held := Problem{state.Verdict, state.Time, g.reason, g.message, c.Check}, now.Sub(state.Time)
-			if state.Verdict == spec.CheckUnknown && g.reason != spec.CheckDependency && held >= max(*c.Spec.AlertAfter, Grace) {
-				unready := slices.ContainsFunc(g.votes, func(v *vote) bool { return !v.node.Ready })
-				unknown[unready] = append(unknown[unready], id)
+			id := g.id()
+			held := now.Sub(state.Time)
+			if verdict := alertVerdict(state.Verdict, firing(id), held >= *c.Spec.AlertAfter); verdict != "" {
+				problems.Targets[id] = Problem{verdict, state.Time, g.reason, g.message, c.Check}
 			}
-			if state.Verdict == spec.CheckUnknown || held < *c.Spec.AlertAfter {
-				if p.Verdict = firing(id); p.Verdict == "" || p.Verdict == spec.CheckDown && state.Verdict == spec.CheckWarning {
-					continue
-				}
+			longUnknown := state.Verdict == spec.CheckUnknown && held >= max(*c.Spec.AlertAfter, Grace)
+			if !longUnknown || g.reason == spec.CheckDependency {
+				continue
 			}
-			problems[id] = p
+			if g.has(func(v *vote) bool { return !v.node.Ready }) {
+				problems.UnknownByNodes = append(problems.UnknownByNodes, id)
+			} else {
+				problems.UnknownByChecks = append(problems.UnknownByChecks, id)
+			}
 		}
 	}
-	return problems, unknown
+	return problems
+}
+
+// alertVerdict returns the verdict of the alert that should fire for a target that is not Up, or "". due means that the current verdict
+// has held for the check's AlertAfter.
+func alertVerdict(current, firing spec.CheckVerdict, due bool) spec.CheckVerdict {
+	switch {
+	case current == spec.CheckUnknown: // there is no evidence that the target has recovered
+		return firing
+	case due:
+		return current
+	case firing == spec.CheckDown && current == spec.CheckWarning: // the target is better
+		return ""
+	}
+	return firing
 }
 
 // lastKnown returns the target's latest verdict other than Unknown, or Unknown.
@@ -67,11 +85,10 @@ func (g *target) lastKnown() spec.CheckVerdict {
 // were so before they became Unknown.
 func (t *Table) Serving(name spec.ObjectName) map[netip.Addr]bool {
 	serving := map[netip.Addr]bool{}
-	if c := t.checks[name]; c != nil {
-		for _, g := range c.targets {
-			if ip, _ := netip.ParseAddr(g.host); ip.Is4() {
-				others, seen := serving[ip]
-				serving[ip] = (others || !seen) && up(g.lastKnown())
+	for _, g := range t.targetsOf(name) {
+		if ip, _ := netip.ParseAddr(g.host); ip.Is4() {
+			if othersServe, seen := serving[ip]; othersServe || !seen {
+				serving[ip] = up(g.lastKnown())
 			}
 		}
 	}

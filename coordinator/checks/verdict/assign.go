@@ -29,30 +29,37 @@ func allowsOutposts(c *spec.Check) bool {
 	return c.Spec.From.SecretsOnOutposts || len(c.Spec.Probe.Secrets()) == 0
 }
 
+// poolKey has everything that newPool reads from a check.
 func poolKey(c *spec.Check) string {
 	return fmt.Sprintf("%s %t %q", c.Handler(), allowsOutposts(c), c.Spec.From.NodeSelector)
 }
 
 func (t *Table) newPool(c *spec.Check) *pool {
-	p := &pool{lost: map[string]time.Time{}}
-	selector, handler, outposts := spec.Selector{Labels: c.Spec.From.NodeSelector}, c.Handler(), allowsOutposts(c)
+	eligible := &pool{lost: map[string]time.Time{}}
+	selector := spec.Selector{Labels: c.Spec.From.NodeSelector}
+	handler := c.Handler()
+	outpostsAllowed := allowsOutposts(c)
 	for _, n := range t.nodes {
-		if slices.Contains(n.Handlers, handler) && selector.Matches(n.Labels) && (outposts || !n.Outpost) {
-			p.nodes = append(p.nodes, n)
-			if !n.available {
-				p.lost[n.zone] = later(p.lost[n.zone], earlier(n.unready, cmp.Or(n.UnreadySince, n.unready)))
-			}
-			if n.moved {
-				p.moved = append(p.moved, n)
-			}
+		trusted := outpostsAllowed || !n.Outpost
+		if !trusted || !slices.Contains(n.Handlers, handler) || !selector.Matches(n.Labels) {
+			continue
+		}
+		eligible.nodes = append(eligible.nodes, n)
+		if !n.available {
+			since := earlier(n.unready, cmp.Or(n.UnreadySince, n.unready))
+			eligible.lost[n.zone] = later(eligible.lost[n.zone], since)
+		}
+		if n.moved {
+			eligible.moved = append(eligible.moved, n)
 		}
 	}
-	return p
+	return eligible
 }
 
 // size returns the number of votes that each target of the check should have.
 func (c *check) size() int { return min(int(c.Spec.From.Nodes), len(c.pool.nodes)) }
 
+// move makes the next Reassign rank a node again for all targets.
 func (t *Table) move(n *node) { n.moved, t.moved = true, true }
 
 // Reassign gives each target its nodes. Call it after a series of changes to nodes and checks, and before any other method.
@@ -61,7 +68,8 @@ func (t *Table) move(n *node) { n.moved, t.moved = true, true }
 // from all nodes. For other targets it is enough to compare the current nodes with those that have joined.
 func (t *Table) Reassign(now time.Time) {
 	for _, n := range t.nodes {
-		if available := n.Ready || !n.Lost && now.Sub(n.unready) < replaceAfter; available != n.available {
+		mayReturn := !n.Lost && now.Sub(n.unready) < replaceAfter
+		if available := n.Ready || mayReturn; available != n.available {
 			n.available = available
 			t.move(n)
 		}
@@ -86,8 +94,8 @@ func (t *Table) Reassign(now time.Time) {
 		for _, n := range t.nodes {
 			n.moved = false
 		}
-		for _, p := range t.pools {
-			p.moved = nil
+		for _, pool := range t.pools {
+			pool.moved = nil
 		}
 	}
 	for _, c := range t.unsettled { // a pause, or a lack of nodes, must show in the response to a write
@@ -100,19 +108,22 @@ func (t *Table) Reassign(now time.Time) {
 }
 
 func (t *Table) reassign(g *target, now time.Time) {
-	p := g.check.pool
-	candidates := p.nodes
-	if !g.unsettled && len(g.votes) >= g.check.size() && !slices.ContainsFunc(g.votes, func(v *vote) bool { return v.node.moved }) {
-		if candidates = slices.Clip(p.moved); len(candidates) == 0 {
+	pool := g.check.pool
+	size := g.check.size()
+	candidates := pool.nodes
+	intact := !g.unsettled && len(g.votes) >= size && !g.has(func(v *vote) bool { return v.node.moved })
+	if intact {
+		if len(pool.moved) == 0 {
 			return
 		}
+		candidates = slices.Clip(pool.moved)
 		for _, v := range g.votes {
 			candidates = append(candidates, v.node)
 		}
 	}
-	chosen := choose(g.hash, candidates, g.check.size(), g.unsound)
-	if len(candidates) < len(p.nodes) && slices.ContainsFunc(chosen, g.unsound) { // the additional node may be any node
-		chosen = choose(g.hash, p.nodes, g.check.size(), g.unsound)
+	chosen := choose(g.hash, candidates, size, g.unsound)
+	if len(candidates) < len(pool.nodes) && slices.ContainsFunc(chosen, g.unsound) { // the additional node may be any node
+		chosen = choose(g.hash, pool.nodes, size, g.unsound)
 	}
 	g.unsettled = false
 	t.setNodes(g, chosen, now)
@@ -121,45 +132,66 @@ func (t *Table) reassign(g *target, now time.Time) {
 // unsound reports whether a node's attempts at the target prove nothing.
 func (g *target) unsound(n *node) bool {
 	v := g.voteOf(n.Name)
-	return !n.suspectSince.IsZero() || v != nil && v.errored()
+	errored := v != nil && v.errored()
+	return errored || n.suspect()
 }
 
 // choose returns the nodes of a target by rendezvous hashing: first the best node of each zone, then the best of the rest. Each
 // unsound node is kept, so that its recovery is seen, and another node is added for it, up to twice the size. Unavailable nodes only
 // fill places that would stay empty.
-func choose(target uint64, candidates []*node, size int, unsound func(*node) bool) (chosen []*node) {
-	const available, notOutpost, newZone = 1 << 63, 1 << 62, 1 << 61
-	for sound, avoidOutposts := 0, false; sound < size && len(chosen) < 2*size; {
-		var best *node
-		var bestRank uint64
-		for _, n := range candidates {
-			rank := mix(target^n.hash) >> 3
-			if avoidOutposts && !n.Outpost {
-				rank |= notOutpost
-			}
-			if n.available {
-				rank |= available
-			}
-			if rank|newZone < bestRank || slices.Contains(chosen, n) {
-				continue
-			}
-			if !slices.ContainsFunc(chosen, func(other *node) bool { return other.zone == n.zone }) {
-				rank |= newZone
-			}
-			if rank >= bestRank {
-				best, bestRank = n, rank
-			}
-		}
-		if best == nil || !best.available && len(chosen) >= size {
+func choose(targetHash uint64, candidates []*node, size int, unsound func(*node) bool) (chosen []*node) {
+	sound := 0
+	avoidOutposts := false
+	for sound < size && len(chosen) < 2*size {
+		best := nextBest(targetHash, candidates, chosen, avoidOutposts)
+		if best == nil {
 			break
 		}
-		if chosen = append(chosen, best); !unsound(best) {
+		if !best.available && len(chosen) >= size {
+			break
+		}
+		chosen = append(chosen, best)
+		switch {
+		case !unsound(best):
 			sound++
-		} else if best.Outpost { // the target may be private, and then the other outposts fail in the same way
+		case best.Outpost: // the target may be private, and then the other outposts fail in the same way
 			avoidOutposts = true
 		}
 	}
 	return chosen
+}
+
+// A node's rank for a target has these preferences in its highest bits, the most important one first. The other bits are a hash of both.
+const (
+	rankAvailable = 1 << (63 - iota)
+	rankNoOutpost
+	rankNewZone
+	preferenceBits = iota
+)
+
+// nextBest returns the candidate with the highest rank that is not chosen yet, or nil.
+func nextBest(targetHash uint64, candidates, chosen []*node, avoidOutposts bool) (best *node) {
+	var bestRank uint64
+	for _, n := range candidates {
+		rank := mix(targetHash^n.hash) >> preferenceBits
+		if n.available {
+			rank |= rankAvailable
+		}
+		if avoidOutposts && !n.Outpost {
+			rank |= rankNoOutpost
+		}
+		canWin := rank|rankNewZone >= bestRank // this saves the two searches below
+		if !canWin || slices.Contains(chosen, n) {
+			continue
+		}
+		if !slices.ContainsFunc(chosen, func(other *node) bool { return other.zone == n.zone }) {
+			rank |= rankNewZone
+		}
+		if rank >= bestRank {
+			best, bestRank = n, rank
+		}
+	}
+	return best
 }
 
 func hash(text string) uint64 {
@@ -177,27 +209,28 @@ func mix(x uint64) uint64 {
 
 // setNodes replaces the nodes of a target. The nodes that stay keep their votes.
 func (t *Table) setNodes(g *target, nodes []*node, now time.Time) {
-	count := func(n *node, delta int) {
-		if n.checks[g.check] += delta; n.checks[g.check] == 0 {
+	countTarget := func(n *node, delta int) {
+		n.checks[g.check] += delta
+		if n.checks[g.check] == 0 {
 			delete(n.checks, g.check)
 		}
 		if t.changes.Assignments[n.Name] == nil {
 			t.changes.Assignments[n.Name] = map[string]spec.ObjectName{}
 		}
 		t.changes.Assignments[n.Name][g.check.UID] = g.check.Key()
-		t.changed(g, false)
+		t.publish(g)
 	}
 	g.votes = slices.DeleteFunc(g.votes, func(v *vote) bool {
 		leaves := !slices.Contains(nodes, v.node)
 		if leaves {
-			count(v.node, -1)
+			countTarget(v.node, -1)
 		}
 		return leaves
 	})
 	for _, n := range nodes {
 		if g.voteOf(n.Name) == nil {
 			g.votes = append(g.votes, &vote{node: n, assigned: now, vote: spec.VoteMissing, counts: spec.VoteMissing})
-			count(n, 1)
+			countTarget(n, 1)
 		}
 	}
 }
@@ -211,9 +244,9 @@ type AssignedTarget struct {
 }
 
 // AssignedChecks returns the names of the checks that a node probes, by UID.
-func (t *Table) AssignedChecks(node string) map[string]spec.ObjectName {
+func (t *Table) AssignedChecks(name string) map[string]spec.ObjectName {
 	names := map[string]spec.ObjectName{}
-	if n := t.nodes[node]; n != nil {
+	if n := t.nodes[name]; n != nil {
 		for c := range n.checks {
 			names[c.UID] = c.Key()
 		}
@@ -229,8 +262,9 @@ func (t *Table) Assignment(node string, name spec.ObjectName) (_ *spec.Check, ta
 	}
 	for _, g := range c.targets {
 		if g.voteOf(node) != nil {
-			passing := g.count(func(v *vote) bool { return v.passes() && v.node.Name != node })
-			targets = append(targets, AssignedTarget{g.handle, g.url, passing <= g.size()-g.quorum()})
+			othersPassing := g.count(func(v *vote) bool { return v.passes() && v.node.Name != node })
+			mayBeDown := g.size()-othersPassing >= g.quorum()
+			targets = append(targets, AssignedTarget{Handle: g.handle, URL: g.url, Urgent: mayBeDown})
 		}
 	}
 	return c.Check, targets
@@ -238,10 +272,11 @@ func (t *Table) Assignment(node string, name spec.ObjectName) (_ *spec.Check, ta
 
 // TrialNodes returns the nodes that would probe each target of a valid check.
 func (t *Table) TrialNodes(c *spec.Check) map[string][]string {
-	nodes, p := map[string][]string{}, t.newPool(c)
+	nodes := map[string][]string{}
+	trial := &check{Check: c, pool: t.newPool(c)}
 	for _, url := range c.Spec.Targets {
-		g := newTarget(&check{Check: c, pool: p}, url, nil, time.Time{})
-		for _, n := range choose(g.hash, p.nodes, g.check.size(), g.unsound) {
+		g := newTarget(trial, url, nil, time.Time{})
+		for _, n := range choose(g.hash, trial.pool.nodes, trial.size(), g.unsound) {
 			nodes[url] = append(nodes[url], n.Name)
 		}
 	}

@@ -26,15 +26,15 @@ const (
 type Gap struct{ From, To time.Time }
 
 // Flapping reports whether a target has had six transitions in the last ten minutes.
-func Flapping(r *spec.TargetRecord, now time.Time) bool {
-	n := len(r.Transitions)
-	return n >= flapTransitions && now.Sub(r.Transitions[n-flapTransitions].Time) < flapWindow
+func Flapping(record *spec.TargetRecord, now time.Time) bool {
+	count := len(record.Transitions)
+	return count >= flapTransitions && now.Sub(record.Transitions[count-flapTransitions].Time) < flapWindow
 }
 
 // current returns the last transition. Before the first one, a target is Unknown.
 func (g *target) current() spec.CheckTransition {
-	if n := len(g.record.Transitions); n > 0 {
-		last := g.record.Transitions[n-1]
+	if count := len(g.record.Transitions); count > 0 {
+		last := g.record.Transitions[count-1]
 		last.Verdict = cmp.Or(last.Verdict, spec.CheckUnknown) // the field is optional in the store
 		return last
 	}
@@ -43,85 +43,100 @@ func (g *target) current() spec.CheckTransition {
 
 // transition records a new verdict, or a change of the pause. It replaces the record's slices, because readers share them.
 func (t *Table) transition(g *target, verdict spec.CheckVerdict, paused bool, now time.Time) {
-	was, r := g.current(), &g.record
+	was := g.current()
+	record := &g.record
 	next := spec.CheckTransition{Time: now, Verdict: verdict, Reason: g.reason, Message: g.message, Paused: paused}
 	if verdict == spec.CheckDown && up(was.Verdict) && paused == was.Paused {
 		next.Time = g.outageStart(now)
 	}
 	next.Time = later(next.Time, was.Time)
-	if len(r.Transitions) > 0 || verdict != spec.CheckUp { // most targets never get a second transition, so this saves much memory
+	if len(record.Transitions) > 0 || verdict != spec.CheckUp { // most targets never get a second transition, so this saves much memory
 		next.Votes = g.nodeVotes(now)
 	}
-	r.Days = t.countDays(r.Days, was, next.Time, 1)
-	r.Transitions = slices.Concat(r.Transitions[max(0, len(r.Transitions)+1-maxTransitions):], []spec.CheckTransition{next})
-	if old := len(r.Transitions) - 1 - explainedTransitions; old >= 0 {
-		r.Transitions[old].Votes, r.Transitions[old].Message = nil, ""
+	record.Days = t.countDays(record.Days, was, next.Time, 1)
+	dropped := max(0, len(record.Transitions)+1-maxTransitions)
+	record.Transitions = slices.Concat(record.Transitions[dropped:], []spec.CheckTransition{next})
+	if old := len(record.Transitions) - 1 - explainedTransitions; old >= 0 {
+		record.Transitions[old].Votes, record.Transitions[old].Message = nil, ""
 	}
 	if verdict != was.Verdict {
 		g.decided = now
 	} else {
 		g.decided = time.Time{} // a change of the pause must not be undone
 	}
-	t.changed(g, true)
+	t.publishRecord(g)
 }
 
 // undoTransition removes the last transition, as if it had never been made.
 func (t *Table) undoTransition(g *target) {
-	r, undone := &g.record, g.current()
-	r.Transitions = r.Transitions[:len(r.Transitions)-1]
-	r.Days = t.countDays(r.Days, g.current(), undone.Time, -1)
-	g.reason, g.message, g.decided = g.current().Reason, g.current().Message, time.Time{}
-	t.changed(g, true)
+	undone := g.current()
+	record := &g.record
+	record.Transitions = record.Transitions[:len(record.Transitions)-1]
+	record.Days = t.countDays(record.Days, g.current(), undone.Time, -1)
+	g.reason, g.message = g.current().Reason, g.current().Message
+	g.decided = time.Time{}
+	t.publishRecord(g)
 }
 
 // outageStart returns the time of the first failed attempt of the vote that completed the quorum. If the rules or the nodes have changed
 // instead of a vote, the outage begins now.
 func (g *target) outageStart(now time.Time) time.Time {
 	recent := now
-	if g.check.Spec.DependsOn != "" {
+	if g.check.Spec.DependsOn != "" { // the verdict may have waited for the dependency
 		recent = now.Add(-Grace)
 	}
-	if !slices.ContainsFunc(g.votes, func(v *vote) bool { return v.fails() && !v.changed.Before(recent) }) {
+	if !g.has(func(v *vote) bool { return v.fails() && !v.changed.Before(recent) }) {
 		return now
 	}
+	start := now
 	for _, v := range g.votes {
-		if v.fails() && v.since.Before(now) && g.suffices(func(other *vote) bool { return other.fails() && !other.since.After(v.since) }) {
-			now = v.since
+		failedByThen := func(other *vote) bool { return other.fails() && !other.since.After(v.since) }
+		if v.fails() && g.suffices(failedByThen) {
+			start = earlier(start, v.since)
 		}
 	}
-	return now
+	return start
 }
 
 // countDays returns a copy of the daily counters, with the time from a transition until end added (sign 1) or taken away (sign -1).
 func (t *Table) countDays(days []spec.CheckDay, state spec.CheckTransition, end time.Time, sign time.Duration) []spec.CheckDay {
 	first := dayOf(end) - KeptDays + 1
 	days = slices.Clone(days)
-	for d := max(first, dayOf(state.Time)); d <= dayOf(end); d++ {
-		from, to := later(state.Time, startOf(d)), earlier(end, startOf(d+1))
-		add := spec.CheckDay{Day: d, NotMeasured: to.Sub(from)}
-		if !state.Paused && state.Verdict != spec.CheckUnknown {
-			add.NotMeasured = 0
-			for _, gap := range t.gaps {
-				add.NotMeasured += max(0, earlier(to, gap.To).Sub(later(from, gap.From)))
-			}
-			if state.Verdict == spec.CheckDown {
-				add.Down = to.Sub(from) - add.NotMeasured
-			}
-		}
-		if add == (spec.CheckDay{Day: d}) {
+	for date := max(first, dayOf(state.Time)); date <= dayOf(end); date++ {
+		down, notMeasured := t.measure(state, later(state.Time, startOf(date)), earlier(end, startOf(date+1)))
+		if down == 0 && notMeasured == 0 {
 			continue
 		}
-		i, found := slices.BinarySearchFunc(days, d, func(c spec.CheckDay, d int32) int { return int(c.Day - d) })
+		i, found := slices.BinarySearchFunc(days, date, func(counters spec.CheckDay, date int32) int { return int(counters.Day - date) })
 		if !found {
-			days = slices.Insert(days, i, spec.CheckDay{Day: d})
+			days = slices.Insert(days, i, spec.CheckDay{Day: date})
 		}
-		days[i].Down, days[i].NotMeasured = days[i].Down+sign*add.Down, days[i].NotMeasured+sign*add.NotMeasured
+		days[i].Down += sign * down
+		days[i].NotMeasured += sign * notMeasured
 	}
-	return slices.DeleteFunc(days, func(c spec.CheckDay) bool { return c.Day < first || c.Down <= 0 && c.NotMeasured <= 0 })
+	return slices.DeleteFunc(days, func(counters spec.CheckDay) bool {
+		empty := counters.Down <= 0 && counters.NotMeasured <= 0
+		return empty || counters.Day < first
+	})
 }
 
-func dayOf(t time.Time) int32   { return int32(t.Unix() / int64(day/time.Second)) }
-func startOf(d int32) time.Time { return time.Unix(int64(d)*int64(day/time.Second), 0) }
+// measure returns the counters for an interval that a target has spent in one state.
+func (t *Table) measure(state spec.CheckTransition, from, to time.Time) (down, notMeasured time.Duration) {
+	if state.Paused || state.Verdict == spec.CheckUnknown {
+		return 0, to.Sub(from)
+	}
+	for _, gap := range t.gaps {
+		overlap := earlier(to, gap.To).Sub(later(from, gap.From))
+		notMeasured += max(0, overlap)
+	}
+	if state.Verdict == spec.CheckDown {
+		down = to.Sub(from) - notMeasured
+	}
+	return down, notMeasured
+}
+
+func dayOf(t time.Time) int32      { return int32(t.Unix() / int64(day/time.Second)) }
+func startOf(date int32) time.Time { return time.Unix(int64(date)*int64(day/time.Second), 0) }
 
 func earlier(a, b time.Time) time.Time { return slices.MinFunc([]time.Time{a, b}, time.Time.Compare) }
 func later(a, b time.Time) time.Time   { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }
@@ -129,10 +144,12 @@ func later(a, b time.Time) time.Time   { return slices.MaxFunc([]time.Time{a, b}
 // uptime returns 1 − Down ÷ (window − not measured) for the last uptimeDays, or nil if nothing was measured.
 func (t *Table) uptime(g *target, now time.Time) *float64 {
 	first := dayOf(now) - uptimeDays + 1
-	measured, down := now.Sub(later(g.record.CreateTime, startOf(first))), time.Duration(0)
-	for _, d := range t.countDays(g.record.Days, g.current(), now, 1) {
-		if d.Day >= first {
-			measured, down = measured-d.NotMeasured, down+d.Down
+	measured := now.Sub(later(g.record.CreateTime, startOf(first)))
+	var down time.Duration
+	for _, counters := range t.countDays(g.record.Days, g.current(), now, 1) {
+		if counters.Day >= first {
+			measured -= counters.NotMeasured
+			down += counters.Down
 		}
 	}
 	if measured <= 0 {
@@ -148,21 +165,22 @@ type recentAttempt struct {
 	rest     *spec.CheckAttempt
 }
 
-func (v *vote) remember(a *spec.CheckAttempt) {
-	if n := len(v.recent); n == 0 {
+// remember adds an attempt to the recent ones.
+func (v *vote) remember(attempt *spec.CheckAttempt) {
+	if count := len(v.recent); count == 0 {
 		v.recent = make([]recentAttempt, 0, maxRecent)
-	} else if like := v.recent[n-1].rest; withoutTimes(*like) == withoutTimes(*a) {
-		for i := n - 1; i >= 0 && v.recent[i].rest == like; i-- {
-			v.recent[i].rest = a // the vote keeps the new attempt anyway, so the old one can be freed
+	} else if previous := v.recent[count-1].rest; withoutTimes(*previous) == withoutTimes(*attempt) {
+		for i := count - 1; i >= 0 && v.recent[i].rest == previous; i-- {
+			v.recent[i].rest = attempt // the vote keeps the new attempt anyway, so the old one can be freed
 		}
 	}
 	if len(v.recent) == maxRecent {
 		v.recent = slices.Delete(v.recent, 0, 1)
 	}
-	v.recent = append(v.recent, recentAttempt{a.Time.UnixNano(), a.Duration, a})
+	v.recent = append(v.recent, recentAttempt{attempt.Time.UnixNano(), attempt.Duration, attempt})
 }
 
-func withoutTimes(a spec.CheckAttempt) spec.CheckAttempt {
-	a.Time, a.Duration, a.Phases = time.Time{}, 0, spec.CheckPhases{}
-	return a
+func withoutTimes(attempt spec.CheckAttempt) spec.CheckAttempt {
+	attempt.Time, attempt.Duration, attempt.Phases = time.Time{}, 0, spec.CheckPhases{}
+	return attempt
 }

@@ -18,7 +18,7 @@ func (t *Table) IDs(match func(spec.ObjectName) bool) (ids []TargetID) {
 	})
 	for _, name := range names {
 		for _, g := range t.checks[name].targets {
-			ids = append(ids, TargetID{name, g.url})
+			ids = append(ids, g.id())
 		}
 	}
 	return ids
@@ -32,13 +32,21 @@ func (t *Table) Check(name spec.ObjectName) *spec.Check {
 	return nil
 }
 
-func (t *Table) target(id TargetID) *target {
-	if c := t.checks[id.Check]; c != nil {
-		if i, found := slices.BinarySearchFunc(c.targets, id.URL, func(g *target, url string) int { return cmp.Compare(g.url, url) }); found {
-			return c.targets[i]
-		}
+// targetsOf returns the targets of a check, or nil if it does not exist.
+func (t *Table) targetsOf(name spec.ObjectName) []*target {
+	if c := t.checks[name]; c != nil {
+		return c.targets
 	}
 	return nil
+}
+
+func (t *Table) target(id TargetID) *target {
+	targets := t.targetsOf(id.Check)
+	i, found := slices.BinarySearchFunc(targets, id.URL, func(g *target, url string) int { return cmp.Compare(g.url, url) })
+	if !found {
+		return nil
+	}
+	return targets[i]
 }
 
 // Target returns the current state of a target, or nil if it does not exist. The attempts in it must not be modified.
@@ -47,29 +55,49 @@ func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
 	if g == nil {
 		return nil
 	}
-	state, all := g.current(), g.record.Transitions
-	out := &spec.CheckTarget{
-		Check: id.Check, CheckUID: g.check.UID, Target: g.url, Verdict: state.Verdict, Reason: g.reason, Message: g.message, Since: state.Time,
-		Paused: state.Paused, Votes: g.nodeVotes(now), Uptime: t.uptime(g, now), Flapping: Flapping(&g.record, now),
+	state := g.current()
+	return &spec.CheckTarget{
+		Check: id.Check, CheckUID: g.check.UID, Target: g.url,
+		Verdict: state.Verdict, Reason: g.reason, Message: g.message, Since: g.verdictSince(), Paused: state.Paused,
+		Votes: g.nodeVotes(now), Last: g.latestEvidence(state.Verdict),
+		Uptime: t.uptime(g, now), Flapping: Flapping(&g.record, now),
 	}
-	for i := len(all) - 1; i >= 0 && all[i].Verdict == state.Verdict; i-- { // a pause does not change the verdict
-		out.Since = all[i].Time
+}
+
+// verdictSince returns when the current verdict began. A pause does not change it.
+func (g *target) verdictSince() time.Time {
+	first := g.current()
+	for _, transition := range slices.Backward(g.record.Transitions) {
+		if transition.Verdict != first.Verdict {
+			break
+		}
+		first = transition
 	}
+	return first.Time
+}
+
+// latestEvidence returns the newest attempt that agrees with a verdict, or nil.
+func (g *target) latestEvidence(verdict spec.CheckVerdict) (latest *spec.CheckAttempt) {
 	for _, v := range g.votes {
-		agrees := up(state.Verdict) && v.passes() || state.Verdict == spec.CheckDown && v.fails()
-		if agrees && (out.Last == nil || v.cause.Time.After(out.Last.Time)) {
-			out.Last = v.cause
+		provesUp := up(verdict) && v.passes()
+		provesDown := verdict == spec.CheckDown && v.fails()
+		if !provesUp && !provesDown {
+			continue
+		}
+		if latest == nil || v.cause.Time.After(latest.Time) {
+			latest = v.cause
 		}
 	}
-	return out
+	return latest
 }
 
 func (g *target) nodeVotes(now time.Time) []spec.NodeVote {
 	votes := make([]spec.NodeVote, len(g.votes))
 	for i, v := range g.votes {
 		votes[i] = spec.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.vote, Since: v.since, Cause: v.cause}
-		if why := v.missing(&g.check.Spec.Probe, now); why != "" {
-			votes[i].Vote, votes[i].Cause, votes[i].Missing = spec.VoteMissing, v.last, why
+		if why := v.missing(g.check, now); why != "" {
+			votes[i].Vote, votes[i].Missing = spec.VoteMissing, why
+			votes[i].Cause = v.last
 		}
 	}
 	slices.SortFunc(votes, func(a, b spec.NodeVote) int { return strings.Compare(a.Node, b.Node) })
@@ -78,10 +106,8 @@ func (g *target) nodeVotes(now time.Time) []spec.NodeVote {
 
 // Targets returns the current state of a check's targets, sorted by URL.
 func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*spec.CheckTarget) {
-	if c := t.checks[name]; c != nil {
-		for _, g := range c.targets {
-			targets = append(targets, t.Target(TargetID{name, g.url}, now))
-		}
+	for _, g := range t.targetsOf(name) {
+		targets = append(targets, t.Target(g.id(), now))
 	}
 	return targets
 }
@@ -96,11 +122,11 @@ func (t *Table) Record(id TargetID) *spec.TargetRecord {
 
 // History is like Record, but the days include the time since the last transition.
 func (t *Table) History(id TargetID, now time.Time) *spec.TargetRecord {
-	r := t.Record(id)
-	if r != nil {
-		r.Days = t.countDays(r.Days, t.target(id).current(), now, 1)
+	record := t.Record(id)
+	if record != nil {
+		record.Days = t.countDays(record.Days, t.target(id).current(), now, 1)
 	}
-	return r
+	return record
 }
 
 // SetNotified records the first delivery of a notification about a target's current verdict. It ignores other verdicts.
@@ -112,16 +138,12 @@ func (t *Table) SetNotified(id TargetID, verdict spec.CheckVerdict, now time.Tim
 	if state := g.current(); state.Verdict == verdict && state.NotifyTime.IsZero() {
 		g.record.Transitions = slices.Clone(g.record.Transitions)
 		g.record.Transitions[len(g.record.Transitions)-1].NotifyTime = now
-		t.changed(g, true)
+		t.publishRecord(g)
 	}
 }
 
 // Results returns the last attempts of a check's current nodes, oldest first. An empty URL selects all targets.
 func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
-	c := t.checks[id.Check]
-	if c == nil {
-		return nil
-	}
 	var oldest int64 // of the newest limit attempts so far
 	trim := func() {
 		slices.SortStableFunc(results, func(a, b spec.CheckResult) int { return a.Attempt.Time.Compare(b.Attempt.Time) })
@@ -130,7 +152,7 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 			oldest = results[0].Attempt.Time.UnixNano()
 		}
 	}
-	for _, g := range c.targets {
+	for _, g := range t.targetsOf(id.Check) {
 		if len(results) > 2*limit {
 			trim()
 		}
@@ -138,13 +160,13 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 			continue
 		}
 		for _, v := range g.votes {
-			for _, r := range v.recent {
-				if r.unixNano < oldest {
+			for _, recent := range v.recent {
+				if recent.unixNano < oldest {
 					continue
 				}
-				a := withoutTimes(*r.rest)
-				a.Time, a.Duration = time.Unix(0, r.unixNano), r.duration
-				results = append(results, spec.CheckResult{Target: g.url, Node: v.node.Name, Attempt: &a})
+				attempt := withoutTimes(*recent.rest)
+				attempt.Time, attempt.Duration = time.Unix(0, recent.unixNano), recent.duration
+				results = append(results, spec.CheckResult{Target: g.url, Node: v.node.Name, Attempt: &attempt})
 			}
 		}
 	}
@@ -153,42 +175,48 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 }
 
 // Summarize returns the status of a check with these targets.
-func Summarize(targets []*spec.CheckTarget) (s spec.CheckStatus) {
-	order := []spec.CheckVerdict{spec.CheckUp, spec.CheckUnknown, spec.CheckWarning, spec.CheckDown}
-	counts := []*int32{&s.Up, &s.Unknown, &s.Warning, &s.Down}
+func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
+	bestToWorst := []spec.CheckVerdict{spec.CheckUp, spec.CheckUnknown, spec.CheckWarning, spec.CheckDown}
+	counts := []*int32{&status.Up, &status.Unknown, &status.Warning, &status.Down}
 	var oldest time.Time
-	var uptime, measured float64
+	var uptimeSum, measured float64
 	for _, g := range targets {
-		rank := slices.Index(order, g.Verdict)
+		rank := slices.Index(bestToWorst, g.Verdict)
 		*counts[rank]++
-		if rank > slices.Index(order, s.Verdict) {
-			s.Verdict, s.Since, oldest = g.Verdict, g.Since, g.Since
+		if rank > slices.Index(bestToWorst, status.Verdict) {
+			status.Verdict, status.Since = g.Verdict, g.Since
+			oldest = g.Since
 		}
-		if g.Verdict == s.Verdict {
-			if s.Since = later(s.Since, g.Since); !g.Since.After(oldest) {
-				s.Reason, s.Message, s.Target, oldest = g.Reason, g.Message, g.Target, g.Since
+		if g.Verdict == status.Verdict {
+			status.Since = later(status.Since, g.Since)
+			if !g.Since.After(oldest) {
+				status.Reason, status.Message, status.Target = g.Reason, g.Message, g.Target
+				oldest = g.Since
 			}
 		}
 		if g.Uptime != nil {
-			uptime, measured = uptime+*g.Uptime, measured+1
-			s.Uptime = new(uptime / measured)
+			uptimeSum += *g.Uptime
+			measured++
+			status.Uptime = new(uptimeSum / measured)
 		}
-		addVotes(&s, g.Votes)
+		addVotes(&status, g.Votes)
 	}
-	s.Duration /= time.Duration(max(1, s.PassingVotes))
-	return s
+	status.Duration /= time.Duration(max(1, status.PassingVotes))
+	return status
 }
 
-func addVotes(s *spec.CheckStatus, votes []spec.NodeVote) {
+func addVotes(status *spec.CheckStatus, votes []spec.NodeVote) {
 	for _, v := range votes {
-		if s.Votes++; v.Vote == spec.VoteMissing {
+		status.Votes++
+		if v.Vote == spec.VoteMissing {
 			continue
 		}
 		if v.Vote != spec.VoteFail {
-			s.PassingVotes, s.Duration = s.PassingVotes+1, s.Duration+v.Cause.Duration
+			status.PassingVotes++
+			status.Duration += v.Cause.Duration
 		}
 		if expiry := v.Cause.CertificateExpiry; !expiry.IsZero() {
-			s.CertificateExpiry = earlier(cmp.Or(s.CertificateExpiry, expiry), expiry)
+			status.CertificateExpiry = earlier(cmp.Or(status.CertificateExpiry, expiry), expiry)
 		}
 	}
 }

@@ -25,6 +25,8 @@ type suspicion struct {
 	outvotedHosts    []string // at most suspectHosts
 }
 
+func (s *suspicion) suspect() bool { return !s.suspectSince.IsZero() }
+
 // tally adds the votes for a target to the evidence about its nodes. It uses the reported votes, because those of a suspect don't count.
 func (g *target) tally() {
 	if 2*g.count((*vote).passes) <= g.size() {
@@ -33,10 +35,12 @@ func (g *target) tally() {
 	for _, v := range g.votes {
 		switch n := v.node; {
 		case !n.Ready || v.vote == spec.VoteMissing || v.failedOffline():
+			continue
 		case v.vote != spec.VoteFail:
 			n.agreed++
 		case 2*g.count(v.contradictedBy) > g.size():
-			if n.outvoted++; len(n.outvotedHosts) < suspectHosts && !slices.Contains(n.outvotedHosts, g.host) {
+			n.outvoted++
+			if len(n.outvotedHosts) < suspectHosts && !slices.Contains(n.outvotedHosts, g.host) {
 				n.outvotedHosts = append(n.outvotedHosts, g.host)
 			}
 		}
@@ -54,12 +58,12 @@ func (t *Table) judge(n *node, now time.Time) {
 	if n.outvoted > 0 && 3*n.outvoted >= n.agreed {
 		n.lastDoubt = now
 	}
-	switch suspect := !n.suspectSince.IsZero(); {
-	case !suspect && len(n.outvotedHosts) == suspectHosts && n.outvoted >= n.agreed:
+	switch {
+	case !n.suspect() && len(n.outvotedHosts) == suspectHosts && n.outvoted >= n.agreed:
 		n.suspectSince = now
 		t.move(n)
 		t.cancelOutages(n, now)
-	case suspect && now.Sub(n.lastDoubt) >= clearAfter:
+	case n.suspect() && now.Sub(n.lastDoubt) >= clearAfter:
 		n.suspectSince = time.Time{}
 		t.move(n)
 	}
@@ -74,8 +78,9 @@ func (t *Table) cancelOutages(n *node, now time.Time) {
 			if v == nil || !v.fails() {
 				continue
 			}
-			others := func(other *vote) bool { return other.fails() && other.node.suspectSince.IsZero() }
-			if g.current().Verdict == spec.CheckDown && now.Sub(g.decided) < cancelWithin && !g.suffices(others) {
+			trustedFailure := func(other *vote) bool { return other.fails() && !other.node.suspect() }
+			recentlyDown := g.current().Verdict == spec.CheckDown && now.Sub(g.decided) < cancelWithin
+			if recentlyDown && !g.suffices(trustedFailure) {
 				t.undoTransition(g)
 			}
 			t.evaluate(g, now)
@@ -87,7 +92,7 @@ func (t *Table) cancelOutages(n *node, now time.Time) {
 func (t *Table) Suspects() map[string]time.Time {
 	suspects := map[string]time.Time{}
 	for name, n := range t.nodes {
-		if !n.suspectSince.IsZero() {
+		if n.suspect() {
 			suspects[name] = n.suspectSince
 		}
 	}

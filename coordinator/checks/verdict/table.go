@@ -126,12 +126,14 @@ type vote struct {
 
 // New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first.
 func New(gaps []Gap) *Table {
-	t := &Table{
+	return &Table{
 		nodes: map[string]*node{}, checks: map[spec.ObjectName]*check{}, handles: map[uint64]*target{}, pools: map[string]*pool{},
-		unsettled: map[spec.ObjectName]*check{}, gaps: gaps,
+		unsettled: map[spec.ObjectName]*check{}, gaps: gaps, changes: newChanges(),
 	}
-	t.Take()
-	return t
+}
+
+func newChanges() Changes {
+	return Changes{map[string]map[string]spec.ObjectName{}, map[string][]uint64{}, map[TargetID]bool{}}
 }
 
 // SetGaps replaces the intervals in which no coordinator ran.
@@ -140,10 +142,10 @@ func (t *Table) SetGaps(gaps []Gap) { t.gaps = gaps }
 // Take returns the changes since its last call.
 func (t *Table) Take() Changes {
 	taken := t.changes
-	if taken.Targets != nil && len(taken.Assignments)+len(taken.Triggers)+len(taken.Targets) == 0 {
+	if len(taken.Assignments)+len(taken.Triggers)+len(taken.Targets) == 0 {
 		return Changes{}
 	}
-	t.changes = Changes{map[string]map[string]spec.ObjectName{}, map[string][]uint64{}, map[TargetID]bool{}}
+	t.changes = newChanges()
 	return taken
 }
 
@@ -153,14 +155,16 @@ func (t *Table) SetNode(update Node, now time.Time) {
 	if n == nil {
 		n = &node{hash: hash(update.Name), unready: now, checks: map[*check]int{}}
 		t.nodes[update.Name] = n
+		t.move(n)
 	}
-	if n.Name == "" || n.Outpost != update.Outpost || !maps.Equal(n.Labels, update.Labels) || !slices.Equal(n.Handlers, update.Handlers) {
+	if n.Outpost != update.Outpost || !maps.Equal(n.Labels, update.Labels) || !slices.Equal(n.Handlers, update.Handlers) {
 		t.move(n)
 	}
 	if n.Ready && !update.Ready {
 		n.unready = now
 	}
-	n.Node, n.zone = update, update.Labels[zoneLabel]
+	n.Node = update
+	n.zone = update.Labels[zoneLabel]
 }
 
 // RemoveNode forgets a deleted node. It ignores an unknown name.
@@ -182,29 +186,36 @@ func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url str
 		t.checks[update.Key()] = c
 	}
 	outdated := c.secrets != secrets || !reflect.DeepEqual(c.Spec.Probe, update.Spec.Probe)
-	c.Check, c.secrets, c.pausedUntil, c.poolKey = update, secrets, update.PausedUntil(), poolKey(update)
-	old := map[string]*target{}
+	c.Check = update
+	c.secrets = secrets
+	c.pausedUntil = update.PausedUntil()
+	c.poolKey = poolKey(update)
+	t.unsettled[c.Key()] = c
+
+	removed := map[string]*target{}
 	for _, g := range c.targets {
-		old[g.url] = g
+		removed[g.url] = g
 	}
-	c.targets, t.unsettled[c.Key()] = nil, c
+	c.targets = nil
 	for _, url := range slices.Sorted(slices.Values(update.Spec.Targets)) {
-		g := old[url]
+		g := removed[url]
 		if g == nil {
 			g = newTarget(c, url, stored(url), now)
 		}
-		delete(old, url)
+		delete(removed, url)
 		if outdated || g.handle == 0 { // reports with the old handle are for the old spec
 			t.drop(g)
 			t.lastHandle++
-			g.handle, t.handles[t.lastHandle] = t.lastHandle, g
+			g.handle = t.lastHandle
+			t.handles[g.handle] = g
 		}
-		g.unsettled, c.targets = true, append(c.targets, g)
-		t.changed(g, false) // the check's labels may have changed
+		g.unsettled = true
+		c.targets = append(c.targets, g)
+		t.publish(g) // the check's labels may have changed
 	}
-	for _, g := range old {
+	for _, g := range removed {
 		t.drop(g)
-		t.changed(g, true)
+		t.publishRecord(g)
 	}
 }
 
@@ -224,7 +235,7 @@ func (t *Table) RemoveCheck(name spec.ObjectName) {
 	if c := t.checks[name]; c != nil {
 		for _, g := range c.targets {
 			t.drop(g)
-			t.changed(g, true)
+			t.publishRecord(g)
 		}
 		delete(t.checks, name)
 		delete(t.unsettled, name)
@@ -238,52 +249,66 @@ func (t *Table) drop(g *target) {
 	g.waiting = time.Time{}
 }
 
-func (t *Table) changed(g *target, record bool) {
-	id := TargetID{g.check.Key(), g.url}
-	t.changes.Targets[id] = t.changes.Targets[id] || record
+func (g *target) id() TargetID { return TargetID{g.check.Key(), g.url} }
+
+// publish adds a target to the Changes.
+func (t *Table) publish(g *target) {
+	if !t.changes.Targets[g.id()] {
+		t.changes.Targets[g.id()] = false
+	}
 }
 
+// publishRecord is like publish, for a target whose record has changed too.
+func (t *Table) publishRecord(g *target) { t.changes.Targets[g.id()] = true }
+
 // Observe applies a node's report and returns its target. It reports false and does nothing if the node does not probe that target.
-func (t *Table) Observe(node string, r spec.VoteReport, now time.Time) (TargetID, bool) {
-	g := t.handles[r.Handle]
+func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (TargetID, bool) {
+	g := t.handles[report.Handle]
 	if g == nil || g.voteOf(node) == nil {
 		return TargetID{}, false
 	}
-	v, a := g.voteOf(node), r.Attempt
-	wasErrored, flipped := v.errored(), v.vote != r.Vote && (r.Vote == spec.VoteFail || v.vote == spec.VoteFail)
-	if v.vote != r.Vote {
-		v.cause, v.outvoted = nil, time.Time{}
-	}
-	if !r.Resent || len(v.recent) == 0 {
-		v.remember(a)
-	}
-	v.vote, v.since, v.last = r.Vote, r.Since, a
-	if implied := a.Outcome.Vote(); implied != spec.VoteMissing {
-		v.counted = a
-		if implied == r.Vote || implied == spec.VoteWarn && r.Vote == spec.VotePass {
-			v.cause = a
-		}
-	}
+	v := g.voteOf(node)
+	wasErrored, wasFailing := v.errored(), v.reportsFailure()
+	v.apply(report)
 	if v.errored() != wasErrored {
-		g.unsettled, t.unsettled[g.check.Key()] = true, g.check
+		g.unsettled = true
+		t.unsettled[g.check.Key()] = g.check
 	}
-	if flipped {
-		t.trigger(g, func(other *vote) bool { return (other.vote == spec.VoteFail) != (r.Vote == spec.VoteFail) })
+	if v.reportsFailure() != wasFailing {
+		t.trigger(g, func(other *vote) bool { return other.reportsFailure() != v.reportsFailure() })
 	}
 	t.evaluate(g, now)
-	return TargetID{g.check.Key(), g.url}, true
+	return g.id(), true
 }
+
+// apply takes over the reported vote, and keeps the attempt as evidence.
+func (v *vote) apply(report spec.VoteReport) {
+	if v.vote != report.Vote {
+		v.cause = nil
+		v.outvoted = time.Time{}
+	}
+	v.vote, v.since = report.Vote, report.Since
+	v.last = report.Attempt
+	if !report.Resent || len(v.recent) == 0 {
+		v.remember(report.Attempt)
+	}
+	implied := report.Attempt.Outcome.Vote()
+	if implied == spec.VoteMissing {
+		return
+	}
+	v.counted = report.Attempt
+	passesWithWarning := implied == spec.VoteWarn && report.Vote == spec.VotePass
+	if implied == report.Vote || passesWithWarning {
+		v.cause = report.Attempt
+	}
+}
+
+// reportsFailure is like fails, but also true for a vote that does not count.
+func (v *vote) reportsFailure() bool { return v.vote == spec.VoteFail }
 
 func (g *target) voteOf(node string) *vote {
-	for _, v := range g.votes {
-		if v.node.Name == node {
-			return v
-		}
-	}
-	return nil
+	return g.find(func(v *vote) bool { return v.node.Name == node })
 }
-
-func (v *vote) errored() bool { return v.last != nil && v.last.Outcome == spec.OutcomeErrored }
 
 // trigger asks the selected nodes of a target to probe it now.
 func (t *Table) trigger(g *target, selected func(*vote) bool) {
