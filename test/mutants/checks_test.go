@@ -2,8 +2,8 @@ package mutants
 
 var checkMutants = []mutant{
 	// A check with a Secret shares its pool of nodes with a check that outposts may probe.
-	{"verdicts", "coordinator/checks/verdict/assign.go", `c.Handler(), allowsOutposts(c), c.Spec.From.NodeSelector)`,
-		`c.Handler(), true, c.Spec.From.NodeSelector)`},
+	{"verdicts", "coordinator/checks/verdict/assign.go", `check.Handler(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
+		`check.Handler(), true, check.Spec.From.NodeSelector)`},
 	// A record is forgotten if its write fails.
 	{"verdicts", "coordinator/checks/records.go", `for _, id := range ids {`, `for _, id := range ids[:0] {`},
 	// An outpost that was just deleted gets a status.

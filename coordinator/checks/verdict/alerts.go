@@ -29,25 +29,25 @@ type Problems struct {
 // Problems returns the problems of all checks that may alert. firing returns the verdict of a target's current alert, or "".
 func (t *Table) Problems(firing func(TargetID) spec.CheckVerdict, now time.Time) Problems {
 	problems := Problems{Targets: map[TargetID]Problem{}}
-	for _, c := range t.checks {
-		if c.Spec.NoAlert || now.Before(c.pausedUntil) {
+	for _, check := range t.checks {
+		if check.Spec.NoAlert || now.Before(check.pausedUntil) {
 			continue
 		}
-		for _, g := range c.targets {
-			state := g.current()
+		for _, target := range check.targets {
+			state := target.current()
 			if state.Verdict == spec.CheckUp || state.Paused {
 				continue
 			}
-			id := g.id()
+			id := target.id()
 			held := now.Sub(state.Time)
-			if verdict := alertVerdict(state.Verdict, firing(id), held >= *c.Spec.AlertAfter); verdict != "" {
-				problems.Targets[id] = Problem{verdict, state.Time, g.reason, g.message, c.Check}
+			if verdict := alertVerdict(state.Verdict, firing(id), held >= *check.Spec.AlertAfter); verdict != "" {
+				problems.Targets[id] = Problem{verdict, state.Time, target.reason, target.message, check.Check}
 			}
-			longUnknown := state.Verdict == spec.CheckUnknown && held >= max(*c.Spec.AlertAfter, Grace)
-			if !longUnknown || g.reason == spec.CheckDependency {
+			longUnknown := state.Verdict == spec.CheckUnknown && held >= max(*check.Spec.AlertAfter, Grace)
+			if !longUnknown || target.reason == spec.CheckDependency {
 				continue
 			}
-			if g.has(func(v *vote) bool { return !v.node.Ready }) {
+			if target.has(func(vote *voteState) bool { return !vote.node.Ready }) {
 				problems.UnknownByNodes = append(problems.UnknownByNodes, id)
 			} else {
 				problems.UnknownByChecks = append(problems.UnknownByChecks, id)
@@ -72,8 +72,8 @@ func alertVerdict(current, firing spec.CheckVerdict, due bool) spec.CheckVerdict
 }
 
 // lastKnown returns the target's latest verdict other than Unknown, or Unknown.
-func (g *target) lastKnown() spec.CheckVerdict {
-	for _, transition := range slices.Backward(g.record.Transitions) {
+func (t *targetState) lastKnown() spec.CheckVerdict {
+	for _, transition := range slices.Backward(t.record.Transitions) {
 		if transition.Verdict != spec.CheckUnknown {
 			return transition.Verdict
 		}
@@ -85,10 +85,10 @@ func (g *target) lastKnown() spec.CheckVerdict {
 // were so before they became Unknown.
 func (t *Table) Serving(name spec.ObjectName) map[netip.Addr]bool {
 	serving := map[netip.Addr]bool{}
-	for _, g := range t.targetsOf(name) {
-		if ip, _ := netip.ParseAddr(g.host); ip.Is4() {
+	for _, target := range t.targetsOf(name) {
+		if ip, _ := netip.ParseAddr(target.host); ip.Is4() {
 			if othersServe, seen := serving[ip]; othersServe || !seen {
-				serving[ip] = up(g.lastKnown())
+				serving[ip] = up(target.lastKnown())
 			}
 		}
 	}

@@ -18,60 +18,60 @@ const (
 
 // pool is the set of nodes that may probe a check, including lost nodes. Checks with the same requirements share a pool.
 type pool struct {
-	nodes []*node
+	nodes []*nodeState
 	// moved has those of the nodes that have moved since the last Reassign.
-	moved []*node
+	moved []*nodeState
 	// lost has, for each zone with an unavailable node, when the last of them stopped being Ready.
 	lost map[string]time.Time
 }
 
-func allowsOutposts(c *spec.Check) bool {
-	return c.Spec.From.SecretsOnOutposts || len(c.Spec.Probe.Secrets()) == 0
+func allowsOutposts(check *spec.Check) bool {
+	return check.Spec.From.SecretsOnOutposts || len(check.Spec.Probe.Secrets()) == 0
 }
 
 // poolKey has everything that newPool reads from a check.
-func poolKey(c *spec.Check) string {
-	return fmt.Sprintf("%s %t %q", c.Handler(), allowsOutposts(c), c.Spec.From.NodeSelector)
+func poolKey(check *spec.Check) string {
+	return fmt.Sprintf("%s %t %q", check.Handler(), allowsOutposts(check), check.Spec.From.NodeSelector)
 }
 
-func (t *Table) newPool(c *spec.Check) *pool {
+func (t *Table) newPool(check *spec.Check) *pool {
 	eligible := &pool{lost: map[string]time.Time{}}
-	selector := spec.Selector{Labels: c.Spec.From.NodeSelector}
-	handler := c.Handler()
-	outpostsAllowed := allowsOutposts(c)
-	for _, n := range t.nodes {
-		trusted := outpostsAllowed || !n.Outpost
-		if !trusted || !slices.Contains(n.Handlers, handler) || !selector.Matches(n.Labels) {
+	selector := spec.Selector{Labels: check.Spec.From.NodeSelector}
+	handler := check.Handler()
+	outpostsAllowed := allowsOutposts(check)
+	for _, node := range t.nodes {
+		trusted := outpostsAllowed || !node.Outpost
+		if !trusted || !slices.Contains(node.Handlers, handler) || !selector.Matches(node.Labels) {
 			continue
 		}
-		eligible.nodes = append(eligible.nodes, n)
-		if !n.available {
-			since := earlier(n.unready, cmp.Or(n.UnreadySince, n.unready))
-			eligible.lost[n.zone] = later(eligible.lost[n.zone], since)
+		eligible.nodes = append(eligible.nodes, node)
+		if !node.available {
+			since := earlier(node.unready, cmp.Or(node.UnreadySince, node.unready))
+			eligible.lost[node.zone] = later(eligible.lost[node.zone], since)
 		}
-		if n.moved {
-			eligible.moved = append(eligible.moved, n)
+		if node.moved {
+			eligible.moved = append(eligible.moved, node)
 		}
 	}
 	return eligible
 }
 
 // size returns the number of votes that each target of the check should have.
-func (c *check) size() int { return min(int(c.Spec.From.Nodes), len(c.pool.nodes)) }
+func (c *checkState) size() int { return min(int(c.Spec.From.Nodes), len(c.pool.nodes)) }
 
 // move makes the next Reassign rank a node again for all targets.
-func (t *Table) move(n *node) { n.moved, t.moved = true, true }
+func (t *Table) move(node *nodeState) { node.moved, t.moved = true, true }
 
 // Reassign gives each target its nodes. Call it after a series of changes to nodes and checks, and before any other method.
 //
 // The result depends only on the current nodes and checks, so it is not stored. Only the targets of a node that leaves are computed
 // from all nodes. For other targets it is enough to compare the current nodes with those that have joined.
 func (t *Table) Reassign(now time.Time) {
-	for _, n := range t.nodes {
-		mayReturn := !n.Lost && now.Sub(n.unready) < replaceAfter
-		if available := n.Ready || mayReturn; available != n.available {
-			n.available = available
-			t.move(n)
+	for _, node := range t.nodes {
+		mayReturn := !node.Lost && now.Sub(node.unready) < replaceAfter
+		if available := node.Ready || mayReturn; available != node.available {
+			node.available = available
+			t.move(node)
 		}
 	}
 	checks := t.unsettled
@@ -81,65 +81,65 @@ func (t *Table) Reassign(now time.Time) {
 	if t.moved || len(t.pools) > len(t.checks) {
 		clear(t.pools)
 	}
-	for _, c := range checks {
-		if t.pools[c.poolKey] == nil {
-			t.pools[c.poolKey] = t.newPool(c.Check)
+	for _, check := range checks {
+		if t.pools[check.poolKey] == nil {
+			t.pools[check.poolKey] = t.newPool(check.Check)
 		}
-		c.pool = t.pools[c.poolKey]
-		for _, g := range c.targets {
-			t.reassign(g, now)
+		check.pool = t.pools[check.poolKey]
+		for _, target := range check.targets {
+			t.reassign(target, now)
 		}
 	}
 	if t.moved {
-		for _, n := range t.nodes {
-			n.moved = false
+		for _, node := range t.nodes {
+			node.moved = false
 		}
 		for _, pool := range t.pools {
 			pool.moved = nil
 		}
 	}
-	for _, c := range t.unsettled { // a pause, or a lack of nodes, must show in the response to a write
-		for _, g := range c.targets {
-			t.evaluate(g, now)
+	for _, check := range t.unsettled { // a pause, or a lack of nodes, must show in the response to a write
+		for _, target := range check.targets {
+			t.evaluate(target, now)
 		}
 	}
 	t.moved = false
 	clear(t.unsettled)
 }
 
-func (t *Table) reassign(g *target, now time.Time) {
-	pool := g.check.pool
-	size := g.check.size()
+func (t *Table) reassign(target *targetState, now time.Time) {
+	pool := target.check.pool
+	size := target.check.size()
 	candidates := pool.nodes
-	intact := !g.unsettled && len(g.votes) >= size && !g.has(func(v *vote) bool { return v.node.moved })
+	intact := !target.unsettled && len(target.votes) >= size && !target.has(func(vote *voteState) bool { return vote.node.moved })
 	if intact {
 		if len(pool.moved) == 0 {
 			return
 		}
 		candidates = slices.Clip(pool.moved)
-		for _, v := range g.votes {
-			candidates = append(candidates, v.node)
+		for _, vote := range target.votes {
+			candidates = append(candidates, vote.node)
 		}
 	}
-	chosen := choose(g.hash, candidates, size, g.unsound)
-	if len(candidates) < len(pool.nodes) && slices.ContainsFunc(chosen, g.unsound) { // the additional node may be any node
-		chosen = choose(g.hash, pool.nodes, size, g.unsound)
+	chosen := choose(target.hash, candidates, size, target.unsound)
+	if len(candidates) < len(pool.nodes) && slices.ContainsFunc(chosen, target.unsound) { // the additional node may be any node
+		chosen = choose(target.hash, pool.nodes, size, target.unsound)
 	}
-	g.unsettled = false
-	t.setNodes(g, chosen, now)
+	target.unsettled = false
+	t.setNodes(target, chosen, now)
 }
 
 // unsound reports whether a node's attempts at the target prove nothing.
-func (g *target) unsound(n *node) bool {
-	v := g.voteOf(n.Name)
-	errored := v != nil && v.errored()
-	return errored || n.suspect()
+func (t *targetState) unsound(node *nodeState) bool {
+	vote := t.voteOf(node.Name)
+	errored := vote != nil && vote.errored()
+	return errored || node.suspect()
 }
 
 // choose returns the nodes of a target by rendezvous hashing: first the best node of each zone, then the best of the rest. Each
 // unsound node is kept, so that its recovery is seen, and another node is added for it, up to twice the size. Unavailable nodes only
 // fill places that would stay empty.
-func choose(targetHash uint64, candidates []*node, size int, unsound func(*node) bool) (chosen []*node) {
+func choose(targetHash uint64, candidates []*nodeState, size int, unsound func(*nodeState) bool) (chosen []*nodeState) {
 	sound := 0
 	avoidOutposts := false
 	for sound < size && len(chosen) < 2*size {
@@ -170,25 +170,25 @@ const (
 )
 
 // nextBest returns the candidate with the highest rank that is not chosen yet, or nil.
-func nextBest(targetHash uint64, candidates, chosen []*node, avoidOutposts bool) (best *node) {
+func nextBest(targetHash uint64, candidates, chosen []*nodeState, avoidOutposts bool) (best *nodeState) {
 	var bestRank uint64
-	for _, n := range candidates {
-		rank := mix(targetHash^n.hash) >> preferenceBits
-		if n.available {
+	for _, node := range candidates {
+		rank := mix(targetHash^node.hash) >> preferenceBits
+		if node.available {
 			rank |= rankAvailable
 		}
-		if avoidOutposts && !n.Outpost {
+		if avoidOutposts && !node.Outpost {
 			rank |= rankNoOutpost
 		}
 		canWin := rank|rankNewZone >= bestRank // this saves the two searches below
-		if !canWin || slices.Contains(chosen, n) {
+		if !canWin || slices.Contains(chosen, node) {
 			continue
 		}
-		if !slices.ContainsFunc(chosen, func(other *node) bool { return other.zone == n.zone }) {
+		if !slices.ContainsFunc(chosen, func(other *nodeState) bool { return other.zone == node.zone }) {
 			rank |= rankNewZone
 		}
 		if rank >= bestRank {
-			best, bestRank = n, rank
+			best, bestRank = node, rank
 		}
 	}
 	return best
@@ -208,29 +208,29 @@ func mix(x uint64) uint64 {
 }
 
 // setNodes replaces the nodes of a target. The nodes that stay keep their votes.
-func (t *Table) setNodes(g *target, nodes []*node, now time.Time) {
-	countTarget := func(n *node, delta int) {
-		n.checks[g.check] += delta
-		if n.checks[g.check] == 0 {
-			delete(n.checks, g.check)
+func (t *Table) setNodes(target *targetState, nodes []*nodeState, now time.Time) {
+	countTarget := func(node *nodeState, delta int) {
+		node.checks[target.check] += delta
+		if node.checks[target.check] == 0 {
+			delete(node.checks, target.check)
 		}
-		if t.changes.Assignments[n.Name] == nil {
-			t.changes.Assignments[n.Name] = map[string]spec.ObjectName{}
+		if t.changes.Assignments[node.Name] == nil {
+			t.changes.Assignments[node.Name] = map[string]spec.ObjectName{}
 		}
-		t.changes.Assignments[n.Name][g.check.UID] = g.check.Key()
-		t.publish(g)
+		t.changes.Assignments[node.Name][target.check.UID] = target.check.Key()
+		t.publish(target)
 	}
-	g.votes = slices.DeleteFunc(g.votes, func(v *vote) bool {
-		leaves := !slices.Contains(nodes, v.node)
+	target.votes = slices.DeleteFunc(target.votes, func(vote *voteState) bool {
+		leaves := !slices.Contains(nodes, vote.node)
 		if leaves {
-			countTarget(v.node, -1)
+			countTarget(vote.node, -1)
 		}
 		return leaves
 	})
-	for _, n := range nodes {
-		if g.voteOf(n.Name) == nil {
-			g.votes = append(g.votes, &vote{node: n, assigned: now, vote: spec.VoteMissing, counts: spec.VoteMissing})
-			countTarget(n, 1)
+	for _, node := range nodes {
+		if target.voteOf(node.Name) == nil {
+			target.votes = append(target.votes, &voteState{node: node, assigned: now, reported: spec.VoteMissing, effective: spec.VoteMissing})
+			countTarget(node, 1)
 		}
 	}
 }
@@ -246,9 +246,9 @@ type AssignedTarget struct {
 // AssignedChecks returns the names of the checks that a node probes, by UID.
 func (t *Table) AssignedChecks(name string) map[string]spec.ObjectName {
 	names := map[string]spec.ObjectName{}
-	if n := t.nodes[name]; n != nil {
-		for c := range n.checks {
-			names[c.UID] = c.Key()
+	if node := t.nodes[name]; node != nil {
+		for check := range node.checks {
+			names[check.UID] = check.Key()
 		}
 	}
 	return names
@@ -256,28 +256,28 @@ func (t *Table) AssignedChecks(name string) map[string]spec.ObjectName {
 
 // Assignment returns a check and those of its targets that a node probes. The check is nil if it does not exist.
 func (t *Table) Assignment(node string, name spec.ObjectName) (_ *spec.Check, targets []AssignedTarget) {
-	c := t.checks[name]
-	if c == nil {
+	check := t.checks[name]
+	if check == nil {
 		return nil, nil
 	}
-	for _, g := range c.targets {
-		if g.voteOf(node) != nil {
-			othersPassing := g.count(func(v *vote) bool { return v.passes() && v.node.Name != node })
-			mayBeDown := g.size()-othersPassing >= g.quorum()
-			targets = append(targets, AssignedTarget{Handle: g.handle, URL: g.url, Urgent: mayBeDown})
+	for _, target := range check.targets {
+		if target.voteOf(node) != nil {
+			othersPassing := target.count(func(vote *voteState) bool { return vote.passes() && vote.node.Name != node })
+			mayBeDown := target.size()-othersPassing >= target.quorum()
+			targets = append(targets, AssignedTarget{Handle: target.handle, URL: target.url, Urgent: mayBeDown})
 		}
 	}
-	return c.Check, targets
+	return check.Check, targets
 }
 
 // TrialNodes returns the nodes that would probe each target of a valid check.
-func (t *Table) TrialNodes(c *spec.Check) map[string][]string {
+func (t *Table) TrialNodes(check *spec.Check) map[string][]string {
 	nodes := map[string][]string{}
-	trial := &check{Check: c, pool: t.newPool(c)}
-	for _, url := range c.Spec.Targets {
-		g := newTarget(trial, url, nil, time.Time{})
-		for _, n := range choose(g.hash, trial.pool.nodes, trial.size(), g.unsound) {
-			nodes[url] = append(nodes[url], n.Name)
+	trial := &checkState{Check: check, pool: t.newPool(check)}
+	for _, url := range check.Spec.Targets {
+		target := newTarget(trial, url, nil, time.Time{})
+		for _, node := range choose(target.hash, trial.pool.nodes, trial.size(), target.unsound) {
+			nodes[url] = append(nodes[url], node.Name)
 		}
 	}
 	return nodes

@@ -32,26 +32,26 @@ func Flapping(record *spec.TargetRecord, now time.Time) bool {
 }
 
 // current returns the last transition. Before the first one, a target is Unknown.
-func (g *target) current() spec.CheckTransition {
-	if count := len(g.record.Transitions); count > 0 {
-		last := g.record.Transitions[count-1]
+func (t *targetState) current() spec.CheckTransition {
+	if count := len(t.record.Transitions); count > 0 {
+		last := t.record.Transitions[count-1]
 		last.Verdict = cmp.Or(last.Verdict, spec.CheckUnknown) // the field is optional in the store
 		return last
 	}
-	return spec.CheckTransition{Time: g.record.CreateTime, Verdict: spec.CheckUnknown, Reason: spec.CheckNoNodes, Message: "no result yet"}
+	return spec.CheckTransition{Time: t.record.CreateTime, Verdict: spec.CheckUnknown, Reason: spec.CheckNoNodes, Message: "no result yet"}
 }
 
 // transition records a new verdict, or a change of the pause. It replaces the record's slices, because readers share them.
-func (t *Table) transition(g *target, verdict spec.CheckVerdict, paused bool, now time.Time) {
-	was := g.current()
-	record := &g.record
-	next := spec.CheckTransition{Time: now, Verdict: verdict, Reason: g.reason, Message: g.message, Paused: paused}
+func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, paused bool, now time.Time) {
+	was := target.current()
+	record := &target.record
+	next := spec.CheckTransition{Time: now, Verdict: verdict, Reason: target.reason, Message: target.message, Paused: paused}
 	if verdict == spec.CheckDown && up(was.Verdict) && paused == was.Paused {
-		next.Time = g.outageStart(now)
+		next.Time = target.outageStart(now)
 	}
 	next.Time = later(next.Time, was.Time)
 	if len(record.Transitions) > 0 || verdict != spec.CheckUp { // most targets never get a second transition, so this saves much memory
-		next.Votes = g.nodeVotes(now)
+		next.Votes = target.nodeVotes(now)
 	}
 	record.Days = t.countDays(record.Days, was, next.Time, 1)
 	dropped := max(0, len(record.Transitions)+1-maxTransitions)
@@ -60,39 +60,39 @@ func (t *Table) transition(g *target, verdict spec.CheckVerdict, paused bool, no
 		record.Transitions[old].Votes, record.Transitions[old].Message = nil, ""
 	}
 	if verdict != was.Verdict {
-		g.decided = now
+		target.decided = now
 	} else {
-		g.decided = time.Time{} // a change of the pause must not be undone
+		target.decided = time.Time{} // a change of the pause must not be undone
 	}
-	t.publishRecord(g)
+	t.publishRecord(target)
 }
 
 // undoTransition removes the last transition, as if it had never been made.
-func (t *Table) undoTransition(g *target) {
-	undone := g.current()
-	record := &g.record
+func (t *Table) undoTransition(target *targetState) {
+	undone := target.current()
+	record := &target.record
 	record.Transitions = record.Transitions[:len(record.Transitions)-1]
-	record.Days = t.countDays(record.Days, g.current(), undone.Time, -1)
-	g.reason, g.message = g.current().Reason, g.current().Message
-	g.decided = time.Time{}
-	t.publishRecord(g)
+	record.Days = t.countDays(record.Days, target.current(), undone.Time, -1)
+	target.reason, target.message = target.current().Reason, target.current().Message
+	target.decided = time.Time{}
+	t.publishRecord(target)
 }
 
 // outageStart returns the time of the first failed attempt of the vote that completed the quorum. If the rules or the nodes have changed
 // instead of a vote, the outage begins now.
-func (g *target) outageStart(now time.Time) time.Time {
+func (t *targetState) outageStart(now time.Time) time.Time {
 	recent := now
-	if g.check.Spec.DependsOn != "" { // the verdict may have waited for the dependency
+	if t.check.Spec.DependsOn != "" { // the verdict may have waited for the dependency
 		recent = now.Add(-Grace)
 	}
-	if !g.has(func(v *vote) bool { return v.fails() && !v.changed.Before(recent) }) {
+	if !t.has(func(vote *voteState) bool { return vote.fails() && !vote.changed.Before(recent) }) {
 		return now
 	}
 	start := now
-	for _, v := range g.votes {
-		failedByThen := func(other *vote) bool { return other.fails() && !other.since.After(v.since) }
-		if v.fails() && g.suffices(failedByThen) {
-			start = earlier(start, v.since)
+	for _, vote := range t.votes {
+		failedByThen := func(other *voteState) bool { return other.fails() && !other.since.After(vote.since) }
+		if vote.fails() && t.suffices(failedByThen) {
+			start = earlier(start, vote.since)
 		}
 	}
 	return start
@@ -142,11 +142,11 @@ func earlier(a, b time.Time) time.Time { return slices.MinFunc([]time.Time{a, b}
 func later(a, b time.Time) time.Time   { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }
 
 // uptime returns 1 − Down ÷ (window − not measured) for the last uptimeDays, or nil if nothing was measured.
-func (t *Table) uptime(g *target, now time.Time) *float64 {
+func (t *Table) uptime(target *targetState, now time.Time) *float64 {
 	first := dayOf(now) - uptimeDays + 1
-	measured := now.Sub(later(g.record.CreateTime, startOf(first)))
+	measured := now.Sub(later(target.record.CreateTime, startOf(first)))
 	var down time.Duration
-	for _, counters := range t.countDays(g.record.Days, g.current(), now, 1) {
+	for _, counters := range t.countDays(target.record.Days, target.current(), now, 1) {
 		if counters.Day >= first {
 			measured -= counters.NotMeasured
 			down += counters.Down
@@ -166,7 +166,7 @@ type recentAttempt struct {
 }
 
 // remember adds an attempt to the recent ones.
-func (v *vote) remember(attempt *spec.CheckAttempt) {
+func (v *voteState) remember(attempt *spec.CheckAttempt) {
 	if count := len(v.recent); count == 0 {
 		v.recent = make([]recentAttempt, 0, maxRecent)
 	} else if previous := v.recent[count-1].rest; withoutTimes(*previous) == withoutTimes(*attempt) {

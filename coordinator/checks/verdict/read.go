@@ -17,8 +17,8 @@ func (t *Table) IDs(match func(spec.ObjectName) bool) (ids []TargetID) {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 	})
 	for _, name := range names {
-		for _, g := range t.checks[name].targets {
-			ids = append(ids, g.id())
+		for _, target := range t.checks[name].targets {
+			ids = append(ids, target.id())
 		}
 	}
 	return ids
@@ -26,23 +26,23 @@ func (t *Table) IDs(match func(spec.ObjectName) bool) (ids []TargetID) {
 
 // Check returns a check, or nil.
 func (t *Table) Check(name spec.ObjectName) *spec.Check {
-	if c := t.checks[name]; c != nil {
-		return c.Check
+	if check := t.checks[name]; check != nil {
+		return check.Check
 	}
 	return nil
 }
 
 // targetsOf returns the targets of a check, or nil if it does not exist.
-func (t *Table) targetsOf(name spec.ObjectName) []*target {
-	if c := t.checks[name]; c != nil {
-		return c.targets
+func (t *Table) targetsOf(name spec.ObjectName) []*targetState {
+	if check := t.checks[name]; check != nil {
+		return check.targets
 	}
 	return nil
 }
 
-func (t *Table) target(id TargetID) *target {
+func (t *Table) target(id TargetID) *targetState {
 	targets := t.targetsOf(id.Check)
-	i, found := slices.BinarySearchFunc(targets, id.URL, func(g *target, url string) int { return cmp.Compare(g.url, url) })
+	i, found := slices.BinarySearchFunc(targets, id.URL, func(target *targetState, url string) int { return cmp.Compare(target.url, url) })
 	if !found {
 		return nil
 	}
@@ -51,23 +51,23 @@ func (t *Table) target(id TargetID) *target {
 
 // Target returns the current state of a target, or nil if it does not exist. The attempts in it must not be modified.
 func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
-	g := t.target(id)
-	if g == nil {
+	target := t.target(id)
+	if target == nil {
 		return nil
 	}
-	state := g.current()
+	state := target.current()
 	return &spec.CheckTarget{
-		Check: id.Check, CheckUID: g.check.UID, Target: g.url,
-		Verdict: state.Verdict, Reason: g.reason, Message: g.message, Since: g.verdictSince(), Paused: state.Paused,
-		Votes: g.nodeVotes(now), Last: g.latestEvidence(state.Verdict),
-		Uptime: t.uptime(g, now), Flapping: Flapping(&g.record, now),
+		Check: id.Check, CheckUID: target.check.UID, Target: target.url,
+		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.verdictSince(), Paused: state.Paused,
+		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
+		Uptime: t.uptime(target, now), Flapping: Flapping(&target.record, now),
 	}
 }
 
 // verdictSince returns when the current verdict began. A pause does not change it.
-func (g *target) verdictSince() time.Time {
-	first := g.current()
-	for _, transition := range slices.Backward(g.record.Transitions) {
+func (t *targetState) verdictSince() time.Time {
+	first := t.current()
+	for _, transition := range slices.Backward(t.record.Transitions) {
 		if transition.Verdict != first.Verdict {
 			break
 		}
@@ -77,27 +77,27 @@ func (g *target) verdictSince() time.Time {
 }
 
 // latestEvidence returns the newest attempt that agrees with a verdict, or nil.
-func (g *target) latestEvidence(verdict spec.CheckVerdict) (latest *spec.CheckAttempt) {
-	for _, v := range g.votes {
-		provesUp := up(verdict) && v.passes()
-		provesDown := verdict == spec.CheckDown && v.fails()
+func (t *targetState) latestEvidence(verdict spec.CheckVerdict) (latest *spec.CheckAttempt) {
+	for _, vote := range t.votes {
+		provesUp := up(verdict) && vote.passes()
+		provesDown := verdict == spec.CheckDown && vote.fails()
 		if !provesUp && !provesDown {
 			continue
 		}
-		if latest == nil || v.cause.Time.After(latest.Time) {
-			latest = v.cause
+		if latest == nil || vote.cause.Time.After(latest.Time) {
+			latest = vote.cause
 		}
 	}
 	return latest
 }
 
-func (g *target) nodeVotes(now time.Time) []spec.NodeVote {
-	votes := make([]spec.NodeVote, len(g.votes))
-	for i, v := range g.votes {
-		votes[i] = spec.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.vote, Since: v.since, Cause: v.cause}
-		if why := v.missing(g.check, now); why != "" {
+func (t *targetState) nodeVotes(now time.Time) []spec.NodeVote {
+	votes := make([]spec.NodeVote, len(t.votes))
+	for i, vote := range t.votes {
+		votes[i] = spec.NodeVote{Node: vote.node.Name, Zone: vote.node.zone, Vote: vote.reported, Since: vote.since, Cause: vote.cause}
+		if why := vote.missing(t.check, now); why != "" {
 			votes[i].Vote, votes[i].Missing = spec.VoteMissing, why
-			votes[i].Cause = v.last
+			votes[i].Cause = vote.last
 		}
 	}
 	slices.SortFunc(votes, func(a, b spec.NodeVote) int { return strings.Compare(a.Node, b.Node) })
@@ -106,16 +106,16 @@ func (g *target) nodeVotes(now time.Time) []spec.NodeVote {
 
 // Targets returns the current state of a check's targets, sorted by URL.
 func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*spec.CheckTarget) {
-	for _, g := range t.targetsOf(name) {
-		targets = append(targets, t.Target(g.id(), now))
+	for _, target := range t.targetsOf(name) {
+		targets = append(targets, t.Target(target.id(), now))
 	}
 	return targets
 }
 
 // Record returns what must be stored about a target, or nil if it does not exist. Its slices must not be modified.
 func (t *Table) Record(id TargetID) *spec.TargetRecord {
-	if g := t.target(id); g != nil {
-		return new(g.record)
+	if target := t.target(id); target != nil {
+		return new(target.record)
 	}
 	return nil
 }
@@ -131,14 +131,14 @@ func (t *Table) History(id TargetID, now time.Time) *spec.TargetRecord {
 
 // SetNotified records the first delivery of a notification about a target's current verdict. It ignores other verdicts.
 func (t *Table) SetNotified(id TargetID, verdict spec.CheckVerdict, now time.Time) {
-	g := t.target(id)
-	if g == nil || len(g.record.Transitions) == 0 {
+	target := t.target(id)
+	if target == nil || len(target.record.Transitions) == 0 {
 		return
 	}
-	if state := g.current(); state.Verdict == verdict && state.NotifyTime.IsZero() {
-		g.record.Transitions = slices.Clone(g.record.Transitions)
-		g.record.Transitions[len(g.record.Transitions)-1].NotifyTime = now
-		t.publishRecord(g)
+	if state := target.current(); state.Verdict == verdict && state.NotifyTime.IsZero() {
+		target.record.Transitions = slices.Clone(target.record.Transitions)
+		target.record.Transitions[len(target.record.Transitions)-1].NotifyTime = now
+		t.publishRecord(target)
 	}
 }
 
@@ -152,21 +152,21 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 			oldest = results[0].Attempt.Time.UnixNano()
 		}
 	}
-	for _, g := range t.targetsOf(id.Check) {
+	for _, target := range t.targetsOf(id.Check) {
 		if len(results) > 2*limit {
 			trim()
 		}
-		if id.URL != "" && id.URL != g.url {
+		if id.URL != "" && id.URL != target.url {
 			continue
 		}
-		for _, v := range g.votes {
-			for _, recent := range v.recent {
+		for _, vote := range target.votes {
+			for _, recent := range vote.recent {
 				if recent.unixNano < oldest {
 					continue
 				}
 				attempt := withoutTimes(*recent.rest)
 				attempt.Time, attempt.Duration = time.Unix(0, recent.unixNano), recent.duration
-				results = append(results, spec.CheckResult{Target: g.url, Node: v.node.Name, Attempt: &attempt})
+				results = append(results, spec.CheckResult{Target: target.url, Node: vote.node.Name, Attempt: &attempt})
 			}
 		}
 	}
@@ -180,42 +180,42 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 	counts := []*int32{&status.Up, &status.Unknown, &status.Warning, &status.Down}
 	var oldest time.Time
 	var uptimeSum, measured float64
-	for _, g := range targets {
-		rank := slices.Index(bestToWorst, g.Verdict)
+	for _, target := range targets {
+		rank := slices.Index(bestToWorst, target.Verdict)
 		*counts[rank]++
 		if rank > slices.Index(bestToWorst, status.Verdict) {
-			status.Verdict, status.Since = g.Verdict, g.Since
-			oldest = g.Since
+			status.Verdict, status.Since = target.Verdict, target.Since
+			oldest = target.Since
 		}
-		if g.Verdict == status.Verdict {
-			status.Since = later(status.Since, g.Since)
-			if !g.Since.After(oldest) {
-				status.Reason, status.Message, status.Target = g.Reason, g.Message, g.Target
-				oldest = g.Since
+		if target.Verdict == status.Verdict {
+			status.Since = later(status.Since, target.Since)
+			if !target.Since.After(oldest) {
+				status.Reason, status.Message, status.Target = target.Reason, target.Message, target.Target
+				oldest = target.Since
 			}
 		}
-		if g.Uptime != nil {
-			uptimeSum += *g.Uptime
+		if target.Uptime != nil {
+			uptimeSum += *target.Uptime
 			measured++
 			status.Uptime = new(uptimeSum / measured)
 		}
-		addVotes(&status, g.Votes)
+		addVotes(&status, target.Votes)
 	}
 	status.Duration /= time.Duration(max(1, status.PassingVotes))
 	return status
 }
 
 func addVotes(status *spec.CheckStatus, votes []spec.NodeVote) {
-	for _, v := range votes {
+	for _, vote := range votes {
 		status.Votes++
-		if v.Vote == spec.VoteMissing {
+		if vote.Vote == spec.VoteMissing {
 			continue
 		}
-		if v.Vote != spec.VoteFail {
+		if vote.Vote != spec.VoteFail {
 			status.PassingVotes++
-			status.Duration += v.Cause.Duration
+			status.Duration += vote.Cause.Duration
 		}
-		if expiry := v.Cause.CertificateExpiry; !expiry.IsZero() {
+		if expiry := vote.Cause.CertificateExpiry; !expiry.IsZero() {
 			status.CertificateExpiry = earlier(cmp.Or(status.CertificateExpiry, expiry), expiry)
 		}
 	}
@@ -224,8 +224,8 @@ func addVotes(status *spec.CheckStatus, votes []spec.NodeVote) {
 // Verdicts returns the number of targets with each verdict.
 func (t *Table) Verdicts() map[string]int32 {
 	counts := map[string]int32{}
-	for _, g := range t.handles {
-		counts[string(g.current().Verdict)]++
+	for _, target := range t.handles {
+		counts[string(target.current().Verdict)]++
 	}
 	return counts
 }

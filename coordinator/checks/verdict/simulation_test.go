@@ -146,7 +146,7 @@ func (s *simulation) checkVerdicts() {
 func (s *simulation) checkAssignments() {
 	for _, g := range s.table.checks[idOf("web", 0).Check].targets {
 		want := choose(g.hash, g.check.pool.nodes, g.check.size(), g.unsound)
-		if !g.unsettled && (len(want) != len(g.votes) || slices.ContainsFunc(want, func(n *node) bool { return g.voteOf(n.Name) == nil })) {
+		if !g.unsettled && (len(want) != len(g.votes) || slices.ContainsFunc(want, func(n *nodeState) bool { return g.voteOf(n.Name) == nil })) {
 			s.t.Fatalf("%s has the votes %+v, want %d others", g.url, g.nodeVotes(s.now), len(want))
 		}
 	}

@@ -28,20 +28,20 @@ type suspicion struct {
 func (s *suspicion) suspect() bool { return !s.suspectSince.IsZero() }
 
 // tally adds the votes for a target to the evidence about its nodes. It uses the reported votes, because those of a suspect don't count.
-func (g *target) tally() {
-	if 2*g.count((*vote).passes) <= g.size() {
+func (t *targetState) tally() {
+	if 2*t.count((*voteState).passes) <= t.size() {
 		return
 	}
-	for _, v := range g.votes {
-		switch n := v.node; {
-		case !n.Ready || v.vote == spec.VoteMissing || v.failedOffline():
+	for _, vote := range t.votes {
+		switch node := vote.node; {
+		case !node.Ready || vote.reported == spec.VoteMissing || vote.failedOffline():
 			continue
-		case v.vote != spec.VoteFail:
-			n.agreed++
-		case 2*g.count(v.contradictedBy) > g.size():
-			n.outvoted++
-			if len(n.outvotedHosts) < suspectHosts && !slices.Contains(n.outvotedHosts, g.host) {
-				n.outvotedHosts = append(n.outvotedHosts, g.host)
+		case vote.reported != spec.VoteFail:
+			node.agreed++
+		case 2*t.count(vote.contradictedBy) > t.size():
+			node.outvoted++
+			if len(node.outvotedHosts) < suspectHosts && !slices.Contains(node.outvotedHosts, t.host) {
+				node.outvotedHosts = append(node.outvotedHosts, t.host)
 			}
 		}
 	}
@@ -49,41 +49,41 @@ func (g *target) tally() {
 
 // contradictedBy reports whether another node has passed during the series of failures behind this vote. Votes from different times
 // also differ while an outage begins or ends.
-func (v *vote) contradictedBy(other *vote) bool {
+func (v *voteState) contradictedBy(other *voteState) bool {
 	return other.passes() && v.cause != nil && !other.cause.Time.Before(v.since) && !v.cause.Time.Before(other.since)
 }
 
 // judge decides whether a node is suspect, and resets its counts.
-func (t *Table) judge(n *node, now time.Time) {
-	if n.outvoted > 0 && 3*n.outvoted >= n.agreed {
-		n.lastDoubt = now
+func (t *Table) judge(node *nodeState, now time.Time) {
+	if node.outvoted > 0 && 3*node.outvoted >= node.agreed {
+		node.lastDoubt = now
 	}
 	switch {
-	case !n.suspect() && len(n.outvotedHosts) == suspectHosts && n.outvoted >= n.agreed:
-		n.suspectSince = now
-		t.move(n)
-		t.cancelOutages(n, now)
-	case n.suspect() && now.Sub(n.lastDoubt) >= clearAfter:
-		n.suspectSince = time.Time{}
-		t.move(n)
+	case !node.suspect() && len(node.outvotedHosts) == suspectHosts && node.outvoted >= node.agreed:
+		node.suspectSince = now
+		t.move(node)
+		t.cancelOutages(node, now)
+	case node.suspect() && now.Sub(node.lastDoubt) >= clearAfter:
+		node.suspectSince = time.Time{}
+		t.move(node)
 	}
-	n.agreed, n.outvoted, n.outvotedHosts = 0, 0, nil
+	node.agreed, node.outvoted, node.outvotedHosts = 0, 0, nil
 }
 
 // cancelOutages takes back the recent outages that needed the vote of a new suspect.
-func (t *Table) cancelOutages(n *node, now time.Time) {
-	for c := range n.checks {
-		for _, g := range c.targets {
-			v := g.voteOf(n.Name)
-			if v == nil || !v.fails() {
+func (t *Table) cancelOutages(node *nodeState, now time.Time) {
+	for check := range node.checks {
+		for _, target := range check.targets {
+			vote := target.voteOf(node.Name)
+			if vote == nil || !vote.fails() {
 				continue
 			}
-			trustedFailure := func(other *vote) bool { return other.fails() && !other.node.suspect() }
-			recentlyDown := g.current().Verdict == spec.CheckDown && now.Sub(g.decided) < cancelWithin
-			if recentlyDown && !g.suffices(trustedFailure) {
-				t.undoTransition(g)
+			trustedFailure := func(other *voteState) bool { return other.fails() && !other.node.suspect() }
+			recentlyDown := target.current().Verdict == spec.CheckDown && now.Sub(target.decided) < cancelWithin
+			if recentlyDown && !target.suffices(trustedFailure) {
+				t.undoTransition(target)
 			}
-			t.evaluate(g, now)
+			t.evaluate(target, now)
 		}
 	}
 }
@@ -91,9 +91,9 @@ func (t *Table) cancelOutages(n *node, now time.Time) {
 // Suspects returns the suspect nodes, each with the time at which it became suspect.
 func (t *Table) Suspects() map[string]time.Time {
 	suspects := map[string]time.Time{}
-	for name, n := range t.nodes {
-		if n.suspect() {
-			suspects[name] = n.suspectSince
+	for name, node := range t.nodes {
+		if node.suspect() {
+			suspects[name] = node.suspectSince
 		}
 	}
 	return suspects

@@ -50,9 +50,9 @@ type Changes struct {
 
 // Table is the state of all checks. It is not safe for concurrent use. The times that its methods get must never decrease.
 type Table struct {
-	nodes   map[string]*node
-	checks  map[spec.ObjectName]*check
-	handles map[uint64]*target
+	nodes   map[string]*nodeState
+	checks  map[spec.ObjectName]*checkState
+	handles map[uint64]*targetState
 	pools   map[string]*pool
 	gaps    []Gap
 	changes Changes
@@ -60,10 +60,10 @@ type Table struct {
 	lastHandle uint64
 	// moved and unsettled are the work for Reassign: whether a node has moved, and the checks with an unsettled target.
 	moved     bool
-	unsettled map[spec.ObjectName]*check
+	unsettled map[spec.ObjectName]*checkState
 }
 
-type node struct {
+type nodeState struct {
 	Node
 	zone string
 	hash uint64
@@ -74,27 +74,27 @@ type node struct {
 	// moved means that the node's rank or eligibility has changed since the last Reassign.
 	moved bool
 	// checks counts the node's targets per check.
-	checks map[*check]int
+	checks map[*checkState]int
 	suspicion
 }
 
-type check struct {
+type checkState struct {
 	*spec.Check
 	secrets     string
 	pausedUntil time.Time
-	targets     []*target // sorted by URL
+	targets     []*targetState // sorted by URL
 	poolKey     string
 	pool        *pool
 	// triggered is when all targets were last triggered for a check that depends on this one.
 	triggered time.Time
 }
 
-type target struct {
-	check     *check
+type targetState struct {
+	check     *checkState
 	url, host string
 	hash      uint64
 	handle    uint64
-	votes     []*vote
+	votes     []*voteState
 	// unsettled means that the target's nodes must be chosen again.
 	unsettled bool
 
@@ -109,13 +109,13 @@ type target struct {
 	dependencyPassed time.Time
 }
 
-type vote struct {
-	node     *node
+type voteState struct {
+	node     *nodeState
 	assigned time.Time
-	// vote and since are as the node reported them. counts is the vote that the last evaluation used.
-	vote, counts spec.Vote
-	since        time.Time
-	// changed is when counts last changed.
+	// reported and since are from the node. effective is what the last evaluation used: VoteMissing if the reported vote does not count.
+	reported, effective spec.Vote
+	since               time.Time
+	// changed is when effective last changed.
 	changed time.Time
 	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
 	last, counted, cause *spec.CheckAttempt
@@ -127,8 +127,8 @@ type vote struct {
 // New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first.
 func New(gaps []Gap) *Table {
 	return &Table{
-		nodes: map[string]*node{}, checks: map[spec.ObjectName]*check{}, handles: map[uint64]*target{}, pools: map[string]*pool{},
-		unsettled: map[spec.ObjectName]*check{}, gaps: gaps, changes: newChanges(),
+		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
+		unsettled: map[spec.ObjectName]*checkState{}, gaps: gaps, changes: newChanges(),
 	}
 }
 
@@ -151,27 +151,27 @@ func (t *Table) Take() Changes {
 
 // SetNode adds or updates a node. A new node that is not Ready gets the usual time to connect.
 func (t *Table) SetNode(update Node, now time.Time) {
-	n := t.nodes[update.Name]
-	if n == nil {
-		n = &node{hash: hash(update.Name), unready: now, checks: map[*check]int{}}
-		t.nodes[update.Name] = n
-		t.move(n)
+	node := t.nodes[update.Name]
+	if node == nil {
+		node = &nodeState{hash: hash(update.Name), unready: now, checks: map[*checkState]int{}}
+		t.nodes[update.Name] = node
+		t.move(node)
 	}
-	if n.Outpost != update.Outpost || !maps.Equal(n.Labels, update.Labels) || !slices.Equal(n.Handlers, update.Handlers) {
-		t.move(n)
+	if node.Outpost != update.Outpost || !maps.Equal(node.Labels, update.Labels) || !slices.Equal(node.Handlers, update.Handlers) {
+		t.move(node)
 	}
-	if n.Ready && !update.Ready {
-		n.unready = now
+	if node.Ready && !update.Ready {
+		node.unready = now
 	}
-	n.Node = update
-	n.zone = update.Labels[zoneLabel]
+	node.Node = update
+	node.zone = update.Labels[zoneLabel]
 }
 
 // RemoveNode forgets a deleted node. It ignores an unknown name.
 func (t *Table) RemoveNode(name string) {
-	if n := t.nodes[name]; n != nil {
-		n.Ready = false
-		t.move(n)
+	if node := t.nodes[name]; node != nil {
+		node.Ready = false
+		t.move(node)
 		delete(t.nodes, name)
 	}
 }
@@ -179,63 +179,63 @@ func (t *Table) RemoveNode(name string) {
 // SetCheck adds or updates a valid check. secrets must change whenever a Secret of the check does. stored returns the stored record
 // of a target that is new to the Table, or nil. New targets get their nodes from Reassign.
 func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url string) *spec.TargetRecord, now time.Time) {
-	c := t.checks[update.Key()]
-	if c == nil || c.UID != update.UID {
+	check := t.checks[update.Key()]
+	if check == nil || check.UID != update.UID {
 		t.RemoveCheck(update.Key())
-		c = &check{Check: update}
-		t.checks[update.Key()] = c
+		check = &checkState{Check: update}
+		t.checks[update.Key()] = check
 	}
-	outdated := c.secrets != secrets || !reflect.DeepEqual(c.Spec.Probe, update.Spec.Probe)
-	c.Check = update
-	c.secrets = secrets
-	c.pausedUntil = update.PausedUntil()
-	c.poolKey = poolKey(update)
-	t.unsettled[c.Key()] = c
+	outdated := check.secrets != secrets || !reflect.DeepEqual(check.Spec.Probe, update.Spec.Probe)
+	check.Check = update
+	check.secrets = secrets
+	check.pausedUntil = update.PausedUntil()
+	check.poolKey = poolKey(update)
+	t.unsettled[check.Key()] = check
 
-	removed := map[string]*target{}
-	for _, g := range c.targets {
-		removed[g.url] = g
+	removed := map[string]*targetState{}
+	for _, target := range check.targets {
+		removed[target.url] = target
 	}
-	c.targets = nil
+	check.targets = nil
 	for _, url := range slices.Sorted(slices.Values(update.Spec.Targets)) {
-		g := removed[url]
-		if g == nil {
-			g = newTarget(c, url, stored(url), now)
+		target := removed[url]
+		if target == nil {
+			target = newTarget(check, url, stored(url), now)
 		}
 		delete(removed, url)
-		if outdated || g.handle == 0 { // reports with the old handle are for the old spec
-			t.drop(g)
+		if outdated || target.handle == 0 { // reports with the old handle are for the old spec
+			t.drop(target)
 			t.lastHandle++
-			g.handle = t.lastHandle
-			t.handles[g.handle] = g
+			target.handle = t.lastHandle
+			t.handles[target.handle] = target
 		}
-		g.unsettled = true
-		c.targets = append(c.targets, g)
-		t.publish(g) // the check's labels may have changed
+		target.unsettled = true
+		check.targets = append(check.targets, target)
+		t.publish(target) // the check's labels may have changed
 	}
-	for _, g := range removed {
-		t.drop(g)
-		t.publishRecord(g)
+	for _, target := range removed {
+		t.drop(target)
+		t.publishRecord(target)
 	}
 }
 
-func newTarget(c *check, url string, stored *spec.TargetRecord, now time.Time) *target {
+func newTarget(check *checkState, url string, stored *spec.TargetRecord, now time.Time) *targetState {
 	parsed, _ := spec.ParseTarget(url) // the check is valid
-	g := &target{check: c, url: url, host: parsed.Host, hash: hash(c.Key().String() + " " + url)}
-	g.record = spec.TargetRecord{CheckUID: c.UID, Target: url, CreateTime: now}
-	if stored != nil && stored.CheckUID == c.UID {
-		g.record = *stored
+	target := &targetState{check: check, url: url, host: parsed.Host, hash: hash(check.Key().String() + " " + url)}
+	target.record = spec.TargetRecord{CheckUID: check.UID, Target: url, CreateTime: now}
+	if stored != nil && stored.CheckUID == check.UID {
+		target.record = *stored
 	}
-	g.reason, g.message = g.current().Reason, g.current().Message
-	return g
+	target.reason, target.message = target.current().Reason, target.current().Message
+	return target
 }
 
 // RemoveCheck forgets a deleted check. It ignores an unknown name.
 func (t *Table) RemoveCheck(name spec.ObjectName) {
-	if c := t.checks[name]; c != nil {
-		for _, g := range c.targets {
-			t.drop(g)
-			t.publishRecord(g)
+	if check := t.checks[name]; check != nil {
+		for _, target := range check.targets {
+			t.drop(target)
+			t.publishRecord(target)
 		}
 		delete(t.checks, name)
 		delete(t.unsettled, name)
@@ -243,51 +243,51 @@ func (t *Table) RemoveCheck(name spec.ObjectName) {
 }
 
 // drop takes a target away from its nodes, and invalidates its handle.
-func (t *Table) drop(g *target) {
-	t.setNodes(g, nil, time.Time{})
-	delete(t.handles, g.handle)
-	g.waiting = time.Time{}
+func (t *Table) drop(target *targetState) {
+	t.setNodes(target, nil, time.Time{})
+	delete(t.handles, target.handle)
+	target.waiting = time.Time{}
 }
 
-func (g *target) id() TargetID { return TargetID{g.check.Key(), g.url} }
+func (t *targetState) id() TargetID { return TargetID{t.check.Key(), t.url} }
 
 // publish adds a target to the Changes.
-func (t *Table) publish(g *target) {
-	if !t.changes.Targets[g.id()] {
-		t.changes.Targets[g.id()] = false
+func (t *Table) publish(target *targetState) {
+	if !t.changes.Targets[target.id()] {
+		t.changes.Targets[target.id()] = false
 	}
 }
 
 // publishRecord is like publish, for a target whose record has changed too.
-func (t *Table) publishRecord(g *target) { t.changes.Targets[g.id()] = true }
+func (t *Table) publishRecord(target *targetState) { t.changes.Targets[target.id()] = true }
 
 // Observe applies a node's report and returns its target. It reports false and does nothing if the node does not probe that target.
 func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (TargetID, bool) {
-	g := t.handles[report.Handle]
-	if g == nil || g.voteOf(node) == nil {
+	target := t.handles[report.Handle]
+	if target == nil || target.voteOf(node) == nil {
 		return TargetID{}, false
 	}
-	v := g.voteOf(node)
-	wasErrored, wasFailing := v.errored(), v.reportsFailure()
-	v.apply(report)
-	if v.errored() != wasErrored {
-		g.unsettled = true
-		t.unsettled[g.check.Key()] = g.check
+	vote := target.voteOf(node)
+	wasErrored, wasFailing := vote.errored(), vote.reportsFailure()
+	vote.apply(report)
+	if vote.errored() != wasErrored {
+		target.unsettled = true
+		t.unsettled[target.check.Key()] = target.check
 	}
-	if v.reportsFailure() != wasFailing {
-		t.trigger(g, func(other *vote) bool { return other.reportsFailure() != v.reportsFailure() })
+	if vote.reportsFailure() != wasFailing {
+		t.trigger(target, func(other *voteState) bool { return other.reportsFailure() != vote.reportsFailure() })
 	}
-	t.evaluate(g, now)
-	return g.id(), true
+	t.evaluate(target, now)
+	return target.id(), true
 }
 
 // apply takes over the reported vote, and keeps the attempt as evidence.
-func (v *vote) apply(report spec.VoteReport) {
-	if v.vote != report.Vote {
+func (v *voteState) apply(report spec.VoteReport) {
+	if v.reported != report.Vote {
 		v.cause = nil
 		v.outvoted = time.Time{}
 	}
-	v.vote, v.since = report.Vote, report.Since
+	v.reported, v.since = report.Vote, report.Since
 	v.last = report.Attempt
 	if !report.Resent || len(v.recent) == 0 {
 		v.remember(report.Attempt)
@@ -304,17 +304,17 @@ func (v *vote) apply(report spec.VoteReport) {
 }
 
 // reportsFailure is like fails, but also true for a vote that does not count.
-func (v *vote) reportsFailure() bool { return v.vote == spec.VoteFail }
+func (v *voteState) reportsFailure() bool { return v.reported == spec.VoteFail }
 
-func (g *target) voteOf(node string) *vote {
-	return g.find(func(v *vote) bool { return v.node.Name == node })
+func (t *targetState) voteOf(node string) *voteState {
+	return t.find(func(vote *voteState) bool { return vote.node.Name == node })
 }
 
 // trigger asks the selected nodes of a target to probe it now.
-func (t *Table) trigger(g *target, selected func(*vote) bool) {
-	for _, v := range g.votes {
-		if v.node.Ready && selected(v) {
-			t.changes.Triggers[v.node.Name] = append(t.changes.Triggers[v.node.Name], g.handle)
+func (t *Table) trigger(target *targetState, selected func(*voteState) bool) {
+	for _, vote := range target.votes {
+		if vote.node.Ready && selected(vote) {
+			t.changes.Triggers[vote.node.Name] = append(t.changes.Triggers[vote.node.Name], target.handle)
 		}
 	}
 }
@@ -322,14 +322,14 @@ func (t *Table) trigger(g *target, selected func(*vote) bool) {
 // Tick applies the passage of time: it replaces nodes, ends waits and updates the suspects. Call it about once per second.
 func (t *Table) Tick(now time.Time) {
 	t.Reassign(now)
-	for _, c := range t.checks {
-		for _, g := range c.targets {
-			t.evaluate(g, now)
-			g.tally()
+	for _, check := range t.checks {
+		for _, target := range check.targets {
+			t.evaluate(target, now)
+			target.tally()
 		}
 	}
-	for _, n := range t.nodes {
-		t.judge(n, now)
+	for _, node := range t.nodes {
+		t.judge(node, now)
 	}
 	t.Reassign(now)
 }
