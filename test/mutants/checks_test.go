@@ -20,9 +20,9 @@ var checkMutants = []mutant{
 	// An alert is stored before its verdict.
 	{"alerts", "coordinator/checks/alert/records.go", `a.deps.Flush(ctx)`, `defer a.deps.Flush(ctx)`},
 	// An alert takes any number of labels from its check.
-	{"alerts", "coordinator/checks/alert/alert.go", ` && len(labels) < maxLabels`, ``},
+	{"alerts", "coordinator/checks/alert/rules.go", ` && len(labels) < maxLabels`, ``},
 	// A new leader ends the alerts about nodes before it has any evidence.
-	{"alerts", "coordinator/checks/alert/alert.go", `starting && !k.hasTarget()`, `false`},
+	{"alerts", "coordinator/checks/alert/rules.go", `starting && !k.hasTarget()`, `false`},
 
 	// The containers of a pod share one log.
 	{"page", "cmd/muster/ui/views.go", `"pod "+id+v.Container`, `"pod "+id`},
