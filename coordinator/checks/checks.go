@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/feed"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -50,6 +51,8 @@ type Checks struct {
 	woken, transitioned chan struct{}
 	// scraping is a semaphore for ServeHTTP.
 	scraping chan struct{}
+	// live has the new attempts, for Tail.
+	live feed.Feed[verdict.TargetID, spec.CheckResult]
 	// writing keeps the batches of records in order.
 	writing sync.Mutex
 
@@ -70,7 +73,6 @@ type Checks struct {
 	// unreported has the checks for Deps.Changed.
 	unreported map[spec.ObjectName]bool
 	watches    map[*Watch]bool
-	tails      map[*tail]bool
 	trials     map[uint64]trial
 	lastTrial  uint64
 }
@@ -79,7 +81,7 @@ type Checks struct {
 func New(deps Deps) *Checks {
 	c := &Checks{
 		deps: deps, woken: make(chan struct{}, 1), synced: map[store.Family]*store.View{}, streams: map[string]*stream{},
-		staleNodes: map[string]bool{}, unstored: map[verdict.TargetID]bool{}, watches: map[*Watch]bool{}, tails: map[*tail]bool{},
+		staleNodes: map[string]bool{}, unstored: map[verdict.TargetID]bool{}, watches: map[*Watch]bool{},
 		trials: map[uint64]trial{}, outposts: map[string]time.Time{}, scraping: make(chan struct{}, 1),
 		unreported: map[spec.ObjectName]bool{}, transitioned: make(chan struct{}, 1), lastRun: deps.LastRun.Round(0),
 	}

@@ -201,7 +201,7 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream) e
 			for _, report := range reports {
 				id, assigned := table.Observe(stream.node, report, now)
 				if assigned && !report.Resent {
-					c.tailLocked(id, spec.CheckResult{Target: id.URL, Node: stream.node, Attempt: report.Attempt})
+					c.live.Publish(id, spec.CheckResult{Target: id.URL, Node: stream.node, Attempt: report.Attempt})
 				}
 			}
 			for _, report := range trials {

@@ -84,40 +84,14 @@ func (c *Checks) reportChanges(ctx context.Context) {
 	}
 }
 
-// tail is the state of one call of Tail. Checks.mu guards it.
-type tail struct {
-	id      verdict.TargetID
-	woken   chan struct{}
-	results []spec.CheckResult
-	dropped uint64
-}
-
 // Tail passes each new attempt at a target to send, until ctx ends or send fails. An empty URL selects all targets of the check. If
 // send is slow, attempts are dropped and counted.
 func (c *Checks) Tail(ctx context.Context, id verdict.TargetID, send func(results []spec.CheckResult, dropped uint64) error) error {
-	t := &tail{id: id, woken: make(chan struct{}, 1)}
-	c.Do(func(*verdict.Table, time.Time) { c.tails[t] = true })
-	defer c.Do(func(*verdict.Table, time.Time) { delete(c.tails, t) })
-	for wake.Wait(ctx, t.woken) {
-		c.mu.Lock()
-		results, dropped := t.results, t.dropped
-		t.results, t.dropped = nil, 0
-		c.mu.Unlock()
-		if err := send(results, dropped); err != nil {
-			return err
+	match := func(target verdict.TargetID) bool { return id == target || id == verdict.TargetID{Check: target.Check} }
+	return c.live.Follow(ctx, maxTail, match, func(results []spec.CheckResult, dropped uint64) error {
+		if len(results) == 0 {
+			return nil
 		}
-	}
-	return ctx.Err()
-}
-
-func (c *Checks) tailLocked(id verdict.TargetID, r spec.CheckResult) {
-	for t := range c.tails {
-		if t.id != id && t.id != (verdict.TargetID{Check: id.Check}) {
-			continue
-		}
-		if t.results = append(t.results, r); len(t.results) > maxTail {
-			t.results, t.dropped = t.results[1:], t.dropped+1
-		}
-		wake.Notify(t.woken)
-	}
+		return send(results, dropped)
+	})
 }

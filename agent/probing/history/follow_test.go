@@ -38,9 +38,6 @@ func whileFollowing(t *testing.T, f func(h *History, gate chan struct{})) (calls
 		synctest.Wait()
 		cancel()
 		err = <-done
-		if len(h.followers) != 0 {
-			t.Error("the follower was not removed")
-		}
 	})
 	return calls, err
 }

@@ -1,13 +1,15 @@
 // Package history stores the probe attempts of a node, for "muster probe history" and "muster probe tail".
 //
 // The latest attempts of each probe are in memory (ring.go), together with the probe's total CPU time. All attempts also go to an
-// optional file of fixed size that survives agent restarts (file.go). follow.go streams new attempts to clients.
+// optional file of fixed size that survives agent restarts (file.go). Clients can follow new attempts.
 package history
 
 import (
+	"context"
 	"sync"
 	"time"
 
+	"github.com/musterhq/muster/internal/feed"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -18,23 +20,23 @@ const (
 	MaxOutput = 1 << 10
 	// MaxOutputs limits the total size of all distinct probe outputs in memory, in bytes.
 	MaxOutputs = 16 << 20
+	// QueueSize limits the attempts that wait for one call of Follow.
+	QueueSize = 256
 )
 
 // History stores probe attempts. Each probe uses about 1 KiB of memory until Forget is called for it. In addition, the outputs of
 // all probes together use up to MaxOutputs bytes. History is safe for concurrent use.
 type History struct {
-	mu        sync.Mutex
-	rings     map[spec.ProbeID]*ring
-	outputs   outputs
-	file      *File
-	followers map[*follower]struct{}
+	mu      sync.Mutex
+	rings   map[spec.ProbeID]*ring
+	outputs outputs
+	file    *File
+	live    feed.Feed[spec.ProbeID, spec.ProbeAttempt]
 }
 
 // New returns a History that also writes all attempts to the given file. If the file is nil, attempts are kept in memory only.
 func New(file *File) *History {
-	return &History{
-		file: file, rings: map[spec.ProbeID]*ring{}, outputs: outputs{numbers: map[string]uint32{}}, followers: map[*follower]struct{}{},
-	}
+	return &History{file: file, rings: map[spec.ProbeID]*ring{}, outputs: outputs{numbers: map[string]uint32{}}}
 }
 
 // Add stores an attempt. Durations are truncated to microseconds and capped at 71 minutes.
@@ -63,7 +65,14 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 	if h.file != nil {
 		h.file.Add(id, &a)
 	}
-	h.notifyFollowersLocked(id, &a)
+	h.live.Publish(id, spec.ProbeAttempt{ID: id, Attempt: a})
+}
+
+// Follow streams the new attempts of the probes that match, as [feed.Feed.Follow] describes.
+func (h *History) Follow(
+	ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error,
+) error {
+	return h.live.Follow(ctx, QueueSize, match, take)
 }
 
 // Usage returns the total CPU time of a probe's attempts, and the number of these attempts. It counts every attempt whose CPU
