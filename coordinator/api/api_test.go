@@ -188,7 +188,8 @@ func serve(t *testing.T) *fixture {
 	server := grpc.NewServer(grpc.UnaryInterceptor(UnaryErrors(w.log)), grpc.StreamInterceptor(StreamErrors(w.log)))
 	w.api = New(Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, Deps{
 		Store: w.faults, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints,
-		Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w}, Checks: checks.New(checks.Deps{Cache: w.cache}),
+		Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w},
+		Checks:      checks.New(checks.Deps{Store: w.faults, Cache: w.cache, Log: w.log}),
 		MemberState: func(string) membership.State { return "alive" },
 		Members:     func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
 		Warnings:    func() []string { return nil },

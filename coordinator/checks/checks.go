@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/backlog"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
@@ -53,15 +54,14 @@ type Checks struct {
 	scraping chan struct{}
 	// live has the new attempts, for Tail.
 	live feed.Feed[verdict.TargetID, spec.CheckResult]
-	// writing keeps the batches of records in order.
-	writing sync.Mutex
+	// backlog stores the records of targets, and the gaps.
+	backlog *backlog.Writer[verdict.TargetID]
 
 	mu    sync.Mutex
 	table *verdict.Table
 	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which one did, or zero.
-	gaps         []verdict.Gap
-	gapsUnstored bool
-	lastRun      time.Time
+	gaps    []verdict.Gap
+	lastRun time.Time
 	// synced has a view of each family at the last sync. The views contain nothing else, so they keep little memory alive.
 	synced  map[store.Family]*store.View
 	streams map[string]*stream
@@ -69,7 +69,6 @@ type Checks struct {
 	staleNodes map[string]bool
 	// outposts has the last time at which each outpost had a stream, or else when this coordinator first saw it.
 	outposts map[string]time.Time
-	unstored map[verdict.TargetID]bool
 	// unreported has the checks for Deps.Changed.
 	unreported map[spec.ObjectName]bool
 	watches    map[*Watch]bool
@@ -80,11 +79,22 @@ type Checks struct {
 // New returns Checks with the stored verdicts. The cache must be filled.
 func New(deps Deps) *Checks {
 	c := &Checks{
-		deps: deps, woken: make(chan struct{}, 1), synced: map[store.Family]*store.View{}, streams: map[string]*stream{},
-		staleNodes: map[string]bool{}, unstored: map[verdict.TargetID]bool{}, watches: map[*Watch]bool{},
-		trials: map[uint64]trial{}, outposts: map[string]time.Time{}, scraping: make(chan struct{}, 1),
-		unreported: map[spec.ObjectName]bool{}, transitioned: make(chan struct{}, 1), lastRun: deps.LastRun.Round(0),
+		deps:         deps,
+		woken:        make(chan struct{}, 1),
+		transitioned: make(chan struct{}, 1),
+		scraping:     make(chan struct{}, 1),
+		lastRun:      deps.LastRun.Round(0),
+		synced:       map[store.Family]*store.View{},
+		streams:      map[string]*stream{},
+		staleNodes:   map[string]bool{},
+		outposts:     map[string]time.Time{},
+		unreported:   map[spec.ObjectName]bool{},
+		watches:      map[*Watch]bool{},
+		trials:       map[uint64]trial{},
 	}
+	c.backlog = backlog.New(backlog.Owner[verdict.TargetID]{
+		Mutex: &c.mu, Record: c.recordLocked, Commit: deps.Store.Commit, Log: deps.Log.With("records", "verdicts of checks"),
+	})
 	c.loadGaps()
 	c.table = verdict.New(c.gaps)
 	return c
@@ -267,7 +277,7 @@ func (c *Checks) publishLocked() {
 	}
 	for id, recordChanged := range changes.Targets {
 		if recordChanged {
-			c.unstored[id] = true
+			c.backlog.MarkLocked(id)
 			c.unreported[id.Check] = true
 			wake.Notify(c.transitioned)
 		}

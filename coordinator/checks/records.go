@@ -12,13 +12,10 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
 const (
-	// writePause is the pause after each batch of records. It leaves the store free for the writes of a failover.
-	writePause = 50 * time.Millisecond
 	// flapPause is the shortest time between two writes of a flapping target.
 	flapPause = time.Minute
 	// maxRecordBytes limits a stored record. The oldest votes are left out to fit.
@@ -31,6 +28,9 @@ const (
 
 // gapsKey has the intervals in which no coordinator ran, as JSON.
 var gapsKey = store.Key{Family: store.Config, Name: "checkgaps"}
+
+// gapsID stands for gapsKey in the backlog. No target has this ID.
+var gapsID verdict.TargetID
 
 func recordKey(id verdict.TargetID) store.Key {
 	sum := sha256.Sum256([]byte(id.URL))
@@ -47,83 +47,34 @@ func CheckOf(key store.Key) spec.ObjectName {
 
 // writeRecords stores the changed records until ctx ends, and then makes a last attempt.
 func (c *Checks) writeRecords(ctx context.Context) {
-	c.Do(func(t *verdict.Table, _ time.Time) { // the last coordinator may have stopped before it deleted these records
-		for rec := range c.deps.Cache.View().All(store.CheckStates) {
-			if id := (verdict.TargetID{Check: CheckOf(rec.Key), URL: rec.Value.(*spec.TargetRecord).Target}); t.Record(id) == nil {
-				c.unstored[id] = true
+	c.Do(func(table *verdict.Table, _ time.Time) {
+		for stored := range c.deps.Cache.View().All(store.CheckStates) {
+			id := verdict.TargetID{Check: CheckOf(stored.Key), URL: stored.Value.(*spec.TargetRecord).Target}
+			if table.Record(id) == nil { // the last coordinator has stopped before it deleted this record
+				c.backlog.MarkLocked(id)
 			}
 		}
 	})
-	flapping := map[verdict.TargetID]time.Time{}
-	for failed := false; ctx.Err() == nil; {
-		n, err := c.writeBatch(ctx, flapping)
-		if err != nil && !failed && ctx.Err() == nil {
-			c.deps.Log.Warn("cannot store the verdicts of checks: keeping them in memory", "err", err)
-		}
-		pause := writePause
-		if failed = err != nil; failed || n == 0 {
-			pause *= 5
-		}
-		wake.Sleep(ctx, pause)
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-	defer cancel()
-	c.Flush(ctx)
+	c.backlog.Run(ctx)
 }
 
 // Flush writes the changed records now. It gives up at the first error.
-func (c *Checks) Flush(ctx context.Context) {
-	for n := store.MaxOps; n == store.MaxOps; {
-		n, _ = c.writeBatch(ctx, map[verdict.TargetID]time.Time{}) // writeRecords retries, and logs the error
-	}
-}
+func (c *Checks) Flush(ctx context.Context) { c.backlog.Flush(ctx) }
 
-// writeBatch writes some of the changed records, and returns their number. flapping has the last write of each flapping target.
-func (c *Checks) writeBatch(ctx context.Context, flapping map[verdict.TargetID]time.Time) (int, error) {
-	c.writing.Lock()
-	defer c.writing.Unlock()
-	var ids []verdict.TargetID
-	var txn store.Txn
-	c.Do(func(t *verdict.Table, now time.Time) {
-		if c.gapsUnstored {
-			data, _ := json.Marshal(c.gaps) // never fails
-			c.gapsUnstored, txn.Then = false, []store.Write{{Key: gapsKey, Value: &spec.Blob{Data: data}}}
-		}
-		for id, written := range flapping {
-			if now.Sub(written) >= flapPause {
-				delete(flapping, id)
-			}
-		}
-		for id := range c.unstored {
-			if _, waits := flapping[id]; waits {
-				continue
-			}
-			w := store.Write{Key: recordKey(id)}
-			if record := t.Record(id); record != nil {
-				if w.Value = fit(record); verdict.Flapping(record, now) {
-					flapping[id] = now
-				}
-			}
-			delete(c.unstored, id)
-			if ids, txn.Then = append(ids, id), append(txn.Then, w); len(txn.Then) == store.MaxOps {
-				break
-			}
-		}
-	})
-	if len(txn.Then) == 0 {
-		return 0, nil
+// recordLocked implements backlog.Owner.Record.
+func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest time.Duration) {
+	if id == gapsID {
+		data, _ := json.Marshal(c.gaps) // never fails
+		return &store.Write{Key: gapsKey, Value: &spec.Blob{Data: data}}, 0
 	}
-	_, err := c.deps.Store.Commit(ctx, txn)
-	if err == nil {
-		return len(txn.Then), nil
+	record := c.table.Record(id)
+	if record == nil {
+		return &store.Write{Key: recordKey(id)}, 0
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.gapsUnstored = c.gapsUnstored || txn.Then[0].Key == gapsKey
-	for _, id := range ids {
-		c.unstored[id] = true
+	if verdict.Flapping(record, time.Now()) {
+		rest = flapPause
 	}
-	return 0, err
+	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest
 }
 
 // fit drops the oldest votes of a record until it has at most maxRecordBytes.
@@ -167,6 +118,6 @@ func (c *Checks) noteGapLocked(now time.Time) {
 		}
 	}
 	c.gaps = append(kept, gap)
-	c.gapsUnstored = true
+	c.backlog.MarkLocked(gapsID)
 	c.table.SetGaps(c.gaps)
 }

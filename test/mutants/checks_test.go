@@ -5,7 +5,7 @@ var checkMutants = []mutant{
 	{"verdicts", "coordinator/checks/verdict/assign.go", `check.Handler(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
 		`check.Handler(), true, check.Spec.From.NodeSelector)`},
 	// A record is forgotten if its write fails.
-	{"verdicts", "coordinator/checks/records.go", `for _, id := range ids {`, `for _, id := range ids[:0] {`},
+	{"verdicts", "coordinator/checks/backlog/backlog.go", `w.MarkLocked(key)`, `_ = key`},
 	// An outpost that was just deleted gets a status.
 	{"verdicts", "coordinator/checks/outposts.go", `[]store.Cond{{Key: info.Key, Revision: info.Revision}}`, `nil`},
 	// A late report on a replaced stream overwrites the node's newer vote.

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/backlog"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/wake"
@@ -34,23 +35,19 @@ type Alerter struct {
 	deps       Deps
 	receivers  []*receiver
 	heartbeats []string
-	// changed is notified when unstored has grown.
-	changed chan struct{}
-	// writing keeps the batches of records in order.
-	writing chan struct{}
+	backlog    *backlog.Writer[key]
 
 	mu     sync.Mutex
 	firing map[key]*alert
-	// unstored has the alerts whose record may be out of date.
-	unstored map[key]bool
 }
 
 // New returns an Alerter. The configuration must be valid.
 func New(cfg Config, deps Deps) *Alerter {
-	return &Alerter{
-		deps: deps, receivers: cfg.receivers(), heartbeats: cfg.Heartbeats, changed: make(chan struct{}, 1), firing: map[key]*alert{},
-		unstored: map[key]bool{}, writing: make(chan struct{}, 1),
-	}
+	a := &Alerter{deps: deps, receivers: cfg.receivers(), heartbeats: cfg.Heartbeats, firing: map[key]*alert{}}
+	a.backlog = backlog.New(backlog.Owner[key]{
+		Mutex: &a.mu, Record: a.recordLocked, Commit: a.commit, Log: deps.Log.With("records", "alerts"),
+	})
+	return a
 }
 
 // Run sends notifications and heartbeats until ctx ends.
@@ -64,7 +61,7 @@ func (a *Alerter) Run(ctx context.Context) error {
 		return nil
 	}
 	a.loadRecords()
-	senders.Go(func() { a.writeRecords(ctx) })
+	senders.Go(func() { a.backlog.Run(ctx) })
 	for _, receiver := range a.receivers {
 		senders.Go(func() { a.deliver(ctx, receiver) })
 	}
@@ -90,8 +87,7 @@ func (a *Alerter) update(table *verdict.Table, now time.Time, starting bool) {
 }
 
 func (a *Alerter) queueLocked(k key, state *alert) {
-	a.unstored[k] = true
-	wake.Notify(a.changed)
+	a.backlog.MarkLocked(k)
 	for _, receiver := range a.receivers {
 		if len(receiver.pending) < maxPending || receiver.pending[k] != nil {
 			receiver.pending[k] = state

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net/http"
 	"slices"
@@ -273,7 +274,7 @@ func TestManyAlertsAreStoredAndSentInLimitedBatches(t *testing.T) {
 }
 
 func TestFullQueueDropsNewAlertsButUpdatesItsOwn(t *testing.T) {
-	a := New(Config{Webhooks: []string{"http://hook/"}}, Deps{})
+	a := New(Config{Webhooks: []string{"http://hook/"}}, Deps{Log: slog.New(slog.DiscardHandler)})
 	pending := make(map[key]*alert, maxPending)
 	a.receivers[0].pending = pending
 	old, updated := &alert{}, &alert{}

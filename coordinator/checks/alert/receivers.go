@@ -137,8 +137,7 @@ func (a *Alerter) sendBatch(ctx context.Context, receiver *receiver) error {
 		}
 	}
 	a.mu.Unlock()
-	for a.writeBatch(ctx) { // if the store fails, send all the same
-	}
+	a.backlog.Flush(ctx)                                                    // if the store fails, send all the same
 	alerts := slices.SortedFunc(maps.Values(batch), func(a, b *alert) int { // firing ones first, and Down before Warning
 		return cmp.Or(a.EndsAt.Compare(b.EndsAt), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]),
 			cmp.Compare(a.Labels["instance"], b.Labels["instance"]))
@@ -166,10 +165,9 @@ func (a *Alerter) noteDelivery(receiver *receiver, batch map[key]*alert) {
 	for k, state := range batch {
 		if receiver.pending[k] == state { // the alert may have changed during the delivery
 			delete(receiver.pending, k)
-			a.unstored[k] = true
+			a.backlog.MarkLocked(k)
 		}
 	}
-	wake.Notify(a.changed)
 }
 
 func (a *Alerter) noteFailure(ctx context.Context, receiver *receiver, err error) {

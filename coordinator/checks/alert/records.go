@@ -12,11 +12,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wake"
 )
-
-// writePause is the pause after each batch of records. It leaves the store free for the writes of a failover.
-const writePause = 50 * time.Millisecond
 
 // record is a stored alert, in JSON. It exists until the alert has ended and all receivers know that.
 type record struct {
@@ -35,80 +31,51 @@ func (a *Alerter) loadRecords() {
 	defer a.mu.Unlock()
 	for blob := range store.AllOf[*spec.Blob](a.deps.Cache.View(), store.Alerts) {
 		var stored record
-		if json.Unmarshal(blob.Data, &stored) != nil || stored.Alert == nil || stored.Alert.Annotations == nil {
+		if err := json.Unmarshal(blob.Data, &stored); err != nil || stored.Alert == nil || stored.Alert.Annotations == nil {
 			continue // at worst, the alert is sent again
 		}
-		if a.unstored[stored.Key] = true; stored.Alert.firing() { // its receivers may have changed
+		a.backlog.MarkLocked(stored.Key) // its receivers may have changed
+		if stored.Alert.firing() {
 			a.firing[stored.Key] = stored.Alert
 		}
-		for _, r := range a.receivers {
-			if slices.Contains(stored.Waiting, shortHash(r.url)) {
-				r.pending[stored.Key] = stored.Alert
+		for _, receiver := range a.receivers {
+			if slices.Contains(stored.Waiting, shortHash(receiver.url)) {
+				receiver.pending[stored.Key] = stored.Alert
 			}
 		}
 	}
 }
 
-// writeRecords keeps the store up to date until ctx ends, and then makes a last attempt.
-func (a *Alerter) writeRecords(ctx context.Context) {
-	for wake.WaitAtMost(ctx, a.changed, time.Second) {
-		for a.writeBatch(ctx) && wake.Sleep(ctx, writePause) {
-		}
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-	defer cancel()
-	for a.writeBatch(ctx) {
-	}
-}
-
-// writeBatch writes some of the changed records, and reports whether it has written any.
-func (a *Alerter) writeBatch(ctx context.Context) bool {
-	a.writing <- struct{}{}
-	defer func() { <-a.writing }()
-	var txn store.Txn
-	var keys []key
-	a.mu.Lock()
-	for k := range a.unstored {
-		delete(a.unstored, k)
-		if w, changed := a.recordLocked(k); changed {
-			if txn.Then, keys = append(txn.Then, w), append(keys, k); len(keys) == store.MaxOps {
-				break
-			}
-		}
-	}
-	a.mu.Unlock()
-	if len(keys) == 0 {
-		return false
-	}
+// commit implements backlog.Owner.Commit.
+func (a *Alerter) commit(ctx context.Context, txn store.Txn) (int64, error) {
 	if a.deps.Flush != nil { // with an older verdict than the alert, the next leader would end the alert or begin it again
 		a.deps.Flush(ctx)
 	}
 	revision, err := a.deps.Store.Commit(ctx, txn)
-	if err == nil && a.deps.Cache.Wait(ctx, revision) == nil { // the next batch compares with the cache
-		return true
+	if err != nil {
+		return 0, err
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, k := range keys {
-		a.unstored[k] = true
-	}
-	return false
+	return revision, a.deps.Cache.Wait(ctx, revision) // the next batch compares with the cache
 }
 
-// recordLocked returns the write for an alert, and reports whether it would change the store.
-func (a *Alerter) recordLocked(k key) (w store.Write, changed bool) {
+// recordLocked implements backlog.Owner.Record.
+func (a *Alerter) recordLocked(k key) (write *store.Write, rest time.Duration) {
 	want := record{Key: k, Alert: a.firing[k]}
-	for _, r := range a.receivers {
-		if state := r.pending[k]; state != nil {
-			want.Alert, want.Waiting = state, append(want.Waiting, shortHash(r.url))
+	for _, receiver := range a.receivers {
+		if state := receiver.pending[k]; state != nil {
+			want.Alert = state
+			want.Waiting = append(want.Waiting, shortHash(receiver.url))
 		}
 	}
-	w.Key = store.Key{Family: store.Alerts, Name: shortHash(fmt.Sprintf("%q", k))}
+	write = &store.Write{Key: store.Key{Family: store.Alerts, Name: shortHash(fmt.Sprintf("%q", k))}}
 	var data []byte
 	if want.Alert != nil {
 		data, _ = json.Marshal(want) // never fails
-		w.Value = &spec.Blob{Data: data}
+		write.Value = &spec.Blob{Data: data}
 	}
-	stored, _, _ := store.Get[*spec.Blob](a.deps.Cache.View(), w.Key)
-	return w, !bytes.Equal(data, cmp.Or(stored, &spec.Blob{}).Data)
+	stored, _, _ := store.Get[*spec.Blob](a.deps.Cache.View(), write.Key)
+	if bytes.Equal(data, cmp.Or(stored, &spec.Blob{}).Data) {
+		return nil, 0
+	}
+	return write, 0
 }

@@ -1,0 +1,126 @@
+// Package backlog copies state from memory to the store, in the background. It keeps only the keys that have changed, and reads each
+// value just before its write. So a slow or failing store gets the latest state, and never delays the owner of that state.
+package backlog
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// batchPause is the pause after each batch. It leaves the store free for the writes of a failover.
+	batchPause = 50 * time.Millisecond
+	// retryPause is the time until failed and resting keys are tried again.
+	retryPause = 250 * time.Millisecond
+)
+
+// Owner is the component whose state a Writer stores.
+type Owner[K comparable] struct {
+	// Mutex guards the state, and the Writer's keys. So a batch never sees half of a change.
+	Mutex *sync.Mutex
+	// Record returns the write for a key, or nil if none is needed. Run does not write the key again during rest. Mutex is held.
+	Record func(K) (write *store.Write, rest time.Duration)
+	// Commit stores a batch. Its calls never overlap.
+	Commit func(context.Context, store.Txn) (revision int64, err error)
+	Log    *slog.Logger
+}
+
+// Writer stores the records of marked keys.
+type Writer[K comparable] struct {
+	owner Owner[K]
+	woken chan struct{}
+	// writing is a semaphore that keeps the batches in order.
+	writing chan struct{}
+	marked  map[K]bool
+}
+
+// New returns a Writer without marked keys.
+func New[K comparable](owner Owner[K]) *Writer[K] {
+	return &Writer[K]{owner: owner, woken: make(chan struct{}, 1), writing: make(chan struct{}, 1), marked: map[K]bool{}}
+}
+
+// MarkLocked notes that a key's record may be out of date. The caller holds Owner.Mutex.
+func (w *Writer[K]) MarkLocked(key K) {
+	w.marked[key] = true
+	wake.Notify(w.woken)
+}
+
+// Run keeps the store up to date until ctx ends, and then makes a last attempt.
+func (w *Writer[K]) Run(ctx context.Context) {
+	resting := map[K]time.Time{}
+	failed := false
+	for ctx.Err() == nil {
+		maps.DeleteFunc(resting, func(_ K, until time.Time) bool { return time.Until(until) <= 0 })
+		full, err := w.writeBatch(ctx, resting)
+		if err != nil && !failed && ctx.Err() == nil {
+			w.owner.Log.Warn("cannot store records: keeping them in memory", "err", err)
+		}
+		failed = err != nil
+		wake.Sleep(ctx, batchPause)
+		if failed {
+			wake.Sleep(ctx, retryPause)
+		} else if !full {
+			wake.WaitAtMost(ctx, w.woken, retryPause)
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	w.Flush(ctx)
+}
+
+// Flush writes all marked keys now, including those that rest. It gives up at the first error, and leaves the retry to Run.
+func (w *Writer[K]) Flush(ctx context.Context) {
+	for {
+		if full, err := w.writeBatch(ctx, map[K]time.Time{}); err != nil || !full {
+			return
+		}
+	}
+}
+
+// writeBatch makes at most one commit. full means that more keys may be waiting. resting has the end of each key's rest.
+func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time) (full bool, err error) {
+	w.writing <- struct{}{}
+	defer func() { <-w.writing }()
+	batch, full := w.takeBatch(resting)
+	if len(batch) == 0 {
+		return false, nil
+	}
+	if _, err = w.owner.Commit(ctx, store.Txn{Then: slices.Collect(maps.Values(batch))}); err != nil {
+		w.owner.Mutex.Lock()
+		defer w.owner.Mutex.Unlock()
+		for key := range batch {
+			w.MarkLocked(key)
+		}
+	}
+	return full, err
+}
+
+// takeBatch removes the marks before the commit, so that a change during the commit causes another write.
+func (w *Writer[K]) takeBatch(resting map[K]time.Time) (batch map[K]store.Write, full bool) {
+	w.owner.Mutex.Lock()
+	defer w.owner.Mutex.Unlock()
+	batch = map[K]store.Write{}
+	for key := range w.marked {
+		if _, rests := resting[key]; rests {
+			continue
+		}
+		delete(w.marked, key)
+		write, rest := w.owner.Record(key)
+		if write == nil {
+			continue
+		}
+		batch[key] = *write
+		resting[key] = time.Now().Add(rest)
+		if len(batch) == store.MaxOps {
+			return batch, true
+		}
+	}
+	return batch, false
+}
