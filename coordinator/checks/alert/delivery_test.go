@@ -338,3 +338,18 @@ func TestErrorsAreOneShortLineWithoutAnyPartOfTheURL(t *testing.T) {
 		}
 	}
 }
+
+// JSON needs six bytes for "&", and a record has the URL three times.
+func TestAlertsWithLongURLsFitIntoTheirCommits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t)
+		f.script(spec.OutcomeFailure)
+		f.apply(store.MaxOps, atOnce, func(c *spec.Check) {
+			for i := range c.Spec.Targets {
+				c.Spec.Targets[i] += "?" + strings.Repeat("&", 1000)
+			}
+		})
+		time.Sleep(2 * time.Second)
+		f.wantRecords(store.MaxOps)
+	})
+}

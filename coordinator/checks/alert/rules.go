@@ -19,7 +19,7 @@ const (
 	checksUnknown           = "ChecksUnknown"
 )
 
-// maxLabels limits the labels that an alert takes from its check, so that a batch of alerts fits into one write to the store.
+// maxLabels limits the labels that an alert takes from its check, so that records and requests stay small.
 const maxLabels = 16
 
 // key identifies an alert.

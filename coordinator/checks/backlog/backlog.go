@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -19,6 +20,8 @@ const (
 	batchPause = 50 * time.Millisecond
 	// retryPause is the time until failed and resting keys are tried again.
 	retryPause = 250 * time.Millisecond
+	// maxBlobBytes ends a batch early. It leaves room for a last blob of any size. The owner limits the size of other values.
+	maxBlobBytes = store.MaxRoundBytes - store.MaxValueBytes
 )
 
 // Owner is the component whose state a Writer stores.
@@ -107,6 +110,7 @@ func (w *Writer[K]) takeBatch(resting map[K]time.Time) (batch map[K]store.Write,
 	w.owner.Mutex.Lock()
 	defer w.owner.Mutex.Unlock()
 	batch = map[K]store.Write{}
+	blobBytes := 0
 	for key := range w.marked {
 		if _, rests := resting[key]; rests {
 			continue
@@ -118,7 +122,10 @@ func (w *Writer[K]) takeBatch(resting map[K]time.Time) (batch map[K]store.Write,
 		}
 		batch[key] = *write
 		resting[key] = time.Now().Add(rest)
-		if len(batch) == store.MaxOps {
+		if blob, ok := write.Value.(*spec.Blob); ok {
+			blobBytes += len(blob.Data)
+		}
+		if len(batch) == store.MaxOps || blobBytes > maxBlobBytes {
 			return batch, true
 		}
 	}
