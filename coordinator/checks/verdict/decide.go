@@ -345,10 +345,9 @@ func (t *targetState) whyUnconfirmed() string {
 
 func (c *checkState) whyNoNodes() string {
 	message := "no node matches from.nodeSelector and has the handler " + string(c.Handler())
-	message += map[spec.CheckHandler]string{
-		spec.HandlerExec: ", which needs the agent's --check-plugins",
-		spec.HandlerICMP: ", which needs CAP_NET_RAW or the sysctl net.ipv4.ping_group_range",
-	}[c.Handler()]
+	if requirement := c.Handler().NodeRequirement(); requirement != "" {
+		message += ", which needs " + requirement
+	}
 	if !allowsOutposts(c.Check) {
 		message += "; outposts get a check with a Secret only with from.secretsOnOutposts"
 	}
