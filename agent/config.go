@@ -146,7 +146,8 @@ func lookupUser(name string) (uid, gid int, err error) {
 	u, err := user.Lookup(name)
 	if err != nil {
 		var byID error
-		if u, byID = user.LookupId(name); byID != nil {
+		u, byID = user.LookupId(name)
+		if byID != nil {
 			return 0, 0, fmt.Errorf("run as %s: %w", name, err)
 		}
 	}

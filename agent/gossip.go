@@ -46,7 +46,8 @@ func (g *gossip) welcomed(w session.Welcome) {
 func (g *gossip) updateKeys(m *membership.Membership) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.member = cmp.Or(m, g.member); g.member == nil {
+	g.member = cmp.Or(m, g.member)
+	if g.member == nil {
 		return
 	}
 	w := g.welcome.Load()

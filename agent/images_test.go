@@ -37,7 +37,8 @@ func TestReportedImagesAreBoundedStableAndIncludeTheNeeded(t *testing.T) {
 		if len(got) != want || got[0].Names[0] != name(0) || got[1].Names[0] != name(1) {
 			t.Errorf("names of %d bytes: %d images, first %v; want %d, with 0 and 1", length, len(got), got[:2], want)
 		}
-		if slices.Reverse(images); !reflect.DeepEqual(got, reportedImages(images, onStandby)) {
+		slices.Reverse(images)
+		if !reflect.DeepEqual(got, reportedImages(images, onStandby)) {
 			t.Error("the report depends on the order of last use")
 		}
 	}

@@ -78,7 +78,8 @@ func (v *inventory) pulled(ref string, err error) {
 
 func (v *inventory) forgetLocked(match func(failedPull) bool) {
 	before := len(v.noSpace)
-	if v.noSpace = slices.DeleteFunc(v.noSpace, match); len(v.noSpace) < before {
+	v.noSpace = slices.DeleteFunc(v.noSpace, match)
+	if len(v.noSpace) < before {
 		wake.Notify(v.changed)
 	}
 }

@@ -162,7 +162,8 @@ func (c *certificate) noticeRotation(cfg *tls.Config) *tls.Config {
 	verify := cfg.VerifyConnection
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
 		err := verify(s)
-		if c.lockedOut.Store(errors.Is(err, identity.ErrRotated)); errors.Is(err, identity.ErrRotated) {
+		c.lockedOut.Store(errors.Is(err, identity.ErrRotated))
+		if errors.Is(err, identity.ErrRotated) {
 			return fmt.Errorf(`%w: to join again, run the output of "muster token create --print-join-command" on this machine`, err)
 		}
 		if err == nil && !c.creds.Load().SameCAs(s.PeerCertificates) {
@@ -212,7 +213,8 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 	if !rejoin && reason.Of(last) != reason.Revoked && time.Now().After(creds.Certificate.NotAfter) {
 		req := &agentv1.JoinRequest{Certificate: creds.Certificate.Raw}
 		err := c.request(ctx, c.noticeRotation(identity.ClientTLS(nil, creds.Roots()...)), creds.Key, req)
-		if rejoin = rejoins(err); err != nil && !rejoin {
+		rejoin = rejoins(err)
+		if err != nil && !rejoin {
 			return status.Errorf(status.Code(err), "replace the certificate, which expired at %s: %s",
 				creds.Certificate.NotAfter.UTC().Format(time.RFC3339), status.Convert(err).Message())
 		}

@@ -49,12 +49,14 @@ func TestCertificateIsRenewedSoonAfterClockJump(t *testing.T) {
 			done <- c.rotate(ctx, func(context.Context) (*grpc.ClientConn, error) { return nil, errors.New("no coordinator") })
 		}()
 		time.Sleep(time.Hour)
-		if synctest.Wait(); logged.Len() > 0 {
+		synctest.Wait()
+		if logged.Len() > 0 {
 			t.Errorf("a fresh certificate is renewed: %s", &logged)
 		}
 		c.holder.Set(&tls.Certificate{Leaf: aged(21 * 24 * time.Hour)})
 		time.Sleep(3 * time.Minute)
-		if synctest.Wait(); strings.Count(logged.String(), "certificate not renewed") != 3 {
+		synctest.Wait()
+		if strings.Count(logged.String(), "certificate not renewed") != 3 {
 			t.Errorf("in three minutes without a coordinator: %q, want an attempt in each", &logged)
 		}
 		cancel()
@@ -144,7 +146,10 @@ func serveJoins(t *testing.T) *coordinator {
 	agentv1.RegisterAgentServiceServer(server, c)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = server.Serve(l) })
-	t.Cleanup(func() { server.Stop(); wg.Wait() })
+	t.Cleanup(func() {
+		server.Stop()
+		wg.Wait()
+	})
 	return c
 }
 

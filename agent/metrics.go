@@ -121,7 +121,8 @@ func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	if gone == nil {
 		return
 	}
-	if *at = gone.next; first == nil {
+	*at = gone.next
+	if first == nil {
 		delete(m.pods, pod)
 		return
 	}

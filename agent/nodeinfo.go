@@ -37,7 +37,8 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		info.CannotStart, info.ServiceProxyUnavailable = a.disk.Problem(), *a.services.status.Load()
 		info.ReservedPorts, info.Volumes, info.Shared = a.ports.report(), a.volumes.List(), a.shared.State()
 		info.StoredImages, info.NoSpaceFor = a.inventory.report()
-		if info.ShuttingDown = a.shuttingDown.Load(); a.podNet != nil {
+		info.ShuttingDown = a.shuttingDown.Load()
+		if a.podNet != nil {
 			info.NetworkUnavailable = a.podNet.Unavailable()
 		}
 		if number := a.guard.Info().Node; number != 0 {

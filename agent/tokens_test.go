@@ -25,7 +25,8 @@ func TestTokenReviewsAreCachedAndRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reviews, valid := 0, tokenWithID("good")
 		c := newTokenCache(func(_ context.Context, token string) error {
-			if reviews++; token != valid {
+			reviews++
+			if token != valid {
 				return errors.New("unknown")
 			}
 			return nil
@@ -49,7 +50,8 @@ func TestTokenReviewsAreCachedAndRateLimited(t *testing.T) {
 			t.Error("invalid tokens locked out a known token")
 		}
 		valid = ""
-		if time.Sleep(tokenCacheTTL); accepts("good") {
+		time.Sleep(tokenCacheTTL)
+		if accepts("good") {
 			t.Error("a revoked token is still accepted")
 		}
 	})

@@ -74,7 +74,8 @@ type Config struct {
 //
 // The context's namespace is not applied to requests. If the cluster's coordinators change, the client updates them in the file.
 func FromConfig(path, context string, opts ...grpc.DialOption) (*Client, error) {
-	if path = cmp.Or(path, os.Getenv(clientconfig.PathEnv), clientconfig.DefaultPath(os.Getenv("HOME"))); path == "" {
+	path = cmp.Or(path, os.Getenv(clientconfig.PathEnv), clientconfig.DefaultPath(os.Getenv("HOME")))
+	if path == "" {
 		return nil, errors.New("no client config: pass a path, or set MUSTER_CONFIG or HOME")
 	}
 	conf, err := clientconfig.Load(path)

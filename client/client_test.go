@@ -137,7 +137,8 @@ func TestOnlyCallsThatChangedNothingAreRepeated(t *testing.T) {
 			if c.sent {
 				opts[0].(grpc.PeerCallOption).PeerAddr.Addr = &net.TCPAddr{}
 			}
-			if calls++; calls > 1 {
+			calls++
+			if calls > 1 {
 				return nil
 			}
 			return c.err
@@ -231,7 +232,8 @@ func TestClosingTheClientEndsItsWatches(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	for _, err := range Watch[*musterv1.Pod](ctx, c, &musterv1.WatchPodsRequest{}) {
-		if c.Close(); err != nil && !errors.Is(err, context.Canceled) {
+		c.Close()
+		if err != nil && !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
 	}
@@ -276,7 +278,8 @@ func TestFromConfigSelectsLikeTheCommandLine(t *testing.T) {
 		t.Setenv("MUSTER_CONFIG", c.envPath)
 		t.Setenv("MUSTER_CONTEXT", c.envContext)
 		client := must(FromConfig(c.path, c.context))
-		if client.Close(); !strings.HasSuffix(client.Target(), c.want) {
+		client.Close()
+		if !strings.HasSuffix(client.Target(), c.want) {
 			t.Errorf("%+v: connects to %s", c, client.Target())
 		}
 	}

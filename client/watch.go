@@ -169,7 +169,8 @@ func (w *watcher[T]) stream(ctx context.Context) error {
 				err = w.put(key, object)
 			}
 		case musterv1.ChangeType_CHANGE_TYPE_DELETED:
-			if delete(listed, key); !listing {
+			delete(listed, key)
+			if !listing {
 				err = w.remove(key)
 			}
 		case musterv1.ChangeType_CHANGE_TYPE_SYNCED:

@@ -163,7 +163,8 @@ func TestWatchDeliversOnlyDifferences(t *testing.T) {
 				s := &script{streams: c.streams}
 				var last error
 				for e, err := range Watch[proto.Message](t.Context(), s, c.req) {
-					if last = err; err == nil {
+					last = err
+					if err == nil {
 						s.log = append(s.log, describe(e))
 					}
 					if (e.Type == Disconnected) != (e.Err != nil) {
@@ -188,7 +189,8 @@ func TestWatchBackoffIsBoundedAndJittered(t *testing.T) {
 		}
 		distinct := map[time.Duration]bool{}
 		for _, p := range pauses[10:] {
-			if distinct[p] = true; p < time.Second || p > 2*time.Second {
+			distinct[p] = true
+			if p < time.Second || p > 2*time.Second {
 				t.Errorf("a pause of %v", p)
 			}
 		}
@@ -220,7 +222,8 @@ func TestLeavingWatchAtAnyEventClosesStream(t *testing.T) {
 			s := &script{streams: []string{"ADDED a 1 x, ADDED b 2 x, SYNCED @5, MODIFIED a 3 x @6", "refuse", "ADDED a 3 y, SYNCED @7"}}
 			n := 0
 			for _, err := range Watch[*musterv1.Pod](t.Context(), s, &musterv1.WatchPodsRequest{}) {
-				if n++; err != nil || n > stop {
+				n++
+				if err != nil || n > stop {
 					break
 				}
 			}

@@ -139,7 +139,8 @@ func (c *Coordinator) Run(ctx context.Context) error {
 		r := newRun(running, &c.cfg, dir)
 		r.restart, r.lastGossipKey = restart, gossipKey
 		err := r.startAndServe(running)
-		if restart(nil); err == nil && ctx.Err() == nil && errors.Is(context.Cause(running), errNewKeys) {
+		restart(nil)
+		if err == nil && ctx.Err() == nil && errors.Is(context.Cause(running), errNewKeys) {
 			gossipKey = r.authority.GossipKey()
 			continue
 		}

@@ -112,10 +112,14 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 		h := &identity.Holder{}
 		h.Set(fresh.TLS())
 		go func() {
-			_ = rotateCertificate(ctx, h, nil, func() error { h.Set(must(authority.IssueCoordinator("c", nil)).TLS()); return nil })
+			_ = rotateCertificate(ctx, h, nil, func() error {
+				h.Set(must(authority.IssueCoordinator("c", nil)).TLS())
+				return nil
+			})
 		}()
 		time.Sleep(time.Hour)
-		if synctest.Wait(); !h.Get().Leaf.Equal(fresh.Certificate) {
+		synctest.Wait()
+		if !h.Get().Leaf.Equal(fresh.Certificate) {
 			t.Error("a fresh certificate was replaced")
 		}
 		// The fake clock cannot jump, so simulate a clock change with certificates that have a shifted validity period.
@@ -123,7 +127,8 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 			begin := time.Now().Add(distance)
 			h.Set(&tls.Certificate{Leaf: &x509.Certificate{NotBefore: begin, NotAfter: begin.Add(90 * 24 * time.Hour)}})
 			time.Sleep(time.Minute)
-			if synctest.Wait(); len(h.Get().Certificate) == 0 {
+			synctest.Wait()
+			if len(h.Get().Certificate) == 0 {
 				t.Errorf("set %s: the certificate was not replaced within a minute", name)
 			}
 		}

@@ -118,7 +118,8 @@ func rotateCertificate(ctx context.Context, h *identity.Holder, log *slog.Logger
 	for failed := false; wake.Sleep(ctx, time.Minute); { // poll, because one long timer would miss clock changes and system suspends
 		if now, cert := time.Now(), h.Get(); failed || now.Before(cert.Leaf.NotBefore) || !now.Before(identity.RenewAt(cert)) {
 			err := renew()
-			if failed = err != nil; failed {
+			failed = err != nil
+			if failed {
 				log.Warn("cannot renew the certificate", "err", err)
 			}
 		}

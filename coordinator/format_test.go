@@ -46,7 +46,8 @@ func createCluster(t *testing.T, s store.Store, format int) {
 	rec := must(s.Get(t.Context(), store.Key{Family: store.Config, Name: "ca"}))
 	var fields map[string]any
 	must(0, json.Unmarshal(rec.Value.(*spec.Blob).Data, &fields))
-	if fields["format"] = format; format == 0 {
+	fields["format"] = format
+	if format == 0 {
 		delete(fields, "format")
 	}
 	must(s.Commit(t.Context(), store.Swap(rec.Key, rec.Revision, &spec.Blob{Data: must(json.Marshal(fields))})))

@@ -169,7 +169,8 @@ func (r *run) storeSettings(ctx context.Context) error {
 			inherited = append(inherited, "--"+flag)
 		}
 	}
-	if slices.Sort(inherited); len(inherited) > 0 {
+	slices.Sort(inherited)
+	if len(inherited) > 0 {
 		r.log.Info("the cluster's settings replace this coordinator's values", "flags", inherited)
 	}
 	s, err := r.decode(stored)
@@ -196,7 +197,8 @@ func (r *run) storeSettings(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("store the settings: %w", err)
 	}
-	if slices.Sort(changed); len(changed) > 0 && r.othersListed() {
+	slices.Sort(changed)
+	if len(changed) > 0 && r.othersListed() {
 		r.log.Info("set flags for all coordinators", "flags", changed)
 	}
 	return r.cache.Wait(ctx, revision)
@@ -214,7 +216,8 @@ func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 			changed := r.cache.Changed()
 			if _, revision, _ := store.Get[*spec.Blob](r.cache.View(), settingsKey); revision != seen {
 				now, _ := r.readSettings() // the next caller gets the error
-				if seen = now.revision; !maps.Equal(now.Values, stored.Values) {
+				seen = now.revision
+				if !maps.Equal(now.Values, stored.Values) {
 					return errSettingsChanged
 				}
 			}

@@ -27,7 +27,8 @@ func (r *run) startSnapshots() error {
 			}
 			g, ctx := errgroup.WithContext(ctx)
 			spawn(ctx, g, awaitChange)
-			if current.Store(r.newScheduler(settings.Snapshots)); current.Load() != nil {
+			current.Store(r.newScheduler(settings.Snapshots))
+			if current.Load() != nil {
 				spawn(ctx, g, current.Load().Run)
 			}
 			_ = g.Wait() // the only error is errSettingsChanged

@@ -83,7 +83,10 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	t.gossip.Rejoin() // a partition may have preceded this term
 	t.buildFollowers()
 	g, ctx := errgroup.WithContext(ctx)
-	spawn(ctx, g, t.followers.Run, func(ctx context.Context) error { elected.End(awaitChange(ctx)); return nil })
+	spawn(ctx, g, t.followers.Run, func(ctx context.Context) error {
+		elected.End(awaitChange(ctx))
+		return nil
+	})
 	t.buildTables()
 	t.buildChecks()
 	t.buildLeader()
@@ -182,7 +185,8 @@ func (t *term) buildChecks() {
 			return trust.Principal(ctx), err
 		},
 	}
-	if deps.LastRun = t.lastLeader; t.lastAlive.After(t.lastLeader) {
+	deps.LastRun = t.lastLeader
+	if t.lastAlive.After(t.lastLeader) {
 		deps.LastRun = t.lastAlive
 	}
 	t.checks = checks.New(deps)

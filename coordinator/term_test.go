@@ -52,9 +52,18 @@ func startInProcess(t *testing.T, name string, other *running) *running {
 	ctx, cancel := context.WithCancel(context.Background())
 	r, result := &running{run: newRun(ctx, cfg, dir)}, make(chan error, 1)
 	go func() { result <- r.startAndServe(ctx) }()
-	r.halt = sync.OnceValue(func() error { cancel(); return <-result })
-	t.Cleanup(func() { _ = r.halt(); dir.Close() })
-	eventually(t, name+" serves", func() bool { _, err := os.Stat(r.path("addresses.json")); return err == nil })
+	r.halt = sync.OnceValue(func() error {
+		cancel()
+		return <-result
+	})
+	t.Cleanup(func() {
+		_ = r.halt()
+		dir.Close()
+	})
+	eventually(t, name+" serves", func() bool {
+		_, err := os.Stat(r.path("addresses.json"))
+		return err == nil
+	})
 	r.api = must(client.FromConfig(r.path("client.yaml"), ""))
 	t.Cleanup(func() { r.api.Close() })
 	return r
@@ -62,7 +71,10 @@ func startInProcess(t *testing.T, name string, other *running) *running {
 
 func (r *running) nextTerm(t *testing.T, after *term) (next *term) {
 	t.Helper()
-	eventually(t, "a term begins", func() bool { next = r.term.Load(); return next != nil && next != after })
+	eventually(t, "a term begins", func() bool {
+		next = r.term.Load()
+		return next != nil && next != after
+	})
 	return next
 }
 

@@ -26,7 +26,8 @@ func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 			t.Fatalf("%d witnesses, want 15", len(chosen))
 		}
 		for _, m := range chosen {
-			if asked[m.Name]++; m.Meta.Zone == "zone0" {
+			asked[m.Name]++
+			if m.Meta.Zone == "zone0" {
 				t.Errorf("%s was chosen as a witness for %s", m.Name, node)
 			}
 		}

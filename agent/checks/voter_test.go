@@ -53,7 +53,11 @@ func start(t *testing.T, maxInFlight int) *fixture {
 	wg.Go(func() { server.Serve(l) })
 	wg.Go(func() { f.voter.Run(t.Context()) })
 	wg.Go(func() { f.voter.Serve(t.Context(), conn) })
-	t.Cleanup(func() { conn.Close(); server.Stop(); wg.Wait() })
+	t.Cleanup(func() {
+		conn.Close()
+		server.Stop()
+		wg.Wait()
+	})
 	return f
 }
 
@@ -201,7 +205,8 @@ func TestTargetsAreProbedOncePerPeriodAndSpreadOverIt(t *testing.T) {
 		perSecond := map[int64]int{}
 		f.locked(func() {
 			for host, times := range f.attempts {
-				if perSecond[times[0].Unix()]++; len(times) != 2 || times[1].Sub(times[0]) != 30*time.Second {
+				perSecond[times[0].Unix()]++
+				if len(times) != 2 || times[1].Sub(times[0]) != 30*time.Second {
 					t.Fatalf("%s was probed at %v", host, times)
 				}
 			}
@@ -240,7 +245,8 @@ func TestProbingContinuesWithoutACoordinatorAndVotesAreResent(t *testing.T) {
 		f.assignAll(assignment("t", 1, 7, true))
 		f.want(time.Second, "7:Fail:failure* 7:Fail:errored*")
 		before := f.count("gone0")
-		if f.after(time.Minute); f.count("gone0") != before {
+		f.after(time.Minute)
+		if f.count("gone0") != before {
 			t.Error("a check that the full update does not list is still probed")
 		}
 	})

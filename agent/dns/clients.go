@@ -94,7 +94,8 @@ func (s *Server) mute(conn *net.UDPConn, from [4]byte, on bool) {
 	if on && s.muted[from] {
 		return
 	}
-	if delete(s.muted, from); on {
+	delete(s.muted, from)
+	if on {
 		s.muted[from] = true
 		time.AfterFunc(muteTime, func() { s.mute(conn, from, false) })
 	}

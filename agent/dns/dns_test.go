@@ -183,7 +183,8 @@ func TestIncrementalUpdatesEqualFullUpdate(t *testing.T) {
 			want[n] = headless(all...)
 			names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{n: want[n]}})
 		}
-		if copied.Apply(names.Take(false)); !reflect.DeepEqual(copied.all, names.all) {
+		copied.Apply(names.Take(false))
+		if !reflect.DeepEqual(copied.all, names.all) {
 			t.Fatalf("the copy has %v, want %v", copied.all, names.all)
 		}
 		full := NewNames()
@@ -253,7 +254,8 @@ func serve(t *testing.T, cfg Config, change func(*Server)) (*Server, string) {
 		cfg.Resolv = filepath.Join(t.TempDir(), "none")
 	}
 	s := New(cfg, names)
-	if s.drain = 0; change != nil {
+	s.drain = 0
+	if change != nil {
 		change(s)
 	}
 	r, err := start(s)
@@ -395,7 +397,8 @@ func TestStoppingServerFinishesItsQueriesAndConnections(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if clients = append(clients, c); i > 0 && c.WriteMsg(question) == nil {
+		clients = append(clients, c)
+		if i > 0 && c.WriteMsg(question) == nil {
 			<-asked
 		}
 	}
@@ -614,7 +617,8 @@ func TestResolvConfIsReloadedAfterReadError(t *testing.T) {
 		if err := errors.Join(errs...); err != nil {
 			t.Fatal(err)
 		}
-		if *now = now.Add(reloadInterval); len(f.resolvers()) != want {
+		*now = now.Add(reloadInterval)
+		if len(f.resolvers()) != want {
 			t.Errorf("%s: %d resolvers, want %d", when, len(f.resolvers()), want)
 		}
 	}
@@ -738,7 +742,10 @@ func TestVirtualAddressesAndAliasesResolve(t *testing.T) {
 
 func TestKubernetesNamesOfPodsResolve(t *testing.T) {
 	const suffix = ".cluster.local."
-	alias := func(e spec.Endpoint) spec.Endpoint { e.HostnameIsAlias = true; return e }
+	alias := func(e spec.Endpoint) spec.Endpoint {
+		e.HostnameIsAlias = true
+		return e
+	}
 	s, at := serve(t, Config{}, nil)
 	s.names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{
 		{Namespace: "v", Name: "db"}: headless(

@@ -22,7 +22,8 @@ func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 	size := 0
 	for _, service := range slices.Sorted(maps.Keys(n.all[namespace])) {
 		own := serviceLinks(namespace, service, n.all[namespace][service], n.virtual)
-		if size += len(strings.Join(own, " ")); size > maxLinkBytes {
+		size += len(strings.Join(own, " "))
+		if size > maxLinkBytes {
 			break
 		}
 		links = append(links, own...)
@@ -42,7 +43,8 @@ func serviceLinks(namespace, service string, r *spec.ServiceRoute, virtual bool)
 		links = append(links, fmt.Sprintf("%s_%s=%v", variableName(service), suffix, value))
 	}
 	host := service + "." + namespace + "." + strings.TrimSuffix(services, ".")
-	if virtual = virtual && r.ClusterIP.IsValid(); virtual {
+	virtual = virtual && r.ClusterIP.IsValid()
+	if virtual {
 		host = r.ClusterIP.String()
 	}
 	add("SERVICE_HOST", host)

@@ -95,12 +95,14 @@ func (n *Names) setLocked(name spec.ObjectName, route *spec.ServiceRoute) {
 	namespace, service := strings.ToLower(name.Namespace), strings.ToLower(name.Name)
 	full := service + "." + namespace + "." + services
 	for ip, host := range hostsOf(n.all[namespace][service], full) {
-		if n.hosts[ip] = slices.DeleteFunc(n.hosts[ip], func(h string) bool { return h == host }); len(n.hosts[ip]) == 0 {
+		n.hosts[ip] = slices.DeleteFunc(n.hosts[ip], func(h string) bool { return h == host })
+		if len(n.hosts[ip]) == 0 {
 			delete(n.hosts, ip)
 		}
 	}
 	if route == nil {
-		if delete(n.all[namespace], service); len(n.all[namespace]) == 0 {
+		delete(n.all[namespace], service)
+		if len(n.all[namespace]) == 0 {
 			delete(n.all, namespace)
 		}
 		return

@@ -53,7 +53,8 @@ func (n *Names) Apply(r *Records) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.virtual = r.Virtual; r.Full {
+	n.virtual = r.Virtual
+	if r.Full {
 		n.resetLocked()
 	}
 	for _, s := range r.Services {

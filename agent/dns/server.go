@@ -209,7 +209,8 @@ func (s *Server) followAlias(ctx context.Context, c *client, question, reply *dn
 	default:
 		next := question.Copy()
 		next.Question[0].Name = alias.Target
-		if s.resolve(ctx, c, next, reply); len(reply.Answer) > 0 && reply.Rcode == dns.RcodeServerFailure {
+		s.resolve(ctx, c, next, reply)
+		if len(reply.Answer) > 0 && reply.Rcode == dns.RcodeServerFailure {
 			reply.Rcode = dns.RcodeSuccess // return the CNAME record even if the lookup of its target failed
 		}
 	}

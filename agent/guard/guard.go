@@ -399,7 +399,10 @@ func (s *server) serve(l *net.UnixListener) {
 		select {
 		case clients <- struct{}{}:
 			go func() {
-				defer func() { c.Close(); <-clients }()
+				defer func() {
+					c.Close()
+					<-clients
+				}()
 				for s.request(c) {
 				}
 			}()

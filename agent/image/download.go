@@ -80,11 +80,13 @@ func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 		defer close(d.done)
 		resumed := d.file != nil
 		if !resumed {
-			if d.file, d.err = s.tempFile(); d.err != nil {
+			d.file, d.err = s.tempFile()
+			if d.err != nil {
 				return
 			}
 		}
-		if d.err = d.fetch(ctx, s.layersDir, blob); resumed && errors.Is(d.err, errMismatch) {
+		d.err = d.fetch(ctx, s.layersDir, blob)
+		if resumed && errors.Is(d.err, errMismatch) {
 			d.received.Store(0) // the wrong bytes may be from another server
 			d.err = d.fetch(ctx, s.layersDir, blob)
 		}
@@ -111,7 +113,8 @@ func (s *Store) leaveDownload(d *download, keep bool) {
 		return
 	}
 	s.mu.Lock()
-	if d.pulls--; d.pulls > 0 {
+	d.pulls--
+	if d.pulls > 0 {
 		s.mu.Unlock()
 		return
 	}

@@ -73,7 +73,8 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 		if before[name] == f.fingerprint {
 			loaded[name] = f.fingerprint
 		} else if ctx.Err() == nil && (settled && f.err == nil || retry) {
-			if f.err = s.loadImport(ctx, name); f.err == nil {
+			f.err = s.loadImport(ctx, name)
+			if f.err == nil {
 				loaded[name] = f.fingerprint
 			}
 		}
@@ -107,7 +108,8 @@ func fingerprint(root string) string {
 		if err == nil {
 			bytes, changed = bytes+info.Size(), max(changed, info.Sys().(*syscall.Stat_t).Ctim.Nano())
 		}
-		if files++; files > maxArchiveFiles {
+		files++
+		if files > maxArchiveFiles {
 			return fs.SkipAll
 		}
 		return nil

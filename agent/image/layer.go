@@ -71,7 +71,8 @@ func (s *Store) release(layers []*layer) (freedBytes int64) {
 	var unused []string
 	s.mu.Lock()
 	for _, l := range layers {
-		if l.refs--; l.refs > 0 {
+		l.refs--
+		if l.refs > 0 {
 			continue
 		}
 		delete(s.layers, l.ChainID)

@@ -66,7 +66,8 @@ type resolver struct {
 
 // resolve looks up an image by tag or digest. It returns the image's metadata and the digest of its top-level manifest.
 func (r *resolver) resolve(ctx context.Context, version string) (meta *metadata, digest string, err error) {
-	if r.reads++; r.reads > maxManifests {
+	r.reads++
+	if r.reads > maxManifests {
 		return nil, "", fmt.Errorf("no image in the first %d manifests of the index", maxManifests)
 	}
 	data, err := fetchDocument(ctx, r.source.Manifest, version)

@@ -208,7 +208,8 @@ func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 func (l *Lease) Assign(session int64, full bool, bindings []fence.Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.holder.Assign(session, full, bindings); full {
+	l.holder.Assign(session, full, bindings)
+	if full {
 		l.forgetLocked()
 	}
 }

@@ -156,7 +156,8 @@ func TestHelloFailsIfSessionNumberCannotBeSaved(t *testing.T) {
 	if _, err := b.Hello(); err == nil {
 		t.Fatal("got a session number that was not saved")
 	}
-	if b.Sent(n, 2); b.slot(web) == 0 {
+	b.Sent(n, 2)
+	if b.slot(web) == 0 {
 		t.Error("the previous session was lost")
 	}
 }
@@ -242,7 +243,8 @@ func TestSlotWaitsBrieflyForAcknowledgement(t *testing.T) {
 			time.Sleep(5 * time.Millisecond)
 			b.Acked(n, 2, ttl)
 		}()
-		if b.slot(db); time.Since(start) != 10*time.Millisecond {
+		b.slot(db)
+		if time.Since(start) != 10*time.Millisecond {
 			t.Errorf("got the slot after %v, although it was usable after 10ms", time.Since(start))
 		}
 		b.Assign(n, false, []fence.Binding{{UID: "late", Epoch: 11}})

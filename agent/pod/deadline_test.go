@@ -12,9 +12,16 @@ func withDeadline(p *spec.Pod, _ *spec.Container) { p.Spec.ActiveDeadline = time
 
 func TestPodFailsAtItsDeadline(t *testing.T) {
 	for name, reach := range map[string]func(*world){
-		"running":             func(*world) {},
-		"agent has restarted": func(w *world) { w.after(time.Second); w.restart(); w.step() },
-		"in back-off":         func(w *world) { w.fail[pod.StartContainer] = pod.Result{Failure: pod.Misconfigured}; w.exit("web", 1) },
+		"running": func(*world) {},
+		"agent has restarted": func(w *world) {
+			w.after(time.Second)
+			w.restart()
+			w.step()
+		},
+		"in back-off": func(w *world) {
+			w.fail[pod.StartContainer] = pod.Result{Failure: pod.Misconfigured}
+			w.exit("web", 1)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, onePod(withDeadline))

@@ -37,7 +37,8 @@ func TestContainerIsNotStartedUntilPostStartFinishes(t *testing.T) {
 	if s := w.status("web"); s.Started || s.Ready || s.State.Running == nil || len(w.plan.Probes) != 0 {
 		t.Errorf("during the hook: %+v, probes %v", s, w.plan.Probes)
 	}
-	if w.after(time.Hour); len(w.pending) != 1 {
+	w.after(time.Hour)
+	if len(w.pending) != 1 {
 		t.Errorf("%d hooks in flight", len(w.pending))
 	}
 	w.finish(w.pending[0])
@@ -51,7 +52,8 @@ func TestContainerIsNotStartedUntilPostStartFinishes(t *testing.T) {
 	for _, kind := range []spec.ProbeKind{spec.Startup, spec.Readiness} {
 		w.verdict("web", kind, spec.ResultSuccess)
 	}
-	if w.step(); !w.plan.Status.Ready() {
+	w.step()
+	if !w.plan.Status.Ready() {
 		t.Error("never ready")
 	}
 	w.exit("web", 1)
@@ -101,7 +103,8 @@ func TestPostStartStateSurvivesAgentRestart(t *testing.T) {
 	w.step()
 	w.restart()
 	w.hold[pod.RunPostStart] = false
-	if w.step(); !w.status("web").Started || strings.Count(strings.Join(w.actions, "\n"), "postStart") != 2 {
+	w.step()
+	if !w.status("web").Started || strings.Count(strings.Join(w.actions, "\n"), "postStart") != 2 {
 		t.Errorf("an interrupted hook was not repeated: %q", w.actions)
 	}
 	w = newWorld(t, onePod(withPostStart))
@@ -109,7 +112,8 @@ func TestPostStartStateSurvivesAgentRestart(t *testing.T) {
 	w.hold[pod.StopContainer] = true
 	w.step()
 	w.restart()
-	if w.step(); len(w.stops()) != 1 {
+	w.step()
+	if len(w.stops()) != 1 {
 		t.Errorf("a hook that failed before the agent's restart did not kill its container: %q", w.actions)
 	}
 }
@@ -128,7 +132,8 @@ func TestPostStartResultOfOldInstanceIsIgnored(t *testing.T) {
 	w.w.Stop = true
 	w.step()
 	w.m.Done(w.now, w.w, w.pending[1].Seq, pod.Result{Failure: pod.Other})
-	if w.step(); w.hasEvent("FailedPostStartHook") || !w.plan.Stopped {
+	w.step()
+	if w.hasEvent("FailedPostStartHook") || !w.plan.Stopped {
 		t.Errorf("stopped %v, events %q", w.plan.Stopped, w.events)
 	}
 }
@@ -148,7 +153,10 @@ func TestPreStopRunsOncePerInstance(t *testing.T) {
 		"killed by liveness":  {func(w *world) { w.verdict("web", spec.Liveness, spec.ResultFailure) }, true},
 		"evicted":             {func(w *world) { w.m.Evict("too much") }, true},
 		"ended by itself":     {func(w *world) { w.exit("web", 1) }, false},
-		"without such a hook": {func(w *world) { w.w.Pod.Spec.Containers[0].PreStop = nil; w.w.Stop = true }, false},
+		"without such a hook": {func(w *world) {
+			w.w.Pod.Spec.Containers[0].PreStop = nil
+			w.w.Stop = true
+		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, onePod(withPreStop, withProbes(spec.Liveness)))

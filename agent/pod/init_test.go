@@ -147,7 +147,8 @@ func TestStartedSidecarUnblocksNextContainer(t *testing.T) {
 		t.Errorf("ContainersReady %+v", ready)
 	}
 	w.verdict("s", spec.Readiness, spec.ResultSuccess)
-	if w.step(); !w.plan.Status.Ready() {
+	w.step()
+	if !w.plan.Status.Ready() {
 		t.Errorf("not ready: %+v", w.plan.Status.Conditions)
 	}
 }
@@ -252,7 +253,8 @@ func TestStartOrderHoldsUnderRandomEvents(t *testing.T) {
 			}
 			for _, name := range []string{"web", "log"} {
 				if w.instance(name) != nil {
-					if initialized = true; blockedBy != "" && !slices.Contains(inits, blockedBy+"+") {
+					initialized = true
+					if blockedBy != "" && !slices.Contains(inits, blockedBy+"+") {
 						t.Fatalf("%s was started before %s completed", name, blockedBy)
 					}
 				}
@@ -290,7 +292,8 @@ func TestStartOrderHoldsUnderRandomEvents(t *testing.T) {
 			check()
 		}
 		w.w.Stop = true
-		if w.after(10 * time.Minute); !w.plan.Stopped {
+		w.after(10 * time.Minute)
+		if !w.plan.Stopped {
 			t.Fatalf("the pod never stopped: %v", w.actions)
 		}
 	})

@@ -162,10 +162,14 @@ func TestRevokedPermitDoesNotCancelRestartInProgress(t *testing.T) {
 
 func TestLimiterIgnoresCrashesStartupFailuresAndDeletion(t *testing.T) {
 	for name, end := range map[string]func(w *world){
-		"a crash":                func(w *world) { w.exit("web", 1) },
-		"a failing startup":      func(w *world) { w.verdict("web", spec.Startup, spec.ResultFailure) },
-		"a crash while deferred": func(w *world) { w.verdict("web", spec.Liveness, spec.ResultFailure); w.step(); w.exit("web", 1) },
-		"a successful exit":      func(w *world) { w.exit("web", 0) },
+		"a crash":           func(w *world) { w.exit("web", 1) },
+		"a failing startup": func(w *world) { w.verdict("web", spec.Startup, spec.ResultFailure) },
+		"a crash while deferred": func(w *world) {
+			w.verdict("web", spec.Liveness, spec.ResultFailure)
+			w.step()
+			w.exit("web", 1)
+		},
+		"a successful exit": func(w *world) { w.exit("web", 0) },
 	} {
 		w := limited(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness, spec.Startup)
 		end(w)

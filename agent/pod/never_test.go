@@ -18,11 +18,25 @@ var interruptions = map[string]func(*world){
 
 func TestInterruptedNeverPodFailsAndStartsNothing(t *testing.T) {
 	for stage, reach := range map[string]func(*world){
-		"start in flight": func(w *world) { w.hold[pod.StartContainer] = true; w.step(); clear(w.hold) },
-		"start timed out": func(w *world) { w.fail[pod.StartContainer] = pod.Result{Failure: pod.Other}; w.step() },
-		"init running":    func(w *world) { w.step() },
-		"init completed":  func(w *world) { w.step(); w.exit("a", 0) },
-		"running":         func(w *world) { w.step(); w.exit("a", 0); w.step() },
+		"start in flight": func(w *world) {
+			w.hold[pod.StartContainer] = true
+			w.step()
+			clear(w.hold)
+		},
+		"start timed out": func(w *world) {
+			w.fail[pod.StartContainer] = pod.Result{Failure: pod.Other}
+			w.step()
+		},
+		"init running": func(w *world) { w.step() },
+		"init completed": func(w *world) {
+			w.step()
+			w.exit("a", 0)
+		},
+		"running": func(w *world) {
+			w.step()
+			w.exit("a", 0)
+			w.step()
+		},
 	} {
 		for reason, interrupt := range interruptions {
 			t.Run(stage+"/"+reason, func(t *testing.T) {
@@ -55,7 +69,8 @@ func TestInterruptionFailsNeitherCompletedNorUnstartedNeverPods(t *testing.T) {
 		w = newWorld(t, onePod(withPolicy(spec.RestartNever)))
 		w.step()
 		w.exit("web", 0)
-		if interrupt(w); w.s.Exists && w.step().Status.Phase != spec.PhaseSucceeded {
+		interrupt(w)
+		if w.s.Exists && w.step().Status.Phase != spec.PhaseSucceeded {
 			t.Errorf("%s after exit 0: phase %s", reason, w.plan.Status.Phase)
 		}
 	}
@@ -83,7 +98,8 @@ func TestOrderlyEndCausesNoWarning(t *testing.T) {
 			w := newWorld(t, onePod(withPolicy(policy), withProbes(spec.Readiness)))
 			w.step()
 			w.hold[pod.StopContainer], w.hold[pod.RemoveSandbox] = true, true
-			if w.w.Stop = drain; !drain {
+			w.w.Stop = drain
+			if !drain {
 				w.w.Pod.DeleteTime = w.now
 			}
 			w.step()

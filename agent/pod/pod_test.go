@@ -38,7 +38,8 @@ func TestPodComesUpInOrder(t *testing.T) {
 	wantEvent(t, w, "Normal Created web Container created")
 	wantEvent(t, w, "Normal Started log Container started")
 	n := w.statuses
-	if w.after(time.Hour); w.statuses != n {
+	w.after(time.Hour)
+	if w.statuses != n {
 		t.Errorf("the status changed %d times in an idle hour", w.statuses-n)
 	}
 }
@@ -117,11 +118,13 @@ func TestPhaseWithSeveralContainers(t *testing.T) {
 	}
 	w.finish(w.pending[1])
 	w.exit("web", 0)
-	if w.step(); w.plan.Status.Phase != spec.PhaseRunning {
+	w.step()
+	if w.plan.Status.Phase != spec.PhaseRunning {
 		t.Errorf("phase %s while b runs, want Running", w.plan.Status.Phase)
 	}
 	w.exit("b", 3)
-	if w.step(); w.plan.Status.Phase != spec.PhaseFailed {
+	w.step()
+	if w.plan.Status.Phase != spec.PhaseFailed {
 		t.Errorf("phase %s, want Failed: not all exited 0", w.plan.Status.Phase)
 	}
 	if w.removed != 0 {
@@ -187,14 +190,16 @@ func TestBackoffSurvivesAgentRestartAndClockJump(t *testing.T) {
 	if len(w.starts) != n {
 		t.Errorf("restarted %d times within 39 s of a 40 s back-off", len(w.starts)-n)
 	}
-	if w.after(time.Second); len(w.starts) != n+1 {
+	w.after(time.Second)
+	if len(w.starts) != n+1 {
 		t.Error("not restarted after the back-off")
 	}
 	// After the clock is set back, the exit time is in the future. That must not extend the back-off.
 	in := w.instance("web")
 	in.Running, in.FinishedAt, in.ExitCode = false, w.now.Add(time.Hour), 1
 	w.step()
-	if w.after(81 * time.Second); len(w.starts) != n+2 {
+	w.after(81 * time.Second)
+	if len(w.starts) != n+2 {
 		t.Error("the clock's jump stretched the back-off")
 	}
 }
@@ -269,11 +274,13 @@ func TestSecondProbeKillWaitsAndIsNotForgotten(t *testing.T) {
 	w.term = 0
 	w.step()
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
-	if w.step(); len(w.starts) != 2 {
+	w.step()
+	if len(w.starts) != 2 {
 		t.Fatal("the restart after the first kill was delayed")
 	}
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
-	if w.step(); len(w.starts) != 2 {
+	w.step()
+	if len(w.starts) != 2 {
 		t.Fatal("the restart after the second kill was not delayed")
 	}
 	w.restart()
@@ -281,7 +288,8 @@ func TestSecondProbeKillWaitsAndIsNotForgotten(t *testing.T) {
 	if w.plan.Status.Phase != spec.PhaseRunning {
 		t.Errorf("phase %s while a restart is pending", w.plan.Status.Phase)
 	}
-	if w.after(10 * time.Second); len(w.starts) != 3 {
+	w.after(10 * time.Second)
+	if len(w.starts) != 3 {
 		t.Error("the pending restart was lost")
 	}
 }
@@ -293,7 +301,8 @@ func TestVerdictOfAnOlderInstanceIsDropped(t *testing.T) {
 	w.exit("web", 1)
 	w.step()
 	w.m.Probe(pod.ProbeReport{Container: "web", Kind: spec.Liveness, Instance: old, Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure})
-	if w.step(); len(w.grace) != 0 || w.hasEvent("Unhealthy") {
+	w.step()
+	if len(w.grace) != 0 || w.hasEvent("Unhealthy") {
 		t.Errorf("killed because of the previous instance's verdict: %v", w.events)
 	}
 }
@@ -349,15 +358,18 @@ func TestChangesTriggerReadinessProbe(t *testing.T) {
 	if w.triggers != n {
 		t.Errorf("%d triggers without a change", w.triggers-n)
 	}
-	if w.after(31 * time.Second); w.triggers != n+1 {
+	w.after(31 * time.Second)
+	if w.triggers != n+1 {
 		t.Errorf("%d triggers in a minute, want 1", w.triggers-n)
 	}
 	w.verdict("web", spec.Readiness, spec.ResultSuccess)
-	if w.step(); w.triggers != n+1 {
+	w.step()
+	if w.triggers != n+1 {
 		t.Error("triggered while ready")
 	}
 	w.verdict("web", spec.Readiness, spec.ResultFailure)
-	if w.step(); w.triggers != n+2 {
+	w.step()
+	if w.triggers != n+2 {
 		t.Error("the change to Failure did not trigger the probe (5.5.2)")
 	}
 }
@@ -386,13 +398,15 @@ func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 		t.Error("deletion set Ready to False (10.2)")
 	}
 	w.verdict("web", spec.Readiness, spec.ResultFailure)
-	if w.step(); w.plan.Status.Ready() {
+	w.step()
+	if w.plan.Status.Ready() {
 		t.Error("readiness is not updated during termination")
 	}
 	shorter := deleted
 	shorter.DeleteGrace = 0
 	w.w.Pod = &shorter
-	if w.step(); len(w.grace) != 4 || w.grace[2] != pod.MinGrace {
+	w.step()
+	if len(w.grace) != 4 || w.grace[2] != pod.MinGrace {
 		t.Errorf("grace %v, want two more of 2s", w.grace)
 	}
 	w.hold[pod.StopContainer] = false
@@ -408,7 +422,8 @@ func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	// A stopped pod stays stopped even if it is assigned again.
 	w.w.Pod, w.w.Stop = onePod(), false
 	w.m.Reassigned()
-	if w.after(time.Hour); len(w.starts) != 2 || !w.plan.Stopped {
+	w.after(time.Hour)
+	if len(w.starts) != 2 || !w.plan.Stopped {
 		t.Error("a stopped pod was started again")
 	}
 }
@@ -447,12 +462,14 @@ func TestStopWaitsForAStartInFlight(t *testing.T) {
 	w.hold[pod.StartContainer] = true
 	w.step()
 	w.w.Stop = true
-	if w.step(); w.plan.Stopped || w.removed != 0 {
+	w.step()
+	if w.plan.Stopped || w.removed != 0 {
 		t.Fatal("stopped although a start is in flight")
 	}
 	w.hold[pod.StartContainer] = false
 	w.finish(w.pending[0])
-	if w.step(); !w.plan.Stopped || len(w.grace) != 1 {
+	w.step()
+	if !w.plan.Stopped || len(w.grace) != 1 {
 		t.Errorf("stopped %v, stops %d; want the late instance stopped first", w.plan.Stopped, len(w.grace))
 	}
 }
@@ -462,12 +479,14 @@ func TestStopWaitsForSandboxCreation(t *testing.T) {
 	w.hold[pod.EnsureSandbox] = true
 	w.step()
 	w.w.Stop = true
-	if w.step(); w.plan.Stopped {
+	w.step()
+	if w.plan.Stopped {
 		t.Fatal("stopped although a sandbox is being created")
 	}
 	w.hold[pod.EnsureSandbox] = false
 	w.finish(w.pending[0])
-	if w.step(); !w.plan.Stopped || w.removed != 1 || len(w.starts) != 0 {
+	w.step()
+	if !w.plan.Stopped || w.removed != 1 || len(w.starts) != 0 {
 		t.Errorf("stopped %v, removed %d, starts %d", w.plan.Stopped, w.removed, len(w.starts))
 	}
 }
@@ -485,7 +504,8 @@ func TestFailedStartIsNotConfusedWithPreviousInstance(t *testing.T) {
 			t.Fatalf("status %+v %+v, starts %d", c, c.Last.Terminated, len(w.starts))
 		}
 	}
-	if w.after(10 * time.Second); w.status("web").Restarts != 2 || len(w.starts) != 2 {
+	w.after(10 * time.Second)
+	if w.status("web").Restarts != 2 || len(w.starts) != 2 {
 		t.Errorf("restarts %d, want 2", w.status("web").Restarts)
 	}
 }
@@ -514,7 +534,8 @@ func TestListedInstanceTerminatesIfItsStartFails(t *testing.T) {
 	if c := w.status("web"); c.Restarts != 1 || c.Last.Terminated == nil || c.Last.Terminated.Reason != pod.ReasonStartError {
 		t.Errorf("status %+v %+v", c, c.Last.Terminated)
 	}
-	if w.after(time.Minute); len(w.starts) != 2 {
+	w.after(time.Minute)
+	if len(w.starts) != 2 {
 		t.Errorf("%d starts, want another", len(w.starts))
 	}
 }
@@ -540,7 +561,8 @@ func TestSandboxThatOutlivedItsLeaseIsNotUsedAgain(t *testing.T) {
 	w.instance("web").Reason = pod.ReasonLeaseExpired
 	w.after(time.Minute)
 	w.m.Reassigned()
-	if w.after(0); w.removed != 1 || len(w.starts) != 2 || w.plan.Fenced {
+	w.after(0)
+	if w.removed != 1 || len(w.starts) != 2 || w.plan.Fenced {
 		t.Errorf("removed %d, starts %d, fenced %v; want a new sandbox", w.removed, len(w.starts), w.plan.Fenced)
 	}
 }
@@ -551,14 +573,17 @@ func TestHangingStopRemovesSandbox(t *testing.T) {
 	w.hold[pod.StopContainer] = true
 	w.w.Stop = true
 	w.step()
-	if w.after(34 * time.Second); w.removed != 0 {
+	w.after(34 * time.Second)
+	if w.removed != 0 {
 		t.Error("removed before the grace and its slack were over")
 	}
-	if w.after(2 * time.Second); w.removed != 1 {
+	w.after(2 * time.Second)
+	if w.removed != 1 {
 		t.Error("the wait for a hanging stop did not time out")
 	}
 	w.finish(w.pending[0])
-	if w.step(); !w.plan.Stopped {
+	w.step()
+	if !w.plan.Stopped {
 		t.Error("not stopped")
 	}
 }
@@ -567,7 +592,8 @@ func TestNoActionsWhileRuntimeStateIsUnknown(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.s.Known = false
 	w.w.Stop = true
-	if w.step(); len(w.actions) != 0 || w.plan.Stopped {
+	w.step()
+	if len(w.actions) != 0 || w.plan.Stopped {
 		t.Errorf("actions %v, stopped %v while the runtime's state is unknown", w.actions, w.plan.Stopped)
 	}
 }
@@ -611,11 +637,13 @@ func TestFencedPodFromDiskMakesNoSandboxUntilAssigned(t *testing.T) {
 	w.m = pod.New(w.w.Pod, &mem, nil, false)
 	w.s = pod.Observed{Known: true} // the machine was rebooted
 	w.actions = nil
-	if w.after(time.Hour); len(w.actions) != 0 || w.plan.Stopped {
+	w.after(time.Hour)
+	if len(w.actions) != 0 || w.plan.Stopped {
 		t.Fatalf("actions %v after restoring the checkpoint", w.actions)
 	}
 	w.m.Reassigned()
-	if w.after(time.Minute); len(w.starts) != 2 {
+	w.after(time.Minute)
+	if len(w.starts) != 2 {
 		t.Error("not started after an assignment")
 	}
 }
@@ -636,7 +664,8 @@ func TestDeadSupervisorRebuildsThePodOnce(t *testing.T) {
 	w2 := newWorld(t, onePod(withPolicy(spec.RestartNever)))
 	w2.step()
 	w2.s.Dead, w2.s.DeadReason = true, pod.ReasonSupervisorDied
-	if w2.after(time.Minute); len(w2.starts) != 1 || w2.plan.Status.Phase != spec.PhaseFailed {
+	w2.after(time.Minute)
+	if len(w2.starts) != 1 || w2.plan.Status.Phase != spec.PhaseFailed {
 		t.Errorf("policy Never: starts %d, phase %s", len(w2.starts), w2.plan.Status.Phase)
 	}
 }
@@ -655,11 +684,13 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 	w.restart()
 	known := w.s.Known
 	w.s.Known = false
-	if w.step(); !reflect.DeepEqual(before, w.plan.Status) {
+	w.step()
+	if !reflect.DeepEqual(before, w.plan.Status) {
 		t.Errorf("before any observation:\n%+v\nwas\n%+v", w.plan.Status, before)
 	}
 	w.s.Known = known
-	if w.after(time.Hour); !reflect.DeepEqual(before, w.plan.Status) || w.plan.StatusChanged || len(w.actions) != actions {
+	w.after(time.Hour)
+	if !reflect.DeepEqual(before, w.plan.Status) || w.plan.StatusChanged || len(w.actions) != actions {
 		t.Errorf("after the restart:\n%+v\nwas\n%+v", w.plan.Status, before)
 	}
 	for _, row := range w.plan.Probes {
@@ -668,7 +699,8 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 		}
 	}
 	w.verdict("web", spec.Readiness, spec.ResultFailure)
-	if w.step(); w.plan.Status.Ready() {
+	w.step()
+	if w.plan.Status.Ready() {
 		t.Error("a verdict after the restart was ignored")
 	}
 	w.exit("web", 1)
@@ -748,7 +780,8 @@ func TestStartFailures(t *testing.T) {
 				}
 				return
 			}
-			if w.after(tt.within); len(w.starts) != 1 {
+			w.after(tt.within)
+			if len(w.starts) != 1 {
 				t.Errorf("not tried again within %v", tt.within)
 			}
 			if c := w.status("web"); c.State.Running == nil {
@@ -774,7 +807,8 @@ func TestSandboxFailureIsTriedAgainAtGrowingIntervals(t *testing.T) {
 		t.Errorf("%d tries within %v", tries, took)
 	}
 	wantEvent(t, w, "Warning FailedCreatePodSandBox  ensure sandbox: disk full")
-	if w.after(30 * time.Second); len(w.starts) != 1 {
+	w.after(30 * time.Second)
+	if len(w.starts) != 1 {
 		t.Error("the sandbox was not created after the error cleared")
 	}
 }
@@ -836,7 +870,8 @@ func TestProbeEvents(t *testing.T) {
 	}
 	n := w.statuses
 	w.report("web", spec.Readiness, spec.OutcomeErrored, spec.ResultUnknown, "another text, attempt 2")
-	if w.step(); w.statuses != n {
+	w.step()
+	if w.statuses != n {
 		t.Error("a second errored attempt changed the status")
 	}
 	w.report("web", spec.Readiness, spec.OutcomeWarning, spec.ResultSuccess, "Probe terminated redirects, Response body: ")
@@ -876,11 +911,13 @@ func TestRestartCountContinuesFromAnotherNode(t *testing.T) {
 func TestBlockedPodMakesNoSandbox(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.w.Blocked = true
-	if w.step(); len(w.actions) != 0 {
+	w.step()
+	if len(w.actions) != 0 {
 		t.Errorf("%v while blocked", w.actions)
 	}
 	w.w.Blocked = false
-	if w.step(); len(w.starts) != 1 {
+	w.step()
+	if len(w.starts) != 1 {
 		t.Error("not started after it was unblocked")
 	}
 }
@@ -928,7 +965,8 @@ func TestEvictedPodFailsAfterItsContainersExit(t *testing.T) {
 		t.Error("a container was started after the eviction")
 	}
 	w.w.Pod.DeleteTime = w.now
-	if plan = w.after(time.Minute); !plan.Stopped || plan.Status.Phase != spec.PhaseFailed {
+	plan = w.after(time.Minute)
+	if !plan.Stopped || plan.Status.Phase != spec.PhaseFailed {
 		t.Errorf("deleted: %+v", plan)
 	}
 }

@@ -125,7 +125,8 @@ func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 				for _, n := range names {
 					if i := w.instance(n); i != nil && i.Running {
 						w.exit(n, 137)
-						if i.Reason = reason; reason == pod.ReasonLeaseExpired {
+						i.Reason = reason
+						if reason == pod.ReasonLeaseExpired {
 							delete(w.ends, i.ID)
 						}
 					}
@@ -148,7 +149,8 @@ func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 		// The pod must be able to stop from any state.
 		w.fail = map[pod.ActionKind]pod.Result{}
 		w.w.Stop = true
-		if step(5 * time.Minute); !w.plan.Stopped {
+		step(5 * time.Minute)
+		if !w.plan.Stopped {
 			t.Fatalf("the pod never stopped: %v", w.actions)
 		}
 	})

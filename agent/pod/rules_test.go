@@ -29,7 +29,8 @@ func TestProbesEndWithTheLastInstanceOfTheirContainer(t *testing.T) {
 			}
 			w.hold[pod.StartContainer] = true
 			w.exit("web", tt.code)
-			if w.step(); len(w.plan.Probes) != tt.rows {
+			w.step()
+			if len(w.plan.Probes) != tt.rows {
 				t.Errorf("%d rows, want %d", len(w.plan.Probes), tt.rows)
 			}
 			for _, row := range w.plan.Probes {
@@ -47,15 +48,18 @@ func TestTheRestartCountRisesWithTheNewInstanceAndNotWithTheKill(t *testing.T) {
 	w.step()
 	w.hold[pod.StartContainer], w.hold[pod.StopContainer] = true, true
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
-	if w.step(); w.status("web").Restarts != 0 {
+	w.step()
+	if w.status("web").Restarts != 0 {
 		t.Error("the restart count rose at the kill")
 	}
 	w.finish(w.pending[0])
-	if w.step(); w.status("web").Restarts != 0 {
+	w.step()
+	if w.status("web").Restarts != 0 {
 		t.Error("the restart count rose at the exit")
 	}
 	w.finish(w.pending[1])
-	if w.step(); w.status("web").Restarts != 1 {
+	w.step()
+	if w.status("web").Restarts != 1 {
 		t.Errorf("%d restarts, want 1", w.status("web").Restarts)
 	}
 }
@@ -71,7 +75,8 @@ func TestASidecarsProbesEndWithItsPodsDeletion(t *testing.T) {
 	deleted := *w.w.Pod
 	deleted.DeleteTime, deleted.DeleteGrace = w.now, time.Minute
 	w.w.Pod = &deleted
-	if w.step(); len(w.plan.Probes) != 0 {
+	w.step()
+	if len(w.plan.Probes) != 0 {
 		t.Errorf("rows %v", w.plan.Probes)
 	}
 }
@@ -82,14 +87,16 @@ func TestFinalPhaseNeverChanges(t *testing.T) {
 	w.term = 0
 	w.step()
 	w.m.Evict("it takes too much")
-	if w.step(); w.plan.Status.Phase != spec.PhaseFailed {
+	w.step()
+	if w.plan.Status.Phase != spec.PhaseFailed {
 		t.Fatalf("phase %s", w.plan.Status.Phase)
 	}
 	// Delete the evicted pod. Its phase must stay Failed, even though all containers exited with 0.
 	deleted := *w.w.Pod
 	deleted.DeleteTime = w.now
 	w.w.Pod = &deleted
-	if w.after(time.Minute); !w.plan.Stopped || w.plan.Status.Phase != spec.PhaseFailed {
+	w.after(time.Minute)
+	if !w.plan.Stopped || w.plan.Status.Phase != spec.PhaseFailed {
 		t.Errorf("stopped %v, phase %s", w.plan.Stopped, w.plan.Status.Phase)
 	}
 }
@@ -102,7 +109,8 @@ func TestContainersThatFailTogetherAreKilledTogether(t *testing.T) {
 	w.hold[pod.StopContainer] = true
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.verdict("b", spec.Liveness, spec.ResultFailure)
-	if w.step(); len(w.pending) != 2 {
+	w.step()
+	if len(w.pending) != 2 {
 		t.Errorf("%d are being stopped, want both", len(w.pending))
 	}
 }
@@ -115,11 +123,13 @@ func TestASidecarsPreStopHookWaitsForItsTurn(t *testing.T) {
 	deleted := *w.w.Pod
 	deleted.DeleteTime, deleted.DeleteGrace = w.now, time.Minute
 	w.w.Pod = &deleted
-	if w.step(); len(w.pending) != 1 || w.pending[0].Container != "web" {
+	w.step()
+	if len(w.pending) != 1 || w.pending[0].Container != "web" {
 		t.Fatalf("being stopped: %v", w.pending)
 	}
 	w.finish(w.pending[0])
-	if w.step(); len(w.pending) != 2 || w.pending[1].Container != "side" || !w.pending[1].PreStop {
+	w.step()
+	if len(w.pending) != 2 || w.pending[1].Container != "side" || !w.pending[1].PreStop {
 		t.Errorf("being stopped: %+v", w.pending[1:])
 	}
 }

@@ -197,7 +197,8 @@ func LocalEnvironment(sc *spec.Container, base []string, field func(path string)
 		value := expand(v.Value, e.get)
 		if v.FieldPath != "" {
 			var ok bool
-			if value, ok = field(v.FieldPath); !ok {
+			value, ok = field(v.FieldPath)
+			if !ok {
 				missing = append(missing, v.Name)
 				continue
 			}

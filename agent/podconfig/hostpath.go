@@ -172,7 +172,9 @@ func resolve(path string) (real string, linkDirs []string) {
 		if len(linkDirs) == maxLinks {
 			return "", nil
 		}
-		if linkDirs, rest = append(linkDirs, real), target+"/"+rest; filepath.IsAbs(target) {
+		linkDirs = append(linkDirs, real)
+		rest = target + "/" + rest
+		if filepath.IsAbs(target) {
 			real = "/"
 		}
 	}

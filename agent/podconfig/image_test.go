@@ -61,8 +61,11 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 		"runAsNonRoot with a name": {image: image{User: "app"}, pod: spec.PodSecurity{RunAsNonRoot: true}, want: asApp},
 		"runAsNonRoot with root":   {pod: spec.PodSecurity{RunAsNonRoot: true}, err: "image will run as root"},
 		"groups add up": {image: image{User: "app"}, c: spec.Container{Security: sec{RunAsGroup: new(int64(7))}},
-			pod:  spec.PodSecurity{RunAsGroup: new(int64(6)), SupplementalGroups: []int64{50, 8}, FSGroup: new(int64(9))},
-			want: func(r *result) { asApp(r); r.GID, r.Groups = 7, []int{7, 8, 9, 50} }},
+			pod: spec.PodSecurity{RunAsGroup: new(int64(6)), SupplementalGroups: []int64{50, 8}, FSGroup: new(int64(9))},
+			want: func(r *result) {
+				asApp(r)
+				r.GID, r.Groups = 7, []int{7, 8, 9, 50}
+			}},
 		"highest user":        {image: image{User: "65535"}, want: func(r *result) { r.UID, r.Env["HOME"] = 65535, "/" }},
 		"unmapped user":       {image: image{User: "65536"}, err: "user 65536"},
 		"unmapped group":      {pod: spec.PodSecurity{FSGroup: new(int64(70000))}, err: "group 70000"},

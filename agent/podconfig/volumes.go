@@ -104,7 +104,8 @@ func (b *Builder) claim(p Pod, name string, mapped bool) (string, error) {
 		owner.Root = onDisk(0)
 	}
 	if g := p.Spec.Security.FSGroup; g != nil && b.Node.Isolation == container.IsolationFull {
-		if owner.FSGroup = onDisk(int(*g)); !p.Spec.Security.FSGroupOnRootMismatch {
+		owner.FSGroup = onDisk(int(*g))
+		if !p.Spec.Security.FSGroupOnRootMismatch {
 			owner.Pod = fmt.Sprint(p.Ref)
 		}
 	}

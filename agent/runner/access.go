@@ -91,7 +91,9 @@ func (a Access) Logs(ctx context.Context, uid, name string, previous bool, o con
 	}
 	id, end := c.ID, cmp.Or(c.State.Terminated, c.Last.Terminated)
 	if previous {
-		if id, end = "", c.Last.Terminated; end != nil {
+		id = ""
+		end = c.Last.Terminated
+		if end != nil {
 			id = end.ID
 		}
 	}

@@ -76,7 +76,10 @@ func (a *action) run(hook context.Context) {
 	case pod.EnsureSandbox:
 		sandbox, err = a.ensureSandbox(ctx)
 	case pod.StartContainer:
-		err = r.starts.do(ctx, func() error { started, hint, err = a.start(ctx); return err })
+		err = r.starts.do(ctx, func() error {
+			started, hint, err = a.start(ctx)
+			return err
+		})
 	case pod.RunPostStart:
 		err = a.runHook(hook, a.container().PostStart)
 	case pod.StopContainer:
@@ -202,7 +205,10 @@ func (a *action) ensureSandbox(ctx context.Context) (container.Pod, error) {
 	// Take a start slot only after Lease.Slot, which may wait for a lease renewal. Otherwise a waiting pod would count against the
 	// limit on concurrent starts, and delay other pods.
 	var sandbox container.Pod
-	err = r.starts.do(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
+	err = r.starts.do(ctx, func() error {
+		sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg)
+		return err
+	})
 	return sandbox, err
 }
 

@@ -22,7 +22,8 @@ func (r *Runner) Assign(set Assignments) {
 		wake.Clear(r.reopen)
 	}
 	r.session, r.mayPrune = set.Session, !set.RetainData
-	if r.releasedVolumes = set.ReleasedVolumes; len(r.releasedVolumes)+len(r.cfg.Shared.State().Deleted) > 0 {
+	r.releasedVolumes = set.ReleasedVolumes
+	if len(r.releasedVolumes)+len(r.cfg.Shared.State().Deleted) > 0 {
 		wake.Notify(r.localClaims.changed)
 		wake.Notify(r.sharedClaims.changed)
 	}

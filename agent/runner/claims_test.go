@@ -48,16 +48,19 @@ func TestAClaimsDataIsDeletedOnlyOnRequestAndAfterItsLastPod(t *testing.T) {
 		b.fullSync(1, claimUser("a", 1))
 		b.settle(time.Second)
 		b.fullSync(2)
-		if b.settle(time.Hour); !exists(data) {
+		b.settle(time.Hour)
+		if !exists(data) {
 			b.t.Fatal("the data has left with the pod")
 		}
 		b.fullSync(3, claimUser("b", 2))
 		b.settle(time.Second)
 		b.r.Assign(runner.Assignments{Session: 4, Full: true, ReleasedVolumes: []string{claimUID}})
-		if b.settle(5 * time.Second); !exists(data) {
+		b.settle(5 * time.Second)
+		if !exists(data) {
 			b.t.Fatal("the data is deleted while a pod is stopping")
 		}
-		if b.settle(time.Minute); exists(data) {
+		b.settle(time.Minute)
+		if exists(data) {
 			b.t.Error("the data stays")
 		}
 	})
@@ -68,10 +71,12 @@ func TestAPodWaitsForAForgottenPodWithItsClaim(t *testing.T) {
 		b.fullSync(1, claimUser("a", 1))
 		b.settle(time.Second)
 		b.fullSync(2, claimUser("b", 2))
-		if b.settle(5 * time.Second); len(b.running()) != 1 {
+		b.settle(5 * time.Second)
+		if len(b.running()) != 1 {
 			b.t.Fatalf("running: %v", b.running())
 		}
-		if b.settle(10 * time.Second); b.mustStatus("b", 2).Status.Phase != spec.PhaseRunning {
+		b.settle(10 * time.Second)
+		if b.mustStatus("b", 2).Status.Phase != spec.PhaseRunning {
 			b.t.Error("the second pod does not start")
 		}
 	})
@@ -81,7 +86,8 @@ func TestAClaimBeyondItsSizeCausesAWarningAndOneThatFillsTheDiskLosesOnlyItsPod(
 	withClaims(t, func(b *fixture, data string) {
 		d := b.useDisk(false)
 		b.fullSync(1, claimUser("a", 1), fast(pod("b"), 1))
-		if b.settle(2 * time.Minute); b.hasEvent("ClaimSizeExceeded") {
+		b.settle(2 * time.Minute)
+		if b.hasEvent("ClaimSizeExceeded") {
 			b.t.Fatal("a warning for an empty claim")
 		}
 		d.set("other", 980)
@@ -97,7 +103,8 @@ func TestAClaimBeyondItsSizeCausesAWarningAndOneThatFillsTheDiskLosesOnlyItsPod(
 		}
 		d.set("other", 0)
 		b.fullSync(2, claimUser("c", 2))
-		if b.settle(2 * time.Minute); !b.hasEvent("exceeds its size of 64Ki") {
+		b.settle(2 * time.Minute)
+		if !b.hasEvent("exceeds its size of 64Ki") {
 			b.t.Errorf("events: %v", b.recordedEvents())
 		}
 	})

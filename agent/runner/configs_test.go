@@ -228,7 +228,8 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		b.r.Configure(podconfig.ConfigUpdate{Removed: []spec.ConfigKey{configKey("ConfigMap", "cfg")}})
 		b.settle(time.Second)
 		b.fullSync(1)
-		if b.settle(time.Minute); b.hasEvent("Warning") {
+		b.settle(time.Minute)
+		if b.hasEvent("Warning") {
 			t.Errorf("deleted together with its ConfigMap: %q", b.recordedEvents())
 		}
 	})

@@ -129,12 +129,14 @@ func TestDataIsDeletedOnlyWhenTheCoordinatorHasSpoken(t *testing.T) {
 		b.settle(time.Minute)
 		b.stop()
 		b.start()
-		if b.settle(time.Hour); b.retained() != 1 {
+		b.settle(time.Hour)
+		if b.retained() != 1 {
 			t.Fatal("an agent without assignments has deleted the data")
 		}
 		b.fake.FailNext("RemovePod", errors.New("input/output error"))
 		b.fullSync(3)
-		if b.settle(time.Minute); b.retained() != 0 {
+		b.settle(time.Minute)
+		if b.retained() != 0 {
 			t.Error("the data of a pod that is not assigned is still there")
 		}
 	})

@@ -75,7 +75,8 @@ func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 			continue
 		}
 		g, was := by[ref], pe.limiter
-		if pe.limiter.enable(g != nil); g != nil {
+		pe.limiter.enable(g != nil)
+		if g != nil {
 			pe.limiter.RestartPermit, pe.limiter.releasedAt = *g, time.Time{}
 		}
 		if pe.limiter == was {

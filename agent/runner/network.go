@@ -26,7 +26,8 @@ func (r *Runner) ReportPortConflicts(reserved *spec.ReservedPorts) {
 			continue
 		}
 		was := pe.portConflict
-		if pe.portConflict = reserved.Conflict(pe.pod.Spec.HostPorts()...); pe.portConflict != "" && pe.portConflict != was {
+		pe.portConflict = reserved.Conflict(pe.pod.Spec.HostPorts()...)
+		if pe.portConflict != "" && pe.portConflict != was {
 			r.eventLocked(pe, pod.Event{
 				Type: spec.EventWarning, Reason: "HostPortConflict", Message: "Host " + pe.portConflict + ": it is not forwarded to the pod",
 			})

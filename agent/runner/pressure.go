@@ -75,7 +75,8 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 	if e.deps.CollectImages != nil {
 		e.deps.CollectImages()
 	}
-	if threshold, free = s.threshold(e.deps.Space()); free >= threshold {
+	threshold, free = s.threshold(e.deps.Space())
+	if free >= threshold {
 		return
 	}
 	begun, used, claimed := time.Now(), map[container.PodRef]int64{}, map[container.PodRef]int64{}
@@ -91,7 +92,8 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 			claims = append(claims, candidate{ref: u.ref, used: claimed[u.ref], growth: claimed[u.ref] - was})
 		}
 	}
-	if threshold, free = s.threshold(e.deps.Space()); free >= threshold { // a pod may have freed the space before it was measured
+	threshold, free = s.threshold(e.deps.Space())
+	if free >= threshold { // a pod may have freed the space before it was measured
 		*last = shortage{}
 		return
 	}

@@ -29,7 +29,8 @@ func (b *fixture) useDisk(inodes bool) *disk {
 	b.fake.Disk = func(ref container.PodRef) container.DiskUsage {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		if d.measured++; inodes {
+		d.measured++
+		if inodes {
 			return container.DiskUsage{Inodes: d.used[ref.UID] * 100}
 		}
 		return container.DiskUsage{Bytes: d.used[ref.UID] << 20}
@@ -130,7 +131,8 @@ func TestNoPodIsEvictedIfTheShortageEndsDuringTheMeasurement(t *testing.T) {
 		d := b.useDisk(false)
 		measure, calls := b.fake.Disk, 0
 		b.fake.Disk = func(ref container.PodRef) container.DiskUsage {
-			if calls++; calls == 3 { // the second measurement begins
+			calls++
+			if calls == 3 { // the second measurement begins
 				d.set("b", 0)
 			}
 			return measure(ref)

@@ -104,7 +104,8 @@ func (s probeSync) dialer(pe *podEntry) attempt.DialFunc {
 		port, _ := strconv.Atoi(portText)
 		ip, err := netip.ParseAddr(host)
 		// Validation allows only IP addresses and "localhost". Linux treats the unspecified address as loopback.
-		if ip = ip.WithZone("").Unmap(); err != nil || ip.IsUnspecified() {
+		ip = ip.WithZone("").Unmap()
+		if err != nil || ip.IsUnspecified() {
 			ip = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 		}
 		switch {

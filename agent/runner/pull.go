@@ -75,7 +75,8 @@ func (p *puller) update(change func()) {
 func (p *puller) ensure(ctx context.Context) (container.Image, error) {
 	ref, policy := p.sc.Image, p.sc.PullPolicy()
 	var missing []string
-	if p.auth, missing = p.r.builder.PullSecrets(p.want.Pod); len(missing) > 0 {
+	p.auth, missing = p.r.builder.PullSecrets(p.want.Pod)
+	if len(missing) > 0 {
 		p.event(spec.EventWarning, spec.ReasonPullSecretMissing,
 			"Unable to retrieve some image pull secrets (%s); attempting to pull the image may not succeed.", strings.Join(missing, ", "))
 	}
@@ -135,7 +136,8 @@ func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], 
 		if now := latest.Load(); now != nil {
 			text += fmt.Sprintf(": %.1f of %.1f MB downloaded, %d of %d layers unpacked",
 				float64(now.Bytes)/1e6, float64(now.TotalBytes)/1e6, now.Layers, now.TotalLayers)
-			if reports++; reports == nextEvent {
+			reports++
+			if reports == nextEvent {
 				nextEvent *= 4
 				p.event(spec.EventNormal, "Pulling", "%s", text)
 			}

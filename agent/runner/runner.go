@@ -311,7 +311,8 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 		}
 		pe.seen, pe.stale = seen, false
 		if p != nil && p.FenceSlot != 0 && pe.slot == 0 {
-			if pe.slot = p.FenceSlot; r.deps.Lease != nil {
+			pe.slot = p.FenceSlot
+			if r.deps.Lease != nil {
 				r.deps.Lease.Adopt(pe.ref.UID, pe.ref.Epoch, pe.slot)
 			}
 		}
@@ -416,7 +417,8 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	r.flushLocked(pe)
 	r.syncLimiterLocked(pe)
 	r.probes.apply(pe, &plan)
-	if pe.recheck = plan.Recheck; w.Blocked && pe.recheck.IsZero() {
+	pe.recheck = plan.Recheck
+	if w.Blocked && pe.recheck.IsZero() {
 		pe.recheck = now.Add(retryInterval)
 	}
 	if !pe.recheck.IsZero() {

@@ -764,7 +764,8 @@ func TestPodAssignedDuringFirstListingStartsPromptly(t *testing.T) {
 		b.start()
 		b.settle(b.listTakes / 2)
 		b.fullSync(1, fast(pod("a"), 1))
-		if b.settle(time.Second); len(b.running()) != 1 {
+		b.settle(time.Second)
+		if len(b.running()) != 1 {
 			t.Errorf("running %v", b.running())
 		}
 	})
@@ -900,13 +901,15 @@ func TestNeverPodStartsOnlyAfterItsStartIsOnDisk(t *testing.T) {
 		a := fast(pod("a"), 1)
 		a.Pod.Spec.RestartPolicy = spec.RestartNever
 		b.fullSync(1, a)
-		if b.settle(10 * time.Second); len(b.running()) != 0 {
+		b.settle(10 * time.Second)
+		if len(b.running()) != 0 {
 			t.Fatal("started without a record")
 		}
 		if err := os.Rename(b.dir+"/away", b.cfg.StateDir); err != nil {
 			t.Fatal(err)
 		}
-		if b.settle(time.Minute); len(b.running()) != 1 {
+		b.settle(time.Minute)
+		if len(b.running()) != 1 {
 			t.Error("not started after the disk has recovered")
 		}
 	})

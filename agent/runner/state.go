@@ -107,7 +107,8 @@ func (r *Runner) load() error {
 		pe.failover, pe.restored, pe.serviceLinks, pe.claims = rec.Failover, rec.Restored, rec.ServiceLinks, rec.Claims
 		pe.limiter.restore(rec.Limiter)
 		pe.status, pe.stopped, pe.stopSaved = rec.Checkpoint.Status, rec.Checkpoint.Stopped, rec.Checkpoint.Stopped
-		if pe.leaseExpired = rec.Checkpoint.Fenced; pe.leaseExpired {
+		pe.leaseExpired = rec.Checkpoint.Fenced
+		if pe.leaseExpired {
 			r.deps.Log.Info("pod waits to be assigned again", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
 		}
 	}

@@ -101,13 +101,15 @@ func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
 	if c == nil {
 		return
 	}
-	if c.headroom -= lost; begun.Before(c.earliest) || c.headroom >= 0 && begun.Before(c.latest) {
+	c.headroom -= lost
+	if begun.Before(c.earliest) || c.headroom >= 0 && begun.Before(c.latest) {
 		return
 	}
 	c.headroom = math.MaxInt64
 	used, why := sync.OnceValue(func() container.DiskUsage { return e.measure(ctx, u.ref) }), ""
 	check := func(bytes, limit int64, format string, args ...any) {
-		if c.headroom = min(c.headroom, limit-bytes); bytes > limit && why == "" {
+		c.headroom = min(c.headroom, limit-bytes)
+		if bytes > limit && why == "" {
 			why = fmt.Sprintf(format, append(args, spec.Quantity(limit))...)
 		}
 	}

@@ -101,7 +101,8 @@ func TestReturningAgentReportsOnlyWhatTheCoordinatorLacks(t *testing.T) {
 func TestAssignmentWithAnUnknownDigestEndsTheSession(t *testing.T) {
 	withSession(t, nil, func(w *world) {
 		w.assign(w.link(1), &agentv1.Assignments{Assignments: []*agentv1.Assignment{{PodDigest: 11}}})
-		if time.Sleep(time.Second); w.sessionCount() != 2 || len(w.assigned) != 2 {
+		time.Sleep(time.Second)
+		if w.sessionCount() != 2 || len(w.assigned) != 2 {
 			t.Errorf("%d sessions, and the runner got %+v", w.sessionCount(), w.assigned)
 		}
 	})

@@ -19,7 +19,10 @@ type pipeConn struct {
 }
 
 func (l *pipeConn) CloseWrite() error { return l.to.Close() }
-func (l *pipeConn) Close() error      { l.to.Close(); return l.from.Close() }
+func (l *pipeConn) Close() error {
+	l.to.Close()
+	return l.from.Close()
+}
 
 // dialFake returns a fake connection. The given function acts as the pod at the other end.
 func dialFake(pod func(in io.Reader, out io.WriteCloser)) *pipeConn {

@@ -85,12 +85,14 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 			if o.cfg.Services == nil {
 				continue
 			}
-			if mergeServices(&services, m.Services); !m.Services.GetMore() {
+			mergeServices(&services, m.Services)
+			if !m.Services.GetMore() {
 				o.cfg.Services(services)
 				services, o.received.services = spec.ServiceUpdate{}, m.Services.GetDigest()
 			}
 		case *agentv1.ConnectResponse_Configs:
-			if mergeConfigs(&configs, m.Configs); !m.Configs.GetMore() {
+			mergeConfigs(&configs, m.Configs)
+			if !m.Configs.GetMore() {
 				o.deps.Pods.Configure(configs)
 				configs, o.received.configs = podconfig.ConfigUpdate{}, m.Configs.GetDigest()
 			}

@@ -288,7 +288,8 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	watch := &lookout{ctx: streamCtx, locator: s.cfg.Locator, found: func() { end(errOtherLeader) }}
 	defer func() {
 		cancel()
-		if watch.searching.Wait(); errors.Is(context.Cause(streamCtx), errOtherLeader) {
+		watch.searching.Wait()
+		if errors.Is(context.Cause(streamCtx), errOtherLeader) {
 			err = errOtherLeader
 		}
 	}()

@@ -346,7 +346,8 @@ func (w *world) Connect(stream agentv1.AgentService_ConnectServer) error {
 			m, err := stream.Recv()
 			w.mu.Lock()
 			if err != nil {
-				if l.eof = errors.Is(err, io.EOF); l.eof {
+				l.eof = errors.Is(err, io.EOF)
+				if l.eof {
 					l.ended <- nil
 				}
 				w.mu.Unlock()
@@ -728,17 +729,20 @@ func TestPauseDuringAnOutageFollowsTheSizeOfTheCluster(t *testing.T) {
 func TestSessionWithASilentLeaderEndsOnlyWhenAnotherLeads(t *testing.T) {
 	withSession(t, nil, func(w *world) {
 		w.silent.Store(true)
-		if time.Sleep(time.Minute); w.sessionCount() != 1 {
+		time.Sleep(time.Minute)
+		if w.sessionCount() != 1 {
 			t.Fatalf("%d sessions, although no other coordinator leads", w.sessionCount())
 		}
 		w.silent.Store(false)
 		time.Sleep(2 * renewEvery)
 		w.successor.Store(new("next"))
-		if time.Sleep(time.Minute); w.sessionCount() != 1 {
+		time.Sleep(time.Minute)
+		if w.sessionCount() != 1 {
 			t.Fatalf("%d sessions, although the leader answers again", w.sessionCount())
 		}
 		w.silent.Store(true)
-		if time.Sleep(renewEvery + maxSilence + time.Millisecond); w.sessionCount() < 2 {
+		time.Sleep(renewEvery + maxSilence + time.Millisecond)
+		if w.sessionCount() < 2 {
 			t.Error("the agent has stayed with the silent leader")
 		}
 	})

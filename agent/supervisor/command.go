@@ -44,7 +44,8 @@ func (c *command) file() (int, error) {
 	all := [][]string{c.argv, c.env, c.searchPath()}
 	const head = unsafe.Sizeof(commandHeader{})
 	h := commandHeader{slack: uintptr(c.slack), strings: head + wordSize*uintptr(len(all[0])+len(all[1])+len(all[2])+len(all))}
-	if h.dir = h.strings; c.tty {
+	h.dir = h.strings
+	if c.tty {
 		h.tty = 1
 	}
 	lists, text := []uintptr(nil), []byte(cmp.Or(c.dir, "/")+"\x00")
@@ -114,7 +115,8 @@ func (s *initState) execute(file, socket uintptr) {
 		_, errno = raw(unix.SYS_IOCTL, 0, unix.TIOCSCTTY, 0, 0, 0)
 		s.check(socket, ctlBadCommand, errno)
 	}
-	if _, errno = raw(unix.SYS_CHDIR, c.dir, 0, 0, 0, 0); errno != unix.EACCES || inRoot() { // see tryWorkingDir
+	_, errno = raw(unix.SYS_CHDIR, c.dir, 0, 0, 0, 0)
+	if errno != unix.EACCES || inRoot() { // see tryWorkingDir
 		s.check(socket, ctlBadDir, errno)
 	}
 	raw(unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, c.slack, 0, 0, 0)
@@ -123,10 +125,12 @@ func (s *initState) execute(file, socket uintptr) {
 	for p := c.files; *at[uintptr](p) != 0; p += wordSize {
 		path := *at[uintptr](p)
 		// Search with access(2), because a failing execve(2) costs more.
-		if _, errno = raw(unix.SYS_FACCESSAT, atCWD, path, unix.F_OK, 0, 0); errno == unix.ENOENT {
+		_, errno = raw(unix.SYS_FACCESSAT, atCWD, path, unix.F_OK, 0, 0)
+		if errno == unix.ENOENT {
 			continue
 		}
-		switch _, cause = raw(unix.SYS_EXECVE, path, c.argv, c.env, 0, 0); cause {
+		_, cause = raw(unix.SYS_EXECVE, path, c.argv, c.env, 0, 0)
+		switch cause {
 		case unix.ENOEXEC:
 			exitUnusable(path, ": exec format error\n")
 		case unix.EPERM: // the file needs a capability that the container lacks

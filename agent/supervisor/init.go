@@ -321,7 +321,8 @@ func (s *initState) reap() {
 			if s.children[socket] != int32(pid) {
 				continue
 			}
-			if s.send(socket, ctlExited, s.result.value); socket == initCtlFD {
+			s.send(socket, ctlExited, s.result.value)
+			if socket == initCtlFD {
 				raw(unix.SYS_EXIT_GROUP, 0, 0, 0, 0, 0)
 			}
 			s.children[socket] = 0
@@ -345,7 +346,8 @@ func (s *initState) handleRequest() {
 	}
 	socket, pid, errno := uintptr(f.socket), uintptr(0), unix.EMFILE
 	if socket < uintptr(len(s.children)) {
-		if pid, errno = s.forkHidden(); errno == 0 {
+		pid, errno = s.forkHidden()
+		if errno == 0 {
 			s.children[socket] = int32(pid)
 		}
 	}

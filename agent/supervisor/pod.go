@@ -336,7 +336,8 @@ func (p *pod) state() *State {
 	}
 	for _, in := range p.newest {
 		if in.starting {
-			if in = in.previous; in == nil {
+			in = in.previous
+			if in == nil {
 				continue
 			}
 		}
@@ -493,7 +494,8 @@ func (p *pod) find(body []byte) (in *instance, req instanceRequest, err error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if in = p.newest[req.name]; in == nil || in.rec.Instance != req.instance {
+	in = p.newest[req.name]
+	if in == nil || in.rec.Instance != req.instance {
 		return nil, req, newError(CodeNotFound, "no instance "+req.instance+" of container "+req.name)
 	}
 	return in, req, nil

@@ -57,8 +57,11 @@ func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 		}
 		if found {
 			none = 0
-		} else if none++; none == 2 {
-			return true
+		} else {
+			none++
+			if none == 2 {
+				return true
+			}
 		}
 		if time.Now().After(end) {
 			return false
@@ -98,7 +101,8 @@ func findByEnv(pids []int, timeout time.Duration, want ...string) iter.Seq[int] 
 					}
 				}
 			}
-			if pending = again; len(pending) == 0 || time.Now().After(end) {
+			pending = again
+			if len(pending) == 0 || time.Now().After(end) {
 				return
 			}
 			time.Sleep(wait)

@@ -97,7 +97,10 @@ func startSupervisor(t testing.TB, bin string) *testSupervisor {
 		t.Fatal(err)
 	}
 	w.Close()
-	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
+	t.Cleanup(func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	})
 	if b, err := io.ReadAll(r); err != nil || string(b) != "ok" {
 		t.Fatalf("supervisor: %q, %v", b, err)
 	}

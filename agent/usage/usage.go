@@ -82,7 +82,8 @@ func (m *Meter) Run(ctx context.Context) error {
 			return nil
 		}
 		if (err != nil) != failed {
-			if failed = err != nil; failed {
+			failed = err != nil
+			if failed {
 				m.log.Warn("cannot measure container usage", "err", err)
 			} else {
 				m.log.Info("measuring container usage works again")

@@ -72,7 +72,8 @@ func (s *Shared) update(change func(*spec.SharedStorage)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	was := s.state
-	if change(&s.state); !reflect.DeepEqual(was, s.state) {
+	change(&s.state)
+	if !reflect.DeepEqual(was, s.state) {
 		s.changed()
 	}
 }

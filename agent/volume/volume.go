@@ -159,7 +159,8 @@ func (s *Store) checkNoEarlierData(claim, uid string) error {
 func (s *Store) create(path string, root int) error {
 	draft := path
 	if !s.shared {
-		if draft = filepath.Join(s.Dir, "new"); len(s.List()) >= spec.MaxNodeVolumes {
+		draft = filepath.Join(s.Dir, "new")
+		if len(s.List()) >= spec.MaxNodeVolumes {
 			return fmt.Errorf("this node already has %d volumes", spec.MaxNodeVolumes)
 		}
 	}

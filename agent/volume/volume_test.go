@@ -38,7 +38,8 @@ func TestADirectoryIsCreatedOnlyOnceAndOnlyWithPermission(t *testing.T) {
 	}
 	mustBeMissing(false)
 	path, err := s.Prepare("ns", spec.AssignedVolume{UID: uid, Create: true}, unchanged)
-	if must(t, err); s.List()[uid] != "ns/" {
+	must(t, err)
+	if s.List()[uid] != "ns/" {
 		t.Fatalf("List: %v", s.List())
 	}
 	must(t, os.Rename(s.Dir, s.Dir+".unmounted"))
@@ -60,7 +61,8 @@ func TestAnInterruptedDeletionStaysListedAndIsNotUsed(t *testing.T) {
 	if _, err := s.Prepare("ns", spec.AssignedVolume{UID: uid}, unchanged); err == nil || len(s.List()) != 1 {
 		t.Fatalf("got %v and the directories %v", err, s.List())
 	}
-	if must(t, s.Remove(uid)); len(s.List()) > 0 {
+	must(t, s.Remove(uid))
+	if len(s.List()) > 0 {
 		t.Errorf("List: %v", s.List())
 	}
 }
@@ -100,7 +102,8 @@ func TestFSGroupGetsExistingFilesOnceAndFollowsNoLink(t *testing.T) {
 		_, err := s.Prepare("ns", v, Owner{Root: -1, FSGroup: gid})
 		must(t, err)
 		info, err := os.Stat(path)
-		if must(t, err); info.Mode() != mode || int(info.Sys().(*syscall.Stat_t).Gid) != gid {
+		must(t, err)
+		if info.Mode() != mode || int(info.Sys().(*syscall.Stat_t).Gid) != gid {
 			t.Errorf("%s has the mode %v and the group %d, want %v and %d", path, info.Mode(), info.Sys().(*syscall.Stat_t).Gid, mode, gid)
 		}
 	}

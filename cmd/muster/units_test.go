@@ -32,7 +32,8 @@ func unit(t *testing.T, command string) map[string][]string {
 	}
 	settings, section := map[string][]string{}, ""
 	for line := range strings.Lines(string(text)) {
-		switch line = strings.TrimSpace(line); {
+		line = strings.TrimSpace(line)
+		switch {
 		case strings.HasPrefix(line, "["):
 			section = strings.Trim(line, "[]")
 		case line != "" && !strings.HasPrefix(line, "#"):

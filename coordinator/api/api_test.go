@@ -328,7 +328,8 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 	fixed := pod("a")
 	fixed.Spec.Containers[0].Command = []string{"/bin/false"}
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: fixed})
-	if wantStatus(t, "immutable field", err, codes.InvalidArgument, "INVALID"); len(violations(err)) == 0 {
+	wantStatus(t, "immutable field", err, codes.InvalidArgument, "INVALID")
+	if len(violations(err)) == 0 {
 		t.Errorf("no field is named: %v", err)
 	}
 
@@ -355,7 +356,8 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 	if len(w.forgotten) != 0 {
 		t.Error("Forget was called without allow_second_copy")
 	}
-	if del(0, true); len(w.forgotten) != 1 || w.forgotten[0].Name != "a" {
+	del(0, true)
+	if len(w.forgotten) != 1 || w.forgotten[0].Name != "a" {
 		t.Errorf("Forget was called for %v, want pod a", w.forgotten)
 	}
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: changed})
@@ -414,7 +416,10 @@ func TestValidationErrorNamesEveryField(t *testing.T) {
 	uid := pod("a")
 	uid.Meta.Uid = "mine"
 	for field, err := range map[string]error{
-		"pod": func() error { _, err := w.pods.CreatePod(t.Context(), &musterv1.CreatePodRequest{}); return err }(),
+		"pod": func() error {
+			_, err := w.pods.CreatePod(t.Context(), &musterv1.CreatePodRequest{})
+			return err
+		}(),
 		"metadata.uid": func() error {
 			_, err := w.pods.CreatePod(t.Context(), &musterv1.CreatePodRequest{Pod: uid})
 			return err
@@ -537,7 +542,8 @@ func TestDeleteRetriesAfterConflict(t *testing.T) {
 	} {
 		var calls []storetest.Op
 		w.faults.On(func(c storetest.Call) (f storetest.Fault) {
-			if calls = append(calls, c.Op); len(calls) == 2 {
+			calls = append(calls, c.Op)
+			if len(calls) == 2 {
 				f.Refuse = store.ErrConflict
 			}
 			return f
@@ -604,7 +610,8 @@ func TestListIsSortedAndPaged(t *testing.T) {
 			for _, m := range ms {
 				got = append(got, m.GetNamespace()+"\x00"+m.GetName())
 			}
-			if token = next; token == "" {
+			token = next
+			if token == "" {
 				break
 			}
 		}

@@ -71,7 +71,8 @@ func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
 			} else if next == nil && name == c.Spec.DependsOn {
 				warn("spec.dependsOn", fmt.Sprintf("the check %s does not exist, so the field has no effect yet", name))
 			}
-			if seen[name] = true; next != nil && name != c.Name {
+			seen[name] = true
+			if next != nil && name != c.Name {
 				name = next.Spec.DependsOn
 			}
 		}

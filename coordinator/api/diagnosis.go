@@ -89,7 +89,8 @@ func (s *podService) fetchHistories(
 		if err != nil {
 			return fmt.Errorf("container history from node %s: %w", p.Node(), err)
 		}
-		if all = append(all, *e); len(all) > len(p.Spec.AllContainers()) {
+		all = append(all, *e)
+		if len(all) > len(p.Spec.AllContainers()) {
 			return fmt.Errorf("node %s answered for more containers than the pod has", p.Node())
 		}
 		return nil

@@ -24,7 +24,8 @@ func budgetPod(v *store.View, p *fleet.Pod) disruption.Pod {
 	st := fleet.PodStatus(v, p)
 	out := disruption.Pod{Pod: p.Pod, Phase: st.Phase, Ready: st.Ready(), Leaving: p.Deleting() || p.Stop != nil}
 	if owner := fleet.Owner(v, p.Pod); owner != nil {
-		if out.Replicas = disruption.NoReplicas; owner.Replicas() != nil {
+		out.Replicas = disruption.NoReplicas
+		if owner.Replicas() != nil {
 			out.Replicas = *owner.Replicas()
 		}
 	}

@@ -140,7 +140,8 @@ func (s *imageService) ask(
 	err = s.deps.Sessions.Exec(ctx, node, ask, input, func(m *agentv1.InteractRequest) error {
 		switch out := m.GetOutput().(type) {
 		case *agentv1.InteractRequest_Image:
-			if size += proto.Size(m); size > maxImageList {
+			size += proto.Size(m)
+			if size > maxImageList {
 				return fmt.Errorf("%w: the list of images exceeds %d MiB", ErrImageFailed, maxImageList>>20)
 			}
 			images = append(images, out.Image)

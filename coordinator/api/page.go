@@ -69,7 +69,8 @@ func convertPage[T any, M proto.Message](items []T, key func(*T) string, next st
 	size := 0
 	for i := range items {
 		m := convert(i)
-		if size += proto.Size(m); size > maxPageBytes && i > 0 {
+		size += proto.Size(m)
+		if size > maxPageBytes && i > 0 {
 			_, next = truncatePage(items, key, i)
 			break
 		}

@@ -201,7 +201,8 @@ func (a *API) completePodResponse(req kind.Request, old, object spec.Object, res
 	}
 	if old == nil && req.ValidateOnly {
 		node, why := a.deps.Leader.DryRun(pod)
-		if resp.Object.(*musterv1.Pod).Node = node; why != "" {
+		resp.Object.(*musterv1.Pod).Node = node
+		if why != "" {
 			resp.Warnings = append(resp.Warnings, why)
 		}
 	}
@@ -238,7 +239,8 @@ func (s *podService) markDeleted(ctx context.Context, name spec.ObjectName, req 
 	old := stored.(*spec.Pod)
 	grace := old.Spec.TerminationGrace
 	if g := req.GetGrace(); g != nil {
-		if grace = g.AsDuration(); grace < 0 {
+		grace = g.AsDuration()
+		if grace < 0 {
 			return nil, invalid("grace", "must be greater than or equal to 0")
 		}
 	}

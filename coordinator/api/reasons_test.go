@@ -25,7 +25,8 @@ func TestEveryReasonIsDocumentedAndInPackageClient(t *testing.T) {
 	for _, err := range errs {
 		s := Status(err)
 		r := reason.Of(s.Err())
-		if sent[r] = true; strings.Contains(forAgents, "`"+r+"`") {
+		sent[r] = true
+		if strings.Contains(forAgents, "`"+r+"`") {
 			continue
 		}
 		if row := fmt.Sprintf("| `%s` | %s |", r, s.Code()); !strings.Contains(string(page), row) {

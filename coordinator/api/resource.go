@@ -184,7 +184,8 @@ func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string
 	if r.warn != nil {
 		errs = append(errs, r.warn(object)...)
 	}
-	if warnings, errs = spec.SplitWarnings(errs); len(errs) > 0 {
+	warnings, errs = spec.SplitWarnings(errs)
+	if len(errs) > 0 {
 		return nil, nil, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Fields: errs}
 	}
 	return object, warnings, nil

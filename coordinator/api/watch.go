@@ -153,7 +153,8 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 		for i, resp := range responses {
 			// Only the last response of a batch carries the new revision. So if the watch breaks in the middle of a batch, the
 			// resumed watch repeats the whole batch.
-			if resp.Revision = last; i == len(responses)-1 {
+			resp.Revision = last
+			if i == len(responses)-1 {
 				resp.Revision = batch.Revision
 			}
 			if err := send(resp); err != nil {
@@ -208,7 +209,8 @@ const (
 func paced[M any](ctx context.Context, returning func() bool, send func(M) error) func(M) error {
 	sent := 0
 	return func(m M) error {
-		if sent++; sent > freeMessages && sent%pacedMessages == 0 && returning != nil && returning() {
+		sent++
+		if sent > freeMessages && sent%pacedMessages == 0 && returning != nil && returning() {
 			wake.Sleep(ctx, pacePause)
 		}
 		return send(m)

@@ -74,7 +74,8 @@ func nextObject(responses <-chan kind.Response) kind.Message {
 func eventuallyAfterGC(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !cond(); time.Sleep(10 * time.Millisecond) {
-		if runtime.GC(); time.Now().After(end) {
+		runtime.GC()
+		if time.Now().After(end) {
 			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
@@ -96,7 +97,8 @@ func TestWatchesOfEveryKindShareTheirObjects(t *testing.T) {
 				return
 			}
 			w.putObject(k, "a", "2")
-			if sent = nextObject(first); sent.GetMeta().GetAnnotations()["text"] != "2" || nextObject(second) != sent {
+			sent = nextObject(first)
+			if sent.GetMeta().GetAnnotations()["text"] != "2" || nextObject(second) != sent {
 				t.Errorf("after a change, the watches do not share %v", sent)
 			}
 		})
@@ -165,7 +167,8 @@ func TestPagesOfEveryKindEndAt2MiB(t *testing.T) {
 					seen[m.GetMeta().GetName()]++
 					size += proto.Size(m)
 				}
-				if token = page.NextPageToken; size > maxPageBytes {
+				token = page.NextPageToken
+				if size > maxPageBytes {
 					t.Errorf("a page has %d bytes", size)
 				}
 			}

@@ -71,7 +71,11 @@ func start(t *testing.T, nodes ...string) *fixture {
 	var wg sync.WaitGroup
 	wg.Go(func() { f.cache.Run(t.Context()) })
 	<-f.cache.Ready()
-	t.Cleanup(func() { f.stop(); f.store.Close(); wg.Wait() })
+	t.Cleanup(func() {
+		f.stop()
+		f.store.Close()
+		wg.Wait()
+	})
 	f.startCoordinator()
 	for _, name := range nodes {
 		f.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}})
@@ -97,7 +101,12 @@ func (f *fixture) startCoordinator() {
 	var wg sync.WaitGroup
 	wg.Go(func() { server.Serve(l) })
 	wg.Go(func() { f.Run(ctx) })
-	f.conn, f.stop = conn, func() { cancel(); conn.Close(); server.Stop(); wg.Wait() }
+	f.conn, f.stop = conn, func() {
+		cancel()
+		conn.Close()
+		server.Stop()
+		wg.Wait()
+	}
 }
 
 func (f *fixture) caller(ctx context.Context) (p identity.Principal, err error) {
@@ -229,16 +238,19 @@ func TestOnlyChangesOfVerdictsAreStored(t *testing.T) {
 		f.apply()
 		f.want(spec.CheckUp)
 		before := f.cache.View().Revision()
-		if f.sleep(10 * time.Minute); f.cache.View().Revision() != before {
+		f.sleep(10 * time.Minute)
+		if f.cache.View().Revision() != before {
 			t.Error("a steady check has written to the store")
 		}
 		f.locked(func() { f.changed = nil })
 		f.fail(true)
-		if f.want(spec.CheckDown); !f.changed[shop] || f.Serving(shop)[netip.MustParseAddr("10.0.0.1")] {
+		f.want(spec.CheckDown)
+		if !f.changed[shop] || f.Serving(shop)[netip.MustParseAddr("10.0.0.1")] {
 			t.Errorf("changed %v, serving %v", f.changed, f.Serving(shop))
 		}
 		f.put(shopKey, nil)
-		if f.sleep(time.Second); f.stored() != nil || len(f.agents["n1"].checks) != 0 {
+		f.sleep(time.Second)
+		if f.stored() != nil || len(f.agents["n1"].checks) != 0 {
 			t.Errorf("after the deletion: record %v, assignments %v", f.stored(), f.agents["n1"].checks)
 		}
 	})
@@ -256,7 +268,8 @@ func TestFlappingTargetIsWrittenOncePerMinuteAndStaysSmall(t *testing.T) {
 			t.Errorf("%d writes for 60 transitions", writes)
 		}
 		f.sleep(flapPause)
-		if f.want(spec.CheckUp); wire.TargetRecordSize(f.stored()) > maxRecordBytes {
+		f.want(spec.CheckUp)
+		if wire.TargetRecordSize(f.stored()) > maxRecordBytes {
 			t.Errorf("the record has %d bytes", wire.TargetRecordSize(f.stored()))
 		}
 	})
@@ -329,7 +342,8 @@ func TestNodesGetOnlyTheSecretValuesThatTheirCheckNames(t *testing.T) {
 				t.Errorf("the node got %s, want %s; the outpost got %v", got, step.want, outpost.checks)
 			}
 		}
-		if f.apply(header, func(c *spec.Check) { c.Spec.From.SecretsOnOutposts = true }); len(outpost.checks["uid"].GetSecrets()) != 1 {
+		f.apply(header, func(c *spec.Check) { c.Spec.From.SecretsOnOutposts = true })
+		if len(outpost.checks["uid"].GetSecrets()) != 1 {
 			t.Errorf("with secretsOnOutposts, the outpost got %v", outpost.checks)
 		}
 	})
@@ -458,7 +472,8 @@ func TestMetricsHaveBlackboxExportersNamesAndFollowTheVerdict(t *testing.T) {
 			for name, want := range values {
 				var got []float64
 				for _, m := range families[name].GetMetric() {
-					if got = append(got, m.GetGauge().GetValue()); m.GetLabel()[1].GetValue() != shopURL {
+					got = append(got, m.GetGauge().GetValue())
+					if m.GetLabel()[1].GetValue() != shopURL {
 						t.Errorf("%s has the labels %v", name, m.GetLabel())
 					}
 				}

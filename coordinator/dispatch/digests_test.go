@@ -85,7 +85,10 @@ func TestReturningAgentGetsOnlyThePartsThatHaveChanged(t *testing.T) {
 		{"a changed pod", func() { w.put(store.PodKey(name), &pod) }, []string{"pod"}},
 		{"a changed ConfigMap", func() { w.put(settings, &spec.ConfigMap{}) }, []string{"configs"}},
 		{"a deleted ConfigMap", func() { w.put(settings, nil) }, []string{"configs"}},
-		{"a new Service", func() { w.service("b", "b"); await("b", true) }, []string{"services"}},
+		{"a new Service", func() {
+			w.service("b", "b")
+			await("b", true)
+		}, []string{"services"}},
 		{"a deleted Service", func() {
 			w.put(store.Key{Family: store.Services, Namespace: "default", Name: "a"}, nil)
 			await("a", false)

@@ -798,8 +798,14 @@ func TestStoppedIsAttributedToLatestSession(t *testing.T) {
 		return pendingStatus{name: spec.ObjectName{Name: "web"}, report: &spec.ReportedStatus{Epoch: 1, Stopped: stopped}, from: from}
 	}
 	for what, add := range map[string]func(q *statusQueue){
-		"reported again":                func(q *statusQueue) { q.put(input(over, true)); q.put(input(now, true)) },
-		"requeued after a failed write": func(q *statusQueue) { q.put(input(now, true)); q.putBack(input(over, true)) },
+		"reported again": func(q *statusQueue) {
+			q.put(input(over, true))
+			q.put(input(now, true))
+		},
+		"requeued after a failed write": func(q *statusQueue) {
+			q.put(input(now, true))
+			q.putBack(input(over, true))
+		},
 	} {
 		q := newStatusQueue()
 		add(q)

@@ -121,7 +121,10 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	// Use a timer instead of conn.SetDeadline, because gRPC clears the connection's deadline.
 	ctx, cancel := context.WithTimeout(h.life, maxUnauthAge)
 	stop := context.AfterFunc(ctx, func() { secure.Close() })
-	h.unauth.offer(&unauthConn{secure, func() { stop(); cancel() }})
+	h.unauth.offer(&unauthConn{secure, func() {
+		stop()
+		cancel()
+	}})
 	return nil, nil, credentials.ErrConnDispatched
 }
 
@@ -179,7 +182,8 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 		return b.Conn.Read(p)
 	}
 	n := copy(p, b.first)
-	if b.first = b.first[n:]; len(b.first) == 0 {
+	b.first = b.first[n:]
+	if len(b.first) == 0 {
 		b.first = nil
 	}
 	return n, nil

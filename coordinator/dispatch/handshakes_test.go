@@ -78,7 +78,10 @@ func (h *Handshakes) dial(t *testing.T, client *tls.Config) <-chan error {
 	client.NextProtos = []string{"h2"}
 	done := make(chan error, 1)
 	ours, theirs := net.Pipe()
-	t.Cleanup(func() { ours.Close(); theirs.Close() })
+	t.Cleanup(func() {
+		ours.Close()
+		theirs.Close()
+	})
 	go func() { done <- tls.Client(theirs, client).HandshakeContext(t.Context()) }()
 	go h.ServerHandshake(ours)
 	return done

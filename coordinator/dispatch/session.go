@@ -430,7 +430,8 @@ func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) error {
 		var of *handleRange
 		i := 0
 		for number, a := range batch.Attempts() {
-			if of, i = s.handles.find(number, of); of != nil && !yield(of.probes[i], a) {
+			of, i = s.handles.find(number, of)
+			if of != nil && !yield(of.probes[i], a) {
 				return
 			}
 		}

@@ -92,7 +92,8 @@ func (q *statusQueue) take(n int) []pendingStatus {
 		batch = append(batch, q.byPod[name])
 		delete(q.byPod, name)
 	}
-	if q.order = q.order[n:]; len(q.order) > 0 {
+	q.order = q.order[n:]
+	if len(q.order) > 0 {
 		wake.Notify(q.ready)
 	}
 	return batch

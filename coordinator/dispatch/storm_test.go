@@ -29,9 +29,12 @@ func (leaseRecords) Open(context.Context, lease.Hello) (lease.Opened, error) {
 func (leaseRecords) Renew(string, int64, uint64, bool, time.Duration) (lease.Ack, error) {
 	return lease.Ack{}, nil
 }
-func (leaseRecords) Closed(string, int64)                          {}
-func (l leaseRecords) Revision(node string, _ int64) (int64, bool) { r, ok := l[node]; return r, ok }
-func (leaseRecords) Bye(string, int64, time.Duration)              {}
+func (leaseRecords) Closed(string, int64) {}
+func (l leaseRecords) Revision(node string, _ int64) (int64, bool) {
+	r, ok := l[node]
+	return r, ok
+}
+func (leaseRecords) Bye(string, int64, time.Duration) {}
 
 // BenchmarkStorm changes the status of 15,000 pods on 500 nodes simultaneously, and measures the time until the last
 // acknowledgement. It uses an embedded etcd with fsync. Every 50 ms, it also makes an unrelated write and measures its latency.

@@ -167,7 +167,8 @@ func TestOneChangeAmongManyServicesSendsOneService(t *testing.T) {
 	w := serve(t)
 	for i := range 4 * services {
 		app := fmt.Sprint("s", i%services)
-		if w.pod(fmt.Sprint("p", i), app, fmt.Sprintf("10.77.%d.%d", i/250, i%250), true); i >= 3*services {
+		w.pod(fmt.Sprint("p", i), app, fmt.Sprintf("10.77.%d.%d", i/250, i%250), true)
+		if i >= 3*services {
 			w.service(app, app)
 		}
 	}

@@ -164,10 +164,12 @@ func TestAFlappingProbeKeepsTheWriteLimitAndItsLastVerdictIsStored(t *testing.T)
 						time.Sleep(time.Second / perSecond)
 						ok := i%2 == 1
 						last = time.Now()
-						if p.change(ok, last, ""); !c.readiness {
+						p.change(ok, last, "")
+						if !c.readiness {
 							continue
 						}
-						if p.status(ok, 0); !ok && w.storedContainer().Ready {
+						p.status(ok, 0)
+						if !ok && w.storedContainer().Ready {
 							t.Fatalf("change %d: the loss of readiness was delayed", i)
 						}
 					}

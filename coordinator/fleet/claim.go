@@ -17,7 +17,8 @@ type Claim struct {
 
 // LookupClaim returns a claim and reports whether it exists.
 func LookupClaim(v *store.View, namespace, name string) (c Claim, ok bool) {
-	if c.Record = v.Lookup(store.ClaimKey(spec.ObjectName{Namespace: namespace, Name: name})); c.Record == nil {
+	c.Record = v.Lookup(store.ClaimKey(spec.ObjectName{Namespace: namespace, Name: name}))
+	if c.Record == nil {
 		return c, false
 	}
 	c.PersistentVolumeClaim = c.Record.Value.(*spec.PersistentVolumeClaim)

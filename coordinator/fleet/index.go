@@ -224,7 +224,8 @@ func regroup(groups map[string][]*Pod, pods []groupChange) {
 	for _, m := range pods {
 		if m.from != "" {
 			i, _ := find(groups[m.from], m.pod.Key())
-			if groups[m.from] = slices.Delete(groups[m.from], i, i+1); len(groups[m.from]) == 0 {
+			groups[m.from] = slices.Delete(groups[m.from], i, i+1)
+			if len(groups[m.from]) == 0 {
 				delete(groups, m.from)
 			}
 		}

@@ -89,7 +89,8 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				r.Fatalf("on nodes %v, of owners %v, want %v and %v", s.ByNode, s.ByOwner, on, list)
 			}
 			var fresh Index
-			if fresh.Update(v); !reflect.DeepEqual(s.OldBindings, fresh.OldBindings) || !reflect.DeepEqual(s.oldByOwner, fresh.oldByOwner) {
+			fresh.Update(v)
+			if !reflect.DeepEqual(s.OldBindings, fresh.OldBindings) || !reflect.DeepEqual(s.oldByOwner, fresh.oldByOwner) {
 				r.Fatalf("old bindings %v, of owners %v, want %v and %v", s.OldBindings, s.oldByOwner, fresh.OldBindings, fresh.oldByOwner)
 			}
 			for _, uid := range []string{"d1", "d2"} {

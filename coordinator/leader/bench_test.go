@@ -27,10 +27,14 @@ func BenchmarkPass(b *testing.B) {
 	ctx, cancel := context.WithCancel(b.Context())
 	done := make(chan error, 1)
 	go func() { done <- w.cache.Run(ctx) }()
-	defer func() { cancel(); <-done }()
+	defer func() {
+		cancel()
+		<-done
+	}()
 	var writes []store.Write
 	put := func(k store.Key, v store.Value) {
-		if writes = append(writes, store.Write{Key: k, Value: v}); len(writes) == 100 {
+		writes = append(writes, store.Write{Key: k, Value: v})
+		if len(writes) == 100 {
 			if _, err := w.store.Commit(ctx, store.Txn{Then: writes}); err != nil {
 				b.Fatal(err)
 			}
@@ -39,7 +43,8 @@ func BenchmarkPass(b *testing.B) {
 	}
 	settle := func() {
 		rev, err := w.store.Commit(ctx, store.Txn{Then: writes})
-		if writes = nil; err != nil || w.cache.Wait(ctx, rev) != nil {
+		writes = nil
+		if err != nil || w.cache.Wait(ctx, rev) != nil {
 			b.Fatal(err)
 		}
 	}
@@ -62,7 +67,10 @@ func BenchmarkPass(b *testing.B) {
 	n := 0
 	l := New(Config{AgentGrace: 5 * time.Second, PodCIDR: netip.MustParsePrefix("10.77.0.0/16"), Now: w.now}, Deps{
 		Store: w.store, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
-		Members: func() map[string]string { return nil }, Suffix: func() string { n++; return strconv.Itoa(n) },
+		Members: func() map[string]string { return nil }, Suffix: func() string {
+			n++
+			return strconv.Itoa(n)
+		},
 		IsLocal: func(string) bool { return false },
 	})
 	t := l.newLoop(ctx)

@@ -156,7 +156,8 @@ func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 	t.mu.Unlock()
 	kind, left := spec.EventNormal, ""
 	if move != nil || p.Reported != nil { // a new leader has no record of the moves that its predecessor began
-		if left = dataLeftBehind(&p.Spec); left != "" {
+		left = dataLeftBehind(&p.Spec)
+		if left != "" {
 			kind = spec.EventWarning
 		}
 	}

@@ -73,7 +73,8 @@ func TestAPodWaitsIfItsClaimsAreOnTwoNodes(t *testing.T) {
 			w.putClaim(claim, spec.ReadWriteOnce, time.Time{})
 			w.put(store.VolumeKey(claim), &spec.PersistentVolume{Node: node})
 		}
-		if w.putClaimUser("p", "x", "y"); w.nodeOf("p") != "" {
+		w.putClaimUser("p", "x", "y")
+		if w.nodeOf("p") != "" {
 			t.Error("it is bound")
 		}
 		w.mustHaveEvent("FailedScheduling", "another claim of the pod is on node n0")
@@ -91,7 +92,8 @@ func TestAPodWithAClaimAndItsSuccessorStayWithTheData(t *testing.T) {
 			t.Errorf("Move: %v; the pod is on %q, want %s", err, w.nodeOf("p"), home)
 		}
 		w.mustHaveEvent("FailoverWaits", "a local volume claim (data)")
-		if w.putClaimUser("q", "data"); w.nodeOf("q") != "" {
+		w.putClaimUser("q", "data")
+		if w.nodeOf("q") != "" {
 			t.Errorf("a second pod is on %s", w.nodeOf("q"))
 		}
 		w.mustHaveEvent("FailedScheduling", "2 without the data of the pod's volume claims, which is on "+home)
@@ -103,11 +105,13 @@ func TestAClaimIsLostWhileItsNodeHasANewDataDirectoryWithoutTheData(t *testing.T
 		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
 		w.put(store.VolumeKey("data"), &spec.PersistentVolume{Node: "n0", DataDirID: "old"})
 		w.reportVolumes("n0", "new")
-		if w.putClaimUser("p", "data"); w.nodeOf("p") != "" {
+		w.putClaimUser("p", "data")
+		if w.nodeOf("p") != "" {
 			t.Error("the pod is bound")
 		}
 		w.mustHaveEvent("FailedScheduling", "has lost its data on node n0")
-		if w.reportVolumes("n0", "new", "data"); w.nodeOf("p") != "n0" {
+		w.reportVolumes("n0", "new", "data")
+		if w.nodeOf("p") != "n0" {
 			t.Error("the pod still waits after the data has come back")
 		}
 	})
@@ -141,7 +145,8 @@ func TestAfterARestoreANewClaimWaitsForEveryNodeOrForAUser(t *testing.T) {
 				if why := w.leader.Explain(w.getPod("p").Pod); !strings.Contains(why, "node n1 has not connected since the restore") {
 					w.t.Errorf("the explanation is %q", why)
 				}
-				if endWait(w); w.nodeOf("p") == "" {
+				endWait(w)
+				if w.nodeOf("p") == "" {
 					w.t.Error("the pod still waits")
 				}
 			})
@@ -153,10 +158,12 @@ func TestAnUnusedClaimFromASnapshotWaitsForANodeWithItsData(t *testing.T) {
 	lead(t, 3, func(w *world) {
 		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
 		w.restore()
-		if w.putClaimUser("p", "data"); w.nodeOf("p") != "" {
+		w.putClaimUser("p", "data")
+		if w.nodeOf("p") != "" {
 			t.Fatal("the pod is bound")
 		}
-		if w.reportVolumes("n2", "id", "data"); w.nodeOf("p") != "n2" || w.volume("data").DataDirID != "" {
+		w.reportVolumes("n2", "id", "data")
+		if w.nodeOf("p") != "n2" || w.volume("data").DataDirID != "" {
 			t.Errorf("the pod is on %q, and the volume is %+v; want n2, and no right to create it", w.nodeOf("p"), w.volume("data"))
 		}
 	})
@@ -166,11 +173,13 @@ func TestANewClaimWaitsWhileANodeHasForgottenDataWithItsName(t *testing.T) {
 	lead(t, 3, func(w *world) {
 		w.reportVolumes("n2", "id", "earlier")
 		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
-		if w.putClaimUser("p", "data"); w.nodeOf("p") != "" {
+		w.putClaimUser("p", "data")
+		if w.nodeOf("p") != "" {
 			t.Fatal("the pod is bound")
 		}
 		w.mustHaveEvent("FailedScheduling", "rename volumes/earlier to volumes/data")
-		if w.reportVolumes("n2", "id", "data"); w.nodeOf("p") != "n2" {
+		w.reportVolumes("n2", "id", "data")
+		if w.nodeOf("p") != "n2" {
 			t.Errorf("after the renaming, the pod is on %q", w.nodeOf("p"))
 		}
 	})
@@ -196,7 +205,8 @@ func TestADeletedClaimIsReleasedAfterItsLastPodAndForgottenAfterItsData(t *testi
 		w.putClaimUser("p", "data")
 		w.reportVolumes("n0", "", "data")
 		w.putClaim("data", spec.ReadWriteOnce, time.Now())
-		if w.putClaimUser("late", "data"); w.nodeOf("late") != "" || w.volume("data").Released {
+		w.putClaimUser("late", "data")
+		if w.nodeOf("late") != "" || w.volume("data").Released {
 			t.Fatalf("a new pod is on %q, and the volume is %+v", w.nodeOf("late"), w.volume("data"))
 		}
 		w.delete("p")
@@ -204,7 +214,8 @@ func TestADeletedClaimIsReleasedAfterItsLastPodAndForgottenAfterItsData(t *testi
 		if _, exists := fleet.LookupClaim(w.cache.View(), "default", "data"); exists || !w.volume("data").Released {
 			t.Fatalf("the claim exists: %t; the volume is %+v", exists, w.volume("data"))
 		}
-		if w.reportVolumes("n0", ""); w.volume("data") != nil {
+		w.reportVolumes("n0", "")
+		if w.volume("data") != nil {
 			t.Error("the volume's record stays")
 		}
 	})

@@ -182,13 +182,19 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 				w.guardAsked[address]++
 				return w.guard[address]
 			},
-			AskWitnesses:     w.witness,
-			Members:          func() map[string]string { return nil },
-			IsLocal:          func(string) bool { return false },
-			Rejoin:           func() {},
-			RestartsDeferred: func(string) (string, bool) { w.passes.Add(1); return "", true },
-			Restored:         w.window,
-			Suffix:           func() string { n++; return fmt.Sprintf("%05d", n) },
+			AskWitnesses: w.witness,
+			Members:      func() map[string]string { return nil },
+			IsLocal:      func(string) bool { return false },
+			Rejoin:       func() {},
+			RestartsDeferred: func(string) (string, bool) {
+				w.passes.Add(1)
+				return "", true
+			},
+			Restored: w.window,
+			Suffix: func() string {
+				n++
+				return fmt.Sprintf("%05d", n)
+			},
 		})
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -206,7 +212,10 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 			term, end := context.WithCancel(ctx)
 			var leading sync.WaitGroup
 			leading.Go(func() { _ = w.leader.Run(term) })
-			w.endTerm = func() { end(); leading.Wait() }
+			w.endTerm = func() {
+				end()
+				leading.Wait()
+			}
 		}
 		w.endTerm = func() {}
 		w.nextTerm()

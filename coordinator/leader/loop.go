@@ -132,7 +132,8 @@ func (t *loop) pass(woke, lag time.Duration, notified bool) time.Duration {
 	}
 	t.failed = false
 	t.reconcile(now, v)
-	if t.reconciled = nil; idle && !t.failed {
+	t.reconciled = nil
+	if idle && !t.failed {
 		t.reconciled = v
 	}
 	return min(t.plan.Recheck, t.due)
@@ -148,7 +149,8 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	if t.deps.Restored != nil {
 		if left, pending := t.deps.Restored.Pending(v); pending {
 			wait := false
-			if t.due, wait = t.afterRestore(now, left, v, t.index.Pods); wait {
+			t.due, wait = t.afterRestore(now, left, v, t.index.Pods)
+			if wait {
 				return
 			}
 			t.restoring = true

@@ -59,7 +59,8 @@ func (t *loop) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 		}
 	}
 	if refused != t.cidrShortage {
-		if t.cidrShortage = refused; refused != "" {
+		t.cidrShortage = refused
+		if refused != "" {
 			t.deps.Log.Error("nodes without a pod cidr", "reason", refused)
 			t.deps.Events.Record(spec.ObjectRef{Kind: "Node", Name: "cluster"}, spec.EventWarning, "PodCIDRsExhausted", refused)
 		}

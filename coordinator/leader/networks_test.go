@@ -122,7 +122,11 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = cache.Run(ctx) })
-		defer func() { cancel(); _ = db.Close(); wg.Wait() }()
+		defer func() {
+			cancel()
+			_ = db.Close()
+			wg.Wait()
+		}()
 
 		views := []*store.View{cache.View()}
 		at := 0 // index of the leader's current view
@@ -251,7 +255,8 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 		}
 		before := cache.View().Revision()
 		term.allocatePodCIDRs(cache.View(), indexOf(cache.View()).Nodes)
-		if see(); cache.View().Revision() != before {
+		see()
+		if cache.View().Revision() != before {
 			rt.Fatal("a steady fleet writes")
 		}
 	})

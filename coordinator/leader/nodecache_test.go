@@ -19,7 +19,10 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 	cache := store.NewCache(kv, slog.New(slog.DiscardHandler))
 	done := make(chan error, 1)
 	go func() { done <- cache.Run(t.Context()) }()
-	t.Cleanup(func() { _ = kv.Close(); <-done })
+	t.Cleanup(func() {
+		_ = kv.Close()
+		<-done
+	})
 	<-cache.Ready()
 	rapid.Check(t, func(r *rapid.T) {
 		var index fleet.Index

@@ -58,7 +58,8 @@ func TestNeverPodOnALostNodeFailsOnceItIsCertainlyDead(t *testing.T) {
 						w.acceptRisk(p)
 						w.wantFailed(p, true, "after --accept-risk")
 					}
-					if w.delete("job"); w.getPod("job").Pod != nil {
+					w.delete("job")
+					if w.getPod("job").Pod != nil {
 						t.Error("the failed pod can't be deleted")
 					}
 				})

@@ -67,7 +67,8 @@ func TestWithLateWritesAPodAndItsSuccessorWaitForAUser(t *testing.T) {
 		lead(t, 2, func(w *world) {
 			w.share(spec.ReadWriteOnce, true, "x", "x")
 			w.putClaimUser("a", "data")
-			if w.nodeOf("a"); deleted {
+			w.nodeOf("a")
+			if deleted {
 				w.delete("a")
 			}
 			w.lose("n0")
@@ -77,7 +78,8 @@ func TestWithLateWritesAPodAndItsSuccessorWaitForAUser(t *testing.T) {
 				t.Fatalf("Move: %v; the pods are on %q and %q", err, w.nodeOf("a"), w.nodeOf("b"))
 			}
 			w.mustHaveEvent("FailoverWaits", "cached writes")
-			if w.acceptRisk(w.getPod("a")); w.nodeOf("b") != "n1" {
+			w.acceptRisk(w.getPod("a"))
+			if w.nodeOf("b") != "n1" {
 				t.Errorf("after --accept-risk, the second pod is on %q", w.nodeOf("b"))
 			}
 		})
@@ -90,7 +92,8 @@ func TestWithLateWritesAPodMovesOnlyAfterTheCommandHasSucceeded(t *testing.T) {
 		var works atomic.Bool
 		w.endTerm()
 		w.leader.deps.FenceStorage = func(_ context.Context, node, _ string) error {
-			if calls.Add(1); !works.Load() || node != "n0" {
+			calls.Add(1)
+			if !works.Load() || node != "n0" {
 				return errors.New("no answer")
 			}
 			return nil
@@ -100,16 +103,19 @@ func TestWithLateWritesAPodMovesOnlyAfterTheCommandHasSucceeded(t *testing.T) {
 		w.putClaimUser("a", "data")
 		time.Sleep(5 * time.Second)
 		w.kill("n0")
-		if time.Sleep(10 * time.Second); calls.Load() > 0 {
+		time.Sleep(10 * time.Second)
+		if calls.Load() > 0 {
 			t.Fatal("the command ran before the fence had expired")
 		}
 		w.completeSeal("n0")
-		if time.Sleep(time.Minute); w.nodeOf("a") != "n0" || calls.Load() < 2 || calls.Load() > 7 {
+		time.Sleep(time.Minute)
+		if w.nodeOf("a") != "n0" || calls.Load() < 2 || calls.Load() > 7 {
 			t.Fatalf("the pod is on %q after %d failed calls", w.nodeOf("a"), calls.Load())
 		}
 		w.mustHaveEvent("StorageFenceFailed", "no answer")
 		works.Store(true)
-		if time.Sleep(15 * time.Second); w.nodeOf("a") != "n1" {
+		time.Sleep(15 * time.Second)
+		if w.nodeOf("a") != "n1" {
 			t.Errorf("the pod is on %q", w.nodeOf("a"))
 		}
 	})
@@ -121,10 +127,12 @@ func TestWithLateWritesAPodWaitsForAUserAfterItsMachineWasReplaced(t *testing.T)
 		w.putClaimUser("a", "data")
 		w.nodeOf("a")
 		w.put(infoKey("n0"), &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, DataDirID: "new", Shared: spec.SharedStorage{ID: "x"}})
-		if w.nodeOf("a"); !w.getPod("a").Withheld("new") {
+		w.nodeOf("a")
+		if !w.getPod("a").Withheld("new") {
 			t.Fatal("the new machine gets the pod")
 		}
-		if w.acceptRisk(w.getPod("a")); w.nodeOf("a") != "n0" || w.getPod("a").Withheld("new") {
+		w.acceptRisk(w.getPod("a"))
+		if w.nodeOf("a") != "n0" || w.getPod("a").Withheld("new") {
 			t.Error("the pod still waits after --accept-risk")
 		}
 	})
@@ -162,11 +170,13 @@ func TestAPodThatOutlivesItsAgentKeepsItsSharedClaimUntilAUserAcceptsTheRisk(t *
 				w.putClaim("local", spec.ReadWriteOnce, time.Time{})
 				w.putOrphan(tt.claims...)
 				w.delete("a")
-				if w.putClaimUser("b", "data"); w.nodeOf("b") != "" || !w.getPod("a").MayStillWrite("new") {
+				w.putClaimUser("b", "data")
+				if w.nodeOf("b") != "" || !w.getPod("a").MayStillWrite("new") {
 					w.t.Fatalf("the second pod is on %q, or the new agent may report the first one as stopped", w.nodeOf("b"))
 				}
 				w.mustHaveEvent("FailedScheduling", "muster move a --accept-risk")
-				if tt.endWait(w); w.nodeOf("b") != "n0" {
+				tt.endWait(w)
+				if w.nodeOf("b") != "n0" {
 					w.t.Error("the second pod still waits")
 				}
 			})
@@ -177,7 +187,8 @@ func TestAPodThatOutlivesItsAgentKeepsItsSharedClaimUntilAUserAcceptsTheRisk(t *
 func TestANewAgentGetsAPodThatOnlyReadsItsSharedClaim(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		w.share(spec.ReadWriteMany, false, "x")
-		if w.putOrphan(spec.ClaimVolume{ClaimName: "data", ReadOnly: true}); w.getPod("a").Withheld("new") {
+		w.putOrphan(spec.ClaimVolume{ClaimName: "data", ReadOnly: true})
+		if w.getPod("a").Withheld("new") {
 			t.Error("it is withheld")
 		}
 	})
@@ -186,7 +197,8 @@ func TestANewAgentGetsAPodThatOnlyReadsItsSharedClaim(t *testing.T) {
 func TestANewSharedClaimGoesToTheDirectoryThatMostNodesSee(t *testing.T) {
 	lead(t, 3, func(w *world) {
 		w.share(spec.ReadWriteOnce, false, "unmounted", "x", "x")
-		if w.putClaimUser("a", "data"); w.nodeOf("a") != "n1" {
+		w.putClaimUser("a", "data")
+		if w.nodeOf("a") != "n1" {
 			t.Errorf("the pod is on %q", w.nodeOf("a"))
 		}
 	})

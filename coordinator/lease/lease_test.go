@@ -79,7 +79,10 @@ func (b *bench) restart() {
 	go func() {
 		defer close(b.done)
 		ended := make(chan struct{})
-		go func() { defer close(ended); cache.Run(ctx) }()
+		go func() {
+			defer close(ended)
+			cache.Run(ctx)
+		}()
 		<-cache.Ready()
 		b.Leases, err = New(Config{
 			Grantor: string(rune('A' + b.runs)), TTL: ttl, Now: func() time.Duration { return time.Since(b.begun) + time.Second },
@@ -311,7 +314,10 @@ func (b *bench) extend(session int64) (nodes int, last time.Duration) {
 	ctx, cancel := context.WithTimeout(b.ctx, 3*time.Second)
 	defer cancel()
 	done := make(chan struct{})
-	go func() { defer close(done); nodes = b.ExtendForShutdown(ctx) }()
+	go func() {
+		defer close(done)
+		nodes = b.ExtendForShutdown(ctx)
+	}()
 	for {
 		synctest.Wait()
 		select {
@@ -487,7 +493,10 @@ func (b *bench) delete() {
 func TestADeletedRecordIsWrittenAgainAtTheSecondTry(t *testing.T) {
 	for name, write := range map[string]func(b *bench){
 		"by the next session": func(b *bench) { b.open(hello(2)) },
-		"by an extension":     func(b *bench) { b.startExtending(); b.renew(1, 0) },
+		"by an extension": func(b *bench) {
+			b.startExtending()
+			b.renew(1, 0)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(b *bench) {
@@ -496,7 +505,8 @@ func TestADeletedRecordIsWrittenAgainAtTheSecondTry(t *testing.T) {
 				tries := 0
 				var count func(commit func() (int64, error)) (int64, error)
 				count = func(commit func() (int64, error)) (int64, error) {
-					if tries++; tries == 3 {
+					tries++
+					if tries == 3 {
 						return 0, errors.New("too many tries")
 					}
 					b.store.fail = append(b.store.fail, count)
@@ -526,10 +536,12 @@ func TestAgentsAreReturningUntilAllAreBackOrNoneComes(t *testing.T) {
 		if !b.Returning() {
 			t.Error("false, but a node is missing and another has just come")
 		}
-		if time.Sleep(returnPause); b.Returning() {
+		time.Sleep(returnPause)
+		if b.Returning() {
 			t.Error("true, but none has come for a while")
 		}
-		if b.open(other(2)); b.Returning() {
+		b.open(other(2))
+		if b.Returning() {
 			t.Error("true, but all are back")
 		}
 	})
@@ -545,13 +557,15 @@ func TestOnlyANodesFirstSessionDelaysAHandOverForLonger(t *testing.T) {
 			_, opened := b.Renewing(time.Second)
 			return opened
 		}
-		if b.open(hello(1)); !arriving(2 * time.Second) {
+		b.open(hello(1))
+		if !arriving(2 * time.Second) {
 			t.Error("a large cluster gets no more time than a small one")
 		}
 		if arriving(b.cfg.TTL / 3) {
 			t.Error("the wait takes more than a third of the lease")
 		}
-		if b.open(hello(2)); !arriving(0) || arriving(2*time.Second) {
+		b.open(hello(2))
+		if !arriving(0) || arriving(2*time.Second) {
 			t.Error("a later session must count for the given time only")
 		}
 	})

@@ -62,7 +62,10 @@ func TestUnacknowledgedExtensionIsReverted(t *testing.T) {
 	}{
 		{"the session closes before the shutdown", nil, ttl},
 		{"the session closes during the shutdown", func(b *bench) { b.Closed("n1", 1) }, ttl},
-		{"the session ends after a renewal", func(b *bench) { b.renew(1, 0); b.Closed("n1", 1) }, fence.ShutdownTTL},
+		{"the session ends after a renewal", func(b *bench) {
+			b.renew(1, 0)
+			b.Closed("n1", 1)
+		}, fence.ShutdownTTL},
 	} {
 		bubble(t, func(b *bench) {
 			b.open(hello(1))
@@ -105,10 +108,12 @@ func TestByeOfOlderSessionIsIgnored(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		b.open(hello(2))
-		if b.Bye("n1", 1, time.Minute); b.Activity("n1").RestartGrace != 0 {
+		b.Bye("n1", 1, time.Minute)
+		if b.Activity("n1").RestartGrace != 0 {
 			t.Error("the Bye of an older session was accepted")
 		}
-		if b.Bye("n1", 2, time.Minute); b.Activity("n1").RestartGrace != time.Minute {
+		b.Bye("n1", 2, time.Minute)
+		if b.Activity("n1").RestartGrace != time.Minute {
 			t.Error("the Bye of the current session was ignored")
 		}
 	})

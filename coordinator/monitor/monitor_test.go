@@ -54,7 +54,8 @@ func (c cluster) addNode(name string, verdict spec.Verdict) {
 func (c cluster) addPod(name, node string, status *spec.PodStatus) {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "shop", Name: name, UID: name}, Spec: spec.PodSpec{Containers: make([]spec.Container, 1)}}
 	p.Spec.Containers[0].Resources.Requests = spec.ResourceList{MilliCPU: 250, MemoryBytes: 256 << 20}
-	if c.put(store.Pods, "shop", name, p); node == "" {
+	c.put(store.Pods, "shop", name, p)
+	if node == "" {
 		return
 	}
 	epoch := c.put(store.Bindings, "shop", name, &spec.Binding{UID: name, Node: node, Cause: "move-" + name})

@@ -316,7 +316,10 @@ func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	defer t.mu.Unlock()
 	v := t.cfg.Cache.View()
 	// A report may be about a new pod that is not in t.byUID yet. Load the current pods first, so that the report is not dropped.
-	unseen := func(w spec.RestartReport) bool { _, ok := t.byUID[w.UID]; return !ok }
+	unseen := func(w spec.RestartReport) bool {
+		_, ok := t.byUID[w.UID]
+		return !ok
+	}
 	if t.startRevision == 0 || slices.ContainsFunc(reports, unseen) {
 		t.fillLocked(v)
 	}

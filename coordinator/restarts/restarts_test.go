@@ -265,7 +265,8 @@ func TestAgentsAreNotifiedWhenLimiterIsDisabled(t *testing.T) {
 		w.deployment(4, "off")
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if slices.Sort(w.woken); !slices.Equal(w.woken, []string{"node-a", "node-b", "node-c", "node-d"}) {
+		slices.Sort(w.woken)
+		if !slices.Equal(w.woken, []string{"node-a", "node-b", "node-c", "node-d"}) {
 			t.Errorf("woken: %q", w.woken)
 		}
 	})

@@ -50,7 +50,8 @@ func TestBatcherCombinesWaitingTransactionsAndGivesEachItsResult(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		if writers.Wait(); !slices.Equal(s.sizes, []int{1, store.MaxOps, 2}) {
+		writers.Wait()
+		if !slices.Equal(s.sizes, []int{1, store.MaxOps, 2}) {
 			t.Errorf("requests of %v transactions", s.sizes)
 		}
 	})
@@ -72,7 +73,8 @@ func TestCanceledWriterReturnsAtOnceAndDoesNotFailTheOthers(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		if writers.Wait(); !slices.Equal(s.sizes, []int{1, 2}) {
+		writers.Wait()
+		if !slices.Equal(s.sizes, []int{1, 2}) {
 			t.Errorf("requests of %v transactions, want none for the writer that left before its turn", s.sizes)
 		}
 	})

@@ -633,7 +633,8 @@ func (s *Subscription) deliverLocked(c Changes) {
 	}
 	i, _ := slices.BinarySearchFunc(c.Changes, s.seen+1, func(x Change, r int64) int { return cmp.Compare(x.Revision, r) })
 	c.Changes = c.Changes[i:]
-	if c.Changes = s.filter(c.Changes); len(c.Changes) == 0 {
+	c.Changes = s.filter(c.Changes)
+	if len(c.Changes) == 0 {
 		s.seen = c.Revision
 		return
 	}
@@ -694,7 +695,8 @@ func (s *Subscription) C(ctx context.Context) iter.Seq[Changes] {
 			case <-ctx.Done():
 				return
 			case c, ok := <-s.c:
-				if s.unread.Add(-c.size()); !ok || !yield(c) {
+				s.unread.Add(-c.size())
+				if !ok || !yield(c) {
 					return
 				}
 			}

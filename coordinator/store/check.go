@@ -38,7 +38,8 @@ func CheckTxns(ts []Txn) error {
 			if !ok {
 				continue
 			}
-			if bytes += len(b.Data); len(b.Data) > MaxValueBytes || bytes > MaxRoundBytes {
+			bytes += len(b.Data)
+			if len(b.Data) > MaxValueBytes || bytes > MaxRoundBytes {
 				return fmt.Errorf("write %s: %d bytes, %d in the round; at most %d and %d: %w", w.Key, len(b.Data), bytes, MaxValueBytes,
 					MaxRoundBytes, ErrTooLarge)
 			}

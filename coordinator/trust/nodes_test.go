@@ -34,7 +34,11 @@ func newCluster(t *testing.T) *cluster {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = c.cache.Run(ctx) })
-	t.Cleanup(func() { cancel(); _ = s.Close(); wg.Wait() })
+	t.Cleanup(func() {
+		cancel()
+		_ = s.Close()
+		wg.Wait()
+	})
 	<-c.cache.Ready()
 	c.Follow(c.cache.View, NewUsers(c.cache.View))
 	return c
@@ -252,14 +256,17 @@ func TestRevocationIsKeptUntilCertificateExpires(t *testing.T) {
 	if _, err := c.join(token(t, c.Authority, identity.RoleNode, 0, 1), "n1"); err != nil {
 		t.Fatal(err)
 	}
-	if c.clock.add(2 * nodeLife); !kept() {
+	c.clock.add(2 * nodeLife)
+	if !kept() {
 		t.Error("the certificate record of an existing node was deleted")
 	}
 	c.delete("n1")
-	if c.clock.add(nodeLife - time.Second); !kept() {
+	c.clock.add(nodeLife - time.Second)
+	if !kept() {
 		t.Error("the revocation was deleted while the certificate is valid")
 	}
-	if c.clock.add(time.Second); kept() {
+	c.clock.add(time.Second)
+	if kept() {
 		t.Error("the record is never removed")
 	}
 }

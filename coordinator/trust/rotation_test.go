@@ -17,7 +17,8 @@ import (
 func (c *cluster) advance() {
 	c.t.Helper()
 	_, err := c.Advance(c.t.Context(), "")
-	if c.sync(); err == nil {
+	c.sync()
+	if err == nil {
 		c.Authority, err = c.Stored(c.cache.View())
 	}
 	if err != nil {
@@ -118,7 +119,8 @@ func TestGossipKeyIsAnnouncedBeforeItIsUsed(t *testing.T) {
 	if !bytes.Equal(c.GossipKey(), old) || bytes.Equal(next, old) || len(next) != gossipKeyBytes {
 		t.Error("the start must add a new key, and keep the old one in use")
 	}
-	if c.advance(); !bytes.Equal(c.GossipKey(), next) || c.NextGossipKey() != nil {
+	c.advance()
+	if !bytes.Equal(c.GossipKey(), next) || c.NextGossipKey() != nil {
 		t.Error("the finish must leave only the new key")
 	}
 }
@@ -133,7 +135,8 @@ func TestNodeCountsAsRotatedOnlyAfterItUsesItsNewCertificate(t *testing.T) {
 	p := m.principal
 	for renewals, want := range []bool{false, true} {
 		der, _, err := c.Rotate(context.WithValue(t.Context(), principalKey{}, p), newRequest(t, "n"))
-		if c.sync(); err != nil || c.NodeHasCurrentCA(c.cache.View(), "n") != want {
+		c.sync()
+		if err != nil || c.NodeHasCurrentCA(c.cache.View(), "n") != want {
 			t.Fatalf("after renewal %d: %v, want rotated %v", renewals+1, err, want)
 		}
 		p = principalOf(t, der)

@@ -221,7 +221,9 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 	who := fmt.Sprint("user/", name, "/", a.users.All()[name].Series) // after a revocation, a retry counts as another use
 	err = a.redeem(ctx, tokenID, secret, who, req, fits, func(t *store.Txn) error {
 		return a.updateUser(ctx, name, t, func(u *User) {
-			if p.Series, u.CA = u.Series, a.generation(); rank[p.Role] > rank[u.Role] {
+			p.Series = u.Series
+			u.CA = a.generation()
+			if rank[p.Role] > rank[u.Role] {
 				u.Role = p.Role
 			}
 		})

@@ -148,7 +148,8 @@ func TestNodeCertificateIdentifiesOnlyThatNode(t *testing.T) {
 	}
 	for _, off := range []time.Duration{-time.Hour, 0, time.Hour} {
 		p, leaf := verify(t, a, cert, c.now().Add(off), x509.ExtKeyUsageClientAuth)
-		if p.Series = 0; p != (identity.Principal{Kind: identity.KindNode, Name: "node-1", Role: identity.RoleNode}) {
+		p.Series = 0
+		if p != (identity.Principal{Kind: identity.KindNode, Name: "node-1", Role: identity.RoleNode}) {
 			t.Errorf("identity = %v", p)
 		}
 		if leaf.IsCA || len(leaf.IPAddresses) != 0 || strings.Join(leaf.DNSNames, " ") != "node-1.node.muster.internal node.muster.internal" {
@@ -541,7 +542,8 @@ func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 				service := file.Services().Get(i)
 				for j := range service.Methods().Len() {
 					name := string(service.Methods().Get(j).Name())
-					if got[name] = classOf("/" + string(service.FullName()) + "/" + name); got[name] == 0 {
+					got[name] = classOf("/" + string(service.FullName()) + "/" + name)
+					if got[name] == 0 {
 						t.Errorf("%s has no class", name)
 					}
 				}

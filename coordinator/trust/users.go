@@ -170,7 +170,8 @@ func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, c
 	}
 	maps.DeleteFunc(table.byName, func(_ string, u User) bool { return u.Expires.Before(a.now()) })
 	u, known := table.byName[name]
-	if change(&u); !known && u.Role != "" && len(table.byName) >= maxUsers {
+	change(&u)
+	if !known && u.Role != "" && len(table.byName) >= maxUsers {
 		return fmt.Errorf("%w: the cluster has certificates for %d user names, which is the limit: use one of those names", ErrRequest, maxUsers)
 	}
 	u.Expires = a.now().Add(userLife)

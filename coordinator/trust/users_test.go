@@ -68,7 +68,8 @@ func TestRevocationEndsOnlyTheEarlierCertificatesOfOneName(t *testing.T) {
 			t.Errorf("%+v: got %v, want %v", p, err, want)
 		}
 	}
-	if c.revoke("ada"); c.checkRevoked(later) == nil {
+	c.revoke("ada")
+	if c.checkRevoked(later) == nil {
 		t.Error("a second revocation in the same millisecond has no effect")
 	}
 }
@@ -120,7 +121,8 @@ func TestUsersAreBoundedAndExpiredOnesMakeRoom(t *testing.T) {
 	}
 	c.revoke("admin") // the limit never prevents a revocation
 	c.clock.add(2 * time.Minute)
-	if c.login("ada", identity.RoleViewer); len(c.users.All()) != 2 {
+	c.login("ada", identity.RoleViewer)
+	if len(c.users.All()) != 2 {
 		t.Errorf("%d users are left, want admin and ada", len(c.users.All()))
 	}
 }
@@ -134,7 +136,11 @@ func TestRevocationEndsOpenStreamsAndRefusesNewOnes(t *testing.T) {
 		s := anonymousStream{ctx: context.WithValue(t.Context(), principalKey{}, p)}
 		go func() {
 			ended <- streams(nil, s, &grpc.StreamServerInfo{FullMethod: "/muster.v1.ProbeService/WatchProbes"},
-				func(any, grpc.ServerStream) error { close(began); <-t.Context().Done(); return nil }) // as if it were blocked in Send
+				func(any, grpc.ServerStream) error {
+					close(began)
+					<-t.Context().Done()
+					return nil
+				}) // as if it were blocked in Send
 		}()
 		return began, ended
 	}

@@ -140,7 +140,8 @@ func TestRewriteReusesInodes(t *testing.T) {
 		if err := Rewrite(path, []byte("more"), 0o600, false); err != nil {
 			t.Fatal(err)
 		}
-		if a, b = b, a; inode(t, path) != a || inode(t, path+suffix) != b {
+		a, b = b, a
+		if inode(t, path) != a || inode(t, path+suffix) != b {
 			t.Fatal("the inodes were not swapped")
 		}
 	}

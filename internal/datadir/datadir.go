@@ -260,7 +260,8 @@ func Holder(dir string) (pid int, err error) {
 	if held.Type == unix.F_UNLCK {
 		return 0, nil
 	}
-	if pid = readPid(dir); pid == 0 {
+	pid = readPid(dir)
+	if pid == 0 {
 		return 0, fmt.Errorf("data directory %s is %w by an unknown process", dir, ErrInUse)
 	}
 	return pid, nil

@@ -291,7 +291,8 @@ func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) 
 	t.step(Step{Time: e.FinishedAt, Kind: Ended, Container: sc.Name, Text: t.terminationText(sc, e), Terminated: &e.Terminated})
 	if own := t.terminations(sc.Name); e.StopTime.IsZero() && len(own) > 0 && own[len(own)-1].ID == e.ID {
 		for line := range strings.Lines(string(t.history(sc.Name).Log)) {
-			if line = strings.TrimRight(line, "\r\n"); line != "" {
+			line = strings.TrimRight(line, "\r\n")
+			if line != "" {
 				t.step(Step{Time: e.FinishedAt, Kind: Output, Container: sc.Name, Text: "last output: " + line})
 			}
 		}

@@ -218,10 +218,12 @@ func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *objectLimite
 		var pick spec.ObjectRef
 		most, tries := -1.0, 0
 		for k, v := range r.objects {
-			if v.refill(now); v.tokens > most {
+			v.refill(now)
+			if v.tokens > most {
 				pick, most = k, v.tokens
 			}
-			if tries++; tries == 8 {
+			tries++
+			if tries == 8 {
 				break
 			}
 		}

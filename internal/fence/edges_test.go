@@ -112,7 +112,8 @@ func TestObservedChangeStopsAcks(t *testing.T) {
 	o := opened(t)
 	rec, _ := o.Record()
 	o.Observe(102*time.Second, is(func(r *Record) { r.State = Sealed }), 5) // ignored, because the revision is not newer
-	if o.Observe(102*time.Second, rec, 4); o.revision != 5 {
+	o.Observe(102*time.Second, rec, 4)
+	if o.revision != 5 {
 		t.Error("the revision went backwards")
 	}
 	if _, err := o.Renew(103*time.Second, 1); err != nil {
@@ -189,10 +190,12 @@ func TestHolderRequiresFullSyncOfCurrentSession(t *testing.T) {
 		t.Error("the previous session's full sync was applied")
 	}
 	h.Assign(2, true, nil)
-	if h.Withdraw(1, b); !h.Assigned(b) {
+	h.Withdraw(1, b)
+	if !h.Assigned(b) {
 		t.Error("withdrawn by an older session")
 	}
-	if h.Withdraw(2, b); h.Assigned(b) {
+	h.Withdraw(2, b)
+	if h.Assigned(b) {
 		t.Error("a withdrawn binding is still assigned")
 	}
 }

@@ -495,7 +495,8 @@ func TestArmedDeadlineNeverExceedsPublishedOrPage(t *testing.T) {
 					t.Fatalf("%v published while %v is armed", st.At, armed)
 				}
 			case Arm:
-				if armed = st.At; armed == 0 {
+				armed = st.At
+				if armed == 0 {
 					return // the supervisor is killed immediately
 				}
 				if armed > published || armed > page {

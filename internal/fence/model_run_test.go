@@ -34,7 +34,9 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 			played, steps := 0, 0
 			for seed := part; seed < n; seed += parts {
 				verdict, _, s := play(seed, noBug, false)
-				if played, steps = played+1, steps+s; verdict != "" {
+				played = played + 1
+				steps = steps + s
+				if verdict != "" {
 					_, trace, _ := play(seed, noBug, true)
 					t.Fatalf("seed %d: %s\n%s", seed, verdict, lastLines(trace, 60))
 				}

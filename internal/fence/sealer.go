@@ -28,7 +28,8 @@ func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 		s.reopened = append(s.reopened, now)
 	}
 	if rec.State == Sealed {
-		if s.seen = now; s.inheritWait {
+		s.seen = now
+		if s.inheritWait {
 			s.seen = now - rec.Remaining
 		}
 		if rec.Quarantined {

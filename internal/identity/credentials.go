@@ -158,7 +158,8 @@ func Load(path string) (*Credentials, error) {
 	var ders [3][]byte
 	for i, kind := range []string{"PRIVATE KEY", "CERTIFICATE", "CERTIFICATE"} {
 		var b *pem.Block
-		if b, rest = pem.Decode(rest); b == nil || b.Type != kind {
+		b, rest = pem.Decode(rest)
+		if b == nil || b.Type != kind {
 			return nil, fmt.Errorf("%s is damaged: want a key, its certificate and the CA; remove it and join again", path)
 		}
 		ders[i] = b.Bytes

@@ -146,7 +146,8 @@ func FromURI(u *url.URL) (Principal, error) {
 	switch p.Kind {
 	case KindCoordinator:
 	case KindNode:
-		if p.Role = RoleNode; Role(u.Query().Get("role")) == RoleOutpost {
+		p.Role = RoleNode
+		if Role(u.Query().Get("role")) == RoleOutpost {
 			p.Role = RoleOutpost
 		}
 	case KindUser:

@@ -159,7 +159,8 @@ func (l *Locator) Follow(ctx context.Context, conn grpc.ClientConnInterface) boo
 		cancel()
 		// On a slow link, the response can wait behind a large transfer. A switch would abort that transfer.
 		busy := status.Code(err) == codes.DeadlineExceeded && !leaderless && l.cfg.LastRead != nil && time.Since(l.cfg.LastRead()) < answerTime
-		if l.Learn(state); err == nil || busy && ctx.Err() == nil {
+		l.Learn(state)
+		if err == nil || busy && ctx.Err() == nil {
 			continue
 		}
 		searching, cancel := context.WithTimeout(ctx, 2*answerTime) // the current coordinator may recover
@@ -253,7 +254,8 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 func poll(ctx context.Context, address string, conn *grpc.ClientConn, replies chan<- reply, retry bool) {
 	for r, pause := (reply{address: address}), time.Duration(0); (retry || r.err == nil) && wake.Sleep(ctx, pause); {
 		r.state, r.err = musterv1.NewCoordinatorServiceClient(conn).GetLeader(ctx, &musterv1.GetLeaderRequest{Previous: r.state})
-		if pause = 0; r.err != nil {
+		pause = 0
+		if r.err != nil {
 			pause = retryPause
 		}
 		select {

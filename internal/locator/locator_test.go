@@ -72,7 +72,8 @@ func withCluster(t *testing.T, cfg Config, test func(t *testing.T, c *cluster, l
 			return grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 				grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 					var l *bufconn.Listener
-					if c.set(func() { l = c.listeners[address] }); l != nil {
+					c.set(func() { l = c.listeners[address] })
+					if l != nil {
 						return l.DialContext(ctx)
 					}
 					return nil, syscall.ECONNREFUSED
@@ -96,10 +97,12 @@ func connect(t *testing.T, l *Locator, refused bool) *grpc.ClientConn {
 
 func TestNodeFindsTheLeaderThroughAFollower(t *testing.T) {
 	withCluster(t, Config{Given: []string{"a"}, LeaderOnly: true}, func(t *testing.T, c *cluster, l *Locator) {
-		if connect(t, l, false); l.Current() != "a" {
+		connect(t, l, false)
+		if l.Current() != "a" {
 			t.Errorf("the first connection goes to %s, want the only known address", l.Current())
 		}
-		if connect(t, l, true); l.Current() != "c" || !slices.Equal(c.saved, c.all) {
+		connect(t, l, true)
+		if l.Current() != "c" || !slices.Equal(c.saved, c.all) {
 			t.Errorf("the second goes to %s, and %v are saved", l.Current(), c.saved)
 		}
 	})
@@ -108,7 +111,8 @@ func TestNodeFindsTheLeaderThroughAFollower(t *testing.T) {
 func TestDeadAndSilentCoordinatorsCostNoTime(t *testing.T) {
 	withCluster(t, Config{Given: []string{"dead"}, Learned: []string{"a", "b", "c"}}, func(t *testing.T, c *cluster, l *Locator) {
 		c.set(func() { c.silent, c.cutOff, c.leader = "a", "c", "elsewhere" })
-		if connect(t, l, false); l.Current() != "b" {
+		connect(t, l, false)
+		if l.Current() != "b" {
 			t.Errorf("connected to %s, want the only one with a leader", l.Current())
 		}
 	})
@@ -156,7 +160,8 @@ func TestFollowLearnsOfGrowthAndLeavesAFailedCoordinator(t *testing.T) {
 			if !l.Follow(t.Context(), connect(t, l, false)) || time.Since(failed) < 0 || time.Since(failed) > 2*time.Second {
 				t.Errorf("%s: Follow has returned %v after the fault", fault, time.Since(failed))
 			}
-			if connect(t, l, false); l.Current() == "a" {
+			connect(t, l, false)
+			if l.Current() == "a" {
 				t.Errorf("%s: still connected to a", fault)
 			}
 		})
@@ -193,8 +198,12 @@ func TestSearchUsesTheStandbyConnections(t *testing.T) {
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go l.KeepStandby(ctx, func() (is bool) { c.set(func() { is = wanted }); return is })
-		if time.Sleep(standbyInterval); len(open()) != 0 {
+		go l.KeepStandby(ctx, func() (is bool) {
+			c.set(func() { is = wanted })
+			return is
+		})
+		time.Sleep(standbyInterval)
+		if len(open()) != 0 {
 			t.Fatal("it connects before that is wanted")
 		}
 		c.set(func() { wanted = true })
@@ -215,10 +224,12 @@ func TestSearchUsesTheStandbyConnections(t *testing.T) {
 		c.set(func() { c.leader, before, wanted = "", len(dialed), false })
 		ended, cancel := context.WithTimeout(ctx, 10*restTime)
 		defer cancel()
-		if l.Replace(ended, "b"); len(dialed) < before+3 || len(dialed) > before+13 {
+		l.Replace(ended, "b")
+		if len(dialed) < before+3 || len(dialed) > before+13 {
 			t.Errorf("%d connections in a search of 10 rests, want one to the dead coordinator after each", len(dialed)-before)
 		}
-		if stop(); !slices.Equal(open(), []*grpc.ClientConn{conn}) {
+		stop()
+		if !slices.Equal(open(), []*grpc.ClientConn{conn}) {
 			t.Errorf("%d connections are open at the end, want only the caller's", len(open()))
 		}
 	})
@@ -253,10 +264,12 @@ func TestStandbyEndsWithTheAddressOrTheCertificate(t *testing.T) {
 		a, b := l.standby["a"], l.standby["b"]
 		l.mu.Unlock()
 		l.Learn(&musterv1.GetLeaderResponse{Coordinators: []string{"b", "c"}})
-		if time.Sleep(2 * standbyInterval); a.GetState() != connectivity.Shutdown || b.GetState() != connectivity.Ready {
+		time.Sleep(2 * standbyInterval)
+		if a.GetState() != connectivity.Shutdown || b.GetState() != connectivity.Ready {
 			t.Errorf("the removed coordinator's connection is %v, and the other is %v", a.GetState(), b.GetState())
 		}
-		if l.DropStandby(); b.GetState() != connectivity.Shutdown {
+		l.DropStandby()
+		if b.GetState() != connectivity.Shutdown {
 			t.Errorf("the connection with the old certificate is %v", b.GetState())
 		}
 	})

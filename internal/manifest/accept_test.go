@@ -52,7 +52,8 @@ func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 				v.Set(reflect.MakeSlice(v.Type(), 0, 0))
 			}
 			d := newDecoder(Options{}, &Object{})
-			if d.walk(pattern, pattern, parent, table); d.object.Failed() {
+			d.walk(pattern, pattern, parent, table)
+			if d.object.Failed() {
 				t.Error(lines(d.object.Errors))
 			}
 			tested++

@@ -17,7 +17,8 @@ restartPolicy: Never, containers: [{name: a, image: a, resources: {limits: {memo
 			t.Fatal(err, objects)
 		}
 		text, _ := json.Marshal(JobForm.Encode(objects[0].Value))
-		if want = fmt.Sprintf(`{"cpu":"2","memory":%q}`, want); !strings.Contains(string(text), want) {
+		want = fmt.Sprintf(`{"cpu":"2","memory":%q}`, want)
+		if !strings.Contains(string(text), want) {
 			t.Errorf("sent %s, want %s in %s", sent, want, text)
 		}
 	}

@@ -272,7 +272,8 @@ var AnyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix
 
 // decode converts one object.
 func (d *decoder) decode(fields map[string]any) {
-	if d.object.StoredKind = d.identify(fields); !d.object.StoredKind {
+	d.object.StoredKind = d.identify(fields)
+	if !d.object.StoredKind {
 		return
 	}
 	form := formOf(d.object.Kind)

@@ -24,7 +24,8 @@ func cutJSON(text []byte) (doc, rest []byte) {
 	values := json.NewDecoder(bytes.NewReader(body))
 	var first json.RawMessage
 	if values.Decode(&first) == nil && first[0] == '{' {
-		if rest = bytes.TrimSpace(body[values.InputOffset():]); bytes.HasPrefix(rest, []byte("{")) {
+		rest = bytes.TrimSpace(body[values.InputOffset():])
+		if bytes.HasPrefix(rest, []byte("{")) {
 			return first, rest
 		}
 	}

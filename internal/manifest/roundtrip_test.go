@@ -153,7 +153,8 @@ func restrictValue(t *rapid.T, value any) {
 	case *spec.EnvVar:
 		keepOne(t, &v.Value, &v.FieldPath, &v.Key, &v.Resource)
 	case *spec.Volume:
-		if keepOne(t, &v.HostPath, &v.EmptyDir, &v.Files, &v.Claim); v.HostPath == "" {
+		keepOne(t, &v.HostPath, &v.EmptyDir, &v.Files, &v.Claim)
+		if v.HostPath == "" {
 			v.HostPathType = ""
 		}
 		if *v == (spec.Volume{Name: v.Name}) {
@@ -161,11 +162,13 @@ func restrictValue(t *rapid.T, value any) {
 		}
 	case *spec.Files:
 		v.ZeroMode = v.ZeroMode && v.DefaultMode == 0
-		if v.Kind = spec.FilesProjected; len(v.Sources) == 1 {
+		v.Kind = spec.FilesProjected
+		if len(v.Sources) == 1 {
 			v.Kind = pick(spec.FilesProjected, v.Sources[0].Kind)
 		}
 	case *spec.FileSource:
-		if v.Kind = pick(spec.FilesConfigMap, spec.FilesSecret, spec.FilesDownwardAPI); v.Kind == spec.FilesDownwardAPI {
+		v.Kind = pick(spec.FilesConfigMap, spec.FilesSecret, spec.FilesDownwardAPI)
+		if v.Kind == spec.FilesDownwardAPI {
 			v.Name, v.Optional = "", false
 		}
 		for i := range v.Items {

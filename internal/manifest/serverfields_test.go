@@ -164,7 +164,8 @@ func TestRelativeMountPathStartsAtTheRoot(t *testing.T) {
 		t.Fatal(lines(o.Errors))
 	}
 	p := o.Value.(*spec.Pod)
-	if spec.DefaultPod(p); p.Spec.Containers[0].Mounts[0].Path != "/data" {
+	spec.DefaultPod(p)
+	if p.Spec.Containers[0].Mounts[0].Path != "/data" {
 		t.Error(p.Spec.Containers[0].Mounts)
 	}
 }

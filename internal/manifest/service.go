@@ -33,7 +33,8 @@ func mapServiceSpec(m *Mapper, s *spec.ServiceSpec) {
 	var clusterIPs []string
 	m.Field("clusterIPs", &clusterIPs)
 	for i, ip := range clusterIPs {
-		if s.ClusterIP = cmp.Or(s.ClusterIP, ip); i > 0 || ip != s.ClusterIP {
+		s.ClusterIP = cmp.Or(s.ClusterIP, ip)
+		if i > 0 || ip != s.ClusterIP {
 			m.fail(fmt.Sprintf("clusterIPs[%d]", i), spec.Invalid, ip, "must be the only address and equal clusterIP")
 		}
 	}
@@ -110,7 +111,8 @@ func groupByPorts(endpoints []spec.Endpoint) (subsets []subset) {
 	for _, e := range endpoints {
 		key := fmt.Sprint(each(e.Ports, func(p *spec.EndpointPort) JSON { return encode(p, mapEndpointPort) }))
 		s := byPorts[key]
-		if s.ports = e.Ports; e.Ready {
+		s.ports = e.Ports
+		if e.Ready {
 			s.ready = append(s.ready, e)
 		} else {
 			s.notReady = append(s.notReady, e)

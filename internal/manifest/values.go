@@ -91,7 +91,8 @@ func (m *Mapper) optionalSeconds(name string, p **time.Duration) {
 // choice maps a field with two values to a bool. The value "no" is the default, and is not printed.
 func (m *Mapper) choice(name string, p *bool, yes, no string) {
 	if text := ""; m.Field(name, &text) {
-		if *p = text == yes; !*p && text != no {
+		*p = text == yes
+		if !*p && text != no {
 			m.fail(name, spec.NotSupported, text, fmt.Sprintf("supported values: %q, %q", no, yes))
 		}
 	} else if *p {

@@ -46,7 +46,8 @@ func mapVolume(m *Mapper, v *spec.Volume) {
 
 func mapEmptyDir(m *Mapper, e *spec.EmptyDir) {
 	if medium := ""; m.Field("medium", &medium) {
-		if e.Memory = medium == "Memory"; !e.Memory {
+		e.Memory = medium == "Memory"
+		if !e.Memory {
 			m.fail("medium", spec.NotSupported, medium, `supported values: "", "Memory"`)
 		}
 	}

@@ -382,7 +382,10 @@ func TestJoinRetriesBackOff(t *testing.T) {
 		c := newCluster(t)
 		var asked atomic.Int32
 		c.start("n1", "10.0.0.2:7702", func(cfg *Config) {
-			cfg.Seeds = func() []string { asked.Add(1); return []string{c.seed} }
+			cfg.Seeds = func() []string {
+				asked.Add(1)
+				return []string{c.seed}
+			}
 		})
 		time.Sleep(10 * time.Minute)
 		if n := asked.Load(); n < 20 || n > 26 { // the delays are 1, 2, 4, 8 and 16 s, and then 30 s
@@ -687,7 +690,10 @@ func TestQueryGuardClassifiesResponses(t *testing.T) {
 				if err != nil {
 					return
 				}
-				time.AfterFunc(wait, func() { fmt.Fprint(conn, line); conn.Close() })
+				time.AfterFunc(wait, func() {
+					fmt.Fprint(conn, line)
+					conn.Close()
+				})
 			}
 		}()
 		return l.Addr().String()

@@ -246,7 +246,8 @@ func (a *exchange) begin(msg message) (known *Reachability, check bool) {
 	}
 	a.checking++
 	a.results[q] = nil
-	if a.recent = append(a.recent, q); len(a.recent) > maxCachedResults {
+	a.recent = append(a.recent, q)
+	if len(a.recent) > maxCachedResults {
 		delete(a.results, a.recent[0])
 		a.recent = a.recent[1:]
 	}

@@ -12,7 +12,8 @@ func TestAnInterruptedListingIsRepeatedButNotForEver(t *testing.T) {
 	for interruptions, want := range map[int]error{0: nil, 3: nil, 1000: netlink.ErrDumpInterrupted} {
 		calls := 0
 		_, err := Complete(func() (int, error) {
-			if calls++; calls <= interruptions {
+			calls++
+			if calls <= interruptions {
 				return 0, netlink.ErrDumpInterrupted
 			}
 			return calls, nil

@@ -127,7 +127,8 @@ func DefaultCronJob(j *CronJob) []FieldError {
 // ValidateCronJob validates a CronJob after defaulting.
 func ValidateCronJob(j *CronJob, opts Options) []FieldError {
 	c, s := jobChecker{&checker{opts: opts}}, &j.Spec
-	if c.meta("metadata", &j.Meta, true); len(j.Name) > maxCronJobName {
+	c.meta("metadata", &j.Meta, true)
+	if len(j.Name) > maxCronJobName {
 		c.add("metadata.name", Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))
 	}
 	c.jobSpec("spec.jobTemplate.spec", &j.Meta, j.Name+"-30000000", &s.JobTemplate.Spec)

@@ -59,7 +59,8 @@ type DaemonSetStatus struct {
 func DefaultDaemonSet(d *DaemonSet) []FieldError {
 	d.Namespace = cmp.Or(d.Namespace, "default")
 	s := &d.Spec.UpdateStrategy
-	if s.Type = cmp.Or(s.Type, RollingUpdate); s.Type == RollingUpdate {
+	s.Type = cmp.Or(s.Type, RollingUpdate)
+	if s.Type == RollingUpdate {
 		s.MaxUnavailable, s.MaxSurge = cmp.Or(s.MaxUnavailable, &IntOrPercent{Value: 1}), cmp.Or(s.MaxSurge, &IntOrPercent{})
 	}
 	d.Spec.RevisionHistoryLimit = cmp.Or(d.Spec.RevisionHistoryLimit, new(int32(DefaultRevisionHistoryLimit)))

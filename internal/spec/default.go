@@ -114,7 +114,8 @@ func applyOverrides(path string, annotations map[string]string, s *PodSpec) []Fi
 		errs = append(errs, FieldError{Path: path, Kind: Invalid, Value: part, Message: why})
 	}
 	for part := range strings.SplitSeq(text, ";") {
-		if part = strings.TrimSpace(part); part == "" {
+		part = strings.TrimSpace(part)
+		if part == "" {
 			continue
 		}
 		target, settings, ok := strings.Cut(part, ":")

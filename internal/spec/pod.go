@@ -359,7 +359,8 @@ func (s *PodSpec) Peak(of func(*Container) int64) int64 {
 	var highest, sum int64
 	for i := range s.InitContainers {
 		c := &s.InitContainers[i]
-		if highest = max(highest, sum+of(c)); c.Sidecar() {
+		highest = max(highest, sum+of(c))
+		if c.Sidecar() {
 			sum += of(c)
 		}
 	}

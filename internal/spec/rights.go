@@ -53,10 +53,14 @@ func (s *PodSpec) Rights() (all []Right) {
 		}
 		add := func(kind rightKind, capability CapabilitySet, ofPod bool, field string, value any) {
 			r := Right{HasImage: c.Image != "", OwnUsers: s.OwnUsers(), Kind: kind, Capability: capability}
-			if slices.ContainsFunc(all, func(other Right) bool { other.Field = ""; return other == r }) {
+			if slices.ContainsFunc(all, func(other Right) bool {
+				other.Field = ""
+				return other == r
+			}) {
 				return
 			}
-			if r.Field = fmt.Sprintf("spec.%s[%d].securityContext.%s: %v", list, i, field, value); ofPod {
+			r.Field = fmt.Sprintf("spec.%s[%d].securityContext.%s: %v", list, i, field, value)
+			if ofPod {
 				r.Field = fmt.Sprintf("spec.securityContext.%s: %v", field, value)
 			}
 			all = append(all, r)

@@ -161,7 +161,8 @@ func ValidateStatefulSet(set *StatefulSet, opts Options) []FieldError {
 		c.add("spec.volumeClaimTemplates", TooMany, claims, fmt.Sprintf("at most %d claims for all replicas together", maxReplicas))
 	}
 	template := s.Template
-	if c.atMost("spec.volumeClaimTemplates", len(s.VolumeClaimTemplates), maxVolumes); len(s.VolumeClaimTemplates) <= maxVolumes {
+	c.atMost("spec.volumeClaimTemplates", len(s.VolumeClaimTemplates), maxVolumes)
+	if len(s.VolumeClaimTemplates) <= maxVolumes {
 		template.Spec.Volumes = s.Volumes("pod", template.Spec.Volumes)
 	}
 	c.workload(KindStatefulSet, &set.Meta, s.Replicas, &s.Selector, &template)

@@ -231,7 +231,8 @@ func (c *checker) workload(kind string, m *Meta, replicas int32, selector *Selec
 }
 
 func (c *checker) podCount(at string, n int32) {
-	if c.nonNegative(at, int64(n)); n > maxReplicas {
+	c.nonNegative(at, int64(n))
+	if n > maxReplicas {
 		c.add(at, Invalid, n, fmt.Sprintf("must be at most %d", maxReplicas))
 	}
 }

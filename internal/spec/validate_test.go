@@ -331,7 +331,10 @@ func TestPodErrorsNameTheField(t *testing.T) {
 		{"2.9 container policy", container(func(c *spec.Container) { c.RestartPolicy = "Sometimes" }), []string{
 			c + `restartPolicy: Unsupported value: "Sometimes": supported values: "Always", "OnFailure", "Never"`,
 		}},
-		{"2.9 rules without a policy", container(func(c *spec.Container) { rules(1)(c); c.RestartPolicy = "" }), []string{
+		{"2.9 rules without a policy", container(func(c *spec.Container) {
+			rules(1)(c)
+			c.RestartPolicy = ""
+		}), []string{
 			c + "restartPolicy: Required value: must specify restartPolicy when restart rules are used",
 		}},
 		{"2.9 20 rules", container(rules(20)), nil},

@@ -11,7 +11,10 @@ import (
 func TestHungCheckDoesNotFailOtherChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h Health
-		h.Check("store", func(context.Context) error { <-t.Context().Done(); return nil })
+		h.Check("store", func(context.Context) error {
+			<-t.Context().Done()
+			return nil
+		})
 		want := []string{"[-]store: no answer within 2s"}
 		for i := range 20 {
 			name := strconv.Itoa(i)

@@ -59,7 +59,8 @@ func (h textValues) WithGroup(name string) slog.Handler { return textValues{h.Ha
 
 func formatValues(attrs []slog.Attr) (out []slog.Attr) {
 	for _, a := range attrs {
-		if a.Value = a.Value.Resolve(); a.Value.Kind() == slog.KindGroup {
+		a.Value = a.Value.Resolve()
+		if a.Value.Kind() == slog.KindGroup {
 			a.Value = slog.GroupValue(formatValues(a.Value.Group())...)
 		} else if a.Value.Kind() == slog.KindAny && a.Value.Any() != nil {
 			a.Value = slog.StringValue(fmt.Sprintf("%+v", a.Value.Any()))

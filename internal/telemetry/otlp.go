@@ -73,7 +73,8 @@ func exportProtocol(signal string) (protocol string, err error) {
 	if text := os.Getenv(name); text != "" {
 		wanted = false
 		for one := range strings.SplitSeq(text, ",") {
-			switch one = strings.TrimSpace(one); {
+			one = strings.TrimSpace(one)
+			switch {
 			case one == "otlp":
 				wanted = true
 			case one == "none", one == "prometheus" && signal == "METRICS": // /metrics is always served

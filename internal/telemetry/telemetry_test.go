@@ -106,7 +106,11 @@ func TestReadinessNamesEveryCheck(t *testing.T) {
 		if ok, _ := h.Ready(t.Context()); !ok {
 			t.Error("not ready although the check that replaced the failing one holds")
 		}
-		h.Check("gossip", func(ctx context.Context) error { <-ctx.Done(); time.Sleep(time.Minute); return nil })
+		h.Check("gossip", func(ctx context.Context) error {
+			<-ctx.Done()
+			time.Sleep(time.Minute)
+			return nil
+		})
 		start := time.Now()
 		ok, lines = h.Ready(t.Context())
 		if took := time.Since(start); ok || took != checkTimeout || !strings.Contains(lines[1], "no answer") {

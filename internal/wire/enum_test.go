@@ -66,7 +66,8 @@ var closedSets = map[string][]string{
 func drawRecord[T any](t *rapid.T) *T {
 	var visit func(v reflect.Value)
 	visit = func(v reflect.Value) {
-		switch v = reflect.Indirect(v); v.Kind() {
+		v = reflect.Indirect(v)
+		switch v.Kind() {
 		case reflect.Slice:
 			for i := range v.Len() {
 				visit(v.Index(i))

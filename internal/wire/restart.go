@@ -63,7 +63,9 @@ func RestartReportsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartReport, er
 			UID: w.GetUid(), Epoch: w.GetEpoch(), Version: w.GetVersion(), Allowed: w.GetAllowed(), Deferred: w.GetDeferred(), Live: w.GetLive(),
 		}
 		if w.GetRestartedAgo() != nil {
-			if report.Restarted, report.Ago = true, w.GetRestartedAgo().AsDuration(); report.Ago < 0 {
+			report.Restarted = true
+			report.Ago = w.GetRestartedAgo().AsDuration()
+			if report.Ago < 0 {
 				return nil, fmt.Errorf("restarted_ago: %v, must not be negative", report.Ago)
 			}
 		}

@@ -48,7 +48,8 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.size += len(encoded); s.specs == nil || s.size > maxSpecBytes {
+	s.size += len(encoded)
+	if s.specs == nil || s.size > maxSpecBytes {
 		s.specs, s.size = map[string]spec.PodSpec{}, len(encoded)
 	}
 	s.specs[string(encoded)] = v.(*spec.Pod).Spec

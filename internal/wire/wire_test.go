@@ -181,17 +181,32 @@ func TestDecodeErrorsNameTheField(t *testing.T) {
 		{"spec.containers[0].liveness.termination_grace: ", pod(func(pb *musterv1.Pod) { liveness(pb).TerminationGrace = tooLong })},
 		{"spec.termination_grace: ", pod(func(pb *musterv1.Pod) { pb.Spec.TerminationGrace = &durationpb.Duration{Seconds: -tooLong.Seconds} })},
 		{"meta.create_time: ", pod(func(pb *musterv1.Pod) { pb.Meta.CreateTime = &timestamppb.Timestamp{Nanos: -1} })},
-		{"status.phase: ", func() error { _, err := PodStatusFromProto(&musterv1.PodStatus{Phase: 77}); return err }()},
+		{"status.phase: ", func() error {
+			_, err := PodStatusFromProto(&musterv1.PodStatus{Phase: 77})
+			return err
+		}()},
 		{"spec.selector.match_expressions[0].operator: ", func() error {
 			_, err := DeploymentFromProto(&musterv1.Deployment{Spec: &musterv1.DeploymentSpec{
 				Selector: &musterv1.LabelSelector{MatchExpressions: []*musterv1.LabelExpression{{Key: "a"}}},
 			}})
 			return err
 		}()},
-		{"class: ", func() error { _, err := FailoverFromProto(&musterv1.Failover{}); return err }()},
-		{"unknown ProbeKind value 0", func() error { _, err := ProbeKindFromProto(0); return err }()},
-		{"unknown ProbeResult value 0", func() error { _, err := ProbeResultFromProto(0); return err }()},
-		{"unknown FailoverClass value 0", func() error { _, err := FailoverClassFromProto(0); return err }()},
+		{"class: ", func() error {
+			_, err := FailoverFromProto(&musterv1.Failover{})
+			return err
+		}()},
+		{"unknown ProbeKind value 0", func() error {
+			_, err := ProbeKindFromProto(0)
+			return err
+		}()},
+		{"unknown ProbeResult value 0", func() error {
+			_, err := ProbeResultFromProto(0)
+			return err
+		}()},
+		{"unknown FailoverClass value 0", func() error {
+			_, err := FailoverClassFromProto(0)
+			return err
+		}()},
 	} {
 		if c.err == nil || !strings.HasPrefix(c.err.Error(), c.want) {
 			t.Errorf("%v, want %s…", c.err, c.want)

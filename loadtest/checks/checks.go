@@ -160,7 +160,8 @@ func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err
 	if c.Dir == "" {
 		err = errors.Join(err, t.eachCheck(context.WithoutCancel(ctx), t.deleteCheck))
 	}
-	if t.result.Machine.LoadAfter = harness.LoadAverage(); t.result.Loaded.Seconds == 0 {
+	t.result.Machine.LoadAfter = harness.LoadAverage()
+	if t.result.Loaded.Seconds == 0 {
 		return nil, cmp.Or(err, harness.ErrNoData)
 	}
 	return &t.result, err
@@ -176,7 +177,8 @@ func (t *test) measure(ctx context.Context, g *errgroup.Group) error {
 	respond := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(t.respond(r.URL.Path)) })
 	go http.Serve(listener, respond) //nolint:errcheck,gosec // ends with the listener
 	r, failures := &t.result, min(t.Failures, t.Targets)
-	if t.Listen = listener.Addr().String(); t.Simulated {
+	t.Listen = listener.Addr().String()
+	if t.Simulated {
 		r.Agents, t.err = t.Agents, t.simulateAgents(ctx, g)
 	}
 	t.phase(ctx, "starting", 0, 0)
@@ -216,11 +218,13 @@ func (t *test) phase(ctx context.Context, name string, length time.Duration, tar
 		s, problem := Sample{name, next.Seconds, float64(len(t.seen)+1) / float64(targets+1), next.since(last)}, t.problem
 		t.mu.Unlock()
 		all, last = next.since(first), next
-		if all.RSS = max(all.RSS, peak); length > 0 {
+		all.RSS = max(all.RSS, peak)
+		if length > 0 {
 			s.Done = all.Seconds / length.Seconds()
 		}
 		t.result.Series = append(t.result.Series, s)
-		if t.progress(s); s.Done >= 1 && (length > 0 || s.Writes == 0 || t.Dir == "") {
+		t.progress(s)
+		if s.Done >= 1 && (length > 0 || s.Writes == 0 || t.Dir == "") {
 			break
 		} else if length == 0 && all.Seconds > patience.Seconds() {
 			t.err = fmt.Errorf("%s: not done after %v: all nodes must reach %s (--listen): %s", name, patience, t.Listen, problem)
@@ -238,7 +242,8 @@ func (t *test) totals(ctx context.Context) Figures {
 	}
 	for i, m := range t.metrics {
 		u, failed := m.Usage(ctx)
-		if t.err = cmp.Or(t.err, err, failed); i == 0 {
+		t.err = cmp.Or(t.err, err, failed)
+		if i == 0 {
 			f.Coordinator, f.RSS = u.CPU.Seconds(), u.RSS
 		} else {
 			f.Agents += u.CPU.Seconds()
@@ -264,7 +269,8 @@ func (t *test) simulateAgents(ctx context.Context, g *errgroup.Group) error {
 			Time: time.Now(), Duration: 4 * d, Outcome: spec.OutcomeSuccess, Message: "status 200", Address: target.Host, HTTPVersion: 1.1,
 			TLS: true, CertificateExpiry: t.start.AddDate(1, 0, 0), Phases: spec.CheckPhases{Resolve: d, Connect: d, TLS: d, Processing: d},
 		}
-		if a.StatusCode = int32(t.respond(target.URL.Path)); a.StatusCode != http.StatusOK {
+		a.StatusCode = int32(t.respond(target.URL.Path))
+		if a.StatusCode != http.StatusOK {
 			a.Outcome, a.Reason, a.Message = spec.OutcomeFailure, spec.CheckStatusCode, "got 500, want 2xx"
 		}
 		return a
@@ -293,7 +299,8 @@ func (t *test) eachCheck(ctx context.Context, write func(ctx context.Context, na
 // have the same host, so a node that can't reach it does not become suspect.
 func (t *test) createCheck(ctx context.Context, name string, first int) error {
 	c := &spec.Check{Meta: spec.Meta{Namespace: namespace, Name: name, Labels: map[string]string{label: t.id}}}
-	if c.Spec.Probe.Period = t.Period; t.Dir == "" {
+	c.Spec.Probe.Period = t.Period
+	if t.Dir == "" {
 		c.Spec.NoAlert, c.Annotations = true, map[string]string{spec.AnnotationPauseUntil: time.Now().AddDate(1, 0, 0).Format(time.RFC3339)}
 	} else if t.Simulated {
 		c.Spec.From.NodeSelector = c.Labels
@@ -321,7 +328,8 @@ func (t *test) watch(ctx context.Context) error {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		g, want := m.GetTarget(), musterv1.CheckVerdict_CHECK_VERDICT_UP
-		if t.problem = cmp.Or(g.GetMessage(), t.problem); t.failing.Load() > 0 {
+		t.problem = cmp.Or(g.GetMessage(), t.problem)
+		if t.failing.Load() > 0 {
 			want = musterv1.CheckVerdict_CHECK_VERDICT_DOWN
 		}
 		if g.GetVerdict() == want {

@@ -454,7 +454,10 @@ func (f *fleet) place(ctx context.Context) error {
 			f.progress("placing %d pods: %d are assigned", all, f.assigned())
 		}
 	}()
-	defer func() { stop(); <-done }()
+	defer func() {
+		stop()
+		<-done
+	}()
 	if err := f.deploy(ctx, "1"); err != nil {
 		return fmt.Errorf("create a Deployment: %w", err)
 	}

@@ -220,7 +220,8 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 				}
 				s.Sample.At = at
 				at += s.Sample.Seconds
-				if s.Sample.Phase = o.phase(cfg, s.Sample.WarmUp); s.Sample.Phase == measuring {
+				s.Sample.Phase = o.phase(cfg, s.Sample.WarmUp)
+				if s.Sample.Phase == measuring {
 					s.Sample.Run = len(o.runs) + 1
 				}
 				if len(o.series) < maxSeries {

@@ -184,13 +184,15 @@ func (f *fleet) churn(ctx context.Context) error {
 		return fmt.Errorf("after churn: %w", err)
 	}
 	out.Settled = msOf(time.Since(ended))
-	if out.RolloutPods = f.rolloutPods(); out.RolloutPods > 0 {
+	out.RolloutPods = f.rolloutPods()
+	if out.RolloutPods > 0 {
 		f.progress("rolling out %d pods", out.RolloutPods)
 		if out.RolloutTime, err = f.rollOut(ctx); err != nil {
 			return err
 		}
 	}
-	if out.Lost = f.nodesToLose(); out.Lost > 0 {
+	out.Lost = f.nodesToLose()
+	if out.Lost > 0 {
 		f.progress("losing %d nodes", out.Lost)
 		if out.MovedPods, out.MoveTime, err = f.loseNodes(ctx); err != nil {
 			return err
@@ -293,7 +295,8 @@ func (f *fleet) restart(ctx context.Context) error {
 		expired = 0
 		for i, a := range f.agents {
 			var late bool
-			if first[i], late = a.lease.firstAck(); late {
+			first[i], late = a.lease.firstAck()
+			if late {
 				expired++
 			}
 		}

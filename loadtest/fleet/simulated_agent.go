@@ -97,7 +97,8 @@ func (a *simulatedAgent) States() []spec.ProbeState {
 	defer a.mu.Unlock()
 	for i, id := range ids {
 		changed, ok := a.changed[id]
-		if out[i] = changed; !ok {
+		out[i] = changed
+		if !ok {
 			out[i] = passing(id, a.pods.since)
 		}
 	}

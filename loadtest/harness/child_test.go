@@ -22,7 +22,8 @@ func TestChildGetsItsJobAndCPUsAndReportsItsFailure(t *testing.T) {
 	if counts, err := p.Counts(); err != nil || counts["cpus"] != 1 {
 		t.Errorf("the counts are %v, %v; want one CPU", counts, err)
 	}
-	if p.Finish("the shell", &err); err == nil || err.Error() != "the shell: exit status 3: no luck" {
+	p.Finish("the shell", &err)
+	if err == nil || err.Error() != "the shell: exit status 3: no luck" {
 		t.Errorf("%v, want the exit status and stderr", err)
 	}
 }

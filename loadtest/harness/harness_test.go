@@ -11,7 +11,8 @@ func TestFirstErrorCancelsLaterParallelCalls(t *testing.T) {
 	failure := errors.New("no luck")
 	var canceled []bool
 	err := Parallel(t.Context(), 1, 3, func(ctx context.Context, i int) error {
-		if canceled = append(canceled, ctx.Err() != nil); i == 1 {
+		canceled = append(canceled, ctx.Err() != nil)
+		if i == 1 {
 			return failure
 		}
 		return ctx.Err()

@@ -277,7 +277,10 @@ func (e *engine) run(ctx context.Context) error {
 		defer close(ended)
 		_ = probing.Prober.Run(probes) // returns nil when canceled
 	}()
-	defer func() { stop(); <-ended }()
+	defer func() {
+		stop()
+		<-ended
+	}()
 
 	w := &sampler{rec: rec, start: time.Now(), send: e.send}
 	w.since, w.cpu = w.start, harness.SelfCPUTime()

@@ -205,7 +205,8 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 		}
 		var r *EngineRun
 		var samples []Sample
-		if r, samples, failed = t.runAndCount(ctx, &j, target, func(s Sample) { progress(Progress{i + 1, cfg.Runs, cfg.Warmup, s}) }); r == nil {
+		r, samples, failed = t.runAndCount(ctx, &j, target, func(s Sample) { progress(Progress{i + 1, cfg.Runs, cfg.Warmup, s}) })
+		if r == nil {
 			continue
 		}
 		// Discard a measurement in which no probe ran. Keep an interrupted measurement only if there is no complete measurement.
@@ -233,7 +234,8 @@ func (t *Test) runAndCount(
 		return nil, nil, err
 	}
 	after, unknown := Connections(target)
-	if r.Connections = after - before; target == nil || unknown != nil {
+	r.Connections = after - before
+	if target == nil || unknown != nil {
 		r.Connections = -1
 	}
 	return r, samples, errors.Join(err, unknown)

@@ -87,7 +87,8 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 			t.Parallel()
 			var r *Result
 			harnesstest.Retry(t, func() string {
-				if r = probes(t, config(kind)); r.ProbesPerSecond < 50 || r.ProbesPerSecond > 220 || r.Failed != 0 {
+				r = probes(t, config(kind))
+				if r.ProbesPerSecond < 50 || r.ProbesPerSecond > 220 || r.Failed != 0 {
 					return fmt.Sprintf("%v probes per second, %d failed; want about 200, none", r.ProbesPerSecond, r.Failed)
 				}
 				// On a busy machine, many attempts are in progress when the measurement begins and ends.
@@ -199,7 +200,8 @@ func TestInterruptedTestReturnsPartialResult(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	n := 0
 	r, err := start(ctx, cfg, func(p Progress) {
-		if n++; !p.Sample.WarmUp {
+		n++
+		if !p.Sample.WarmUp {
 			cancel()
 		}
 	})

@@ -169,7 +169,9 @@ func (t Target) certificate() (cert tls.Certificate, err error) {
 			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(365 * 24 * time.Hour),
 		}
 		der, err := x509.CreateCertificate(rand.Reader, c, cmp.Or(issuer, c), &key.PublicKey, cmp.Or[any](cert.PrivateKey, key))
-		if issuer, cert.PrivateKey = c, key; err == nil && name == "root" {
+		issuer = c
+		cert.PrivateKey = key
+		if err == nil && name == "root" {
 			err = os.WriteFile(t.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600)
 		} else {
 			cert.Certificate = append([][]byte{der}, cert.Certificate...)

@@ -50,7 +50,8 @@ func (v *traffic) run(ctx context.Context, c *Cluster, from, to string) {
 			err := c.net.Do(from, func() error { return readGreeting(to + ":8080") })
 			v.mu.Lock()
 			defer v.mu.Unlock()
-			if v.total++; err != nil {
+			v.total++
+			if err != nil {
 				v.failed++
 				if begun.After(v.lastFailure) {
 					v.lastFailure = begun
@@ -94,7 +95,10 @@ func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
 	}
 	c.Eventually(30*time.Second, "all nodes are Ready", func() bool { return len(c.ReadyNodes()) == 3 })
 	c.Apply(fmt.Sprintf(greeterPod, "web", "node-1", false) + "---\n" + fmt.Sprintf(greeterPod, "hosted", "node-1", true))
-	c.Eventually(30*time.Second, "the pods run", func() bool { a, b := c.Pod("web"), c.Pod("hosted"); return a.Ready() && b.Ready() })
+	c.Eventually(30*time.Second, "the pods run", func() bool {
+		a, b := c.Pod("web"), c.Pod("hosted")
+		return a.Ready() && b.Ready()
+	})
 	before := c.instances("")
 
 	var v traffic
@@ -116,7 +120,10 @@ func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
 			c.net.SetAddress(to.host, to.to)
 		}
 		var away time.Duration
-		c.Eventually(30*time.Second, "requests succeed again", func() (calm bool) { away, calm = v.downtime(start); return calm })
+		c.Eventually(30*time.Second, "requests succeed again", func() (calm bool) {
+			away, calm = v.downtime(start)
+			return calm
+		})
 		t.Logf("%v: requests failed until %v after the change", changes, max(0, away).Round(10*time.Millisecond))
 		if away > 10*time.Second {
 			t.Errorf("%v: requests failed until %v after the change, want at most 10s", changes, away)

@@ -74,7 +74,10 @@ spec:
 			}
 		}
 	}
-	took := c.Eventually(20*time.Second, "the hung container is restarted", func() bool { p := c.Pod("web-0"); return p.Restarts() > 0 })
+	took := c.Eventually(20*time.Second, "the hung container is restarted", func() bool {
+		p := c.Pod("web-0")
+		return p.Restarts() > 0
+	})
 	t.Logf("restarted after %v", took.Round(time.Millisecond))
 	close(stop)
 	<-done

@@ -61,7 +61,8 @@ func mustHaveTargets(w *world, want ...string) {
 	for _, g := range w.targets(nil) {
 		got = append(got, g.GetTarget())
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		w.t.Errorf("the targets are %q, want %q", got, want)
 	}
 }

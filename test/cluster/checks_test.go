@@ -139,7 +139,8 @@ func testRenewedCertificate(t *testing.T, w *world) {
 		nodes := map[string]bool{}
 		for _, result := range r.GetResults() {
 			if a := result.GetAttempt(); a.GetTime().AsTime().After(replaced) && a.GetCertificateExpiry() != nil {
-				if nodes[result.GetNode()] = true; !a.GetCertificateExpiry().AsTime().Equal(renewed) {
+				nodes[result.GetNode()] = true
+				if !a.GetCertificateExpiry().AsTime().Equal(renewed) {
 					w.fail("%s sees the expiry %v, want %v", result.GetNode(), a.GetCertificateExpiry().AsTime(), renewed)
 				}
 			}

@@ -92,14 +92,18 @@ func (g *localGroup) step(t *testing.T, name string, test func(*testing.T, *loca
 
 func (g *localGroup) file(i int, name string) string { return filepath.Join(g.coordinatorDir(i), name) }
 func (g *localGroup) address(i int) string           { return g.Address(coordinatorName(i), "listen") }
-func (g *localGroup) kill(i int)                     { g.t.Helper(); killServer(g.Cluster, coordinatorName(i)) }
+func (g *localGroup) kill(i int) {
+	g.t.Helper()
+	killServer(g.Cluster, coordinatorName(i))
+}
 
 // terminate stops a server gracefully.
 func (g *localGroup) terminate(name string) {
 	g.t.Helper()
 	p := g.Process(name)
 	g.signal(syscall.SIGTERM, p.Pid())
-	if p.Wait(g.t, machinesPatience); !p.cmd.ProcessState.Success() {
+	p.Wait(g.t, machinesPatience)
+	if !p.cmd.ProcessState.Success() {
 		g.t.Fatalf("%s has ended with %s", name, p.cmd.ProcessState)
 	}
 }
@@ -155,7 +159,10 @@ func (g *localGroup) awaitMoment(i int, what string, cond func() bool) {
 
 func (g *localGroup) awaitFile(i int, name string) {
 	g.t.Helper()
-	g.awaitMoment(i, name+" exists", func() bool { _, err := os.Stat(g.file(i, name)); return err == nil })
+	g.awaitMoment(i, name+" exists", func() bool {
+		_, err := os.Stat(g.file(i, name))
+		return err == nil
+	})
 }
 
 // logged returns the lines of a server's log that have all the texts. The log includes the server's earlier runs.

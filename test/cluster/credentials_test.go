@@ -79,7 +79,10 @@ func TestRevokedUserLosesStreamsCallsAndMetrics(t *testing.T) {
 	stolen := filepath.Join(c.Dir, "stolen")
 	c.Muster("config", "export", stolen)
 	c.Muster("user", "revoke", "admin")
-	c.Eventually(10*time.Second, "the coordinator has written a new client.yaml", func() bool { _, err := c.Try("status"); return err == nil })
+	c.Eventually(10*time.Second, "the coordinator has written a new client.yaml", func() bool {
+		_, err := c.Try("status")
+		return err == nil
+	})
 	if _, err := c.Try("status", "--config", stolen+"/client.yaml"); err == nil {
 		t.Error("the copy of the old client.yaml still works")
 	}
@@ -87,7 +90,10 @@ func TestRevokedUserLosesStreamsCallsAndMetrics(t *testing.T) {
 
 func TestRotationDisturbsNothingAndLocksOutTheOldCA(t *testing.T) {
 	t.Parallel()
-	t.Run("OneCoordinator", func(t *testing.T) { onlyInSoak(t); testRotation(t, 1) })
+	t.Run("OneCoordinator", func(t *testing.T) {
+		onlyInSoak(t)
+		testRotation(t, 1)
+	})
 	t.Run("ThreeCoordinators", func(t *testing.T) { testRotation(t, 3) })
 }
 

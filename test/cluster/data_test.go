@@ -100,7 +100,8 @@ func newInstance(c *Cluster, pod, old string) (id string) {
 		if !p.Ready() {
 			return false
 		}
-		if id = p.Status.ContainerStatuses[0].ContainerID; id == old {
+		id = p.Status.ContainerStatuses[0].ContainerID
+		if id == old {
 			return false
 		}
 		_, err := c.Try("exec", pod, "--", "true")
@@ -250,7 +251,8 @@ func TestBarePodStaysWithItsHostPath(t *testing.T) {
 		t.Fatalf("the pod has moved: its epochs are %v", epochs)
 	}
 	c.Muster("drain", home, "--force")
-	if newInstance(c, "db", id); c.Pod("db").Spec.NodeName == home {
+	newInstance(c, "db", id)
+	if c.Pod("db").Spec.NodeName == home {
 		t.Errorf("the pod is still on %s", home)
 	}
 }

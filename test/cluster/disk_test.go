@@ -71,7 +71,10 @@ spec:
 			t.Errorf("pod %s is on %s, want %s", p.Metadata.Name, p.Spec.NodeName, want)
 		}
 	}
-	c.Eventually(10*time.Second, "node-2 has DiskPressure", func() bool { pressed, _ := nodeState(c, "node-2"); return pressed })
+	c.Eventually(10*time.Second, "node-2 has DiskPressure", func() bool {
+		pressed, _ := nodeState(c, "node-2")
+		return pressed
+	})
 	c.Eventually(10*time.Second, "the status and an event report the full disk", func() bool {
 		status, _ := c.Try("status")
 		events, _ := c.Try("get", "events", "--for", "node/node-2")
@@ -87,12 +90,18 @@ spec:
 	c.Process("coordinator").Signal(syscall.SIGKILL)
 	c.Process("coordinator").Wait(t, 10*time.Second)
 	c.StartCoordinator()
-	c.Eventually(20*time.Second, "node-2 has a session again", func() bool { _, session := nodeState(c, "node-2"); return session == "up" })
+	c.Eventually(20*time.Second, "node-2 has a session again", func() bool {
+		_, session := nodeState(c, "node-2")
+		return session == "up"
+	})
 
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
-	c.Eventually(30*time.Second, "the pod that waited runs", func() bool { p := c.Pod("after"); return p.Ready() })
+	c.Eventually(30*time.Second, "the pod that waited runs", func() bool {
+		p := c.Pod("after")
+		return p.Ready()
+	})
 	if pressed, _ := nodeState(c, "node-2"); pressed {
 		t.Error("node-2 still has DiskPressure")
 	}

@@ -83,7 +83,10 @@ func TestPodResolvesNamesWhileItsAgentRestarts(t *testing.T) {
 		}
 	}
 	awaitLookups(2, "at first")
-	c.Eventually(30*time.Second, "the pod is ready", func() bool { p := c.Pod("asker"); return p.Ready() })
+	c.Eventually(30*time.Second, "the pod is ready", func() bool {
+		p := c.Pod("asker")
+		return p.Ready()
+	})
 	mustResolvePodNames(c)
 
 	servers := func() []int {
@@ -94,7 +97,10 @@ func TestPodResolvesNamesWhileItsAgentRestarts(t *testing.T) {
 	restart := func(s syscall.Signal, upgrade bool) {
 		t.Helper()
 		agent, old := c.Process("node-1"), servers()
-		serving := func() int { log, _ := os.ReadFile(agent.Log); return strings.Count(string(log), "serving DNS") }
+		serving := func() int {
+			log, _ := os.ReadFile(agent.Log)
+			return strings.Count(string(log), "serving DNS")
+		}
 		before := serving()
 		if err := agent.Signal(s); err != nil {
 			t.Fatal(err)
@@ -102,7 +108,8 @@ func TestPodResolvesNamesWhileItsAgentRestarts(t *testing.T) {
 		agent.Wait(t, 30*time.Second)
 		awaitLookups(pick(t, 6, 80), "after the agent was "+s.String())
 		installed, _ := filepath.Glob(filepath.Join(c.dataDir("node-1"), "bin", "dns-*"))
-		if upgrade = upgrade && len(installed) == 1; upgrade { // the agent installs a new file, and takes the running one for outdated
+		upgrade = upgrade && len(installed) == 1
+		if upgrade { // the agent installs a new file, and takes the running one for outdated
 			os.Remove(installed[0])
 		}
 		c.StartAgent("node-1")
@@ -146,7 +153,10 @@ func mustResolvePodNames(c *Cluster) {
 // startResolver gives a host a resolver that knows only outside.test, and allows no caching. The search list is systemd-resolved's.
 func startResolver(c *Cluster, host string) {
 	var conn net.PacketConn
-	if err := c.net.Do(host, func() (err error) { conn, err = net.ListenPacket("udp4", "127.0.0.53:53"); return err }); err != nil {
+	if err := c.net.Do(host, func() (err error) {
+		conn, err = net.ListenPacket("udp4", "127.0.0.53:53")
+		return err
+	}); err != nil {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(func() { conn.Close() })

@@ -97,7 +97,10 @@ func TestContainersGetKubernetesEnvironmentWithAndWithoutAnImage(t *testing.T) {
 
 	const status = " -o jsonpath={.status.containerStatuses[*]"
 	for _, ns := range []string{"host", "image"} {
-		await := func(command, want string) string { t.Helper(); return awaitOutput(c, command+" -n "+ns, want) }
+		await := func(command, want string) string {
+			t.Helper()
+			return awaitOutput(c, command+" -n "+ns, want)
+		}
 		await("get pod as-user", "1/1")
 		await("logs as-user", "hello")
 		c.Muster("exec", "-n", ns, "as-user", "--", "sh", "-ec", "echo direct > /proc/1/fd/1; kill -HUP 1")

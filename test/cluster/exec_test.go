@@ -31,7 +31,10 @@ spec:
   - {name: first, command: [sleep, "1000000"]}
   - {name: second, command: [sleep, "1000000"]}
 `)
-	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("web"); return p.Ready() })
+	c.Eventually(20*time.Second, "the pod is ready", func() bool {
+		p := c.Pod("web")
+		return p.Ready()
+	})
 
 	var out, errs bytes.Buffer
 	cmd := c.execCommand(t.Context(), "web", nil, "sh", "-c", "echo out; echo err >&2; exit 7")

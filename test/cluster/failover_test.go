@@ -98,7 +98,10 @@ func (c *Cluster) mustMove(d fault) {
 		d.end(c, from)
 		back := c.Eventually(30*time.Second, from+" is Ready again", func() bool { return len(c.ReadyNodes()) == nodes })
 		c.t.Logf("round %d: %s to %s in %v, and back in %v", i+1, from, to, took.Round(time.Millisecond), back.Round(time.Millisecond))
-		c.Throughout(time.Second, "one writer", func() bool { c.mustHaveOneWriter(w); return true })
+		c.Throughout(time.Second, "one writer", func() bool {
+			c.mustHaveOneWriter(w)
+			return true
+		})
 	}
 }
 
@@ -160,7 +163,10 @@ threads->create(\&busy) for 2..64; open(A, ">", "$ENV{COUNTER}.all"); busy()'`
 		c.signal(syscall.SIGKILL, agent.Pid())
 		took := c.Eventually(40*time.Second, "the pod writes from the other node", func() bool { return len(c.mustHaveOneWriter(w)) == 2 })
 		t.Logf("%s: %v after the agent's death", x.name, took.Round(time.Millisecond))
-		c.Throughout(3*time.Second, "one writer", func() bool { c.mustHaveOneWriter(w); return true })
+		c.Throughout(3*time.Second, "one writer", func() bool {
+			c.mustHaveOneWriter(w)
+			return true
+		})
 		c.Muster("delete", "pod", x.name, "--grace-period", "0")
 		c.StartAgent(pod.Spec.NodeName)
 		c.Eventually(30*time.Second, "both nodes are Ready", func() bool { return len(c.ReadyNodes()) == 2 })
@@ -430,7 +436,10 @@ func TestKilledGuardIsReplacedWithoutDisruption(t *testing.T) {
 	if err := syscall.Kill(guard, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	c.Eventually(10*time.Second, "another guard runs", func() bool { g := c.Guard("node-1"); return g != 0 && g != guard })
+	c.Eventually(10*time.Second, "another guard runs", func() bool {
+		g := c.Guard("node-1")
+		return g != 0 && g != guard
+	})
 	c.Eventually(10*time.Second, "the guard listens on the published address", func() bool {
 		conn, err := net.Dial("tcp", c.Address("node-1", "guard"))
 		if err == nil {

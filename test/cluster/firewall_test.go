@@ -14,7 +14,11 @@ func TestOnHostsNodeBehindFirewallSaysSoAndGetsNoPods(t *testing.T) {
 	c := Start(t, 0, OnHosts(t, 1))
 	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: "wall"}
 	change := func(f func(*nftables.Conn)) {
-		if err := c.net.Do(onlyNode, func() error { conn := new(nftables.Conn); f(conn); return conn.Flush() }); err != nil {
+		if err := c.net.Do(onlyNode, func() error {
+			conn := new(nftables.Conn)
+			f(conn)
+			return conn.Flush()
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}

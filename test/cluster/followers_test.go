@@ -79,7 +79,8 @@ func testGrowingOneByOne(t *testing.T, g *localGroup) {
 	g.roles()
 	g.mustHaveConfigMaps(2, stop()...)
 	pause := steady.stop(start)
-	if t.Logf("the longest pause of writes was %v", pause); pause > looseBound {
+	t.Logf("the longest pause of writes was %v", pause)
+	if pause > looseBound {
 		t.Errorf("want at most %v", looseBound)
 	}
 }
@@ -157,7 +158,10 @@ func (g *localGroup) follow(args ...string) (await func(text string)) {
 	g.noError(err)
 	cmd.Stderr = g.t.Output()
 	g.noError(cmd.Start())
-	g.t.Cleanup(func() { cancel(); _ = cmd.Wait() }) // it was killed
+	g.t.Cleanup(func() {
+		cancel()
+		_ = cmd.Wait()
+	}) // it was killed
 	output := bufio.NewScanner(out)
 	return func(text string) {
 		g.t.Helper()
@@ -172,7 +176,10 @@ func (g *localGroup) follow(args ...string) (await func(text string)) {
 
 func testCommandsThroughFollower(t *testing.T, g *localGroup) {
 	leader, follower, _ := g.roles()
-	g.Eventually(machinesPatience, "the pod is ready", func() bool { p := g.Pod("echo"); return p.Ready() })
+	g.Eventually(machinesPatience, "the pod is ready", func() bool {
+		p := g.Pod("echo")
+		return p.Ready()
+	})
 
 	g.useOnly(follower)
 	text := strings.Repeat("0123456789abcdef", 200_000) // more than the flow control window
@@ -199,7 +206,10 @@ func testCommandsThroughFollower(t *testing.T, g *localGroup) {
 	watch("watched")
 
 	g.Apply(fastPod("talker", `command: [sh, -c, "i=0; while :; do echo line $((i+=1)); sleep 0.2; done"]`))
-	g.Eventually(machinesPatience, "the talker runs", func() bool { p := g.Pod("talker"); return p.Ready() })
+	g.Eventually(machinesPatience, "the talker runs", func() bool {
+		p := g.Pod("talker")
+		return p.Ready()
+	})
 	g.useOnly(follower)
 	logs := g.follow("logs", "-f", "talker")
 	logs("line 1")

@@ -194,7 +194,10 @@ func (g *localGroup) replaceAndShrink(t *testing.T, embedded bool) {
 		leader, dead, other := g.roles()
 		g.listen[dead] = g.address(dead)
 		g.kill(dead)
-		g.await("the leader misses it", func() bool { c := g.listed(dead); return c != nil && !c.GetReachable() })
+		g.await("the leader misses it", func() bool {
+			c := g.listed(dead)
+			return c != nil && !c.GetReachable()
+		})
 		if embedded {
 			if _, err := g.Try("delete", "coordinator", coordinatorName(other), "--force"); !strings.Contains(fmt.Sprint(err), "quorum") {
 				t.Fatalf("the removal of the last running follower: %v, want an error about the quorum", err)
@@ -272,7 +275,8 @@ func TestFollowersSnapshotIsRestoredAndGrowsToThreeAgain(t *testing.T) {
 		g.launchCoordinator(i, flags...)
 	}
 	g.kill(g.awaitVoters(0, 1, 2))
-	if lease = g.awaitSession("node-1", lease); lease.GetTtl().AsDuration() < 12*time.Second {
+	lease = g.awaitSession("node-1", lease)
+	if lease.GetTtl().AsDuration() < 12*time.Second {
 		t.Errorf("the lease lasts %v, want the setting from the snapshot", lease.GetTtl().AsDuration())
 	}
 	g.mustReadPassword()

@@ -102,7 +102,10 @@ func repeatCalls(t testing.TB, calls ...func()) (stop func()) {
 			}
 		})
 	}
-	stop = func() { cancel(); running.Wait() }
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
 	t.Cleanup(stop)
 	return stop
 }

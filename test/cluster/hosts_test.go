@@ -74,7 +74,10 @@ func TestOnHostsFencedPodRestartsAfterRebootWithoutOverlap(t *testing.T) {
 		c.Eventually(30*time.Second, "all nodes are Ready", func() bool { return len(c.ReadyNodes()) == 3 })
 		t.Logf("round %d: %s rebooted; the pod writes again after %v, on %s",
 			i+1, node, took.Round(time.Millisecond), c.Pod("single").Spec.NodeName)
-		c.Throughout(time.Second, "one writer", func() bool { c.mustHaveOneWriter(w); return true })
+		c.Throughout(time.Second, "one writer", func() bool {
+			c.mustHaveOneWriter(w)
+			return true
+		})
 	}
 }
 
@@ -128,7 +131,10 @@ spec:
   containers: [{name: c, command: [sleep, "1000000"]}]
 `)
 	for _, pod := range []string{"web", "asker", "hosted"} {
-		c.Eventually(30*time.Second, pod+" runs", func() bool { p := c.Pod(pod); return p.Ready() })
+		c.Eventually(30*time.Second, pod+" runs", func() bool {
+			p := c.Pod(pod)
+			return p.Ready()
+		})
 	}
 	web := c.Pod("web")
 	for _, asker := range []string{"asker", "hosted"} {
@@ -184,7 +190,8 @@ func TestOnHostsColocatedServersRecoverSoonAfterGracefulReboot(t *testing.T) {
 			c.StartCoordinator()
 			c.Eventually(30*time.Second, "the fenced pod writes again", func() bool { return l.count(t) == 2 })
 			took := time.Since(begin)
-			if t.Logf("after %v", took.Round(time.Millisecond)); took > 15*time.Second {
+			t.Logf("after %v", took.Round(time.Millisecond))
+			if took > 15*time.Second {
 				t.Errorf("the node is back after %v, want at most 15s", took)
 			}
 		})

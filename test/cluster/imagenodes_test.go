@@ -81,7 +81,10 @@ stringData: {.dockerconfigjson: %q}
 	})
 	killed := time.Now()
 	c.KillMachine(from)
-	c.Eventually(20*time.Second, "the pod runs on "+standby, func() bool { p := c.Pod("app"); return p.Spec.NodeName == standby && p.Ready() })
+	c.Eventually(20*time.Second, "the pod runs on "+standby, func() bool {
+		p := c.Pod("app")
+		return p.Spec.NodeName == standby && p.Ready()
+	})
 	t.Logf("ready elsewhere %v after the node's death; the target is 4s", time.Since(killed).Round(time.Millisecond))
 	close(back)
 	c.Eventually(30*time.Second, "a third node has the image", func() bool { return len(c.nodesWith(image)) == 3 })

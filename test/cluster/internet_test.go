@@ -222,7 +222,8 @@ func (w *world) daemon(host string, argv ...string) (pid int, stop func()) {
 		_ = cmd.Wait()
 	})
 	w.t.Cleanup(func() {
-		if stop(); w.t.Failed() {
+		stop()
+		if w.t.Failed() {
 			w.t.Logf("%s on %s:\n%s", argv[0], host, tail(log.Name()))
 		}
 	})
@@ -231,7 +232,10 @@ func (w *world) daemon(host string, argv ...string) (pid int, stop func()) {
 
 func (w *world) listen(host, address string) (l net.Listener) {
 	w.t.Helper()
-	w.noError(w.net.Do(host, func() (err error) { l, err = net.Listen("tcp", address); return err }))
+	w.noError(w.net.Do(host, func() (err error) {
+		l, err = net.Listen("tcp", address)
+		return err
+	}))
 	w.t.Cleanup(func() { l.Close() })
 	return l
 }
@@ -240,7 +244,10 @@ func (w *world) listen(host, address string) (l net.Listener) {
 func (w *world) fromHost(host string) grpc.DialOption {
 	hosts := w.net
 	return grpc.WithContextDialer(func(ctx context.Context, address string) (conn net.Conn, err error) {
-		err = hosts.Do(host, func() (err error) { conn, err = new(net.Dialer).DialContext(ctx, "tcp", address); return err })
+		err = hosts.Do(host, func() (err error) {
+			conn, err = new(net.Dialer).DialContext(ctx, "tcp", address)
+			return err
+		})
 		return conn, err
 	})
 }
@@ -311,7 +318,9 @@ func (w *world) targets(filter *musterv1.CheckTargetFilter) (all []*musterv1.Che
 	for req := (&musterv1.ListCheckTargetsRequest{Filter: filter, PageSize: 5000}); ; {
 		page, err := w.api.Checks.ListCheckTargets(w.t.Context(), req, grpc.WaitForReady(true))
 		w.noError(err)
-		if all, req.PageToken = append(all, page.GetTargets()...), page.GetNextPageToken(); req.PageToken == "" {
+		all = append(all, page.GetTargets()...)
+		req.PageToken = page.GetNextPageToken()
+		if req.PageToken == "" {
 			return all
 		}
 	}
@@ -343,7 +352,8 @@ func (w *world) awaitState(want string, checks ...string) {
 		seen := map[string]bool{}
 		for _, g := range w.targets(nil) {
 			if len(checks) == 0 || slices.Contains(checks, g.GetCheck()) {
-				if seen[g.GetCheck()] = true; !strings.HasPrefix(stateOf(g), want) {
+				seen[g.GetCheck()] = true
+				if !strings.HasPrefix(stateOf(g), want) {
 					return false
 				}
 			}

@@ -57,7 +57,8 @@ func TestTheCommandsKnowJobsAndDaemonSets(t *testing.T) {
 	c.Muster("rollout", "undo", "ds/logs")
 	c.Muster("rollout", "status", "ds/logs")
 	before := c.instances("app=logs")
-	if c.Muster("drain", "node-1"); c.instances("app=logs") != before || len(c.Pods("app=logs")) != 3 {
+	c.Muster("drain", "node-1")
+	if c.instances("app=logs") != before || len(c.Pods("app=logs")) != 3 {
 		t.Errorf("a drain has changed the DaemonSet's pods from %s to %s", before, c.instances("app=logs"))
 	}
 	c.KillMachine("node-1")
@@ -66,7 +67,8 @@ func TestTheCommandsKnowJobsAndDaemonSets(t *testing.T) {
 		return err == nil
 	})
 	c.Eventually(30*time.Second, "its pod is gone", func() bool { return len(c.Pods("app=logs")) == 2 })
-	if c.Muster("delete", "ds,jobs,cronjobs", "--all"); len(c.Pods("")) > 0 {
+	c.Muster("delete", "ds,jobs,cronjobs", "--all")
+	if len(c.Pods("")) > 0 {
 		t.Errorf("pods are left:\n%s", c.Muster("get", "pods"))
 	}
 }
@@ -144,7 +146,8 @@ func TestOnHostsADaemonSetIsBoundAboutAsFastAsADeployment(t *testing.T) {
 		ratios = append(ratios, daemonSet.Seconds()/deployment.Seconds())
 		t.Logf("Deployment %v, DaemonSet %v", deployment.Round(time.Millisecond), daemonSet.Round(time.Millisecond))
 	}
-	if slices.Sort(ratios); ratios[1] > 2 {
+	slices.Sort(ratios)
+	if ratios[1] > 2 {
 		t.Errorf("the DaemonSet takes %.1f times as long, at most 2", ratios[1])
 	}
 }

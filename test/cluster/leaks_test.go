@@ -80,7 +80,8 @@ func (c *Cluster) mustLeaveNothing() {
 	c.Muster("delete", "pods", "--all", "--grace-period", "0")
 	var left []string
 	for range 100 {
-		if left = c.leftovers(uids); len(left) == 0 {
+		left = c.leftovers(uids)
+		if len(left) == 0 {
 			return
 		}
 		time.Sleep(100 * time.Millisecond)

@@ -148,7 +148,8 @@ func TestNoLeaseOfASimulatedFleetExpiresInATakeover(t *testing.T) {
 	}
 	flags := "loadtest fleet --coordinators 3 --agents 500 --pods 5 --duration 3s --warmup 1m" // the warm-up is for the standby connections
 	out, err := exec.Command(Binary(t), strings.Fields(flags)...).CombinedOutput()
-	if t.Logf("%s", out); err != nil || !strings.Contains(string(out), "takeover") {
+	t.Logf("%s", out)
+	if err != nil || !strings.Contains(string(out), "takeover") {
 		t.Errorf("want a takeover without a violation: %v", err)
 	}
 }

@@ -89,7 +89,10 @@ func (c build) peakOfNextStart() float64 {
 	p.Wait(c.t, time.Minute)
 	c.startCoordinator("coordinator", c.join)
 	return c.peakDuring(func() {
-		c.Eventually(5*time.Minute, "the coordinator answers", func() bool { _, err := c.Try("status"); return err == nil })
+		c.Eventually(5*time.Minute, "the coordinator answers", func() bool {
+			_, err := c.Try("status")
+			return err == nil
+		})
 		time.Sleep(2 * time.Second)
 	})
 }
@@ -131,7 +134,10 @@ func BenchmarkMemoryAfterRewrites(b *testing.B) {
 	all := startBuilds(b)
 	all.report(b, "writing", func(c build) float64 { return c.peakDuring(func() { c.writeConfigMaps(3000, 1, 100_000) }) })
 	for _, c := range all {
-		c.Eventually(20*time.Minute, "the store is compacted", func() bool { time.Sleep(5 * time.Second); return c.storeMiB() < 50 })
+		c.Eventually(20*time.Minute, "the store is compacted", func() bool {
+			time.Sleep(5 * time.Second)
+			return c.storeMiB() < 50
+		})
 	}
 	all.report(b, "compacted", func(c build) float64 { return anonymousMiB(c.Process("coordinator")) })
 	all.report(b, "start", build.peakOfNextStart)

@@ -62,7 +62,8 @@ func TestDryRunPlacesDeploymentsAndStoredPods(t *testing.T) {
 			if fits != (err == nil) || !fits && !strings.Contains(err.Error(), "would not fit on any node") {
 				t.Errorf("%s %s: %v", state, manifest, err)
 			}
-			if c.Apply(manifest); fits {
+			c.Apply(manifest)
+			if fits {
 				c.Muster("rollout", "status", "deployment/alone")
 			}
 		}

@@ -48,7 +48,10 @@ func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 	filler := badPod{name: "filler", script: "until [ -e /dev/muster/go ]; do sleep 0.1; done; " +
 		"until [ -e /dev/muster/stop ]; do cat /dev/zero >>/f; done 2>/dev/null; mv /dev/muster/stop /dev/muster/stopped; sleep 999"}
 	c.Apply(filler.manifest())
-	c.Eventually(30*time.Second, "the pod runs", func() bool { p := c.Pod("filler"); return p.Ready() })
+	c.Eventually(30*time.Second, "the pod runs", func() bool {
+		p := c.Pod("filler")
+		return p.Ready()
+	})
 	c.Muster("exec", "filler", "--", "touch", "/dev/muster/next")
 	signal, err := filepath.Glob(filepath.Join(c.dataDir("node-1"), "pods", "*", "work", "next"))
 	if len(signal) != 1 {
@@ -68,7 +71,10 @@ func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 	}
 	kill("node-1")
 	tell("next", "go")
-	c.Eventually(60*time.Second, "the disk is full", func() bool { s, _ := datadir.SpaceOf(c.Dir); return s.FreeBytes < 64<<10 })
+	c.Eventually(60*time.Second, "the disk is full", func() bool {
+		s, _ := datadir.SpaceOf(c.Dir)
+		return s.FreeBytes < 64<<10
+	})
 	c.applyConfigMaps(250) // etcd tries to save two snapshots
 	tell("go", "stop")
 	c.Eventually(30*time.Second, "the pod has stopped writing", func() bool {
@@ -78,7 +84,10 @@ func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 
 	kill("coordinator")
 	c.start("coordinator", "coordinator", "--data-dir", c.dataDir("coordinator"))
-	c.Eventually(30*time.Second, "the coordinator answers", func() bool { _, err := c.Try("status"); return err == nil })
+	c.Eventually(30*time.Second, "the coordinator answers", func() bool {
+		_, err := c.Try("status")
+		return err == nil
+	})
 	c.Muster("delete", "configmap", "c249")
 
 	kill("coordinator")

@@ -50,7 +50,10 @@ func init() {
 // silenceResolver gives the machine a resolver that never answers.
 func silenceResolver(t *testing.T, c *Cluster) {
 	var silent net.PacketConn
-	if err := c.net.Do("outside", func() (err error) { silent, err = net.ListenPacket("udp4", ":53"); return err }); err != nil {
+	if err := c.net.Do("outside", func() (err error) {
+		silent, err = net.ListenPacket("udp4", ":53")
+		return err
+	}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { silent.Close() })

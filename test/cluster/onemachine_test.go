@@ -137,7 +137,10 @@ func startSmallMachine(t *testing.T) *Cluster {
 	hosts := simhosttest.New(t, "coordinator", "outside")
 	for file, limit := range map[string]int{"memory.limit_in_bytes": machineMemoryBytes, "pids.max": machinePIDs} {
 		dirs := hosts.Cgroups("coordinator")
-		i := slices.IndexFunc(dirs, func(dir string) bool { _, err := os.Stat(filepath.Join(dir, file)); return err == nil })
+		i := slices.IndexFunc(dirs, func(dir string) bool {
+			_, err := os.Stat(filepath.Join(dir, file))
+			return err == nil
+		})
 		if i < 0 {
 			skipUnlessCI(t, "a simulated host has limits only with cgroup v1: its cgroups have no file %s", file)
 		}
@@ -154,7 +157,10 @@ func startSmallMachine(t *testing.T) *Cluster {
 	}
 	c.join = c.host("coordinator") + ":7700"
 	c.start("coordinator", "coordinator", "--data-dir", c.dataDir("coordinator"))
-	c.Eventually(30*time.Second, "the coordinator answers", func() bool { _, err := c.Try("status"); return err == nil })
+	c.Eventually(30*time.Second, "the coordinator answers", func() bool {
+		_, err := c.Try("status")
+		return err == nil
+	})
 	c.start("node-1", "agent", "--data-dir", c.dataDir("node-1"), "--node", "node-1", "--join", c.join,
 		"--token", strings.TrimSpace(c.Muster("token", "create")))
 	c.Eventually(30*time.Second, "the node is Ready", func() bool { return len(c.ReadyNodes()) == 1 })
@@ -202,7 +208,10 @@ func skipUnlessCI(t *testing.T, format string, args ...any) {
 // pollAPI calls the API from the host "outside" until stop is called, each time on a new connection. A failed call fails the test.
 func pollAPI(c *Cluster) (stop func()) {
 	dial := grpc.WithContextDialer(func(ctx context.Context, _ string) (conn net.Conn, err error) {
-		err = c.net.Do("outside", func() error { conn, err = new(net.Dialer).DialContext(ctx, "tcp4", c.join); return err })
+		err = c.net.Do("outside", func() error {
+			conn, err = new(net.Dialer).DialContext(ctx, "tcp4", c.join)
+			return err
+		})
 		return conn, err
 	})
 	call := func() error {
@@ -231,7 +240,10 @@ func pollAPI(c *Cluster) (stop func()) {
 			}
 		}
 	})
-	return func() { close(done); wg.Wait() }
+	return func() {
+		close(done)
+		wg.Wait()
+	}
 }
 
 // warning returns the message of a warning event about the pod that has the given reason, or "" if there is none.

@@ -135,7 +135,8 @@ func TestViewerCanMonitorButNotReadSecretsOrWrite(t *testing.T) {
 		req.Header.Set("Authorization", "Bearer "+bearer)
 		resp, err := transport.RoundTrip(req)
 		c.noError(err)
-		if resp.Body.Close(); resp.StatusCode != want {
+		resp.Body.Close()
+		if resp.StatusCode != want {
 			t.Errorf("the agent responds with %s, want %d", resp.Status, want)
 		}
 	}

@@ -215,7 +215,8 @@ func testPageWithKeyboard(t *testing.T, w *watchedCluster) {
 	tabTo := func(selector string) {
 		t.Helper()
 		for n := 0; !eval[bool](w.tab, fmt.Sprintf("document.activeElement.matches(%q)", selector)); n++ {
-			if w.tab.press("Tab"); n > 30 {
+			w.tab.press("Tab")
+			if n > 30 {
 				t.Fatalf("the key Tab does not reach %s", selector)
 			}
 		}
@@ -258,7 +259,8 @@ func testLivePage(t *testing.T, w *watchedCluster) {
 			}
 		}
 		took := w.tab.await(texts...)
-		if t.Logf("%s: on the page %v after the API", fault, took.Round(time.Millisecond)); took > pick(t, 20*time.Second, 2*time.Second) {
+		t.Logf("%s: on the page %v after the API", fault, took.Round(time.Millisecond))
+		if took > pick(t, 20*time.Second, 2*time.Second) {
 			t.Error("that is too late")
 		}
 	}

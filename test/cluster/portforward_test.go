@@ -72,7 +72,10 @@ func TestPortsOfAPodAreForwarded(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	c.Apply(echoPod)
-	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("echo"); return p.Ready() })
+	c.Eventually(20*time.Second, "the pod is ready", func() bool {
+		p := c.Pod("echo")
+		return p.Ready()
+	})
 	mustForward(t, c, "port 81 of pod/echo: ")
 }
 
@@ -82,7 +85,10 @@ func TestOnHostsPortsOnAPodsLoopbackAreForwarded(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1, OnHosts(t, 1))
 	c.Apply(echoPod + `    args: ["127.0.0.1"]` + "\n")
-	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("echo"); return p.Ready() })
+	c.Eventually(20*time.Second, "the pod is ready", func() bool {
+		p := c.Pod("echo")
+		return p.Ready()
+	})
 	mustForward(t, c, "nothing listens there")
 }
 

@@ -59,7 +59,10 @@ type defaultNode struct{ *Cluster }
 func (c defaultNode) serveOnNode(address string) (connections *atomic.Int32, stop func()) {
 	c.t.Helper()
 	var l net.Listener
-	if err := c.net.Do("coordinator", func() (err error) { l, err = net.Listen("tcp", address); return err }); err != nil {
+	if err := c.net.Do("coordinator", func() (err error) {
+		l, err = net.Listen("tcp", address)
+		return err
+	}); err != nil {
 		c.t.Fatal(err)
 	}
 	connections = new(atomic.Int32)
@@ -97,7 +100,10 @@ func (c defaultNode) mustWarn(pod, reason, text string) {
 func (c defaultNode) mustBeReady(pods ...string) {
 	c.t.Helper()
 	for _, name := range pods {
-		c.Eventually(30*time.Second, name+" is ready", func() bool { p := c.Pod(name); return p.Ready() })
+		c.Eventually(30*time.Second, name+" is ready", func() bool {
+			p := c.Pod(name)
+			return p.Ready()
+		})
 	}
 }
 
@@ -150,7 +156,8 @@ func TestOnHostsApplyNamesAConflictWithMustersPorts(t *testing.T) {
 		var out strings.Builder
 		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(manifest), &out, &out
 		cmd.Env = append(os.Environ(), "MUSTER_CONFIG="+c.dataDir("coordinator")+"/client.yaml")
-		if _ = c.client(cmd); !strings.Contains(out.String(), want) { // only the Service is an error
+		_ = c.client(cmd)
+		if !strings.Contains(out.String(), want) { // only the Service is an error
 			t.Errorf("apply printed %q, want %q", &out, want)
 		}
 	}

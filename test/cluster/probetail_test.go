@@ -32,7 +32,10 @@ spec:
       postStart: {exec: {command: [sh, -c, "touch /d/warm"]}}
       preStop: {exec: {command: [rm, -f, /d/sick, /no/such/directory/file, /d]}}
 `)
-	c.Eventually(20*time.Second, "the postStart hook has run", func() bool { p := c.Pod("web"); return p.Ready() })
+	c.Eventually(20*time.Second, "the postStart hook has run", func() bool {
+		p := c.Pod("web")
+		return p.Ready()
+	})
 	out, err := os.Create(filepath.Join(t.TempDir(), "out"))
 	if err != nil {
 		t.Fatal(err)
@@ -47,7 +50,10 @@ spec:
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- tail.Wait() }()
-	c.Eventually(10*time.Second, "the tail prints attempts", func() bool { fi, err := out.Stat(); return err == nil && fi.Size() > 0 })
+	c.Eventually(10*time.Second, "the tail prints attempts", func() bool {
+		fi, err := out.Stat()
+		return err == nil && fi.Size() > 0
+	})
 	readTail := func() (instances, failures int) {
 		text, err := os.ReadFile(out.Name())
 		if err != nil {
@@ -74,7 +80,10 @@ spec:
 		p := c.Pod("web")
 		return p.Restarts() == 1 && p.Ready()
 	})
-	c.Eventually(10*time.Second, "the tail shows the new instance", func() bool { instances, _ := readTail(); return instances == 2 })
+	c.Eventually(10*time.Second, "the tail shows the new instance", func() bool {
+		instances, _ := readTail()
+		return instances == 2
+	})
 	if !strings.Contains(c.Muster("get", "events"), "FailedPreStopHook") {
 		t.Error("missing FailedPreStopHook event, although rm fails on a directory")
 	}

@@ -189,7 +189,10 @@ spec:
 // maps, and the second counts their endpoints.
 func (c proxyCluster) watchRules(node string) (checksum func() string, endpoints func() int) {
 	var conn *nftables.Conn
-	if err := c.net.Do(node, func() (err error) { conn, err = nftables.New(nftables.AsLasting()); return err }); err != nil {
+	if err := c.net.Do(node, func() (err error) {
+		conn, err = nftables.New(nftables.AsLasting())
+		return err
+	}); err != nil {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(func() { _ = conn.CloseLasting() })
@@ -244,7 +247,8 @@ func TestOnHostsOneOf20000EndpointsChangesOnAllNodes(t *testing.T) {
 		// change.
 		c.Apply(endpoints(i*services/changes, 1))
 		for slices.ContainsFunc(checksums, func(read func() string) bool { return read() == old }) {
-			if time.Sleep(time.Millisecond); time.Since(start) > 10*time.Second {
+			time.Sleep(time.Millisecond)
+			if time.Since(start) > 10*time.Second {
 				t.Fatal("the change has not reached all nodes")
 			}
 		}

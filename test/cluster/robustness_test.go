@@ -337,7 +337,10 @@ func testPausedCoordinator(t *testing.T, c *Cluster) {
 
 func testPodMove(t *testing.T, c *Cluster) {
 	c.Apply("apiVersion: v1\nkind: Pod\nmetadata: {name: solo}\nspec: {containers: [{name: c, image: x, command: [sleep, '1000']}]}\n")
-	c.Eventually(15*time.Second, "the pod is ready", func() bool { p := c.Pod("solo"); return p.Ready() })
+	c.Eventually(15*time.Second, "the pod is ready", func() bool {
+		p := c.Pod("solo")
+		return p.Ready()
+	})
 	before := c.Pod("solo")
 	c.Muster("move", "solo")
 	c.Eventually(20*time.Second, "the pod is ready on the other node", func() bool {

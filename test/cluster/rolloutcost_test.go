@@ -50,7 +50,8 @@ func rolloutCost(b *testing.B, bin string) (transactions, peakKiB int64) {
 	}()
 	var found []string
 	for end := time.Now().Add(time.Minute); len(found) == 0; time.Sleep(100 * time.Millisecond) {
-		if found, _ = filepath.Glob(filepath.Join(tmp, "*", "loadtest", "client.yaml")); len(found) == 0 {
+		found, _ = filepath.Glob(filepath.Join(tmp, "*", "loadtest", "client.yaml"))
+		if len(found) == 0 {
 			found, _ = filepath.Glob(filepath.Join(tmp, "*", "client.yaml")) // where an older baseline has it
 		}
 		if time.Now().After(end) {

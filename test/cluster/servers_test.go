@@ -148,7 +148,10 @@ func (c *Cluster) serveImages(address, dir string, servers []realServer) {
 		registry.Push(c.t, s.image+":1", image)
 	}
 	var listener net.Listener
-	if err := c.net.Do("coordinator", func() (err error) { listener, err = net.Listen("tcp", address); return err }); err != nil {
+	if err := c.net.Do("coordinator", func() (err error) {
+		listener, err = net.Listen("tcp", address)
+		return err
+	}); err != nil {
 		c.t.Fatal(err)
 	}
 	server := &http.Server{Handler: registry, ReadHeaderTimeout: time.Minute}

@@ -194,7 +194,8 @@ func TestOnHostsNoRequestFailsInRollingUpdatesOrACoordinatorRestart(t *testing.T
 			roll(round + 1)
 		}
 	})
-	if t.Logf("%d updates, %d requests, %d failed", rounds(t), sent, len(failed)); len(failed) > 0 {
+	t.Logf("%d updates, %d requests, %d failed", rounds(t), sent, len(failed))
+	if len(failed) > 0 {
 		t.Errorf("failed: %v", failed)
 	}
 }

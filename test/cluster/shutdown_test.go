@@ -28,7 +28,10 @@ func newFakeSystemd(t *testing.T) *fakeSystemd {
 	if s.socket, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(dir, "notify")}); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { s.socket.Close(); os.RemoveAll(dir) })
+	t.Cleanup(func() {
+		s.socket.Close()
+		os.RemoveAll(dir)
+	})
 	if err := os.WriteFile(filepath.Join(dir, "systemctl"), []byte("#!/bin/sh\ncat "+dir+"/state\nexit 1\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -174,5 +177,8 @@ func TestOnHostsShutdownWithoutCoordinatorKeepsData(t *testing.T) {
 	rebootedMachine.begin(c, onlyNode)
 	rebootedMachine.end(c, onlyNode)
 	awaitLog(c, dir, "db", "start 1 hook term start 2")
-	c.Eventually(time.Minute, "the pod and the node are Ready", func() bool { p := c.Pod("db"); return p.Ready() && len(c.ReadyNodes()) == 1 })
+	c.Eventually(time.Minute, "the pod and the node are Ready", func() bool {
+		p := c.Pod("db")
+		return p.Ready() && len(c.ReadyNodes()) == 1
+	})
 }

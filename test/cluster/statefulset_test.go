@@ -182,7 +182,10 @@ func TestPostgreSQLAsAStatefulSetKeepsItsRows(t *testing.T) {
 	query("create table t (n int)")
 	for i, cause := range []func(){
 		func() { c.Muster("rollout", "restart", "statefulset/db") },
-		func() { rebootedMachine.begin(c, onlyNode); rebootedMachine.end(c, onlyNode) },
+		func() {
+			rebootedMachine.begin(c, onlyNode)
+			rebootedMachine.end(c, onlyNode)
+		},
 	} {
 		query("insert into t select generate_series(1, 1000)")
 		cause()

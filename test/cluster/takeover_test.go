@@ -137,7 +137,9 @@ func mustMeetGoals(t *testing.T, what string, took []time.Duration, median, wors
 	slices.Sort(took)
 	gotMedian, gotWorst := (took[(len(took)-1)/2]+took[len(took)/2])/2, took[len(took)-1]
 	t.Logf("%d takeovers: %s after a median of %v, at worst %v", len(took), what, gotMedian, gotWorst)
-	if median, worst = pick(t, looseBound, median), pick(t, looseBound, worst); gotMedian > median || gotWorst > worst {
+	median = pick(t, looseBound, median)
+	worst = pick(t, looseBound, worst)
+	if gotMedian > median || gotWorst > worst {
 		t.Errorf("%s too late: want a median of at most %v, and at worst %v", what, median, worst)
 	}
 }
@@ -159,7 +161,10 @@ func (f takeoverFault) run(r *faultRound) (write, back time.Duration) {
 	r.during, r.repair, r.after, r.began = func() {}, func() {}, func() {}, time.Now()
 	f.inject(r)
 	injected, succeeded := time.Now(), time.Time{} // a write that began earlier may have missed the fault
-	r.await("a write succeeds", func() bool { succeeded = writes.firstAfter(injected); return !succeeded.IsZero() })
+	r.await("a write succeeds", func() bool {
+		succeeded = writes.firstAfter(injected)
+		return !succeeded.IsZero()
+	})
 	write = succeeded.Sub(r.began).Round(time.Millisecond)
 	r.await("all agents are back", func() bool {
 		nodes := r.nodes()
@@ -184,7 +189,8 @@ func (f takeoverFault) run(r *faultRound) (write, back time.Duration) {
 	r.after()
 	history.mustBeLinearizable()
 	pause := writes.stop(succeeded)
-	if t.Logf("the longest later pause of the writes, with the repair, is %v", pause); pause > pick(t, looseBound, 5*time.Second) {
+	t.Logf("the longest later pause of the writes, with the repair, is %v", pause)
+	if pause > pick(t, looseBound, 5*time.Second) {
 		t.Error("that pause is too long")
 	}
 	r.mustHaveSingleWriters()
@@ -212,7 +218,8 @@ func (r *faultRound) elapsed() time.Duration { return time.Since(r.began).Round(
 func (r *faultRound) mustBeWithin(limit time.Duration, what string) {
 	r.t.Helper()
 	took := r.elapsed()
-	if r.t.Logf("%s after %v", what, took); took > pick(r.t, looseBound+limit, limit) {
+	r.t.Logf("%s after %v", what, took)
+	if took > pick(r.t, looseBound+limit, limit) {
 		r.t.Errorf("want at most %v", limit)
 	}
 }
@@ -305,7 +312,8 @@ func stopLeader(r *faultRound) {
 				r.t.Fatalf("the lease of %s lasts %v, want %v", node, ttl, r.LeaseTTL)
 			}
 		}
-		if p.Wait(r.t, machinesPatience); !p.cmd.ProcessState.Success() {
+		p.Wait(r.t, machinesPatience)
+		if !p.cmd.ProcessState.Success() {
 			r.t.Errorf("%s has ended with %s", p.Name, p.cmd.ProcessState)
 		}
 	}
@@ -351,7 +359,10 @@ func killTwoOfThree(r *faultRound) {
 		_, err := callWithin(looseBound, r.api.ConfigMaps.UpdateConfigMap, configMapWith("refused", "a", 0))
 		return err
 	}
-	command := func() error { _, err := r.Try("get", "pods"); return err }
+	command := func() error {
+		_, err := r.Try("get", "pods")
+		return err
+	}
 	noQuorum := func(err error) bool { return err != nil && strings.Contains(err.Error(), "no quorum") }
 	r.await("a read fails for lack of a quorum", func() bool { return noQuorum(read()) })
 	r.mustBeWithin(6*time.Second, "a read fails for lack of a quorum")
@@ -361,7 +372,8 @@ func killTwoOfThree(r *faultRound) {
 			start := time.Now()
 			err := call()
 			took := time.Since(start).Round(time.Millisecond)
-			if r.t.Logf("%s takes %v: %v", name, took, err); !noQuorum(err) || took > pick(r.t, looseBound, 5*time.Second) {
+			r.t.Logf("%s takes %v: %v", name, took, err)
+			if !noQuorum(err) || took > pick(r.t, looseBound, 5*time.Second) {
 				r.t.Errorf(`%s must fail quickly with "no quorum"`, name)
 			}
 		})
@@ -466,7 +478,8 @@ func (m *machines) mustRepeatAlertsUnchanged() {
 		m.noError(json.Unmarshal([]byte(body), &message))
 		for _, a := range message.Alerts {
 			check, text := a.Labels["check"], fmt.Sprint(a)
-			if first[check] = cmp.Or(first[check], text); text != first[check] || a.Labels["alertname"] != "CheckDown" {
+			first[check] = cmp.Or(first[check], text)
+			if text != first[check] || a.Labels["alertname"] != "CheckDown" {
 				m.t.Errorf("the webhook has got %s, and first %s", text, first[check])
 			}
 		}
@@ -506,7 +519,11 @@ func contestServiceAddresses(r *faultRound) {
 		}
 	}
 	awaitMore := func() {
-		count := func() int { mu.Lock(); defer mu.Unlock(); return len(given) }
+		count := func() int {
+			mu.Lock()
+			defer mu.Unlock()
+			return len(given)
+		}
 		want := count() + 10
 		r.await("ten more Services are created", func() bool { return count() >= want })
 	}
@@ -515,7 +532,12 @@ func contestServiceAddresses(r *faultRound) {
 	r.began = time.Now()
 	pauseLeader(r)
 	resume := r.repair
-	r.during, r.repair = func() { awaitMore(); resume(); awaitMore(); stop() }, func() {}
+	r.during, r.repair = func() {
+		awaitMore()
+		resume()
+		awaitMore()
+		stop()
+	}, func() {}
 	r.after = func() {
 		var list *musterv1.ListServicesResponse
 		r.await("the Services are listed", func() bool {

@@ -120,7 +120,10 @@ func (u *terminal) end(limit time.Duration) error {
 
 // interruptions lists the ways to stop a command that runs in a terminal.
 var interruptions = map[string]func(c *Cluster, u *terminal) error{
-	"Ctrl-C":                  func(_ *Cluster, u *terminal) error { _, err := u.keys.WriteString("\x03"); return err },
+	"Ctrl-C": func(_ *Cluster, u *terminal) error {
+		_, err := u.keys.WriteString("\x03")
+		return err
+	},
 	"SIGTERM":                 func(_ *Cluster, u *terminal) error { return u.cmd.Process.Signal(syscall.SIGTERM) },
 	"the coordinator's death": func(c *Cluster, _ *terminal) error { return c.Process("coordinator").Signal(syscall.SIGKILL) },
 }
@@ -137,7 +140,10 @@ spec:
   - name: main
     command: [sh, -c, "echo hello; exec sleep 1000000"]
     ` + alwaysReady)
-	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("web"); return p.Ready() })
+	c.Eventually(20*time.Second, "the pod is ready", func() bool {
+		p := c.Pod("web")
+		return p.Ready()
+	})
 	for _, x := range []struct {
 		args string
 		// shows is text that the command prints once it has started.

@@ -113,7 +113,8 @@ func startFirstCoordinator(t *testing.T, cfg machinesConfig) *machines {
 	m := &machines{cfg: cfg, inbox: &inbox{}, lastFlags: map[string][]string{}}
 	var names []string
 	for i := range 3 + cfg.spare {
-		if names = append(names, machineName(i)); cfg.ownDisks {
+		names = append(names, machineName(i))
+		if cfg.ownDisks {
 			m.disks = append(m.disks, mountSmallDisk(t)) // a host sees only the mounts that exist when it boots
 		}
 	}
@@ -215,7 +216,10 @@ func (m *machines) preferForCPU(hosts ...string) {
 	}
 }
 
-func (m *machines) powerOff(i int) { m.t.Helper(); m.net.Kill(machineName(i)) }
+func (m *machines) powerOff(i int) {
+	m.t.Helper()
+	m.net.Kill(machineName(i))
+}
 
 // powerOn boots a machine, and starts its coordinator and its agent.
 func (m *machines) powerOn(i int) {
@@ -388,7 +392,8 @@ func (m *machines) awaitLeader(among ...int) (leader int, term string) {
 			if r.GetTerm() == "" || term != "" && term != r.GetTerm() {
 				return false
 			}
-			if term = r.GetTerm(); r.GetLeads() {
+			term = r.GetTerm()
+			if r.GetLeads() {
 				leader = i
 			}
 		}
@@ -459,7 +464,10 @@ type podInstance struct {
 func (m *machines) podInstances() map[string]podInstance {
 	m.t.Helper()
 	var r *musterv1.ListPodsResponse
-	m.await("the pods are listed", func() bool { r = pollCall(m.api.Pods.ListPods, &musterv1.ListPodsRequest{}); return r != nil })
+	m.await("the pods are listed", func() bool {
+		r = pollCall(m.api.Pods.ListPods, &musterv1.ListPodsRequest{})
+		return r != nil
+	})
 	all := map[string]podInstance{}
 	for _, p := range r.GetPods() {
 		in := podInstance{

@@ -138,7 +138,10 @@ func TestFrontendServesWhileBackendPodsAreReplaced(t *testing.T) {
 			}
 		}
 	}
-	c.Eventually(10*time.Second, "the container has restarted", func() bool { p := c.Pod(victim.Metadata.Name); return p.Restarts() > 0 })
+	c.Eventually(10*time.Second, "the container has restarted", func() bool {
+		p := c.Pod(victim.Metadata.Name)
+		return p.Restarts() > 0
+	})
 	c.Eventually(30*time.Second, "three are ready again", func() bool { return len(ready("app=back")) == 3 })
 	t.Logf("killed: started again and ready after %v; %d requests so far, %d failed",
 		time.Since(begun).Round(time.Millisecond), asked.Load(), failed.Load())
@@ -148,7 +151,10 @@ func TestFrontendServesWhileBackendPodsAreReplaced(t *testing.T) {
 	// Without a back end, the front end becomes unready but is not restarted.
 	stop()
 	<-done
-	restarts := func() int { p := c.Pod(front.Metadata.Name); return p.Restarts() }
+	restarts := func() int {
+		p := c.Pod(front.Metadata.Name)
+		return p.Restarts()
+	}
 	before := restarts()
 	c.Muster("delete", "deployment", "back")
 	c.Eventually(20*time.Second, "the front end is not ready", func() bool { return len(ready("app=front")) == 0 })

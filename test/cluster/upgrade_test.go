@@ -59,7 +59,10 @@ func TestRollingUpgradeRestartsNoPod(t *testing.T) {
 		g.awaitSession(nodeName(i), lease)
 	}
 	g.mustHaveConfigMaps(0, stop()...)
-	g.Throughout(20*time.Second, "the pods outlast a lease", func() bool { g.mustHaveSamePods(before); return true })
+	g.Throughout(20*time.Second, "the pods outlast a lease", func() bool {
+		g.mustHaveSamePods(before)
+		return true
+	})
 }
 
 // Each order has its own cluster, because a pod's restart delay doubles with each power cut.

@@ -51,7 +51,10 @@ func startMirror(t *testing.T, c *Cluster, watch, list proto.Message) *mirror {
 	}
 	m := &mirror{conn: conn, list: list, objects: map[string]string{}, counts: map[client.EventType]int{}}
 	var wg sync.WaitGroup
-	t.Cleanup(func() { wg.Wait(); conn.Close() })
+	t.Cleanup(func() {
+		wg.Wait()
+		conn.Close()
+	})
 	wg.Go(func() {
 		for e, err := range client.Watch[proto.Message](t.Context(), conn, watch) {
 			if err != nil {

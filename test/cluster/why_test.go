@@ -115,7 +115,10 @@ spec:
 		return !s.FromAgent && len(s.Notes) > 0 && strings.Contains(s.Notes[0], "no session")
 	})
 	c.StartAgent("node-1")
-	c.Eventually(20*time.Second, "the next agent answers", func() bool { s := why("sick"); return s.FromAgent && s.Kind == "liveness" })
+	c.Eventually(20*time.Second, "the next agent answers", func() bool {
+		s := why("sick")
+		return s.FromAgent && s.Kind == "liveness"
+	})
 	check()
 	if n := history(); n <= 40 {
 		t.Errorf("the history has only %d attempts after the agent's restart", n)

@@ -106,7 +106,10 @@ func startKubelet(h *host, tools string, objects []object) *kubelet {
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 		DialContext:     func(ctx context.Context, _, address string) (net.Conn, error) { return h.dial(ctx, address) },
 	}}}
-	h.await(func() error { _, err := k.call("GET", "namespaces/default/services/kubernetes", nil); return err })
+	h.await(func() error {
+		_, err := k.call("GET", "namespaces/default/services/kubernetes", nil)
+		return err
+	})
 	_, err = k.call("POST", "namespaces", object{"metadata": object{"name": namespace}})
 	must(h.t, err)
 	if refused := k.create(objects); len(refused) > 0 {

@@ -30,7 +30,10 @@ func startMuster(h *host, objects []object, agentFlags ...string) *muster {
 	// The long lease keeps pods running on a busy machine.
 	h.start("coordinator", m.command("coordinator", "--data-dir", nodeDir+"/coordinator", "--advertise", nodeIP, "--lease-ttl", "5m"))
 	var token string
-	h.await(func() (err error) { token, err = h.run(m.command("token", "create")); return err })
+	h.await(func() (err error) {
+		token, err = h.run(m.command("token", "create"))
+		return err
+	})
 	if refused := m.create(objects); len(refused) > 0 {
 		h.t.Fatal(refused)
 	}

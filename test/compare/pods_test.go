@@ -101,7 +101,8 @@ func generate(t testing.TB) (pods []pod) {
 			var single feature
 			must(t, json.Unmarshal(bytes.ReplaceAll(toJSON(f), []byte(`"VALUE"`), toJSON(value)), &single))
 			words := regexp.MustCompile(`[a-z0-9]+`).FindAllString(strings.ToLower(string(toJSON(value))), 4)
-			if single.Name += "-" + strings.Join(words, "-"); words == nil {
+			single.Name += "-" + strings.Join(words, "-")
+			if words == nil {
 				single.Name += "empty"
 			}
 			singles = append(singles, single)
@@ -225,7 +226,8 @@ func TestEveryAcceptedFieldIsInAPodOrExcluded(t *testing.T) {
 	missing := slices.DeleteFunc(acceptedFields(t), func(path string) bool { return used[path] })
 	for pattern := range readFeatures(t).Excluded {
 		before := len(missing)
-		if missing = slices.DeleteFunc(missing, regexp.MustCompile("^("+pattern+")$").MatchString); len(missing) == before {
+		missing = slices.DeleteFunc(missing, regexp.MustCompile("^("+pattern+")$").MatchString)
+		if len(missing) == before {
 			t.Errorf("features.yaml: the exclusion %s is not needed", pattern)
 		}
 	}

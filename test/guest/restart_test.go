@@ -98,7 +98,8 @@ func (g guest) reboot() {
 	restarting := regexp.MustCompile(`\[ *([\d.]+)\] reboot: Restarting system`)
 	var m []string
 	for begin := time.Now(); m == nil; time.Sleep(time.Second) {
-		if m = restarting.FindStringSubmatch(g.consoleLog()[offset:]); time.Since(begin) > commandTimeout {
+		m = restarting.FindStringSubmatch(g.consoleLog()[offset:])
+		if time.Since(begin) > commandTimeout {
 			g.Fatalf("the guest does not restart:\n%s", g.consoleLog()[offset:])
 		}
 	}

@@ -104,7 +104,7 @@ var probeAndFenceMutants = []mutant{
 	{"12.2", "internal/event/event.go", `SimilarMax    = 10`, `SimilarMax    = 11`},
 	{"13", "agent/metrics.go", "if r == spec.ResultSuccess {\n\t\ts.took", "if true {\n\t\ts.took"},
 	{"13", proberGo, "if result != spec.ResultUnknown {\n\t\tp.cfg.Metrics", "if true {\n\t\tp.cfg.Metrics"},
-	{"13.1", "agent/metrics.go", `if *at = gone.next; first == nil {`, `if first == nil {`},
+	{"13.1", "agent/metrics.go", `*at = gone.next`, ``},
 	// The coordinator's fencing rules, from docs/failover.md. These entries use "fence" in place of a rule number.
 	{"fence", "coordinator/witnesses.go", "\treturn failover.GuardSilent\n", "\treturn failover.GuardNothingLeft\n"},
 	{

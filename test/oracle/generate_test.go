@@ -325,8 +325,9 @@ func (t draw) container(name string, initial bool) corev1.Container {
 		c.ReadinessProbe = maybe(t, 50, func() corev1.Probe { return t.probe(true) })
 		c.StartupProbe = maybe(t, 50, func() corev1.Probe { return t.probe(false) })
 		if t.chance(35) {
-			if c.Lifecycle = (&corev1.Lifecycle{PostStart: maybe(t, 60, t.hook),
-				PreStop: maybe(t, 60, t.hook)}); *c.Lifecycle == (corev1.Lifecycle{}) {
+			c.Lifecycle = (&corev1.Lifecycle{PostStart: maybe(t, 60, t.hook),
+				PreStop: maybe(t, 60, t.hook)})
+			if *c.Lifecycle == (corev1.Lifecycle{}) {
 				c.Lifecycle = nil
 			}
 		}

@@ -138,7 +138,8 @@ func TestWorkloadsAreAcceptedAndDefaultedAsInKubernetes(t *testing.T) {
 				r.Fatal(err)
 			}
 			errs, ours := w.validate(internal), decode(r, text)
-			if accepted[!ours.Failed()]++; ours.Failed() != (len(errs) > 0) {
+			accepted[!ours.Failed()]++
+			if ours.Failed() != (len(errs) > 0) {
 				r.Fatalf("Kubernetes reports %v, and muster %v, for %s", errs, ours.Errors, text)
 			}
 			if !ours.Failed() {
@@ -149,7 +150,8 @@ func TestWorkloadsAreAcceptedAndDefaultedAsInKubernetes(t *testing.T) {
 				}
 			}
 		}))
-		if t.Logf("%s: %d accepted, %d refused", w.form.Kind, accepted[true], accepted[false]); len(accepted) < 2 {
+		t.Logf("%s: %d accepted, %d refused", w.form.Kind, accepted[true], accepted[false])
+		if len(accepted) < 2 {
 			t.Errorf("the generator of %s is one-sided", w.form.Kind)
 		}
 	}

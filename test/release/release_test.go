@@ -292,7 +292,10 @@ func TestPackageFormsAClusterThatSurvivesRebootAndUpgradeAndLeavesOnlyData(t *te
 	t.Log("a deleted node comes back only with a valid token")
 	m1.sh("muster drain m2")
 	all[1].sh("systemctl stop muster-agent")
-	m1.await("m2 is deleted", func() error { _, err := m1.try("muster delete node m2"); return err })
+	m1.await("m2 is deleted", func() error {
+		_, err := m1.try("muster delete node m2")
+		return err
+	})
 	if out, err := all[1].try(strings.Replace(join, "--coordinator", "--timeout=15s", 1)); err == nil {
 		t.Errorf("a join with a used token succeeds: %s", out)
 	}

@@ -212,7 +212,10 @@ func TestCanceledAttemptEndsEarly(t *testing.T) {
 			hangs(t, "")(c)
 		}), step{Send: "a"}, step{Expect: "b"})
 		if scheme == "dns" {
-			c = withQuery("dns://"+serveUDP(t, "127.0.0.1", func([]byte) [][]byte { cancel(); return nil }), spec.DNSCheck{})
+			c = withQuery("dns://"+serveUDP(t, "127.0.0.1", func([]byte) [][]byte {
+				cancel()
+				return nil
+			}), spec.DNSCheck{})
 		}
 		began := time.Now()
 		c.compile()(ctx)

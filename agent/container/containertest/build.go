@@ -29,13 +29,16 @@ func BuildSupervisor(t testing.TB) string {
 	t.Helper()
 	b := &supervisorBinary
 	b.once.Do(func() {
-		if b.path = os.Getenv(EnvSupervisor); b.path != "" {
+		b.path = os.Getenv(EnvSupervisor)
+		if b.path != "" {
 			return
 		}
-		if b.dir, b.err = os.MkdirTemp("", "muster-supervisor-"); b.err != nil {
+		b.dir, b.err = os.MkdirTemp("", "muster-supervisor-")
+		if b.err != nil {
 			return
 		}
-		if b.err = os.Chmod(b.dir, 0o755); b.err != nil {
+		b.err = os.Chmod(b.dir, 0o755)
+		if b.err != nil {
 			return
 		}
 		b.path = filepath.Join(b.dir, "muster-supervisor")

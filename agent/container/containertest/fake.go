@@ -219,7 +219,8 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 		files := map[string]map[string]string{}
 		old := f.takeRetainedLocked(&cfg)
 		for _, v := range cfg.Volumes {
-			if files[v.Name] = old[v.Name]; v.Files || old[v.Name] == nil {
+			files[v.Name] = old[v.Name]
+			if v.Files || old[v.Name] == nil {
 				files[v.Name] = map[string]string{}
 			}
 		}

@@ -48,11 +48,20 @@ func newFake(*testing.T) (container.Runtime, containertest.Programs) {
 				return ok
 			})
 		case "hostname":
-			return succeedsIf(func(in *containertest.Inside) bool { in.Print(in.Hostname); return true })
+			return succeedsIf(func(in *containertest.Inside) bool {
+				in.Print(in.Hostname)
+				return true
+			})
 		case "whoami":
-			return succeedsIf(func(in *containertest.Inside) bool { in.Print(strconv.Itoa(in.UID)); return true })
+			return succeedsIf(func(in *containertest.Inside) bool {
+				in.Print(strconv.Itoa(in.UID))
+				return true
+			})
 		case "processes":
-			return succeedsIf(func(in *containertest.Inside) bool { in.Print(strconv.Itoa(in.Processes)); return true })
+			return succeedsIf(func(in *containertest.Inside) bool {
+				in.Print(strconv.Itoa(in.Processes))
+				return true
+			})
 		case "hog":
 			return containertest.Behaviour{Allocates: 110 << 20, RunFor: -1}
 		case "exit3":

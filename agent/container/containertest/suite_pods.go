@@ -92,8 +92,16 @@ func volumesAreShared(t *testing.T, s *suite) {
 		t.Errorf("another container of the pod reads %q and exits with %d", output, code)
 	}
 	other := container.PodRef{UID: "3b1c8f60-0000-4000-8000-0000000000e2", Epoch: 43}
-	s.mustEnsure(t, func(c *container.PodConfig) { withVolume(c); c.PodRef = other; c.Name = "other" })
-	c, err := s.StartContainer(s.ctx, other, func() container.ContainerConfig { c := config("reader", 0, s.Read); in(&c); return c }())
+	s.mustEnsure(t, func(c *container.PodConfig) {
+		withVolume(c)
+		c.PodRef = other
+		c.Name = "other"
+	})
+	c, err := s.StartContainer(s.ctx, other, func() container.ContainerConfig {
+		c := config("reader", 0, s.Read)
+		in(&c)
+		return c
+	}())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +189,10 @@ func dataIsInherited(t *testing.T, s *suite) {
 	s.stop(t, ref)
 	for _, inherit := range []bool{false, true} {
 		next := container.PodRef{UID: ref.UID, Epoch: ref.Epoch + 1}
-		s.mustEnsure(t, func(c *container.PodConfig) { withVolume(c); c.PodRef, c.Inherit = next, inherit })
+		s.mustEnsure(t, func(c *container.PodConfig) {
+			withVolume(c)
+			c.PodRef, c.Inherit = next, inherit
+		})
 		if _, output := s.runToExit(t, next, "reader", s.Read, in); (output == "kept\n") != inherit {
 			t.Errorf("with Inherit %v, the next epoch reads %q", inherit, output)
 		}

@@ -41,7 +41,8 @@ func splitID(id container.ContainerID) (uid, name, instance string) {
 // resolve parses a container ID. It returns the pod, the container's name and the ID of the container instance.
 func (r *Runtime) resolve(id container.ContainerID) (p *pod, name, instance string, err error) {
 	uid, name, instance := splitID(id)
-	if p = r.lookup(uid); p != nil && p.isReady() && p.err == nil {
+	p = r.lookup(uid)
+	if p != nil && p.isReady() && p.err == nil {
 		return p, name, instance, nil
 	}
 	return nil, "", "", fmt.Errorf("pod of container %s: %w", id, container.ErrNotFound)
@@ -104,7 +105,8 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 	for _, m := range c.Mounts {
 		source := m.Source
 		if m.Volume != "" {
-			if source = p.volumeDir(m.Volume); !exists(source) {
+			source = p.volumeDir(m.Volume)
+			if !exists(source) {
 				return cfg, fmt.Errorf("mount %s: the pod has no volume %q", m.Target, m.Volume)
 			}
 		}

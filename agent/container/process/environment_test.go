@@ -292,7 +292,10 @@ func TestContainerSeesNoProcessOfMuster(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := newImageFixture(t, func(p *container.PodConfig) { userNamespace(p); p.SharePID = c.shared && os.Geteuid() == 0 })
+			b := newImageFixture(t, func(p *container.PodConfig) {
+				userNamespace(p)
+				p.SharePID = c.shared && os.Geteuid() == 0
+			})
 			if c.shared {
 				b.needs("full")
 			}
@@ -438,7 +441,8 @@ func TestInitAndPauseKeepAlmostNoMemory(t *testing.T) {
 	for name, text := range map[string]string{"init": string(init), "pause": pause} {
 		var kib int
 		_, rest, _ := strings.Cut(text, "Anonymous:")
-		if fmt.Sscan(rest, &kib); kib == 0 || kib<<10/os.Getpagesize() > 40 {
+		fmt.Sscan(rest, &kib)
+		if kib == 0 || kib<<10/os.Getpagesize() > 40 {
 			t.Errorf("%s has %d KiB, %v; a Go runtime has more than 100 pages", name, kib, err)
 		}
 	}

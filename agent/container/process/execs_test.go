@@ -50,7 +50,10 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 	main := b.sh("exec sleep 1000000", func(c *container.ContainerConfig) {
 		c.Env = append(c.Env, "MUSTER_POD_UID="+b.ref.UID)
 	})
-	living := func() int { n, _ := podProcesses(t, b.ref.UID); return len(n) }
+	living := func() int {
+		n, _ := podProcesses(t, b.ref.UID)
+		return len(n)
+	}
 	// Wait until the shell has replaced itself with sleep. During execve, podProcesses would miss the process, because its
 	// environment variables cannot be read.
 	b.until("the container's own program runs", func() bool {

@@ -156,7 +156,10 @@ func TestThrottledContainerDiesWithSupervisor(t *testing.T) {
 		for (1..100) { if (!fork) { close(W); <R>; 1 while utime(undef, undef, "$ENV{MUSTER_POD_DIR}/beat") } }
 		open(F, ">", "$ENV{MUSTER_POD_DIR}/beat");
 		close(W); wait'`, func(c *container.ContainerConfig) { c.Limits = container.Limits{MilliCPU: 100} })
-	b.until("100 busy processes", func() bool { _, err := os.Stat(beat); return err == nil })
+	b.until("100 busy processes", func() bool {
+		_, err := os.Stat(beat)
+		return err == nil
+	})
 	time.Sleep(time.Second)
 	b.Runtime.Close() // otherwise the runtime would kill the processes itself
 	sup, killed := b.supervisor(), time.Now()

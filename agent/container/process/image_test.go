@@ -68,7 +68,8 @@ func newImageFixture(t *testing.T, shape func(*container.PodConfig), change ...f
 func (b *fixture) expect(script, want string, change ...func(*container.ContainerConfig)) {
 	b.t.Helper()
 	got := b.output(`may() { (eval "$*") >/dev/null 2>&1 && echo yes || echo no; }; `+script, change...)
-	if got = strings.Join(strings.Fields(got), " "); got != want {
+	got = strings.Join(strings.Fields(got), " ")
+	if got != want {
 		b.t.Errorf("%s\nprints %q\nwant   %q", script, got, want)
 	}
 }
@@ -105,7 +106,8 @@ func TestRootOfAnImageCannotChangeTheNode(t *testing.T) {
 	for name, shape := range map[string]func(*container.PodConfig){"DefaultNode": userNamespace, "PrivilegedNode": nil} {
 		t.Run(name, func(t *testing.T) {
 			b := newImageFixture(t, func(c *container.PodConfig) {
-				if c.Volumes = []container.PodVolume{{Name: "v", GID: -1}}; shape != nil {
+				c.Volumes = []container.PodVolume{{Name: "v", GID: -1}}
+				if shape != nil {
 					shape(c)
 				}
 			})
@@ -124,7 +126,8 @@ func TestRootOfAnImageCannotChangeTheNode(t *testing.T) {
 func TestUserNamespaceHasAllIDsOfAnImageAndNoOthers(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, func(c *container.PodConfig) {
-		if userNamespace(c); c.UserNamespace {
+		userNamespace(c)
+		if c.UserNamespace {
 			c.Volumes = []container.PodVolume{{Name: "data", GID: -1}, {Name: "secret", Files: true, Memory: true, GID: 50}}
 		}
 	})
@@ -322,7 +325,10 @@ func TestImageSeesItsOwnLimits(t *testing.T) {
 
 func TestAnyUserBindsLowPortsInThePodsNetwork(t *testing.T) {
 	t.Parallel()
-	b := newImageFixture(t, func(c *container.PodConfig) { userNamespace(c); c.OwnNetwork = c.UserNamespace },
+	b := newImageFixture(t, func(c *container.PodConfig) {
+		userNamespace(c)
+		c.OwnNetwork = c.UserNamespace
+	},
 		func(c *process.Config) { c.Network = &fakeNetwork{pods: map[container.PodRef]string{}} })
 	b.needs("full")
 	b.expect("may httpd -p 80", "yes", asUser)

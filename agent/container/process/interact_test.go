@@ -76,7 +76,10 @@ func TestInteractForwardsTheOutputOfBackgroundProcesses(t *testing.T) {
 	ctx, cancel := context.WithCancel(b.ctx)
 	defer cancel()
 	output, writer := io.Pipe()
-	go func() { output.Read(make([]byte, 100)); cancel() }()
+	go func() {
+		output.Read(make([]byte, 100))
+		cancel()
+	}()
 	b.interact(ctx, c.ID, fmt.Sprintf(job, "sleep 3600"), func(c *container.Interaction) { c.Stdout = writer })
 	if b.ctx.Err() != nil {
 		t.Error("the end of the context did not end the wait")

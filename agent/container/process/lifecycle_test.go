@@ -384,7 +384,10 @@ func TestContainerWithoutAPIDNamespaceEndsWithItsSupervisorWhileNoAgentRuns(t *t
 			if err := sup.Kill(); err != nil {
 				t.Fatal(err)
 			}
-			b.until("the exit of the init process", func() bool { s, err := proc.ReadStat(initPID); return err != nil || s.Dead() })
+			b.until("the exit of the init process", func() bool {
+				s, err := proc.ReadStat(initPID)
+				return err != nil || s.Dead()
+			})
 			if n := sleeps(); n != 0 {
 				t.Errorf("%d processes outlive the init process", n)
 			}

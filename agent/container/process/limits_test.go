@@ -160,7 +160,8 @@ func TestEachPodHasItsOwnInotifyInstances(t *testing.T) {
 				t.Fatal(err)
 			}
 			owner, err := unix.IoctlGetUint32(int(ns.Fd()), unix.NS_GET_OWNER_UID)
-			if ns.Close(); err != nil || owner == 0 {
+			ns.Close()
+			if err != nil || owner == 0 {
 				t.Fatalf("the pod's user namespace belongs to user %d, %v", owner, err)
 			}
 		}

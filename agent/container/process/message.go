@@ -59,7 +59,8 @@ func logTail(path string) (text []byte) {
 	entries := bytes.Split(bytes.TrimSuffix(readTail(path, 2*supervisor.MaxLogLine), []byte("\n")), []byte("\n"))
 	for _, line := range entries[max(0, len(entries)-maxLogLines):] {
 		if e, ok := supervisor.ParseLogEntry(line); ok {
-			if text = append(text, e.Text...); e.Full {
+			text = append(text, e.Text...)
+			if e.Full {
 				text = append(text, '\n')
 			}
 		}

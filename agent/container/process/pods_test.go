@@ -632,7 +632,8 @@ func TestSharedPIDNamespaceShowsOnlyThePod(t *testing.T) {
 	if got := b.find(c.ID); got.Signal != int32(syscall.SIGTERM) {
 		t.Errorf("%+v", got)
 	}
-	if b.sh("sleep 3600"); b.listedPod().Dead {
+	b.sh("sleep 3600")
+	if b.listedPod().Dead {
 		t.Error("the pod has died of signals to PID 1")
 	}
 }

@@ -149,7 +149,8 @@ func (d *podDirs) takeRetained(p *pod, inherit bool) error {
 func (d *podDirs) setRetained(ref container.PodRef, retained bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.retained[ref] = retained; !retained {
+	d.retained[ref] = retained
+	if !retained {
 		delete(d.retained, ref)
 	}
 }

@@ -35,7 +35,10 @@ func TestVolumeKeepsItsOwnerAndModeInANewSandbox(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			v.Name = "v"
-			b := newImageFixture(t, func(c *container.PodConfig) { userNamespace(c); c.Volumes = []container.PodVolume{v} })
+			b := newImageFixture(t, func(c *container.PodConfig) {
+				userNamespace(c)
+				c.Volumes = []container.PodVolume{v}
+			})
 			b.expect("echo kept >/mnt/f; chown 70:71 /mnt /mnt/f; chmod 00700 /mnt", "", inVolume)
 			b.newSandbox()
 			b.expect("stat -c %u:%g:%a /mnt /mnt/f; cat /mnt/f", "70:71:700 70:71:644 kept", inVolume)

@@ -16,7 +16,8 @@ import (
 func TestVolumesHaveTheKubeletsModesAndOwners(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, func(c *container.PodConfig) {
-		if userNamespace(c); c.UserNamespace {
+		userNamespace(c)
+		if c.UserNamespace {
 			c.Volumes = []container.PodVolume{
 				{Name: "memory", Memory: true, Sticky: true, GID: -1}, {Name: "disk", GID: -1}, {Name: "config", Files: true, GID: -1},
 				{Name: "secret", Files: true, Memory: true, Sticky: true, GID: 50},

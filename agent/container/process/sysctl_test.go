@@ -20,7 +20,8 @@ func TestSysctlsApplyOnlyToThePodsNamespaces(t *testing.T) {
 		return strings.TrimSpace(string(text))
 	}
 	b := newImageFixture(t, func(c *container.PodConfig) {
-		if userNamespace(c); c.UserNamespace {
+		userNamespace(c)
+		if c.UserNamespace {
 			c.OwnNetwork = true
 			c.Sysctls = []string{"kernel.shm_rmid_forced=1", "net.ipv4.tcp_keepalive_time=61", "net.ipv4.ip_unprivileged_port_start=81"}
 		}

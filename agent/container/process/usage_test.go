@@ -56,7 +56,10 @@ func TestMemoryThatProcessesShareCountsOnce(t *testing.T) {
 		c := b.sh(`exec perl -e '$x = "x" x (48 << 20); for (1..4) { if (!fork) { sleep 1000; exit } } $| = 1; print "ready\n"; sleep 1000'`)
 		b.until("the child processes", func() bool { return b.log(c.ID) == "ready\n" })
 		var u container.Usage
-		b.until("the memory usage", func() bool { u = b.usage(c.ID); return u.MemoryBytes >= 48<<20 })
+		b.until("the memory usage", func() bool {
+			u = b.usage(c.ID)
+			return u.MemoryBytes >= 48<<20
+		})
 		if u.MemoryBytes > 128<<20 { // perl may keep two copies of the string
 			t.Errorf("five processes that share 48 MiB hold %d MiB", u.MemoryBytes>>20)
 		}

@@ -26,7 +26,8 @@ func (p *pod) mountsInMemory(volume string) bool {
 func (r *Runtime) DiskUsage(ctx context.Context, ref container.PodRef) (container.DiskUsage, error) {
 	dir, processes := r.dirs.retainedDir(ref), []proc.Stat(nil)
 	if p := r.lookup(ref.UID); p != nil && p.ref == ref && p.isReady() && p.err == nil {
-		if dir = p.dir; p.sup.Alive() {
+		dir = p.dir
+		if p.sup.Alive() {
 			processes = r.procs.snapshot().tree(p.sup.PID)
 		}
 	}

@@ -118,7 +118,8 @@ func (c *Client) serve(ctx context.Context) error {
 	defer func() { l.close() }()
 	ip, before := c.cfg.Address(), c.Bound()
 	err = c.listen(ip)
-	if c.markTried(); !c.Bound().IsValid() {
+	c.markTried()
+	if !c.Bound().IsValid() {
 		l.close()
 		if err = cmp.Or(err, Stop(c.cfg.DataDir)); err == nil {
 			wake.Wait(ctx, c.changed)
@@ -267,7 +268,8 @@ func (c *Client) launch(ctx context.Context) (*link, error) {
 			Files: append(slices.Repeat([]uintptr{null.Fd()}, 3), uintptr(c.sockets.udp), uintptr(c.sockets.tcp), uintptr(pair[1])),
 		})
 	}
-	if unix.Close(pair[1]); err != nil {
+	unix.Close(pair[1])
+	if err != nil {
 		return nil, err
 	}
 	process, _ := os.FindProcess(pid)     // does not fail on Linux

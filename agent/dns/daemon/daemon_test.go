@@ -99,7 +99,10 @@ func (n *node) until(what string, done func() bool) {
 // untilReplaced waits until one server runs, and it is none of the old ones.
 func (n *node) untilReplaced(old []int) {
 	n.t.Helper()
-	n.until("the server is replaced", func() bool { now := n.servers(); return len(now) == 1 && !slices.Contains(old, now[0]) })
+	n.until("the server is replaced", func() bool {
+		now := n.servers()
+		return len(now) == 1 && !slices.Contains(old, now[0])
+	})
 }
 
 type agent struct {
@@ -123,7 +126,10 @@ func (n *node) startAgent(program string) *agent {
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
 	done.Go(func() { a.Run(ctx) })
-	a.stop = func() { cancel(); done.Wait() }
+	a.stop = func() {
+		cancel()
+		done.Wait()
+	}
 	n.t.Cleanup(a.stop)
 	<-a.Tried()
 	return a
@@ -170,7 +176,10 @@ func (n *node) keepAsking(at netip.AddrPort) (stop func()) {
 			}
 		})
 	}
-	return func() { stopped.Store(true); askers.Wait() }
+	return func() {
+		stopped.Store(true)
+		askers.Wait()
+	}
 }
 
 // otherBuild returns a copy of the test's executable.
@@ -191,7 +200,8 @@ func TestNextAgentAdoptsTheServer(t *testing.T) {
 	a.stop()
 	a = n.startAgent("")
 	stop()
-	if n.setAndAwait(a, "10.0.0.2", true); !slices.Equal(n.servers(), first) || a.Bound() != at {
+	n.setAndAwait(a, "10.0.0.2", true)
+	if !slices.Equal(n.servers(), first) || a.Bound() != at {
 		t.Errorf("the server was %v at %s, and is %v at %s", first, at, n.servers(), a.Bound())
 	}
 	n.setAndAwait(a, "10.0.0.3", false)

@@ -22,7 +22,8 @@ func bind(ip netip.Addr, port uint16) (s *sockets, err error) {
 		if err == nil {
 			return s, nil
 		}
-		if s.close(); port != 0 {
+		s.close()
+		if port != 0 {
 			break
 		}
 	}

@@ -39,7 +39,8 @@ func writeFiles(t *testing.T, pairs ...string) string {
 func serve(t *testing.T, config *tls.Config, handler http.HandlerFunc) (host string, server *httptest.Server) {
 	server = httptest.NewUnstartedServer(handler)
 	server.Config.ErrorLog = log.New(io.Discard, "", 0)
-	if server.TLS = config; config != nil {
+	server.TLS = config
+	if config != nil {
 		server.StartTLS()
 	} else {
 		server.Start()

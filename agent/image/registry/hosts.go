@@ -159,7 +159,8 @@ func (c *Client) newEndpoint(dir, address string, s hostSettings) (e endpoint, e
 	if u.Host == dockerHub {
 		u.Host = dockerHubServer
 	}
-	if u.Path = path.Clean("/" + u.Path); !s.OverridePath && path.Base(u.Path) != "v2" {
+	u.Path = path.Clean("/" + u.Path)
+	if !s.OverridePath && path.Base(u.Path) != "v2" {
 		u.Path = path.Join(u.Path, "v2")
 	}
 	all := len(s.Capabilities) == 0

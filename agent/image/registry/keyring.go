@@ -61,7 +61,8 @@ func (k keyring) lookup(host, repository string) keyring {
 }
 
 func canonicalHost(host string) string {
-	if host = strings.ToLower(host); host == "index.docker.io" || host == dockerHubServer {
+	host = strings.ToLower(host)
+	if host == "index.docker.io" || host == dockerHubServer {
 		return dockerHub
 	}
 	return host

@@ -315,7 +315,9 @@ func (b *timedBody) Read(p []byte) (int, error) {
 	timer := time.AfterFunc(b.cfg.StallTimeout-b.waited, func() { b.cancel(b.cfg.timeoutError(received)) })
 	n, err := b.body.Read(p)
 	timer.Stop()
-	if b.received, b.waited = b.received+int64(n), b.waited+time.Since(begun); b.received >= b.cfg.minBytes() {
+	b.received = b.received + int64(n)
+	b.waited = b.waited + time.Since(begun)
+	if b.received >= b.cfg.minBytes() {
 		b.received, b.waited = 0, 0
 	}
 	return n, err

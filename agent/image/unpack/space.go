@@ -44,7 +44,8 @@ type SpaceGuard struct {
 func (g *SpaceGuard) Write(p []byte) (int, error) { return len(p), g.add(int64(len(p))) }
 
 func (g *SpaceGuard) add(bytes int64) error {
-	if g.total += bytes; g.total < g.nextCheck {
+	g.total += bytes
+	if g.total < g.nextCheck {
 		return nil
 	}
 	g.nextCheck = g.total + 1<<20

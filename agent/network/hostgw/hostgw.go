@@ -343,7 +343,10 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	}
 	// List the pods while holding n.mu. Otherwise a new pod could be missing from the list, and would lose its host ports.
 	podIPs := n.addresses.Pods()
-	maps.DeleteFunc(next, func(other string, _ []Port) bool { _, ok := podIPs[other]; return !ok })
+	maps.DeleteFunc(next, func(other string, _ []Port) bool {
+		_, ok := podIPs[other]
+		return !ok
+	})
 	delete(next, uid)
 	for other, theirs := range next {
 		for _, p := range theirs {
@@ -514,7 +517,8 @@ func (n *Network) trackUnclaimed(s *observed) {
 		if !ok || !strings.HasPrefix(l.name, n.names.podLinkPrefix) {
 			continue
 		}
-		if n.links[l.name] = a; podIPs[a.uid] == a.ip || a.uid == selfTestUID {
+		n.links[l.name] = a
+		if podIPs[a.uid] == a.ip || a.uid == selfTestUID {
 			continue
 		}
 		since, ok := n.unclaimed[l.name]

@@ -60,7 +60,10 @@ func newNamespace(t *testing.T) *namespace {
 	if s.handle, err = netlink.NewHandleAt(s.ns, unix.NETLINK_ROUTE); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { s.handle.Close(); s.ns.Close() })
+	t.Cleanup(func() {
+		s.handle.Close()
+		s.ns.Close()
+	})
 	s.up("lo")
 	return s
 }
@@ -111,7 +114,10 @@ func (s *namespace) do(f func() error) error { return network.InNamespace(s.ns, 
 func (s *namespace) serveTCP(at string) {
 	s.t.Helper()
 	var l net.Listener
-	if err := s.do(func() (err error) { l, err = net.Listen("tcp4", at); return err }); err != nil {
+	if err := s.do(func() (err error) {
+		l, err = net.Listen("tcp4", at)
+		return err
+	}); err != nil {
 		s.t.Fatal(err)
 	}
 	s.t.Cleanup(func() { l.Close() })
@@ -132,7 +138,10 @@ func (s *namespace) serveTCP(at string) {
 func (s *namespace) echo(at string) {
 	s.t.Helper()
 	var c net.PacketConn
-	if err := s.do(func() (err error) { c, err = net.ListenPacket("udp4", at); return err }); err != nil {
+	if err := s.do(func() (err error) {
+		c, err = net.ListenPacket("udp4", at)
+		return err
+	}); err != nil {
 		s.t.Fatal(err)
 	}
 	s.t.Cleanup(func() { c.Close() })
@@ -264,8 +273,15 @@ func (h *host) start() {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
-	go func() { defer close(done); _ = h.net.Run(ctx) }()
-	h.stop = sync.OnceFunc(func() { cancel(); <-done; h.net.Close() })
+	go func() {
+		defer close(done)
+		_ = h.net.Run(ctx)
+	}()
+	h.stop = sync.OnceFunc(func() {
+		cancel()
+		<-done
+		h.net.Close()
+	})
 	h.t.Cleanup(h.stop)
 }
 
@@ -579,7 +595,10 @@ type sender struct{ net.Conn }
 func newSender(t *testing.T, s *namespace, to string) sender {
 	t.Helper()
 	var c net.Conn
-	if err := s.do(func() (err error) { c, err = net.Dial("udp4", to); return err }); err != nil {
+	if err := s.do(func() (err error) {
+		c, err = net.Dial("udp4", to)
+		return err
+	}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })

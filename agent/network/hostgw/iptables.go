@@ -71,7 +71,10 @@ func (k *kernel) syncForwardRules(bridge string, cluster netip.Prefix) error {
 // iptablesPrograms returns an installed program for each backend of iptables. It omits the legacy backend unless that is in use, because
 // even a listing would create its table.
 func iptablesPrograms() []string {
-	missing := func(program string) bool { _, err := exec.LookPath(program); return err != nil }
+	missing := func(program string) bool {
+		_, err := exec.LookPath(program)
+		return err != nil
+	}
 	programs := []string{"iptables-nft"}
 	if missing("iptables-nft") && missing("iptables-legacy") {
 		programs = []string{"iptables"}

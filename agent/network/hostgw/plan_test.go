@@ -165,7 +165,10 @@ func TestPlanRepairsDifferences(t *testing.T) {
 		"no table":      {see: func(s *observed) { s.table = nil }, steps: []string{"set rules", "delete stale flows"}},
 		"an extra rule": {see: func(s *observed) { s.table.tags = append(s.table.tags, "") }, steps: []string{"set rules"}},
 		"a rule of another version": {
-			see: func(s *observed) { s.table.tags = slices.Clone(s.table.tags); s.table.tags[0] = "muster 0" }, steps: []string{"set rules"},
+			see: func(s *observed) {
+				s.table.tags = slices.Clone(s.table.tags)
+				s.table.tags[0] = "muster 0"
+			}, steps: []string{"set rules"},
 		},
 		"a missing range": {see: func(s *observed) { s.table.inside = s.table.inside[1:] }, steps: []string{"set rules"}},
 		"a port": {want: func(w *desired) { w.ports = []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}} },

@@ -47,7 +47,10 @@ func (n *Network) Unavailable() string {
 func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 	var ends [2]netns.NsHandle
 	for i := range ends {
-		if err := network.InNamespace(n.kernel.ns, func() (err error) { ends[i], err = netns.New(); return err }); err != nil {
+		if err := network.InNamespace(n.kernel.ns, func() (err error) {
+			ends[i], err = netns.New()
+			return err
+		}); err != nil {
 			return fmt.Errorf("create a network namespace to test the pod network: %w", err)
 		}
 		defer ends[i].Close() // the kernel then deletes the link
@@ -64,7 +67,8 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 			if ctx.Err() != nil {
 				break
 			}
-			if n.recordSelfTest(failure); n.Unavailable() != last {
+			n.recordSelfTest(failure)
+			if n.Unavailable() != last {
 				changed()
 			}
 		}
@@ -139,7 +143,10 @@ func selfTestAddress(own netip.Prefix, end int) netip.Addr {
 func blockedPath(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) string {
 	var conns [2]*net.UDPConn
 	for i, ns := range ends {
-		if err := network.InNamespace(ns, func() (err error) { conns[i], err = net.ListenUDP("udp4", nil); return err }); err != nil {
+		if err := network.InNamespace(ns, func() (err error) {
+			conns[i], err = net.ListenUDP("udp4", nil)
+			return err
+		}); err != nil {
 			return "the test packets can't be sent (" + err.Error() + ")"
 		}
 		defer conns[i].Close()

@@ -24,7 +24,10 @@ func (s *namespace) run(program string, args ...string) string {
 		s.t.Skip(program + " is not installed")
 	}
 	var out []byte
-	if err := s.do(func() (err error) { out, err = exec.Command(program, args...).CombinedOutput(); return err }); err != nil {
+	if err := s.do(func() (err error) {
+		out, err = exec.Command(program, args...).CombinedOutput()
+		return err
+	}); err != nil {
 		s.t.Fatalf("%s %v: %v\n%s", program, args, err, out)
 	}
 	return string(out)
@@ -40,7 +43,10 @@ func (h *host) selfTest() (stop func()) {
 			h.t.Error(err)
 		}
 	})
-	stop = func() { cancel(); wg.Wait() }
+	stop = func() {
+		cancel()
+		wg.Wait()
+	}
 	h.t.Cleanup(stop)
 	return stop
 }

@@ -87,14 +87,22 @@ func newMachine(t testing.TB, ip string) *machine {
 	check(t, err)
 	m.links, err = netlink.NewHandleAt(m.ns)
 	check(t, err)
-	t.Cleanup(func() { m.links.Close(); m.ns.Close() })
+	t.Cleanup(func() {
+		m.links.Close()
+		m.ns.Close()
+	})
 	m.up("lo")
 	return m
 }
 
 func (m *machine) path() string { return fmt.Sprintf("/proc/self/fd/%d", int(m.ns)) }
 
-func (m *machine) do(f func()) { restoringNamespace(m.t, func() { check(m.t, netns.Set(m.ns)); f() }) }
+func (m *machine) do(f func()) {
+	restoringNamespace(m.t, func() {
+		check(m.t, netns.Set(m.ns))
+		f()
+	})
+}
 
 func (m *machine) up(name string) netlink.Link {
 	l, err := m.links.LinkByName(name)
@@ -111,7 +119,10 @@ func (m *machine) serve(ip string) *machine {
 		check(m.t, err)
 		p, err := net.ListenPacket("udp4", ip+":8080")
 		check(m.t, err)
-		m.t.Cleanup(func() { l.Close(); p.Close() })
+		m.t.Cleanup(func() {
+			l.Close()
+			p.Close()
+		})
 		go func() {
 			for c, err := l.Accept(); err == nil; c, err = l.Accept() {
 				go func() {
@@ -138,7 +149,8 @@ type answer struct {
 
 func exchange(c net.Conn) (a answer) {
 	_ = c.SetDeadline(time.Now().Add(3 * time.Second))
-	if _, a.err = c.Write([]byte{0}); a.err == nil {
+	_, a.err = c.Write([]byte{0})
+	if a.err == nil {
 		b := make([]byte, 64)
 		n, err := c.Read(b)
 		a.server, a.client, _ = strings.Cut(string(b[:n]), " ")
@@ -225,7 +237,10 @@ func newAgent(m *machine, cluster, cidr string, isPod func(netip.Addr) bool) *ag
 	a, ip := &agent{machine: m, cidr: netip.MustParsePrefix(cidr)}, netip.MustParseAddr(m.ip)
 	a.cfg = Config{
 		Cluster: cluster, Node: m.node, NetNS: m.path(), IsPod: isPod,
-		Address: func() netip.Addr { return ip }, Report: func(problem string) { a.problem.Store(problem); m.t.Log(problem) },
+		Address: func() netip.Addr { return ip }, Report: func(problem string) {
+			a.problem.Store(problem)
+			m.t.Log(problem)
+		},
 	}
 	a.start()
 	return a
@@ -243,7 +258,10 @@ func run(t testing.TB, f func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = f(ctx) })
-	stop = func() { cancel(); wg.Wait() }
+	stop = func() {
+		cancel()
+		wg.Wait()
+	}
 	t.Cleanup(stop)
 	return stop
 }

@@ -184,7 +184,8 @@ func (k *kernel) commit(d delta) (err error) {
 		if n <= 0 {
 			continue
 		}
-		if out.Val = []byte(e.value); e.set == timeoutsMap {
+		out.Val = []byte(e.value)
+		if e.set == timeoutsMap {
 			out.VerdictData = &expr.Verdict{Kind: expr.VerdictJump, Chain: e.value}
 			var seconds time.Duration
 			if _, err := fmt.Sscanf(e.value, rememberChain, &seconds); err == nil && !queued[e.value] {

@@ -115,13 +115,15 @@ func (p *Proxy) Run(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
-			if p.kernel.close(); p.presence != nil {
+			p.kernel.close()
+			if p.presence != nil {
 				return p.presence.Close()
 			}
 			return nil
 		case <-p.wake:
 			wasDirty := p.dirty
-			if p.dirty = !p.applyPending(); !p.dirty || wasDirty {
+			p.dirty = !p.applyPending()
+			if !p.dirty || wasDirty {
 				continue
 			}
 			if p.cfg.loopback() && len(p.frontends) > 0 && p.kernel != nil {
@@ -154,7 +156,8 @@ func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	d = delta{}
 	count := func(f frontend, n int) {
 		if b, ok := p.frontends[f]; ok {
-			if d.count(f, b, n); f.protocol == unix.IPPROTO_UDP || b.affinity > 0 || b.unreachable && n > 0 {
+			d.count(f, b, n)
+			if f.protocol == unix.IPPROTO_UDP || b.affinity > 0 || b.unreachable && n > 0 {
 				p.unswept[f], sweep = true, true
 			}
 		}
@@ -191,13 +194,15 @@ func (p *Proxy) applyPending() bool {
 	p.pending = spec.ServiceUpdate{}
 	p.mu.Unlock()
 	if r := p.reserved.Load(); r != nil && r != p.applied {
-		if p.applied = r; !u.Full { // merge all Services again, to open or close their node ports
+		p.applied = r
+		if !u.Full { // merge all Services again, to open or close their node ports
 			changed := u.Services
 			u.Services = maps.Clone(p.services)
 			maps.Copy(u.Services, changed)
 		}
 	}
-	if p.synced = p.synced || u.Full; !p.synced {
+	p.synced = p.synced || u.Full
+	if !p.synced {
 		if err := p.closeReserved(); err != nil {
 			p.log.Warn("cannot close reserved node ports", "err", err)
 		}
@@ -272,7 +277,8 @@ func (p *Proxy) repair() error {
 	}
 	d := delta{p.sum.element(): 1}
 	for f, b := range p.frontends {
-		if d.count(f, b, 1); !intact && f.protocol == unix.IPPROTO_UDP {
+		d.count(f, b, 1)
+		if !intact && f.protocol == unix.IPPROTO_UDP {
 			p.unswept[f] = true
 		}
 	}
@@ -301,7 +307,8 @@ func (p *Proxy) finish(err error) time.Duration {
 		p.log.Debug("cannot write the rules for Services", "err", err)
 		p.kernel.close()
 		p.kernel = nil
-		if p.failures++; p.failures <= maxFailures {
+		p.failures++
+		if p.failures <= maxFailures {
 			return retryAfter
 		}
 		status, _, _ = strings.Cut(err.Error(), "\n") // err may have a line for each netlink message, so keep only the first

@@ -58,7 +58,8 @@ func (p *socketPool) take() (s socket) {
 	defer p.mu.Unlock()
 	if len(p.spare) == 0 && len(p.lingering) > 0 {
 		first := p.lingering[0]
-		if p.lingering = p.lingering[1:]; !p.drainLocked(&first, false) {
+		p.lingering = p.lingering[1:]
+		if !p.drainLocked(&first, false) {
 			p.lingering = append(p.lingering, first)
 		}
 	}
@@ -133,7 +134,8 @@ func (p *socketPool) drainLocked(s *lingeringSocket, expired bool) bool {
 		if errors.Is(err, unix.EAGAIN) && !expired {
 			return false
 		}
-		if s.discarded += n; n <= 0 || s.discarded > lingerBytes {
+		s.discarded += n
+		if n <= 0 || s.discarded > lingerBytes {
 			p.releaseLocked(s.socket, n == 0 && s.reusable)
 			s.fd = -1
 			return true

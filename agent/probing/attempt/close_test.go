@@ -119,7 +119,8 @@ func TestServerCanFinishWritingAfterTheProbe(t *testing.T) {
 				t.Parallel()
 				l, port := listen(t)
 				a, q := New(nil), get(port, nil)
-				if a.noFastPath = standard; tc.probe != nil {
+				a.noFastPath = standard
+				if tc.probe != nil {
 					q = tc.probe(port)
 				}
 				var probing sync.WaitGroup
@@ -249,11 +250,13 @@ func TestWaitReturnsAfterServerClosesOrAtItsLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	start := time.Now()
-	if a.Wait(); time.Since(start) < waitLimit {
+	a.Wait()
+	if time.Since(start) < waitLimit {
 		t.Errorf("Wait returned after %v, although the connection is open", time.Since(start))
 	}
 	c.Close()
-	if a.Wait(); lingering(a) != 0 {
+	a.Wait()
+	if lingering(a) != 0 {
 		t.Error("the socket lingers after Wait")
 	}
 }
@@ -309,7 +312,10 @@ func TestNodeServerThatGreetsFirstSurvivesTCPProbes(t *testing.T) {
 // lateBody ends normally, but only after the request's deadline.
 type lateBody struct{ done <-chan struct{} }
 
-func (b lateBody) Read([]byte) (int, error) { <-b.done; return 0, io.EOF }
+func (b lateBody) Read([]byte) (int, error) {
+	<-b.done
+	return 0, io.EOF
+}
 
 func (lateBody) RoundTrip(req *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(lateBody{req.Context().Done()})}, nil

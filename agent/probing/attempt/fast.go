@@ -139,7 +139,8 @@ func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Resul
 	}
 	c := conns.Get().(*conn)
 	c.q, c.to, c.ctx, c.done, c.deadline = q, to, ctx, done, time.Now().Add(q.Probe.Timeout)
-	if c.fd = -1; to.Addr().Is4() {
+	c.fd = -1
+	if to.Addr().Is4() {
 		c.socket = a.sockets.take()
 	}
 	switch c.advance(nil) {
@@ -387,7 +388,8 @@ func (c *conn) receive(buf []byte) stage {
 		if err == nil {
 			var next stage
 			var h head
-			if next, c.result = h.evaluate(buf[:n], n == len(buf)); next == wait {
+			next, c.result = h.evaluate(buf[:n], n == len(buf))
+			if next == wait {
 				continue
 			} else if next == finished {
 				c.complete = n == h.size+h.contentLength

@@ -380,7 +380,8 @@ func segmentsOfAttempt(t *testing.T, a *Attempter, q *Request, l net.Listener) (
 	if got := <-result; got.Outcome != spec.OutcomeSuccess {
 		t.Fatal(got)
 	}
-	if a.Wait(); len(a.sockets.spare) != 1 {
+	a.Wait()
+	if len(a.sockets.spare) != 1 {
 		t.Fatalf("%d spare sockets, want 1", len(a.sockets.spare))
 	}
 	return segments

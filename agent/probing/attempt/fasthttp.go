@@ -113,7 +113,8 @@ func (h *resumedConn) Read(p []byte) (int, error) {
 
 func (h *resumedConn) Write(p []byte) (int, error) {
 	n := min(h.sent, len(p))
-	if h.sent -= n; h.sent == 0 {
+	h.sent -= n
+	if h.sent == 0 {
 		select {
 		case <-h.requestSent:
 		default:

@@ -143,7 +143,8 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 		field.Sensitive = true // keeps it out of the tables, which no later request would use
 		_ = encoder.WriteField(field)
 	}
-	if x.bodySize = uint32(len(body)); max(block.Len(), len(body)) > maxFrame {
+	x.bodySize = uint32(len(body))
+	if max(block.Len(), len(body)) > maxFrame {
 		return errUnusual
 	}
 	// Frames are collected in out, because each write to a TLS connection is a record. No write to it can fail.

@@ -314,7 +314,10 @@ func TestAServerThatNeedsTheHybridKeyExchangeRefusesOnlyOneHandshake(t *testing.
 	var handshakes atomic.Int32
 	cfg := &tls.Config{
 		Certificates: testCertificates(), CurvePreferences: []tls.CurveID{tls.X25519MLKEM768},
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { handshakes.Add(1); return nil, nil }, //nolint:nilnil // keeps cfg
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			handshakes.Add(1)
+			return nil, nil
+		}, //nolint:nilnil // keeps cfg
 	}
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	srv.TLS = cfg

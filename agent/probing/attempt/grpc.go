@@ -45,7 +45,8 @@ func (a *Attempter) health(ctx context.Context, q *Request, address string) Resu
 	if !q.unusual {
 		result, err = a.checkByFrames(ctx, address, q.Probe.GRPC)
 	}
-	if q.unusual = errors.Is(err, errUnusual); q.unusual {
+	q.unusual = errors.Is(err, errUnusual)
+	if q.unusual {
 		result, err = a.checkByLibrary(ctx, address, q.Probe.GRPC)
 	}
 	switch s, timeout := status.Convert(err), q.Probe.Timeout; {

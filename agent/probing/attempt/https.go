@@ -32,7 +32,8 @@ var specialHeaders = []string{
 func (d directHTTPS) RoundTrip(req *http.Request) (*http.Response, error) {
 	if req.Response == nil && !d.q.unusual {
 		resp, err := d.send(req)
-		if d.q.unusual = errors.Is(err, errUnusual); !d.q.unusual {
+		d.q.unusual = errors.Is(err, errUnusual)
+		if !d.q.unusual {
 			return resp, err
 		}
 	}

@@ -68,7 +68,8 @@ func TestLocalTimeoutKillsProcessGroup(t *testing.T) {
 			t.Errorf("after %v, want %v", took, timeout)
 		}
 		pid, _ := os.ReadFile(file) // the file may not exist yet
-		if child = strings.TrimSpace(string(pid)); child == "" && timeout > 10*time.Second {
+		child = strings.TrimSpace(string(pid))
+		if child == "" && timeout > 10*time.Second {
 			t.Fatal("the command started no child")
 		}
 	}

@@ -157,7 +157,8 @@ func (q *Request) endpoint() (host string, port int, err error) {
 	default:
 		return "", 0, errors.New("missing probe handler")
 	}
-	if host = cmp.Or(host, q.Address); host == "" { // an empty host would mean the node's loopback
+	host = cmp.Or(host, q.Address)
+	if host == "" { // an empty host would mean the node's loopback
 		return "", 0, errors.New("the pod has no address")
 	}
 	port, err = resolvePort(ref, q.Ports)

@@ -165,7 +165,10 @@ func TestAServerThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			stop := make(chan struct{})
-			port := serve(t, func(c net.Conn, _ string) { _, _ = io.WriteString(c, result); <-stop })
+			port := serve(t, func(c net.Conn, _ string) {
+				_, _ = io.WriteString(c, result)
+				<-stop
+			})
 			defer close(stop)
 			q, start := get(port, nil), time.Now()
 			q.Probe.Timeout = 500 * time.Millisecond
@@ -249,7 +252,8 @@ func TestCertificatesAreNotVerified(t *testing.T) {
 func TestHTTP2IsNegotiatedOnlyOverTLS(t *testing.T) {
 	for scheme, want := range map[string]string{"HTTPS": "HTTP/2.0", "HTTP": "HTTP/1.1"} {
 		srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) }))
-		if srv.EnableHTTP2 = true; scheme == "HTTPS" {
+		srv.EnableHTTP2 = true
+		if scheme == "HTTPS" {
 			srv.StartTLS()
 		} else {
 			srv.Start()
@@ -278,7 +282,10 @@ func TestCleartextHTTP2IsUsedOnlyIfConfigured(t *testing.T) {
 	defer srv.Close()
 	port := int32(srv.Listener.Addr().(*net.TCPAddr).Port)
 	for _, path := range []string{"/", "/elsewhere"} {
-		got := New(nil).Attempt(t.Context(), get(port, func(a *spec.HTTPAction) { asked(a); a.Path = path }))
+		got := New(nil).Attempt(t.Context(), get(port, func(a *spec.HTTPAction) {
+			asked(a)
+			a.Path = path
+		}))
 		if want := "HTTP/2.0 " + UserAgent; got.Outcome != spec.OutcomeSuccess || got.Output != want {
 			t.Errorf("3.3.4 %s: %v %q, want %q", path, got.Outcome, got.Output, want)
 		}

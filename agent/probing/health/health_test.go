@@ -83,14 +83,16 @@ func TestGates(t *testing.T) {
 	f.Started = false
 	slow.SetContainer(f, t0)
 	f.Started = true // startup succeeds long after the container started
-	if slow.SetContainer(f, t0.Add(20*time.Second)); !slow.MayRun(t0.Add(20 * time.Second)) {
+	slow.SetContainer(f, t0.Add(20*time.Second))
+	if !slow.MayRun(t0.Add(20 * time.Second)) {
 		t.Error("5.3.1: the initial delay counts from the end of startup, want from the container's start")
 	}
 	none := tracker(spec.Liveness, 1, 1)
 	if none.MayRun(t0) {
 		t.Error("5.2.1: the probe runs before the container's state is known")
 	}
-	if none.SetContainer(Container{Running: true, Started: true}, t0); none.MayRun(t0) {
+	none.SetContainer(Container{Running: true, Started: true}, t0)
+	if none.MayRun(t0) {
 		t.Error("5.2.3: the probe runs without an instance")
 	}
 	live, start := tracker(spec.Liveness, 1, 1), tracker(spec.Startup, 1, 1)
@@ -207,10 +209,12 @@ func TestDeferredLivenessFailureCanRecover(t *testing.T) {
 		t.Error("a later verdict ignored the threshold or did not pause the probe")
 	}
 	tr.SetContainer(deferred, t0)
-	if tr.SetContainer(running("a"), t0); tr.MayRun(t0) || tr.Verdict() != f {
+	tr.SetContainer(running("a"), t0)
+	if tr.MayRun(t0) || tr.Verdict() != f {
 		t.Error("the probe still runs after the deferral has ended")
 	}
-	if tr.SetContainer(running("b"), t0); !tr.MayRun(t0) || tr.Verdict() != s {
+	tr.SetContainer(running("b"), t0)
+	if !tr.MayRun(t0) || tr.Verdict() != s {
 		t.Error("a new instance does not reset the tracker")
 	}
 }

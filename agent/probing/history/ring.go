@@ -151,7 +151,8 @@ func (o *outputs) release(n uint32) {
 		return
 	}
 	s := &o.slots[n-firstSlot]
-	if s.uses--; s.uses > 0 {
+	s.uses--
+	if s.uses > 0 {
 		return
 	}
 	delete(o.numbers, s.text)

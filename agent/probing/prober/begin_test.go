@@ -141,7 +141,11 @@ func TestChangedRowGetsNewRequest(t *testing.T) {
 			func() {}, func() { target.Address = "2" }, func() { target.Instance = "j" }, func() {
 				target.Ports = []spec.Port{{Name: "a", Number: 1}}
 			},
-			func() { other := *target.Probe; other.FailureThreshold = 4; target.Probe = &other },
+			func() {
+				other := *target.Probe
+				other.FailureThreshold = 4
+				target.Probe = &other
+			},
 		} {
 			change()
 			p.Set(target)

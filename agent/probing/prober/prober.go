@@ -470,7 +470,8 @@ func (r *run) lateness() time.Duration {
 func (r *run) Done(res attempt.Result) {
 	p, lateness := r.p, r.lateness()
 	defer p.wg.Done()
-	if r.attempts++; res.Outcome == spec.OutcomeErrored && r.ctx.Err() == nil {
+	r.attempts++
+	if res.Outcome == spec.OutcomeErrored && r.ctx.Err() == nil {
 		p.dispatch(r)
 		return
 	}
@@ -506,7 +507,8 @@ func (r *run) runAttempts() {
 		r.watch()
 		res := r.p.attempt(r.ctx, r.request)
 		lateness := r.lateness()
-		if r.attempts++; res.Outcome != spec.OutcomeErrored || r.attempts >= maxAttempts || r.ctx.Err() != nil {
+		r.attempts++
+		if res.Outcome != spec.OutcomeErrored || r.attempts >= maxAttempts || r.ctx.Err() != nil {
 			r.end(&res, lateness)
 			return
 		}

@@ -58,13 +58,20 @@ func probing(
 				defer r.mu.Unlock()
 				r.starts[id] = append(r.starts[id], a.Start.Sub(r.began))
 			},
-			StateChanged: func(s spec.ProbeState) { r.mu.Lock(); defer r.mu.Unlock(); r.states = append(r.states, s) },
-			Removed:      func(spec.ObjectName, spec.ProbeID) {}, Metrics: r, Log: slog.New(slog.DiscardHandler),
+			StateChanged: func(s spec.ProbeState) {
+				r.mu.Lock()
+				defer r.mu.Unlock()
+				r.states = append(r.states, s)
+			},
+			Removed: func(spec.ObjectName, spec.ProbeID) {}, Metrics: r, Log: slog.New(slog.DiscardHandler),
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), d)
 		defer cancel()
 		done := make(chan struct{})
-		go func() { _ = r.Prober.Run(ctx); close(done) }()
+		go func() {
+			_ = r.Prober.Run(ctx)
+			close(done)
+		}()
 		synctest.Wait()
 		set(r)
 		<-done
@@ -110,7 +117,10 @@ func TestHangingProbeFailsAfterThreshold(t *testing.T) {
 func TestPeriodsAreExactOnceTheyHaveDriftedApart(t *testing.T) {
 	for _, period := range []time.Duration{100 * time.Millisecond, 333 * time.Millisecond, time.Second, 10 * time.Second} {
 		target := Target{}
-		r := probing(t, 1000*period+MaxSlot, always(spec.OutcomeSuccess), func(r *recorder) { target = livenessRow("p", period); r.Set(target) })
+		r := probing(t, 1000*period+MaxSlot, always(spec.OutcomeSuccess), func(r *recorder) {
+			target = livenessRow("p", period)
+			r.Set(target)
+		})
 		starts := r.starts[target.ID]
 		if len(starts) < 999 || len(starts) > 1001 {
 			t.Errorf("period %v: %d attempts in 1000 periods", period, len(starts))
@@ -149,7 +159,8 @@ func TestProbesOfPodsThatStartTogetherDriftApart(t *testing.T) {
 		most = max(most, n)
 	}
 	mean := float64(rows) / float64(period/MaxSlot)
-	if t.Logf("fullest slot: %d, mean %.1f", most, mean); most > 20 {
+	t.Logf("fullest slot: %d, mean %.1f", most, mean)
+	if most > 20 {
 		t.Errorf("%d attempts in one slot of %v", most, MaxSlot)
 	}
 }
@@ -274,7 +285,11 @@ func TestConcurrentAttemptsAreLimited(t *testing.T) {
 		under++
 		most = max(most, under)
 		mu.Unlock()
-		defer func() { mu.Lock(); under--; mu.Unlock() }()
+		defer func() {
+			mu.Lock()
+			under--
+			mu.Unlock()
+		}()
 		return hanging(ctx, q)
 	}, func(r *recorder) {
 		for i := range 3 * MaxInFlight {

@@ -35,7 +35,8 @@ func TestRemovingProbeDoesNotCancelAttempt(t *testing.T) {
 func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	n := 0
 	r := probing(t, 15*time.Second, func(context.Context, *attempt.Request) attempt.Result {
-		if n++; n <= maxAttempts {
+		n++
+		if n <= maxAttempts {
 			panic("a bug")
 		}
 		return attempt.Result{Outcome: spec.OutcomeSuccess, CPU: -1}

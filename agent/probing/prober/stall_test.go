@@ -48,7 +48,8 @@ func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 		inconclusiveCount := 0
 		for i, r := range reports {
 			if r.Outcome == spec.OutcomeInconclusive {
-				if inconclusiveCount++; r.Verdict == spec.ResultFailure || !strings.HasPrefix(r.Output, "the agent was stalled for 100ms: ") {
+				inconclusiveCount++
+				if r.Verdict == spec.ResultFailure || !strings.HasPrefix(r.Output, "the agent was stalled for 100ms: ") {
 					t.Errorf("an inconclusive attempt reported %v %q", r.Verdict, r.Output)
 				}
 			}
@@ -73,7 +74,8 @@ func TestStallsDoNotFailHealthyContainer(t *testing.T) {
 	n := 0
 	// Two out of three attempts time out while the agent is stalled.
 	attempt := func(ctx context.Context, q *attempt.Request) attempt.Result {
-		if n++; n%3 == 0 {
+		n++
+		if n%3 == 0 {
 			return attempt.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 		}
 		return hanging(ctx, q)

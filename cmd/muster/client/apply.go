@@ -184,7 +184,8 @@ func applyObject(ctx context.Context, x object.Manifest, c *object.Client, a app
 	case a.dryRun == "client":
 		r = clientDryRun(ctx, x, c)
 	case a.dryRun == "server":
-		if r, _ = serverDryRun(ctx, x, c, a.replace); r.err == nil && r.node == "" {
+		r, _ = serverDryRun(ctx, x, c, a.replace)
+		if r.err == nil && r.node == "" {
 			r.node, r.err = place(ctx, x, c)
 		}
 	default:
@@ -200,7 +201,8 @@ const maxApplies = 5
 func writeObject(ctx context.Context, x object.Manifest, c *object.Client, replace bool) outcome {
 	var r outcome
 	for range maxApplies {
-		if r, _ = updateObject(ctx, x, c, false); reason.Of(r.err) != "REVISION_CONFLICT" {
+		r, _ = updateObject(ctx, x, c, false)
+		if reason.Of(r.err) != "REVISION_CONFLICT" {
 			break
 		}
 	}

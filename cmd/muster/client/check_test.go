@@ -31,7 +31,11 @@ func checkShell(t *testing.T) (s *shell, url string, status *atomic.Int32) {
 		t.Fatal(err)
 	}
 	var running, accepted sync.WaitGroup
-	t.Cleanup(func() { running.Wait(); conn.Close(); server.Close() })
+	t.Cleanup(func() {
+		running.Wait()
+		conn.Close()
+		server.Close()
+	})
 	for _, node := range []string{"n1", "n2", "n3"} {
 		v := voter.New(voter.Config{MaxInFlight: 10, Log: slog.New(slog.DiscardHandler),
 			Compile: func(name spec.CheckHandler, p *spec.CheckProbe, secrets map[string][]byte) voter.AttemptFunc {

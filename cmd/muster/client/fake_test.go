@@ -142,7 +142,10 @@ func (f *fake) start(t testing.TB) clientconfig.Context {
 	musterv1.RegisterCoordinatorServiceServer(s, coordinatorServer{})
 	musterv1.RegisterPlacementServiceServer(s, placementServer{})
 	f.wg.Go(func() { _ = s.Serve(l) })
-	t.Cleanup(func() { s.Stop(); f.wg.Wait() })
+	t.Cleanup(func() {
+		s.Stop()
+		f.wg.Wait()
+	})
 	return clientconfig.Context{Name: "test", Server: l.Addr().String(), CA: string(caPEM), Certificate: string(certPEM), Key: string(keyPEM)}
 }
 

@@ -79,10 +79,14 @@ func parseFields(text string) ([]fieldTerm, error) {
 	for part := range strings.SplitSeq(text, ",") {
 		var t fieldTerm
 		var ok bool
-		if t.path, t.value, ok = strings.Cut(part, "!="); ok {
+		t.path, t.value, ok = strings.Cut(part, "!=")
+		if ok {
 			t.not = true
-		} else if t.path, t.value, ok = strings.Cut(part, "=="); !ok {
-			t.path, t.value, ok = strings.Cut(part, "=")
+		} else {
+			t.path, t.value, ok = strings.Cut(part, "==")
+			if !ok {
+				t.path, t.value, ok = strings.Cut(part, "=")
+			}
 		}
 		if !ok || t.path == "" {
 			return nil, cli.Usagef("--field-selector %q: want FIELD=VALUE or FIELD!=VALUE", part)

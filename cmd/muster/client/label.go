@@ -98,7 +98,8 @@ func (m *metaField) parse(args []string) (objects []string, changes []metaChange
 		key, value, sets := strings.Cut(a, "=")
 		c := metaChange{key: key, value: value}
 		if !sets {
-			if key, c.remove = strings.CutSuffix(a, "-"); !c.remove {
+			key, c.remove = strings.CutSuffix(a, "-")
+			if !c.remove {
 				if len(changes) > 0 {
 					return nil, nil, cli.Usagef("%q: want KEY=VALUE or KEY-; objects must come before the changes", a)
 				}

@@ -59,7 +59,8 @@ Each failed check prints its cause and a remedy, and the exit status is then 1. 
 			if err := m.load(); err != nil {
 				return err
 			}
-			if m.assumeRole(); !m.report(cmd.Context(), env.Stdout, verbose) {
+			m.assumeRole()
+			if !m.report(cmd.Context(), env.Stdout, verbose) {
 				return cli.ErrReported
 			}
 			if out, ok := env.Stderr.(*os.File); ok && term.IsTerminal(int(out.Fd())) {
@@ -113,7 +114,8 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 		{"firewall", !m.outpost, m.checkFirewall},
 		{"coordinator", m.join != "" || len(m.known) > 0, func(ctx context.Context) (p *problem) {
 			for _, address := range slices.DeleteFunc(append(m.known, m.join), func(a string) bool { return a == "" }) {
-				if p = m.checkCoordinator(ctx, address, &remote); p == nil {
+				p = m.checkCoordinator(ctx, address, &remote)
+				if p == nil {
 					break
 				}
 			}
@@ -126,7 +128,8 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 		}
 		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 		p := c.run(ctx)
-		if cancel(); p != nil {
+		cancel()
+		if p != nil {
 			ok = false
 			fmt.Fprintf(out, "FAILED %s: %s\n  remedy: %s\n", c.name, p.cause, p.remedy)
 		} else if verbose {

@@ -38,7 +38,8 @@ func blockedBy(rules string, ports []port) string {
 	var closed, noForwarding, openToPeers, forwardsPeers, inForward, skip bool
 	open := map[port]bool{}
 	for line := range strings.Lines(rules) {
-		if line = strings.TrimSpace(line); strings.HasPrefix(line, "table ") {
+		line = strings.TrimSpace(line)
+		if strings.HasPrefix(line, "table ") {
 			skip = ownTable.MatchString(line)
 		}
 		if skip {

@@ -100,7 +100,8 @@ func joinCommand(env cli.Env) *cobra.Command {
 The command needs root and muster's package. Put further settings into /etc/muster first.`,
 		Example: "  muster join 10.0.0.1:7700 --token TOKEN\n  muster join 10.0.0.1:7700 --coordinator --token TOKEN",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if m.join = args[0]; m.token == "" {
+			m.join = args[0]
+			if m.token == "" {
 				return cli.Usagef(`--token is required: "muster token create" prints one`)
 			}
 			return m.setUp(cmd.Context())
@@ -330,7 +331,8 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 			return
 		}
 		ctx := context.WithoutCancel(ctx) // also after Ctrl-C
-		if os.Remove(file); len(old) > 0 {
+		os.Remove(file)
+		if len(old) > 0 {
 			err = errors.Join(err, atomicfile.Write(file, old, 0o644))
 		}
 		if !wasEnabled {

@@ -114,7 +114,8 @@ func hugePagesOnRequest() bool {
 // heap memory in RAM.
 func (h *Heap) EndStartup() {
 	h.mu.Lock()
-	if h.adapting = false; h.size > 0 {
+	h.adapting = false
+	if h.size > 0 {
 		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.addr, h.size, unix.MADV_NOHUGEPAGE) // on failure, the process just uses more memory
 		h.size = 0
 	}

@@ -92,7 +92,8 @@ func TestStartupAllowsMuchGarbageOnlyForAHeapOfPointers(t *testing.T) {
 		for end := time.Now().Add(10 * time.Second); ; {
 			runtime.GC()
 			time.Sleep(10 * time.Millisecond)
-			if metrics.Read(percent); percent[0].Value.Uint64() == want {
+			metrics.Read(percent)
+			if percent[0].Value.Uint64() == want {
 				break
 			}
 			if time.Now().After(end) {

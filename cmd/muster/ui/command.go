@@ -104,7 +104,8 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	if s.Token = rand.Text(); s.tokenFile != "" {
+	s.Token = rand.Text()
+	if s.tokenFile != "" {
 		if s.Token, err = LoadToken(s.tokenFile); err != nil {
 			return cli.Usagef("--token-file: %w", err)
 		}

@@ -89,7 +89,8 @@ func (c *detailCache) get(ctx context.Context, view, version string, needs parts
 		c.views[view] = v
 	}
 	due := version != v.version || time.Since(v.began) >= time.Duration(max(1, open))*refreshInterval
-	if v.lastUse = time.Now(); due && needs != nil && !v.busy && c.work.Err() == nil {
+	v.lastUse = time.Now()
+	if due && needs != nil && !v.busy && c.work.Err() == nil {
 		v.version, v.began, v.busy, v.done = version, time.Now(), true, make(chan struct{})
 		c.running.Go(func() {
 			d := c.read(needs)
@@ -177,7 +178,8 @@ func podParts(p *pod, container string) parts {
 				end = append(end, r.GetData()...)
 				end = end[max(0, len(end)-maxLogBytes):]
 			}
-			if d.Log = strings.ToValidUTF8(string(end), "\uFFFD"); errors.Is(err, io.EOF) {
+			d.Log = strings.ToValidUTF8(string(end), "\uFFFD")
+			if errors.Is(err, io.EOF) {
 				return nil
 			}
 			return err

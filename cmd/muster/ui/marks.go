@@ -61,7 +61,8 @@ func dayBar(now time.Time, targets ...*musterv1.CheckTarget) strip {
 		if down[i] > 0 {
 			share := down[i].Seconds() / max(measured[i], down[i]).Seconds()
 			m.Level, m.Title = failing, start.Add(time.Duration(i)*day).UTC().Format(time.DateOnly)+": "+display.Uptime(new(1-share))+" up"
-			if outages++; share < minorOutage {
+			outages++
+			if share < minorOutage {
 				m.Level = warning
 			}
 		} else if measured[i] < time.Millisecond { // the coordinator subtracts monotonic times, which differ a little

@@ -88,7 +88,8 @@ func (m *mirror) run(ctx context.Context) {
 		group.Go(func() {
 			for ctx.Err() == nil {
 				pause, err := source(ctx, name)
-				if m.report(name, err); err != nil {
+				m.report(name, err)
+				if err != nil {
 					pause = contactInterval
 				}
 				wake.Sleep(ctx, pause)
@@ -113,7 +114,8 @@ func (m *mirror) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		began := time.Now()
 		s := m.snapshot()
-		if m.logChanges(m.current.Swap(s), s); !errors.Is(s.Stale, errConnecting) {
+		m.logChanges(m.current.Swap(s), s)
+		if !errors.Is(s.Stale, errConnecting) {
 			loaded()
 		}
 		wake.Sleep(ctx, min(max(buildInterval, 5*time.Since(began)), 5*buildInterval))
@@ -157,7 +159,8 @@ func (m *mirror) report(source string, err error) {
 	if m.behind[source] != nil || err != nil {
 		wake.Notify(m.changed)
 	}
-	if m.behind[source] = err; err == nil {
+	m.behind[source] = err
+	if err == nil {
 		delete(m.behind, source)
 	}
 	if len(m.behind) == 0 {

@@ -210,7 +210,8 @@ func (s *snapshot) addChecks(c *copied) {
 	_, s.Checks = rows(c.checks, func(pb *musterv1.Check) *check {
 		ch, paused, sum, measured := &check{targets: targets[objectKey(pb)]}, false, 0.0, 0.0
 		for _, t := range ch.targets {
-			if paused = t.GetPaused(); t.Uptime != nil {
+			paused = t.GetPaused()
+			if t.Uptime != nil {
 				sum, measured = sum+t.GetUptime(), measured+1
 				ch.Uptime = new(sum / measured)
 			}
@@ -222,7 +223,8 @@ func (s *snapshot) addChecks(c *copied) {
 	for _, ch := range s.Checks {
 		h.add("service", len(s.Checks), ch.State)
 	}
-	if s.Headline = h.sentence("All services are up"); len(s.Checks) == 0 {
+	s.Headline = h.sentence("All services are up")
+	if len(s.Checks) == 0 {
 		s.Headline = state{Level: neutral, Word: "No services are listed"}
 	}
 }
@@ -237,7 +239,8 @@ func (s *snapshot) addProblems(c *copied) {
 		}
 		h.add(p.Kind, total, p.State)
 		group := key(p.Kind, p.State.Word, p.Of)
-		if first = p.Of == "" || groups[group] == nil; first {
+		first = p.Of == "" || groups[group] == nil
+		if first {
 			groups[group], s.Problems = &p, append(s.Problems, &p)
 		}
 		groups[group].Count++
@@ -289,7 +292,8 @@ func (s *snapshot) addProblems(c *copied) {
 		add(len(c.jobs), problem{Kind: "job", Title: name, State: failed, Link: link("pods", "q", name)})
 	}
 	slices.SortStableFunc(s.Problems, func(a, b *problem) int { return int(b.State.Level - a.State.Level) })
-	if s.Headline = h.sentence("Nothing is wrong"); len(s.Problems)+len(s.Targets)+len(s.Pods) == 0 {
+	s.Headline = h.sentence("Nothing is wrong")
+	if len(s.Problems)+len(s.Targets)+len(s.Pods) == 0 {
 		s.Headline = state{Level: neutral, Word: "There are no checks or pods yet"}
 	}
 }
@@ -327,7 +331,8 @@ func (h headline) sentence(otherwise string) (s state) {
 	var clauses []string
 	slices.SortStableFunc(h, func(a, b clause) int { return int(b.level - a.level) })
 	for _, c := range h {
-		if s.Level = max(s.Level, c.level); s.Level == failing && c.level != failing {
+		s.Level = max(s.Level, c.level)
+		if s.Level == failing && c.level != failing {
 			break
 		}
 		switch plural := strings.NewReplacer("is ", "are ", "has ", "have ").Replace(c.claim); {

@@ -67,11 +67,13 @@ func verdictState(v musterv1.CheckVerdict, paused bool) state {
 
 func targetState(t *musterv1.CheckTarget) state {
 	s := verdictState(t.GetVerdict(), t.GetPaused())
-	if s.Since = t.GetSince(); s.Level != ok {
+	s.Since = t.GetSince()
+	if s.Level != ok {
 		s.Reason = display.TargetSummary(t)
 	}
 	if t.GetFlapping() && !t.GetPaused() {
-		if s.Word += ", flapping"; s.Level == ok {
+		s.Word += ", flapping"
+		if s.Level == ok {
 			s.Level, s.claim, s.Reason = warning, "is flapping", "the verdict has changed at least six times in ten minutes"
 		}
 	}
@@ -173,11 +175,13 @@ func podState(p *musterv1.Pod, now time.Time) state {
 	case strings.HasSuffix(s.Word, "CrashLoopBackOff"):
 		s.Since = nil // the time of the latest crash would make the problem look new
 	case s.Word == "Running", s.Word == "Completed": // the latter if only some containers have finished
-		if s.Word = "NotReady"; justStarted(p, now) {
+		s.Word = "NotReady"
+		if justStarted(p, now) {
 			s.Level, s.Word = neutral, "Starting"
 		}
 	case slices.Contains([]string{"Pending", "ContainerCreating", "PodInitializing"}, s.Word), isInitProgress(s.Word):
-		if s.Level = neutral; age > startTime {
+		s.Level = neutral
+		if age > startTime {
 			s.Level, s.claim = warning, "is slow to start"
 		}
 	}

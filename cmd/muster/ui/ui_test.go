@@ -77,7 +77,8 @@ func (f *fakeCluster) serve(_ any, stream grpc.ServerStream) error {
 		handler(stream)
 		return nil
 	}
-	if stream.RecvMsg(&emptypb.Empty{}); down {
+	stream.RecvMsg(&emptypb.Empty{})
+	if down {
 		return status.Error(codes.Unavailable, "dial 10.9.0.1: connection refused")
 	}
 	watch := strings.HasPrefix(method, "Watch")
@@ -165,7 +166,8 @@ func (f *fakeCluster) start(t *testing.T, cfg Config) *Server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if cfg.Token = token; cfg.Listen == "" {
+	cfg.Token = token
+	if cfg.Listen == "" {
 		cfg.Listen = "127.0.0.1:7707"
 	}
 	s := newServer(cfg, address{bufconn.Listen(1), cfg.Listen}, &client.Client{
@@ -404,7 +406,8 @@ func TestUnchangedViewIsNotSentAgainAndAMissingObjectIsNoErrorForAnOpenPage(t *t
 		if w := get(s, "", "If-None-Match", etag); w.Code != http.StatusNotModified {
 			t.Errorf("status %d, want 304", w.Code)
 		}
-		if get(s, "pod?sq=n0"); get(s, "pods?q=n0").Code != http.StatusOK {
+		get(s, "pod?sq=n0")
+		if get(s, "pods?q=n0").Code != http.StatusOK {
 			t.Error("a view got the response of another")
 		}
 		if opened, polled := get(s, "pod?name=gone"), get(s, "pod?name=gone", "If-None-Match", etag); opened.Code != 404 || polled.Code != 200 {
@@ -466,7 +469,8 @@ func TestHeadlineNamesFailuresAndOtherwiseWarnings(t *testing.T) {
 	var h headline
 	step := func(noun string, total int, s state, want string) {
 		t.Helper()
-		if h.add(noun, total, s); h.sentence("fine").Word != want {
+		h.add(noun, total, s)
+		if h.sentence("fine").Word != want {
 			t.Errorf("%q, want %q", h.sentence("fine").Word, want)
 		}
 	}

@@ -204,7 +204,8 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 		needs := parts{"Events": eventsOf(&musterv1.EventFilter{Kind: "Node", Name: name})}
 		v.Object, v.Details = n, get("node "+name, n.State, needs)
 	case v.Name == "pod" && p != nil:
-		if v.Container = query.Get("container"); !slices.Contains(containers(p), v.Container) {
+		v.Container = query.Get("container")
+		if !slices.Contains(containers(p), v.Container) {
 			v.Container = troubledContainer(p)
 		}
 		v.Object, v.Details = p, get("pod "+id+v.Container, p.State, podParts(p, v.Container))

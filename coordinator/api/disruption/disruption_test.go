@@ -37,7 +37,10 @@ func group(n, ready int, replicas int32) (pods []Pod) {
 }
 
 func TestCount(t *testing.T) {
-	with := func(pods []Pod, change func(*Pod)) []Pod { change(&pods[0]); return pods }
+	with := func(pods []Pod, change func(*Pod)) []Pod {
+		change(&pods[0])
+		return pods
+	}
 	for name, c := range map[string]struct {
 		least, most *spec.IntOrPercent
 		pods        []Pod

@@ -142,7 +142,8 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 		}
 	}
 	for range 100 { // repeat until the random scenarios cover both a binding that is kept and one that is rewritten after a move
-		if rapid.Check(t, scenario); confirmedCount > 0 && moved > 0 {
+		rapid.Check(t, scenario)
+		if confirmedCount > 0 && moved > 0 {
 			break
 		}
 	}

@@ -115,7 +115,8 @@ func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery,
 // Pending reports whether the cluster is still recovering after a restore from a snapshot. It also returns the minimum time until
 // the recovery ends.
 func (w *Recovery) Pending(v *store.View) (left time.Duration, pending bool) {
-	if _, pending = w.pending(v); !pending {
+	_, pending = w.pending(v)
+	if !pending {
 		return 0, false
 	}
 	return max(0, w.until-w.now()), true

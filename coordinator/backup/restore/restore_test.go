@@ -246,7 +246,8 @@ func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 		if !ok {
 			t.Fatal("pods that are not in the snapshot are spared although the restored pod is ready")
 		}
-		if write(txn); w.SpareOthers(cache.View()) {
+		write(txn)
+		if w.SpareOthers(cache.View()) {
 			t.Error("others are still spared")
 		}
 	})

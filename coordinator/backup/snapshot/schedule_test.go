@@ -40,7 +40,8 @@ func expectFiles(t *testing.T, dir string, want ...string) {
 	for i := range got {
 		got[i] = filepath.Base(got[i])
 	}
-	if slices.Sort(want); !slices.Equal(got, want) {
+	slices.Sort(want)
+	if !slices.Equal(got, want) {
 		t.Errorf("got files %v, want %v", got, want)
 	}
 }
@@ -85,7 +86,10 @@ func TestDamagedSnapshotsNeverReplaceGoodOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		runFor(t, time.Hour, dir, writeEmpty)
-		truncated := func(_ context.Context, out io.Writer) error { _, err := NewWriter(out, head); return err }
+		truncated := func(_ context.Context, out io.Writer) error {
+			_, err := NewWriter(out, head)
+			return err
+		}
 		if age, failures := runFor(t, 62*time.Minute, dir, truncated); age != 62*time.Minute || failures != 3 {
 			t.Errorf("got age %v and %d failures, want 62m and 3", age, failures)
 		}

@@ -77,7 +77,12 @@ func start(t *testing.T) *fixture {
 	})
 	<-f.deps.Cache.Ready()
 	client.Transport = f
-	t.Cleanup(func() { f.stop(); f.faults.Close(); wg.Wait(); client.Transport = nil })
+	t.Cleanup(func() {
+		f.stop()
+		f.faults.Close()
+		wg.Wait()
+		client.Transport = nil
+	})
 	f.restart()
 	return f
 }
@@ -100,7 +105,10 @@ func (f *fixture) restart() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { f.Run(ctx) })
-	f.stop = func() { cancel(); wg.Wait() }
+	f.stop = func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 func (f *fixture) locked(do func()) {
@@ -333,7 +341,8 @@ func TestReceiverThatWasAwayLearnsOfAnEndedOutage(t *testing.T) {
 		f.script(spec.OutcomeSuccess)
 		f.want(time.Minute)
 		f.locked(func() { f.broken = "" })
-		if f.want(time.Minute, "CheckDown resolved now Up"); len(f.Failures()) != 0 {
+		f.want(time.Minute, "CheckDown resolved now Up")
+		if len(f.Failures()) != 0 {
 			t.Errorf("failures: %q", f.Failures())
 		}
 	})
@@ -367,7 +376,8 @@ func TestAlertmanagerGetsEachAlertEveryMinuteWithBothTimes(t *testing.T) {
 		f.script(spec.OutcomeFailure)
 		time.Sleep(2 * time.Minute)
 		before := f.deps.Cache.View().Revision()
-		if time.Sleep(3 * time.Minute); f.deps.Cache.View().Revision() != before {
+		time.Sleep(3 * time.Minute)
+		if f.deps.Cache.View().Revision() != before {
 			t.Error("repeating an alert has written to the store")
 		}
 		f.script(spec.OutcomeSuccess)
@@ -408,7 +418,8 @@ func TestManyOutagesShareFewShortChatMessages(t *testing.T) {
 		for _, text := range f.chats {
 			var n int
 			fmt.Sscanf(text, "muster: %d new problems", &n)
-			if total += max(n, 1); len(text) > 2000 || !strings.Contains(text, " is Down (check/shop): got 503") {
+			total += max(n, 1)
+			if len(text) > 2000 || !strings.Contains(text, " is Down (check/shop): got 503") {
 				t.Errorf("message: %s", text)
 			}
 		}

@@ -135,7 +135,8 @@ func (s *simulation) checkVerdicts() {
 			}
 		}
 		if since, dead := s.dead[url]; dead && s.now.Sub(later(since, s.disturbed)) == downWithin {
-			if s.downs++; !down {
+			s.downs++
+			if !down {
 				s.t.Fatalf("%s has been dead for %v, but is %+v", url, s.now.Sub(since), s.target("web", i))
 			}
 		}

@@ -97,7 +97,9 @@ func TestOutageOfManyTargetsMakesNoNodeSuspect(t *testing.T) {
 		w.run(2 * time.Minute)
 		for name, a := range w.agents { // and its last attempts are still running when the others pass again
 			for _, p := range a.probes {
-				if p.running, p.due = nil, w.now.Add(2*time.Second); name == first {
+				p.running = nil
+				p.due = w.now.Add(2 * time.Second)
+				if name == first {
 					p.due = w.now
 				}
 			}
@@ -116,7 +118,8 @@ func TestManyURLsOfOneHostDoNotMakeANodeSuspect(t *testing.T) {
 		}
 	})
 	w.failFrom("n1")
-	if w.run(3 * time.Minute); len(w.table.Suspects()) != 0 {
+	w.run(3 * time.Minute)
+	if len(w.table.Suspects()) != 0 {
 		t.Errorf("suspects %v", w.table.Suspects())
 	}
 }
@@ -131,7 +134,8 @@ func TestOutagesThatTwoBrokenNodesCausedAreCanceled(t *testing.T) {
 		w.run(time.Second)
 	}
 	w.failFrom(broken...)
-	if w.run(3 * time.Minute); len(w.table.Suspects()) != 2 || *w.target("web", 0).Uptime != 1 {
+	w.run(3 * time.Minute)
+	if len(w.table.Suspects()) != 2 || *w.target("web", 0).Uptime != 1 {
 		t.Fatalf("suspects %v, uptime %v", w.table.Suspects(), *w.target("web", 0).Uptime)
 	}
 	w.wantVerdicts("web", "[Up]")
@@ -324,7 +328,8 @@ func TestBrokenUplinkIsBlamedOnlyOnTheDependency(t *testing.T) {
 			w.apply("web", 50, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
 			w.run(5 * time.Minute)
 			w.failAll()
-			if w.run(time.Duration(outage) * time.Second); outage == 300 {
+			w.run(time.Duration(outage) * time.Second)
+			if outage == 300 {
 				w.want("uplink", spec.CheckDown, spec.CheckTimeout)
 				w.want("web", spec.CheckUnknown, spec.CheckDependency)
 			}
@@ -361,7 +366,8 @@ func TestRestartChangesNoVerdictAndWritesNothing(t *testing.T) {
 	w.run(5 * time.Minute)
 	w.restart(5 * time.Minute)
 	w.setReady("n1", false)
-	if w.run(5 * time.Minute); w.writes != writes {
+	w.run(5 * time.Minute)
+	if w.writes != writes {
 		t.Errorf("%d writes", w.writes-writes)
 	}
 	if days := w.table.History(idOf("web", 0), w.now).Days; days[0].NotMeasured+days[len(days)-1].NotMeasured < 5*time.Minute {
@@ -421,7 +427,8 @@ func TestOnlyMatchingNodesGetACheck(t *testing.T) {
 		"[n1 n2]":    {secret},
 		"[n1 n2 n3]": {secret, func(c *spec.Check) { c.Spec.From.SecretsOnOutposts = true }},
 	} {
-		if w.apply("web", 1, changes...); fmt.Sprint(w.nodesOf("web", 0)) != want {
+		w.apply("web", 1, changes...)
+		if fmt.Sprint(w.nodesOf("web", 0)) != want {
 			t.Errorf("nodes %v, want %s", w.nodesOf("web", 0), want)
 		}
 	}
@@ -470,7 +477,8 @@ func TestHistoryIsBounded(t *testing.T) {
 	w.fail(func(string, string) bool { return w.now.Unix()/5%2 == 0 })
 	w.run(10 * time.Minute)
 	w.failAll()
-	if w.run(5 * time.Second); !w.target("web", 0).Flapping {
+	w.run(5 * time.Second)
+	if !w.target("web", 0).Flapping {
 		t.Error("the target is not flapping")
 	}
 	history := w.table.History(idOf("web", 0), w.now.Add(200*day))

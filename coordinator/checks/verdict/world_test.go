@@ -136,7 +136,8 @@ func (w *world) restart(downtime time.Duration) {
 	w.table.Reassign(w.now)
 	w.table.Take()
 	for i, a := range w.sortedAgents() {
-		if w.table.SetNode(a.Node, w.now); i < 3 {
+		w.table.SetNode(a.Node, w.now)
+		if i < 3 {
 			w.table.Reassign(w.now)
 			w.assign(a)
 			w.run(time.Second)
@@ -196,7 +197,8 @@ func (w *world) assign(a *agent) {
 					p.due = w.now.Add(time.Duration(hash(a.Name+g.URL) % uint64(p.spec.Period)))
 				}
 			}
-			if a.probes[id] = p; p.Handle == g.Handle {
+			a.probes[id] = p
+			if p.Handle == g.Handle {
 				continue
 			}
 			p.Handle = g.Handle
@@ -236,7 +238,8 @@ func (w *world) step(a *agent, url string, p *probe) {
 		case spec.OutcomeWarning:
 			p.running.Reason, p.running.Message = spec.CheckCertificateExpires, "expires in 9 days"
 		case spec.OutcomeErrored:
-			if p.running.Message = "the address is denied"; w.denied {
+			p.running.Message = "the address is denied"
+			if w.denied {
 				p.running.Reason = spec.CheckDenied
 			}
 		}
@@ -250,7 +253,8 @@ func (w *world) step(a *agent, url string, p *probe) {
 		if vote != p.streakVote {
 			p.streakVote, p.streak, p.streakStart = vote, 0, p.Attempt.Time
 		}
-		if p.streak++; vote != p.Vote && (vote == spec.VotePass || p.streak >= p.spec.FailureThreshold) {
+		p.streak++
+		if vote != p.Vote && (vote == spec.VotePass || p.streak >= p.spec.FailureThreshold) {
 			p.Vote, p.Since = vote, p.streakStart
 		}
 		if vote == p.Vote {

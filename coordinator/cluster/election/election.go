@@ -103,7 +103,8 @@ func (e *Elector) Run(ctx context.Context, lead func(context.Context, *Term) err
 		case errors.Is(err, store.ErrClosed):
 			return err
 		case !errors.Is(err, store.ErrConflict) && ctx.Err() == nil:
-			if pause = retryDelay; repeats.Due(err.Error()) {
+			pause = retryDelay
+			if repeats.Due(err.Error()) {
 				e.log.Warn("campaign failed", "err", err)
 			}
 		}

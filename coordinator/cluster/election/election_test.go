@@ -81,7 +81,10 @@ func bubble(t *testing.T, embedded bool, test func(t *testing.T, start func(home
 					return nil
 				})
 			})
-			all, c.stop = append(all, c), func() { cancel(); running.Wait() }
+			all, c.stop = append(all, c), func() {
+				cancel()
+				running.Wait()
+			}
 			sleep(100 * time.Millisecond)
 			return c
 		})
@@ -98,7 +101,8 @@ func leader(t *testing.T, start func(string) *candidate, home string) (*candidat
 	t.Helper()
 	c := start(home)
 	c.leads.Store(true)
-	if sleep(100 * time.Millisecond); !c.certain() {
+	sleep(100 * time.Millisecond)
+	if !c.certain() {
 		t.Fatalf("%s does not lead", home)
 	}
 	return c, c.term.Load()
@@ -113,7 +117,8 @@ func TestOneTermLastsWhileNothingFails(t *testing.T) {
 	bothStores(t, func(t *testing.T, start func(string) *candidate) {
 		a, term := leader(t, start, "a")
 		b := start("b")
-		if sleep(time.Minute); a.terms.Load() != 1 || b.terms.Load() != 0 || !a.certain() {
+		sleep(time.Minute)
+		if a.terms.Load() != 1 || b.terms.Load() != 0 || !a.certain() {
 			t.Errorf("a had %d terms and b %d, want only a's first", a.terms.Load(), b.terms.Load())
 		}
 		if _, revision, _ := a.List(t.Context()); revision != term.Revision {
@@ -132,7 +137,8 @@ func TestCutOffLeaderIsUncertainBeforeItsSuccessorsWaitIsOver(t *testing.T) {
 				t.Fatal("b has not taken over")
 			}
 		}
-		if sleep(b.term.Load().Wait * 10 / 11); a.certain() {
+		sleep(b.term.Load().Wait * 10 / 11)
+		if a.certain() {
 			t.Errorf("a is still certain after a wait of %v", b.term.Load().Wait)
 		}
 	})
@@ -144,7 +150,8 @@ func TestSlowStoreEndsTheTermOnlyIfRaftHasAnotherLeaderOrItLasts(t *testing.T) {
 		stall := func(d time.Duration) (lasted bool) {
 			term := a.term.Load()
 			a.On(func(storetest.Call) storetest.Fault { return storetest.Fault{Refuse: errCut} })
-			if sleep(d); term.Certain() {
+			sleep(d)
+			if term.Certain() {
 				t.Errorf("certain after %v without a proof", d)
 			}
 			a.On(nil)
@@ -157,7 +164,8 @@ func TestSlowStoreEndsTheTermOnlyIfRaftHasAnotherLeaderOrItLasts(t *testing.T) {
 		if stall(fence.Certainty + maxDoubt + time.Second) {
 			t.Error("the term has outlasted a long stall")
 		}
-		if a.leads.Store(false); stall(fence.Certainty + time.Millisecond) {
+		a.leads.Store(false)
+		if stall(fence.Certainty + time.Millisecond) {
 			t.Error("the term has outlasted its certainty and Raft's leadership")
 		}
 	})
@@ -176,10 +184,12 @@ func TestCertaintyCountsFromTheRequest(t *testing.T) {
 			return storetest.Fault{Refuse: errCut}
 		})
 		sleep(proofInterval)
-		if sleep(time.Until(last.Load().Add(fence.Certainty - time.Millisecond))); !a.certain() {
+		sleep(time.Until(last.Load().Add(fence.Certainty - time.Millisecond)))
+		if !a.certain() {
 			t.Error("the slow proof has not counted")
 		}
-		if sleep(time.Millisecond); a.certain() {
+		sleep(time.Millisecond)
+		if a.certain() {
 			t.Error("the leader is certain for longer than fence.Certainty after its last request")
 		}
 	})
@@ -188,7 +198,8 @@ func TestCertaintyCountsFromTheRequest(t *testing.T) {
 func TestLeaderIsUncertainRightAfterASuspend(t *testing.T) {
 	bothStores(t, func(t *testing.T, start func(string) *candidate) {
 		a, term := leader(t, start, "a")
-		if a.suspended.Add(int64(fence.Certainty)); term.Certain() {
+		a.suspended.Add(int64(fence.Certainty))
+		if term.Certain() {
 			t.Error("it is still certain")
 		}
 	})
@@ -204,7 +215,8 @@ func TestHangingProofsEndNoTermWhileOthersSucceed(t *testing.T) {
 			}
 			return storetest.Fault{}
 		})
-		if sleep(time.Minute); a.terms.Load() != 1 || !a.certain() {
+		sleep(time.Minute)
+		if a.terms.Load() != 1 || !a.certain() {
 			t.Errorf("it had %d terms", a.terms.Load())
 		}
 	})
@@ -249,7 +261,8 @@ func TestLateClaimDeposesNobody(t *testing.T) {
 		a.leads.Store(true)
 		sleep(100 * time.Millisecond)
 		b, _ := leader(t, start, "b")
-		if sleep(time.Minute); b.terms.Load() != 1 || !b.certain() {
+		sleep(time.Minute)
+		if b.terms.Load() != 1 || !b.certain() {
 			t.Errorf("b had %d terms", b.terms.Load())
 		}
 	})
@@ -263,7 +276,8 @@ func TestUnansweredClaimIsRepeated(t *testing.T) {
 			return storetest.Fault{Unanswered: c.Op == storetest.Commit && c.Txns[0].Then[0].Key == Key && !lost.Swap(true)}
 		})
 		term.End(errCut)
-		if sleep(time.Second); !lost.Load() || !a.certain() || a.term.Load().ID == term.ID {
+		sleep(time.Second)
+		if !lost.Load() || !a.certain() || a.term.Load().ID == term.ID {
 			t.Error("no new term has begun")
 		}
 	})
@@ -276,10 +290,12 @@ func TestLoneMemberNeedsNoProofAndNoWaitUntilItGrows(t *testing.T) {
 		a.leads.Store(true)
 		sleep(time.Second)
 		a.cut()
-		if sleep(time.Minute); !a.certain() || a.term.Load().Wait != 0 {
+		sleep(time.Minute)
+		if !a.certain() || a.term.Load().Wait != 0 {
 			t.Fatal("it is uncertain, or waits for earlier leaders")
 		}
-		if a.alone.Store(false); a.certain() {
+		a.alone.Store(false)
+		if a.certain() {
 			t.Error("it is certain without a proof, although there is another member")
 		}
 	})
@@ -290,7 +306,8 @@ func TestExternalKeyIsFreeAtOnceAfterAHandOverOrARestart(t *testing.T) {
 		a, term := leader(t, start, "a")
 		b := start("b")
 		term.End(ErrHandOver)
-		if sleep(100 * time.Millisecond); !b.certain() || a.terms.Load() != 1 {
+		sleep(100 * time.Millisecond)
+		if !b.certain() || a.terms.Load() != 1 {
 			t.Fatalf("after a hand-over, b leads: %v", b.certain())
 		}
 		b.cut()

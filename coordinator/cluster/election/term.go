@@ -62,7 +62,10 @@ func (t *Term) Confirm(ctx context.Context) error {
 	var revision int64
 	var err error
 	done := make(chan struct{})
-	go func() { revision, err = t.read(ctx); close(done) }() // the embedded etcd ignores ctx while its disk hangs
+	go func() {
+		revision, err = t.read(ctx)
+		close(done)
+	}() // the embedded etcd ignores ctx while its disk hangs
 	if !wake.Wait(ctx, done) {
 		return ctx.Err()
 	}
@@ -89,7 +92,8 @@ func (t *Term) keepProving(proofs *sync.WaitGroup) error {
 		if left <= 0 && !t.elector.alone() && (raft == nil || !raft.Leads() || left <= -maxDoubt) {
 			return errUncertain
 		}
-		if pause = proofInterval; left > 0 {
+		pause = proofInterval
+		if left > 0 {
 			pause = min(pause, left)
 		}
 		proofs.Go(t.prove)

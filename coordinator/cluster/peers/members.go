@@ -53,7 +53,10 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 		return err
 	})
 	if err == nil {
-		err = f.updateRoster(ctx, f.term.Store(), func(r *Roster) error { r.put(m); return nil })
+		err = f.updateRoster(ctx, f.term.Store(), func(r *Roster) error {
+			r.put(m)
+			return nil
+		})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("coordinator %.80s: %w", req.GetName(), err)
@@ -189,5 +192,8 @@ func (f *Followers) remove(ctx context.Context, name string, force bool) error {
 			return fmt.Errorf("%w: %w", store.ErrUnknown, err)
 		}
 	}
-	return f.updateRoster(ctx, f.term.Store(), func(r *Roster) error { r.remove(gone.ID); return nil })
+	return f.updateRoster(ctx, f.term.Store(), func(r *Roster) error {
+		r.remove(gone.ID)
+		return nil
+	})
 }

@@ -234,7 +234,9 @@ func (p *Peers) followLocked(l *Leader) {
 	if p.leader != nil {
 		time.AfterFunc(lastAnswers, p.leader.cancel)
 	}
-	if p.leader, p.lost = l, time.Now(); l != nil {
+	p.leader = l
+	p.lost = time.Now()
+	if l != nil {
 		p.changesSeen++
 		l.Context, l.cancel = context.WithCancel(context.Background())
 	}
@@ -246,7 +248,8 @@ func (p *Peers) forget(l *Leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.leader == l {
-		if p.followLocked(nil); !l.Self {
+		p.followLocked(nil)
+		if !l.Self {
 			p.deps.Log.Warn("the leader is silent: without another one, single-instance pods stop when their lease ends", "term", l.term)
 		}
 	}
@@ -318,7 +321,8 @@ func (p *Peers) GetTime(context.Context, *musterv1.GetTimeRequest) (*musterv1.Ge
 func (p *Peers) countWaiting(node string, calls int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.waiting[node] += calls; p.waiting[node] == 0 {
+	p.waiting[node] += calls
+	if p.waiting[node] == 0 {
 		delete(p.waiting, node)
 	}
 }
@@ -336,7 +340,8 @@ func (p *Peers) AwaitLeader(ctx context.Context) bool {
 func (p *Peers) Conn(address string) (conn *grpc.ClientConn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if conn = p.conns[address]; conn == nil {
+	conn = p.conns[address]
+	if conn == nil {
 		if conn, err = p.Dial(address); err == nil {
 			p.conns[address] = conn
 		}

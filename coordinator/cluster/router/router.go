@@ -143,7 +143,10 @@ func (r *Router) unary(name string, request protoreflect.MessageType) grpc.Metho
 			err = r.route(ctx, call{
 				method: name,
 				run: func(ctx context.Context, h handler) (err error) {
-					resp, err = h.unary(h.service, ctx, func(to any) error { proto.Merge(to.(proto.Message), req); return nil }, nil)
+					resp, err = h.unary(h.service, ctx, func(to any) error {
+						proto.Merge(to.(proto.Message), req)
+						return nil
+					}, nil)
 					return err
 				},
 				forward: func(ctx context.Context, leader string) (err error) {
@@ -212,7 +215,10 @@ func (r *Router) route(ctx context.Context, c call) error {
 func until(ctx, other context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(other, cancel)
-	return ctx, func() { stop(); cancel() }
+	return ctx, func() {
+		stop()
+		cancel()
+	}
 }
 
 func (t *term) serve(ctx context.Context, c call) error {

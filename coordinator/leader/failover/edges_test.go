@@ -39,7 +39,8 @@ func TestVerdictEdgeCases(t *testing.T) {
 func TestSmallLoopLagIsNotCompensated(t *testing.T) {
 	f := newFleet(3, 1)
 	f.loopLag, f.silent["n1"] = MaxLoopLag, true
-	if f.runFor(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
+	f.runFor(MaxRenewalAge + 200*ms)
+	if f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Errorf("verdict %s", f.node("n1").Stored)
 	}
 }
@@ -49,7 +50,8 @@ func TestLoopLagDoesNotExcuseFutureSilence(t *testing.T) {
 	f.loopLag = time.Hour
 	f.tick(time.Hour)
 	f.loopLag, f.silent["n1"] = 0, true
-	if f.runFor(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
+	f.runFor(MaxRenewalAge + 200*ms)
+	if f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Errorf("verdict %s, want Unreachable: past lag must not excuse later silence", f.node("n1").Stored)
 	}
 }
@@ -62,10 +64,12 @@ func TestFlappingPenaltyIsAtMostHalfAnHour(t *testing.T) {
 		f.reconnect("n1")
 		f.tick(sec)
 	}
-	if f.runFor(maxFlapPenalty - sec); !f.plan.Flapping["n1"] {
+	f.runFor(maxFlapPenalty - sec)
+	if !f.plan.Flapping["n1"] {
 		t.Error("the flapping penalty ended too early")
 	}
-	if f.runFor(2 * sec); f.plan.Flapping["n1"] {
+	f.runFor(2 * sec)
+	if f.plan.Flapping["n1"] {
 		t.Error("the flapping penalty lasts too long")
 	}
 }
@@ -113,11 +117,13 @@ func TestRestartedCoordinatorEvacuatesCutOffNodeAfterLeaseExpiry(t *testing.T) {
 	f.reconnect("n3")
 	s := f.node("n1")
 	s.Guard = GuardAgentRuns
-	if f.runFor(lease + reconnectWait); s.Stored != spec.VerdictUnreachable || len(f.plan.Evacuate) != 0 {
+	f.runFor(lease + reconnectWait)
+	if s.Stored != spec.VerdictUnreachable || len(f.plan.Evacuate) != 0 {
 		t.Errorf("%s, evacuate %v, although the lease may still be valid", s.Stored, f.plan.Evacuate)
 	}
 	s.LeaseExpired = true
-	if f.tick(100 * ms); s.Stored != spec.VerdictLost || f.plan.Evacuate["n1"] == "" {
+	f.tick(100 * ms)
+	if s.Stored != spec.VerdictLost || f.plan.Evacuate["n1"] == "" {
 		t.Errorf("%s, leave %v", s.Stored, f.plan.Evacuate)
 	}
 }
@@ -145,7 +151,8 @@ func TestEndOfIsolationDoesNotMakeAFailedNodeReady(t *testing.T) {
 			f.tick(100 * ms)
 		}
 		f.reconnect("n3")
-		if f.tick(100 * ms); f.node("n3").Stored != spec.VerdictReady {
+		f.tick(100 * ms)
+		if f.node("n3").Stored != spec.VerdictReady {
 			t.Errorf("verdict after a renewal = %s, want Ready", f.node("n3").Stored)
 		}
 	}

@@ -162,15 +162,24 @@ func TestVerdicts(t *testing.T) {
 			500 * ms, spec.VerdictLost, "Lost",
 		},
 		{"connection refused", func(s *Signals) { s.Connected, s.Guard = false, GuardRefused }, 500 * ms, spec.VerdictLost, "Lost"},
-		{"witnesses in two zones confirm", func(s *Signals) { silentTo("a", "b")(s); s.Responded = -1 }, 500 * ms, spec.VerdictLost, "Lost"},
+		{"witnesses in two zones confirm", func(s *Signals) {
+			silentTo("a", "b")(s)
+			s.Responded = -1
+		}, 500 * ms, spec.VerdictLost, "Lost"},
 		{
-			"two witnesses in one zone confirm, a third is pending", func(s *Signals) { silentTo("a", "a")(s); s.Responded = -1 },
+			"two witnesses in one zone confirm, a third is pending", func(s *Signals) {
+				silentTo("a", "a")(s)
+				s.Responded = -1
+			},
 			500 * ms, spec.VerdictUnreachable, "",
 		},
 		{"all witnesses confirm", silentTo("a", "a"), 500 * ms, spec.VerdictLost, "Lost"},
 		{"no response from the guard or any witness", silentTo(), 500 * ms, spec.VerdictUnreachable, ""},
 		{
-			"witnesses confirm before the leader's own poll", func(s *Signals) { silentTo("a", "b")(s); s.Guard = GuardUnknown },
+			"witnesses confirm before the leader's own poll", func(s *Signals) {
+				silentTo("a", "b")(s)
+				s.Guard = GuardUnknown
+			},
 			500 * ms, spec.VerdictUnreachable, "",
 		},
 		{
@@ -221,7 +230,8 @@ func TestPodsShowThatTheirNodeIsUnreachableAfterThreeSeconds(t *testing.T) {
 			t.Errorf("guard %d after %v: %v, want %v", c.guard, c.after, got, c.want)
 		}
 		f.reconnect("n1")
-		if f.tick(100 * ms); f.node("n1").StoredNotReady || f.node("n1").Stored != spec.VerdictReady {
+		f.tick(100 * ms)
+		if f.node("n1").StoredNotReady || f.node("n1").Stored != spec.VerdictReady {
 			t.Errorf("after reconnecting: %+v", f.node("n1"))
 		}
 	}
@@ -232,10 +242,12 @@ func TestAgentGraceOfCutOffNodeStartsWhenAgentStops(t *testing.T) {
 	f.cut("n1", GuardAgentRuns)
 	f.runFor(3 * grace) // the lease has not expired yet
 	f.node("n1").Guard = GuardAgentDown
-	if f.runFor(grace - 200*ms); f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
+	f.runFor(grace - 200*ms)
+	if f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
 		t.Errorf("within the grace: %s, evacuate %v", f.node("n1").Stored, f.plan.Evacuate)
 	}
-	if f.runFor(300 * ms); f.plan.Evacuate["n1"] == "" {
+	f.runFor(300 * ms)
+	if f.plan.Evacuate["n1"] == "" {
 		t.Errorf("after the grace: %s, and its pods stay", f.node("n1").Stored)
 	}
 }
@@ -246,10 +258,12 @@ func TestARestartedAgentGetsTimeToReconnectAfterItsLeaseHasExpired(t *testing.T)
 	f.cut("n1", GuardAgentDown)
 	f.runFor(time.Second + MaxRenewalAge)
 	f.node("n1").Guard, f.node("n1").LeaseExpired = GuardAgentRuns, true
-	if f.runFor(time.Second); f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
+	f.runFor(time.Second)
+	if f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
 		t.Errorf("while the agent starts: %s, evacuate %v", f.node("n1").Stored, f.plan.Evacuate)
 	}
-	if f.runFor(4 * reconnectWait); f.plan.Evacuate["n1"] == "" {
+	f.runFor(4 * reconnectWait)
+	if f.plan.Evacuate["n1"] == "" {
 		t.Errorf("the agent never reconnects: %s, and its pods stay", f.node("n1").Stored)
 	}
 }
@@ -259,7 +273,8 @@ func TestFailedWriteOfPodsNotReadyIsRetried(t *testing.T) {
 	f.cut("n1", GuardAgentRuns)
 	f.runFor(NotReadyAfter + 100*ms)
 	f.node("n1").StoredNotReady = false // simulate a failed write to the store
-	if f.tick(100 * ms); !f.node("n1").StoredNotReady {
+	f.tick(100 * ms)
+	if !f.node("n1").StoredNotReady {
 		t.Error("the failed write is not retried")
 	}
 }
@@ -273,23 +288,27 @@ func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 		t.Fatal("no warning for a Ready node that gossip reports as dead")
 	}
 	s.StoredCause = "" // simulate a failed write to the store
-	if f.tick(100 * ms); s.StoredCause == "" {
+	f.tick(100 * ms)
+	if s.StoredCause == "" {
 		t.Error("the failed write is not retried")
 	}
 	s.Member = "alive"
 	f.Tracker = Tracker{} // a restart of the coordinator
-	if f.tick(100 * ms); s.StoredCause != "" {
+	f.tick(100 * ms)
+	if s.StoredCause != "" {
 		t.Errorf("the cause is still %q after a restart", s.StoredCause)
 	}
 	s.Connected, s.Guard = false, GuardAgentRuns
 	f.silent["n1"] = true
 	f.runFor(MaxRenewalAge + 500*ms)
 	s.StoredCause, s.StoredReason = "session down", spec.SessionDown // pretend that the node's status was stored before the guard responded
-	if f.tick(100 * ms); s.StoredReason != spec.CutOff || !strings.Contains(s.StoredCause, "cut off") {
+	f.tick(100 * ms)
+	if s.StoredReason != spec.CutOff || !strings.Contains(s.StoredCause, "cut off") {
 		t.Errorf("%s: %q, want it cut off", s.Stored, s.StoredCause)
 	}
 	f.Tracker, f.writes = Tracker{}, 0
-	if f.tick(100 * ms); f.writes != 0 {
+	f.tick(100 * ms)
+	if f.writes != 0 {
 		t.Errorf("%d writes after another restart: %q", f.writes, s.StoredCause)
 	}
 }
@@ -314,7 +333,8 @@ func TestUnreachableNodeHasAReasonUntilItsVerdictChanges(t *testing.T) {
 			t.Errorf("%+v: got %s with the reason %q, silent %v", c, s.Stored, s.StoredReason, silent)
 		}
 		s.Guard = GuardRefused
-		if f.tick(100 * ms); s.Stored != spec.VerdictLost || s.StoredReason != "" {
+		f.tick(100 * ms)
+		if s.Stored != spec.VerdictLost || s.StoredReason != "" {
 			t.Errorf("%+v: got %s with the reason %q, want Lost without a reason", c, s.Stored, s.StoredReason)
 		}
 	}
@@ -325,7 +345,8 @@ func TestSteadyFleetCausesNoWrites(t *testing.T) {
 	f.cut("n5", GuardRefused)
 	f.runFor(sec)
 	f.writes = 0
-	if f.runFor(30 * sec); f.writes != 0 {
+	f.runFor(30 * sec)
+	if f.writes != 0 {
 		t.Errorf("%d writes", f.writes)
 	}
 }
@@ -334,11 +355,13 @@ func TestLoopLagDoesNotMakeNodesLate(t *testing.T) {
 	f := newFleet(3, 1)
 	f.silent["n1"], f.silent["n2"], f.silent["n3"] = true, true, true
 	f.loopLag = 5 * sec
-	if f.tick(5 * sec); len(f.plan.Status) != 0 {
+	f.tick(5 * sec)
+	if len(f.plan.Status) != 0 {
 		t.Errorf("the leader's own lag changed statuses: %+v", f.plan.Status)
 	}
 	f.loopLag = 0
-	if f.runFor(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
+	f.runFor(MaxRenewalAge + 200*ms)
+	if f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Error("the silent node does not become Unreachable after the lag")
 	}
 }
@@ -397,7 +420,8 @@ func TestReconnectWaitIsExtendedButLimited(t *testing.T) {
 				back++
 				f.reconnect(fmt.Sprint("n", back))
 			}
-			if f.tick(100 * ms); f.writes > 0 {
+			f.tick(100 * ms)
+			if f.writes > 0 {
 				fell = f.now - begun
 			}
 		}
@@ -417,10 +441,12 @@ func TestReconnectWaitGrowsWithFleetSize(t *testing.T) {
 		f.nodes[i].Guard = GuardAgentRuns
 	}
 	limit := reconnectWait + nodes*reconnectWaitPerNode
-	if f.runFor(limit - 200*ms); f.writes != 0 {
+	f.runFor(limit - 200*ms)
+	if f.writes != 0 {
 		t.Errorf("%d verdicts written within %v", f.writes, limit)
 	}
-	if f.runFor(400 * ms); f.writes != nodes {
+	f.runFor(400 * ms)
+	if f.writes != nodes {
 		t.Errorf("%d verdicts written after %v, though no agent has reconnected", f.writes, limit)
 	}
 }
@@ -516,12 +542,14 @@ func TestInheritedVerdictMovesNoPodsUntilRechecked(t *testing.T) {
 	s := f.node("n1")
 	for _, g := range []GuardResult{GuardUnknown, GuardSilent} { // the witnesses have not answered
 		s.Guard, s.Member = g, "alive"
-		if f.runFor(300 * ms); s.Stored != spec.VerdictLost || !s.StoredNotReady || len(f.plan.Evacuate) != 0 {
+		f.runFor(300 * ms)
+		if s.Stored != spec.VerdictLost || !s.StoredNotReady || len(f.plan.Evacuate) != 0 {
 			t.Errorf("guard %d: %s, not ready %v, evacuate %v", g, s.Stored, s.StoredNotReady, f.plan.Evacuate)
 		}
 	}
 	f.cut("n1", GuardSilent, "", "")
-	if f.tick(100 * ms); f.plan.Evacuate["n1"] == "" {
+	f.tick(100 * ms)
+	if f.plan.Evacuate["n1"] == "" {
 		t.Error("the loss is confirmed, but the node is not evacuated")
 	}
 }
@@ -530,7 +558,8 @@ func TestNodeWithoutPodsIsNotEvacuated(t *testing.T) {
 	f := newFleet(3, 1)
 	f.node("n1").HasPods = false
 	f.cut("n1", GuardRefused)
-	if f.runFor(sec); len(f.plan.Evacuate) != 0 || len(f.Tracker.nodes["n1"].losses) != 0 {
+	f.runFor(sec)
+	if len(f.plan.Evacuate) != 0 || len(f.Tracker.nodes["n1"].losses) != 0 {
 		t.Errorf("evacuate %v, counted %v", f.plan.Evacuate, f.Tracker.nodes["n1"].losses)
 	}
 }
@@ -585,10 +614,12 @@ func TestFlappingPenaltyCountsFromReconnect(t *testing.T) {
 		f.reconnect("n1")
 		f.tick(100 * ms)
 	}
-	if f.runFor(minFlapPenalty - sec); !f.plan.Flapping["n1"] {
+	f.runFor(minFlapPenalty - sec)
+	if !f.plan.Flapping["n1"] {
 		t.Error("the flapping penalty ended too early")
 	}
-	if f.runFor(2 * sec); f.plan.Flapping["n1"] {
+	f.runFor(2 * sec)
+	if f.plan.Flapping["n1"] {
 		t.Error("the flapping penalty lasts too long")
 	}
 }
@@ -598,7 +629,8 @@ func TestPodsStayNotReadyUntilTheirNodeIsReady(t *testing.T) {
 	f.cut("n1", GuardRefused)
 	f.tick(500 * ms)
 	f.node("n1").Guard = GuardAgentRuns
-	if f.tick(100 * ms); f.node("n1").Stored != spec.VerdictUnreachable || !f.node("n1").StoredNotReady {
+	f.tick(100 * ms)
+	if f.node("n1").Stored != spec.VerdictUnreachable || !f.node("n1").StoredNotReady {
 		t.Errorf("%s, not ready %v", f.node("n1").Stored, f.node("n1").StoredNotReady)
 	}
 }
@@ -710,7 +742,8 @@ func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
 	for i := range 4 {
 		f.cut(f.nodes[i].Node, GuardSilent, "", "") // two of the five remaining nodes confirm that this node is lost
 	}
-	if f.tick(100 * ms); f.plan.Frozen == "" {
+	f.tick(100 * ms)
+	if f.plan.Frozen == "" {
 		t.Error("not frozen although only two of five confirm")
 	}
 }
@@ -741,7 +774,8 @@ func freeze(t *testing.T) *fleet {
 	for i := range 4 {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
-	if f.tick(500 * ms); f.plan.Frozen == "" {
+	f.tick(500 * ms)
+	if f.plan.Frozen == "" {
 		t.Fatal("not frozen")
 	}
 	return f
@@ -749,7 +783,8 @@ func freeze(t *testing.T) *fleet {
 
 func TestAFreezeOutlastsItsWindow(t *testing.T) {
 	f := freeze(t)
-	if f.runFor(10 * time.Minute); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+	f.runFor(10 * time.Minute)
+	if f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	if f.plan.Poll["n1"] < 5 {
@@ -761,7 +796,8 @@ func TestAFreezeThawsWhenEnoughAnswer(t *testing.T) {
 	f := freeze(t)
 	f.runFor(2 * time.Minute)
 	f.reconnect("n1")
-	if f.runFor(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 || f.plan.Evacuate["n1"] != "" {
+	f.runFor(sec)
+	if f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 || f.plan.Evacuate["n1"] != "" {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
@@ -771,7 +807,8 @@ func TestAFreezeThawsWhenTheLossIsConfirmed(t *testing.T) {
 	for i := range 4 {
 		f.cut(f.nodes[i].Node, GuardSilent, "", "", "")
 	}
-	if f.tick(100 * ms); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond == 0 {
+	f.tick(100 * ms)
+	if f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond == 0 {
 		t.Errorf("frozen %q, evacuate %v, %d per second", f.plan.Frozen, f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 }
@@ -781,7 +818,8 @@ func TestResumeUnfreezesFailover(t *testing.T) {
 	if !f.Resume(f.now) {
 		t.Fatal("there was nothing to resume")
 	}
-	if f.runFor(5 * time.Minute); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
+	f.runFor(5 * time.Minute)
+	if f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	if f.Resume(f.now) {
@@ -796,7 +834,8 @@ func TestFreezeAndResumeSurviveLeaderChange(t *testing.T) {
 		f.restart()
 		f.tick(0)
 		for i := range f.nodes {
-			if f.tick(100 * ms); i < 4 {
+			f.tick(100 * ms)
+			if i < 4 {
 				f.cut(f.nodes[i].Node, GuardSilent, "") // only one of the five remaining nodes confirms that this node is down
 			} else {
 				f.reconnect(f.nodes[i].Node)
@@ -804,12 +843,14 @@ func TestFreezeAndResumeSurviveLeaderChange(t *testing.T) {
 		}
 		f.runFor(2 * time.Minute)
 	}
-	if again(); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+	again()
+	if f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	f.Resume(f.now)
 	f.tick(100 * ms)
-	if again(); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
+	again()
+	if f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
 		t.Errorf("resumed, then frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
@@ -824,7 +865,8 @@ func TestFreezeSurvivesRestartWhileNodesAreCutOff(t *testing.T) {
 		}
 	}
 	cut(true)
-	if f.runFor(2 * time.Minute); f.plan.Frozen == "" {
+	f.runFor(2 * time.Minute)
+	if f.plan.Frozen == "" {
 		t.Fatal("not frozen")
 	}
 	f.restart()
@@ -835,7 +877,8 @@ func TestFreezeSurvivesRestartWhileNodesAreCutOff(t *testing.T) {
 	cut(false) // a restarted coordinator does not consider the leases expired yet
 	f.runFor(12 * sec)
 	cut(true)
-	if f.runFor(sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+	f.runFor(sec)
+	if f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
@@ -849,7 +892,8 @@ func TestOldMassLossIsStillRateLimited(t *testing.T) {
 	f := freeze(t)
 	f.runFor(2 * time.Minute)
 	confirm(f)
-	if f.runFor(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
+	f.runFor(5 * sec)
+	if len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
 		t.Errorf("after a long freeze: evacuate %v, %d per second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 	f.restart()
@@ -858,11 +902,13 @@ func TestOldMassLossIsStillRateLimited(t *testing.T) {
 	for i := 4; i < 9; i++ {
 		f.reconnect(f.nodes[i].Node)
 	}
-	if f.runFor(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
+	f.runFor(5 * sec)
+	if len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
 		t.Errorf("under a new leader: evacuate %v, %d per second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 	f.node("n1").HasPods, f.node("n2").HasPods = false, false
-	if f.runFor(sec); len(f.plan.Evacuate) != 2 || f.plan.MovesPerSecond != 0 {
+	f.runFor(sec)
+	if len(f.plan.Evacuate) != 2 || f.plan.MovesPerSecond != 0 {
 		t.Errorf("finally: evacuate %v, %d per second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 }
@@ -930,7 +976,8 @@ func TestBreakerCountsNodesUnreachableUnderPreviousLeader(t *testing.T) {
 	for i := range 5 {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
-	if f.runFor(5 * sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+	f.runFor(5 * sec)
+	if f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
@@ -941,11 +988,13 @@ func TestBreakerIgnoresOldLossesAndDeletedNodes(t *testing.T) {
 	f.cut("n2", GuardRefused)
 	f.runFor(2 * time.Minute)
 	f.cut("n3", GuardSilent, "", "", "")
-	if f.runFor(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 {
+	f.runFor(sec)
+	if f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 {
 		t.Errorf("frozen %q, evacuate %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	f.nodes = f.nodes[2:]
-	if f.tick(100 * ms); len(f.plan.Evacuate) != 1 || f.Tracker.nodes["n1"] != nil {
+	f.tick(100 * ms)
+	if len(f.plan.Evacuate) != 1 || f.Tracker.nodes["n1"] != nil {
 		t.Errorf("deleted nodes are remembered: %v", f.plan.Evacuate)
 	}
 }
@@ -1078,7 +1127,8 @@ func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 		up := s.Connected
 		f.cut(name, GuardSilent, w...)
 		s.Connected, s.Member = up, "suspect"
-		if f.tick(800 * ms); f.plan.Evacuate[name] == "" {
+		f.tick(800 * ms)
+		if f.plan.Evacuate[name] == "" {
 			t.Fatalf("the node is not evacuated: %+v", s)
 		}
 	})

@@ -328,7 +328,8 @@ func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 			if !f.Resume(f.now) {
 				t.Fatal("there is nothing to resume")
 			}
-			if p = f.runFor(2 * time.Minute); len(p.Evacuate) != len(c.setup) || p.Frozen != "" {
+			p = f.runFor(2 * time.Minute)
+			if len(p.Evacuate) != len(c.setup) || p.Frozen != "" {
 				t.Errorf("after Resume evacuate %v, frozen %q", p.Evacuate, p.Frozen)
 			}
 		})
@@ -343,11 +344,17 @@ func failNodes(sign func(f *fleet, n string), nodes ...string) map[string]func(f
 	return all
 }
 
-func silent(f *fleet, n string)      { f.cut(n, GuardSilent); f.node(n).LeaseExpired = true }
-func refused(f *fleet, n string)     { f.cut(n, GuardRefused) }
-func empty(f *fleet, n string)       { f.cut(n, GuardNothingLeft) }
-func agentCutOff(f *fleet, n string) { f.cut(n, GuardAgentRuns); f.node(n).LeaseExpired = true }
-func confirmed(f *fleet, n string)   { f.cut(n, GuardSilent, "") }
+func silent(f *fleet, n string) {
+	f.cut(n, GuardSilent)
+	f.node(n).LeaseExpired = true
+}
+func refused(f *fleet, n string) { f.cut(n, GuardRefused) }
+func empty(f *fleet, n string)   { f.cut(n, GuardNothingLeft) }
+func agentCutOff(f *fleet, n string) {
+	f.cut(n, GuardAgentRuns)
+	f.node(n).LeaseExpired = true
+}
+func confirmed(f *fleet, n string) { f.cut(n, GuardSilent, "") }
 
 func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 	all := func(w *network, works bool) {
@@ -361,7 +368,12 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 		within time.Duration // the time allowed until the dead node's failover starts, counted from the return of before()
 	}{
 		{"no outage", func(*network) {}, 2500 * ms},
-		{"node dies after a 30 s outage", func(w *network) { all(w, false); w.run(30 * sec); all(w, true); w.run(4 * sec) }, 2500 * ms},
+		{"node dies after a 30 s outage", func(w *network) {
+			all(w, false)
+			w.run(30 * sec)
+			all(w, true)
+			w.run(4 * sec)
+		}, 2500 * ms},
 		{"node dies after three outages", func(w *network) {
 			for range 3 {
 				all(w, false)
@@ -371,10 +383,21 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 			}
 		}, 2500 * ms},
 		{
-			"node dies during an outage", func(w *network) { all(w, false); w.run(10 * sec); w.kill(4); w.run(20 * sec); all(w, true) },
+			"node dies during an outage", func(w *network) {
+				all(w, false)
+				w.run(10 * sec)
+				w.kill(4)
+				w.run(20 * sec)
+				all(w, true)
+			},
 			reconnectWait,
 		},
-		{"node dies when the outage starts", func(w *network) { w.kill(4); all(w, false); w.run(20 * sec); all(w, true) }, reconnectWait},
+		{"node dies when the outage starts", func(w *network) {
+			w.kill(4)
+			all(w, false)
+			w.run(20 * sec)
+			all(w, true)
+		}, reconnectWait},
 	} {
 		for _, local := range []int{0, 1} {
 			w := newNetwork(6, local, 1, func(limit time.Duration) time.Duration { return limit / 10 / (100 * ms) * 100 * ms })

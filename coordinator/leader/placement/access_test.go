@@ -10,7 +10,10 @@ import (
 func TestNodeGetsNoPodThatItWouldRefuse(t *testing.T) {
 	own, other := new(int64(65534)), new(int64(1000))
 	program, image := spec.Container{Command: []string{"id"}}, spec.Container{Image: "app", Command: []string{"id"}}
-	as := func(c spec.Container, user *int64) spec.Container { c.Security.RunAsUser = user; return c }
+	as := func(c spec.Container, user *int64) spec.Container {
+		c.Security.RunAsUser = user
+		return c
+	}
 	port := func(protocol string, number int32) spec.Container {
 		return spec.Container{Image: "app", Ports: []spec.Port{{Protocol: protocol, HostPort: number}}}
 	}

@@ -10,7 +10,10 @@ import (
 func TestNodeNameHostUsersAndSysctlsBypassNoFilter(t *testing.T) {
 	type change = func(*spec.PodSpec, *spec.NodeInfo, *Node)
 	users := func(host bool, c change) change {
-		return func(s *spec.PodSpec, f *spec.NodeInfo, n *Node) { s.HostUsers = &host; c(s, f, n) }
+		return func(s *spec.PodSpec, f *spec.NodeInfo, n *Node) {
+			s.HostUsers = &host
+			c(s, f, n)
+		}
 	}
 	sysctl := func(name string, c change) change {
 		return func(s *spec.PodSpec, f *spec.NodeInfo, n *Node) {

@@ -728,10 +728,12 @@ func TestRepeatedPlacementConverges(t *testing.T) {
 		for range len(pods) + 1 {
 			var n int
 			results := Place(nodes, pods)
-			if n = len(pods); n == 0 {
+			n = len(pods)
+			if n == 0 {
 				return
 			}
-			if nodes, pods = bound(nodes, pods, results); len(pods) == n {
+			nodes, pods = bound(nodes, pods, results)
+			if len(pods) == n {
 				return
 			}
 		}

@@ -429,7 +429,10 @@ func TestPlacementNeverOvercommitsAndDoesNotDependOnTheOrderOfNodes(t *testing.T
 func BenchmarkPlace1000PodsOn5000Nodes(b *testing.B) {
 	nodes := make([]Node, 5000)
 	for i := range nodes {
-		nodes[i] = with(ready(fmt.Sprint("n", i)), func(n *Node) { n.MaxPods = 1000; n.Bound = make([]Bound, 30) })
+		nodes[i] = with(ready(fmt.Sprint("n", i)), func(n *Node) {
+			n.MaxPods = 1000
+			n.Bound = make([]Bound, 30)
+		})
 	}
 	for name, change := range map[string]func(i int, p *Pod){
 		"of one owner":     func(_ int, p *Pod) { p.Owner = "o" },

@@ -62,7 +62,9 @@ func (f *scheduler) scan(s *search, p *Pod) int {
 		if best != none && w.compare(&bestScore) >= 0 || s.filterInterPod(i) != fits || f.nodes[i].filterResources(p) != fits {
 			continue
 		}
-		if best, bestScore = int(i), w; w.compare(&ideal) <= 0 {
+		best = int(i)
+		bestScore = w
+		if w.compare(&ideal) <= 0 {
 			break
 		}
 	}

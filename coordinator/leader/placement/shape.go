@@ -145,7 +145,8 @@ func (w *keyWriter) spread(all []spec.SpreadConstraint) {
 		w.text(c.TopologyKey)
 		w.text(string(c.WhenUnsatisfiable))
 		w.selector(c.Selector)
-		if w.bool(c.MinDomains != nil); c.MinDomains != nil {
+		w.bool(c.MinDomains != nil)
+		if c.MinDomains != nil {
 			w.num(int64(*c.MinDomains))
 		}
 		w.text(string(c.NodeAffinityPolicy))

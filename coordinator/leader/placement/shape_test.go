@@ -80,7 +80,8 @@ func TestShapeCoversAllRelevantFields(t *testing.T) {
 			seen++
 		}
 		last = path
-		if w.shape(&p, true); (string(w.b) == same) != free[path] {
+		w.shape(&p, true)
+		if (string(w.b) == same) != free[path] {
 			t.Errorf("%s changed: same shape %v", path, string(w.b) == same)
 		}
 	})
@@ -88,12 +89,14 @@ func TestShapeCoversAllRelevantFields(t *testing.T) {
 		t.Error("the walk saw ", fmt.Sprint(seen), " fields")
 	}
 	p.Labels["key"] = "other"
-	if w.shape(&p, false); string(w.b) == same {
+	w.shape(&p, false)
+	if string(w.b) == same {
 		t.Error("the shape is the same with and without labels")
 	}
 	asked := string(w.b)
 	p.Labels["key"] = "value"
-	if w.shape(&p, false); string(w.b) != asked {
+	w.shape(&p, false)
+	if string(w.b) != asked {
 		t.Error("labels affect the shape although there are no inter-pod rules")
 	}
 }

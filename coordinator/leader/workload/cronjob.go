@@ -64,8 +64,11 @@ func (c *cronJob) survey() (running []spec.Workload) {
 		}
 		if end := job.Status.Finished(); end == nil {
 			running, st.Active = append(running, job), append(st.Active, job.Name)
-		} else if room[end.Type]--; room[end.Type] < 0 {
-			c.deleteWorkload(job)
+		} else {
+			room[end.Type]--
+			if room[end.Type] < 0 {
+				c.deleteWorkload(job)
+			}
 		}
 	}
 	slices.Sort(st.Active)

@@ -56,7 +56,10 @@ func (w *world) decide(at time.Time) outcome {
 	return decide(w.d, Input{Pods: w.pods, History: w.history, Suffix: w.suffix, Now: at})
 }
 
-func (w *world) suffix() string { w.next++; return fmt.Sprintf("%05d", w.next) }
+func (w *world) suffix() string {
+	w.next++
+	return fmt.Sprintf("%05d", w.next)
+}
 
 func (w *world) step() outcome {
 	out := w.decide(now)

@@ -73,7 +73,8 @@ func (c *job) countResults() {
 		_, uncounted := slices.BinarySearch(c.Status.UncountedPods, n)
 		counted := !uncounted && n < c.Status.NextPod
 		if !p.Phase.Final() && (p.Deleting() || counted) {
-			if c.stopping = append(c.stopping, p); !p.Deleting() { // an earlier deletion was not written
+			c.stopping = append(c.stopping, p)
+			if !p.Deleting() { // an earlier deletion was not written
 				c.delete(p)
 			}
 		}

@@ -43,7 +43,8 @@ func (w *jobWorld) decide(keepStatus bool) {
 	for _, p := range out.Delete {
 		p.DeleteTime = w.now
 	}
-	if w.expired = len(out.DeleteWorkloads) > 0; keepStatus {
+	w.expired = len(out.DeleteWorkloads) > 0
+	if keepStatus {
 		w.j = w.j.WithStatus(out.Status).(*spec.Job)
 	}
 }
@@ -99,7 +100,8 @@ func TestAJobHasExactlyItsCompletionsDespiteFailuresDeletionsAndLostWrites(t *te
 			if running := w.running(); len(running) > int(parallel) {
 				t.Fatalf("%d pods run, at most %d", len(running), parallel)
 			} else if step < 2 && len(running) > 0 && !running[0].Deleting() {
-				if running[0].Phase = spec.PhaseFailed; step == 0 {
+				running[0].Phase = spec.PhaseFailed
+				if step == 0 {
 					succeed(running[0])
 				}
 			} else if step == 2 && len(w.pods) > 0 {
@@ -193,11 +195,13 @@ func TestAWorkQueueEndsAfterTheFirstSuccessAndExpiresNotAtOnce(t *testing.T) {
 	w.settle(0)
 	w.must(t, "1 running, 1 succeeded, 0 failed")
 	w.pods[1].Phase = spec.PhaseSucceeded
-	if w.settle(0); w.expired {
+	w.settle(0)
+	if w.expired {
 		t.Error("the Job is deleted before a client can see its result")
 	}
 	w.must(t, "0 running, 2 succeeded, 0 failed: CompletionsReached")
-	if w.settle(minTTL); !w.expired {
+	w.settle(minTTL)
+	if !w.expired {
 		t.Error("the Job stays")
 	}
 }

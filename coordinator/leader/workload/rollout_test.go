@@ -149,12 +149,14 @@ func TestPausedDeploymentKeepsPodsAndReplicaCount(t *testing.T) {
 	}
 	w.pods = w.pods[1:]
 	w.d.Spec.Replicas = 6
-	if w.step(); w.commands()["a"] != 6 {
+	w.step()
+	if w.commands()["a"] != 6 {
 		t.Errorf("scaled up: pods by template are %v, want 6 of the old one", w.commands())
 	}
 	w.d.Spec.Replicas = 2
 	w.allReady()
-	if w.step(); w.commands()["a"] != 2 {
+	w.step()
+	if w.commands()["a"] != 2 {
 		t.Errorf("scaled down: pods by template are %v, want 2 of the old one", w.commands())
 	}
 	w.d.Spec.Paused = false
@@ -227,7 +229,8 @@ func TestATemplateWithPodsIsNotForgotten(t *testing.T) {
 	w := startRollout(4, spec.Strategy{})
 	w.d.Spec.RevisionHistoryLimit = &limit
 	w.step()
-	if w.step(); len(w.revisionsByNumber()) != 2 {
+	w.step()
+	if len(w.revisionsByNumber()) != 2 {
 		t.Errorf("during the rollout: %v, want both", w.revisionsByNumber())
 	}
 	for range 10 {

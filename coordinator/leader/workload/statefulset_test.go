@@ -146,7 +146,8 @@ func TestAStatefulSetsPodHasItsIdentityAndItsClaim(t *testing.T) {
 		t.Errorf("volumes %+v, claim %+v", v, claim)
 	}
 	clear(w.claims)
-	if w.step(); w.claims["data-db-0"] == nil {
+	w.step()
+	if w.claims["data-db-0"] == nil {
 		t.Error("the deleted claim of an unbound pod was not created again")
 	}
 }
@@ -216,7 +217,8 @@ func TestADeletedStatefulSetIsRemovedAfterItsPods(t *testing.T) {
 	if got := w.step(); got != "-0 -1" || removed() {
 		t.Fatalf("%q, removed: %t", got, removed())
 	}
-	if w.act(); !removed() {
+	w.act()
+	if !removed() {
 		t.Error("it stays without pods")
 	}
 }

@@ -247,7 +247,8 @@ func (c *controller) updateHistory(limit int32, paused bool) {
 		if used[h.Hash] {
 			continue
 		}
-		if kept++; kept > int(limit) {
+		kept++
+		if kept > int(limit) {
 			c.out.Forget = append(c.out.Forget, h)
 		}
 	}

@@ -231,7 +231,8 @@ func (t *Table) forgetLocked(pod spec.ObjectName, m *member) {
 }
 
 func remove[A, B comparable, V any](m map[A]map[B]V, a A, b B) {
-	if delete(m[a], b); len(m[a]) == 0 {
+	delete(m[a], b)
+	if len(m[a]) == 0 {
 		delete(m, a)
 	}
 }
@@ -289,7 +290,8 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 		dirty[name] = true
 	}
 	if s == nil && manual == nil {
-		if remove(t.services, name.Namespace, name.Name); len(t.services[name.Namespace]) == 0 {
+		remove(t.services, name.Namespace, name.Name)
+		if len(t.services[name.Namespace]) == 0 {
 			for pod, m := range t.pods[name.Namespace] {
 				t.forgetLocked(spec.ObjectName{Namespace: name.Namespace, Name: pod}, m)
 			}

@@ -350,7 +350,8 @@ func TestServiceWithACheckRoutesToItsPassingTargets(t *testing.T) {
 	want("10.0.0.10:6432")
 	w.put(key, &service)
 	want("")
-	if w.table.ChecksChanged(map[spec.ObjectName]bool{check: true}); len(w.table.Route(db).Endpoints) > 0 {
+	w.table.ChecksChanged(map[spec.ObjectName]bool{check: true})
+	if len(w.table.Route(db).Endpoints) > 0 {
 		t.Error("the Service follows the check without the annotation")
 	}
 }

@@ -106,7 +106,8 @@ func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage s
 func next(p netip.Prefix) netip.Prefix {
 	b := p.Addr().As4()
 	for i := 2; i >= 0; i-- {
-		if b[i]++; b[i] != 0 {
+		b[i]++
+		if b[i] != 0 {
 			break
 		}
 	}

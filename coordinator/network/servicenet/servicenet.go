@@ -134,7 +134,8 @@ func (a *Allocator) addLocked(s *spec.Service) {
 func (a *Allocator) removeLocked(s *spec.Service) {
 	for _, c := range claims(s) {
 		i := slices.Index(a.owners[c], s.Key())
-		if a.owners[c] = slices.Delete(a.owners[c], i, i+1); len(a.owners[c]) == 0 {
+		a.owners[c] = slices.Delete(a.owners[c], i, i+1)
+		if len(a.owners[c]) == 0 {
 			delete(a.owners, c)
 		}
 	}

@@ -273,7 +273,8 @@ func New() *Table {
 func (t *Table) SetStale(node string, stale bool, uids []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if delete(t.reporting, node); !stale {
+	delete(t.reporting, node)
+	if !stale {
 		t.reporting[node] = true
 	}
 	for _, uid := range uids {
@@ -374,7 +375,8 @@ func (t *Table) forget(p *pod) {
 		t.verdicts[e.verdict]--
 		t.notify(e)
 	}
-	if t.garbage++; t.garbage > len(t.pods)+minGarbage {
+	t.garbage++
+	if t.garbage > len(t.pods)+minGarbage {
 		t.orderLocked()
 	}
 }
@@ -682,7 +684,8 @@ func (s *Subscription) drop(e *entry) {
 		return
 	}
 	delete(s.changed, e)
-	if s.skipped++; s.skipped <= len(s.order)/2 {
+	s.skipped++
+	if s.skipped <= len(s.order)/2 {
 		return
 	}
 	kept := make([]*entry, 0, len(s.order)-s.skipped)

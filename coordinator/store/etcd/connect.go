@@ -102,7 +102,8 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 		if err != nil {
 			return out, fmt.Errorf("--etcd-ca: %w", err)
 		}
-		if out.TLS.RootCAs = x509.NewCertPool(); !out.TLS.RootCAs.AppendCertsFromPEM(pem) {
+		out.TLS.RootCAs = x509.NewCertPool()
+		if !out.TLS.RootCAs.AppendCertsFromPEM(pem) {
 			return out, fmt.Errorf("--etcd-ca %s: no certificate in PEM format found", c.CA)
 		}
 	}

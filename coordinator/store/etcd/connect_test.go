@@ -44,10 +44,22 @@ func withUser(t *testing.T, s *etcdtest.Server) string {
 	t.Helper()
 	root := connect(t, configFor(s))
 	for _, step := range []func() error{
-		func() error { _, err := root.client.UserAdd(t.Context(), "root", "secret"); return err },
-		func() error { _, err := root.client.RoleAdd(t.Context(), "root"); return err },
-		func() error { _, err := root.client.UserGrantRole(t.Context(), "root", "root"); return err },
-		func() error { _, err := root.client.AuthEnable(t.Context()); return err },
+		func() error {
+			_, err := root.client.UserAdd(t.Context(), "root", "secret")
+			return err
+		},
+		func() error {
+			_, err := root.client.RoleAdd(t.Context(), "root")
+			return err
+		},
+		func() error {
+			_, err := root.client.UserGrantRole(t.Context(), "root", "root")
+			return err
+		},
+		func() error {
+			_, err := root.client.AuthEnable(t.Context())
+			return err
+		},
 	} {
 		if err := step(); err != nil {
 			t.Fatal(err)
@@ -187,7 +199,8 @@ func TestStoreRecoversAfterEtcdOutage(t *testing.T) {
 			If:   []store.Cond{{Key: key, Revision: revision}},
 			Then: []store.Write{{Key: key, Value: &spec.Blob{Data: []byte(text)}}},
 		})
-		if took = time.Since(began); errors.Is(err, store.ErrUnknown) {
+		took = time.Since(began)
+		if errors.Is(err, store.ErrUnknown) {
 			return err // skip the Get below, which would also time out
 		}
 		if r, read := db.Get(t.Context(), key); read == nil {

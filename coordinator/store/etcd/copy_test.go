@@ -30,11 +30,15 @@ func TestCopyIsConsistentUnderConcurrentWrites(t *testing.T) {
 	}
 	put("/other/app", "x")
 	at, got := int64(0), 0
-	err = s.Copy(t.Context(), func(r int64) error { at = r; return nil }, func(r Raw) error {
+	err = s.Copy(t.Context(), func(r int64) error {
+		at = r
+		return nil
+	}, func(r Raw) error {
 		if string(r.Value) != "old" || r.Revision > at || !strings.HasPrefix(r.Key, "pods/default/") || r.Version != 1 {
 			t.Errorf("%+v in a copy of revision %d", r, at)
 		}
-		if got++; got%copyPage == 1 { // write between two read requests of Copy
+		got++
+		if got%copyPage == 1 { // write between two read requests of Copy
 			put(fmt.Sprintf("%spods/default/%04d", root, n-1), "new")
 			put(fmt.Sprintf("%spods/default/%04d-new", root, got), "new")
 		}

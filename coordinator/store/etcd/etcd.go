@@ -119,7 +119,10 @@ func (s *Store) Close() error {
 func (s *Store) requestContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	stop := context.AfterFunc(s.closed, cancel)
-	return ctx, func() { stop(); cancel() }
+	return ctx, func() {
+		stop()
+		cancel()
+	}
 }
 
 func path(k store.Key) string { return root + k.String() }
@@ -183,7 +186,8 @@ func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Re
 		return store.Record{}, fmt.Errorf("the record %s was %w", path(k), store.ErrTooNew)
 	}
 	if err != nil {
-		if v = placeholder(k, err.Error()); v == nil {
+		v = placeholder(k, err.Error())
+		if v == nil {
 			return store.Record{}, fmt.Errorf("the record %s is %w: %w", path(k), store.ErrDamaged, err)
 		}
 	}
@@ -337,7 +341,8 @@ func (s *Store) ops(writes []store.Write, budget *int) ([]clientv3.Op, error) {
 		if len(data) > store.MaxValueBytes {
 			return nil, fmt.Errorf("write %s: %d bytes, at most %d: %w", w.Key, len(data), store.MaxValueBytes, store.ErrTooLarge)
 		}
-		if *budget -= len(data); *budget < 0 {
+		*budget -= len(data)
+		if *budget < 0 {
 			return nil, fmt.Errorf("write %s: more than %d bytes in one round: %w", w.Key, store.MaxRoundBytes, store.ErrTooLarge)
 		}
 		out = append(out, clientv3.OpPut(path(w.Key), string(data), clientv3.WithLease(clientv3.LeaseID(w.Lease))))

@@ -249,8 +249,14 @@ func TestWithoutAnAnswerTheOutcomeIsUnknown(t *testing.T) {
 	cancel()
 	txn := store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{}}}}
 	for name, commit := range map[string]func() error{
-		"commit":      func() error { _, err := s.Commit(ctx, txn); return err },
-		"commit each": func() error { _, _, err := s.CommitEach(ctx, []store.Txn{txn}); return err },
+		"commit": func() error {
+			_, err := s.Commit(ctx, txn)
+			return err
+		},
+		"commit each": func() error {
+			_, _, err := s.CommitEach(ctx, []store.Txn{txn})
+			return err
+		},
 	} {
 		err := commit()
 		for tries := 0; err == nil && tries < 100; tries++ { // the response may arrive before the cancellation
@@ -281,7 +287,8 @@ type interruptedKV struct {
 }
 
 func (kv *interruptedKV) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	if kv.elections--; kv.elections >= 0 {
+	kv.elections--
+	if kv.elections >= 0 {
 		return nil, rpctypes.ErrLeaderChanged
 	}
 	return kv.KV.Get(ctx, key, opts...)
@@ -407,8 +414,14 @@ func TestPreloadedListMatchesNormalList(t *testing.T) {
 		{"nothing written", nothing, nothing, true},
 		{"written before the preload", func(s *Store) { churn(s, 50) }, nothing, true},
 		{"written after the preload", nothing, func(s *Store) { churn(s, 20) }, true},
-		{"deleted and compacted before the preload", func(s *Store) { remove(s, "0"); reclaim(s) }, func(s *Store) { churn(s, 1) }, true},
-		{"deleted and compacted after the preload", nothing, func(s *Store) { remove(s, "1"); reclaim(s) }, false},
+		{"deleted and compacted before the preload", func(s *Store) {
+			remove(s, "0")
+			reclaim(s)
+		}, func(s *Store) { churn(s, 1) }, true},
+		{"deleted and compacted after the preload", nothing, func(s *Store) {
+			remove(s, "1")
+			reclaim(s)
+		}, false},
 	} {
 		s := open()
 		tc.before(s)

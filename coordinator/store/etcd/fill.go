@@ -38,7 +38,13 @@ func Fill(ctx context.Context, dir string, revision int64, log *slog.Logger, rec
 	}
 	defer s.Close()
 	found, at := 0, int64(0)
-	err = s.Copy(ctx, func(r int64) error { at = r; return nil }, func(Raw) error { found++; return nil })
+	err = s.Copy(ctx, func(r int64) error {
+		at = r
+		return nil
+	}, func(Raw) error {
+		found++
+		return nil
+	})
 	if err == nil && (found != n || at != revision) {
 		err = fmt.Errorf("the store has %d records at revision %d, and should have %d at %d", found, at, n, revision)
 	}

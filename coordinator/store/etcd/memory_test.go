@@ -95,7 +95,8 @@ func TestPagesOfLargeRecordsAreLimitedInBytes(t *testing.T) {
 		for _, kv := range kvs {
 			keys, bytes = append(keys, string(kv.Key)), bytes+len(kv.Value)
 		}
-		if pages++; bytes > pageBytes {
+		pages++
+		if bytes > pageBytes {
 			t.Errorf("a page has %d bytes, want at most %d", bytes, pageBytes)
 		}
 		return nil

@@ -72,7 +72,8 @@ func (r *reserve) admit(bytes int, txns ...store.Txn) error {
 			if object, ok := w.Value.(interface{ Deleting() bool }); ok && !object.Deleting() {
 				limit /= 2
 			}
-			if bytes += writeOverhead; w.Value != nil && r.written > limit {
+			bytes += writeOverhead
+			if w.Value != nil && r.written > limit {
 				return fmt.Errorf("%w: no space is left on the coordinator's disk", store.ErrFull)
 			}
 		}
@@ -96,7 +97,8 @@ func (r *reserve) refusesObjects() bool {
 func (r *reserve) renew() {
 	const leave = datadir.ReserveBytes // the rest of the coordinator's start needs that space
 	err := errors.Join(r.renewWAL(leave), datadir.Allocate(databaseFile(r.dir), r.databaseBytes()+databaseReserve, leave))
-	if r.short.Store(err != nil); err == nil {
+	r.short.Store(err != nil)
+	if err == nil {
 		r.written, r.failed = 0, time.Time{}
 		return
 	}

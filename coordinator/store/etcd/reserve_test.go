@@ -55,7 +55,11 @@ func keepFull(t *testing.T, dir string) (stop func()) {
 			take()
 		}
 	})
-	stop = func() { stopped.Store(true); taking.Wait(); f.Close() }
+	stop = func() {
+		stopped.Store(true)
+		taking.Wait()
+		f.Close()
+	}
 	t.Cleanup(stop)
 	return stop
 }

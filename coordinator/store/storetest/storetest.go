@@ -544,7 +544,8 @@ func leaseChanged(t *testing.T, h Harness) {
 
 func leaseGoneConflict(t *testing.T, h Harness) {
 	w := put("a", "n1")
-	if w.Lease = grant(t, h.Store, time.Minute); h.Store.Revoke(t.Context(), w.Lease) != nil {
+	w.Lease = grant(t, h.Store, time.Minute)
+	if h.Store.Revoke(t.Context(), w.Lease) != nil {
 		t.Fatal("not revoked")
 	}
 	_, errs, err := h.Store.CommitEach(t.Context(), []store.Txn{

@@ -15,7 +15,8 @@ func BenchmarkScrape(b *testing.B, h http.Handler, maxCPU time.Duration, maxByte
 		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(b.Context(), http.MethodGet, "/metrics", nil)
 		r.Header.Set("Accept", "application/openmetrics-text;version=1.0.0")
 		r.Header.Set("Accept-Encoding", encoding)
-		if h.ServeHTTP(w, r); w.Code != http.StatusOK {
+		h.ServeHTTP(w, r)
+		if w.Code != http.StatusOK {
 			b.Fatal(w.Body)
 		}
 		return w.Body.Len()

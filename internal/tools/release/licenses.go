@@ -56,7 +56,8 @@ func writeLicenses(out io.Writer, modules io.Reader) error {
 				}
 			}
 		}
-		if slices.Sort(names); len(names) == 0 {
+		slices.Sort(names)
+		if len(names) == 0 {
 			return fmt.Errorf("%s has no accepted license", fields[0])
 		}
 		fmt.Fprintf(table, "%s\t%s\t%s\n", fields[0], fields[1], strings.Join(slices.Compact(names), ", "))

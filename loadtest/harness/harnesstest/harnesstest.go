@@ -79,7 +79,10 @@ func CheckKilledParent(t *testing.T, dir string, args ...string) {
 		t.Fatalf("%v: its processes are %v, want the measured process and its load", args, started)
 	}
 	end := time.Now().Add(20 * time.Second)
-	alive := func(pid int) bool { s, err := proc.ReadStat(pid); return err == nil && !s.Dead() }
+	alive := func(pid int) bool {
+		s, err := proc.ReadStat(pid)
+		return err == nil && !s.Dead()
+	}
 	for ; slices.ContainsFunc(started, alive); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%v: of %v some live on", args, started)

@@ -45,7 +45,8 @@ type peerJob struct {
 func (j *peerJob) targets() []string {
 	all, address := make([]string, j.Targets), j.Base
 	for i := range all {
-		if all[i] = netip.AddrPortFrom(address, uint16(j.Port)).String(); strings.HasPrefix(j.Kind, "http") { //nolint:gosec // a port
+		all[i] = netip.AddrPortFrom(address, uint16(j.Port)).String()
+		if strings.HasPrefix(j.Kind, "http") { //nolint:gosec // a port
 			all[i] = fmt.Sprintf("%s://%s/ready/%d", j.Kind, all[i], i)
 		}
 		address = address.Next()

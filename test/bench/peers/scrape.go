@@ -76,7 +76,10 @@ func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	defer e.stop()
 	s := &scraper{job: &j, client: e.client, base: e.base}
 	return harness.During(ctx, func(ctx context.Context, g *errgroup.Group) error {
-		g.Go(func() error { s.run(ctx); return nil })
+		g.Go(func() error {
+			s.run(ctx)
+			return nil
+		})
 		return harness.Answer(ctx, queries, out, func() map[string]int64 {
 			return map[string]int64{"pid": int64(e.cmd.Process.Pid), "successful": s.successful.Load(), "failed": s.failed.Load()}
 		})

@@ -226,9 +226,15 @@ func TestCutOneWayBlocksOnlyOneDirection(t *testing.T) {
 func (n *network) datagrams(from, to string, count int) int {
 	n.t.Helper()
 	var in, out net.PacketConn
-	n.check(n.Do(to, func() (err error) { in, err = net.ListenPacket("udp4", n.Address(to)+":0"); return err }), "listen on %s", to)
+	n.check(n.Do(to, func() (err error) {
+		in, err = net.ListenPacket("udp4", n.Address(to)+":0")
+		return err
+	}), "listen on %s", to)
 	defer in.Close()
-	n.check(n.Do(from, func() (err error) { out, err = net.ListenPacket("udp4", n.Address(from)+":0"); return err }), "listen on %s", from)
+	n.check(n.Do(from, func() (err error) {
+		out, err = net.ListenPacket("udp4", n.Address(from)+":0")
+		return err
+	}), "listen on %s", from)
 	defer out.Close()
 	got := 0
 	for i := range count {
@@ -237,7 +243,8 @@ func (n *network) datagrams(from, to string, count int) int {
 		}
 		within := time.Second
 		if i < count-1 {
-			if within = 10 * time.Millisecond; i%100 < 99 {
+			within = 10 * time.Millisecond
+			if i%100 < 99 {
 				continue // read in batches of 100 packets; one batch fits in the socket buffer
 			}
 		}

@@ -40,7 +40,8 @@ For headers, assertions, dialogues, DNS queries and monitoring plugins, apply a 
   muster create check db tcp://10.0.0.11:5432 tcp://10.0.0.12:5432 --period 10s
   muster create check shop https://shop.example.test/ --try`,
 		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
-			if s.Targets = args[1:]; s.Probe.Period == 0 || s.From.Nodes == 0 { // the API would use its defaults
+			s.Targets = args[1:]
+			if s.Probe.Period == 0 || s.From.Nodes == 0 { // the API would use its defaults
 				return cli.Usagef("--period and --nodes must not be 0")
 			}
 			x := object.Manifest{Kind: kind.Check, Namespace: o.Namespace, Name: args[0]}
@@ -231,7 +232,8 @@ func setPause(ctx context.Context, o *command.Options, c *object.Client, name, u
 		if check.Meta.Annotations == nil {
 			check.Meta.Annotations = map[string]string{}
 		}
-		if check.Meta.Annotations[spec.AnnotationPauseUntil] = until; until == "" {
+		check.Meta.Annotations[spec.AnnotationPauseUntil] = until
+		if until == "" {
 			delete(check.Meta.Annotations, spec.AnnotationPauseUntil)
 		}
 		return nil

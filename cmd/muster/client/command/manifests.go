@@ -133,7 +133,8 @@ func (o *Options) ReadManifests(
 			return nil, false, err
 		}
 		f.Value.ObjectMeta().Namespace = namespace
-		if x.Value = x.Kind.ToProto(f.Value); f.ReplicasOmitted {
+		x.Value = x.Kind.ToProto(f.Value)
+		if f.ReplicasOmitted {
 			kind.WorkloadOf(x.Value).ClearReplicas()
 		}
 		objects = append(objects, x)

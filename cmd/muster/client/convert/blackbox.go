@@ -211,7 +211,8 @@ func (m *module) addStep(n node) {
 func (m *module) file(content *string) func(node) {
 	return func(n node) {
 		var name string
-		if m.read(n, &name); name == "" {
+		m.read(n, &name)
+		if name == "" {
 			return
 		}
 		if !filepath.IsAbs(name) {

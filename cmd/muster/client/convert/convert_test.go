@@ -43,7 +43,8 @@ func translate(t *testing.T, tool string, texts ...string) result {
 		return nil, &os.PathError{Op: "open", Path: name, Err: os.ErrNotExist}
 	}
 	getenv := func(name string) string { return map[string]string{"HOST": "a.test", "TOKEN": "t0ken"}[name] }
-	if r.text, r.problems = Files(tool, names, read, getenv); r.text == "" {
+	r.text, r.problems = Files(tool, names, read, getenv)
+	if r.text == "" {
 		return r
 	}
 	objects, err := manifest.Decode([]byte(r.text), "output", manifest.Options{})

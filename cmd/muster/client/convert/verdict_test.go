@@ -136,7 +136,8 @@ func startExporter(t *testing.T, program, modules string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if cmd.Wait(); t.Failed() {
+		cmd.Wait()
+		if t.Failed() {
 			t.Log(stderr.String())
 		}
 	})

@@ -276,7 +276,8 @@ func (d *description) budget(b *musterv1.PodDisruptionBudget) {
 	d.line(0, "Max Unavailable", display.IntOrPercent(s.GetMaxUnavailable()))
 	selector := "<none> (matches no pods)"
 	if s.GetSelector() != nil {
-		if selector = display.Selector(s.GetSelector()); selector == "<none>" {
+		selector = display.Selector(s.GetSelector())
+		if selector == "<none>" {
 			selector = "<none> (matches all pods)"
 		}
 	}

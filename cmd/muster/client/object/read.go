@@ -23,7 +23,8 @@ type Query struct {
 
 func (q Query) request(k *kind.Kind) kind.Request {
 	if k == kind.Event { // events are filtered by the object that they are about
-		if q.Name = q.Involved.Name; q.Involved.Kind != nil {
+		q.Name = q.Involved.Name
+		if q.Involved.Kind != nil {
 			q.InvolvedKind = q.Involved.Kind.Name
 		}
 	}
@@ -106,12 +107,14 @@ func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q 
 		}
 		switch e.Type {
 		case api.Disconnected:
-			if lost = cmp.Or(lost, time.Now()); !synced && !errors.Is(e.Err, api.ErrNotLeader) || time.Since(lost) > reconnectTimeout {
+			lost = cmp.Or(lost, time.Now())
+			if !synced && !errors.Is(e.Err, api.ErrNotLeader) || time.Since(lost) > reconnectTimeout {
 				return e.Err
 			}
 			continue
 		case api.Synced:
-			if lost = (time.Time{}); synced {
+			lost = (time.Time{})
+			if synced {
 				continue
 			}
 			synced = true

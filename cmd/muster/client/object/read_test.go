@@ -30,7 +30,8 @@ type flakyServer struct {
 var errAway = status.Error(codes.Unavailable, "the coordinator is away")
 
 func (s *flakyServer) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
-	if s.takeovers--; s.takeovers >= 0 {
+	s.takeovers--
+	if s.takeovers >= 0 {
 		return nil, errors.Join(errAway, api.ErrNotLeader)
 	}
 	if s.watches == 0 {

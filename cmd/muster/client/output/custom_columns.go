@@ -30,7 +30,8 @@ func parseColumns(text string, fromFile bool) ([]customColumn, error) {
 	if fromFile {
 		header, rest, _ := strings.Cut(text, "\n")
 		paths := strings.Fields(rest)
-		if parts = strings.Fields(header); len(parts) == 0 || len(parts) != len(paths) {
+		parts = strings.Fields(header)
+		if len(parts) == 0 || len(parts) != len(paths) {
 			return nil, cli.Usagef("-o custom-columns-file: want a line of column names and a line with one JSONPath for each name")
 		}
 		for n := range parts {

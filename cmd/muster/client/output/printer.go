@@ -68,7 +68,8 @@ func NewPrinter(env cli.Env, output string) (*Printer, error) {
 		if err != nil {
 			return nil, err
 		}
-		if text = string(content); p.Format == "jsonpath" {
+		text = string(content)
+		if p.Format == "jsonpath" {
 			text = strings.TrimRight(text, "\n")
 		}
 	}

@@ -21,7 +21,10 @@ func command(words ...string) *spec.Probe {
 
 func sh(script string) *spec.Probe { return command("sh", "-c", script) }
 
-func with(p *spec.Probe, change func(*spec.Probe)) *spec.Probe { change(p); return p }
+func with(p *spec.Probe, change func(*spec.Probe)) *spec.Probe {
+	change(p)
+	return p
+}
 
 func TestRules(t *testing.T) {
 	live := func(p *spec.Probe) func(*spec.Pod) {

@@ -175,7 +175,8 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 		found, udp := false, false
 		for _, port := range s.GetSpec().GetPorts() {
 			number := strconv.Itoa(int(port.GetPort()))
-			if have = append(have, number); number != p.remote && (port.GetName() == "" || port.GetName() != p.remote) {
+			have = append(have, number)
+			if number != p.remote && (port.GetName() == "" || port.GetName() != p.remote) {
 				continue
 			}
 			if port.GetProtocol() == musterv1.Protocol_PROTOCOL_UDP {

@@ -309,7 +309,8 @@ func rolloutUndo(ctx context.Context, o *command.Options, c *object.Client, t ob
 			return fmt.Errorf(`cannot rollback paused %s: run "muster rollout resume" first`, t)
 		}
 		template := kind.WorkloadOf(m).GetTemplate()
-		if same = proto.Equal(template, to.GetTemplate()); same {
+		same = proto.Equal(template, to.GetTemplate())
+		if same {
 			return nil
 		}
 		proto.Reset(template)

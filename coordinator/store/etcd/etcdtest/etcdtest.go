@@ -160,7 +160,10 @@ func (s *Server) Kill() {
 }
 
 // Restart starts a killed server again, with the same data and address.
-func (s *Server) Restart() { s.t.Helper(); s.start() }
+func (s *Server) Restart() {
+	s.t.Helper()
+	s.start()
+}
 
 // Stop suspends the server with SIGSTOP and waits until all its threads have stopped.
 func (s *Server) Stop() {

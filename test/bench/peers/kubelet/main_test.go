@@ -65,7 +65,8 @@ func (p *peer) until(t *testing.T, result string, more int64) {
 	first := p.query(t) // the metrics are global, so they include earlier tests
 	counts := first
 	for deadline := time.Now().Add(30 * time.Second); counts[result]-first[result] < more; time.Sleep(50 * time.Millisecond) {
-		if counts = p.query(t); time.Now().After(deadline) {
+		counts = p.query(t)
+		if time.Now().After(deadline) {
 			t.Fatalf("still %v, at first %v", counts, first)
 		}
 	}

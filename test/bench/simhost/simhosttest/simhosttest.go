@@ -65,31 +65,58 @@ func (n *Net) check(err error) {
 }
 
 // Boot powers a host on.
-func (n *Net) Boot(name string) { n.t.Helper(); n.check(n.Net.Boot(name)) }
+func (n *Net) Boot(name string) {
+	n.t.Helper()
+	n.check(n.Net.Boot(name))
+}
 
 // Kill powers a host off.
-func (n *Net) Kill(name string) { n.t.Helper(); n.check(n.Net.Kill(name)) }
+func (n *Net) Kill(name string) {
+	n.t.Helper()
+	n.check(n.Net.Kill(name))
+}
 
 // Cut disconnects a host from all other hosts.
-func (n *Net) Cut(name string) { n.t.Helper(); n.check(n.Net.Cut(name)) }
+func (n *Net) Cut(name string) {
+	n.t.Helper()
+	n.check(n.Net.Cut(name))
+}
 
 // CutOneWay drops all packets from one host to another.
-func (n *Net) CutOneWay(from, to string) { n.t.Helper(); n.check(n.Net.CutOneWay(from, to)) }
+func (n *Net) CutOneWay(from, to string) {
+	n.t.Helper()
+	n.check(n.Net.CutOneWay(from, to))
+}
 
 // Drop drops the given fraction of a host's packets.
-func (n *Net) Drop(name string, share float64) { n.t.Helper(); n.check(n.Net.Drop(name, share)) }
+func (n *Net) Drop(name string, share float64) {
+	n.t.Helper()
+	n.check(n.Net.Drop(name, share))
+}
 
 // Heal undoes Cut, CutOneWay and Drop.
-func (n *Net) Heal(name string) { n.t.Helper(); n.check(n.Net.Heal(name)) }
+func (n *Net) Heal(name string) {
+	n.t.Helper()
+	n.check(n.Net.Heal(name))
+}
 
 // LinkDown sets eth0 down inside a host.
-func (n *Net) LinkDown(name string) { n.t.Helper(); n.check(n.Net.LinkDown(name)) }
+func (n *Net) LinkDown(name string) {
+	n.t.Helper()
+	n.check(n.Net.LinkDown(name))
+}
 
 // LinkUp undoes LinkDown.
-func (n *Net) LinkUp(name string) { n.t.Helper(); n.check(n.Net.LinkUp(name)) }
+func (n *Net) LinkUp(name string) {
+	n.t.Helper()
+	n.check(n.Net.LinkUp(name))
+}
 
 // SetAddress changes a host's IP address.
-func (n *Net) SetAddress(name, to string) { n.t.Helper(); n.check(n.Net.SetAddress(name, to)) }
+func (n *Net) SetAddress(name, to string) {
+	n.t.Helper()
+	n.check(n.Net.SetAddress(name, to))
+}
 
 // Signal signals the matching processes of a host and returns their number.
 func (n *Net) Signal(name string, s unix.Signal, match func(argv []string) bool) int {
