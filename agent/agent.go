@@ -228,7 +228,8 @@ func newDataDirID() string {
 func (a *Agent) exportLogs(context.Context) error {
 	log, flush, err := telemetry.ExportLogs("agent", a.cfg.Node, version.Version, a.log)
 	if err == nil {
-		a.log, a.cfg.Log = log, log
+		a.log = log
+		a.cfg.Log = log
 		a.onStop(flush)
 	}
 	return err

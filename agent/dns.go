@@ -28,7 +28,8 @@ func (a *Agent) buildServices(context.Context) error {
 	} else {
 		// Without a pod network, the DNS server listens on one of the loopback addresses reserved for this node.
 		ip := netip.AddrFrom4([4]byte{127, 77, byte(cmp.Or(a.guard.Info().Node, 255)), 53})
-		server.Address, server.AnyPort = func() netip.Addr { return ip }, true
+		server.Address = func() netip.Addr { return ip }
+		server.AnyPort = true
 	}
 	a.dns = daemon.NewClient(server, a.log)
 	return nil

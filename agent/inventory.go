@@ -128,7 +128,8 @@ func reportedImages(images []container.Image, onStandby func(name string) bool) 
 			size += len(name)
 		}
 		if size > 0 && size <= left && len(reported) < spec.MaxNodeImages {
-			reported, left = append(reported, entry), left-size
+			reported = append(reported, entry)
+			left -= size
 		}
 	}
 	slices.SortFunc(reported, func(a, b spec.NodeImage) int { return slices.Compare(a.Names, b.Names) })

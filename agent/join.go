@@ -125,7 +125,8 @@ func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.P
 	if req.Csr, err = identity.Request(key, c.cfg.Node); err != nil {
 		return err
 	}
-	all, resp := c.locator.Addresses(), &agentv1.JoinResponse{}
+	all := c.locator.Addresses()
+	resp := &agentv1.JoinResponse{}
 	c.requests++
 	if err := locator.Join(ctx, all[(c.requests-1)%len(all)], cfg, agentv1.AgentService_Join_FullMethodName, req, resp); err != nil {
 		return err

@@ -169,7 +169,8 @@ func (m *metrics) write(w io.Writer, openMetrics bool) {
 	if len(all) == 0 {
 		return
 	}
-	counter, les := "prober_probe_total", bucketLabels(openMetrics)
+	counter := "prober_probe_total"
+	les := bucketLabels(openMetrics)
 	if openMetrics {
 		counter = "prober_probe"
 	}
@@ -200,7 +201,8 @@ func (m *metrics) write(w io.Writer, openMetrics bool) {
 		if s.took == (durations{}) {
 			continue
 		}
-		common, count := labels(&s)+`,probe_type="`+s.id.Kind.Title()+`"`, uint64(0)
+		common := labels(&s) + `,probe_type="` + s.id.Kind.Title() + `"`
+		count := uint64(0)
 		for i, n := range s.took.buckets {
 			count += uint64(n)
 			sample(count, histogram+"_bucket", common, `,le="`, les[i], `"`)

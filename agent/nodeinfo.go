@@ -32,17 +32,24 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		fixed.MaxPods = network.MaxPods
 	}
 	return func() spec.NodeInfo {
-		info, at := fixed, a.advertised()
-		info.Address, info.GuardAddress, info.GossipAddress, info.HTTPAddress = a.address.String(), at.Guard, at.Gossip, at.HTTP
+		info := fixed
+		at := a.advertised()
+		info.Address = a.address.String()
+		info.GuardAddress = at.Guard
+		info.GossipAddress = at.Gossip
+		info.HTTPAddress = at.HTTP
 		info.CannotStart, info.ServiceProxyUnavailable = a.disk.Problem(), *a.services.status.Load()
-		info.ReservedPorts, info.Volumes, info.Shared = a.ports.report(), a.volumes.List(), a.shared.State()
+		info.ReservedPorts = a.ports.report()
+		info.Volumes = a.volumes.List()
+		info.Shared = a.shared.State()
 		info.StoredImages, info.NoSpaceFor = a.inventory.report()
 		info.ShuttingDown = a.shuttingDown.Load()
 		if a.podNet != nil {
 			info.NetworkUnavailable = a.podNet.Unavailable()
 		}
 		if number := a.guard.Info().Node; number != 0 {
-			info.PodNet, info.MaxPods = fmt.Sprintf("127.77.%d.0", number), network.MaxLoopbackPods
+			info.PodNet = fmt.Sprintf("127.77.%d.0", number)
+			info.MaxPods = network.MaxLoopbackPods
 		}
 		return info
 	}

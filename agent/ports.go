@@ -62,13 +62,15 @@ func (w *portWatch) observe(now time.Time, used spec.ReservedPorts, exempt func(
 
 // report returns the reserved ports for the coordinator. If there are too many, it returns the lowest.
 func (w *portWatch) report() spec.ReservedPorts {
-	r, lowest := w.reserved.Load(), func(ports []int32) []int32 { return ports[:min(len(ports), spec.MaxReservedPorts)] }
+	r := w.reserved.Load()
+	lowest := func(ports []int32) []int32 { return ports[:min(len(ports), spec.MaxReservedPorts)] }
 	return spec.ReservedPorts{Muster: lowest(r.Muster), TCP: lowest(r.TCP), UDP: lowest(r.UDP)}
 }
 
 // findPorts reserves the ports that are in use. It must run before the runtime adopts pods, because that writes the pod network's rules.
 func (a *Agent) findPorts(context.Context) error {
-	a.ports.joined, a.ports.seen = localaddr.Ports(a.cfg.Join...), map[spec.HostPort]sighting{}
+	a.ports.joined = localaddr.Ports(a.cfg.Join...)
+	a.ports.seen = map[spec.HostPort]sighting{}
 	a.ports.reserved.Store(a.listReserved(nil, nil))
 	return nil
 }

@@ -54,7 +54,9 @@ func TestBadAccessSettingsAreNamed(t *testing.T) {
 		"--host-group-allow": {HostGroupAllow: []int64{1 << 32}},
 		"--require-image":    {RequireImage: true, Images: spec.ImagesIgnore},
 	} {
-		cfg.DataDir, cfg.Node, cfg.Join = "data", "n1", []string{"192.0.2.1:7700"}
+		cfg.DataDir = "data"
+		cfg.Node = "n1"
+		cfg.Join = []string{"192.0.2.1:7700"}
 		if _, err := New(cfg); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error about %s", err, want)
 		}

@@ -32,7 +32,8 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 	if err != nil {
 		return nil, err
 	}
-	attempts, next := history.New(file), cfg.Result
+	attempts := history.New(file)
+	next := cfg.Result
 	cfg.Last, cfg.Metrics = attempts.Newest, metrics
 	cfg.Result = func(id spec.ProbeID, a spec.Attempt) {
 		attempts.Add(id, a)
@@ -47,7 +48,9 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 
 // buildProber builds the prober and its two output queues: a.reports for the agent's pod runner, and a.results for the coordinator.
 func (a *Agent) buildProber(context.Context) (err error) {
-	a.attempter, a.reports, a.results = attempt.New(a.runtime), runner.NewProbeReports(), session.NewResults()
+	a.attempter = attempt.New(a.runtime)
+	a.reports = runner.NewProbeReports()
+	a.results = session.NewResults()
 	a.onStop(a.attempter.Wait)
 	a.probing, err = NewProbing(prober.Config{
 		Attempt: a.attempter.Attempt, Begin: a.attempter.Begin, Report: a.reports.Add,

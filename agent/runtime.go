@@ -84,7 +84,9 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		cfg.Images, a.runImageStore, a.collectImages = observedStore{store, a.inventory.pulled}, store.Run, store.CollectIfFull
+		cfg.Images = observedStore{store, a.inventory.pulled}
+		a.runImageStore = store.Run
+		a.collectImages = store.CollectIfFull
 	}
 	if a.runtime, err = process.New(ctx, cfg); err == nil {
 		a.onStop(func() { a.runtime.Close() })

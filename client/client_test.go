@@ -108,7 +108,9 @@ func (*podServer) ReadPodLogs(r *musterv1.ReadPodLogsRequest, _ musterv1.PodServ
 }
 
 func serve(t *testing.T) (*Client, *podServer) {
-	l, s, pods := must(net.Listen("tcp", "127.0.0.1:0")), grpc.NewServer(), &podServer{}
+	l := must(net.Listen("tcp", "127.0.0.1:0"))
+	s := grpc.NewServer()
+	pods := &podServer{}
 	musterv1.RegisterPodServiceServer(s, pods)
 	go s.Serve(l)
 	t.Cleanup(s.Stop)

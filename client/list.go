@@ -54,7 +54,8 @@ func Pages[T proto.Message](ctx context.Context, conn grpc.ClientConnInterface, 
 			if err = conn.Invoke(ctx, m.name, req, resp.Interface()); err != nil {
 				break
 			}
-			page, list := Page[T]{Revision: revisionOf(resp.Interface())}, resp.Get(m.objects).List()
+			page := Page[T]{Revision: revisionOf(resp.Interface())}
+			list := resp.Get(m.objects).List()
 			for i := range list.Len() {
 				page.Objects = append(page.Objects, list.Get(i).Message().Interface().(T))
 			}
@@ -83,7 +84,8 @@ func findMethod[T proto.Message](verb string, req proto.Message) (method, error)
 		return method{}, fmt.Errorf("client.%s: the request is nil", verb)
 	}
 	in := req.ProtoReflect().Descriptor()
-	name, services := strings.TrimSuffix(string(in.Name()), "Request"), in.ParentFile().Services()
+	name := strings.TrimSuffix(string(in.Name()), "Request")
+	services := in.ParentFile().Services()
 	for i := range services.Len() {
 		m := services.Get(i).Methods().ByName(protoreflect.Name(name))
 		if m == nil || !strings.HasPrefix(name, verb) {

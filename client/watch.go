@@ -110,7 +110,8 @@ type watcher[T proto.Message] struct {
 // run opens one stream after the other. It always returns an error.
 func (w *watcher[T]) run(ctx context.Context) error {
 	for pause := minBackoff; ; pause = min(2*pause, maxBackoff) {
-		from, began := w.revision, time.Now()
+		from := w.revision
+		began := time.Now()
 		err := w.stream(ctx)
 		switch {
 		case errors.Is(err, errStopped):
@@ -153,7 +154,9 @@ func (w *watcher[T]) stream(ctx context.Context) error {
 	// WatchEndpoints has a revision in its request, but ignores it.
 	_, isEndpoints := w.req.(*musterv1.WatchEndpointsRequest)
 	// A list is delivered only when it is complete, so a break in the middle leaves the view unchanged.
-	listing, listed, order := w.revision == 0, map[string]T{}, []string{}
+	listing := w.revision == 0
+	listed := map[string]T{}
+	order := []string{}
 	for {
 		resp := w.method.response.New()
 		if err := s.RecvMsg(resp.Interface()); err != nil {
@@ -164,7 +167,8 @@ func (w *watcher[T]) stream(ctx context.Context) error {
 		switch key := keyOf(object); change {
 		case musterv1.ChangeType_CHANGE_TYPE_ADDED, musterv1.ChangeType_CHANGE_TYPE_MODIFIED:
 			if listing {
-				listed[key], order = object, append(order, key)
+				listed[key] = object
+				order = append(order, key)
 			} else {
 				err = w.put(key, object)
 			}
@@ -175,7 +179,9 @@ func (w *watcher[T]) stream(ctx context.Context) error {
 			}
 		case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
 			if listing {
-				listing, listed, order, err = false, nil, nil, w.replace(listed, order)
+				err = w.replace(listed, order)
+				listing = false
+				listed, order = nil, nil
 			}
 		}
 		if err != nil {
@@ -299,7 +305,10 @@ func keyOf(object proto.Message) string {
 func withoutAttempts(object proto.Message) proto.Message {
 	if t, ok := object.(*musterv1.CheckTarget); ok {
 		t = proto.CloneOf(t)
-		t.Last, t.Uptime, t.History, t.HistoryTime = nil, nil, nil, nil
+		t.Last = nil
+		t.Uptime = nil
+		t.History = nil
+		t.HistoryTime = nil
 		for _, v := range t.GetVotes() {
 			v.Cause = nil
 		}
@@ -310,6 +319,8 @@ func withoutAttempts(object proto.Message) proto.Message {
 		return object
 	}
 	p = proto.CloneOf(p)
-	p.Last, p.Recent, p.RunLength = nil, nil, 0
+	p.Last = nil
+	p.Recent = nil
+	p.RunLength = 0
 	return p
 }

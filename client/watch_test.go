@@ -93,9 +93,13 @@ func (s *script) RecvMsg(m any) error {
 	meta := &musterv1.ObjectMeta{Name: w[1], Uid: w[2], Labels: map[string]string{"value": w[3]}}
 	switch m := m.(type) {
 	case *musterv1.WatchPodsResponse:
-		m.Type, m.Revision, m.Pod = change, revision, &musterv1.Pod{Meta: meta}
+		m.Type = change
+		m.Revision = revision
+		m.Pod = &musterv1.Pod{Meta: meta}
 	case *musterv1.WatchEndpointsResponse:
-		m.Type, m.Revision, m.Endpoints = change, revision, &musterv1.Endpoints{Meta: meta}
+		m.Type = change
+		m.Revision = revision
+		m.Endpoints = &musterv1.Endpoints{Meta: meta}
 	case *musterv1.WatchProbesResponse: // the value is the verdict, and every response has another latest attempt
 		name, container, _ := strings.Cut(w[1], "/")
 		m.Type, m.Probe = change, &musterv1.ProbeState{

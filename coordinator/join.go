@@ -84,7 +84,8 @@ func (r *run) saveCluster(addresses []string) error {
 // mustJoin reports whether this coordinator has to join a cluster before it opens the store. It fails if the data directory does not
 // fit the flags.
 func (r *run) mustJoin() (bool, error) {
-	external, hasStore := r.cfg.Etcd != nil || r.known.Etcd != nil, etcd.HasLog(r.etcdDir())
+	external := r.cfg.Etcd != nil || r.known.Etcd != nil
+	hasStore := etcd.HasLog(r.etcdDir())
 	switch join := len(r.cfg.Join) > 0; {
 	case join && hasStore && !external && len(r.known.Coordinators) == 0:
 		return false, &RepairError{errors.New("--join is set, but the data directory has a cluster of its own"),

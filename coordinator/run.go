@@ -175,7 +175,8 @@ func (r *run) stopAndWait() error {
 
 // buildPeers builds the parts that find the leader and send calls there.
 func (r *run) buildPeers() error {
-	r.cache, r.id = store.NewCache(r.db, r.log), r.directory
+	r.cache = store.NewCache(r.db, r.log)
+	r.id = r.directory
 	r.fleet, r.users = fleet.NewSharedIndex(r.cache), trust.NewUsers(r.cache.View)
 	r.several = r.known.several()
 	deps := peers.Deps{Cache: r.cache, Log: r.log}
@@ -332,7 +333,8 @@ func (r *run) campaign() error {
 // announce reports to clients, systemd and the log that the coordinator is serving.
 func (r *run) announce() error {
 	state, changed := r.peers.State()
-	series, usersChanged := r.users.All()[adminName].Series, make(chan struct{}, 1)
+	series := r.users.All()[adminName].Series
+	usersChanged := make(chan struct{}, 1)
 	if err := errors.Join(r.writeClientConfig(state.GetCoordinators()), r.dir.WriteAddresses(r.addresses)); err != nil {
 		return err
 	}
@@ -342,7 +344,9 @@ func (r *run) announce() error {
 		for written := state.GetCoordinators(); ; state, changed = r.peers.State() {
 			err := r.saveCluster(state.GetCoordinators())
 			if now := r.users.All()[adminName].Series; now != series || !slices.Equal(written, state.GetCoordinators()) {
-				series, written, err = now, state.GetCoordinators(), errors.Join(err, r.writeClientConfig(state.GetCoordinators()))
+				series = now
+				written = state.GetCoordinators()
+				err = errors.Join(err, r.writeClientConfig(state.GetCoordinators()))
 			}
 			if err != nil {
 				r.log.Warn("cannot save the addresses of the coordinators, or client.yaml", "err", err)

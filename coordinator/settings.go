@@ -74,7 +74,8 @@ func (s *Settings) byFlag() map[string]any {
 
 // changed returns the settings that are given or differ from their defaults, as JSON by the name of the flag.
 func (s Settings) changed() map[string]string {
-	values, defaults := map[string]string{}, new(DefaultSettings()).byFlag()
+	values := map[string]string{}
+	defaults := new(DefaultSettings()).byFlag()
 	for flag, field := range s.byFlag() {
 		value, _ := json.Marshal(field) // never fails
 		if string(value) == "[]" {
@@ -156,12 +157,14 @@ func (r *run) storeSettings(ctx context.Context) error {
 		r.log.Warn("the stored settings are replaced with this coordinator's flags", "err", err)
 	}
 	own := r.cfg.Settings.changed()
-	previous, current := stored.Flags[r.directory], hashes(own)
+	previous := stored.Flags[r.directory]
+	current := hashes(own)
 	var inherited, changed []string
 	for flag := range r.cfg.byFlag() {
 		switch value, set := own[flag]; {
 		case previous[flag] != current[flag] && set:
-			stored.Values[flag], changed = value, append(changed, "--"+flag)
+			stored.Values[flag] = value
+			changed = append(changed, "--"+flag)
 		case previous[flag] != current[flag]:
 			delete(stored.Values, flag)
 			changed = append(changed, "--"+flag+" (back to its default)")

@@ -17,7 +17,10 @@ func storageFence(program string) func(ctx context.Context, node, address string
 	return func(ctx context.Context, node, address string) error {
 		var output firstBytes
 		cmd := exec.CommandContext(ctx, program, node, address)
-		cmd.Stdout, cmd.Stderr, cmd.WaitDelay, cmd.SysProcAttr = &output, &output, time.Second, &syscall.SysProcAttr{Setpgid: true}
+		cmd.Stdout = &output
+		cmd.Stderr = &output
+		cmd.WaitDelay = time.Second
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 		if err := cmd.Run(); err != nil && (cmd.ProcessState == nil || !cmd.ProcessState.Success()) {
 			return fmt.Errorf("%w: %s", err, strings.ToValidUTF8(strings.TrimSpace(string(output)), ""))

@@ -158,7 +158,9 @@ func (t *term) handOverForShutdown() bool {
 // buildTables builds the in-memory state that the leader, the sessions and the API share.
 func (t *term) buildTables() {
 	t.recorder, t.events = event.New("coordinator", ""), events.New(t.store, t.log)
-	t.probes, t.usage, t.endpoints = probes.New(), usage.New(), endpoints.New(t.cache)
+	t.probes = probes.New()
+	t.usage = usage.New()
+	t.endpoints = endpoints.New(t.cache)
 	t.sessions = dispatch.NewSessions()
 }
 
@@ -196,7 +198,8 @@ func (t *term) buildChecks() {
 
 // buildLeader builds the restart limiter and the leader loop.
 func (t *term) buildLeader() {
-	wakeup, isLocal := leader.NewWakeup(), localAddresses()
+	wakeup := leader.NewWakeup()
+	isLocal := localAddresses()
 	t.restarts = restarts.New(restarts.Config{
 		Cache: t.cache, Events: t.recorder, Wake: t.sessions.Wake, Changed: wakeup.Notify, Now: t.now, Log: t.log,
 	})

@@ -116,7 +116,8 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 			if err := stream.Send(request); err != nil {
 				return // Recv returns the cause
 			}
-			reports, trials = reports[reportCount:], trials[trialCount:]
+			reports = reports[reportCount:]
+			trials = trials[trialCount:]
 		}
 		wake.Sleep(ctx, sendPause)
 	}

@@ -82,7 +82,9 @@ func exchange(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg
 func (f *forwarder) exclude(own netip.AddrPort) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.own, f.checkedAt, f.modTime = own, time.Time{}, time.Time{}
+	f.own = own
+	f.checkedAt = time.Time{}
+	f.modTime = time.Time{}
 }
 
 // resolvers returns the upstream resolvers, reloading resolv.conf if it has changed.

@@ -165,7 +165,8 @@ func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap 
 		reply.Rcode = dns.RcodeNameError
 	default:
 		answer, extra := found.records(q, shuffle)
-		reply.Answer, reply.Extra = append(reply.Answer, answer...), extra
+		reply.Answer = append(reply.Answer, answer...)
+		reply.Extra = extra
 	}
 	if len(reply.Answer) == 0 {
 		reply.Ns = []dns.RR{&dns.SOA{

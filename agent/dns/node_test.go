@@ -16,7 +16,9 @@ func TestNodeResolvPrefersReachableResolvers(t *testing.T) {
 		return path
 	}
 	const stubText, realText = "# by hand\nnameserver 127.0.0.53\nsearch lan\n", "nameserver 192.0.2.1\nsearch lan\n"
-	stub, real, none := write("stub", stubText), write("real", realText), filepath.Join(dir, "none")
+	stub := write("stub", stubText)
+	real := write("real", realText)
+	none := filepath.Join(dir, "none")
 	huge := write("huge", realText+string(make([]byte, maxResolv)))
 	for name, c := range map[string]struct {
 		files []string

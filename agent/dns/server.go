@@ -174,7 +174,8 @@ func (s *Server) resolve(ctx context.Context, c *client, question, reply *dns.Ms
 		if hosts := s.names.hostNames(ip); len(hosts) > 0 {
 			header := dns.RR_Header{Name: q.Name, Rrtype: dns.TypePTR, Class: dns.ClassINET, Ttl: ttl}
 			for _, host := range hosts {
-				reply.Authoritative, reply.Answer = true, append(reply.Answer, &dns.PTR{Hdr: header, Ptr: host})
+				reply.Authoritative = true
+				reply.Answer = append(reply.Answer, &dns.PTR{Hdr: header, Ptr: host})
 			}
 			return
 		}
@@ -184,7 +185,9 @@ func (s *Server) resolve(ctx context.Context, c *client, question, reply *dns.Ms
 		reply.Rcode = dns.RcodeServerFailure
 		return
 	}
-	reply.Rcode, reply.Answer, reply.Ns = answer.Rcode, append(reply.Answer, answer.Answer...), answer.Ns
+	reply.Rcode = answer.Rcode
+	reply.Answer = append(reply.Answer, answer.Answer...)
+	reply.Ns = answer.Ns
 	for _, rr := range answer.Extra {
 		if rr.Header().Rrtype != dns.TypeOPT {
 			reply.Extra = append(reply.Extra, rr)
@@ -198,7 +201,8 @@ const maxAliases = 8
 // followAlias checks whether the reply ends with an unresolved CNAME record. If so, it adds the records of the CNAME's target,
 // because clients do not look up the target themselves.
 func (s *Server) followAlias(ctx context.Context, c *client, question, reply *dns.Msg) {
-	q, n := question.Question[0], len(reply.Answer)
+	q := question.Question[0]
+	n := len(reply.Answer)
 	if n == 0 || q.Qtype == dns.TypeCNAME {
 		return
 	}

@@ -165,7 +165,9 @@ func (c *Client) connect(ctx context.Context) error {
 	if c.conn != nil {
 		c.conn.Close()
 	}
-	c.conn, c.info, c.rec = conn, Info{PID: pid, Addr: f[2], Node: node}, rec
+	c.conn = conn
+	c.info = Info{PID: pid, Addr: f[2], Node: node}
+	c.rec = rec
 	if c.page == nil || !c.page.Same(page) {
 		c.page = page // do not unmap the old shared memory, because other goroutines may still write to it
 	} else {

@@ -38,7 +38,8 @@ func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEn
 		if n.digest != "" {
 			entry.Digest = byDigest
 		}
-		entry.Access, entry.Imported = entry.Access.with(access{n.key}), entry.Imported || imported
+		entry.Access = entry.Access.with(access{n.key})
+		entry.Imported = entry.Imported || imported
 		if !reflect.DeepEqual(entry, names[name]) {
 			changed[name] = entry
 		}

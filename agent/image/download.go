@@ -65,7 +65,8 @@ func (d *download) Write(p []byte) (int, error) {
 // joinDownloadLocked returns a download of the blob. It reuses the download of another pull if p has permission to read that
 // data. Otherwise, it starts a new download. The caller must call leaveDownload afterwards.
 func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
-	s, key := p.store, downloadKey{p.ref.Host, blob.Digest, blob.Size}
+	s := p.store
+	key := downloadKey{p.ref.Host, blob.Digest, blob.Size}
 	for _, d := range s.downloads[key] {
 		if d.keys.allows(p.heldKeys()) && !d.failed() {
 			d.pulls++
@@ -146,7 +147,8 @@ func newDownloadQueue() downloadQueue {
 // add queues a download, which the callback performs in a new goroutine. Downloads start in order, with at most parallelDownloads
 // at a time. If ctx ends while the download is queued, the callback is called immediately.
 func (q *downloadQueue) add(ctx context.Context, run func()) {
-	previous, started := q.lastStarted, make(chan struct{})
+	previous := q.lastStarted
+	started := make(chan struct{})
 	q.lastStarted = started
 	go func() {
 		wake.Wait(ctx, previous)

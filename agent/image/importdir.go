@@ -58,7 +58,8 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 	s.mu.Lock()
 	before := s.index.Imports
 	s.mu.Unlock()
-	files, loaded := map[string]importFile{}, map[string]string{}
+	files := map[string]importFile{}
+	loaded := map[string]string{}
 	for _, entry := range entries {
 		name := entry.Name()
 		if strings.HasPrefix(name, ".") { // skip temporary files, such as those of rsync
@@ -88,7 +89,8 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 	if !maps.Equal(before, loaded) {
 		s.writeMu.Lock()
 		s.mu.Lock()
-		s.index.Imports, s.dirty = loaded, true
+		s.index.Imports = loaded
+		s.dirty = true
 		s.mu.Unlock()
 		s.writeMu.Unlock()
 		s.flush()
@@ -106,7 +108,8 @@ func fingerprint(root string) string {
 	// Ignore errors here. They are reported when the archive is imported.
 	_ = filepath.Walk(root, func(_ string, info fs.FileInfo, err error) error {
 		if err == nil {
-			bytes, changed = bytes+info.Size(), max(changed, info.Sys().(*syscall.Stat_t).Ctim.Nano())
+			bytes += info.Size()
+			changed = max(changed, info.Sys().(*syscall.Stat_t).Ctim.Nano())
 		}
 		files++
 		if files > maxArchiveFiles {

@@ -22,7 +22,9 @@ func layerBytes(img v1.Image, i int) []byte {
 // interrupt lets a pull fail after it has received the given first part of the image's second layer. It returns a channel with the
 // Range headers of the later requests for that layer, which succeed.
 func interrupt(t *testing.T, s *Store, reg *imagetest.Registry, img v1.Image, part []byte, auth ...container.DockerConfig) <-chan string {
-	digest, blob, ranges := layerDigest(img, 1), layerBytes(img, 1), make(chan string, 10)
+	digest := layerDigest(img, 1)
+	blob := layerBytes(img, 1)
+	ranges := make(chan string, 10)
 	reg.SetHook(func(w http.ResponseWriter, r *http.Request) bool {
 		switch n := reg.Requests(digest); {
 		case !strings.HasSuffix(r.URL.Path, digest):
@@ -44,7 +46,9 @@ func interrupt(t *testing.T, s *Store, reg *imagetest.Registry, img v1.Image, pa
 }
 
 func TestNextPullContinuesAnInterruptedOne(t *testing.T) {
-	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "base", "top")
+	s := newStore(t)
+	reg := imagetest.NewRegistry(t)
+	img := imageOf(t, "base", "top")
 	ranges := interrupt(t, s, reg, img, layerBytes(img, 1)[:20])
 	s.dropKept(keepFor)
 	equal(t, "content", treeOf(t, s, pullImage(t, s, reg.Host+"/app:1").ID)["f"], "644 top")
@@ -62,7 +66,9 @@ func TestWrongBytesOfAnInterruptedPullAreReplaced(t *testing.T) {
 }
 
 func TestInterruptedPrivatePullIsNotContinuedByOthers(t *testing.T) {
-	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "base", "top")
+	s := newStore(t)
+	reg := imagetest.NewRegistry(t)
+	img := imageOf(t, "base", "top")
 	ranges := interrupt(t, s, reg, img, layerBytes(img, 1)[:20], reg.RequirePassword("ann", "one"))
 	pullImage(t, s, reg.Push(t, "other:1", img), reg.RequirePassword("bob", "two"))
 	equal(t, "downloads of the finished layer", reg.Requests(layerDigest(img, 0)), 2)
@@ -77,7 +83,9 @@ func TestGarbageCollectionDeletesTheWorkOfInterruptedPulls(t *testing.T) {
 }
 
 func TestWrongSizeIsReportedAsSuch(t *testing.T) {
-	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "text")
+	s := newStore(t)
+	reg := imagetest.NewRegistry(t)
+	img := imageOf(t, "text")
 	ref, blob := reg.Push(t, "app:1", img), layerBytes(img, 0)
 	for want, body := range map[string][]byte{"has 20 bytes, but": blob[:20], "has more than": append(blob, 0)} {
 		answer(reg, layerDigest(img, 0), body)

@@ -135,7 +135,9 @@ func TestNonRootUserGetsTheSameFiles(t *testing.T) {
 }
 
 func TestLinkInLayerStaysInsideTheImage(t *testing.T) {
-	s, reg, outside := newStore(t), imagetest.NewRegistry(t), t.TempDir()
+	s := newStore(t)
+	reg := imagetest.NewRegistry(t)
+	outside := t.TempDir()
 	layer := imagetest.Layer(t, file{Name: "out -> " + outside}, file{Name: "out/x"})
 	img := pullImage(t, s, reg.Push(t, "app:1", imagetest.Image(t, imagetest.Config{}, layer)))
 	equal(t, "file in the image", treeOf(t, s, img.ID)[outside[1:]+"/x"], "644")

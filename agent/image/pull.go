@@ -128,8 +128,10 @@ func (p *pull) startDownloads(layers []*layer) (missing []int) {
 
 // fetchTop waits until the last of the given layers has been downloaded, and then unpacks that layer.
 func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
-	s, i := p.store, len(chain)-1
-	blob, diffID := p.meta.blobs[i], p.meta.diffIDs[i]
+	s := p.store
+	i := len(chain) - 1
+	blob := p.meta.blobs[i]
+	diffID := p.meta.diffIDs[i]
 	if blob.Size == 0 {
 		return s.unpackTop(ctx, chain, unpack.Blob{}, diffID, p.keys)
 	}

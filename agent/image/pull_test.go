@@ -81,7 +81,9 @@ func TestPullFetchesOnlyWhatChanged(t *testing.T) {
 
 func TestPullChoosesTheNodesPlatform(t *testing.T) {
 	s, reg := newStore(t), imagetest.NewRegistry(t)
-	right, wrong, here := imageOf(t, "right"), imageOf(t, "wrong"), "linux/"+runtime.GOARCH
+	right := imageOf(t, "right")
+	wrong := imageOf(t, "wrong")
+	here := "linux/" + runtime.GOARCH
 	attestation := mutate.IndexAddendum{Add: wrong}
 	attestation.Annotations = map[string]string{"vnd.docker.reference.type": "attestation-manifest"}
 	for name, index := range map[string]v1.ImageIndex{
@@ -123,7 +125,9 @@ func TestInvalidImagesAreRefusedAndLeaveNothing(t *testing.T) {
 }
 
 func TestEveryDigestIsVerified(t *testing.T) {
-	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "base", "top")
+	s := newStore(t)
+	reg := imagetest.NewRegistry(t)
+	img := imageOf(t, "base", "top")
 	reg.Push(t, "app:1", img)
 	layer := must(io.ReadAll(must(must(img.Layers())[1].Compressed())))
 	layer[4]++ // change the time in the gzip header: this changes the blob's digest, but not the uncompressed content
@@ -163,7 +167,9 @@ func TestPrivateImageNeedsAnAcceptedSecret(t *testing.T) {
 }
 
 func TestPrivateLayerIsSharedOnlyAfterProof(t *testing.T) {
-	s, private, public := newStore(t), imagetest.NewRegistry(t), imagetest.NewRegistry(t)
+	s := newStore(t)
+	private := imagetest.NewRegistry(t)
+	public := imagetest.NewRegistry(t)
 	source := imageOf(t, "private")
 	img := pullImage(t, s, private.Push(t, "app:1", source), private.RequirePassword("ann", "one"))
 	files := len(must(os.ReadDir(s.layersDir)))
@@ -215,7 +221,9 @@ func delay(reg *imagetest.Registry, suffix string, handler http.Handler) (resume
 }
 
 func TestSharedDownloadOutlivesThePullThatStartedIt(t *testing.T) {
-	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "base", "1", "2", "3", "4")
+	s := newStore(t)
+	reg := imagetest.NewRegistry(t)
+	img := imageOf(t, "base", "1", "2", "3", "4")
 	refs := []string{reg.Push(t, "one:1", img), reg.Push(t, "two:1", imageOf(t, "base", "other"))}
 	resume := delay(reg, layerDigest(img, 0), reg.Backend)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -240,7 +248,9 @@ func TestSharedDownloadOutlivesThePullThatStartedIt(t *testing.T) {
 }
 
 func TestFailureOfAnotherRepositoryDoesNotFailAPull(t *testing.T) {
-	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "base")
+	s := newStore(t)
+	reg := imagetest.NewRegistry(t)
+	img := imageOf(t, "base")
 	resume := delay(reg, "/broken/blobs/"+layerDigest(img, 0), http.NotFoundHandler())
 	broken := startPull(t.Context(), s, reg.Push(t, "broken:1", img))
 	good := startPull(t.Context(), s, reg.Push(t, "good:1", img))
@@ -250,7 +260,9 @@ func TestFailureOfAnotherRepositoryDoesNotFailAPull(t *testing.T) {
 }
 
 func TestCancelledPullLeavesNothing(t *testing.T) {
-	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "1", "2", "3")
+	s := newStore(t)
+	reg := imagetest.NewRegistry(t)
+	img := imageOf(t, "1", "2", "3")
 	delay(reg, layerDigest(img, 1), nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

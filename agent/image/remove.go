@@ -141,7 +141,8 @@ func (s *Store) collect(targetPercent float64) bool {
 			s.cfg.Log.Warn("cannot delete unused image", "err", err)
 			break
 		}
-		images, freedBytes = images+1, freedBytes+freed
+		images++
+		freedBytes += freed
 	}
 	if images > 0 {
 		s.cfg.Log.Info("deleted unused images", "images", images, "freed_bytes", freedBytes)
@@ -161,7 +162,8 @@ func (s *Store) dropLeastRecentlyUsed() *record {
 	for _, entry := range s.index.Names {
 		imported[entry.ID] = imported[entry.ID] || entry.Imported
 	}
-	oldest, before := "", time.Now().Add(-minUnused)
+	oldest := ""
+	before := time.Now().Add(-minUnused)
 	for id, rec := range s.index.Images {
 		if rec.users == 0 && !imported[id] && rec.LastUsed.Before(before) {
 			oldest, before = id, rec.LastUsed

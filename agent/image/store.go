@@ -159,7 +159,10 @@ func (s *Store) useLocked(entry nameEntry) (container.Image, error) {
 	return img, nil
 }
 
-func (s *Store) touchLocked(rec *record) { rec.LastUsed, s.dirty = time.Now(), true }
+func (s *Store) touchLocked(rec *record) {
+	rec.LastUsed = time.Now()
+	s.dirty = true
+}
 
 func (s *Store) describeLocked(id string) container.Image {
 	rec := s.index.Images[id]

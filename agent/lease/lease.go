@@ -131,7 +131,8 @@ func New(cfg Config, newID func() string) (*Lease, error) {
 		l.session = rand.Int64N(1 << 40)
 		return l, l.save(l.session)
 	}
-	l.incarnation.DataDirID, l.session = id.DataDirID, id.Session
+	l.incarnation.DataDirID = id.DataDirID
+	l.session = id.Session
 	return l, nil
 }
 
@@ -273,7 +274,8 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 		}
 		page.Assign(i, b.Epoch)
 		h := &fencedPod{slot: i, page: page}
-		l.taken[i], l.slots[b] = true, h
+		l.taken[i] = true
+		l.slots[b] = h
 		l.putLocked(b, h)
 		return i, nil, nil
 	}
@@ -295,7 +297,8 @@ func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 		// The pod's slot in shared memory is empty. Clearing h.page makes putLocked reserve the slot again.
 		h.page = nil
 	}
-	l.taken[slot], l.slots[b] = true, h
+	l.taken[slot] = true
+	l.slots[b] = h
 	l.holder.Adopt(b, page.Deadline(slot, epoch))
 }
 

@@ -20,7 +20,9 @@ type fakePage struct {
 }
 
 func (p *fakePage) Assign(slot int, epoch int64) {
-	p.epoch[slot], p.deadline[slot], p.armed[slot] = epoch, 0, 0
+	p.epoch[slot] = epoch
+	p.deadline[slot] = 0
+	p.armed[slot] = 0
 }
 func (p *fakePage) SetDeadline(slot int, at time.Duration) { p.deadline[slot] = at }
 func (p *fakePage) Deadline(slot int, epoch int64) time.Duration {

@@ -41,7 +41,8 @@ func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKi
 	before := *p
 	p.since, p.spent = now, spent
 	if instance != before.instance {
-		p.instance, p.warnedAt = instance, time.Time{}
+		p.instance = instance
+		p.warnedAt = time.Time{}
 		return Event{}, false
 	}
 	var total time.Duration

@@ -43,9 +43,15 @@ func (c *container) recordTermination(in *Instance) {
 	}
 	end := spec.TerminationRecord{Terminated: *terminated(in), Attempt: in.Attempt}
 	if s := c.Stop; s != nil && s.Instance == in.ID {
-		end.Probe, end.HookFailed, end.Why, end.StopTime, end.Grace, end.Attempts = s.Probe, s.Hook, s.Why, s.Time, s.Grace, s.Attempts
+		end.Probe = s.Probe
+		end.HookFailed = s.Hook
+		end.Why = s.Why
+		end.StopTime = s.Time
+		end.Grace = s.Grace
+		end.Attempts = s.Attempts
 	}
-	c.Stop, c.needsMemoryUsage = nil, in.Reason == spec.ReasonOOMKilled
+	c.Stop = nil
+	c.needsMemoryUsage = in.Reason == spec.ReasonOOMKilled
 	// Copy the slice, because a Checkpoint may share the old one.
 	c.Terminations = append(slices.Clone(c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]), end)
 }

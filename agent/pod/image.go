@@ -83,7 +83,9 @@ func (m *Machine) planPulls(now time.Time, w *Desired, due []*spec.Container, pl
 
 // pulled records the result of a PullImage action.
 func (m *Machine) pulled(now time.Time, sc *spec.Container, c *container, r Result) {
-	reason, event, text := reasonErrImagePull, "Failed", fmt.Sprintf("Failed to pull image %q: %s", sc.Image, r.Text)
+	reason := reasonErrImagePull
+	event := "Failed"
+	text := fmt.Sprintf("Failed to pull image %q: %s", sc.Image, r.Text)
 	message := r.Text
 	switch r.Failure {
 	case None:
@@ -96,10 +98,14 @@ func (m *Machine) pulled(now time.Time, sc *spec.Container, c *container, r Resu
 		c.pull.progress = ""
 		return
 	case InvalidImage:
-		reason, event, text = reasonInvalidImageName, "InspectFailed", r.Text
+		reason = reasonInvalidImageName
+		event = "InspectFailed"
+		text = r.Text
 	case ImageAbsent:
 		message = fmt.Sprintf("Container image %q is not present with pull policy of Never", sc.Image)
-		reason, event, text = reasonNeverPull, reasonNeverPull, message
+		reason = reasonNeverPull
+		event = reasonNeverPull
+		text = message
 	}
 	c.pull = pull{failedAt: now, delay: min(max(2*c.pull.delay, BackoffFirst), BackoffMax)}
 	c.waiting = spec.Waiting{Reason: reason, Message: excerpt.Truncate(message, maxText)}

@@ -77,7 +77,9 @@ func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c 
 // killedByLiveness records that a failed liveness probe is restarting the container. The restart limiter needs to know this.
 func (c *container) killedByLiveness(now time.Time, w *Desired) {
 	if w.Limiter.On && c.stopping != c.Instance.ID {
-		c.killed, c.LivenessKill, c.Recovered = now, wall(now), false
+		c.killed = now
+		c.LivenessKill = wall(now)
+		c.Recovered = false
 	}
 }
 
@@ -85,7 +87,8 @@ func (c *container) killedByLiveness(now time.Time, w *Desired) {
 func (m *Machine) clearDeferrals() {
 	for _, c := range m.containers {
 		if !c.stillDeferred {
-			c.deferredSince, c.deferralReported = time.Time{}, false
+			c.deferredSince = time.Time{}
+			c.deferralReported = false
 		}
 		c.stillDeferred = false
 	}

@@ -151,7 +151,11 @@ func New(p *spec.Pod, m *Checkpoint, restartCounts map[string]int32, assigned bo
 	if m == nil {
 		return mc
 	}
-	mc.status, mc.stopped, mc.fenced, mc.fencedSandbox, mc.evictedMessage = m.Status, m.Stopped, m.Fenced, m.FencedSandbox, m.Evicted
+	mc.status = m.Status
+	mc.stopped = m.Stopped
+	mc.fenced = m.Fenced
+	mc.fencedSandbox = m.FencedSandbox
+	mc.evictedMessage = m.Evicted
 	mc.evictedReason, mc.mayHaveStarted = m.EvictedReason, m.MayHaveStarted
 	for name, c := range mc.containers {
 		if cm, ok := m.Containers[name]; ok {
@@ -197,7 +201,8 @@ func (m *Machine) Evict(why string) {
 	if m.evictedMessage != "" || m.stopped || m.status.Phase.Final() {
 		return
 	}
-	m.evictedMessage, m.changed = excerpt.Truncate(why, maxText), true
+	m.evictedMessage = excerpt.Truncate(why, maxText)
+	m.changed = true
 	m.event(spec.EventWarning, ReasonEvicted, m.evictedMessage, "")
 }
 
@@ -302,7 +307,9 @@ func (m *Machine) Probe(n ProbeReport) (changed bool) {
 		c.Instance.ID != n.Instance || !c.Instance.Running {
 		return false
 	}
-	v, output, title := &c.verdicts[n.Kind], excerpt.Truncate(n.Output, maxText), n.Kind.Title()
+	v := &c.verdicts[n.Kind]
+	output := excerpt.Truncate(n.Output, maxText)
+	title := n.Kind.Title()
 	warn := func(reason, message string) {
 		if m.stopSince.IsZero() { // probes are expected to fail while the pod terminates
 			m.event(spec.EventWarning, reason, message, n.Container)
@@ -322,13 +329,15 @@ func (m *Machine) Probe(n ProbeReport) (changed bool) {
 		errored = v.errored
 	}
 	if (v.errored == "") != (errored == "") { // keep the first message, so that repeated errors cause no status updates
-		v.errored, changed = errored, true
+		v.errored = errored
+		changed = true
 	}
 	if n.Kind == spec.Liveness && n.Verdict == spec.ResultSuccess {
 		c.Recovered = !c.LivenessKill.IsZero()
 	}
 	if n.Verdict != spec.ResultUnknown && n.Verdict != v.result {
-		v.result, changed = n.Verdict, true
+		v.result = n.Verdict
+		changed = true
 		if n.Verdict == spec.ResultSuccess && v.unhealthy && n.Outcome != spec.OutcomeFailure {
 			v.unhealthy = false
 			m.event(spec.EventNormal, "Healthy", title+" probe succeeded again", n.Container)
@@ -371,14 +380,16 @@ func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 		status.Phase = spec.PhasePending
 	}
 	plan.StatusChanged = !reflect.DeepEqual(status, m.status)
-	m.status, plan.Status = status, status
+	m.status = status
+	plan.Status = status
 	plan.Stopped, plan.Fenced = m.stopped, m.fenced
 	plan.CancelPulls = w.stopping() || status.Phase.Final() || m.evictedMessage != ""
 	if !m.stopped && !status.Phase.Final() {
 		m.planProbes(now, &w, &plan)
 	}
 	m.requestMemory(&plan)
-	plan.Events, m.events = m.events, nil
+	plan.Events = m.events
+	m.events = nil
 	return plan
 }
 
@@ -392,7 +403,11 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 			continue
 		}
 		if s.Dead && in.Running {
-			in.Running, in.FinishedAt, in.ExitCode, in.Signal, in.Reason = false, wall(now), 137, 9, s.DeadReason
+			in.Running = false
+			in.FinishedAt = wall(now)
+			in.ExitCode = 137
+			in.Signal = 9
+			in.Reason = s.DeadReason
 		}
 		expired = expired || (!in.Running && in.Reason == ReasonLeaseExpired)
 		// The runtime lists only the latest instance of each container. If it lists an instance older than c.Instance, then
@@ -408,7 +423,11 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 			continue
 		}
 		in := *c.Instance
-		in.Running, in.FinishedAt, in.ExitCode, in.Signal, in.Reason = false, wall(now), 137, 9, ReasonUnknown
+		in.Running = false
+		in.FinishedAt = wall(now)
+		in.ExitCode = 137
+		in.Signal = 9
+		in.Reason = ReasonUnknown
 		switch {
 		case s.Dead:
 			in.Reason = s.DeadReason
@@ -420,7 +439,9 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 		m.observeInstance(now, c, in)
 	}
 	if s.Exists && expired && !m.fencedSandbox.Equal(s.CreatedAt) && !m.status.Phase.Final() {
-		m.fenced, m.fencedSandbox, m.changed = true, s.CreatedAt, true
+		m.fenced = true
+		m.fencedSandbox = s.CreatedAt
+		m.changed = true
 		if !m.cannotRerun(w) {
 			m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease expired: the pod is stopped until it is assigned again", "")
 		}
@@ -469,15 +490,21 @@ func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 		return
 	default:
 		if old.Running {
-			old.Running, old.FinishedAt, old.ExitCode, old.Reason = false, wall(now), 137, ReasonUnknown
+			old.Running = false
+			old.FinishedAt = wall(now)
+			old.ExitCode = 137
+			old.Reason = ReasonUnknown
 			c.recordTermination(old)
 		}
 		c.Last = terminated(old)
 		c.verdicts = [spec.Startup + 1]verdict{}
-		c.stopping, c.MustRestart, c.HookFailed = "", "", false
+		c.stopping = ""
+		c.MustRestart = ""
+		c.HookFailed = false
 	}
 	c.Instance = &in
-	c.retry, c.waiting = retry{}, spec.Waiting{}
+	c.retry = retry{}
+	c.waiting = spec.Waiting{}
 	m.changed = true
 	if !in.Running {
 		c.ended = now.Add(-max(0, now.Sub(in.FinishedAt)))
@@ -663,7 +690,8 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 func (m *Machine) stop(
 	now time.Time, w *Desired, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan,
 ) {
-	deadline, hook := now.Add(g), false
+	deadline := now.Add(g)
+	hook := false
 	if c.stopping == c.Instance.ID {
 		if !w.stopping() || !deadline.Before(c.deadline) {
 			return
@@ -698,7 +726,8 @@ func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	if m.pending(RemoveSandbox, "") {
 		return
 	}
-	last, alive := m.stopSince, false
+	last := m.stopSince
+	alive := false
 	for sc, c := range m.inOrder(w) {
 		if s.Dead || !c.running() || c.role == sidecar {
 			continue

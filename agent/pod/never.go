@@ -18,7 +18,9 @@ func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	if !m.cannotRerun(w) || m.evictedMessage != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
 		return
 	}
-	kind, reason, cause := spec.EventWarning, "", ""
+	kind := spec.EventWarning
+	reason := ""
+	cause := ""
 	switch {
 	case m.fenced || m.rebuild:
 		reason, cause = ReasonLeaseExpired, "The node's lease expired"
@@ -27,13 +29,18 @@ func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	case !s.Exists:
 		reason, cause = ReasonUnknown, "The node was restarted, or has lost the pod's state"
 	case w.Stop:
-		kind, reason, cause = spec.EventNormal, ReasonEvicted, "The pod had to leave its node"
+		kind = spec.EventNormal
+		reason = ReasonEvicted
+		cause = "The pod had to leave its node"
 	case w.stopping():
-		kind, reason, cause = spec.EventNormal, ReasonTerminated, "Pod was terminated in response to imminent node shutdown"
+		kind = spec.EventNormal
+		reason = ReasonTerminated
+		cause = "Pod was terminated in response to imminent node shutdown"
 	default:
 		return
 	}
-	m.evictedMessage, m.evictedReason = cause+"; with restartPolicy Never the pod does not run again", reason
+	m.evictedMessage = cause + "; with restartPolicy Never the pod does not run again"
+	m.evictedReason = reason
 	m.fenced, m.changed = false, true
 	m.event(kind, reason, m.evictedMessage, "")
 }

@@ -725,7 +725,9 @@ func TestListedOlderInstanceMeansNewestIsGone(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
 	old := *w.instance("web")
-	old.Running, old.ExitCode, old.Reason = false, 1, "Error"
+	old.Running = false
+	old.ExitCode = 1
+	old.Reason = "Error"
 	w.exit("web", 1)
 	w.step()
 	w.s.Instances = []pod.Instance{old} // only the older instance is still listed

@@ -45,7 +45,9 @@ func (m *Machine) markResets(w *Desired) {
 			if m.pending(StartContainer, "") { // a container is still starting; wait, so that it gets restarted too
 				continue
 			}
-			c.Reset, c.CausedReset, m.changed = c.Instance.Attempt+1, true, true
+			c.Reset = c.Instance.Attempt + 1
+			c.CausedReset = true
+			m.changed = true
 		}
 	}
 	if triggered && m.pending(StartContainer, "") {
@@ -54,7 +56,8 @@ func (m *Machine) markResets(w *Desired) {
 	}
 	for _, c := range m.containers {
 		if triggered && c.Instance != nil && !c.reset() {
-			c.Reset, c.CausedReset = c.Instance.Attempt+1, false
+			c.Reset = c.Instance.Attempt + 1
+			c.CausedReset = false
 		}
 		m.resetting = m.resetting || c.reset() && c.running()
 	}

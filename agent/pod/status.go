@@ -27,7 +27,8 @@ func (m *Machine) buildStatus(now time.Time, w *Desired, s *Observed) spec.PodSt
 	}
 	st.Phase = m.phase(w, s)
 	if m.evictedMessage != "" && st.Phase == spec.PhaseFailed {
-		st.Reason, st.Message = cmp.Or(m.evictedReason, ReasonEvicted), m.evictedMessage
+		st.Reason = cmp.Or(m.evictedReason, ReasonEvicted)
+		st.Message = m.evictedMessage
 	}
 	m.conditions(now, w, s, &st)
 	return st
@@ -52,7 +53,9 @@ func (m *Machine) containerStatus(now time.Time, w *Desired, sc *spec.Container,
 		st.State.Waiting = &waiting
 		return st
 	}
-	st.ID, st.Restarts, st.ImageID = c.Instance.ID, c.Instance.Attempt, c.ImageID
+	st.ID = c.Instance.ID
+	st.Restarts = c.Instance.Attempt
+	st.ImageID = c.ImageID
 	st.Last.Terminated = c.Last
 	if c.running() {
 		st.State.Running = &spec.Running{StartedAt: c.Instance.StartedAt}
@@ -79,7 +82,8 @@ func (m *Machine) containerStatus(now time.Time, w *Desired, sc *spec.Container,
 		st.State.Terminated = end
 		return st
 	}
-	st.State.Waiting, st.Last.Terminated = &waiting, end
+	st.State.Waiting = &waiting
+	st.Last.Terminated = end
 	return st
 }
 
@@ -110,7 +114,8 @@ func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 		}
 		return cmp.Or(m.status.Phase, spec.PhasePending)
 	}
-	over, running := m.finished(w), m.pending(StartContainer, "") || m.any((*container).running)
+	over := m.finished(w)
+	running := m.pending(StartContainer, "") || m.any((*container).running)
 	switch {
 	case m.evictedMessage != "" && !running:
 		return spec.PhaseFailed
@@ -169,7 +174,9 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 		set(spec.ConditionInitialized, spec.ConditionTrue, "", "")
 	}
 
-	status, reason, message := spec.ConditionTrue, "", ""
+	status := spec.ConditionTrue
+	reason := ""
+	message := ""
 	var unready []string
 	for i := range st.InitContainers {
 		if c := &st.InitContainers[i]; !c.Ready && m.containers[c.Name].role == sidecar {
@@ -183,7 +190,8 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 	}
 	switch {
 	case st.Phase.Final():
-		status, reason = spec.ConditionFalse, finalReasons[st.Phase]
+		status = spec.ConditionFalse
+		reason = finalReasons[st.Phase]
 	case len(unready) > 0:
 		status, reason = spec.ConditionFalse, "ContainersNotReady"
 		message = fmt.Sprintf("containers with unready status: [%s]", strings.Join(unready, " "))
@@ -191,11 +199,15 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 	set(spec.ConditionContainersReady, status, reason, message)
 	if status == spec.ConditionTrue {
 		if blocked := m.unmetGates(w); len(blocked) > 0 {
-			status, reason, message = spec.ConditionFalse, "ReadinessGatesNotReady", strings.Join(blocked, ", ")
+			status = spec.ConditionFalse
+			reason = "ReadinessGatesNotReady"
+			message = strings.Join(blocked, ", ")
 		}
 	}
 	if w.Shutdown.Unready && !st.Phase.Final() {
-		status, reason, message = spec.ConditionFalse, ReasonNodeShutdown, "the node is shutting down"
+		status = spec.ConditionFalse
+		reason = ReasonNodeShutdown
+		message = "the node is shutting down"
 	}
 	set(spec.ConditionReady, status, reason, message)
 

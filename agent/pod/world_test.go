@@ -181,7 +181,10 @@ func (w *world) exit(name string, code int32) {
 	if in == nil || !in.Running {
 		w.t.Fatalf("container %s does not run", name)
 	}
-	in.Running, in.FinishedAt, in.ExitCode, in.Reason = false, w.now, code, "Completed"
+	in.Running = false
+	in.FinishedAt = w.now
+	in.ExitCode = code
+	in.Reason = "Completed"
 	if code != 0 {
 		in.Reason = "Error"
 	}

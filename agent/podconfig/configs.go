@@ -41,7 +41,8 @@ func (b *Builder) Configure(c ConfigUpdate) {
 	b.configs.mu.Lock()
 	defer b.configs.mu.Unlock()
 	if c.Full || b.configs.objects == nil {
-		b.configs.objects, b.configs.known = map[spec.ConfigKey]map[string][]byte{}, c.Full
+		b.configs.objects = map[spec.ConfigKey]map[string][]byte{}
+		b.configs.known = c.Full
 	}
 	for _, k := range c.Removed {
 		delete(b.configs.objects, k)
@@ -104,7 +105,8 @@ func (b *Builder) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int6
 		return 0, fmt.Errorf("resourceFieldRef: there is no container %q", name)
 	}
 	// A missing limit defaults to the node's allocatable amount. A request of storage is not stored, so it has its default: the limit.
-	r, node := &c.Resources, &b.Node
+	r := &c.Resources
+	node := &b.Node
 	amount := map[string]int64{
 		"requests.cpu": r.Requests.MilliCPU, "limits.cpu": cmp.Or(r.Limits.MilliCPU, node.Allocatable.MilliCPU),
 		"requests.memory": r.Requests.MemoryBytes, "limits.memory": cmp.Or(r.Limits.MemoryBytes, node.Allocatable.MemoryBytes),

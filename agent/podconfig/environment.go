@@ -176,7 +176,8 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 		}
 		return "", false
 	}
-	expanded, exec := *p, spec.ExecAction{}
+	expanded := *p
+	exec := spec.ExecAction{}
 	for _, a := range p.Exec.Command {
 		exec.Command = append(exec.Command, expand(a, get))
 	}

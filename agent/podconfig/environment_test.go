@@ -56,7 +56,9 @@ func TestHostnameOverrideIsValidatedAndReplacesHostname(t *testing.T) {
 		{name: "db", hostNetwork: true},
 	} {
 		p := pod("u1")
-		p.Spec.Hostname, p.Spec.HostnameOverride, p.Spec.HostNetwork = "other", c.name, c.hostNetwork
+		p.Spec.Hostname = "other"
+		p.Spec.HostnameOverride = c.name
+		p.Spec.HostNetwork = c.hostNetwork
 		errs := spec.ValidatePod(p, spec.Options{})
 		if slices.ContainsFunc(errs, func(e spec.FieldError) bool { return e.Path == "spec.hostnameOverride" }) == c.valid {
 			t.Errorf("%+v: got the errors %v", c, errs)

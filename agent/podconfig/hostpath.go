@@ -104,9 +104,11 @@ func create(path, top string, isDir, mapped bool) error {
 		return err
 	}
 	defer root.Close()
-	name, flags := strings.TrimLeft(strings.TrimPrefix(path, top), "/"), os.O_CREATE|os.O_EXCL
+	name := strings.TrimLeft(strings.TrimPrefix(path, top), "/")
+	flags := os.O_CREATE | os.O_EXCL
 	if isDir {
-		flags, err = unix.O_DIRECTORY, cmp.Or(root.MkdirAll(filepath.Dir(name), 0o755), root.Mkdir(name, 0o755))
+		flags = unix.O_DIRECTORY
+		err = cmp.Or(root.MkdirAll(filepath.Dir(name), 0o755), root.Mkdir(name, 0o755))
 	}
 	if err != nil {
 		return err
@@ -184,7 +186,8 @@ func resolve(path string) (real string, linkDirs []string) {
 // resolveAllowed resolves the entries of --host-path-allow. It omits an entry with a link that a pod could have made or moved. Otherwise a
 // pod that mounts /srv could allow any path, if /srv/data is an entry too.
 func resolveAllowed(allow []string) (trusted []string) {
-	all, linkDirs := make([]string, len(allow)), make([][]string, len(allow))
+	all := make([]string, len(allow))
+	linkDirs := make([][]string, len(allow))
 	for i, entry := range allow {
 		all[i], linkDirs[i] = resolve(entry)
 	}
@@ -235,7 +238,8 @@ type foreignPath struct {
 
 // foreign returns nil unless the container has a user namespace and m is a foreignPath.
 func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
-	oneUser, st := b.Node.Isolation == container.IsolationUser, new(unix.Stat_t)
+	oneUser := b.Node.Isolation == container.IsolationUser
+	st := new(unix.Stat_t)
 	if m.Source == "" || !oneUser && (cfg.Image == "" || !b.userNamespace(p)) {
 		return nil
 	}
@@ -249,18 +253,21 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	if st.Mode&unix.S_IFMT == unix.S_IFSOCK { // a connection needs write permission, even on a read-only mount
 		out.denied = "connect to"
 	} else if m.ReadOnly {
-		out.denied, need = "read", unix.R_OK
+		out.denied = "read"
+		need = unix.R_OK
 	}
 	if out.isDir {
 		need |= unix.X_OK
 	}
 	uid, gid := os.Geteuid(), os.Getegid()
-	foreign, permitted := int(st.Uid) != uid, !errors.Is(unix.Access(path, need), unix.EACCES)
+	foreign := int(st.Uid) != uid
+	permitted := !errors.Is(unix.Access(path, need), unix.EACCES)
 	if !oneUser {
 		ids := idsOf(path)
 		_, noACL := unix.Getxattr(path, "system.posix_acl_access", nil) // an ACL may permit more than the mode
 		uid, gid = ids.of(cfg.UID), ids.of(cfg.GID)
-		foreign, permitted = !ids.has(st.Uid) || !ids.has(st.Gid), noACL == nil || ids.permits(cfg.UID, cfg.Groups, st, need)
+		foreign = !ids.has(st.Uid) || !ids.has(st.Gid)
+		permitted = noACL == nil || ids.permits(cfg.UID, cfg.Groups, st, need)
 		// The container's root overrides the mode of a path that is not foreign. Another user can't, even in a path that muster created.
 		foreign = foreign || !permitted && cfg.UID != 0 && !slices.Contains(cfg.AddCapabilities, "DAC_OVERRIDE")
 		if group := int(st.Gid % container.FirstMappedID); ids.has(st.Gid) && !permitted && ids.permits(cfg.UID, []int{group}, st, need) {

@@ -156,7 +156,10 @@ func TestWarningNamesTheOwnerOfAHostPathAndTheRemedy(t *testing.T) {
 		p.Spec.Containers[0].Mounts[0].ReadOnly = tt.readOnly
 		var builder *Builder
 		cfg, refused := configOf(t, p, func(b *Builder) {
-			builder, b.RunsImages, b.Node.HostPathAllow, b.Node.AllowPrivileged = b, true, []string{dir}, tt.privileged
+			builder = b
+			b.RunsImages = true
+			b.Node.HostPathAllow = []string{dir}
+			b.Node.AllowPrivileged = tt.privileged
 		})
 		warning := refused
 		for _, e := range builder.Warnings(p, &p.Spec.Containers[0], &cfg) {

@@ -27,7 +27,12 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 		Groups             []int
 		Env                map[string]string
 	}
-	asApp := func(r *result) { r.UID, r.GID, r.Groups, r.Env["HOME"] = 1000, 1001, []int{50, 1001}, "/home/app" }
+	asApp := func(r *result) {
+		r.UID = 1000
+		r.GID = 1001
+		r.Groups = []int{50, 1001}
+		r.Env["HOME"] = "/home/app"
+	}
 	for name, tt := range map[string]struct {
 		image image
 		pod   spec.PodSecurity

@@ -32,7 +32,9 @@ func TestSandboxHonorsHostUsersAndSysctls(t *testing.T) {
 		{full, true, nil, []spec.Sysctl{{Name: "net.ipv4.ip_forward"}}, "does not support it"},
 	} {
 		p := pod("u1")
-		p.Spec.Containers[0].Image, p.Spec.HostUsers, p.Spec.Security.Sysctls = "image", c.hostUsers, c.sysctls
+		p.Spec.Containers[0].Image = "image"
+		p.Spec.HostUsers = c.hostUsers
+		p.Spec.Security.Sysctls = c.sysctls
 		b := &Builder{Node: c.node, RunsImages: c.images, HostIP: func() string { return "" }}
 		cfg, err := b.Sandbox(p, container.PodRef{})
 		got := fmt.Sprint(cfg.UserNamespace, cfg.Sysctls)

@@ -206,6 +206,7 @@ func (b *Builder) applyHost(cfg *container.ContainerConfig, p *spec.Pod, sc *spe
 	}
 	env := newEnvironment("HOSTNAME=" + hostname(p))
 	env.add(cfg.Env...)
-	cfg.Env, cfg.WorkingDir = env.list, cmp.Or(cfg.WorkingDir, "/")
+	cfg.Env = env.list
+	cfg.WorkingDir = cmp.Or(cfg.WorkingDir, "/")
 	return b.applyHostUser(cfg, &p.Spec.Security, &sc.Security)
 }

@@ -38,7 +38,8 @@ func (b *Builder) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.
 // applyHostUser sets the user and groups of a container that runs a host program, not an image. cfg.Hidden must already be set.
 func (b *Builder) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecurity, cs *spec.ContainerSecurity) error {
 	cfg.UID, cfg.GID = b.Node.RunAsUID, b.Node.RunAsGID
-	uid, gid := cmp.Or(cs.RunAsUser, ps.RunAsUser), cmp.Or(cs.RunAsGroup, ps.RunAsGroup)
+	uid := cmp.Or(cs.RunAsUser, ps.RunAsUser)
+	gid := cmp.Or(cs.RunAsGroup, ps.RunAsGroup)
 	userField, groupField := "--run-as", "--run-as"
 	if uid != nil {
 		cfg.UID = int(*uid)
@@ -126,9 +127,11 @@ func (b *Builder) sysctls(p *spec.Pod) (all []string, err error) {
 
 // refuseUnmapped fails if the container uses a user or group ID that does not exist in the pod's user namespace.
 func refuseUnmapped(cfg *container.ContainerConfig) error {
-	what, id := "user %d (runAsUser, or the image's)", cfg.UID
+	what := "user %d (runAsUser, or the image's)"
+	id := cfg.UID
 	if id < spec.UserNamespaceIDs {
-		what, id = "group %d (runAsGroup, supplementalGroups, fsGroup, or the image's)", slices.Max(cfg.Groups)
+		what = "group %d (runAsGroup, supplementalGroups, fsGroup, or the image's)"
+		id = slices.Max(cfg.Groups)
 	}
 	if id < spec.UserNamespaceIDs {
 		return nil
@@ -203,7 +206,8 @@ func (b *Builder) refusePrivileges(p *spec.Pod) error {
 func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) (all []spec.Event) {
 	info := spec.NodeInfo{PrivilegedPods: b.Node.AllowPrivileged, Isolation: b.Node.Isolation, MissingCapabilities: b.Node.MissingCapabilities}
 	rights := info.Rights()
-	rights.RunImages, rights.SharedNetwork = b.RunsImages, !b.Node.PodNetwork
+	rights.RunImages = b.RunsImages
+	rights.SharedNetwork = !b.Node.PodNetwork
 	if why := rights.Refusal(p.Spec.Rights()); why != "" {
 		all = append(all, spec.Event{Reason: spec.ReasonRightNotGiven, Message: "A requested right has no effect: the pod is on a node " + why})
 	}

@@ -140,7 +140,9 @@ func TestOwnerOfAStoppedServerIsRefusedOnlyIfItsDirectoryCannotBeHidden(t *testi
 	}
 	for isolation, want := range map[string]bool{"full": false, "none": true} {
 		cfg, refused := configOf(t, pod("u1"), func(b *Builder) {
-			b.Node.RunAsUID, b.Node.RunAsGID, b.Node.Isolation = 65534, 65534, isolation
+			b.Node.RunAsUID = 65534
+			b.Node.RunAsGID = 65534
+			b.Node.Isolation = isolation
 			b.Node.MusterDirs, b.Node.ServerStopped = func() []string { return []string{dir} }, func(string) bool { return true }
 		})
 		if (refused != "") != want || !want && !slices.Contains(cfg.Hidden, dir) {
@@ -180,7 +182,11 @@ func TestContainerStartsWithAWarningIfARightHasNoEffect(t *testing.T) {
 	c.Image, c.Security.AddCapabilities = "app", []string{"NET_RAW"}
 	for _, privileged := range []bool{false, true} {
 		var builder *Builder
-		cfg, refused := configOf(t, p, func(b *Builder) { builder, b.RunsImages, b.Node.AllowPrivileged = b, true, privileged })
+		cfg, refused := configOf(t, p, func(b *Builder) {
+			builder = b
+			b.RunsImages = true
+			b.Node.AllowPrivileged = privileged
+		})
 		got := builder.Warnings(p, c, &cfg)
 		if warns := len(got) == 1 && strings.Contains(got[0].Message, "NET_RAW"); refused != "" || warns == privileged {
 			t.Errorf("privileged %v: refused with %q, warnings %v", privileged, refused, got)

@@ -98,7 +98,8 @@ func (b *Builder) claim(p Pod, name string, mapped bool) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	owner, onDisk := volume.Owner{Root: -1, FSGroup: -1}, func(id int) int { return id }
+	owner := volume.Owner{Root: -1, FSGroup: -1}
+	onDisk := func(id int) int { return id }
 	if mapped {
 		onDisk = idsOf(store.Dir).of
 		owner.Root = onDisk(0)

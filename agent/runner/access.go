@@ -89,7 +89,8 @@ func (a Access) Logs(ctx context.Context, uid, name string, previous bool, o con
 	if err != nil {
 		return err
 	}
-	id, end := c.ID, cmp.Or(c.State.Terminated, c.Last.Terminated)
+	id := c.ID
+	end := cmp.Or(c.State.Terminated, c.Last.Terminated)
 	if previous {
 		id = ""
 		end = c.Last.Terminated

@@ -166,7 +166,9 @@ func (s startSlots) do(ctx context.Context, f func() error) error {
 }
 
 func (a *action) ensureSandbox(ctx context.Context) (container.Pod, error) {
-	r, pe, s := a.r, a.entry, &a.want.Pod.Spec
+	r := a.r
+	pe := a.entry
+	s := &a.want.Pod.Spec
 	cfg, err := r.builder.Sandbox(a.want.Pod, pe.ref)
 	if err != nil {
 		return container.Pod{}, misconfigured{err}
@@ -240,7 +242,9 @@ func firstLimit(s *spec.PodSpec) string {
 // warnOfSharedPorts warns if another pod on this node declares the same port. Without a pod network, the two pods conflict unless
 // each listens only on its own IP address.
 func (a *action) warnOfSharedPorts() {
-	r, pe, p := a.r, a.entry, a.want.Pod
+	r := a.r
+	pe := a.entry
+	p := a.want.Pod
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, o := range r.pods {
@@ -260,9 +264,15 @@ func (a *action) warnOfSharedPorts() {
 
 // start starts a new instance of a container. If hint is not empty, show it to the user when the instance fails.
 func (a *action) start(ctx context.Context) (c container.Container, hint string, err error) {
-	r, pe, w, sc := a.r, a.entry, a.want, a.container()
+	r := a.r
+	pe := a.entry
+	w := a.want
+	sc := a.container()
 	r.mu.Lock()
-	ip, img, links, claims := pe.seen.IP, pe.images[a.Container], a.serviceLinksLocked(), pe.claims
+	ip := pe.seen.IP
+	img := pe.images[a.Container]
+	links := a.serviceLinksLocked()
+	claims := pe.claims
 	r.mu.Unlock()
 	in := podconfig.Pod{Pod: w.Pod, Ref: pe.ref, IP: ip, Dirs: r.deps.Runtime.Dirs(pe.ref), ServiceLinks: links, Volumes: claims}
 	cfg, skipped, err := r.builder.Container(in, sc, img)

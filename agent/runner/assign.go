@@ -57,7 +57,9 @@ func (r *Runner) Assign(set Assignments) {
 		case set.SpareOthers && pe.pod != nil && pe.class != spec.Fenced && !pe.removed:
 			pe.spared = true
 		default:
-			pe.removed, pe.spared, touched[pe] = true, false, true
+			pe.removed = true
+			pe.spared = false
+			touched[pe] = true
 		}
 	}
 	for _, pe := range slices.SortedFunc(maps.Keys(touched), func(a, b *podEntry) int {
@@ -91,13 +93,18 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		pe = r.addEntry(ref, a.Pod, a.Class)
 		// If r.complete is true, all sandboxes are already in r.pods, so this new pod has no sandbox. Otherwise, the next
 		// Runtime.List call shows whether the pod has a sandbox.
-		pe.seen.Known, pe.minListing, pe.stale = r.complete, r.listing+1, !r.complete
+		pe.seen.Known = r.complete
+		pe.minListing = r.listing + 1
+		pe.stale = !r.complete
 		if pe.stale {
 			wake.Notify(r.listNow) // request a new Runtime.List call, because a call that has already started may miss the pod
 		}
 	}
 	if pe.machine == nil { // the pod is new, or the agent has so far seen only its sandbox
-		pe.class, pe.restarts, pe.failover, pe.restored = a.Class, a.Restarts, a.Failover, a.Restored
+		pe.class = a.Class
+		pe.restarts = a.Restarts
+		pe.failover = a.Failover
+		pe.restored = a.Restored
 		pe.machine = pod.New(a.Pod, nil, a.Restarts, true)
 		pe.machine.AssumeStartTime(a.StartTime)
 		if a.MayHaveStarted {
@@ -107,7 +114,10 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	if a.Stop && !pe.stop {
 		r.deps.Log.Info("pod stop requested", "pod", a.Pod.Key().String(), "epoch", a.Epoch, "why", a.StopReason)
 	}
-	pe.pod, pe.stop, pe.stopReason, pe.removed = a.Pod, a.Stop, a.StopReason, false
+	pe.pod = a.Pod
+	pe.stop = a.Stop
+	pe.stopReason = a.StopReason
+	pe.removed = false
 	pe.claims = a.Volumes
 	pe.limiter.enable(a.LimitRestarts)
 	if !pe.leaseExpired || r.session > pe.expiredInSession {

@@ -123,7 +123,8 @@ func (r *Runner) claimUsage(ctx context.Context, claims []spec.AssignedVolume) (
 	}
 	for _, v := range claims {
 		used := r.cfg.Volumes.Usage(ctx, v.UID)
-		sum.Bytes, sum.Inodes = sum.Bytes+used.Bytes, sum.Inodes+used.Inodes
+		sum.Bytes += used.Bytes
+		sum.Inodes += used.Inodes
 	}
 	return sum
 }

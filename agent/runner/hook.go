@@ -83,7 +83,8 @@ func (a *action) runHook(ctx context.Context, hook *spec.Hook) error {
 			return fmt.Errorf("httpGet hook: %w", container.ErrUnsupported)
 		}
 		a.r.mu.Lock()
-		ip, dial := a.entry.seen.IP, a.r.probes.dialer(a.entry)
+		ip := a.entry.seen.IP
+		dial := a.r.probes.dialer(a.entry)
 		a.r.mu.Unlock()
 		return a.r.deps.HTTPHook(ctx, hook.HTTP, ip, a.container().Ports, dial)
 	}

@@ -74,10 +74,12 @@ func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 		if pe.machine == nil {
 			continue
 		}
-		g, was := by[ref], pe.limiter
+		g := by[ref]
+		was := pe.limiter
 		pe.limiter.enable(g != nil)
 		if g != nil {
-			pe.limiter.RestartPermit, pe.limiter.releasedAt = *g, time.Time{}
+			pe.limiter.RestartPermit = *g
+			pe.limiter.releasedAt = time.Time{}
 		}
 		if pe.limiter == was {
 			continue
@@ -111,7 +113,8 @@ func (r *Runner) releaseDeferredLocked(now time.Time) {
 		if pe.machine == nil || !pe.limiter.on || pe.pod.Owner == nil || !pe.limiter.releasedAt.IsZero() {
 			continue
 		}
-		since, first := pe.machine.Restarts().DeferredSince, longest[pe.pod.Owner.UID]
+		since := pe.machine.Restarts().DeferredSince
+		first := longest[pe.pod.Owner.UID]
 		if !since.IsZero() && (first == nil || since.Before(first.machine.Restarts().DeferredSince)) {
 			longest[pe.pod.Owner.UID] = pe
 		}
@@ -192,7 +195,9 @@ func (r *Runner) takeRestartReports(all bool) (reports []spec.RestartReport) {
 		if !changed && !all {
 			continue
 		}
-		pe.limiter.sent, pe.limiter.sentRestart, pe.limiter.everSent = w, last, true
+		pe.limiter.sent = w
+		pe.limiter.sentRestart = last
+		pe.limiter.everSent = true
 		if w.Restarted {
 			w.Ago = max(0, now.Sub(last))
 		}

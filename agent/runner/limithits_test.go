@@ -15,7 +15,9 @@ import (
 func TestEachNewLimitHitIsOneEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
-		b.cfg.Allocatable.MemoryBytes, b.cfg.AllocatablePIDs, b.cfg.PodPIDs = 1<<30, 1000, 8192
+		b.cfg.Allocatable.MemoryBytes = 1 << 30
+		b.cfg.AllocatablePIDs = 1000
+		b.cfg.PodPIDs = 8192
 		var kills atomic.Int64
 		kills.Store(1)
 		b.fake.Hits = func(container.PodRef) map[container.LimitHit]int64 {

@@ -79,7 +79,9 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 	if free >= threshold {
 		return
 	}
-	begun, used, claimed := time.Now(), map[container.PodRef]int64{}, map[container.PodRef]int64{}
+	begun := time.Now()
+	used := map[container.PodRef]int64{}
+	claimed := map[container.PodRef]int64{}
 	var pods, claims []candidate
 	for _, u := range e.pods.storageUsers() {
 		used[u.ref] = s.used(e.measure(ctx, u.ref))
@@ -139,7 +141,9 @@ func (s signal) victim(pods []candidate, threshold, free, lost int64, elapsed ti
 		var group []candidate
 		for _, p := range pods {
 			if p.stay == stay {
-				group, total, growth = append(group, p), total+p.used, growth+p.growth
+				group = append(group, p)
+				total += p.used
+				growth += p.growth
 			}
 		}
 		need := max(threshold-free, threshold/2)

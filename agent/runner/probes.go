@@ -67,7 +67,8 @@ func (s probeSync) checkCost(pe *podEntry, now time.Time) (warnings []pod.Event)
 		if limit <= 0 {
 			continue
 		}
-		spent, instance := map[spec.ProbeKind]pod.ProbeUsage{}, ""
+		spent := map[spec.ProbeKind]pod.ProbeUsage{}
+		instance := ""
 		for _, kind := range spec.ProbeKinds {
 			id := spec.ProbeID{PodUID: pe.ref.UID, Container: c.Name, Kind: kind}
 			if row, ok := pe.probes[id]; ok && row.row.Running {

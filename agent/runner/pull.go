@@ -110,7 +110,8 @@ func (p *puller) pull(ctx context.Context) (container.Image, error) {
 		latest atomic.Pointer[container.PullProgress]
 		wg     sync.WaitGroup
 	)
-	begun, done := time.Now(), make(chan struct{})
+	begun := time.Now()
+	done := make(chan struct{})
 	wg.Go(func() { p.reportProgress(&latest, done) })
 	img, err := p.r.deps.Runtime.Images().Pull(ctx, p.sc.Image, p.auth, func(now container.PullProgress) { latest.Store(&now) })
 	close(done)

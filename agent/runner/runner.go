@@ -163,8 +163,11 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 
 func (r *Runner) addEntry(ref container.PodRef, p *spec.Pod, class spec.FailoverClass) *podEntry {
 	pe := &podEntry{ref: ref, pod: p, class: class, written: map[string]volumeVersion{}}
-	pe.probes, pe.costs = map[spec.ProbeID]probeSettings{}, map[string]*pod.ProbeCost{}
-	pe.hooks, pe.pulls, pe.images = map[string]context.CancelFunc{}, map[string]context.CancelFunc{}, map[string]*container.Image{}
+	pe.probes = map[spec.ProbeID]probeSettings{}
+	pe.costs = map[string]*pod.ProbeCost{}
+	pe.hooks = map[string]context.CancelFunc{}
+	pe.pulls = map[string]context.CancelFunc{}
+	pe.images = map[string]*container.Image{}
 	r.pods[ref] = pe
 	return pe
 }
@@ -396,7 +399,9 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	if r.ctx != nil && r.ctx.Err() != nil {
 		return
 	}
-	now, w, seen := time.Now(), pe.desired(r), pe.seen
+	now := time.Now()
+	w := pe.desired(r)
+	seen := pe.seen
 	pe.decided = now
 	w.Blocked = !seen.Exists && r.blocked(pe)
 	seen.Known = seen.Known && !pe.stale && r.ctx != nil
@@ -456,7 +461,9 @@ func (r *Runner) syncOrphanLocked(pe *podEntry) {
 			err := r.deps.Runtime.StopPod(ctx, pe.ref)
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			pe.removing, pe.minListing, pe.stale = false, r.listing+1, true
+			pe.removing = false
+			pe.minListing = r.listing + 1
+			pe.stale = true
 			if err != nil && r.ctx.Err() == nil {
 				r.deps.Log.Warn("cannot remove the pod", "pod_uid", pe.ref.UID, "err", err)
 			}

@@ -102,9 +102,15 @@ func (r *Runner) load() error {
 			continue
 		}
 		pe := r.addEntry(rec.Ref, rec.Pod, rec.Class)
-		pe.stop, pe.stopReason, pe.removed, pe.restarts = rec.Stop, rec.StopReason, rec.Removed, rec.Restarts
+		pe.stop = rec.Stop
+		pe.stopReason = rec.StopReason
+		pe.removed = rec.Removed
+		pe.restarts = rec.Restarts
 		pe.machine = pod.New(rec.Pod, &rec.Checkpoint, rec.Restarts, rec.Class != spec.Fenced)
-		pe.failover, pe.restored, pe.serviceLinks, pe.claims = rec.Failover, rec.Restored, rec.ServiceLinks, rec.Claims
+		pe.failover = rec.Failover
+		pe.restored = rec.Restored
+		pe.serviceLinks = rec.ServiceLinks
+		pe.claims = rec.Claims
 		pe.limiter.restore(rec.Limiter)
 		pe.status, pe.stopped, pe.stopSaved = rec.Checkpoint.Status, rec.Checkpoint.Stopped, rec.Checkpoint.Stopped
 		pe.leaseExpired = rec.Checkpoint.Fenced

@@ -27,7 +27,8 @@ func (pe *podEntry) reportedStatus() spec.ReportedStatus {
 		s.Status = spec.PodStatus{Phase: spec.PhaseRunning, PodIP: pe.seen.IP, Fence: pe.seen.Fence}
 	}
 	if pe.unflushed() {
-		s.Stopped, s.Status.Message = false, "The pod has ended, and waits until its writes have reached the shared directory."
+		s.Stopped = false
+		s.Status.Message = "The pod has ended, and waits until its writes have reached the shared directory."
 		if s.Status.Phase.Final() {
 			s.Status.Phase = spec.PhaseRunning
 		}
@@ -98,7 +99,8 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	now := time.Now()
 	for len(r.statusQueue) > 0 && len(statuses) < n {
 		pe := r.statusQueue[0]
-		r.statusQueue, pe.queued = r.statusQueue[1:], false
+		r.statusQueue = r.statusQueue[1:]
+		pe.queued = false
 		// Skip a removed pod, unless the coordinator must still be told that the pod has stopped.
 		if r.pods[pe.ref] != pe && !pe.stopSaved {
 			continue

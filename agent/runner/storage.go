@@ -58,7 +58,8 @@ func (e evictor) run(ctx context.Context) {
 		for _, u := range e.pods.storageUsers() {
 			e.checkLimits(ctx, u, max(0, last.FreeBytes-space.FreeBytes))
 		}
-		last, checked = space, time.Now()
+		last = space
+		checked = time.Now()
 		for i, s := range signals {
 			e.relieve(ctx, s, space, &shortages[i])
 		}
@@ -97,7 +98,8 @@ func nextMeasurement(begun time.Time, pause time.Duration) time.Time {
 // checkLimits evicts the pod if a check is due and the pod exceeds a limit. Like the kubelet, it checks volumes, then the pod, then
 // containers. It only measures pods that have a limit. lost is how many bytes the disk has lost since the last call.
 func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
-	c, begun := u.limits, time.Now()
+	c := u.limits
+	begun := time.Now()
 	if c == nil {
 		return
 	}
@@ -106,7 +108,8 @@ func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
 		return
 	}
 	c.headroom = math.MaxInt64
-	used, why := sync.OnceValue(func() container.DiskUsage { return e.measure(ctx, u.ref) }), ""
+	used := sync.OnceValue(func() container.DiskUsage { return e.measure(ctx, u.ref) })
+	why := ""
 	check := func(bytes, limit int64, format string, args ...any) {
 		c.headroom = min(c.headroom, limit-bytes)
 		if bytes > limit && why == "" {

@@ -58,7 +58,9 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 		}})
 		time.Sleep(10 * time.Second)
 		w.mu.Lock()
-		cutOff, links, delivered := w.disconnects, len(w.links), len(w.permits)
+		cutOff := w.disconnects
+		links := len(w.links)
+		delivered := len(w.permits)
 		w.mu.Unlock()
 		if cutOff != 1 || links != 2 || delivered != 1 {
 			t.Errorf("%d disconnects, %d sessions, %d permit updates; want an invalid update to end the session", cutOff, links, delivered)

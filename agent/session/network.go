@@ -42,11 +42,13 @@ type networkParts struct {
 func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
 	switch {
 	case pb.GetFull() && !p.open:
-		p.nodes, p.began = map[string]spec.NetworkNode{}, true
+		p.nodes = map[string]spec.NetworkNode{}
+		p.began = true
 	case !p.began:
 		return false, errors.New("network: an update arrived before the full sync")
 	}
-	p.open, p.digest = pb.GetMore(), 0
+	p.open = pb.GetMore()
+	p.digest = 0
 	if p.podCIDR, err = prefix("pod_cidr", pb.GetPodCidr()); err != nil {
 		return false, err
 	}

@@ -88,13 +88,15 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 			mergeServices(&services, m.Services)
 			if !m.Services.GetMore() {
 				o.cfg.Services(services)
-				services, o.received.services = spec.ServiceUpdate{}, m.Services.GetDigest()
+				services = spec.ServiceUpdate{}
+				o.received.services = m.Services.GetDigest()
 			}
 		case *agentv1.ConnectResponse_Configs:
 			mergeConfigs(&configs, m.Configs)
 			if !m.Configs.GetMore() {
 				o.deps.Pods.Configure(configs)
-				configs, o.received.configs = podconfig.ConfigUpdate{}, m.Configs.GetDigest()
+				configs = podconfig.ConfigUpdate{}
+				o.received.configs = m.Configs.GetDigest()
 			}
 		case *agentv1.ConnectResponse_RestartPermits:
 			permits, err := wire.RestartPermitsFromProto(m.RestartPermits)
@@ -131,7 +133,10 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 	if pb.GetFull() && !set.Full || o.received.pods == nil {
 		o.received.pods = map[string]receivedPod{}
 	}
-	set.Session, set.Full, set.SpareOthers, set.RetainData = o.number, pb.GetFull(), pb.GetSpareOthers(), pb.GetRetainData()
+	set.Session = o.number
+	set.Full = pb.GetFull()
+	set.SpareOthers = pb.GetSpareOthers()
+	set.RetainData = pb.GetRetainData()
 	set.ReleasedVolumes = pb.GetReleasedVolumes()
 	set.Removed = append(set.Removed, podRefs(pb.GetRemoved())...)
 	for _, gone := range pb.GetRemoved() {

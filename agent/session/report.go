@@ -93,7 +93,8 @@ func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedS
 		batch := &agentv1.StatusBatch{}
 		for size := 0; len(statuses) > 0 && len(batch.GetStatuses()) < batchStatuses && size < batchBytes; statuses = statuses[1:] {
 			pb := wire.ReportedStatusToProto(&statuses[0])
-			batch.Statuses, size = append(batch.Statuses, pb), size+proto.Size(pb)
+			batch.Statuses = append(batch.Statuses, pb)
+			size += proto.Size(pb)
 		}
 		batch.Complete = complete && len(statuses) == 0
 		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: batch}}); err != nil {

@@ -126,7 +126,8 @@ type responseWriter struct {
 }
 
 func (w *responseWriter) send(m *agentv1.AnswerRequest) error {
-	m.Id, w.began = w.id, true
+	m.Id = w.id
+	w.began = true
 	return w.stream.Send(m)
 }
 

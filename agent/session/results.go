@@ -115,7 +115,8 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 			out.Results = append(out.Results, wire.HandleAttempt{Handle: h, Attempt: at.a})
 		}
 	}
-	r.attempts, r.head = r.attempts[:0], 0
+	r.attempts = r.attempts[:0]
+	r.head = 0
 	if verdicts {
 		for id, states := range r.verdicts {
 			if len(out.Changes) >= maxChanges {
@@ -124,7 +125,8 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 			h, ok := o.handles[id]
 			switch stored := o.storedVerdicts[h]; {
 			case stored != 0 && len(states) == 1 && passes(&states[0]) && stored == wire.VerdictDigest(&states[0]):
-				out.Unchanged, out.RunLengths = append(out.Unchanged, h), append(out.RunLengths, states[0].RunLength)
+				out.Unchanged = append(out.Unchanged, h)
+				out.RunLengths = append(out.RunLengths, states[0].RunLength)
 			case ok:
 				for _, s := range states {
 					out.Changes = append(out.Changes, wire.HandleState{Handle: h, State: s})
@@ -137,7 +139,8 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	if len(out.Results)+len(out.Changes)+len(out.Unchanged) == 0 {
 		return nil
 	}
-	out.Dropped, r.dropped = r.dropped, 0
+	out.Dropped = r.dropped
+	r.dropped = 0
 	return wire.ResultsToProto(&out)
 }
 

@@ -213,7 +213,9 @@ func (s *Session) inLargeCluster() bool {
 func (s *Session) setUp(up bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.up, s.lastErr, s.large = up, err, s.maxReconnectDelay >= largeClusterDelay
+	s.up = up
+	s.lastErr = err
+	s.large = s.maxReconnectDelay >= largeClusterDelay
 }
 
 // Run keeps a session open, reconnecting with back-off. When ctx ends, Run returns. If it is still connected, it first tells the

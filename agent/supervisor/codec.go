@@ -109,7 +109,8 @@ func unmarshal(b []byte, m message) error {
 		if n <= 0 || size > uint64(len(b)-1-n) {
 			return errFrame
 		}
-		tag, rest := int(b[0]), b[1+n:]
+		tag := int(b[0])
+		rest := b[1+n:]
 		if tag < len(fields) && fields[tag] != nil {
 			if err := setField(fields[tag], rest[:size]); err != nil {
 				return err

@@ -48,7 +48,8 @@ func (c *command) file() (int, error) {
 	if c.tty {
 		h.tty = 1
 	}
-	lists, text := []uintptr(nil), []byte(cmp.Or(c.dir, "/")+"\x00")
+	lists := []uintptr(nil)
+	text := []byte(cmp.Or(c.dir, "/") + "\x00")
 	for i, start := range []*uintptr{&h.argv, &h.env, &h.files} {
 		*start = head + wordSize*uintptr(len(lists))
 		for _, s := range all[i] {

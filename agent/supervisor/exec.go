@@ -272,7 +272,8 @@ func (run *execProcess) kill() {
 		marked := map[int]bool{}
 		for _, p := range pids {
 			if s, err := proc.ReadStat(p); err == nil {
-				all, marked[p] = append(all, s), s.Session == pid
+				all = append(all, s)
+				marked[p] = s.Session == pid
 			}
 		}
 		for p := range findByEnv(pids, killTimeout/10, run.marker) {
@@ -313,7 +314,9 @@ func (c *capture) open(limit int) error {
 	if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
 		return os.NewSyscallError("pipe", err)
 	}
-	c.r, c.w, c.limit = fds[0], fds[1], min(limit, MaxOutput)
+	c.r = fds[0]
+	c.w = fds[1]
+	c.limit = min(limit, MaxOutput)
 	unix.SetNonblock(c.r, true) // the write end stays blocking
 	return nil
 }
@@ -327,9 +330,11 @@ func (c *capture) drain() (discarded int) {
 		if err != nil {
 			break
 		}
-		total, c.ended = total+n, n == 0
+		total += n
+		c.ended = n == 0
 		kept := min(n, max(c.limit-len(c.data), 0))
-		c.data, discarded = append(c.data, buf[:kept]...), discarded+n-kept
+		c.data = append(c.data, buf[:kept]...)
+		discarded = discarded + n - kept
 	}
 	return discarded
 }

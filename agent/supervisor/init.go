@@ -185,7 +185,8 @@ func (p *initPlan) fork(s *initState) syscall.Errno {
 		p.run(&p.command)
 		s.execute(uintptr(p.commandFile), initCtlFD)
 	}
-	s.signalTo, s.children[initCtlFD] = pid, int32(pid)
+	s.signalTo = pid
+	s.children[initCtlFD] = int32(pid)
 	raw(unix.SYS_CLOSE, uintptr(p.commandFile), 0, 0, 0, 0)
 	raw(unix.SYS_CLOSE, uintptr(p.report[1]), 0, 0, 0, 0)
 	s.serve()
@@ -225,7 +226,8 @@ func (s *initState) forkHidden() (uintptr, syscall.Errno) {
 //go:norace
 func (s *initState) becomePause() {
 	const mainPID = 2
-	s.signalTo, s.events[1].Fd = mainPID, -1
+	s.signalTo = mainPID
+	s.events[1].Fd = -1
 	const title = pausePath + "\x00"
 	for i := range len(title) {
 		*at[byte](s.title[0] + uintptr(i)) = title[i]
@@ -344,7 +346,9 @@ func (s *initState) handleRequest() {
 		}
 		raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
 	}
-	socket, pid, errno := uintptr(f.socket), uintptr(0), unix.EMFILE
+	socket := uintptr(f.socket)
+	pid := uintptr(0)
+	errno := unix.EMFILE
 	if socket < uintptr(len(s.children)) {
 		pid, errno = s.forkHidden()
 		if errno == 0 {

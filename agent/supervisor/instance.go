@@ -148,7 +148,8 @@ func (in *instance) launch(cfg StartConfig) error {
 			return os.NewSyscallError("pipe", err)
 		}
 		unix.SetNonblock(fds[0], true)
-		in.pipes[i], writers[i] = os.NewFile(uintptr(fds[0]), name), fds[1]
+		in.pipes[i] = os.NewFile(uintptr(fds[0]), name)
+		writers[i] = fds[1]
 		opened = append(opened, fds[1])
 	}
 
@@ -294,7 +295,8 @@ func (in *instance) listen() {
 			in.finishStart(in.conf.command(in.conf.Argv, nil).startError(&packet))
 		case ctlExited:
 			p.mu.Lock()
-			in.status, in.statusReported = packet.exitStatus(), true
+			in.status = packet.exitStatus()
+			in.statusReported = true
 			p.mu.Unlock()
 		}
 	}
@@ -324,7 +326,10 @@ func (in *instance) watch() {
 	in.log.close()
 	p.mu.Lock()
 	r := &in.rec
-	r.Running, r.Finished, r.ExitCode, r.Signal = false, time.Now(), in.status.code, in.status.signal
+	r.Running = false
+	r.Finished = time.Now()
+	r.ExitCode = in.status.code
+	r.Signal = in.status.signal
 	r.DroppedLines = in.log.droppedLines()
 	switch {
 	case p.fenced:

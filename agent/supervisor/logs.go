@@ -80,7 +80,8 @@ func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 		default:
 			now := time.Now()
 			s.write(now, buf.b[:n])
-			pause, behind = buf.charge(now, readCost+n+entryCost*bytes.Count(buf.b[:n], []byte{'\n'})), n == len(buf.b)
+			pause = buf.charge(now, readCost+n+entryCost*bytes.Count(buf.b[:n], []byte{'\n'}))
+			behind = n == len(buf.b)
 		}
 		return true
 	}
@@ -137,7 +138,8 @@ func (s *logStream) write(now time.Time, b []byte) {
 		case i >= 0 && i <= room:
 			line := b[:i]
 			if len(s.part) > 0 {
-				line, s.part = append(s.part, line...), nil
+				line = append(s.part, line...)
+				s.part = nil
 			}
 			s.entry(now, 'F', bytes.TrimSuffix(line, []byte{'\r'})) // a terminal ends lines with CR LF; containerd drops the CR too
 			b = b[i+1:]

@@ -272,7 +272,8 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	if i < 0 || earlier[i].ReadOnly && (earlier[i].HostPath || within(earlier[i].Target, CgroupDir)) {
 		return nil
 	}
-	dir, file := strings.TrimPrefix(m.parentResolved, earlier[i].resolved+"/"), ""
+	dir := strings.TrimPrefix(m.parentResolved, earlier[i].resolved+"/")
+	file := ""
 	if !m.isDir {
 		dir, file = filepath.Split(dir)
 	}
@@ -352,7 +353,8 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 	if err := unix.Stat(path, &st); err == nil {
 		return nil
 	}
-	parent, inTmp := privateTmp, below(path, privateTmp)
+	parent := privateTmp
+	inTmp := below(path, privateTmp)
 	if !inTmp {
 		// Find the deepest ancestor directory that exists. shadowDir then mounts a writable copy over it.
 		for parent = filepath.Dir(filepath.Clean(path)); unix.Stat(parent, &st) != nil; {
@@ -443,7 +445,8 @@ func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	}()
 	links := map[string]string{}
 	for _, e := range entries {
-		name, path := e.Name(), filepath.Join(dir, e.Name())
+		name := e.Name()
+		path := filepath.Join(dir, e.Name())
 		switch {
 		case e.Type()&os.ModeSymlink != 0:
 			links[name], err = os.Readlink(path)

@@ -195,7 +195,8 @@ func (p *pod) reap() {
 		case in != nil:
 			delete(p.children, pid)
 			if pid == in.pid {
-				in.pid, orphans = 0, true
+				in.pid = 0
+				orphans = true
 				if !in.statusReported {
 					in.status = statusOf(ws, &ru)
 				}

@@ -34,7 +34,8 @@ func descendants(all []proc.Stat, marked map[int]bool) (pids []int) {
 		grown = false
 		for _, s := range all {
 			if marked[s.PPID] && !marked[s.PID] {
-				marked[s.PID], grown = true, true
+				marked[s.PID] = true
+				grown = true
 			}
 		}
 	}

@@ -264,7 +264,8 @@ func (c *initConfig) switchUser(child *syscallList) {
 // setCapabilities adds system calls that drop capabilities in the forked child. As after execve, root keeps only the bounding
 // set, and other users keep only the ambient set.
 func (c *initConfig) setCapabilities(child *syscallList) error {
-	header, sets := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, new([2]unix.CapUserData)
+	header := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+	sets := new([2]unix.CapUserData)
 	if err := unix.Capget(header, &sets[0]); err != nil {
 		return os.NewSyscallError("capget", err)
 	}

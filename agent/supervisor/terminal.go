@@ -40,9 +40,11 @@ func (c *initConfig) openInput(plan *initPlan) (err error) {
 }
 
 func (c *initConfig) openTerminal() error {
-	path, how := "/dev/ptmx", &unix.OpenHow{Flags: unix.O_RDWR | unix.O_NOCTTY | unix.O_CLOEXEC}
+	path := "/dev/ptmx"
+	how := &unix.OpenHow{Flags: unix.O_RDWR | unix.O_NOCTTY | unix.O_CLOEXEC}
 	if c.Image != nil { // a volume must not lead this privileged process to another file
-		path, how.Resolve = "/dev/pts/ptmx", unix.RESOLVE_NO_SYMLINKS
+		path = "/dev/pts/ptmx"
+		how.Resolve = unix.RESOLVE_NO_SYMLINKS
 	}
 	master, err := unix.Openat2(unix.AT_FDCWD, path, how)
 	if err != nil {

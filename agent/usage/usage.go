@@ -143,7 +143,8 @@ const containerTimeout = 500 * time.Millisecond
 // measure reads the CPU and memory counters, and publishes the usage since the previous call.
 func (m *Meter) measure(ctx context.Context) error {
 	now := readings{machine: m.cfg.Machine(), self: m.cfg.Self(), supervisors: Reading{-1, -1}}
-	now.at, now.containers = time.Now(), map[container.ContainerID]container.Usage{}
+	now.at = time.Now()
+	now.containers = map[container.ContainerID]container.Usage{}
 	spent, err := m.runtime.Overhead(ctx)
 	if err == nil {
 		now.supervisors.CPU = spent

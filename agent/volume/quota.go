@@ -62,7 +62,8 @@ func startProject(path string) error {
 	if err := errors.Join(unix.Fstat(int(dir.Fd()), &stat), ioctl(dir, getXattr, &attr)); err != nil {
 		return err
 	}
-	attr.flags, attr.project = attr.flags|inheritProject, ownProjects|uint32(stat.Ino)%ownProjects
+	attr.flags = attr.flags | inheritProject
+	attr.project = ownProjects | uint32(stat.Ino)%ownProjects
 	return ioctl(dir, setXattr, &attr)
 }
 

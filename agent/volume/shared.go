@@ -54,7 +54,10 @@ type Shared struct {
 // the result of State has changed, and must not block.
 func NewShared(dir, seen string, changed func()) *Shared {
 	s := &Shared{dir: dir, seen: seen, changed: changed, state: spec.SharedStorage{Problem: dir + " has not answered yet"}}
-	s.store.Dir, s.store.Ledger, s.store.Changed, s.store.shared = filepath.Join(dir, "volumes"), filepath.Join(dir, "claims"), func() {}, true
+	s.store.Dir = filepath.Join(dir, "volumes")
+	s.store.Ledger = filepath.Join(dir, "claims")
+	s.store.Changed = func() {}
+	s.store.shared = true
 	return s
 }
 
@@ -83,7 +86,11 @@ func (s *Shared) Run(ctx context.Context) error {
 	for s != nil && ctx.Err() == nil {
 		done := make(chan struct{})
 		report := func(id string, late bool, problem string) {
-			s.update(func(st *spec.SharedStorage) { st.ID, st.LateWrites, st.Problem = id, late, problem })
+			s.update(func(st *spec.SharedStorage) {
+				st.ID = id
+				st.LateWrites = late
+				st.Problem = problem
+			})
 		}
 		silent := time.AfterFunc(checkTimeout, func() { report("", false, s.dir+" does not answer") })
 		go func() {

@@ -200,7 +200,8 @@ func giveTree(dir *os.Root, name string, gid, depth int) error {
 	info, err := dir.Lstat(name)
 	bits := fs.FileMode(0o660)
 	if err == nil && info.IsDir() {
-		bits, err = groupDirBits, giveContent(dir, name, gid, depth)
+		bits = groupDirBits
+		err = giveContent(dir, name, gid, depth)
 	}
 	if err == nil {
 		err = dir.Lchown(name, -1, gid)

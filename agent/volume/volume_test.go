@@ -87,7 +87,9 @@ func TestOnlyAUIDNamesADirectory(t *testing.T) {
 }
 
 func TestFSGroupGetsExistingFilesOnceAndFollowsNoLink(t *testing.T) {
-	s, v, gid := newStore(t), spec.AssignedVolume{UID: uid, Create: true}, os.Getegid()
+	s := newStore(t)
+	v := spec.AssignedVolume{UID: uid, Create: true}
+	gid := os.Getegid()
 	if os.Geteuid() == 0 {
 		gid = 4321
 	}

@@ -16,7 +16,8 @@ import (
 // main writes the man pages and the shell completions to the directories man and completions in its argument. "make release" builds it
 // with the tag "manuals", which keeps the generator of man pages out of muster.
 func main() {
-	root, dir := newRoot(cli.Env{Getenv: func(string) string { return "" }}), os.Args[1]
+	root := newRoot(cli.Env{Getenv: func(string) string { return "" }})
+	dir := os.Args[1]
 	root.DisableAutoGenTag = true
 	err := errors.Join(
 		doc.GenManTree(root, &doc.GenManHeader{Manual: "muster manual", Source: "muster " + version.Version}, dir+"/man"),

@@ -185,7 +185,8 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 func (a *API) handlers(k *kind.Kind) kind.Handlers {
 	switch k {
 	case kind.Pod:
-		s, r := &podService{API: a}, a.pods()
+		s := &podService{API: a}
+		r := a.pods()
 		return kind.Handlers{Get: s.get, List: s.list, Watch: s.watch, Create: r.create, Update: r.update}
 	case kind.Node:
 		s := &nodeService{API: a}

@@ -87,7 +87,8 @@ func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
 
 // checkWarning warns if the check that a Service names can't give it endpoints.
 func (a *API) checkWarning(service *spec.Service) []spec.FieldError {
-	name, message := service.Annotations[spec.AnnotationCheck], ""
+	name := service.Annotations[spec.AnnotationCheck]
+	message := ""
 	check, _, ok := store.Get[*spec.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: service.Namespace, Name: name})
 	s := service.Spec
 	s.ClusterIP = cmp.Or(s.ClusterIP, a.cfg.ServiceCIDR.Addr().String()) // its own address is allocated later
@@ -190,15 +191,18 @@ func (s *checkService) WatchCheckTargets(
 	sent := map[verdict.TargetID]bool{}
 	for first := true; err == nil; first = false {
 		for _, id := range ids {
-			change, g := musterv1.ChangeType_CHANGE_TYPE_MODIFIED, filter.lookup(id)
+			change := musterv1.ChangeType_CHANGE_TYPE_MODIFIED
+			g := filter.lookup(id)
 			switch {
 			case g == nil && !sent[id]:
 				continue
 			case g == nil:
-				change, g = musterv1.ChangeType_CHANGE_TYPE_DELETED, &spec.CheckTarget{Check: id.Check, Target: id.URL}
+				change = musterv1.ChangeType_CHANGE_TYPE_DELETED
+				g = &spec.CheckTarget{Check: id.Check, Target: id.URL}
 				delete(sent, id)
 			case !sent[id]:
-				change, sent[id] = musterv1.ChangeType_CHANGE_TYPE_ADDED, true
+				change = musterv1.ChangeType_CHANGE_TYPE_ADDED
+				sent[id] = true
 			}
 			if err := stream.Send(&musterv1.WatchCheckTargetsResponse{Type: change, Target: s.encode(g, req.GetIncludeDays())}); err != nil {
 				return err

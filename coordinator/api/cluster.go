@@ -135,7 +135,9 @@ func (s *clusterService) Resume(_ context.Context, req *musterv1.ResumeRequest) 
 }
 
 func (s *clusterService) CreateToken(ctx context.Context, req *musterv1.CreateTokenRequest) (*musterv1.CreateTokenResponse, error) {
-	role, ttl, uses := cmp.Or(req.GetRole(), musterv1.Role_ROLE_NODE), time.Hour, int(cmp.Or(req.GetUses(), 1))
+	role := cmp.Or(req.GetRole(), musterv1.Role_ROLE_NODE)
+	ttl := time.Hour
+	uses := int(cmp.Or(req.GetUses(), 1))
 	if req.GetTtl() != nil {
 		ttl = req.GetTtl().AsDuration()
 	}

@@ -33,7 +33,9 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 	}
 	f := &diagnosis.Input{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
-	f.Moves, f.Epoch, f.Changes = movesOf(v, p.UID), p.Epoch, s.deps.Probes.Changes(s.deps.Cache, p.Pod)
+	f.Moves = movesOf(v, p.UID)
+	f.Epoch = p.Epoch
+	f.Changes = s.deps.Probes.Changes(s.deps.Cache, p.Pod)
 	for rec := range v.All(store.Events) {
 		if e := rec.Value.(*spec.Event); e.Involved.UID == p.UID {
 			f.Events = append(f.Events, *e)

@@ -190,7 +190,8 @@ func (s *podService) writeEviction(ctx context.Context, req *musterv1.EvictPodRe
 		return s.deps.Leader.Evict(ctx, p, txn)
 	}
 	pod := p.Clone()
-	pod.DeleteTime, pod.DeleteGrace = s.deps.Now(), p.Spec.TerminationGrace
+	pod.DeleteTime = s.deps.Now()
+	pod.DeleteGrace = p.Spec.TerminationGrace
 	if g := req.GetGrace(); g != nil {
 		pod.DeleteGrace = g.AsDuration()
 	}

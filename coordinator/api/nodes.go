@@ -286,7 +286,8 @@ const undeleteTimeout = 10 * time.Second
 func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) error {
 	put := func(f store.Family, v store.Value) {
 		k := store.Key{Family: f, Name: n.Name}
-		t.If, t.Then = append(t.If, store.Cond{Key: k}), append(t.Then, store.Write{Key: k, Value: v})
+		t.If = append(t.If, store.Cond{Key: k})
+		t.Then = append(t.Then, store.Write{Key: k, Value: v})
 	}
 	if n.User != nil {
 		put(store.Nodes, n.User)

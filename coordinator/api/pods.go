@@ -194,7 +194,8 @@ func (a *API) warnOfMissingAccount(pod *spec.Pod, resp *kind.Response) {
 // completePodResponse adds the pod's status and node to the response of a write. For a dry run of a new pod, it adds the node
 // that the scheduler would choose. If no node fits, it appends the reason as the last warning.
 func (a *API) completePodResponse(req kind.Request, old, object spec.Object, resp *kind.Response) {
-	pod, v := object.(*spec.Pod), a.deps.Cache.View()
+	pod := object.(*spec.Pod)
+	v := a.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, pod.Key())
 	if ok && !req.ValidateOnly {
 		resp.Object = podToProto(v, &p)

@@ -130,7 +130,8 @@ func (r *resource) list(_ context.Context, req kind.Request) (resp kind.Response
 	if err != nil {
 		return resp, err
 	}
-	v, key := r.deps.Cache.View(), func(n *spec.ObjectName) string { return sortKey(n.Namespace, n.Name) }
+	v := r.deps.Cache.View()
+	key := func(n *spec.ObjectName) string { return sortKey(n.Namespace, n.Name) }
 	names, next, err := page(r.names(v, match), key, req.PageSize, req.PageToken)
 	resp.Revision = v.Revision()
 	resp.Objects, resp.NextPageToken = convertPage(names, key, next, func(i int) kind.Message {
@@ -209,11 +210,14 @@ func (r *resource) create(ctx context.Context, req kind.Request) (resp kind.Resp
 
 // insert assigns a UID and a creation time to a validated object, and stores it. It returns ErrExists if the name is taken.
 func (r *resource) insert(ctx context.Context, req kind.Request, object spec.Object, warnings []string) (kind.Response, error) {
-	m, resp := object.ObjectMeta(), kind.Response{Result: musterv1.WriteResult_WRITE_RESULT_CREATED, Warnings: warnings}
+	m := object.ObjectMeta()
+	resp := kind.Response{Result: musterv1.WriteResult_WRITE_RESULT_CREATED, Warnings: warnings}
 	if m.UID != "" {
 		return resp, invalid("metadata.uid", "must be empty for a new "+r.kind.Singular())
 	}
-	m.UID, m.CreateTime, m.Generation = fleet.NewUID(), r.deps.Now(), 1
+	m.UID = fleet.NewUID()
+	m.CreateTime = r.deps.Now()
+	m.Generation = 1
 	if r.beforeWrite != nil {
 		r.beforeWrite(req, nil, object, &resp)
 	}
@@ -277,11 +281,18 @@ func (r *resource) respond(req kind.Request, old, object spec.Object, revision i
 // keepIdentity copies the metadata that users can't change from the old object to m. For a pod with an owner, this includes
 // spec.OwnerLabels.
 func keepIdentity(m, old *spec.Meta) {
-	m.UID, m.CreateTime, m.Owner, m.Generation = old.UID, old.CreateTime, old.Owner, old.Generation
+	m.UID = old.UID
+	m.CreateTime = old.CreateTime
+	m.Owner = old.Owner
+	m.Generation = old.Generation
 	if m.UID == "" { // the stored object could not be decoded, so its UID is lost
-		m.UID, m.CreateTime = fleet.NewUID(), time.Now()
+		m.UID = fleet.NewUID()
+		m.CreateTime = time.Now()
 	}
-	m.DeleteTime, m.DeleteGrace, m.Revision, m.GenerateName = old.DeleteTime, old.DeleteGrace, 0, old.GenerateName
+	m.DeleteTime = old.DeleteTime
+	m.DeleteGrace = old.DeleteGrace
+	m.Revision = 0
+	m.GenerateName = old.GenerateName
 	if old.Owner == nil {
 		return
 	}

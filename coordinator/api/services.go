@@ -38,11 +38,14 @@ func (a *API) reserveAddresses(object spec.Object) (done func(error), err error)
 
 // proxyWarning returns a warning if the Service needs a cluster IP and the Service proxy is not ready on some nodes.
 func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
-	v, count, example := a.deps.Cache.View(), 0, ""
+	v := a.deps.Cache.View()
+	count := 0
+	example := ""
 	for rec := range v.All(store.NodeInfo) {
 		if why := rec.Value.(*spec.NodeInfo).ServiceProxyUnavailable; why != "" {
 			this := rec.Key.Name + ": " + why
-			count, example = count+1, min(cmp.Or(example, this), this)
+			count++
+			example = min(cmp.Or(example, this), this)
 		}
 	}
 	if count == 0 || !s.(*spec.Service).Spec.NeedsAddress() {

@@ -25,7 +25,9 @@ func (w *fixture) restartWith(cidr string) *resource {
 func applyService(t *testing.T, s *resource, name, typ, ip string, nodePort int32) (*musterv1.UpdateServiceResponse, error) {
 	t.Helper()
 	pb := service(name)
-	pb.Spec.Type, pb.Spec.ClusterIp, pb.Spec.Ports[0].NodePort = wire.Enum[musterv1.ServiceType](typ), ip, nodePort
+	pb.Spec.Type = wire.Enum[musterv1.ServiceType](typ)
+	pb.Spec.ClusterIp = ip
+	pb.Spec.Ports[0].NodePort = nodePort
 	r, err := s.update(t.Context(), kind.Request{Object: pb, AllowMissing: true})
 	stored, _ := r.Object.(*musterv1.Service)
 	return &musterv1.UpdateServiceResponse{Service: stored, Result: r.Result, Warnings: r.Warnings}, err

@@ -125,7 +125,8 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	} else {
 		var v *store.View
 		v, sub = cache.SubscribeTo(interest, watchBuffer)
-		last, existing = v.Revision(), w.all(v)
+		last = v.Revision()
+		existing = w.all(v)
 	}
 	defer sub.Close()
 	var sent atomic.Pointer[sentObjects]
@@ -171,7 +172,9 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 
 // responses converts a batch of changes to watch responses. It returns at most one response per modified object.
 func (w watcher) responses(v *store.View, req kind.Request, changes []store.Change, sent sentObjects) (out []kind.Response) {
-	resumed, seen, known := req.Revision > 0, map[spec.ObjectName]bool{}, sent
+	resumed := req.Revision > 0
+	seen := map[spec.ObjectName]bool{}
+	known := sent
 	if resumed {
 		known = nil
 	}

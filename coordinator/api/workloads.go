@@ -53,7 +53,8 @@ func (a *API) workloads(k *kind.Kind) *resource {
 
 // beforeWorkloadWrite completes an applied workload. If it has new host ports or rights, the response says why no node fits its pods.
 func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, resp *kind.Response) {
-	w, was := object.(spec.Workload), &spec.PodSpec{}
+	w := object.(spec.Workload)
+	was := &spec.PodSpec{}
 	if old, ok := stored.(spec.Workload); ok {
 		keepUnappliedFields(req, old, w)
 		was = &old.Template().Spec
@@ -62,7 +63,9 @@ func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, 
 	if !req.ValidateOnly && pod.Spec.ServiceAccount() != was.ServiceAccount() {
 		a.warnOfMissingAccount(pod, resp)
 	}
-	ports, rights, privilege := pod.Spec.HostPorts(), pod.Spec.Rights(), pod.Spec.Privilege(false)
+	ports := pod.Spec.HostPorts()
+	rights := pod.Spec.Rights()
+	privilege := pod.Spec.Privilege(false)
 	if len(ports) > 0 && !slices.Equal(ports, was.HostPorts()) || len(rights) > 0 && !slices.Equal(rights, was.Rights()) ||
 		privilege != "" && privilege != was.Privilege(false) {
 		if _, why := a.deps.Leader.DryRun(pod); why != "" {
@@ -122,7 +125,8 @@ func (a *API) listRevisions(k *kind.Kind, req revisionsRequest) (revisions []*mu
 	if err != nil {
 		return nil, "", err
 	}
-	v, stored := a.deps.Cache.View(), fleet.WorkloadKindOf(k.Name)
+	v := a.deps.Cache.View()
+	stored := fleet.WorkloadKindOf(k.Name)
 	w, _, ok := store.Get[spec.Workload](v, store.Key{Family: stored.Objects, Namespace: name.Namespace, Name: name.Name})
 	if !ok {
 		return nil, "", notFound(k.Singular(), name)

@@ -155,7 +155,8 @@ func (c *Checks) Targets(name spec.ObjectName) (targets []*spec.CheckTarget) {
 // Target returns the current state of a target and its check, or nil if it does not exist.
 func (c *Checks) Target(id verdict.TargetID) (target *spec.CheckTarget, check *spec.Check) {
 	c.Do(func(table *verdict.Table, now time.Time) {
-		target, check = table.Target(id, now), table.Check(id.Check)
+		target = table.Target(id, now)
+		check = table.Check(id.Check)
 	})
 	return target, check
 }

@@ -177,7 +177,9 @@ func (f *fixture) reports(targets []*agentv1.AssignedTarget) (all []spec.VoteRep
 	for _, g := range targets {
 		a := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Duration: time.Second / 4, StatusCode: 200, HTTPVersion: 1.1}
 		if f.failing {
-			a.Outcome, a.Reason, a.Message = spec.OutcomeFailure, spec.CheckRefused, strings.Repeat("x", spec.MaxCheckMessage)
+			a.Outcome = spec.OutcomeFailure
+			a.Reason = spec.CheckRefused
+			a.Message = strings.Repeat("x", spec.MaxCheckMessage)
 		}
 		all = append(all, spec.VoteReport{Handle: g.GetHandle(), Vote: a.Outcome.Vote(), Since: a.Time, Attempt: a})
 	}

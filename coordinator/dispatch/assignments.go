@@ -57,7 +57,9 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 		is := sentPod{name: p.Key(), epoch: p.Epoch, revision: p.PodRevision, stop: p.Stop != nil, ending: p.Stop != nil || p.Deleting()}
 		was, known := s.sent[p.UID]
 		volumes, claimRevisions := d.volumesOf(v, s, p)
-		is.handle, is.accountRevision, is.claimRevisions = was.handle, p.AccountRevision, claimRevisions
+		is.handle = was.handle
+		is.accountRevision = p.AccountRevision
+		is.claimRevisions = claimRevisions
 		if known && was == is || d.draining(s, p) {
 			continue
 		}
@@ -102,7 +104,9 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 	if !full && len(set)+len(removed) == 0 && spare == s.sentSpare && retain == s.sentRetain && slices.Equal(released, s.sentReleased) {
 		return pods, nil
 	}
-	s.sentSpare, s.sentRetain, s.sentReleased = spare, retain, released
+	s.sentSpare = spare
+	s.sentRetain = retain
+	s.sentReleased = released
 	same := func(a *agentv1.Assignment) *agentv1.Assignment { return a }
 	err := wire.SendChunks(set, removed, same, func(chunk []*agentv1.Assignment, removed []*agentv1.PodRef, more bool) error {
 		m := &agentv1.Assignments{

@@ -29,7 +29,8 @@ func (d *Dispatch) sendConfigs(stream connectStream, s *session, v *store.View, 
 	var changed []spec.ConfigKey
 	for k := range used {
 		if _, revision, ok := lookupConfig(v, k); ok && s.sentConfigs[k] != revision {
-			s.sentConfigs[k], changed = revision, append(changed, k)
+			s.sentConfigs[k] = revision
+			changed = append(changed, k)
 		}
 	}
 	if !full && len(changed)+len(removed) == 0 {

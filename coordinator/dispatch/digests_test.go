@@ -33,7 +33,10 @@ func (r *returning) open() (full []string) {
 		Info: &musterv1.NodeInfo{Address: "192.0.2.1", Network: musterv1.NetworkMode_NETWORK_MODE_HOST_GW},
 	}}})
 	r.recv()
-	network, services, configs, pods := r.recv().GetNetwork(), r.recv().GetServices(), r.recv().GetConfigs(), r.recv().GetAssignments()
+	network := r.recv().GetNetwork()
+	services := r.recv().GetServices()
+	configs := r.recv().GetConfigs()
+	pods := r.recv().GetAssignments()
 	r.pod = pods.GetAssignments()[0]
 	r.known = &agentv1.Digests{
 		Network: network.GetDigest(), Services: services.GetDigest(), Configs: configs.GetDigest(), Pods: []uint64{r.pod.GetPodDigest()},

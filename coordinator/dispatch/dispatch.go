@@ -286,7 +286,8 @@ func (d *Dispatch) Wait(ctx context.Context) error {
 func (d *Dispatch) waitIndexed(ctx context.Context, revision int64) error {
 	for {
 		d.mu.Lock()
-		done, moved := d.indexed >= revision, d.indexAdvanced
+		done := d.indexed >= revision
+		moved := d.indexAdvanced
 		d.mu.Unlock()
 		if done {
 			return nil
@@ -312,7 +313,8 @@ func (d *Dispatch) bindLocked(name spec.ObjectName, node string) {
 	if d.byNode[node] == nil {
 		d.byNode[node] = map[spec.ObjectName]bool{}
 	}
-	d.byNode[node][name], d.bound[name] = true, node
+	d.byNode[node][name] = true
+	d.bound[name] = node
 	d.wakeLocked(node)
 }
 
@@ -341,12 +343,14 @@ func (d *Dispatch) apply(changes store.Changes) {
 			}
 			d.bindLocked(name, node)
 		case store.Pods:
-			was, uid := d.uids[name], ""
+			was := d.uids[name]
+			uid := ""
 			delete(d.names, was)
 			delete(d.uids, name)
 			if c.Record != nil {
 				uid = c.Record.Value.(*spec.Pod).UID
-				d.names[uid], d.uids[name] = name, uid
+				d.names[uid] = name
+				d.uids[name] = uid
 			}
 			if uid != was {
 				d.deps.Probes.Forget(was, c.Revision)

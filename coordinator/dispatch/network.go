@@ -24,7 +24,8 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 		delete(d.routes, node)
 		return true
 	}
-	info, before := rec.Value.(*spec.NodeInfo), d.routes[node]
+	info := rec.Value.(*spec.NodeInfo)
+	before := d.routes[node]
 	d.routes[node] = routeInfo{info.Address, info.Network}
 	return d.routes[node] != before
 }
@@ -76,7 +77,8 @@ func (c *routeCache) current(cache *store.Cache, origin int64) *routeTable {
 	if !c.outdated.Swap(false) && c.table != nil {
 		return c.table
 	}
-	v, t := cache.View(), &routeTable{nodes: map[string]spec.NetworkNode{}, digest: wire.Digest("", origin)}
+	v := cache.View()
+	t := &routeTable{nodes: map[string]spec.NetworkNode{}, digest: wire.Digest("", origin)}
 	for rec := range v.All(store.NodeNetworks) {
 		if n, ok := networkNode(v, rec.Key.Name); ok {
 			t.nodes[n.Node] = n
@@ -84,7 +86,8 @@ func (c *routeCache) current(cache *store.Cache, origin int64) *routeTable {
 		}
 	}
 	if c.table != nil {
-		t.changed, t.previous = t.changedSince(c.table), c.table.digest
+		t.changed = t.changedSince(c.table)
+		t.previous = c.table.digest
 	}
 	c.table = t
 	return t
@@ -96,7 +99,8 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 	if !s.inNetwork {
 		return nil
 	}
-	table, sent := d.network.current(d.deps.Cache, d.origin), s.sentRoutes
+	table := d.network.current(d.deps.Cache, d.origin)
+	sent := s.sentRoutes
 	if table == sent {
 		return nil
 	}

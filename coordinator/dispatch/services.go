@@ -44,7 +44,8 @@ func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.W
 		was, sent := s.sentServices[name]
 		switch is := d.serviceRoute(name); {
 		case is != nil && is.digest != was:
-			s.sentServices[name], changed = is.digest, append(changed, is)
+			s.sentServices[name] = is.digest
+			changed = append(changed, is)
 			s.servicesDigest ^= was ^ is.digest
 		case is == nil && sent:
 			delete(s.sentServices, name)

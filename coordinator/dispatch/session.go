@@ -509,7 +509,8 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 			}
 			if d.cfg.RevokedUsers != nil {
 				if revoked, revision := d.cfg.RevokedUsers(); revision != toldUsers {
-					resp.RevokedUsers, toldUsers = revoked, revision
+					resp.RevokedUsers = revoked
+					toldUsers = revision
 				}
 			}
 			if err := stream.Send(resp); err != nil {

@@ -14,7 +14,9 @@ func (d *Dispatch) sendStandbyImages(stream connectStream, s *session) error {
 	if d.deps.StandbyImages == nil {
 		return nil
 	}
-	v, m, size := d.deps.Cache.View(), &agentv1.StandbyImages{}, 0
+	v := d.deps.Cache.View()
+	m := &agentv1.StandbyImages{}
+	size := 0
 	var dropped []string
 	for _, image := range d.deps.StandbyImages(s.node) {
 		pb := &agentv1.StandbyImage{Name: image.Name, ImageId: image.ImageID}
@@ -24,7 +26,8 @@ func (d *Dispatch) sendStandbyImages(stream connectStream, s *session) error {
 			}
 		}
 		if n := proto.Size(pb); size+n <= wire.MaxChunkBytes {
-			m.Images, size = append(m.Images, pb), size+n
+			m.Images = append(m.Images, pb)
+			size += n
 		} else {
 			dropped = append(dropped, image.Name)
 		}

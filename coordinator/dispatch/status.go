@@ -265,7 +265,10 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 		if unstored != nil {
 			txn.Then = append(txn.Then, unstored.Write(v))
 		}
-		txns, writes, leases, verdicts = append(txns, txn), append(writes, p), append(leases, lease), append(verdicts, unstored)
+		txns = append(txns, txn)
+		writes = append(writes, p)
+		leases = append(leases, lease)
+		verdicts = append(verdicts, unstored)
 	}
 	if len(txns) > 0 {
 		revision, errs, err := d.deps.Store.CommitEach(ctx, txns)

@@ -93,7 +93,8 @@ func (w *Writer) put(ctx context.Context, batch map[store.Key]spec.Event) error 
 			if err != nil {
 				return err
 			}
-			w.lease, w.granted = id, time.Now()
+			w.lease = id
+			w.granted = time.Now()
 		}
 		var t store.Txn
 		for k, e := range batch {

@@ -86,15 +86,20 @@ func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 		switch r := value.(type) {
 		case *spec.Binding:
 			if r.UID == pod.UID {
-				p.Binding, p.Epoch, p.Revision = r, rev, max(p.Revision, rev)
+				p.Binding = r
+				p.Epoch = rev
+				p.Revision = max(p.Revision, rev)
 			}
 		case *spec.Stop:
 			if p.Binding != nil && r.Epoch == p.Epoch {
-				p.Stop, p.Revision = r, max(p.Revision, rev)
+				p.Stop = r
+				p.Revision = max(p.Revision, rev)
 			}
 		case *spec.ReportedStatus:
 			if r.UID == pod.UID {
-				p.Reported, p.ReportedRevision, p.Revision = r, rev, max(p.Revision, rev)
+				p.Reported = r
+				p.ReportedRevision = rev
+				p.Revision = max(p.Revision, rev)
 			}
 		}
 	}

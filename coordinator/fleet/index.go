@@ -303,7 +303,8 @@ func merge[T any](
 	for n, entry := range slices.Backward(added) {
 		i := sort.Search(end, func(i int) bool { return byName(nameOf(all[i]), nameOf(entry)) > 0 })
 		copy(all[i+n+1:], all[i:end])
-		all[i+n], end = entry, i
+		all[i+n] = entry
+		end = i
 	}
 	return all
 }

@@ -53,7 +53,9 @@ func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 			if c.Status == spec.ConditionTrue {
 				c.TransitionTime = node.Since
 			}
-			c.Status, c.Reason, c.Message = spec.ConditionFalse, "NodeUnreachable", "node "+p.Node()+": "+node.Cause
+			c.Status = spec.ConditionFalse
+			c.Reason = "NodeUnreachable"
+			c.Message = "node " + p.Node() + ": " + node.Cause
 		}
 	}
 	s.Containers, s.InitContainers = slices.Clone(s.Containers), slices.Clone(s.InitContainers)
@@ -69,7 +71,9 @@ func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 // FailedStatus returns the final status of a pod whose agent can no longer report. s is the last known status, and is not
 // modified. As with the kubelet, containers that have not terminated get the reason ContainerStatusUnknown and exit code 137.
 func FailedStatus(s spec.PodStatus, now time.Time, reason, message string) spec.PodStatus {
-	s.Phase, s.Reason, s.Message = spec.PhaseFailed, reason, message
+	s.Phase = spec.PhaseFailed
+	s.Reason = reason
+	s.Message = message
 	s.Conditions, s.InitContainers, s.Containers = slices.Clone(s.Conditions), slices.Clone(s.InitContainers), slices.Clone(s.Containers)
 	for _, kind := range []string{spec.ConditionPodReadyToStart, spec.ConditionContainersReady, spec.ConditionReady} {
 		if c := s.Condition(kind); c != nil && c.Status == spec.ConditionTrue {
@@ -86,7 +90,9 @@ func FailedStatus(s spec.PodStatus, now time.Time, reason, message string) spec.
 			if c.State.Running != nil {
 				end.StartedAt = c.State.Running.StartedAt
 			}
-			c.State, c.Ready, c.Started = spec.ContainerState{Terminated: end}, false, false
+			c.State = spec.ContainerState{Terminated: end}
+			c.Ready = false
+			c.Started = false
 		}
 	}
 	return s

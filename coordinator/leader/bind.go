@@ -21,9 +21,11 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	if len(candidates) == 0 {
 		return recheck
 	}
-	budget, paced := len(candidates), t.plan.MovesPerSecond > 0
+	budget := len(candidates)
+	paced := t.plan.MovesPerSecond > 0
 	if paced {
-		budget, recheck = t.pacer.Budget(now, t.plan.MovesPerSecond), now+100*time.Millisecond
+		budget = t.pacer.Budget(now, t.plan.MovesPerSecond)
+		recheck = now + 100*time.Millisecond
 		t.sortByUrgency(v, candidates)
 	}
 	var names []spec.ObjectName
@@ -32,11 +34,13 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	for _, c := range candidates {
 		names = append(names, c.pod.Key())
 		p := requestWith(c.pod.Pod, c.claims)
-		p.ExcludeNode, p.Moving = c.from, c.from != "" || t.leaving[p.Name] != nil
+		p.ExcludeNode = c.from
+		p.Moving = c.from != "" || t.leaving[p.Name] != nil
 		a, ok := t.avoid[p.Name]
 		a.until = cmp.Or(a.until, now+avoidFor)
 		if ok && a.uid == c.pod.UID && now < a.until {
-			t.avoid[p.Name], p.ExcludeNode = a, a.node
+			t.avoid[p.Name] = a
+			p.ExcludeNode = a.node
 			recheck = min(recheck, a.until)
 		} else {
 			delete(t.avoid, p.Name)
@@ -56,7 +60,8 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	}
 	var chosen []choice
 	var txns []store.Txn
-	round, claimed := placement.NewRound(nodes, request), map[string]bool{}
+	round := placement.NewRound(nodes, request)
+	claimed := map[string]bool{}
 	for i, c := range candidates {
 		if c.from != "" && budget == 0 || slices.ContainsFunc(c.claims.Exclusive(), func(uid string) bool { return claimed[uid] }) {
 			continue
@@ -79,7 +84,8 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 		for _, uid := range c.claims.Exclusive() {
 			claimed[uid] = true
 		}
-		chosen, txns = append(chosen, one), append(txns, mergeTxns(one.txn(), one.claimsTxn(v)))
+		chosen = append(chosen, one)
+		txns = append(txns, mergeTxns(one.txn(), one.claimsTxn(v)))
 	}
 	var moved []*failover.Move
 	for i, w := range t.commitAll(txns) {
@@ -123,7 +129,8 @@ type choice struct {
 // txn returns the transaction that writes the new binding. The transaction fails if the pod, its current binding or the new node's
 // NodeInfo has changed. It also includes c.extraTxn (see mayLeave).
 func (c *choice) txn() store.Txn {
-	p, name := c.pod, c.pod.Key()
+	p := c.pod
+	name := c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Cause: spec.CauseScheduled, DataDirID: c.info.DataDirID}
 	c.claims.FillBinding(b, p.Pod, c.info)
 	if p.OwnerRules().Interchangeable {
@@ -144,7 +151,10 @@ func (c *choice) txn() store.Txn {
 
 // finishBind handles the result of writing a binding. If the binding moves the pod from another node, it returns that Move.
 func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
-	p, name, to, move := c.pod, c.pod.Key(), c.to, c.move
+	p := c.pod
+	name := c.pod.Key()
+	to := c.to
+	move := c.move
 	if t.writeFailed(err, "bind pod "+name.String()) {
 		return nil
 	}
@@ -154,7 +164,8 @@ func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 	delete(t.avoid, name)
 	delete(t.riskAccepted, p.Epoch)
 	t.mu.Unlock()
-	kind, left := spec.EventNormal, ""
+	kind := spec.EventNormal
+	left := ""
 	if move != nil || p.Reported != nil { // a new leader has no record of the moves that its predecessor began
 		left = dataLeftBehind(&p.Spec)
 		if left != "" {
@@ -190,7 +201,8 @@ func dataLeftBehind(s *spec.PodSpec) (text string) {
 // newMove returns a record that tracks the move of a pod to the given node. It returns nil if this is the pod's first binding.
 func (t *loop) newMove(now time.Duration, c candidate, to string) *failover.Move {
 	if m := t.leaving[c.pod.Key()]; m != nil && m.UID == c.pod.UID { // the UID differs if the name was reused
-		m.ID, m.To = moveID(c.pod, m.From), to
+		m.ID = moveID(c.pod, m.From)
+		m.To = to
 		return m
 	}
 	if c.from == "" {
@@ -205,7 +217,10 @@ func (t *loop) newMove(now time.Duration, c candidate, to string) *failover.Move
 	}
 	if ok {
 		heard = cmp.Or(heard, t.cfg.LastLeader) // a node that this leader has never seen was lost at the latest with the last one
-		m.LastSeen, m.Suspected, m.Judged, m.Wall = heard, suspected, judged, time.Now().Add(cmp.Or(heard, suspected)-now)
+		m.LastSeen = heard
+		m.Suspected = suspected
+		m.Judged = judged
+		m.Wall = time.Now().Add(cmp.Or(heard, suspected) - now)
 	}
 	if c.pod.Binding.Class == spec.Fast {
 		m.Fenced = m.Judged // pods of the class "fast" do not wait for the fence

@@ -826,7 +826,9 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 func TestAReplacedWitnessDoesNotDelayAVerdict(t *testing.T) {
 	lead(t, 5, func(w *world) {
 		w.mu.Lock()
-		w.dead["n0"], w.guard["n0"], w.hearing = w.now(), failover.GuardSilent, "n1"
+		w.dead["n0"] = w.now()
+		w.guard["n0"] = failover.GuardSilent
+		w.hearing = "n1"
 		w.mu.Unlock()
 		for _, step := range []struct {
 			answer []string

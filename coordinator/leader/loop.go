@@ -68,7 +68,8 @@ func (l *Leader) Run(ctx context.Context) error {
 			l.deps.Traces.Moved(m, l.cfg.Now(), OutcomeLeadershipLost)
 		}
 	}()
-	due, notified := l.cfg.Now(), true
+	due := l.cfg.Now()
+	notified := true
 	for {
 		changed := l.deps.Cache.Changed()
 		now := l.cfg.Now()
@@ -78,7 +79,8 @@ func (l *Leader) Run(ctx context.Context) error {
 		if t.plan.ManyReconnecting {
 			pause = max(pause, reconnectPause)
 		}
-		due, notified = min(recheck, now+time.Second), false
+		due = min(recheck, now+time.Second)
+		notified = false
 		select {
 		case <-ctx.Done():
 		case <-time.After(max(pause, due-l.cfg.Now())):
@@ -87,7 +89,8 @@ func (l *Leader) Run(ctx context.Context) error {
 		// A user request or the result of a node poll has arrived, so do not wait for minPause. Pause only for as long as the
 		// last iteration took. This limits the loop to half of a CPU.
 		case <-l.wake:
-			due, notified = max(l.cfg.Now(), now+2*took), true
+			due = max(l.cfg.Now(), now+2*took)
+			notified = true
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -145,7 +148,8 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.writeVerdicts(v, nodes)
 	t.pollNodes(now, nodes)
 	t.allocatePodCIDRs(v, nodes)
-	t.due, t.restoring = now+resyncInterval, false
+	t.due = now + resyncInterval
+	t.restoring = false
 	if t.deps.Restored != nil {
 		if left, pending := t.deps.Restored.Pending(v); pending {
 			wait := false

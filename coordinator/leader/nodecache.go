@@ -19,7 +19,8 @@ type nodeCache struct {
 // returned nodes, but not the slices and maps inside them.
 func (s *nodeCache) nodes(index *fleet.Index, omit []spec.ObjectName) []placement.Node {
 	if s.index != index {
-		s.index, s.byName = index, map[string]placement.Node{}
+		s.index = index
+		s.byName = map[string]placement.Node{}
 	}
 	if len(index.DirtyNodes) > 0 {
 		for _, n := range index.Nodes {

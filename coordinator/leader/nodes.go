@@ -66,7 +66,10 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 			Member: members[n.Name], Local: n.Info != nil && t.deps.IsLocal(n.Info.GuardAddress), Stored: n.Verdict(),
 		}
 		if st := n.Status; st != nil {
-			s.StoredCause, s.StoredReason, s.StoredNotReady, s.StoredFrozen = st.Cause, st.UnreachableReason, st.PodsNotReady, st.Frozen
+			s.StoredCause = st.Cause
+			s.StoredReason = st.UnreachableReason
+			s.StoredNotReady = st.PodsNotReady
+			s.StoredFrozen = st.Frozen
 		}
 		if activity.Seen {
 			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because activity.Ago is relative to the current time
@@ -122,7 +125,8 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 			continue
 		}
 		_, revision, _ := store.Get[*spec.NodeStatus](v, statusKey(n.Name))
-		changed, txns = append(changed, n), append(txns, store.Swap(statusKey(n.Name), revision, &st))
+		changed = append(changed, n)
+		txns = append(txns, store.Swap(statusKey(n.Name), revision, &st))
 	}
 	for i, w := range t.commitAll(txns) {
 		n := changed[i]

@@ -44,18 +44,22 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			if fleet.Orphaned(v, p) {
 				txn.Then = append(txn.Then, keepOldBinding(p)...)
 			}
-			ending, ends = append(ending, p), append(ends, *txn)
+			ending = append(ending, p)
+			ends = append(ends, *txn)
 			continue
 		}
 		extraTxn, ok := t.mayLeave(now, p)
 		switch {
 		case p.Deleting() && finished(p) && onLostNode(v, p): // no agent can report Stopped, and no process is left to wait for
-			ending, ends = append(ending, p), append(ends, removeTxn(p))
+			ending = append(ending, p)
+			ends = append(ends, removeTxn(p))
 		case p.Deleting() && p.EndsWithNode() && !nodeExists(v, p):
-			ending, ends = append(ending, p), append(ends, removeTxn(p))
+			ending = append(ending, p)
+			ends = append(ends, removeTxn(p))
 		case !ok:
 		case p.Deleting():
-			ending, ends = append(ending, p), append(ends, mergeTxns(removeTxn(p), extraTxn))
+			ending = append(ending, p)
+			ends = append(ends, mergeTxns(removeTxn(p), extraTxn))
 		case p.RunsOnce() && p.Binding != nil:
 			// The pod's node is lost. Mark the pod as Failed instead of moving it, because restartPolicy Never forbids a second
 			// run. Even a Pending pod may have started since its agent last reported.
@@ -131,7 +135,8 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 	t.mu.Lock()
 	accepted := t.riskAccepted[p.Epoch]
 	t.mu.Unlock()
-	why, daemon := p.ConsentReason(), p.OwnerRules().PerNode
+	why := p.ConsentReason()
+	daemon := p.OwnerRules().PerNode
 	stranded := failover.Stranded{Class: p.Binding.Class, WantsToStay: why != "", Deleting: p.Deleting(), RiskAccepted: accepted}
 	if p.EndsWithNode() && stranded.Class == spec.Stay {
 		stranded.Class = spec.Fast // its deletion need not wait, because its successor runs on the same node

@@ -35,7 +35,8 @@ func (l *Leader) StandbyImages(node string) []spec.StandbyImage {
 func (l *Leader) runStandby(ctx context.Context) {
 	var chosen map[groupKey]string
 	for seen := (&store.View{}); ctx.Err() == nil; {
-		changed, start := l.deps.Cache.Changed(), l.cfg.Now()
+		changed := l.deps.Cache.Changed()
+		start := l.cfg.Now()
 		v := l.deps.Cache.View()
 		if fleetChanged(v, seen) && (len(chosen) > 0 || runsImages(v)) {
 			chosen = l.chooseStandbys(chosen)
@@ -72,7 +73,8 @@ func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]strin
 	var nodes []placement.Node
 	var pods []fleet.Pod
 	l.deps.Fleet.Read(func(f *fleet.Index) { // this runs under the index's lock, so it only copies data
-		nodes, pods = l.dryRun.nodeCache.nodes(f, nil), make([]fleet.Pod, len(f.Pods))
+		nodes = l.dryRun.nodeCache.nodes(f, nil)
+		pods = make([]fleet.Pod, len(f.Pods))
 		for i, p := range f.Pods {
 			pods[i] = *p
 		}
@@ -83,11 +85,13 @@ func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]strin
 		groups[i] = placement.Group{Pod: placement.PodOf(g.newest.Pod), Nodes: g.nodes, Standby: previous[g.key]}
 		groups[i].Pod.Shared = g.newest.Binding.SharedClaims
 	}
-	chosen, images := map[groupKey]string{}, map[string][]spec.StandbyImage{}
+	chosen := map[groupKey]string{}
+	images := map[string][]spec.StandbyImage{}
 	for i, node := range placement.Standbys(nodes, groups) {
 		if node != "" {
 			all[i].newest.InheritPullSecrets(l.deps.Cache.View())
-			chosen[all[i].key], images[node] = node, appendImages(images[node], all[i].newest)
+			chosen[all[i].key] = node
+			images[node] = appendImages(images[node], all[i].newest)
 		}
 	}
 	l.mu.Lock()
@@ -137,7 +141,8 @@ func groupPods(pods []fleet.Pod) (groups []*podGroup) {
 		g := byKey[key]
 		if g == nil {
 			g = &podGroup{key: key, newest: p}
-			byKey[key], groups = g, append(groups, g)
+			byKey[key] = g
+			groups = append(groups, g)
 		}
 		g.nodes = append(g.nodes, p.Node())
 		if p.Epoch > g.newest.Epoch {

@@ -43,7 +43,8 @@ func (t *loop) storageFenced(now time.Duration, p *fleet.Pod, lease int64) bool 
 	case last != nil && last.lease == lease && (last.succeeded.Load() || now < last.began+storageFenceRetry):
 		return last.succeeded.Load()
 	}
-	call, ref := &storageFence{lease: lease, began: now}, podRef(p.Pod)
+	call := &storageFence{lease: lease, began: now}
+	ref := podRef(p.Pod)
 	t.storageFences[n.Name] = call
 	t.polling.Go(func() {
 		ctx, cancel := context.WithTimeout(t.ctx, storageFenceTimeout)

@@ -19,7 +19,9 @@ func (t *loop) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) 
 		}
 		for _, p := range perNode[n.Name] {
 			if why := failover.StuckReason(n.Info, p.Pod, p.Current()); why != "" && p.Stop == nil {
-				stuck, reasons, txns = append(stuck, p), append(reasons, why), append(txns, stopTxn(p, stopStuck))
+				stuck = append(stuck, p)
+				reasons = append(reasons, why)
+				txns = append(txns, stopTxn(p, stopStuck))
 			}
 		}
 	}

@@ -63,7 +63,8 @@ func (w *storedWorkload) revisionKey(hash string) store.Key {
 
 // reconcileWorkloads creates and deletes the pods of all workloads. It returns the time at which it should be called again.
 func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duration {
-	recheck, all := now+resyncInterval, t.loadWorkloads(v)
+	recheck := now + resyncInterval
+	all := t.loadWorkloads(v)
 	for uid, w := range all {
 		was, ok := t.workloads[uid]
 		sameNodes := was.nodes == 0 || was.nodes == t.index.NodesRevision
@@ -104,7 +105,8 @@ func (t *loop) loadWorkloads(v *store.View) map[string]*storedWorkload {
 		for rec := range v.All(kind.History) {
 			r := rec.Value.(*spec.ControllerRevision)
 			if w := all[r.Owner]; w != nil {
-				w.revisions, w.dependents = append(w.revisions, r), w.dependents+rec.Revision
+				w.revisions = append(w.revisions, r)
+				w.dependents += rec.Revision
 				continue
 			}
 			_, err := t.commit(t.ctx, store.Swap(rec.Key, rec.Revision, nil))
@@ -114,7 +116,8 @@ func (t *loop) loadWorkloads(v *store.View) map[string]*storedWorkload {
 	for _, w := range all {
 		if ref := w.ObjectMeta().Owner; ref != nil && all[ref.UID] != nil {
 			owner := all[ref.UID]
-			owner.owned, owner.dependents = append(owner.owned, w.Workload), owner.dependents+w.object+w.status
+			owner.owned = append(owner.owned, w.Workload)
+			owner.dependents = owner.dependents + w.object + w.status
 		}
 	}
 	return all
@@ -166,7 +169,8 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 
 // reconcileWorkload calls workload.Decide and writes the result to the store. It returns the time at which the next call is due.
 func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWorkload) time.Duration {
-	in, pods := t.workloadInput(v, w), t.index.ByOwner[w.ObjectMeta().UID]
+	in := t.workloadInput(v, w)
+	pods := t.index.ByOwner[w.ObjectMeta().UID]
 	out := workload.Decide(w.Workload, in)
 	if t.restoring && slices.ContainsFunc(pods, func(p *fleet.Pod) bool { return restore.Unreported(p) && !onLostNode(v, p) }) {
 		// The store was restored from a snapshot, and the health of some pods is still unknown. Update only the status, and do
@@ -200,17 +204,20 @@ func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWork
 func (t *loop) writeObjects(v *store.View, w *storedWorkload, out workload.Decision) {
 	var txns []store.Txn
 	for _, o := range out.Create {
-		key, m := store.KeyOf(o), o.ObjectMeta()
+		key := store.KeyOf(o)
+		m := o.ObjectMeta()
 		if v.Lookup(key) != nil {
 			t.deps.Events.Record(w.ref(), spec.EventWarning, "FailedCreate", fmt.Sprintf("%s already exists, and has another owner or none", key))
 			continue
 		}
-		m.UID, m.CreateTime = fleet.NewUID(), time.Now()
+		m.UID = fleet.NewUID()
+		m.CreateTime = time.Now()
 		txns = append(txns, store.Swap(key, 0, o, w.unchanged(), store.Cond{Key: w.kind.StatusKey(w.key.ObjectName()), Revision: w.status}))
 	}
 	for _, p := range out.Delete {
 		del := p.Clone()
-		del.DeleteTime, del.DeleteGrace = time.Now(), p.Spec.TerminationGrace
+		del.DeleteTime = time.Now()
+		del.DeleteGrace = p.Spec.TerminationGrace
 		txns = append(txns, store.Swap(store.PodKey(p.Key()), t.index.Pod(p.Key()).PodRevision, del))
 	}
 	for _, old := range out.DeleteWorkloads {

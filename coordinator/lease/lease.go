@@ -240,13 +240,17 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 		return ErrSealed
 	}
 	first := !s.seen
-	s.session, s.lastSeen, s.seen, s.restartDeadline = h.Session, received, true, 0
+	s.session = h.Session
+	s.lastSeen = received
+	s.seen = true
+	s.restartDeadline = 0
 	s.mu.Unlock()
 	l.mu.Lock()
 	extending := l.extending
 	l.lastOpen = l.cfg.Now()
 	if first {
-		l.opened, l.arrival = l.opened+1, l.lastOpen
+		l.opened++
+		l.arrival = l.lastOpen
 	}
 	l.mu.Unlock()
 	if extending {
@@ -355,7 +359,8 @@ func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	now, longer := l.cfg.Now(), min(time.Duration(len(l.slots))*arrivalPerNode, l.cfg.TTL/3)
+	now := l.cfg.Now()
+	longer := min(time.Duration(len(l.slots))*arrivalPerNode, l.cfg.TTL/3)
 	return nodes, now-l.lastOpen <= within || now-l.arrival <= within+longer
 }
 

@@ -88,7 +88,8 @@ func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 // restores the old TTL.
 func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acked, closed bool) {
 	s.mu.Lock()
-	acked, closed = s.grantor.ExtensionAcked(), s.session == 0
+	acked = s.grantor.ExtensionAcked()
+	closed = s.session == 0
 	_, revision := s.grantor.Record()
 	var rec fence.Record
 	var revert bool

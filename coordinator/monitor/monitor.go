@@ -61,7 +61,11 @@ func Register(m *telemetry.Metrics, index *fleet.SharedIndex, leads func() bool)
 		var v *store.View
 		var nodes []fleet.Node
 		var pods []fleet.Pod
-		index.Read(func(x *fleet.Index) { v, nodes, pods = x.View, copyAll(x.NodesAndOutposts()), copyAll(x.Pods) })
+		index.Read(func(x *fleet.Index) {
+			v = x.View
+			nodes = copyAll(x.NodesAndOutposts())
+			pods = copyAll(x.Pods)
+		})
 		report("muster_store_revision", float64(v.Revision()))
 		reportNodes(report, nodes)
 		reportCapacity(report, nodes, pods)
@@ -98,7 +102,8 @@ func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Po
 	requested := make(map[string]resources, len(nodes))
 	for _, p := range pods {
 		if !p.Phase().Final() {
-			sum, r := requested[p.Node()], p.Spec.Requests()
+			sum := requested[p.Node()]
+			r := p.Spec.Requests()
 			requested[p.Node()] = resources{sum.milliCPU + r.MilliCPU, sum.memory + r.MemoryBytes, sum.pods + 1}
 		}
 	}
@@ -112,7 +117,8 @@ func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Po
 		if n.Info == nil || n.Outpost() {
 			continue
 		}
-		total, used := resources{n.Info.Allocatable.MilliCPU, n.Info.Allocatable.MemoryBytes, int64(n.Info.MaxPods)}, requested[n.Name]
+		total := resources{n.Info.Allocatable.MilliCPU, n.Info.Allocatable.MemoryBytes, int64(n.Info.MaxPods)}
+		used := requested[n.Name]
 		reportEach("muster_node_allocatable", total, "node", n.Name)
 		reportEach("muster_node_requested", used, "node", n.Name)
 		if n.Info.ShuttingDown || n.Info.NetworkUnavailable != "" {
@@ -128,10 +134,13 @@ func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Po
 }
 
 func reportPods(report telemetry.Report, v *store.View, pods []fleet.Pod) {
-	phases, states, stages := map[spec.Phase]float64{}, map[fleet.PodState]float64{}, map[string]float64{}
+	phases := map[spec.Phase]float64{}
+	states := map[fleet.PodState]float64{}
+	stages := map[string]float64{}
 	for i := range pods {
 		p := &pods[i]
-		phase, state := p.Phase(), p.State(v)
+		phase := p.Phase()
+		state := p.State(v)
 		phases[phase]++
 		states[state]++
 		if state == fleet.Ready || phase.Final() {

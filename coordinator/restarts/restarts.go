@@ -130,7 +130,10 @@ func (t *Table) fillLocked(v *store.View) {
 	}
 }
 
-func (t *Table) staleLocked(uid string) { t.owners[uid].stale, t.dirty[uid] = true, true }
+func (t *Table) staleLocked(uid string) {
+	t.owners[uid].stale = true
+	t.dirty[uid] = true
+}
 
 func (t *Table) apply(v *store.View, changes store.Changes) {
 	t.mu.Lock()
@@ -179,7 +182,9 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 		return
 	}
 	delete(t.byUID, o.pods[name].UID) // the name may have belonged to another pod
-	o.pods[name], t.byPod[name], t.byUID[p.UID] = is, o.uid, name
+	o.pods[name] = is
+	t.byPod[name] = o.uid
+	t.byUID[p.UID] = name
 	t.staleLocked(o.uid)
 }
 
@@ -196,7 +201,8 @@ func deployment(v *store.View, name spec.ObjectName, uid string) *spec.Deploymen
 // and Config.Changed as needed.
 func (t *Table) decideLocked(v *store.View, owners []string) {
 	now := t.cfg.Now()
-	nodes, changed := map[string]bool{}, false
+	nodes := map[string]bool{}
+	changed := false
 	for _, uid := range owners {
 		delete(t.dirty, uid)
 		o := t.owners[uid]
@@ -217,7 +223,10 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 					nodes[p.Node] = true
 				}
 			}
-			o.limiter, o.off, o.last, o.permits = nil, true, restartlimit.Decision{}, nil
+			o.limiter = nil
+			o.off = true
+			o.last = restartlimit.Decision{}
+			o.permits = nil
 		} else {
 			o.off = false
 			if o.limiter == nil {

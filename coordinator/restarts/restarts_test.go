@@ -121,7 +121,10 @@ func (w *world) settle() {
 			g, _ := w.permit(name)
 			a.report.Allowed, a.report.Version = g.Allowed, g.Version
 			if a.failing && g.Allowed {
-				a.failing, a.report.Restarted, a.report.Live, a.last = false, true, false, time.Now()
+				a.failing = false
+				a.report.Restarted = true
+				a.report.Live = false
+				a.last = time.Now()
 				a.restarts++
 			}
 			a.report.Deferred = a.failing

@@ -75,7 +75,8 @@ func (b *Batcher) take() (batch []*batchedTxn) {
 		case written[key] || len(batch) == MaxOps:
 			return false
 		default:
-			written[key], batch = true, append(batch, t)
+			written[key] = true
+			batch = append(batch, t)
 		}
 		return true
 	})

@@ -124,7 +124,8 @@ func (f *family) fill(recs []*Record) {
 		if f.pages[i] == nil {
 			f.pages[i] = &page{}
 		}
-		f.pages[i].buckets[b], slots = bucket, slots[n:]
+		f.pages[i].buckets[b] = bucket
+		slots = slots[n:]
 	}
 }
 
@@ -196,7 +197,8 @@ func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 		if was == is {
 			return
 		}
-		was, is = cmp.Or(was, &none), cmp.Or(is, &none)
+		was = cmp.Or(was, &none)
+		is = cmp.Or(is, &none)
 		var empty page
 		for i := range is.pages {
 			if was.pages[i] == is.pages[i] {
@@ -340,10 +342,13 @@ func (c *Cache) View() *View { return c.view.Load() }
 // compaction. Until the watch works again, readers see the last view. Run must be called only once. It fails if the store is
 // closed, damaged or too new.
 func (c *Cache) Run(ctx context.Context) error {
-	list, pause, broken := true, minBackoff, false
+	list := true
+	pause := minBackoff
+	broken := false
 	for {
 		var err error
-		begun, before := time.Now(), c.View().Revision()
+		begun := time.Now()
+		before := c.View().Revision()
 		if list {
 			err = c.list(ctx)
 			list = err != nil
@@ -452,7 +457,8 @@ func (c *Cache) publishLocked(v *View) {
 }
 
 func (c *Cache) apply(changes Changes) {
-	next, keys := c.View().with(changes), Changes{Revision: changes.Revision, Changes: slices.Clone(changes.Changes)}
+	next := c.View().with(changes)
+	keys := Changes{Revision: changes.Revision, Changes: slices.Clone(changes.Changes)}
 	for i := range keys.Changes {
 		keys.Changes[i].Record = nil
 	}
@@ -460,10 +466,12 @@ func (c *Cache) apply(changes Changes) {
 	defer c.mu.Unlock()
 	c.publishLocked(next)
 	if len(changes.Changes) > 0 {
-		c.ring, c.size = append(c.ring, keys), c.size+len(changes.Changes)
+		c.ring = append(c.ring, keys)
+		c.size += len(changes.Changes)
 	}
 	for c.size > maxHistory {
-		c.from, c.size = c.ring[0].Revision, c.size-len(c.ring[0].Changes)
+		c.from = c.ring[0].Revision
+		c.size -= len(c.ring[0].Changes)
 		c.ring[0] = Changes{}
 		c.ring = c.ring[1:]
 	}

@@ -160,7 +160,8 @@ func (a *Authority) startSeries(ctx context.Context, node string, t *store.Txn) 
 		}
 	}
 	w, err := next.write(node)
-	t.If, t.Then = append(t.If, store.Cond{Key: w.Key, Revision: revision}), append(t.Then, w)
+	t.If = append(t.If, store.Cond{Key: w.Key, Revision: revision})
+	t.Then = append(t.Then, w)
 	return next.Series, err
 }
 

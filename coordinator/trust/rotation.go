@@ -47,9 +47,13 @@ func (a *Authority) RestartsLast() string { return a.restartsLast }
 // that should apply the step last. Advance returns the revision of the write, and does not change a.
 func (a *Authority) Advance(ctx context.Context, restartsLast string) (revision int64, err error) {
 	b := *a
-	b.step, b.restartsLast = a.step+1, restartsLast
+	b.step = a.step + 1
+	b.restartsLast = restartsLast
 	if a.Rotating() {
-		b.bridge, b.previous, b.gossip, b.nextGossip = nil, nil, a.nextGossip, nil
+		b.bridge = nil
+		b.previous = nil
+		b.gossip = a.nextGossip
+		b.nextGossip = nil
 		return b.save(ctx)
 	}
 	if a.ca.MaxPathLenZero {

@@ -84,7 +84,8 @@ func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name
 // Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL or the number of uses is
 // zero, the default applies. Create also deletes expired tokens.
 func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Duration, uses int) (string, error) {
-	ttl, uses = cmp.Or(ttl, DefaultTTL), cmp.Or(uses, DefaultUses)
+	ttl = cmp.Or(ttl, DefaultTTL)
+	uses = cmp.Or(uses, DefaultUses)
 	switch {
 	case !role.Valid():
 		return "", fmt.Errorf("%w: role %q: want node, outpost, coordinator, viewer, editor or admin", ErrTokenBounds, role)

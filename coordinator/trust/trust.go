@@ -227,8 +227,13 @@ func (a *Authority) decode(rec store.Record) error {
 		}
 		a.bridge, a.previous = both[0], both[1]
 	}
-	a.ca, a.key, a.gossip, a.nextGossip = ca, ec, r.Gossip, r.NextGossip
-	a.revision, a.step, a.restartsLast = rec.Revision, r.Step, r.RestartsLast
+	a.ca = ca
+	a.key = ec
+	a.gossip = r.Gossip
+	a.nextGossip = r.NextGossip
+	a.revision = rec.Revision
+	a.step = r.Step
+	a.restartsLast = r.RestartsLast
 	return nil
 }
 
@@ -323,7 +328,8 @@ func userTemplate() *x509.Certificate {
 
 // sign issues a certificate for p. The certificate expires no later than the CA.
 func (a *Authority) sign(p identity.Principal, t *x509.Certificate, public any, life time.Duration) ([]byte, error) {
-	t.SerialNumber, p.CA = serial(), a.generation()
+	t.SerialNumber = serial()
+	p.CA = a.generation()
 	t.Subject = pkix.Name{CommonName: p.Name}
 	t.NotBefore, t.NotAfter = a.now().Add(-backdate), a.now().Add(life)
 	if t.NotAfter.After(a.ca.NotAfter) {

@@ -92,7 +92,8 @@ func readUsers(ctx context.Context, s Store) (*userTable, error) {
 }
 
 func (u *Users) table() *userTable {
-	rec, t := u.view().Lookup(usersKey), u.latest.Load()
+	rec := u.view().Lookup(usersKey)
+	t := u.latest.Load()
 	if t == nil || rec != nil && rec.Revision != t.revision {
 		t = parseUsers(rec)
 		u.latest.Store(t)

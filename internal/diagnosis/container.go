@@ -18,7 +18,9 @@ type builder struct {
 }
 
 func (t *builder) conclude(k Kind, since time.Time, summary string) {
-	t.out.Kind, t.out.Since, t.out.Summary = k, since, summary
+	t.out.Kind = k
+	t.out.Since = since
+	t.out.Summary = summary
 }
 
 func (t *builder) step(s Step) { t.out.Steps = append(t.out.Steps, s) }

@@ -94,13 +94,15 @@ func (u *diskCounter) directory(ctx context.Context, root *os.Root, parent strin
 			if err != nil {
 				continue // deleted since Readdirnames
 			}
-			st, before := info.Sys().(*syscall.Stat_t), u.Bytes
+			st := info.Sys().(*syscall.Stat_t)
+			before := u.Bytes
 			if !info.IsDir() {
 				u.add(st)
 			} else if depth >= maxDepth {
 				u.Bytes = max(u.Bytes, tooDeepBytes)
 			} else if st.Dev == u.device {
-				u.Bytes, u.Inodes = u.Bytes+st.Blocks*512, u.Inodes+1
+				u.Bytes += st.Blocks * 512
+				u.Inodes++
 				if sub, err := root.OpenRoot(name); err == nil {
 					u.directory(ctx, sub, name, depth+1)
 					sub.Close()
@@ -120,5 +122,6 @@ func (u *diskCounter) add(st *syscall.Stat_t) {
 		}
 		u.seen[id] = true
 	}
-	u.Bytes, u.Inodes = u.Bytes+st.Blocks*512, u.Inodes+1
+	u.Bytes += st.Blocks * 512
+	u.Inodes++
 }

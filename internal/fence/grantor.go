@@ -123,7 +123,12 @@ func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) boo
 		return false
 	}
 	g.missing = false
-	g.rec, g.revision, g.received, g.open, g.extended, g.extensionAcked = rec, revision, max(g.received, received), true, false, false
+	g.rec = rec
+	g.revision = revision
+	g.received = max(g.received, received)
+	g.open = true
+	g.extended = false
+	g.extensionAcked = false
 	return true
 }
 
@@ -147,7 +152,9 @@ func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 			g.open = false
 		}
 	}
-	g.rec, g.revision, g.seen = rec, revision, now
+	g.rec = rec
+	g.revision = revision
+	g.seen = now
 }
 
 // Renew handles a renewal and returns the TTL for the acknowledgement. If it returns ErrNotOpen, the caller must close the session.

@@ -85,9 +85,17 @@ func TestGrantorAdmit(t *testing.T) {
 			104 * time.Second, newHello(1, "j", "b"), nil,
 		},
 		{"a new session cancels a seal", with(func(r *Record) { r.State = Sealing }), 101 * time.Second, newHello(8, "i", "b"), nil},
-		{"refused during quarantine", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
+		{"refused during quarantine", with(func(r *Record) {
+			r.State = Sealed
+			r.Quarantined = true
+			r.Remaining = 4 * time.Second
+		}),
 			108 * time.Second, newHello(8, "i", "b"), ErrQuarantined},
-		{"admitted after quarantine", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
+		{"admitted after quarantine", with(func(r *Record) {
+			r.State = Sealed
+			r.Quarantined = true
+			r.Remaining = 4 * time.Second
+		}),
 			109 * time.Second, newHello(8, "i", "b"), nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -315,7 +323,9 @@ func TestSealerWaitsFromFirstObservation(t *testing.T) {
 func TestThirdSealQuarantinesNode(t *testing.T) {
 	o := opened(t)
 	var s Sealer
-	revision, session, now := int64(5), int64(1), 101*time.Second
+	revision := int64(5)
+	session := int64(1)
+	now := 101 * time.Second
 	write := func(rec Record) {
 		revision++
 		o.Observe(now, rec, revision)
@@ -395,7 +405,9 @@ func TestHolderExtendsFromWhenTheRenewalWasSent(t *testing.T) {
 }
 
 func TestHolderForgetsAnOldSessionsAssignments(t *testing.T) {
-	h, kept, gone := NewHolder(), Binding{"u", 3}, Binding{"v", 4}
+	h := NewHolder()
+	kept := Binding{"u", 3}
+	gone := Binding{"v", 4}
 	h.Begin(1)
 	h.Assign(1, true, []Binding{kept, gone})
 	h.Begin(2)

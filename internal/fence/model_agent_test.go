@@ -105,7 +105,9 @@ func (n *modelNode) reboot() {
 	for _, s := range n.sups {
 		s.dead, s.executing = true, false
 	}
-	n.sups, n.inflight, n.page = nil, nil, [modelSlots]pageSlot{}
+	n.sups = nil
+	n.inflight = nil
+	n.page = [modelSlots]pageSlot{}
 	n.agent.dead = true
 	boot := n.boot
 	n.w.at(n.w.now+n.w.between(ms, 3*n.w.ttl), func() {
@@ -185,7 +187,9 @@ func (a *agent) tick() {
 func (a *agent) renew() {
 	n, w := a.n, a.n.w
 	a.number++
-	number, session, longest := a.number, n.session, a.longest()
+	number := a.number
+	session := n.session
+	longest := a.longest()
 	a.holder.Sent(session, number, n.clock())
 	// The process may be delayed between recording the send time and sending.
 	w.step(&a.process, w.between(0, ms), func() {

@@ -323,7 +323,12 @@ func (t *term) lead() {
 			}
 			to = (to + 1) % modelNodes
 		}
-		t.commit(cond, func(s *snap, rev int64) { s.node, s.epoch, s.stop, s.stopped = to, rev, 0, 0 },
+		t.commit(cond, func(s *snap, rev int64) {
+			s.node = to
+			s.epoch = rev
+			s.stop = 0
+			s.stopped = 0
+		},
 			func(rev int64, err error) {
 				if err == nil {
 					w.logf("bound to node %d, epoch %d", to, rev)

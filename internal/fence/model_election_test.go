@@ -55,7 +55,11 @@ func (w *world) planGrowth(seed uint64) {
 	}
 	if onlyTakeovers(seed) {
 		w.f = modelFaults{pause: w.f.pause, lag: w.f.lag}
-		ef.usurp, ef.ambush, ef.cut, ef.stall, ef.slowStore = 0.08, 1, 0, 0, 0
+		ef.usurp = 0.08
+		ef.ambush = 1
+		ef.cut = 0
+		ef.stall = 0
+		ef.slowStore = 0
 		for _, n := range w.nodes {
 			n.rate = slowestRate // its pods run longest
 		}
@@ -139,7 +143,9 @@ func (c *coordinator) claim() {
 	if c.claiming || c.leads() {
 		return
 	}
-	w, seen, sent := c.w, c.key.revision, c.on.clock()
+	w := c.w
+	seen := c.key.revision
+	sent := c.on.clock()
 	var view *snap
 	cond := func(s *snap) bool { return s.leader.revision == seen || w.bug == bugLateClaim }
 	apply := func(s *snap, rev int64) {
@@ -205,7 +211,9 @@ func (t *term) prove() {
 	if t.dead {
 		return
 	}
-	w, c, sent := t.w, t.of, t.on.clock()
+	w := t.w
+	c := t.of
+	sent := t.on.clock()
 	w.step(&c.process, t.on.until(sent+proofInterval)-w.now, t.prove)
 	w.at(w.now+w.between(ms/2, 4*ms), func() {
 		key := w.db.leader

@@ -53,7 +53,8 @@ func (s *Sealer) Seal(now time.Duration) (rec Record, revision int64, ok bool) {
 		s.reopened = s.reopened[1:]
 	}
 	next := s.rec
-	next.State, next.Quarantined = Sealing, len(s.reopened) >= 2
+	next.State = Sealing
+	next.Quarantined = len(s.reopened) >= 2
 	return next, s.revision, true
 }
 

@@ -96,7 +96,8 @@ func (s *Supervisor) Next(now, sharedDeadline time.Duration) Step {
 		s.stage = ended
 		return Step{Action: Arm}
 	case s.stage == arming:
-		s.armed, s.stage = min(s.pending, sharedDeadline), polling
+		s.armed = min(s.pending, sharedDeadline)
+		s.stage = polling
 		return Step{Action: Arm, At: s.armed}
 	case sharedDeadline != s.armed:
 		s.pending, s.stage = sharedDeadline, arming

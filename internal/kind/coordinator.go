@@ -17,16 +17,21 @@ var Coordinator = declareReadOnly(readOnly[*musterv1.Coordinator]{
 	columns: []column[*musterv1.Coordinator]{
 		{"NAME", always, (*musterv1.Coordinator).GetName},
 		{"ROLE", always, func(c *musterv1.Coordinator) string { return wire.Text(c.GetRole()) }},
-		{"REACHABLE", always, func(c *musterv1.Coordinator) string { return yesNo[c.GetReachable()] }},
+		{"REACHABLE", always, func(c *musterv1.Coordinator) string { return yesNo(c.GetReachable()) }},
 		{"LAG", always, coordinatorLag},
-		{"MAY STOP", always, func(c *musterv1.Coordinator) string { return yesNo[c.GetMayStop()] }},
+		{"MAY STOP", always, func(c *musterv1.Coordinator) string { return yesNo(c.GetMayStop()) }},
 		{"ADDRESS", always, func(c *musterv1.Coordinator) string { return display.OrNone(c.GetAddress()) }},
 		{"VERSION", always, func(c *musterv1.Coordinator) string { return display.OrNone(c.GetVersion()) }},
 		{"MESSAGE", always, (*musterv1.Coordinator).GetMessage},
 	},
 })
 
-var yesNo = map[bool]string{true: "yes", false: "no"}
+func yesNo(b bool) string {
+	if b {
+		return "yes"
+	}
+	return "no"
+}
 
 // coordinatorLag omits the lag of an unreachable coordinator, because that number is out of date.
 func coordinatorLag(c *musterv1.Coordinator) string {

@@ -95,7 +95,8 @@ func (k *Kind) ServiceDesc(h Handlers, typed grpc.ServiceDesc) *grpc.ServiceDesc
 	}
 	if m := k.method(Watch); h.Watch != nil {
 		watch := func(_ any, stream grpc.ServerStream) error {
-			in, req := newMessage(m.Input()), Request{}
+			in := newMessage(m.Input())
+			req := Request{}
 			if err := stream.RecvMsg(in); err != nil {
 				return err
 			}
@@ -109,7 +110,8 @@ func (k *Kind) ServiceDesc(h Handlers, typed grpc.ServiceDesc) *grpc.ServiceDesc
 }
 
 func (k *Kind) unaryHandler(v Verb, handle Handler) grpc.MethodHandler {
-	m, fullMethod := k.method(v), k.FullMethod(v)
+	m := k.method(v)
+	fullMethod := k.FullMethod(v)
 	call := func(ctx context.Context, in any) (any, error) {
 		var req Request
 		unpack(in.(proto.Message), &req)

@@ -89,7 +89,8 @@ func jobCompletions(j *musterv1.Job) string {
 }
 
 func jobDuration(j *musterv1.Job) string {
-	start, end := j.GetStatus().GetStartTime(), time.Now()
+	start := j.GetStatus().GetStartTime()
+	end := time.Now()
 	for _, name := range []string{spec.JobComplete, spec.JobFailed} {
 		if c := JobCondition(j, name); c != nil {
 			end = c.GetTransitionTime().AsTime()

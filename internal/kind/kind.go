@@ -218,7 +218,8 @@ func Records() []wire.Record {
 
 // NewMessage returns a new protobuf message of this kind. Only its namespace and name are set. The kind must not be read-only.
 func (k *Kind) NewMessage(name spec.ObjectName) Message {
-	m, meta := k.message.ProtoReflect().New(), &musterv1.ObjectMeta{Namespace: name.Namespace, Name: name.Name}
+	m := k.message.ProtoReflect().New()
+	meta := &musterv1.ObjectMeta{Namespace: name.Namespace, Name: name.Name}
 	m.Set(m.Descriptor().Fields().ByName("meta"), protoreflect.ValueOfMessage(meta.ProtoReflect()))
 	return m.Interface().(Message)
 }

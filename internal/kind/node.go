@@ -45,7 +45,8 @@ func encodeNode(pb *musterv1.Node) (manifest.JSON, error) {
 	status, statusErr := wire.NodeStatusFromProto(pb.GetStatus())
 	lease, leaseErr := wire.NodeLeaseFromProto(pb.GetLease())
 	if pb.GetLease() == nil { // the node has no lease before its first session
-		lease, leaseErr = &spec.NodeLease{}, nil
+		lease = &spec.NodeLease{}
+		leaseErr = nil
 	}
 	if err := errors.Join(nodeErr, infoErr, statusErr, leaseErr); err != nil {
 		return nil, err

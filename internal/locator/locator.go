@@ -149,7 +149,8 @@ func (l *Locator) Replace(ctx context.Context, term string) bool {
 // and another one works. It returns false when ctx ends, or if the server does not support this.
 func (l *Locator) Follow(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	for state := (*musterv1.GetLeaderResponse)(nil); ; {
-		timeout, leaderless := MaxWait(state)+answerTime, state != nil && state.GetTerm() == ""
+		timeout := MaxWait(state) + answerTime
+		leaderless := state != nil && state.GetTerm() == ""
 		if leaderless {
 			timeout = handOverTime
 		}
@@ -187,11 +188,14 @@ func (r *reply) failure() error {
 // search asks all coordinators but one, and returns the connection to the first that works. It also asks those that they name.
 func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.ClientConn, error) {
 	l.mu.Lock()
-	standby, drops := len(l.standby) > 0, l.drops
+	standby := len(l.standby) > 0
+	drops := l.drops
 	l.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
-	conns, failed, replies := map[string]*grpc.ClientConn{}, map[string]bool{}, make(chan reply)
+	conns := map[string]*grpc.ClientConn{}
+	failed := map[string]bool{}
+	replies := make(chan reply)
 	defer func() {
 		cancel()
 		asking.Wait()
@@ -199,7 +203,8 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 			l.release(address, conn, drops)
 		}
 	}()
-	last, resting := errors.New("no answer"), map[string]time.Time{}
+	last := errors.New("no answer")
+	resting := map[string]time.Time{}
 	ask := func(addresses []string) {
 		for _, address := range addresses {
 			if conns[address] != nil || address == skip || time.Now().Before(resting[address]) {
@@ -231,16 +236,19 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 			conn := conns[r.address]
 			delete(conns, r.address)
 			l.mu.Lock()
-			l.current, l.term = r.address, r.state.GetTerm()
+			l.current = r.address
+			l.term = r.state.GetTerm()
 			l.mu.Unlock()
 			l.Learn(r.state)
 			return conn, nil
 		case r.err != nil && standby: // thousands of agents are searching, so don't let gRPC dial again and again
 			conns[r.address].Close()
 			delete(conns, r.address)
-			resting[r.address], last = time.Now().Add(restTime), r.failure()
+			resting[r.address] = time.Now().Add(restTime)
+			last = r.failure()
 		case r.err != nil:
-			failed[r.address], last = true, r.failure()
+			failed[r.address] = true
+			last = r.failure()
 		default:
 			delete(failed, r.address)
 			last = fmt.Errorf("%s answers, but the leader does not", r.address)

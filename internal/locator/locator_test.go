@@ -110,7 +110,11 @@ func TestNodeFindsTheLeaderThroughAFollower(t *testing.T) {
 
 func TestDeadAndSilentCoordinatorsCostNoTime(t *testing.T) {
 	withCluster(t, Config{Given: []string{"dead"}, Learned: []string{"a", "b", "c"}}, func(t *testing.T, c *cluster, l *Locator) {
-		c.set(func() { c.silent, c.cutOff, c.leader = "a", "c", "elsewhere" })
+		c.set(func() {
+			c.silent = "a"
+			c.cutOff = "c"
+			c.leader = "elsewhere"
+		})
 		connect(t, l, false)
 		if l.Current() != "b" {
 			t.Errorf("connected to %s, want the only one with a leader", l.Current())
@@ -221,7 +225,11 @@ func TestSearchUsesTheStandbyConnections(t *testing.T) {
 			t.Error("the search has closed the other standby connection, so a slow leader would cause a handshake for every search")
 		}
 		before := 0
-		c.set(func() { c.leader, before, wanted = "", len(dialed), false })
+		c.set(func() {
+			c.leader = ""
+			before = len(dialed)
+			wanted = false
+		})
 		ended, cancel := context.WithTimeout(ctx, 10*restTime)
 		defer cancel()
 		l.Replace(ended, "b")

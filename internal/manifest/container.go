@@ -76,14 +76,17 @@ func mapRestartRules(m *Mapper, c *spec.Container, isInit bool) {
 	m.Field("restartPolicy", &c.RestartPolicy)
 	List(m, "restartPolicyRules", &c.RestartRules, func(m *Mapper, r *spec.RestartRule) {
 		m.Field("action", &r.Action)
-		codes, operator := m.Object("exitCodes"), ""
+		codes := m.Object("exitCodes")
+		operator := ""
 		codes.Field("values", &r.ExitCodes)
 		if codes.Field("operator", &operator) {
 			r.In = operator == "In"
 		}
 		switch {
+		case m.encoding() && r.In:
+			codes.emit(JSON{"operator": "In", "values": nil})
 		case m.encoding():
-			codes.emit(JSON{"operator": map[bool]string{true: "In", false: "NotIn"}[r.In], "values": nil})
+			codes.emit(JSON{"operator": "NotIn", "values": nil})
 		case isInit && c.RestartPolicy == "": // skip the checks below, because validation rejects any rule in such a container
 		case !m.has("exitCodes"):
 			codes.fail("", spec.Required, nil, "must be specified")

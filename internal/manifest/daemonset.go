@@ -11,7 +11,8 @@ func mapDaemonSet(m *Mapper, d *spec.DaemonSet) {
 		"numberMisscheduled": st.NumberMisscheduled, "numberReady": st.NumberReady, "numberAvailable": st.NumberAvailable,
 	}, JSON{"numberUnavailable": st.DesiredNumberScheduled - st.NumberAvailable, "muster": nonEmpty(JSON{"revision": st.Revision})})})
 
-	m, s := m.Object("spec"), &d.Spec
+	m = m.Object("spec")
+	s := &d.Spec
 	mapSelector(m.Object("selector"), &s.Selector)
 	mapPodTemplate(m.Object("template"), &s.Template)
 	strategy := m.Object("updateStrategy")

@@ -63,7 +63,9 @@ func TestDecodeRolloutFields(t *testing.T) {
 			continue
 		}
 		s := o.Value.(*spec.Deployment).Spec
-		s.Replicas, s.Selector, s.Template = 0, spec.Selector{}, spec.PodTemplate{}
+		s.Replicas = 0
+		s.Selector = spec.Selector{}
+		s.Template = spec.PodTemplate{}
 		if diff := cmp.Diff(c.want, s); diff != "" {
 			t.Errorf("%s:\n%s", c.text, diff)
 		}

@@ -63,7 +63,9 @@ func TestEmptyFieldEqualsAbsentField(t *testing.T) {
 				typ = typ.Elem()
 			}
 			if typ.Kind() == reflect.Slice {
-				typ, before, after = typ.Elem(), before+"[", "]"+after
+				typ = typ.Elem()
+				before += "["
+				after = "]" + after
 			}
 			if typ.Kind() != reflect.Struct || reflect.PointerTo(typ).Implements(unmarshaler) || pattern == "status" {
 				return

@@ -79,7 +79,8 @@ func mapConfigRef(m *Mapper, suffix string, kind *string, mapping func(*Mapper))
 
 // mapFieldRef decodes or encodes "fieldRef", a reference to a pod field such as metadata.name.
 func mapFieldRef(m *Mapper, fieldPath *string) {
-	ref, version := m.objectIf("fieldRef", *fieldPath != ""), "v1"
+	ref := m.objectIf("fieldRef", *fieldPath != "")
+	version := "v1"
 	if ref == nil {
 		return
 	}

@@ -35,7 +35,8 @@ func mapCronJob(m *Mapper, j *spec.CronJob) {
 		"active": active, "lastScheduleTime": timestamp(j.Status.LastScheduleTime), "lastSuccessfulTime": timestamp(j.Status.LastSuccessfulTime),
 	})})
 
-	m, s := m.Object("spec"), &j.Spec
+	m = m.Object("spec")
+	s := &j.Spec
 	m.Field("schedule", &s.Schedule)
 	m.Field("timeZone", &s.TimeZone)
 	m.Field("concurrencyPolicy", &s.ConcurrencyPolicy)

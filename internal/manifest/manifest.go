@@ -246,7 +246,9 @@ func (d *decoder) identify(fields map[string]any) bool {
 	}
 	want, ok := unstoredKinds[kind]
 	if form := formOf(kind); form != nil {
-		want.version, want.warning, ok = form.APIVersion, "", true
+		want.version = form.APIVersion
+		want.warning = ""
+		ok = true
 	}
 	switch {
 	case !ok && slices.Contains(unsupportedKinds, kind):

@@ -89,8 +89,14 @@ func restrictValue(t *rapid.T, value any) {
 			*v = *v % 1000 * time.Second
 		}
 	case *spec.Meta:
-		v.UID, v.Owner, v.Generation, v.Revision, v.Quantities = "", nil, 0, 0, nil
-		v.CreateTime, v.DeleteTime, v.DeleteGrace = time.Time{}, time.Time{}, 0
+		v.UID = ""
+		v.Owner = nil
+		v.Generation = 0
+		v.Revision = 0
+		v.Quantities = nil
+		v.CreateTime = time.Time{}
+		v.DeleteTime = time.Time{}
+		v.DeleteGrace = 0
 	case *spec.DeploymentStatus:
 		*v = spec.DeploymentStatus{}
 	case *spec.DaemonSetStatus:
@@ -112,7 +118,9 @@ func restrictValue(t *rapid.T, value any) {
 	case *spec.EndpointPort:
 		v.Protocol = cmp.Or(v.Protocol, "TCP")
 	case *spec.Endpoint:
-		v.Pod, v.PodUID, v.HostnameIsAlias = "", "", false
+		v.Pod = ""
+		v.PodUID = ""
+		v.HostnameIsAlias = false
 	case *spec.Endpoints:
 		var ordered []spec.Endpoint
 		for _, s := range groupByPorts(v.Endpoints) {

@@ -71,7 +71,8 @@ func mapEndpoints(m *Mapper, e *spec.Endpoints) {
 				if !m.encoding() {
 					x.Ready, x.Ports = ready, s.ports
 					e.Endpoints = append(e.Endpoints, *x)
-					addressPaths, portPaths = append(addressPaths, address.path), append(portPaths, m.path+".ports")
+					addressPaths = append(addressPaths, address.path)
+					portPaths = append(portPaths, m.path+".ports")
 				}
 			})
 		}

@@ -18,7 +18,8 @@ func mapStatefulSet(m *Mapper, set *spec.StatefulSet) {
 		"availableReplicas": st.AvailableReplicas, "currentReplicas": st.CurrentReplicas, "updatedReplicas": st.UpdatedReplicas,
 	}, JSON{"currentRevision": st.CurrentRevision, "updateRevision": st.UpdateRevision, "muster": nonEmpty(JSON{"revision": st.Revision})})})
 
-	m, s := m.Object("spec"), &set.Spec
+	m = m.Object("spec")
+	s := &set.Spec
 	mapWorkload(m, &s.Replicas, &s.Selector, &s.Template)
 	List(m, "volumeClaimTemplates", &s.VolumeClaimTemplates, mapClaimTemplate)
 	m.Field("serviceName", &s.ServiceName)

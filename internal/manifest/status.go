@@ -18,7 +18,8 @@ type PodState struct {
 
 // EncodePod returns the Kubernetes form of a pod with its node and status.
 func EncodePod(p *spec.Pod, state *PodState) JSON {
-	s, own := &state.Status, WithOptional(JSON{"failover": state.Class}, JSON{"epoch": state.Epoch, "fence": state.Status.Fence})
+	s := &state.Status
+	own := WithOptional(JSON{"failover": state.Class}, JSON{"epoch": state.Epoch, "fence": state.Status.Fence})
 	if p.Spec.NodeName == "" {
 		WithOptional(own, JSON{"chosenNode": state.Node}) // see takeServerFields
 	}
@@ -139,7 +140,9 @@ func (n *NodeState) conditions() []spec.Condition {
 		all[0].Status = spec.ConditionTrue
 	}
 	if n.Info.ShuttingDown {
-		all[0].Status, all[0].Reason, all[0].Message = spec.ConditionFalse, "NodeShutdown", "node is shutting down"
+		all[0].Status = spec.ConditionFalse
+		all[0].Reason = "NodeShutdown"
+		all[0].Message = "node is shutting down"
 	}
 	if n.Info.CannotStart != "" {
 		message := "The node can't start pods: " + n.Info.CannotStart
@@ -152,7 +155,8 @@ func (n *NodeState) conditions() []spec.Condition {
 }
 
 func (n *NodeState) musterStatus() JSON {
-	info, session := &n.Info, "down"
+	info := &n.Info
+	session := "down"
 	if n.SessionUp {
 		session = "up"
 	}

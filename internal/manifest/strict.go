@@ -232,7 +232,8 @@ func (d *decoder) reportUnknown(path, name string, known map[string]reflect.Type
 
 // closestName returns the known name that the user probably meant, or "" if none is similar.
 func closestName(name string, known []string) string {
-	best, threshold := "", max(2, len(name)/3)+1
+	best := ""
+	threshold := max(2, len(name)/3) + 1
 	for _, k := range known {
 		if strings.EqualFold(k, name) {
 			return k

@@ -61,7 +61,8 @@ func (e *events) NotifyConflict(existing, other *memberlist.Node) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	now, c := time.Now(), &m.conflict
+	now := time.Now()
+	c := &m.conflict
 	if now.Sub(c.last) > conflictExpiry {
 		c.since = now
 	}

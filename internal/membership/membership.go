@@ -159,7 +159,8 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 	}
 	var run [8]byte
 	_, _ = crand.Read(run[:]) // never fails
-	cfg.Meta.Run, cfg.Meta.Leaving = hex.EncodeToString(run[:]), false
+	cfg.Meta.Run = hex.EncodeToString(run[:])
+	cfg.Meta.Leaving = false
 	longest := cfg.Meta
 	longest.Leaving = true
 	if _, err := longest.encode(); err != nil {
@@ -176,7 +177,8 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 
 func (m *Membership) memberlistConfig() *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
-	c.Name, c.Label = m.cfg.Name, "muster/"+m.cfg.Cluster
+	c.Name = m.cfg.Name
+	c.Label = "muster/" + m.cfg.Cluster
 	c.Keyring, _ = memberlist.NewKeyring(nil, m.cfg.Key) // New has checked the key
 	c.ProbeInterval, c.ProbeTimeout = 500*time.Millisecond, 250*time.Millisecond
 	c.SuspicionMult = 4
@@ -186,7 +188,9 @@ func (m *Membership) memberlistConfig() *memberlist.Config {
 	// Let a dead member rejoin from a new address.
 	c.DeadNodeReclaimTime = time.Millisecond
 	c.Logger = log.New(&logWriter{log: m.deps.Log}, "", 0)
-	c.Delegate, c.Events, c.Conflict = (*delegate)(m), (*events)(m), (*events)(m)
+	c.Delegate = (*delegate)(m)
+	c.Events = (*events)(m)
+	c.Conflict = (*events)(m)
 	return c
 }
 

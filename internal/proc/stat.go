@@ -45,7 +45,8 @@ func ReadStat(pid int) (Stat, error) {
 
 // parseStat parses /proc/PID/stat. It splits fields after the last ')', because the process name may contain any character.
 func parseStat(b string) (Stat, error) {
-	open, end := strings.IndexByte(b, '('), strings.LastIndexByte(b, ')')
+	open := strings.IndexByte(b, '(')
+	end := strings.LastIndexByte(b, ')')
 	if open < 1 || end < 0 || end+2 > len(b) {
 		return Stat{}, errNoStat
 	}
@@ -68,7 +69,8 @@ func parseStat(b string) (Stat, error) {
 			return Stat{}, errNoStat
 		}
 	}
-	s.CPU, s.WaitedCPU = time.Duration(ticks[0]+ticks[1])*Tick, time.Duration(ticks[2]+ticks[3])*Tick
+	s.CPU = time.Duration(ticks[0]+ticks[1]) * Tick
+	s.WaitedCPU = time.Duration(ticks[2]+ticks[3]) * Tick
 	const (
 		flags, codeStart, envStart, envEnd = 9 - 3, 26 - 3, 50 - 3, 51 - 3 // field numbers from proc_pid_stat(5); f starts at field 3
 

@@ -408,7 +408,8 @@ func (c *checker) files(at string, f *Files) {
 	}
 	paths := map[string]bool{}
 	for i := range f.Sources {
-		s, at := &f.Sources[i], at
+		s := &f.Sources[i]
+		at := at
 		if f.Kind == FilesProjected {
 			at = fmt.Sprintf("%s.sources[%d].%s", at, i, s.Kind)
 		}
@@ -433,7 +434,8 @@ func (c *checker) fileSource(at, kind string, s *FileSource, paths map[string]bo
 	}
 	c.atMost(at+".items", len(s.Items), maxFileItems)
 	for i := range s.Items {
-		item, at := &s.Items[i], fmt.Sprintf("%s.items[%d]", at, i)
+		item := &s.Items[i]
+		at := fmt.Sprintf("%s.items[%d]", at, i)
 		switch {
 		case item.Path == "":
 			c.add(at+".path", Required, nil, "")

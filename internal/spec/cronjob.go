@@ -126,7 +126,8 @@ func DefaultCronJob(j *CronJob) []FieldError {
 
 // ValidateCronJob validates a CronJob after defaulting.
 func ValidateCronJob(j *CronJob, opts Options) []FieldError {
-	c, s := jobChecker{&checker{opts: opts}}, &j.Spec
+	c := jobChecker{&checker{opts: opts}}
+	s := &j.Spec
 	c.meta("metadata", &j.Meta, true)
 	if len(j.Name) > maxCronJobName {
 		c.add("metadata.name", Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))

@@ -61,7 +61,8 @@ func DefaultDaemonSet(d *DaemonSet) []FieldError {
 	s := &d.Spec.UpdateStrategy
 	s.Type = cmp.Or(s.Type, RollingUpdate)
 	if s.Type == RollingUpdate {
-		s.MaxUnavailable, s.MaxSurge = cmp.Or(s.MaxUnavailable, &IntOrPercent{Value: 1}), cmp.Or(s.MaxSurge, &IntOrPercent{})
+		s.MaxUnavailable = cmp.Or(s.MaxUnavailable, &IntOrPercent{Value: 1})
+		s.MaxSurge = cmp.Or(s.MaxSurge, &IntOrPercent{})
 	}
 	d.Spec.RevisionHistoryLimit = cmp.Or(d.Spec.RevisionHistoryLimit, new(int32(DefaultRevisionHistoryLimit)))
 	return defaultTemplate("spec.template", &d.Spec.Template)
@@ -70,7 +71,8 @@ func DefaultDaemonSet(d *DaemonSet) []FieldError {
 // ValidateDaemonSet validates a DaemonSet after defaulting.
 func ValidateDaemonSet(d *DaemonSet, opts Options) []FieldError {
 	const at = "spec.updateStrategy.rollingUpdate"
-	c, s := &checker{opts: opts}, &d.Spec.UpdateStrategy
+	c := &checker{opts: opts}
+	s := &d.Spec.UpdateStrategy
 	c.meta("metadata", &d.Meta, true)
 	c.noRestartLimit("metadata.annotations", d.Annotations)
 	if s.Type == RollingUpdate {

@@ -110,7 +110,8 @@ func DefaultJob(j *Job) []FieldError {
 	if s.Completions == nil && s.Parallelism == nil {
 		s.Completions = new(int32(1))
 	}
-	s.Parallelism, s.BackoffLimit = cmp.Or(s.Parallelism, new(int32(1))), cmp.Or(s.BackoffLimit, new(int32(6)))
+	s.Parallelism = cmp.Or(s.Parallelism, new(int32(1)))
+	s.BackoffLimit = cmp.Or(s.BackoffLimit, new(int32(6)))
 	return defaultTemplate("spec.template", &s.Template)
 }
 

@@ -134,7 +134,8 @@ func NameSuffix(n uint64) string {
 	n = n % (base * base * base * base * base) * step
 	b := make([]byte, 5)
 	for i := range b {
-		b[i], n = letters[n%base], n/base
+		b[i] = letters[n%base]
+		n = n / base
 	}
 	return string(b)
 }

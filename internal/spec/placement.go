@@ -295,7 +295,8 @@ func (c placementChecker) placement(at string, s *PodSpec) {
 	c.podAffinity(at+".affinity.podAntiAffinity", &s.Affinity.PodAnti)
 	c.atMost(at+".topologySpreadConstraints", len(s.TopologySpreadConstraints), maxSpread)
 	for i := range s.TopologySpreadConstraints {
-		p, k := fmt.Sprintf("%s.topologySpreadConstraints[%d]", at, i), &s.TopologySpreadConstraints[i]
+		p := fmt.Sprintf("%s.topologySpreadConstraints[%d]", at, i)
+		k := &s.TopologySpreadConstraints[i]
 		c.spread(p, k)
 		for j := range s.TopologySpreadConstraints[i+1:] {
 			if later := &s.TopologySpreadConstraints[i+1+j]; later.TopologyKey == k.TopologyKey && later.WhenUnsatisfiable == k.WhenUnsatisfiable {
@@ -363,7 +364,8 @@ func (c placementChecker) weight(at string, weight int32) {
 func (c placementChecker) nodeTerm(at string, t *NodeTerm) {
 	c.atMost(at+".matchExpressions", len(t.Labels), maxRequirements)
 	for i := range t.Labels {
-		r, p := &t.Labels[i], fmt.Sprintf("%s.matchExpressions[%d]", at, i)
+		r := &t.Labels[i]
+		p := fmt.Sprintf("%s.matchExpressions[%d]", at, i)
 		c.atMost(p+".values", len(r.Values), maxValues)
 		switch r.Operator {
 		case NodeIn, NodeNotIn:
@@ -390,7 +392,8 @@ func (c placementChecker) nodeTerm(at string, t *NodeTerm) {
 	}
 	c.atMost(at+".matchFields", len(t.Fields), maxRequirements)
 	for i := range t.Fields {
-		r, p := &t.Fields[i], fmt.Sprintf("%s.matchFields[%d]", at, i)
+		r := &t.Fields[i]
+		p := fmt.Sprintf("%s.matchFields[%d]", at, i)
 		switch r.Operator {
 		case NodeIn, NodeNotIn:
 			if len(r.Values) != 1 {

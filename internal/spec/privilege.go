@@ -57,7 +57,8 @@ func (s *PodSpec) Privilege(runImages bool) string {
 
 func privilegeOf(path string, containers []Container, runImages bool) string {
 	for i := range containers {
-		sec, confined := &containers[i].Security, runImages && containers[i].Image != ""
+		sec := &containers[i].Security
+		confined := runImages && containers[i].Image != ""
 		if isRoot(sec.RunAsUser) && !confined {
 			return fmt.Sprintf("%s[%d].securityContext.runAsUser: 0", path, i)
 		}

@@ -49,7 +49,8 @@ func (s *PodSpec) Rights() (all []Right) {
 	for i, c := range s.AllContainers() {
 		list := "initContainers"
 		if i >= len(s.InitContainers) {
-			list, i = "containers", i-len(s.InitContainers)
+			list = "containers"
+			i -= len(s.InitContainers)
 		}
 		add := func(kind rightKind, capability CapabilitySet, ofPod bool, field string, value any) {
 			r := Right{HasImage: c.Image != "", OwnUsers: s.OwnUsers(), Kind: kind, Capability: capability}
@@ -67,7 +68,8 @@ func (s *PodSpec) Rights() (all []Right) {
 		}
 		ps, cs := &s.Security, &c.Security
 		for _, name := range cs.AddCapabilities {
-			kind, set := rightOnNode, CapabilitiesOf([]string{name})
+			kind := rightOnNode
+			set := CapabilitiesOf([]string{name})
 			switch {
 			case name == allCapabilities:
 				set = 0 // as in containerd, ALL means the capabilities that the runtime has

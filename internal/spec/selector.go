@@ -69,7 +69,8 @@ func splitTerms(text string) []string {
 		case c == ')':
 			depth--
 		case c == ',' && depth == 0:
-			terms, start = append(terms, text[start:i]), i+1
+			terms = append(terms, text[start:i])
+			start = i + 1
 		}
 	}
 	return append(terms, text[start:])

@@ -129,7 +129,8 @@ func (e Endpoint) Equal(o Endpoint) bool {
 // DefaultService sets the defaults of unset fields.
 func DefaultService(s *Service) {
 	s.Namespace = cmp.Or(s.Namespace, "default")
-	s.Spec.Type, s.Spec.Affinity = cmp.Or(s.Spec.Type, ServiceClusterIP), cmp.Or(s.Spec.Affinity, AffinityNone)
+	s.Spec.Type = cmp.Or(s.Spec.Type, ServiceClusterIP)
+	s.Spec.Affinity = cmp.Or(s.Spec.Affinity, AffinityNone)
 	s.Spec.AffinitySeconds = cmp.Or(s.Spec.AffinitySeconds, defaultAffinitySeconds)
 	if s.Spec.Affinity == AffinityNone {
 		s.Spec.AffinitySeconds = 0
@@ -170,7 +171,9 @@ func ValidateService(s *Service) []FieldError {
 		protocol string
 		port     int32
 	}
-	names, numbers, nodePorts := map[string]bool{}, map[number]bool{}, map[number]bool{}
+	names := map[string]bool{}
+	numbers := map[number]bool{}
+	nodePorts := map[number]bool{}
 	for i, p := range s.Spec.Ports {
 		at := fmt.Sprintf("spec.ports[%d]", i)
 		if p.Name != "" || len(s.Spec.Ports) > 1 {

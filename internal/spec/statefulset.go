@@ -120,7 +120,8 @@ func (s *StatefulSetSpec) Volumes(pod string, given []Volume) []Volume {
 func DefaultStatefulSet(set *StatefulSet) []FieldError {
 	set.Namespace = cmp.Or(set.Namespace, "default")
 	s := &set.Spec
-	s.PodManagementPolicy, s.UpdateStrategy.Type = cmp.Or(s.PodManagementPolicy, OrderedReady), cmp.Or(s.UpdateStrategy.Type, RollingUpdate)
+	s.PodManagementPolicy = cmp.Or(s.PodManagementPolicy, OrderedReady)
+	s.UpdateStrategy.Type = cmp.Or(s.UpdateStrategy.Type, RollingUpdate)
 	if u := &s.UpdateStrategy; u.Type == RollingUpdate {
 		u.MaxUnavailable = cmp.Or(u.MaxUnavailable, &IntOrPercent{Value: 1})
 	}
@@ -133,7 +134,8 @@ func DefaultStatefulSet(set *StatefulSet) []FieldError {
 
 // ValidateStatefulSet validates a StatefulSet after defaulting.
 func ValidateStatefulSet(set *StatefulSet, opts Options) []FieldError {
-	c, s := &checker{opts: opts}, &set.Spec
+	c := &checker{opts: opts}
+	s := &set.Spec
 	c.meta("metadata", &set.Meta, true)
 	c.noRestartLimit("metadata.annotations", set.Annotations)
 	// Kubernetes accepts a longer name, and then fails to create the pods.
@@ -151,7 +153,8 @@ func ValidateStatefulSet(set *StatefulSet, opts Options) []FieldError {
 	}
 	names := map[string]bool{}
 	for i := range s.VolumeClaimTemplates {
-		at, t := fmt.Sprintf("spec.volumeClaimTemplates[%d]", i), &s.VolumeClaimTemplates[i]
+		at := fmt.Sprintf("spec.volumeClaimTemplates[%d]", i)
+		t := &s.VolumeClaimTemplates[i]
 		c.name(at+".metadata.name", t.Name, names)
 		c.labels(at+".metadata.labels", t.Labels)
 		c.annotations(at+".metadata.annotations", t.Annotations)

@@ -115,7 +115,9 @@ func (d *changes) files(at string, old, f *Files) {
 			d.add(at)
 			continue
 		}
-		was, is, name := &old.Sources[i], &f.Sources[i], ".name"
+		was := &old.Sources[i]
+		is := &f.Sources[i]
+		name := ".name"
 		if f.Kind == FilesProjected {
 			at += "." + is.Kind
 		} else if f.Kind == FilesSecret {

@@ -411,7 +411,8 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 		probeChecker{c}.probesAndHooks(p, &s.Containers[i], s.TerminationGrace)
 	}
 	for i := range s.InitContainers {
-		k, p := &s.InitContainers[i], fmt.Sprintf("%s.initContainers[%d]", at, i)
+		k := &s.InitContainers[i]
+		p := fmt.Sprintf("%s.initContainers[%d]", at, i)
 		c.name(p+".name", k.Name, names)
 		c.container(p, k, volumes)
 		if len(k.RestartRules) > 0 && k.RestartPolicy == "" {
@@ -589,7 +590,8 @@ func (c *checker) port(at string, p *Port, names map[string]bool) {
 func (c *checker) hostPorts(at string, s *PodSpec) {
 	all, regular := map[HostPort]bool{}, map[HostPort]bool{}
 	s.eachContainer(at, func(path string, k *Container) {
-		used, isInit := regular, strings.HasPrefix(path, at+".initContainers")
+		used := regular
+		isInit := strings.HasPrefix(path, at+".initContainers")
 		if isInit {
 			used = map[HostPort]bool{}
 		}
@@ -602,7 +604,8 @@ func (c *checker) hostPorts(at string, s *PodSpec) {
 			if used[port] {
 				c.add(path+".hostPort", Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.HostPort), "")
 			}
-			used[port], all[port] = true, true
+			used[port] = true
+			all[port] = true
 			if s.HostNetwork && !isInit && p.HostPort != p.Number {
 				c.add(path+".hostPort", Invalid, p.HostPort, "must match `containerPort` when `hostNetwork` is true")
 			}
@@ -724,7 +727,8 @@ func (c probeChecker) hooks(at string, k *Container, grace time.Duration) {
 		name string
 		hook *Hook
 	}{{"postStart", k.PostStart}, {"preStop", k.PreStop}} {
-		h, p := x.hook, at+"."+x.name
+		h := x.hook
+		p := at + "." + x.name
 		if h == nil {
 			continue
 		}

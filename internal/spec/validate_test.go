@@ -291,7 +291,10 @@ func TestPodErrorsNameTheField(t *testing.T) {
 			`spec.containers[3].name: Invalid value: "C": ` + badName,
 		}},
 		{"unknown policies and signal", container(func(c *spec.Container) {
-			c.ImagePullPolicy, c.StopSignal, c.TerminationMessagePath, c.TerminationMessagePolicy = "always", "QUIT", "/", "Logs"
+			c.ImagePullPolicy = "always"
+			c.StopSignal = "QUIT"
+			c.TerminationMessagePath = "/"
+			c.TerminationMessagePolicy = "Logs"
 		}), []string{
 			c + `imagePullPolicy: Unsupported value: "always": supported values: "Always", "IfNotPresent", "Never"`,
 			c + `lifecycle.stopSignal: Unsupported value: "QUIT": must be the name of a signal, such as "SIGQUIT" or "SIGRTMIN+3"`,
@@ -581,7 +584,9 @@ func TestPodUpdateErrorsNameTheChangedFields(t *testing.T) {
 		want     []string
 	}{
 		{"nothing", nil, func(p *spec.Pod) {
-			first(p).Args, p.Spec.Volumes, p.Spec.NodeSelector = []string{}, []spec.Volume{}, map[string]string{}
+			first(p).Args = []string{}
+			p.Spec.Volumes = []spec.Volume{}
+			p.Spec.NodeSelector = map[string]string{}
 		}, nil},
 		{"image and grace", nil, func(p *spec.Pod) {
 			first(p).Image, p.Spec.TerminationGrace = "b", time.Second

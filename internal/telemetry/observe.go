@@ -29,7 +29,8 @@ func (m *Metrics) Observe(help Help, collect func(Report)) error {
 		if err != nil {
 			return err
 		}
-		byName[name], all = instrument, append(all, instrument)
+		byName[name] = instrument
+		all = append(all, instrument)
 	}
 	_, err := meter.RegisterCallback(func(_ context.Context, o metric.Observer) error {
 		collect(func(name string, value float64, labels ...string) {

@@ -19,9 +19,12 @@ func SendChunks[T, Key any, M proto.Message](
 			if err := send(chunk, removed, true); err != nil {
 				return err
 			}
-			chunk, removed, size = nil, nil, 0
+			chunk = nil
+			removed = nil
+			size = 0
 		}
-		chunk, size = append(chunk, m), size+n
+		chunk = append(chunk, m)
+		size += n
 	}
 	return send(chunk, removed, false)
 }

@@ -100,14 +100,18 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 			base = min(base, r.Results[i].Attempt.Start.UnixMicro())
 		}
 		pb.Base = timestamppb.New(time.UnixMicro(base))
-		pb.Handle, pb.Outcome, pb.StartUs = make([]uint32, n), make([]uint32, n), make([]uint64, n)
+		pb.Handle = make([]uint32, n)
+		pb.Outcome = make([]uint32, n)
+		pb.StartUs = make([]uint64, n)
 		pb.DurationUs, pb.CpuUs, pb.LagUs = make([]uint32, n), make([]uint32, n), make([]uint32, n)
 		for i := range r.Results {
 			a := &r.Results[i].Attempt
 			pb.Handle[i] = r.Results[i].Handle
 			pb.Outcome[i] = uint32(encodeOutcome(a.Outcome)) | uint32(encodeResult(a.Result))<<4
 			pb.StartUs[i] = uint64(a.Start.UnixMicro() - base)
-			pb.DurationUs[i], pb.CpuUs[i], pb.LagUs[i] = micros(a.Duration), plusOne(a.CPU), plusOne(a.Lag)
+			pb.DurationUs[i] = micros(a.Duration)
+			pb.CpuUs[i] = plusOne(a.CPU)
+			pb.LagUs[i] = plusOne(a.Lag)
 		}
 	}
 	for i := range r.Changes {
@@ -160,7 +164,8 @@ var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
 // only until the next iteration.
 func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	return func(yield func(uint32, *spec.Attempt) bool) {
-		pb, table := r.pb, outcomeTable()
+		pb := r.pb
+		table := outcomeTable()
 		var a spec.Attempt
 		for i, handle := range pb.GetHandle() {
 			c := table[pb.GetOutcome()[i]]

@@ -31,13 +31,18 @@ func NetworkNodeFromProto(pb *agentv1.NetworkNode) (spec.NetworkNode, error) {
 
 // NamedServiceToProto converts the route of a Service to a message for agents.
 func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.NamedService {
-	policy := map[bool]musterv1.TrafficPolicy{true: musterv1.TrafficPolicy_TRAFFIC_POLICY_LOCAL}
+	policy := func(local bool) musterv1.TrafficPolicy {
+		if local {
+			return musterv1.TrafficPolicy_TRAFFIC_POLICY_LOCAL
+		}
+		return musterv1.TrafficPolicy_TRAFFIC_POLICY_UNSPECIFIED
+	}
 	pb := &agentv1.NamedService{
 		Key: &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name}, Endpoints: enc.endpointList(r.Endpoints),
 		Terminating: enc.endpointList(r.Terminating), Unreachable: r.Unreachable,
 		Spec: &musterv1.ServiceSpec{
 			ExternalName: r.ExternalName, SessionAffinitySeconds: int32(r.Affinity / time.Second),
-			InternalTrafficPolicy: policy[r.InternalLocal], ExternalTrafficPolicy: policy[r.ExternalLocal],
+			InternalTrafficPolicy: policy(r.InternalLocal), ExternalTrafficPolicy: policy(r.ExternalLocal),
 		},
 	}
 	if r.ClusterIP.IsValid() {

@@ -50,7 +50,8 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 	defer s.mu.Unlock()
 	s.size += len(encoded)
 	if s.specs == nil || s.size > maxSpecBytes {
-		s.specs, s.size = map[string]spec.PodSpec{}, len(encoded)
+		s.specs = map[string]spec.PodSpec{}
+		s.size = len(encoded)
 	}
 	s.specs[string(encoded)] = v.(*spec.Pod).Spec
 	return v, nil

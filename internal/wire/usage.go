@@ -56,7 +56,9 @@ func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []Handle
 	}
 	pb.Probes = LatenessToProto(u.Probes)
 	for i, c := range containers {
-		pb.Handle[i], pb.MicroCpu[i], pb.MemoryBytes[i] = c.Handle, knownPlusOne(c.Usage.MicroCPU), knownPlusOne(c.Usage.MemoryBytes)
+		pb.Handle[i] = c.Handle
+		pb.MicroCpu[i] = knownPlusOne(c.Usage.MicroCPU)
+		pb.MemoryBytes[i] = knownPlusOne(c.Usage.MemoryBytes)
 	}
 	return pb
 }

@@ -279,7 +279,10 @@ func TestResultBatchRoundTrips(t *testing.T) {
 		for range rapid.IntRange(0, 5).Draw(t, "changes") {
 			s := spectest.Draw[spec.ProbeState](t)
 			// These fields are not sent. The receiver looks them up by Handle, the number that identifies the probe.
-			s.ID, s.Pod, s.Handler, s.Period = spec.ProbeID{}, spec.ObjectName{}, "", 0
+			s.ID = spec.ProbeID{}
+			s.Pod = spec.ObjectName{}
+			s.Handler = ""
+			s.Period = 0
 			if s.Last != nil {
 				s.Last.Start = s.Last.Start.Truncate(time.Microsecond)
 			}

@@ -151,7 +151,8 @@ func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err
 		m := harness.NewMetrics(n.GetInfo().GetHttpAddress(), nodeTLS)
 		t.err = unlisted
 		if _, err := m.Usage(ctx); err == nil && !c.Simulated { // outposts and lost nodes have no metrics
-			t.metrics, t.result.Agents = append(t.metrics, m), t.result.Agents+1
+			t.metrics = append(t.metrics, m)
+			t.result.Agents++
 		}
 	}
 	if err = harness.During(ctx, t.measure); ctx.Err() != nil { // an interruption is not a failure
@@ -176,10 +177,12 @@ func (t *test) measure(ctx context.Context, g *errgroup.Group) error {
 	defer listener.Close()
 	respond := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(t.respond(r.URL.Path)) })
 	go http.Serve(listener, respond) //nolint:errcheck,gosec // ends with the listener
-	r, failures := &t.result, min(t.Failures, t.Targets)
+	r := &t.result
+	failures := min(t.Failures, t.Targets)
 	t.Listen = listener.Addr().String()
 	if t.Simulated {
-		r.Agents, t.err = t.Agents, t.simulateAgents(ctx, g)
+		r.Agents = t.Agents
+		t.err = t.simulateAgents(ctx, g)
 	}
 	t.phase(ctx, "starting", 0, 0)
 	r.Idle = t.phase(ctx, "without checks", min(t.Duration, maxIdle), 0)
@@ -210,14 +213,17 @@ func (t *test) phase(ctx context.Context, name string, length time.Duration, tar
 	first := t.totals(ctx)
 	for last := first; t.err == nil; {
 		wake.Sleep(ctx, harness.SampleInterval)
-		next, peak := t.totals(ctx), all.RSS
+		next := t.totals(ctx)
+		peak := all.RSS
 		if t.err != nil {
 			break
 		}
 		t.mu.Lock()
-		s, problem := Sample{name, next.Seconds, float64(len(t.seen)+1) / float64(targets+1), next.since(last)}, t.problem
+		s := Sample{name, next.Seconds, float64(len(t.seen)+1) / float64(targets+1), next.since(last)}
+		problem := t.problem
 		t.mu.Unlock()
-		all, last = next.since(first), next
+		all = next.since(first)
+		last = next
 		all.RSS = max(all.RSS, peak)
 		if length > 0 {
 			s.Done = all.Seconds / length.Seconds()
@@ -244,7 +250,8 @@ func (t *test) totals(ctx context.Context) Figures {
 		u, failed := m.Usage(ctx)
 		t.err = cmp.Or(t.err, err, failed)
 		if i == 0 {
-			f.Coordinator, f.RSS = u.CPU.Seconds(), u.RSS
+			f.Coordinator = u.CPU.Seconds()
+			f.RSS = u.RSS
 		} else {
 			f.Agents += u.CPU.Seconds()
 		}
@@ -271,7 +278,9 @@ func (t *test) simulateAgents(ctx context.Context, g *errgroup.Group) error {
 		}
 		a.StatusCode = int32(t.respond(target.URL.Path))
 		if a.StatusCode != http.StatusOK {
-			a.Outcome, a.Reason, a.Message = spec.OutcomeFailure, spec.CheckStatusCode, "got 500, want 2xx"
+			a.Outcome = spec.OutcomeFailure
+			a.Reason = spec.CheckStatusCode
+			a.Message = "got 500, want 2xx"
 		}
 		return a
 	}
@@ -327,7 +336,8 @@ func (t *test) watch(ctx context.Context) error {
 	return harness.Follow(stream, err, func(m *musterv1.WatchCheckTargetsResponse) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		g, want := m.GetTarget(), musterv1.CheckVerdict_CHECK_VERDICT_UP
+		g := m.GetTarget()
+		want := musterv1.CheckVerdict_CHECK_VERDICT_UP
 		t.problem = cmp.Or(g.GetMessage(), t.problem)
 		if t.failing.Load() > 0 {
 			want = musterv1.CheckVerdict_CHECK_VERDICT_DOWN
@@ -350,10 +360,14 @@ func (r *Result) Table() [][]string {
 	cpu := func(name string, idle, loaded float64) []string {
 		return row(name, "%.3f cores, %.3f without checks; %.0fµs more per attempt", loaded, idle, 1e6*(loaded-idle)/max(1, r.Loaded.Attempts))
 	}
+	agents := "agents"
+	if r.Simulated {
+		agents = "simulated agents"
+	}
 	rows := [][]string{
 		{"FIGURE", "VALUE", ""}, row("test", "%d targets, period %gs, measured for %.0fs", r.Targets, r.Period, r.Loaded.Seconds),
 		row("attempts per second", "%.0f", r.Loaded.Attempts),
-		cpu(fmt.Sprintf("CPU of %d %sagents", r.Agents, map[bool]string{true: "simulated "}[r.Simulated]), r.Idle.Agents, r.Loaded.Agents),
+		cpu(fmt.Sprintf("CPU of %d %s", r.Agents, agents), r.Idle.Agents, r.Loaded.Agents),
 		cpu("CPU of the coordinator", r.Idle.Coordinator, r.Loaded.Coordinator),
 		row("memory of the coordinator", "%d MiB resident, %d MiB without checks", r.Loaded.RSS>>20, r.Idle.RSS>>20),
 		row("store writes", "%d, %d without checks", r.Loaded.Writes, r.Idle.Writes),

@@ -263,11 +263,13 @@ func (f *fleet) run(ctx context.Context) error {
 
 // runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
 func (f *fleet) runPhases(ctx context.Context) error {
-	release, measure := func() {}, f.measure
+	release := func() {}
+	measure := f.measure
 	// Pause garbage collection, because it can delay lease renewals. Late renewals cause store writes, and the steady state must
 	// have none.
 	if !f.job.IngestOnly {
-		release, measure = pauseGC(), f.measureSteady
+		release = pauseGC()
+		measure = f.measureSteady
 	}
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
 		return err
@@ -501,7 +503,8 @@ func (f *fleet) assigned() (n int) {
 func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (peak harness.Usage, err error) {
 	peak = harness.UnknownUsage
 	end := time.Now().Add(d)
-	at, offered := time.Now(), f.offered.Load()
+	at := time.Now()
+	offered := f.offered.Load()
 	before, err := f.coordinatorUsage(ctx)
 	if err != nil {
 		return peak, err
@@ -510,7 +513,8 @@ func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (pe
 		if !wake.Sleep(ctx, min(left, harness.SampleInterval)) {
 			return peak, ctx.Err()
 		}
-		now, n := time.Now(), f.offered.Load()
+		now := time.Now()
+		n := f.offered.Load()
 		u, err := f.coordinatorUsage(ctx)
 		if err != nil {
 			return peak, err
@@ -523,7 +527,9 @@ func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (pe
 		if err := f.send(agentsMessage{Sample: s}); err != nil {
 			return peak, err
 		}
-		at, offered, before = now, n, u
+		at = now
+		offered = n
+		before = u
 	}
 	return peak, nil
 }
@@ -535,7 +541,8 @@ func (f *fleet) measure(ctx context.Context) (*measurement, error) {
 	if err != nil {
 		return nil, err
 	}
-	began, offered := time.Now(), f.offered.Load()
+	began := time.Now()
+	offered := f.offered.Load()
 	was, err := f.coordinatorUsage(ctx)
 	if err != nil {
 		return nil, err

@@ -88,7 +88,8 @@ func (c *coordinators) clientConfig() string {
 
 // start starts a coordinator and waits until it is serving. It sets j.Dir and j.LeaseTTL.
 func (c *coordinators) start(j coordinatorJob) error {
-	j.Dir, j.LeaseTTL = filepath.Join(c.dir, j.Name), c.test.cfg.LeaseTTL
+	j.Dir = filepath.Join(c.dir, j.Name)
+	j.LeaseTTL = c.test.cfg.LeaseTTL
 	child, _, err := harness.StartReady("start the coordinator", c.test.cfg.CoordinatorArgv, c.test.coordinatorCPUs, j)
 	if err == nil {
 		c.running[j.Name] = child

@@ -69,7 +69,8 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 		_, err = f.metrics.Usage(ctx)
 	}
 	if err != nil {
-		f.metrics, external.Unmeasured = nil, err.Error()
+		f.metrics = nil
+		external.Unmeasured = err.Error()
 	}
 	nodes := map[string]bool{}
 	for i := range f.job.Agents {

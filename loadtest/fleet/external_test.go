@@ -83,7 +83,9 @@ func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
-	cfg.External, cfg.CoordinatorArgv, cfg.TempDir = &s.target, []string{"/no/such/coordinator"}, t.TempDir()
+	cfg.External = &s.target
+	cfg.CoordinatorArgv = []string{"/no/such/coordinator"}
+	cfg.TempDir = t.TempDir()
 	looked := false
 	r, err := start(t.Context(), cfg, func(p Progress) {
 		if p.Sample == nil || looked {
@@ -119,7 +121,9 @@ func TestInterruptedTestCleansUpExternalCoordinator(t *testing.T) {
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
-	cfg.External, cfg.Duration, cfg.TempDir = &s.target, time.Hour, t.TempDir()
+	cfg.External = &s.target
+	cfg.Duration = time.Hour
+	cfg.TempDir = t.TempDir()
 	for _, at := range []string{"joining", "placing", ""} {
 		ctx, cancel := context.WithCancel(t.Context())
 		_, err := start(ctx, cfg, func(p Progress) {

@@ -94,7 +94,8 @@ type Test struct {
 
 // New validates cfg and returns the test.
 func New(cfg Config) (*Test, error) {
-	cfg.LeaseTTL, cfg.Coordinators = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL), cmp.Or(cfg.Coordinators, 1)
+	cfg.LeaseTTL = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL)
+	cfg.Coordinators = cmp.Or(cfg.Coordinators, 1)
 	err := errors.Join(
 		harness.CheckRange("agents", cfg.Agents, 1, MaxAgents), harness.CheckRange("pods", cfg.Pods, 1, MaxAgentPods),
 		harness.CheckRange("probes", cfg.Probes, 1, maxProbesPerPod), harness.CheckRange("runs", cfg.Runs, 1, harness.MaxRuns),
@@ -148,7 +149,8 @@ type outcome struct {
 // run starts the child processes and collects their measurements. After an error, it still returns the measurements collected
 // so far.
 func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, err error) {
-	cfg, j := &t.cfg, job{Config: t.cfg}
+	cfg := &t.cfg
+	j := job{Config: t.cfg}
 	o = &outcome{machine: harness.ThisMachine()}
 	done := func() bool {
 		return len(o.runs) >= cfg.Runs && (cfg.IngestOnly || o.churned != nil) && (!cfg.restarts() || o.restarted != nil)
@@ -168,7 +170,9 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 			return o, err
 		}
 		defer guards.Close()
-		j.Guard, j.ClientConfig, j.CoordinatorPID = guards.Addr().String(), c.clientConfig(), c.running[firstCoordinator].PID()
+		j.Guard = guards.Addr().String()
+		j.ClientConfig = c.clientConfig()
+		j.CoordinatorPID = c.running[firstCoordinator].PID()
 	}
 	agents, err := harness.Start(cfg.AgentsArgv, t.otherCPUs, j)
 	if err != nil {

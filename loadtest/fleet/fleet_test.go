@@ -61,7 +61,9 @@ func start(ctx context.Context, cfg Config, progress func(Progress)) (*Result, e
 
 func TestCoordinatorIngestsOfferedResults(t *testing.T) {
 	cfg := ingestConfig()
-	cfg.TempDir, cfg.Cores, cfg.Runs = t.TempDir(), 1, 2
+	cfg.TempDir = t.TempDir()
+	cfg.Cores = 1
+	cfg.Runs = 2
 	var r *Result
 	harnesstest.Retry(t, func() string {
 		var err error
@@ -91,7 +93,9 @@ func TestCoordinatorIngestsOfferedResults(t *testing.T) {
 func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
 	t.Parallel()
 	cfg := ingestConfig()
-	cfg.Duration, cfg.Runs, cfg.TempDir = time.Second, 100, t.TempDir()
+	cfg.Duration = time.Second
+	cfg.Runs = 100
+	cfg.TempDir = t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
 	r, err := start(ctx, cfg, func(p Progress) {
 		if p.Run == 2 {
@@ -118,10 +122,14 @@ func TestChildrenExitWhenParentIsKilled(t *testing.T) {
 
 func TestRejectsInvalidConfig(t *testing.T) {
 	for want, change := range map[string]func(*Config){
-		"agents 0":     func(c *Config) { c.Agents = 0 },
-		"pods 1001":    func(c *Config) { c.Pods = 1001 },
-		"probes 4":     func(c *Config) { c.Probes = 4 },
-		"15000 resul":  func(c *Config) { c.Agents, c.Pods, c.Probes = 1, 501, 3 },
+		"agents 0":  func(c *Config) { c.Agents = 0 },
+		"pods 1001": func(c *Config) { c.Pods = 1001 },
+		"probes 4":  func(c *Config) { c.Probes = 4 },
+		"15000 resul": func(c *Config) {
+			c.Agents = 1
+			c.Pods = 501
+			c.Probes = 3
+		},
 		"1000000 prob": func(c *Config) { c.Agents, c.Pods = 10_000, 100 },
 		"period 99ms":  func(c *Config) { c.Period = 99 * time.Millisecond },
 		"duration 1ms": func(c *Config) { c.Duration = time.Millisecond },

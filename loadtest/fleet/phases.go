@@ -138,14 +138,16 @@ func (f *fleet) counters(ctx context.Context) (revision, results int64, err erro
 // measurements. For an external coordinator, it waits only for the watch. After settleTimeout, it stops waiting and returns nil.
 func (f *fleet) settle(ctx context.Context) error {
 	f.progress("waiting for a steady state")
-	last, quiet := int64(0), time.Now()
+	last := int64(0)
+	quiet := time.Now()
 	for end := time.Now().Add(settleTimeout); time.Now().Before(end); {
 		revision, _, err := f.counters(ctx)
 		if err != nil {
 			return err
 		}
 		if revision != last {
-			last, quiet = revision, time.Now()
+			last = revision
+			quiet = time.Now()
 		}
 		f.watcher.mu.Lock()
 		synced := f.watcher.synced
@@ -178,7 +180,10 @@ func (f *fleet) churn(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	out.Writes, out.CPUCores, out.RSS, out.ChangeToWatcher = r.writes(), r.busy(), r.rss(), latencyOf([]measurement{*r})
+	out.Writes = r.writes()
+	out.CPUCores = r.busy()
+	out.RSS = r.rss()
+	out.ChangeToWatcher = latencyOf([]measurement{*r})
 	ended := time.Now()
 	if err := f.waitAssigned(ctx, settleTimeout, 20*time.Millisecond); err != nil {
 		return fmt.Errorf("after churn: %w", err)
@@ -285,7 +290,8 @@ func (f *fleet) restart(ctx context.Context) error {
 	// have not reconnected or some verdicts are still missing.
 	minWait := max(2*f.job.Period, f.job.LeaseTTL+time.Second)
 	maxWait := minWait + settleTimeout
-	first, expired := make([]time.Time, len(f.agents)), 0
+	first := make([]time.Time, len(f.agents))
+	expired := 0
 	for seen := false; ; {
 		select {
 		case <-f.updates: // the parent process reports that the probe verdicts are correct again

@@ -188,7 +188,9 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	}
 	t.Parallel()
 	cfg := ingestConfig()
-	cfg.Agents, cfg.Period, cfg.TempDir = 20, 2*time.Second, t.TempDir()
+	cfg.Agents = 20
+	cfg.Period = 2 * time.Second
+	cfg.TempDir = t.TempDir()
 	cfg.Pods = 3
 	harnesstest.Retry(t, func() string {
 		r := measureFleet(t, cfg)

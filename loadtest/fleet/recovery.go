@@ -55,7 +55,11 @@ func (o *observers) finish(acks *RestartResult) *RestartResult {
 	o.close()
 	r, t := &o.result, o.tracker
 	r.LastAck, r.LateAcks, r.ExpiredLeases = acks.LastAck, acks.LateAcks, acks.ExpiredLeases
-	r.LastVerdict, r.LateVerdicts, r.Flips, r.Missing, r.wrong = msOf(t.last), t.late, max(t.flips, o.polled.Wrong), t.missing(), t.wrong()
+	r.LastVerdict = msOf(t.last)
+	r.LateVerdicts = t.late
+	r.Flips = max(t.flips, o.polled.Wrong)
+	r.Missing = t.missing()
+	r.wrong = t.wrong()
 	if o.polled.CorrectAfter > 0 {
 		r.CorrectAfter = new(msOf(o.polled.CorrectAfter))
 	}
@@ -192,7 +196,8 @@ func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, at t
 	if verdict == musterv1.ProbeResult_PROBE_RESULT_SUCCESS {
 		j.correct[k] = true
 		if !j.everCorrect[k] {
-			j.everCorrect[k], j.last = true, max(j.last, at)
+			j.everCorrect[k] = true
+			j.last = max(j.last, at)
 			if at > j.period {
 				j.late++
 			}

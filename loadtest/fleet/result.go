@@ -203,7 +203,8 @@ func knownMedian[T int64 | float64](runs []measurement, of func(*measurement) *T
 }
 
 func (t *Test) result(o *outcome) *Result {
-	cfg, runs := &t.cfg, o.runs
+	cfg := &t.cfg
+	runs := o.runs
 	r := &Result{
 		Test: "fleet", Version: version.Version, Machine: o.machine, ResultsPerSecond: harness.Median(runs, (*measurement).rate),
 		Offered:         harness.Median(runs, (*measurement).offered),
@@ -213,7 +214,8 @@ func (t *Test) result(o *outcome) *Result {
 		WarmUp:   cfg.Warmup.Seconds(), Seed: cfg.Seed, Interrupted: o.interrupted,
 		Series: o.series, Curve: runs[len(runs)-1].Watcher.Curve,
 	}
-	rate, cpu := harness.SpreadOf(runs, (*measurement).rate), (*harness.Spread)(nil)
+	rate := harness.SpreadOf(runs, (*measurement).rate)
+	cpu := (*harness.Spread)(nil)
 	r.CPU, cpu = knownMedian(runs, (*measurement).cpu)
 	r.Busy, _ = knownMedian(runs, (*measurement).busy)
 	r.RSS, _ = knownMedian(runs, (*measurement).rss)
@@ -246,7 +248,8 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 		}
 	}
 	if r.External == nil {
-		r.LeaseTTL, r.Coordinators = t.cfg.LeaseTTL.Seconds(), t.cfg.Coordinators
+		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
+		r.Coordinators = t.cfg.Coordinators
 		for i := range o.runs {
 			fail(int(o.runs[i].Writes), fmt.Sprintf("store writes in the steady state of run %d", i+1))
 		}

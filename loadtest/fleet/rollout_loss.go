@@ -80,7 +80,8 @@ func (f *fleet) podCapacity() int {
 	if f.nodesToLose() == 0 {
 		return f.job.Pods
 	}
-	all, left := f.job.Agents*f.job.Pods, f.job.Agents-f.nodesToLose()
+	all := f.job.Agents * f.job.Pods
+	left := f.job.Agents - f.nodesToLose()
 	return max(f.job.Pods+max(1, f.job.Pods/spareDivisor), (all+left-1)/left)
 }
 
@@ -130,7 +131,8 @@ func (f *fleet) rollOut(ctx context.Context) (*float64, error) {
 // loseNodes abruptly disconnects the last f.nodesToLose() agents. It waits until their pods are reassigned, and then deletes
 // their nodes. It returns the number of moved pods and the duration of the move in ms.
 func (f *fleet) loseNodes(ctx context.Context) (pods int, took *float64, err error) {
-	all, first := f.job.Agents*f.job.Pods, len(f.agents)-f.nodesToLose()
+	all := f.job.Agents * f.job.Pods
+	first := len(f.agents) - f.nodesToLose()
 	gone := f.agents[first:]
 	f.agents = f.agents[:first:first]
 	f.lost = gone
@@ -157,7 +159,8 @@ func (f *fleet) loseNodes(ctx context.Context) (pods int, took *float64, err err
 // waitFor polls the callback until the result is an empty string. Any other result describes what is still missing, and is shown
 // as a progress message.
 func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string, error)) error {
-	limit, reported := rolloutTimeout+f.job.LeaseTTL, time.Now()
+	limit := rolloutTimeout + f.job.LeaseTTL
+	reported := time.Now()
 	for end := reported.Add(limit); ; {
 		left, err := missing()
 		switch {

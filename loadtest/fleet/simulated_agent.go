@@ -182,13 +182,17 @@ func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period tim
 	every := min(max(period/10, minFeedInterval), maxFeedInterval)
 	wake.Sleep(ctx, time.Duration(r.Int64N(int64(every)))) // start each agent at a different time
 	var ids []spec.ProbeID
-	known, start, done := 0, time.Now(), 0
+	known := 0
+	start := time.Now()
+	done := 0
 	for wake.Sleep(ctx, every) {
 		if a.pods.changed(known) {
 			fresh, version := a.pods.probes()
-			ids, known = slices.DeleteFunc(fresh, func(id spec.ProbeID) bool { return id == skip }), version
+			ids = slices.DeleteFunc(fresh, func(id spec.ProbeID) bool { return id == skip })
+			known = version
 			r.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
-			start, done = time.Now(), 0
+			start = time.Now()
+			done = 0
 		}
 		due := int(time.Since(start).Seconds() / period.Seconds() * float64(len(ids)))
 		count(due - done)
@@ -227,7 +231,8 @@ type simulatedLease struct {
 func (l *simulatedLease) Hello() (int64, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.sessions, l.sent = l.sessions+1, map[uint64]time.Time{}
+	l.sessions++
+	l.sent = map[uint64]time.Time{}
 	return l.sessions, nil
 }
 
@@ -253,7 +258,8 @@ func (l *simulatedLease) Longest() time.Duration { return 0 }
 func (l *simulatedLease) markRestart() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.mark, l.first = l.sessions, time.Time{}
+	l.mark = l.sessions
+	l.first = time.Time{}
 }
 
 // firstAck returns the time of the first acknowledgement after markRestart, or zero if there is none yet. It also reports whether that

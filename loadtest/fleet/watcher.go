@@ -107,7 +107,8 @@ func watchAllProbes(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStre
 
 // change makes the agent report a new verdict for a probe, and starts timing its delivery.
 func (w *watcher) change(a *simulatedAgent, id spec.ProbeID, verdict spec.Result) {
-	kind, v := wire.ProbeKindToProto(id.Kind), musterv1.ProbeResult_PROBE_RESULT_SUCCESS
+	kind := wire.ProbeKindToProto(id.Kind)
+	v := musterv1.ProbeResult_PROBE_RESULT_SUCCESS
 	if verdict == spec.ResultFailure {
 		v = musterv1.ProbeResult_PROBE_RESULT_FAILURE
 	}
@@ -138,7 +139,9 @@ func (w *watcher) reset() {
 func (w *watcher) sample(s *Sample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s.Changes, s.WatcherP50, s.WatcherMax = w.recent.TotalCount(), harness.Millis(w.recent.ValueAtQuantile(50)), harness.Millis(w.recent.Max())
+	s.Changes = w.recent.TotalCount()
+	s.WatcherP50 = harness.Millis(w.recent.ValueAtQuantile(50))
+	s.WatcherMax = harness.Millis(w.recent.Max())
 	w.recent.Reset()
 }
 

@@ -34,7 +34,10 @@ func aCurve(most float64) (c []harness.Point) {
 // aResult and aClosedLoop return results of a probe test with two runs.
 func aResult() *probes.Result {
 	r := aClosedLoop()
-	r.ClosedLoop, r.Period, r.Missed, r.SlotMaxOverMean = false, 10, new(int64(0)), new(1.4)
+	r.ClosedLoop = false
+	r.Period = 10
+	r.Missed = new(int64(0))
+	r.SlotMaxOverMean = new(1.4)
 	r.Lag.P50, r.Lag.P99, r.Lag.Max = new(1.0), new(4.0), new(9.0)
 	return r
 }
@@ -117,7 +120,10 @@ func anIngestResult() *fleet.Result {
 func anExternalIngestResult() *fleet.Result {
 	r := anIngestResult()
 	r.External = &fleet.ExternalCoordinator{Server: "10.0.0.1:7400", Version: "0.1.0", Unmeasured: "read the coordinator's metrics: refused"}
-	r.CPU, r.Busy, r.RSS, r.Anon = nil, nil, nil, nil
+	r.CPU = nil
+	r.Busy = nil
+	r.RSS = nil
+	r.Anon = nil
 	return r
 }
 

@@ -305,7 +305,8 @@ func (e *engine) run(ctx context.Context) error {
 			return err
 		}
 	}
-	from, cpu := time.Now(), harness.SelfCPUTime()
+	from := time.Now()
+	cpu := harness.SelfCPUTime()
 	rec.begin(from)
 	whole := w.sampleUntil(ctx, from.Add(j.Duration), false)
 	to := time.Now()
@@ -345,7 +346,10 @@ func (e *engine) podCPU(ctx context.Context) time.Duration {
 
 // fill copies the counts and distributions from t to r.
 func (e *engine) fill(r *EngineRun, t totals) {
-	r.Attempts, r.Failed, r.Missed, r.CommandCPU = t.attempts, t.failed, t.missed, t.commands
+	r.Attempts = t.attempts
+	r.Failed = t.failed
+	r.Missed = t.missed
+	r.CommandCPU = t.commands
 	latency := t.latency
 	if e.job.Period == 0 { // without a period, attempts run back to back, so their expected interval is the mean latency
 		latency = correctOmission(latency, int64(latency.Mean()))
@@ -390,7 +394,8 @@ func (w *sampler) sampleUntil(ctx context.Context, then time.Time, warmUp bool) 
 
 // sample sends the measurements since the previous sample.
 func (w *sampler) sample(warmUp bool) error {
-	now, cpu := time.Now(), harness.SelfCPUTime()
+	now := time.Now()
+	cpu := harness.SelfCPUTime()
 	s := Sample{At: now.Sub(w.start).Seconds(), Seconds: now.Sub(w.since).Seconds(), WarmUp: warmUp, CPU: (cpu - w.cpu).Seconds()}
 	w.since, w.cpu = now, cpu
 	u := selfUsage()

@@ -211,7 +211,8 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 		}
 		// Discard a measurement in which no probe ran. Keep an interrupted measurement only if there is no complete measurement.
 		if r.Attempts > 0 && (r.Complete || len(runs) == 0) {
-			runs, series = append(runs, *r), append(series, samples)
+			runs = append(runs, *r)
+			series = append(series, samples)
 		}
 	}
 	if len(runs) == 0 {

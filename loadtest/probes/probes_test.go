@@ -27,7 +27,9 @@ func TestMain(m *testing.M) {
 		err = RunEngine(ctx, os.Stdin, os.Stdout)
 	case "target":
 		f := flag.NewFlagSet("target", flag.ExitOnError)
-		kinds, delay, body := f.String("kind", "", ""), f.Duration("delay", 0, ""), f.Int("body", 0, "")
+		kinds := f.String("kind", "", "")
+		delay := f.Duration("delay", 0, "")
+		body := f.Int("body", 0, "")
 		f.Bool("driven", false, "")
 		_ = f.Parse(os.Args[2:])
 		var targets []Target
@@ -37,7 +39,9 @@ func TestMain(m *testing.M) {
 		err = RunTargets(ctx, targets, os.Stdin, os.Stdout)
 	case "parent":
 		cfg := config(os.Args[2])
-		cfg.Duration, cfg.TempDir, cfg.Supervisor = time.Hour, os.Args[3], os.Args[4:]
+		cfg.Duration = time.Hour
+		cfg.TempDir = os.Args[3]
+		cfg.Supervisor = os.Args[4:]
 		_, err = start(ctx, cfg, func(Progress) { fmt.Println("runs") })
 	default:
 		code := m.Run()
@@ -110,7 +114,11 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 func TestClosedLoopResult(t *testing.T) {
 	t.Parallel()
 	cfg := config(KindTCP)
-	cfg.Period, cfg.Targets, cfg.Cores, cfg.Runs, cfg.Duration = 0, 0, 1, 3, 300*time.Millisecond
+	cfg.Period = 0
+	cfg.Targets = 0
+	cfg.Cores = 1
+	cfg.Runs = 3
+	cfg.Duration = 300 * time.Millisecond
 	r := probes(t, cfg)
 	if r.ProbesPerSecond < 200 || !r.ClosedLoop || r.Targets != closedLoopTargets || len(r.EngineCPUs) != 1 {
 		t.Errorf("%+v", r)

@@ -183,7 +183,8 @@ func (r *recorder) spread(slot time.Duration) float64 {
 	if slots < 1 {
 		return 0
 	}
-	counts, scheduled := make([]int, slots), 0
+	counts := make([]int, slots)
+	scheduled := 0
 	for _, s := range r.schedules {
 		if s.due != 0 {
 			counts[min(int(s.due%r.period/int64(slot)), slots-1)]++

@@ -114,21 +114,32 @@ func (r *EngineRun) cpu() float64 { return r.perProbe(int64(r.CPU)) }
 func (r *Result) fill(t *Test, runs []EngineRun, series [][]Sample, interrupted bool) {
 	cfg := &t.cfg
 	closed := cfg.Period == 0
-	r.Test, r.Kind, r.Version = "probes", cfg.Kind, version.Version
+	r.Test = "probes"
+	r.Kind = cfg.Kind
+	r.Version = version.Version
 	r.ProbesPerSecond, r.CPU = harness.Median(runs, (*EngineRun).rate), harness.Median(runs, (*EngineRun).cpu)
 	r.RSS = harness.Median(runs, func(r *EngineRun) int64 { return r.RSS })
 	r.Anon = harness.Median(runs, func(r *EngineRun) int64 { return r.Anon })
 	r.AnonEmpty = harness.Median(runs, func(r *EngineRun) int64 { return r.AnonEmpty })
 	r.Latency = medians(runs, func(r *EngineRun) quantiles { return r.Latency })
 	r.Duration = harness.Median(runs, func(r *EngineRun) float64 { return r.Seconds })
-	r.Targets, r.Period, r.WarmUp, r.ClosedLoop = cfg.Targets, cfg.Period.Seconds(), cfg.Warmup.Seconds(), closed
-	r.EnginePeriod, r.InFlight = max(cfg.Period, harness.MinPeriod).Seconds(), prober.MaxInFlight
+	r.Targets = cfg.Targets
+	r.Period = cfg.Period.Seconds()
+	r.WarmUp = cfg.Warmup.Seconds()
+	r.ClosedLoop = closed
+	r.EnginePeriod = max(cfg.Period, harness.MinPeriod).Seconds()
+	r.InFlight = prober.MaxInFlight
 	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r EngineRun) bool {
 		// The rate can also be low because few probes were due. Report saturation only if attempts were late or missed.
 		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period)
 	}))
-	r.Cores, r.EngineCPUs, r.Interrupted = cfg.Cores, t.engineCPUs, interrupted
-	r.Slow, r.Failing, r.Body, r.Seed = cfg.Slow, cfg.Failing, cfg.Body, cfg.Seed
+	r.Cores = cfg.Cores
+	r.EngineCPUs = t.engineCPUs
+	r.Interrupted = interrupted
+	r.Slow = cfg.Slow
+	r.Failing = cfg.Failing
+	r.Body = cfg.Body
+	r.Seed = cfg.Seed
 	if cfg.Kind == KindExec {
 		r.CPUCommands = new(harness.Median(runs, func(r *EngineRun) float64 { return r.perProbe(int64(r.CommandCPU)) }))
 		if !slices.ContainsFunc(runs, func(r EngineRun) bool { return r.PodCPU < 0 }) {
@@ -152,10 +163,14 @@ func (r *Result) fill(t *Test, runs []EngineRun, series [][]Sample, interrupted 
 			Duration: at.Seconds,
 		}
 		if !closed {
-			f.LagP99, f.LagMax, f.Missed = &at.Lag.P99, &at.Lag.Max, &at.Missed
+			f.LagP99 = &at.Lag.P99
+			f.LagMax = &at.Lag.Max
+			f.Missed = &at.Missed
 			*r.Missed += at.Missed
 		}
-		r.Runs, r.Curves, r.Failed = append(r.Runs, f), append(r.Curves, at.Curve), r.Failed+at.Failed
+		r.Runs = append(r.Runs, f)
+		r.Curves = append(r.Curves, at.Curve)
+		r.Failed += at.Failed
 	}
 	r.Series = series
 	r.Spread = map[string]harness.Spread{

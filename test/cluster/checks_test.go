@@ -24,7 +24,9 @@ func sites(n int, fields string) (manifest string, checks []string, names string
 	for i := range n {
 		name := fmt.Sprint("site-", i+1)
 		manifest += checkManifest(name, fields, "http://"+name+".example.test/")
-		checks, names, address = append(checks, name), names+fmt.Sprintf("%s %s.example.test\n", address, name), address.Next()
+		checks = append(checks, name)
+		names += fmt.Sprintf("%s %s.example.test\n", address, name)
+		address = address.Next()
 	}
 	return manifest, checks, names
 }

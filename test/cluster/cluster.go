@@ -233,7 +233,9 @@ func (c *Cluster) start(name string, args ...string) *Process {
 	}
 	defer inherited.Close()
 	cmd := exec.Command(c.bin, args...)
-	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = f, f, []*os.File{inherited}
+	cmd.Stdout = f
+	cmd.Stderr = f
+	cmd.ExtraFiles = []*os.File{inherited}
 	cmd.Env = append(os.Environ(), c.env...)
 	if err := c.launch(name, cmd); err != nil {
 		c.t.Fatal(err)

@@ -156,13 +156,17 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	}
 	outside := slices.DeleteFunc(c.find(func(argv []string) bool { return mentions(append([]string{""}, argv...), c.dataDir("node-1")) }),
 		func(pid int) bool { return inside[pid] || pid == agent[0] })
-	agentBefore, outsideBefore, counted := cpuTime(t, agent), cpuTime(t, outside), attempts(c)
+	agentBefore := cpuTime(t, agent)
+	outsideBefore := cpuTime(t, outside)
+	counted := attempts(c)
 	if err := spawner.Start(); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(window)
 	in.Close()
-	agents, supervisors, done := cpuTime(t, agent)-agentBefore, cpuTime(t, outside)-outsideBefore, attempts(c)-counted
+	agents := cpuTime(t, agent) - agentBefore
+	supervisors := cpuTime(t, outside) - outsideBefore
+	done := attempts(c) - counted
 	containers, _ := containerUsage(t, groups)
 	containers -= containersBefore
 	if err := spawner.Wait(); err != nil {

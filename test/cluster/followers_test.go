@@ -65,7 +65,10 @@ func TestOneCoordinatorGrowsToThreeThatActAsOne(t *testing.T) {
 }
 
 func testGrowingOneByOne(t *testing.T, g *localGroup) {
-	start, steady, stop, flags := time.Now(), g.startWriting(), g.keepWriting(), g.joinFlags(0, 2)
+	start := time.Now()
+	steady := g.startWriting()
+	stop := g.keepWriting()
+	flags := g.joinFlags(0, 2)
 	g.launchCoordinator(1, flags...)
 	g.awaitLearner(1)
 	g.kill(1)

@@ -27,7 +27,9 @@ func startChecksLoadtest(t *testing.T, flags string) *checksLoadtest {
 		t.Fatal(err)
 	}
 	l := &checksLoadtest{Cmd: exec.Command(Binary(t), strings.Fields("loadtest checks -o json "+flags)...), dir: dir}
-	l.Env, l.Stdout, l.Stderr = append(os.Environ(), "TMPDIR="+dir), &l.stdout, &l.stderr
+	l.Env = append(os.Environ(), "TMPDIR="+dir)
+	l.Stdout = &l.stdout
+	l.Stderr = &l.stderr
 	if err := l.Start(); err != nil {
 		t.Fatal(err)
 	}

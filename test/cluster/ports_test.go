@@ -154,10 +154,12 @@ func TestOnHostsApplyNamesAConflictWithMustersPorts(t *testing.T) {
 		t.Helper()
 		cmd := exec.Command(c.bin, "apply", "-f", "-")
 		var out strings.Builder
-		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(manifest), &out, &out
+		cmd.Stdin = strings.NewReader(manifest)
+		cmd.Stdout = &out
+		cmd.Stderr = &out
 		cmd.Env = append(os.Environ(), "MUSTER_CONFIG="+c.dataDir("coordinator")+"/client.yaml")
-		_ = c.client(cmd)
-		if !strings.Contains(out.String(), want) { // only the Service is an error
+		_ = c.client(cmd) // only the Service is an error
+		if !strings.Contains(out.String(), want) {
 			t.Errorf("apply printed %q, want %q", &out, want)
 		}
 	}

@@ -82,7 +82,9 @@ spec:
 // snapshotWith waits until the store no longer changes, and saves a snapshot that must have the probes of n pods. It returns the file.
 func (c probedCluster) snapshotWith(n int) string {
 	c.t.Helper()
-	file, last, quiet := filepath.Join(c.Dir, "probes.snapshot"), "", time.Now()
+	file := filepath.Join(c.Dir, "probes.snapshot")
+	last := ""
+	quiet := time.Now()
 	c.Eventually(30*time.Second, "the verdicts are stored", func() bool {
 		if revision := regexp.MustCompile(`revision \d+`).FindString(c.Muster("status")); revision != last {
 			last, quiet = revision, time.Now()

@@ -87,7 +87,9 @@ func newShell(t *testing.T, port string) *shell {
 
 func (s *shell) command(ctx context.Context, line string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "sh", "-c", line)
-	cmd.Dir, cmd.Env, cmd.WaitDelay = s.dir, s.env, 5*time.Second
+	cmd.Dir = s.dir
+	cmd.Env = s.env
+	cmd.WaitDelay = 5 * time.Second
 	return cmd
 }
 
@@ -201,7 +203,9 @@ func (s *shell) check(e example) {
 	}
 	defer log.Close()
 	cmd := s.command(context.Background(), e.command)
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Setpgid: true}
+	cmd.Stdout = log
+	cmd.Stderr = log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		s.t.Fatal(err)
 	}

@@ -68,7 +68,9 @@ func rolloutCost(b *testing.B, bin string) (transactions, peakKiB int64) {
 	for first := int64(0); transactions == 0; {
 		m, err := watch.Recv()
 		check(err)
-		meta, s, n := m.GetDeployment().GetMeta(), m.GetDeployment().GetStatus(), m.GetDeployment().GetSpec().GetReplicas()
+		meta := m.GetDeployment().GetMeta()
+		s := m.GetDeployment().GetStatus()
+		n := m.GetDeployment().GetSpec().GetReplicas()
 		switch {
 		case meta.GetGeneration() < 2:
 		case first == 0:

@@ -131,7 +131,9 @@ func TestOnNFSTheLateWritesOfACutOffNodeDoNotReachItsSuccessor(t *testing.T) {
 	if os.Getenv("MUSTER_NFS") == "" {
 		t.Skip("changes the machine's NFS server: make test-guest runs it")
 	}
-	export, mount, command := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "fence")
+	export := t.TempDir()
+	mount := t.TempDir()
+	command := filepath.Join(t.TempDir(), "fence")
 	if err := os.WriteFile(command, []byte(`#!/bin/sh -e
 test -e "$0.works"
 nft "add table ip nfs; add chain ip nfs in { type filter hook input priority 0; }; add rule ip nfs in ip saddr $2 tcp dport 2049 drop"

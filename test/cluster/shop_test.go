@@ -172,7 +172,9 @@ func (c serviceCluster) awaitAnswer(from, address, want string) {
 func TestOnHostsNoRequestFailsInRollingUpdatesOrACoordinatorRestart(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	c, program, nodes := serviceCluster{Start(t, 3, OnHosts(t, 3))}, sample(t), []string{"node-1", "node-2", "node-3"}
+	c := serviceCluster{Start(t, 3, OnHosts(t, 3))}
+	program := sample(t)
+	nodes := []string{"node-1", "node-2", "node-3"}
 	roll := func(round int) {
 		c.Apply(fmt.Sprintf(webBehindService, program, round))
 		c.Muster("rollout", "status", "deployment/web")

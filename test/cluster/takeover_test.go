@@ -158,7 +158,10 @@ func (f takeoverFault) run(r *faultRound) (write, back time.Duration) {
 		lost = nodeName(r.leader)
 	}
 
-	r.during, r.repair, r.after, r.began = func() {}, func() {}, func() {}, time.Now()
+	r.during = func() {}
+	r.repair = func() {}
+	r.after = func() {}
+	r.began = time.Now()
 	f.inject(r)
 	injected, succeeded := time.Now(), time.Time{} // a write that began earlier may have missed the fault
 	r.await("a write succeeds", func() bool {

@@ -475,7 +475,9 @@ func (m *machines) podInstances() map[string]podInstance {
 			Fenced: p.GetFailoverClass() == musterv1.FailoverClass_FAILOVER_CLASS_FENCED,
 		}
 		for _, c := range p.GetStatus().GetContainers() {
-			in.Container, in.Restarts, in.Ready = c.GetId(), c.GetRestarts(), c.GetReady() && c.GetState().GetRunning() != nil
+			in.Container = c.GetId()
+			in.Restarts = c.GetRestarts()
+			in.Ready = c.GetReady() && c.GetState().GetRunning() != nil
 		}
 		all[p.GetMeta().GetName()] = in
 	}

@@ -112,7 +112,9 @@ func testPowerCut(t *testing.T, order []int) {
 func TestOnHostsOutpostWorksWithoutReachingTheLeader(t *testing.T) {
 	onlyInSoak(t)
 	m := startThreeMachines(t, machinesConfig{spare: 1})
-	leader, host, url := m.awaitHealthy(), machineName(3), m.serveHTTP(&inbox{})
+	leader := m.awaitHealthy()
+	host := machineName(3)
+	url := m.serveHTTP(&inbox{})
 	follower := (leader + 1) % 3
 	m.net.CutOneWay(host, machineName(leader))
 	m.hostOf["outpost"] = host
@@ -149,7 +151,10 @@ func TestImagePullsOnBusyCoresRestartNoPod(t *testing.T) {
 		t.Cleanup(func() { _ = busy.Wait() }) // it was killed
 	}
 
-	start, earlier, writer, pulls := time.Now(), elections(), g.startWriting(), 0
+	start := time.Now()
+	earlier := elections()
+	writer := g.startWriting()
+	pulls := 0
 	for time.Since(start) < duration {
 		out, _ := g.Try("image", "pull", image) // an election interrupts a pull
 		pulls += len(lines(out, "pulled"))

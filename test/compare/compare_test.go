@@ -178,7 +178,10 @@ func match(kinds []kind, lines []string) (unlisted, unused []string) {
 	for _, k := range kinds {
 		for _, pattern := range k.Lines {
 			first, second, _ := strings.Cut(pattern, " ")
-			namePattern, factPattern, except, used := whole(first), whole(second), whole(k.Except), false
+			namePattern := whole(first)
+			factPattern := whole(second)
+			except := whole(k.Except)
+			used := false
 			for fact, names := range grouped {
 				if !factPattern.MatchString(fact) {
 					continue

@@ -197,7 +197,9 @@ func raiseFileLimit(t *testing.T) {
 
 // runPods runs each pod to its last state, and returns the reports.
 func runPods(t *testing.T, n node, waiting []pod) reports {
-	all, running, started := reports{}, map[string]pod{}, map[string]time.Time{}
+	all := reports{}
+	running := map[string]pod{}
+	started := map[string]time.Time{}
 	allocatable := n.allocatable()
 	for len(waiting)+len(running) > 0 {
 		if free := min(window-len(running), len(waiting)); free > 0 && len(running) <= window*2/3 {

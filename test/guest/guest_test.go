@@ -227,7 +227,10 @@ func (g guest) host(stdin, program string, args ...string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
 	var stdout, stderr bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = strings.NewReader(stdin), &stdout, &stderr, time.Second
+	cmd.Stdin = strings.NewReader(stdin)
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
+	cmd.WaitDelay = time.Second
 	cmd.Env = append(os.Environ(), "MUSTER_CONFIG="+g.dir+"/client.yaml")
 	if err := cmd.Run(); err != nil {
 		return stdout.String(), fmt.Errorf("%w\n%s%s", errors.Join(err, context.Cause(ctx)), &stdout, &stderr)

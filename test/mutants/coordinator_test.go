@@ -10,7 +10,7 @@ var coordinatorMutants = []mutant{
 	// The leader creates a pod although the workload's status has changed since the decision.
 	{"workloads", workloadsGo, `, store.Cond{Key: w.kind.StatusKey(w.key.ObjectName()), Revision: w.status}))`, `))`},
 	// A CronJob does not notice that its Job has finished.
-	{"workloads", workloadsGo, `owner.dependents+w.object+w.status`, `owner.dependents+w.object`},
+	{"workloads", workloadsGo, `owner.dependents + w.object + w.status`, `owner.dependents+w.object`},
 	// The delay after a Job's failed pods has no limit.
 	{"workloads", "coordinator/leader/workload/job.go", `min(minBackoff<<min(st.ConsecutiveFailures-1, 10), maxBackoff)`,
 		`minBackoff<<min(st.ConsecutiveFailures-1, 10)`},

@@ -50,7 +50,7 @@ var probeAndFenceMutants = []mutant{
 	{"5.1.3", proberGo, "if w.running {\n\t\tw.again = true", "if false {\n\t\tw.again = true"},
 	{"5.1.4", machineGo, ` || (!c.running() && !c.willStart(w, sc)) {`, ` {`},
 	{"5.1.5", proberGo, `if r := recover(); r != nil {`, `if r := any(nil); r != nil {`},
-	{"5.2.4", healthGo, `t.last, t.consecutive, t.paused = spec.ResultUnknown, 0, false`, `t.last, t.consecutive = spec.ResultUnknown, 0`},
+	{"5.2.4", healthGo, `t.paused = false`, ``},
 	{"5.2.5", healthGo, `if t.paused || !t.container.Running`, `if !t.container.Running`},
 	{"5.2.6", healthGo, `if c.Instance != "" && !c.Running && !t.paused {`, `if false {`},
 	{"5.2.8", healthGo, `now.Sub(t.container.StartedAt) >= t.delay`, `now.Sub(t.container.StartedAt) >= 0`},
@@ -60,7 +60,7 @@ var probeAndFenceMutants = []mutant{
 	{"5.3", healthGo, "case spec.Readiness:\n\t\treturn spec.ResultFailure", "case spec.Readiness:\n\t\treturn spec.ResultSuccess"},
 	{"5.3.4", machineGo, `c.waitsForHook(sc) || (w.stopping()`, `(w.stopping()`},
 	{"5.4.1", healthGo, `t.last, t.consecutive = r, 0`, `t.last = r`},
-	{"5.4.2", healthGo, `t.last, t.consecutive, t.paused = spec.ResultUnknown, 0, false`, `t.paused = false`},
+	{"5.4.2", healthGo, "t.last = spec.ResultUnknown\n\t\tt.consecutive = 0", ``},
 	{"5.5.1", machineGo, `if kind != spec.Readiness || !row.Started || c.ready(sc) {`, `if kind != spec.Readiness || !row.Started {`},
 	{"5.6.1", proberGo, `if changed || newCause {`, `if true || newCause {`},
 	// Container and pod status.

@@ -166,7 +166,10 @@ func repair(s *corev1.PodSpec) {
 			c.RestartPolicyRules = nil
 		}
 		if initial && (c.RestartPolicy == nil || *c.RestartPolicy != corev1.ContainerRestartPolicyAlways) {
-			c.LivenessProbe, c.ReadinessProbe, c.StartupProbe, c.Lifecycle = nil, nil, nil, nil
+			c.LivenessProbe = nil
+			c.ReadinessProbe = nil
+			c.StartupProbe = nil
+			c.Lifecycle = nil
 		}
 		get := func(a *corev1.HTTPGetAction) {
 			if a != nil && a.Protocol != nil && *a.Protocol == corev1.HTTPProtocolHTTP2 {

@@ -26,7 +26,9 @@ var update = flag.Bool("update", false, "regenerate "+golden)
 
 // muster must report the same errors and apply the same defaults as Kubernetes, except as listed in differences.go.
 func TestValidationAndDefaultsMatchKubernetes(t *testing.T) {
-	pods, invalid, counts := 0, 0, map[string]int{}
+	pods := 0
+	invalid := 0
+	counts := map[string]int{}
 	rapid.Check(t, func(r *rapid.T) {
 		p := draw{r, rapid.SampledFrom([]int{0, 0, 5, 30}).Draw(r, "flaws")}.pod()
 		defaulted, wanted, err := Kubernetes(p)

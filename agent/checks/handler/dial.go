@@ -47,7 +47,10 @@ func (a *attempt) dialIf(allowed func(netip.Addr) error, network, host string, p
 	dialer := net.Dialer{KeepAlive: -1, Control: func(_, address string, _ syscall.RawConn) error {
 		to, _ := netip.ParseAddrPort(address)
 		ip := cmp.Or(to.Addr().Unmap(), netip.IPv4Unspecified()) // the rules deny it, if the dialer ever passes no address
-		first.Do(func() { first.ip, first.time = ip, time.Now() })
+		first.Do(func() {
+			first.ip = ip
+			first.time = time.Now()
+		})
 		return allowed(ip)
 	}}
 	socket, err := dialer.DialContext(a.ctx, network, net.JoinHostPort(host, strconv.Itoa(port)))

@@ -66,7 +66,9 @@ func useNameServer(address string) {
 }
 
 func resolve(w dns.ResponseWriter, query *dns.Msg) {
-	q, r, value := query.Question[0], new(dns.Msg).SetReply(query), "NXDOMAIN"
+	q := query.Question[0]
+	r := new(dns.Msg).SetReply(query)
+	value := "NXDOMAIN"
 	if v, ok := names.Load(strings.TrimSuffix(q.Name, ".")); ok {
 		value = v.(string)
 	} else if strings.HasSuffix(q.Name, ".test.") {

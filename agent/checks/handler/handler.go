@@ -207,7 +207,9 @@ func (p *Probe) Attempt(ctx context.Context, target *spec.Target) (r *spec.Check
 		err = p.run(a)
 	}
 	verdict := a.conclude(err)
-	r.Outcome, r.Reason, r.Message = verdict.outcome, verdict.reason, excerpt.OneLine(excerpt.Head(verdict.message, spec.MaxCheckMessage))
+	r.Outcome = verdict.outcome
+	r.Reason = verdict.reason
+	r.Message = excerpt.OneLine(excerpt.Head(verdict.message, spec.MaxCheckMessage))
 	return r
 }
 

@@ -38,11 +38,13 @@ func ping(a *attempt) error {
 	route.abort()
 	ip := netip.MustParseAddr(a.result.Address)
 	family := syscall.AF_INET6
-	request, reply := icmp.Type(ipv6.ICMPTypeEchoRequest), byte(ipv6.ICMPTypeEchoReply)
+	request := icmp.Type(ipv6.ICMPTypeEchoRequest)
+	reply := byte(ipv6.ICMPTypeEchoReply)
 	to := syscall.Sockaddr(&syscall.SockaddrInet6{Addr: ip.As16()})
 	if ip.Is4() {
 		family = syscall.AF_INET
-		request, reply = ipv4.ICMPTypeEcho, byte(ipv4.ICMPTypeEchoReply)
+		request = ipv4.ICMPTypeEcho
+		reply = byte(ipv4.ICMPTypeEchoReply)
 		to = &syscall.SockaddrInet4{Addr: ip.As4()}
 	}
 	fd, err := pingSocket(family, request.Protocol())

@@ -26,7 +26,8 @@ func (m *Manager) Capacity() (memoryBytes, pids int64) {
 
 // lowestLimit returns the lowest value of a controller's file in this process's cgroup, in Config.Parent, and in their ancestors.
 func (m *Manager) lowestLimit(controller, file, key string) int64 {
-	mount, own := m.v2, ""
+	mount := m.v2
+	own := ""
 	for _, g := range proc.Cgroups() {
 		if v1 := m.v1[controller]; v1 != "" && slices.Contains(strings.Split(g.Controllers, ","), controller) {
 			mount, own = v1, g.Path

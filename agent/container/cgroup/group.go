@@ -296,12 +296,14 @@ func readInt(dir, file, key string) (int64, error) {
 	if err != nil {
 		return -1, err
 	}
-	value, found := text, key == ""
+	value := text
+	found := key == ""
 	for !found && len(text) > 0 {
 		var line []byte
 		line, text, _ = bytes.Cut(text, []byte("\n"))
 		if len(line) > len(key) && line[len(key)] == ' ' && string(line[:len(key)]) == key {
-			value, found = line[len(key)+1:], true
+			value = line[len(key)+1:]
+			found = true
 		}
 	}
 	if !found {

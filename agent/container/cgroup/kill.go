@@ -97,13 +97,18 @@ func (g Group) killOnce(round int, left []int, end time.Time) error {
 // freeze suspends the group's processes until the returned function is called. It waits at most 100 ms for the processes to stop,
 // because a process in an uninterruptible system call cannot be frozen.
 func (g Group) freeze(end time.Time) (thaw func() error) {
-	dir, file, on, off := g.Dirs[Freezer], "freezer.state", "FROZEN", "THAWED"
+	dir := g.Dirs[Freezer]
+	file := "freezer.state"
+	on := "FROZEN"
+	off := "THAWED"
 	frozen := func() bool {
 		text, err := os.ReadFile(filepath.Join(dir, file))
 		return err != nil || strings.TrimSpace(string(text)) == on
 	}
 	if dir == g.Unified {
-		file, on, off = "cgroup.freeze", "1", "0"
+		file = "cgroup.freeze"
+		on = "1"
+		off = "0"
 		frozen = func() bool {
 			n, err := readInt(dir, "cgroup.events", "frozen")
 			return err != nil || n == 1

@@ -181,7 +181,11 @@ func (f *Fake) endLocked(c *fakeContainer, code, signal int32, reason string) {
 	for _, t := range c.timers {
 		t.Stop()
 	}
-	c.Running, c.FinishedAt, c.ExitCode, c.Signal, c.Reason = false, time.Now(), code, signal, reason
+	c.Running = false
+	c.FinishedAt = time.Now()
+	c.ExitCode = code
+	c.Signal = signal
+	c.Reason = reason
 	if reason == "" {
 		c.Reason = "Completed"
 		if code != 0 {
@@ -305,7 +309,8 @@ func (f *Fake) StartContainer(ctx context.Context, ref container.PodRef, cfg con
 	for _, text := range behaviour.Output {
 		c.log = append(c.log, fakeLine{time.Now(), text})
 	}
-	p.newest[cfg.Name], f.ids[id] = c, c
+	p.newest[cfg.Name] = c
+	f.ids[id] = c
 	wake.Notify(f.changes)
 	running := c.Container
 	limit := cfg.Limits.MemoryBytes
@@ -362,7 +367,8 @@ func (f *Fake) StopContainer(ctx context.Context, id container.ContainerID, grac
 	}
 	if c.Running {
 		if !c.termed && grace > 0 && c.behaviour.TermTakes >= 0 {
-			code, signal := c.behaviour.TermCode, int32(0)
+			code := c.behaviour.TermCode
+			signal := int32(0)
 			if code == 0 && !c.behaviour.TermClean {
 				code, signal = 143, 15
 			}
@@ -541,7 +547,8 @@ func (f *Fake) DiskUsage(_ context.Context, ref container.PodRef) (container.Dis
 	for volume, files := range p.files {
 		for _, text := range files {
 			u.Volumes[volume] += int64(len(text))
-			u.Bytes, u.Inodes = u.Bytes+int64(len(text)), u.Inodes+1
+			u.Bytes += int64(len(text))
+			u.Inodes++
 		}
 	}
 	return u, nil

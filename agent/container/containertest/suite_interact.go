@@ -17,7 +17,9 @@ func (s *suite) interact(
 	ctx context.Context, id container.ContainerID, cmd container.Interaction,
 ) (code int32, stdout, stderr string, err error) {
 	var out, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr, cmd.Env = &out, &errs, []string{"PATH=/usr/local/bin:/usr/bin:/bin"}
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
+	cmd.Env = []string{"PATH=/usr/local/bin:/usr/bin:/bin"}
 	code, err = s.Interact(ctx, id, cmd)
 	return code, out.String(), errs.String(), err
 }

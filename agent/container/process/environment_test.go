@@ -123,7 +123,9 @@ func TestContainerCannotUseADeviceThatItCreatesInAnotherContainer(t *testing.T) 
 	b := newImageFixture(t, func(c *container.PodConfig) { c.SharePID = os.Geteuid() == 0 })
 	b.needs("full")
 	b.sh("", func(c *container.ContainerConfig) {
-		c.Name, c.Argv, c.DropCapabilities = "other", []string{"sleep", "3600"}, []string{"MKNOD"}
+		c.Name = "other"
+		c.Argv = []string{"sleep", "3600"}
+		c.DropCapabilities = []string{"MKNOD"}
 	})
 	b.expect("cd /proc/$(pidof sleep)/root/dev && may mknod z c 1 5 && may head -c 1 z", "yes no")
 }
@@ -134,7 +136,10 @@ func TestContainerThatReachesOtherFileSystemsCreatesDevicesOnlyOnRequest(t *test
 	b, sleep := newImageFixture(t, nil), unique()
 	b.needs("full")
 	b.sh("", func(c *container.ContainerConfig) {
-		c.Name, c.Argv, c.DropCapabilities, c.WorkingDir = "other", []string{"sleep", sleep}, []string{"MKNOD"}, "/dev"
+		c.Name = "other"
+		c.Argv = []string{"sleep", sleep}
+		c.DropCapabilities = []string{"MKNOD"}
+		c.WorkingDir = "/dev"
 	})
 	b.until("the command", func() bool { return running("sleep", sleep) == 1 })
 	const create = "may 'mknod z c 1 5 && head -c 1 z'; rm -f z"
@@ -198,7 +203,9 @@ func TestTerminationMessageIsPrivateAndReported(t *testing.T) {
 				if c.path != "" {
 					cfg.TerminationMessagePath = c.path
 				}
-				cfg.ReadOnlyRoot, cfg.FallbackToLogs, cfg.Env = true, c.fallback, append(cfg.Env, "F="+cfg.TerminationMessagePath)
+				cfg.ReadOnlyRoot = true
+				cfg.FallbackToLogs = c.fallback
+				cfg.Env = append(cfg.Env, "F="+cfg.TerminationMessagePath)
 			}).ID
 			b.until("the container to exit", func() bool { return !b.find(id).Running })
 			if got := b.find(id).Message; got != c.want {
@@ -345,7 +352,9 @@ func TestExecHasTheRightsAndNamespacesOfTheCommand(t *testing.T) {
 		const script = `grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp|Sig(Blk|Ign)|Umask)' /proc/self/status
 			cat /proc/self/limits /proc/self/cgroup; for n in /proc/self/ns/*; do readlink $n; done; echo end`
 		confined := func(c *container.ContainerConfig) {
-			c.Name, c.NoNewPrivileges, c.SeccompDefault = "confined", true, true
+			c.Name = "confined"
+			c.NoNewPrivileges = true
+			c.SeccompDefault = true
 		}
 		for _, change := range [][]func(*container.ContainerConfig){nil, {confined, asUser}} {
 			c := b.sh(script+"; exec sleep 3600", change...)

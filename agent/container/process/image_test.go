@@ -86,7 +86,9 @@ func (r inImage) EnsurePod(ctx context.Context, c container.PodConfig) (containe
 }
 
 func (r inImage) StartContainer(ctx context.Context, pod container.PodRef, c container.ContainerConfig) (container.Container, error) {
-	c.Image, c.UID, c.GID = r.id, max(c.UID, 0), max(c.GID, 0)
+	c.Image = r.id
+	c.UID = max(c.UID, 0)
+	c.GID = max(c.GID, 0)
 	return r.Runtime.StartContainer(ctx, pod, c)
 }
 
@@ -224,7 +226,9 @@ func TestVolumesOfAnImageStayWritableUnderAReadOnlyRoot(t *testing.T) {
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, imagetest.File{Name: "data/seed", Content: "seed"}))
 	b.expect("pwd; for d in / /tmp /data /missing /dev/shm; do may touch $d/x; done; cat /data/seed", "/new/dir no no yes yes yes seed",
 		func(c *container.ContainerConfig) {
-			c.ReadOnlyRoot, c.ImageVolumes, c.WorkingDir = true, []string{"/data", "/missing"}, "/new/dir"
+			c.ReadOnlyRoot = true
+			c.ImageVolumes = []string{"/data", "/missing"}
+			c.WorkingDir = "/new/dir"
 		})
 }
 

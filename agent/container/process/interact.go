@@ -132,7 +132,8 @@ func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan conta
 		return &os.PathError{Op: "open", Path: "/" + ptmx, Err: err}
 	}
 	s.tty = os.NewFile(uintptr(fd), ptmx)
-	s.in, s.outs = s.tty, []*os.File{s.tty}
+	s.in = s.tty
+	s.outs = []*os.File{s.tty}
 	if err := unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0); err != nil {
 		return os.NewSyscallError("unlock terminal", err)
 	}

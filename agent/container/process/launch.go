@@ -113,7 +113,10 @@ func supervisorOutput(ctx context.Context, argv, args []string, attr *syscall.Sy
 	defer cancel()
 	cmd := exec.CommandContext(ctx, argv[0], slices.Concat(argv[1:], args)...)
 	var errs bytes.Buffer
-	cmd.Env, cmd.Dir, cmd.Stderr, cmd.SysProcAttr = supervisor.RuntimeEnv, "/", &errs, attr
+	cmd.Env = supervisor.RuntimeEnv
+	cmd.Dir = "/"
+	cmd.Stderr = &errs
+	cmd.SysProcAttr = attr
 	out, err := cmd.Output()
 	if err != nil {
 		return "", fmt.Errorf("run %s %s: %w %s", argv[0], args[0], err, bytes.TrimSpace(errs.Bytes()))

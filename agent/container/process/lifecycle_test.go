@@ -100,7 +100,9 @@ func (b *fixture) trySh(script string, change ...func(*container.ContainerConfig
 		Env: []string{"PATH=/usr/local/bin:/usr/bin:/bin"},
 	}
 	if b.image != "" {
-		cfg.Image, cfg.UID, cfg.GID = b.image, 0, 0
+		cfg.Image = b.image
+		cfg.UID = 0
+		cfg.GID = 0
 	}
 	for _, c := range change {
 		c(&cfg)
@@ -690,7 +692,10 @@ func TestStartErrorsNameTheCause(t *testing.T) {
 		{"no command", container.ContainerConfig{}, "no command"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			tc.cfg.Name, tc.cfg.UID, tc.cfg.GID, tc.cfg.Env = "main", -1, -1, []string{"PATH=/usr/bin:/bin"}
+			tc.cfg.Name = "main"
+			tc.cfg.UID = -1
+			tc.cfg.GID = -1
+			tc.cfg.Env = []string{"PATH=/usr/bin:/bin"}
 			_, err := b.StartContainer(b.ctx, b.ref, tc.cfg)
 			if !errors.Is(err, container.ErrCannotStart) || !strings.Contains(err.Error(), tc.want) {
 				t.Errorf("got %v, want %s", err, tc.want)

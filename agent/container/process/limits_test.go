@@ -177,7 +177,9 @@ func TestEachPodHasItsOwnInotifyInstances(t *testing.T) {
 	containertest.WriteProgram(t, program, self)
 	useUp := func(name string, uid int) string {
 		c := b.sh("exec /program "+inotifyArg, func(c *container.ContainerConfig) {
-			c.Name, c.UID, c.Mounts = name, uid, []container.Mount{{Source: program, Target: "/program", ReadOnly: true}}
+			c.Name = name
+			c.UID = uid
+			c.Mounts = []container.Mount{{Source: program, Target: "/program", ReadOnly: true}}
 		})
 		b.until("the output", func() bool { return b.log(c.ID) != "" })
 		return b.log(c.ID)

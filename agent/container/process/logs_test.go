@@ -21,7 +21,9 @@ func TestSlowReaderMissesNothingAcrossRotation(t *testing.T) {
 		"from the only file":    {1, 2},
 		"before there is a log": {0, 2},
 	} {
-		dir, want, files := t.TempDir(), "", 0
+		dir := t.TempDir()
+		want := ""
+		files := 0
 		rotate := func() {
 			log := filepath.Join(dir, supervisor.LogFile)
 			if err := os.Rename(log, filepath.Join(dir, supervisor.OldLogFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -328,7 +328,11 @@ func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 	}
 	for _, c := range recs {
 		if c.Running {
-			c.Running, c.Finished, c.ExitCode, c.Signal, c.Reason = false, time.Now(), 128+int32(unix.SIGKILL), int32(unix.SIGKILL), reason
+			c.Running = false
+			c.Finished = time.Now()
+			c.ExitCode = 128 + int32(unix.SIGKILL)
+			c.Signal = int32(unix.SIGKILL)
+			c.Reason = reason
 			if err := c.Write(p.dir); err != nil {
 				r.cfg.Log.Warn("cannot record container exit", "pod", p.rec.Name, "container", c.Name, "err", err)
 			}

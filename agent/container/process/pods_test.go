@@ -408,7 +408,10 @@ func TestNewFilesInheritVolumeGroup(t *testing.T) {
 		m.Target = "/muster-test"
 		as := func(uid int) func(*container.ContainerConfig) {
 			return func(c *container.ContainerConfig) {
-				c.UID, c.GID, c.Groups, c.Mounts = uid, uid, []int{2000}, []container.Mount{m}
+				c.UID = uid
+				c.GID = uid
+				c.Groups = []int{2000}
+				c.Mounts = []container.Mount{m}
 			}
 		}
 		name := m.Volume + strconv.Itoa(len(m.SubPath))
@@ -515,7 +518,9 @@ func TestContainersRunWithTheirGroupsAndWithoutNewPrivileges(t *testing.T) {
 		return
 	}
 	if got := b.runIn(b.ref, "b", "id -u; id -g; id -G", func(c *container.ContainerConfig) {
-		c.UID, c.GID, c.Groups = 1234, 5678, []int{42, 43}
+		c.UID = 1234
+		c.GID = 5678
+		c.Groups = []int{42, 43}
 	}); got != "1234\n5678\n5678 42 43\n" {
 		t.Errorf("user and groups: %q", got)
 	}
@@ -709,7 +714,11 @@ func TestSeccompAppliesToContainerAndExecs(t *testing.T) {
 		set  func(*container.ContainerConfig)
 	}{
 		{"as the agent's user", func(*container.ContainerConfig) {}},
-		{"as another user with groups", func(c *container.ContainerConfig) { c.UID, c.GID, c.Groups = 1234, 1234, []int{7} }},
+		{"as another user with groups", func(c *container.ContainerConfig) {
+			c.UID = 1234
+			c.GID = 1234
+			c.Groups = []int{7}
+		}},
 		{"without new privileges", func(c *container.ContainerConfig) { c.NoNewPrivileges = true }},
 		{"without capabilities", func(c *container.ContainerConfig) { c.DropCapabilities = []string{"ALL"} }},
 	} {

@@ -156,7 +156,9 @@ func (p *pod) unwatched() {
 // cacheLocked caches st unless a newer state is already cached.
 func (p *pod) cacheLocked(st *supervisor.State) {
 	if st.Changes >= p.cachedChange {
-		p.cached, p.cachedChange, p.latestChange = st.Containers, st.Changes, max(p.latestChange, st.Changes)
+		p.cached = st.Containers
+		p.cachedChange = st.Changes
+		p.latestChange = max(p.latestChange, st.Changes)
 	}
 }
 

@@ -24,7 +24,8 @@ func (p *pod) mountsInMemory(volume string) bool {
 
 // DiskUsage implements container.Runtime.
 func (r *Runtime) DiskUsage(ctx context.Context, ref container.PodRef) (container.DiskUsage, error) {
-	dir, processes := r.dirs.retainedDir(ref), []proc.Stat(nil)
+	dir := r.dirs.retainedDir(ref)
+	processes := []proc.Stat(nil)
 	if p := r.lookup(ref.UID); p != nil && p.ref == ref && p.isReady() && p.err == nil {
 		dir = p.dir
 		if p.sup.Alive() {

@@ -167,7 +167,8 @@ func returnIf(cond bpf.JumpTest, n, action uint32) []bpf.Instruction {
 func (r *rules) ranges() (program []bpf.Instruction) {
 	numbers := slices.Sorted(maps.Keys(r.unconditional))
 	for len(numbers) > 0 {
-		first, n := numbers[0], 1
+		first := numbers[0]
+		n := 1
 		for n < len(numbers) && numbers[n] == first+uint32(n) && r.unconditional[numbers[n]] == r.unconditional[first] {
 			n++
 		}

@@ -116,7 +116,8 @@ func (c *Client) serve(ctx context.Context) error {
 		return err
 	}
 	defer func() { l.close() }()
-	ip, before := c.cfg.Address(), c.Bound()
+	ip := c.cfg.Address()
+	before := c.Bound()
 	err = c.listen(ip)
 	c.markTried()
 	if !c.Bound().IsValid() {

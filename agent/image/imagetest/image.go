@@ -49,15 +49,22 @@ func Tar(t testing.TB, files ...File) []byte {
 	for _, f := range files {
 		h := &tar.Header{Name: f.Name, Mode: 0o755, Uid: f.UID, Gid: f.GID, ModTime: time.Unix(1e9, 0), PAXRecords: map[string]string{}}
 		if from, to, ok := strings.Cut(f.Name, " -> "); ok {
-			h.Typeflag, h.Name, h.Linkname = tar.TypeSymlink, from, to
+			h.Typeflag = tar.TypeSymlink
+			h.Name = from
+			h.Linkname = to
 		} else if from, to, ok := strings.Cut(f.Name, " => "); ok {
-			h.Typeflag, h.Name, h.Linkname = tar.TypeLink, from, to
+			h.Typeflag = tar.TypeLink
+			h.Name = from
+			h.Linkname = to
 		} else if strings.HasSuffix(f.Name, "/") {
 			h.Typeflag = tar.TypeDir
 		} else {
-			h.Typeflag, h.Mode, h.Size = tar.TypeReg, 0o644, int64(len(f.Content))
+			h.Typeflag = tar.TypeReg
+			h.Mode = 0o644
+			h.Size = int64(len(f.Content))
 		}
-		h.Typeflag, h.Mode = cmp.Or(f.Type, h.Typeflag), cmp.Or(f.Mode, h.Mode)
+		h.Typeflag = cmp.Or(f.Type, h.Typeflag)
+		h.Mode = cmp.Or(f.Mode, h.Mode)
 		for k, v := range f.Xattrs {
 			h.PAXRecords["SCHILY.xattr."+k] = v
 		}

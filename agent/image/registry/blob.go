@@ -72,7 +72,8 @@ func (r *blobReader) readOnce(p []byte) (n int, err error) {
 		n, err = r.body.Read(p)
 	}
 	if n > 0 {
-		r.offset, r.failures = r.offset+int64(n), 0
+		r.offset += int64(n)
+		r.failures = 0
 	}
 	if err == nil {
 		return n, nil
@@ -80,7 +81,8 @@ func (r *blobReader) readOnce(p []byte) (n int, err error) {
 	r.Close()
 	cfg := &r.session.client.cfg
 	if r.offset-r.checkedOffset >= cfg.minBytes() {
-		r.checkedOffset, r.checkedAt = r.offset, time.Now()
+		r.checkedOffset = r.offset
+		r.checkedAt = time.Now()
 	}
 	// A proxy may end a response early without an error. The blob is really shorter only if another request adds nothing.
 	ended := err == io.EOF //nolint:errorlint // a wrapped io.EOF is a broken connection
@@ -130,7 +132,8 @@ func refusesRange(code int) bool {
 
 func (r *blobReader) Close() (err error) {
 	if r.body != nil {
-		err, r.body = r.body.Close(), nil
+		err = r.body.Close()
+		r.body = nil
 	}
 	return err
 }

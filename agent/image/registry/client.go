@@ -67,7 +67,8 @@ type Client struct {
 
 // New validates the settings and their files. It reads HTTPS_PROXY, HTTP_PROXY and NO_PROXY from the environment.
 func New(cfg Config) (*Client, error) {
-	cfg.StallTimeout, cfg.RetryDelay = cmp.Or(cfg.StallTimeout, time.Minute), cmp.Or(cfg.RetryDelay, 500*time.Millisecond)
+	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, time.Minute)
+	cfg.RetryDelay = cmp.Or(cfg.RetryDelay, 500*time.Millisecond)
 	c := &Client{cfg: cfg, proxy: httpproxy.FromEnvironment().ProxyFunc(), pauses: map[sessionKey]pause{}}
 	for _, host := range cfg.Insecure {
 		if m := referencePattern().FindStringSubmatch(host + "/name:tag"); m == nil || m[1] != host {

@@ -51,7 +51,8 @@ func (s *Session) recordPause(resp *http.Response) {
 	if !ok {
 		return
 	}
-	c, now := s.client, time.Now()
+	c := s.client
+	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.pauses, func(_ sessionKey, p pause) bool { return p.until.Before(now) })

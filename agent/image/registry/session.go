@@ -171,7 +171,8 @@ func sameOrigin(a, b *url.URL) bool {
 // authenticate answers the challenge of a 401 response and repeats the request. It sends no credentials if the request was
 // redirected to another server.
 func (s *Session) authenticate(ctx context.Context, resp *http.Response) (*http.Response, error) {
-	u, server := resp.Request.URL, s.endpoint.url
+	u := resp.Request.URL
+	server := s.endpoint.url
 	server.Scheme = u.Scheme
 	own := sameOrigin(u, &server)
 	var auth authn.AuthConfig
@@ -311,7 +312,8 @@ type timedBody struct {
 }
 
 func (b *timedBody) Read(p []byte) (int, error) {
-	begun, received := time.Now(), b.received
+	begun := time.Now()
+	received := b.received
 	timer := time.AfterFunc(b.cfg.StallTimeout-b.waited, func() { b.cancel(b.cfg.timeoutError(received)) })
 	n, err := b.body.Read(p)
 	timer.Stop()

@@ -76,7 +76,8 @@ func extract(r io.Reader, rootless bool) (sizeBytes int64, err error) {
 
 func (e *extractor) apply(h *tar.Header, content io.Reader) error {
 	name := path.Clean("/" + h.Name)
-	parent, base := path.Dir(name), path.Base(name)
+	parent := path.Dir(name)
+	base := path.Base(name)
 	switch {
 	case h.Typeflag == tar.TypeXGlobalHeader, strings.Contains(parent, "/"+whiteoutPrefix): // ".wh." directories contain AUFS metadata
 		return nil
@@ -129,7 +130,8 @@ func (e *extractor) resolveDir(name string) (string, error) {
 		info, err := os.Lstat(next)
 		switch {
 		case errors.Is(err, unix.ENOENT):
-			dir, err = next, e.mkdir(next)
+			dir = next
+			err = e.mkdir(next)
 		case err != nil:
 		case info.IsDir():
 			dir = next

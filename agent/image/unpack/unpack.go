@@ -78,8 +78,12 @@ func runChild(ctx context.Context, dir string, req request, files ...*os.File) (
 	}
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
-	cmd.Args, cmd.Env, cmd.Dir = []string{childName}, []string{"GOMAXPROCS=1"}, dir
-	cmd.Stdin, cmd.Stderr, cmd.ExtraFiles = bytes.NewReader(input), &stderr, files
+	cmd.Args = []string{childName}
+	cmd.Env = []string{"GOMAXPROCS=1"}
+	cmd.Dir = dir
+	cmd.Stdin = bytes.NewReader(input)
+	cmd.Stderr = &stderr
+	cmd.ExtraFiles = files
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	if req.Rootless {
 		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER

@@ -429,7 +429,9 @@ func TestRoutesAreRestoredAfterLinkFlap(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 3)
 	setCluster(t, hosts)
-	a, b, c := hosts[0].pod("a"), hosts[1].pod("b"), hosts[2].pod("c")
+	a := hosts[0].pod("a")
+	b := hosts[1].pod("b")
+	c := hosts[2].pod("c")
 	b.serveTCP(b.ip + ":8080")
 	c.serveTCP(c.ip + ":8080")
 	for _, to := range []*pod{b, c} {
@@ -540,7 +542,9 @@ func TestHostPortsForwardToPods(t *testing.T) {
 func testPortsReachPods(t *testing.T, hosts []*host, outsider *namespace) {
 	setCluster(t, hosts)
 	h := hosts[0]
-	a, b, far := h.pod("a"), h.pod("b"), hosts[1].pod("far")
+	a := h.pod("a")
+	b := h.pod("b")
+	far := hosts[1].pod("far")
 	for _, p := range []*pod{a, b, far} {
 		p.serveTCP(p.ip + ":8080")
 	}
@@ -766,7 +770,9 @@ func TestTwoAgentsShareAMachine(t *testing.T) {
 	other.start()
 	all := []*host{one, hosts[1], other}
 	setCluster(t, all)
-	a, b, far := one.pod("a"), other.pod("b"), hosts[1].pod("far")
+	a := one.pod("a")
+	b := other.pod("b")
+	far := hosts[1].pod("far")
 	for _, p := range []*pod{a, b, far} {
 		p.serveTCP(p.ip + ":8080")
 	}
@@ -1004,7 +1010,9 @@ func TestPodsAreRefusedOutsideThePodCIDRsOfNodes(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	setCluster(t, hosts)
-	h, client, server := hosts[0], hosts[0].pod("client"), hosts[1].pod("server")
+	h := hosts[0]
+	client := hosts[0].pod("client")
+	server := hosts[1].pod("server")
 	client.serveTCP(client.ip + ":8080")
 	server.serveTCP(server.ip + ":8080")
 	must(t, reaches(client.namespace, server.ip+":8080", client.ip))
@@ -1033,7 +1041,9 @@ func TestLeftoverTableOfAnotherAgentRefusesNothing(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	setCluster(t, hosts)
-	client, near, far := hosts[0].pod("client"), hosts[0].pod("near"), hosts[1].pod("far")
+	client := hosts[0].pod("client")
+	near := hosts[0].pod("near")
+	far := hosts[1].pod("far")
 	old, tables := hosts[0].net.desired(), tableClient{ns: hosts[0].ns}
 	defer tables.close()
 	old.names, old.cluster.Nodes = namesOf("old"), nil

@@ -109,7 +109,8 @@ func (k *kernel) observe(n names) (*observed, error) {
 	for _, r := range routes {
 		p, ok := prefixOf(r.Dst)
 		if r.Dst == nil {
-			p, ok = netip.PrefixFrom(netip.IPv4Unspecified(), 0), true
+			p = netip.PrefixFrom(netip.IPv4Unspecified(), 0)
+			ok = true
 		}
 		if !ok || r.Type != unix.RTN_UNICAST {
 			continue
@@ -154,7 +155,8 @@ func (k *kernel) apply(w *desired, st step) error {
 		return k.deleteStaleFlows(w)
 	case addBridge:
 		attrs := netlink.NewLinkAttrs()
-		attrs.Name, attrs.HardwareAddr = st.link, w.mac[:]
+		attrs.Name = st.link
+		attrs.HardwareAddr = w.mac[:]
 		if err := k.handle.LinkAdd(&netlink.Bridge{LinkAttrs: attrs}); err != nil && !errors.Is(err, unix.EEXIST) {
 			return err
 		}

@@ -64,9 +64,12 @@ func isProtocol(number byte) []expr.Any {
 // bypass the node's nftables rules. The socket and the link eth must belong to the pod's network namespace.
 func routeViaNode(s *socket, eth int32, own netip.Prefix) error {
 	direct, routed := nl.NewRtMsg(), nl.NewRtMsg()
-	direct.Family, direct.Dst_len, direct.Scope = unix.AF_INET, 32, unix.RT_SCOPE_LINK
+	direct.Family = unix.AF_INET
+	direct.Dst_len = 32
+	direct.Scope = unix.RT_SCOPE_LINK
 	routed.Family, routed.Dst_len = unix.AF_INET, uint8(own.Bits())
-	link, gateway := uint32Attr(unix.RTA_OIF, uint32(eth)), gatewayOf(own).AsSlice()
+	link := uint32Attr(unix.RTA_OIF, uint32(eth))
+	gateway := gatewayOf(own).AsSlice()
 	const replace = unix.NLM_F_CREATE | unix.NLM_F_REPLACE
 	return s.do(
 		newRequest("add the pod's route to its gateway", unix.RTM_NEWROUTE, replace, direct, link, nl.NewRtAttr(unix.RTA_DST, gateway)),

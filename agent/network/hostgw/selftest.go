@@ -57,7 +57,8 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 	}
 	for round := 0; ctx.Err() == nil; round++ {
 		if own := n.desired().cluster.Own; own.IsValid() {
-			last, failure := n.Unavailable(), ""
+			last := n.Unavailable()
+			failure := ""
 			if last != "" || round%repairEvery == 0 || blockedPath(ctx, ends, own) != "" {
 				failure = n.repairAndTest(ctx, ends, own)
 			}

@@ -142,7 +142,9 @@ func TestPodsWorkDespiteDropPolicyOfIptables(t *testing.T) {
 			setCluster(t, hosts)
 			stop := h.selfTest()
 			h.awaitResult()
-			a, b, far := h.pod("a"), h.pod("b"), hosts[1].pod("far")
+			a := h.pod("a")
+			b := h.pod("b")
+			far := hosts[1].pod("far")
 			for _, s := range []*namespace{b.namespace, far.namespace, outsider} {
 				s.serveTCP(":80")
 			}

@@ -123,7 +123,9 @@ func (s *socket) do(all ...request) error {
 // up returns a message that brings a link up. If index is 0, an IFLA_IFNAME attribute must select the link.
 func up(index int32) *nl.IfInfomsg {
 	m := nl.NewIfInfomsg(unix.AF_UNSPEC)
-	m.Index, m.Flags, m.Change = index, unix.IFF_UP, unix.IFF_UP
+	m.Index = index
+	m.Flags = unix.IFF_UP
+	m.Change = unix.IFF_UP
 	return m
 }
 

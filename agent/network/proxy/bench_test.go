@@ -45,7 +45,9 @@ func withKubeProxy(b *testing.B, n int) *agent {
 	a.model.kernel.conn.FlushRuleset()
 	check(b, a.model.kernel.conn.Flush())
 	cmd := exec.Command(os.Getenv("MUSTER_KUBE_PROXY"))
-	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), fmt.Sprint("MUSTER_PEER_SERVICES=", n)), os.Stdout, os.Stderr
+	cmd.Env = append(os.Environ(), fmt.Sprint("MUSTER_PEER_SERVICES=", n))
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	a.do(func() { check(b, cmd.Run()) })
 	return a
 }
@@ -84,7 +86,9 @@ func BenchmarkConnect(b *testing.B) {
 	for b.Loop() {
 		for _, s := range sides {
 			s.node.do(func() {
-				to, fd, start := netip.MustParseAddrPort(s.to), socket(), time.Now()
+				to := netip.MustParseAddrPort(s.to)
+				fd := socket()
+				start := time.Now()
 				err := unix.Connect(fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())})
 				s.took = append(s.took, time.Since(start))
 				check(b, err)

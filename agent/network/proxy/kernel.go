@@ -144,7 +144,9 @@ func (k *kernel) queueDelete(t *nftables.Table) { k.tx.DelTable(k.tx.AddTable(t)
 func (k *kernel) queueChain(c chain) {
 	ch := &nftables.Chain{Table: k.table, Name: c.name}
 	if c.hook != nil {
-		ch.Type, ch.Hooknum, ch.Priority = nftables.ChainTypeNAT, c.hook, nftables.ChainPriorityNATDest
+		ch.Type = nftables.ChainTypeNAT
+		ch.Hooknum = c.hook
+		ch.Priority = nftables.ChainPriorityNATDest
 		if c.hook == nftables.ChainHookPostrouting || c.hook == nftables.ChainHookInput {
 			ch.Priority = nftables.ChainPriorityNATSource
 		}
@@ -175,7 +177,9 @@ func (k *kernel) replace(chains []chain, elements delta) error {
 // commit adds and deletes the set elements in d in one transaction. The whole transaction fails if it tries to delete an element
 // that does not exist.
 func (k *kernel) commit(d delta) (err error) {
-	deleted, added, queued := map[string][]nftables.SetElement{}, map[string][]nftables.SetElement{}, map[string]bool{}
+	deleted := map[string][]nftables.SetElement{}
+	added := map[string][]nftables.SetElement{}
+	queued := map[string]bool{}
 	for e, n := range d {
 		out := nftables.SetElement{Key: []byte(e.key)}
 		if n < 0 {
@@ -215,7 +219,8 @@ func (k *kernel) commit(d delta) (err error) {
 
 // queueDeleteUnusedChains adds to the transaction the deletion of each chain to which timeoutsMap no longer jumps after the change d.
 func (k *kernel) queueDeleteUnusedChains(d delta) error {
-	present, jumps := delta{}, map[string]int{}
+	present := delta{}
+	jumps := map[string]int{}
 	err := k.subtract(present, timeoutsMap)
 	for e := range present {
 		jumps[e.value]++

@@ -158,7 +158,8 @@ func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 		if b, ok := p.frontends[f]; ok {
 			d.count(f, b, n)
 			if f.protocol == unix.IPPROTO_UDP || b.affinity > 0 || b.unreachable && n > 0 {
-				p.unswept[f], sweep = true, true
+				p.unswept[f] = true
+				sweep = true
 			}
 		}
 	}
@@ -176,7 +177,8 @@ func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 				continue
 			}
 			count(f, -1)
-			p.services[name], p.frontends[f] = s, b
+			p.services[name] = s
+			p.frontends[f] = b
 			count(f, +1)
 		}
 	}
@@ -267,7 +269,8 @@ func (p *Proxy) audit() (err error) {
 
 // repair compares the whole nftables table with the desired state and writes the difference.
 func (p *Proxy) repair() error {
-	k, chains := p.kernel, chainsOf(p.cidr, p.cfg.loopback())
+	k := p.kernel
+	chains := chainsOf(p.cidr, p.cfg.loopback())
 	intact, err := k.hasRules(chains)
 	if err != nil {
 		return fmt.Errorf("read nftables: %w", err)

@@ -100,7 +100,9 @@ func TestTerminatingPodsGetTrafficOnlyIfNoReadyPodCan(t *testing.T) {
 	c := newCluster(t)
 	route := func(local bool, ready ...*machine) *spec.ServiceRoute {
 		s := service(clusterIP, ready...)
-		s.Terminating, s.InternalLocal, s.ExternalLocal = service(clusterIP, c.a).Endpoints, local, local
+		s.Terminating = service(clusterIP, c.a).Endpoints
+		s.InternalLocal = local
+		s.ExternalLocal = local
 		return s
 	}
 	c.set(route(false))
@@ -288,7 +290,9 @@ func TestPodChangesNeitherCauseNorHideARepair(t *testing.T) {
 	c := newCluster(t)
 	c.set(service(clusterIP, c.c))
 	c.n1.stop()
-	p, podNet, pod := c.n1.model, c.n1.podNet, container.PodRef{UID: "0"}
+	p := c.n1.model
+	podNet := c.n1.podNet
+	pod := container.PodRef{UID: "0"}
 	p.cfg.Exempt = podNet.Transactions()
 	check(t, p.audit())
 	attach := func() error { return podNet.Attach(t.Context(), pod, c.a.path(), c.a.ip) }

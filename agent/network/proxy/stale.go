@@ -61,7 +61,8 @@ func (p *Proxy) sweep() error {
 	if err != nil {
 		return err
 	}
-	filter, records := staleFilter{p, map[netip.Addr]bool{}}, delta{}
+	filter := staleFilter{p, map[netip.Addr]bool{}}
+	records := delta{}
 	for _, a := range addresses {
 		filter.local[addrOf(a.IP)] = true
 	}

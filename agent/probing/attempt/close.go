@@ -64,7 +64,8 @@ func (p *socketPool) take() (s socket) {
 		}
 	}
 	if last := len(p.spare) - 1; last >= 0 {
-		s, p.spare = p.spare[last], p.spare[:last]
+		s = p.spare[last]
+		p.spare = p.spare[:last]
 		return s
 	}
 	return socket{fd: -1}

@@ -138,7 +138,11 @@ func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Resul
 		return Result{}, NotStarted
 	}
 	c := conns.Get().(*conn)
-	c.q, c.to, c.ctx, c.done, c.deadline = q, to, ctx, done, time.Now().Add(q.Probe.Timeout)
+	c.q = q
+	c.to = to
+	c.ctx = ctx
+	c.done = done
+	c.deadline = time.Now().Add(q.Probe.Timeout)
 	c.fd = -1
 	if to.Addr().Is4() {
 		c.socket = a.sockets.take()
@@ -396,7 +400,8 @@ func (c *conn) receive(buf []byte) stage {
 				return finished
 			}
 		}
-		c.err, c.read = err, append(c.read[:0], buf[:n]...)
+		c.err = err
+		c.read = append(c.read[:0], buf[:n]...)
 		return fallBack
 	}
 }
@@ -494,7 +499,8 @@ func (w *poller) add(c *conn) error {
 	if err := w.watch(c, p.generation); err != nil {
 		return err
 	}
-	w.free, p.conn = w.free[:len(w.free)-1], c
+	w.free = w.free[:len(w.free)-1]
+	p.conn = c
 	w.count++
 	if end := c.deadline; w.count == 1 || end.Before(w.nextDeadline) {
 		w.nextDeadline = end
@@ -533,7 +539,8 @@ func (w *poller) openLocked() error {
 		_ = unix.Close(fd)
 		return os.NewSyscallError("fcntl", err)
 	}
-	w.poll, w.epoll = os.NewFile(uintptr(fd), "epoll"), fd
+	w.poll = os.NewFile(uintptr(fd), "epoll")
+	w.epoll = fd
 	return nil
 }
 
@@ -554,7 +561,8 @@ func (w *poller) serve() {
 		_ = raw.Read(poll) // an error only means that the read deadline has passed
 		w.ended = w.step(w.events[:n], w.buf[:], w.ended[:0])
 		if now := time.Now(); n == 0 || now.Sub(swept) >= sweepInterval {
-			w.ended, swept = w.sweep(now, w.ended), now
+			w.ended = w.sweep(now, w.ended)
+			swept = now
 		}
 		w.finish(w.ended)
 		clear(w.ended)
@@ -606,7 +614,8 @@ func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*co
 		}
 		if c.next == wait {
 			if err := w.watch(c, events[i].Pad); err != nil {
-				c.result, c.next = errored(err), finished
+				c.result = errored(err)
+				c.next = finished
 			}
 		}
 		if c.next != wait {

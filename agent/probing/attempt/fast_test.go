@@ -178,7 +178,9 @@ func TestSocketIsReusedAfterPeerClose(t *testing.T) {
 			_, _ = io.WriteString(c, result)
 		})
 	}
-	good, bad, open := closing(responses[0]), closing(responses[3]), rawServer(t, responses[0], nil, hangs)
+	good := closing(responses[0])
+	bad := closing(responses[3])
+	open := rawServer(t, responses[0], nil, hangs)
 	for i, c := range []struct {
 		q     *Request
 		want  string

@@ -102,7 +102,8 @@ func (c *batchConn) handshake(host string, protocols ...string) (*tls.Conn, erro
 	cfg := tlsConfig()
 	cfg.ServerName, cfg.NextProtos = host, protocols
 	cfg.CurvePreferences = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
-	conn, limit := tls.Client(c, cfg), time.AfterFunc(handshakeTimeout, c.interrupt)
+	conn := tls.Client(c, cfg)
+	limit := time.AfterFunc(handshakeTimeout, c.interrupt)
 	err := conn.Handshake()
 	switch late := !limit.Stop(); {
 	case late:
@@ -148,10 +149,12 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 		return errUnusual
 	}
 	// Frames are collected in out, because each write to a TLS connection is a record. No write to it can fail.
-	in, out := &errorReader{Conn: conn}, bytes.NewBufferString(http2.ClientPreface)
+	in := &errorReader{Conn: conn}
+	out := bytes.NewBufferString(http2.ClientPreface)
 	x.framer = http2.NewFramer(out, bufio.NewReaderSize(in, 1<<10))
 	x.framer.SetMaxReadFrameSize(maxFrame)
-	x.framer.ReadMetaHeaders, x.framer.MaxHeaderListSize = hpack.NewDecoder(hpackTable, nil), headerLimit
+	x.framer.ReadMetaHeaders = hpack.NewDecoder(hpackTable, nil)
+	x.framer.MaxHeaderListSize = headerLimit
 	_ = x.framer.WriteSettings(http2.Setting{ID: http2.SettingEnablePush},
 		http2.Setting{ID: http2.SettingInitialWindowSize, Val: streamWindow})
 	_ = x.framer.WriteWindowUpdate(0, connWindow)

@@ -89,7 +89,9 @@ func target(a *spec.HTTPAction, host string, port int) *url.URL {
 	if err != nil {
 		u = &url.URL{Path: a.Path}
 	}
-	u.Scheme, u.Host, u.User = strings.ToLower(a.Scheme), net.JoinHostPort(host, strconv.Itoa(port)), nil
+	u.Scheme = strings.ToLower(a.Scheme)
+	u.Host = net.JoinHostPort(host, strconv.Itoa(port))
+	u.User = nil
 	if u.Opaque != "" {
 		u.Path, u.Opaque = u.Opaque, ""
 	}
@@ -102,7 +104,8 @@ func setHeaders(req *http.Request, given []spec.Header, agent string) {
 	for _, h := range given {
 		if strings.EqualFold(h.Name, "Host") {
 			if !hostSet {
-				req.Host, hostSet = h.Value, true
+				req.Host = h.Value
+				hostSet = true
 			}
 			continue
 		}

@@ -62,7 +62,8 @@ func (d directHTTPS) send(req *http.Request) (resp *http.Response, err error) {
 		conn.Close()
 		return nil, contextError(req.Context(), err)
 	}
-	resp.Request, resp.Body = req, struct {
+	resp.Request = req
+	resp.Body = struct {
 		io.Reader
 		io.Closer
 	}{resp.Body, conn}

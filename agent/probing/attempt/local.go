@@ -42,7 +42,11 @@ func (l Local) Exec(ctx context.Context, _ container.ContainerID, cmd container.
 	stdout, stderr := &capture{limit: cmd.OutputLimit}, &capture{limit: cmd.OutputLimit}
 	c := exec.CommandContext(ctx, path, cmd.Argv[1:]...)
 	c.Args[0] = name
-	c.Env, c.Dir, c.Stdout, c.Stderr, c.WaitDelay = append(slices.Clone(l.Env), cmd.Env...), l.Dir, stdout, stderr, pipeDelay
+	c.Env = append(slices.Clone(l.Env), cmd.Env...)
+	c.Dir = l.Dir
+	c.Stdout = stdout
+	c.Stderr = stderr
+	c.WaitDelay = pipeDelay
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
 	start := time.Now()

@@ -56,7 +56,9 @@ func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
 func (t *Tracker) SetContainer(c Container, now time.Time) (changed bool) {
 	before := t.verdict
 	if c.Instance != t.container.Instance {
-		t.last, t.consecutive, t.paused = spec.ResultUnknown, 0, false
+		t.last = spec.ResultUnknown
+		t.consecutive = 0
+		t.paused = false
 		t.verdict = spec.ResultUnknown
 		if c.Instance != "" && !c.Adopted {
 			t.verdict = initial(t.kind)

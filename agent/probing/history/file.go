@@ -279,7 +279,9 @@ func (h *File) nextBlock() bool {
 	b := h.block(next)
 	clear(b[:blockHead])
 	h.number++
-	h.current, h.used, h.textsBytes = next, 0, 0
+	h.current = next
+	h.used = 0
+	h.textsBytes = 0
 	binary.LittleEndian.PutUint64(b, h.number)
 	h.sum = crc32.Checksum(b[:8], castagnoli)
 	clear(h.texts)
@@ -338,7 +340,10 @@ func (h *File) disableLocked(err error) {
 }
 
 func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
-	uid, container, instance, output := bounded(id.PodUID), bounded(id.Container), bounded(a.Instance), bounded(a.Output)
+	uid := bounded(id.PodUID)
+	container := bounded(id.Container)
+	instance := bounded(a.Instance)
+	output := bounded(a.Output)
 	worst := 4*3 + len(uid) + len(container) + len(instance) + len(output) + probeBytes + attemptBytes
 	if h.used+worst > blockBytes-blockHead {
 		h.nextBlock()
@@ -405,7 +410,8 @@ func (h *File) text(b []byte, s string, output bool) uint32 {
 // Last returns the last n attempts of a probe, oldest first. It releases the lock after each block, so Add is not blocked for long.
 func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	var parts [][]spec.Attempt
-	found, before := 0, uint64(0)
+	found := 0
+	before := uint64(0)
 	for found < n {
 		attempts, number := h.older(before, &id)
 		if number == 0 {

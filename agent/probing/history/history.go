@@ -50,7 +50,9 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 		h.rings[id] = r
 	}
 	e := entry{start: a.Start.UnixNano(), took: micros(a.Duration), cpu: micros(a.CPU), lag: micros(a.Lag)}
-	e.outcome, e.result, e.httpStatus = a.Outcome, a.Result, uint16(a.HTTPStatus)
+	e.outcome = a.Outcome
+	e.result = a.Result
+	e.httpStatus = uint16(a.HTTPStatus)
 	if last := r.newest(); last != nil && h.outputs.text(last.output) == a.Output { // the output usually repeats; skip the map lookup
 		e.output = last.output
 		h.outputs.retain(e.output)

@@ -129,7 +129,8 @@ func (o *outputs) intern(text string) uint32 {
 	o.bytes += len(text)
 	var n uint32
 	if last := len(o.free) - 1; last >= 0 {
-		n, o.free = o.free[last], o.free[:last]
+		n = o.free[last]
+		o.free = o.free[:last]
 		o.slots[n-firstSlot] = slot{text: text, uses: 1}
 	} else {
 		n = uint32(len(o.slots)) + firstSlot

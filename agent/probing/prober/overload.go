@@ -47,7 +47,10 @@ func (o *overload) begin(now time.Time, lag, period time.Duration) (spec.ProbeLa
 	case o.late == 0:
 		o.active = false
 	}
-	o.since, o.started, o.late, o.maxLag = now, 0, 0, 0
+	o.since = now
+	o.started = 0
+	o.late = 0
+	o.maxLag = 0
 	stats.Overloaded = o.active
 	return stats, o.active != was
 }
@@ -63,7 +66,8 @@ func (o *overload) count(lag, period time.Duration) {
 		o.late++
 		o.unread.Late++
 	}
-	o.maxLag, o.unread.Max = max(o.maxLag, lag), max(o.unread.Max, lag)
+	o.maxLag = max(o.maxLag, lag)
+	o.unread.Max = max(o.unread.Max, lag)
 }
 
 // read returns the counts since the previous call.

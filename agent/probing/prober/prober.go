@@ -238,17 +238,23 @@ func (p *Prober) Set(r Target) {
 	}
 	if fresh {
 		// A new instance does not inherit the schedule of the previous one.
-		w.started, w.queued = at.Add(-max(0, at.Sub(r.StartedAt))), false
+		w.started = at.Add(-max(0, at.Sub(r.StartedAt)))
+		w.queued = false
 	}
 	w.pod, w.reportFirst = r.Pod, r.ReportFirst
 	changed := w.tracker.SetContainer(health.Container{
 		Instance: string(r.Instance), StartedAt: w.started, Running: r.Running, Started: r.Started, Adopted: r.Adopted, Deferred: r.Deferred,
 	}, at)
 	if fresh {
-		w.thresholdMet, w.errored, w.inconclusiveSince, w.again = false, "", 0, w.running
+		w.thresholdMet = false
+		w.errored = ""
+		w.inconclusiveSince = 0
+		w.again = w.running
 	}
 	if changed || fresh {
-		w.reason, w.cause, w.causeFinal = r.verdictReason(fresh), nil, false
+		w.reason = r.verdictReason(fresh)
+		w.cause = nil
+		w.causeFinal = false
 		p.cfg.StateChanged(w.state(p.last(w)))
 	}
 	// Run the first attempt as soon as the probe is enabled, instead of up to a period later.
@@ -427,11 +433,15 @@ func (p *Prober) admit(w *entry, now time.Time) (*run, bool) {
 	w.running, w.queued = true, false
 	var r *run
 	if n := len(p.free); n > 0 {
-		r, p.free = p.free[n-1], p.free[:n-1]
+		r = p.free[n-1]
+		p.free = p.free[:n-1]
 	} else {
 		r = &run{p: p, watched: watch{m: &p.monitor}}
 	}
-	r.entry, r.request, r.lag, r.attempts = w, w.request, lag, 0
+	r.entry = w
+	r.request = w.request
+	r.lag = lag
+	r.attempts = 0
 	if stats, changed := p.overload.begin(now, lag, w.request.Probe.Period); changed && p.cfg.Overload != nil {
 		p.cfg.Overload(stats)
 	}
@@ -570,13 +580,16 @@ func (p *Prober) record(w *entry, res *attempt.Result, start time.Time, took, la
 	p.cfg.Result(w.id, a)
 	p.cfg.Metrics.Lag(lag)
 	changed := w.tracker.Observe(result, now)
-	newCause, met := w.updateCause(&a, changed), w.thresholdMet
+	newCause := w.updateCause(&a, changed)
+	met := w.thresholdMet
 	w.thresholdMet = w.thresholdMet || changed || result != spec.ResultUnknown && w.tracker.Verdict() == result
 	switch {
 	case res.Outcome == spec.OutcomeErrored && w.errored == "":
-		w.errored, changed = a.Output, true
+		w.errored = a.Output
+		changed = true
 	case res.Outcome != spec.OutcomeErrored && w.errored != "":
-		w.errored, changed = "", true
+		w.errored = ""
+		changed = true
 	}
 	if changed || newCause {
 		last := a
@@ -648,7 +661,8 @@ func (p *Prober) scheduleNext(w *entry, began moment) {
 	if !w.tracker.Enabled() {
 		return // Prober.Set will queue the probe when it is enabled again
 	}
-	now, period := p.clock.now(), w.request.Probe.Period
+	now := p.clock.now()
+	period := w.request.Probe.Period
 	if again {
 		p.queue(w, now, now)
 		return

@@ -219,7 +219,9 @@ func TestLivenessRunsAsSoonAsNewInstanceStarts(t *testing.T) {
 		target = livenessRow("p", time.Minute)
 		r.Set(target)
 		time.Sleep(5 * time.Second)
-		target.Instance, target.Started, target.StartedAt = "b", false, time.Now()
+		target.Instance = "b"
+		target.Started = false
+		target.StartedAt = time.Now()
 		r.Set(target)
 		time.Sleep(5 * time.Second)
 		target.Started = true
@@ -418,7 +420,9 @@ func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 				p.Set(livenessRow("p", time.Second))
 				w := p.entries[livenessRow("p", time.Second).ID]
 				due := w.periodStart
-				w.phase, w.last, p.overload.active = time.Duration(due)%time.Second, spec.OutcomeSuccess, c.overloaded
+				w.phase = time.Duration(due) % time.Second
+				w.last = spec.OutcomeSuccess
+				p.overload.active = c.overloaded
 				time.Sleep(c.began + c.took)
 				p.scheduleNext(w, due.add(c.began))
 				if next := w.due.sub(due); next < c.next || next > c.next+SlotWidth(time.Second) || w.periodStart.sub(due) != c.then {

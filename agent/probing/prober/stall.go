@@ -53,7 +53,12 @@ type watch struct {
 func (w *watch) begin(timeout time.Duration) {
 	after := min(watchAfter, timeout/4)
 	w.m.mu.Lock()
-	w.begun, w.after, w.joined, w.done, w.sumAtJoin, w.timerDelay = time.Now(), after, false, false, 0, 0
+	w.begun = time.Now()
+	w.after = after
+	w.joined = false
+	w.done = false
+	w.sumAtJoin = 0
+	w.timerDelay = 0
 	w.m.mu.Unlock()
 	if w.timer == nil {
 		w.timer = time.AfterFunc(after, w.join)

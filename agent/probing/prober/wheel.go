@@ -46,7 +46,8 @@ func (w *wheel) add(r *entry, at moment, width time.Duration) (soonest bool) {
 	if !ok {
 		heap.Push(&w.times, end)
 		if n := len(w.spare); n > 0 {
-			entries, w.spare = w.spare[n-1], w.spare[:n-1]
+			entries = w.spare[n-1]
+			w.spare = w.spare[:n-1]
 		}
 	}
 	w.slots[end] = append(entries, r)

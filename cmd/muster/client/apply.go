@@ -270,14 +270,16 @@ func dryRunCreate(ctx context.Context, x object.Manifest, c *object.Client) (out
 		return updateObject(ctx, x, c, true)
 	}
 	r, err := x.Kind.Call(ctx, c, kind.Create, kind.Request{Object: x.Value, ValidateOnly: true})
-	applied, warnings := object.NewItem(x.Kind, r.Object), r.Warnings
+	applied := object.NewItem(x.Kind, r.Object)
+	warnings := r.Warnings
 	out := outcome{done: "created", warnings: warnings, err: err}
 	if err != nil || x.Kind != kind.Pod {
 		return out, applied
 	}
 	out.node = r.Object.(*musterv1.Pod).GetNode()
 	if n := len(warnings); out.node == "" && n > 0 { // the last warning explains why no node fits
-		out.err, out.warnings = &unschedulableError{warnings[n-1]}, warnings[:n-1]
+		out.err = &unschedulableError{warnings[n-1]}
+		out.warnings = warnings[:n-1]
 	}
 	return out, applied
 }

@@ -12,7 +12,8 @@ import (
 func createCommand(o *command.Options) *cobra.Command {
 	create := cli.Parent("create", "Create a check, or a Job from a CronJob", checks.CreateCommand(o), workloads.CreateJobCommand(o))
 	// Users of kubectl try "create -f FILE" and other kinds.
-	create.Args, create.FParseErrWhitelist.UnknownFlags = cobra.ArbitraryArgs, true
+	create.Args = cobra.ArbitraryArgs
+	create.FParseErrWhitelist.UnknownFlags = true
 	create.RunE = func(*cobra.Command, []string) error {
 		return cli.Usagef(`want "create check NAME TARGET…"; for other objects, use "muster apply -f FILE"`)
 	}

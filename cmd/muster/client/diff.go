@@ -103,7 +103,8 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace b
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
-	live, err := object.Item{}, &object.NotFoundError{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}
+	live := object.Item{}
+	err = &object.NotFoundError{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}
 	if x.Name != "" { // an object with only a generateName is always new
 		live, err = c.Get(ctx, x.Kind, x.Namespace, x.Name)
 	}
@@ -152,7 +153,8 @@ func mask(before, after any) {
 	was, is := data(before), data(after)
 	for key, v := range is {
 		if old, ok := was[key]; ok && old != v {
-			was[key], is[key] = "*** (before)", "*** (after)"
+			was[key] = "*** (before)"
+			is[key] = "*** (after)"
 			continue
 		}
 		is[key] = "***"

@@ -297,7 +297,9 @@ func watched[T proto.Message](
 	var before map[string]T
 	for first := true; ; first = false {
 		f.mu.Lock()
-		now, revision, changed := read(), f.revision, f.changed
+		now := read()
+		revision := f.revision
+		changed := f.changed
 		if !first && f.watchesToBreak > 0 {
 			f.watchesToBreak--
 			f.mu.Unlock()

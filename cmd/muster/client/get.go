@@ -167,10 +167,12 @@ func (g *getFlags) filterAndSort(items []object.Item) ([]object.Item, error) {
 
 func listObjects(ctx context.Context, o *command.Options, g getFlags, c *object.Client, p *output.Printer, objects []object.Name) error {
 	var items, ofKind []object.Item
-	revision, missing := int64(0), false
+	revision := int64(0)
+	missing := false
 	flush := func() error {
 		kept, err := g.filterAndSort(ofKind)
-		items, ofKind = append(items, kept...), nil
+		items = append(items, kept...)
+		ofKind = nil
 		return err
 	}
 	for n, obj := range objects {
@@ -203,7 +205,8 @@ func listObjects(ctx context.Context, o *command.Options, g getFlags, c *object.
 		if err != nil {
 			return err
 		}
-		ofKind, revision = append(ofKind, some...), max(revision, at)
+		ofKind = append(ofKind, some...)
+		revision = max(revision, at)
 	}
 	if err := flush(); err != nil {
 		return err

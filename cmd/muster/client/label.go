@@ -189,7 +189,8 @@ func editMeta(
 			case ok && old != ch.value && !f.overwrite:
 				return fmt.Errorf("%s: %s %s already has a value (%s): pass --overwrite to change it", ref, m.noun, ch.key, old)
 			case !ok || old != ch.value:
-				after[ch.key], set = ch.value, true
+				after[ch.key] = ch.value
+				set = true
 			}
 		}
 		if maps.Equal(after, *have) {

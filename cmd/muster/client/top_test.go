@@ -73,7 +73,9 @@ func aBusyCluster() *fake {
 			Probes: &musterv1.ProbeLateness{Started: 1002, Late: 31, Max: seconds(1.2), Overloaded: true}},
 		{Name: "n2"},
 	}
-	often, rest, share := 59.96, 0.0, 0.425
+	often := 59.96
+	rest := 0.0
+	share := 0.425
 	f.probeUsages = []*musterv1.ProbeUsage{
 		{
 			Pod: ref("default", "web"), Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,

@@ -28,7 +28,8 @@ const week = 7 * 24 * time.Hour
 
 func waitCommand(env cli.Env) *cobra.Command {
 	o := &command.Options{Env: env, Timeout: 30 * time.Second} // not shared with other commands, whose --timeout defaults to 0
-	w, all := waitSpec{}, false
+	w := waitSpec{}
+	all := false
 	cmd := &cobra.Command{
 		Use:   "wait --for=condition=C[=V]|delete|create|jsonpath=PATH[=V] TYPE/NAME… | TYPE -l SELECTOR | TYPE --all",
 		Short: "Wait for a condition on objects",
@@ -86,7 +87,8 @@ func (w *waitSpec) parse() error {
 		if w.forWhat != what {
 			return cli.Usagef("--for=%s: %s takes no value", w.forWhat, what)
 		}
-		w.gone, w.created = what == "delete", what == "create"
+		w.gone = what == "delete"
+		w.created = what == "create"
 		w.met = func(any) (bool, error) { return w.created, nil }
 		return nil
 	case "condition":
@@ -310,7 +312,8 @@ func (g *waitGroup) handle(w *waitSpec, ch object.Change, out *orderedOutput) er
 	case deleted:
 		return nil
 	}
-	g.seen[t], g.pending[t] = true, ch.Item.UID
+	g.seen[t] = true
+	g.pending[t] = ch.Item.UID
 	document, err := object.GenericJSON(ch.Item.Value())
 	if err != nil {
 		return err

@@ -55,7 +55,9 @@ func Command(env cli.Env) *cobra.Command {
 	agentFlags, coordinatorFlags := pflag.NewFlagSet("", pflag.ContinueOnError), pflag.NewFlagSet("", pflag.ContinueOnError)
 	server.CheckFlags(agentFlags, &handler.Config{})
 	server.AlertFlags(coordinatorFlags, &alert.Config{})
-	noContext, ports, serviceCIDR := false, "default", ""
+	noContext := false
+	ports := "default"
+	serviceCIDR := ""
 	cmd := &cobra.Command{
 		Use: "dev", Args: cli.UnknownCommand, Short: "Run a whole cluster on this machine",
 		Long: `Run a coordinator and several agents (node-1, node-2, …) on loopback, each as a separate process.

@@ -392,7 +392,8 @@ func (d *Cluster) writeContext(target clientconfig.Context) error {
 	}
 	users, err := clientconfig.Load(d.cfg.ContextFile)
 	if errors.Is(err, fs.ErrNotExist) {
-		users, err = &clientconfig.Config{}, nil
+		users = &clientconfig.Config{}
+		err = nil
 	}
 	if err != nil {
 		return err

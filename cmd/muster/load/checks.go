@@ -65,7 +65,10 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 	case cfg.Cluster == nil:
 		program, _ := os.Executable() // if it fails, so does the start
 		cfg.Dir = filepath.Join(os.TempDir(), "muster-loadtest-"+rand.Text())
-		job := dev.Config{Program: program, Dir: cfg.Dir, Nodes: map[bool]int{false: cfg.Agents, true: 1}[cfg.Simulated]}
+		job := dev.Config{Program: program, Dir: cfg.Dir, Nodes: cfg.Agents}
+		if cfg.Simulated {
+			job.Nodes = 1
+		}
 		cluster, _, failed := harness.StartReady("start the cluster", []string{program, "loadtest", "cluster"}, nil, job)
 		if failed != nil {
 			return failed

@@ -115,7 +115,12 @@ func probesProgress(p probes.Progress) string {
 }
 
 func targetCommand(o *Options) *cobra.Command {
-	kinds, port, delay, body, driven, caFile := probes.TargetKinds, 0, 250*time.Millisecond, 3, false, ""
+	kinds := probes.TargetKinds
+	port := 0
+	delay := 250 * time.Millisecond
+	body := 3
+	driven := false
+	caFile := ""
 	cmd := &cobra.Command{
 		Use: "target", Args: cobra.NoArgs, Short: "Run servers for probes to check",
 		Long: `Serve probe requests on all addresses of 127.0.0.0/8 until stopped, and print the address of each kind of server.
@@ -161,7 +166,8 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 
 // showPorts prints the ports on which the servers of "muster loadtest target" listen.
 func showPorts(o *Options, all []*probes.Listening) error {
-	ports, rows := map[string]int{}, [][]string{{"KIND", "ADDRESS"}}
+	ports := map[string]int{}
+	rows := [][]string{{"KIND", "ADDRESS"}}
 	for _, l := range all {
 		ports[l.Kind] = l.Port
 		rows = append(rows, []string{l.Kind, fmt.Sprintf("127.0.0.1:%d", l.Port)})

@@ -149,7 +149,10 @@ func (s *agentFlags) agentConfig() (cfg agent.Config, err error) {
 	}
 	cfg = s.cfg
 	cfg.NoChecks = !s.checks
-	cfg.DataDir, cfg.GossipListen, cfg.HTTPListen, cfg.OpenMetrics = s.dataDir, s.gossipListen, s.httpListen, s.metricsAuth == "none"
+	cfg.DataDir = s.dataDir
+	cfg.GossipListen = s.gossipListen
+	cfg.HTTPListen = s.httpListen
+	cfg.OpenMetrics = s.metricsAuth == "none"
 	cfg.Images, cfg.InsecureRegistries = s.images.mode, s.images.insecureRegistries
 	cfg.RegistryConfig, cfg.RegistryAuth = s.images.registryConfig, s.images.registryAuth
 	if cfg.Labels, err = s.nodeLabels(); err != nil {

@@ -47,7 +47,8 @@ const (
 )
 
 func doctorCommand(env cli.Env) *cobra.Command {
-	m, verbose := &machine{env: env}, false
+	m := &machine{env: env}
+	verbose := false
 	cmd := &cobra.Command{
 		Use: "doctor", Args: cobra.NoArgs, Short: "Check whether this machine can run muster",
 		Long: `Check the kernel, cgroups, user namespaces, the data directory, ports, the firewall and the clock. With --join, also check
@@ -98,7 +99,8 @@ func fails(remedy, format string, args ...any) *problem {
 
 // report runs the checks that apply to the machine's servers, prints the failed ones, and reports whether all have passed.
 func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool {
-	pods, ok := !m.outpost && !m.noAgent, true
+	pods := !m.outpost && !m.noAgent
+	ok := true
 	var remote time.Time // the coordinator's time, if it is known
 	for _, c := range []struct {
 		name    string

@@ -248,7 +248,8 @@ func (m *machine) startCoordinator(ctx context.Context) error {
 	}
 	fmt.Fprintln(m.env.Stdout, "the coordinator is running")
 	// A link follows the file when the coordinator renews it. An existing config belongs to the user.
-	admin, own := m.dataFile(coordinator, "client.yaml"), m.env.DefaultConfigPath()
+	admin := m.dataFile(coordinator, "client.yaml")
+	own := m.env.DefaultConfigPath()
 	if own != "" && os.MkdirAll(filepath.Dir(own), 0o700) == nil {
 		_ = os.Symlink(admin, own) // the next line checks the result
 	}
@@ -324,7 +325,8 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 	if err := errors.Join(err, os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
-	wasEnabled, began := systemctl(ctx, "is-enabled", unit(server)) == nil, time.Now()
+	wasEnabled := systemctl(ctx, "is-enabled", unit(server)) == nil
+	began := time.Now()
 	defer func() {
 		os.Remove(tokenFile)
 		if err == nil {

@@ -99,7 +99,8 @@ func (p Process) role(c dirSet) role {
 			for j, flag := range p.argv[2:] {
 				value, ok := strings.CutPrefix(flag, "--data-dir=")
 				if !ok && flag == "--data-dir" && j+3 < len(p.argv) {
-					value, ok = p.argv[j+3], true
+					value = p.argv[j+3]
+					ok = true
 				}
 				if ok && c.contains(filepath.Clean(value)) {
 					return roleServer
@@ -179,7 +180,8 @@ func findProcesses(c dirSet, holders ...string) ([]Process, error) {
 		}
 		holding[pid] = dir
 	}
-	roles, parents := map[int]role{}, map[int]int{}
+	roles := map[int]role{}
+	parents := map[int]int{}
 	for _, p := range all {
 		r := p.role(c)
 		switch {

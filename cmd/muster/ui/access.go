@@ -82,7 +82,8 @@ func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why 
 // ownHost reports whether a request names this server. Otherwise, a foreign site could point its name here and read the page.
 // A public page that listens on the network accepts every name, unless it has an external URL.
 func (s *Server) ownHost(r *http.Request) bool {
-	host, loopback := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), "."), s.address().Addr().IsLoopback()
+	host := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), ".")
+	loopback := s.address().Addr().IsLoopback()
 	if ip, err := netip.ParseAddr(host); err == nil {
 		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 		if ip.IsLoopback() || ip == local.AddrPort().Addr().Unmap() {

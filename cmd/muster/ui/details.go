@@ -91,7 +91,10 @@ func (c *detailCache) get(ctx context.Context, view, version string, needs parts
 	due := version != v.version || time.Since(v.began) >= time.Duration(max(1, open))*refreshInterval
 	v.lastUse = time.Now()
 	if due && needs != nil && !v.busy && c.work.Err() == nil {
-		v.version, v.began, v.busy, v.done = version, time.Now(), true, make(chan struct{})
+		v.version = version
+		v.began = time.Now()
+		v.busy = true
+		v.done = make(chan struct{})
 		c.running.Go(func() {
 			d := c.read(needs)
 			c.mu.Lock()
@@ -104,7 +107,8 @@ func (c *detailCache) get(ctx context.Context, view, version string, needs parts
 			close(v.done)
 		})
 	}
-	done, wait := v.done, time.Until(v.began.Add(detailWait))
+	done := v.done
+	wait := time.Until(v.began.Add(detailWait))
 	c.mu.Unlock()
 	wake.WaitAtMost(ctx, done, wait)
 	c.mu.Lock()

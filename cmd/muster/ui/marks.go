@@ -43,7 +43,8 @@ func dayBar(now time.Time, targets ...*musterv1.CheckTarget) strip {
 	var measured, down [barDays]time.Duration
 	for _, t := range targets {
 		r := t.GetHistory()
-		first, last := max(0, r.GetCreateTime().AsTime().Sub(start)), t.GetHistoryTime().AsTime().Sub(start)
+		first := max(0, r.GetCreateTime().AsTime().Sub(start))
+		last := t.GetHistoryTime().AsTime().Sub(start)
 		for i := first / day; i < barDays && i*day < last; i++ {
 			measured[i] += min(last, (i+1)*day) - max(first, i*day)
 		}
@@ -149,7 +150,8 @@ func stack(phases []display.Phase, scale time.Duration) (segments []segment) {
 	for i, p := range phases {
 		if p.Took.AsDuration() > 0 {
 			width := 100 * p.Took.AsDuration().Seconds() / max(total, scale).Seconds()
-			segments, x = append(segments, segment{p, i, x, width}), x+width
+			segments = append(segments, segment{p, i, x, width})
+			x += width
 		}
 	}
 	return segments
@@ -167,7 +169,8 @@ func longest[T any](list []T, duration func(T) *durationpb.Duration) (scale time
 func durationSeries(d *details) string {
 	series := map[string][2][]float64{}
 	for _, r := range d.Results {
-		s, a := series[r.GetNode()], r.GetAttempt()
+		s := series[r.GetNode()]
+		a := r.GetAttempt()
 		s[0], s[1] = append(s[0], float64(a.GetTime().AsTime().UnixMilli())/1000), append(s[1], a.GetDuration().AsDuration().Seconds()*1000)
 		series[r.GetNode()] = s
 	}

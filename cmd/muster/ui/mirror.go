@@ -138,7 +138,10 @@ func (m *mirror) logChanges(was, now *snapshot) {
 func (m *mirror) snapshot() *snapshot {
 	m.mu.Lock()
 	c := m.copied
-	c.checks, c.targets, c.nodes, c.pods = maps.Clone(c.checks), maps.Clone(c.targets), maps.Clone(c.nodes), maps.Clone(c.pods)
+	c.checks = maps.Clone(c.checks)
+	c.targets = maps.Clone(c.targets)
+	c.nodes = maps.Clone(c.nodes)
+	c.pods = maps.Clone(c.pods)
 	c.deployments, c.jobs, c.behind = maps.Clone(c.deployments), maps.Clone(c.jobs), maps.Clone(c.behind)
 	m.mu.Unlock()
 	return newSnapshot(&c, m.cfg.Public, time.Now())
@@ -248,7 +251,8 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 	m.mu.Lock()
 	before := maps.Clone(m.targets)
 	m.mu.Unlock()
-	req, pause := &musterv1.ListCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true, PageSize: 5000}, 5*time.Second
+	req := &musterv1.ListCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true, PageSize: 5000}
+	pause := 5 * time.Second
 	for listed, err := range client.List[*musterv1.CheckTarget](ctx, m.client, req) {
 		if err != nil {
 			return 0, err
@@ -273,7 +277,8 @@ func sameState(a, b *musterv1.CheckTarget) bool {
 // diagnose asks why the pods in the first problems are not ready, one pod at a time.
 func (m *mirror) diagnose(ctx context.Context) {
 	for known := map[string]diagnosis{}; wake.Sleep(ctx, 2*buildInterval); {
-		pods, next := m.current.Load().unexplained, map[string]diagnosis{}
+		pods := m.current.Load().unexplained
+		next := map[string]diagnosis{}
 		if len(pods) == 0 {
 			continue
 		}

@@ -97,7 +97,9 @@ func New(cfg Config, cluster clientconfig.Context, log *slog.Logger) (*Server, e
 
 func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Logger) *Server {
 	s := &Server{cfg: cfg, log: log, listener: listener, templates: parseTemplates(), assets: assets()}
-	s.mirror, s.details.client, s.details.views = newMirror(c, &s.cfg, log), c, map[string]*cachedView{}
+	s.mirror = newMirror(c, &s.cfg, log)
+	s.details.client = c
+	s.details.views = map[string]*cachedView{}
 	return s
 }
 
@@ -191,13 +193,17 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 		if i := slices.IndexFunc(v.Checks, func(c *check) bool { return c.Title == name }); svg && i >= 0 {
 			v.Object = v.Checks[i]
 		} else if svg && v.Contact.IsZero() { // the check may exist
-			v.Object, path = &check{row: row{Title: "status"}}, "badge/"
+			v.Object = &check{row: row{Title: "status"}}
+			path = "badge/"
 		} else {
 			return nil, nil
 		}
-		v.Name, contentType, query = "badge", "image/svg+xml", nil
+		v.Name = "badge"
+		contentType = "image/svg+xml"
+		query = nil
 	case v.Public && path == "":
-		v.Name, query = "status", url.Values{"page": query["page"]}
+		v.Name = "status"
+		query = url.Values{"page": query["page"]}
 	case !v.Public && (path == "" || slices.Contains(views, path)):
 		v.Name = cmp.Or(path, "overview")
 		v.selectObject(ctx, &s.details, query)

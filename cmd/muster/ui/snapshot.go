@@ -129,10 +129,13 @@ func (r *row) base() *row { return r }
 
 // rows converts objects, and returns them by key and in the order of the page.
 func rows[M any, R interface{ base() *row }](objects map[string]M, convert func(M) R) (map[string]R, []R) {
-	byKey, list := make(map[string]R, len(objects)), make([]R, 0, len(objects))
+	byKey := make(map[string]R, len(objects))
+	list := make([]R, 0, len(objects))
 	for key, object := range objects {
 		r := convert(object)
-		r.base().key, byKey[key], list = key, r, append(list, r)
+		r.base().key = key
+		byKey[key] = r
+		list = append(list, r)
 	}
 	slices.SortFunc(list, func(x, y R) int {
 		a, b := x.base(), y.base()
@@ -160,14 +163,16 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 		return s
 	}
 	s.targets, s.Targets = rows(c.targets, func(t *musterv1.CheckTarget) *target {
-		check, name := c.checks[key(t.GetNamespace(), t.GetCheck(), "")], title(t.GetNamespace(), t.GetCheck())
+		check := c.checks[key(t.GetNamespace(), t.GetCheck(), "")]
+		name := title(t.GetNamespace(), t.GetCheck())
 		return &target{t, row{State: targetState(t), Title: name, Labels: check.GetMeta().GetLabels()}, check.GetSpec()}
 	})
 	s.nodes, s.Nodes = rows(c.nodes, func(n *musterv1.Node) *node {
 		return &node{Node: n, row: row{State: nodeState(n), Title: n.GetMeta().GetName(), Labels: n.GetMeta().GetLabels()}}
 	})
 	s.pods, s.Pods = rows(c.pods, func(p *musterv1.Pod) *pod {
-		m, state := p.GetMeta(), podState(p, now)
+		m := p.GetMeta()
+		state := podState(p, now)
 		if d := c.diagnoses[m.GetUid()]; d.word == state.Word && d.summary != "" {
 			state.Reason = d.summary
 		}
@@ -192,7 +197,8 @@ func counts[R interface{ base() *row }](list []R) (all []count) {
 		s := r.base().State
 		i := slices.IndexFunc(all, func(c count) bool { return c.State.Word == s.Word && c.State.Level == s.Level })
 		if i < 0 {
-			i, all = len(all), append(all, count{State: s})
+			i = len(all)
+			all = append(all, count{State: s})
 		}
 		all[i].N++
 	}
@@ -208,11 +214,15 @@ func (s *snapshot) addChecks(c *copied) {
 	}
 	var h headline
 	_, s.Checks = rows(c.checks, func(pb *musterv1.Check) *check {
-		ch, paused, sum, measured := &check{targets: targets[objectKey(pb)]}, false, 0.0, 0.0
+		ch := &check{targets: targets[objectKey(pb)]}
+		paused := false
+		sum := 0.0
+		measured := 0.0
 		for _, t := range ch.targets {
 			paused = t.GetPaused()
 			if t.Uptime != nil {
-				sum, measured = sum+t.GetUptime(), measured+1
+				sum += t.GetUptime()
+				measured++
 				ch.Uptime = new(sum / measured)
 			}
 		}
@@ -241,7 +251,8 @@ func (s *snapshot) addProblems(c *copied) {
 		group := key(p.Kind, p.State.Word, p.Of)
 		first = p.Of == "" || groups[group] == nil
 		if first {
-			groups[group], s.Problems = &p, append(s.Problems, &p)
+			groups[group] = &p
+			s.Problems = append(s.Problems, &p)
 		}
 		groups[group].Count++
 		return first
@@ -287,7 +298,8 @@ func (s *snapshot) addProblems(c *copied) {
 		add(len(c.deployments), problem{Kind: "deployment", Title: name, State: deploymentState(c.deployments[k]), Link: link("pods", "q", name)})
 	}
 	for _, j := range failedJobs(c.jobs) {
-		name, end := title(j.GetMeta().GetNamespace(), j.GetMeta().GetName()), kind.JobCondition(j, spec.JobFailed)
+		name := title(j.GetMeta().GetNamespace(), j.GetMeta().GetName())
+		end := kind.JobCondition(j, spec.JobFailed)
 		failed := state{Level: failing, Word: "Failed", Reason: end.GetMessage(), Since: end.GetTransitionTime(), claim: "has failed"}
 		add(len(c.jobs), problem{Kind: "job", Title: name, State: failed, Link: link("pods", "q", name)})
 	}
@@ -321,7 +333,8 @@ func (h *headline) add(noun string, total int, s state) {
 	}
 	i := slices.IndexFunc(*h, func(c clause) bool { return c.noun == noun && c.claim == s.claim })
 	if i < 0 {
-		i, *h = len(*h), append(*h, clause{level: s.Level, noun: noun, claim: s.claim, total: total})
+		i = len(*h)
+		*h = append(*h, clause{level: s.Level, noun: noun, claim: s.claim, total: total})
 	}
 	(*h)[i].n++
 }

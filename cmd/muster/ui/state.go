@@ -60,7 +60,9 @@ func verdictState(v musterv1.CheckVerdict, paused bool) state {
 		s.Level, s.claim = failing, "is down"
 	}
 	if paused {
-		s.Level, s.Word, s.claim = min(s.Level, unknown), s.Word+", paused", "is paused"
+		s.Level = min(s.Level, unknown)
+		s.Word += ", paused"
+		s.claim = "is paused"
 	}
 	return s
 }
@@ -74,7 +76,9 @@ func targetState(t *musterv1.CheckTarget) state {
 	if t.GetFlapping() && !t.GetPaused() {
 		s.Word += ", flapping"
 		if s.Level == ok {
-			s.Level, s.claim, s.Reason = warning, "is flapping", "the verdict has changed at least six times in ten minutes"
+			s.Level = warning
+			s.claim = "is flapping"
+			s.Reason = "the verdict has changed at least six times in ten minutes"
 		}
 	}
 	return s
@@ -90,7 +94,9 @@ func voteState(v *musterv1.NodeVote) state {
 	case musterv1.Vote_VOTE_FAIL:
 		s.Level = failing
 	default:
-		s.Level, s.Word, s.Reason = unknown, "No vote", v.GetMissing()
+		s.Level = unknown
+		s.Word = "No vote"
+		s.Reason = v.GetMissing()
 	}
 	return s
 }
@@ -132,9 +138,12 @@ func nodeState(n *musterv1.Node) state {
 	case musterv1.NodeVerdict_NODE_VERDICT_AGENT_DOWN:
 		s.claim = "has no agent"
 	case musterv1.NodeVerdict_NODE_VERDICT_READY:
-		s.Level, s.Reason = ok, cmp.Or(info.GetCannotStart(), info.GetNetworkUnavailable())
+		s.Level = ok
+		s.Reason = cmp.Or(info.GetCannotStart(), info.GetNetworkUnavailable())
 		if s.Reason != "" {
-			s.Level, s.claim, s.Since = warning, "can't start pods", nil
+			s.Level = warning
+			s.claim = "can't start pods"
+			s.Since = nil
 		}
 	default:
 		s.Level, s.claim = unknown, "has no verdict"
@@ -145,7 +154,9 @@ func nodeState(n *musterv1.Node) state {
 func coordinatorState(c *musterv1.Coordinator) state {
 	s := state{Word: wire.Text(c.GetRole()), Reason: c.GetMessage()}
 	if !c.GetReachable() {
-		s.Level, s.Word, s.claim = failing, "Unreachable", "is unreachable"
+		s.Level = failing
+		s.Word = "Unreachable"
+		s.claim = "is unreachable"
 	} else if s.Reason != "" {
 		s.Level, s.claim = warning, "has a warning"
 	}
@@ -153,7 +164,8 @@ func coordinatorState(c *musterv1.Coordinator) state {
 }
 
 func podState(p *musterv1.Pod, now time.Time) state {
-	status, ready := p.GetStatus(), &musterv1.Condition{}
+	status := p.GetStatus()
+	ready := &musterv1.Condition{}
 	for _, c := range status.GetConditions() {
 		if c.GetType() == spec.ConditionReady {
 			ready = c
@@ -188,7 +200,10 @@ func podState(p *musterv1.Pod, now time.Time) state {
 	for _, c := range containerStatuses(p) {
 		s.Reason = cmp.Or(s.Reason, c.GetState().GetWaiting().GetMessage())
 		if end := c.GetLast().GetTerminated(); s.Level < unknown && end != nil && now.Sub(end.GetFinishedAt().AsTime()) < restartTime {
-			s.Level, s.Word, s.claim, s.Since = warning, s.Word+", restarted", "has just restarted", end.GetFinishedAt()
+			s.Level = warning
+			s.Word += ", restarted"
+			s.claim = "has just restarted"
+			s.Since = end.GetFinishedAt()
 		}
 	}
 	s.Reason = cmp.Or(status.GetMessage(), s.Reason, ready.GetMessage())

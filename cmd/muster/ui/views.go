@@ -165,7 +165,8 @@ func (v *view) selectRows(query url.Values) {
 	case "status":
 		v.Checks = paged(v, v.Checks, pageRows, query)
 	case "overview":
-		v.Problems, v.Totals = paged(v, v.Problems, pageRows/2, query), map[string]int{"checks": len(v.Targets), "nodes": len(v.Nodes)}
+		v.Problems = paged(v, v.Problems, pageRows/2, query)
+		v.Totals = map[string]int{"checks": len(v.Targets), "nodes": len(v.Nodes)}
 		v.Targets, v.Nodes, v.Failovers = first(v.Targets, 8), first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
 	case "checks":
 		v.Targets = paged(v, filtered(v.Targets, v.Filter, (*target).GetTarget), pageRows, query)
@@ -189,8 +190,11 @@ func (v *view) selectFailovers(match func(*musterv1.Failover) bool) {
 
 // selectObject finds the object of a view, and its details. If the object does not exist, the view becomes "missing".
 func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.Values) {
-	name, id := query.Get("name"), key(cmp.Or(query.Get("namespace"), "default"), query.Get("name"), query.Get("target"))
-	t, n, p := v.targets[id], v.nodes[key("", name, "")], v.pods[id]
+	name := query.Get("name")
+	id := key(cmp.Or(query.Get("namespace"), "default"), query.Get("name"), query.Get("target"))
+	t := v.targets[id]
+	n := v.nodes[key("", name, "")]
+	p := v.pods[id]
 	get := func(view string, s state, needs parts) *details {
 		if v.Unreachable {
 			needs = nil
@@ -257,13 +261,17 @@ type badge struct {
 }
 
 func newBadge(c *check, stale error) badge {
-	level, value := c.State.Level, strings.TrimSuffix(c.State.Word+" "+display.Uptime(c.Uptime), " -")
+	level := c.State.Level
+	value := strings.TrimSuffix(c.State.Word+" "+display.Uptime(c.Uptime), " -")
 	if stale != nil {
 		level, value = unknown, "Unknown"
 	}
 	colours := [...]string{ok: "#2c7347", unknown: "#6b737d", warning: "#8a5700", failing: "#c01c28"}
 	b := badge{Name: c.Title, Value: value, Colour: colours[level]}
-	b.NameWidth, b.ValueWidth = 7*len(b.Name)+14, 7*len(b.Value)+14
-	b.Width, b.NameAt, b.ValueAt = b.NameWidth+b.ValueWidth, b.NameWidth/2, b.NameWidth+b.ValueWidth/2
+	b.NameWidth = 7*len(b.Name) + 14
+	b.ValueWidth = 7*len(b.Value) + 14
+	b.Width = b.NameWidth + b.ValueWidth
+	b.NameAt = b.NameWidth / 2
+	b.ValueAt = b.NameWidth + b.ValueWidth/2
 	return b
 }

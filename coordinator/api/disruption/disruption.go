@@ -25,7 +25,8 @@ func (p *Pod) healthy() bool { return p.Ready && !p.Leaving && !p.Phase.Final() 
 // Count computes the status of a budget from the pods in its namespace.
 func Count(b *spec.PodDisruptionBudget, pods []Pod) spec.PodDisruptionBudgetStatus {
 	var st spec.PodDisruptionBudgetStatus
-	existing, workloads := int32(0), map[string]bool{}
+	existing := int32(0)
+	workloads := map[string]bool{}
 	for i := range pods {
 		p := &pods[i]
 		if !b.Selects(p.Pod) || p.Deleting() || p.Phase.Final() {

@@ -191,11 +191,15 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options
 		// The node may have opened its lease again after the snapshot was taken. To be safe, restore the lease as open, with the
 		// longest possible TTL.
 		l := *value.(*spec.NodeLease)
-		l.State, l.TTL, l.Remaining, l.Quarantined = spec.LeaseOpen, state.Longest, 0, false
+		l.State = spec.LeaseOpen
+		l.TTL = state.Longest
+		l.Remaining = 0
+		l.Quarantined = false
 		if r.Value, err = codec.Encode(&l); err != nil {
 			return false, err
 		}
-		r.Revision, r.Version = state.Generation, r.Version+1
+		r.Revision = state.Generation
+		r.Version++
 	}
 	return true, nil
 }

@@ -124,7 +124,8 @@ func (s *Scheduler) scan(now time.Time) (paths []string, err error) {
 		path := filepath.Join(s.schedule.Dir, e.Name())
 		stamp, ours := strings.CutPrefix(e.Name(), s.prefix)
 		if at, err := time.Parse(timeLayout, stamp); ours && err == nil && !at.After(now) {
-			paths, last = append(paths, path), at.Unix()
+			paths = append(paths, path)
+			last = at.Unix()
 		} else if temporary, _ := filepath.Match(tempPattern(s.prefix+"*"), e.Name()); temporary {
 			if info, err := e.Info(); err == nil && now.Sub(info.ModTime()).Abs() > abandonedAfter {
 				_ = os.Remove(path) // the next scan retries

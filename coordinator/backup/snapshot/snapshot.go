@@ -180,7 +180,8 @@ func parseRecord(b []byte) (r Record, err error) {
 	if used <= 0 || n > maxKey || n > uint64(len(b)-used) {
 		return r, broken
 	}
-	r.Key, b = string(b[used:used+int(n)]), b[used+int(n):]
+	r.Key = string(b[used : used+int(n)])
+	b = b[used+int(n):]
 	for _, to := range []*int64{&r.Revision, &r.Created, &r.Version} {
 		n, used := binary.Uvarint(b)
 		if used <= 0 {

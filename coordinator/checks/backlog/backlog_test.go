@@ -76,7 +76,9 @@ func (f *fixture) commit(ctx context.Context, txn store.Txn) error {
 func (f *fixture) change(keys int, rest, delay time.Duration, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.rest, f.delay, f.err = rest, delay, err
+	f.rest = rest
+	f.delay = delay
+	f.err = err
 	for i := range keys {
 		f.current[fmt.Sprint(i)]++
 		f.MarkLocked(fmt.Sprint(i))

@@ -181,6 +181,8 @@ func (v *voteState) remember(attempt *spec.CheckAttempt) {
 }
 
 func withoutTimes(attempt spec.CheckAttempt) spec.CheckAttempt {
-	attempt.Time, attempt.Duration, attempt.Phases = time.Time{}, 0, spec.CheckPhases{}
+	attempt.Time = time.Time{}
+	attempt.Duration = 0
+	attempt.Phases = spec.CheckPhases{}
 	return attempt
 }

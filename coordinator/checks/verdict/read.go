@@ -165,7 +165,8 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 					continue
 				}
 				attempt := withoutTimes(*recent.rest)
-				attempt.Time, attempt.Duration = time.Unix(0, recent.unixNano), recent.duration
+				attempt.Time = time.Unix(0, recent.unixNano)
+				attempt.Duration = recent.duration
 				results = append(results, spec.CheckResult{Target: target.url, Node: vote.node.Name, Attempt: &attempt})
 			}
 		}

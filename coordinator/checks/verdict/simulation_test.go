@@ -157,7 +157,9 @@ func (s *simulation) checkAssignments() {
 func (s *simulation) checkCounters() {
 	for i := range simulatedTargets {
 		history := s.table.History(idOf("web", i), s.now)
-		want, down, measured := map[int32]spec.CheckDay{}, 0.0, 0.0
+		want := map[int32]spec.CheckDay{}
+		down := 0.0
+		measured := 0.0
 		for at := history.CreateTime; at.Before(s.now); at = at.Add(time.Second) {
 			verdict := spec.CheckUnknown
 			for _, t := range history.Transitions {
@@ -171,7 +173,9 @@ func (s *simulation) checkCounters() {
 			case verdict == spec.CheckUnknown || slices.ContainsFunc(s.gaps, func(g Gap) bool { return !at.Before(g.From) && at.Before(g.To) }):
 				d.NotMeasured += time.Second
 			case verdict == spec.CheckDown:
-				d.Down, down, measured = d.Down+time.Second, down+1, measured+1
+				d.Down += time.Second
+				down++
+				measured++
 			default:
 				measured++
 				continue

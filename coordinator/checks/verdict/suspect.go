@@ -67,7 +67,9 @@ func (t *Table) judge(node *nodeState, now time.Time) {
 		node.suspectSince = time.Time{}
 		t.move(node)
 	}
-	node.agreed, node.outvoted, node.outvotedHosts = 0, 0, nil
+	node.agreed = 0
+	node.outvoted = 0
+	node.outvotedHosts = nil
 }
 
 // cancelOutages takes back the recent outages that needed the vote of a new suspect.

@@ -251,7 +251,9 @@ func (w *world) step(a *agent, url string, p *probe) {
 	p.due = p.Attempt.Time.Add(p.spec.Period)
 	if vote := p.Attempt.Outcome.Vote(); vote != spec.VoteMissing {
 		if vote != p.streakVote {
-			p.streakVote, p.streak, p.streakStart = vote, 0, p.Attempt.Time
+			p.streakVote = vote
+			p.streak = 0
+			p.streakStart = p.Attempt.Time
 		}
 		p.streak++
 		if vote != p.Vote && (vote == spec.VotePass || p.streak >= p.spec.FailureThreshold) {

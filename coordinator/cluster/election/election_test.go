@@ -51,7 +51,9 @@ func (c *candidate) certain() bool {
 // bubble runs a test with a function that starts candidates on one store.
 func bubble(t *testing.T, embedded bool, test func(t *testing.T, start func(home string) *candidate)) {
 	synctest.Test(t, func(t *testing.T) {
-		s, log, began := memory.New(), slog.New(slog.DiscardHandler), time.Now()
+		s := memory.New()
+		log := slog.New(slog.DiscardHandler)
+		began := time.Now()
 		var all []*candidate
 		defer func() {
 			for _, c := range all {

@@ -88,7 +88,8 @@ func (t *Term) read(ctx context.Context) (int64, error) {
 // keepProving starts a proof at each interval, and returns when the term must end. Proofs overlap, so one that hangs delays no other.
 func (t *Term) keepProving(proofs *sync.WaitGroup) error {
 	for pause := time.Duration(0); wake.Sleep(t.ctx, pause); {
-		left, raft := t.left(), t.elector.cfg.Raft
+		left := t.left()
+		raft := t.elector.cfg.Raft
 		if left <= 0 && !t.elector.alone() && (raft == nil || !raft.Leads() || left <= -maxDoubt) {
 			return errUncertain
 		}

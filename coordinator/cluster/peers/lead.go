@@ -149,7 +149,8 @@ func (f *Followers) Run(ctx context.Context) error {
 func (f *Followers) record(resp *peerv1.HeartbeatResponse, revision int64) {
 	f.answersMu.Lock()
 	defer f.answersMu.Unlock()
-	was, now := f.answers[resp.GetId()], answer{resp, time.Now(), max(0, revision-resp.GetRevision()), time.Now()}
+	was := f.answers[resp.GetId()]
+	now := answer{resp, time.Now(), max(0, revision-resp.GetRevision()), time.Now()}
 	if now.lag > 0 && now.GetRevision() == was.GetRevision() {
 		now.advanced = was.advanced
 	}
@@ -170,7 +171,8 @@ func (s status) ready() bool {
 }
 
 func (f *Followers) statuses() (all []status) {
-	raft, members := f.deps.Raft, f.Members()
+	raft := f.deps.Raft
+	members := f.Members()
 	f.answersMu.Lock()
 	defer f.answersMu.Unlock()
 	for _, m := range members {

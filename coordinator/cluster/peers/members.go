@@ -134,7 +134,8 @@ func checkAddress(joining, leader string) error {
 // promote gives votes to learners that are in sync, so that the number of voters becomes or stays odd.
 func (f *Followers) promote(ctx context.Context, all []status) {
 	voters, _ := f.count(all)
-	learners, need := slices.DeleteFunc(slices.Clone(all), func(s status) bool { return s.votes || !s.ready() }), 1+voters%2
+	learners := slices.DeleteFunc(slices.Clone(all), func(s status) bool { return s.votes || !s.ready() })
+	need := 1 + voters%2
 	if len(learners) < need || !f.changing.TryLock() {
 		return
 	}
@@ -172,7 +173,8 @@ func (f *Followers) DeleteCoordinator(ctx context.Context, req *musterv1.DeleteC
 func (f *Followers) remove(ctx context.Context, name string, force bool) error {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	all, raft := f.settled(), f.deps.Raft
+	all := f.settled()
+	raft := f.deps.Raft
 	i := slices.IndexFunc(all, func(s status) bool { return s.Name == name })
 	if i < 0 {
 		return store.ErrNotFound

@@ -285,7 +285,8 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 		}
 	default:
 		next := &Leader{Address: req.GetAddress(), term: req.GetTerm(), revision: req.GetRevision()}
-		next.expiry, p.contact = time.AfterFunc(maxSilence, func() { p.forget(next) }), time.Now()
+		next.expiry = time.AfterFunc(maxSilence, func() { p.forget(next) })
+		p.contact = time.Now()
 		p.followLocked(next)
 		p.deps.Log.Info("following", "term", next.term)
 	}

@@ -188,7 +188,8 @@ func (r *Router) route(ctx context.Context, c call) error {
 		case t != nil && t.ctx.Err() == nil:
 			err = t.serve(ctx, c)
 		case leader != nil && leader.Self: // the term's services are being built
-			err, start = errNotBegun, time.Now()
+			err = errNotBegun
+			start = time.Now()
 			wake.WaitAtMost(ctx, *begun, maxBuildPause)
 			if r.begun.Load() != begun {
 				continue

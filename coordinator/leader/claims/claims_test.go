@@ -87,7 +87,9 @@ func TestConstraintsOfClaimsAddUpInAnyOrder(t *testing.T) {
 }
 
 func TestOneUnusableClaimBlocksThePodEvenIfAUserAcceptsTheRisk(t *testing.T) {
-	deleted, lost, forgotten := on("a"), on("a"), local(Claim{})
+	deleted := on("a")
+	lost := on("a")
+	forgotten := local(Claim{})
 	deleted.DeleteTime = deleted.DeleteTime.AddDate(2000, 0, 0)
 	lost.Lost = true
 	forgotten.Earlier.Node, forgotten.Earlier.UID = "b", "old"

@@ -15,13 +15,20 @@ func TestVerdictEdgeCases(t *testing.T) {
 		want  spec.Verdict
 	}{
 		{"the guard reports to a witness that nothing runs", func(s *Signals) {
-			s.Connected, s.Guard, s.Witnesses = false, GuardSilent, []Witness{silent, {Member: "w1", Guard: GuardNothingLeft}}
+			s.Connected = false
+			s.Guard = GuardSilent
+			s.Witnesses = []Witness{silent, {Member: "w1", Guard: GuardNothingLeft}}
 		}, spec.VerdictLost},
 		{"only one of two witnesses confirms", func(s *Signals) {
-			s.Connected, s.Guard, s.Responded, s.Witnesses = false, GuardSilent, 2, []Witness{silent}
+			s.Connected = false
+			s.Guard = GuardSilent
+			s.Responded = 2
+			s.Witnesses = []Witness{silent}
 		}, spec.VerdictUnreachable},
 		{"the guard's port refuses one witness", func(s *Signals) {
-			s.Connected, s.Guard, s.Witnesses = false, GuardSilent, []Witness{{Member: "w1", Guard: GuardRefused}}
+			s.Connected = false
+			s.Guard = GuardSilent
+			s.Witnesses = []Witness{{Member: "w1", Guard: GuardRefused}}
 		}, spec.VerdictUnreachable},
 	} {
 		t.Run(c.name, func(t *testing.T) {

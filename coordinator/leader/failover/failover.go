@@ -169,7 +169,9 @@ func (t *Tracker) Decide(in Input) Plan {
 		Recheck: in.Now + time.Second,
 	}
 	if t.nodes == nil {
-		t.startedAt, t.isolatedAt, t.nodes = in.Now, in.Now, map[string]*node{}
+		t.startedAt = in.Now
+		t.isolatedAt = in.Now
+		t.nodes = map[string]*node{}
 	}
 	p.Reconnected = t.observeFleet(&in)
 	p.ManyReconnecting = t.manyReconnecting(&in)

@@ -93,7 +93,10 @@ func (f *fleet) runFor(d time.Duration) Plan {
 // a witness in the named zone. These witnesses cannot reach the node.
 func (f *fleet) cut(name string, g GuardResult, witnesses ...string) {
 	s := f.node(name)
-	f.silent[name], s.Connected, s.Guard, s.Member = true, false, g, "dead"
+	f.silent[name] = true
+	s.Connected = false
+	s.Guard = g
+	s.Member = "dead"
 	s.Witnesses, s.Responded = nil, len(witnesses)
 	for i, d := range witnesses {
 		s.Witnesses = append(s.Witnesses, Witness{Member: fmt.Sprint("w", i), Domain: d, Guard: GuardSilent})
@@ -104,14 +107,21 @@ func (f *fleet) cut(name string, g GuardResult, witnesses ...string) {
 func (f *fleet) reconnect(name string) {
 	s := f.node(name)
 	delete(f.silent, name)
-	s.Connected, s.LastSeen, s.Guard, s.Witnesses, s.Responded, s.Member = true, f.now, GuardUnknown, nil, -1, "alive"
+	s.Connected = true
+	s.LastSeen = f.now
+	s.Guard = GuardUnknown
+	s.Witnesses = nil
+	s.Responded = -1
+	s.Member = "alive"
 }
 
 func TestVerdicts(t *testing.T) {
 	down := func(s *Signals) { s.Connected = false }
 	silentTo := func(domains ...string) func(*Signals) {
 		return func(s *Signals) {
-			s.Connected, s.Guard, s.Responded = false, GuardSilent, len(domains)
+			s.Connected = false
+			s.Guard = GuardSilent
+			s.Responded = len(domains)
 			for i, d := range domains {
 				s.Witnesses = append(s.Witnesses, Witness{Member: fmt.Sprint("w", i), Domain: d, Guard: GuardSilent})
 			}
@@ -137,7 +147,11 @@ func TestVerdicts(t *testing.T) {
 			5 * sec, spec.VerdictUnreachable, "",
 		},
 		{
-			"running agent, lease expired", func(s *Signals) { s.Connected, s.Guard, s.LeaseExpired = false, GuardAgentRuns, true },
+			"running agent, lease expired", func(s *Signals) {
+				s.Connected = false
+				s.Guard = GuardAgentRuns
+				s.LeaseExpired = true
+			},
 			13 * sec, spec.VerdictLost, "Lost",
 		},
 		{"a witness reaches the agent", func(s *Signals) {
@@ -154,7 +168,11 @@ func TestVerdicts(t *testing.T) {
 			grace, spec.VerdictLost, "AgentDown",
 		},
 		{
-			"agent down for an announced restart", func(s *Signals) { s.Connected, s.Guard, s.RestartGrace = false, GuardAgentDown, sec },
+			"agent down for an announced restart", func(s *Signals) {
+				s.Connected = false
+				s.Guard = GuardAgentDown
+				s.RestartGrace = sec
+			},
 			grace, spec.VerdictAgentDown, "",
 		},
 		{
@@ -183,11 +201,18 @@ func TestVerdicts(t *testing.T) {
 			500 * ms, spec.VerdictUnreachable, "",
 		},
 		{
-			"dead in gossip, and no witness responds", func(s *Signals) { s.Connected, s.Member, s.Guard = false, "dead", GuardSilent },
+			"dead in gossip, and no witness responds", func(s *Signals) {
+				s.Connected = false
+				s.Member = "dead"
+				s.Guard = GuardSilent
+			},
 			5 * sec, spec.VerdictUnreachable, "",
 		},
 		{"dead in gossip, lease expired", func(s *Signals) {
-			s.Connected, s.Member, s.Guard, s.LeaseExpired = false, "dead", GuardSilent, true
+			s.Connected = false
+			s.Member = "dead"
+			s.Guard = GuardSilent
+			s.LeaseExpired = true
 		}, 13 * sec, spec.VerdictLost, "Lost"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -326,7 +351,9 @@ func TestUnreachableNodeHasAReasonUntilItsVerdictChanges(t *testing.T) {
 	} {
 		f := newFleet(3, 1)
 		s := f.node("n1")
-		s.Connected, s.Guard, f.silent["n1"] = c.connected, c.guard, true
+		s.Connected = c.connected
+		s.Guard = c.guard
+		f.silent["n1"] = true
 		f.runFor(MaxRenewalAge + 500*ms)
 		silent := Silent(&spec.NodeStatus{Verdict: s.Stored, UnreachableReason: s.StoredReason})
 		if s.Stored != spec.VerdictUnreachable || s.StoredReason != c.want || silent != (c.want == spec.RenewalsLate) {
@@ -371,7 +398,11 @@ func (f *fleet) restart() {
 	f.Tracker = Tracker{}
 	for i := range f.nodes {
 		s := &f.nodes[i]
-		s.Connected, s.LastSeen, s.Guard, s.Witnesses, s.Responded = false, 0, GuardUnknown, nil, -1
+		s.Connected = false
+		s.LastSeen = 0
+		s.Guard = GuardUnknown
+		s.Witnesses = nil
+		s.Responded = -1
 		f.silent[s.Node] = true
 	}
 }
@@ -414,7 +445,9 @@ func TestReconnectWaitIsExtendedButLimited(t *testing.T) {
 		for i := range f.nodes {
 			f.nodes[i].Guard = GuardAgentRuns
 		}
-		begun, back, fell := f.now, 0, time.Duration(0)
+		begun := f.now
+		back := 0
+		fell := time.Duration(0)
 		for f.now-begun < maxReconnectWait+15*sec && fell == 0 {
 			if f.now-begun >= time.Duration(back+1)*c.every && back < c.back {
 				back++
@@ -1170,7 +1203,9 @@ func TestManyLateNodesGetLimitedExtraTimeUnlessGossipReportsThemDead(t *testing.
 			for i := range in.Nodes {
 				in.Nodes[i] = Signals{Node: fmt.Sprint(i), Connected: true, LastSeen: in.Now, Member: "alive", Stored: spec.VerdictReady}
 				if s := &in.Nodes[i]; i < c.late && age > 0 {
-					s.LastSeen, s.Member, s.Connected = time.Hour, c.member, c.connected || i > 0 || age < MaxRenewalAge
+					s.LastSeen = time.Hour
+					s.Member = c.member
+					s.Connected = c.connected || i > 0 || age < MaxRenewalAge
 				}
 			}
 			if status, ok := tracker.Decide(in).Status["0"]; ok && status.Verdict != spec.VerdictReady || age > time.Minute {

@@ -120,7 +120,11 @@ func (t *Tracker) Resume(now time.Duration) bool {
 	if t.freezeReason == "" {
 		return false
 	}
-	t.freezeReason, t.lostAtFreeze, t.resumedUntil, t.isolated, t.isolatedAt = "", nil, now+lossWindow, false, 0
+	t.freezeReason = ""
+	t.lostAtFreeze = nil
+	t.resumedUntil = now + lossWindow
+	t.isolated = false
+	t.isolatedAt = 0
 	return true
 }
 
@@ -133,7 +137,8 @@ func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
 // confirmed is like Tracker.confirmedNow, but remembers a true result until a witness reaches the node. Otherwise, a node's loss
 // could become unconfirmed only because different witnesses were asked.
 func (t *Tracker) confirmed(s *Signals, in *Input) bool {
-	n, current := t.nodes[s.Node], t.confirmedNow(s, in)
+	n := t.nodes[s.Node]
+	current := t.confirmedNow(s, in)
 	n.confirmed = (n.confirmed || current) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	return n.confirmed || current
 }

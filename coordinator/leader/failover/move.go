@@ -100,13 +100,15 @@ func (m *Move) Observe(now time.Duration, reported *spec.ReportedStatus) bool {
 	}
 	changed := false
 	if m.Running == 0 && running(&reported.Status) {
-		m.Running, changed = now, true
+		m.Running = now
+		changed = true
 		if m.Delivered == 0 {
 			m.Delivered = now
 		}
 	}
 	if m.Ready == 0 && m.Running != 0 && reported.Status.Ready() {
-		m.Ready, changed = now, true
+		m.Ready = now
+		changed = true
 	}
 	return changed
 }

@@ -64,7 +64,9 @@ func (w *network) set(i int, tcp, udp, guard bool) {
 	case !p.tcp && tcp:
 		p.back = w.now + w.random(7*sec) // agents try again within 5 s, and connect within 2 s
 	}
-	p.tcp, p.udp, p.guard = tcp, udp, guard
+	p.tcp = tcp
+	p.udp = udp
+	p.guard = guard
 }
 
 // kill simulates a power failure of a node.
@@ -82,7 +84,9 @@ func (w *network) run(d time.Duration) {
 
 // step advances the network by d and then calls Decide once.
 func (w *network) step(d time.Duration) {
-	now, heard, silent := w.now+d, 0, 0
+	now := w.now + d
+	heard := 0
+	silent := 0
 	for i := range w.paths {
 		switch s := &w.nodes[i]; {
 		case s.Local:
@@ -100,7 +104,11 @@ func (w *network) step(d time.Duration) {
 		case p.missed == never:
 			p.missed = now
 		case now-p.missed > lease-sec: // end the outage before the lease expires, or the node would really be Lost
-			p.tcp, p.udp, p.guard, p.back, p.missed = true, true, true, now, never
+			p.tcp = true
+			p.udp = true
+			p.guard = true
+			p.back = now
+			p.missed = never
 		}
 		switch {
 		case p.tcp && now >= p.back:
@@ -148,7 +156,10 @@ func (w *network) updateGossip(i int, now time.Duration) {
 func (w *network) pollNode(i int, now time.Duration) {
 	p, s := &w.paths[i], &w.nodes[i]
 	if w.plan.Poll[s.Node] == 0 {
-		s.Guard, s.Witnesses, s.Responded, p.tested = GuardUnknown, nil, -1, never
+		s.Guard = GuardUnknown
+		s.Witnesses = nil
+		s.Responded = -1
+		p.tested = never
 		return
 	}
 	s.Witnesses = slices.DeleteFunc(s.Witnesses, func(w Witness) bool { return w.Expired(now) })
@@ -162,7 +173,9 @@ func (w *network) pollNode(i int, now time.Duration) {
 	if now < p.tested {
 		return
 	}
-	s.Guard, s.Responded, p.tested = p.found, 0, never
+	s.Guard = p.found
+	s.Responded = 0
+	p.tested = never
 	for j := range w.nodes {
 		if o := &w.nodes[j]; j != i && s.Responded < 3 && o.Member == "alive" && (!o.Local || s.Local) && w.paths[j].udp && !w.paths[j].dead {
 			s.Responded++

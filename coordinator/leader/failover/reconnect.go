@@ -9,7 +9,8 @@ import (
 // observeFleet records the latest observations of all nodes and updates t.isolated. It reports whether the coordinator was
 // isolated and has now reached a node again.
 func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
-	wasIsolated, quiet := t.isolated, in.Now-t.lastReconnect >= reconnectWait
+	wasIsolated := t.isolated
+	quiet := in.Now-t.lastReconnect >= reconnectWait
 	late := 0
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
@@ -76,7 +77,8 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 		t.nodes[s.Node] = n
 	}
 	if s.LastSeen >= n.waitStart && !n.reconnected {
-		n.reconnected, t.lastReconnect = true, in.Now
+		n.reconnected = true
+		t.lastReconnect = in.Now
 	}
 	n.lastSeen, n.renewed = max(n.lastSeen, s.LastSeen), max(n.renewed, s.LastSeen)
 	if in.LoopLag > MaxLoopLag {
@@ -89,10 +91,17 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 // awaitReconnect gives the node time to reconnect after the coordinator's network has recovered. An Unreachable node is treated
 // as Ready during this time.
 func (n *node) awaitReconnect(in *Input) {
-	n.waitStart, n.lastSeen, n.reconnected, n.staleVerdict = in.Now, in.Now, false, true
+	n.waitStart = in.Now
+	n.lastSeen = in.Now
+	n.reconnected = false
+	n.staleVerdict = true
 	n.lostInOutage = n.verdict == spec.VerdictLost
 	if n.verdict == spec.VerdictUnreachable {
-		n.verdict, n.cause, n.notReady, n.since, n.wall = spec.VerdictReady, "", false, in.Now, in.Wall
+		n.verdict = spec.VerdictReady
+		n.cause = ""
+		n.notReady = false
+		n.since = in.Now
+		n.wall = in.Wall
 	}
 }
 

@@ -93,11 +93,13 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 // witnesses and the lease. The result known is false if judgeAbsent has no new information and just repeats an earlier Lost or
 // AgentDown verdict.
 func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
-	reason, why := spec.SessionDown, "session down"
+	reason := spec.SessionDown
+	why := "session down"
 	if s.Connected {
 		reason, why = spec.RenewalsLate, "renewals late"
 	}
-	silent, domains := 0, map[string]bool{}
+	silent := 0
+	domains := map[string]bool{}
 	for i := range s.Witnesses {
 		w := &s.Witnesses[i]
 		switch {
@@ -179,7 +181,10 @@ func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) b
 			n.flapUntil = in.Now + n.flapPenalty
 		}
 	}
-	n.verdict, n.cause, n.since, n.wall = v, cause, in.Now, in.Wall
+	n.verdict = v
+	n.cause = cause
+	n.since = in.Now
+	n.wall = in.Wall
 	return true
 }
 

@@ -24,7 +24,9 @@ func nodeWithImages(name string, pods int, owner string, images ...string) Node 
 func noSpaceFor(image string) func(*Node) { return func(n *Node) { n.NoSpaceFor = []string{image} } }
 
 func TestPlacementPrefersNodesWithTheImages(t *testing.T) {
-	app, a, withImage := []string{"app"}, ready("a"), nodeWithImages("b", 0, "", "app")
+	app := []string{"app"}
+	a := ready("a")
+	withImage := nodeWithImages("b", 0, "", "app")
 	for name, tt := range map[string]struct {
 		nodes []Node
 		pod   Pod
@@ -87,7 +89,10 @@ func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
 		}).Draw(t, "spread")
 		for i := range pods {
 			p, kind := &pods[i], rapid.IntRange(0, 2).Draw(t, "urgency")
-			p.Images, p.Moving, p.NeverPull, p.Spread = images.Draw(t, "images"), kind == 1, kind == 2, spread
+			p.Images = images.Draw(t, "images")
+			p.Moving = kind == 1
+			p.NeverPull = kind == 2
+			p.Spread = spread
 		}
 		if diff := cmp.Diff(placeNaively(nodes, pods), Place(nodes, pods)); diff != "" {
 			t.Fatal(diff)

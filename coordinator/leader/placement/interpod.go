@@ -150,7 +150,9 @@ func hasInterPodTerms(a *spec.Affinity) bool {
 
 // indexBoundPods records the labels and affinity terms of the pods that are already bound.
 func (f *scheduler) indexBoundPods() {
-	f.topologies, f.terms, f.contributions = map[string]*topology{}, map[string]*term{}, map[string][]contribution{}
+	f.topologies = map[string]*topology{}
+	f.terms = map[string]*term{}
+	f.contributions = map[string][]contribution{}
 	f.podSets = map[string]*podSet{}
 	for _, n := range f.nodes {
 		for i := range n.Bound {
@@ -189,7 +191,8 @@ func (f *scheduler) topology(label string) *topology {
 	for i, n := range f.nodes {
 		value, ok := n.Labels[label]
 		if !ok {
-			t.domains[i], t.incomplete = none, true
+			t.domains[i] = none
+			t.incomplete = true
 			continue
 		}
 		number, ok := numbers[value]
@@ -316,7 +319,8 @@ func (f *scheduler) initInterPodRules(s *search, p *Pod) {
 
 // spread creates the state for one topology spread constraint of p.
 func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
-	ownNamespace, chosen := p.Name.Namespace, spec.Selector{}
+	ownNamespace := p.Name.Namespace
+	chosen := spec.Selector{}
 	if c.Selector != nil {
 		chosen = spec.Selector{Labels: c.Selector.Labels, Expressions: slices.Clone(c.Selector.Expressions)}
 		for _, key := range c.MatchLabelKeys {

@@ -36,7 +36,8 @@ func (s *search) nodeScore(node int32, last bool) score {
 	w := score{lastChoice: last}
 	if s.preferences != nil {
 		p := s.preferences[node]
-		w.softTaints, w.weight = p.softTaints, -int64(p.weight)
+		w.softTaints = p.softTaints
+		w.weight = -int64(p.weight)
 	}
 	if s.images.missingOn(node) {
 		w = s.images.adjustScore(w)

@@ -56,7 +56,9 @@ func (s *search) scans() bool {
 func (f *scheduler) scan(s *search, p *Pod) int {
 	f.updateOrder(s, p)
 	s.updateSpreadMinima()
-	best, bestScore, ideal := none, score{}, s.scoreBound()
+	best := none
+	bestScore := score{}
+	ideal := s.scoreBound()
 	for _, i := range s.nodes {
 		w := s.fullScore(i, f.anyLastChoice && f.nodes[i].lastChoice)
 		if best != none && w.compare(&bestScore) >= 0 || s.filterInterPod(i) != fits || f.nodes[i].filterResources(p) != fits {

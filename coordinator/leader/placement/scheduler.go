@@ -72,7 +72,10 @@ func newScheduler(nodes []Node, pods []Pod) *scheduler {
 	all := make([]node, len(nodes))
 	for i := range nodes {
 		n := &all[i]
-		n.Node, n.free, n.maxPods, n.lastChoice = nodes[i], nodes[i].Allocatable, int32(min(nodes[i].MaxPods, math.MaxInt32)), nodes[i].Unreliable
+		n.Node = nodes[i]
+		n.free = nodes[i].Allocatable
+		n.maxPods = int32(min(nodes[i].MaxPods, math.MaxInt32))
+		n.lastChoice = nodes[i].Unreliable
 		for j := range n.Bound {
 			b := &n.Bound[j]
 			n.addPod(b.Requests, f.owner(b.Owner), b.HostPorts)
@@ -128,7 +131,8 @@ func (f *scheduler) rankingFor(p *Pod) *ranking {
 
 // refresh fills st with the nodes that are currently schedulable, best node first.
 func (f *scheduler) refresh(st *ranking) {
-	st.ranks, st.at = make([]rank, 0, len(f.nodes)), f.placed
+	st.ranks = make([]rank, 0, len(f.nodes))
+	st.at = f.placed
 	unowned := &search{owner: none, preferences: st.preferences}
 	for _, n := range f.nodes {
 		if n.Ready && (!n.Cordoned || st.toleratesCordon) && n.pods < n.maxPods {
@@ -222,7 +226,8 @@ func (f *scheduler) findInQueue(s *search, p *Pod) int {
 // explain summarizes why a pod does not fit on any node. The text is cached in s until another pod is placed.
 func (f *scheduler) explain(s *search, p *Pod) string {
 	if s.explainedAt != f.placed {
-		s.explanations, s.explainedAt = map[string]string{}, f.placed
+		s.explanations = map[string]string{}
+		s.explainedAt = f.placed
 	}
 	if why, known := s.explanations[p.ExcludeNode]; known {
 		return why

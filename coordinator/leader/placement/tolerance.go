@@ -27,7 +27,9 @@ func Tolerance(tolerations []spec.Toleration, taints []spec.Taint) (taint spec.T
 			tolerated = time.Duration(min(max(*seconds, 0), int64(maxToleration/time.Second))) * time.Second
 		}
 		if forever || tolerated < left {
-			taint, left, forever = has, tolerated, false
+			taint = has
+			left = tolerated
+			forever = false
 		}
 	}
 	return taint, left, forever

@@ -22,7 +22,9 @@ func decideCronJob(j *spec.CronJob, in Input) Decision {
 	case due.IsZero():
 	case len(running) == 0 || policy == spec.AllowConcurrent:
 		job := j.NewJob(fmt.Sprint(j.Name, "-", due.Unix()/60))
-		job.Owner, job.Generation, job.Quantities = c.ownerRef(), 1, j.Quantities
+		job.Owner = c.ownerRef()
+		job.Generation = 1
+		job.Quantities = j.Quantities
 		job.Annotations[spec.AnnotationScheduledTime] = due.Format(time.RFC3339)
 		spec.DefaultJob(job)
 		c.out.Create = append(c.out.Create, job)
@@ -46,7 +48,8 @@ type cronJob struct {
 
 // survey updates the status, deletes the Jobs beyond the history limits, and returns those that have not finished.
 func (c *cronJob) survey() (running []spec.Workload) {
-	st, room := &c.status, map[string]int32{
+	st := &c.status
+	room := map[string]int32{
 		spec.JobComplete: *c.Spec.SuccessfulJobsHistoryLimit, spec.JobFailed: *c.Spec.FailedJobsHistoryLimit,
 	}
 	st.Active = nil
@@ -63,7 +66,8 @@ func (c *cronJob) survey() (running []spec.Workload) {
 			st.LastSuccessfulTime = job.Status.CompletionTime
 		}
 		if end := job.Status.Finished(); end == nil {
-			running, st.Active = append(running, job), append(st.Active, job.Name)
+			running = append(running, job)
+			st.Active = append(st.Active, job.Name)
 		} else {
 			room[end.Type]--
 			if room[end.Type] < 0 {
@@ -80,7 +84,8 @@ func (c *cronJob) due() (latest time.Time) {
 	if c.Spec.Suspend {
 		return latest
 	}
-	after, next := c.status.LastScheduleTime, c.Spec.Timetable()
+	after := c.status.LastScheduleTime
+	next := c.Spec.Timetable()
 	if after.IsZero() {
 		after = c.CreateTime
 	}

@@ -74,7 +74,8 @@ func selects(s *spec.PodSpec, n *Node) (start, stay bool) {
 	start, stay = true, true
 	for _, taint := range n.Taints {
 		if !slices.ContainsFunc(s.Tolerations, func(t spec.Toleration) bool { return t.Tolerates(&taint) }) {
-			start, stay = start && taint.Effect == spec.PreferNoSchedule, stay && taint.Effect != spec.NoExecute
+			start = start && taint.Effect == spec.PreferNoSchedule
+			stay = stay && taint.Effect != spec.NoExecute
 		}
 	}
 	return start, stay
@@ -97,7 +98,8 @@ func (c *daemonSet) collectLive(pods []Pod) (live []Pod) {
 
 // survey adds a desired node to the status, and deletes its surplus pods.
 func (c *daemonSet) survey(name string, pods []Pod) daemonNode {
-	n, live := daemonNode{name: name, empty: len(pods) == 0}, c.collectLive(pods)
+	n := daemonNode{name: name, empty: len(pods) == 0}
+	live := c.collectLive(pods)
 	for i, p := range live {
 		switch {
 		case c.isCurrent(p) && n.fresh == nil:
@@ -123,10 +125,13 @@ func (c *daemonSet) survey(name string, pods []Pod) daemonNode {
 
 // update creates the missing pods and replaces the stale ones, within maxUnavailable or maxSurge.
 func (c *daemonSet) update(nodes []daemonNode) {
-	strategy, room, surge := &c.Spec.UpdateStrategy, 0, false
+	strategy := &c.Spec.UpdateStrategy
+	room := 0
+	surge := false
 	if strategy.Type == spec.RollingUpdate {
 		desired := c.status.DesiredNumberScheduled
-		room, surge = int(max(strategy.MaxSurge.Of(desired, true), strategy.MaxUnavailable.Of(desired, true))), strategy.MaxSurge.Value > 0
+		room = int(max(strategy.MaxSurge.Of(desired, true), strategy.MaxUnavailable.Of(desired, true)))
+		surge = strategy.MaxSurge.Value > 0
 	}
 	works := func(p *Pod) bool { return p != nil && c.available(*p) }
 	for _, n := range nodes {
@@ -158,8 +163,10 @@ func (c *daemonSet) update(nodes []daemonNode) {
 
 // createPod creates the pod of a node. As in Kubernetes, the pod also starts on a cordoned node.
 func (c *daemonSet) createPod(node string) {
-	p, cordon := c.newPod(joinName(c.Name, "-"+c.Suffix()), &c.Spec.Template), spec.TaintUnschedulable
-	p.Labels[spec.LabelControllerRevision], p.Spec.NodeName = c.hash, node
+	p := c.newPod(joinName(c.Name, "-"+c.Suffix()), &c.Spec.Template)
+	cordon := spec.TaintUnschedulable
+	p.Labels[spec.LabelControllerRevision] = c.hash
+	p.Spec.NodeName = node
 	p.Spec.Tolerations = append(p.Spec.Tolerations, spec.Toleration{Key: cordon.Key, Operator: spec.TolerationExists, Effect: cordon.Effect})
 	c.out.Create = append(c.out.Create, p)
 }

@@ -91,7 +91,8 @@ func (r *rollout) rollingUpdate() {
 	fresh = r.deleteSurplus(fresh)
 	// As in Kubernetes, keep (old pods + available new pods) >= minAvailable. Old pods count even if they are unavailable,
 	// because they might recover. Unavailable old pods are deleted before available ones.
-	minAvailable, maxPods := r.want()-r.unavailable, r.want()+r.surge
+	minAvailable := r.want() - r.unavailable
+	maxPods := r.want() + r.surge
 	available := r.remaining(r.available)
 	deletable := r.remaining(nil) - minAvailable - count(fresh, func(p Pod) bool { return !r.available(p) })
 	for _, p := range stale {

@@ -328,7 +328,9 @@ func TestAPodIsMadeFromTheTemplateAndSharesNothingWithIt(t *testing.T) {
 	if diff := cmp.Diff(w.d.Spec.Template.Spec, p.Spec); diff != "" {
 		t.Error(diff)
 	}
-	p.Labels["app"], p.Annotations["k"], p.Spec.Containers[0].Command[0] = "x", "x", "x"
+	p.Labels["app"] = "x"
+	p.Annotations["k"] = "x"
+	p.Spec.Containers[0].Command[0] = "x"
 	if spec.TemplateHash(&w.d.Spec.Template) != hash || w.d.Spec.Template.Annotations["k"] != "v" {
 		t.Error("a change of the pod changed the template")
 	}

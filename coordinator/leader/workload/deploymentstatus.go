@@ -103,7 +103,8 @@ func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 	case old.ProgressTime.IsZero(), st.Revision != old.Revision, was.Reason == reasonComplete,
 		st.UpdatedReplicas > old.UpdatedReplicas, st.Replicas-st.UpdatedReplicas < old.Replicas-old.UpdatedReplicas,
 		st.Ready > old.Ready, st.Available > old.Available:
-		on.Reason, on.Message = reasonUpdated, fmt.Sprintf("Deployment %q is progressing.", r.Name)
+		on.Reason = reasonUpdated
+		on.Message = fmt.Sprintf("Deployment %q is progressing.", r.Name)
 		st.ProgressTime = r.Now
 	}
 	due := st.ProgressTime.Add(r.Spec.ProgressDeadline)

@@ -32,7 +32,9 @@ func decideJob(j *spec.Job, in Input) Decision {
 		return c.remove()
 	}
 	st := &c.status
-	st.ObservedGeneration, st.Conditions, st.UncountedPods = j.Generation, slices.Clone(st.Conditions), nil
+	st.ObservedGeneration = j.Generation
+	st.Conditions = slices.Clone(st.Conditions)
+	st.UncountedPods = nil
 	if end := st.Finished(); end == nil {
 		c.countResults()
 		c.advance()
@@ -64,7 +66,10 @@ func byPodNumber(a, b Pod) int {
 
 // countResults adds the new results to the status, and fills c.active, c.stopping and c.done.
 func (c *job) countResults() {
-	st, lost, failures, succeeded := &c.status, map[string]bool{}, int32(0), c.status.Succeeded
+	st := &c.status
+	lost := map[string]bool{}
+	failures := int32(0)
+	succeeded := c.status.Succeeded
 	if c.Spec.Indexed {
 		c.done = parseIndexes(st.CompletedIndexes, *c.Spec.Completions)
 	}
@@ -87,20 +92,25 @@ func (c *job) countResults() {
 			st.Succeeded++
 		case p.Phase == spec.PhaseSucceeded:
 			if !c.done[index] {
-				st.Succeeded, c.done[index] = st.Succeeded+1, true
+				st.Succeeded++
+				c.done[index] = true
 			}
 		case p.Deleting() && c.Spec.Suspend:
 		case p.LostWith != "":
-			st.Failed, lost[p.LostWith] = st.Failed+1, true
+			st.Failed++
+			lost[p.LostWith] = true
 		case p.Phase == spec.PhaseFailed || p.Deleting():
-			st.Failed, failures = st.Failed+1, failures+1
+			st.Failed++
+			failures++
 		default:
 			c.active = append(c.active, p)
 		}
 	}
 	st.Failures += failures + int32(len(lost))
 	if st.Succeeded > succeeded {
-		st.ConsecutiveFailures, st.RetryTime, st.CompletedIndexes = 0, time.Time{}, formatIndexes(c.done)
+		st.ConsecutiveFailures = 0
+		st.RetryTime = time.Time{}
+		st.CompletedIndexes = formatIndexes(c.done)
 	}
 	if failures > 0 {
 		st.ConsecutiveFailures += failures
@@ -180,7 +190,8 @@ func (c *job) lastFailure() (text string) {
 	newest := int64(-1)
 	for _, p := range c.Pods {
 		if n := labelNumber(p, spec.LabelJobPod); n > newest && p.Failure != "" {
-			newest, text = n, ": pod "+p.Name+": "+p.Failure
+			newest = n
+			text = ": pod " + p.Name + ": " + p.Failure
 		}
 	}
 	return text
@@ -203,7 +214,8 @@ func (c *job) wanted() int {
 
 // exceedsBackoffLimit follows Kubernetes: restarts within pods reach the limit one step earlier than failed pods.
 func (c *job) exceedsBackoffLimit() bool {
-	restarts, limit := int32(0), *c.Spec.BackoffLimit
+	restarts := int32(0)
+	limit := *c.Spec.BackoffLimit
 	for _, p := range c.active {
 		restarts += p.Restarts
 	}
@@ -230,7 +242,8 @@ func (c *job) scale(want int) {
 
 // createPods creates n pods, with the lowest free indexes.
 func (c *job) createPods(n int) {
-	taken, index := slices.Clone(c.done), -1
+	taken := slices.Clone(c.done)
+	index := -1
 	for _, p := range slices.Concat(c.active, c.stopping) {
 		if c.Spec.Indexed {
 			taken[labelNumber(p, spec.LabelCompletionIndex)] = true
@@ -264,7 +277,9 @@ func (c *job) numberedPod(n int64, index int) *spec.Pod {
 		return p
 	}
 	text := strconv.Itoa(index)
-	p.Name, p.Spec.Hostname, p.Labels[spec.LabelCompletionIndex] = joinName(c.Name, "-"+text+suffix), c.Name+"-"+text, text
+	p.Name = joinName(c.Name, "-"+text+suffix)
+	p.Spec.Hostname = c.Name + "-" + text
+	p.Labels[spec.LabelCompletionIndex] = text
 	p.Annotations = map[string]string{spec.LabelCompletionIndex: text}
 	maps.Copy(p.Annotations, c.template.Annotations)
 	const variable = "JOB_COMPLETION_INDEX"
@@ -289,7 +304,8 @@ func (c *job) prune(phase spec.Phase) {
 }
 
 func (c *job) setCondition(kind string, status spec.ConditionStatus, reason, message string) {
-	all, next := c.status.Conditions, spec.Condition{Type: kind, Status: status, Reason: reason, Message: message, TransitionTime: c.Now}
+	all := c.status.Conditions
+	next := spec.Condition{Type: kind, Status: status, Reason: reason, Message: message, TransitionTime: c.Now}
 	if i := slices.IndexFunc(all, func(old spec.Condition) bool { return old.Type == kind }); i < 0 {
 		c.status.Conditions = append(all, next)
 	} else if all[i].Status != status {

@@ -65,7 +65,8 @@ func (c *statefulSet) healthy(p *Pod) bool {
 
 // outdated reports whether a rolling update must replace the pod at index i of c.replicas.
 func (c *statefulSet) outdated(i int) bool {
-	p, strategy := c.replicas[i], &c.Spec.UpdateStrategy
+	p := c.replicas[i]
+	strategy := &c.Spec.UpdateStrategy
 	return p != nil && !p.Deleting() && !c.isCurrent(*p) && strategy.Type == spec.RollingUpdate && i >= int(strategy.Partition)
 }
 
@@ -147,14 +148,17 @@ func (c *statefulSet) rollingUpdate() {
 
 // createPod creates the pod at index i of c.replicas, and its claims.
 func (c *statefulSet) createPod(i int) {
-	ordinal, revision := int(c.Spec.OrdinalsStart)+i, c.newest
+	ordinal := int(c.Spec.OrdinalsStart) + i
+	revision := c.newest
 	if i < int(c.Spec.UpdateStrategy.Partition) {
 		revision = c.current
 	}
 	p := c.newPod(c.PodName(ordinal), &revision.Template)
 	p.Labels[spec.LabelControllerRevision] = c.revisionName(revision.Hash)
 	p.Labels[spec.LabelPodName], p.Labels[spec.LabelPodIndex] = p.Name, strconv.Itoa(ordinal)
-	p.Spec.Hostname, p.Spec.Subdomain, p.Spec.Volumes = p.Name, c.Spec.ServiceName, c.Spec.Volumes(p.Name, p.Spec.Volumes)
+	p.Spec.Hostname = p.Name
+	p.Spec.Subdomain = c.Spec.ServiceName
+	p.Spec.Volumes = c.Spec.Volumes(p.Name, p.Spec.Volumes)
 	c.createClaims(p.Name)
 	c.out.Create = append(c.out.Create, p)
 }

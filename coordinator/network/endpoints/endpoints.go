@@ -103,8 +103,11 @@ func (t *Table) fill(v *store.View) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	dirty := t.namesLocked()
-	t.services, t.pods, t.byNode = map[string]map[string]*entry{}, map[string]map[string]*member{}, map[string]map[spec.ObjectName]bool{}
-	t.labelled, t.selecting = map[label]map[string]*member{}, map[label]map[string]*entry{}
+	t.services = map[string]map[string]*entry{}
+	t.pods = map[string]map[string]*member{}
+	t.byNode = map[string]map[spec.ObjectName]bool{}
+	t.labelled = map[label]map[string]*member{}
+	t.selecting = map[label]map[string]*entry{}
 	for _, family := range []store.Family{store.Services, store.Endpoints} {
 		for rec := range v.All(family) {
 			dirty[rec.Key.ObjectName()] = true
@@ -193,7 +196,8 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spe
 	if len(t.services[name.Namespace]) == 0 {
 		return
 	}
-	was, is := t.pods[name.Namespace][name.Name], lookup(v, name)
+	was := t.pods[name.Namespace][name.Name]
+	is := lookup(v, name)
 	if was != nil {
 		t.forgetLocked(name, was)
 	}
@@ -315,7 +319,8 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 		}
 	}
 	put(t.selecting, e.indexLabel, name.Name, e)
-	e.manual, e.members = nil, map[string]backend{}
+	e.manual = nil
+	e.members = map[string]backend{}
 	for pod, m := range t.labelled[e.indexLabel] {
 		e.updatePod(pod, m, revision)
 	}
@@ -347,7 +352,10 @@ func (t *Table) ChecksChanged(checks map[spec.ObjectName]bool) {
 	dirty := map[spec.ObjectName]bool{}
 	for check := range checks {
 		for _, e := range t.selecting[checkLabel(check.Namespace, check.Name)] {
-			e.manual, e.route, e.revision, dirty[e.service.Key()] = t.checkEndpoints(e.service), nil, max(e.revision, t.revision), true
+			e.manual = t.checkEndpoints(e.service)
+			e.route = nil
+			e.revision = max(e.revision, t.revision)
+			dirty[e.service.Key()] = true
 		}
 	}
 	t.notifyLocked(dirty)
@@ -520,7 +528,8 @@ func (w *Watch) C() <-chan struct{} { return w.c }
 // that the Table has reached.
 func (w *Watch) Take() ([]spec.ObjectName, int64) {
 	w.t.mu.Lock()
-	dirty, revision := w.dirty, w.t.revision
+	dirty := w.dirty
+	revision := w.t.revision
 	w.dirty = map[spec.ObjectName]bool{}
 	w.t.mu.Unlock()
 	names := slices.SortedFunc(maps.Keys(dirty), func(a, b spec.ObjectName) int {

@@ -150,7 +150,8 @@ func (a *Allocator) clusterIPLocked(s *spec.Service) *spec.FieldError {
 	switch ip := s.Spec.Address(); {
 	case !s.Spec.NeedsAddress():
 	case !ip.IsValid():
-		first, size := binary.BigEndian.Uint32(a.cidr.Addr().AsSlice())+1, uint32(1)<<(32-a.cidr.Bits())-2
+		first := binary.BigEndian.Uint32(a.cidr.Addr().AsSlice()) + 1
+		size := uint32(1)<<(32-a.cidr.Bits()) - 2
 		found := search(s, size, func(i uint32) bool {
 			ip = netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, first+i)))
 			return a.availableLocked(claim{ip: ip}, s)
@@ -172,7 +173,8 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
 		return nil
 	}
 	for i := range s.Spec.Ports {
-		p, path := &s.Spec.Ports[i], fmt.Sprintf("spec.ports[%d].nodePort", i)
+		p := &s.Spec.Ports[i]
+		path := fmt.Sprintf("spec.ports[%d].nodePort", i)
 		c := claim{port: p.NodePort}
 		if !a.availableLocked(c, s) {
 			return refuse(path, c.port, "already allocated to service %s", a.owners[c][0])
@@ -210,7 +212,8 @@ func (a *Allocator) conflict(protocol string, port int32) string {
 // The search starts at a hash of the Service's name, so a dry run gets the same result as the real request. The lowest offsets
 // are tried last, because manifests often request those IPs and ports.
 func search(s *spec.Service, size uint32, accept func(uint32) bool) bool {
-	low, start := min(size/16, 256), crc32.ChecksumIEEE([]byte(s.Key().String()))%size
+	low := min(size/16, 256)
+	start := crc32.ChecksumIEEE([]byte(s.Key().String())) % size
 	for i := range size {
 		n := size - 1 - i
 		if i < size-low {

@@ -145,7 +145,10 @@ func (f *fleet) sendReports(node string) {
 // act restarts a container if it is failing and the restart limiter allows it.
 func (f *fleet) act(c *container) {
 	if c.failing && c.allowed {
-		c.failing, c.restarted, c.at, c.live = false, true, f.now, false
+		c.failing = false
+		c.restarted = true
+		c.at = f.now
+		c.live = false
 		f.restarts = append(f.restarts, restart{c.UID, f.now})
 	}
 	f.sendReports(c.Node)

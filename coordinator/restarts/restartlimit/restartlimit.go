@@ -220,7 +220,11 @@ func (g *Limiter) Decide(now time.Duration) Decision {
 	d.Unknown = g.count(func(p *pod) bool { return g.unknown(now, p) })
 	switch {
 	case !g.limiting && d.Failing > d.Max && d.Deferred > 0:
-		g.limiting, g.since, g.resumed, g.belowLimit, g.release = true, now, false, false, nil
+		g.limiting = true
+		g.since = now
+		g.resumed = false
+		g.belowLimit = false
+		g.release = nil
 	case g.limiting && d.Failing <= d.Max && d.Deferred == 0:
 		g.limiting, g.release = false, nil
 	}
@@ -279,7 +283,8 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 		return // at the limit; wait until an agent confirms that it will not restart one of the other pods
 	}
 	g.set(now, next, true)
-	g.release, g.releasedAt = &next.Key, now
+	g.release = &next.Key
+	g.releasedAt = now
 	d.recheck(now, now+g.settings.Window)
 }
 

@@ -43,7 +43,8 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 // AttemptsPerMinute is 0.
 func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 	c := Cost{AttemptsPerMinute: -1, CPU: -1}
-	measured, total := 0, time.Duration(0)
+	measured := 0
+	total := time.Duration(0)
 	longest := period
 	for i := range attempts {
 		longest = max(longest, attempts[i].Duration)

@@ -327,15 +327,19 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 			return
 		}
 		p = &pod{uid: uid, name: name, probes: make([]entry, len(probes))}
-		t.pods[uid], t.unsorted = p, append(t.unsorted, p)
+		t.pods[uid] = p
+		t.unsorted = append(t.unsorted, p)
 	}
 	if !fresh && p.epoch == epoch && p.node == node {
 		t.updateStaleLocked(p) // a call of SetStale may not have listed this pod yet
 		return
 	}
-	p.epoch, p.node, p.stale = epoch, node, !t.reporting[node]
+	p.epoch = epoch
+	p.node = node
+	p.stale = !t.reporting[node]
 	for i := range probes {
-		state, e := &probes[i], &p.probes[i]
+		state := &probes[i]
+		e := &p.probes[i]
 		if !fresh {
 			t.verdicts[e.verdict]--
 		}
@@ -354,7 +358,8 @@ func (p *pod) has(probes []spec.ProbeState) bool {
 		return false
 	}
 	for i := range probes {
-		state, e := &probes[i], &p.probes[i]
+		state := &probes[i]
+		e := &p.probes[i]
 		if e.container != state.ID.Container || e.kind != state.ID.Kind || e.handler != state.Handler || e.period != state.Period {
 			return false
 		}
@@ -459,7 +464,9 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	changed = changed || e.errored != errored
 	t.verdicts[e.verdict]--
 	t.verdicts[s.Verdict]++
-	e.verdict, e.since, e.errored = s.Verdict, s.Since, errored
+	e.verdict = s.Verdict
+	e.since = s.Since
+	e.errored = errored
 	if last := e.newest(); s.Last != nil && (last == nil || last.start <= s.Last.Start.UnixNano()) {
 		if last == nil || last.start != s.Last.Start.UnixNano() {
 			e.n++
@@ -555,11 +562,14 @@ func (t *Table) orderLocked() []*pod {
 			continue
 		}
 		for len(fresh) > 0 && compare(fresh[0], p) < 0 {
-			all, fresh = append(all, fresh[0]), fresh[1:]
+			all = append(all, fresh[0])
+			fresh = fresh[1:]
 		}
 		all = append(all, p)
 	}
-	t.order, t.unsorted, t.garbage = append(all, fresh...), nil, 0
+	t.order = append(all, fresh...)
+	t.unsorted = nil
+	t.garbage = 0
 	return t.order
 }
 
@@ -639,13 +649,15 @@ func (s *Subscription) Take(n int) (changes []Change) {
 	changes = slices.Grow(changes, min(n, len(s.order)))
 	for len(s.order) > 0 && len(changes) < n {
 		e := s.order[0]
-		s.order, s.initial = s.order[1:], max(0, s.initial-1)
+		s.order = s.order[1:]
+		s.initial = max(0, s.initial-1)
 		if !s.changed[e] {
 			s.skipped--
 			continue
 		}
 		delete(s.changed, e)
-		was, is := s.delivered[e], !e.pod.gone && s.filter.matches(e)
+		was := s.delivered[e]
+		is := !e.pod.gone && s.filter.matches(e)
 		switch {
 		case was && is:
 			changes = append(changes, Change{Modified, e.rowWithLast()})
@@ -658,7 +670,8 @@ func (s *Subscription) Take(n int) (changes []Change) {
 		}
 	}
 	if len(s.order) == 0 && len(changes) > 0 { // a map never shrinks, and these may have held every probe
-		s.order, s.changed = nil, map[*entry]bool{}
+		s.order = nil
+		s.changed = map[*entry]bool{}
 	}
 	return changes
 }

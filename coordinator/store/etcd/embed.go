@@ -125,7 +125,8 @@ func (p *Peers) configure(ec *embed.Config) {
 			members = append(members, fmt.Sprintf("%d=%s%s", i, peerScheme, address))
 		}
 	}
-	ec.ClusterState, ec.InitialCluster = embed.ClusterStateFlagExisting, strings.Join(members, ",")
+	ec.ClusterState = embed.ClusterStateFlagExisting
+	ec.InitialCluster = strings.Join(members, ",")
 }
 
 // Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd. A lone member is
@@ -151,7 +152,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	if cfg.Peers != nil {
 		cfg.Peers.configure(ec)
 	}
-	ec.SnapshotCount, ec.SnapshotCatchUpEntries = cmp.Or(cfg.snapshotEntries, snapshotEntries), catchUpEntries
+	ec.SnapshotCount = cmp.Or(cfg.snapshotEntries, snapshotEntries)
+	ec.SnapshotCatchUpEntries = catchUpEntries
 	ec.UnsafeNoFsync = cfg.UnsafeNoSync
 	stopping := &atomic.Bool{}
 	core := zapToSlog{handler: cfg.Log.Handler(), min: zapcore.WarnLevel, stopping: stopping}
@@ -186,7 +188,10 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		return nil, fmt.Errorf("start the embedded store in %s: %w", cfg.Dir, err)
 	}
 	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
-	s.server, s.stopping, s.page, s.preload = e, stopping, embeddedPage, preloaded
+	s.server = e
+	s.stopping = stopping
+	s.page = embeddedPage
+	s.preload = preloaded
 	if several := cfg.Peers != nil && cfg.Peers.Several || len(e.Server.Cluster().Members()) > 1; !several {
 		if err := awaitReady(ctx, e, preloaded, cfg.Log); err != nil {
 			e.Close()
@@ -202,7 +207,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	space.renew()
 	// A member that learns of its removal stops by itself and closes its database. A read in this process would then crash (seen with
 	// etcd 3.7.5). etcd first waits for its attached goroutines, so this one keeps the database open until Close.
-	s.reserve, s.unused = space, make(chan struct{})
+	s.reserve = space
+	s.unused = make(chan struct{})
 	e.Server.GoAttach(func() { <-s.unused })
 	select {
 	case <-s.Member().Removed(): // etcd may not have attached it

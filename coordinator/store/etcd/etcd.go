@@ -303,15 +303,19 @@ func (s *Store) read(ctx context.Context, prefixes []string, size int, page func
 				return 0, err
 			}
 			if !resp.More {
-				from, end, limit = end, prefixEnd, firstPage
+				from = end
+				end = prefixEnd
+				limit = firstPage
 				continue
 			}
-			last, bytes := string(resp.Kvs[len(resp.Kvs)-1].Key), 1
+			last := string(resp.Kvs[len(resp.Kvs)-1].Key)
+			bytes := 1
 			for _, kv := range resp.Kvs {
 				bytes += len(kv.Value)
 			}
 			family, _, _ := strings.Cut(last[len(root):], "/")
-			from, end = last+"\x00", clientv3.GetPrefixRangeEnd(root+family+"/")
+			from = last + "\x00"
+			end = clientv3.GetPrefixRangeEnd(root + family + "/")
 			limit = max(1, min(size, 2*limit, limit*pageBytes/bytes))
 		}
 	}

@@ -37,7 +37,8 @@ func Fill(ctx context.Context, dir string, revision int64, log *slog.Logger, rec
 		return err
 	}
 	defer s.Close()
-	found, at := 0, int64(0)
+	found := 0
+	at := int64(0)
 	err = s.Copy(ctx, func(r int64) error {
 		at = r
 		return nil

@@ -147,7 +147,8 @@ func (f *preload) add(r rawEntry) int32 {
 	i, known := f.index[r.key]
 	if !known {
 		i = int32(len(f.entries))
-		f.index[r.key], f.entries = i, append(f.entries, r)
+		f.index[r.key] = i
+		f.entries = append(f.entries, r)
 	}
 	f.entries[i] = r
 	return i

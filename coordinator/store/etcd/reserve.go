@@ -99,7 +99,8 @@ func (r *reserve) renew() {
 	err := errors.Join(r.renewWAL(leave), datadir.Allocate(databaseFile(r.dir), r.databaseBytes()+databaseReserve, leave))
 	r.short.Store(err != nil)
 	if err == nil {
-		r.written, r.failed = 0, time.Time{}
+		r.written = 0
+		r.failed = time.Time{}
 		return
 	}
 	if r.failed.IsZero() {

@@ -178,7 +178,8 @@ func (s *Store) Compact(revision int64) {
 
 func (s *Store) compactLocked(revision int64) {
 	for len(s.log) > 0 && s.log[0].Revision <= revision {
-		s.oldest, s.log[0] = s.log[0].Revision, store.Changes{}
+		s.oldest = s.log[0].Revision
+		s.log[0] = store.Changes{}
 		s.log = s.log[1:]
 	}
 }
@@ -204,7 +205,8 @@ func (s *Store) feed(ctx context.Context, c chan<- store.Changes, after int64) e
 			return fmt.Errorf("watch after revision %d: %w", after, store.ErrCompacted)
 		}
 		first, _ := slices.BinarySearchFunc(s.log, after+1, func(c store.Changes, r int64) int { return cmp.Compare(c.Revision, r) })
-		out, moved := slices.Clone(s.log[first:]), s.moved
+		out := slices.Clone(s.log[first:])
+		moved := s.moved
 		s.mu.Unlock()
 		for _, changes := range out {
 			select {

@@ -91,13 +91,17 @@ func CheckAttempt(a *musterv1.CheckAttempt) string {
 
 // TargetNotes returns sentences about what is unusual in a target's state.
 func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
-	reached := map[bool]map[string]bool{true: {}, false: {}} // by whether the vote fails
-	for _, v := range t.GetVotes() {
-		if address := v.GetCause().GetAddress(); address != "" && v.GetVote() != musterv1.Vote_VOTE_MISSING {
-			reached[v.GetVote() == musterv1.Vote_VOTE_FAIL][address] = true
+	failing, passing := map[string]bool{}, map[string]bool{} // sets of addresses
+	for _, vote := range t.GetVotes() {
+		switch address := vote.GetCause().GetAddress(); {
+		case address == "" || vote.GetVote() == musterv1.Vote_VOTE_MISSING:
+		case vote.GetVote() == musterv1.Vote_VOTE_FAIL:
+			failing[address] = true
+		default:
+			passing[address] = true
 		}
 	}
-	if failing, passing := reached[true], reached[false]; len(failing) > 0 && len(passing) > 0 && !maps.Equal(failing, passing) {
+	if len(failing) > 0 && len(passing) > 0 && !maps.Equal(failing, passing) {
 		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
 		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
 	}

@@ -18,7 +18,8 @@ func PodPhase(p musterv1.PodPhase) string {
 
 // PodReady returns "READY/TOTAL" for the regular containers and the sidecars of a pod.
 func PodReady(p *musterv1.Pod) string {
-	ready, of := 0, len(p.GetSpec().GetContainers())
+	ready := 0
+	of := len(p.GetSpec().GetContainers())
 	for _, c := range p.GetStatus().GetContainers() {
 		if c.GetReady() {
 			ready++
@@ -111,7 +112,8 @@ func PodStatus(p *musterv1.Pod) string {
 
 // PodRestarts returns the number of container restarts and the time since the last restart.
 func PodRestarts(p *musterv1.Pod) string {
-	restarts, last := int32(0), time.Time{}
+	restarts := int32(0)
+	last := time.Time{}
 	for _, c := range slices.Concat(p.GetStatus().GetInitContainers(), p.GetStatus().GetContainers()) {
 		restarts += c.GetRestarts()
 		if t := c.GetLast().GetTerminated().GetFinishedAt(); t != nil && t.AsTime().After(last) {

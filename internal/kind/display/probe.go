@@ -31,7 +31,9 @@ func ProbeLast(p *musterv1.ProbeState) string {
 	if p.GetErroredReason() != "" {
 		return "errored: " + excerpt.OneLine(p.GetErroredReason())
 	}
-	text, last, cause := AttemptSummary(p.GetLast()), p.GetLast(), p.GetCause()
+	text := AttemptSummary(p.GetLast())
+	last := p.GetLast()
+	cause := p.GetCause()
 	if last.GetOutput() == "" && cause.GetOutput() != "" && p.GetVerdict() == musterv1.ProbeResult_PROBE_RESULT_FAILURE {
 		text += "; cause: " + excerpt.OneLine(cause.GetOutput())
 	}

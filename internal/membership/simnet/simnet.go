@@ -117,7 +117,8 @@ func (e *Endpoint) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 
 // WriteTo implements memberlist.Transport.
 func (e *Endpoint) WriteTo(b []byte, to string) (time.Time, error) {
-	from, now := e.address.String(), time.Now()
+	from := e.address.String()
+	now := time.Now()
 	packet := &memberlist.Packet{Buf: append([]byte(nil), b...), From: net.UDPAddrFromAddrPort(e.address)}
 	time.AfterFunc(e.net.delay, func() {
 		e.net.mu.Lock()

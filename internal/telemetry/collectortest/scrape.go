@@ -12,7 +12,8 @@ import (
 // also reports the uncompressed size of the response. It fails if the time exceeds maxCPU or the size exceeds maxBytes.
 func BenchmarkScrape(b *testing.B, h http.Handler, maxCPU time.Duration, maxBytes int) {
 	scrape := func(encoding string) int {
-		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(b.Context(), http.MethodGet, "/metrics", nil)
+		w := httptest.NewRecorder()
+		r := httptest.NewRequestWithContext(b.Context(), http.MethodGet, "/metrics", nil)
 		r.Header.Set("Accept", "application/openmetrics-text;version=1.0.0")
 		r.Header.Set("Accept-Encoding", encoding)
 		h.ServeHTTP(w, r)
@@ -21,7 +22,9 @@ func BenchmarkScrape(b *testing.B, h http.Handler, maxCPU time.Duration, maxByte
 		}
 		return w.Body.Len()
 	}
-	size, compressed, start := scrape("identity"), 0, cpuTime(b)
+	size := scrape("identity")
+	compressed := 0
+	start := cpuTime(b)
 	for b.Loop() {
 		compressed = scrape("gzip")
 	}

@@ -60,7 +60,8 @@ func writeImage(dir, arch, version, out string) error {
 	if err != nil {
 		return err
 	}
-	name, blob := "muster:"+version, func(d v1.Descriptor) string { return path.Join("blobs", d.Digest.Algorithm, d.Digest.Hex) }
+	name := "muster:" + version
+	blob := func(d v1.Descriptor) string { return path.Join("blobs", d.Digest.Algorithm, d.Digest.Hex) }
 	docker, _ := json.Marshal(tarball.Manifest{ // never fails
 		{Config: blob(manifest.Config), RepoTags: []string{name}, Layers: []string{blob(manifest.Layers[0])}},
 	})

@@ -298,7 +298,10 @@ func (f *failover) updatePod(p *musterv1.Pod, deleted bool, at time.Duration) {
 		f.pods[uid] = w
 	}
 	if p.GetEpoch() != w.epoch {
-		w.epoch, w.node, w.boundAt, w.readyAt = p.GetEpoch(), p.GetNode(), at, 0
+		w.epoch = p.GetEpoch()
+		w.node = p.GetNode()
+		w.boundAt = at
+		w.readyAt = 0
 	}
 	w.ready = slices.ContainsFunc(p.GetStatus().GetConditions(), func(c *musterv1.Condition) bool {
 		return c.GetType() == "Ready" && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE
@@ -378,10 +381,12 @@ func (f *failover) pickVictim(r *rand.Rand) string {
 		}
 		classes[p.node][p.class] = true
 	}
-	most, nodes := 0, []string{}
+	most := 0
+	nodes := []string{}
 	for node, has := range classes {
 		if len(has) > most {
-			most, nodes = len(has), nil
+			most = len(has)
+			nodes = nil
 		}
 		if len(has) == most {
 			nodes = append(nodes, node)
@@ -437,7 +442,9 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 				moves = append(moves, &moving{watchedPod: p, was: p.epoch, doubled: len(p.journal.overlapping)})
 			}
 		}
-		f.lost, f.detectedAt, begun = node, 0, monotonic()
+		f.lost = node
+		f.detectedAt = 0
+		begun = monotonic()
 	}
 	inject, undo := f.machines.Kill, f.machines.Boot
 	switch kind {
@@ -518,7 +525,8 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 			double += len(p.journal.overlapping)
 		}
 	}
-	loss.Doubled, f.doubled = double-f.doubled, double
+	loss.Doubled = double - f.doubled
+	f.doubled = double
 	for i, m := range moves {
 		loss.Moves[i].Doubled = len(m.journal.overlapping) > m.doubled
 	}

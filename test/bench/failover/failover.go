@@ -122,7 +122,8 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (result *Result
 		return nil, cmp.Or(failed, harness.ErrNoData)
 	}
 	machine.LoadAfter = harness.LoadAverage()
-	result.Machine, result.Interrupted = machine, len(result.Losses) < all
+	result.Machine = machine
+	result.Interrupted = len(result.Losses) < all
 	result.summarize(cfg.Kinds)
 	return result, failed
 }

@@ -126,7 +126,9 @@ func (r *Result) summarize(kinds []string) {
 						continue
 					}
 					moved = true
-					bound, started, ready = append(bound, m.Bound), append(started, m.Started), append(ready, m.Ready)
+					bound = append(bound, m.Bound)
+					started = append(started, m.Started)
+					ready = append(ready, m.Ready)
 					if m.Doubled && class == ClassFast {
 						r.Overlapped++
 					}

@@ -261,14 +261,16 @@ func (p *comparison) run(ctx context.Context, report func(progress)) (*result, e
 // measureLoad measures the probers one after another under the load l. A different prober goes first in each round, so that
 // changes in the machine's speed affect all probers equally.
 func (p *comparison) measureLoad(ctx context.Context, l load, report func(progress)) (*loadFigures, error) {
-	f, contenders := &loadFigures{Load: l, ByProber: map[string][]figures{}}, p.contendersOf(l)
+	f := &loadFigures{Load: l, ByProber: map[string][]figures{}}
+	contenders := p.contendersOf(l)
 	dir, err := os.MkdirTemp("", "muster-peers-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
 	// Each prober has a separate target, so that its TIME_WAIT sockets don't affect the others.
-	targets, jobs := map[string]*harness.Child{}, map[string]peerJob{}
+	targets := map[string]*harness.Child{}
+	jobs := map[string]peerJob{}
 	for _, of := range contenders {
 		ca := filepath.Join(dir, of.name+".pem")
 		argv := []string{p.cfg.Muster, "loadtest", "target", "--kind", l.protocol(), "--ca-file", ca, "--driven"}
@@ -277,7 +279,8 @@ func (p *comparison) measureLoad(ctx context.Context, l load, report func(progre
 			return nil, err
 		}
 		defer func() { _ = target.Stop() }()
-		targets[of.name], jobs[of.name] = target, peerJob{l.protocol(), l.Targets, l.Period, probes.BaseAddress, int(byKind[l.protocol()]), ca}
+		targets[of.name] = target
+		jobs[of.name] = peerJob{l.protocol(), l.Targets, l.Period, probes.BaseAddress, int(byKind[l.protocol()]), ca}
 	}
 	for round := range p.cfg.Rounds {
 		for i := range contenders {
@@ -320,7 +323,9 @@ func (p *comparison) measureWindow(
 	for to := from; ; {
 		left := p.cfg.Duration - to.at.Sub(from.at)
 		if left <= 0 {
-			f.Seconds, f.Attempts, f.CPU = to.at.Sub(from.at).Seconds(), to.connections-from.connections, to.usage.CPUSince(from.usage)
+			f.Seconds = to.at.Sub(from.at).Seconds()
+			f.Attempts = to.connections - from.connections
+			f.CPU = to.usage.CPUSince(from.usage)
 			f.Others = max(0, to.cpuBusy-from.cpuBusy-f.CPU)
 			break
 		}

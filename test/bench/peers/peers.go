@@ -28,7 +28,9 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	cfg := config{
 		Rounds: 5, Duration: 8 * time.Second, Muster: "bin/muster", Kubelet: "bin/kubelet-prober", Blackbox: "prometheus-blackbox-exporter",
 	}
-	quick, write, loads := false, "", []string{}
+	quick := false
+	write := ""
+	loads := []string{}
 	for _, l := range defaultLoads {
 		loads = append(loads, l.String())
 	}
@@ -56,7 +58,9 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		if f.Changed("rounds") || f.Changed("duration") {
 			return errors.New("--quick can't be combined with --rounds or --duration")
 		}
-		cfg.Rounds, cfg.Duration, write = quickRounds, quickDuration, ""
+		cfg.Rounds = quickRounds
+		cfg.Duration = quickDuration
+		write = ""
 	}
 	for _, text := range loads {
 		l, err := parseLoad(text)

@@ -43,10 +43,11 @@ type peerJob struct {
 
 // targets returns the address of each target, or its URL for HTTP and HTTPS.
 func (j *peerJob) targets() []string {
-	all, address := make([]string, j.Targets), j.Base
+	all := make([]string, j.Targets)
+	address := j.Base
 	for i := range all {
 		all[i] = netip.AddrPortFrom(address, uint16(j.Port)).String()
-		if strings.HasPrefix(j.Kind, "http") { //nolint:gosec // a port
+		if strings.HasPrefix(j.Kind, "http") {
 			all[i] = fmt.Sprintf("%s://%s/ready/%d", j.Kind, all[i], i)
 		}
 		address = address.Next()
@@ -79,7 +80,10 @@ func queryEngine(engine, target *harness.Child, f *figures) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	f.Reported, f.Failed, f.Missed, f.LagP99 = r.TotalAttempts, r.Failed, r.Missed, r.Lag.P99
+	f.Reported = r.TotalAttempts
+	f.Failed = r.Failed
+	f.Missed = r.Missed
+	f.LagP99 = r.Lag.P99
 	return probes.Connections(target) // the result has arrived, so probing has stopped
 }
 

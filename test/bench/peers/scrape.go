@@ -106,7 +106,9 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 	e.cmd = exec.Command(j.Exporter, "--config.file", "/dev/stdin", "--web.listen-address", address,
 		"--log.level", "error") //nolint:gosec // the user chose the program
 	e.cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
-	e.cmd.Stdin, e.cmd.Stderr, e.cmd.WaitDelay = strings.NewReader(exporterConfig), stderr, time.Second
+	e.cmd.Stdin = strings.NewReader(exporterConfig)
+	e.cmd.Stderr = stderr
+	e.cmd.WaitDelay = time.Second
 	e.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := harness.StartOn([]int{j.CPU}, e.cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", j.Exporter, err)

@@ -32,7 +32,8 @@ func ratios(of, to []figures, figure func(*figures) float64) []float64 {
 // equal after formatting.
 func formatRange(all []float64, format func(float64) string) string {
 	value := func(f *float64) float64 { return *f }
-	text, s := format(harness.Median(all, value)), harness.SpreadOf(all, value)
+	text := format(harness.Median(all, value))
+	s := harness.SpreadOf(all, value)
 	if lo, hi := format(s.Min), format(s.Max); lo != hi {
 		return fmt.Sprintf("%s (%s–%s)", text, lo, hi)
 	}
@@ -77,7 +78,8 @@ func (r *result) markdown(command string) string {
 		}
 	}
 	all := r.figures()
-	used, peak := harness.Median(all, (*figures).others), harness.SpreadOf(all, (*figures).others).Max
+	used := harness.Median(all, (*figures).others)
+	peak := harness.SpreadOf(all, (*figures).others).Max
 	fmt.Fprintf(&b, "Other programs used %.0f%% of the prober's CPU in the median window, and at most %.0f%%.", used, peak)
 	if used >= busyThreshold {
 		b.WriteString("\n**These figures are from a busy machine**: CPU times are too high, rates are too low, and ratios are approximate.")
@@ -134,7 +136,8 @@ func (r *result) figures() (all []figures) {
 func failedPercent(runs []figures) float64 {
 	failed, all := int64(0), int64(0)
 	for _, f := range runs {
-		failed, all = failed+f.Failed, all+f.Reported
+		failed += f.Failed
+		all += f.Reported
 	}
 	return float64(failed) / float64(max(all, 1)) * 100
 }
@@ -143,7 +146,8 @@ func failedPercent(runs []figures) float64 {
 // prober and its target counted different numbers of attempts.
 func (r *result) notes() (notes []string) {
 	for _, l := range r.Loads {
-		missed, lag := int64(0), formatRangeOf(l.ByProber[musterName], func(f *figures) float64 { return f.LagP99 },
+		missed := int64(0)
+		lag := formatRangeOf(l.ByProber[musterName], func(f *figures) float64 { return f.LagP99 },
 			func(v float64) string { return fmt.Sprintf("%.1f", v) })
 		for _, f := range l.ByProber[musterName] {
 			missed += f.Missed

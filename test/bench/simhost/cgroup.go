@@ -200,7 +200,8 @@ func remountCgroups() error {
 		return err
 	}
 	for _, h := range found {
-		kind, options := "cgroup", h.options
+		kind := "cgroup"
+		options := h.options
 		switch {
 		case options == "":
 			kind = "cgroup2"

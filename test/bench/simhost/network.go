@@ -88,7 +88,8 @@ func (n *Net) SetAddress(name, to string) error {
 		return fmt.Errorf("set the address of %s to %q: must be in %s", name, to, network)
 	}
 	return n.withEth0(name, "change the address of", func(in *netlink.Handle, eth0 netlink.Link) error {
-		h, was := n.host(name), n.host(name).addr
+		h := n.host(name)
+		was := n.host(name).addr
 		h.addr = netip.PrefixFrom(addr, was.Bits())
 		if err := errors.Join(in.AddrDel(eth0, inet(was)), in.AddrAdd(eth0, inet(h.addr))); err != nil {
 			return err

@@ -166,7 +166,8 @@ func (n *Net) Boot(name string) error {
 // start starts the host's init process in new namespaces and waits until it is ready.
 func (h *host) start(initArgv []string) error {
 	cmd := exec.Command(initArgv[0], append(initArgv[1:len(initArgv):len(initArgv)], h.name)...) //nolint:gosec // the caller chose the command
-	cmd.Env, cmd.Stderr = []string{}, os.Stderr
+	cmd.Env = []string{}
+	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC,
 		Setsid:     true,
@@ -192,7 +193,9 @@ func (h *host) start(initArgv []string) error {
 	}
 	output, err := io.ReadAll(io.LimitReader(ready, 4096))
 	ready.Close()
-	h.init, h.stdin, h.ended = cmd, life, make(chan struct{})
+	h.init = cmd
+	h.stdin = life
+	h.ended = make(chan struct{})
 	go func() { // host.stop waits for this goroutine
 		_ = cmd.Wait() // the exit status is irrelevant
 		close(h.ended)

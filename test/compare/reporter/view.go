@@ -225,7 +225,8 @@ func viewFiles() {
 		if err != nil || path == "/dev/core" { // depends on the kernel
 			continue
 		}
-		name, st := stamp.ReplaceAllString(path, "..STAMP"), info.Sys().(*syscall.Stat_t)
+		name := stamp.ReplaceAllString(path, "..STAMP")
+		st := info.Sys().(*syscall.Stat_t)
 		say("owner "+name, fmt.Sprintf("%d:%d", st.Uid, st.Gid))
 		if target, err := os.Readlink(path); err == nil {
 			say("link "+name, stamp.ReplaceAllString(target, "..STAMP"))
@@ -243,7 +244,9 @@ func viewFiles() {
 // viewCgroups reports the limits in the same form for both versions of cgroups.
 func viewCgroups() {
 	value := func(file string) string { return strings.TrimSpace(read("/sys/fs/cgroup/" + file)) }
-	memory, cpu, file := value("memory.max"), value("cpu.max"), "memory.max"
+	memory := value("memory.max")
+	cpu := value("cpu.max")
+	file := "memory.max"
 	if exists("/sys/fs/cgroup/memory") {
 		file = "memory/memory.limit_in_bytes"
 		memory = regexp.MustCompile(`^\d{19}$`).ReplaceAllString(value(file), "max")

@@ -219,8 +219,11 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 		wrote[name] = strings.TrimSpace(string(b))
 		write(filepath.Join(group.Unified, name), "")
 	}
-	weight, memory, swap, quota, period := uint64(cgroup.Weight(cgroup.Shares(limits.CPURequest))),
-		limits.MemoryBytes, int64(0), int64(150000), uint64(100000)
+	weight := uint64(cgroup.Weight(cgroup.Shares(limits.CPURequest)))
+	memory := limits.MemoryBytes
+	swap := int64(0)
+	quota := int64(150000)
+	period := uint64(100000)
 	if err := theirs.Update(&cgroup2.Resources{
 		CPU: &cgroup2.CPU{Weight: &weight, Max: cgroup2.NewCPUMax(&quota, &period)}, Memory: &cgroup2.Memory{Max: &memory, Swap: &swap},
 		Pids: &cgroup2.Pids{Max: limits.PIDs},

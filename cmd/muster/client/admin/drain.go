@@ -195,7 +195,8 @@ func (d *drain) report(l remaining, why string) error {
 func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 	pods, _, err := object.ListPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {
-		phase, owner := spec.Phase(wire.Text(p.GetStatus().GetPhase())), p.GetMeta().GetOwner().GetKind()
+		phase := spec.Phase(wire.Text(p.GetStatus().GetPhase()))
+		owner := p.GetMeta().GetOwner().GetKind()
 		stays := owner == spec.KindDaemonSet || phase.Final() && (owner == "" || owner == spec.KindJob)
 		if e, ok := d.evicted[p.GetMeta().GetUid()]; ok && stays && p.GetStatus().GetReason() != "" {
 			fmt.Fprintf(d.o.Env.Stdout, "pod/%s failed: %s\n", e.name, excerpt.OneLine(p.GetStatus().GetMessage()))
@@ -284,7 +285,8 @@ func (d *drain) markGone(uid string) {
 }
 
 func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
-	m, name := p.GetMeta(), fullName(p)
+	m := p.GetMeta()
+	name := fullName(p)
 	req := &musterv1.EvictPodRequest{Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Node: d.node,
 		ValidateOnly: d.flags.dryRun != "none", Force: d.flags.force}
 	if d.flags.grace >= 0 {
@@ -311,7 +313,8 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	default:
 		return err
 	}
-	text, again := cli.Explain(err), ""
+	text := cli.Explain(err)
+	again := ""
 	if why == reason.DisruptionBudget && d.flags.dryRun == "none" {
 		again = " (will retry)"
 	}
@@ -324,7 +327,8 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 
 // markLeaving records that the coordinator has accepted the eviction of a pod. It prints at most one message per pod.
 func (d *drain) markLeaving(p *musterv1.Pod, how musterv1.Eviction, l remaining) {
-	m, name := p.GetMeta(), fullName(p)
+	m := p.GetMeta()
+	name := fullName(p)
 	dry := ""
 	if d.flags.dryRun != "none" {
 		dry = " (server dry run)"

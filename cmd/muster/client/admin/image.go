@@ -159,7 +159,8 @@ func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images [
 	turn := make(chan struct{})
 	close(turn)
 	for _, node := range r.nodes {
-		mine, next := turn, make(chan struct{})
+		mine := turn
+		next := make(chan struct{})
 		turn = next
 		g.Go(func() error {
 			defer close(next)

@@ -73,7 +73,8 @@ func awaitRotation(ctx context.Context, o *command.Options, c *object.Client, do
 			return nil
 		}
 		if now != waiting {
-			waiting, progress = now, time.Now()
+			waiting = now
+			progress = time.Now()
 			fmt.Fprintln(o.Env.Stderr, "waiting for", waiting)
 		}
 		if !wake.Sleep(ctx, 500*time.Millisecond) {

@@ -102,7 +102,8 @@ or incomplete. The checksum is not a signature, so it does not detect deliberate
 }
 
 func snapshotRestoreCommand(o *command.Options) *cobra.Command {
-	dir, opts := "", restore.Options{}
+	dir := ""
+	opts := restore.Options{}
 	cmd := &cobra.Command{
 		Use: "restore FILE --data-dir DIR", Args: cobra.ExactArgs(1), Short: "Create a coordinator's data directory from a snapshot",
 		Long: `Create a data directory with an embedded store from a snapshot. Stop all old coordinators permanently before you start

@@ -143,15 +143,18 @@ func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (o
 			}
 			wrong = append(wrong, fmt.Errorf("taint %q not found", what))
 		case c.remove:
-			out, removed = slices.DeleteFunc(out, matches), true
+			out = slices.DeleteFunc(out, matches)
+			removed = true
 		case at < 0:
-			out, added = append(out, c.Taint), true
+			out = append(out, c.Taint)
+			added = true
 		case out[at] == c.Taint:
 			added = true
 		case !overwrite:
 			wrong = append(wrong, fmt.Errorf("has the taint %s already: pass --overwrite to change its value", out[at]))
 		default:
-			out[at], added = c.Taint, true
+			out[at] = c.Taint
+			added = true
 		}
 	}
 	switch {

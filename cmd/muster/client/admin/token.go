@@ -21,7 +21,10 @@ import (
 )
 
 func tokenCommand(o *command.Options) *cobra.Command {
-	role, ttl, uses, command := "node", time.Hour, int32(1), false
+	role := "node"
+	ttl := time.Hour
+	uses := int32(1)
+	command := false
 	create := &cobra.Command{
 		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
 		Example: `  muster token create   # lets one agent join within an hour

@@ -29,7 +29,8 @@ const firstVerdictWait = 6 * time.Second
 
 // CreateCommand returns "muster create check".
 func CreateCommand(o *command.Options) *cobra.Command {
-	s, try := spec.CheckSpec{AlertAfter: new(time.Duration)}, false
+	s := spec.CheckSpec{AlertAfter: new(time.Duration)}
+	try := false
 	cmd := &cobra.Command{
 		Use: "check NAME TARGET…", Args: cobra.MinimumNArgs(2), Short: "Probe services from several nodes",
 		Long: `Create a check, and print its first verdict. The exit status is 0 once the check is stored, whatever the verdict.
@@ -76,7 +77,8 @@ For headers, assertions, dialogues, DNS queries and monitoring plugins, apply a 
 func firstVerdict(ctx context.Context, c *object.Client, check *musterv1.Check) *musterv1.CheckStatus {
 	ctx, cancel := context.WithTimeout(ctx, firstVerdictWait)
 	defer cancel()
-	s, req := check.GetStatus(), &musterv1.GetCheckRequest{Namespace: check.GetMeta().GetNamespace(), Name: check.GetMeta().GetName()}
+	s := check.GetStatus()
+	req := &musterv1.GetCheckRequest{Namespace: check.GetMeta().GetNamespace(), Name: check.GetMeta().GetName()}
 	settled := func() bool {
 		return s.GetUnknown() == 0 && (s.GetPassingVotes() == s.GetVotes() || s.GetDown() > 0) || s.GetVotes() == 0
 	}

@@ -17,7 +17,8 @@ func (o *Options) connect() (*object.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.namespaceGiven, o.Namespace = o.Namespace != "", cmp.Or(o.Namespace, target.Namespace, "default")
+	o.namespaceGiven = o.Namespace != ""
+	o.Namespace = cmp.Or(o.Namespace, target.Namespace, "default")
 	return object.Dial(target)
 }
 

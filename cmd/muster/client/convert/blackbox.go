@@ -73,7 +73,8 @@ func (j *job) relabelRule(n node) {
 
 // staticConfig translates a list of targets with common labels, in a copy of the job. A label can replace the job's module.
 func (j job) staticConfig(n node, moduleName string) {
-	addresses, labels := []string{}, map[string]string{}
+	addresses := []string{}
+	labels := map[string]string{}
 	j.read(n, fields{"targets": &addresses, "static": &addresses, "labels": &labels, "relabelingConfigs": j.relabelRule})
 	for label := range labels {
 		changesProbe := strings.HasPrefix(label, "__scrape_") || strings.HasPrefix(label, "__param_") && label != "__param_module"

@@ -221,7 +221,8 @@ func (d *draft) freeName(title string) (name string) {
 func (d *draft) addHeaders(list *[]spec.CheckHeader, target string, secret *spec.Secret) string {
 	if u, err := url.Parse(target); err == nil && u.User != nil {
 		d.password, _ = u.User.Password()
-		d.user, u.User = u.User.Username(), nil
+		d.user = u.User.Username()
+		u.User = nil
 		target = u.String()
 	}
 	headers := map[string]string{}
@@ -246,7 +247,8 @@ func (d *draft) addHeaders(list *[]spec.CheckHeader, target string, secret *spec
 func (d *draft) setTLS(secret *spec.Secret) {
 	for key, content := range map[string]string{spec.SecretKeyCA: d.ca, spec.SecretKeyCert: d.cert, spec.SecretKeyKey: d.key} {
 		if content != "" {
-			secret.Data[key], d.tls.SecretName = []byte(content+"\n"), secret.Name
+			secret.Data[key] = []byte(content + "\n")
+			d.tls.SecretName = secret.Name
 		}
 	}
 	d.TLS = nilIfZero(d.tls)

@@ -64,7 +64,8 @@ func (d *draft) endpoint(n node) {
 	if slices.Contains([]string{"false", "no", "off"}, strings.ToLower(head["enabled"])) {
 		return
 	}
-	e, title := endpoint{draft: *d}, strings.TrimPrefix(head["group"]+"/"+head["name"], "/")
+	e := endpoint{draft: *d}
+	title := strings.TrimPrefix(head["group"]+"/"+head["name"], "/")
 	n.path += "(" + title + ")"
 	// "alerts" is ignored because its thresholds change no verdict of Gatus, and every check notifies the coordinator's receivers.
 	e.read(n, fields{
@@ -91,9 +92,11 @@ func (d *draft) endpoint(n node) {
 // setProtocol sets the defaults of Gatus for the endpoint's protocol, and returns the target. Unless a condition says otherwise,
 // every status and response code passes, and so does a certificate that expires soon.
 func (e *endpoint) setProtocol() (target string) {
-	e.Period, e.Timeout = cmp.Or(e.Period, time.Minute), cmp.Or(e.Timeout, 10*time.Second)
+	e.Period = cmp.Or(e.Period, time.Minute)
+	e.Timeout = cmp.Or(e.Timeout, 10*time.Second)
 	if e.query.QueryName != "" {
-		e.DNS, e.query.ValidRcodes = &e.query, spec.DNSRcodes
+		e.DNS = &e.query
+		e.query.ValidRcodes = spec.DNSRcodes
 		e.Timeout = 2 * time.Second // Gatus ignores client.timeout here
 		return targetURL("dns", e.url)
 	}
@@ -107,7 +110,8 @@ func (e *endpoint) setProtocol() (target string) {
 	case "tls", "grpcs", "wss":
 		e.CertificateWarningDays = new(int32(0))
 	case "starttls":
-		e.scheme, e.CertificateWarningDays = "tcp", new(int32(0))
+		e.scheme = "tcp"
+		e.CertificateWarningDays = new(int32(0))
 		e.TCP = &spec.TCPCheck{QueryResponse: []spec.QueryResponse{
 			{Expect: "^220 ", Send: "EHLO localhost\r"}, {Expect: "^250 ", Send: "STARTTLS\r"}, {Expect: "^220", StartTLS: true}}}
 	}
@@ -166,7 +170,9 @@ type condition struct{ left, op, right, function, argument string }
 
 // add adds a condition to the draft, and reports whether that was possible.
 func (e *endpoint) add(c condition) bool {
-	h, limit, field := &e.http, c.duration(), jsonField.FindStringSubmatch(c.left)
+	h := &e.http
+	limit := c.duration()
+	field := jsonField.FindStringSubmatch(c.left)
 	wantsTrue := c.op == "==" && c.right == "true" || c.op == "!=" && c.right == "false"
 	switch {
 	case c.left == "[CONNECTED]" && wantsTrue: // every check requires this

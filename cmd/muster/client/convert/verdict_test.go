@@ -39,8 +39,13 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 	secure.StartTLS()
 	t.Cleanup(plain.Close)
 	t.Cleanup(secure.Close)
-	web, tls, ns, rpc := plain.Listener.Addr().String(), secure.Listener.Addr().String(), serveDNS(t), serveGRPC(t)
-	ssh, ftp, closed := serveBanner(t, "hello\r\nSSH-2.0-test\r\n"), serveBanner(t, "220 ready\r\n"), "127.0.0.1:1"
+	web := plain.Listener.Addr().String()
+	tls := secure.Listener.Addr().String()
+	ns := serveDNS(t)
+	rpc := serveGRPC(t)
+	ssh := serveBanner(t, "hello\r\nSSH-2.0-test\r\n")
+	ftp := serveBanner(t, "220 ready\r\n")
+	closed := "127.0.0.1:1"
 	mutual, files := serveMutualTLS(t, secure.TLS)
 	type targets = []string
 	rows := []struct {
@@ -236,7 +241,9 @@ func serveDNS(t *testing.T) string {
 }
 
 func serveGRPC(t *testing.T) string {
-	l, server, status := listen(t), grpc.NewServer(), health.NewServer()
+	l := listen(t)
+	server := grpc.NewServer()
+	status := health.NewServer()
 	status.SetServingStatus("stopped", healthv1.HealthCheckResponse_NOT_SERVING)
 	healthv1.RegisterHealthServer(server, status)
 	go server.Serve(l)

@@ -278,7 +278,8 @@ func resources(r *musterv1.ResourceList) string {
 
 // requestedText sums the resource requests of the unfinished pods, as the scheduler does.
 func requestedText(pods []*musterv1.Pod) string {
-	sum, n := &musterv1.ResourceList{}, 0
+	sum := &musterv1.ResourceList{}
+	n := 0
 	for _, pb := range pods {
 		if pb.GetStatus().GetPhase() > musterv1.PodPhase_POD_PHASE_RUNNING {
 			continue
@@ -288,7 +289,9 @@ func requestedText(pods []*musterv1.Pod) string {
 			return "<unknown>"
 		}
 		r := p.Spec.Requests()
-		sum.MilliCpu, sum.MemoryBytes, n = sum.GetMilliCpu()+r.MilliCPU, sum.GetMemoryBytes()+r.MemoryBytes, n+1
+		sum.MilliCpu = sum.GetMilliCpu() + r.MilliCPU
+		sum.MemoryBytes = sum.GetMemoryBytes() + r.MemoryBytes
+		n++
 	}
 	return fmt.Sprintf("%s, %d pods", resources(sum), n)
 }

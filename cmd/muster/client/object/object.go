@@ -46,7 +46,8 @@ func NewItem(k *kind.Kind, m proto.Message) Item {
 	id := k.ID(m)
 	i := Item{Kind: k, Namespace: id.Namespace, Name: id.Name, ID: id, Cells: k.Row(m), Value: func() any { return JSONValue(k, m) }}
 	if object, ok := m.(kind.Message); ok {
-		i.Object, i.UID = object, object.GetMeta().GetUid()
+		i.Object = object
+		i.UID = object.GetMeta().GetUid()
 	}
 	return i
 }

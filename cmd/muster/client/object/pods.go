@@ -16,7 +16,8 @@ import (
 // WorkloadPods returns the pods of a workload. For a CronJob, those are the pods of its Jobs.
 func WorkloadPods(ctx context.Context, c *Client, w kind.Message) ([]*musterv1.Pod, error) {
 	m := w.GetMeta()
-	req, owners := kind.Request{Namespace: m.GetNamespace(), LabelSelector: SelectorOf(kind.WorkloadOf(w))}, []string{m.GetUid()}
+	req := kind.Request{Namespace: m.GetNamespace(), LabelSelector: SelectorOf(kind.WorkloadOf(w))}
+	owners := []string{m.GetUid()}
 	switch w.(type) {
 	case *musterv1.Job:
 		req.LabelSelector = spec.LabelControllerUID + "=" + m.GetUid()

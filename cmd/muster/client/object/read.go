@@ -75,7 +75,8 @@ func ListPages[M proto.Message](ctx context.Context, c *Client, req proto.Messag
 		if err != nil {
 			return nil, 0, err
 		}
-		objects, revision = append(objects, page.Objects...), max(revision, page.Revision)
+		objects = append(objects, page.Objects...)
+		revision = max(revision, page.Revision)
 	}
 	return objects, revision, nil
 }
@@ -100,7 +101,8 @@ const reconnectTimeout = time.Minute
 // that function returns true or an error, or when ctx is canceled. It also fails if the connection is lost before the initial list
 // is complete, or later for reconnectTimeout. A change of the leader does not count as such a loss.
 func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q Query, handle func(Change) (done bool, err error)) error {
-	synced, lost := false, time.Time{}
+	synced := false
+	lost := time.Time{}
 	for e, err := range api.Watch[proto.Message](ctx, conn, k.RequestMessage(kind.Watch, q.request(k))) {
 		if err != nil {
 			return err

@@ -126,9 +126,11 @@ func (l *linter) liveness(at string, c *spec.Container) {
 	host, given := "", ""
 	switch {
 	case p.HTTP != nil:
-		host, given = p.HTTP.Host, at+".httpGet"
+		host = p.HTTP.Host
+		given = at + ".httpGet"
 	case p.TCP != nil:
-		host, given = p.TCP.Host, at+".tcpSocket"
+		host = p.TCP.Host
+		given = at + ".tcpSocket"
 	}
 	if host != "" && host != "localhost" && !strings.HasPrefix(host, "127.") && host != "::1" {
 		l.add(c, given+".host", "liveness-elsewhere", "liveness checks "+host+": an outage of that host restarts this container",
@@ -198,7 +200,8 @@ func (l *linter) exec(at string, c *spec.Container, command []string) {
 	if len(command) == 0 {
 		return
 	}
-	names, text := []string{path.Base(command[0])}, strings.Join(command, " ")
+	names := []string{path.Base(command[0])}
+	text := strings.Join(command, " ")
 	if shell.MatchString(names[0]) {
 		if i := slices.IndexFunc(command, func(a string) bool {
 			return strings.HasPrefix(a, "-") && strings.HasSuffix(a, "c")

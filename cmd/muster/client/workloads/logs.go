@@ -15,7 +15,8 @@ import (
 
 func logsCommand(o *command.Options) *cobra.Command {
 	req := &musterv1.ReadPodLogsRequest{}
-	tail, since := int32(-1), time.Duration(0)
+	tail := int32(-1)
+	since := time.Duration(0)
 	cmd := &cobra.Command{
 		Use: "logs POD|TYPE/NAME", Args: cobra.ExactArgs(1), Short: "Show the logs of a container",
 		Example: "  muster logs web\n  muster logs web -c sidecar -f --since 5m\n  muster logs web --previous --tail 100\n" +

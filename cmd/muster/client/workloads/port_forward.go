@@ -185,7 +185,8 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 			}
 			found = true
 			if p.same {
-				p.local, p.same = int(port.GetPort()), false
+				p.local = int(port.GetPort())
+				p.same = false
 			}
 			p.remote = fmt.Sprint(display.Port(port.GetTargetPort()))
 			break

@@ -30,7 +30,9 @@ func probeCommand(o *command.Options) *cobra.Command {
 }
 
 func probeHistoryCommand(o *command.Options) *cobra.Command {
-	req, kindWord, onlyChanges := &musterv1.ListProbeResultsRequest{}, "", false
+	req := &musterv1.ListProbeResultsRequest{}
+	kindWord := ""
+	onlyChanges := false
 	cmd := &cobra.Command{
 		Use: "history POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts and verdicts of a pod or check",
 		Long: `Show the recent probe attempts, which the pod's agent keeps. If the pod has moved, first show how its verdicts changed on its
@@ -103,7 +105,8 @@ func printChanges(o *command.Options, changes []*musterv1.VerdictChange) error {
 	}
 	header := []string{"TIME", "NODE", "CONTAINER", "KIND", "VERDICT", "REASON", "CAUSE"}
 	return output.Table(o.Env.Stdout, header, output.Map(changes, func(c *musterv1.VerdictChange) []string {
-		at, kind := c.GetTime().AsTime().Local().Format("2006-01-02T15:04:05.000"), display.ProbeKind(c.GetKind())
+		at := c.GetTime().AsTime().Local().Format("2006-01-02T15:04:05.000")
+		kind := display.ProbeKind(c.GetKind())
 		verdict := display.ProbeResult(c.GetVerdict())
 		return []string{at, c.GetNode(), c.GetContainer(), kind, verdict, changeReason(c), display.AttemptSummary(c.GetCause())}
 	}))

@@ -140,7 +140,8 @@ func runTrials(ctx context.Context, o *command.Options, trials []trial, host str
 			}
 			local = localAttempt(o, t, host)
 		}
-		attempter, start := attempt.New(local), time.Now()
+		attempter := attempt.New(local)
+		start := time.Now()
 		answer := attempter.Attempt(ctx, &attempt.Request{Probe: t.probe, Address: host, Ports: t.container.Ports})
 		a := spec.Attempt{Start: start, Outcome: answer.Outcome, Duration: time.Since(start), CPU: answer.CPU, Lag: -1, Output: answer.Output}
 		attempter.Wait()

@@ -17,7 +17,8 @@ import (
 )
 
 func probeTailCommand(o *command.Options) *cobra.Command {
-	req, kindWord := &musterv1.WatchProbeResultsRequest{}, ""
+	req := &musterv1.WatchProbeResultsRequest{}
+	kindWord := ""
 	cmd := &cobra.Command{
 		Use: "tail POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Stream the probe attempts of a pod or check",
 		Long: `Print each new probe attempt of a pod or check until Ctrl-C, or until the pod stops or moves.

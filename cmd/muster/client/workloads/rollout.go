@@ -60,7 +60,10 @@ func RolloutCommand(o *command.Options) *cobra.Command {
 			return nil
 		})
 	}
-	watch, pinned, shown, to := true, int64(0), int64(0), int64(0)
+	watch := true
+	pinned := int64(0)
+	shown := int64(0)
+	to := int64(0)
 	status := verb("status", "Wait for a rollout to finish; fail if it exceeds its deadline",
 		func(ctx context.Context, c *object.Client, t object.Ref) error {
 			return rolloutStatus(ctx, o, c, t, watch, pinned)
@@ -139,7 +142,8 @@ var errOnDelete = errors.New("rollout status is only available for RollingUpdate
 
 func daemonSetProgress(d *musterv1.DaemonSet) (text string, done bool, err error) {
 	const waiting = "Waiting for daemon set %q rollout to finish: "
-	name, s := d.GetMeta().GetName(), d.GetStatus()
+	name := d.GetMeta().GetName()
+	s := d.GetStatus()
 	switch want := s.GetDesiredNumberScheduled(); {
 	case d.GetSpec().GetUpdateStrategy().GetType() == musterv1.DaemonSetUpdateStrategy_TYPE_ON_DELETE:
 		return "", false, errOnDelete
@@ -154,7 +158,8 @@ func daemonSetProgress(d *musterv1.DaemonSet) (text string, done bool, err error
 }
 
 func statefulSetProgress(set *musterv1.StatefulSet) (text string, done bool, err error) {
-	s, strategy := set.GetStatus(), set.GetSpec().GetUpdateStrategy()
+	s := set.GetStatus()
+	strategy := set.GetSpec().GetUpdateStrategy()
 	want, _ := kind.WorkloadOf(set).Replicas()
 	switch update := max(0, want-strategy.GetPartition()); {
 	case strategy.GetType() == musterv1.StatefulSetUpdateStrategy_TYPE_ON_DELETE:
@@ -175,7 +180,9 @@ func statefulSetProgress(set *musterv1.StatefulSet) (text string, done bool, err
 }
 
 func deploymentProgress(d *musterv1.Deployment) (text string, done bool, err error) {
-	name, s, want := d.GetMeta().GetName(), d.GetStatus(), display.Replicas(d)
+	name := d.GetMeta().GetName()
+	s := d.GetStatus()
+	want := display.Replicas(d)
 	if d.GetMeta().GetGeneration() > s.GetObservedGeneration() {
 		return "Waiting for deployment spec update to be observed...", false, nil
 	}

@@ -250,7 +250,10 @@ func topProbes(ctx context.Context, o *command.Options, c *object.Client, _ *top
 	header := namespacedRow(o, "NAMESPACE", "POD", "CONTAINER", "KIND", "HANDLER", "ATTEMPTS/MIN", "CPU/ATTEMPT", "CPU/MIN", "LIMIT(%)")
 	rows := [][]string{}
 	for _, p := range probes {
-		attempts, attempt, minute, share := unknown, unknown, unknown, unknown
+		attempts := unknown
+		attempt := unknown
+		minute := unknown
+		share := unknown
 		if p.AttemptsPerMinute != nil {
 			attempts = strings.TrimSuffix(fmt.Sprintf("%.1f", p.GetAttemptsPerMinute()), ".0")
 		}
@@ -368,7 +371,8 @@ func nodeUsageValue(n *musterv1.NodeUsage) nodeUsageJSON {
 		Pods: n.GetPods(), Agent: usageValue(n.GetAgent()), Supervisors: usageValue(n.GetSupervisors()),
 	}
 	if of := n.GetAllocatable(); of != nil {
-		c, m := float64(of.GetMilliCpu())/1000, of.GetMemoryBytes()
+		c := float64(of.GetMilliCpu()) / 1000
+		m := of.GetMemoryBytes()
 		v.AllocatableCPUCores, v.AllocatableMemoryBytes = &c, &m
 	}
 	if l := n.GetProbes(); l != nil {

@@ -78,7 +78,8 @@ func printDiagnosis(out io.Writer, s *musterv1.PodDiagnosis) error {
 	for _, step := range s.GetSteps() {
 		at, ago := "", ""
 		if step.GetTime() != nil {
-			at, ago = stepTime(step.GetTime(), s), agoText(s.GetTime().AsTime().Sub(step.GetTime().AsTime()))
+			at = stepTime(step.GetTime(), s)
+			ago = agoText(s.GetTime().AsTime().Sub(step.GetTime().AsTime()))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", at, ago, cmp.Or(step.GetContainer(), "-"), excerpt.OneLine(step.GetText()))
 	}

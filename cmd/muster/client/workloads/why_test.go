@@ -129,8 +129,10 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	lost.NodeStatus = &spec.NodeStatus{Verdict: spec.VerdictUnreachable, Since: before(time.Minute), Cause: "renewal is late"}
 
 	pending := diagnosisInput(spec.ContainerHistory{})
-	pending.Node, pending.Refusal, pending.Status, pending.NodeStatus = "",
-		"0/1 nodes fit: 1 refusing images (--images=refuse)", spec.PodStatus{}, nil
+	pending.Node = ""
+	pending.Refusal = "0/1 nodes fit: 1 refusing images (--images=refuse)"
+	pending.Status = spec.PodStatus{}
+	pending.NodeStatus = nil
 
 	hook := diagnosisEnd(143, 15, "Error", 30*time.Second, 27*time.Second)
 	hook.HookFailed, hook.Why, hook.StopTime, hook.Grace = true, "FailedPostStartHook", before(28*time.Second), 30*time.Second

@@ -48,7 +48,9 @@ func Main() {
 
 func serve(args []string) error {
 	cfg := embed.NewConfig()
-	cfg.Dir, cfg.LogLevel, cfg.UnsafeNoFsync = args[0], "panic", true
+	cfg.Dir = args[0]
+	cfg.LogLevel = "panic"
+	cfg.UnsafeNoFsync = true
 	if _, err := fmt.Sscan(args[2], &cfg.QuotaBackendBytes); err != nil {
 		return err
 	}
@@ -120,7 +122,8 @@ func (s *Server) start() {
 	files := "- - -"
 	scheme := "http://"
 	if s.cfg.TLS {
-		files, scheme = strings.Join([]string{s.Cert, s.Key, s.CA}, " "), "https://"
+		files = strings.Join([]string{s.Cert, s.Key, s.CA}, " ")
+		scheme = "https://"
 	}
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), fmt.Sprintf("%s=%s %s %d %s", serverEnv, filepath.Join(s.dir, "data"), s.addr, s.cfg.QuotaBytes, files))

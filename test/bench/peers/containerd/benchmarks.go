@@ -80,7 +80,8 @@ func runJob(ctx context.Context, arg string) (err error) {
 	if err := json.Unmarshal([]byte(arg), &b.job); err != nil {
 		return err
 	}
-	start, measure := drivers[b.Runtime], benchmarks[b.Benchmark]
+	start := drivers[b.Runtime]
+	measure := benchmarks[b.Benchmark]
 	if start == nil || measure == nil {
 		return errors.New("unknown runtime or benchmark: see --help")
 	}

@@ -182,7 +182,8 @@ func pod(j *job, i int) *v1.Pod {
 }
 
 func podStatus(p *v1.Pod, address netip.Addr) v1.PodStatus {
-	started, ip := true, address.String()
+	started := true
+	ip := address.String()
 	return v1.PodStatus{
 		Phase: v1.PodRunning, PodIP: ip, PodIPs: []v1.PodIP{{IP: ip}},
 		Conditions: []v1.PodCondition{ // the kubelet's status manager updates ContainersReady and PodReady
