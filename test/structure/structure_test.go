@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -16,31 +17,51 @@ const root = "../.."
 // maxMethods limits the methods of one type. A larger type has several jobs, and a reader can't tell which state belongs to which.
 const maxMethods = 60
 
-// The methods of all files count, including tests and files for other platforms. Only generated files are exempt.
-func TestNoTypeHasMoreThan60Methods(t *testing.T) {
-	methods := map[string]int{}
-	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
+// positions belongs to the files of sources.
+var positions = token.NewFileSet()
+
+// sources returns the Go files by their paths, including tests and files for other platforms. Only generated files are exempt.
+func sources(t *testing.T) map[string]*ast.File {
+	t.Helper()
+	files, err := parseSources()
+	if err != nil || len(files) < 100 {
+		t.Fatalf("found %d files: %v", len(files), err)
+	}
+	return files
+}
+
+var parseSources = sync.OnceValues(func() (map[string]*ast.File, error) {
+	files := map[string]*ast.File{}
+	return files, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
 			return err
-		case d.IsDir() && path != root && (strings.HasPrefix(d.Name(), ".") || d.Name() == "testdata"):
+		}
+		isIgnored := strings.HasPrefix(d.Name(), ".") || d.Name() == "testdata"
+		switch {
+		case d.IsDir() && path != root && isIgnored:
 			return fs.SkipDir
 		case d.IsDir() || filepath.Ext(path) != ".go":
 			return nil
 		}
-		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments|parser.SkipObjectResolution)
-		if err != nil || ast.IsGenerated(file) {
-			return err
+		file, err := parser.ParseFile(positions, path, nil, parser.ParseComments|parser.SkipObjectResolution)
+		if err == nil && !ast.IsGenerated(file) {
+			files[path] = file
 		}
+		return err
+	})
+})
+
+func TestNoTypeHasMoreThan60Methods(t *testing.T) {
+	methods := map[string]int{}
+	for path, file := range sources(t) {
 		for _, decl := range file.Decls {
 			if f, ok := decl.(*ast.FuncDecl); ok && f.Recv != nil {
 				methods[filepath.Dir(path)+": "+file.Name.Name+"."+typeName(f.Recv.List[0].Type)]++
 			}
 		}
-		return nil
-	})
-	if err != nil || len(methods) < 100 {
-		t.Fatalf("found %d types with methods: %v", len(methods), err)
+	}
+	if len(methods) < 100 {
+		t.Fatalf("found %d types with methods", len(methods))
 	}
 	for name, n := range methods {
 		if n > maxMethods {
