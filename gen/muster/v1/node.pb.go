@@ -318,7 +318,7 @@ const (
 	UnreachableReason_UNREACHABLE_REASON_SESSION_DOWN UnreachableReason = 1
 	// The session is open, but lease renewals are late. This suggests a power or network failure.
 	UnreachableReason_UNREACHABLE_REASON_RENEWALS_LATE UnreachableReason = 2
-	// A check has reached the node, but its lease renewals do not reach the coordinator.
+	// A poll has reached the node, but its lease renewals do not reach the coordinator.
 	UnreachableReason_UNREACHABLE_REASON_CUT_OFF UnreachableReason = 3
 )
 
