@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os/signal"
 	"runtime"
 	"runtime/debug"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -69,7 +71,7 @@ type agentsMessage struct {
 	AddFollowers bool `json:",omitempty"`
 	// Kill asks the load test's main process to kill and restart the coordinator.
 	Kill bool `json:",omitempty"`
-	// Restarted ends the phase that restarts the coordinator. Only its fields LastAck, LateAcks and ExpiredLeases are set.
+	// Restarted ends the phase that restarts the coordinator. Only its fields about leases are set.
 	Restarted *RestartResult `json:",omitempty"`
 }
 
@@ -106,6 +108,8 @@ type measurement struct {
 	// Writes is the number of writes to the store, measured as the increase of the store's revision.
 	Writes  int64
 	Watcher watcherTimes
+	// RenewalGap is set only for the steady state; see fleet.renewalGap.
+	RenewalGap time.Duration
 }
 
 // agentsGCPercent is GOGC for the simulated agents. Unlike real agents, they share CPUs with the coordinator. A high value makes
@@ -180,12 +184,16 @@ type fleet struct {
 	changing       map[*simulatedAgent]spec.ProbeID
 	order          []*simulatedAgent
 	changesStopped atomic.Bool
-	send           func(agentsMessage) error
-	conn           *grpc.ClientConn
-	target         clientconfig.Context
-	agents         []*simulatedAgent
+	// toggling is locked from the test of changesStopped until the change is made.
+	toggling sync.Mutex
+	send     func(agentsMessage) error
+	conn     *grpc.ClientConn
+	target   clientconfig.Context
+	agents   []*simulatedAgent
 	// lost contains the agents that loseNodes has disconnected.
 	lost []*simulatedAgent
+	// guardToLose is the guard of those agents. It answers until their loss, or else one late renewal would make them Lost.
+	guardToLose net.Listener
 	// label is the value of simulatedLabel on this test's nodes and pods. It is random.
 	label string
 	// tokens are the IDs of the join tokens that the test created.
@@ -206,7 +214,11 @@ type fleet struct {
 }
 
 // run adds the agents to the cluster, creates their pods, and runs all phases of the test.
-func (f *fleet) run(ctx context.Context) error {
+func (f *fleet) run(ctx context.Context) (err error) {
+	if f.guardToLose, err = serveFakeGuard(); err != nil {
+		return err
+	}
+	defer f.guardToLose.Close()
 	if err := f.dial(); err != nil {
 		return err
 	}
@@ -407,7 +419,7 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 		}
 		guard := f.job.Guard
 		if i >= f.job.Agents-f.nodesToLose() {
-			guard = closedPort
+			guard = f.guardToLose.Addr().String()
 		}
 		f.agents = append(f.agents, newSimulatedAgent(node, f.label, f.podCapacity(), f.job.External == nil, guard, f.target.Server, creds))
 	}

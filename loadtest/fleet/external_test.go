@@ -87,7 +87,13 @@ func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
 	cfg.CoordinatorArgv = []string{"/no/such/coordinator"}
 	cfg.TempDir = t.TempDir()
 	looked := false
-	r, err := start(t.Context(), cfg, func(p Progress) {
+	cfg.Runs = harness.MaxRuns // the first test must outlast the second
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	r, err := start(ctx, cfg, func(p Progress) {
+		if p.Run > 1 {
+			cancel()
+		}
 		if p.Sample == nil || looked {
 			return
 		}
@@ -107,8 +113,7 @@ func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
 	for _, row := range r.Table() {
 		t.Log(strings.Join(row, " | "))
 	}
-	if !looked || r.ResultsPerSecond < 100 || r.CPU == nil || *r.CPU <= 0 || r.RSS == nil ||
-		*r.RSS < 1<<20 || r.Anon != nil || r.ChangeToWatcher == nil {
+	if !looked || r.Busy == nil || r.RSS == nil || *r.RSS < 1<<20 || r.Anon != nil {
 		t.Errorf("%+v", r)
 	}
 	if r.External == nil || r.External.Server != s.target.Server || r.External.Version == "" || r.External.Unmeasured != "" {

@@ -4,11 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
+
+	"github.com/musterhq/muster/agent/session"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/harness/harnesstest"
 )
@@ -59,32 +66,97 @@ func start(ctx context.Context, cfg Config, progress func(Progress)) (*Result, e
 	return t.Run(ctx, progress)
 }
 
+// fakeCluster answers GetStatus.
+type fakeCluster struct {
+	musterv1.ClusterServiceClient
+	status func() *musterv1.GetStatusResponse
+}
+
+func (c fakeCluster) GetStatus(context.Context, *musterv1.GetStatusRequest, ...grpc.CallOption) (*musterv1.GetStatusResponse, error) {
+	return c.status(), nil
+}
+
+// fakeFleet returns a fleet without agents or connections, for tests in fake time.
+func fakeFleet(status func() *musterv1.GetStatusResponse) *fleet {
+	return &fleet{
+		job:     &job{Config: ingestConfig(), CoordinatorPID: os.Getpid()},
+		cluster: fakeCluster{status: status},
+		watcher: &watcher{took: harness.NewHistogram(3), recent: harness.NewHistogram(3), synced: true},
+		send:    func(agentsMessage) error { return nil },
+	}
+}
+
+func TestResultHasTheRatesOfTheAgentsAndOfTheCoordinator(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		f := fakeFleet(func() *musterv1.GetStatusResponse {
+			seconds := int64(time.Since(began).Seconds())
+			return &musterv1.GetStatusResponse{Revision: 7 * seconds, ProbeResults: 90 * seconds}
+		})
+		a := &simulatedAgent{results: session.NewResults(), pods: &simulatedPods{ids: make([]spec.ProbeID, 12), version: 1}}
+		go a.feed(t.Context(), spec.ProbeID{PodUID: "other"}, 100*time.Millisecond, 1, func(n int) { f.offered.Add(int64(n)) })
+		time.Sleep(time.Second)
+		m, err := f.measure(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.Watcher = watcherTimes{N: 1, Curve: make([]harness.Point, 1)}
+		r := (&Test{cfg: f.job.Config, coordinatorCPUs: []int{0}}).result(&outcome{runs: []measurement{*m}})
+		if math.Abs(r.Offered-120) > 1 || r.ResultsPerSecond != 90 || !r.Saturated || m.writes() != 7 || len(r.Curve) != 1 {
+			t.Errorf("%+v with %v writes; want 90 of 120 results per second, and 7 writes", r, m.writes())
+		}
+		harnesstest.CheckKeys(t, "testdata/ingest-keys.txt", r)
+	})
+}
+
 func TestCoordinatorIngestsOfferedResults(t *testing.T) {
+	t.Parallel()
+	s := startExternal(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var ingested, changes int64
+	f := &fleet{job: &job{Config: ingestConfig()}, label: "test", send: func(m agentsMessage) error {
+		if m.Run != nil {
+			ingested += m.Run.Ingested
+		}
+		if m.Sample != nil {
+			changes += m.Sample.Changes
+		}
+		if ingested > 0 && changes > 0 {
+			cancel()
+		}
+		return nil
+	}}
+	defer f.close()
+	f.job.External = &s.target
+	f.job.Runs = harness.MaxRuns
+	if err := f.run(ctx); ingested == 0 || changes == 0 {
+		t.Fatalf("%d results and %d changes of verdicts have arrived: %v", ingested, changes, err)
+	}
+	// The agents produce no more results, and their sessions are still open.
+	harnesstest.Await(t, "the coordinator has counted each result once", func() bool {
+		_, counted, err := f.counters(t.Context())
+		return err == nil && counted == f.offered.Load()
+	})
+}
+
+func TestIngestMeasuresEachRunAndCleansUp(t *testing.T) {
+	t.Parallel()
 	cfg := ingestConfig()
 	cfg.TempDir = t.TempDir()
 	cfg.Cores = 1
 	cfg.Runs = 2
-	var r *Result
-	harnesstest.Retry(t, func() string {
-		var err error
-		if r, err = start(t.Context(), cfg, func(Progress) {}); err != nil {
-			t.Fatal(err)
-		}
-		// 36 probes with a period of 100 ms produce 360 results per second. The bounds are wide, because up to one second's worth
-		// of results may be in transit when the measurement starts or ends.
-		if r.Offered < 250 || r.Offered > 400 || r.ResultsPerSecond < 0.5*r.Offered || r.ResultsPerSecond > 1.5*r.Offered {
-			return fmt.Sprintf("%v results a second of %v offered, want about 360", r.ResultsPerSecond, r.Offered)
-		}
-		return ""
-	})
-	if *r.CPU <= 0 || *r.Busy > 4 || *r.Anon < 1<<20 || *r.RSS < *r.Anon || r.External != nil ||
-		len(r.Runs) != 2 || len(r.CoordinatorCPUs) != 1 {
+	r, err := start(t.Context(), cfg, func(Progress) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if *r.Busy <= 0 || *r.Busy > 4 || *r.Anon < 1<<20 || *r.RSS < *r.Anon || r.External != nil ||
+		len(r.Runs) != 2 || len(r.CoordinatorCPUs) != 1 || r.Interrupted {
 		t.Errorf("implausible: %+v", r)
 	}
-	if n := len(r.Series); n < 5 || r.Series[0].Run != 0 || r.Series[n-1].Run != 2 || r.Series[n-1].Changes == 0 || len(r.Curve) == 0 {
-		t.Errorf("the report would have %+v, curve %v", r.Series, r.Curve)
+	if n := len(r.Series); n < 3 || r.Series[0].Run != 0 || r.Series[n-1].Run != 2 {
+		t.Errorf("the report would have %+v", r.Series)
 	}
-	harnesstest.CheckKeys(t, "testdata/ingest-keys.txt", r)
 	if left, err := os.ReadDir(cfg.TempDir); err != nil || len(left) != 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
@@ -102,9 +174,10 @@ func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
 			cancel()
 		}
 	})
-	if err != nil || !r.Interrupted || len(r.Runs) < 1 || len(r.Runs) > 5 {
+	if err != nil || !r.Interrupted || len(r.Runs) < 1 {
 		t.Errorf("%+v, %v", r, err)
 	}
+	cfg.Duration = time.Hour
 	ctx, cancel = context.WithCancel(t.Context())
 	if _, err := start(ctx, cfg, func(Progress) { cancel() }); !errors.Is(err, harness.ErrNoData) {
 		t.Errorf("before the first: %v, want harness.ErrNoData", err)

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -29,8 +28,8 @@ const (
 	maxConcurrentReplaces = 16
 	// settleTimeout limits the wait for the cluster to reach a steady state.
 	settleTimeout = time.Minute
-	// settleQuiet is how long the store must have no writes before the cluster counts as steady.
-	settleQuiet = 3 * time.Second
+	// settleQuiet is how many polls in a row must find no write before the cluster counts as steady. A duration could pass in a stall.
+	settleQuiet = 3
 	// backgroundWindow is the time spent measuring an external coordinator's existing load: the probe results from its real agents.
 	backgroundWindow = 3 * time.Second
 )
@@ -55,33 +54,40 @@ func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	failing := map[*simulatedAgent]bool{}
 	for n := 0; len(f.order) > 0 && wake.Sleep(ctx, changeInterval); n++ {
 		a := f.order[n%len(f.order)]
-		if f.changesStopped.Load() || f.watcher.pending(f.changing[a]) {
-			continue
-		}
 		verdict := spec.ResultFailure
 		if failing[a] {
 			verdict = spec.ResultSuccess
 		}
-		failing[a] = !failing[a]
-		f.watcher.change(a, f.changing[a], verdict)
+		f.toggling.Lock()
+		if !f.changesStopped.Load() && !f.watcher.pending(f.changing[a]) {
+			failing[a] = !failing[a]
+			f.watcher.change(a, f.changing[a], verdict)
+		}
+		f.toggling.Unlock()
 	}
 	return nil
 }
 
-// stopChanges stops toggling probe verdicts and resets them to success. It then waits, so that the coordinator can receive the
-// new verdicts.
+// stopChanges stops toggling probe verdicts and resets them to success. It then waits until the coordinator has stored them.
 func (f *fleet) stopChanges(ctx context.Context) error {
+	f.toggling.Lock()
 	f.changesStopped.Store(true)
-	if !wake.Sleep(ctx, 2*changeInterval) {
-		return ctx.Err()
-	}
+	f.toggling.Unlock()
 	for _, a := range f.order {
 		f.watcher.change(a, f.changing[a], spec.ResultSuccess)
 	}
-	if !wake.Sleep(ctx, 2*time.Second) {
-		return ctx.Err()
+	if f.job.External != nil { // its status includes other probes and other writes, so it does not show when that is
+		wake.Sleep(ctx, 2*time.Second)
 	}
-	return nil
+	return f.settle(ctx)
+}
+
+// renewalGap returns the longest time that an agent has been without a new acknowledged renewal, since the previous call.
+func (f *fleet) renewalGap() (longest time.Duration) {
+	for _, a := range f.agents {
+		longest = max(longest, a.lease.takeGap())
+	}
+	return longest
 }
 
 // maxChangeWindow limits how long measureSteady changes verdicts. It gives 100 samples of the watch latency.
@@ -96,12 +102,14 @@ func (f *fleet) measureSteady(ctx context.Context) (*measurement, error) {
 		return nil, err
 	}
 	latency := f.watcher.times()
-	if err := cmp.Or(f.stopChanges(ctx), f.settle(ctx)); err != nil {
+	f.renewalGap() // the writes that follow an earlier gap end while the cluster settles
+	if err := f.stopChanges(ctx); err != nil {
 		return nil, err
 	}
 	r, err := f.measure(ctx)
 	if err == nil {
 		r.Watcher = latency
+		r.RenewalGap = f.renewalGap()
 	}
 	return r, err
 }
@@ -134,25 +142,25 @@ func (f *fleet) counters(ctx context.Context) (revision, results int64, err erro
 	return r.GetRevision(), r.GetProbeResults(), nil
 }
 
-// settle waits until the probe watch is synced and nothing is being written to the store. This keeps pod placement out of the
+// settle waits until the probe watch is synced, no probe fails and the store has no writes. This keeps pod placement out of the
 // measurements. For an external coordinator, it waits only for the watch. After settleTimeout, it stops waiting and returns nil.
 func (f *fleet) settle(ctx context.Context) error {
 	f.progress("waiting for a steady state")
 	last := int64(0)
-	quiet := time.Now()
-	for end := time.Now().Add(settleTimeout); time.Now().Before(end); {
-		revision, _, err := f.counters(ctx)
+	quiet := 0
+	for end := time.Now().Add(settleTimeout); time.Now().Before(end); quiet++ {
+		status, err := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 		if err != nil {
-			return err
+			return fmt.Errorf("get the coordinator's status: %w", err)
 		}
-		if revision != last {
-			last = revision
-			quiet = time.Now()
+		if status.GetRevision() != last || status.GetProbes()[spec.ResultFailure.String()] > 0 {
+			last = status.GetRevision()
+			quiet = 0
 		}
 		f.watcher.mu.Lock()
 		synced := f.watcher.synced
 		f.watcher.mu.Unlock()
-		if synced && (f.job.External != nil || time.Since(quiet) >= settleQuiet) {
+		if synced && (f.job.External != nil || quiet >= settleQuiet) {
 			return nil
 		}
 		if !wake.Sleep(ctx, harness.SampleInterval) {
@@ -221,7 +229,8 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *ChurnResult) err
 	}
 	var left, replaced atomic.Int64 // left is the number of original pods that have not been picked yet
 	left.Store(int64(all - f.rolloutPods()))
-	for next := time.Now().Add(time.Second); wake.Sleep(during, time.Until(next)); next = next.Add(time.Second) {
+	first := time.Now().Add(time.Second) // this round happens even if the measurement ends before it
+	for next := first; wake.Sleep(during, time.Until(next)) || next.Equal(first); next = next.Add(time.Second) {
 		var g errgroup.Group
 		g.SetLimit(maxConcurrentReplaces)
 		for range min(int64(pods), left.Load()) {
@@ -244,9 +253,7 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *ChurnResult) err
 		}
 		out.Replaced = int(replaced.Load())
 		for range cuts {
-			// Skip the nodes that loseNodes will disconnect later. Their guards appear dead, so even a brief disconnection would make
-			// these nodes Lost.
-			f.agents[out.Cuts%(len(f.agents)-f.nodesToLose())].cut()
+			f.agents[out.Cuts%len(f.agents)].cut()
 			out.Cuts++
 		}
 	}
@@ -272,10 +279,11 @@ func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]boo
 // restart asks the parent process to kill and restart the coordinator. It then measures how quickly the agents' leases are
 // acknowledged again.
 func (f *fleet) restart(ctx context.Context) error {
-	f.progress("killing the coordinator")
+	f.renewalGap() // as in measureSteady
 	if err := f.stopChanges(ctx); err != nil {
 		return err
 	}
+	f.progress("killing the coordinator")
 	for _, a := range f.agents {
 		a.lease.markRestart()
 	}
@@ -314,7 +322,8 @@ func (f *fleet) restart(ctx context.Context) error {
 		}
 	}
 	last, late := ackStats(first, killed, f.job.LeaseTTL)
-	if err := f.send(agentsMessage{Restarted: &RestartResult{LastAck: msOf(last), LateAcks: late, ExpiredLeases: expired}}); err != nil {
+	leases := &RestartResult{LastAck: msOf(last), LateAcks: late, ExpiredLeases: expired, RenewalGap: msOf(f.renewalGap())}
+	if err := f.send(agentsMessage{Restarted: leases}); err != nil {
 		return err
 	}
 	<-ctx.Done() // keep the nodes connected until the parent process has stopped watching them

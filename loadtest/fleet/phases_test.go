@@ -1,19 +1,17 @@
 package fleet
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/coordinator/leader/failover"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/loadtest/harness/harnesstest"
 )
 
 func TestRecoveryTrackerCountsFlipsAndLateVerdicts(t *testing.T) {
@@ -192,26 +190,77 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	cfg.Period = 2 * time.Second
 	cfg.TempDir = t.TempDir()
 	cfg.Pods = 3
-	harnesstest.Retry(t, func() string {
-		r := measureFleet(t, cfg)
-		for _, row := range r.Table() {
-			t.Log(strings.Join(row, " | "))
+	r := measureFleet(t, cfg)
+	t.Log(tableText(r.Table()))
+	c, s := r.Churn, r.Restart
+	if len(r.Runs) != 1 || c == nil || s == nil {
+		t.Fatalf("a phase is missing: %+v", r)
+	}
+	if c.Replaced < 1 || c.Replaced > c.Offered || c.Cuts < 1 {
+		t.Errorf("churn: %+v", c)
+	}
+	if c.RolloutPods != 6 || *c.RolloutTime <= 0 || c.Lost != 1 || c.MovedPods < 1 || *c.MoveTime <= 0 {
+		t.Errorf("rollout and losses: %+v", c)
+	}
+	if s.Flips != 0 || s.Missing != 0 || s.LastAck <= 0 || s.LastVerdict <= 0 || (s.LateAcks > 0) != (s.LastAck > msOf(fence.DefaultTTL)) {
+		t.Errorf("restart: %+v", s)
+	}
+	// A busy machine can delay an agent. The coordinator must then store that the node is Unreachable, and otherwise it must not.
+	const reconnectWait = 5 * time.Second // as in package failover
+	if r.Writes != 0 && r.RenewalGap < msOf(failover.MaxRenewalAge) {
+		t.Errorf("%v writes per second in the steady state, although no agent was late", r.Writes)
+	}
+	if s.NodeFlips != 0 && s.RenewalGap < msOf(failover.MaxRenewalAge) && s.LastAck < msOf(reconnectWait) {
+		t.Errorf("nodes were not Ready after the restart, although no agent was late: %+v", s)
+	}
+}
+
+func TestRenewalGapIsTheLongestSinceTheLastReadingWithoutTheRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &simulatedLease{}
+		f := &fleet{agents: []*simulatedAgent{{lease: l}}}
+		renewAfter := func(seconds ...time.Duration) {
+			session, _ := l.Hello()
+			for _, pause := range seconds {
+				time.Sleep(pause * time.Second)
+				l.Sent(session, 1)
+				l.Acked(session, 1, fence.DefaultTTL)
+			}
 		}
-		if len(r.Runs) != 1 || r.Writes != 0 || r.ChangeToWatcher == nil || r.ChangeToWatcher.P50 <= 0 {
-			return fmt.Sprintf("steady: %+v", r)
+		want := func(seconds time.Duration) {
+			t.Helper()
+			if got := f.renewalGap(); got != seconds*time.Second {
+				t.Errorf("got %v, want %d s", got, seconds)
+			}
 		}
-		if c := r.Churn; c == nil || c.Replaced < 1 || c.Replaced > c.Offered || c.Cuts < 1 || c.Writes <= 0 {
-			return fmt.Sprintf("churn: %+v", c)
+		renewAfter(0)
+		f.renewalGap()
+		renewAfter(1, 3, 1)
+		want(3)
+		l.markRestart()
+		renewAfter(8, 1)
+		want(1)
+		time.Sleep(2 * time.Second)
+		want(2)
+	})
+}
+
+func TestSteadyStateBeginsAfterTheLastFailingVerdictIsReplacedAndStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		f := fakeFleet(func() *musterv1.GetStatusResponse {
+			switch age := time.Since(began); {
+			case age < 10*time.Second:
+				return &musterv1.GetStatusResponse{Revision: 1, Probes: map[string]int32{"failure": 1}}
+			case age < 12*time.Second:
+				return &musterv1.GetStatusResponse{Revision: 1}
+			}
+			return &musterv1.GetStatusResponse{Revision: 2}
+		})
+		r, err := f.measureSteady(t.Context())
+		if took := time.Since(began); err != nil || r.Writes != 0 || took != 15*time.Second+f.job.Duration {
+			t.Errorf("%+v, %v after %v; want a measurement that begins 3 s after the last write", r, err, took)
 		}
-		if c := r.Churn; c.RolloutPods != 6 || c.RolloutTime == nil || *c.RolloutTime <= 0 || c.Lost != 1 ||
-			c.MovedPods < 1 || c.MoveTime == nil || *c.MoveTime < 500 {
-			return fmt.Sprintf("rollout and losses: %+v", c)
-		}
-		s := r.Restart
-		if s == nil || s.Flips != 0 || s.NodeFlips != 0 || s.Missing != 0 || s.LateAcks != 0 || s.LastAck <= 0 || s.LastVerdict <= 0 {
-			return fmt.Sprintf("restart: %+v", s)
-		}
-		return ""
 	})
 }
 

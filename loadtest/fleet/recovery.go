@@ -55,6 +55,7 @@ func (o *observers) finish(acks *RestartResult) *RestartResult {
 	o.close()
 	r, t := &o.result, o.tracker
 	r.LastAck, r.LateAcks, r.ExpiredLeases = acks.LastAck, acks.LateAcks, acks.ExpiredLeases
+	r.RenewalGap = acks.RenewalGap
 	r.LastVerdict = msOf(t.last)
 	r.LateVerdicts = t.late
 	r.Flips = max(t.flips, o.polled.Wrong)

@@ -89,6 +89,7 @@ func (r *Result) resilienceRows() [][]string {
 	add := func(name, format string, args ...any) {
 		extra = append(extra, []string{name, fmt.Sprintf(format, args...), ""})
 	}
+	add("renewals", "at most %.0fms apart in the steady state", r.RenewalGap)
 	if c := r.Churn; c != nil {
 		busy := "CPU usage " + unknownText
 		if c.CPUCores != nil {

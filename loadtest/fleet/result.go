@@ -99,6 +99,9 @@ type Resilience struct {
 	// Writes is the number of store transactions per second in the steady state. It should be 0, unless other clients use the
 	// coordinator.
 	Writes float64 `json:"etcd_writes_per_second"`
+	// RenewalGap is the longest time from an agent's renewal to the acknowledgement of its next one, in any run. Above 1.6 s, the node
+	// may become Unreachable, which causes writes.
+	RenewalGap float64 `json:"longest_renewal_gap_ms"`
 	// CPUCores is the average number of CPUs that the coordinator used. It equals Result.Busy.
 	CPUCores *float64 `json:"cpu_cores"`
 	// Gossip is always false, because simulated agents don't gossip.
@@ -151,6 +154,8 @@ type RestartResult struct {
 	LateAcks int `json:"late_acks"`
 	// ExpiredLeases counts the agents that would have stopped their fenced pods. That happens up to 2 s before an acknowledgement is late.
 	ExpiredLeases int `json:"expired_leases"`
+	// RenewalGap is like that of Resilience, for the time before the kill and after each agent's return. A long one explains NodeFlips.
+	RenewalGap float64 `json:"longest_renewal_gap_ms"`
 	// LateVerdicts counts the probe verdicts that were delivered late: more than one probe period after the coordinator was killed.
 	LateVerdicts int `json:"late_verdicts"`
 	// Missing counts the verdicts that the probe watch never delivered.
@@ -242,6 +247,7 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 	r.CPUCores = r.Busy
 	r.Writes = harness.Median(o.runs, (*measurement).writes)
 	r.Spread["etcd_writes_per_second"] = new(harness.SpreadOf(o.runs, (*measurement).writes))
+	r.RenewalGap = harness.SpreadOf(o.runs, func(r *measurement) float64 { return msOf(r.RenewalGap) }).Max
 	fail := func(n int, what string) {
 		if n > 0 {
 			r.Failures = append(r.Failures, fmt.Sprintf("%d %s", n, what))

@@ -32,12 +32,10 @@ const (
 	deployment = "rolled"
 	// rolloutTimeout limits the wait for a rollout, and for pods to move off lost nodes.
 	rolloutTimeout = 5 * time.Minute
-	// closedPort is an address that refuses connections. A simulated node uses it as its guard's address to make the guard appear dead.
-	closedPort = "127.0.0.1:1"
 )
 
-// serveFakeGuard starts a server that imitates a guard and always reports that the agent is running. All simulated nodes share
-// this server, except for the nodes that loseNodes disconnects.
+// serveFakeGuard starts a server that imitates a guard and always reports that the agent is running. The nodes that loseNodes
+// disconnects share one server, and all other nodes share another.
 func serveFakeGuard() (net.Listener, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -136,6 +134,7 @@ func (f *fleet) loseNodes(ctx context.Context) (pods int, took *float64, err err
 	gone := f.agents[first:]
 	f.agents = f.agents[:first:first]
 	f.lost = gone
+	f.guardToLose.Close()
 	began := time.Now()
 	for _, a := range gone {
 		pods += a.pods.count()

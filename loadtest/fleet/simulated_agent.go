@@ -226,6 +226,10 @@ type simulatedLease struct {
 	stopAt time.Time
 	// expired is true if the first acknowledgement from the restarted coordinator came after stopAt.
 	expired bool
+	// renewed is when the latest acknowledged renewal was sent. gap is its highest age at an acknowledgement, except at the first one
+	// from the restarted coordinator.
+	renewed time.Time
+	gap     time.Duration
 }
 
 func (l *simulatedLease) Hello() (int64, error) {
@@ -247,9 +251,21 @@ func (l *simulatedLease) Acked(session int64, n uint64, ttl time.Duration) {
 	defer l.mu.Unlock()
 	if session > l.mark && l.mark > 0 && l.first.IsZero() {
 		l.first, l.expired = time.Now(), time.Now().After(l.stopAt)
+	} else {
+		l.gap = max(l.gap, time.Since(l.renewed))
 	}
-	l.stopAt = l.sent[n].Add(ttl - stopLead)
+	l.renewed = l.sent[n]
+	l.stopAt = l.renewed.Add(ttl - stopLead)
 	delete(l.sent, n)
+}
+
+// takeGap returns and resets l.gap. It includes a gap that has not ended.
+func (l *simulatedLease) takeGap() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	gap := max(l.gap, time.Since(l.renewed))
+	l.gap = 0
+	return gap
 }
 
 func (l *simulatedLease) Longest() time.Duration { return 0 }
@@ -260,6 +276,7 @@ func (l *simulatedLease) markRestart() {
 	defer l.mu.Unlock()
 	l.mark = l.sessions
 	l.first = time.Time{}
+	l.gap = max(l.gap, time.Since(l.renewed))
 }
 
 // firstAck returns the time of the first acknowledgement after markRestart, or zero if there is none yet. It also reports whether that

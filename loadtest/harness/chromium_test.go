@@ -118,11 +118,7 @@ func open(t *testing.T, page string) *renderedPage {
 	if cmd.Process != nil {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // stop Chromium's helper processes from writing to the directory
 	}
-	for end := time.Now().Add(5 * time.Second); len(harnesstest.Processes(t, 0, dir)) > 0; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("processes of the browser are left: %v", harnesstest.Processes(t, 0, dir))
-		}
-	}
+	harnesstest.Await(t, "the browser's processes have exited", func() bool { return len(harnesstest.Processes(t, 0, dir)) == 0 })
 	if err != nil {
 		t.Fatalf("chromium: %v, %v\n%s", err, ctx.Err(), tailOf(&stderr))
 	}

@@ -305,12 +305,14 @@ func (e *engine) run(ctx context.Context) error {
 			return err
 		}
 	}
-	from := time.Now()
+	from := rec.begin()
 	cpu := harness.SelfCPUTime()
-	rec.begin(from)
 	whole := w.sampleUntil(ctx, from.Add(j.Duration), false)
-	to := time.Now()
-	rec.end(to)
+	// If attempts were due and none has ended, the engine or its targets are slow. The result must show that as a low rate.
+	for whole && j.Duration >= j.Period && rec.empty() {
+		whole = w.sampleUntil(ctx, time.Now().Add(harness.MinPeriod), false)
+	}
+	to := rec.end()
 	r := &EngineRun{Seconds: to.Sub(from).Seconds(), Complete: whole, CPU: harness.SelfCPUTime() - cpu, AnonEmpty: empty}
 	if j.Profile != "" {
 		pprof.StopCPUProfile()

@@ -107,6 +107,13 @@ func TestWindowShorterThanPeriodCountsMisses(t *testing.T) {
 	}
 }
 
+func TestWindowLastsUntilADueAttemptHasEnded(t *testing.T) {
+	r, _ := measure(t, EngineJob{Targets: 1, Period: time.Second, Duration: time.Second}, always(5*time.Second))
+	if r.Attempts != 1 || r.Seconds < 5 || r.Seconds > 6.2 || !r.Complete {
+		t.Errorf("%+v, want one attempt in 5 to 6 s", r)
+	}
+}
+
 func TestSpreadIgnoresProbesWithoutAttempts(t *testing.T) {
 	j := EngineJob{Targets: 1000, Period: 10 * time.Second, Duration: 5 * time.Second}
 	if r, _ := measure(t, j, always(time.Millisecond)); r.Attempts < 400 || r.Spread > 10 {

@@ -3,9 +3,11 @@ package probes
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
+	"math"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -85,23 +87,55 @@ func probes(t *testing.T, cfg Config) *Result {
 	return r
 }
 
+// probeUntil runs a probe test until n attempts have succeeded. It checks what holds on a machine of any speed. The tests in
+// engine_test.go check rates and lag, in fake time.
+func probeUntil(t *testing.T, cfg Config, n int64) *Result {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cfg.Duration = time.Hour
+	r, err := start(ctx, cfg, func(p Progress) {
+		if !p.Sample.WarmUp {
+			n -= p.Sample.Attempts - p.Sample.Failed
+		}
+		if n <= 0 {
+			cancel()
+		}
+	})
+	if err != nil || n > 0 {
+		t.Fatalf("%d successes are missing: %+v, %v", n, r, err)
+	}
+	if r.Failed > 0 && *r.Latency.Max < 900*harness.ProbeTimeout.Seconds() {
+		t.Errorf("%d attempts have failed without a timeout: latency %s", r.Failed, r.Latency.text())
+	}
+	// Each due attempt is made or missed. The margin is for the two ends of the window.
+	due := float64(cfg.Targets) * r.Duration / cfg.Period.Seconds()
+	margin := float64(3 * cfg.Targets)
+	if attempts(r) > due+margin || attempts(r)+float64(*r.Missed) < due-margin {
+		t.Errorf("%v attempts and %d missed, but %.0f were due", attempts(r), *r.Missed, due)
+	}
+	return r
+}
+
+// attempts returns the number of attempts in a result of one run.
+func attempts(r *Result) float64 { return math.Round(r.ProbesPerSecond * r.Duration) }
+
 func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 	for _, kind := range []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			var r *Result
-			harnesstest.Retry(t, func() string {
-				r = probes(t, config(kind))
-				if r.ProbesPerSecond < 50 || r.ProbesPerSecond > 220 || r.Failed != 0 {
-					return fmt.Sprintf("%v probes per second, %d failed; want about 200, none", r.ProbesPerSecond, r.Failed)
-				}
-				// On a busy machine, many attempts are in progress when the measurement begins and ends.
-				if seen := *r.ConnectionsPerAttempt; seen < 0.9 || seen > 1.2 {
-					return fmt.Sprintf("the targets have seen %v connections per attempt", seen)
-				}
-				return ""
-			})
-			if r.CPU < 1 || r.CPU > 50_000 || r.Anon < 1<<20 || r.Anon > 1<<30 || r.RSS < r.Anon || *r.Latency.P50 <= 0 || *r.Latency.Max > 5000 {
+			cfg := config(kind)
+			cfg.Warmup = 0 // the result would not count the failures of a warm-up
+			r := probeUntil(t, cfg, 300)
+			// Each probe may have an unfinished attempt, and one that has timed out may have no connection. A TCP probe succeeds before
+			// the target accepts its connection.
+			seen := *r.ConnectionsPerAttempt
+			margin := float64(int64(cfg.Targets)+r.Failed) / attempts(r)
+			tooFew := seen < 1-margin && kind != KindTCP
+			if tooFew || seen > 1+margin {
+				t.Errorf("the targets have seen %v connections per attempt", seen)
+			}
+			if r.CPU < 1 || r.CPU > 50_000 || r.Anon < 1<<20 || r.Anon > 1<<30 || r.RSS < r.Anon || *r.Latency.P50 <= 0 {
 				t.Errorf("implausible: cpu %v µs, anon %d, rss %d, latency %s", r.CPU, r.Anon, r.RSS, r.Latency.text())
 			}
 			if *r.Lag.Max < *r.Lag.P50 || *r.SlotMaxOverMean < 1 || r.EnginePeriod != 0.1 {
@@ -120,7 +154,7 @@ func TestClosedLoopResult(t *testing.T) {
 	cfg.Runs = 3
 	cfg.Duration = 300 * time.Millisecond
 	r := probes(t, cfg)
-	if r.ProbesPerSecond < 200 || !r.ClosedLoop || r.Targets != closedLoopTargets || len(r.EngineCPUs) != 1 {
+	if !r.ClosedLoop || r.Targets != closedLoopTargets || len(r.EngineCPUs) != 1 {
 		t.Errorf("%+v", r)
 	}
 	if r.Missed != nil || r.Lag.P99 != nil || r.SlotMaxOverMean != nil {
@@ -134,14 +168,33 @@ func TestClosedLoopResult(t *testing.T) {
 func TestResultShowsSlowAndFailingTargets(t *testing.T) {
 	t.Parallel()
 	cfg := config(KindHTTP)
-	cfg.Slow, cfg.Failing = 50, 25
-	r := probes(t, cfg)
-	all := float64(r.Runs[0].Duration * r.ProbesPerSecond)
-	if share := float64(r.Failed) / all; share < 0.1 || share > 0.4 {
-		t.Errorf("%d of %v failed, want a quarter", r.Failed, all)
+	cfg.Slow = 100
+	if r := probeUntil(t, cfg, 50); r.Curves[0][0].Latency < 49 {
+		t.Errorf("slow targets answer after %v ms, want 50", r.Curves[0][0].Latency)
 	}
-	if *r.Latency.P99 < 49 || r.Curves[0][0].Latency > 45 {
-		t.Errorf("latency %s, from %v ms on; want half 50 ms or more", r.Latency.text(), r.Curves[0][0].Latency)
+	cfg.Slow, cfg.Failing = 0, 100
+	if r := probes(t, cfg); float64(r.Failed) != attempts(r) {
+		t.Errorf("%d of %v attempts have failed, want all", r.Failed, attempts(r))
+	}
+}
+
+func TestSlowAndFailingTargetsGetTheirShareOfProbes(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "job")
+	cfg := config(KindHTTP)
+	cfg.Slow, cfg.Failing = 50, 20
+	cfg.EngineArgv = []string{"/bin/sh", "-c", `head -n 1 >"$0"; echo '{"Run": {"Attempts": 1}}'`, file}
+	probes(t, cfg)
+	var j EngineJob
+	text, err := os.ReadFile(file)
+	if err := errors.Join(err, json.Unmarshal(text, &j)); err != nil {
+		t.Fatal(err)
+	}
+	got := map[int]int{}
+	for target := range (&engine{job: &j}).probes(time.Time{}) {
+		got[int(target.Probe.HTTP.Port.Number)]++
+	}
+	if got[j.SlowPort] != 10 || got[j.FailingPort] != 4 || got[j.Port] != 6 {
+		t.Errorf("the probes by port are %v for %s, want 10 slow and 4 failing ones of 20", got, text)
 	}
 }
 
@@ -157,15 +210,10 @@ func TestProbesExistingTarget(t *testing.T) {
 	cfg := config(KindTCP)
 	cfg.TargetArgv = []string{"/nonexistent"}
 	cfg.Address = netip.AddrPortFrom(netip.MustParseAddr("127.90.0.1"), uint16(target.Port))
-	harnesstest.Retry(t, func() string {
-		if r := probes(t, cfg); r.Failed != 0 || r.ProbesPerSecond < 50 || r.ConnectionsPerAttempt != nil {
-			return fmt.Sprintf("%v probes per second, %d failed, connections %v", r.ProbesPerSecond, r.Failed, r.ConnectionsPerAttempt)
-		}
-		return ""
-	})
-	if n := target.connections.Load(); n < 50 {
-		t.Errorf("%d connections", n)
+	if r := probeUntil(t, cfg, 50); r.ConnectionsPerAttempt != nil {
+		t.Errorf("%v connections per attempt, but they are unknown", *r.ConnectionsPerAttempt)
 	}
+	harnesstest.Await(t, "the target has accepted the connections", func() bool { return target.connections.Load() >= 50 })
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
@@ -188,12 +236,9 @@ func TestExecProbesRunInPodsAndCleanUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg.Supervisor = []string{containertest.BuildSupervisor(t)}
-	harnesstest.Retry(t, func() string {
-		if r := probes(t, cfg); r.Failed != 0 || r.ProbesPerSecond < 5 || r.CPUCommands == nil || *r.CPUCommands < 10 {
-			return fmt.Sprintf("%v probes per second, %d failed, commands %v", r.ProbesPerSecond, r.Failed, r.CPUCommands)
-		}
-		return ""
-	})
+	if r := probeUntil(t, cfg, 20); r.CPUCommands == nil || *r.CPUCommands < 10 {
+		t.Errorf("the commands have used no CPU time: %+v", r)
+	}
 	if left, err := os.ReadDir(cfg.TempDir); err != nil || len(left) != 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
@@ -204,19 +249,8 @@ func TestExecProbesRunInPodsAndCleanUp(t *testing.T) {
 
 func TestInterruptedTestReturnsPartialResult(t *testing.T) {
 	cfg := config(KindHTTP)
-	cfg.Duration, cfg.Runs = time.Hour, 3
-	ctx, cancel := context.WithCancel(t.Context())
-	n := 0
-	r, err := start(ctx, cfg, func(p Progress) {
-		n++
-		if !p.Sample.WarmUp {
-			cancel()
-		}
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !r.Interrupted || len(r.Runs) != 1 || r.Duration <= 0 || r.Duration > 60 || r.ProbesPerSecond < 10 {
+	cfg.Runs = 3
+	if r := probeUntil(t, cfg, 50); !r.Interrupted || len(r.Runs) != 1 || r.Duration <= 0 {
 		t.Errorf("%+v", r)
 	}
 	if left := harnesstest.Processes(t, os.Getpid(), " engine"); len(left) != 0 {

@@ -122,18 +122,29 @@ func (r *recorder) addLagLocked(l dueAttempt) {
 	}
 }
 
-// begin starts the measurement window.
-func (r *recorder) begin(at time.Time) {
+// begin starts the measurement window, and returns the time. It reads the clock under the lock, so that no attempt ends in between.
+func (r *recorder) begin() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.from = r.nanos(at)
+	now := time.Now()
+	r.from = r.nanos(now)
+	return now
 }
 
-// end closes the measurement window. If a probe attempt is still running, its start delay can still be counted when it finishes.
-func (r *recorder) end(at time.Time) {
+// end is like begin, but closes the window. If a probe attempt is still running, its start delay can still be counted when it finishes.
+func (r *recorder) end() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.to = r.nanos(at)
+	now := time.Now()
+	r.to = r.nanos(now)
+	return now
+}
+
+// empty reports whether no attempt has ended in the measurement window.
+func (r *recorder) empty() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.window.attempts == 0
 }
 
 // result stops the recording and returns the totals of the measurement window. If a probe never ran, result assumes that its first

@@ -4,6 +4,7 @@ package harnesstest
 import (
 	"encoding/json"
 	"flag"
+	"fmt"
 	"os"
 	"os/exec"
 	"slices"
@@ -16,16 +17,13 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// Retry runs a measurement up to three times, until it succeeds. The callback returns an empty string on success. A busy machine
-// can spoil one measurement, but a real bug causes a failure every time.
-func Retry(t *testing.T, run func() (wrong string)) {
+// Await polls a condition, and fails t if it is still false after a minute.
+func Await(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for n, wrong := 1, run(); wrong != ""; n, wrong = n+1, run() {
-		if n == 3 {
-			t.Error(wrong)
-			return
+	for end := time.Now().Add(time.Minute); !cond(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("timed out waiting until %s", what)
 		}
-		t.Logf("once more: %s", wrong)
 	}
 }
 
@@ -78,16 +76,11 @@ func CheckKilledParent(t *testing.T, dir string, args ...string) {
 	if len(started) < 2 {
 		t.Fatalf("%v: its processes are %v, want the measured process and its load", args, started)
 	}
-	end := time.Now().Add(20 * time.Second)
 	alive := func(pid int) bool {
 		s, err := proc.ReadStat(pid)
 		return err == nil && !s.Dead()
 	}
-	for ; slices.ContainsFunc(started, alive); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("%v: of %v some live on", args, started)
-		}
-	}
+	Await(t, fmt.Sprintf("the children of %v have exited", args), func() bool { return !slices.ContainsFunc(started, alive) })
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
 		t.Errorf("%v: left behind: %v, %v", args, left, err)
 	}
