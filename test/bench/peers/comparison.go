@@ -296,6 +296,9 @@ func (p *comparison) measureLoad(ctx context.Context, l load, report func(progre
 	return f, nil
 }
 
+// stallLimit is how much longer a window may last while no probe has reached its target.
+const stallLimit = 30 * time.Second
+
 // measureWindow starts a prober, waits until it has warmed up, and measures it. The kernel reports the CPU and memory usage. The
 // probed server counts the connections.
 func (p *comparison) measureWindow(
@@ -322,6 +325,9 @@ func (p *comparison) measureWindow(
 	f = &figures{Missed: -1, LagP99: -1}
 	for to := from; ; {
 		left := p.cfg.Duration - to.at.Sub(from.at)
+		if to.connections == from.connections {
+			left += stallLimit
+		}
 		if left <= 0 {
 			f.Seconds = to.at.Sub(from.at).Seconds()
 			f.Attempts = to.connections - from.connections

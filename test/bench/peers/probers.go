@@ -55,8 +55,7 @@ func (j *peerJob) targets() []string {
 	return all
 }
 
-// windowMargin is the extra time that muster's prober measures before and after the benchmark's own measurement. It ensures that
-// the prober is still running when the benchmark takes its last sample.
+// windowMargin is the extra time that muster's prober measures before the benchmark's own measurement.
 const windowMargin = 500 * time.Millisecond
 
 func (p *comparison) startMuster(l load, j peerJob, round int) (*runningProber, error) {
@@ -65,7 +64,7 @@ func (p *comparison) startMuster(l load, j peerJob, round int) (*runningProber, 
 	}
 	engine, err := harness.Start([]string{p.cfg.Muster, "loadtest", "engine"}, []int{p.cpu}, &probes.EngineJob{
 		Kind: l.Kind, Targets: l.Targets, Period: l.Period, Warmup: warmUp(musterName, l) - windowMargin,
-		Duration: p.cfg.Duration + 2*windowMargin, Seed: uint64(round + 1), Base: j.Base, Port: j.Port,
+		Duration: harness.MaxDuration, Seed: uint64(round + 1), Base: j.Base, Port: j.Port,
 	})
 	if err != nil {
 		return nil, err
@@ -73,10 +72,14 @@ func (p *comparison) startMuster(l load, j peerJob, round int) (*runningProber, 
 	return &runningProber{engine, engine.PID(), queryEngine}, nil
 }
 
-// queryEngine waits for the measurements of engine, the process that runs muster's prober, and stores them in f. It returns the
+// queryEngine stops engine, the process that runs muster's prober, and stores its measurements in f. It returns the
 // number of connections that the probed server has accepted.
 func queryEngine(engine, target *harness.Child, f *figures) (int64, error) {
-	r, err := probes.ReadRun(engine, func(probes.Sample) {})
+	r, err := probes.ReadRun(engine, func(s probes.Sample) {
+		if !s.WarmUp {
+			engine.CloseStdin()
+		}
+	})
 	if err != nil {
 		return 0, err
 	}
