@@ -531,6 +531,7 @@ func TestContainersHaveTheCapabilitiesTheyAreGiven(t *testing.T) {
 }
 
 func TestCapabilitiesWithCgoSupervisor(t *testing.T) {
+	t.Parallel()
 	if os.Getenv(envNonRoot) != "" {
 		t.Skip("this user has no build cache")
 	}

@@ -1,6 +1,7 @@
 package process_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -24,27 +25,21 @@ func (b *fixture) usage(id container.ContainerID) container.Usage {
 func TestUsageIncludesExitedProcesses(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{
-		"child": "sh -c '" + burn + "'; exec sleep 1000",
+		"child": "sh -c '%s'; exec sleep 1000",
 		// The init or pause process reaps orphans, so their CPU time is added to that process.
-		"orphan": "(setsid sh -c '" + burn + "' &); exec sleep 1000",
+		"orphan": "(setsid sh -c '%s' &); exec sleep 1000",
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			eachMode(t, func(t *testing.T, b *fixture) {
 				if strings.HasSuffix(t.Name(), "orphan/SharedPIDs") {
 					return // the pod's PID 1 reaps the orphan, so only a cgroup can count its time
 				}
-				c := b.sh(script)
+				command := burn + "; echo " + unique()
+				c := b.sh(fmt.Sprintf(script, command))
+				b.until("the command to exit", func() bool { return b.log(c.ID) != "" && running("sh", "-c", command) == 0 })
+				// The test takes no earlier sample. A process that exits during a scan of /proc may be counted twice or missed.
 				b.until("the CPU time", func() bool { return b.usage(c.ID).CPU >= 100*time.Millisecond })
-				high := time.Duration(0)
-				b.until("the command to exit", func() bool {
-					u := b.usage(c.ID)
-					// A process that exits during a scan of /proc may be counted twice or missed in that sample.
-					high = max(high, u.CPU)
-					return u.CPU == high && running("sh", "-c", burn) == 0
-				})
-				if u := b.usage(c.ID); u.CPU < high/2 {
-					t.Errorf("%v of %v are left", u.CPU, high)
-				}
 			})
 		})
 	}
