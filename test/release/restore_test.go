@@ -102,6 +102,7 @@ func TestRestoreGuideBringsBackTheClusterAndKeepsVolumes(t *testing.T) {
 	m1 = installedMachine(t, 1)
 	restore(m1, m2, m3)
 	m1.awaitLines("muster get nodes", 1, `^m1 +Lost`)
+	m1.awaitLines("muster status", 0, "restored from a snapshot")
 	m1.await("the lost node is deleted", func() error {
 		_, err := m1.try("muster delete node m1")
 		return err
