@@ -74,7 +74,8 @@ func testGatusFile(t *testing.T, w *world) {
 	w.noError(os.Truncate(w.write("planet.pmtiles", ""), 60e9)) // a sparse file
 	status, stderr := applyConverted(w, "gatus", "gatus.yaml")
 	defer w.Muster("delete", "checks", "--all")
-	if problems := lines(stderr, ""); status != 1 || len(problems) != 1 || !strings.Contains(problems[0], "DOMAIN_EXPIRATION") {
+	problems := lines(stderr, "")
+	if status != 1 || len(problems) != 2 || !strings.Contains(problems[0], "left out") || !strings.Contains(problems[1], "DOMAIN_EXPIRATION") {
 		t.Errorf("convert exits with %d, want 1 and only the domain's expiry:\n%s", status, stderr)
 	}
 	mustHaveTargets(w, "dns://ns.example.test", site, site+"planet.pmtiles", site+"search?q=Berlin", site+"tiles.json")

@@ -199,7 +199,7 @@ func (m *module) addStep(n node) {
 	var step spec.QueryResponse
 	m.read(n, fields{"expect": &step.Expect, "send": &step.Send, "starttls": &step.StartTLS}.ignoring("labels"))
 	sendsMatch := step.Expect != "" && matchReference.MatchString(step.Send)
-	m.refuseIf(sendsMatch || !utf8.ValidString(step.Send), n.path, "left out: it sends a match or binary data")
+	m.refuseIf(sendsMatch || !utf8.ValidString(step.Send), n.path, "left out with the whole check: it sends a match or binary data")
 	if m.prober == "websocket" {
 		m.reportIf(step.StartTLS, n.path+".starttls", untranslated)
 		m.webSocket.QueryResponse = append(m.webSocket.QueryResponse, spec.WebSocketStep{Expect: step.Expect, Send: step.Send})

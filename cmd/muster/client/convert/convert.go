@@ -217,7 +217,8 @@ func (d *draft) freeName(title string) (name string) {
 	return name
 }
 
-// addHeaders appends the request's headers to a list. Credentials move into the Secret, so it returns the target without its user and password.
+// addHeaders appends the request's headers to a list. Credentials move into the Secret, so it returns the target without its user
+// and password.
 func (d *draft) addHeaders(list *[]spec.CheckHeader, target string, secret *spec.Secret) string {
 	if u, err := url.Parse(target); err == nil && u.User != nil {
 		d.password, _ = u.User.Password()

@@ -127,7 +127,7 @@ func TestGatusEndpoints(t *testing.T) {
 			want: `http: {validStatusCodes: [401, 403, 404]}`},
 		{name: "any and pat for statuses", in: web + `conditions: ["[STATUS] == any(200, 301,429)", "[STATUS] != pat(3*)"]`,
 			want: `http: {validStatusCodes: [200, 429]}`},
-		{name: "no status can pass", in: web + `conditions: ["[STATUS] == 99"]`, problems: []string{"[STATUS] == 99"}},
+		{name: "no status can pass", in: web + `conditions: ["[STATUS] == 99"]`, problems: []string{"left out: no condition", "[STATUS] == 99"}},
 		{name: "JSON", in: with(`"[BODY].a[0].b-c == x y", "[BODY][1] == 14", "has([BODY].id) == true"`),
 			want: `http: {validStatusCodes: [200], json: [{path: ".a[0].b-c", equals: x y}, {path: "[1]", equals: "14"}, {path: .id}]}`},
 		{name: "conditions without an equivalent", want: `http: {validStatusCodes: [200]}`,
@@ -135,7 +135,7 @@ func TestGatusEndpoints(t *testing.T) {
 				"has([BODY].e) == false", "len([BODY].f) > 0"`),
 			problems: []string{"].a != 1", "].b == pat", "].c ==", "[CONNECTED]", "[IP]", "bad", "has(", "len("}},
 		{name: "no condition is left", in: web + `conditions: ["[DOMAIN_EXPIRATION] > 720h"]`,
-			problems: []string{"endpoints[0](e): the condition [DOMAIN_EXPIRATION] > 720h can't be translated"}},
+			problems: []string{"left out: no condition", "endpoints[0](e): the condition [DOMAIN_EXPIRATION] > 720h can't be translated"}},
 		{name: "no conditions", in: web + `conditions: []`, problems: []string{"no conditions"}},
 		{name: "a request", in: web + ok + `, method: POST, body: "a$$b", headers: {X-Id: 7}, client: {insecure: true, ignore-redirect: true}`,
 			want: `tlsConfig: {insecureSkipVerify: true},
@@ -175,7 +175,8 @@ func TestGatusEndpoints(t *testing.T) {
 			dns: {queryName: a.test, queryType: MX, validRcodes: [NOERROR], failIfNoneMatchesRegexp: ['\tMX\t(\d+ )?mx\.a\.test\.$']}`},
 		{name: "DNS with any response code", in: zone + up,
 			want: `dns: {queryName: a.test, queryType: MX, validRcodes: [NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED]}`},
-		{name: "DNS without a query", in: `url: "dns://a.test", conditions: ["[DNS_RCODE] == NOERROR"]`, problems: []string{"[DNS_RCODE]"}},
+		{name: "DNS without a query", in: `url: "dns://a.test", conditions: ["[DNS_RCODE] == NOERROR"]`,
+			problems: []string{"left out: no condition", "[DNS_RCODE]"}},
 		{name: "another protocol", in: up + `, url: "sctp://a.test:1"`, problems: []string{"(e): left out: spec.targets[0]"}},
 	} {
 		t.Run(r.name, func(t *testing.T) { r.compare(t, translate(t, "gatus", "endpoints: [{name: e, "+r.in+"}]")) })
@@ -313,7 +314,8 @@ func TestBlackboxWebSockets(t *testing.T) {
 		{name: "defaults", want: `targets: ["wss://a.test/x"], websocket: null, ipFamily: null`},
 		{name: "a dialogue", in: `query_response: [{send: a}, {expect: b, send: c}]`,
 			want: `tcp: null, websocket: {queryResponse: [{send: a}, {expect: b, send: c}]}`},
-		{name: "a reference to a match", in: `query_response: [{expect: "(a)", send: "${1}"}]`, problems: []string{"query_response[0]: left out"}},
+		{name: "a reference to a match", in: `query_response: [{expect: "(a)", send: "${1}"}]`,
+			problems: []string{"query_response[0]: left out"}},
 		{name: "a credential in a message", in: `query_response: [{send: "token=a"}]`, want: `tcp: null`, problems: []string{"a credential"}},
 		{name: "http_config", in: `http_config: {basic_auth: {username: me, password: pw}, tls_config: {server_name: b.test}, proxy_url: x}`,
 			want: `http: null, tlsConfig: {serverName: b.test}`, problems: []string{"http_config.proxy_url"},
@@ -437,8 +439,10 @@ func TestExampleFiles(t *testing.T) {
 	if want := []string{"maps-website", "maps-planet-download", "api-tiles", "api-search", "dns-address"}; !slices.Equal(names(r), want) {
 		t.Errorf("got the checks %v, want %v", names(r), want)
 	}
-	if want := "endpoints[5](DNS/Domain): the condition [DOMAIN_EXPIRATION] > 720h can't be translated\n"; r.problems != want {
-		t.Errorf("got the problems %q, want %q", r.problems, want)
+	const wantProblems = "endpoints[5](DNS/Domain): left out: no condition can be translated\n" +
+		"endpoints[5](DNS/Domain): the condition [DOMAIN_EXPIRATION] > 720h can't be translated\n"
+	if r.problems != wantProblems {
+		t.Errorf("got the problems %q, want %q", r.problems, wantProblems)
 	}
 	r = translate(t, "blackbox", read("blackbox.yaml"), read("prometheus.yaml"))
 	if want := []string{"web", "ssh", "dns", "ping"}; !slices.Equal(names(r), want) || r.problems != "" {

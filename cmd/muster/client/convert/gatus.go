@@ -161,6 +161,7 @@ func (e *endpoint) addConditions(path string) (added bool) {
 		e.reportIf(!ok, path, "the condition "+text+" "+untranslated)
 		added = added || ok
 	}
+	e.reportIf(!added && len(e.conditions) > 0, path, "left out: no condition can be translated")
 	return added
 }
 
