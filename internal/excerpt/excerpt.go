@@ -21,6 +21,7 @@ func Truncate(s string, limit int) string {
 
 // OneLine replaces each run of unprintable characters with a space, so that s cannot break a table or send escape sequences.
 func OneLine(s string) string {
-	parts := strings.FieldsFunc(strings.ToValidUTF8(s, "\uFFFD"), func(r rune) bool { return !unicode.IsPrint(r) })
+	isUnprintable := func(r rune) bool { return !unicode.IsPrint(r) && !unicode.Is(unicode.Join_Control, r) } // Persian needs joiners
+	parts := strings.FieldsFunc(strings.ToValidUTF8(s, "\uFFFD"), isUnprintable)
 	return strings.TrimSpace(strings.Join(parts, " "))
 }

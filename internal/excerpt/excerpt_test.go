@@ -9,7 +9,7 @@ import (
 )
 
 func untrusted(t *rapid.T) string {
-	pieces := []string{"a", " ", "é", "世", "\xff", "\x9b", "\r\n", "\x1b", "\u009b", "\u202e"}
+	pieces := []string{"a", " ", "é", "世", "\xff", "\x9b", "\r\n", "\x1b", "\u009b", "\u202e", "\u200c"}
 	return strings.Join(rapid.SliceOf(rapid.SampledFrom(pieces)).Draw(t, "pieces"), "")
 }
 
@@ -37,7 +37,8 @@ func TestOneLineKeepsTheTextButNoControlCharacters(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := untrusted(t)
 		got := OneLine(text)
-		if !utf8.ValidString(got) || strings.Trim(got, "a é世\uFFFD") != "" || strings.Count(got, "é") != strings.Count(text, "é") {
+		keeps := func(piece string) bool { return strings.Count(got, piece) == strings.Count(text, piece) }
+		if !utf8.ValidString(got) || strings.Trim(got, "a é世\u200c\uFFFD") != "" || !keeps("é") || !keeps("\u200c") {
 			t.Errorf("got %q", got)
 		}
 	})
