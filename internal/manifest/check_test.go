@@ -42,6 +42,7 @@ func TestInvalidChecksNameTheField(t *testing.T) {
 		socket + `{httpHeaders: [{name: Upgrade, value: h2c}]}`:         "spec.websocket.httpHeaders[0].name: Forbidden",
 		socket + `{httpHeaders: [{name: Sec-WebSocket-Extensions}]}`:    "spec.websocket.httpHeaders[0].name: Forbidden",
 		socket + `{httpHeaders: [{name: A, value: "1\nB: 2"}]}`:         "spec.websocket.httpHeaders[0].value: Invalid",
+		socket + `{headers: []}`:                                        "unknown field; did you mean httpHeaders?",
 		web + `websocket: {}`:                                           "spec.websocket: Forbidden",
 		web + `tcp: {}`:                                                 "spec.tcp: Forbidden",
 		web + `period: 5`:                                               "spec.period: Invalid value: unknown field; did you mean periodSeconds?",

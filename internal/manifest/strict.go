@@ -242,7 +242,10 @@ func closestName(name string, known []string) string {
 		if len(name) >= 3 && strings.HasPrefix(strings.ToLower(k), strings.ToLower(name)) {
 			n = min(n, 1) // a shortened name counts as one typo, even if many letters are missing
 		}
-		if n < threshold && n < len(k) {
+		if len(name) >= 5 && strings.HasSuffix(strings.ToLower(k), strings.ToLower(name)) {
+			n = min(n, 2) // such as headers for httpHeaders
+		}
+		if n < threshold && n < min(len(k), len(name)) {
 			best, threshold = k, n
 		}
 	}
