@@ -44,7 +44,7 @@ func compileTCP(p *Probe) (runFunc, error) {
 		}
 		for i := 0; i < len(steps) && err == nil; i++ {
 			a.passed = "the dialogue is complete"
-			err = d.step(steps[i], expected[i])
+			err = d.step(i, steps[i], expected[i])
 		}
 		inMailSession := strings.HasPrefix(d.greeting, "220") && !strings.EqualFold(strings.TrimSpace(d.sent), "QUIT")
 		if err == nil && inMailSession {
@@ -58,10 +58,10 @@ func compileTCP(p *Probe) (runFunc, error) {
 	}, err
 }
 
-func (d *dialogue) step(step spec.QueryResponse, expected *regexp.Regexp) error {
+func (d *dialogue) step(index int, step spec.QueryResponse, expected *regexp.Regexp) error {
 	if step.Expect != "" {
 		if err := d.expect(expected); err != nil {
-			return err
+			return d.explainStep(err, index, step.Send)
 		}
 	}
 	if step.Send != "" {
@@ -75,6 +75,15 @@ func (d *dialogue) step(step spec.QueryResponse, expected *regexp.Regexp) error 
 	}
 	d.lines = nil // what the target has sent before the handshake must not count as part of the secured dialogue
 	return d.handshake(d.conn, d.target.Host, true)
+}
+
+// explainStep adds a hint to the timeout of a first step that also sends. Users often mean {send: ping, expect: pong} in that order.
+func (a *attempt) explainStep(err error, index int, send string) *problem {
+	p := a.explain("response", err)
+	if index == 0 && send != "" && p.reason == spec.CheckTimeout {
+		p.message += " (nothing was sent: within a step, expect comes before send)"
+	}
+	return p
 }
 
 // expect reads lines until one matches. As in blackbox_exporter, a line ends with a newline or with the connection.

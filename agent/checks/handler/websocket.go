@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/coder/websocket"
 
@@ -47,7 +48,7 @@ func compileWebSocket(p *Probe) (runFunc, error) {
 // run passes no deadline to the library, because the connection has that of the attempt.
 func (w *webSocketProbe) run(a *attempt) error {
 	session := &webSocketSession{attempt: a}
-	defer session.close()
+	defer session.finish()
 	if err := session.open(w.options); err != nil {
 		return err
 	}
@@ -56,11 +57,12 @@ func (w *webSocketProbe) run(a *attempt) error {
 	for i, step := range w.steps {
 		if step.Expect != "" {
 			if err := session.expect(w.expected[i]); err != nil {
-				return err
+				return a.explainStep(err, i, step.Send)
 			}
 		}
 		if step.Send != "" {
-			if err := session.messages.Write(context.Background(), websocket.MessageText, []byte(step.Send)); err != nil {
+			err := session.messages.Write(context.Background(), websocket.MessageText, []byte(step.Send))
+			if err := cmp.Or(err, session.writeErr); err != nil {
 				return a.explain("send", err)
 			}
 		}
@@ -69,13 +71,14 @@ func (w *webSocketProbe) run(a *attempt) error {
 	return nil
 }
 
-// webSocketSession is the state of one attempt at a ws:// or wss:// target. The library uses it as its transport and reader.
+// webSocketSession is the state of one attempt at a ws:// or wss:// target. The library uses it as its transport and connection.
 type webSocketSession struct {
 	*attempt
 	conn     *conn // nil until the target is connected
 	limit    io.LimitedReader
 	reader   *bufio.Reader
 	messages *websocket.Conn // nil until the upgrade is verified
+	writeErr error
 }
 
 func (s *webSocketSession) open(options websocket.DialOptions) error {
@@ -114,10 +117,7 @@ func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) 
 	if resp.StatusCode != http.StatusSwitchingProtocols {
 		return nil, failure(spec.CheckStatusCode, "got %d, want 101", resp.StatusCode)
 	}
-	resp.Body = struct {
-		io.ReadCloser
-		io.Writer
-	}{io.NopCloser(s), s.conn}
+	resp.Body = s
 	return resp, nil
 }
 
@@ -132,6 +132,17 @@ func (s *webSocketSession) Read(p []byte) (int, error) {
 	}
 	return n, err
 }
+
+// Write keeps its error in writeErr. After a failed pong, the library would not read the messages that have arrived.
+func (s *webSocketSession) Write(p []byte) (int, error) {
+	if s.writeErr == nil {
+		_, s.writeErr = s.conn.Write(p)
+	}
+	return len(p), nil
+}
+
+// Close leaves the connection open for finish.
+func (s *webSocketSession) Close() error { return nil }
 
 // connect opens the connection. A proxy gets a tunnel also for ws:// (RFC 6455, 4.1).
 func (s *webSocketSession) connect(req *http.Request) (err error) {
@@ -150,9 +161,12 @@ func (s *webSocketSession) connect(req *http.Request) (err error) {
 func (s *webSocketSession) expect(pattern *regexp.Regexp) error {
 	last := ""
 	for {
-		_, message, err := s.messages.Read(context.Background())
+		kind, message, err := s.messages.Read(context.Background())
 		if err != nil {
 			return s.explainWait(pattern, last, err)
+		}
+		if kind == websocket.MessageText && !utf8.Valid(message) { // RFC 6455, 8.1; the library does not check it
+			return failure(spec.CheckContent, "a text message is not valid UTF-8")
 		}
 		last = string(message)
 		if s.match(pattern, last) {
@@ -176,8 +190,8 @@ func (s *webSocketSession) explainWait(pattern *regexp.Regexp, last string, err 
 	return s.explain(phase, err)
 }
 
-// close exchanges close frames, so that the server logs no abnormal closure, and then closes the connection. Its errors don't count.
-func (s *webSocketSession) close() {
+// finish exchanges close frames, so that the server logs no abnormal closure, and then closes the connection. Its errors don't count.
+func (s *webSocketSession) finish() {
 	if s.conn == nil {
 		return
 	}

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -120,10 +121,29 @@ func TestWebSocketDialogueMatchesWholeMessages(t *testing.T) {
 		{frame(textFrame, large) + frame(textFrame, large+"b"), "b$", "Content: no message in the first 64 KiB matches `b$`: xxx…"},
 		{frame(textFrame, "a"), "b", "Content: no message matches `b`: a"},
 		{frame(closeFrame, "\x03\xf0bad token"), "b", "Refused: wait for `b`: the target closed with the code 1008: bad token"},
+		{frame(textFrame, "b\xff"), "b", "Content: a text message is not valid UTF-8"},
+		{frame(binaryFrame, "b\xff"), "b", complete},
 		{"<html>", "b", "Content: wait for `b`: invalid data…"},
 	} {
 		withMessages("ws://"+serve(t, answersUpgrade(switching+"\r\n"+tc.frames, says(""))), message{Expect: tc.pattern}).want(t, tc.want)
 	}
+}
+
+// coder/websocket 1.8.15 fails a read if it can't answer a ping, although the message behind the ping has arrived.
+func TestWebSocketFailsForLostMessageButNotForLostPong(t *testing.T) {
+	t.Parallel()
+	frames := strings.Repeat(frame(pingFrame, ""), 1000) + frame(textFrame, "bye")
+	target := "ws://" + serve(t, answersUpgrade(switching+"\r\n"+frames, func(c net.Conn) { c.Close() }))
+	withMessages(target, message{Expect: "bye"}).want(t, complete)
+	// The sockets can't buffer this much, so one of the writes sees the reset.
+	withMessages(target, slices.Repeat([]message{{Send: strings.Repeat("x", 1<<20)}}, 256)...).want(t, "Refused: send: …")
+}
+
+func TestDialogueThatWaitsBeforeItsFirstSendSaysSo(t *testing.T) {
+	t.Parallel()
+	const want = "Timeout: wait for `pong`: timed out after … (nothing was sent: within a step, expect comes before send)"
+	withMessages("ws://"+serve(t, answersUpgrade(switching+"\r\n", drain)), message{Send: "ping", Expect: "pong"}).wantAtTimeout(t, want)
+	withDialogue("tcp://"+serve(t, drain), step{Send: "ping", Expect: "pong"}).wantAtTimeout(t, want)
 }
 
 func TestWebSocketSendsHeadersAndHidesTheirSecrets(t *testing.T) {
