@@ -98,6 +98,9 @@ func (c *cluster) start(name, address string, edit ...func(*Config)) *member {
 		c.t.Fatal(err)
 	}
 	m.conf.Events = departureRecorder{(*events)(m.Membership), m}
+	// memberlist sends each message four times to random members. Among five members, about one message in 200 misses a given one.
+	// Only the next full exchange of state repairs that, and for a departure it is too late. These tests need every message.
+	m.conf.RetransmitMult *= 3
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan error, 1)
 	go func() { done <- m.Run(ctx) }()
@@ -367,7 +370,8 @@ func TestRestartedCoordinatorRejoinsThroughAgents(t *testing.T) {
 					cfg.Seeds = func() []string { return []string{"10.0.0.9:7702", "10.0.0.3:7702", "10.0.0.4:7702"} }
 				})
 				took := until(t, 2*time.Second, "c sees the agents", func() bool { return back.state("n1") == Alive && back.state("n4") == Alive })
-				took2 := until(t, 10*time.Second, "the agents see the new c", func() bool {
+				// Agents probe in random order. They accept a new address at the first join after they have found the old one dead.
+				took2 := until(t, maxRejoin, "the agents see the new c", func() bool {
 					got, _ := ms[1].Member("c")
 					return got.State == Alive && got.Meta.Run != before.Meta.Run && got.Address == address
 				})
