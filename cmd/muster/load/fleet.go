@@ -46,7 +46,7 @@ func fleetCommand(o *Options) *cobra.Command {
 	cfg := fleet.Config{Agents: 5000, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
 		Warmup: 10 * time.Second, Runs: 1, Seed: 1}
 	cmd := &cobra.Command{
-		Use: "fleet", Args: cobra.NoArgs, Short: "Measure a coordinator with thousands of simulated agents",
+		Use: "fleet", Args: cobra.NoArgs, Short: "Measure how a coordinator ingests results and recovers, with simulated agents",
 		Long: fleetHelp,
 		Example: `  muster loadtest fleet --agents 1000 --report fleet.html
   muster loadtest fleet --ingest-only --agents 50 --pods 100 --period 100ms --cores 1
