@@ -18,8 +18,11 @@ rest  = $$(go list ./agent/container/process ./coordinator/store/etcd ./loadtest
 # These packages start no goroutines, and their tests are slow under the race detector.
 serial := checks/verdict|leader/failover|leader/placement|internal/fence|internal/manifest
 raced = $$(echo $(rest) | tr ' ' '\n' | grep -vE '$(serial)')
+# The tests of these packages use fake time or none, so CI can run them with the lowest priority.
+untimed := coordinator/(checks|cluster/(peers|router)|leader)|cmd/muster/ui|agent/pod$$|internal/(spec|wire)|test/(mutants|structure)
 # Package tests wait more than they compute, so more of them run at a time than there are cores. "make lint" includes go vet.
 unit  = -vet=off -p $$((2 * $$(nproc))) -parallel 6
+race_test = CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(summary) go test $(unit) -race -short
 # The one cluster test of "make test".
 main_test := TestProbesReportAndActAndPodsLeaveADeadMachine
 # The package tests that need too much CPU time for "make test", and their packages.
@@ -115,9 +118,12 @@ test-user-quick: build ## as root: run the cluster tests of a first try, such as
 build-race: ## compile what test-race needs; CI does that while the cluster tests wait
 	CGO_ENABLED=1 go list -race -export -test $(raced) >/dev/null
 
-.PHONY: test-race
-test-race: ## run the short tests under the race detector (needs a C compiler)
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(summary) go test $(unit) -race -short $(raced)
+.PHONY: test-race test-race-timed test-race-untimed
+test-race: test-race-untimed test-race-timed ## run the short tests under the race detector (needs a C compiler)
+test-race-timed:
+	$(race_test) $$(echo "$(raced)" | grep -vE '$(untimed)')
+test-race-untimed:
+	$(race_test) $$(echo "$(raced)" | grep -E '$(untimed)')
 
 .PHONY: model
 model: ## check the fence's model with 300,000 seeded histories, and the verdicts of checks with 100
@@ -274,5 +280,6 @@ tools-ci: ## install the tests' system dependencies with apt-get
 
 .PHONY: ci
 ci: ## run all checks that a change must pass
-	internal/tools/ci.sh test 'test-cluster test-user-quick / lint lint-workflows gen-check proto-check crosscheck oracle model build-arm64 build-race' \
-		compare-recorded test-slow fuzz test-race
+	internal/tools/ci.sh test \
+		'test-cluster test-user-quick / lint lint-workflows gen-check proto-check crosscheck oracle model build-arm64 build-race test-race-untimed' \
+		compare-recorded test-slow fuzz test-race-timed
