@@ -193,7 +193,7 @@ compare-recorded: build ## as root: compare muster with the kubelet's recorded r
 
 .PHONY: mutants
 mutants: ## check that the tests catch injected bugs (MUTANTS=alerts selects an area)
-	MUSTER_MUTANTS=1 go test -count=1 -v -timeout 1h -run '/$(MUTANTS:%=(%))' ./test/mutants
+	MUSTER_MUTANTS=1 go test -count=1 -v -timeout 1h -run '/($(MUTANTS))' ./test/mutants
 
 # The limit is a number of inputs. With a duration, Go 1.26 sometimes fails the run when the time is up (go.dev/issue/75804).
 .PHONY: fuzz
