@@ -12,8 +12,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
-	"github.com/musterhq/muster/coordinator/checks/alert"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"

@@ -9,10 +9,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/checks"
-	"github.com/musterhq/muster/coordinator/checks/alert"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/cluster/router"

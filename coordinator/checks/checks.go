@@ -14,10 +14,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/backlog"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/backlog"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/feed"
 	"github.com/musterhq/muster/internal/identity"

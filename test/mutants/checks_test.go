@@ -5,7 +5,7 @@ var checkMutants = []mutant{
 	{"verdicts", "coordinator/checks/verdict/assign.go", `check.Handler(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
 		`check.Handler(), true, check.Spec.From.NodeSelector)`},
 	// A record is forgotten if its write fails.
-	{"verdicts", "coordinator/checks/backlog/backlog.go", `w.MarkLocked(key)`, `_ = key`},
+	{"verdicts", "coordinator/store/backlog/backlog.go", `w.MarkLocked(key)`, `_ = key`},
 	// An outpost that was just deleted gets a status.
 	{"verdicts", "coordinator/checks/outposts.go", `[]store.Cond{{Key: info.Key, Revision: info.Revision}}`, `nil`},
 	// A late report on a replaced stream overwrites the node's newer vote.
@@ -14,15 +14,15 @@ var checkMutants = []mutant{
 	{"verdicts", "agent/checks/tally.go", `t.passed = 0`, `t.passed = 1`},
 
 	// The end of an alert is lost if it comes while the start is being delivered.
-	{"alerts", "coordinator/checks/alert/receivers.go", `if receiver.pending[k] == state {`, `if state != nil {`},
+	{"alerts", "coordinator/alert/receivers.go", `if receiver.pending[k] == state {`, `if state != nil {`},
 	// The alerts about two nodes share one record.
-	{"alerts", "coordinator/checks/alert/records.go", `fmt.Sprintf("%q", k)`, `fmt.Sprintf("%q", key{Name: k.Name, Target: k.Target})`},
+	{"alerts", "coordinator/alert/records.go", `fmt.Sprintf("%q", k)`, `fmt.Sprintf("%q", key{Name: k.Name, Target: k.Target})`},
 	// An alert is stored before its verdict.
-	{"alerts", "coordinator/checks/alert/records.go", `a.deps.Flush(ctx)`, `defer a.deps.Flush(ctx)`},
+	{"alerts", "coordinator/alert/records.go", `a.deps.Flush(ctx)`, `defer a.deps.Flush(ctx)`},
 	// An alert takes any number of labels from its check.
-	{"alerts", "coordinator/checks/alert/rules.go", ` && len(labels) < maxLabels`, ``},
+	{"alerts", "coordinator/alert/rules.go", ` && len(labels) < maxLabels`, ``},
 	// A new leader ends the alerts about nodes before it has any evidence.
-	{"alerts", "coordinator/checks/alert/rules.go", `starting && !k.hasTarget()`, `false`},
+	{"alerts", "coordinator/alert/rules.go", `starting && !k.hasTarget()`, `false`},
 
 	// The containers of a pod share one log.
 	{"page", "cmd/muster/ui/views.go", `"pod "+id+v.Container`, `"pod "+id`},

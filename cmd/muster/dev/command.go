@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client"
 	"github.com/musterhq/muster/cmd/muster/server"
-	"github.com/musterhq/muster/coordinator/checks/alert"
+	"github.com/musterhq/muster/coordinator/alert"
 )
 
 // leaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. It is short, so that a failover is quick to demonstrate.

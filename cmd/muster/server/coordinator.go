@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/server/config"
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/coordinator"
-	"github.com/musterhq/muster/coordinator/checks/alert"
+	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store/etcd"

@@ -13,9 +13,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/backlog"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/backlog"
 	"github.com/musterhq/muster/internal/wake"
 )
 
