@@ -1,0 +1,124 @@
+// Package rules decides when an alert begins and ends, and writes its texts. docs/alerts.md has the promise that the rules keep.
+//
+// The package has no clock, I/O or goroutines. A rule reads facts and the firing alerts, and notes its changes in an [Evaluation].
+package rules
+
+import (
+	"maps"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+)
+
+// The names of the alerts.
+const (
+	CheckDown              = "CheckDown"
+	CheckWarning           = "CheckWarning"
+	CheckNodeSuspect       = "CheckNodeSuspect"
+	ChecksUnconfirmed      = "ChecksUnconfirmed"
+	ChecksUnknown          = "ChecksUnknown"
+	NodeLost               = "NodeLost"
+	CoordinatorUnreachable = "CoordinatorUnreachable"
+	NoLeader               = "NoLeader"
+	StoreAlmostFull        = "StoreAlmostFull"
+	NotificationsFailing   = "NotificationsFailing"
+	MonitoringGap          = "MonitoringGap"
+	PodCrashLooping        = "PodCrashLooping"
+	WorkloadUnavailable    = "WorkloadUnavailable"
+	FailoverWaiting        = "FailoverWaiting"
+	FailoverFrozen         = "FailoverFrozen"
+	CertificateExpiring    = "CertificateExpiring"
+	JobFailed              = "JobFailed"
+)
+
+// The values of the label "severity". A check's own label may have another one.
+const (
+	Critical = "critical"
+	Warning  = "warning"
+)
+
+// Key identifies an alert. It is stored as JSON.
+type Key struct {
+	Name string
+	// Target is set for CheckDown and CheckWarning.
+	Target verdict.TargetID
+	// Subject distinguishes other alerts of the same name. For NodeLost it is the node's name.
+	Subject string
+}
+
+// Alert is one state of an alert. It is stored as JSON, and never modified after [Evaluation.Fire].
+type Alert struct {
+	// Labels has at least "alertname" and "severity". They are the same in all states of an alert.
+	Labels map[string]string `json:"labels"`
+	// Annotations has the texts. All of them may quote a target, a node or a pod, so a receiver must escape them.
+	//
+	//	title        a few words, such as "Down: shop". Alerts that an older build has stored have none.
+	//	summary      one sentence that names what is wrong
+	//	description  the cause
+	//	votes        such as "3 of 3 nodes fail". It is optional, like the following ones.
+	//	reason       the reason of a verdict
+	//	targets      one line for each target that an alert about several targets still names
+	//	recovered    one line for each target that has left such an alert
+	//	resolution   why the alert has ended, such as "now Up", "paused" or "resolved"
+	Annotations map[string]string `json:"annotations"`
+	StartsAt    time.Time         `json:"startsAt"`
+	// EndsAt is zero while the alert fires.
+	EndsAt time.Time `json:"endsAt"`
+	// Page is the path and query of the page about the alert's subject. It begins with a slash, or is empty for the overview.
+	Page string `json:"page,omitempty"`
+	// Receivers has the names that the alert's check lists. Empty means the default.
+	Receivers []string `json:"receivers,omitempty"`
+	// Targets has the targets of the annotation with that name.
+	Targets []verdict.TargetID `json:"targets,omitempty"`
+}
+
+// New returns a firing alert.
+func New(name, severity string, since time.Time, title, summary, description string) *Alert {
+	return &Alert{
+		Labels:      map[string]string{"alertname": name, "severity": severity},
+		Annotations: map[string]string{"title": title, "summary": summary, "description": description},
+		StartsAt:    since,
+	}
+}
+
+// Firing reports whether the alert has not ended.
+func (a *Alert) Firing() bool { return a.EndsAt.IsZero() }
+
+// Ended returns the last state of a firing alert. Its end is never before its start, which may be from another clock.
+func (a *Alert) Ended(resolution string, end time.Time) *Alert {
+	last := *a
+	last.EndsAt = end
+	if end.Before(a.StartsAt) {
+		last.EndsAt = a.StartsAt
+	}
+	last.Annotations = maps.Clone(a.Annotations)
+	last.Annotations["resolution"] = resolution
+	return &last
+}
+
+// Evaluation is one run of all rules. A rule sees the changes of the rules before it.
+type Evaluation struct {
+	Now time.Time
+	// TermStart is when this leader began to collect evidence.
+	TermStart time.Time
+	// Route returns the sorted names of the existing receivers that get an alert with the given Alert.Receivers.
+	Route func(receivers []string) []string
+	// Firing has the firing alerts, including those of earlier leaders. Only Fire and End change it.
+	Firing map[Key]*Alert
+	// Changed has the states for the receivers.
+	Changed map[Key]*Alert
+}
+
+// Fire begins an alert. If it fires already, its receivers get the new texts. If only Alert.Receivers differs, only the new ones do.
+func (e *Evaluation) Fire(key Key, alert *Alert) {
+	e.Firing[key] = alert
+	e.Changed[key] = alert
+}
+
+// End ends an alert. It does nothing unless the alert fires.
+func (e *Evaluation) End(key Key, resolution string, end time.Time) {
+	if alert := e.Firing[key]; alert != nil {
+		delete(e.Firing, key)
+		e.Changed[key] = alert.Ended(resolution, end)
+	}
+}
