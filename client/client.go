@@ -28,6 +28,7 @@ const minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
 type Client struct {
 	*grpc.ClientConn
 
+	Alerts                 musterv1.AlertServiceClient
 	Checks                 musterv1.CheckServiceClient
 	Cluster                musterv1.ClusterServiceClient
 	ConfigMaps             musterv1.ConfigMapServiceClient
@@ -139,6 +140,7 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 	}
 	return &Client{
 		ClientConn:             conn,
+		Alerts:                 musterv1.NewAlertServiceClient(conn),
 		Checks:                 musterv1.NewCheckServiceClient(conn),
 		Cluster:                musterv1.NewClusterServiceClient(conn),
 		ConfigMaps:             musterv1.NewConfigMapServiceClient(conn),

@@ -71,6 +71,10 @@ var methods = map[string]class{
 
 	"/muster.v1.CredentialService/*": administer,
 
+	"/muster.v1.AlertService/ListAlerts":    read,
+	"/muster.v1.AlertService/ListReceivers": read,
+	"/muster.v1.AlertService/TestReceivers": write,
+
 	"/muster.v1.CheckService/ListCheckTargets":  read,
 	"/muster.v1.CheckService/WatchCheckTargets": read,
 	"/muster.v1.CheckService/GetCheckHistory":   read,

@@ -200,7 +200,9 @@ func newKind[M proto.Message](info Info, service string, columns []column[M]) *K
 }
 
 // Listable returns every kind that users can list: first the kinds of All, and then the read-only kinds.
-func Listable() []*Kind { return append(All(), Coordinator, Member, Probe, Failover, CheckTarget) }
+func Listable() []*Kind {
+	return append(All(), Coordinator, Member, Probe, Failover, CheckTarget, Alert, Receiver)
+}
 
 // All returns the kinds that are not read-only, sorted by name.
 func All() []*Kind {

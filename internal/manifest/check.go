@@ -27,6 +27,7 @@ func mapCheck(m *Mapper, c *spec.Check) {
 	m.Field("dependsOn", &s.DependsOn)
 	m.negated("alert", &s.NoAlert)
 	m.optionalSeconds("alertAfterSeconds", &s.AlertAfter)
+	m.Field("receivers", &s.Receivers)
 }
 
 func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {

@@ -56,6 +56,8 @@ func TestInvalidChecksNameTheField(t *testing.T) {
 		web + `ipFamily: ipv4`:                                          "spec.ipFamily: Unsupported",
 		web + `from: {nodes: 10}`:                                       "spec.from.nodes: Invalid",
 		web + `from: {quorum: 4}`:                                       "spec.from.quorum: Invalid",
+		web + `receivers: [ops, "ntfy://host/topic"]`:                   "spec.receivers[1]: Invalid",
+		web + `receivers: [a, b, c, d, e, f, g, h, i]`:                  "spec.receivers: Too many",
 		web + `dependsOn: Uplink`:                                       "spec.dependsOn: Invalid",
 		web + `http: {method: get}`:                                     "spec.http.method: Unsupported",
 		web + `http: {validStatusCodes: [200, 20]}`:                     "spec.http.validStatusCodes[1]: Invalid",

@@ -17,11 +17,15 @@ const (
 	MaxCheckTargets   = 1000
 	MaxClusterTargets = 100_000
 	MaxCheckNodes     = 9
+	MaxCheckReceivers = 8
 )
 
 // AnnotationPauseUntil pauses a check until the given time, in RFC 3339 format. Probing continues, but the check sends no alerts
 // and its uptime is not measured.
 const AnnotationPauseUntil = "muster.dev/pause-until"
+
+// AnnotationAlert turns off the alerts about an object if its value is "false". Every kind may have it.
+const AnnotationAlert = "muster.dev/alert"
 
 // AnnotationCheck names a check in the namespace of a Service. The check's passing targets become the Service's endpoints.
 const AnnotationCheck = "muster.dev/check"
@@ -38,6 +42,8 @@ type CheckSpec struct {
 	NoAlert bool
 	// AlertAfter is how long a target must be Down or Warning before a notification. It is nil only before defaulting.
 	AlertAfter *time.Duration
+	// Receivers names the receivers of the check's alerts. Empty means "default".
+	Receivers []string
 }
 
 // IPFamily restricts a check to the IPv4 or IPv6 addresses of a name. The empty value allows both.

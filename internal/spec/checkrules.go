@@ -33,6 +33,10 @@ func ValidateCheck(check *Check) []FieldError {
 	if s.DependsOn != "" {
 		c.syntax("spec.dependsOn", s.DependsOn, checkSubdomain)
 	}
+	c.atMost("spec.receivers", len(s.Receivers), MaxCheckReceivers)
+	for i, name := range s.Receivers[:min(len(s.Receivers), MaxCheckReceivers)] {
+		c.syntax(fmt.Sprintf("spec.receivers[%d]", i), name, checkDNSLabel)
+	}
 	c.oneOfIfSet("spec.ipFamily", string(s.Probe.IPFamily), string(IPv4), string(IPv6))
 	if handler := c.targets(s.Targets); handler != "" {
 		c.settings(handler, &s.Probe)

@@ -143,7 +143,7 @@ type CheckTransition struct {
 	Paused  bool
 	// Votes are kept for the last five transitions.
 	Votes []NodeVote
-	// NotifyTime is when the alert about a transition to Down or Warning was first delivered, or zero.
+	// NotifyTime is when the alert about the transition was first delivered, or zero.
 	NotifyTime time.Time
 }
 
@@ -163,6 +163,8 @@ type TargetRecord struct {
 	Transitions []CheckTransition
 	// Days counts the time before the last transition, for at most 90 days. Days with two zeros are omitted.
 	Days []CheckDay
+	// UnsteadySince is when the series of quick transitions began that leads up to the oldest kept one, or zero.
+	UnsteadySince time.Time
 }
 
 // CheckTarget is the current state of one target.

@@ -304,7 +304,8 @@ func (c *checker) labels(at string, labels map[string]string) {
 
 // knownAnnotations has the annotations that muster reads or writes.
 var knownAnnotations = []string{
-	AnnotationCheck, AnnotationFailover, AnnotationPauseUntil, AnnotationProbeOverride, AnnotationRestartLimit, AnnotationUnreadable,
+	AnnotationAlert, AnnotationCheck, AnnotationFailover, AnnotationPauseUntil,
+	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationUnreadable,
 }
 
 // meantForMuster matches the keys in muster's domain, also if its ending is wrong or missing.
@@ -319,6 +320,9 @@ func (c *checker) annotations(at string, annotations map[string]string) {
 		} else if meantForMuster.MatchString(k) && !slices.Contains(knownAnnotations, k) {
 			c.warn(at+"["+k+"]", "has no effect, because muster knows only "+strings.Join(knownAnnotations, ", "))
 		}
+	}
+	if v, ok := annotations[AnnotationAlert]; ok {
+		c.oneOf(at+"["+AnnotationAlert+"]", v, "true", "false")
 	}
 	if size > maxAnnotations {
 		c.add(at, TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))

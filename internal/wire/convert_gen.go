@@ -733,6 +733,7 @@ func (c *decoding) pMusterv1CheckSpecToSpecCheckSpec(source *v11.CheckSpec, cont
 		specCheckSpec.DependsOn = (*source).DependsOn
 		specCheckSpec.NoAlert = (*source).NoAlert
 		specCheckSpec.AlertAfter = decodeOptionalDuration(context, (*source).AlertAfter)
+		specCheckSpec.Receivers = (*source).Receivers
 	}
 	return specCheckSpec
 }
@@ -1980,6 +1981,7 @@ func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *spec
 				specTargetRecord.Days[j] = c.pMusterv1CheckDayToSpecCheckDay((*source).Days[j], context)
 			}
 		}
+		specTargetRecord.UnsteadySince = decodeTime(context, (*source).UnsteadySince)
 		pSpecTargetRecord = &specTargetRecord
 	}
 	return pSpecTargetRecord
@@ -3383,6 +3385,7 @@ func (c *encoding) specCheckSpecToPMusterv1CheckSpec(source spec.CheckSpec) *v11
 	musterv1CheckSpec.DependsOn = source.DependsOn
 	musterv1CheckSpec.NoAlert = source.NoAlert
 	musterv1CheckSpec.AlertAfter = encodeOptionalDuration(source.AlertAfter)
+	musterv1CheckSpec.Receivers = source.Receivers
 	return &musterv1CheckSpec
 }
 func (c *encoding) specCheckTransitionToPMusterv1CheckTransition(source spec.CheckTransition) *v11.CheckTransition {
@@ -3894,6 +3897,7 @@ func (c *encoding) targetRecord(source *spec.TargetRecord) *v11.TargetRecord {
 				musterv1TargetRecord.Days[j] = c.specCheckDayToPMusterv1CheckDay((*source).Days[j])
 			}
 		}
+		musterv1TargetRecord.UnsteadySince = encodeTime((*source).UnsteadySince)
 		pMusterv1TargetRecord = &musterv1TargetRecord
 	}
 	return pMusterv1TargetRecord

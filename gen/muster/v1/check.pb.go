@@ -466,7 +466,9 @@ type CheckSpec struct {
 	// If true, the check sends no notifications.
 	NoAlert bool `protobuf:"varint,5,opt,name=no_alert,json=noAlert,proto3" json:"no_alert,omitempty"`
 	// How long a target must be Down or Warning before a notification, from 0 to 24h. The default is 60s.
-	AlertAfter    *durationpb.Duration `protobuf:"bytes,6,opt,name=alert_after,json=alertAfter,proto3" json:"alert_after,omitempty"`
+	AlertAfter *durationpb.Duration `protobuf:"bytes,6,opt,name=alert_after,json=alertAfter,proto3" json:"alert_after,omitempty"`
+	// The names of up to 8 receivers that get the check's alerts. An empty list and an unknown name mean "default".
+	Receivers     []string `protobuf:"bytes,7,rep,name=receivers,proto3" json:"receivers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -539,6 +541,13 @@ func (x *CheckSpec) GetNoAlert() bool {
 func (x *CheckSpec) GetAlertAfter() *durationpb.Duration {
 	if x != nil {
 		return x.AlertAfter
+	}
+	return nil
+}
+
+func (x *CheckSpec) GetReceivers() []string {
+	if x != nil {
+		return x.Receivers
 	}
 	return nil
 }
@@ -2126,7 +2135,7 @@ type CheckTransition struct {
 	Paused bool `protobuf:"varint,5,opt,name=paused,proto3" json:"paused,omitempty"`
 	// The votes at that time. They are kept for the last five transitions.
 	Votes []*NodeVote `protobuf:"bytes,6,rep,name=votes,proto3" json:"votes,omitempty"`
-	// When the alert about this transition was first delivered. It is unset if none was, and for the verdicts Up and Unknown.
+	// When the alert about this transition was first delivered. It is unset if none was, and for the verdict Up.
 	NotifyTime    *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=notify_time,json=notifyTime,proto3" json:"notify_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2287,7 +2296,9 @@ type TargetRecord struct {
 	// Up to 50 transitions, oldest first. The last one is the current state.
 	Transitions []*CheckTransition `protobuf:"bytes,4,rep,name=transitions,proto3" json:"transitions,omitempty"`
 	// Up to 90 days, oldest first. Days with two zeros are omitted.
-	Days          []*CheckDay `protobuf:"bytes,5,rep,name=days,proto3" json:"days,omitempty"`
+	Days []*CheckDay `protobuf:"bytes,5,rep,name=days,proto3" json:"days,omitempty"`
+	// When the series of quick transitions began that leads up to the oldest kept one. It may be unset.
+	UnsteadySince *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=unsteady_since,json=unsteadySince,proto3" json:"unsteady_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2353,6 +2364,13 @@ func (x *TargetRecord) GetTransitions() []*CheckTransition {
 func (x *TargetRecord) GetDays() []*CheckDay {
 	if x != nil {
 		return x.Days
+	}
+	return nil
+}
+
+func (x *TargetRecord) GetUnsteadySince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UnsteadySince
 	}
 	return nil
 }
@@ -3949,7 +3967,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x05Check\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12(\n" +
 	"\x04spec\x18\x02 \x01(\v2\x14.muster.v1.CheckSpecR\x04spec\x12.\n" +
-	"\x06status\x18\x03 \x01(\v2\x16.muster.v1.CheckStatusR\x06status\"\xf2\x01\n" +
+	"\x06status\x18\x03 \x01(\v2\x16.muster.v1.CheckStatusR\x06status\"\x90\x02\n" +
 	"\tCheckSpec\x12\x18\n" +
 	"\atargets\x18\x01 \x03(\tR\atargets\x12+\n" +
 	"\x05probe\x18\x02 \x01(\v2\x15.muster.v1.CheckProbeR\x05probe\x12(\n" +
@@ -3958,7 +3976,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"depends_on\x18\x04 \x01(\tR\tdependsOn\x12\x19\n" +
 	"\bno_alert\x18\x05 \x01(\bR\anoAlert\x12:\n" +
 	"\valert_after\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\n" +
-	"alertAfter\"\xc3\x05\n" +
+	"alertAfter\x12\x1c\n" +
+	"\treceivers\x18\a \x03(\tR\treceivers\"\xc3\x05\n" +
 	"\n" +
 	"CheckProbe\x121\n" +
 	"\x06period\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06period\x123\n" +
@@ -4109,14 +4128,15 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bCheckDay\x12\x10\n" +
 	"\x03day\x18\x01 \x01(\x05R\x03day\x12-\n" +
 	"\x04down\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04down\x12<\n" +
-	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xe7\x01\n" +
+	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xaa\x02\n" +
 	"\fTargetRecord\x12\x1b\n" +
 	"\tcheck_uid\x18\x01 \x01(\tR\bcheckUid\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12;\n" +
 	"\vcreate_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12<\n" +
 	"\vtransitions\x18\x04 \x03(\v2\x1a.muster.v1.CheckTransitionR\vtransitions\x12'\n" +
-	"\x04days\x18\x05 \x03(\v2\x13.muster.v1.CheckDayR\x04days\"l\n" +
+	"\x04days\x18\x05 \x03(\v2\x13.muster.v1.CheckDayR\x04days\x12A\n" +
+	"\x0eunsteady_since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\runsteadySince\"l\n" +
 	"\vCheckResult\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x121\n" +
@@ -4414,59 +4434,60 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	59, // 57: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
 	25, // 58: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
 	26, // 59: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	21, // 60: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	2,  // 61: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	29, // 62: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	24, // 63: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	29, // 64: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	61, // 65: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	24, // 66: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	27, // 67: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	28, // 68: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	28, // 69: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 70: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	28, // 71: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 72: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	54, // 73: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	5,  // 74: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	54, // 75: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	61, // 76: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	5,  // 77: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	5,  // 78: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 79: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	5,  // 80: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 81: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	62, // 82: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	5,  // 83: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	42, // 84: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	44, // 85: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	46, // 86: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	48, // 87: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	50, // 88: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	52, // 89: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	30, // 90: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	32, // 91: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	34, // 92: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	36, // 93: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	38, // 94: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	40, // 95: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	43, // 96: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	45, // 97: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	47, // 98: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	49, // 99: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	51, // 100: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	53, // 101: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	31, // 102: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	33, // 103: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	35, // 104: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	37, // 105: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	39, // 106: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	41, // 107: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	96, // [96:108] is the sub-list for method output_type
-	84, // [84:96] is the sub-list for method input_type
-	84, // [84:84] is the sub-list for extension type_name
-	84, // [84:84] is the sub-list for extension extendee
-	0,  // [0:84] is the sub-list for field type_name
+	59, // 60: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	21, // 61: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	2,  // 62: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	29, // 63: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	24, // 64: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	29, // 65: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	61, // 66: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	24, // 67: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	27, // 68: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	28, // 69: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	28, // 70: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	5,  // 71: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	28, // 72: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	5,  // 73: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	54, // 74: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	5,  // 75: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	54, // 76: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	61, // 77: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	5,  // 78: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	5,  // 79: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	5,  // 80: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	5,  // 81: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	5,  // 82: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	62, // 83: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	5,  // 84: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	42, // 85: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	44, // 86: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	46, // 87: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	48, // 88: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	50, // 89: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	52, // 90: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	30, // 91: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	32, // 92: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	34, // 93: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	36, // 94: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	38, // 95: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	40, // 96: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	43, // 97: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	45, // 98: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	47, // 99: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	49, // 100: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	51, // 101: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	53, // 102: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	31, // 103: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	33, // 104: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	35, // 105: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	37, // 106: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	39, // 107: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	41, // 108: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	97, // [97:109] is the sub-list for method output_type
+	85, // [85:97] is the sub-list for method input_type
+	85, // [85:85] is the sub-list for extension type_name
+	85, // [85:85] is the sub-list for extension extendee
+	0,  // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }

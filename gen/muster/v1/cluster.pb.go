@@ -223,8 +223,10 @@ type GetStatusResponse struct {
 	Coordinators []*Coordinator `protobuf:"bytes,17,rep,name=coordinators,proto3" json:"coordinators,omitempty"`
 	// How many more coordinators may fail, whichever they are, before the cluster stops.
 	FailuresTolerated int32 `protobuf:"varint,18,opt,name=failures_tolerated,json=failuresTolerated,proto3" json:"failures_tolerated,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The receivers of notifications, including the heartbeats.
+	Receivers     []*Receiver `protobuf:"bytes,19,rep,name=receivers,proto3" json:"receivers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetStatusResponse) Reset() {
@@ -381,6 +383,13 @@ func (x *GetStatusResponse) GetFailuresTolerated() int32 {
 		return x.FailuresTolerated
 	}
 	return 0
+}
+
+func (x *GetStatusResponse) GetReceivers() []*Receiver {
+	if x != nil {
+		return x.Receivers
+	}
+	return nil
 }
 
 // Member is an agent or coordinator that takes part in the gossip protocol.
@@ -764,7 +773,9 @@ type Token struct {
 	// How many uses are left.
 	UsesLeft int32 `protobuf:"varint,4,opt,name=uses_left,json=usesLeft,proto3" json:"uses_left,omitempty"`
 	// When the token was created.
-	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	// The labels of an outpost that joins with the token.
+	Labels        map[string]string `protobuf:"bytes,6,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -834,6 +845,13 @@ func (x *Token) GetCreateTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Token) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 // CreateTokenRequest is the request of CreateToken.
 type CreateTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -842,7 +860,9 @@ type CreateTokenRequest struct {
 	// The token's lifetime, from 1 minute to 30 days. The default is 1 hour.
 	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// How many times the token can be used, from 1 to 1,000. The default is 1.
-	Uses          int32 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`
+	Uses int32 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`
+	// The labels of an outpost that joins with the token. Only the role OUTPOST may have them.
+	Labels        map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -896,6 +916,13 @@ func (x *CreateTokenRequest) GetUses() int32 {
 		return x.Uses
 	}
 	return 0
+}
+
+func (x *CreateTokenRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
 }
 
 // CreateTokenResponse is the response of CreateToken.
@@ -1316,8 +1343,9 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\xd1\t\n" +
+	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/alert.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
+	"\x10GetStatusRequest\"\x84\n" +
+	"\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1339,7 +1367,8 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"pod_states\x18\x0f \x03(\v2+.muster.v1.GetStatusResponse.PodStatesEntryR\tpodStates\x12S\n" +
 	"\rcheck_targets\x18\x10 \x03(\v2..muster.v1.GetStatusResponse.CheckTargetsEntryR\fcheckTargets\x12:\n" +
 	"\fcoordinators\x18\x11 \x03(\v2\x16.muster.v1.CoordinatorR\fcoordinators\x12-\n" +
-	"\x12failures_tolerated\x18\x12 \x01(\x05R\x11failuresTolerated\x1a8\n" +
+	"\x12failures_tolerated\x18\x12 \x01(\x05R\x11failuresTolerated\x121\n" +
+	"\treceivers\x18\x13 \x03(\v2\x13.muster.v1.ReceiverR\treceivers\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1377,7 +1406,7 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\rResumeRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\"\x10\n" +
-	"\x0eResumeResponse\"\xd3\x01\n" +
+	"\x0eResumeResponse\"\xc4\x02\n" +
 	"\x05Token\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12#\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x0f.muster.v1.RoleR\x04role\x12;\n" +
@@ -1385,11 +1414,19 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"expireTime\x12\x1b\n" +
 	"\tuses_left\x18\x04 \x01(\x05R\busesLeft\x12;\n" +
 	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\"z\n" +
+	"createTime\x124\n" +
+	"\x06labels\x18\x06 \x03(\v2\x1c.muster.v1.Token.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf8\x01\n" +
 	"\x12CreateTokenRequest\x12#\n" +
 	"\x04role\x18\x01 \x01(\x0e2\x0f.muster.v1.RoleR\x04role\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x12\n" +
-	"\x04uses\x18\x03 \x01(\x05R\x04uses\"+\n" +
+	"\x04uses\x18\x03 \x01(\x05R\x04uses\x12A\n" +
+	"\x06labels\x18\x04 \x03(\v2).muster.v1.CreateTokenRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"+\n" +
 	"\x13CreateTokenResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\"\x13\n" +
 	"\x11ListTokensRequest\">\n" +
@@ -1447,7 +1484,7 @@ func file_muster_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_muster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_muster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_muster_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),               // 0: muster.v1.MemberRole
 	(Role)(0),                     // 1: muster.v1.Role
@@ -1477,55 +1514,61 @@ var file_muster_v1_cluster_proto_goTypes = []any{
 	nil,                           // 25: muster.v1.GetStatusResponse.ProbesEntry
 	nil,                           // 26: muster.v1.GetStatusResponse.PodStatesEntry
 	nil,                           // 27: muster.v1.GetStatusResponse.CheckTargetsEntry
-	(*durationpb.Duration)(nil),   // 28: google.protobuf.Duration
-	(*Coordinator)(nil),           // 29: muster.v1.Coordinator
-	(MemberState)(0),              // 30: muster.v1.MemberState
-	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
-	(*Failover)(nil),              // 32: muster.v1.Failover
+	nil,                           // 28: muster.v1.Token.LabelsEntry
+	nil,                           // 29: muster.v1.CreateTokenRequest.LabelsEntry
+	(*durationpb.Duration)(nil),   // 30: google.protobuf.Duration
+	(*Coordinator)(nil),           // 31: muster.v1.Coordinator
+	(*Receiver)(nil),              // 32: muster.v1.Receiver
+	(MemberState)(0),              // 33: muster.v1.MemberState
+	(*timestamppb.Timestamp)(nil), // 34: google.protobuf.Timestamp
+	(*Failover)(nil),              // 35: muster.v1.Failover
 }
 var file_muster_v1_cluster_proto_depIdxs = []int32{
 	22, // 0: muster.v1.GetStatusResponse.nodes:type_name -> muster.v1.GetStatusResponse.NodesEntry
 	23, // 1: muster.v1.GetStatusResponse.pods:type_name -> muster.v1.GetStatusResponse.PodsEntry
-	28, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
+	30, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
 	24, // 3: muster.v1.GetStatusResponse.addresses:type_name -> muster.v1.GetStatusResponse.AddressesEntry
 	25, // 4: muster.v1.GetStatusResponse.probes:type_name -> muster.v1.GetStatusResponse.ProbesEntry
 	26, // 5: muster.v1.GetStatusResponse.pod_states:type_name -> muster.v1.GetStatusResponse.PodStatesEntry
 	27, // 6: muster.v1.GetStatusResponse.check_targets:type_name -> muster.v1.GetStatusResponse.CheckTargetsEntry
-	29, // 7: muster.v1.GetStatusResponse.coordinators:type_name -> muster.v1.Coordinator
-	30, // 8: muster.v1.Member.state:type_name -> muster.v1.MemberState
-	0,  // 9: muster.v1.Member.role:type_name -> muster.v1.MemberRole
-	31, // 10: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
-	4,  // 11: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
-	32, // 12: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
-	1,  // 13: muster.v1.Token.role:type_name -> muster.v1.Role
-	31, // 14: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	31, // 15: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
-	1,  // 16: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
-	28, // 17: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	11, // 18: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
-	2,  // 19: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
-	5,  // 20: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
-	7,  // 21: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
-	9,  // 22: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
-	12, // 23: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
-	14, // 24: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
-	16, // 25: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
-	18, // 26: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
-	20, // 27: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
-	3,  // 28: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
-	6,  // 29: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
-	8,  // 30: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
-	10, // 31: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
-	13, // 32: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
-	15, // 33: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
-	17, // 34: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
-	19, // 35: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
-	21, // 36: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
-	28, // [28:37] is the sub-list for method output_type
-	19, // [19:28] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	31, // 7: muster.v1.GetStatusResponse.coordinators:type_name -> muster.v1.Coordinator
+	32, // 8: muster.v1.GetStatusResponse.receivers:type_name -> muster.v1.Receiver
+	33, // 9: muster.v1.Member.state:type_name -> muster.v1.MemberState
+	0,  // 10: muster.v1.Member.role:type_name -> muster.v1.MemberRole
+	34, // 11: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
+	4,  // 12: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
+	35, // 13: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
+	1,  // 14: muster.v1.Token.role:type_name -> muster.v1.Role
+	34, // 15: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	34, // 16: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
+	28, // 17: muster.v1.Token.labels:type_name -> muster.v1.Token.LabelsEntry
+	1,  // 18: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
+	30, // 19: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	29, // 20: muster.v1.CreateTokenRequest.labels:type_name -> muster.v1.CreateTokenRequest.LabelsEntry
+	11, // 21: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
+	2,  // 22: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
+	5,  // 23: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
+	7,  // 24: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
+	9,  // 25: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
+	12, // 26: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
+	14, // 27: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
+	16, // 28: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
+	18, // 29: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
+	20, // 30: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
+	3,  // 31: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
+	6,  // 32: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
+	8,  // 33: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
+	10, // 34: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
+	13, // 35: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
+	15, // 36: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
+	17, // 37: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
+	19, // 38: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
+	21, // 39: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
+	31, // [31:40] is the sub-list for method output_type
+	22, // [22:31] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_cluster_proto_init() }
@@ -1533,6 +1576,7 @@ func file_muster_v1_cluster_proto_init() {
 	if File_muster_v1_cluster_proto != nil {
 		return
 	}
+	file_muster_v1_alert_proto_init()
 	file_muster_v1_coordinator_proto_init()
 	file_muster_v1_node_proto_init()
 	file_muster_v1_records_proto_init()
@@ -1542,7 +1586,7 @@ func file_muster_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_cluster_proto_rawDesc), len(file_muster_v1_cluster_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   26,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
