@@ -14,6 +14,8 @@ const (
 	Grace = time.Minute
 	// partialAfter is how long a failing vote must be outvoted before the target is Warning.
 	partialAfter = time.Minute
+	// SteadyAfter is how long a target must be well before its next failure is unrelated to the last one.
+	SteadyAfter = 3 * time.Minute
 )
 
 // size returns the number of nodes whose votes the target needs. A node that must not reach the target is not one of them.
@@ -57,6 +59,9 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 // the target does not count, or it would hide every outage. A lost node counts only if it was lost together with the target, because
 // that is what a broken uplink of the one zone looks like.
 func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
+	if state := t.current(); t.reason == spec.CheckUnconfirmed && since.After(state.Time) {
+		since = state.Time.Add(-2 * Grace) // an edit or a restart has replaced the votes, but the failure is older
+	}
 	for other, lost := range t.check.pool.lost {
 		lostTogether := since.Sub(lost) < t.check.voteLifetime()
 		if other != zone && lostTogether && t.current().Verdict != spec.CheckDown {
@@ -137,6 +142,9 @@ type conclusion struct {
 
 // evaluate updates the votes that count and the verdict of a target.
 func (t *Table) evaluate(target *targetState, now time.Time) {
+	if target.current().Time.After(now) {
+		t.clampTimes(target, now)
+	}
 	for _, vote := range target.votes {
 		effective := vote.reported
 		if vote.missing(target.check, now) != "" {
@@ -155,7 +163,9 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 	}
 	target.reason, target.message = next.reason, next.message
 	paused := now.Before(target.check.pausedUntil)
-	if was := target.current(); next.verdict != was.Verdict || paused != was.Paused {
+	was := target.current()
+	otherDoubt := next.reason != was.Reason && (MayBeDown(next.reason) || MayBeDown(was.Reason))
+	if next.verdict != was.Verdict || paused != was.Paused || otherDoubt {
 		t.transition(target, next.verdict, paused, now)
 	}
 }
@@ -165,11 +175,18 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	unchanged := conclusion{target.current().Verdict, target.reason, target.message}
 	failuresSuffice := target.suffices((*voteState).fails)
 	passing := target.count((*voteState).passes)
+	failing := target.find((*voteState).fails)
 	dependency := t.dependencyOf(target.check)
+	target.undecided.update(failing != nil, now)
+	target.outvoted.update(failing != nil && passing > 0, now)
+	if !up(unchanged.verdict) {
+		target.outvoted.total = 0
+	}
 
 	// Row 1: the failing votes suffice, but all targets of the dependency are Down.
 	if failuresSuffice && dependency != nil && dependency.down() {
 		target.endWait()
+		target.undecided.total = 0
 		return conclusion{spec.CheckUnknown, spec.CheckDependency, "the check " + dependency.Name + " is Down"}
 	}
 
@@ -179,6 +196,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 			return unchanged
 		}
 		target.endWait()
+		target.undecided.total = 0
 		return target.commonest(spec.CheckDown, (*voteState).fails)
 	}
 
@@ -192,20 +210,30 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return target.unknown(now)
 	}
 
-	// Row 5: a failing vote has been outvoted for partialAfter, or most passing votes have a warning.
-	if outvoted := target.longOutvoted(now); outvoted != nil {
-		return conclusion{spec.CheckWarning, spec.CheckPartial, outvoted.node.Name + " fails: " + outvoted.cause.Message}
+	// Row 5: a vote fails, and only one outpost passes. An outpost is not trusted, so it can't clear a target alone.
+	if failing != nil && passing == 1 && target.find((*voteState).passes).node.Outpost {
+		if target.undecided.total < Grace && !Unjudged(target.current()) {
+			return unchanged
+		}
+		return target.unknown(now)
+	}
+
+	// Row 6: failing votes have been outvoted for partialAfter, or most passing votes have a warning.
+	longOutvoted := target.outvoted.total >= partialAfter || target.reason == spec.CheckPartial
+	if failing != nil && longOutvoted {
+		target.undecided.total = 0
+		return conclusion{spec.CheckWarning, spec.CheckPartial, failing.node.Name + " fails: " + failing.cause.Message}
 	}
 	if 2*target.count((*voteState).warns) > passing {
 		return target.commonest(spec.CheckWarning, (*voteState).warns)
 	}
 
-	// Row 6: the target is Warning, and the vote that caused this may still arrive, for example after a takeover.
+	// Row 7: the target is Warning, and the vote that caused this may still arrive, for example after a takeover.
 	if unchanged.verdict == spec.CheckWarning && target.expectsVote(now) {
 		return unchanged
 	}
 
-	// Row 7: otherwise.
+	// Row 8: otherwise.
 	return conclusion{verdict: spec.CheckUp}
 }
 
@@ -218,8 +246,8 @@ func (t *Table) awaitMissingVotes(target *targetState, now time.Time) bool {
 		target.endWait()
 		return false
 	}
-	staysUnknown := passing == 0 && target.current().Verdict == spec.CheckUnknown // its explanation must not wait
-	return t.wait(target, now) && !staysUnknown
+	staysUnjudged := passing == 0 && Unjudged(target.current()) // its explanation must not wait
+	return t.wait(target, now) && !staysUnjudged
 }
 
 // expectsVote reports whether a node is new to the target or has just reconnected, and has not voted yet.
@@ -236,7 +264,8 @@ func (t *Table) wait(target *targetState, now time.Time) bool {
 		target.waiting = now
 		t.trigger(target, func(vote *voteState) bool { return vote.effective == spec.VoteMissing })
 	}
-	return now.Sub(target.waiting) < Grace
+	waitedOften := target.undecided.running && target.undecided.total >= Grace && up(target.current().Verdict)
+	return now.Sub(target.waiting) < Grace && !waitedOften
 }
 
 // endWait gives the next wait its full time.
@@ -319,7 +348,7 @@ func (t *targetState) commonest(verdict spec.CheckVerdict, selected func(*voteSt
 	return best
 }
 
-// unknown explains a target without a passing vote whose failing votes don't suffice.
+// unknown explains a target whose votes suffice for no verdict.
 func (t *targetState) unknown(now time.Time) conclusion {
 	explain := func(vote *voteState) string { return vote.node.Name + ": " + vote.missing(t.check, now) }
 	switch errored := t.find((*voteState).errored); {
@@ -339,6 +368,9 @@ func (t *targetState) whyUnconfirmed() string {
 	if failing >= t.quorum() {
 		obstacle = "they are all in one zone, and another zone was lost with the target or has no vote yet"
 	}
+	if passing := t.find((*voteState).passes); passing != nil {
+		obstacle = "the outpost " + passing.node.Name + " passes"
+	}
 	cause := t.commonest(spec.CheckUnknown, (*voteState).fails).message
 	return fmt.Sprintf("%d of %d nodes fail, but %s: %s", failing, t.size(), obstacle, cause)
 }
@@ -354,22 +386,26 @@ func (c *checkState) whyNoNodes() string {
 	return message
 }
 
-// longOutvoted notes since when each failing vote is outvoted. It returns one that has been so for partialAfter, or nil. A target that is
-// already Partial stays so without a wait.
-func (t *targetState) longOutvoted(now time.Time) (found *voteState) {
-	for _, vote := range t.votes {
-		if !vote.fails() {
-			vote.outvoted = time.Time{}
-			continue
-		}
-		if vote.outvoted.IsZero() || !up(t.current().Verdict) {
-			vote.outvoted = now
-		}
-		if t.reason == spec.CheckPartial || now.Sub(vote.outvoted) >= partialAfter {
-			found = vote
-		}
+// stopwatch adds up the time in which a condition holds, so that a flapping target can't restart a wait. It begins again at zero
+// after a break of SteadyAfter.
+type stopwatch struct {
+	total   time.Duration
+	running bool
+	// lastRun is the latest time at which the condition held.
+	lastRun time.Time
+}
+
+func (s *stopwatch) update(holds bool, now time.Time) {
+	if !holds && !s.running {
+		return
 	}
-	return found
+	if elapsed := now.Sub(s.lastRun); elapsed >= SteadyAfter {
+		s.total = 0
+	} else if s.running {
+		s.total += elapsed
+	}
+	s.running = holds
+	s.lastRun = now
 }
 
 func up(verdict spec.CheckVerdict) bool {

@@ -55,6 +55,13 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 	}
 	record.Days = t.countDays(record.Days, was, next.Time, 1)
 	dropped := max(0, len(record.Transitions)+1-maxTransitions)
+	if dropped > 0 {
+		oldest := record.Transitions[0]
+		record.UnsteadySince = cmp.Or(record.UnsteadySince, oldest.Time)
+		if oldest.Paused || record.Transitions[1].Time.Sub(oldest.Time) >= SteadyAfter {
+			record.UnsteadySince = time.Time{}
+		}
+	}
 	record.Transitions = slices.Concat(record.Transitions[dropped:], []spec.CheckTransition{next})
 	if old := len(record.Transitions) - 1 - explainedTransitions; old >= 0 {
 		record.Transitions[old].Votes, record.Transitions[old].Message = nil, ""
@@ -63,6 +70,17 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 		target.decided = now
 	} else {
 		target.decided = time.Time{} // a change of the pause must not be undone
+	}
+	t.publishRecord(target)
+}
+
+// clampTimes moves the times of a record that are in the future to now. They come from a clock that was ahead, and would delay alerts.
+func (t *Table) clampTimes(target *targetState, now time.Time) {
+	record := &target.record
+	record.CreateTime = earlier(record.CreateTime, now)
+	record.Transitions = slices.Clone(record.Transitions)
+	for i, transition := range record.Transitions {
+		record.Transitions[i].Time = earlier(transition.Time, now)
 	}
 	t.publishRecord(target)
 }

@@ -107,6 +107,8 @@ type targetState struct {
 	waiting time.Time
 	// dependencyPassed is when the dependency was seen to work during this wait, or zero.
 	dependencyPassed time.Time
+	// undecided runs while a vote fails, until the votes give a verdict. outvoted runs while a vote fails and another passes.
+	undecided, outvoted stopwatch
 }
 
 type voteState struct {
@@ -119,9 +121,7 @@ type voteState struct {
 	changed time.Time
 	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
 	last, counted, cause *spec.CheckAttempt
-	// outvoted is when the failing vote began to disagree with a verdict of Up or Warning, or zero.
-	outvoted time.Time
-	recent   []recentAttempt
+	recent               []recentAttempt
 }
 
 // New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first.
@@ -244,9 +244,12 @@ func (t *Table) RemoveCheck(name spec.ObjectName) {
 
 // drop takes a target away from its nodes, and invalidates its handle.
 func (t *Table) drop(target *targetState) {
+	hadResult := target.has(func(vote *voteState) bool { return vote.effective != spec.VoteMissing })
 	t.setNodes(target, nil, time.Time{})
 	delete(t.handles, target.handle)
-	target.waiting = time.Time{}
+	if hadResult { // otherwise a series of edits would hold the verdict without end
+		target.endWait()
+	}
 }
 
 func (t *targetState) id() TargetID { return TargetID{t.check.Key(), t.url} }
@@ -285,7 +288,6 @@ func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (Tar
 func (v *voteState) apply(report spec.VoteReport) {
 	if v.reported != report.Vote {
 		v.cause = nil
-		v.outvoted = time.Time{}
 	}
 	v.reported, v.since = report.Vote, report.Since
 	v.last = report.Attempt

@@ -1,0 +1,97 @@
+package verdict
+
+import (
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// MayBeDown reports whether an Unknown target with this reason has failing votes.
+func MayBeDown(reason spec.CheckReason) bool {
+	return reason == spec.CheckUnconfirmed || reason == spec.CheckDependency
+}
+
+// Unjudged reports whether a target is Unknown without any evidence.
+func Unjudged(state spec.CheckTransition) bool {
+	return state.Verdict == spec.CheckUnknown && !MayBeDown(state.Reason)
+}
+
+// Facts is what the alert rules know about a target. Its slices must not be modified.
+type Facts struct {
+	ID    TargetID
+	Check *spec.Check
+	// State is the last transition, with the current reason and message.
+	State spec.CheckTransition
+	// Transitions is never empty. It and UnsteadySince are from the target's record.
+	Transitions   []spec.CheckTransition
+	UnsteadySince time.Time
+	// Nodes counts the target's nodes, and the other fields their valid votes. Passing includes Warning.
+	Nodes, Passing, Warning, Failing int
+	// AttemptFailed means that the latest attempt of a Ready node has failed. Its vote may follow.
+	AttemptFailed bool
+	// Unready has the target's nodes that are not Ready.
+	Unready []string
+	// Dependencies has the chain of failing checks behind the reason Dependency. It is empty while their recovery is being confirmed.
+	Dependencies []*spec.Check
+}
+
+// Unwell returns the targets that are not Up, or have no passing vote.
+func (t *Table) Unwell() iter.Seq[*Facts] {
+	return func(yield func(*Facts) bool) {
+		for _, target := range t.handles {
+			well := target.current().Verdict == spec.CheckUp && target.has((*voteState).passes)
+			if !well && !yield(t.factsOf(target)) {
+				return
+			}
+		}
+	}
+}
+
+// Facts returns the facts about a target, or nil if it does not exist.
+func (t *Table) Facts(id TargetID) *Facts {
+	if target := t.target(id); target != nil {
+		return t.factsOf(target)
+	}
+	return nil
+}
+
+func (t *Table) factsOf(target *targetState) *Facts {
+	facts := &Facts{
+		ID: target.id(), Check: target.check.Check, State: target.current(),
+		Transitions: target.record.Transitions, UnsteadySince: target.record.UnsteadySince, Nodes: len(target.votes),
+		Passing: target.count((*voteState).passes), Warning: target.count((*voteState).warns), Failing: target.count((*voteState).fails),
+	}
+	facts.State.Reason, facts.State.Message = target.reason, target.message
+	if len(facts.Transitions) == 0 {
+		facts.Transitions = []spec.CheckTransition{facts.State}
+	}
+	for _, vote := range target.votes {
+		if !vote.node.Ready {
+			facts.Unready = append(facts.Unready, vote.node.Name)
+		} else if vote.last != nil && vote.last.Outcome == spec.OutcomeFailure {
+			facts.AttemptFailed = true
+		}
+	}
+	if target.blamesDependency() {
+		facts.Dependencies = t.failingDependencies(target.check)
+	}
+	return facts
+}
+
+func (t *targetState) blamesDependency() bool { return t.reason == spec.CheckDependency }
+
+func (t *Table) failingDependencies(check *checkState) (chain []*spec.Check) {
+	for {
+		check = t.dependencyOf(check)
+		if check == nil || !check.down() {
+			return nil
+		}
+		cycle := slices.Contains(chain, check.Check) // two edits at the same time can make one
+		chain = append(chain, check.Check)
+		if cycle || !slices.ContainsFunc(check.targets, (*targetState).blamesDependency) {
+			return chain
+		}
+	}
+}
