@@ -1,0 +1,304 @@
+package rules
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// maxLabels limits the labels that an alert takes from its check, so that records and requests stay small.
+	maxLabels = 16
+	// maxGroupBytes limits the names of the targets in one alert. Further targets get another alert.
+	maxGroupBytes = 32 << 10
+	// explainedTargets is the number of a group's targets that are listed with their reason.
+	explainedTargets = 10
+)
+
+// checkEvaluation is an Evaluation with an index of the alerts about targets.
+type checkEvaluation struct {
+	*Evaluation
+	table *verdict.Table
+	// named has the names of the alerts about each target.
+	named map[verdict.TargetID][]string
+	// failingChecks has the checks with CheckDown or ChecksUnconfirmed.
+	failingChecks map[spec.ObjectName]bool
+}
+
+// Checks begins and ends the alerts about targets and suspect nodes. It must run after the rule for NodeLost.
+func Checks(e *Evaluation, table *verdict.Table) {
+	c := &checkEvaluation{e, table, map[verdict.TargetID][]string{}, map[spec.ObjectName]bool{}}
+	for key, alert := range e.Firing {
+		c.index(key, alert)
+	}
+	c.beginAlerts()
+	for _, rule := range targetRules {
+		for key, alert := range e.Firing {
+			if key.Name == rule.name && e.Changed[key] == nil {
+				c.updateAlert(rule, key, alert)
+			}
+		}
+	}
+	c.updateSuspects()
+}
+
+// MarkNotified records in the history of targets that a receiver has accepted these alerts.
+func MarkNotified(table *verdict.Table, alerts map[Key]*Alert, now time.Time) {
+	for key, alert := range alerts {
+		state := spec.CheckUnknown
+		if len(alert.Targets) == 0 {
+			state = spec.CheckVerdict(strings.TrimPrefix(key.Name, "Check"))
+		}
+		for _, id := range targetsOf(key, alert) {
+			if alert.Firing() {
+				table.SetNotified(id, state, now)
+			}
+		}
+	}
+}
+
+func targetsOf(key Key, alert *Alert) []verdict.TargetID {
+	if key.Target.URL != "" {
+		return []verdict.TargetID{key.Target}
+	}
+	return alert.Targets
+}
+
+func (c *checkEvaluation) index(key Key, alert *Alert) {
+	for _, id := range targetsOf(key, alert) {
+		c.named[id] = append(c.named[id], key.Name)
+		if key.Name == CheckDown || key.Name == ChecksUnconfirmed {
+			c.failingChecks[id.Check] = true
+		}
+	}
+}
+
+// names reports whether one of these alerts fires for a target.
+func (c *checkEvaluation) names(target *verdict.Facts, alerts ...string) bool {
+	return slices.ContainsFunc(c.named[target.ID], func(name string) bool { return slices.Contains(alerts, name) })
+}
+
+// groupKey has what the targets of one alert have in common.
+type groupKey struct {
+	rule             *targetRule
+	cause, receivers string
+}
+
+func (c *checkEvaluation) beginAlerts() {
+	groups := map[groupKey][]*verdict.Facts{}
+	due := map[groupKey]bool{}
+	for target := range c.table.Unwell() {
+		rule := c.ruleFor(target)
+		decided := c.decideStart(rule, target)
+		if decided != begins && decided != awaitsGroup {
+			continue
+		}
+		group := groupKey{rule, causeOf(target), fmt.Sprint(rule.receivers(target))}
+		groups[group] = append(groups[group], target)
+		if decided == begins {
+			due[group] = true
+		}
+	}
+	for group := range due {
+		targets := groups[group]
+		slices.SortFunc(targets, func(a, b *verdict.Facts) int {
+			return cmp.Or(cmp.Compare(a.ID.Check.Name, b.ID.Check.Name), cmp.Compare(a.ID.URL, b.ID.URL))
+		})
+		first, size := 0, 0
+		for i, target := range targets {
+			size += len(label(target.ID))
+			if !group.rule.grouped || size >= maxGroupBytes || i == len(targets)-1 {
+				c.begin(group, targets[first:i+1])
+				first, size = i+1, 0
+			}
+		}
+	}
+}
+
+// causeOf returns the label "cause" for a group with this target.
+func causeOf(target *verdict.Facts) string {
+	switch {
+	case target.State.Reason == spec.CheckDependency:
+		return "dependency"
+	case target.State.Reason == spec.CheckUnconfirmed || len(target.Unready) > 0:
+		return "nodes"
+	}
+	return "checks"
+}
+
+// begin fires a new alert. It has the labels that all its targets share.
+func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
+	rule := group.rule
+	alert := c.describe(rule, targets)
+	alert.Labels = labelsOf(rule, targets[0])
+	for _, target := range targets[1:] {
+		own := labelsOf(rule, target)
+		maps.DeleteFunc(alert.Labels, func(name, value string) bool { return own[name] != value })
+	}
+	if rule.severity == Warning || alert.Labels["severity"] == "" {
+		alert.Labels["severity"] = rule.severity
+	}
+	key := Key{Name: rule.name, Target: targets[0].ID}
+	if rule.grouped { // Alertmanager passes on only alerts with new labels
+		key = Key{Name: rule.name, Subject: fmt.Sprintf("%.6x", sha256.Sum256(fmt.Append(nil, key, c.Now)))}
+		alert.Labels["cause"] = group.cause
+		alert.Labels["batch"] = key.Subject
+	}
+	c.Fire(key, alert)
+	c.index(key, alert)
+}
+
+// updateAlert ends an alert, removes the recovered targets from it, or follows a change of its receivers.
+func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
+	var remaining []*verdict.Facts
+	var recovered []string
+	last := ending{resolution: "replaced by an alert that lists its targets", since: c.Now} // for a group of an older build
+	due := false
+	for _, id := range targetsOf(key, alert) {
+		target := c.table.Facts(id)
+		end := c.decideEnd(rule, target)
+		if end.resolution == "" {
+			remaining = append(remaining, target)
+			continue
+		}
+		recovered = append(recovered, label(id)+" is "+end.resolution)
+		due = due || !end.awaitsGroup
+		if len(recovered) > 1 && end.resolution != last.resolution {
+			end.resolution = "resolved"
+		}
+		last = end
+	}
+	switch receivers := rule.receivers(remaining...); {
+	case len(remaining) == 0:
+		c.End(key, last.resolution, last.since)
+	case due:
+		next := c.describe(rule, remaining)
+		next.Labels, next.StartsAt = alert.Labels, alert.StartsAt
+		next.Annotations["recovered"] = strings.TrimSpace(strings.Join(recovered, "\n") + "\n" + alert.Annotations["recovered"])
+		c.Fire(key, next)
+	case !slices.Equal(receivers, alert.Receivers):
+		next := *alert
+		next.Receivers = receivers
+		c.Fire(key, &next)
+	}
+}
+
+// receivers returns Alert.Receivers for an alert about these targets.
+func (r *targetRule) receivers(targets ...*verdict.Facts) (names []string) {
+	if r == unknownRule {
+		return nil
+	}
+	for _, target := range targets {
+		names = append(names, target.Check.Spec.Receivers...)
+	}
+	usesDefault := func(target *verdict.Facts) bool { return len(target.Check.Spec.Receivers) == 0 }
+	if len(names) > 0 && slices.ContainsFunc(targets, usesDefault) {
+		names = append(names, "default")
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+func label(id verdict.TargetID) string { return id.URL + " (check/" + id.Check.Name + ")" }
+
+// explain returns why a target is not Up.
+func explain(target *verdict.Facts) string {
+	if target.Nodes > 0 && len(target.Unready) == target.Nodes {
+		return "its nodes are not Ready: " + strings.Join(target.Unready, ", ")
+	}
+	return cmp.Or(target.State.Message, "it is Up, but not steady yet")
+}
+
+// describe returns an alert about targets, without their labels. The reason is an annotation, because a changed label would make a
+// second alert.
+func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *Alert {
+	first := targets[0]
+	id := first.ID
+	subject := id.Check.Name
+	summary := fmt.Sprintf("%s is %s (check/%s)", id.URL, rule.adjective, id.Check.Name)
+	description := explain(first)
+	page := "/target?" + url.Values{"namespace": {id.Check.Namespace}, "name": {id.Check.Name}, "target": {id.URL}}.Encode()
+	if recent := historyOf(first, rule.begins, c.Now).series(verdict.SteadyAfter); recent.count > 1 {
+		description += fmt.Sprintf(" (flapping: %d times in %v)", recent.count, c.Now.Sub(recent.start).Round(time.Second))
+	}
+	if len(targets) > 1 {
+		subject = fmt.Sprint(len(targets), " targets")
+		summary = subject + " are " + rule.adjective
+		description = "For example check/" + id.Check.Name + ": " + description
+		page = "/checks"
+	}
+	since := c.Now
+	if rule.begins(first.State) {
+		since = first.State.Time
+	}
+	alert := New(rule.name, rule.severity, since, rule.title+": "+subject, summary, description)
+	alert.Page = page
+	alert.Receivers = rule.receivers(targets...)
+	if !rule.grouped {
+		alert.Annotations["reason"] = string(first.State.Reason)
+		alert.Annotations["votes"] = describeVotes(first)
+		return alert
+	}
+	var lines []string
+	for i, target := range targets {
+		alert.Targets = append(alert.Targets, target.ID)
+		lines = append(lines, label(target.ID))
+		if i < explainedTargets && explain(target) != explain(first) {
+			lines[i] += ": " + explain(target)
+		}
+	}
+	alert.Annotations["targets"] = strings.Join(lines, "\n")
+	return alert
+}
+
+func describeVotes(target *verdict.Facts) string {
+	if isDown(target.State) || target.State.Reason == spec.CheckPartial {
+		return fmt.Sprintf("%d of %d nodes fail", target.Failing, target.Nodes)
+	}
+	return fmt.Sprintf("%d of %d nodes warn", target.Warning, target.Nodes)
+}
+
+// notInLabel matches what Alertmanager refuses in the name of a label.
+var notInLabel = regexp.MustCompile(`^[0-9]|\W`)
+
+func labelsOf(rule *targetRule, target *verdict.Facts) map[string]string {
+	labels := map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(target.Check.Labels)) {
+		if value := target.Check.Labels[name]; value != "" && len(labels) < maxLabels {
+			labels[notInLabel.ReplaceAllString(name, "_")] = value
+		}
+	}
+	labels["alertname"] = rule.name
+	labels["namespace"] = target.ID.Check.Namespace
+	labels["check"] = target.ID.Check.Name
+	labels["instance"] = target.ID.URL
+	return labels
+}
+
+// updateSuspects keeps one alert for each suspect node. A new leader first collects the evidence again.
+func (c *checkEvaluation) updateSuspects() {
+	suspects := c.table.Suspects()
+	for node, since := range suspects {
+		if key := (Key{Name: CheckNodeSuspect, Subject: node}); c.Firing[key] == nil {
+			alert := New(CheckNodeSuspect, Warning, since, "Suspect: "+node,
+				"Node "+node+" fails many targets that other nodes reach", "Its votes don't count until it recovers. Look at its network.")
+			alert.Labels["node"] = node
+			alert.Page = "/node?name=" + node
+			c.Fire(key, alert)
+		}
+	}
+	for key := range c.Firing {
+		if key.Name == CheckNodeSuspect && suspects[key.Subject].IsZero() && c.Now.Sub(c.TermStart) >= verdict.Grace {
+			c.End(key, "resolved", c.Now)
+		}
+	}
+}

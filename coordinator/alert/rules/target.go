@@ -1,0 +1,207 @@
+package rules
+
+import (
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// reconnectTime is how long a new leader waits for the nodes before it reports a target without votes.
+	reconnectTime = 30 * time.Second
+	// dependencyWait limits how long a target waits for the alert about its dependency.
+	dependencyWait = 2 * time.Minute
+	// knownTime is how long a target must have a verdict before ChecksUnknown ends. The end then shares a message with that of NodeLost.
+	knownTime = 25 * time.Second
+)
+
+// targetRule describes one of the alerts about targets.
+type targetRule struct {
+	name, severity string
+	// title begins the alert's title, and adjective describes its targets.
+	title, adjective string
+	// begins selects the states that count toward the alert's start, and continues those that prevent its end.
+	begins, continues func(spec.CheckTransition) bool
+	// replacedBy has the worse alerts.
+	replacedBy []string
+	// grouped means that targets that become due together share an alert.
+	grouped bool
+}
+
+func isDown(s spec.CheckTransition) bool    { return s.Verdict == spec.CheckDown }
+func isWarning(s spec.CheckTransition) bool { return s.Verdict == spec.CheckWarning }
+func isNotUp(s spec.CheckTransition) bool   { return s.Verdict != spec.CheckUp }
+func isFailing(s spec.CheckTransition) bool { return isDown(s) || verdict.MayBeDown(s.Reason) }
+
+// isNotPassing includes Unknown, because that is no evidence of a recovery.
+func isNotPassing(s spec.CheckTransition) bool { return isNotUp(s) && !isWarning(s) }
+
+// targetRules has a rule for every state other than Up. The first one whose field "begins" matches applies.
+var targetRules = []*targetRule{
+	{CheckDown, Critical, "Down", "Down", isDown, isNotPassing, nil, false},
+	{ChecksUnconfirmed, Critical, "Unconfirmed outage", "failing, but unconfirmed", isFailing, isNotPassing, []string{CheckDown}, true},
+	{CheckWarning, Warning, "Warning", "Warning", isWarning, isNotUp, []string{CheckDown, ChecksUnconfirmed}, false},
+	unknownRule,
+}
+
+var unknownRule = &targetRule{ChecksUnknown, Warning, "Unknown", "Unknown", verdict.Unjudged, verdict.Unjudged, nil, true}
+
+// decision is the reason why an alert about a target begins or not. Only the first three may hold without a time limit: they are the
+// exceptions of the promise.
+type decision string
+
+const (
+	muted        decision = "the check is paused, or its alerts are off"
+	alreadyNamed decision = "this alert or a worse one names the target"
+	covered      decision = "the same receivers have an alert about its dependency"
+
+	awaitsEvidence   decision = "no current vote supports the verdict"
+	awaitsTime       decision = "it has not been bad for long enough"
+	awaitsDependency decision = "an alert about its dependency may still begin"
+	awaitsGroup      decision = "it is due, and other targets with the same cause may follow"
+
+	begins decision = "it is due"
+)
+
+func isMuted(check *spec.Check, now time.Time) bool {
+	_, hasPause := check.Annotations[spec.AnnotationPauseUntil]
+	paused := hasPause && now.Before(check.PausedUntil())
+	return paused || check.Spec.NoAlert || check.Annotations[spec.AnnotationAlert] == "false"
+}
+
+// ruleFor returns the rule for a target that is not Up, or has no passing vote.
+func (c *checkEvaluation) ruleFor(target *verdict.Facts) *targetRule {
+	for _, rule := range targetRules {
+		if rule.begins(target.State) && !c.allNodesLost(target) {
+			return rule
+		}
+	}
+	return unknownRule
+}
+
+func (c *checkEvaluation) allNodesLost(target *verdict.Facts) bool {
+	unreported := func(node string) bool { return c.Firing[Key{Name: NodeLost, Subject: node}] == nil }
+	return target.Nodes > 0 && len(target.Unready) == target.Nodes && !slices.ContainsFunc(target.Unready, unreported)
+}
+
+// decideStart decides whether a rule's alert about a target begins now.
+func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) decision {
+	// A check with other receivers covers nothing: its alert may never be delivered, and other people would read it.
+	mayCover := slices.DeleteFunc(slices.Clone(target.Dependencies), func(dependency *spec.Check) bool {
+		return isMuted(dependency, c.Now) || !c.reachesReceivers(dependency, target.Check)
+	})
+	switch {
+	case isMuted(target.Check, c.Now):
+		return muted
+	case c.names(target, rule.name) || c.names(target, rule.replacedBy...):
+		return alreadyNamed
+	case slices.ContainsFunc(mayCover, func(dependency *spec.Check) bool { return c.failingChecks[dependency.Key()] }):
+		return covered
+	case !c.hasEvidence(rule, target):
+		return awaitsEvidence
+	case c.allNodesLost(target): // the message about the nodes also names what they have probed
+		return begins
+	case !c.lasted(rule, target, 0):
+		return awaitsTime
+	case len(mayCover) > 0 && !c.lasted(rule, target, dependencyWait):
+		return awaitsDependency
+	case !c.lasted(rule, target, rule.groupWait(target)):
+		return awaitsGroup
+	}
+	return begins
+}
+
+// reachesReceivers reports whether the alerts of a dependency go to all receivers of a check.
+func (c *checkEvaluation) reachesReceivers(dependency, check *spec.Check) bool {
+	reached := c.Route(dependency.Spec.Receivers)
+	return !slices.ContainsFunc(c.Route(check.Spec.Receivers), func(name string) bool { return !slices.Contains(reached, name) })
+}
+
+// hasEvidence is false for a verdict that is only held, for example after a takeover. That lasts for verdict.Grace at most.
+func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) bool {
+	switch {
+	case rule == unknownRule:
+		return c.Now.Sub(c.TermStart) >= reconnectTime
+	case rule.name == CheckWarning:
+		return target.Warning+target.Failing > 0
+	case target.State.Reason == spec.CheckDependency && len(target.Dependencies) == 0:
+		return false
+	}
+	return target.Failing > 0
+}
+
+// lasted reports whether a target has been bad for its check's wait and the extra time. Until an alert names the target, all bad states
+// count toward a long wait. So a target can't escape by changing between them.
+func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra time.Duration) bool {
+	if !rule.begins(target.State) {
+		return false
+	}
+	wait := *target.Check.Spec.AlertAfter
+	if rule == unknownRule {
+		wait = max(wait, verdict.Grace)
+	}
+	if len(c.named[target.ID]) == 0 && historyOf(target, isNotUp, c.Now).lasted(wait, extra, c.Now) {
+		wait = min(wait, time.Minute)
+	}
+	return historyOf(target, rule.begins, c.Now).lasted(wait, extra, c.Now)
+}
+
+// groupWait returns how long the first target of a group waits for the others. Their attempts are spread over a period.
+func (r *targetRule) groupWait(target *verdict.Facts) time.Duration {
+	if !r.grouped {
+		return 0
+	}
+	return min(target.Check.Spec.Probe.Period, 30*time.Second) + 5*time.Second
+}
+
+// ending says why and since when an alert no longer applies to a target. The zero value means that it still does.
+type ending struct {
+	resolution string
+	since      time.Time
+	// awaitsGroup means that the alert's other targets may follow soon.
+	awaitsGroup bool
+}
+
+// decideEnd decides whether a rule's alert still applies to a target. The target is nil if it was removed.
+func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) ending {
+	switch {
+	case target == nil:
+		return ending{resolution: "no longer checked", since: c.Now}
+	case isMuted(target.Check, c.Now):
+		return ending{resolution: "paused", since: c.Now}
+	case c.names(target, rule.replacedBy...):
+		return ending{resolution: "now " + string(target.State.Verdict), since: c.Now}
+	case rule.continues(target.State) || target.Passing+target.Failing == 0:
+		return ending{}
+	}
+	past := historyOf(target, rule.continues, c.Now)
+	recovered := target.State.Time
+	if len(past.intervals) > 0 {
+		recovered = past.intervals[0].to
+	}
+	watched := min(c.Now.Sub(recovered), c.Now.Sub(c.TermStart))
+	overdue := watched - rule.keepFiringFor(target, past)
+	if overdue < 0 {
+		return ending{}
+	}
+	return ending{"now " + string(target.State.Verdict), recovered, overdue < rule.groupWait(target)}
+}
+
+// keepFiringFor returns how long a target must be well before its alert ends. The name is from Prometheus' alerting rules.
+func (r *targetRule) keepFiringFor(target *verdict.Facts, past history) time.Duration {
+	wait := *target.Check.Spec.AlertAfter
+	keep := min(2*wait, time.Minute)
+	if r == unknownRule {
+		keep = knownTime
+	}
+	limit := max(verdict.SteadyAfter, wait)
+	if recent := past.series(limit); recent.count > 1 {
+		keep = min(keep+3*recent.longestBreak+target.Check.Spec.Probe.Period, limit)
+	}
+	if target.AttemptFailed && target.State.Verdict == spec.CheckUp {
+		keep += verdict.Grace
+	}
+	return keep
+}
