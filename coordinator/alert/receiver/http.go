@@ -1,0 +1,162 @@
+package receiver
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/musterhq/muster/internal/version"
+)
+
+// request is an HTTP request to a receiver.
+type request struct {
+	// method is POST by default.
+	method, url string
+	// Headers with an empty value are left out.
+	headers headers
+	// body is sent as JSON, unless it is nil, a string or url.Values.
+	body any
+	// proof is a regular expression that matches the body of an acceptance. Some services also answer 200 to a failure.
+	proof string
+	// insecure accepts any certificate.
+	insecure bool
+}
+
+type headers map[string]string
+
+// object is a JSON object that leaves out its empty strings.
+type object map[string]any
+
+func (o object) MarshalJSON() ([]byte, error) {
+	maps.DeleteFunc(o, func(_ string, value any) bool { return value == "" })
+	return json.Marshal(map[string]any(o))
+}
+
+// response is a receiver's answer. It is empty if there was none.
+type response struct {
+	status int
+	header http.Header
+	body   []byte
+}
+
+func (r request) encode() (body []byte, contentType string) {
+	switch body := r.body.(type) {
+	case nil:
+		return nil, ""
+	case string:
+		return []byte(body), "text/plain; charset=utf-8"
+	case url.Values:
+		return []byte(body.Encode()), "application/x-www-form-urlencoded"
+	}
+	body, _ = json.Marshal(r.body) // never fails for the types of this package
+	return body, "application/json"
+}
+
+// send returns nil if the receiver accepts the request.
+func (r request) send(ctx context.Context) error {
+	_, err := r.exchange(ctx)
+	return err
+}
+
+// exchange is like send, and also returns the response.
+func (r request) exchange(ctx context.Context) (answer response, _ error) {
+	var connecting atomic.Bool
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: func(string) { connecting.Store(true) },
+		GotConn: func(httptrace.GotConnInfo) { connecting.Store(false) },
+	})
+	body, contentType := r.encode()
+	req, err := http.NewRequestWithContext(ctx, cmp.Or(r.method, "POST"), r.url, bytes.NewReader(body))
+	if err != nil {
+		return answer, err
+	}
+	req.Close = true // a kept connection may be dead after an outage of the network
+	all := headers{"Content-Type": contentType, "User-Agent": "muster/" + version.Version}
+	maps.Copy(all, r.headers)
+	for name, value := range all {
+		if value != "" {
+			req.Header.Set(name, value)
+		}
+	}
+	client := http.Client{CheckRedirect: keepMethod}
+	if r.insecure {
+		client.Transport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, TLSHandshakeTimeout: Timeout}
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		err = errors.Unwrap(err) // without the URL
+		netErr, _ := errors.AsType[*net.OpError](err)
+		dialFailed := netErr != nil && netErr.Op == "dial"
+		if dialFailed || connecting.Load() {
+			err = unreachable(err)
+		}
+		return answer, err
+	}
+	defer resp.Body.Close()
+	body, _ = io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes)) // the status and a part of the body may be enough
+	answer = response{resp.StatusCode, resp.Header, bytes.TrimSpace(body)}
+	if answer.status/100 != 2 || !regexp.MustCompile(r.proof).Match(answer.body) {
+		return answer, cmp.Or(ctx.Err(), answer.failure())
+	}
+	return answer, nil
+}
+
+func unreachable(err error) error {
+	return &Error{Text: "cannot connect: " + err.Error(), Unreachable: true}
+}
+
+// keepMethod stops at a redirect that would turn a POST into a GET, because the message would be lost.
+func keepMethod(req *http.Request, via []*http.Request) error {
+	if req.Method != via[0].Method || req.ContentLength != via[0].ContentLength || len(via) > 5 {
+		return http.ErrUseLastResponse
+	}
+	return nil
+}
+
+var (
+	// explanation finds the cause in a JSON body, or takes a body of one short line without markup.
+	explanation = regexp.MustCompile(`"(?:description|error|errorMessage|message|msg|errmsg)": *"([^"]+)|^([^<{\n]{1,200})$`)
+	// Telegram and Discord also name their pause in the body.
+	pauseInBody = regexp.MustCompile(`"retry_after": *([\d.]+)|$`)
+)
+
+// failure describes a response that is no acceptance.
+func (r response) failure() error {
+	text := strings.TrimSpace(fmt.Sprint("status ", r.status, " ", http.StatusText(r.status)))
+	switch r.status / 100 {
+	case 2:
+		text += ", but no confirmation"
+	case 3:
+		text += ": use the URL that it redirects to"
+	}
+	if found := explanation.FindSubmatch(r.body); found != nil {
+		text += fmt.Sprintf(": %s%s", found[1], found[2])
+	}
+	after := cmp.Or(r.header.Get("Retry-After"), string(pauseInBody.FindSubmatch(r.body)[1]))
+	pause, _ := time.ParseDuration(after + "s")
+	if date, err := http.ParseTime(after); err == nil {
+		pause = date.Sub(r.date())
+	}
+	return &Error{Text: text, Refused: slices.Contains([]int{400, 413, 414, 422}, r.status), RetryAfter: min(max(pause, 0), time.Hour)}
+}
+
+// date returns the time on the receiver's clock.
+func (r response) date() time.Time {
+	date, _ := http.ParseTime(r.header.Get("Date"))
+	return cmp.Or(date, time.Now())
+}

@@ -1,0 +1,183 @@
+// Package receiver makes one delivery to a chat, a mail address, a webhook, Alertmanager or a watchdog. Only the receiver's acceptance
+// is a success. Queues and retries belong to package alert.
+//
+// The library shoutrrr parses the URLs of chats, but it sends nothing: its senders hide failures, lose the message at a redirect,
+// give up after 10 s or never, and most of them accept neither a context nor an HTTP client.
+package receiver
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/url"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/internal/excerpt"
+)
+
+// Kind is the name of the flag that sets a receiver.
+type Kind string
+
+// The kinds of receivers.
+const (
+	Notify       Kind = "notify"
+	Webhook      Kind = "webhook"
+	Alertmanager Kind = "alertmanager"
+	Heartbeat    Kind = "heartbeat"
+)
+
+const (
+	// Timeout limits one call of [Receiver.Send]. It is long, because a retry repeats a message that a slow receiver has accepted.
+	Timeout = 30 * time.Second
+	// maxResponseBytes limits what is read from a receiver.
+	maxResponseBytes = 64 << 10
+)
+
+// Receiver is one destination of messages. Its exported fields contain no secrets.
+type Receiver struct {
+	// Name is what a check lists in spec.receivers. Several receivers may share it.
+	Name string
+	Kind Kind
+	// ID depends only on the URL, and on the destination if the URL has several.
+	ID string
+	// Service is the scheme of a chat, such as "ntfy", or else the kind.
+	Service string
+	// Destination is the server, and the mail address or chat if the URL lists them.
+	Destination string
+	// Collects means that a person reads each message, so changes should wait for others and share one.
+	Collects bool
+	// MaxBatch limits the alerts of one message.
+	MaxBatch int
+
+	url  *url.URL
+	send func(context.Context, Message) error
+}
+
+// Message is the content of one delivery. It is empty for a heartbeat, and otherwise has at least one alert.
+type Message struct {
+	Alerts []*rules.Alert
+	// Reminder means that the receiver has got these alerts before.
+	Reminder bool
+	// ExternalURL is the address of the page. Without it, the message has no link.
+	ExternalURL string
+}
+
+// link returns the URL of a page, or "". It leaves out the credentials and the query of ExternalURL, which may be the page's token.
+func (m Message) link(page string) string {
+	base, err := url.Parse(m.ExternalURL)
+	if err != nil || base.Host == "" {
+		return ""
+	}
+	return base.Scheme + "://" + base.Host + strings.TrimSuffix(base.EscapedPath(), "/") + page
+}
+
+// Error is the type of all errors of [Receiver.Send].
+type Error struct {
+	// Text is one short line without secrets.
+	Text string
+	// Unreachable means that there was no connection, so nothing has arrived.
+	Unreachable bool
+	// Uncertain means that the receiver did not answer in time. The message may have arrived.
+	Uncertain bool
+	// Refused means that the receiver refuses this content. It may accept a part of the alerts.
+	Refused bool
+	// Permanent means that a mail server has answered 5xx.
+	Permanent bool
+	// RetryAfter is the pause that the receiver asks for.
+	RetryAfter time.Duration
+}
+
+func (e *Error) Error() string { return e.Text }
+
+var (
+	// nameAndURL matches all texts. An equals sign after the scheme belongs to the URL.
+	nameAndURL = regexp.MustCompile(`(?s)^(?:([^:/=]+)=)?(.*)`)
+	validName  = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+)
+
+// Parse takes a setting of the form [NAME=]URL. It returns one receiver for each mail address or chat, so that they fail separately.
+// It does not use the network. An error names the flag and has an example, but no part of the setting.
+func Parse(kind Kind, setting string) ([]*Receiver, error) {
+	parts := nameAndURL.FindStringSubmatch(setting)
+	r := Receiver{Name: cmp.Or(parts[1], "default"), Kind: kind, ID: shortHash(parts[2]), Service: string(kind), MaxBatch: 500}
+	if !validName.MatchString(r.Name) {
+		return nil, fmt.Errorf("--%s: a name has up to 63 lower-case letters, digits and hyphens, for example ops=URL", kind)
+	}
+	if kind == Notify {
+		return parseChats(r, parts[2])
+	}
+	r.url = parseHTTP(parts[2])
+	if r.url == nil {
+		return nil, fmt.Errorf("--%s: want a URL with http:// or https://, for example https://%[1]s.example.test:8443/", kind)
+	}
+	r.Destination = r.url.Host
+	switch kind {
+	case Alertmanager:
+		r.send = alertmanagerSender(*r.url)
+	case Webhook:
+		r.send = r.sendWebhook
+	default:
+		r.send = r.sendHeartbeat
+	}
+	return []*Receiver{&r}, nil
+}
+
+// parseHTTP returns nil unless text is the URL of an HTTP server.
+func parseHTTP(text string) *url.URL {
+	parsed, err := url.Parse(text)
+	if err != nil || parsed.Hostname() == "" || strings.TrimSuffix(parsed.Scheme, "s") != "http" {
+		return nil
+	}
+	if port, err := strconv.ParseUint(cmp.Or(parsed.Port(), "80"), 10, 16); err != nil || port == 0 {
+		return nil
+	}
+	return parsed
+}
+
+func shortHash(text string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(text))) }
+
+// Send returns nil if the receiver has accepted the message, and otherwise an [*Error]. It does not retry, and blocks for at most
+// [Timeout]. It is safe for concurrent use.
+func (r *Receiver) Send(ctx context.Context, message Message) error {
+	if len(message.Alerts) == 0 && r.Kind != Heartbeat {
+		return &Error{Text: "the message has no alerts"}
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	err := r.send(ctx, message)
+	if err == nil {
+		return nil
+	}
+	failure := &Error{Text: err.Error()}
+	if !errors.As(err, &failure) && ctx.Err() != nil {
+		return &Error{Text: "no response in time: the message may have arrived", Uncertain: true}
+	}
+	failure.Text = excerpt.Truncate(excerpt.OneLine(r.withoutSecrets(failure.Text)), 300)
+	return failure
+}
+
+var (
+	credentials = regexp.MustCompile(`(\w+://|Basic |Bearer |token=)\S+`)
+	// urlPart matches the parts of a URL that are long enough to be a secret.
+	urlPart = regexp.MustCompile(`[\pL\d]{4,}`)
+)
+
+// withoutSecrets hides the parts of the receiver's URL. A server may quote the request, and a token may be in any part of it.
+func (r *Receiver) withoutSecrets(text string) string {
+	text = credentials.ReplaceAllString(text, "…")
+	password, _ := r.url.User.Password()
+	decoded, _ := url.PathUnescape(r.url.String())
+	whole := []string{password, strings.Trim(r.url.Path, "/")}
+	for _, part := range append(whole, urlPart.FindAllString(decoded+" "+r.url.String(), -1)...) {
+		if len(part) > 2 && !strings.Contains(r.url.Scheme+r.Destination, part) {
+			text = strings.ReplaceAll(text, part, "…")
+		}
+	}
+	return text
+}

@@ -1,0 +1,225 @@
+package receiver
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind/display"
+)
+
+// Limits in bytes. A name and a reason together fit into the 998 bytes of a line in a mail.
+const (
+	maxTitle, maxName, maxPage = 100, 300, 300
+	minReason, maxReason       = 200, 600
+	// reserved is the room for the lines that count what is left out.
+	reserved = 80
+)
+
+// The urgencies of alerts, worst first.
+const (
+	critical = iota
+	warning
+	ended
+)
+
+func urgencyOf(alert *rules.Alert) int {
+	if !alert.Firing() && !isReport(alert) {
+		return ended
+	}
+	if slices.Contains([]string{rules.Warning, "info", "none"}, alert.Labels["severity"]) {
+		return warning
+	}
+	return critical
+}
+
+// isReport reports whether an alert is about the past. Its end is the only message about it.
+func isReport(alert *rules.Alert) bool { return alert.Labels["alertname"] == rules.MonitoringGap }
+
+// note is a message for people.
+type note struct {
+	// text is complete without the title, and ends with the link.
+	title, text, link string
+	urgency           int
+	// to is the mail address or chat, if the URL lists them.
+	to string
+	// fixedPriority is the URL's parameter "priority".
+	fixedPriority string
+}
+
+// titled is the text for a service without titles.
+func (n note) titled() string { return n.title + "\n" + n.text }
+
+// priority takes a service's priority for each urgency, and selects one.
+func (n note) priority(levels ...string) string { return cmp.Or(n.fixedPriority, levels[n.urgency]) }
+
+// part is a piece of a text. If not all parts fit, those with the lowest rank stay.
+type part struct {
+	text string
+	rank int
+	// unit is what the part counts as if it is left out.
+	unit string
+	// headline is the part that this one needs, or nil.
+	headline *part
+	shown    bool
+}
+
+// compose writes a message of at most limit bytes, with the worst alerts first.
+func compose(m Message, limit int, style style) note {
+	alerts := slices.SortedFunc(slices.Values(m.Alerts), func(a, b *rules.Alert) int {
+		return cmp.Or(urgencyOf(a)-urgencyOf(b), cmp.Compare(a.Annotations["summary"], b.Annotations["summary"]))
+	})
+	worst := alerts[0]
+	n := note{title: titleOf(worst, m.Reminder), urgency: urgencyOf(worst), link: m.link(worst.Page)}
+	if len(alerts) > 1 {
+		n.title += fmt.Sprintf(" (%d alerts)", len(alerts))
+	}
+	if len(alerts) > 1 || len(worst.Page) > maxPage {
+		n.link = m.link("/alerts")
+	}
+
+	// The kinds of alerts take turns, so that many of one kind can't push out another. Names rank before most details.
+	var parts []*part
+	turns := map[string]int{}
+	reasonLimit := min(max(limit/3/len(alerts), minReason), maxReason)
+	for _, alert := range alerts {
+		kind := fmt.Sprint(alert.Labels["alertname"], alert.Firing())
+		turn := turns[kind]
+		turns[kind]++
+		headline := &part{text: "\n" + headlineOf(alert, m.Reminder), rank: turn, unit: "alerts"}
+		details := style.reason(alert.Annotations["description"], reasonLimit) + "\n" + votesAndTimes(alert)
+		parts = append(parts, headline, &part{text: details, rank: 1 + 4*turn, headline: headline})
+		for _, list := range []string{"targets", "recovered"} {
+			rank := turn
+			for line := range strings.Lines(alert.Annotations[list]) {
+				rank++
+				name, reason, _ := strings.Cut(line, ": ")
+				text := "\n- " + safeName(name) + style.reason(reason, minReason)
+				parts = append(parts, &part{text: text, rank: rank, unit: "targets", headline: headline})
+			}
+		}
+	}
+	n.text = strings.TrimSpace(fit(parts, limit-len(n.title+n.link)-reserved) + "\n" + n.link)
+	return n
+}
+
+// fit joins the parts that fit into room, and counts the others.
+func fit(parts []*part, room int) (text string) {
+	missing := map[string]int{}
+	for _, p := range slices.SortedStableFunc(slices.Values(parts), func(a, b *part) int { return a.rank - b.rank }) {
+		orphan := p.headline != nil && !p.headline.shown
+		if orphan || len(p.text) > room {
+			missing[p.unit]++
+			continue
+		}
+		p.shown = true
+		room -= len(p.text)
+	}
+	for _, p := range parts {
+		if p.shown {
+			text += p.text
+		}
+	}
+	var counts []string
+	for _, unit := range []string{"alerts", "targets"} {
+		if missing[unit] > 0 {
+			counts = append(counts, fmt.Sprint("and ", missing[unit], " more ", unit))
+		}
+	}
+	if counts != nil {
+		text += "\n" + strings.Join(counts, ", ") + `: see "muster get alerts"`
+	}
+	return text
+}
+
+func titleOf(alert *rules.Alert, reminder bool) string {
+	title := cmp.Or(alert.Annotations["title"], alert.Labels["alertname"])
+	switch {
+	case reminder:
+		title = "Reminder: " + title
+	case urgencyOf(alert) != ended:
+	case alert.Annotations["resolution"] == "now Up" && alert.Labels["check"] != "":
+		title = "Up: " + alert.Labels["check"]
+	default:
+		title = "Ended: " + title
+	}
+	return excerpt.Truncate(safeName(title), maxTitle)
+}
+
+// headlineOf returns the sentence that names an alert's subject and its state.
+func headlineOf(alert *rules.Alert, reminder bool) string {
+	name := alert.Labels["alertname"]
+	resolution := safeName(alert.Annotations["resolution"])
+	summary := safeName(alert.Annotations["summary"])
+	length := display.Duration(cmp.Or(alert.EndsAt, time.Now()).Sub(alert.StartsAt))
+	if name == rules.CheckDown || name == rules.CheckWarning {
+		verdict := strings.TrimPrefix(name, "Check")
+		switch target, check := alert.Labels["instance"], alert.Labels["check"]; {
+		case reminder:
+			return safeName(fmt.Sprintf("%s is still %s, for %s (check/%s)", target, verdict, length, check))
+		case !alert.Firing():
+			return safeName(fmt.Sprintf("%s is %s (check/%s), after %s %s", target, resolution, check, length, verdict))
+		}
+		return summary
+	}
+	switch {
+	case reminder:
+		return fmt.Sprintf("%s (%s, still firing, for %s)", summary, name, length)
+	case urgencyOf(alert) == ended:
+		return fmt.Sprintf("Resolved: %s (%s, %s after %s)", summary, name, resolution, length)
+	}
+	return fmt.Sprintf("%s (%s)", summary, name)
+}
+
+func votesAndTimes(alert *rules.Alert) string {
+	const layout = time.DateTime + " MST"
+	start := alert.StartsAt.UTC().Format(layout)
+	if !alert.Firing() {
+		return "from " + start + " to " + alert.EndsAt.UTC().Format(layout)
+	}
+	return strings.TrimPrefix(safeName(alert.Annotations["votes"])+", since "+start, ", ")
+}
+
+var (
+	// markup matches the start of a mention, a tag or a Markdown link.
+	markup = regexp.MustCompile(`[@<]|\]\(`)
+	// address matches what makes a chat link a text by itself: a scheme, a domain or an IP address.
+	address  = regexp.MustCompile(`[.:][\pL/]|\.\d+\.\d`)
+	longWord = regexp.MustCompile(`(\S{160})\S+`)
+)
+
+// disarm puts a zero-width space after the first byte of each match. People read the same text, but a chat finds no syntax in it.
+func disarm(syntax *regexp.Regexp, text string) string {
+	return syntax.ReplaceAllStringFunc(text, func(match string) string { return match[:1] + "\u200b" + match[1:] })
+}
+
+func withoutMarkup(text string) string {
+	return disarm(markup, strings.ReplaceAll(excerpt.OneLine(excerpt.Head(text, 4096)), "`", "'"))
+}
+
+// safeName prepares a text that names objects and targets. An admin has chosen those, so a target's URL stays a link.
+func safeName(text string) string {
+	return excerpt.Truncate(longWord.ReplaceAllString(withoutMarkup(text), "$1…"), maxName)
+}
+
+// style is what encloses a reason, so that the service does not format it.
+type style string
+
+const (
+	plain    style = ""
+	markdown style = "`"
+)
+
+// reason prepares a text that may quote a target, a pod or a node. It begins with a colon, unless it is empty.
+func (s style) reason(text string, limit int) string {
+	text = excerpt.Truncate(disarm(address, withoutMarkup(text)), limit)
+	if text == "" {
+		return ""
+	}
+	return fmt.Sprint(": ", s, text, s)
+}

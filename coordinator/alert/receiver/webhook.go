@@ -1,0 +1,97 @@
+package receiver
+
+import (
+	"context"
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"net/url"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+)
+
+const (
+	// expireAfter is when Alertmanager resolves an alert that muster has stopped repeating.
+	expireAfter = time.Hour
+	// reportFor is how long a report about the past is active. Alertmanager passes on nothing that ends within its group_wait.
+	reportFor = 10 * time.Minute
+	// maxSkew is the difference from Alertmanager's clock that needs no correction. Repeating the ended alerts covers it.
+	maxSkew = time.Minute
+)
+
+func (r *Receiver) sendHeartbeat(ctx context.Context, _ Message) error {
+	return request{method: "GET", url: r.url.String()}.send(ctx)
+}
+
+// encode returns the fields of an alert that Alertmanager's API and its webhook share.
+func (m Message) encode(alert *rules.Alert, start, end time.Time) map[string]any {
+	return map[string]any{
+		"labels": alert.Labels, "annotations": alert.Annotations, "startsAt": start, "endsAt": end, "generatorURL": m.link(alert.Page),
+	}
+}
+
+// sendWebhook sends the JSON of Alertmanager's webhook, version 4.
+func (r *Receiver) sendWebhook(ctx context.Context, m Message) error {
+	labels, annotations := maps.Clone(m.Alerts[0].Labels), maps.Clone(m.Alerts[0].Annotations)
+	status := "resolved"
+	var list []any
+	for _, alert := range m.Alerts {
+		maps.DeleteFunc(labels, func(name, value string) bool { return alert.Labels[name] != value })
+		maps.DeleteFunc(annotations, func(name, value string) bool { return alert.Annotations[name] != value })
+		fingerprint := fnv.New64a()
+		fmt.Fprintf(fingerprint, "%q", alert.Labels) // in the order of the names
+		fields := m.encode(alert, alert.StartsAt, alert.EndsAt)
+		fields["fingerprint"] = fmt.Sprintf("%016x", fingerprint.Sum64())
+		fields["status"] = "resolved"
+		if alert.Firing() {
+			status = "firing"
+			fields["status"] = status
+		}
+		list = append(list, fields)
+	}
+	return request{url: r.url.String(), body: map[string]any{
+		"version": "4", "receiver": "muster", "status": status, "alerts": list, "truncatedAlerts": 0, "externalURL": m.link(""),
+		"groupKey": "{}:{}", "groupLabels": object{}, "commonLabels": labels, "commonAnnotations": annotations,
+	}}.send(ctx)
+}
+
+// alertmanagerSender converts times to Alertmanager's clock, which decides whether an alert has ended.
+func alertmanagerSender(endpoint url.URL) func(context.Context, Message) error {
+	const path = "/api/v2/alerts"
+	endpoint.Path = strings.TrimSuffix(strings.TrimSuffix(endpoint.Path, "/"), path) + path
+	var lastSkew atomic.Int64
+	return func(ctx context.Context, m Message) error {
+		assumed := time.Duration(lastSkew.Load())
+		answer, err := alertmanagerRequest(endpoint, m, assumed).exchange(ctx)
+		skew := time.Until(answer.date())
+		if err != nil || (skew-assumed).Abs() < maxSkew {
+			return err
+		}
+		lastSkew.Store(int64(skew))
+		return alertmanagerRequest(endpoint, m, skew).send(ctx)
+	}
+}
+
+func alertmanagerRequest(endpoint url.URL, m Message, skew time.Duration) request {
+	var list []any
+	now := time.Now()
+	for _, alert := range m.Alerts {
+		start, end := alert.StartsAt, alert.EndsAt
+		switch {
+		case isReport(alert):
+			end = now.Add(reportFor)
+		case alert.Firing():
+			end = now.Add(expireAfter)
+		case end.Equal(start) && end.After(now): // both are from an earlier leader whose clock was ahead
+			end = now
+		}
+		if start.After(now) { // Alertmanager refuses a start after the end
+			start = now
+		}
+		list = append(list, m.encode(alert, start.Add(skew), end.Add(skew)))
+	}
+	return request{url: endpoint.String(), body: list, proof: notHTML}
+}
