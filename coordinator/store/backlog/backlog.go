@@ -67,9 +67,12 @@ func (w *Writer[K]) Run(ctx context.Context) {
 		}
 		failed = err != nil
 		wake.Sleep(ctx, batchPause)
-		if failed {
+		switch {
+		case failed:
 			wake.Sleep(ctx, retryPause)
-		} else if !full {
+		case len(resting) == 0:
+			wake.Wait(ctx, w.woken)
+		case !full:
 			wake.WaitAtMost(ctx, w.woken, retryPause)
 		}
 	}
@@ -78,7 +81,7 @@ func (w *Writer[K]) Run(ctx context.Context) {
 	w.Flush(ctx)
 }
 
-// Flush writes all marked keys now, including those that rest. It gives up at the first error, and leaves the retry to Run.
+// Flush writes all marked keys now, including those that rest. It gives up at an error or when ctx ends, and Run retries.
 func (w *Writer[K]) Flush(ctx context.Context) {
 	for {
 		if full, err := w.writeBatch(ctx, map[K]time.Time{}); err != nil || !full {
@@ -89,7 +92,11 @@ func (w *Writer[K]) Flush(ctx context.Context) {
 
 // writeBatch makes at most one commit. full means that more keys may be waiting. resting has the end of each key's rest.
 func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time) (full bool, err error) {
-	w.writing <- struct{}{}
+	select {
+	case w.writing <- struct{}{}:
+	case <-ctx.Done(): // another commit may hang
+		return false, ctx.Err()
+	}
 	defer func() { <-w.writing }()
 	batch, full := w.takeBatch(resting)
 	if len(batch) == 0 {
