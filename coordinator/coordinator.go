@@ -82,7 +82,7 @@ func New(cfg Config) (*Coordinator, error) {
 	}
 	own := cfg.Settings
 	own.Snapshots.Dir = "" // the store may have an interval for it
-	if err := own.check(); err != nil {
+	if err := cmp.Or(own.check(), own.Alerts.Check()); err != nil {
 		return nil, err
 	}
 	for _, address := range cfg.Join {

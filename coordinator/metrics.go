@@ -91,7 +91,11 @@ func (r *run) reportTerm(report telemetry.Report) {
 		return
 	}
 	report("muster_failover_frozen", telemetry.Bool(t.leader.Frozen() != ""))
-	report("muster_alert_receivers_failing", float64(len(t.alerter.Failures())))
+	failing := 0.0
+	for _, receiver := range t.alerter.Receivers() {
+		failing += telemetry.Bool(receiver.Error != "")
+	}
+	report("muster_alert_receivers_failing", failing)
 	deployments, pods := t.restarts.Deferred()
 	report("muster_restarts_deferred", float64(deployments), "kind", "deployments")
 	report("muster_restarts_deferred", float64(pods), "kind", "pods")

@@ -41,7 +41,7 @@ type Settings struct {
 	AllowProbeHosts []netip.Prefix
 	// Snapshots configures periodic snapshots. Its directory is this coordinator's own, by default DataDir/snapshots.
 	Snapshots snapshot.Schedule
-	// Alerts lists the receivers of notifications about checks.
+	// Alerts configures alerts and their receivers.
 	Alerts alert.Config
 	// Given reports whether the user has set a flag. If it is nil, only values that differ from their defaults count as given.
 	Given func(flag string) bool
@@ -51,17 +51,17 @@ type Settings struct {
 func DefaultSettings() Settings {
 	return Settings{
 		LeaseTTL: fence.DefaultTTL, AgentGrace: 10 * time.Second, PodCIDR: netip.MustParsePrefix(podnet.Default),
-		Snapshots: snapshot.Schedule{Keep: 24},
+		Snapshots: snapshot.Schedule{Keep: 24}, Alerts: alert.Config{RepeatInterval: alert.DefaultRepeatInterval, ClusterAlerts: true},
 	}
 }
 
+// check leaves out Alerts, because a URL that another build has stored must not stop this coordinator.
 func (s *Settings) check() error {
 	if s.AgentGrace < 0 || s.AgentGrace > maxGrace {
 		return fmt.Errorf("agent grace: %v, must be 0 to %v", s.AgentGrace, maxGrace)
 	}
 	serviceCIDR := cmp.Or(s.ServiceCIDR, netip.MustParsePrefix(servicenet.Default))
-	return cmp.Or(fence.CheckTTL(s.LeaseTTL), s.Snapshots.Check(), s.Alerts.Check(), podnet.Check(s.PodCIDR),
-		servicenet.Check(serviceCIDR, s.PodCIDR))
+	return cmp.Or(fence.CheckTTL(s.LeaseTTL), s.Snapshots.Check(), podnet.Check(s.PodCIDR), servicenet.Check(serviceCIDR, s.PodCIDR))
 }
 
 func (s *Settings) byFlag() map[string]any {
@@ -69,6 +69,7 @@ func (s *Settings) byFlag() map[string]any {
 		"lease-ttl": &s.LeaseTTL, "agent-grace": &s.AgentGrace, "pod-cidr": &s.PodCIDR, "service-cidr": &s.ServiceCIDR,
 		"allow-probe-host": &s.AllowProbeHosts, "snapshot-every": &s.Snapshots.Every, "snapshot-keep": &s.Snapshots.Keep,
 		"notify": &s.Alerts.Chats, "webhook": &s.Alerts.Webhooks, "alertmanager": &s.Alerts.Alertmanagers, "heartbeat": &s.Alerts.Heartbeats,
+		"external-url": &s.Alerts.ExternalURL, "repeat-interval": &s.Alerts.RepeatInterval, "cluster-alerts": &s.Alerts.ClusterAlerts,
 	}
 }
 

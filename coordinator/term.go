@@ -10,9 +10,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/cluster/router"
@@ -91,6 +93,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	t.buildChecks()
 	t.buildLeader()
 	t.buildSessions()
+	t.buildAlerter()
 	t.buildAPI()
 	spawn(ctx, g, t.leases.Run, t.events.Run, t.forwardEvents, t.endpoints.Run, t.restarts.Run, t.dispatch.Run, t.checks.Run, t.alerter.Run)
 
@@ -175,7 +178,7 @@ func (t *term) forwardEvents(ctx context.Context) error {
 	}
 }
 
-// buildChecks builds the table of checks, and the sender of their alerts.
+// buildChecks builds the table of checks.
 func (t *term) buildChecks() {
 	deps := checks.Deps{
 		Store: t.store, Cache: t.cache, Changed: t.endpoints.ChecksChanged, Log: t.log,
@@ -193,7 +196,20 @@ func (t *term) buildChecks() {
 	}
 	t.checks = checks.New(deps)
 	t.endpoints.Serving = t.checks.Serving
-	t.alerter = alert.New(t.settings.Alerts, alert.Deps{Do: t.checks.Do, Flush: t.checks.Flush, Store: t.store, Cache: t.cache, Log: t.log})
+}
+
+// buildAlerter builds the rules for alerts, and their delivery.
+func (t *term) buildAlerter() {
+	checkRule := func(e *rules.Evaluation) {
+		t.checks.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
+	}
+	t.alerter = alert.New(t.settings.Alerts, alert.Deps{
+		Rules: []func(*rules.Evaluation){checkRule},
+		Delivered: func(alerts map[rules.Key]*rules.Alert) {
+			t.checks.Do(func(table *verdict.Table, now time.Time) { rules.MarkNotified(table, alerts, now) })
+		},
+		Flush: t.checks.Flush, Store: t.store, Cache: t.cache, Generation: t.generation, Log: t.log,
+	})
 }
 
 // buildLeader builds the restart limiter and the leader loop.
@@ -252,7 +268,7 @@ func (t *term) buildAPI() {
 
 // warnings returns the problems that "muster status" shows in addition to those in the store.
 func (t *term) warnings() []string {
-	warnings := t.alerter.Failures()
+	warnings := t.alerter.Warnings()
 	if notice := t.restoreNotice(); notice != "" {
 		warnings = append(warnings, notice)
 	}

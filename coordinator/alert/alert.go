@@ -1,109 +1,201 @@
-// Package alert sends notifications about checks to Alertmanager, webhooks, chats and mail. Package verdict decides which targets
-// have a problem, and rules.go turns the problems into alerts.
+// Package alert runs the rules, and delivers their alerts. Package rules decides when an alert begins and ends, and package receiver
+// speaks the protocols.
 //
-// Delivery is at least once. Each receiver has its own queue and retries, so a broken one delays no other. Each alert is stored with
-// the receivers that still wait for it, so the next leader loses no notification. It is stored before it is sent, so a repeat
-// has the same labels and start time.
+// Delivery is at least once. Each alert is stored with the state of its deliveries before it is sent, so the next leader loses no
+// notification (records.go). Each receiver has its own goroutine, so a broken one delays no other (queue.go, send.go). If delivery
+// fails, the other receivers get an alert, and the heartbeat stops (health.go).
 package alert
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/alert/receiver"
+	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/backlog"
 	"github.com/musterhq/muster/internal/wake"
 )
 
+const defaultName = "default"
+
 // Deps are the components that an Alerter uses.
 type Deps struct {
-	// Do calls its argument with the table of checks.
-	Do func(func(*verdict.Table, time.Time))
-	// Flush stores the verdicts that the table has reached. It may be nil.
+	// Rules run in this order each second, also without a receiver. They may call the Alerter.
+	Rules []func(*rules.Evaluation)
+	// Delivered gets the states that a receiver has accepted, except in reminders. It may be nil.
+	Delivered func(map[rules.Key]*rules.Alert)
+	// Flush stores the facts that the rules have read. It may be nil.
 	Flush func(context.Context)
 	Store store.Store
 	Cache *store.Cache
-	Log   *slog.Logger
+	// Generation changes when the store is restored from a snapshot.
+	Generation int64
+	Log        *slog.Logger
 }
 
-// Alerter follows the verdicts and notifies the receivers.
+// Alerter runs the rules and notifies the receivers during one term. It is safe for concurrent use.
 type Alerter struct {
-	deps       Deps
-	receivers  []*receiver
-	heartbeats []string
-	backlog    *backlog.Writer[key]
+	cfg    Config
+	deps   Deps
+	queues []*queue
+	// names has the names of all receivers except heartbeats.
+	names   []string
+	backlog *backlog.Writer[rules.Key]
+	started time.Time
+	// startDelay is the time before the first notification of the term.
+	startDelay time.Duration
 
-	mu     sync.Mutex
-	firing map[key]*alert
+	mu      sync.Mutex
+	records map[rules.Key]*record
+	// loaded has the stored data of the keys that this term has not written.
+	loaded map[rules.Key][]byte
+	// evaluated is when the rules last finished.
+	evaluated time.Time
 }
 
-// New returns an Alerter. The configuration must be valid.
+// New returns an Alerter with the stored alerts. The cache must be ready. An invalid URL becomes a failing receiver.
 func New(cfg Config, deps Deps) *Alerter {
-	a := &Alerter{deps: deps, receivers: cfg.receivers(), heartbeats: cfg.Heartbeats, firing: map[key]*alert{}}
-	a.backlog = backlog.New(backlog.Owner[key]{
-		Mutex: &a.mu, Record: a.recordLocked, Commit: a.commit, Log: deps.Log.With("records", "alerts"),
+	a := &Alerter{
+		cfg: cfg, deps: deps, queues: cfg.queues(), started: time.Now(),
+		records: map[rules.Key]*record{}, loaded: map[rules.Key][]byte{}, evaluated: time.Now(),
+	}
+	a.backlog = backlog.New(backlog.Owner[rules.Key]{
+		Mutex: &a.mu, Record: a.writeLocked, Commit: a.commit, Log: deps.Log.With("records", "alerts"),
 	})
+	for _, q := range a.queues {
+		if q.Kind != receiver.Heartbeat {
+			a.names = append(a.names, q.names...)
+		}
+	}
+	a.load()
+	for _, q := range a.queues {
+		if q.invalid != nil {
+			a.noteResult(q, &receiver.Error{Text: q.invalid.Error()})
+		}
+	}
 	return a
 }
 
-// Run sends notifications and heartbeats until ctx ends.
+// Run evaluates the rules, and sends notifications and heartbeats, until ctx ends.
 func (a *Alerter) Run(ctx context.Context) error {
-	var senders sync.WaitGroup
-	defer senders.Wait()
-	for i, url := range a.heartbeats {
-		senders.Go(func() { a.beat(ctx, i+1, url) })
+	e := &rules.Evaluation{
+		TermStart: a.started, Route: a.route, Firing: map[rules.Key]*rules.Alert{}, Changed: map[rules.Key]*rules.Alert{},
 	}
-	if len(a.receivers) == 0 {
-		return nil
+	for key, r := range a.records {
+		if r.Alert.Firing() {
+			e.Firing[key] = r.Alert
+		}
 	}
-	a.loadRecords()
-	senders.Go(func() { a.backlog.Run(ctx) })
-	for _, receiver := range a.receivers {
-		senders.Go(func() { a.deliver(ctx, receiver) })
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	workers.Go(func() { a.backlog.Run(ctx) })
+	for _, q := range a.queues {
+		work := a.deliver
+		if q.Kind == receiver.Heartbeat {
+			work = a.beat
+		}
+		workers.Go(func() { work(ctx, q) })
 	}
-	started := time.Now()
-	for wake.Sleep(ctx, time.Second) {
-		a.deps.Do(func(table *verdict.Table, now time.Time) { a.update(table, now, now.Sub(started) < verdict.Grace) })
+	for first := true; wake.Sleep(ctx, time.Second); first = false {
+		a.evaluate(e, first)
 	}
 	return nil
 }
 
-// update queues the alerts that begin or end.
-func (a *Alerter) update(table *verdict.Table, now time.Time, starting bool) {
+// evaluate runs the rules once, and queues their changes.
+func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
+	e.Now = time.Now()
+	for _, rule := range a.deps.Rules {
+		rule(e)
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for k, state := range changes(table, a.firing, now, starting) {
-		if state.firing() {
-			a.firing[k] = state
-		} else {
-			delete(a.firing, k)
-		}
-		a.queueLocked(k, state)
+	a.evaluated = time.Now()
+	a.failingReceiversLocked(e, first)
+	for key, state := range e.Changed {
+		a.queueLocked(key, state)
 	}
+	if first { // after the rules, so that a new receiver gets no alert that the same change of the settings has ended
+		a.rerouteLocked()
+	}
+	if first || len(e.Changed) > 0 {
+		for _, q := range a.queues {
+			wake.Notify(q.woken)
+		}
+	}
+	clear(e.Changed)
 }
 
-func (a *Alerter) queueLocked(k key, state *alert) {
-	a.backlog.MarkLocked(k)
-	for _, receiver := range a.receivers {
-		if len(receiver.pending) < maxPending || receiver.pending[k] != nil {
-			receiver.pending[k] = state
-		}
-		wake.Notify(receiver.woken)
+// route implements rules.Evaluation.Route. An unknown name stands for the default. If no receiver has that name, all are the default.
+func (a *Alerter) route(wanted []string) (names []string) {
+	if len(wanted) == 0 {
+		wanted = []string{defaultName}
 	}
+	for _, name := range wanted {
+		switch {
+		case slices.Contains(a.names, name):
+			names = append(names, name)
+		case slices.Contains(a.names, defaultName):
+			names = append(names, defaultName)
+		default:
+			names = append(names, a.names...)
+		}
+	}
+	return sortedSet(names)
 }
 
-// Failures describes each receiver whose last delivery has failed. The texts contain no URLs.
-func (a *Alerter) Failures() (failures []string) {
+func sortedSet(names []string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(names)))
+}
+
+// routed reports whether an alert is meant for a receiver.
+func (a *Alerter) routed(r *record, q *queue) bool {
+	if q.Kind == receiver.Heartbeat {
+		return false
+	}
+	if r.Key.Name == rules.NotificationsFailing {
+		return r.Key.Subject != q.id
+	}
+	return slices.ContainsFunc(a.route(r.Alert.Receivers), q.hasName)
+}
+
+// Status is a firing alert.
+type Status struct {
+	*rules.Alert
+	Key rules.Key
+	// Delivered and Waiting describe the receivers that have and lack this state.
+	Delivered, Waiting []string
+}
+
+// Alerts returns the firing alerts, sorted by name and summary.
+func (a *Alerter) Alerts() (all []Status) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, receiver := range a.receivers {
-		if receiver.failure != "" {
-			failures = append(failures, fmt.Sprintf("%d notifications wait for %s: %s", len(receiver.pending), receiver.name, receiver.failure))
+	for _, r := range a.records {
+		if !r.Alert.Firing() {
+			continue
 		}
+		status := Status{Alert: r.Alert, Key: r.Key}
+		for _, q := range a.queues {
+			if d, ok := r.Deliveries[q.id]; d.Waiting {
+				status.Waiting = append(status.Waiting, q.String())
+			} else if ok {
+				status.Delivered = append(status.Delivered, q.String())
+			}
+		}
+		all = append(all, status)
 	}
-	return failures
+	slices.SortFunc(all, func(a, b Status) int { return compare(a.Alert, b.Alert) })
+	return all
+}
+
+// compare puts firing alerts first.
+func compare(a, b *rules.Alert) int {
+	return cmp.Or(a.EndsAt.Compare(b.EndsAt), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]),
+		cmp.Compare(a.Annotations["summary"], b.Annotations["summary"]))
 }

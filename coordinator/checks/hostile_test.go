@@ -24,6 +24,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -128,7 +129,8 @@ func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
 			nodes := []string{"n1", "n2", "n3"}[:1+seed%3]
 			f := start(t, nodes...)
 			f.apply(func(c *spec.Check) { c.Spec.AlertAfter = new(time.Duration) })
-			deps := alert.Deps{Do: f.Do, Flush: f.Flush, Store: f.store, Cache: f.cache, Log: f.deps.Log}
+			rule := func(e *rules.Evaluation) { f.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) }) }
+			deps := alert.Deps{Rules: []func(*rules.Evaluation){rule}, Flush: f.Flush, Store: f.store, Cache: f.cache, Log: f.deps.Log}
 			var alerter sync.WaitGroup
 			alerter.Go(func() { alert.New(alert.Config{Webhooks: []string{"nowhere://"}}, deps).Run(t.Context()) })
 			t.Cleanup(alerter.Wait)

@@ -14,15 +14,25 @@ var checkMutants = []mutant{
 	{"verdicts", "agent/checks/tally.go", `t.passed = 0`, `t.passed = 1`},
 
 	// The end of an alert is lost if it comes while the start is being delivered.
-	{"alerts", "coordinator/alert/receivers.go", `if receiver.pending[k] == state {`, `if state != nil {`},
+	{"alerts", "coordinator/alert/send.go", `differs(n.source.Alert, n.Alert)`, `false`},
 	// The alerts about two nodes share one record.
-	{"alerts", "coordinator/alert/records.go", `fmt.Sprintf("%q", k)`, `fmt.Sprintf("%q", key{Name: k.Name, Target: k.Target})`},
+	{"alerts", "coordinator/alert/records.go", `fmt.Sprintf("%q", key)`, `fmt.Sprintf("%q", rules.Key{Name: key.Name, Target: key.Target})`},
 	// An alert is stored before its verdict.
 	{"alerts", "coordinator/alert/records.go", `a.deps.Flush(ctx)`, `defer a.deps.Flush(ctx)`},
-	// An alert takes any number of labels from its check.
-	{"alerts", "coordinator/alert/rules.go", ` && len(labels) < maxLabels`, ``},
-	// A new leader ends the alerts about nodes before it has any evidence.
-	{"alerts", "coordinator/alert/rules.go", `starting && !k.hasTarget()`, `false`},
+	// A restored alert counts as delivered.
+	{"alerts", "coordinator/alert/records.go", `s.Generation != a.deps.Generation &&`, `false &&`},
+	// An alert with new labels overwrites the end of the old one.
+	{"alerts", "coordinator/alert/records.go", `maps.Equal(r.Alert.Labels, state.Labels)`, `true`},
+	// A stored time in the future delays the heartbeat's stop.
+	{"alerts", "coordinator/alert/records.go", `return earlier(t, time.Now())`, `return t`},
+	// The same refused alert is tried first each time.
+	{"alerts", "coordinator/alert/send.go", `q.refusals[batch[0].Alert]++`, ``},
+	// A receiver that refuses everything gets a storm of requests.
+	{"alerts", "coordinator/alert/send.go", `min(2, q.MaxBatch)`, `maxRefusals`},
+	// Retry-After is ignored.
+	{"alerts", "coordinator/alert/queue.go", `max(q.pause, failure.RetryAfter)`, `q.pause`},
+	// The heartbeat continues while notifications wait.
+	{"alerts", "coordinator/alert/health.go", `d.Waiting && time.Since(d.Since) >= maxWait`, `d.Waiting && false`},
 
 	// The containers of a pod share one log.
 	{"page", "cmd/muster/ui/views.go", `"pod "+id+v.Container`, `"pod "+id`},

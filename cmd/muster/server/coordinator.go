@@ -147,13 +147,17 @@ To change one for all, change it on any coordinator and restart that one.`,
 	return cmd
 }
 
-// AlertFlags declares the receivers of notifications. Both "muster coordinator" and "muster dev" have these flags.
+// AlertFlags declares the settings about alerts. Both "muster coordinator" and "muster dev" have these flags.
 func AlertFlags(f *pflag.FlagSet, to *alert.Config) {
 	f.StringArrayVar(&to.Chats, "notify", nil,
-		"URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be repeated)")
-	f.StringArrayVar(&to.Webhooks, "webhook", nil, "URL that gets alerts in the JSON of Alertmanager's webhook (may be repeated)")
-	f.StringArrayVar(&to.Alertmanagers, "alertmanager", nil, "URL of an Alertmanager for alerts (may be repeated)")
+		"[NAME=]URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be repeated)")
+	f.StringArrayVar(&to.Webhooks, "webhook", nil, "[NAME=]URL that gets alerts in the JSON of Alertmanager's webhook (may be repeated)")
+	f.StringArrayVar(&to.Alertmanagers, "alertmanager", nil, "[NAME=]URL of an Alertmanager for alerts (may be repeated)")
 	f.StringArrayVar(&to.Heartbeats, "heartbeat", nil, "URL of an outside watchdog that gets a GET every minute (may be repeated)")
+	f.StringVar(&to.ExternalURL, "external-url", "", "address of the cluster's page, for links in notifications")
+	f.DurationVar(&to.RepeatInterval, "repeat-interval", alert.DefaultRepeatInterval,
+		"time between reminders of critical alerts, at least 10s; 0 turns them off")
+	f.BoolVar(&to.ClusterAlerts, "cluster-alerts", true, "also send alerts about nodes, coordinators, the store, receivers, pods and Jobs")
 	config.Secret(f, "notify", "webhook", "alertmanager", "heartbeat")
 }
 

@@ -83,7 +83,8 @@ func TestEveryVoteHasEvidenceAfterAnyReportsAndRecords(test *testing.T) {
 }
 
 func readEverything(t *rapid.T, table *Table, now time.Time) {
-	table.Problems(func(TargetID) spec.CheckVerdict { return spec.CheckDown }, now)
+	for range table.Unwell() {
+	}
 	for _, id := range table.IDs(func(spec.ObjectName) bool { return true }) {
 		target := table.Target(id, now)
 		for _, vote := range target.Votes {

@@ -1,0 +1,92 @@
+package alert
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/receiver"
+)
+
+const (
+	// DefaultRepeatInterval is the same as in Alertmanager.
+	DefaultRepeatInterval = 4 * time.Hour
+	minRepeatInterval     = 10 * time.Second
+	// maxExternalURL limits the bytes of a link's beginning, because a chat message is short.
+	maxExternalURL = 256
+)
+
+// Config has the cluster's settings about alerts.
+type Config struct {
+	// These lists have items of the form [NAME=]URL. They may contain credentials, so they never appear in logs or errors.
+	Alertmanagers, Webhooks, Heartbeats, Chats []string
+	// ExternalURL is the address of the page. Without it, messages have no link.
+	ExternalURL string
+	// RepeatInterval is the time between two reminders. 0 turns them off.
+	RepeatInterval time.Duration
+	// ClusterAlerts turns on the alerts that are not about checks.
+	ClusterAlerts bool
+}
+
+// Check validates the settings. Its errors name the flags of "muster coordinator".
+func (c *Config) Check() error {
+	if c.RepeatInterval != 0 && c.RepeatInterval < minRepeatInterval {
+		return fmt.Errorf("--repeat-interval %v: want at least %v, or 0 for no reminders", c.RepeatInterval, minRepeatInterval)
+	}
+	if c.ExternalURL != "" && !isPlainURL(c.ExternalURL) {
+		return errors.New("--external-url: want a short address such as https://muster.example.test, without a token, query or password")
+	}
+	_, err := c.Receivers()
+	return err
+}
+
+func isPlainURL(text string) bool {
+	parsed, err := url.Parse(text)
+	if err != nil || parsed.Hostname() == "" || len(text) > maxExternalURL || strings.ContainsAny(text, `?#@ <>|"`) {
+		return false
+	}
+	return parsed.Scheme == "http" || parsed.Scheme == "https"
+}
+
+// Receivers returns the valid receivers, including heartbeats, and the error of the first invalid one.
+func (c *Config) Receivers() (valid []*receiver.Receiver, err error) {
+	for _, q := range c.queues() {
+		err = cmp.Or(err, q.invalid)
+		if q.invalid == nil {
+			valid = append(valid, q.Receiver)
+		}
+	}
+	return valid, err
+}
+
+// queues returns a queue for each destination. An invalid URL also gets one, because an older build may have stored it.
+func (c *Config) queues() (all []*queue) {
+	byID := map[string]*queue{}
+	add := func(kind receiver.Kind, settings []string) {
+		for i, setting := range settings {
+			hash := shortHash(setting)
+			parsed, err := receiver.Parse(kind, setting)
+			if err != nil {
+				parsed = []*receiver.Receiver{
+					{Name: defaultName, Kind: kind, ID: hash, Service: string(kind), Destination: fmt.Sprint("URL ", i+1), MaxBatch: 1},
+				}
+			}
+			for _, r := range parsed {
+				id := string(kind) + "/" + r.ID
+				if byID[id] == nil {
+					byID[id] = &queue{Receiver: r, id: id, settingHash: hash, invalid: err, woken: make(chan struct{}, 1)}
+					all = append(all, byID[id])
+				}
+				byID[id].names = append(byID[id].names, r.Name)
+			}
+		}
+	}
+	add(receiver.Notify, c.Chats)
+	add(receiver.Webhook, c.Webhooks)
+	add(receiver.Alertmanager, c.Alertmanagers)
+	add(receiver.Heartbeat, c.Heartbeats)
+	return all
+}

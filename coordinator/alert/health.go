@@ -1,0 +1,217 @@
+package alert
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/receiver"
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// failingAfter is how long a receiver fails before the others get an alert. A restart of the receiver takes less.
+	failingAfter      = 2 * time.Minute
+	heartbeatInterval = time.Minute
+	// The heartbeat stops when a notification has waited for maxWait, or the rules have not finished for maxStuck.
+	maxWait, maxStuck = 3 * time.Minute, 30 * time.Second
+	// stoppedPause is how often a stopped heartbeat checks whether it can continue.
+	stoppedPause = 10 * time.Second
+	// testLifetime is how long a test alert fires in Alertmanager. It must outlast the usual group_wait of 30 s.
+	testLifetime = 2 * time.Minute
+)
+
+// health is the result of the attempts to reach a receiver. Retries, reminders and heartbeats store it only if they change between
+// success and failure.
+type health struct {
+	LastSuccess, FailingSince time.Time
+	Error                     string
+}
+
+// ReceiverStatus describes a receiver or a heartbeat.
+type ReceiverStatus struct {
+	*receiver.Receiver
+	// Pending is the number of notifications that wait.
+	Pending int
+	// LastSuccess is zero if the receiver has never accepted anything. FailingSince and Error are set if the last attempt has failed.
+	LastSuccess, FailingSince time.Time
+	Error                     string
+}
+
+// noteResult records the result of an attempt.
+func (a *Alerter) noteResult(q *queue, failure *receiver.Error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if failure == nil {
+		if q.Error != "" || q.LastSuccess.IsZero() {
+			a.backlog.MarkLocked(healthKey)
+		}
+		q.health = health{LastSuccess: time.Now()}
+		return
+	}
+	if q.Error == "" {
+		q.FailingSince = time.Now()
+		a.backlog.MarkLocked(healthKey)
+	}
+	if !q.retrying {
+		a.deps.Log.Warn("cannot deliver notifications", "receiver", q.String(), "err", failure.Text)
+	}
+	q.Error = failure.Text
+}
+
+func (a *Alerter) setRetrying(q *queue, retrying bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	q.retrying = retrying
+}
+
+// failingReceiversLocked is the rule for NotificationsFailing. A failed test alone begins no alert, because no retry would end it.
+func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
+	if first {
+		for key := range e.Firing {
+			if key.Name == rules.NotificationsFailing && !a.hasQueue(key.Subject) {
+				e.End(key, "removed", e.Now)
+			}
+		}
+	}
+	for _, q := range a.queues {
+		key := rules.Key{Name: rules.NotificationsFailing, Subject: q.id}
+		confirmed := q.retrying || q.invalid != nil
+		switch {
+		case !a.cfg.ClusterAlerts:
+			e.End(key, "turned off", e.Now)
+		case q.Error == "":
+			e.End(key, "resolved", e.Now)
+		case confirmed && e.Firing[key] == nil && e.Now.Sub(q.FailingSince) > failingAfter:
+			alert := rules.New(key.Name, rules.Critical, q.FailingSince, "Notifications fail: "+q.Name,
+				"Notifications do not reach the receiver "+q.String(), q.Error)
+			alert.Labels["receiver"] = q.Name
+			alert.Labels["receiver_id"] = shortHash(q.id)[:6] // too short to confirm a guess of the URL
+			e.Fire(key, alert)
+		}
+	}
+}
+
+// beat calls an outside watchdog every minute, as long as alerts would reach a person.
+func (a *Alerter) beat(ctx context.Context, q *queue) {
+	wake.Wait(ctx, q.woken) // for the first evaluation
+	for ctx.Err() == nil {
+		if a.heartbeatProblem() != "" {
+			a.setRetrying(q, false)
+			wake.Sleep(ctx, stoppedPause)
+			continue
+		}
+		if failure := a.send(ctx, q, receiver.Message{}); ctx.Err() == nil {
+			a.noteResult(q, failure)
+			a.setRetrying(q, failure != nil)
+		}
+		wake.Sleep(ctx, heartbeatInterval)
+	}
+}
+
+// heartbeatProblem returns why the heartbeat must stop, or "".
+func (a *Alerter) heartbeatProblem() string {
+	const stopped = "the heartbeat is stopped, because "
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if time.Since(a.evaluated) > maxStuck {
+		return stopped + "the rules for alerts are stuck"
+	}
+	for key, r := range a.records {
+		if len(a.names) == 0 && key.Name != rules.NotificationsFailing { // that alert is about a heartbeat, and only a heartbeat ends it
+			return stopped + "alerts fire and there is no receiver"
+		}
+		for _, d := range r.Deliveries {
+			if d.Waiting && time.Since(d.Since) >= maxWait {
+				return stopped + "notifications have waited for more than 3 minutes"
+			}
+		}
+	}
+	return ""
+}
+
+// Receivers describes all receivers and heartbeats. A URL with several names is listed once for each.
+func (a *Alerter) Receivers() (all []ReceiverStatus) {
+	for _, q := range a.queues {
+		for _, name := range sortedSet(q.names) {
+			all = append(all, a.status(q, name))
+		}
+	}
+	return all
+}
+
+func (a *Alerter) status(q *queue, name string) ReceiverStatus {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	named := *q.Receiver
+	named.Name = name
+	return ReceiverStatus{&named, a.pendingLocked(q), q.LastSuccess, q.FailingSince, q.Error}
+}
+
+func (a *Alerter) pendingLocked(q *queue) (count int) {
+	for _, r := range a.records {
+		if r.Deliveries[q.id].Waiting {
+			count++
+		}
+	}
+	return count
+}
+
+// Warnings describes the problems with delivery. The texts contain no secrets.
+func (a *Alerter) Warnings() (warnings []string) {
+	if problem := a.heartbeatProblem(); problem != "" && len(a.cfg.Heartbeats) > 0 {
+		warnings = append(warnings, problem)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, q := range a.queues {
+		if q.Error != "" {
+			warnings = append(warnings, fmt.Sprintf("the receiver %v fails: %s (notifications waiting: %d)", q, q.Error, a.pendingLocked(q)))
+		}
+		if q.dropped > 0 {
+			warnings = append(warnings, fmt.Sprintf("the receiver %v has missed ended alerts: the leader's log names all %d", q, q.dropped))
+		}
+	}
+	return warnings
+}
+
+// Test sends a test message to the receivers with a name, or to all if it is empty. Error is set for those that did not accept it.
+func (a *Alerter) Test(ctx context.Context, name string) []ReceiverStatus {
+	queues := slices.DeleteFunc(slices.Clone(a.queues), func(q *queue) bool { return name != "" && !q.hasName(name) })
+	results := make([]ReceiverStatus, len(queues))
+	var tests sync.WaitGroup
+	for i, q := range queues {
+		tests.Go(func() {
+			problem := a.test(ctx, q)
+			results[i] = a.status(q, cmp.Or(name, q.Name))
+			results[i].Error = problem
+		})
+	}
+	tests.Wait()
+	return results
+}
+
+func (a *Alerter) test(ctx context.Context, q *queue) (problem string) {
+	alert := rules.New("Test", rules.Warning, time.Now(), "Test from muster", "This is a test message from muster",
+		`"muster notify test" has sent it. No action is needed.`)
+	if q.Kind == receiver.Alertmanager {
+		alert.EndsAt = alert.StartsAt.Add(testLifetime)
+	}
+	if problem := a.heartbeatProblem(); problem != "" && q.Kind == receiver.Heartbeat {
+		return problem
+	}
+	failure := a.send(ctx, q, receiver.Message{Alerts: []*rules.Alert{alert}})
+	if !errors.Is(ctx.Err(), context.Canceled) { // an interrupted command says nothing about the receiver
+		a.noteResult(q, failure)
+	}
+	if failure != nil {
+		return failure.Text
+	}
+	wake.Notify(q.woken)
+	return ""
+}

@@ -1,0 +1,165 @@
+package alert
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/receiver"
+	"github.com/musterhq/muster/coordinator/alert/rules"
+)
+
+func TestFailingReceiverIsReportedOnceToAllOthers(t *testing.T) {
+	for _, broken := range []handler{status(400), status(500), hang} {
+		run(t, func(f *fixture) {
+			f.cfg = Config{Webhooks: []string{hookURL, "team=http://other"}, ClusterAlerts: true}
+			f.on("hook", broken)
+			f.fire("a")
+			for _, want := range []string{"", "", "NotificationsFailing", "", ""} {
+				f.restart()
+				f.want(55*time.Second, "other", strings.Fields(want)...)
+			}
+			f.wantStored(2)
+			f.on("hook", nil)
+			f.want(5*time.Minute, "other", "NotificationsFailing resolved")
+			f.want(0, "hook", "a")
+		})
+	}
+}
+
+func TestHeartbeatStopsWhileAlertsCannotReachAPerson(t *testing.T) {
+	for reason, cause := range map[string]func(*fixture) (repair func()){
+		"notifications have waited": func(f *fixture) func() {
+			f.on("chat", status(500))
+			f.fire("a")
+			for range 19 {
+				f.sleep(10 * time.Second)
+				f.restart()
+			}
+			f.want(0, "hook", "a") // alerts about the cluster are off
+			return func() { f.on("chat", nil) }
+		},
+		"stuck": func(f *fixture) func() {
+			stuck := make(chan struct{})
+			f.steps <- func(*rules.Evaluation) { <-stuck }
+			return func() { close(stuck) }
+		},
+		"no receiver": func(f *fixture) func() {
+			f.cfg = Config{Heartbeats: f.cfg.Heartbeats}
+			f.restart()
+			f.fire("a")
+			return func() { f.end("a") }
+		},
+	} {
+		run(t, func(f *fixture) {
+			f.wantMessages(3*time.Minute+time.Second, "watchdog", 4)
+			repair := cause(f)
+			f.take("watchdog")
+			f.sleep(5 * time.Minute)
+			if results := f.Test(f.t.Context(), ""); !strings.Contains(results[len(results)-1].Error, reason) {
+				t.Errorf("the test gives %+v, want %q", results, reason)
+			}
+			f.wantMessages(0, "watchdog", 0)
+			f.wantWarning(reason)
+			repair()
+			f.wantMessages(time.Minute, "watchdog", 1)
+		})
+	}
+}
+
+func TestFailingHeartbeatIsAnAlertThatEndsWithoutAReceiver(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg = Config{Heartbeats: f.cfg.Heartbeats, ClusterAlerts: true}
+		f.restart()
+		f.on("watchdog", status(404))
+		f.sleep(10 * time.Minute)
+		f.wantStored(1)
+		f.on("watchdog", nil)
+		f.sleep(time.Minute)
+		f.wantStored(0)
+	})
+}
+
+func TestResultOfATestShowsAndSurvivesATakeover(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg.ClusterAlerts = true
+		f.cfg.Chats = []string{"team=generic+http://chat/"}
+		f.restart()
+		f.on("chat", hang)
+		began := time.Now()
+		results := f.Test(f.t.Context(), "")
+		if got := f.take("manager")[0]; !got.time.Equal(began) || got.Alerts[0].EndsAt.Sub(began) != testLifetime {
+			t.Errorf("Alertmanager got %+v", got)
+		}
+		f.want(10*time.Minute, "hook", "Test")
+		f.restart()
+		for _, r := range append(results, f.Receivers()...) {
+			if failed := r.Name == "team"; r.LastSuccess.IsZero() != failed || (r.Error != "") != failed {
+				t.Errorf("%s: %+v", r.Kind, r)
+			}
+		}
+		f.wantWarning("team")
+		f.on("chat", nil)
+		if len(f.Test(f.t.Context(), "team")) != 1 || len(f.Test(f.t.Context(), "typo")) != 0 {
+			t.Error("the name does not select the receivers")
+		}
+		f.wantWarning("")
+	})
+}
+
+func TestPermanentRefusalIsRetriedRarelyOrAfterAChange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := &queue{woken: make(chan struct{}, 1)}
+		for _, want := range []time.Duration{permanentRetry + minRetry, 2 * minRetry} {
+			began := time.Now()
+			q.rest(t.Context(), &receiver.Error{Permanent: true})
+			if got := time.Since(began); got != want {
+				t.Errorf("the pause is %v, want %v", got, want)
+			}
+			q.woken <- struct{}{}
+		}
+	})
+}
+
+func TestStoredURLThatIsInvalidIsAFailingReceiver(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg.Chats = []string{"pigeon://s3cr3t-token@roof"}
+		f.cfg.ClusterAlerts = true
+		f.restart()
+		f.wantWarning("--notify")
+		f.want(3*time.Minute, "hook", "NotificationsFailing")
+		f.fire("a")
+		f.want(time.Minute, "hook", "a")
+		f.cfg.ClusterAlerts = false
+		f.restart()
+		f.want(time.Minute, "hook", "NotificationsFailing turned off")
+	})
+}
+
+func TestInvalidSettingsAreRefusedWithoutTheirSecrets(t *testing.T) {
+	invalid := map[string][]Config{
+		"--webhook":         {{Webhooks: []string{hookURL, "s3cr3t-token"}}},
+		"--alertmanager":    {{Alertmanagers: []string{"ftp://s3cr3t-token/"}}},
+		"--heartbeat":       {{Heartbeats: []string{"http:///s3cr3t-token"}}},
+		"--notify":          {{Chats: []string{"pigeon://s3cr3t-token@roof"}}},
+		"--repeat-interval": {{RepeatInterval: -time.Hour}, {RepeatInterval: 9 * time.Second}},
+	}
+	for _, url := range []string{
+		"page:7707", "ftp://page", "http://", "http://page/?token=s3cr3t", "http://page/#s3cr3t", "http://u:s3cr3t@page", "http://page/a b",
+		"http://page/\n", "http://page/" + strings.Repeat("x", maxExternalURL),
+	} {
+		invalid["--external-url"] = append(invalid["--external-url"], Config{ExternalURL: url})
+	}
+	for flag, configs := range invalid {
+		for _, cfg := range configs {
+			if err := cfg.Check(); err == nil || !strings.HasPrefix(err.Error(), flag) || strings.Contains(err.Error(), "s3cr3t") {
+				t.Errorf("%+v: got %v", cfg, err)
+			}
+		}
+	}
+	valid := Config{ExternalURL: "https://[::1]:7707/muster/", RepeatInterval: minRepeatInterval}
+	if err := valid.Check(); err != nil {
+		t.Error(err)
+	}
+}

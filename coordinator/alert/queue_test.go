@@ -1,0 +1,196 @@
+package alert
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+)
+
+func TestAlertReachesItsNamedReceiversOrTheDefault(t *testing.T) {
+	for _, test := range []struct{ receivers, wanted, want string }{
+		{"a=http://x b=http://y http://z", "a", "x"},
+		{"a=http://x b=http://y http://z", "", "z"},
+		{"a=http://x b=http://y http://z", "b typo", "y z"},
+		{"a=http://x a=http://y http://z", "a", "x y"},
+		{"a=http://x b=http://y", "typo", "x y"},
+		{"a=http://x b=http://y", "", "x y"},
+		{"a=http://x b=http://x http://z", "b", "x"},
+		{"a=http://x b=http://x http://z", "a b", "x"},
+	} {
+		run(t, func(f *fixture) {
+			f.cfg = Config{Webhooks: strings.Fields(test.receivers), Heartbeats: []string{"http://x"}}
+			f.restart()
+			f.fire("a", strings.Fields(test.wanted)...)
+			f.sleep(time.Minute)
+			f.end("a")
+			for _, host := range strings.Fields(test.want) {
+				f.want(time.Minute, host, "a", "a ended")
+			}
+			for _, host := range []string{"x", "y", "z"} {
+				f.want(0, host)
+			}
+		})
+	}
+}
+
+func TestFormerReceiverGetsTheEndAfterATakeoverAndNothingElse(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg = Config{Webhooks: []string{"old=http://old", "new=http://new"}, RepeatInterval: 90 * time.Second}
+		f.restart()
+		f.fire("a", "old")
+		f.want(time.Minute, "old", "a")
+		f.fire("a", "new")
+		f.want(2*time.Minute, "new", "a", "a")
+		f.restart()
+		f.end("a")
+		f.sleep(time.Minute)
+		f.fire("a", "new")
+		f.want(time.Minute, "new", "a ended", "a")
+		f.want(0, "old", "a ended")
+	})
+}
+
+func TestRemindersShareOneMessageAndKeepTheirSchedule(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg.RepeatInterval = 20 * time.Second
+		f.restart()
+		f.fire("a")
+		f.fireWith("mild", func(a *rules.Alert) { a.Labels["severity"] = rules.Warning })
+		f.wantMessages(11*time.Second, "chat", 1)
+		f.wantMessages(75*time.Second, "chat", 3)
+		f.take("hook")
+		f.fire("b")
+		f.want(20*time.Second, "hook", "b", "a", "b")
+		for range 10 {
+			f.restart()
+			f.sleep(10 * time.Second)
+		}
+		f.wantMessages(0, "hook", 5)
+		f.end("a")
+		f.want(30*time.Second, "hook", "a ended", "b")
+		f.end("b")
+		f.want(time.Hour, "hook", "b ended")
+	})
+}
+
+func TestChatCollectsChangesForALimitedTime(t *testing.T) {
+	run(t, func(f *fixture) {
+		for i := range 100 {
+			f.fireMany(fmt.Sprint(i, "-"), 20)
+			f.sleep(time.Second)
+		}
+		f.wantMessages(0, "chat", 3)
+		f.wantMessages(collectQuiet, "chat", 1)
+	})
+	run(t, func(f *fixture) {
+		f.fire("a")
+		for range 7 {
+			f.sleep(5 * time.Second)
+			f.restart()
+		}
+		f.wantMessages(0, "chat", 1)
+	})
+}
+
+// Alertmanager 0.35 resolves an alert that is not sent again. It answers 200 to an end that is ahead of its clock, but ignores it.
+func TestAlertmanagerGetsAlertsEachMinuteAndEndsForSomeMinutes(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.fire("a")
+		f.want(150*time.Second, "manager", "a", "a", "a")
+		f.end("a")
+		f.want(15*time.Second, "manager", "a ended", "a ended")
+		f.restart()
+		f.want(time.Hour, "manager", slices.Repeat([]string{"a ended"}, 15)...)
+		f.wantStored(0)
+		f.fire("a")
+		f.end("a")
+		f.want(time.Second, "manager", "a ended")
+		f.fire("a")
+		f.want(90*time.Second, "manager", "a", "a")
+	})
+}
+
+func TestBatchThatIsTooLargeIsSplit(t *testing.T) {
+	for _, limit := range []int{2000, 50_000} {
+		run(t, func(f *fixture) {
+			f.on("hook", refuseIf(413, func(body string) bool { return len(body) > limit }))
+			f.fireMany("a", 600)
+			f.sleep(time.Second)
+			if got := f.notifications("hook"); len(got) != 600 || len(sortedSet(got)) != 600 {
+				t.Errorf("limit %d: %d notifications", limit, len(got))
+			}
+			f.wantWarning("")
+		})
+	}
+}
+
+func TestRefusedAlertsBlockNoOthersAndAreKept(t *testing.T) {
+	for _, code := range []int{400, 413, 422, 500} {
+		run(t, func(f *fixture) {
+			f.on("hook", status(503))
+			f.fireMany("a", 50)
+			f.sleep(time.Second)
+			f.fireMany("poison", 3)
+			f.sleep(time.Second)
+			f.on("hook", refuseIf(code, func(body string) bool { return strings.Contains(body, "poison") }))
+			f.sleep(3 * time.Minute)
+			if got := f.notifications("hook"); len(got) != 50 {
+				t.Errorf("status %d: %d notifications", code, len(got))
+			}
+			f.fire("later")
+			f.want(maxRetry+time.Second, "hook", "later")
+			f.wantWarning("waiting: 3")
+			f.on("hook", nil)
+			f.want(maxRetry, "hook", "poison0", "poison1", "poison2")
+		})
+	}
+}
+
+func TestBrokenReceiverGetsFewRequestsDelaysNoOtherAndThenGetsOneMessage(t *testing.T) {
+	busy := func(request) (*http.Response, error) {
+		return &http.Response{StatusCode: http.StatusTooManyRequests, Header: http.Header{"Retry-After": {"600"}}, Body: http.NoBody}, nil
+	}
+	for i, test := range []struct {
+		handle handler
+		limit  int
+	}{{status(400), 30}, {status(404), 30}, {status(503), 30}, {hang, 3}, {busy, 1}} {
+		for broken, other := range map[string]string{"chat": "hook", "hook": "chat"} {
+			run(t, func(f *fixture) {
+				f.on(broken, test.handle)
+				for j := range 20 {
+					f.fireMany(fmt.Sprint(j, "-"), 3)
+					f.wantMessages(15*time.Second, other, 1)
+				}
+				if attempts := f.on(broken, nil); attempts > test.limit {
+					t.Errorf("case %d: %s got %d requests in 5 minutes", i, broken, attempts)
+				}
+				f.wantMessages(6*time.Minute, broken, 1)
+				f.wantWarning("")
+			})
+		}
+	}
+}
+
+func TestOnlyEndedAlertsExpireAndWithAWarning(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.on("hook", status(500))
+		f.on("chat", status(500))
+		f.fire("a")
+		f.fire("b")
+		f.end("b")
+		f.sleep(time.Minute)
+		f.stop()
+		f.sleep(maxEndWait)
+		f.on("hook", nil)
+		f.restart()
+		f.want(time.Minute, "hook", "a", "b ended")
+		f.wantWarning("has missed ended alerts")
+		f.wantWarning("waiting: 1")
+		f.wantStored(1)
+	})
+}

@@ -1,0 +1,32 @@
+package verdict
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// lastKnown returns the target's latest verdict other than Unknown, or Unknown.
+func (t *targetState) lastKnown() spec.CheckVerdict {
+	for _, transition := range slices.Backward(t.record.Transitions) {
+		if transition.Verdict != spec.CheckUnknown {
+			return transition.Verdict
+		}
+	}
+	return spec.CheckUnknown
+}
+
+// Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic: all its targets are Up or Warning, or
+// were so before they became Unknown.
+func (t *Table) Serving(name spec.ObjectName) map[netip.Addr]bool {
+	serving := map[netip.Addr]bool{}
+	for _, target := range t.targetsOf(name) {
+		if ip, _ := netip.ParseAddr(target.host); ip.Is4() {
+			if othersServe, seen := serving[ip]; othersServe || !seen {
+				serving[ip] = up(target.lastKnown())
+			}
+		}
+	}
+	return serving
+}
