@@ -179,7 +179,7 @@ func (r *run) buildPeers() error {
 	r.id = r.directory
 	r.fleet, r.users = fleet.NewSharedIndex(r.cache), trust.NewUsers(r.cache.View)
 	r.several = r.known.several()
-	deps := peers.Deps{Cache: r.cache, Log: r.log}
+	deps := peers.Deps{Cache: r.cache, Relay: r.serveRelay, Log: r.log}
 	if raft := r.db.Member(); raft != nil {
 		deps.Raft = raft
 		r.id = peers.RaftID(raft.ID())

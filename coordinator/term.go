@@ -208,7 +208,7 @@ func (t *term) buildAlerter() {
 		Delivered: func(alerts map[rules.Key]*rules.Alert) {
 			t.checks.Do(func(table *verdict.Table, now time.Time) { rules.MarkNotified(table, alerts, now) })
 		},
-		Flush: t.checks.Flush, Store: t.store, Cache: t.cache, Generation: t.generation, Log: t.log,
+		Flush: t.checks.Flush, Store: t.store, Cache: t.cache, Generation: t.generation, Relay: t.relay, Log: t.log,
 	})
 }
 

@@ -35,7 +35,9 @@ type Deps struct {
 	Cache *store.Cache
 	// Generation changes when the store is restored from a snapshot.
 	Generation int64
-	Log        *slog.Logger
+	// Relay has another coordinator call [Config.Send]. Its error is Unreachable if none can connect. It may be nil.
+	Relay func(ctx context.Context, id string, message receiver.Message) *receiver.Error
+	Log   *slog.Logger
 }
 
 // Alerter runs the rules and notifies the receivers during one term. It is safe for concurrent use.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
@@ -46,6 +47,8 @@ type queue struct {
 	// invalid is set if this build refuses the URL.
 	invalid error
 	woken   chan struct{}
+	// relayed means that another coordinator has delivered the last message.
+	relayed atomic.Bool
 
 	// Only the queue's goroutine uses these fields. refusals counts how often a state was refused in a message of its own.
 	pause    time.Duration

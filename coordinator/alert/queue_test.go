@@ -1,13 +1,16 @@
 package alert
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 )
 
@@ -193,4 +196,34 @@ func TestOnlyEndedAlertsExpireAndWithAWarning(t *testing.T) {
 		f.wantWarning("waiting: 1")
 		f.wantStored(1)
 	})
+}
+
+func TestFollowerSendsOnlyIfTheLeaderCannotConnect(t *testing.T) {
+	noRoute := func(r request) (*http.Response, error) {
+		<-r.ctx.Done()
+		return nil, &net.OpError{Op: "dial", Err: r.ctx.Err()}
+	}
+	for i, broken := range []handler{noRoute, hang, status(400), status(500)} {
+		run(t, func(f *fixture) {
+			follower := Config{Webhooks: []string{"http://relayed"}}
+			f.deps.Relay = func(ctx context.Context, _ string, message receiver.Message) *receiver.Error {
+				return follower.Send(ctx, follower.queues()[0].id, message)
+			}
+			f.restart()
+			f.on("hook", broken)
+			f.fire("a")
+			if i > 0 {
+				f.want(5*time.Minute, "relayed")
+				return
+			}
+			f.want(time.Minute, "relayed", "a")
+			f.end("a")
+			f.want(time.Second, "relayed", "a ended")
+			f.wantWarning("")
+			f.on("hook", nil)
+			f.on("relayed", status(403))
+			f.fire("b")
+			f.want(5*time.Second, "hook", "b")
+		})
+	}
 }

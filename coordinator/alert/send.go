@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
@@ -101,10 +100,36 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 	return nil
 }
 
-// send makes one attempt.
+// send makes one attempt. If the leader can't connect, it sends through another coordinator. It keeps that way until it fails,
+// because a dial without an answer takes long.
 func (a *Alerter) send(ctx context.Context, q *queue, message receiver.Message) *receiver.Error {
-	message.ExternalURL = strings.TrimRight(a.cfg.ExternalURL, "/")
+	message.ExternalURL = a.cfg.ExternalURL
+	var direct *receiver.Error
+	if !q.relayed.Load() {
+		direct = q.sendDirectly(ctx, message)
+		if direct == nil || !direct.Unreachable || a.deps.Relay == nil {
+			return direct
+		}
+	}
+	failure := a.deps.Relay(ctx, q.id, message)
+	q.relayed.Store(failure == nil)
+	switch {
+	case failure == nil, !failure.Unreachable:
+		return failure
+	case direct != nil:
+		return direct
+	}
 	return q.sendDirectly(ctx, message)
+}
+
+// Send makes one attempt for the leader. The arguments are those of Deps.Relay.
+func (c *Config) Send(ctx context.Context, id string, message receiver.Message) *receiver.Error {
+	for _, q := range c.queues() {
+		if q.id == id && !slices.Contains(message.Alerts, nil) {
+			return q.sendDirectly(ctx, message)
+		}
+	}
+	return &receiver.Error{Text: "unknown receiver or invalid message", Unreachable: true}
 }
 
 func (q *queue) sendDirectly(ctx context.Context, message receiver.Message) (failure *receiver.Error) {

@@ -83,7 +83,9 @@ type Deps struct {
 	Cache *store.Cache
 	// Raft is nil with an external etcd.
 	Raft Raft
-	Log  *slog.Logger
+	// Relay sends a notification for the leader.
+	Relay func(context.Context, *peerv1.RelayRequest) (*peerv1.RelayResponse, error)
+	Log   *slog.Logger
 }
 
 // Leader is a term, as a coordinator knows it.
@@ -255,11 +257,11 @@ func (p *Peers) forget(l *Leader) {
 	}
 }
 
-// RegisterServices adds Heartbeat, GetLeader and GetTime, which every coordinator serves itself. Followers has the other methods.
+// RegisterServices adds the methods that every coordinator serves itself. Followers has the other methods.
 func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
 	for _, desc := range []grpc.ServiceDesc{peerv1.PeerService_ServiceDesc, musterv1.CoordinatorService_ServiceDesc} {
 		desc.Methods = slices.DeleteFunc(slices.Clone(desc.Methods), func(m grpc.MethodDesc) bool {
-			return m.MethodName != "Heartbeat" && m.MethodName != "GetLeader" && m.MethodName != "GetTime"
+			return !slices.Contains([]string{"Heartbeat", "Relay", "GetLeader", "GetTime"}, m.MethodName)
 		})
 		s.RegisterService(&desc, &Followers{Peers: p})
 	}
@@ -291,6 +293,11 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 		p.deps.Log.Info("following", "term", next.term)
 	}
 	return resp, nil
+}
+
+// Relay implements PeerService.
+func (p *Peers) Relay(ctx context.Context, req *peerv1.RelayRequest) (*peerv1.RelayResponse, error) {
+	return p.deps.Relay(ctx, req)
 }
 
 // GetLeader implements CoordinatorService.

@@ -213,6 +213,107 @@ func (x *JoinResponse) GetEtcdEndpoints() []string {
 	return nil
 }
 
+// RelayRequest is the request of Relay.
+type RelayRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of a receiver in the cluster's settings.
+	Receiver string `protobuf:"bytes,1,opt,name=receiver,proto3" json:"receiver,omitempty"`
+	// The notification, as JSON.
+	Message       []byte `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RelayRequest) Reset() {
+	*x = RelayRequest{}
+	mi := &file_muster_peer_v1_peer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RelayRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RelayRequest) ProtoMessage() {}
+
+func (x *RelayRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_peer_v1_peer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RelayRequest.ProtoReflect.Descriptor instead.
+func (*RelayRequest) Descriptor() ([]byte, []int) {
+	return file_muster_peer_v1_peer_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RelayRequest) GetReceiver() string {
+	if x != nil {
+		return x.Receiver
+	}
+	return ""
+}
+
+func (x *RelayRequest) GetMessage() []byte {
+	if x != nil {
+		return x.Message
+	}
+	return nil
+}
+
+// RelayResponse is the response of Relay.
+type RelayResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Why the delivery has failed, as JSON. It is "null" if the receiver has accepted the notification.
+	Failure       []byte `protobuf:"bytes,1,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RelayResponse) Reset() {
+	*x = RelayResponse{}
+	mi := &file_muster_peer_v1_peer_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RelayResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RelayResponse) ProtoMessage() {}
+
+func (x *RelayResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_peer_v1_peer_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RelayResponse.ProtoReflect.Descriptor instead.
+func (*RelayResponse) Descriptor() ([]byte, []int) {
+	return file_muster_peer_v1_peer_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RelayResponse) GetFailure() []byte {
+	if x != nil {
+		return x.Failure
+	}
+	return nil
+}
+
 // HeartbeatRequest is the request of Heartbeat.
 type HeartbeatRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -228,7 +329,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_muster_peer_v1_peer_proto_msgTypes[2]
+	mi := &file_muster_peer_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -240,7 +341,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_peer_v1_peer_proto_msgTypes[2]
+	mi := &file_muster_peer_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -253,7 +354,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_muster_peer_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_muster_peer_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HeartbeatRequest) GetTerm() string {
@@ -296,7 +397,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_muster_peer_v1_peer_proto_msgTypes[3]
+	mi := &file_muster_peer_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -308,7 +409,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_peer_v1_peer_proto_msgTypes[3]
+	mi := &file_muster_peer_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -321,7 +422,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_muster_peer_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_muster_peer_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -382,7 +483,12 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\vsecrets_key\x18\x03 \x01(\fR\n" +
 	"secretsKey\x12\"\n" +
 	"\fcoordinators\x18\x04 \x03(\tR\fcoordinators\x12%\n" +
-	"\x0eetcd_endpoints\x18\x05 \x03(\tR\retcdEndpoints\"\\\n" +
+	"\x0eetcd_endpoints\x18\x05 \x03(\tR\retcdEndpoints\"D\n" +
+	"\fRelayRequest\x12\x1a\n" +
+	"\breceiver\x18\x01 \x01(\tR\breceiver\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\fR\amessage\")\n" +
+	"\rRelayResponse\x12\x18\n" +
+	"\afailure\x18\x01 \x01(\fR\afailure\"\\\n" +
 	"\x10HeartbeatRequest\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\tR\x04term\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
@@ -392,10 +498,11 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12#\n" +
 	"\rwaiting_nodes\x18\x03 \x01(\x05R\fwaitingNodes\x12\x1b\n" +
 	"\tdisk_full\x18\x04 \x01(\bR\bdiskFull\x12<\n" +
-	"\fsince_leader\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vsinceLeader2\xa2\x01\n" +
+	"\fsince_leader\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vsinceLeader2\xe8\x01\n" +
 	"\vPeerService\x12A\n" +
 	"\x04Join\x12\x1b.muster.peer.v1.JoinRequest\x1a\x1c.muster.peer.v1.JoinResponse\x12P\n" +
-	"\tHeartbeat\x12 .muster.peer.v1.HeartbeatRequest\x1a!.muster.peer.v1.HeartbeatResponseB6Z4github.com/musterhq/muster/gen/muster/peer/v1;peerv1b\x06proto3"
+	"\tHeartbeat\x12 .muster.peer.v1.HeartbeatRequest\x1a!.muster.peer.v1.HeartbeatResponse\x12D\n" +
+	"\x05Relay\x12\x1c.muster.peer.v1.RelayRequest\x1a\x1d.muster.peer.v1.RelayResponseB6Z4github.com/musterhq/muster/gen/muster/peer/v1;peerv1b\x06proto3"
 
 var (
 	file_muster_peer_v1_peer_proto_rawDescOnce sync.Once
@@ -409,24 +516,28 @@ func file_muster_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_muster_peer_v1_peer_proto_rawDescData
 }
 
-var file_muster_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_muster_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_muster_peer_v1_peer_proto_goTypes = []any{
 	(*JoinRequest)(nil),         // 0: muster.peer.v1.JoinRequest
 	(*JoinResponse)(nil),        // 1: muster.peer.v1.JoinResponse
-	(*HeartbeatRequest)(nil),    // 2: muster.peer.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),   // 3: muster.peer.v1.HeartbeatResponse
-	nil,                         // 4: muster.peer.v1.JoinRequest.SettingsEntry
-	(*durationpb.Duration)(nil), // 5: google.protobuf.Duration
+	(*RelayRequest)(nil),        // 2: muster.peer.v1.RelayRequest
+	(*RelayResponse)(nil),       // 3: muster.peer.v1.RelayResponse
+	(*HeartbeatRequest)(nil),    // 4: muster.peer.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),   // 5: muster.peer.v1.HeartbeatResponse
+	nil,                         // 6: muster.peer.v1.JoinRequest.SettingsEntry
+	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
 }
 var file_muster_peer_v1_peer_proto_depIdxs = []int32{
-	4, // 0: muster.peer.v1.JoinRequest.settings:type_name -> muster.peer.v1.JoinRequest.SettingsEntry
-	5, // 1: muster.peer.v1.HeartbeatResponse.since_leader:type_name -> google.protobuf.Duration
+	6, // 0: muster.peer.v1.JoinRequest.settings:type_name -> muster.peer.v1.JoinRequest.SettingsEntry
+	7, // 1: muster.peer.v1.HeartbeatResponse.since_leader:type_name -> google.protobuf.Duration
 	0, // 2: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
-	2, // 3: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
-	1, // 4: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
-	3, // 5: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
-	4, // [4:6] is the sub-list for method output_type
-	2, // [2:4] is the sub-list for method input_type
+	4, // 3: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
+	2, // 4: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
+	1, // 5: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
+	5, // 6: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
+	3, // 7: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
+	5, // [5:8] is the sub-list for method output_type
+	2, // [2:5] is the sub-list for method input_type
 	2, // [2:2] is the sub-list for extension type_name
 	2, // [2:2] is the sub-list for extension extendee
 	0, // [0:2] is the sub-list for field type_name
@@ -443,7 +554,7 @@ func file_muster_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_peer_v1_peer_proto_rawDesc), len(file_muster_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
