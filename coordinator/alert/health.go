@@ -22,8 +22,6 @@ const (
 	maxWait, maxStuck = 3 * time.Minute, 30 * time.Second
 	// stoppedPause is how often a stopped heartbeat checks whether it can continue.
 	stoppedPause = 10 * time.Second
-	// testLifetime is how long a test alert fires in Alertmanager. It must outlast the usual group_wait of 30 s.
-	testLifetime = 2 * time.Minute
 )
 
 // health is the result of the attempts to reach a receiver. Retries, reminders and heartbeats store it only if they change between
@@ -200,7 +198,7 @@ func (a *Alerter) test(ctx context.Context, q *queue) (problem string) {
 	alert := rules.New("Test", rules.Warning, time.Now(), "Test from muster", "This is a test message from muster",
 		`"muster notify test" has sent it. No action is needed.`)
 	if q.Kind == receiver.Alertmanager {
-		alert.EndsAt = alert.StartsAt.Add(testLifetime)
+		alert.EndsAt = alert.StartsAt.Add(briefLifetime)
 	}
 	if problem := a.heartbeatProblem(); problem != "" && q.Kind == receiver.Heartbeat {
 		return problem

@@ -89,7 +89,7 @@ func TestResultOfATestShowsAndSurvivesATakeover(t *testing.T) {
 		f.on("chat", hang)
 		began := time.Now()
 		results := f.Test(f.t.Context(), "")
-		if got := f.take("manager")[0]; !got.time.Equal(began) || got.Alerts[0].EndsAt.Sub(began) != testLifetime {
+		if got := f.take("manager")[0]; !got.time.Equal(began) || got.Alerts[0].EndsAt.Sub(began) != briefLifetime {
 			t.Errorf("Alertmanager got %+v", got)
 		}
 		f.want(10*time.Minute, "hook", "Test")

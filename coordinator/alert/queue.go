@@ -31,6 +31,8 @@ const (
 	// Alertmanager forgets an alert that is not repeated, so it gets all of them every refreshInterval. It also ignores an end that is
 	// ahead of its clock. So an end is repeated after firstEndRefresh, and then with the other alerts during endRefreshTime.
 	refreshInterval, firstEndRefresh, endRefreshTime = time.Minute, 10 * time.Second, 15 * time.Minute
+	// briefLifetime is how long a test or a missed alert fires in Alertmanager. It must outlast the usual group_wait of 30 s.
+	briefLifetime = 2 * time.Minute
 
 	// An ended alert is dropped after it has waited for maxEndWait, which covers a weekend, or while there are more than maxRecords.
 	// So a dead receiver can't fill the store.
@@ -71,7 +73,21 @@ func (q *queue) String() string {
 // notification is a copy of a record, for use without the lock.
 type notification struct {
 	record
+	delivery
 	source *record
+}
+
+// state returns what a receiver gets. Alertmanager passes on no alert that it only gets as ended, so such an alert fires there briefly.
+func (n notification) state(q *queue) *rules.Alert {
+	if q.Kind != receiver.Alertmanager || n.Begun || n.Alert.Firing() {
+		return n.Alert
+	}
+	if n.Waiting {
+		n.Since = time.Now()
+	}
+	brief := *n.Alert
+	brief.EndsAt = n.Since.Add(briefLifetime)
+	return &brief
 }
 
 // deliver sends a receiver's notifications until ctx ends. It is the receiver's only sender, which keeps them in order.
@@ -132,11 +148,11 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 			continue
 		}
 		if d.Waiting {
-			changes = append(changes, notification{*r, r})
+			changes = append(changes, notification{*r, d, r})
 			sendAt = earlier(sendAt, d.Since.Add(maxCollect))
 			lastChange = later(lastChange, r.changed)
 		} else if interval := a.reminderInterval(q, r, d); interval > 0 {
-			reminders = append(reminders, notification{*r, r})
+			reminders = append(reminders, notification{*r, d, r})
 			remindAt = earlier(remindAt, later(d.Since, q.reminded).Add(interval))
 		}
 	}

@@ -118,6 +118,30 @@ func TestAlertmanagerGetsAlertsEachMinuteAndEndsForSomeMinutes(t *testing.T) {
 	})
 }
 
+// Alertmanager 0.35 passes on nothing about an alert that has already ended when it arrives.
+func TestOutageThatAlertmanagerHasMissedFiresThereBriefly(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.fire("known")
+		f.want(time.Second, "manager", "known")
+		f.on("manager", status(503))
+		f.fire("missed")
+		f.sleep(time.Minute)
+		f.end("known")
+		f.end("missed")
+		f.sleep(5 * time.Minute)
+		f.on("manager", nil)
+		f.restart()
+		f.sleep(5 * time.Minute)
+		requests := f.take("manager")
+		for _, r := range requests {
+			if r.Alerts[0].EndsAt.After(requests[0].time) || r.Alerts[1].EndsAt.Sub(requests[0].time) != briefLifetime {
+				t.Errorf("at %v: %+v", r.time, r.Alerts)
+			}
+		}
+		f.wantWarning("")
+	})
+}
+
 func TestBatchThatIsTooLargeIsSplit(t *testing.T) {
 	for _, limit := range []int{2000, 50_000} {
 		run(t, func(f *fixture) {

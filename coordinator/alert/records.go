@@ -35,6 +35,8 @@ type delivery struct {
 	Waiting bool
 	// Since is when the wait began, or when the receiver accepted.
 	Since time.Time
+	// Begun means that the receiver has accepted a firing state.
+	Begun bool
 	// Finished means that the alert has ended, and that the receiver needs nothing more.
 	Finished bool
 }
@@ -56,8 +58,8 @@ func shortHash(text string) string { return fmt.Sprintf("%.16x", sha256.Sum256([
 
 // await notes that a receiver lacks the latest state.
 func (r *record) await(id string) {
-	if !r.Deliveries[id].Waiting {
-		r.Deliveries[id] = delivery{Waiting: true, Since: time.Now()}
+	if d := r.Deliveries[id]; !d.Waiting {
+		r.Deliveries[id] = delivery{Waiting: true, Begun: d.Begun, Since: time.Now()}
 	}
 }
 
@@ -195,7 +197,7 @@ func (a *Alerter) loadAlert(s *stored) {
 		s.Deliveries = map[string]delivery{}
 		for _, q := range a.queues {
 			if a.routed(&s.record, q) {
-				s.Deliveries[q.id] = delivery{Waiting: slices.Contains(s.Waiting, q.settingHash), Since: time.Now()}
+				s.Deliveries[q.id] = delivery{Waiting: slices.Contains(s.Waiting, q.settingHash), Begun: true, Since: time.Now()}
 			}
 		}
 	}

@@ -75,7 +75,7 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 	message := receiver.Message{Reminder: reminder}
 	states := map[rules.Key]*rules.Alert{}
 	for _, n := range batch {
-		message.Alerts = append(message.Alerts, n.Alert)
+		message.Alerts = append(message.Alerts, n.state(q))
 		states[n.Key] = n.Alert
 	}
 	slices.SortFunc(message.Alerts, compare)
@@ -94,7 +94,7 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 	q.LastSuccess = time.Now()
 	a.backlog.MarkLocked(healthKey)
 	for _, n := range batch { // an alert may have changed during the delivery
-		n.source.Deliveries[q.id] = delivery{Waiting: differs(n.source.Alert, n.Alert), Since: time.Now()}
+		n.source.Deliveries[q.id] = delivery{Waiting: differs(n.source.Alert, n.Alert), Begun: n.Begun || n.Alert.Firing(), Since: time.Now()}
 		a.markLocked(n.source)
 	}
 	return nil
