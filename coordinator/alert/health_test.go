@@ -1,9 +1,12 @@
 package alert
 
 import (
+	"context"
+	"net"
+	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
@@ -108,18 +111,41 @@ func TestResultOfATestShowsAndSurvivesATakeover(t *testing.T) {
 	})
 }
 
-func TestPermanentRefusalIsRetriedRarelyOrAfterAChange(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		q := &queue{woken: make(chan struct{}, 1)}
-		for _, want := range []time.Duration{permanentRetry + minRetry, 2 * minRetry} {
-			began := time.Now()
-			q.rest(t.Context(), &receiver.Error{Permanent: true})
-			if got := time.Since(began); got != want {
-				t.Errorf("the pause is %v, want %v", got, want)
+// A real mail server does not fit into fake time, so its answers come through Deps.Relay.
+func TestPermanentRefusalShowsIsRetriedRarelyAndHeals(t *testing.T) {
+	for _, aboutContent := range []bool{false, true} {
+		run(t, func(f *fixture) {
+			var attempts atomic.Int64
+			var healed atomic.Bool
+			f.on("chat", func(request) (*http.Response, error) { return nil, &net.OpError{Op: "dial", Err: net.ErrClosed} })
+			f.deps.Relay = func(_ context.Context, _ string, m receiver.Message) *receiver.Error {
+				attempts.Add(1)
+				harmless := aboutContent && m.Alerts[0].Labels["alertname"] == "good"
+				if harmless || healed.Load() {
+					return nil
+				}
+				return &receiver.Error{Text: "550", Permanent: true, Refused: aboutContent}
 			}
-			q.woken <- struct{}{}
-		}
-	})
+			f.restart()
+			f.fire("good")
+			f.sleep(time.Second)
+			f.fire("bad")
+			f.sleep(time.Minute)
+			f.wantWarning("550")
+			if aboutContent {
+				f.wantWarning("waiting: 1")
+			}
+			attempts.Store(0)
+			f.sleep(35 * time.Minute)
+			if got := attempts.Load(); got != 3 {
+				t.Errorf("%d attempts in 35 minutes", got)
+			}
+			healed.Store(true)
+			f.Test(f.t.Context(), "")
+			f.sleep(time.Second)
+			f.wantWarning("")
+		})
+	}
 }
 
 func TestStoredURLThatIsInvalidIsAFailingReceiver(t *testing.T) {

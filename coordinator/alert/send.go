@@ -24,7 +24,7 @@ func (a *Alerter) sendAll(ctx context.Context, q *queue, all []notification, rem
 	})
 	batches := slices.Collect(slices.Chunk(all, q.MaxBatch))
 	accepts := false
-	for allowed := min(2, q.MaxBatch); len(batches) > 0; {
+	for allowed := 2; len(batches) > 0; {
 		batch := batches[0]
 		batches = batches[1:]
 		err := a.sendBatch(ctx, q, batch, reminder)
@@ -44,9 +44,13 @@ func (a *Alerter) sendAll(ctx context.Context, q *queue, all []notification, rem
 			batches = slices.Insert(batches, 0, batch[:cut], batch[cut:])
 		}
 		allowed--
-		if allowed == 0 {
-			return err
+		if allowed > 0 {
+			continue
 		}
+		if err.Refused && len(batches) > 0 && q.refusals[batches[0][0].Alert] == 0 { // the next alert may pass, so it must not wait long
+			err.Permanent = false
+		}
+		return err
 	}
 	return failure
 }

@@ -28,7 +28,7 @@ var checkMutants = []mutant{
 	// The same refused alert is tried first each time.
 	{"alerts", "coordinator/alert/send.go", `q.refusals[batch[0].Alert]++`, ``},
 	// A receiver that refuses everything gets a storm of requests.
-	{"alerts", "coordinator/alert/send.go", `min(2, q.MaxBatch)`, `maxRefusals`},
+	{"alerts", "coordinator/alert/send.go", `allowed := 2`, `allowed := maxRefusals`},
 	// Retry-After is ignored.
 	{"alerts", "coordinator/alert/queue.go", `max(q.pause, failure.RetryAfter)`, `q.pause`},
 	// The heartbeat continues while notifications wait.
