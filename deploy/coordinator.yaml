@@ -15,11 +15,14 @@ data-dir: /var/lib/muster/coordinator
 # time before pods move off a node whose agent is down but whose machine is up, 0 to 1h
 #agent-grace: 10s
 
-# URL of an Alertmanager for alerts (may be repeated)
+# [NAME=]URL of an Alertmanager for alerts (may be repeated)
 #alertmanager: []
 
 # CIDR ranges that probes may reach in addition to the pod's address
 #allow-probe-host: []
+
+# also send alerts about nodes, coordinators, the store, receivers, pods and Jobs
+#cluster-alerts: true
 
 # PEM file with the CA certificates that verify --etcd-endpoints (default: the system's CAs)
 #etcd-ca: ""
@@ -38,6 +41,9 @@ data-dir: /var/lib/muster/coordinator
 
 # user name for --etcd-endpoints; requires --etcd-password-file
 #etcd-user: ""
+
+# address of the cluster's page, for links in notifications
+#external-url: ""
 
 # HOST:PORT for gossip (TCP and UDP); port 0 picks a free port
 #gossip-listen: ":7706"
@@ -69,12 +75,15 @@ data-dir: /var/lib/muster/coordinator
 # name of this coordinator, unique among coordinators and nodes (default: coordinator-HOSTNAME)
 #name: ""
 
-# URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be
+# [NAME=]URL of a chat, push or mail service for alerts, such as slack://… or smtp://… (may be
 # repeated)
 #notify: []
 
 # IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs
 #pod-cidr: "10.77.0.0/16"
+
+# time between reminders of critical alerts, at least 10s; 0 turns them off
+#repeat-interval: 4h0m0s
 
 # IPv4 range for the virtual addresses of Services, /12 to /30; can be enlarged later (default:
 # 10.96.0.0/16; on loopback a /19 in 127.128.0.0/9)
@@ -96,5 +105,5 @@ data-dir: /var/lib/muster/coordinator
 # join token from "muster token create --role coordinator"; needed only for the first start
 #token: ""
 
-# URL that gets alerts in the JSON of Alertmanager's webhook (may be repeated)
+# [NAME=]URL that gets alerts in the JSON of Alertmanager's webhook (may be repeated)
 #webhook: []
