@@ -31,6 +31,21 @@ func TestFailingReceiverIsReportedOnceToAllOthers(t *testing.T) {
 	}
 }
 
+func TestAlertmanagerThatFailsAfterTheLastEndCanRecover(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.fire("a")
+		f.end("a")
+		f.sleep(time.Minute)
+		f.on("manager", status(503))
+		f.sleep(time.Hour)
+		f.wantWarning("503")
+		f.on("manager", nil)
+		f.sleep(time.Minute)
+		f.wantWarning("")
+		f.wantStored(0)
+	})
+}
+
 func TestHeartbeatStopsWhileAlertsCannotReachAPerson(t *testing.T) {
 	for reason, cause := range map[string]func(*fixture) (repair func()){
 		"notifications have waited": func(f *fixture) func() {

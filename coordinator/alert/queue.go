@@ -176,11 +176,13 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 
 // finishLocked ends the delivery of an ended alert if its time is over, and reports whether it did.
 func (a *Alerter) finishLocked(q *queue, r *record, d delivery) bool {
-	switch age := time.Since(d.Since); {
+	age := time.Since(d.Since)
+	refreshes := age < endRefreshTime || q.Error != "" // without a request, a failing receiver could not recover
+	switch {
 	case r.Alert.Firing(),
 		d.Waiting && age < maxEndWait && len(a.records) <= maxRecords,
 		d.Waiting && !q.retrying, // the cluster was off, or the clock has jumped
-		!d.Waiting && q.Kind == receiver.Alertmanager && age < endRefreshTime:
+		!d.Waiting && q.Kind == receiver.Alertmanager && refreshes:
 		return false
 	case d.Waiting:
 		q.dropped++
