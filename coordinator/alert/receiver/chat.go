@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -51,6 +52,9 @@ func toDiscord(c discord.Config, n note) request {
 
 // toTelegram ignores the URL's parse mode, because the text is written for one mode.
 func toTelegram(c telegram.Config, n note) request {
+	if slices.Contains(c.Chats, "") {
+		return request{}
+	}
 	chat, thread, _ := strings.Cut(n.to, ":")
 	body := telegram.SendMessagePayload{
 		ID: chat, ParseMode: "HTML", Text: codeSpan.ReplaceAllString(escapeTags(n.titled()), "<code>$1</code>"),
@@ -95,6 +99,9 @@ func toGoogleChat(c googlechat.Config, n note) request {
 }
 
 func toZulip(c zulip.Config, n note) request {
+	if c.Stream == "" {
+		return request{}
+	}
 	return request{
 		url: "https://" + c.Host + "/api/v1/messages", headers: headers{"Authorization": basicAuth(c.BotMail, c.BotKey)},
 		body: zulip.CreatePayload(&c, n.titled()),

@@ -16,7 +16,6 @@ import (
 	"net/url"
 	"regexp"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -137,22 +136,23 @@ var (
 
 // failure describes a response that is no acceptance.
 func (r response) failure() error {
-	text := strings.TrimSpace(fmt.Sprint("status ", r.status, " ", http.StatusText(r.status)))
+	failure := &Error{Text: fmt.Sprint("status ", r.status), Refused: slices.Contains([]int{400, 413, 414, 422}, r.status)}
 	switch r.status / 100 {
 	case 2:
-		text += ", but no confirmation"
+		failure.Text += ", but no confirmation"
 	case 3:
-		text += ": use the URL that it redirects to"
+		failure.Text += ": use the URL that it redirects to"
 	}
 	if found := explanation.FindSubmatch(r.body); found != nil {
-		text += fmt.Sprintf(": %s%s", found[1], found[2])
+		failure.quote = fmt.Sprintf(": %s%s", found[1], found[2])
 	}
 	after := cmp.Or(r.header.Get("Retry-After"), string(pauseInBody.FindSubmatch(r.body)[1]))
 	pause, _ := time.ParseDuration(after + "s")
 	if date, err := http.ParseTime(after); err == nil {
 		pause = date.Sub(r.date())
 	}
-	return &Error{Text: text, Refused: slices.Contains([]int{400, 413, 414, 422}, r.status), RetryAfter: min(max(pause, 0), time.Hour)}
+	failure.RetryAfter = min(max(pause, 0), time.Hour)
+	return failure
 }
 
 // date returns the time on the receiver's clock.

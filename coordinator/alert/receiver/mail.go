@@ -144,7 +144,7 @@ func submit(client *smtp.Client, c *mailurl.Config, n note) error {
 // classify marks a 5xx reply as permanent (RFC 5321, 4.2.1).
 func classify(err error, aboutContent bool) error {
 	if reply, ok := errors.AsType[*textproto.Error](err); ok && reply.Code >= 500 {
-		return &Error{Text: err.Error(), Permanent: true, Refused: aboutContent}
+		return &Error{quote: err.Error(), Permanent: true, Refused: aboutContent}
 	}
 	return err
 }

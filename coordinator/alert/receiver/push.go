@@ -73,6 +73,9 @@ func toPushbullet(c pushbullet.Config, n note) request {
 }
 
 func toBark(c bark.Config, n note) request {
+	if c.DeviceKey == "" {
+		return request{}
+	}
 	return request{url: c.GetAPIURL("push"), proof: `"code": *200`, body: object{
 		"device_key": c.DeviceKey, "title": n.title, "body": n.text, "url": cmp.Or(c.URL, n.link),
 		"level": n.priority("timeSensitive", "active", "passive"),
@@ -84,7 +87,8 @@ func toJoin(c join.Config, n note) request {
 	query := url.Values{
 		"apikey": {c.APIKey}, "deviceIds": {strings.Join(c.Devices, ",")}, "title": {n.title}, "text": {n.text}, "icon": strings.Fields(c.Icon),
 	}
-	return request{url: "https://joinjoaomgcd.appspot.com/_ah/api/messaging/v1/sendPush?" + query.Encode(), proof: `"success": *true`}
+	const endpoint = "https://joinjoaomgcd.appspot.com/_ah/api/messaging/v1/sendPush?"
+	return request{url: endpoint + query.Encode(), body: "", proof: `"success": *true`}
 }
 
 func toIFTTT(c ifttt.Config, n note) request {

@@ -91,6 +91,9 @@ type Error struct {
 	Permanent bool
 	// RetryAfter is the pause that the receiver asks for.
 	RetryAfter time.Duration
+
+	// quote may contain secrets. Send hides them, and moves the rest to the end of Text.
+	quote string
 }
 
 func (e *Error) Error() string { return e.Text }
@@ -154,11 +157,12 @@ func (r *Receiver) Send(ctx context.Context, message Message) error {
 	if err == nil {
 		return nil
 	}
-	failure := &Error{Text: err.Error()}
+	failure := &Error{quote: err.Error()}
 	if !errors.As(err, &failure) && ctx.Err() != nil {
 		return &Error{Text: "no response in time: the message may have arrived", Uncertain: true}
 	}
-	failure.Text = excerpt.Truncate(excerpt.OneLine(r.withoutSecrets(failure.Text)), 300)
+	failure.Text = excerpt.Truncate(excerpt.OneLine(failure.Text+r.withoutSecrets(failure.quote)), 300)
+	failure.quote = ""
 	return failure
 }
 

@@ -77,10 +77,10 @@ func compose(m Message, limit int, style style) note {
 	worst := alerts[0]
 	n := note{title: titleOf(worst, m.Reminder), urgency: urgencyOf(worst), link: m.link(worst.Page)}
 	if len(alerts) > 1 {
-		n.title += fmt.Sprintf(" (%d alerts)", len(alerts))
+		n.title += countOf(alerts, m.Reminder)
 	}
 	if len(alerts) > 1 || len(worst.Page) > maxPage {
-		n.link = m.link("/alerts")
+		n.link = m.link("/")
 	}
 
 	// The kinds of alerts take turns, so that many of one kind can't push out another. Names rank before most details.
@@ -149,6 +149,20 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 		title = "Ended: " + title
 	}
 	return excerpt.Truncate(safeName(title), maxTitle)
+}
+
+// countOf takes alerts that are sorted by urgency.
+func countOf(alerts []*rules.Alert, reminder bool) string {
+	problems := slices.IndexFunc(alerts, func(alert *rules.Alert) bool { return urgencyOf(alert) == ended })
+	switch {
+	case reminder:
+		return fmt.Sprintf(" (%d problems)", len(alerts))
+	case problems < 0:
+		return fmt.Sprintf(" (%d new problems)", len(alerts))
+	case problems == 0:
+		return fmt.Sprintf(" (%d resolved)", len(alerts))
+	}
+	return fmt.Sprintf(" (%d new, %d resolved)", problems, len(alerts)-problems)
 }
 
 // headlineOf returns the sentence that names an alert's subject and its state.

@@ -1,0 +1,75 @@
+package receiver
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+	"unicode/utf8"
+
+	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+)
+
+func TestEachStateOfAnAlertMakesSenseAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := outages(1)[0]
+		node := rules.New(rules.NodeLost, rules.Critical, time.Now(), "Lost: m3", "Node m3 is lost", "its pods run on m1")
+		gap := rules.New(rules.MonitoringGap, rules.Warning, time.Now(), "Gap", "No target was checked for 8h", "no leader")
+		time.Sleep(8 * time.Hour)
+		up := down.Ended("now Up", time.Now())
+		const since, span = "since 2000-01-01 00:00:00 UTC", "\nfrom 2000-01-01 00:00:00 UTC to 2000-01-01 08:00:00 UTC"
+		check := func(want string, reminder bool, alerts ...*rules.Alert) {
+			t.Helper()
+			if got := compose(Message{Alerts: alerts, Reminder: reminder}, maxText, plain).titled(); !strings.HasPrefix(got, want) {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		}
+		check("Down: shop\nhttp://t0.test/ is Down (check/shop): got 503, want 2xx\n3 of 3 nodes fail, "+since, false, down)
+		check("Reminder: Down: shop\nhttp://t0.test/ is still Down, for 8h (check/shop): got 503", true, down)
+		check("Up: shop\nhttp://t0.test/ is now Up (check/shop), after 8h Down: got 503, want 2xx"+span, false, up)
+		check("Lost: m3\nNode m3 is lost (NodeLost): its pods run on m1\n"+since, false, node)
+		check("Ended: Lost: m3\nResolved: Node m3 is lost (NodeLost, resolved after 8h)", false, node.Ended("resolved", time.Now()))
+		check("Gap\nNo target was checked for 8h (MonitoringGap): no leader"+span, false, gap.Ended("resolved", time.Now()))
+		check("Lost: m3 (1 new, 1 resolved)\nNode m3", false, up, node)
+	})
+}
+
+func TestLongMessageNamesEachKindAndCountsTheRest(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		alerts := outages(rapid.IntRange(1, 100).Draw(t, "outages"))
+		alerts[0].Annotations["description"] = strings.Repeat(rapid.String().Draw(t, "reason"), 500)
+		alerts[0].Annotations["summary"] = strings.Repeat("a", rapid.IntRange(1, 2000).Draw(t, "URL")) + " is Down (check/shop)"
+		targets := rapid.IntRange(0, 500).Draw(t, "targets")
+		group := rules.New(rules.ChecksUnknown, rules.Warning, time.Now(), "Unknown", "Targets are Unknown", "")
+		group.Annotations["targets"] = strings.Repeat("http://u/ (check/u)\n", targets)
+		node := rules.New(rules.NodeLost, rules.Critical, time.Now(), "Lost", "Node m3 is lost", "").Ended("resolved", time.Now())
+		limit := rapid.SampledFrom([]int{textLimits["pushover"], maxText}).Draw(t, "limit")
+
+		text := compose(Message{Alerts: append(alerts, node, group), ExternalURL: page}, limit, markdown).titled()
+		counted := func(unit string) int {
+			count, _ := strconv.Atoi(regexp.MustCompile(fmt.Sprintf(`(\d+) more %s|$`, unit)).FindStringSubmatch(text)[1])
+			return count
+		}
+		switch {
+		case len(text) > limit || !utf8.ValidString(text) || strings.Count(text, "`")%2 != 0:
+			t.Fatalf("%d bytes: %s", len(text), text)
+		case !regexp.MustCompile(`(?s)is Down.*are Unknown.*m3 is lost.*` + page).MatchString(text):
+			t.Fatalf("a kind is missing or out of order: %s", text)
+		case strings.Count(text, "is Down")+counted("alerts") != len(alerts), strings.Count(text, "check/u")+counted("targets") != targets:
+			t.Fatalf("wrong counts: %s", text)
+		}
+	})
+}
+
+func TestLinkHasNoCredentials(t *testing.T) {
+	for _, base := range []string{"http://a/b", "http://a/b/", "http://a/b?token=t", "http://a/b/#token=t", "http://u:t@a/b"} {
+		if got := (Message{ExternalURL: base}).link("/nodes"); got != "http://a/b/nodes" {
+			t.Errorf("%s: got %s", base, got)
+		}
+	}
+}
