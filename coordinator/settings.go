@@ -27,7 +27,8 @@ import (
 const maxGrace = time.Hour
 
 // Settings are the same on all coordinators, so they are in the store. A coordinator stores a setting when its own value differs from
-// the one at its previous start. At its first start, it stores those that are given.
+// the one at its previous start. It also stores those that are given, and that the cluster lacks. A setting goes back to its default when
+// the last coordinator that has it starts without it.
 type Settings struct {
 	// LeaseTTL is the duration of node leases, from 3 s to 10 min.
 	LeaseTTL time.Duration
@@ -106,8 +107,51 @@ type storedSettings struct {
 	Values map[string]string
 	// Flags has the hashes of each coordinator's own values at its last start, by the ID of its data directory.
 	Flags map[string]map[string]string
+	// Own has the values behind Flags. Older builds don't store it.
+	Own map[string]map[string]string
 
 	revision int64
+}
+
+// merge enters the values with which the coordinator of a data directory starts. It returns the flags that it sets for all, those for
+// which the cluster has another value, and those that go back to their defaults.
+func (s *storedSettings) merge(directory string, own map[string]string, members []peers.Member) (changed, inherited, dropped []string) {
+	previous, current := s.Flags[directory], hashes(own)
+	listed := map[string]map[string]string{} // a removed coordinator has no say
+	for _, m := range members {
+		listed[m.Directory] = s.Own[m.Directory]
+	}
+	s.Own = listed
+	s.Own[directory], s.Flags[directory] = own, current
+	for _, flag := range slices.Sorted(maps.Keys(new(Settings).byFlag())) {
+		edited := previous[flag] != current[flag]
+		value := cmp.Or(s.Values[flag], own[flag])
+		if edited {
+			value = cmp.Or(own[flag], s.remaining(flag, members))
+		}
+		switch {
+		case value == "" && edited:
+			delete(s.Values, flag)
+			dropped = append(dropped, "--"+flag)
+		case value != s.Values[flag]:
+			s.Values[flag] = value
+			changed = append(changed, "--"+flag)
+		case value != own[flag]:
+			inherited = append(inherited, "--"+flag)
+		}
+	}
+	return changed, inherited, dropped
+}
+
+// remaining returns a value that one of the coordinators has for a flag, or "". It prefers the cluster's current value.
+func (s *storedSettings) remaining(flag string, members []peers.Member) (value string) {
+	for _, m := range members {
+		if hash, ok := s.Flags[m.Directory][flag]; ok && hash == hashes(s.Values)[flag] {
+			return s.Values[flag]
+		}
+		value = cmp.Or(value, s.Own[m.Directory][flag])
+	}
+	return value
 }
 
 type sealedSettings struct {
@@ -157,23 +201,8 @@ func (r *run) storeSettings(ctx context.Context) error {
 	} else if err != nil {
 		r.log.Warn("the stored settings are replaced with this coordinator's flags", "err", err)
 	}
-	own := r.cfg.Settings.changed()
-	previous := stored.Flags[r.directory]
-	current := hashes(own)
-	var inherited, changed []string
-	for flag := range r.cfg.byFlag() {
-		switch value, set := own[flag]; {
-		case previous[flag] != current[flag] && set:
-			stored.Values[flag] = value
-			changed = append(changed, "--"+flag)
-		case previous[flag] != current[flag]:
-			delete(stored.Values, flag)
-			changed = append(changed, "--"+flag+" (back to its default)")
-		case stored.Values[flag] != value:
-			inherited = append(inherited, "--"+flag)
-		}
-	}
-	slices.Sort(inherited)
+	before, _ := json.Marshal(stored) // never fails
+	changed, inherited, dropped := stored.merge(r.directory, r.cfg.Settings.changed(), r.peers.Members())
 	if len(inherited) > 0 {
 		r.log.Info("the cluster's settings replace this coordinator's values", "flags", inherited)
 	}
@@ -187,12 +216,11 @@ func (r *run) storeSettings(ctx context.Context) error {
 	if err := cmp.Or(s.check(), servicenet.CheckStored(s.ServiceCIDR, r.cache.View())); err != nil {
 		return &RepairError{errors.New("cannot start"), err.Error()}
 	}
-	if previous != nil && maps.Equal(previous, current) {
+	plain, _ := json.Marshal(stored) // never fails
+	if slices.Equal(plain, before) {
 		return nil
 	}
-	stored.Flags[r.directory] = current
 	var sealed sealedSettings
-	plain, _ := json.Marshal(stored) // never fails
 	if sealed.Sealed, sealed.KeyID, err = r.secretKey.Seal(settingsKey.String(), plain); err != nil {
 		return err
 	}
@@ -201,7 +229,9 @@ func (r *run) storeSettings(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("store the settings: %w", err)
 	}
-	slices.Sort(changed)
+	if len(dropped) > 0 {
+		r.log.Warn("flags of the previous start are missing, so the cluster goes back to their defaults", "flags", dropped)
+	}
 	if len(changed) > 0 && r.othersListed() {
 		r.log.Info("set flags for all coordinators", "flags", changed)
 	}

@@ -2,9 +2,14 @@ package coordinator
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"testing"
 	"time"
+
+	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
@@ -83,5 +88,57 @@ func TestOwnFlagsMeetTheSettingsOfOtherCoordinators(t *testing.T) {
 	}
 	if start(r.id, withDir) == nil {
 		t.Error("a lone coordinator accepts --snapshot-dir while snapshots are off")
+	}
+}
+
+func TestClusterHasASettingAsLongAsACoordinatorHasIt(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		flag := rapid.SampledFrom(slices.Sorted(maps.Keys(new(Settings).byFlag()))).Draw(t, "flag")
+		stored := storedSettings{Values: map[string]string{}, Flags: map[string]map[string]string{}}
+		members := []peers.Member{{Directory: "a"}, {Directory: "b"}, {Directory: "c"}}
+		files := make([]string, len(members))
+		for step := range 30 {
+			i := rapid.IntRange(0, 2).Draw(t, "coordinator")
+			if rapid.IntRange(0, 5).Draw(t, "replace it") == 5 {
+				members[i].Directory, files[i] = fmt.Sprint(step), ""
+			}
+			oldFile, old := files[i], stored.Values[flag]
+			files[i] = rapid.SampledFrom([]string{"", "1", "2"}).Draw(t, "value")
+			own := map[string]string{}
+			if files[i] != "" {
+				own[flag] = files[i]
+			}
+			_, _, dropped := stored.merge(members[i].Directory, own, members)
+
+			want := slices.DeleteFunc(slices.Clone(files), func(value string) bool { return value == "" })
+			switch {
+			case files[i] != oldFile && files[i] != "":
+				want = []string{files[i]}
+			case files[i] == oldFile, slices.Contains(want, old):
+				want = []string{old}
+			case len(want) == 0:
+				want = []string{""}
+			}
+			got := stored.Values[flag]
+			lost := old != "" && got == ""
+			if !slices.Contains(want, got) || lost != (len(dropped) > 0) || len(stored.Own) > len(members) {
+				t.Fatalf("with the files %q, want one of %q: got %+v, and a warning about %q", files, want, stored, dropped)
+			}
+		}
+	})
+}
+
+func TestRecordOfAnOlderBuildKeepsOrRegainsASetting(t *testing.T) {
+	own := map[string]string{"webhook": `["http://127.0.0.1/"]`}
+	members := []peers.Member{{Directory: "a"}, {Directory: "b"}}
+	stored := storedSettings{Values: maps.Clone(own), Flags: map[string]map[string]string{"a": hashes(own), "b": hashes(own)}}
+	stored.merge("a", nil, members)
+	if !maps.Equal(stored.Values, own) {
+		t.Errorf("after one of two has lost the flag, the cluster has %v", stored.Values)
+	}
+	clear(stored.Values) // as the older build did
+	stored.merge("b", own, members)
+	if !maps.Equal(stored.Values, own) {
+		t.Errorf("after a restart of the other one, the cluster has %v", stored.Values)
 	}
 }
