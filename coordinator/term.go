@@ -94,7 +94,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	t.buildLeader()
 	t.buildSessions()
 	t.buildAlerter()
-	t.buildAPI()
+	users := t.buildAPI()
 	spawn(ctx, g, t.leases.Run, t.events.Run, t.forwardEvents, t.endpoints.Run, t.restarts.Run, t.dispatch.Run, t.checks.Run, t.alerter.Run)
 
 	// Wait until the stored objects are indexed. Otherwise, indexing would compete for CPU time with thousands of reconnecting agents,
@@ -107,7 +107,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if len(r.peers.Addresses()) > 1 {
 		t.recorder.Record(spec.ObjectRef{Kind: "Coordinator", Name: r.cfg.Name}, spec.EventNormal, "LeaderElection", r.cfg.Name+" became leader")
 	}
-	spawn(ctx, g, t.leader.Run)
+	spawn(ctx, g, t.leader.Run, users.LogMissingReceiver)
 	r.term.Store(t)
 	wake.Notify(r.firstTerm)
 	r.router.Serve(ctx, t.services, elected.Confirm)
@@ -247,7 +247,7 @@ func (t *term) buildSessions() {
 }
 
 // buildAPI builds the gRPC services for users, and collects all services of the term.
-func (t *term) buildAPI() {
+func (t *term) buildAPI() *api.API {
 	users := api.New(api.Config{
 		Version: version.Version, ClusterID: t.authority.ClusterID(), LeaseTTL: t.settings.LeaseTTL, ServiceCIDR: t.settings.ServiceCIDR,
 		Addresses:  map[string]string{"listen": t.addresses.Listen, "http": t.addresses.HTTP, "gossip": t.addresses.Gossip},
@@ -255,7 +255,7 @@ func (t *term) buildAPI() {
 	}, api.Deps{
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Checks: t.checks,
 		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens},
-		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List,
+		Members: t.gossip.Members, MemberState: t.gossip.State, Coordinators: t.followers.List, Alerter: t.alerter,
 		AgentsReturning: t.leases.Returning, Warnings: t.warnings, Snapshot: t.writeSnapshot, Now: time.Now, Log: t.log,
 	})
 	users.Register(t.services)
@@ -264,6 +264,7 @@ func (t *term) buildAPI() {
 	musterv1.RegisterCoordinatorServiceServer(t.services, t.followers)
 	musterv1.RegisterCredentialServiceServer(t.services, credentialService{term: t})
 	peerv1.RegisterPeerServiceServer(t.services, t.followers)
+	return users
 }
 
 // warnings returns the problems that "muster status" shows in addition to those in the store.

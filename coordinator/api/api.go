@@ -110,6 +110,7 @@ type Deps struct {
 	Usage     *usage.Table
 	Endpoints *endpoints.Table
 	Checks    *checks.Checks
+	Alerter   Alerter
 	Sessions  Sessions
 	Leader    Leader
 	// ResumeRestarts lets the restart limiter continue with the deferred restarts of the Deployment with this UID. It reports
@@ -173,6 +174,7 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 			s.RegisterService(k.ServiceDesc(h, grpc.ServiceDesc{}), nil)
 		}
 	}
+	musterv1.RegisterAlertServiceServer(s, &alertService{Alerter: a.deps.Alerter})
 	musterv1.RegisterImageServiceServer(s, &imageService{API: a})
 	musterv1.RegisterProbeServiceServer(s, &probeService{API: a})
 	musterv1.RegisterPlacementServiceServer(s, &placementService{API: a})

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader"
@@ -188,7 +189,7 @@ func serve(t *testing.T) *fixture {
 	server := grpc.NewServer(grpc.UnaryInterceptor(UnaryErrors(w.log)), grpc.StreamInterceptor(StreamErrors(w.log)))
 	w.api = New(Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, Deps{
 		Store: w.faults, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints,
-		Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w},
+		Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w}, Alerter: noReceivers{},
 		Checks:      checks.New(checks.Deps{Store: w.faults, Cache: w.cache, Log: w.log}),
 		MemberState: func(string) membership.State { return "alive" },
 		Members:     func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
@@ -1212,3 +1213,7 @@ func TestTheCauseOfAnInternalErrorIsLoggedAndNotSent(t *testing.T) {
 		t.Errorf("sent %v, logged %q", err, w.logged.String())
 	}
 }
+
+type noReceivers struct{ Alerter }
+
+func (noReceivers) Receivers() []alert.ReceiverStatus { return nil }

@@ -77,6 +77,9 @@ func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
 			}
 		}
 	})
+	for _, message := range a.receiverWarnings(c) {
+		warn("spec.receivers", message)
+	}
 	for _, name := range c.Spec.Probe.Secrets() {
 		if a.deps.Cache.View().Lookup(store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: name}) == nil {
 			warn("spec", fmt.Sprintf("the Secret %s does not exist, so the check stays Unknown until it does", name))

@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -28,7 +29,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	resp := &musterv1.GetStatusResponse{
 		Version: s.cfg.Version, ClusterId: s.cfg.ClusterID,
 		LeaseTtl: durationpb.New(s.cfg.LeaseTTL), Addresses: s.cfg.Addresses,
-		Nodes: map[string]int32{}, Probes: map[string]int32{},
+		Nodes: map[string]int32{}, Probes: map[string]int32{}, Receivers: s.receivers(),
 		ProbeResults: s.deps.Probes.TotalAttempts(), Writable: true,
 	}
 	for _, verdict := range []spec.Result{spec.ResultSuccess, spec.ResultFailure, spec.ResultUnknown} {
@@ -58,6 +59,9 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		resp.Frozen, resp.FrozenReason = true, why
 	}
 	resp.Warnings = append(resp.Warnings, s.deps.Warnings()...)
+	if s.lacksReceiver() {
+		resp.Warnings = append(resp.Warnings, display.NoReceiver)
+	}
 	for secret := range store.AllOf[*spec.Secret](s.deps.Cache.View(), store.Secrets) {
 		if secret.Unreadable != "" {
 			resp.Warnings = append(resp.Warnings, `some Secrets can't be read: check secrets.key; "muster get secrets -A" names them`)

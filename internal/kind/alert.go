@@ -46,7 +46,12 @@ var Receiver = declareReadOnly(readOnly[*receiverProto]{
 		{"DESTINATION", always, (*receiverProto).GetDestination},
 		{"STATE", always, (*receiverProto).GetState},
 		{"PENDING", always, func(r *receiverProto) string { return fmt.Sprint(r.GetPending()) }},
-		{"LAST ACCEPTED", always, func(r *receiverProto) string { return display.Age(r.GetSuccessTime()) }},
+		{"LAST ACCEPTED", always, func(r *receiverProto) string {
+			if r.GetSuccessTime() == nil {
+				return "never"
+			}
+			return display.Age(r.GetSuccessTime())
+		}},
 		{"ERROR", always, (*receiverProto).GetError},
 	},
 })

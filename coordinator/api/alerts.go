@@ -1,0 +1,134 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// Alerter is the part of alert.Alerter that the API uses.
+type Alerter interface {
+	Alerts() []alert.Status
+	Receivers() []alert.ReceiverStatus
+	Test(ctx context.Context, name string) []alert.ReceiverStatus
+}
+
+type alertService struct {
+	musterv1.UnimplementedAlertServiceServer
+	Alerter
+}
+
+func (s *alertService) ListAlerts(_ context.Context, req *musterv1.ListAlertsRequest) (*musterv1.ListAlertsResponse, error) {
+	check, url := req.GetCheck(), req.GetTarget()
+	if check != "" && !strings.Contains(check, "/") {
+		return nil, invalid("check", "must be NAMESPACE/NAME")
+	}
+	selected := func(id verdict.TargetID) bool {
+		return (check == "" || check == id.Check.String()) && (url == "" || url == id.URL)
+	}
+	byKey := map[string]alert.Status{}
+	for _, a := range s.Alerts() {
+		if k := a.Key; selected(k.Target) || slices.ContainsFunc(a.Targets, selected) {
+			byKey[sortKey(k.Name, k.Target.Check.String(), k.Target.URL, k.Subject)] = a
+		}
+	}
+	itself := func(key *string) string { return *key }
+	keys, next, err := page(slices.Sorted(maps.Keys(byKey)), itself, req.GetPageSize(), req.GetPageToken())
+	alerts, next := convertPage(keys, itself, next, func(i int) *musterv1.Alert {
+		a := byKey[keys[i]]
+		texts := map[string]string{}
+		for name, text := range a.Annotations {
+			texts[name] = strings.ToValidUTF8(text, "\uFFFD") // protobuf would refuse the whole page
+		}
+		return &musterv1.Alert{
+			Name: a.Key.Name, Labels: a.Labels, Annotations: texts, StartTime: timestamppb.New(a.StartsAt),
+			Delivered: a.Delivered, Waiting: a.Waiting, Page: a.Page,
+		}
+	})
+	return &musterv1.ListAlertsResponse{Alerts: alerts, NextPageToken: next}, err
+}
+
+func (s *alertService) ListReceivers(context.Context, *musterv1.ListReceiversRequest) (*musterv1.ListReceiversResponse, error) {
+	return &musterv1.ListReceiversResponse{Receivers: receiversToProto(s.Receivers())}, nil
+}
+
+func (s *alertService) TestReceivers(ctx context.Context, req *musterv1.TestReceiversRequest) (*musterv1.TestReceiversResponse, error) {
+	return &musterv1.TestReceiversResponse{Receivers: receiversToProto(s.Test(ctx, req.GetName()))}, nil
+}
+
+func receiversToProto(receivers []alert.ReceiverStatus) (all []*musterv1.Receiver) {
+	for _, r := range receivers {
+		pb := &musterv1.Receiver{
+			Name: r.Name, Kind: string(r.Kind), Service: r.Service, Destination: excerpt.OneLine(r.Destination),
+			State: "Untested", Pending: int32(r.Pending), Error: excerpt.OneLine(r.Error),
+		}
+		if !r.LastSuccess.IsZero() {
+			pb.State, pb.SuccessTime = "OK", timestamppb.New(r.LastSuccess)
+		}
+		if r.Error != "" {
+			pb.State, pb.FailingSince = "Failing", timestamppb.New(cmp.Or(r.FailingSince, time.Now()))
+		}
+		all = append(all, pb)
+	}
+	return all
+}
+
+func (a *API) receivers() []*musterv1.Receiver { return receiversToProto(a.deps.Alerter.Receivers()) }
+
+func sendsAlerts(c *spec.Check) bool {
+	return !c.Spec.NoAlert && c.Annotations[spec.AnnotationAlert] != "false"
+}
+
+// receiverWarnings says why the alerts of a check don't reach the receivers that it names.
+func (a *API) receiverWarnings(c *spec.Check) (warnings []string) {
+	if !sendsAlerts(c) {
+		return nil
+	}
+	known := display.ReceiverNames(a.receivers())
+	if len(known) == 0 {
+		return []string{display.NoReceiver}
+	}
+	for _, name := range c.Spec.Receivers {
+		if name != "default" && !slices.Contains(known, name) {
+			warnings = append(warnings,
+				fmt.Sprintf("unknown receiver %q, so the default receivers get its alerts; the cluster has: %s", name, strings.Join(known, ", ")))
+		}
+	}
+	return warnings
+}
+
+// lacksReceiver reports whether a check would send alerts, and the cluster has no receiver.
+func (a *API) lacksReceiver() bool {
+	for c := range store.AllOf[*spec.Check](a.deps.Cache.View(), store.Checks) {
+		if sendsAlerts(c) {
+			return len(display.ReceiverNames(a.receivers())) == 0
+		}
+	}
+	return false
+}
+
+// LogMissingReceiver blocks until ctx ends, or until it has logged that there are checks and no receiver.
+func (a *API) LogMissingReceiver(ctx context.Context) error {
+	for !a.lacksReceiver() {
+		if !wake.Sleep(ctx, 5*time.Second) {
+			return nil
+		}
+	}
+	a.deps.Log.Warn(display.NoReceiver)
+	return nil
+}
