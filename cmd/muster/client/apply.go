@@ -119,6 +119,12 @@ func printOutcome(o *command.Options, x *object.Manifest, a applyFlags, r outcom
 // printProblems prints the warnings and the error of r, and reports whether there is an error.
 func printProblems(o *command.Options, x *object.Manifest, r outcome) bool {
 	for _, w := range r.warnings {
+		if slices.Contains(o.ReceiverWarnings, w) {
+			continue
+		}
+		if strings.HasPrefix(w, "spec.receivers:") {
+			o.ReceiverWarnings = append(o.ReceiverWarnings, w)
+		}
 		fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: %s\n", x.Source, x.Ref(), w)
 	}
 	if r.err != nil {

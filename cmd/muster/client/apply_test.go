@@ -180,7 +180,11 @@ func TestApplyWithoutReplicasKeepsScale(t *testing.T) {
 
 // realShell starts a real coordinator and returns a shell whose commands connect to it.
 func realShell(t *testing.T) *shell {
-	conf := clientconfig.Config{Contexts: []clientconfig.Context{startReal(t)}}
+	return shellWithAlerter(t, fixedAlerter{receivers: working("webhook", "default")})
+}
+
+func shellWithAlerter(t *testing.T, alerter fixedAlerter) *shell {
+	conf := clientconfig.Config{Contexts: []clientconfig.Context{startReal(t, alerter)}}
 	s := &shell{t, map[string]string{"HOME": "/nowhere", "MUSTER_CONFIG": filepath.Join(t.TempDir(), "client.yaml")}}
 	if err := conf.Save(s.env["MUSTER_CONFIG"]); err != nil {
 		t.Fatal(err)

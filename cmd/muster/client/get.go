@@ -25,7 +25,7 @@ func getCommand(o *command.Options) *cobra.Command {
 		Use: "get TYPE [NAME…] | TYPE/NAME… | all", Short: "List or show objects",
 		Long: "List or show objects. TYPE is one of:\n  " + strings.Join(object.TypeNames(), ", ") + `
 
-"all" means pods, services and workloads. For probes and failovers, NAME is a pod.
+"all" means pods, services and workloads. For probes and failovers, NAME is a pod. Alerts are always those of all namespaces.
 
 --field-selector supports metadata.name and metadata.namespace, and for pods also spec.nodeName and status.phase.`,
 		Example: "  muster get pods -A -o wide\n  muster get probes --failing\n  muster get pod/web -o yaml\n" +

@@ -88,7 +88,7 @@ func (apiStubs) Login(context.Context, string, string, []byte) (cert, ca []byte,
 }
 
 // startReal serves the real API on loopback, with an in-memory store. It returns the address and credentials for a client.
-func startReal(t *testing.T) clientconfig.Context {
+func startReal(t *testing.T, alerter fixedAlerter) clientconfig.Context {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	kept := memory.New()
@@ -124,7 +124,7 @@ func startReal(t *testing.T) clientconfig.Context {
 	api.New(api.Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, api.Deps{
 		MemberState: func(string) membership.State { return "" },
 		Store:       kept, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Probes: probes.New(), Usage: usage.New(),
-		Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{}, Checks: checked,
+		Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{}, Checks: checked, Alerter: alerter,
 		Members: func() []membership.Member { return nil }, Warnings: func() []string { return nil }, Log: log, Now: time.Now,
 	}).Register(server)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -271,7 +271,7 @@ func TestMessagesForWrongInput(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Chdir(t.TempDir())
-	target := startReal(t)
+	target := startReal(t, fixedAlerter{})
 	s := &shell{t, map[string]string{"HOME": "/nowhere", "MUSTER_CONFIG": "client.yaml"}}
 	conf := clientconfig.Config{Contexts: []clientconfig.Context{target}}
 	if err := conf.Save("client.yaml"); err != nil {

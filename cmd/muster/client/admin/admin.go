@@ -13,6 +13,6 @@ func Commands(o *command.Options) []*cobra.Command {
 	return []*cobra.Command{
 		statusCommand(o), checks.PauseCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false), drainCommand(o),
 		moveCommand(o), taintCommand(o), tokenCommand(o), userCommand(o), rotateCommand(o), imageCommand(o), configCommand(o),
-		snapshotCommand(o), versionCommand(o),
+		snapshotCommand(o), notifyCommand(o), versionCommand(o),
 	}
 }

@@ -69,6 +69,12 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	if several {
 		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", display.Quorum(s.GetFailuresTolerated())})
 	}
+	for _, r := range s.GetReceivers() {
+		rows = append(rows, [2]string{"receiver", receiverLine(r)})
+	}
+	if len(s.GetReceivers()) == 0 {
+		rows = append(rows, [2]string{"receiver", "none"})
+	}
 	for _, c := range s.GetCoordinators() {
 		if c.GetMessage() != "" {
 			rows = append(rows, [2]string{"warning", c.GetName() + ": " + c.GetMessage()})
@@ -130,6 +136,7 @@ type statusJSON struct {
 
 	Coordinators      []any `json:"coordinators"`
 	FailuresTolerated int32 `json:"failures_tolerated"`
+	Receivers         []any `json:"receivers"`
 }
 
 func statusValue(s *musterv1.GetStatusResponse) statusJSON {
@@ -139,5 +146,6 @@ func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 		s.GetFrozenReason(), s.GetWritable(), display.Millis(s.GetLeaseTtl()), s.GetAddresses(), s.GetWarnings(),
 		append([]any{}, output.Map(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return object.JSONValue(kind.Coordinator, c) })...),
 		s.GetFailuresTolerated(),
+		append([]any{}, output.Map(s.GetReceivers(), func(r *musterv1.Receiver) any { return kind.ProtoJSON(r) })...),
 	}
 }

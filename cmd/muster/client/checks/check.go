@@ -66,6 +66,7 @@ For headers, assertions, dialogues, DNS queries and monitoring plugins, apply a 
 	f.DurationVar(&s.Probe.Timeout, "timeout", 0, "limit of an attempt, 1s to 60s (default: 5s, or a shorter period)")
 	f.DurationVar(s.AlertAfter, "alert-after", time.Minute, "time for which a target must be Down or Warning before an alert, up to 24h")
 	f.Int32Var(&s.From.Nodes, "nodes", 3, "number of nodes that probe each target, 1 to 9")
+	f.StringSliceVar(&s.Receivers, "receiver", nil, `name of a receiver for the alerts, instead of "default" (may be repeated)`)
 	f.BoolVar(&try, "try", false, "only make one attempt from each of --nodes nodes; exit with 1 if one fails or none passes")
 	o.ConfigFlags(cmd)
 	o.NamespaceFlag(cmd)

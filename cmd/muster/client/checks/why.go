@@ -45,7 +45,12 @@ func Why(ctx context.Context, o *command.Options, c *object.Client, name string)
 		if i > 0 {
 			fmt.Fprintln(o.Env.Stdout)
 		}
-		explainTarget(o.Env.Stdout, t, r.GetHistory().GetTransitions())
+		transitions := r.GetHistory().GetTransitions()
+		explainTarget(o.Env.Stdout, t, append(targetNotes(t, transitions), deliveryNotes(ctx, c, t, transitions)...))
+	}
+	// deliveryNotes has reported it if the service fails.
+	if r, err := c.Alerts.ListReceivers(ctx, &musterv1.ListReceiversRequest{}); err == nil && display.ReceiverNames(r.GetReceivers()) == nil {
+		fmt.Fprintln(o.Env.Stdout, "Warning:", display.NoReceiver)
 	}
 	if more := len(targets) - maxExplained; more > 0 {
 		fmt.Fprintf(o.Env.Stdout, "\n\"muster get targets %s\" lists the other %d targets.\n", name, more)
@@ -53,7 +58,7 @@ func Why(ctx context.Context, o *command.Options, c *object.Client, name string)
 	return nil
 }
 
-func explainTarget(out io.Writer, t *musterv1.CheckTarget, transitions []*musterv1.CheckTransition) {
+func explainTarget(out io.Writer, t *musterv1.CheckTarget, notes []string) {
 	fmt.Fprintf(out, "%s is %s: %s (since %s, %s ago)\n", t.GetTarget(), display.CheckVerdict(t.GetVerdict()), display.TargetSummary(t),
 		clockTime(t.GetSince()), display.Age(t.GetSince()))
 	var rows [][]string
@@ -73,7 +78,7 @@ func explainTarget(out io.Writer, t *musterv1.CheckTarget, transitions []*muster
 	if len(rows) > 0 {
 		fmt.Fprint(out, "\n", output.Align(rows, output.WidthsOf(rows)))
 	}
-	for _, note := range targetNotes(t, transitions) {
+	for _, note := range notes {
 		fmt.Fprintln(out, note)
 	}
 }
@@ -97,16 +102,36 @@ func targetNotes(t *musterv1.CheckTarget, transitions []*musterv1.CheckTransitio
 	if expiry := t.GetLast().GetCertificateExpiry(); expiry != nil {
 		notes = append(notes, fmt.Sprintf("The certificate is valid until %s (%s).", clockTime(expiry), display.DaysLeft(expiry)))
 	}
-	if n := len(transitions); n > 0 && transitions[n-1].GetNotifyTime() != nil {
-		notes = append(notes, "A notification was delivered at "+clockTime(transitions[n-1].GetNotifyTime())+".")
-	}
 	// A pause splits a verdict into several transitions.
-	transitions = slices.CompactFunc(transitions, func(a, b *musterv1.CheckTransition) bool { return a.GetVerdict() == b.GetVerdict() })
+	transitions = slices.CompactFunc(slices.Clone(transitions), func(a, b *musterv1.CheckTransition) bool {
+		return a.GetVerdict() == b.GetVerdict()
+	})
 	for i := len(transitions) - 2; i >= 0; i-- {
 		if was := transitions[i]; was.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN {
 			length := display.Duration(transitions[i+1].GetTime().AsTime().Sub(was.GetTime().AsTime()))
 			return append(notes, fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetTime()), length,
 				display.CheckReason(was.GetReason(), was.GetMessage())))
+		}
+	}
+	return notes
+}
+
+// deliveryNotes says which receivers have accepted the firing alerts about a target, and which have not.
+func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarget, history []*musterv1.CheckTransition) (notes []string) {
+	r, err := c.Alerts.ListAlerts(ctx, &musterv1.ListAlertsRequest{Check: t.GetNamespace() + "/" + t.GetCheck(), Target: t.GetTarget()})
+	if err != nil {
+		return []string{"The alerts can't be listed: " + err.Error()}
+	}
+	when := "" // the alert of a flapping target is older than its last transition
+	if n := len(history); n > 0 && history[n-1].GetNotifyTime() != nil {
+		when = " at " + clockTime(history[n-1].GetNotifyTime())
+	}
+	for _, a := range r.GetAlerts() {
+		if names := strings.Join(a.GetDelivered(), ", "); names != "" {
+			notes = append(notes, fmt.Sprintf("A notification was delivered%s. %s has reached %s.", when, a.GetName(), names))
+		}
+		if names := strings.Join(a.GetWaiting(), ", "); names != "" {
+			notes = append(notes, fmt.Sprintf(`%s still waits for %s: see "muster get receivers".`, a.GetName(), names))
 		}
 	}
 	return notes

@@ -68,7 +68,8 @@ func CopyData[M interface{ GetData() []byte }](out io.Writer, stream interface{ 
 func unaryInterceptor(target clientconfig.Context) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 		opts ...grpc.CallOption) error {
-		if method != musterv1.ImageService_PullImage_FullMethodName { // a pull may be slow; the agent cancels it if it stalls
+		// A registry or a receiver may be slow. The server ends these calls if they stall.
+		if method != musterv1.ImageService_PullImage_FullMethodName && method != musterv1.AlertService_TestReceivers_FullMethodName {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, callTimeout)
 			defer cancel()
