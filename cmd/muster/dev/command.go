@@ -65,7 +65,7 @@ The command prints "muster is ready" once all nodes are Ready, and then the link
 Ctrl-C or SIGTERM stops everything, including pods.
 Servers that exit are not restarted, so you can watch a failover with "muster dev kill NAME".
 With --coordinators 3, the cluster also survives the loss of one of coordinator, coordinator-2 and coordinator-3.
-The next start on the same directory brings all servers back.
+The next start on the same directory brings all servers back. It needs flags such as --notify again.
 The node lease and the agent grace period are ` + leaseTTL + ".",
 		Example: `  muster dev --nodes 5 -f web.yaml
   muster dev --coordinators 3

@@ -209,6 +209,17 @@ func (d *Cluster) logf(format string, args ...any) {
 }
 
 func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
+	pageAddress := ""
+	if d.cfg.FreePorts {
+		pageAddress = "127.0.0.1:0"
+	}
+	listener, err := ui.Listen(pageAddress)
+	if err != nil {
+		return fmt.Errorf("start the page: %w", err)
+	}
+	defer listener.Close()
+	// If the user has passed the flag too, that later value wins.
+	d.cfg.CoordinatorFlags = slices.Insert(d.cfg.CoordinatorFlags, 0, "--external-url=http://"+listener.Addr().String())
 	addresses, target, err := d.startCoordinators(ctx)
 	if err != nil {
 		return err
@@ -241,7 +252,7 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	if err := d.waitForNodes(ctx, musterv1.NewNodeServiceClient(conn)); err != nil {
 		return err
 	}
-	page, err := d.newPage(target)
+	page, err := d.newPage(listener, target)
 	if err != nil {
 		return fmt.Errorf("start the page: %w", err)
 	}
@@ -258,6 +269,11 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	if d.cfg.ContextFile == "" {
 		d.logf("use it with MUSTER_CONFIG=%s", d.clientConfig())
 	}
+	// Repeat the warnings below the servers' logs, such as the one about a forgotten --notify. "muster status" reports an error.
+	state, _ := musterv1.NewClusterServiceClient(conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
+	for _, warning := range state.GetWarnings() {
+		d.logf("warning: %s", warning)
+	}
 	if len(d.cfg.Files) > 0 {
 		if err := d.apply(ctx, d.clientConfig(), d.cfg.Files); err != nil {
 			// Keep the cluster running, so that the user can fix the manifests and apply them again.
@@ -267,16 +283,13 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	return d.watch(ctx)
 }
 
-// newPage opens the page's port. The token stays the same for a directory, so an open page survives a restart of the cluster.
-func (d *Cluster) newPage(target clientconfig.Context) (_ *ui.Server, err error) {
+// newPage returns the page. The token stays the same for a directory, so an open page survives a restart of the cluster.
+func (d *Cluster) newPage(listener net.Listener, target clientconfig.Context) (_ *ui.Server, err error) {
 	cfg := ui.Config{Site: ContextName}
-	if d.cfg.FreePorts {
-		cfg.Listen = "127.0.0.1:0"
-	}
 	if cfg.Token, err = ui.LoadToken(filepath.Join(d.cfg.Dir, tokenFile)); err != nil {
 		return nil, err
 	}
-	return ui.New(cfg, target, slog.New(slog.NewTextHandler(d.stderr, nil)))
+	return ui.New(cfg, listener, target, slog.New(slog.NewTextHandler(d.stderr, nil)))
 }
 
 // watch logs the exit of each server. It returns nil when ctx is canceled, and an error when all servers have exited.

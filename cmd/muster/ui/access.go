@@ -76,7 +76,8 @@ func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why 
 		return 0, ""
 	}
 	w.Header().Set("WWW-Authenticate", "Bearer")
-	return http.StatusUnauthorized, `This page needs a token. Open the link that "muster ui" or "muster dev" has printed.`
+	return http.StatusUnauthorized, `This page needs a token. Open the link that "muster ui" or "muster dev" has printed. ` +
+		"This browser then remembers the token, and the links in notifications work."
 }
 
 // ownHost reports whether a request names this server. Otherwise, a foreign site could point its name here and read the page.

@@ -118,7 +118,12 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 	if s.Public {
 		s.Site = cmp.Or(s.Site, "Status")
 	}
-	server, err := New(s.Config, target, log)
+	listener, err := Listen(s.Listen)
+	if err != nil {
+		return err
+	}
+	defer listener.Close()
+	server, err := New(s.Config, listener, target, log)
 	if err != nil {
 		return err
 	}

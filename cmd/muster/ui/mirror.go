@@ -60,10 +60,17 @@ type copied struct {
 	coordinators *musterv1.ListCoordinatorsResponse
 	status       *musterv1.GetStatusResponse
 	failovers    *musterv1.ListFailoversResponse
+	alerts       alertList
 
 	// behind has the sources that are out of date, with the cause. contact is when all sources were last current, or zero.
 	behind  map[string]error
 	contact time.Time
+}
+
+// alertList has the firing alerts. Its error does not make the other views stale, because an older leader lists no alerts.
+type alertList struct {
+	Alerts      []*musterv1.Alert
+	AlertsError error
 }
 
 // diagnosis is the summary of "muster why" for a pod whose status was word.
@@ -106,6 +113,7 @@ func (m *mirror) run(ctx context.Context) {
 		start("deployments", follow(m, &m.deployments, &musterv1.WatchDeploymentsRequest{}, objectKey))
 		start("jobs", follow(m, &m.jobs, &musterv1.WatchJobsRequest{}, objectKey))
 		start("status", m.pollStatus)
+		start("alerts", m.pollAlerts)
 		group.Go(func() { m.diagnose(ctx) })
 	}
 	start(contactSource, m.pollCoordinators)
@@ -228,7 +236,7 @@ func (m *mirror) pollCoordinators(ctx context.Context, _ string) (time.Duration,
 	return contactInterval, err
 }
 
-// pollStatus reads the warnings and the failovers. The coordinator counts all pods for it, so the pause grows with their number.
+// pollStatus reads the warnings, receivers and failovers. The coordinator counts all pods for it, so the pause grows with their number.
 func (m *mirror) pollStatus(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -236,12 +244,25 @@ func (m *mirror) pollStatus(ctx context.Context, _ string) (time.Duration, error
 	if err != nil {
 		return 0, err
 	}
-	store(m, &m.status, &musterv1.GetStatusResponse{FrozenReason: s.GetFrozenReason(), Writable: s.GetWritable(), Warnings: s.GetWarnings()})
+	store(m, &m.status, &musterv1.GetStatusResponse{
+		FrozenReason: s.GetFrozenReason(), Writable: s.GetWritable(), Warnings: s.GetWarnings(), Receivers: s.GetReceivers(),
+	})
 	failovers, err := m.client.Cluster.ListFailovers(ctx, &musterv1.ListFailoversRequest{})
 	if err == nil {
 		store(m, &m.failovers, failovers)
 	}
 	return time.Second + time.Duration(len(m.current.Load().Pods))*50*time.Microsecond, err
+}
+
+func (m *mirror) pollAlerts(ctx context.Context, _ string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	var list alertList
+	for page, err := range client.Pages[*musterv1.Alert](ctx, m.client, &musterv1.ListAlertsRequest{PageSize: 5000}) {
+		list = alertList{append(list.Alerts, page.Objects...), err}
+	}
+	m.update(func() { m.alerts = list })
+	return 2*time.Second + time.Duration(len(list.Alerts))*3*time.Millisecond, nil
 }
 
 // pollUptime renews what changes without an event of the watch: the latest attempts, the uptime and the daily counters.

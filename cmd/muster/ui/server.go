@@ -74,22 +74,23 @@ type Server struct {
 	assets    map[string]*response
 }
 
-// New opens the page's port. Call Run, which closes it. The cluster need not be reachable.
-func New(cfg Config, cluster clientconfig.Context, log *slog.Logger) (*Server, error) {
+// Listen opens the page's port. The address is like Config.Listen.
+func Listen(address string) (net.Listener, error) {
+	listener, err := net.Listen("tcp", cmp.Or(address, defaultAddress))
+	if address == "" && errors.Is(err, syscall.EADDRINUSE) {
+		return net.Listen("tcp", "127.0.0.1:0")
+	}
+	return listener, err
+}
+
+// New returns a page for the result of Listen. The cluster need not be reachable.
+func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *slog.Logger) (*Server, error) {
 	c, err := client.New(client.Config{
 		Server: cluster.Server, Coordinators: cluster.Coordinators, Learned: cluster.Learned,
 		CA: []byte(cluster.CA), Certificate: []byte(cluster.Certificate), Key: []byte(cluster.Key),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("context %q: %w", cluster.Name, err)
-	}
-	listener, err := net.Listen("tcp", cmp.Or(cfg.Listen, defaultAddress))
-	if cfg.Listen == "" && errors.Is(err, syscall.EADDRINUSE) {
-		listener, err = net.Listen("tcp", "127.0.0.1:0")
-	}
-	if err != nil {
-		c.Close()
-		return nil, err
 	}
 	cfg.Site = cmp.Or(cfg.Site, cluster.Name)
 	return newServer(cfg, listener, c, log), nil

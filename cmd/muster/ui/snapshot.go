@@ -42,6 +42,10 @@ type snapshot struct {
 	Unbound      []*pod
 	Failovers    []*musterv1.Failover // newest first
 	Coordinators *musterv1.ListCoordinatorsResponse
+	Receivers    []*musterv1.Receiver
+	alertList
+	// NoReceiver means that checks exist, and their alerts go nowhere.
+	NoReceiver bool
 	// Counts has the number of targets, nodes and pods with each status.
 	Counts map[string][]count
 
@@ -185,6 +189,7 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 			s.Unbound = append(s.Unbound, p)
 		}
 	}
+	s.alertList, s.Receivers = c.alerts, c.status.GetReceivers()
 	s.Failovers = slices.Clone(c.failovers.GetFailovers())
 	slices.Reverse(s.Failovers)
 	s.Counts = map[string][]count{"checks": counts(s.Targets), "nodes": counts(s.Nodes), "pods": counts(s.Pods)}
@@ -265,6 +270,10 @@ func (s *snapshot) addProblems(c *copied) {
 		add(0, problem{Title: "Store", State: state{Level: failing, Word: "Read-only", claim: "the store is read-only"}})
 	}
 	for _, w := range c.status.GetWarnings() {
+		if w == display.NoReceiver { // it has a banner, and the headline stays about health
+			s.NoReceiver = true
+			continue
+		}
 		add(0, problem{Title: "Cluster", State: state{Level: warning, Word: "Warning", Reason: w, claim: "the cluster has a warning"}})
 	}
 	for _, co := range c.coordinators.GetCoordinators() {

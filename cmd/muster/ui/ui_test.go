@@ -38,6 +38,7 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
 )
 
 const token = "0123456789abcdef"
@@ -117,7 +118,8 @@ func (f *fakeCluster) count() (n int) {
 // is the given one.
 func newCluster(n int, text string) *fakeCluster {
 	f := &fakeCluster{calls: map[string]int{}, responses: map[string][]proto.Message{
-		"GetStatus":        {&musterv1.GetStatusResponse{Writable: true}},
+		"GetStatus":        {parse[musterv1.GetStatusResponse](`writable: true receivers {name: "ops" destination: %q error: %[1]q}`, text)},
+		"ListAlerts":       {parse[musterv1.ListAlertsResponse](`alerts {name: "NodeLost" page: "/nodes" waiting: %q}`, text)},
 		"ReadPodLogs":      {&musterv1.ReadPodLogsResponse{Data: []byte(text)}},
 		"ListEvents":       {parse[musterv1.ListEventsResponse](`events {reason: %q message: %[1]q}`, text)},
 		"ListProbes":       {parse[musterv1.ListProbesResponse](`probes {container: %q errored_reason: %[1]q recent {output: %[1]q}}`, text)},
@@ -200,7 +202,8 @@ func get(s *Server, view string, headers ...string) *httptest.ResponseRecorder {
 
 func allViews(target string) []string {
 	return []string{
-		"", "checks", "nodes", "pods", "failovers", "node?name=n000", "pod?name=n000", "target?name=n000&target=" + url.QueryEscape(target),
+		"", "checks", "nodes", "pods", "failovers", "alerts",
+		"node?name=n000", "pod?name=n000", "target?name=n000&target=" + url.QueryEscape(target),
 	}
 }
 
@@ -272,6 +275,25 @@ func TestNoViewPassesOnMarkup(t *testing.T) {
 				t.Errorf("%q has the policy %q", view, policy)
 			}
 		}
+	})
+}
+
+func TestPageListsAlertsAndReceiversOrWarnsOfNone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		shows := func(f *fakeCluster, texts ...string) {
+			s := f.start(t, Config{})
+			for _, view := range []string{"", "alerts"} {
+				for _, want := range texts {
+					if body := get(s, view).Body.String(); !strings.Contains(body, want) {
+						t.Errorf("%q lacks %q:\n%s", view, want, body)
+					}
+				}
+			}
+		}
+		shows(newCluster(1, "x"), "NodeLost", "Waits for x", ">ops<")
+		none := newCluster(1, "x")
+		none.responses["GetStatus"][0] = &musterv1.GetStatusResponse{Writable: true, Warnings: []string{display.NoReceiver}}
+		shows(none, "There is no receiver", "There are none")
 	})
 }
 

@@ -88,7 +88,7 @@ func parseTemplates() *template.Template {
 }
 
 // views has the paths of the views other than the overview.
-var views = []string{"checks", "target", "nodes", "node", "pods", "pod", "failovers"}
+var views = []string{"checks", "target", "nodes", "node", "pods", "pod", "failovers", "alerts"}
 
 // message returns the cause of a failed call.
 func message(err error) string {
@@ -166,7 +166,8 @@ func (v *view) selectRows(query url.Values) {
 		v.Checks = paged(v, v.Checks, pageRows, query)
 	case "overview":
 		v.Problems = paged(v, v.Problems, pageRows/2, query)
-		v.Totals = map[string]int{"checks": len(v.Targets), "nodes": len(v.Nodes)}
+		v.Totals = map[string]int{"checks": len(v.Targets), "nodes": len(v.Nodes), "alerts": len(v.Alerts)}
+		v.Alerts = first(v.Alerts, 3)
 		v.Targets, v.Nodes, v.Failovers = first(v.Targets, 8), first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
 	case "checks":
 		v.Targets = paged(v, filtered(v.Targets, v.Filter, (*target).GetTarget), pageRows, query)
@@ -174,6 +175,8 @@ func (v *view) selectRows(query url.Values) {
 		v.Nodes = paged(v, filtered(v.Nodes, v.Filter, func(n *node) string { return n.GetInfo().GetAddress() }), nodesPerPage, query)
 	case "pods":
 		v.Pods = paged(v, filtered(v.Pods, v.Filter, (*pod).GetNode), pageRows, query)
+	case "alerts":
+		v.Alerts = paged(v, v.Alerts, pageRows/2, query)
 	case "failovers":
 		v.Failovers = paged(v, v.Failovers, pageRows/4, query)
 	case "node":
