@@ -36,7 +36,9 @@ var configFiles = []configFile{
 		"Settings for \"muster coordinator --config-file\". The keys are flag names. Commented-out lines show the defaults.\n" +
 			"Environment variables (MUSTER_COORDINATOR_LISTEN for listen) override this file, and flags override both. " +
 			"Unknown keys are errors. Add --print-config to see the effective settings and their sources.\n" +
-			"Files in coordinator.yaml.d override this file too. \"muster join\" sets join there.",
+			"Files in coordinator.yaml.d override this file too. \"muster join\" sets join there.\n" +
+			"To get alerts, set notify and heartbeat, restart the coordinator, and run \"muster notify test\". " +
+			"Their URLs are secrets, so put them into a file there that only the user muster can read. See docs/alerts.md.",
 		[][2]string{{"data-dir", "/var/lib/muster/coordinator"}},
 	},
 	{

@@ -232,7 +232,7 @@ func commands(t *testing.T, title string, n int) (blocks []string) {
 // step returns the shell commands of a numbered step of docs/operations.md.
 func step(t *testing.T, n int) string { return commands(t, fmt.Sprint(n, ". "), 1)[0] }
 
-// newNetwork creates the network of the machines, and serves the target of the guide's check.
+// newNetwork creates the network of the machines, and serves the guide's target, receiver and heartbeat.
 func newNetwork(t *testing.T) {
 	dist(t, "old", "*.deb") // skips the test unless it has its own namespaces
 	sh(t, "mount -t tmpfs none /run; ip link set lo up; ip link add lan up type bridge; ip address add 10.9.0.9/24 dev lan")
@@ -284,6 +284,8 @@ func TestPackageFormsAClusterThatSurvivesRebootAndUpgradeAndLeavesOnlyData(t *te
 		t.Log(m.sh(join))
 	}
 	m3.sh(step(t, 4))
+	m3.awaitHealthy()
+	m1.sh(step(t, 5))
 	m3.awaitHealthy()
 	for _, m := range all {
 		if out := m.sh("muster doctor; grep -r muster:v1: /etc || true"); out != "" {

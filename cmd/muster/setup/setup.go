@@ -206,6 +206,9 @@ func (m *machine) setUp(ctx context.Context) error {
 		fmt.Fprint(m.env.Stdout, `To add two coordinators with agents, or another node, run the output of these commands on those machines:
   muster token create --role coordinator --uses 2 --print-join-command
   muster token create --print-join-command
+To get alerts, set notify and heartbeat in /etc/muster/coordinator.yaml.d/alerts.yaml (see docs/alerts.md), and run:
+  systemctl restart muster-coordinator
+  muster notify test
 `)
 	}
 	return nil
