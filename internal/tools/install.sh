@@ -4,7 +4,7 @@
 # mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node and ws as servers for probes,
 # PostgreSQL for shared volumes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
-# nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, iproute2 and curl for checks,
+# nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, ntfy, iproute2 and curl for checks and alerts,
 # Chromium and axe-core for the page and for load tests' reports, grpcurl, Python and protoc for the examples of the API,
 # and actionlint for the workflows.
 set -eu
@@ -39,13 +39,21 @@ need protoc protobuf-compiler
 need grpc_python_plugin protobuf-compiler-grpc
 [ -e /usr/include/google/protobuf/timestamp.proto ] || packages="$packages libprotobuf-dev"
 /usr/bin/python3 -c 'import grpc, google.protobuf' 2>/dev/null || packages="$packages python3-grpcio python3-protobuf"
+install_conda() {
+	micromamba create -q -y -p "/usr/local/lib/$1" -c conda-forge "$1=$2"
+	ln -sf "/usr/local/lib/$1/bin/$1" "/usr/local/bin/$1"
+}
+# Debian 12 has no ntfy, so it needs micromamba.
+if ! command -v ntfy >/dev/null 2>&1 && command -v micromamba >/dev/null 2>&1; then
+	install_conda ntfy 2.21.0
+fi
+need ntfy ntfy
 # install_go NAME VERSION PACKAGE installs a Go program that Debian lacks. conda-forge's build saves the time to compile it.
 install_go() {
 	if command -v "$1" >/dev/null 2>&1; then
 		return
 	elif command -v micromamba >/dev/null 2>&1; then
-		micromamba create -q -y -p "/usr/local/lib/$1" -c conda-forge "$1=$2"
-		ln -sf "/usr/local/lib/$1/bin/$1" "/usr/local/bin/$1"
+		install_conda "$1" "$2"
 	else
 		GOBIN=/usr/local/bin go install "$3@v$2"
 	fi
@@ -72,6 +80,6 @@ fi
 DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends $packages
 # Keep the newly installed servers from starting at the next boot.
 for package in $packages; do
-	case $package in nginx | postfix | postgresql | prometheus* | redis-server) systemctl disable "$package" ;; esac
+	case $package in nginx | ntfy | postfix | postgresql | prometheus* | redis-server) systemctl disable "$package" ;; esac
 done
 install_axe
