@@ -156,8 +156,8 @@ func TestMessageHasAllItsParts(t *testing.T) {
 
 func TestTextOfATargetIsInertInEveryChat(t *testing.T) {
 	attacks := []string{
-		"<!channel>", "@everyone", "@room", "<@1>", "<users/all>", "<a href=x>", "[a](b)", "https://evil", "evil.com", "www.e", "пример.рф",
-		"192.0.2.1", "mailto:x", "`x`", "\nBcc:", "\u202e",
+		"<!channel>", "@everyone", "@room", "<@1>", "<users/all>", "<a href=x>", "[a](b)", "https://evil", "evil.com", "www.e",
+		"пример.рф", "192.0.2.1", "mailto:x", "`x`", "\nBcc:", "\u202e",
 	}
 	forEachSample(t, notChats, func(t *testing.T, n *network, r *Receiver) {
 		alert := outages(1)[0]

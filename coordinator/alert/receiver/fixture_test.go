@@ -198,7 +198,9 @@ func flatten(fields map[string]string, path string, value any) {
 
 func (n *network) serveMail(conn net.Conn) {
 	text := textproto.NewConn(conn)
-	usual := map[string]string{"": "220 hello", "EHLO": "250-hello\r\n250 AUTH PLAIN", "AUTH": "235 ok", "DATA": "354 go on", "QUIT": "221 bye"}
+	usual := map[string]string{
+		"": "220 hello", "EHLO": "250-hello\r\n250 AUTH PLAIN", "AUTH": "235 ok", "DATA": "354 go on", "QUIT": "221 bye",
+	}
 	for command := ""; ; {
 		verb, _, _ := strings.Cut(command, " ")
 		reply := cmp.Or(n.reply(command), usual[verb], "250 ok")

@@ -15,7 +15,9 @@ import (
 )
 
 func TestWrongURLIsRefusedWithAnExampleAndWithoutItsSecret(t *testing.T) {
-	notHTTP := []string{"", "S", "ftp://S/", "http:///S", "http://a:S/", "http://a:99999/S", "http://a:0/S", "S_=http://a", "ops=", "=http://a"}
+	notHTTP := []string{
+		"", "S", "ftp://S/", "http:///S", "http://a:S/", "http://a:99999/S", "http://a:0/S", "S_=http://a", "ops=", "=http://a",
+	}
 	for kind, settings := range map[Kind][]string{Webhook: notHTTP, Alertmanager: notHTTP, Heartbeat: notHTTP, Notify: {
 		"", "S", "S://a", "https://a/S", "logger://", "pagerduty:///S", "opsgenie://a/S", "ntfy:///S", "ntfy://S", "ntfy://a:99999/S", "ntfy:S",
 		"ntfy://a/S?S=1", "ntfy://a/S?scheme=ftp", "ntfy://a/%S%", "telegram://S@telegram", "telegram://1:S@telegram?chats=", "slack://S",
