@@ -25,6 +25,7 @@ var mutants = slices.Concat(
 	probeAndFenceMutants,
 	coordinatorMutants,
 	checkMutants,
+	receiverMutants,
 )
 
 // selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their short tests.
