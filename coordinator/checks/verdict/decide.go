@@ -59,8 +59,9 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 // the target does not count, or it would hide every outage. A lost node counts only if it was lost together with the target, because
 // that is what a broken uplink of the one zone looks like.
 func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
-	if state := t.current(); t.reason == spec.CheckUnconfirmed && since.After(state.Time) {
-		since = state.Time.Add(-2 * Grace) // an edit or a restart has replaced the votes, but the failure is older
+	becameUnknown := len(t.record.Transitions) > 0 && t.current().Verdict == spec.CheckUnknown
+	if becameUnknown && since.After(t.verdictSince()) { // the votes are new, for example after an edit, but the failure may be old
+		since = t.verdictSince().Add(-2 * Grace)
 	}
 	for other, lost := range t.check.pool.lost {
 		lostTogether := since.Sub(lost) < t.check.voteLifetime()
@@ -143,7 +144,7 @@ type conclusion struct {
 // evaluate updates the votes that count and the verdict of a target.
 func (t *Table) evaluate(target *targetState, now time.Time) {
 	if target.current().Time.After(now) {
-		t.clampTimes(target, now)
+		t.rewind(target, now)
 	}
 	for _, vote := range target.votes {
 		effective := vote.reported
@@ -228,8 +229,9 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return target.commonest(spec.CheckWarning, (*voteState).warns)
 	}
 
-	// Row 7: the target is Warning, and the vote that caused this may still arrive, for example after a takeover.
-	if unchanged.verdict == spec.CheckWarning && target.expectsVote(now) {
+	// Row 7: the target is Warning or Unconfirmed, and the vote that caused this may still arrive, for example after a takeover.
+	doubted := unchanged.verdict == spec.CheckWarning || unchanged.reason == spec.CheckUnconfirmed
+	if doubted && target.expectsVote(now) {
 		return unchanged
 	}
 

@@ -27,6 +27,8 @@ type Facts struct {
 	// Transitions is never empty. It and UnsteadySince are from the target's record.
 	Transitions   []spec.CheckTransition
 	UnsteadySince time.Time
+	// Rewound is when the times of a wrong clock were replaced, or zero. The true age of that state is unknown.
+	Rewound time.Time
 	// Nodes counts the target's nodes, and the other fields their valid votes. Passing includes Warning.
 	Nodes, Passing, Warning, Failing int
 	// AttemptFailed means that the latest attempt of a Ready node has failed. Its vote may follow.
@@ -59,7 +61,7 @@ func (t *Table) Facts(id TargetID) *Facts {
 
 func (t *Table) factsOf(target *targetState) *Facts {
 	facts := &Facts{
-		ID: target.id(), Check: target.check.Check, State: target.current(),
+		ID: target.id(), Check: target.check.Check, State: target.current(), Rewound: target.rewound,
 		Transitions: target.record.Transitions, UnsteadySince: target.record.UnsteadySince, Nodes: len(target.votes),
 		Passing: target.count((*voteState).passes), Warning: target.count((*voteState).warns), Failing: target.count((*voteState).fails),
 	}

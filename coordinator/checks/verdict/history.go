@@ -74,14 +74,25 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 	t.publishRecord(target)
 }
 
-// clampTimes moves the times of a record that are in the future to now. They come from a clock that was ahead, and would delay alerts.
-func (t *Table) clampTimes(target *targetState, now time.Time) {
+// rewind moves those times of a record back that are in the future, so that the last one is now. They come from a clock that was ahead,
+// and would delay alerts.
+func (t *Table) rewind(target *targetState, now time.Time) {
 	record := &target.record
-	record.CreateTime = earlier(record.CreateTime, now)
-	record.Transitions = slices.Clone(record.Transitions)
-	for i, transition := range record.Transitions {
-		record.Transitions[i].Time = earlier(transition.Time, now)
+	offset := now.Sub(target.current().Time)
+	if record.CreateTime.After(now) {
+		record.CreateTime = record.CreateTime.Add(offset)
 	}
+	record.UnsteadySince = time.Time{}
+	record.Transitions = slices.Clone(record.Transitions)
+	previous := record.CreateTime
+	for i := range record.Transitions {
+		transition := &record.Transitions[i]
+		if transition.Time.After(now) {
+			transition.Time = later(previous, transition.Time.Add(offset))
+		}
+		previous = transition.Time
+	}
+	target.rewound = now
 	t.publishRecord(target)
 }
 

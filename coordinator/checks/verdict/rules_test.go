@@ -384,3 +384,44 @@ func TestSummaryNamesTheOldestOfTheWorstTargetsInAnyOrder(t *testing.T) {
 		}
 	})
 }
+
+func TestFailedAttemptRevivesNoExpiredPass(t *testing.T) {
+	w := newWorld(t, "a", "a", "a")
+	w.apply("web", 1)
+	w.run(time.Minute)
+	w.outcome = func(string, string) spec.Outcome { return spec.OutcomeErrored }
+	w.run(5 * time.Minute)
+	w.failAll()
+	w.run(2 * time.Minute)
+	w.wantVerdicts("web", "[Up Unknown Unknown Down]")
+}
+
+func TestSingleOutpostClearsNoTargetAndTakesNoUptime(t *testing.T) {
+	for _, zones := range [][]string{{"o", ""}, {"o", "", "", ""}, {"o", "a", "a", "a", "a"}} {
+		w := newWorld(t, zones...)
+		w.agents["n1"].Outpost = true
+		w.setReady("n1", true)
+		w.apply("web", 1, func(c *spec.Check) { c.Spec.From.Nodes = 5 })
+		w.run(time.Minute)
+		w.fail(func(node, _ string) bool { return node != "n1" })
+		w.run(5 * time.Minute)
+		w.restart(3 * time.Second)
+		w.run(5 * time.Minute)
+		w.wantVerdicts("web", "[Up Unknown]")
+		if got := w.want("web", spec.CheckUnknown, spec.CheckUnconfirmed); *got.Uptime != 1 {
+			t.Errorf("the uptime is %v", *got.Uptime)
+		}
+	}
+}
+
+func TestSeriesOfEditsHoldsNoVerdictWithoutEnd(t *testing.T) {
+	w := newWorld(t, "a", "a", "a")
+	w.apply("web", 1)
+	w.run(time.Minute)
+	w.failAll()
+	for i := range time.Duration(10) {
+		w.apply("web", 1, func(c *spec.Check) { c.Spec.Probe.Period = (10 + i) * time.Second })
+		w.run(10 * time.Second)
+	}
+	w.wantVerdicts("web", "[Up Unknown]")
+}

@@ -48,9 +48,12 @@ func (t *targetState) tally() {
 }
 
 // contradictedBy reports whether another node has passed during the series of failures behind this vote. Votes from different times
-// also differ while an outage begins or ends.
+// also differ while an outage begins or ends, or when the link between the two nodes has just returned.
 func (v *voteState) contradictedBy(other *voteState) bool {
-	return other.passes() && v.cause != nil && !other.cause.Time.Before(v.since) && !v.cause.Time.Before(other.since)
+	if !other.passes() || v.cause == nil {
+		return false
+	}
+	return !other.cause.Time.Before(v.since) && !v.cause.Time.Before(later(other.since, other.node.Connected))
 }
 
 // judge decides whether a node is suspect, and resets its counts.

@@ -103,6 +103,8 @@ type targetState struct {
 	message string
 	// decided is when the last transition was made. The transition's own time may be earlier.
 	decided time.Time
+	// rewound is when times in the future were last removed from the record, or zero.
+	rewound time.Time
 	// waiting is when the verdict began to be held for lack of evidence, or zero.
 	waiting time.Time
 	// dependencyPassed is when the dependency was seen to work during this wait, or zero.
@@ -286,7 +288,8 @@ func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (Tar
 
 // apply takes over the reported vote, and keeps the attempt as evidence.
 func (v *voteState) apply(report spec.VoteReport) {
-	if v.reported != report.Vote {
+	expired := v.errored() && v.effective == spec.VoteMissing // only an attempt that agrees may revive the vote
+	if v.reported != report.Vote || expired {
 		v.cause = nil
 	}
 	v.reported, v.since = report.Vote, report.Since
