@@ -177,10 +177,11 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 		}
 		last = end
 	}
+	stillBad := func(target *verdict.Facts) bool { return rule.continues(target.State) }
 	switch receivers := rule.receivers(remaining...); {
 	case len(remaining) == 0:
 		c.End(key, last.resolution, last.since)
-	case due:
+	case due && slices.ContainsFunc(remaining, stillBad):
 		next := c.describe(rule, remaining)
 		next.Labels, next.StartsAt = alert.Labels, alert.StartsAt
 		next.Annotations["recovered"] = strings.TrimSpace(strings.Join(recovered, "\n") + "\n" + alert.Annotations["recovered"])
@@ -227,8 +228,8 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 	summary := fmt.Sprintf("%s is %s (check/%s)", id.URL, rule.adjective, id.Check.Name)
 	description := explain(first)
 	page := "/target?" + url.Values{"namespace": {id.Check.Namespace}, "name": {id.Check.Name}, "target": {id.URL}}.Encode()
-	if recent := historyOf(first, rule.begins, c.Now).series(verdict.SteadyAfter); recent.count > 1 {
-		description += fmt.Sprintf(" (flapping: %d times in %v)", recent.count, c.Now.Sub(recent.start).Round(time.Second))
+	if historyOf(first, rule.begins, c.Now).series(verdict.SteadyAfter).count > 1 {
+		description += " (flapping)"
 	}
 	if len(targets) > 1 {
 		subject = fmt.Sprint(len(targets), " targets")

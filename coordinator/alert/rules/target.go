@@ -142,10 +142,14 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	if rule == unknownRule {
 		wait = max(wait, verdict.Grace)
 	}
-	if len(c.named[target.ID]) == 0 && historyOf(target, isNotUp, c.Now).lasted(wait, extra, c.Now) {
-		wait = min(wait, time.Minute)
+	own := historyOf(target, rule.begins, c.Now)
+	if own.lasted(wait, extra, c.Now) {
+		return true
 	}
-	return historyOf(target, rule.begins, c.Now).lasted(wait, extra, c.Now)
+	longUnwell := len(c.named[target.ID]) == 0 && historyOf(target, isNotUp, c.Now).lasted(wait, extra, c.Now)
+	ageUnknown := c.Now.Sub(target.Rewound) < verdict.SteadyAfter
+	waitIsOver := longUnwell || ageUnknown
+	return waitIsOver && own.lasted(min(wait, time.Minute), extra, c.Now)
 }
 
 // groupWait returns how long the first target of a group waits for the others. Their attempts are spread over a period.
@@ -198,7 +202,7 @@ func (r *targetRule) keepFiringFor(target *verdict.Facts, past history) time.Dur
 	}
 	limit := max(verdict.SteadyAfter, wait)
 	if recent := past.series(limit); recent.count > 1 {
-		keep = min(keep+3*recent.longestBreak+target.Check.Spec.Probe.Period, limit)
+		keep = min(keep+3*recent.longestBreak+2*target.Check.Spec.Probe.Period, limit)
 	}
 	if target.AttemptFailed && target.State.Verdict == spec.CheckUp {
 		keep += verdict.Grace
