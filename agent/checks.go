@@ -46,6 +46,9 @@ func (a *Agent) buildVoter(context.Context) error {
 // serveOutpost runs an agent that only probes the targets of checks. It opens no port and starts no process but plugins.
 func (a *Agent) serveOutpost(ctx context.Context) error {
 	a.log.Info("outpost is running", "node", a.cfg.Node, "handlers", a.checkHandlers)
+	if len(a.cfg.Labels) > 0 {
+		a.log.Warn(`--labels is ignored on an outpost: an admin sets its labels with "muster token create --labels" or "muster label node"`)
+	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return a.voter.Run(ctx) })
 	g.Go(func() error { return a.cert.rotate(ctx, a.cert.dialCurrent) })
@@ -77,6 +80,7 @@ func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error, opened func())
 		return err
 	}
 	defer conn.Close()
+	// Only a coordinator of an earlier build reads the labels. Without them, it would erase the stored ones.
 	info := &spec.NodeInfo{
 		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), CheckHandlers: a.checkHandlers, Version: version.Version, OS: runtime.GOOS, Arch: arch,
 	}

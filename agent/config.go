@@ -27,7 +27,7 @@ type Config struct {
 	Join []string
 	// Token is a join token. It is required if DataDir has no certificate yet.
 	Token string
-	// Outpost makes the agent probe only the targets of checks. It then uses only DataDir, Node, Join, Token, Labels and Checks.
+	// Outpost makes the agent probe only the targets of checks. It then uses only DataDir, Node, Join, Token and Checks.
 	Outpost bool
 	// NoChecks keeps checks away from the node.
 	NoChecks bool

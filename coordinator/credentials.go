@@ -150,8 +150,10 @@ func (r *run) writeClientConfig(coordinators []string) error {
 // tokenAdapter implements api.Tokens by converting between the types of package trust and proto messages.
 type tokenAdapter struct{ *trust.Authority }
 
-func (t tokenAdapter) Create(ctx context.Context, role musterv1.Role, ttl time.Duration, uses int) (string, error) {
-	return t.Authority.Create(ctx, identity.Role(wire.Text(role)), ttl, uses)
+func (t tokenAdapter) Create(
+	ctx context.Context, role musterv1.Role, ttl time.Duration, uses int, labels map[string]string,
+) (string, error) {
+	return t.Authority.Create(ctx, identity.Role(wire.Text(role)), ttl, uses, labels)
 }
 
 func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {
@@ -163,7 +165,7 @@ func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {
 	for _, k := range all {
 		out = append(out, &musterv1.Token{
 			Id: k.ID, ExpireTime: timestamppb.New(k.ExpireTime), CreateTime: timestamppb.New(k.CreateTime), UsesLeft: int32(k.UsesLeft),
-			Role: wire.Enum[musterv1.Role](k.Role),
+			Role: wire.Enum[musterv1.Role](k.Role), Labels: k.Labels,
 		})
 	}
 	return out, nil

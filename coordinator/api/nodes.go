@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -161,14 +163,6 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 	if _, bad := spec.SplitWarnings(kind.Node.Admit(node, s.cfg.Validation)); len(bad) > 0 {
 		return nil, &InvalidError{Object: "node/" + meta.Name, Fields: bad}
 	}
-	// Don't store labels that the agent already reports with the same value. A stored copy would override later changes by the agent.
-	if n.Info != nil {
-		for k, v := range n.Info.Labels {
-			if node.Labels[k] == v {
-				delete(node.Labels, k)
-			}
-		}
-	}
 	key := store.Key{Family: store.Nodes, Name: meta.Name}
 	old, revision, err := read[*spec.Node](ctx, s.deps.Store, key)
 	if err != nil {
@@ -182,10 +176,29 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 	if err := checkRevision(key, meta.Revision, revision); err != nil {
 		return nil, err
 	}
+	writes := []store.Write{{Key: key, Value: node}}
+	switch {
+	case n.Outpost() && !maps.Equal(node.Labels, n.Meta().Labels):
+		if trust.Principal(ctx).Role != identity.RoleAdmin {
+			return nil, fmt.Errorf("metadata.labels: %w: only an admin may change the labels of an outpost", trust.ErrDenied)
+		}
+		info := *n.Info
+		info.Labels = nil // all labels move to the Node, so that each can be removed
+		writes = append(writes, store.Write{Key: store.Key{Family: store.NodeInfo, Name: n.Name}, Value: &info})
+	case n.Outpost() && old != nil:
+		node.Labels = old.Labels // the cache may lag behind an admin's change
+	case n.Info != nil:
+		// Don't store labels that the agent already reports with the same value. A stored copy would override later changes by the agent.
+		for k, v := range n.Info.Labels {
+			if node.Labels[k] == v {
+				delete(node.Labels, k)
+			}
+		}
+	}
 	resp := &musterv1.UpdateNodeResponse{Result: musterv1.WriteResult_WRITE_RESULT_UNCHANGED}
-	if old == nil || !proto.Equal(kind.Node.ToProto(old), kind.Node.ToProto(node)) {
+	if old == nil || len(writes) > 1 || !proto.Equal(kind.Node.ToProto(old), kind.Node.ToProto(node)) {
 		node.Generation++
-		if _, err := s.commit(ctx, revision, store.Write{Key: key, Value: node}); err != nil {
+		if _, err := s.commit(ctx, revision, writes...); err != nil {
 			return nil, err
 		}
 		resp.Result = musterv1.WriteResult_WRITE_RESULT_CONFIGURED

@@ -34,7 +34,7 @@ type Deps struct {
 	Cache *store.Cache
 	// Caller returns the node or outpost in the certificate of a gRPC call. It fails if the certificate is revoked.
 	Caller func(context.Context) (identity.Principal, error)
-	// Register stores the description of an outpost.
+	// Register stores the description of an outpost, and adds its labels.
 	Register func(ctx context.Context, node string, info *spec.NodeInfo) error
 	// Changed is called with the checks in which a target was removed or has a new verdict. It may call the methods of Checks.
 	Changed func(checks map[spec.ObjectName]bool)

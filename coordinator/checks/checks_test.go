@@ -364,7 +364,7 @@ func TestStreamAloneDecidesTheStateOfAnOutpost(t *testing.T) {
 		}
 		wantAfter(time.Second, spec.VerdictReady)
 		info, _, _ := store.Get[*spec.NodeInfo](f.cache.View(), store.Key{Family: store.NodeInfo, Name: "outpost"})
-		if !info.Outpost || info.Labels["a"] != "b" || info.GossipAddress+info.Network != "" || !f.Connected("outpost") {
+		if !info.Outpost || len(info.Labels) > 0 || info.GossipAddress+info.Network != "" || !f.Connected("outpost") {
 			t.Errorf("stored %+v", info)
 		}
 		a.disconnect()
@@ -383,7 +383,9 @@ func TestBadStreamsAreEnded(t *testing.T) {
 		f.put(store.Key{Family: store.NodeInfo, Name: "n2"}, nil)
 		agents := map[string]*agent{
 			"a newer stream": replaced, "revoked": f.agents["n2"], "required in the first message": f.connect("outpost-1", nil),
-			"metadata.labels": f.connect("outpost-2", &spec.NodeInfo{Labels: map[string]string{"a b": ""}}),
+			"version": f.connect("outpost-2", &spec.NodeInfo{Version: strings.Repeat("1", maxField+1)}),
+			"os":      f.connect("outpost-3", &spec.NodeInfo{OS: "\x1b[2J"}),
+			"arch":    f.connect("outpost-4", &spec.NodeInfo{Arch: strings.Repeat("x", 50_000)}),
 		}
 		f.sleep(helloTimeout + time.Second)
 		for want, a := range agents {

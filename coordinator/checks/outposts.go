@@ -2,7 +2,10 @@ package checks
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
+	"unicode"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -20,6 +23,8 @@ const (
 	outpostGrace = 10 * time.Second
 	// helloTimeout and maxHello limit an outpost's first message.
 	helloTimeout, maxHello = 15 * time.Second, 64 << 10
+	// maxField limits each stored text of that message. The longest is a version with a commit.
+	maxField = 100
 )
 
 // Connected reports whether a node has an open stream.
@@ -50,15 +55,16 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "outpost: %v", err)
 	}
-	problems := spec.ValidateNode(&spec.Node{Meta: spec.Meta{Name: node, Labels: given.Labels}})
-	if _, invalid := spec.SplitWarnings(problems); len(invalid) > 0 {
-		return status.Errorf(codes.InvalidArgument, "outpost: %s", invalid[0].String())
+	hasControls := strings.ContainsFunc(given.Version+given.OS+given.Arch, unicode.IsControl)
+	if max(len(given.Version), len(given.OS), len(given.Arch)) > maxField || hasControls {
+		return status.Errorf(codes.InvalidArgument, "outpost: version, os and arch must each be one line of at most %d bytes", maxField)
 	}
 	if _, err := c.deps.Caller(ctx); err != nil { // the node may have been deleted during the wait
 		return err
 	}
+	handlers := slices.Compact(slices.Sorted(slices.Values(given.CheckHandlers)))
 	return c.deps.Register(ctx, node, &spec.NodeInfo{
-		Outpost: true, Labels: given.Labels, CheckHandlers: given.CheckHandlers, Version: given.Version, OS: given.OS, Arch: given.Arch,
+		Outpost: true, CheckHandlers: handlers, Version: given.Version, OS: given.OS, Arch: given.Arch,
 	})
 }
 

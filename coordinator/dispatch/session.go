@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -335,6 +336,11 @@ func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInf
 		rec = *known
 	}
 	for {
+		if info.Outpost {
+			if info.Labels, err = outpostLabels(ctx, d.deps.Authority, node, rec); err != nil {
+				return err
+			}
+		}
 		if rec.Revision != 0 && rec.Revision >= d.cfg.Generation && wire.Equal(rec.Value, info) {
 			return nil // the usual case for a reconnecting agent
 		}
@@ -357,6 +363,17 @@ func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInf
 			return fmt.Errorf("read info of node %s: %w", node, err)
 		}
 	}
+}
+
+// outpostLabels returns the labels in an outpost's stored info. A new outpost gets its name and the labels of its token.
+func outpostLabels(ctx context.Context, authority Authority, node string, stored store.Record) (map[string]string, error) {
+	if info, ok := stored.Value.(*spec.NodeInfo); ok && info.Outpost {
+		return info.Labels, nil
+	}
+	labels := map[string]string{"kubernetes.io/hostname": node}
+	granted, err := authority.TokenLabels(ctx, node)
+	maps.Copy(labels, granted)
+	return labels, err
 }
 
 // sendLoop sends updates to the agent after Connect has sent the initial state. No other goroutine may send on the stream.

@@ -46,6 +46,10 @@ type nodeRecord struct {
 	Expires time.Time `json:"expires,omitzero"`
 	// CA is the identity.Principal.CA of the certificate that the node uses.
 	CA int `json:"ca,omitempty"`
+	// Deleted is the Series at the last deletion of a node with this name, or zero.
+	Deleted int64 `json:"deleted,omitempty"`
+	// Labels are those of the token with which an outpost has joined.
+	Labels map[string]string `json:"labels,omitempty"`
 }
 
 // nextSeries returns a higher series number. Storing it revokes the existing certificates of a node or user. The value is based on the
@@ -57,7 +61,11 @@ func (r nodeRecord) write(node string) (store.Write, error) {
 	return store.Write{Key: nodeKey(node), Value: &spec.Blob{Data: data}}, err
 }
 
+// parseNode decodes the record, which may be nil.
 func parseNode(rec *store.Record) (r nodeRecord, err error) {
+	if rec == nil {
+		return r, nil
+	}
 	blob, ok := rec.Value.(*spec.Blob)
 	if !ok {
 		return r, fmt.Errorf("%s is damaged: a record of type %T", rec.Key, rec.Value)
@@ -70,14 +78,12 @@ func parseNode(rec *store.Record) (r nodeRecord, err error) {
 
 // Revocation returns a write that revokes all certificates of a node. Add it to the transaction that deletes the node.
 func Revocation(v *store.View, node string, now time.Time) (store.Write, error) {
-	var r nodeRecord
-	if rec := v.Lookup(nodeKey(node)); rec != nil {
-		var err error
-		if r, err = parseNode(rec); err != nil {
-			return store.Write{}, err
-		}
+	r, err := parseNode(v.Lookup(nodeKey(node)))
+	if err != nil {
+		return store.Write{}, err
 	}
-	return nodeRecord{Series: nextSeries(r.Series, now), Expires: now.Add(nodeLife)}.write(node)
+	series := nextSeries(r.Series, now)
+	return nodeRecord{Series: series, Deleted: series, Expires: now.Add(nodeLife)}.write(node)
 }
 
 // Follow sets the function that returns the current view of the store. The Authority uses that view to check for revoked
@@ -89,11 +95,7 @@ func (a *Authority) checkRevoked(p identity.Principal) error {
 	if p.Kind != identity.KindNode {
 		return a.users.check(p)
 	}
-	rec := a.view().Lookup(nodeKey(p.Name))
-	if rec == nil {
-		return nil
-	}
-	r, err := parseNode(rec)
+	r, err := parseNode(a.view().Lookup(nodeKey(p.Name)))
 	if err == nil && p.Series < r.Series {
 		err = revoked(p.Name)
 	}
@@ -136,6 +138,12 @@ func (a *Authority) readNode(ctx context.Context, name string) (r nodeRecord, re
 	return r, rec.Revision, exists, err
 }
 
+// TokenLabels returns the labels of the token with which an outpost has joined.
+func (a *Authority) TokenLabels(ctx context.Context, node string) (map[string]string, error) {
+	r, _, _, err := a.readNode(ctx, node)
+	return r.Labels, err
+}
+
 // nodeObjects returns the store keys of a Node object and of its node info. The node exists if at least one of them is stored.
 func nodeObjects(name string) []store.Key {
 	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeInfo, Name: name}}
@@ -144,7 +152,7 @@ func nodeObjects(name string) []store.Key {
 // startSeries adds a write to t that increases the series number of the node's certificates. This revokes all older certificates
 // of the node. startSeries returns the new number, or ErrNodeExists if the node name is in use. A node that has missed a
 // rotation of the CA has no valid certificate, so its name is not in use.
-func (a *Authority) startSeries(ctx context.Context, node string, t *store.Txn) (series int64, err error) {
+func (a *Authority) startSeries(ctx context.Context, node string, labels map[string]string, t *store.Txn) (series int64, err error) {
 	r, revision, exists, err := a.readNode(ctx, node)
 	if err != nil {
 		return 0, err
@@ -152,7 +160,8 @@ func (a *Authority) startSeries(ctx context.Context, node string, t *store.Txn) 
 	if missed := !a.Rotating() && r.CA != a.generation(); exists && !missed {
 		return 0, fmt.Errorf("%w: to replace it, run \"muster delete node %s\"; otherwise choose another name", ErrNodeExists, node)
 	}
-	next := nodeRecord{Series: nextSeries(r.Series, a.now()), CA: r.CA} // with the old CA, the node can repeat a join whose response is lost
+	// With the old CA, the node can repeat a join whose response is lost.
+	next := nodeRecord{Series: nextSeries(r.Series, a.now()), CA: r.CA, Deleted: r.Deleted, Labels: labels}
 	if !exists {
 		next.CA = a.generation()
 		for _, k := range nodeObjects(node) {

@@ -5,6 +5,7 @@ import (
 	"crypto/ecdsa"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -303,5 +304,60 @@ func TestOutpostNeverGetsTheRightsOfANodeOrUser(t *testing.T) {
 		wantOutpost(rotated, err)
 		der, _, err = c.Readmit(ctx, node, der, csr)
 		wantOutpost(der, err)
+	}
+}
+
+func TestUsedTokenDoesNotReadmitADeletedOutpost(t *testing.T) {
+	c := newCluster(t)
+	key, _ := identity.NewKey()
+	csr, _ := identity.Request(key, "o")
+	join := func(tok identity.Token) error {
+		_, _, err := c.Join(t.Context(), tok.ID, tok.Secret, "o", identity.RoleOutpost, csr)
+		return err
+	}
+	var used []identity.Token
+	for range 3 {
+		fresh := token(t, c.Authority, identity.RoleOutpost, 0, 1)
+		expect(t, "a new token", join(fresh), nil)
+		c.register("other") // waits for the cache
+		expect(t, "its retry", join(fresh), nil)
+		c.register("o")
+		c.delete("o")
+		used = append(used, fresh)
+		for _, tok := range used {
+			expect(t, "a used token with the same key", join(tok), ErrTokenUsed)
+		}
+	}
+}
+
+func TestRetriesOfAJoinAreLimited(t *testing.T) {
+	c := newCluster(t)
+	key, _ := identity.NewKey()
+	csr, _ := identity.Request(key, "o")
+	tok := token(t, c.Authority, identity.RoleOutpost, 0, 2)
+	for i := range 3 * maxJoinsPerUse {
+		if _, _, err := c.Join(t.Context(), tok.ID, tok.Secret, "o", identity.RoleOutpost, csr); (err == nil) != (i < 2*maxJoinsPerUse) {
+			t.Fatalf("join %d: got %v", i, err)
+		}
+	}
+}
+
+func TestOnlyTokensOfOutpostsHaveLabelsAndOnlyValidOnes(t *testing.T) {
+	c := newCluster(t)
+	refused := func(role identity.Role, labels map[string]string) {
+		t.Helper()
+		if _, err := c.Create(t.Context(), role, 0, 0, labels); !errors.Is(err, ErrTokenBounds) || !strings.Contains(err.Error(), "labels") {
+			t.Errorf("%s with %v: got %v", role, labels, err)
+		}
+	}
+	for _, role := range []identity.Role{identity.RoleNode, identity.RoleCoordinator, identity.RoleAdmin} {
+		refused(role, map[string]string{"a": "b"})
+	}
+	many := map[string]string{}
+	for i := range maxLabels + 1 {
+		many[fmt.Sprint("key", i)] = ""
+	}
+	for _, labels := range []map[string]string{many, {"": "b"}, {"a b": ""}, {"a": "\n"}, {"a": strings.Repeat("b", 64)}} {
+		refused(identity.RoleOutpost, labels)
 	}
 }

@@ -84,10 +84,7 @@ func (a *Authority) HasCurrentCA(p identity.Principal) bool { return p.CA == a.g
 
 // NodeHasCurrentCA reports whether a node has used a certificate of the current CA.
 func (a *Authority) NodeHasCurrentCA(v *store.View, node string) bool {
-	var r nodeRecord
-	if rec := v.Lookup(nodeKey(node)); rec != nil {
-		r, _ = parseNode(rec) // a damaged record counts as the first CA
-	}
+	r, _ := parseNode(v.Lookup(nodeKey(node))) // a damaged record counts as the first CA
 	return r.CA == a.generation()
 }
 

@@ -27,6 +27,10 @@ const (
 	MaxUses, DefaultUses       = 1000, 1
 	// MaxTokens limits the number of unexpired tokens.
 	MaxTokens = 1000
+	// maxLabels limits the labels of a token, because each check of its outpost's certificate decodes them.
+	maxLabels = 64
+	// maxJoinsPerUse limits the retries of a join. They need no certificate, and each is a write.
+	maxJoinsPerUse = 50
 )
 
 // Errors about tokens. A caller with a wrong secret always gets ErrTokenUnknown, so that the error reveals nothing about the token.
@@ -41,7 +45,7 @@ var (
 	ErrTokenRevoked = errors.New("token was revoked")
 	// ErrTokenRole means that the token's role does not fit the operation, such as a node token in a login.
 	ErrTokenRole = errors.New("token is for another role")
-	// ErrTokenBounds means that Create was called with an invalid role, TTL or number of uses.
+	// ErrTokenBounds means that Create was called with an invalid role, TTL, number of uses or label.
 	ErrTokenBounds = errors.New("bad token")
 	// ErrTooManyTokens means that MaxTokens tokens already exist.
 	ErrTooManyTokens = errors.New("too many tokens")
@@ -57,6 +61,7 @@ type Token struct {
 	CreateTime time.Time
 	ExpireTime time.Time
 	UsesLeft   int
+	Labels     map[string]string
 }
 
 // tokenRecord is the stored form of a token. Its name in the store is "token." followed by the token's ID.
@@ -73,6 +78,10 @@ type tokenRecord struct {
 	// Users has one entry for each use of the token. An entry is a hash of the client's name and public key. If a client retries
 	// with the same key, the retry does not count as another use.
 	Users []string `json:"users,omitempty"`
+	// Joins counts the joins of nodes, including retries.
+	Joins int `json:"joins,omitempty"`
+	// Labels are given to each outpost that joins with the token.
+	Labels map[string]string `json:"labels,omitempty"`
 }
 
 func (r *tokenRecord) usesLeft() int { return r.Uses - len(r.Users) }
@@ -83,7 +92,7 @@ func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name
 
 // Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL or the number of uses is
 // zero, the default applies. Create also deletes expired tokens.
-func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Duration, uses int) (string, error) {
+func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string) (string, error) {
 	ttl = cmp.Or(ttl, DefaultTTL)
 	uses = cmp.Or(uses, DefaultUses)
 	switch {
@@ -93,6 +102,15 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 		return "", fmt.Errorf("%w: ttl %v: want %v to %v", ErrTokenBounds, ttl, MinTTL, MaxTTL)
 	case uses < 1 || uses > MaxUses:
 		return "", fmt.Errorf("%w: uses %d: want 1 to %d", ErrTokenBounds, uses, MaxUses)
+	case len(labels) > 0 && role != identity.RoleOutpost:
+		return "", fmt.Errorf("%w: labels: only for the role outpost", ErrTokenBounds)
+	case len(labels) > maxLabels:
+		return "", fmt.Errorf("%w: labels: at most %d", ErrTokenBounds, maxLabels)
+	}
+	for key, value := range labels {
+		if why := cmp.Or(spec.CheckLabelKey(key), spec.CheckLabelValue(value)); why != "" {
+			return "", fmt.Errorf("%w: labels: %.80q: %s", ErrTokenBounds, key+"="+value, why)
+		}
 	}
 	count, err := a.sweep(ctx)
 	if err != nil {
@@ -110,7 +128,7 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 	}
 	now := a.now()
 	hash := sha256.Sum256([]byte(t.Secret))
-	r := &tokenRecord{Role: role, Created: now, Expires: now.Add(ttl), Uses: uses, SecretHash: hash[:], CA: a.generation()}
+	r := &tokenRecord{Role: role, Created: now, Expires: now.Add(ttl), Uses: uses, SecretHash: hash[:], CA: a.generation(), Labels: labels}
 	if err := a.putToken(ctx, t.ID, 0, r, store.Txn{}); err != nil {
 		return "", fmt.Errorf("create token: %w", err)
 	}
@@ -127,7 +145,9 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	for _, rec := range recs {
 		id, r, err := parseToken(rec)
 		if err == nil && r != nil && !a.tokenRevoked(r) && r.usesLeft() > 0 && a.now().Before(r.Expires) {
-			tokens = append(tokens, Token{ID: id, Role: r.Role, CreateTime: r.Created, ExpireTime: r.Expires, UsesLeft: r.usesLeft()})
+			tokens = append(tokens, Token{
+				ID: id, Role: r.Role, CreateTime: r.Created, ExpireTime: r.Expires, UsesLeft: r.usesLeft(), Labels: r.Labels,
+			})
 		}
 	}
 	slices.SortFunc(tokens, func(x, y Token) int { return strings.Compare(x.ID, y.ID) })
@@ -167,12 +187,18 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 		return nil, nil, fmt.Errorf("%w: %s is the name of a coordinator: choose another one", ErrRequest, node)
 	}
 	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: role}
-	begin := func(t *store.Txn) (err error) {
-		p.Series, err = a.startSeries(ctx, node, t)
+	begin := func(token *tokenRecord, t *store.Txn) (err error) {
+		token.Joins++
+		if token.Joins > maxJoinsPerUse*token.Uses {
+			return ErrTokenUsed
+		}
+		p.Series, err = a.startSeries(ctx, node, token.Labels, t)
 		return err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == role }
-	if err := a.redeem(ctx, tokenID, secret, string(role)+"/"+node, req, fits, begin); err != nil {
+	known, _ := parseNode(a.view().Lookup(nodeKey(node)))  // begin reports the error
+	who := fmt.Sprint(role, "/", node, "/", known.Deleted) // after a deletion, a retry counts as another use
+	if err := a.redeem(ctx, tokenID, secret, who, req, fits, begin); err != nil {
 		return nil, nil, err
 	}
 	cert, err = a.signNode(p, req)
@@ -190,7 +216,7 @@ func (a *Authority) JoinCoordinator(
 		return nil, nil, err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleCoordinator }
-	if err := a.redeem(ctx, id, secret, "coordinator/"+name, req, fits, func(*store.Txn) error {
+	if err := a.redeem(ctx, id, secret, "coordinator/"+name, req, fits, func(*tokenRecord, *store.Txn) error {
 		_, _, exists, err := a.readNode(ctx, name)
 		if exists {
 			return fmt.Errorf("%w: --name %s is the name of a node: choose another one", ErrRequest, name)
@@ -220,7 +246,7 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 		return r.ForUsers()
 	}
 	who := fmt.Sprint("user/", name, "/", a.users.All()[name].Series) // after a revocation, a retry counts as another use
-	err = a.redeem(ctx, tokenID, secret, who, req, fits, func(t *store.Txn) error {
+	err = a.redeem(ctx, tokenID, secret, who, req, fits, func(_ *tokenRecord, t *store.Txn) error {
 		return a.updateUser(ctx, name, t, func(u *User) {
 			p.Series = u.Series
 			u.CA = a.generation()
@@ -312,7 +338,8 @@ func parseCSR(csr []byte) (*x509.CertificateRequest, error) {
 // redeem consumes one use of a token for a certificate request. The callback extend receives the transaction that updates the token. It
 // can add to the transaction, or reject the request.
 func (a *Authority) redeem(
-	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool, extend func(*store.Txn) error,
+	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool,
+	extend func(*tokenRecord, *store.Txn) error,
 ) error {
 	sum := sha256.Sum256(append([]byte(who+"\x00"), csr.RawSubjectPublicKeyInfo...))
 	user := base64.RawURLEncoding.EncodeToString(sum[:16])
@@ -329,7 +356,7 @@ func (a *Authority) redeem(
 			}
 			r.Users = append(r.Users, user)
 		}
-		return true, extend(t)
+		return true, extend(r, t)
 	})
 }
 

@@ -284,12 +284,14 @@ func (t *test) simulateAgents(ctx context.Context, g *errgroup.Group) error {
 		}
 		return a
 	}
-	token, err := t.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Uses: int32(t.Agents)})
+	token, err := t.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{
+		Role: musterv1.Role_ROLE_OUTPOST, Uses: int32(t.Agents), Labels: map[string]string{label: t.id},
+	})
 	for i := 0; i < t.Agents && err == nil; i++ {
 		var a *agent.Agent
 		if a, err = agent.New(agent.Config{
 			DataDir: fmt.Sprint(t.Dir, "/simulated/", i), Node: fmt.Sprint("loadtest-", i), Join: []string{t.Cluster.Server}, Outpost: true,
-			Token: token.GetToken(), Labels: map[string]string{label: t.id}, SimulateAttempt: attempt, Log: slog.New(slog.DiscardHandler),
+			Token: token.GetToken(), SimulateAttempt: attempt, Log: slog.New(slog.DiscardHandler),
 		}); err == nil {
 			g.Go(func() error { return a.Run(ctx) })
 		}

@@ -357,8 +357,8 @@ func (c *Cluster) awaitOutpostVote(check, url string) {
 
 func testOutpost(t *testing.T, g *localGroup, url string) {
 	_, follower, _ := g.roles()
-	g.start("outpost", "agent", "--outpost", "--data-dir", g.dataDir("outpost"), "--node", "outpost", "--labels", "place=outside",
-		"--check-allow", "127.0.0.1", "--join", g.address(follower), "--token", g.token("--role", "outpost"))
+	g.start("outpost", "agent", "--outpost", "--data-dir", g.dataDir("outpost"), "--node", "outpost",
+		"--check-allow", "127.0.0.1", "--join", g.address(follower), "--token", g.token("--role", "outpost", "--labels", "place=outside"))
 	g.awaitOutpostVote("before", url)
 	g.kill(follower)
 	g.awaitOutpostVote("after", url)

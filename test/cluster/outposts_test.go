@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -36,8 +37,8 @@ func TestOnHostsOutpostsOnlyProbeAndDelayNoFailover(t *testing.T) {
 		dir := filepath.Join(w.files, name)
 		w.runOn(name, "install", "-d", "-m", "700", "-o", "65534", dir)
 		pid, _ := w.daemon(name, "setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--no-new-privs", program, "agent", "--outpost",
-			"--data-dir", dir, "--node", name, "--join", w.join, "--labels", "place=outside", "--check-ca", w.files+"/ca.crt",
-			"--token", strings.TrimSpace(w.Muster("token", "create", "--role", "outpost")))
+			"--data-dir", dir, "--node", name, "--join", w.join, "--check-ca", w.files+"/ca.crt",
+			"--token", strings.TrimSpace(w.Muster("token", "create", "--role", "outpost", "--labels", "place=outside")))
 		pids = append(pids, pid)
 	}
 	awaitOutposts := func(state string) {
@@ -191,4 +192,49 @@ func mustRefuseSession(w *world, outpost string) {
 	if status.Code(err) != codes.PermissionDenied || status.Code(listErr) != codes.PermissionDenied {
 		w.t.Errorf("a session fails with %v, and a list of Secrets with %v; want PermissionDenied for both", err, listErr)
 	}
+}
+
+func TestOnlyATokenOrAnAdminLabelsAnOutpost(t *testing.T) {
+	t.Parallel()
+	c := Start(t, 0)
+	restart := func(tokenFlags ...string) {
+		if running := c.Process("home"); running != nil {
+			c.noError(running.Signal(syscall.SIGKILL))
+			running.Wait(t, time.Minute)
+		}
+		token := c.Muster(append([]string{"token", "create", "--role", "outpost"}, tokenFlags...)...)
+		c.start("home", "agent", "--outpost", "--data-dir", c.dataDir("home"), "--node", "home", "--join", c.join,
+			"--token", strings.TrimSpace(token), "--labels", "site=forged,kubernetes.io/hostname=m2,topology.kubernetes.io/zone=forged")
+	}
+	wantLabels := func(sessions int, want string) {
+		t.Helper()
+		c.Eventually(time.Minute, "the outpost has the labels "+want, func() bool {
+			return len(c.logged("home", "session opened")) >= sessions && strings.HasSuffix(c.Muster("get", "nodes", "--show-labels"), " "+want+"\n")
+		})
+	}
+	restart("--labels", "site=office,tier=")
+	wantLabels(1, "kubernetes.io/hostname=home,site=office,tier=")
+	if len(c.logged("home", "--labels is ignored")) != 1 {
+		t.Error("the outpost does not warn about its --labels")
+	}
+
+	editor := "--config=" + c.exportUser("editor", "ed") + "/client.yaml"
+	for _, change := range []string{"site=lab", "site-", "tier-", "new=", "kubernetes.io/hostname=m2"} {
+		if _, err := c.Try("label", "node", "home", change, "--overwrite", editor); !strings.Contains(fmt.Sprint(err), "only an admin") {
+			t.Errorf("an editor's %s gets %v", change, err)
+		}
+	}
+	c.Muster("label", "node", "home", "tier-")
+	c.Muster("label", "node", "home", "site=lab", "--overwrite")
+	c.Muster("annotate", "node", "home", "owner=ed", editor)
+	restart()
+	wantLabels(2, "kubernetes.io/hostname=home,site=lab")
+
+	t.Log("the deleted outpost joins again with its unused token")
+	c.Muster("delete", "node", "home", "--force")
+	wantLabels(3, "kubernetes.io/hostname=home")
+	t.Log("it also does so if it was deleted before it connected")
+	c.Muster("delete", "node", "home", "--force")
+	restart("--labels", "site=new")
+	wantLabels(4, "kubernetes.io/hostname=home,site=new")
 }

@@ -118,8 +118,9 @@ func TestOnHostsOutpostWorksWithoutReachingTheLeader(t *testing.T) {
 	follower := (leader + 1) % 3
 	m.net.CutOneWay(host, machineName(leader))
 	m.hostOf["outpost"] = host
-	m.start("outpost", "agent", "--outpost", "--data-dir", m.dataDir("outpost"), "--node", "outpost", "--labels", "place=outside",
-		"--check-allow", m.host(outsideHost), "--join", m.apiAddress(follower), "--token", m.token("--role", "outpost"))
+	m.start("outpost", "agent", "--outpost", "--data-dir", m.dataDir("outpost"), "--node", "outpost",
+		"--check-allow", m.host(outsideHost), "--join", m.apiAddress(follower),
+		"--token", m.token("--role", "outpost", "--labels", "place=outside"))
 	m.awaitOutpostVote("before", url)
 	m.net.Cut(machineName(follower))
 	start := time.Now()

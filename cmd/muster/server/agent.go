@@ -80,7 +80,8 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&cfg.Token, "token", "", "join token from \"muster token create\"; needed only for the first start")
 	f.StringVar(&cfg.GuardListen, "guard-listen", ":7704", "HOST:PORT of the node's guard process (TCP); port 0 picks a free port")
 	s.images.Add(f)
-	f.StringSliceVar(&s.labels, "labels", nil, "node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch")
+	f.StringSliceVar(&s.labels, "labels", nil,
+		"node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch; ignored on an outpost")
 	f.StringVar(&cfg.RunAs, "run-as", "", "default user for containers without an image "+
 		"(default: \"nobody\" if the agent runs as root, otherwise the agent's user)")
 	f.BoolVar(&cfg.AllowPrivilegedPods, "allow-privileged-pods", false,
@@ -127,21 +128,6 @@ func CheckFlags(f *pflag.FlagSet, to *handler.Config) {
 	config.Secret(f, "check-proxy")
 }
 
-func (s *agentFlags) nodeLabels() (map[string]string, error) {
-	labels := map[string]string{}
-	for _, l := range s.labels {
-		k, v, ok := strings.Cut(l, "=")
-		if !ok || k == "" {
-			return nil, cli.Usagef("--labels %s: want k=v", l)
-		}
-		if _, twice := labels[k]; twice {
-			return nil, cli.Usagef("--labels: duplicate key %s", k)
-		}
-		labels[k] = v
-	}
-	return labels, nil
-}
-
 // agentConfig validates the flags and converts them to the agent's configuration.
 func (s *agentFlags) agentConfig() (cfg agent.Config, err error) {
 	if err := s.images.Check(); err != nil {
@@ -155,7 +141,7 @@ func (s *agentFlags) agentConfig() (cfg agent.Config, err error) {
 	cfg.OpenMetrics = s.metricsAuth == "none"
 	cfg.Images, cfg.InsecureRegistries = s.images.mode, s.images.insecureRegistries
 	cfg.RegistryConfig, cfg.RegistryAuth = s.images.registryConfig, s.images.registryAuth
-	if cfg.Labels, err = s.nodeLabels(); err != nil {
+	if cfg.Labels, err = cli.ParseLabels(s.labels); err != nil {
 		return cfg, err
 	}
 	if cfg.SystemReserved, err = manifest.ParseReserved(s.systemReserved); err != nil {

@@ -96,7 +96,7 @@ func joinCommand(env cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "join HOST:PORT --token TOKEN", Args: cobra.ExactArgs(1), Short: "Add this machine to a cluster",
 		Long: `Check this machine, and start an agent as a systemd service. It also starts after a reboot.
-"muster token create --print-join-command" prints the whole command.
+"muster token create --print-join-command" prints the whole command. An outpost gets the labels of its token.
 The command needs root and muster's package. Put further settings into /etc/muster first.`,
 		Example: "  muster join 10.0.0.1:7700 --token TOKEN\n  muster join 10.0.0.1:7700 --coordinator --token TOKEN",
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -25,10 +25,12 @@ func tokenCommand(o *command.Options) *cobra.Command {
 	ttl := time.Hour
 	uses := int32(1)
 	command := false
+	var labelPairs []string
 	create := &cobra.Command{
 		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
 		Example: `  muster token create   # lets one agent join within an hour
   muster token create --role coordinator --uses 2 --print-join-command
+  muster token create --role outpost --labels topology.kubernetes.io/zone=home
   muster token create --role viewer --ttl 24h`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			n := wire.Enum[musterv1.Role](strings.ToLower(role))
@@ -41,6 +43,13 @@ func tokenCommand(o *command.Options) *cobra.Command {
 			if command && identity.Role(wire.Text(n)).ForUsers() {
 				return cli.Usagef(`--print-join-command is for servers: give a user a certificate with "muster config export --role %s"`, role)
 			}
+			labels, err := cli.ParseLabels(labelPairs)
+			if err != nil {
+				return err
+			}
+			if len(labels) > 0 && n != musterv1.Role_ROLE_OUTPOST {
+				return cli.Usagef("--labels needs --role outpost: other nodes set their own labels")
+			}
 			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) (err error) {
 				prefix := ""
 				if command {
@@ -48,7 +57,7 @@ func tokenCommand(o *command.Options) *cobra.Command {
 						return err
 					}
 				}
-				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: n, Ttl: durationpb.New(ttl), Uses: uses})
+				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: n, Ttl: durationpb.New(ttl), Uses: uses, Labels: labels})
 				if err != nil {
 					return err
 				}
@@ -60,6 +69,7 @@ func tokenCommand(o *command.Options) *cobra.Command {
 	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, outpost, coordinator, viewer, editor or admin")
 	create.Flags().DurationVar(&ttl, "ttl", ttl, "time until the token expires, 1m to 720h")
 	create.Flags().Int32Var(&uses, "uses", uses, "number of times that the token can be used, 1 to 1000")
+	create.Flags().StringSliceVar(&labelPairs, "labels", nil, "labels (KEY=VALUE) of each outpost that joins with the token")
 	create.Flags().BoolVar(&command, "print-join-command", false, "print the whole command for the new machine, and not only the token")
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
@@ -121,14 +131,15 @@ func listTokens(ctx context.Context, o *command.Options, c *object.Client) error
 }
 
 type tokenJSON struct {
-	ID         string  `json:"id"`
-	Role       string  `json:"role"`
-	ExpireTime *string `json:"expire_time"`
-	CreateTime *string `json:"create_time"`
-	UsesLeft   int32   `json:"uses_left"`
+	ID         string            `json:"id"`
+	Role       string            `json:"role"`
+	ExpireTime *string           `json:"expire_time"`
+	CreateTime *string           `json:"create_time"`
+	UsesLeft   int32             `json:"uses_left"`
+	Labels     map[string]string `json:"labels,omitempty"`
 }
 
 func tokenValue(t *musterv1.Token) tokenJSON {
 	return tokenJSON{t.GetId(), wire.Text(t.GetRole()), display.Timestamp(t.GetExpireTime()),
-		display.Timestamp(t.GetCreateTime()), t.GetUsesLeft()}
+		display.Timestamp(t.GetCreateTime()), t.GetUsesLeft(), t.GetLabels()}
 }
