@@ -88,7 +88,7 @@ func (r *run) loadAuthority() error {
 	if err := r.users.Load(r.starting, local); err != nil {
 		return err
 	}
-	r.authority.Follow(r.cache.View, r.users)
+	r.authority.Follow(r.users)
 	issued, err := r.issueCertificate(r.authority)
 	switch {
 	case err != nil || slices.EqualFunc(issued.Roots(), r.credentials.Roots(), (*x509.Certificate).Equal):

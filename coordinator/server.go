@@ -17,6 +17,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/reflection"
+	"google.golang.org/grpc/tap"
 
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/dispatch"
@@ -30,29 +31,44 @@ const (
 	flowControlWindow = 1 << 20
 )
 
-// server serves the API and the agent sessions. A separate gRPC server with tight limits handles peers that have no client
-// certificate. The limits are needed because gRPC reads a whole message into memory before the interceptors check permissions.
+// server serves the API and the agent sessions. Separate gRPC servers with tight limits handle outposts, and peers that have no valid
+// client certificate. The limits are needed because gRPC reads a whole message into memory before a handler can refuse it.
 type server struct {
-	handshakes                     *dispatch.Handshakes
-	authenticated, unauthenticated *grpc.Server
+	handshakes                               *dispatch.Handshakes
+	authenticated, outposts, unauthenticated *grpc.Server
 }
 
-// newServer builds the gRPC servers for authenticated and unauthenticated peers. The callback registers the services on each server.
+// newServer builds the gRPC servers. The callback registers the services on each server.
 func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log *slog.Logger, register func(*grpc.Server)) *server {
 	// Limit how long a connection waits for its TLS handshake. An agent must be able to reconnect well before its lease expires,
 	// and before its connection attempt times out.
-	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(leaseTTL/5, dispatch.ConnectionTimeout))}
-	build := func(options ...grpc.ServerOption) *grpc.Server {
+	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(leaseTTL/5, dispatch.ConnectionTimeout), users.CheckRevoked)}
+	build := func(options ...grpc.ServerOption) (server *grpc.Server) {
 		unary, streams := trust.Access(log, users) // one log rate limit per server, so a flooded server cannot suppress the other's log
-		server := grpc.NewServer(append(options,
+		screen := trust.Screen(log, users)
+		defaults := []grpc.ServerOption{
+			grpc.Creds(dispatch.Diverted{Handshakes: s.handshakes}),
+			grpc.InTapHandle(func(ctx context.Context, call *tap.Info) (context.Context, error) {
+				caller, err := screen(ctx, call.FullMethodName)
+				if server == s.outposts { // a revoked certificate must not spend the budget of its successor
+					s.handshakes.ChargeCall(caller)
+				}
+				if err != nil {
+					return ctx, api.Status(err).Err()
+				}
+				return ctx, nil
+			}),
 			// The interceptor that converts errors comes first, so that it also converts errors from the permission check.
 			grpc.ChainUnaryInterceptor(api.UnaryErrors(log), unary),
 			grpc.ChainStreamInterceptor(api.StreamErrors(log), streams),
 			// There are thousands of mostly idle connections. gRPC would keep a read buffer for each, although TLS already has one.
 			// Write buffers are shared.
-			grpc.ReadBufferSize(0), grpc.WriteBufferSize(8<<10),
+			grpc.ReadBufferSize(0), grpc.WriteBufferSize(8 << 10),
 			grpc.ConnectionTimeout(dispatch.ConnectionTimeout),
-		)...)
+			grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
+			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
+		}
+		server = grpc.NewServer(append(defaults, options...)...)
 		register(server)
 		return server
 	}
@@ -65,8 +81,12 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 		// doubles the cost of a lease renewal. The static windows are large enough for any agent response, and they limit the
 		// amount of unread data.
 		grpc.StaticStreamWindowSize(flowControlWindow), grpc.StaticConnWindowSize(flowControlWindow),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
+	)
+	// An outpost has one stream of votes, and one call that waits for a change of the leader.
+	s.outposts = build(
+		grpc.MaxRecvMsgSize(1<<20), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
+		grpc.StaticStreamWindowSize(256<<10), grpc.StaticConnWindowSize(flowControlWindow),
+		grpc.RPCDecompressor(refuseGzip{}), //nolint:staticcheck // its replacement applies to the whole process
 	)
 	// Unauthenticated clients can only join the cluster or log in. Each takes one request of less than 2 KiB, so the limits are low.
 	s.unauthenticated = build(
@@ -77,6 +97,12 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 	)
 	return s
 }
+
+// refuseGzip replaces the decompressor that the OTLP exporter registers. With that, 1 KiB of an outpost's budget would buy 1 MiB of work.
+type refuseGzip struct{}
+
+func (refuseGzip) Type() string                 { return "gzip" }
+func (refuseGzip) Do(io.Reader) ([]byte, error) { return nil, errors.ErrUnsupported }
 
 // serve accepts connections on the API's port.
 func (r *run) serve() error {
@@ -93,7 +119,7 @@ func (r *run) serve() error {
 	return nil
 }
 
-// serve runs both gRPC servers, and the given handler for the other members of the embedded etcd, until ctx is canceled.
+// serve runs the gRPC servers, and the given handler for the other members of the embedded etcd, until ctx is canceled.
 func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
@@ -103,7 +129,10 @@ func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler
 		_ = raft.Serve(s.handshakes.Raft()) // it fails only because of Close
 		return nil
 	})
-	for server, from := range map[*grpc.Server]net.Listener{s.authenticated: l, s.unauthenticated: s.handshakes.Unauthenticated()} {
+	listeners := map[*grpc.Server]net.Listener{
+		s.authenticated: l, s.outposts: s.handshakes.Outposts(), s.unauthenticated: s.handshakes.Unauthenticated(),
+	}
+	for server, from := range listeners {
 		g.Go(func() error {
 			defer context.AfterFunc(ctx, func() { s.stop(server) })()
 			if err := server.Serve(from); !errors.Is(err, grpc.ErrServerStopped) { // a start-up can end before Serve begins
@@ -112,6 +141,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler
 			return nil
 		})
 	}
+	s.handshakes.Sweep(ctx)
 	return g.Wait()
 }
 

@@ -27,6 +27,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 // pods is a stub PodService whose CreatePod always succeeds.
@@ -49,9 +50,15 @@ func (agents) Join(context.Context, *agentv1.JoinRequest) (*agentv1.JoinResponse
 // serveTest runs a server on loopback until the test ends.
 func serveTest(t *testing.T) (address string, authority *trust.Authority) {
 	t.Helper()
+	return serveStore(t, memory.New(), func() *store.View { return &store.View{} })
+}
+
+// serveStore is like serveTest. The view decides which certificates are revoked.
+func serveStore(t *testing.T, kept store.Store, view func() *store.View) (address string, authority *trust.Authority) {
+	t.Helper()
 	authority, err := trust.New(nil)
 	if err == nil {
-		err = authority.Load(t.Context(), memory.New())
+		err = authority.Load(t.Context(), kept)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -62,10 +69,11 @@ func serveTest(t *testing.T) (address string, authority *trust.Authority) {
 	}
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
-	users := trust.NewUsers(func() *store.View { return &store.View{} })
+	users := trust.NewUsers(view)
 	s := newServer(identity.ServerTLS(holder, authority.CA()), 10*time.Second, users, slog.New(slog.DiscardHandler), func(s *grpc.Server) {
 		musterv1.RegisterPodServiceServer(s, pods{})
 		agentv1.RegisterAgentServiceServer(s, agents{})
+		musterv1.RegisterCoordinatorServiceServer(s, musterv1.UnimplementedCoordinatorServiceServer{})
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -151,6 +159,90 @@ func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// serveOutposts returns the connections of an outpost, and of a former one whose certificate is revoked.
+func serveOutposts(t *testing.T) (valid, revoked *grpc.ClientConn) {
+	kept := memory.New()
+	cache := store.NewCache(kept, slog.New(slog.DiscardHandler))
+	address, authority := serveStore(t, kept, cache.View)
+	join := func() *grpc.ClientConn {
+		text, _ := authority.Create(t.Context(), identity.RoleOutpost, 0, 0, nil)
+		token, _ := identity.ParseToken(text)
+		key, _ := identity.NewKey()
+		csr, _ := identity.Request(key, "o")
+		cert, ca, joinErr := authority.Join(t.Context(), token.ID, token.Secret, "o", identity.RoleOutpost, csr)
+		creds, err := identity.NewCredentials(key, cert, ca)
+		if err != nil {
+			t.Fatal(joinErr, err)
+		}
+		holder := &identity.Holder{}
+		holder.Set(creds.TLS())
+		return dial(t, address, identity.AgentTLS(holder, authority.CA()))
+	}
+	revoked = join()
+	valid = join()
+	var running sync.WaitGroup
+	running.Go(func() { _ = cache.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+	<-cache.Ready()
+	return valid, revoked
+}
+
+func TestOutpostIsRefusedBeforeItSendsAMessage(t *testing.T) {
+	valid, revoked := serveOutposts(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	want := func(conn *grpc.ClientConn, method, why string) {
+		call, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, method)
+		if err == nil {
+			err = call.RecvMsg(&agentv1.JoinResponse{})
+		}
+		if reason.Of(err) != why {
+			t.Errorf("%s: got %v, want %s", method, err, why)
+		}
+	}
+	for _, method := range []string{
+		musterv1.PodService_CreatePod_FullMethodName, agentv1.AgentService_ReviewToken_FullMethodName,
+		agentv1.AgentService_Connect_FullMethodName,
+	} {
+		want(valid, method, "DENIED")
+		want(revoked, method, reason.Revoked)
+	}
+	want(revoked, agentv1.AgentService_RotateCertificate_FullMethodName, reason.Revoked)
+}
+
+func TestOutpostHasFewSmallCallsAndARevokedOneSmallerOnes(t *testing.T) {
+	valid, revoked := serveOutposts(t)
+	const served = codes.Unimplemented
+	want := func(conn *grpc.ClientConn, size int, code codes.Code, options ...grpc.CallOption) {
+		t.Helper()
+		request := &musterv1.GetLeaderRequest{Previous: &musterv1.GetLeaderResponse{Term: strings.Repeat("x", size)}}
+		if _, err := musterv1.NewCoordinatorServiceClient(conn).GetLeader(t.Context(), request, options...); status.Code(err) != code {
+			t.Errorf("%d bytes: got %v, want %v", size, err, code)
+		}
+	}
+	start := time.Now()
+	for range 20 {
+		want(valid, 1, served)
+	}
+	if took := time.Since(start); took < 150*time.Millisecond {
+		t.Errorf("20 calls take only %v", took)
+	}
+	want(valid, 900<<10, served)
+	want(valid, 1<<20, codes.ResourceExhausted)
+	want(valid, 1, codes.Internal, grpc.UseCompressor("gzip"))
+	want(revoked, 1, served)
+	want(revoked, 16<<10, codes.ResourceExhausted)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	for range 20 {
+		if _, err := valid.NewStream(ctx, &grpc.StreamDesc{}, musterv1.CoordinatorService_GetLeader_FullMethodName); err != nil {
+			return
+		}
+	}
+	t.Error("a connection has 20 calls at a time")
 }
 
 func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {

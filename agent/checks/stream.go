@@ -111,7 +111,8 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 		out.reports, out.trials = nil, nil
 		v.mu.Unlock()
 		for len(reports)+len(trials) > 0 {
-			reportCount, trialCount := min(len(reports), wire.MaxVoteReports), min(len(trials), wire.MaxVoteReports)
+			trialCount := min(len(trials), wire.MaxVoteReports)
+			reportCount := min(len(reports), wire.MaxVoteReports-trialCount) // two full lists may exceed the limit of an outpost's message
 			request := wire.VoteRequestToProto(reports[:reportCount], trials[:trialCount], time.Now())
 			if err := stream.Send(request); err != nil {
 				return // Recv returns the cause

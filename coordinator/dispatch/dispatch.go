@@ -4,8 +4,8 @@
 //
 // session.go handles a session from the Hello message to its end. assignments.go sends pods, status.go stores their statuses, and
 // verdicts.go stores the verdicts of their probes. requests.go relays logs, exec and port-forward. handshakes.go keeps TLS handshakes
-// from overloading the server. oldbindings.go records that a pod's earlier instance has stopped, which allows a waiting fenced pod
-// to start.
+// from overloading the server, and accounts.go limits outposts and revoked certificates. oldbindings.go records that a pod's earlier
+// instance has stopped, which allows a waiting fenced pod to start.
 //
 // [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling Answer, or Interact if data flows
 // in both directions. Join and RotateCertificate give agents their certificates.

@@ -42,8 +42,10 @@ const (
 	unauthCost = 64 << 10
 )
 
-// Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a client certificate to the listener
-// returned by Unauthenticated, and the connections of the embedded etcd to the one returned by Raft.
+// Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a valid client certificate to the listener
+// returned by Unauthenticated, outposts to Outposts, and the connections of the embedded etcd to Raft.
+//
+// A revoked certificate is diverted too. A TLS alert can't explain the refusal, and a deleted agent needs the reason to join again.
 //
 // Each handshake costs about 1 ms of CPU time, so thousands of reconnecting agents would delay user requests. Only a limited
 // number of agents may therefore perform a handshake at a time, and the others wait in a queue. Clients that are not agents never
@@ -62,21 +64,25 @@ type Handshakes struct {
 	knownSlots slots
 	// unknownSlots limits the concurrent handshakes of agents that are new to this server. A handshake that has waited for
 	// maxWait proceeds without a slot.
-	unknownSlots slots
-	maxWait      time.Duration
-	unauth, raft *connListener
-	raftTLS      *tls.Config
-	// Stop aborts all handshakes and closes unauthenticated connections. Without it, a silent peer could delay the shutdown of
+	unknownSlots           slots
+	maxWait                time.Duration
+	unauth, outposts, raft *connListener
+	raftTLS                *tls.Config
+	// Stop aborts all handshakes and closes their connections. Without it, a silent peer could delay the shutdown of
 	// the gRPC server by ConnectionTimeout.
 	Stop context.CancelFunc
 	life context.Context // canceled by Stop
+
+	checkRevoked func(identity.Principal) error
+	mu           sync.Mutex
+	accounts     map[string]*account // by identity.Principal.String
 }
 
 // NewHandshakes returns gRPC server credentials that use the given TLS config.
 //
 // The number of concurrent TLS handshakes is limited, so agents may have to wait. An agent that is new to this server waits at
 // most maxWait. An attacker can make every new agent wait this long, so maxWait must be much shorter than the lease TTL.
-func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
+func NewHandshakes(cfg *tls.Config, maxWait time.Duration, checkRevoked func(identity.Principal) error) *Handshakes {
 	agents, _ := lru.New[string, struct{}](maxAgents) // fails only for an invalid size
 	life, stop := context.WithCancel(context.Background())
 	raftTLS := cfg.Clone()
@@ -95,6 +101,9 @@ func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
 		maxWait:              maxWait,
 		unauth:               newConnListener(),
 		raft:                 newConnListener(),
+		outposts:             newConnListener(),
+		checkRevoked:         checkRevoked,
+		accounts:             map[string]*account{},
 		raftTLS:              raftTLS,
 		Stop:                 stop,
 		life:                 life,
@@ -110,21 +119,27 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		conn.Release() // stop counting the connection toward the limit; gRPC closes it, unless it is dispatched
 		return nil, nil, err
 	}
-	if len(info.State.PeerCertificates) > 0 {
-		conn.Release()
-		if p, err := identity.FromTLS(&info.State); err == nil && p.Kind == identity.KindNode {
+	peer := &peerConn{Conn: secure, info: info}
+	peer.principal, err = identity.FromTLS(&info.State)
+	if err != nil || h.checkRevoked(peer.principal) != nil {
+		conn.Charge(unauthCost)
+		// Use a timer instead of conn.SetDeadline, because gRPC clears the connection's deadline.
+		peer.ctx, peer.abort = context.WithTimeout(h.life, maxUnauthAge)
+		context.AfterFunc(peer.ctx, func() { conn.Close() })
+		h.unauth.offer(peer)
+		return nil, nil, credentials.ErrConnDispatched
+	}
+	conn.Release()
+	peer.ctx, peer.abort = context.WithCancel(h.life)
+	context.AfterFunc(peer.ctx, func() { conn.Close() })
+	h.track(peer)
+	if peer.principal.Role != identity.RoleOutpost {
+		if peer.principal.Kind == identity.KindNode {
 			h.agents.Add(identity.FindAgentName([]byte(info.State.ServerName)), struct{}{})
 		}
-		return secure, info, nil
+		return peer, info, nil
 	}
-	conn.Charge(unauthCost)
-	// Use a timer instead of conn.SetDeadline, because gRPC clears the connection's deadline.
-	ctx, cancel := context.WithTimeout(h.life, maxUnauthAge)
-	stop := context.AfterFunc(ctx, func() { secure.Close() })
-	h.unauth.offer(&unauthConn{secure, func() {
-		stop()
-		cancel()
-	}})
+	h.outposts.offer(peer) // it never becomes a known agent, because it could displace all others with ever new server names
 	return nil, nil, credentials.ErrConnDispatched
 }
 
@@ -189,9 +204,12 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Unauthenticated returns a listener for connections without a client certificate. These connections have already completed the
-// TLS handshake, so serve them without TLS credentials.
+// Unauthenticated returns a listener for connections without a valid client certificate. These connections have already completed the
+// TLS handshake, so serve them with the credentials Diverted.
 func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
+
+// Outposts is like Unauthenticated, for the connections of outposts.
+func (h *Handshakes) Outposts() net.Listener { return h.outposts }
 
 // Raft returns a listener for the connections of other members of the embedded etcd. They have completed the TLS handshake with a
 // coordinator's certificate.
@@ -240,14 +258,3 @@ func (s *connListener) Close() error {
 }
 
 func (s *connListener) Addr() net.Addr { return &net.TCPAddr{} }
-
-// unauthConn is a connection without a client certificate. Closing it also stops the timer that limits its lifetime.
-type unauthConn struct {
-	net.Conn
-	closed func()
-}
-
-func (s *unauthConn) Close() error {
-	s.closed()
-	return s.Conn.Close()
-}

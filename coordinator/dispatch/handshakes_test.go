@@ -33,7 +33,7 @@ func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credential
 	}
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
-	server = NewHandshakes(identity.ServerTLS(holder, authority.CA()), testMaxWait)
+	server = NewHandshakes(identity.ServerTLS(holder, authority.CA()), testMaxWait, func(identity.Principal) error { return nil })
 	t.Cleanup(func() { server.unauth.Close() })
 	key, err := identity.NewKey()
 	if err != nil {

@@ -187,7 +187,7 @@ func (a *Authority) Caller(ctx context.Context) (node string, err error) {
 	if p.Kind != identity.KindNode {
 		return "", fmt.Errorf("%w: only nodes may do this", ErrDenied)
 	}
-	return p.Name, a.checkRevoked(p)
+	return p.Name, a.users.CheckRevoked(p)
 }
 
 // principal returns the caller from ctx, or else from the connection's client certificate.
@@ -244,6 +244,27 @@ func authorize(ctx context.Context, method string, users *Users) (context.Contex
 		ctx = context.WithValue(ctx, forwardedKey{}, strings.Join(metadata.ValueFromIncomingContext(ctx, callerAddressKey), ","))
 	}
 	return context.WithValue(ctx, principalKey{}, p), cmp.Or(users.check(p), Allow(p, method))
+}
+
+// Screen returns a check for the start of a call, before gRPC reads its first message. It refuses revoked certificates, and the calls that
+// a node may not make. Access refuses the calls of users, because their audit log names the object in the request.
+func Screen(log *slog.Logger, users *Users) func(ctx context.Context, method string) (identity.Principal, error) {
+	refused := &telemetry.LineLimiter{}
+	return func(ctx context.Context, method string) (identity.Principal, error) {
+		p := principal(ctx)
+		// A deleted agent learns of its deletion only from the call that follows its search for the leader.
+		if method == "/muster.v1.CoordinatorService/GetLeader" {
+			return p, nil
+		}
+		err := users.CheckRevoked(p)
+		if err == nil && p.Kind == identity.KindNode {
+			err = Allow(p, method)
+		}
+		if err != nil {
+			refused.Write(func(leftOut int) { Audit(ctx, log.With("left_out", leftOut), method, nil, err) })
+		}
+		return p, err
+	}
 }
 
 // Access returns interceptors that authorize every call. They write joins, logins and denied calls to the audit log. They also

@@ -97,7 +97,7 @@ func TestARevocationLastsAsLongAsTheUsersCertificate(t *testing.T) {
 	c.revoke("ada")
 	c.clock.add(userLife - 1)
 	c.login("bob", identity.RoleViewer) // drops the expired users
-	expect(t, "at the end of its life", c.checkRevoked(ada), identity.ErrRevoked)
+	expect(t, "at the end of its life", c.users.CheckRevoked(ada), identity.ErrRevoked)
 }
 
 func TestAUsersCertificateReadmitsNoNodeWithItsName(t *testing.T) {

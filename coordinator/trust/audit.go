@@ -2,6 +2,7 @@ package trust
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"strings"
 
@@ -54,6 +55,8 @@ func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 			case f == nil || !m.Has(f) || f.Message() != nil:
 			case f.Enum() != nil && f.Enum().Values().ByNumber(m.Get(f).Enum()) != nil: // an unknown enum value has no name
 				attrs = append(attrs, slog.String(string(name), string(f.Enum().Values().ByNumber(m.Get(f).Enum()).Name())))
+			case f.Kind() == protoreflect.StringKind: // the request may be invalid, and as large as a message
+				attrs = append(attrs, slog.String(string(name), fmt.Sprintf("%.512s", m.Get(f))))
 			default:
 				attrs = append(attrs, slog.Any(string(name), m.Get(f).Interface()))
 			}

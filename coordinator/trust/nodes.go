@@ -86,16 +86,15 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 	return nodeRecord{Series: series, Deleted: series, Expires: now.Add(nodeLife)}.write(node)
 }
 
-// Follow sets the function that returns the current view of the store. The Authority uses that view to check for revoked
-// certificates. Call Follow before serving requests.
-func (a *Authority) Follow(view func() *store.View, users *Users) { a.view, a.users = view, users }
+// Follow sets the source of the revoked certificates. Call it before serving requests.
+func (a *Authority) Follow(users *Users) { a.users = users }
 
-// checkRevoked returns ErrRevoked for a node, and identity.ErrRevoked for a user, whose certificate is revoked.
-func (a *Authority) checkRevoked(p identity.Principal) error {
+// CheckRevoked returns ErrRevoked for a node, and identity.ErrRevoked for a user, whose certificate is revoked.
+func (u *Users) CheckRevoked(p identity.Principal) error {
 	if p.Kind != identity.KindNode {
-		return a.users.check(p)
+		return u.check(p)
 	}
-	r, err := parseNode(a.view().Lookup(nodeKey(p.Name)))
+	r, err := parseNode(u.view().Lookup(nodeKey(p.Name)))
 	if err == nil && p.Series < r.Series {
 		err = revoked(p.Name)
 	}
@@ -113,7 +112,7 @@ func (a *Authority) VerifyConnection(s tls.ConnectionState) error {
 	if err != nil {
 		return nil //nolint:nilerr // Allow handles callers without a certificate
 	}
-	return a.checkRevoked(p)
+	return a.users.CheckRevoked(p)
 }
 
 // readNode reads the nodeRecord, which determines which of the node's certificates are revoked. It also reports whether the node

@@ -41,7 +41,7 @@ func newCluster(t *testing.T) *cluster {
 		wg.Wait()
 	})
 	<-c.cache.Ready()
-	c.Follow(c.cache.View, NewUsers(c.cache.View))
+	c.Follow(NewUsers(c.cache.View))
 	return c
 }
 

@@ -58,7 +58,7 @@ func TestNoWriteUndoesAConcurrentRevocationOfAUser(t *testing.T) {
 		c.beforeNextWrite(func() { c.revoke("ada") })
 		write()
 		c.sync()
-		expect(t, "after another "+name, c.checkRevoked(ada), identity.ErrRevoked)
+		expect(t, "after another "+name, c.users.CheckRevoked(ada), identity.ErrRevoked)
 	}
 }
 

@@ -196,8 +196,8 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 		return err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == role }
-	known, _ := parseNode(a.view().Lookup(nodeKey(node)))  // begin reports the error
-	who := fmt.Sprint(role, "/", node, "/", known.Deleted) // after a deletion, a retry counts as another use
+	known, _ := parseNode(a.users.view().Lookup(nodeKey(node))) // begin reports the error
+	who := fmt.Sprint(role, "/", node, "/", known.Deleted)      // after a deletion, a retry counts as another use
 	if err := a.redeem(ctx, tokenID, secret, who, req, fits, begin); err != nil {
 		return nil, nil, err
 	}

@@ -69,7 +69,6 @@ type Authority struct {
 	ca     *x509.Certificate
 	key    *ecdsa.PrivateKey
 	gossip []byte
-	view   func() *store.View
 	users  *Users
 	// revision is that of the record from which the keys were loaded. The following fields are described at caRecord.
 	revision         int64
@@ -123,7 +122,7 @@ func New(now func() time.Time) (*Authority, error) {
 		a.now = time.Now
 	}
 	empty := func() *store.View { return &store.View{} }
-	a.Follow(empty, NewUsers(empty))
+	a.Follow(NewUsers(empty))
 	return a, a.createCA(pkix.Name{CommonName: caName})
 }
 

@@ -64,12 +64,12 @@ func TestRevocationEndsOnlyTheEarlierCertificatesOfOneName(t *testing.T) {
 	c.revoke("ada")
 	later := c.login("ada", identity.RoleEditor)
 	for p, want := range map[identity.Principal]error{first: identity.ErrRevoked, second: identity.ErrRevoked, other: nil, later: nil} {
-		if err := c.checkRevoked(p); !errors.Is(err, want) {
+		if err := c.users.CheckRevoked(p); !errors.Is(err, want) {
 			t.Errorf("%+v: got %v, want %v", p, err, want)
 		}
 	}
 	c.revoke("ada")
-	if c.checkRevoked(later) == nil {
+	if c.users.CheckRevoked(later) == nil {
 		t.Error("a second revocation in the same millisecond has no effect")
 	}
 }
@@ -93,7 +93,7 @@ func TestUnrecordedAdminCanBeRevokedAndIssuedAgain(t *testing.T) {
 	before, _ := c.IssueUser("admin", identity.RoleAdmin)
 	c.revoke("admin")
 	after, _ := c.IssueUser("admin", identity.RoleAdmin)
-	if old, fresh := c.checkRevoked(before.Principal()), c.checkRevoked(after.Principal()); old == nil || fresh != nil {
+	if old, fresh := c.users.CheckRevoked(before.Principal()), c.users.CheckRevoked(after.Principal()); old == nil || fresh != nil {
 		t.Errorf("the old certificate gets %v, and the new one %v", old, fresh)
 	}
 }
