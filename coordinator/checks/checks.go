@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
@@ -69,6 +71,8 @@ type Checks struct {
 	staleNodes map[string]bool
 	// outposts has the last time at which each outpost had a stream, or else when this coordinator first saw it.
 	outposts map[string]time.Time
+	// streamRates limits the new streams of each outpost.
+	streamRates map[string]*rate.Limiter
 	// unreported has the checks for Deps.Changed.
 	unreported map[spec.ObjectName]bool
 	watches    map[*Watch]bool
@@ -88,6 +92,7 @@ func New(deps Deps) *Checks {
 		streams:      map[string]*stream{},
 		staleNodes:   map[string]bool{},
 		outposts:     map[string]time.Time{},
+		streamRates:  map[string]*rate.Limiter{},
 		unreported:   map[spec.ObjectName]bool{},
 		watches:      map[*Watch]bool{},
 		trials:       map[uint64]trial{},
@@ -221,6 +226,7 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	}
 	if !node.Outpost() {
 		delete(c.outposts, name)
+		delete(c.streamRates, name)
 	} else if c.outposts[name].IsZero() {
 		c.outposts[name] = now
 	}

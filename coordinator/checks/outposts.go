@@ -7,6 +7,7 @@ import (
 	"time"
 	"unicode"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -25,6 +26,11 @@ const (
 	helloTimeout, maxHello = 15 * time.Second, 64 << 10
 	// maxField limits each stored text of that message. The longest is a version with a commit.
 	maxField = 100
+	// An outpost may open streamBurst streams at once, and then one in each streamPause. Each can cause a write and new assignments.
+	streamBurst, streamPause = 5, 5 * time.Second
+	// The stream of an outpost rests for messagePause after a message, and for reportPause more for each report in it. So it can't keep
+	// the table locked. An agent pauses twice as long between its messages.
+	messagePause, reportPause = 5 * time.Millisecond, 50 * time.Microsecond
 )
 
 // Connected reports whether a node has an open stream.
@@ -34,8 +40,21 @@ func (c *Checks) Connected(node string) bool {
 	return c.streams[node] != nil
 }
 
+// allowStream counts a new stream of an outpost, and reports whether it is within the rate.
+func (c *Checks) allowStream(node string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.streamRates[node] == nil {
+		c.streamRates[node] = rate.NewLimiter(rate.Every(streamPause), streamBurst)
+	}
+	return c.streamRates[node].Allow()
+}
+
 // registerOutpost reads an outpost's description, and stores those fields that an outpost may set.
 func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node string) error {
+	if !c.allowStream(node) {
+		return status.Error(codes.ResourceExhausted, "this outpost connects too often: check whether two agents use its certificate")
+	}
 	ctx, cancel := context.WithTimeout(call.Context(), helloTimeout)
 	defer cancel()
 	received := make(chan *agentv1.VoteRequest, 1)

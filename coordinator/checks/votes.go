@@ -73,7 +73,7 @@ func (c *Checks) Vote(call agentv1.VoterService_VoteServer) error {
 	defer c.removeStream(stream)
 	// A goroutine sends, because Send can block for as long as the agent does not read. It ends when this handler returns.
 	go func() { stream.cancel(c.send(call, stream)) }()
-	go func() { stream.cancel(c.receive(call, stream)) }()
+	go func() { stream.cancel(c.receive(call, stream, caller.Role)) }()
 	<-stream.ctx.Done()
 	if err := context.Cause(stream.ctx); !errors.Is(err, io.EOF) {
 		return err
@@ -184,7 +184,7 @@ func (c *Checks) assignment(check *spec.Check, targets []verdict.AssignedTarget)
 }
 
 // receive applies the agent's reports until the stream ends.
-func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream) error {
+func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, role identity.Role) error {
 	for {
 		message, err := call.Recv()
 		if err != nil {
@@ -212,6 +212,9 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream) e
 				}
 			}
 		})
+		if role == identity.RoleOutpost {
+			wake.Sleep(stream.ctx, messagePause+time.Duration(len(reports))*reportPause)
+		}
 	}
 }
 

@@ -121,6 +121,8 @@ type voteState struct {
 	since               time.Time
 	// changed is when effective last changed.
 	changed time.Time
+	// triggersPaid is when an outpost has all its triggers again; see spendTrigger.
+	triggersPaid time.Time
 	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
 	last, counted, cause *spec.CheckAttempt
 	recent               []recentAttempt
@@ -274,16 +276,39 @@ func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (Tar
 	}
 	vote := target.voteOf(node)
 	wasErrored, wasFailing := vote.errored(), vote.reportsFailure()
+	probe := &target.check.Spec.Probe
+	if vote.node.Outpost {
+		report.Since = later(report.Since, vote.earliestSince(report.Vote, probe, now))
+	}
 	vote.apply(report)
 	if vote.errored() != wasErrored {
 		target.unsettled = true
 		t.unsettled[target.check.Key()] = target.check
 	}
-	if vote.reportsFailure() != wasFailing {
+	if vote.reportsFailure() != wasFailing && vote.spendTrigger(probe.Period, now) {
 		t.trigger(target, func(other *voteState) bool { return other.reportsFailure() != vote.reportsFailure() })
 	}
 	t.evaluate(target, now)
 	return target.id(), true
+}
+
+// earliestSince returns the earliest start that an outpost may claim for a vote, so that it can't backdate an outage. A new vote
+// is at most as old as the attempts for the threshold, which follow each other within a timeout or two seconds, plus Grace.
+func (v *voteState) earliestSince(vote spec.Vote, probe *spec.CheckProbe, now time.Time) time.Time {
+	if vote == v.effective {
+		return v.since
+	}
+	return now.Add(-Grace - time.Duration(probe.FailureThreshold)*max(probe.Timeout, 2*time.Second))
+}
+
+// spendTrigger reports whether a change of the vote may trigger the other nodes. An outpost has two triggers, for the start and the end
+// of an outage, and regains one in each period. Otherwise it could make the other nodes flood a target.
+func (v *voteState) spendTrigger(period time.Duration, now time.Time) bool {
+	if v.node.Outpost && v.triggersPaid.Sub(now) > period {
+		return false
+	}
+	v.triggersPaid = later(v.triggersPaid, now).Add(period)
+	return true
 }
 
 // apply takes over the reported vote, and keeps the attempt as evidence.
