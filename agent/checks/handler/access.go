@@ -28,16 +28,19 @@ type rule struct {
 
 // access decides which addresses checks may reach. The longest matching prefix wins. Among equal prefixes, Config.Deny beats
 // Config.Allow, which beats the defaults. An address that no rule matches is allowed.
+//
+// An outpost also denies the networks of its own interfaces. Their prefixes can change, so any matching rule but a /0 beats them.
 type access struct {
-	rules []rule // in the order of precedence
+	rules   []rule // in the order of precedence
+	outpost bool
 
 	mu     sync.Mutex
-	own    []rule
+	own    []netip.Prefix
 	listed time.Time
 }
 
 func newAccess(cfg Config) (*access, error) {
-	a := &access{}
+	a := &access{outpost: cfg.DenyPrivate}
 	for _, given := range []struct {
 		flag, why string
 		networks  []string
@@ -84,11 +87,17 @@ func (a *access) check(ip netip.Addr) error {
 		return errored("list the node's addresses: %v", err)
 	}
 	var best rule
-	for _, rules := range [][]rule{a.rules, own} {
-		for _, r := range rules {
-			if r.network.Bits() > best.network.Bits() && r.network.Contains(ip) {
-				best = r
-			}
+	for _, r := range a.rules {
+		if r.network.Bits() > best.network.Bits() && r.network.Contains(ip) {
+			best = r
+		}
+	}
+	for _, network := range own {
+		switch {
+		case network.Addr() == ip && !best.network.IsSingleIP():
+			best.why = "the node's own address"
+		case a.outpost && best.why == "" && best.network.Bits() <= 0 && network.Contains(ip):
+			best.why = "in the node's own network, and this node is an outpost"
 		}
 	}
 	if best.why == "" {
@@ -102,8 +111,8 @@ func (a *access) check(ip netip.Addr) error {
 	return denial
 }
 
-// ownAddresses returns a rule for each of the node's addresses, except for loopback and link-local ones. Their networks have rules.
-func (a *access) ownAddresses() ([]rule, error) {
+// ownAddresses returns the node's addresses with their prefix lengths, except for loopback and link-local ones. Their networks have rules.
+func (a *access) ownAddresses() ([]netip.Prefix, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if time.Since(a.listed) < ownAddressesFor {
@@ -117,7 +126,8 @@ func (a *access) ownAddresses() ([]rule, error) {
 	a.listed = time.Now()
 	for _, address := range addresses {
 		if p, err := netip.ParsePrefix(address.String()); err == nil && p.Addr().IsGlobalUnicast() {
-			a.own = append(a.own, rule{netip.PrefixFrom(p.Addr(), p.Addr().BitLen()), "the node's own address"})
+			// DHCPv6 assigns an address as a /128, although its neighbors are in the same /64 (RFC 5942).
+			a.own = append(a.own, netip.PrefixFrom(p.Addr(), min(p.Bits(), 64)))
 		}
 	}
 	return a.own, nil

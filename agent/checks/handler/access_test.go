@@ -39,7 +39,7 @@ func TestLongestPrefixDecidesAccess(t *testing.T) {
 		{Config{Deny: list("10.0.0.0/8"), Allow: list("10.0.0.0/8")}, "198.51.100.1", "10.0.0.1"},
 	} {
 		a := must(newAccess(tc.cfg))
-		a.own, a.listed = []rule{{netip.MustParsePrefix("203.0.113.7/32"), "the node's own address"}}, time.Now().Add(time.Hour)
+		a.own, a.listed = []netip.Prefix{netip.MustParsePrefix("203.0.113.7/24")}, time.Now().Add(time.Hour)
 		for allowed, addresses := range map[bool]string{true: tc.allowed, false: tc.denied} {
 			for _, address := range list(addresses) {
 				if err := a.check(netip.MustParseAddr(address)); (err == nil) != allowed {
@@ -125,6 +125,36 @@ func TestNodesOwnAddressesAreDenied(t *testing.T) {
 		c.from(node).want(t, "denied: "+ip+" is denied, because it is the node's own address: start the agent with --check-allow "+ip)
 		lifted := c.from(newNode(Config{Allow: []string{ip}}))
 		waitFor(t, "a refusal", func() bool { return fits(lifted.run(), "Refused: …") }) // a new IPv6 address takes a moment
+	}
+}
+
+func TestOutpostDeniesTheNetworksOfItsInterfaces(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	running := must(newAccess(Config{DenyPrivate: true}))
+	for _, tc := range []struct{ own, neighbor, stranger, wider string }{
+		{"192.0.2.1/25", "192.0.2.99", "192.0.2.200", "192.0.0.0/16"},
+		{"198.51.100.1/24", "::ffff:198.51.100.9", "203.0.113.9", "198.51.100.0/24"},
+		{"203.0.113.1/30", "64:ff9b::203.0.113.2", "203.0.113.4", "203.0.113.2"},
+		{"2001:db8:1::1/64", "2001:db8:1::ffff:0:0:2", "2001:db8:1:1::2", "2001:db8::/32"},
+		{"2001:db8:2::1/128", "2001:db8:2::ffff:0:0:2%lo", "2001:db8:2:1::2", "2001:db8:2::/64"},
+		{"2001:db8:3::1/56", "2001:db8:3:ff::2", "2001:db8:3:100::2", "2001:db8:3:ff::2"},
+	} {
+		want := func(who string, a *access, address string, allowed bool) {
+			t.Helper()
+			if err := a.check(netip.MustParseAddr(address)); (err == nil) != allowed {
+				t.Errorf("%s with %s, to %s: got %v, want allowed %v", who, tc.own, address, err, allowed)
+			}
+		}
+		want("an outpost not yet", running, tc.neighbor, true)
+		must(0, netlink.AddrAdd(must(netlink.LinkByName("lo")), must(netlink.ParseAddr(tc.own))))
+		running.listed = running.listed.Add(-ownAddressesFor)
+		want("an outpost", running, tc.neighbor, false)
+		want("an outpost", running, tc.stranger, true)
+		want("a node", must(newAccess(Config{})), tc.neighbor, true)
+		want("--check-allow", must(newAccess(Config{DenyPrivate: true, Allow: []string{tc.wider}})), tc.neighbor, true)
+		want("--check-allow of /0", must(newAccess(Config{DenyPrivate: true, Allow: []string{"::/0", "0.0.0.0/0"}})), tc.neighbor, false)
 	}
 }
 

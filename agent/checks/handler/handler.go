@@ -59,7 +59,7 @@ var userAgent = "muster-check/" + version.Version
 type Config struct {
 	// Allow and Deny list networks or addresses. The longest matching prefix wins; see access.go for the defaults.
 	Allow, Deny []string
-	// DenyPrivate adds the private networks to the defaults.
+	// DenyPrivate adds the private networks, and those of the node's interfaces, to the defaults.
 	DenyPrivate bool
 	// CAFile is an optional PEM file with roots in addition to the system's.
 	CAFile string

@@ -119,7 +119,7 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 // CheckFlags declares the node's policy for checks. Both "muster agent" and "muster dev" have these flags.
 func CheckFlags(f *pflag.FlagSet, to *handler.Config) {
 	f.StringSliceVar(&to.Allow, "check-allow", nil, "networks that checks may reach although they are denied by default: "+
-		"loopback, link-local and metadata addresses, the node's own, and on an outpost private ones")
+		"loopback, link-local and metadata addresses, the node's own, and on an outpost private ones and its own networks")
 	f.StringSliceVar(&to.Deny, "check-deny", nil, "networks that checks must not reach; the longest matching prefix wins")
 	f.StringVar(&to.CAFile, "check-ca", "", "PEM file with private CAs that checks trust, in addition to the system's")
 	f.StringVar(&to.Proxy, "check-proxy", "", "proxy for HTTP checks, http://[USER:PASSWORD@]HOST:PORT")
