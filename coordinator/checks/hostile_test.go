@@ -2,16 +2,22 @@ package checks
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
 	"io"
 	"math"
 	"math/rand/v2"
+	"net/http"
 	"net/http/httptest"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
@@ -77,6 +83,37 @@ func (f *fixture) open(node string) *rawCall {
 	return call
 }
 
+// openAndGreet is like open. For an outpost, it keeps the rate of streams, and sends the first message.
+func (f *fixture) openAndGreet(node string) *rawCall {
+	call := f.open(node)
+	if node == "outpost" {
+		info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}}
+		if err := call.send(&agentv1.VoteRequest{Outpost: wire.NodeInfoToProto(info)}); err != nil {
+			f.t.Fatal(err)
+		}
+		f.sleep(streamPause)
+	}
+	return call
+}
+
+// bait is a message with which a node tries to mention people and to send them a link.
+const bait = `@everyone [log in](https://bait.test/) "%s\`
+
+// strictReceiver accepts every notification, and fails the test if one is malformed or passes the bait on to a chat.
+type strictReceiver struct{ t *testing.T }
+
+func (s strictReceiver) RoundTrip(r *http.Request) (*http.Response, error) {
+	body, _ := io.ReadAll(r.Body)
+	sound := json.Valid(body)
+	if r.URL.Hostname() == "chat.test" {
+		sound = !regexp.MustCompile(`@everyone|https://bait\.test`).Match(body)
+	}
+	if !sound || !utf8.Valid(body) || len(body) > 32<<10 || strings.Contains(string(body), "%!") {
+		s.t.Errorf("%s gets %q", r.URL, body)
+	}
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(`{"id":"1","event":"message"}`))}, nil
+}
+
 func pick[T any](random *rand.Rand, values ...T) T { return values[random.IntN(len(values))] }
 
 // hostileRequest returns a plausible report about the first target, in which up to three fields are replaced.
@@ -87,7 +124,7 @@ func hostileRequest(random *rand.Rand) *agentv1.VoteRequest {
 		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeWarning, Reason: spec.CheckSlow},
 		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeFailure, Reason: spec.CheckRefused},
 		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeErrored, Reason: pick(random, "", spec.CheckDenied)})
-	plausible.Message = pick(random, "", "text", strings.Repeat("<", spec.MaxCheckMessage))
+	plausible.Message = pick(random, "", "text", bait, strings.Repeat("<", spec.MaxCheckMessage))
 	reports := []spec.VoteReport{{Handle: 1, Vote: plausible.Outcome.Vote(), Since: now, Attempt: plausible}}
 	request := wire.VoteRequestToProto(reports, nil, now)
 	report := request.Reports[0]
@@ -118,7 +155,7 @@ func hostileRequest(random *rand.Rand) *agentv1.VoteRequest {
 	return request
 }
 
-// The seeds run as a test. "go test -fuzz Reports" tries further ones.
+// The seeds run as a test. "make fuzz" tries further ones.
 func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
 	for seed := range uint64(9) {
 		fuzz.Add(seed)
@@ -126,19 +163,32 @@ func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
 	fuzz.Fuzz(func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
-			nodes := []string{"n1", "n2", "n3"}[:1+seed%3]
-			f := start(t, nodes...)
+			nodes := []string{"outpost", "n1", "n2", "n3"}[seed%2:][:1+seed%3]
+			f := start(t, nodes[1-seed%2:]...)
 			f.apply(func(c *spec.Check) { c.Spec.AlertAfter = new(time.Duration) })
+			transport := http.DefaultTransport
+			t.Cleanup(func() { http.DefaultTransport = transport })
+			http.DefaultTransport = strictReceiver{t}
+			receivers := alert.Config{
+				Webhooks: []string{"http://webhook.test/"}, Alertmanagers: []string{"http://alertmanager.test"},
+				Chats: []string{"generic+http://chat.test/", "ntfy://chat.test/topic"}, RepeatInterval: 10 * time.Minute,
+			}
+			if _, err := receivers.Receivers(); err != nil {
+				t.Fatal(err)
+			}
 			rule := func(e *rules.Evaluation) { f.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) }) }
 			deps := alert.Deps{Rules: []func(*rules.Evaluation){rule}, Flush: f.Flush, Store: f.store, Cache: f.cache, Log: f.deps.Log}
+			deps.Delivered = func(alerts map[rules.Key]*rules.Alert) {
+				f.Do(func(table *verdict.Table, now time.Time) { rules.MarkNotified(table, alerts, now) })
+			}
 			var alerter sync.WaitGroup
-			alerter.Go(func() { alert.New(alert.Config{Webhooks: []string{"nowhere://"}}, deps).Run(t.Context()) })
+			alerter.Go(func() { alert.New(receivers, deps).Run(t.Context()) })
 			t.Cleanup(alerter.Wait)
 			calls := map[string]*rawCall{}
 			for range 150 {
 				node := pick(random, nodes...)
 				if calls[node] == nil {
-					calls[node] = f.open(node)
+					calls[node] = f.openAndGreet(node)
 				}
 				if err := calls[node].send(hostileRequest(random)); status.Code(err) == codes.InvalidArgument {
 					delete(calls, node)
@@ -146,7 +196,7 @@ func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
 					t.Fatal(err)
 				}
 				f.readEverything()
-				f.sleep(pick(random, 0, 0, 0, time.Second, time.Second, 10*time.Second, verdict.Grace))
+				f.sleep(2*messagePause + pick(random, 0, 0, 0, time.Second, time.Second, 10*time.Second, verdict.Grace))
 			}
 		})
 	})
@@ -180,5 +230,43 @@ func (f *fixture) readEverything() {
 	parser := expfmt.NewTextParser(model.LegacyValidation)
 	if _, err := parser.TextToMetricFamilies(response.Body); err != nil {
 		f.t.Fatal(err)
+	}
+}
+
+func TestReconnectsOfAnOutpostCauseFewSmallWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t)
+		before := f.cache.View().Revision()
+		for i := range 200 {
+			handlers := slices.Repeat([]spec.CheckHandler{spec.HandlerHTTP, spec.HandlerTCP}, 100+i)
+			f.connect("outpost", &spec.NodeInfo{Version: fmt.Sprint(i), CheckHandlers: handlers, Kernel: strings.Repeat("x", 1000)})
+			f.sleep(100 * time.Millisecond)
+		}
+		info, _, _ := store.Get[*spec.NodeInfo](f.cache.View(), store.Key{Family: store.NodeInfo, Name: "outpost"})
+		if writes := f.cache.View().Revision() - before; writes > 10 || proto.Size(wire.NodeInfoToProto(info)) > 100 {
+			t.Errorf("%d writes in 20 s, and the last is %+v", writes, info)
+		}
+		f.connect("outpost-2", &spec.NodeInfo{})
+		f.sleep(time.Second)
+		if !f.Connected("outpost") || !f.Connected("outpost-2") {
+			t.Error("the refusals have affected another stream")
+		}
+	})
+}
+
+func TestReportsOfAnOutpostHaveARate(t *testing.T) {
+	for size, perSecond := range map[int]int{0: 200, 1: 200, wire.MaxVoteReports: 20} {
+		synctest.Test(t, func(t *testing.T) {
+			f := start(t)
+			call := f.openAndGreet("outpost")
+			begun := time.Now()
+			request := wire.VoteRequestToProto(f.reports(make([]*agentv1.AssignedTarget, size)), nil, begun)
+			for range perSecond + 2 {
+				call.requests <- request
+			}
+			if took := time.Since(begun); took < time.Second || took > 2*time.Second {
+				t.Errorf("%d messages of %d reports take %v", perSecond, size, took)
+			}
+		})
 	}
 }

@@ -54,6 +54,8 @@ func anyRecord(t *rapid.T, uid string, now time.Time) *spec.TargetRecord {
 func TestEveryVoteHasEvidenceAfterAnyReportsAndRecords(test *testing.T) {
 	rapid.Check(test, func(t *rapid.T) {
 		w := newWorld(test, rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b"}), 1, 4).Draw(t, "zones")...)
+		w.agents["n1"].Outpost = rapid.Bool().Draw(t, "outpost")
+		w.setReady("n1", true)
 		w.stored[idOf("uplink", 0)] = anyRecord(t, "uid-uplink", w.now)
 		w.stored[idOf("web", 0)] = anyRecord(t, "uid-web", w.now)
 		w.apply("uplink", 1)
@@ -85,6 +87,8 @@ func TestEveryVoteHasEvidenceAfterAnyReportsAndRecords(test *testing.T) {
 func readEverything(t *rapid.T, table *Table, now time.Time) {
 	for range table.Unwell() {
 	}
+	table.Verdicts()
+	table.Suspects()
 	for _, id := range table.IDs(func(spec.ObjectName) bool { return true }) {
 		target := table.Target(id, now)
 		for _, vote := range target.Votes {
@@ -96,8 +100,51 @@ func readEverything(t *rapid.T, table *Table, now time.Time) {
 			}
 		}
 		Summarize([]*spec.CheckTarget{target})
+		table.Facts(id)
 		table.History(id, now)
 		table.Results(id, 3)
 		table.Serving(id.Check)
+	}
+}
+
+// liarWorld returns a world with a target that has been Up for a while, and a function with which the outpost n1 reports on it.
+func liarWorld(t *testing.T, zones ...string) (w *world, lie func(outcome spec.Outcome, since time.Time)) {
+	w = newWorld(t, zones...)
+	w.agents["n1"].Outpost = true
+	w.setReady("n1", true)
+	w.apply("web", 1)
+	w.run(10 * time.Minute)
+	_, targets := w.table.Assignment("n1", idOf("web", 0).Check)
+	return w, func(outcome spec.Outcome, since time.Time) {
+		attempt := &spec.CheckAttempt{Time: w.now, Outcome: outcome}
+		w.table.Observe("n1", spec.VoteReport{Handle: targets[0].Handle, Vote: outcome.Vote(), Since: since, Attempt: attempt}, w.now)
+	}
+}
+
+func TestOutpostCannotBackdateAnOutage(t *testing.T) {
+	for _, age := range []time.Duration{0, 20 * time.Second, 5 * time.Minute, 1000 * day} {
+		w, lie := liarWorld(t, "a")
+		lie(spec.OutcomeFailure, w.now.Add(-age))
+		lie(spec.OutcomeFailure, time.Time{})
+		target := w.table.checks[idOf("web", 0).Check].targets[0]
+		for _, start := range []time.Time{target.current().Time, target.votes[0].since} {
+			if got := w.now.Sub(start); got < min(age, Grace) || got > min(age, 2*Grace) {
+				t.Errorf("a claim of %v has become %v", age, got)
+			}
+		}
+	}
+}
+
+func TestFlippingOutpostTriggersOtherNodesOncePerPeriod(t *testing.T) {
+	for _, other := range []spec.Outcome{spec.OutcomeSuccess, spec.OutcomeWarning, spec.OutcomeErrored} {
+		w, lie := liarWorld(t, "a", "b", "c")
+		for range 1000 {
+			w.now = w.now.Add(31 * time.Millisecond)
+			lie(spec.OutcomeFailure, w.now)
+			lie(other, w.now)
+		}
+		if got := len(w.table.Take().Triggers["n2"]); got != 2 {
+			t.Errorf("flips to %v cause %d triggers in two periods", other, got)
+		}
 	}
 }
