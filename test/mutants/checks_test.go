@@ -34,6 +34,21 @@ var checkMutants = []mutant{
 	// The heartbeat continues while notifications wait.
 	{"alerts", "coordinator/alert/health.go", `d.Waiting && time.Since(d.Since) >= maxWait`, `d.Waiting && false`},
 
+	// Each connection of an outpost has a budget of its own.
+	{"outposts", "coordinator/dispatch/accounts.go", `= owner.budget`, `= rate.NewLimiter(outpostRate, outpostRate)`},
+	// An outpost has any number of connections.
+	{"outposts", "coordinator/dispatch/accounts.go", `owner.conns[0].abort()`, ``},
+	// A deleted outpost joins again with its used token.
+	{"outposts", "coordinator/trust/nodes.go", `Deleted: series, `, ``},
+	// Each stream of an outpost has a rate of its own.
+	{"outposts", "coordinator/checks/outposts.go", `c.streamRates[node] == nil`, `true`},
+	// An outpost backdates its vote with a second report.
+	{"outposts", "coordinator/checks/verdict/table.go", `return v.since`, `return time.Time{}`},
+	// Each flip of an outpost's vote triggers the other nodes.
+	{"outposts", "coordinator/checks/verdict/table.go", `later(v.triggersPaid, now).Add(period)`, `now.Add(period)`},
+	// The neighbors of an address from DHCPv6 are open.
+	{"outposts", "agent/checks/handler/access.go", `min(p.Bits(), 64)`, `p.Bits()`},
+
 	// The containers of a pod share one log.
 	{"page", "cmd/muster/ui/views.go", `"pod "+id+v.Container`, `"pod "+id`},
 	// New details don't show until the next snapshot.

@@ -34,7 +34,7 @@ var coordinatorMutants = []mutant{
 	// A login overwrites a concurrent revocation.
 	{"trust", usersGo, `t.If = append(t.If, store.Cond{Key: usersKey, Revision: table.revision})`, ``},
 	// A used token admits more nodes if they have the same key.
-	{"trust", tokensGo, `string(role)+"/"+node, req`, `string(role), req`},
+	{"trust", tokensGo, `role, "/", node, `, `role, `},
 	// A damaged record of a node is deleted, and its revoked certificates are valid again.
 	{"trust", tokensGo, `obsolete = err == nil && !node.Expires.IsZero()`, `obsolete = err != nil || !node.Expires.IsZero()`},
 	// A join takes the name of a node that registers during the call.

@@ -32,8 +32,8 @@ var mutants = slices.Concat(
 var selections = map[string]string{
 	"agent":                 "Counted",
 	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
-	"coordinator":           "OnlyAnAnswer",
-	"coordinator/dispatch":  "Renewal|OldBinding",
+	"coordinator":           "Outpost|OnlyAnAnswer",
+	"coordinator/dispatch":  "Outpost|Surplus|Renewal|OldBinding",
 	"coordinator/lease":     "Deleted",
 }
 
