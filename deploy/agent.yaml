@@ -20,7 +20,7 @@ data-dir: /var/lib/muster/agent
 #allow-privileged-pods: false
 
 # networks that checks may reach although they are denied by default: loopback, link-local and
-# metadata addresses, the node's own, and on an outpost private ones
+# metadata addresses, the node's own, and on an outpost private ones and its own networks
 #check-allow: []
 
 # PEM file with private CAs that checks trust, in addition to the system's
@@ -72,7 +72,7 @@ data-dir: /var/lib/muster/agent
 # API addresses of coordinators, HOST:PORT (required)
 #join: []
 
-# node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch
+# node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch; ignored on an outpost
 #labels: []
 
 # format of the log on stderr: text or json
