@@ -58,7 +58,7 @@ var ownHelp = telemetry.Help{
 	"muster_coordinator_leader_changes_seen_total": "Terms of leadership that this coordinator has seen begin.",
 	"muster_ca_not_after_timestamp_seconds":        "Unix time at which the cluster's CA expires.",
 	"muster_store_size_bytes":                      "Space in use in the embedded etcd's database.",
-	"muster_store_quota_bytes":                     "Size at which the embedded etcd becomes read-only.",
+	"muster_store_quota_bytes":                     "Size at which the embedded etcd refuses new and changed objects.",
 }
 
 func (r *run) reportOwn(report telemetry.Report) {

@@ -319,7 +319,7 @@ func (r *run) campaign() error {
 	if err != nil {
 		return err
 	}
-	cfg := election.Config{Name: r.cfg.Name, Home: home, Now: proc.Boottime}
+	cfg := election.Config{Name: r.cfg.Name, Home: home, Now: proc.Boottime, StoreFull: r.peers.NoteFullStore}
 	if r.cfg.Etcd == nil {
 		cfg.Raft = r.peers
 	}

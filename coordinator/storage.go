@@ -35,9 +35,6 @@ import (
 const (
 	// minFreeBytes is the disk space that a new embedded etcd needs, with its reserve. An existing one starts from that reserve.
 	minFreeBytes = 80 << 20
-	// electionBytes is how much a store at its quota may grow after a start. An election is a write, and without a leader nobody
-	// could delete objects.
-	electionBytes = 64 << 20
 	// warnFreeBytes is the free disk space below which the coordinator logs a warning.
 	warnFreeBytes = 512 << 20
 )
@@ -109,8 +106,7 @@ func (r *run) openStore(ctx context.Context, join []string) (err error) {
 			Identity: r.path(identityFile), CA: r.path(caFile), ServerName: identity.PeerServerName,
 			Several: r.known.several(), Join: join, Address: r.addresses.Listen,
 		}
-		quota := max(etcd.DefaultQuota, etcd.Size(r.etcdDir())+electionBytes)
-		r.db, err = etcd.Open(ctx, etcd.Config{Dir: r.etcdDir(), QuotaBytes: quota, ListFirst: true, Peers: members, Codec: codec, Log: r.log})
+		r.db, err = etcd.Open(ctx, etcd.Config{Dir: r.etcdDir(), ListFirst: true, Peers: members, Codec: codec, Log: r.log})
 	}
 	if err != nil {
 		return err

@@ -71,6 +71,8 @@ type machinesConfig struct {
 	ownDisks bool
 	// externalEtcd replaces the embedded store.
 	externalEtcd bool
+	// etcdQuota is the quota of the external etcd in bytes, or 0 for its default.
+	etcdQuota int64
 	// timed means that the test has time bounds. Its hosts get the CPU before other programs, and in "make soak" it runs alone.
 	timed bool
 	// options change the cluster. The flags of WithCoordinator go only to the first coordinator.
@@ -293,7 +295,7 @@ func (m *machines) serveHTTP(handler http.Handler) string {
 
 // startEtcd starts an etcd and returns its URL on etcdHost. The server itself listens on loopback, so the test relays to it.
 func (m *machines) startEtcd(t *testing.T) string {
-	address := strings.TrimPrefix(etcdtest.Start(t, etcdtest.Config{}).URL, "http://")
+	address := strings.TrimPrefix(etcdtest.Start(t, etcdtest.Config{QuotaBytes: m.cfg.etcdQuota}).URL, "http://")
 	return "http://" + m.serve(etcdHost, func(in net.Conn) {
 		out, err := net.Dial("tcp", address)
 		if err != nil {

@@ -76,7 +76,7 @@ func (e *ServerError) GRPCStatus() *status.Status { return status.Convert(e.Err)
 var hints = map[string]string{
 	"REVISION_CONFLICT":    "the object was modified concurrently; run the command again",
 	"OUTCOME_UNKNOWN":      "check whether the change was made before you run the command again",
-	"STORE_FULL":           "free disk space, or delete objects and restart the coordinator; compact an external etcd or raise its quota",
+	"STORE_FULL":           "free disk space, or delete objects and wait 10 minutes or restart a coordinator; compact an external etcd",
 	"NODE_IN_USE":          "stop its agent, let its pods move if it has any, and delete it again",
 	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,
 	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows the state of the cluster`,

@@ -66,6 +66,8 @@ type Config struct {
 	Raft Raft
 	// Now reads a monotonic clock that keeps counting while the machine is suspended.
 	Now func() time.Duration
+	// StoreFull is called each time that the store has no room for a claim. It may be nil.
+	StoreFull func()
 }
 
 // Elector makes this coordinator the leader whenever that is its turn.
@@ -104,6 +106,9 @@ func (e *Elector) Run(ctx context.Context, lead func(context.Context, *Term) err
 			return err
 		case !errors.Is(err, store.ErrConflict) && ctx.Err() == nil:
 			pause = retryDelay
+			if errors.Is(err, store.ErrFull) && e.cfg.StoreFull != nil {
+				e.cfg.StoreFull()
+			}
 			if repeats.Due(err.Error()) {
 				e.log.Warn("campaign failed", "err", err)
 			}

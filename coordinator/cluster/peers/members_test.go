@@ -239,3 +239,17 @@ func TestTheRosterRemembersTheLatestRemovalsUntilANewJoin(t *testing.T) {
 		t.Errorf("removed: %v", r.Removed)
 	}
 }
+
+func TestErrorNamesWhatPreventsAnElection(t *testing.T) {
+	for _, others := range []string{"ok ok", "external: ok"} {
+		inCluster(t, others, func(w *world) {
+			for cause, want := range map[error]error{store.ErrFull: store.ErrFull, errBroken: ErrNoQuorum} {
+				w.store.On(func(storetest.Call) storetest.Fault { return storetest.Fault{Refuse: cause} })
+				w.lead()
+				sleep(2 * electionTime)
+				_, err := w.Leader()
+				w.expect(err, want)
+			}
+		})
+	}
+}

@@ -117,6 +117,8 @@ type Peers struct {
 	changesSeen   int
 	addresses     []string
 	changed       chan struct{} // closed and replaced when leader or addresses change
+	// storeFull is when the store last had no room for an election.
+	storeFull time.Time
 	// waiting counts the calls of each node that wait in GetLeader for another leader.
 	waiting map[string]int
 	conns   map[string]*grpc.ClientConn
@@ -224,11 +226,21 @@ func (p *Peers) Leader() (*Leader, error) {
 	if p.leader != nil || without < electionTime {
 		return p.leader, nil
 	}
+	if time.Since(p.storeFull) < electionTime {
+		return nil, fmt.Errorf("no leader can be elected: %w", store.ErrFull)
+	}
 	needs := "its external etcd must answer and have a quorum"
 	if p.deps.Raft != nil {
 		needs = "more than half of the coordinators must run and reach each other (" + strings.Join(p.addresses, ", ") + ")"
 	}
 	return nil, fmt.Errorf("%w: %s has had no leader for %v: %s", ErrNoQuorum, p.cfg.Name, without.Round(time.Second), needs)
+}
+
+// NoteFullStore makes Leader return store.ErrFull in place of ErrNoQuorum, for the next 2 s.
+func (p *Peers) NoteFullStore() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.storeFull = time.Now()
 }
 
 // followLocked makes l the leader. With nil, there is none.

@@ -180,7 +180,7 @@ func (w *world) respond(ctx context.Context, n int, resp *peerv1.HeartbeatRespon
 // lead lets c1 win every election, and returns its first term.
 func (w *world) lead() *Followers {
 	began := time.Now()
-	cfg := election.Config{Name: "c1", Now: func() time.Duration { return time.Since(began) }}
+	cfg := election.Config{Name: "c1", StoreFull: w.NoteFullStore, Now: func() time.Duration { return time.Since(began) }}
 	if w.deps.Raft != nil {
 		cfg.Raft = w.Peers
 	}

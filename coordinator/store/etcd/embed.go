@@ -61,7 +61,7 @@ const (
 type Config struct {
 	// Dir is etcd's data directory. The caller must ensure exclusive access, because a second etcd would block silently on the file lock.
 	Dir string
-	// QuotaBytes limits the size of the database. The default is 2 GiB and the minimum is 16 MiB.
+	// QuotaBytes is the size at which the store refuses users' objects. The default is 2 GiB and the minimum is 16 MiB.
 	QuotaBytes int64
 	// UnsafeNoSync disables fsync. Use it only in tests.
 	UnsafeNoSync bool
@@ -146,8 +146,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	// By default, every new store gets the same IDs. A restored one would then obey the members of the cluster that it replaces.
 	ec.InitialClusterToken = rand.Text()
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = embed.CompactorModePeriodic, "5m"
-	ec.QuotaBackendBytes = cfg.QuotaBytes
-	ec.MaxWalFiles = 0 // reserve.renewWAL deletes old WAL files
+	ec.QuotaBackendBytes = -1 // checkQuota replaces it
+	ec.MaxWalFiles = 0        // reserve.renewWAL deletes old WAL files
 	ec.TickMs, ec.ElectionMs = tickMs, electionMs
 	if cfg.Peers != nil {
 		cfg.Peers.configure(ec)
@@ -189,6 +189,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	}
 	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
 	s.server = e
+	s.quota = cfg.QuotaBytes
 	s.stopping = stopping
 	s.page = embeddedPage
 	s.preload = preloaded
@@ -202,7 +203,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	// A snapshot from another member replaces the backend.
 	space.databaseBytes = func() int64 { return e.Server.Backend().Size() }
 	if space.renewWAL(datadir.ReserveBytes) != nil { // the last run may have used most of the reserve, so keep the rest for deletions
-		space.written = maxUnreserved/2 + 1
+		space.written = userBytes + 1
 	}
 	space.renew()
 	// A member that learns of its removal stops by itself and closes its database. A read in this process would then crash (seen with

@@ -1,6 +1,6 @@
 // Package etcd implements store.Store on etcd. Open runs an embedded etcd, which can grow into a cluster (member.go). Connect uses
 // an external cluster. All keys are under /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for
-// snapshots.
+// snapshots. quota.go and reserve.go keep room for the most important writes.
 package etcd
 
 import (
@@ -36,7 +36,7 @@ const (
 	root = "/muster/v1/"
 	// requestTimeout limits each request, so that a hanging etcd cannot block the coordinator.
 	requestTimeout = 10 * time.Second
-	// reclaimTimeout limits Reclaim, except for the defragmentation, which cannot be interrupted.
+	// reclaimTimeout limits ReclaimIfFull.
 	reclaimTimeout = 2 * time.Minute
 	// firstPage is the number of records in the first request for a family. It is small, because each record can be 1 MiB.
 	firstPage = 16
@@ -66,6 +66,8 @@ type Store struct {
 
 	server   *embed.Etcd   // nil for an external etcd
 	reserve  *reserve      // nil for an external etcd
+	quota    int64         // in bytes; 0 for an external etcd
+	full     atomic.Bool   // the last checkQuota found no room for users' objects
 	unused   chan struct{} // closed when the embedded etcd may close its database
 	stopping *atomic.Bool
 	closed   context.Context
@@ -361,17 +363,12 @@ func (s *Store) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	}
 	budget := store.MaxRoundBytes
 	ops, err := s.ops(t.Then, &budget)
-	if err == nil {
-		err = s.reserve.admit(store.MaxRoundBytes-budget, t)
-	}
 	if err != nil {
 		return 0, err
 	}
-	bctx, cancel := s.requestContext(ctx)
-	defer cancel()
-	resp, err := s.client.Txn(bctx).If(compares(t.If)...).Then(ops...).Commit()
+	resp, err := s.write(ctx, compares(t.If), ops, store.MaxRoundBytes-budget, t)
 	if err != nil {
-		return 0, s.mapError(ctx, err, true)
+		return 0, err
 	}
 	if !resp.Succeeded {
 		return resp.Header.Revision, cmp.Or(ctx.Err(), store.ErrConflict)
@@ -393,14 +390,9 @@ func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error,
 		}
 		nested[i] = clientv3.OpTxn(compares(t.If), ops, nil)
 	}
-	if err := s.reserve.admit(store.MaxRoundBytes-budget, ts...); err != nil {
-		return 0, nil, err
-	}
-	bctx, cancel := s.requestContext(ctx)
-	defer cancel()
-	resp, err := s.client.Txn(bctx).Then(nested...).Commit()
+	resp, err := s.write(ctx, nil, nested, store.MaxRoundBytes-budget, ts...)
 	if err != nil {
-		return 0, nil, s.mapError(ctx, err, true)
+		return 0, nil, err
 	}
 	errs := make([]error, len(ts))
 	for i, r := range resp.Responses {
@@ -409,6 +401,33 @@ func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error,
 		}
 	}
 	return resp.Header.Revision, errs, nil
+}
+
+// write sends the encoded form of the transactions, if there is room for them. bytes is the size of their values.
+func (s *Store) write(
+	ctx context.Context, conds []clientv3.Cmp, ops []clientv3.Op, bytes int, ts ...store.Txn,
+) (*clientv3.TxnResponse, error) {
+	for _, t := range ts {
+		bytes += len(t.Then) * writeOverhead
+	}
+	bctx, cancel := s.requestContext(ctx)
+	defer cancel()
+	if err := s.admit(bctx, priorityOf(ts), bytes); err != nil {
+		return nil, err
+	}
+	resp, err := s.client.Txn(bctx).If(conds...).Then(ops...).Commit()
+	if err != nil {
+		return nil, s.mapError(ctx, err, true)
+	}
+	return resp, nil
+}
+
+// admit returns store.ErrFull if the quota or the disk has no room for a write.
+func (s *Store) admit(ctx context.Context, p priority, bytes int) error {
+	if err := s.checkQuota(ctx, p); err != nil {
+		return err
+	}
+	return s.reserve.admit(p, bytes)
 }
 
 // Watch implements store.Store.
@@ -569,10 +588,10 @@ func (s *Store) Writable(ctx context.Context) error {
 			return errors.New("etcd reports that its data is corrupt")
 		}
 	}
-	if len(alarms) > 0 || s.reserve.refusesObjects() {
+	if len(alarms) > 0 {
 		return store.ErrFull
 	}
-	return nil
+	return s.admit(ctx, userObjects, 0)
 }
 
 // alarms reads the embedded etcd's own list. The call AlarmList is an entry in Raft's log, so every member syncs its disk for it.
@@ -587,51 +606,4 @@ func (s *Store) alarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, error)
 		return nil, err
 	}
 	return resp.Alarms, nil
-}
-
-// UsedBytes returns how much of its quota an embedded store uses. Free space inside the database file is normally not counted,
-// because etcd reuses it. If the store has become read-only, the whole file is counted.
-func (s *Store) UsedBytes() int64 {
-	if len(s.server.Server.Alarms()) > 0 {
-		return s.server.Server.Backend().Size()
-	}
-	return s.server.Server.Backend().SizeInUse()
-}
-
-// ReclaimIfFull calls Reclaim if an embedded store has reached its quota. Users can then recover by deleting objects and restarting
-// the coordinators. It does nothing if only the disk is full, because Reclaim needs space for a copy of the database.
-func (s *Store) ReclaimIfFull(ctx context.Context) {
-	if s.server != nil && errors.Is(s.Writable(ctx), store.ErrFull) && len(s.server.Server.Alarms()) > 0 {
-		if err := s.Reclaim(ctx); err != nil {
-			s.log.Warn("store is full", "err", err)
-		}
-	}
-}
-
-// Reclaim frees space in a full embedded store after records were deleted. It compacts the history, defragments the database and
-// clears the alarm. Requests block during the defragmentation, and watchers must list again. Reclaim fails for an external etcd.
-func (s *Store) Reclaim(ctx context.Context) error {
-	if s.server == nil {
-		return errors.New("reclaim space: the store is an external etcd: use etcdctl there")
-	}
-	ctx, cancel := context.WithTimeout(ctx, reclaimTimeout)
-	defer cancel()
-	now, err := s.client.Get(ctx, root, clientv3.WithPrefix(), clientv3.WithCountOnly())
-	if err != nil {
-		return fmt.Errorf("reclaim space: %w", s.mapError(ctx, err, false))
-	}
-	// First compact, and wait until the old revisions are physically removed. Then defragment by calling etcd's backend directly,
-	// because the in-process client of etcd 3.7 cannot defragment.
-	if _, err := s.client.Compact(ctx, now.Header.Revision, clientv3.WithCompactPhysical()); err != nil &&
-		!errors.Is(err, rpctypes.ErrCompacted) {
-		return fmt.Errorf("reclaim space: compact: %w", s.mapError(ctx, err, false))
-	}
-	if err := s.server.Server.Backend().Defrag(); err != nil {
-		return fmt.Errorf("reclaim space: defragment: %w", err)
-	}
-	if _, err := s.client.AlarmDisarm(ctx, &clientv3.AlarmMember{}); err != nil {
-		return fmt.Errorf("reclaim space: %w", s.mapError(ctx, err, false))
-	}
-	s.log.Info("store space reclaimed", "revision", now.Header.Revision, "size_bytes", s.server.Server.Backend().Size())
-	return nil
 }

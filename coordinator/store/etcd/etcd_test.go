@@ -178,53 +178,6 @@ func TestAFullStoreStillReadsAndDeletes(t *testing.T) {
 	}
 }
 
-func TestAFullStoreHasRoomAgainAfterDeletes(t *testing.T) {
-	dir := t.TempDir()
-	s := open(t, dir, minQuota)
-	key := func(i int) store.Key { return store.Key{Family: store.Config, Name: fmt.Sprint(i)} }
-	fill := func(s *Store) (n int) {
-		for err := error(nil); !errors.Is(err, store.ErrFull); n++ {
-			if _, err = s.Commit(t.Context(),
-				store.Txn{Then: []store.Write{{Key: key(n), Value: &spec.Blob{Data: make([]byte, 512<<10)}}}}); err != nil &&
-				!errors.Is(err, store.ErrFull) {
-				t.Fatal(err)
-			}
-		}
-		return n
-	}
-	empty := func(s *Store, n int) {
-		for i := range n {
-			if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: key(i)}}}); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	n := fill(s)
-	if err := s.Reclaim(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if again := fill(s); again > n {
-		t.Errorf("%d writes of the same keys succeeded, but the store was full after %d", again, n)
-	}
-	empty(s, n)
-	if err := s.Reclaim(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Writable(t.Context()); err != nil {
-		t.Errorf("writable: %v", err)
-	}
-	// Restarting the store frees the space of deleted keys, without a call of Reclaim.
-	empty(s, fill(s))
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
-	s = open(t, dir, minQuota)
-	if _, err := s.Commit(t.Context(),
-		store.Txn{Then: []store.Write{{Key: key(0), Value: &spec.Blob{Data: make([]byte, 512<<10)}}}}); err != nil {
-		t.Errorf("write after a restart: %v", err)
-	}
-}
-
 func TestExternalEtcdIsNotReclaimed(t *testing.T) {
 	inner := open(t, t.TempDir(), 0)
 	s := NewFromClient(v3client.New(inner.server.Server), jsonCodec{}, slog.New(slog.DiscardHandler))
@@ -232,9 +185,7 @@ func TestExternalEtcdIsNotReclaimed(t *testing.T) {
 		store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{}}}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Reclaim(t.Context()); err == nil {
-		t.Error("it was reclaimed")
-	}
+	s.ReclaimIfFull(t.Context())
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -393,7 +344,7 @@ func TestPreloadedListMatchesNormalList(t *testing.T) {
 	}
 	reclaim := func(s *Store) {
 		t.Helper()
-		if err := s.Reclaim(t.Context()); err != nil {
+		if err := s.reclaim(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+	"golang.org/x/time/rate"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/wake"
@@ -32,6 +33,7 @@ const maintainInterval, maxStall = 250 * time.Millisecond, time.Second
 type Member struct {
 	server  *etcdserver.EtcdServer
 	reserve *reserve
+	store   *Store
 }
 
 // Member returns the store's member of Raft, or nil for an external etcd.
@@ -39,7 +41,7 @@ func (s *Store) Member() *Member {
 	if s.server == nil {
 		return nil
 	}
-	return &Member{s.server.Server, s.reserve}
+	return &Member{s.server.Server, s.reserve, s}
 }
 
 // ID returns the member's ID.
@@ -122,14 +124,16 @@ func (m *Member) HandOver(ctx context.Context, id uint64) error {
 	return m.server.MoveLeader(ctx, m.ID(), id)
 }
 
-// Maintain looks after a member of several until ctx is canceled. It renews a follower's reserve of disk space, as Commit does for the
-// leader. And it makes a leader hand over while its disk hangs.
+// Maintain looks after a member until ctx is canceled. It renews a follower's reserve of disk space, as Commit does for the
+// leader. It notices when a full store has room again. And it makes a leader hand over while its disk hangs.
 //
 // Raft misses a hanging disk until it must write to its log. That write may never come: a commit of the database blocks all reads,
 // and most writes follow a read (seen with etcd 3.7.5).
 func (m *Member) Maintain(ctx context.Context) error {
+	counting := rate.Sometimes{Interval: 2 * time.Second}
 	for applied := uint64(0); wake.Sleep(ctx, maintainInterval); {
-		if m.Alone() {
+		full := m.store.checkQuota(ctx, userObjects) != nil
+		if m.Alone() && !full {
 			continue
 		}
 		hanging, done := context.WithCancel(ctx)
@@ -138,6 +142,9 @@ func (m *Member) Maintain(ctx context.Context) error {
 				_ = m.server.TryTransferLeadershipOnShutdown() // it stops nothing, and does nothing on a follower
 			}
 		}()
+		if full {
+			counting.Do(m.store.countFreePages)
+		}
 		m.server.KV().Rev() // waits for a commit of the database
 		m.reserve.mu.Lock()
 		if now := m.server.AppliedIndex(); now != applied && !m.Leads() || m.DiskFull() {

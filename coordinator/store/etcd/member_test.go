@@ -19,7 +19,7 @@ func TestEveryNewStoreHasItsOwnIDs(t *testing.T) {
 
 func TestFullDiskAloneCausesNoDefragmentation(t *testing.T) {
 	s := open(t, t.TempDir(), 0)
-	s.reserve.written, s.reserve.failed = maxUnreserved, time.Now().Add(time.Hour)
+	s.reserve.written, s.reserve.failed = userBytes, time.Now().Add(time.Hour)
 	before, _ := os.Stat(databaseFile(s.reserve.dir))
 	s.ReclaimIfFull(t.Context())
 	if after, _ := os.Stat(databaseFile(s.reserve.dir)); !os.SameFile(before, after) {

@@ -25,15 +25,15 @@ const (
 	segmentBytes = 12 << 20
 	// overshootBytes covers the last entries of a segment. etcd starts a new segment only after it has exceeded the old one.
 	overshootBytes = 4 << 20
-	// databaseReserve is allocated after the database's last page. It exceeds maxUnreserved, because bbolt copies pages on write.
+	// databaseReserve is allocated after the database's last page. It exceeds the admitted writes, because bbolt copies pages on write.
 	databaseReserve = 24 << 20
 	// renewBytes is how much is written between two renewals of the reserve.
 	renewBytes = 1 << 20
 	// renewPause is the pause after a failed renewal. A failure takes milliseconds on a tmpfs.
 	renewPause = 100 * time.Millisecond
-	// maxUnreserved limits the writes since the last successful renewal. It is below segmentBytes, so etcd starts at most one new
-	// segment. Users' objects and events get the first half. The second half is for deletions, sessions and statuses.
-	maxUnreserved = 8 << 20
+	// userBytes limits the writes since the last successful renewal, for users' objects. Each higher priority gets priorityBytes more.
+	// The sum is below segmentBytes, so etcd starts at most one new segment.
+	userBytes, priorityBytes = 4 << 20, 2 << 20
 	// writeOverhead estimates the bytes of a write's key, conditions and framing.
 	writeOverhead = 512
 )
@@ -57,7 +57,7 @@ type reserve struct {
 
 // admit accounts for writes of the given size. It returns store.ErrFull if the disk is full and the reserve can't cover them. A nil
 // reserve admits everything.
-func (r *reserve) admit(bytes int, txns ...store.Txn) error {
+func (r *reserve) admit(p priority, bytes int) error {
 	if r == nil {
 		return nil
 	}
@@ -66,31 +66,11 @@ func (r *reserve) admit(bytes int, txns ...store.Txn) error {
 	if r.written >= renewBytes && time.Since(r.failed) >= renewPause {
 		r.renew()
 	}
-	for _, t := range txns {
-		for _, w := range t.Then {
-			limit := int64(maxUnreserved)
-			if object, ok := w.Value.(interface{ Deleting() bool }); ok && !object.Deleting() {
-				limit /= 2
-			}
-			bytes += writeOverhead
-			if w.Value != nil && r.written > limit {
-				return fmt.Errorf("%w: no space is left on the coordinator's disk", store.ErrFull)
-			}
-		}
+	if p != removal && r.written > userBytes+int64(p)*priorityBytes {
+		return fmt.Errorf("%w: no space is left on the coordinator's disk", store.ErrFull)
 	}
 	r.written += int64(bytes)
 	return nil
-}
-
-// refusesObjects reports whether users' objects have used up their half of the reserve.
-func (r *reserve) refusesObjects() bool {
-	if r == nil {
-		return false
-	}
-	_ = r.admit(0) // renews the reserve if that is due; it can't fail without a write
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.written > maxUnreserved/2
 }
 
 // renew allocates the reserve. The caller must have exclusive access to r.

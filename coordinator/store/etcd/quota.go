@@ -1,0 +1,118 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// sizeTimeout limits how long a write waits for the size of an external etcd.
+const sizeTimeout = 500 * time.Millisecond
+
+// priority orders the writes. When the quota or the disk runs out, the lowest ones are refused first.
+type priority int64
+
+const (
+	// userObjects includes events.
+	userObjects priority = iota
+	// ownObjects are nodes, and the objects that workloads create.
+	ownObjects
+	// clusterState is all other records, such as bindings, statuses, verdicts, alerts and the start of a deletion.
+	clusterState
+	// leadership is elections and node leases. Without them, single-instance pods stop and no user can delete anything.
+	leadership
+	// removal is never refused.
+	removal
+)
+
+// priorityOf returns the lowest priority of all writes.
+func priorityOf(txns []store.Txn) priority {
+	lowest := removal
+	for _, t := range txns {
+		for _, w := range t.Then {
+			switch object, isObject := w.Value.(spec.Object); {
+			case w.Value == nil:
+			case w.Key.Family == store.Leader, w.Key.Family == store.NodeLeases:
+				lowest = min(lowest, leadership)
+			case !isObject, object.ObjectMeta().Deleting():
+				lowest = min(lowest, clusterState)
+			case w.Key.Family == store.Nodes, object.ObjectMeta().Owner != nil:
+				lowest = min(lowest, ownObjects)
+			default:
+				return userObjects
+			}
+		}
+	}
+	return lowest
+}
+
+// checkQuota returns store.ErrFull if the store is too large for a write. Each priority gets an eighth of the quota more than the one
+// below it. etcd's own quota can't do that: it refuses every put, and so also an election.
+func (s *Store) checkQuota(ctx context.Context, p priority) error {
+	var used, quota int64
+	if s.server != nil && p < leadership {
+		used, quota = s.UsedBytes(), s.quota
+	} else if conn := s.client.ActiveConnection(); conn != nil && p < clusterState {
+		ctx, cancel := context.WithTimeout(ctx, sizeTimeout)
+		defer cancel()
+		status, _ := etcdserverpb.NewMaintenanceClient(conn).Status(ctx, &etcdserverpb.StatusRequest{}) // etcd's own quota still applies
+		used, quota = status.GetDbSizeInUse(), status.GetDbSizeQuota()/5*4
+	}
+	if quota <= 0 { // etcd reports it since version 3.6
+		return nil
+	}
+	limit := quota
+	if s.full.Load() {
+		limit -= quota / 64 // a margin, because the size varies with each commit
+	}
+	s.full.Store(used >= limit)
+	if used < limit+quota/8*int64(p) {
+		return nil
+	}
+	return fmt.Errorf("%w: it has reached its quota of %d MiB", store.ErrFull, quota>>20)
+}
+
+// UsedBytes returns how much of its quota an embedded store uses. Free space inside the database file is not counted, because etcd
+// reuses it.
+func (s *Store) UsedBytes() int64 { return s.server.Server.Backend().SizeInUse() }
+
+// ReclaimIfFull frees the space of deleted records in an embedded store that is almost full. etcd itself does that after up to 10 minutes.
+func (s *Store) ReclaimIfFull(ctx context.Context) {
+	if s.server == nil {
+		return
+	}
+	if s.UsedBytes() >= s.quota/4*3 || len(s.server.Server.Alarms()) > 0 {
+		if err := s.reclaim(ctx); err != nil {
+			s.log.Warn("cannot free space in the full store", "err", err)
+		}
+	}
+}
+
+// reclaim compacts the history, and clears the alarm of etcd's own quota, which older builds use. It does not defragment, because
+// that can block the store for longer than a node lease lasts.
+func (s *Store) reclaim(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, reclaimTimeout)
+	defer cancel()
+	_, err := s.client.Compact(ctx, s.server.Server.KV().Rev(), clientv3.WithCompactPhysical())
+	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
+		return err
+	}
+	s.countFreePages()
+	_, err = s.client.AlarmDisarm(ctx, &clientv3.AlarmMember{})
+	return err
+}
+
+// countFreePages updates UsedBytes. etcd counts a page as free only two commits later, and a full store may have no other commits.
+func (s *Store) countFreePages() {
+	for range 2 {
+		s.server.Server.Backend().ForceCommit()
+	}
+}

@@ -1,0 +1,120 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// samples returns large writes for each priority.
+func samples() [][]store.Write {
+	text := strings.Repeat("x", 128<<10)
+	blob := &spec.Blob{Data: []byte(text)}
+	in := func(family store.Family, value store.Value) store.Write {
+		return store.Write{Key: store.Key{Family: family, Name: "sample"}, Value: value}
+	}
+	return [][]store.Write{
+		userObjects:  {in(store.ConfigMaps, &spec.ConfigMap{Meta: spec.Meta{Name: text}}), in(store.Events, &spec.Event{})},
+		ownObjects:   {in(store.Pods, &spec.Pod{Meta: spec.Meta{Name: text, Owner: &spec.OwnerRef{}}}), in(store.Nodes, &spec.Node{})},
+		clusterState: {in(store.Alerts, blob), in(store.Pods, &spec.Pod{Meta: spec.Meta{DeleteTime: time.Now()}})},
+		leadership:   {in(store.Leader, &spec.Leadership{}), in(store.NodeLeases, &spec.NodeLease{})},
+		removal:      {in(store.Pods, nil)},
+	}
+}
+
+// fillUp writes new keys until the store refuses the priority.
+func fillUp(t *testing.T, s *Store, p priority) {
+	t.Helper()
+	w := samples()[p][0]
+	for i := range 1000 {
+		w.Key.Name = fmt.Sprint(i)
+		if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{w}}); errors.Is(err, store.ErrFull) {
+			return
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		s.countFreePages()
+	}
+	t.Fatal("the store has no limit for the priority", p)
+}
+
+// At its own quota, etcd 3.7.5 refuses every put and every lease (etcdserver/apply/capped.go).
+func TestNoWritesTakeTheRoomOfAHigherPriority(t *testing.T) {
+	s := open(t, t.TempDir(), minQuota)
+	for filled := range leadership {
+		fillUp(t, s, filled)
+		for p, writes := range samples() {
+			var want error
+			if priority(p) <= filled {
+				want = store.ErrFull
+			}
+			for _, w := range writes {
+				if _, _, err := s.CommitEach(t.Context(), []store.Txn{{Then: []store.Write{w}}}); !errors.Is(err, want) {
+					t.Errorf("filled with priority %d: %s: got %v, want %v", filled, w.Key, err, want)
+				}
+			}
+		}
+		if err := s.Writable(t.Context()); !errors.Is(err, store.ErrFull) || !strings.Contains(err.Error(), "quota") {
+			t.Errorf("Writable returns %v", err)
+		}
+	}
+}
+
+func fillAndDelete(t *testing.T, s *Store) (revision int64) {
+	t.Helper()
+	fillUp(t, s, userObjects)
+	resp, err := s.client.Delete(t.Context(), root, clientv3.WithPrefix())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return resp.Header.Revision
+}
+
+func TestAFullStoreHasRoomAfterACompactionWithoutAnotherWrite(t *testing.T) {
+	s := open(t, t.TempDir(), minQuota)
+	if _, err := s.client.Compact(t.Context(), fillAndDelete(t, s)); err != nil {
+		t.Fatal(err)
+	}
+	var maintaining sync.WaitGroup
+	defer maintaining.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	maintaining.Go(func() { _ = s.Member().Maintain(ctx) })
+	for ; s.Writable(ctx) != nil; time.Sleep(10 * time.Millisecond) {
+		if ctx.Err() != nil {
+			t.Fatalf("the store still uses %d bytes", s.UsedBytes())
+		}
+	}
+}
+
+func TestAStartFreesSpaceAndClearsTheAlarmOfAnOlderBuild(t *testing.T) {
+	for _, alarm := range []bool{false, true} {
+		dir := t.TempDir()
+		s := open(t, dir, minQuota)
+		var err error
+		if alarm {
+			_, err = s.server.Server.Alarm(t.Context(), &etcdserverpb.AlarmRequest{
+				Action: etcdserverpb.AlarmRequest_ACTIVATE, MemberID: s.Member().ID(), Alarm: etcdserverpb.AlarmType_NOSPACE,
+			})
+		} else {
+			fillAndDelete(t, s)
+		}
+		if err := errors.Join(err, s.Close()); err != nil {
+			t.Fatal(err)
+		}
+		s = open(t, dir, minQuota)
+		if err := s.Writable(t.Context()); err != nil || s.UsedBytes() > minQuota/2 {
+			t.Errorf("alarm %v: %v, with %d bytes", alarm, err, s.UsedBytes())
+		}
+	}
+}
