@@ -227,7 +227,7 @@ type Store interface {
 	KeepAlive(ctx context.Context, id LeaseID) error
 	// Revoke ends an etcd lease and deletes its keys.
 	Revoke(ctx context.Context, id LeaseID) error
-	// Writable returns nil if the store accepts writes, and otherwise the reason, such as ErrFull.
+	// Writable returns nil if the store accepts writes, and otherwise the reason, such as ErrFull. It takes at most 2 s.
 	Writable(ctx context.Context) error
 	// Close releases the store. Watches and calls in flight fail with ErrClosed.
 	Close() error

@@ -23,6 +23,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/singleflight"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -73,6 +74,10 @@ type Store struct {
 	closed   context.Context
 	close    context.CancelFunc
 	inOrder  atomic.Bool // true if all servers are known to send progress notifications in order
+
+	unconfirmed atomic.Bool               // the last write is under way, or has failed
+	failed      atomic.Pointer[time.Time] // when the last write failed; nil after a success
+	probes      singleflight.Group
 
 	mu      sync.Mutex // keeps watches from starting during Close
 	watches sync.WaitGroup
@@ -406,28 +411,43 @@ func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error,
 // write sends the encoded form of the transactions, if there is room for them. bytes is the size of their values.
 func (s *Store) write(
 	ctx context.Context, conds []clientv3.Cmp, ops []clientv3.Op, bytes int, ts ...store.Txn,
-) (*clientv3.TxnResponse, error) {
+) (resp *clientv3.TxnResponse, err error) {
 	for _, t := range ts {
 		bytes += len(t.Then) * writeOverhead
 	}
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
-	if err := s.admit(bctx, priorityOf(ts), bytes); err != nil {
+	err = s.admit(bctx, priorityOf(ts), bytes)
+	if errors.Is(err, store.ErrFull) {
 		return nil, err
 	}
-	resp, err := s.client.Txn(bctx).If(conds...).Then(ops...).Commit()
+	s.unconfirmed.Store(true)
+	if err == nil {
+		resp, err = s.client.Txn(bctx).If(conds...).Then(ops...).Commit()
+	}
+	s.unconfirmed.Store(err != nil)
 	if err != nil {
+		s.failed.Store(new(time.Now()))
 		return nil, s.mapError(ctx, err, true)
 	}
+	s.failed.Store(nil)
 	return resp, nil
 }
 
-// admit returns store.ErrFull if the quota or the disk has no room for a write.
+// admit returns store.ErrFull if the quota or the disk has no room for a write. ctx must have a deadline.
 func (s *Store) admit(ctx context.Context, p priority, bytes int) error {
 	if err := s.checkQuota(ctx, p); err != nil {
 		return err
 	}
-	return s.reserve.admit(p, bytes)
+	deadline, _ := ctx.Deadline()
+	admitted := make(chan error, 1)
+	go func() { admitted <- s.reserve.admit(p, bytes) }() // a hanging disk blocks it
+	select {
+	case err := <-admitted:
+		return err
+	case <-time.After(time.Until(deadline)):
+		return context.DeadlineExceeded
+	}
 }
 
 // Watch implements store.Store.
@@ -577,30 +597,11 @@ func (s *Store) Revoke(ctx context.Context, id store.LeaseID) error {
 	return nil
 }
 
-// Writable implements store.Store.
-func (s *Store) Writable(ctx context.Context) error {
-	alarms, err := s.alarms(ctx)
-	if err != nil {
-		return fmt.Errorf("list alarms: %w", s.mapError(ctx, err, false))
-	}
-	for _, a := range alarms {
-		if a.Alarm == etcdserverpb.AlarmType_CORRUPT {
-			return errors.New("etcd reports that its data is corrupt")
-		}
-	}
-	if len(alarms) > 0 {
-		return store.ErrFull
-	}
-	return s.admit(ctx, userObjects, 0)
-}
-
 // alarms reads the embedded etcd's own list. The call AlarmList is an entry in Raft's log, so every member syncs its disk for it.
 func (s *Store) alarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, error) {
 	if s.server != nil {
 		return s.server.Server.Alarms(), s.closed.Err()
 	}
-	ctx, cancel := s.requestContext(ctx)
-	defer cancel()
 	resp, err := s.client.AlarmList(ctx)
 	if err != nil {
 		return nil, err

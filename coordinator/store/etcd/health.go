@@ -1,0 +1,64 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/musterhq/muster/coordinator/store"
+)
+
+// probeTimeout is how long Writable waits for the store.
+const probeTimeout = 2 * time.Second
+
+// Writable implements store.Store. Its callers share one probe, because a hanging disk blocks a thread.
+func (s *Store) Writable(ctx context.Context) (err error) {
+	select {
+	case result := <-s.probes.DoChan("", func() (any, error) { return nil, s.probe() }):
+		err = result.Err
+	case <-time.After(probeTimeout):
+		err = fmt.Errorf("it gives no answer within %v, so its disk or network may hang", probeTimeout)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if failed := s.failed.Load(); err != nil && failed != nil {
+		return fmt.Errorf("%w; the last write failed at %s", err, failed.UTC().Format(time.RFC3339))
+	}
+	return err
+}
+
+// probe tries what a write needs. In a healthy and idle embedded store, it writes nothing.
+func (s *Store) probe() error {
+	ctx, cancel := s.requestContext(s.closed)
+	defer cancel()
+	alarms, err := s.alarms(ctx)
+	if err != nil {
+		return fmt.Errorf("list alarms: %w", s.mapError(ctx, err, false))
+	}
+	for _, a := range alarms {
+		if a.Alarm == etcdserverpb.AlarmType_CORRUPT {
+			return errors.New("etcd reports that its data is corrupt")
+		}
+	}
+	if len(alarms) > 0 {
+		return store.ErrFull
+	}
+	if s.server != nil {
+		s.server.Server.KV().Rev() // waits for a commit of the database
+		// Linux waits for a frozen file system, and refuses a read-only one, before it looks for the file.
+		if err := os.Remove(s.reserve.walFile("absent")); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	if s.unconfirmed.Load() {
+		if _, err := s.Commit(ctx, store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "absent"}}}}); err != nil {
+			return err
+		}
+	}
+	return s.admit(ctx, userObjects, 0)
+}

@@ -1,0 +1,39 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func TestWritableReportsAHangAndItsEnd(t *testing.T) {
+	t.Parallel()
+	for name, lock := range map[string]func(*Store) sync.Locker{
+		"database": func(s *Store) sync.Locker { return s.server.Server.Backend().BatchTx() },
+		"reserve":  func(s *Store) sync.Locker { return &s.reserve.mu },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := open(t, t.TempDir(), 0)
+			lock(s).Lock()
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+			defer cancel()
+			if _, err := s.Commit(ctx, store.Swap(markKey, 0, &spec.Blob{})); !errors.Is(err, store.ErrUnknown) {
+				t.Errorf("the write returns %v", err)
+			}
+			if err := s.Writable(t.Context()); err == nil || !strings.Contains(err.Error(), "may hang; the last write failed at") {
+				t.Errorf("during the hang: %v", err)
+			}
+			lock(s).Unlock()
+			if err := s.Writable(t.Context()); err != nil {
+				t.Errorf("after the hang: %v", err)
+			}
+		})
+	}
+}
