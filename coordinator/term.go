@@ -269,7 +269,7 @@ func (t *term) buildAPI() *api.API {
 
 // warnings returns the problems that "muster status" shows in addition to those in the store.
 func (t *term) warnings() []string {
-	warnings := t.alerter.Warnings()
+	warnings := append(t.alerter.Warnings(), t.followers.ClockWarnings()...)
 	if notice := t.restoreNotice(); notice != "" {
 		warnings = append(warnings, notice)
 	}

@@ -21,6 +21,8 @@ const (
 	heartbeatInterval = 250 * time.Millisecond
 	// handOverTimeout limits a hand-over.
 	handOverTimeout = time.Second
+	// maxClockOffset is the largest difference between clocks that gives no warning. An answer can be maxSilence old.
+	maxClockOffset = 2 * maxSilence
 	// maxLag is the number of revisions that a coordinator may lack and still count as in sync.
 	maxLag = 1000
 	// A coordinator begins handOverBurst hand-overs by itself, and then one for each handOverPause. If no coordinator is better than
@@ -244,6 +246,22 @@ func (f *Followers) problem(s status, voters int) string {
 		return "gets its vote together with one more coordinator, because an even number of voters survives no more losses"
 	}
 	return ""
+}
+
+// ClockWarnings describes the coordinators whose clocks differ from the leader's.
+func (f *Followers) ClockWarnings() (warnings []string) {
+	for _, s := range f.statuses() {
+		offset := s.GetTime().AsTime().Sub(s.at)
+		direction := "ahead of"
+		if offset < 0 {
+			direction = "behind"
+		}
+		if s.reachable && s.GetTime() != nil && offset.Abs() > maxClockOffset {
+			warnings = append(warnings, fmt.Sprintf("the clock of %s is %v %s that of %s: check the time service on both",
+				s.Name, offset.Abs().Round(time.Second), direction, f.cfg.Name))
+		}
+	}
+	return warnings
 }
 
 // Reachable returns the addresses of the other coordinators that answer.

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -92,7 +93,9 @@ func TestASilentLeaderIsDroppedAndLaterTheQuorumCountsAsLost(t *testing.T) {
 func TestAFollowerReportsItsCopyAndItsDisk(t *testing.T) {
 	inCluster(t, "ok ok", func(w *world) {
 		w.raft.full.Store(true)
-		w.equal("response", w.report(), &peerv1.HeartbeatResponse{Id: "1", Revision: w.deps.Cache.View().Revision(), DiskFull: true})
+		w.equal("response", w.report(), &peerv1.HeartbeatResponse{
+			Id: "1", Revision: w.deps.Cache.View().Revision(), DiskFull: true, Time: timestamppb.Now(),
+		})
 	})
 }
 

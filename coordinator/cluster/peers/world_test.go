@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
@@ -160,6 +161,9 @@ func (w *world) respond(ctx context.Context, n int, resp *peerv1.HeartbeatRespon
 	resp.Id = member(n).ID
 	resp.Revision = w.deps.Cache.View().Revision()
 	for state := range strings.SplitSeq(states.(string), "+") {
+		if offset, err := time.ParseDuration(state); err == nil { // of its clock
+			resp.Time = timestamppb.New(time.Now().Add(offset))
+		}
 		switch state {
 		case "dead":
 			<-ctx.Done()

@@ -10,6 +10,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -390,7 +391,9 @@ type HeartbeatResponse struct {
 	// Whether the disk of its embedded etcd is full.
 	DiskFull bool `protobuf:"varint,4,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
 	// The time since it last had contact with a leader. It is not set if that is unknown.
-	SinceLeader   *durationpb.Duration `protobuf:"bytes,5,opt,name=since_leader,json=sinceLeader,proto3" json:"since_leader,omitempty"`
+	SinceLeader *durationpb.Duration `protobuf:"bytes,5,opt,name=since_leader,json=sinceLeader,proto3" json:"since_leader,omitempty"`
+	// The time on its clock. Older builds don't set it.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -460,11 +463,18 @@ func (x *HeartbeatResponse) GetSinceLeader() *durationpb.Duration {
 	return nil
 }
 
+func (x *HeartbeatResponse) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
 var File_muster_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\"\xc7\x02\n" +
+	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc7\x02\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x10\n" +
@@ -492,13 +502,14 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\x10HeartbeatRequest\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\tR\x04term\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
-	"\aaddress\x18\x03 \x01(\tR\aaddress\"\xbf\x01\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\"\xef\x01\n" +
 	"\x11HeartbeatResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12#\n" +
 	"\rwaiting_nodes\x18\x03 \x01(\x05R\fwaitingNodes\x12\x1b\n" +
 	"\tdisk_full\x18\x04 \x01(\bR\bdiskFull\x12<\n" +
-	"\fsince_leader\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vsinceLeader2\xe8\x01\n" +
+	"\fsince_leader\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vsinceLeader\x12.\n" +
+	"\x04time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x04time2\xe8\x01\n" +
 	"\vPeerService\x12A\n" +
 	"\x04Join\x12\x1b.muster.peer.v1.JoinRequest\x1a\x1c.muster.peer.v1.JoinResponse\x12P\n" +
 	"\tHeartbeat\x12 .muster.peer.v1.HeartbeatRequest\x1a!.muster.peer.v1.HeartbeatResponse\x12D\n" +
@@ -518,29 +529,31 @@ func file_muster_peer_v1_peer_proto_rawDescGZIP() []byte {
 
 var file_muster_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_muster_peer_v1_peer_proto_goTypes = []any{
-	(*JoinRequest)(nil),         // 0: muster.peer.v1.JoinRequest
-	(*JoinResponse)(nil),        // 1: muster.peer.v1.JoinResponse
-	(*RelayRequest)(nil),        // 2: muster.peer.v1.RelayRequest
-	(*RelayResponse)(nil),       // 3: muster.peer.v1.RelayResponse
-	(*HeartbeatRequest)(nil),    // 4: muster.peer.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),   // 5: muster.peer.v1.HeartbeatResponse
-	nil,                         // 6: muster.peer.v1.JoinRequest.SettingsEntry
-	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
+	(*JoinRequest)(nil),           // 0: muster.peer.v1.JoinRequest
+	(*JoinResponse)(nil),          // 1: muster.peer.v1.JoinResponse
+	(*RelayRequest)(nil),          // 2: muster.peer.v1.RelayRequest
+	(*RelayResponse)(nil),         // 3: muster.peer.v1.RelayResponse
+	(*HeartbeatRequest)(nil),      // 4: muster.peer.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),     // 5: muster.peer.v1.HeartbeatResponse
+	nil,                           // 6: muster.peer.v1.JoinRequest.SettingsEntry
+	(*durationpb.Duration)(nil),   // 7: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
 }
 var file_muster_peer_v1_peer_proto_depIdxs = []int32{
 	6, // 0: muster.peer.v1.JoinRequest.settings:type_name -> muster.peer.v1.JoinRequest.SettingsEntry
 	7, // 1: muster.peer.v1.HeartbeatResponse.since_leader:type_name -> google.protobuf.Duration
-	0, // 2: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
-	4, // 3: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
-	2, // 4: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
-	1, // 5: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
-	5, // 6: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
-	3, // 7: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
-	5, // [5:8] is the sub-list for method output_type
-	2, // [2:5] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	8, // 2: muster.peer.v1.HeartbeatResponse.time:type_name -> google.protobuf.Timestamp
+	0, // 3: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
+	4, // 4: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
+	2, // 5: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
+	1, // 6: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
+	5, // 7: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
+	3, // 8: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
+	6, // [6:9] is the sub-list for method output_type
+	3, // [3:6] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_muster_peer_v1_peer_proto_init() }
