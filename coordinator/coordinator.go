@@ -3,7 +3,7 @@
 //
 // Start with run.go, which has the parts that live as long as the process, in start-up order. term.go has those that live for one term
 // of leadership. storage.go opens etcd, join.go joins other coordinators, and settings.go keeps the cluster's settings in the store.
-// witnesses.go lets the leader check unresponsive nodes through other gossip members.
+// witnesses.go lets the leader check unresponsive nodes through other gossip members. noleader.go reports that no leader is in reach.
 package coordinator
 
 import (

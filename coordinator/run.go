@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/cluster/router"
@@ -92,6 +93,10 @@ type run struct {
 	peers   *peers.Peers
 	router  *router.Router
 	gossip  *membership.Membership
+
+	// hasPeers is true once peers is set. alertConfig has the receivers of NoLeader, whose sender starts before that.
+	hasPeers    atomic.Bool
+	alertConfig atomic.Pointer[alert.Config]
 
 	meters  *telemetry.Metrics
 	traces  *traces
@@ -189,6 +194,7 @@ func (r *run) buildPeers() error {
 		ID: r.id, Name: r.cfg.Name, Address: r.addresses.Listen, Known: r.known.Coordinators,
 		TLS: func() *tls.Config { return identity.ClientTLS(&r.certificate, r.credentials.Roots()...) },
 	}, deps)
+	r.hasPeers.Store(true)
 	own := router.Services{}
 	r.peers.RegisterServices(own)
 	r.router = router.New(r.peers, own)
@@ -302,6 +308,7 @@ func (r *run) register() error {
 	if _, taken := fleet.LookupNode(r.cache.View(), r.cfg.Name); taken { // possible if the node joined before the coordinator got this name
 		r.log.Warn("a node has the name of this coordinator, and gossip will confuse them: choose another --name", "name", r.cfg.Name)
 	}
+	r.spawn(r.copySettings)
 	return r.startSnapshots()
 }
 

@@ -161,13 +161,18 @@ type sealedSettings struct {
 
 // readSettings returns the record in the cache. If it fails, the result is empty but has the revision.
 func (r *run) readSettings() (storedSettings, error) {
-	blob, revision, ok := store.Get[*spec.Blob](r.cache.View(), settingsKey)
+	blob, revision, _ := store.Get[*spec.Blob](r.cache.View(), settingsKey)
+	return r.openSettings(cmp.Or(blob, &spec.Blob{}).Data, revision)
+}
+
+// openSettings decrypts a record. With nil, the result is empty.
+func (r *run) openSettings(data []byte, revision int64) (storedSettings, error) {
 	stored := storedSettings{Values: map[string]string{}, Flags: map[string]map[string]string{}, revision: revision}
-	if !ok {
+	if data == nil {
 		return stored, nil
 	}
 	var sealed sealedSettings
-	_ = json.Unmarshal(blob.Data, &sealed) // Open fails too
+	_ = json.Unmarshal(data, &sealed) // Open fails too
 	plain, err := r.secretKey.Open(settingsKey.String(), sealed.KeyID, sealed.Sealed)
 	if err == nil {
 		err = json.Unmarshal(plain, &stored)
@@ -178,19 +183,25 @@ func (r *run) readSettings() (storedSettings, error) {
 	return stored, nil
 }
 
-// decode returns the cluster's settings, with this coordinator's snapshot directory and the final Service CIDR.
-func (r *run) decode(stored storedSettings) (Settings, error) {
-	s := DefaultSettings()
-	for flag, field := range s.byFlag() {
-		if value, ok := stored.Values[flag]; ok {
+// settings returns the defaults with the stored values.
+func (s *storedSettings) settings() (Settings, error) {
+	all := DefaultSettings()
+	for flag, field := range all.byFlag() {
+		if value, ok := s.Values[flag]; ok {
 			if err := json.Unmarshal([]byte(value), field); err != nil {
-				return s, fmt.Errorf("the stored --%s was %w", flag, store.ErrTooNew)
+				return all, fmt.Errorf("the stored --%s was %w", flag, store.ErrTooNew)
 			}
 		}
 	}
+	return all, nil
+}
+
+// decode returns the cluster's settings, with this coordinator's snapshot directory and the final Service CIDR.
+func (r *run) decode(stored storedSettings) (Settings, error) {
+	s, err := stored.settings()
 	s.Snapshots.Dir = r.cfg.Snapshots.Dir
 	s.ServiceCIDR = cmp.Or(s.ServiceCIDR, servicenet.ChooseCIDR(r.authority.ClusterID(), r.onLoopback, r.cache.View()))
-	return s, nil
+	return s, err
 }
 
 // storeSettings checks this coordinator's changes of the settings against the stored objects, and stores them.

@@ -64,8 +64,10 @@ func (r *run) joinAndOpenStore() error {
 		defer refuseConnections(r.apiListener)()
 	}
 	if join {
+		defer r.watchLeader() // the wait for a join raises no alert
 		return r.join(r.starting)
 	}
+	r.watchLeader()
 	return r.openStore(r.starting, nil)
 }
 

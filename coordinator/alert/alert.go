@@ -4,11 +4,13 @@
 // Delivery is at least once. Each alert is stored with the state of its deliveries before it is sent, so the next leader loses no
 // notification (records.go). Each receiver has its own goroutine, so a broken one delays no other (queue.go, send.go). If delivery
 // fails, the other receivers get an alert, and the heartbeat stops (health.go).
+// Each coordinator also has an Alerter outside of any term, for NoLeader (local.go).
 package alert
 
 import (
 	"cmp"
 	"context"
+	"iter"
 	"log/slog"
 	"slices"
 	"sync"
@@ -18,10 +20,16 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/backlog"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 const defaultName = "default"
+
+// Committer is the part of store.Store that an Alerter uses. Its calls never overlap.
+type Committer interface {
+	Commit(context.Context, store.Txn) (int64, error)
+}
 
 // Deps are the components that an Alerter uses.
 type Deps struct {
@@ -31,7 +39,7 @@ type Deps struct {
 	Delivered func(map[rules.Key]*rules.Alert)
 	// Flush stores the facts that the rules have read. It may be nil.
 	Flush func(context.Context)
-	Store store.Store
+	Store Committer
 	Cache *store.Cache
 	// Generation changes when the store is restored from a snapshot.
 	Generation int64
@@ -62,6 +70,10 @@ type Alerter struct {
 
 // New returns an Alerter with the stored alerts. The cache must be ready. An invalid URL becomes a failing receiver.
 func New(cfg Config, deps Deps) *Alerter {
+	return newAlerter(cfg, deps, store.AllOf[*spec.Blob](deps.Cache.View(), store.Alerts))
+}
+
+func newAlerter(cfg Config, deps Deps, records iter.Seq[*spec.Blob]) *Alerter {
 	a := &Alerter{
 		cfg: cfg, deps: deps, queues: cfg.queues(), started: time.Now(),
 		records: map[rules.Key]*record{}, loaded: map[rules.Key][]byte{}, evaluated: time.Now(),
@@ -74,7 +86,7 @@ func New(cfg Config, deps Deps) *Alerter {
 			a.names = append(a.names, q.names...)
 		}
 	}
-	a.load()
+	a.load(records)
 	for _, q := range a.queues {
 		if q.invalid != nil {
 			a.noteResult(q, &receiver.Error{Text: q.invalid.Error()})
@@ -163,7 +175,7 @@ func (a *Alerter) routed(r *record, q *queue) bool {
 	if r.Key.Name == rules.NotificationsFailing {
 		return r.Key.Subject != q.id
 	}
-	return slices.ContainsFunc(a.route(r.Alert.Receivers), q.hasName)
+	return r.Key.Name == rules.NoLeader || slices.ContainsFunc(a.route(r.Alert.Receivers), q.hasName)
 }
 
 // Status is a firing alert.

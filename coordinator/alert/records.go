@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -171,8 +172,8 @@ func (a *Alerter) hasQueue(id string) bool {
 }
 
 // load continues where the previous leader has stopped.
-func (a *Alerter) load() {
-	for blob := range store.AllOf[*spec.Blob](a.deps.Cache.View(), store.Alerts) {
+func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
+	for blob := range records {
 		var s stored
 		err := json.Unmarshal(blob.Data, &s)
 		a.loaded[s.Key] = blob.Data

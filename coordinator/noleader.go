@@ -1,0 +1,78 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// settingsFile in the data directory is a copy of the encrypted record settingsKey. alertsFile has the state of NoLeader.
+	settingsFile, alertsFile = "settings.json", "alerts.json"
+	// maxContactAge is how long a leader's heartbeat counts for NoLeader.
+	maxContactAge = 2 * time.Second
+)
+
+// watchLeader starts the sender of NoLeader. It needs only the data directory, because the store may never open.
+func (r *run) watchLeader() {
+	settings, err := r.savedSettings()
+	if err != nil {
+		r.log.Warn("cannot read the copy of the cluster's settings: NoLeader uses this coordinator's flags until the store answers", "err", err)
+		settings = r.cfg.Settings
+	}
+	r.alertConfig.Store(&settings.Alerts)
+	rule := rules.Leaderless(r.cfg.Name, func() bool {
+		if !r.hasPeers.Load() {
+			return false
+		}
+		last, _ := r.peers.Contact()
+		return time.Since(last) < maxContactAge
+	})
+	r.spawn(func(ctx context.Context) error {
+		alert.RunLocal(ctx, rule, r.alertConfig.Load, r.path(alertsFile), r.log)
+		return nil
+	})
+}
+
+// savedSettings returns the settings in settingsFile, with the flags that this coordinator has got since then.
+func (r *run) savedSettings() (Settings, error) {
+	data, err := os.ReadFile(r.path(settingsFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return Settings{}, err
+	}
+	stored, err := r.openSettings(data, 0)
+	if err != nil {
+		return Settings{}, err
+	}
+	own := r.cfg.Settings.changed()
+	for flag, hash := range hashes(own) {
+		if hash != stored.Flags[r.directory][flag] {
+			stored.Values[flag] = own[flag]
+		}
+	}
+	return stored.settings()
+}
+
+// copySettings keeps r.alertConfig and settingsFile current, until ctx ends.
+func (r *run) copySettings(ctx context.Context) error {
+	for ctx.Err() == nil {
+		settings, awaitChange, err := r.clusterSettings()
+		if blob, _, ok := store.Get[*spec.Blob](r.cache.View(), settingsKey); ok && err == nil {
+			r.alertConfig.Store(&settings.Alerts)
+			err = atomicfile.WriteDurable(r.path(settingsFile), blob.Data, 0o600)
+		}
+		if err != nil {
+			r.log.Warn("cannot copy the cluster's settings: NoLeader may go to earlier receivers", "err", err)
+		}
+		_ = awaitChange(ctx) // the error only reports the change
+	}
+	return nil
+}
