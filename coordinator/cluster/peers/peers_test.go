@@ -195,7 +195,7 @@ func TestAFollowerServesOnlyTheMethodsThatNeedNoTerm(t *testing.T) {
 			served[m.Name] = true
 		}
 	}
-	if len(served) != 3 || !served["Heartbeat"] || !served["GetLeader"] || !served["GetTime"] {
+	if len(served) != 4 || !served["Relay"] || !served["Heartbeat"] || !served["GetLeader"] || !served["GetTime"] {
 		t.Errorf("it serves %v", served)
 	}
 }
