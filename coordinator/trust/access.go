@@ -258,7 +258,7 @@ func Screen(log *slog.Logger, users *Users) func(ctx context.Context, method str
 		}
 		err := users.CheckRevoked(p)
 		if err == nil && p.Kind == identity.KindNode {
-			err = Allow(p, method)
+			_, err = authorize(ctx, method, users)
 		}
 		if err != nil {
 			refused.Write(func(leftOut int) { Audit(ctx, log.With("left_out", leftOut), method, nil, err) })
