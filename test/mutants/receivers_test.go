@@ -17,6 +17,12 @@ var receiverMutants = []mutant{
 	{"receivers", "coordinator/alert/receiver/webhook.go", `end.Add(skew)`, `end`},
 	// A mail counts as delivered before the server's reply.
 	{"receivers", "coordinator/alert/receiver/mail.go", `classify(content.Close(), true)`, `nil`},
+	// The library decides whether a message was delivered.
+	{"receivers", "coordinator/alert/receiver/delivery.go", `cmp.Or(d.failure, err, errNotSent)`, `err`},
+	// Pushbullet gets no token.
+	{"receivers", "coordinator/alert/receiver/delivery.go", `address.Scheme != "pushbullet"`, `true`},
+	// Discord loses lines.
+	{"receivers", "coordinator/alert/receiver/services.go", `c.SplitLines = false`, `c.SplitLines = true`},
 	// Matrix gets a login after each failure.
 	{"receivers", "coordinator/alert/receiver/matrix.go", `answer.status == http.StatusUnauthorized`, `answer.status != http.StatusOK`},
 }

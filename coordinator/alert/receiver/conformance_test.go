@@ -2,16 +2,18 @@ package receiver
 
 import (
 	"context"
+	"encoding/base64"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
+	"net/url"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/nicholas-fedor/shoutrrr/pkg/router"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/specialized/generic"
+	"github.com/nicholas-fedor/shoutrrr/pkg/types"
 )
 
 func TestEveryServiceHasASample(t *testing.T) {
@@ -22,7 +24,7 @@ func TestEveryServiceHasASample(t *testing.T) {
 	}
 }
 
-// shoutrrr 0.13.2 reports a success if Telegram is unreachable (SendMessage in telegram_client.go).
+// shoutrrr 0.18.0 reports a success if Telegram is unreachable (SendMessage in telegram_client.go).
 func TestUnreachableReceiverFailsUntilItIsBack(t *testing.T) {
 	forEachSample(t, "", func(_ *testing.T, n *network, r *Receiver) {
 		working := n.dial
@@ -66,7 +68,7 @@ func TestFailureWithStatus200IsNoAcceptance(t *testing.T) {
 	for name, body := range map[string]string{
 		"telegram": `{"ok":false}`, "slack bot": `{"ok":false}`, "slack": "no_service", "lark": `{"code":19021}`, "wecom": `{"errcode":93000}`,
 		"bark": `{"code":400}`, "join": `{"success":false}`, "teams": "Microsoft Teams endpoint returned HTTP error 429",
-		"matrix login": `{"access_token":"t","joined_rooms":[]}`,
+		"matrix login": `{"flows":[{"type":"m.login.password"}],"access_token":"t","joined_rooms":[]}`,
 	} {
 		onNetwork(t, body, func(t *testing.T, n *network) { n.mustFail(mustParse(t, Notify, samples[name].setting())[0], Error{}) })
 	}
@@ -119,7 +121,7 @@ func TestErrorsHideTheSecretThatAServerQuotes(t *testing.T) {
 	})
 }
 
-// shoutrrr 0.13.2 overwrites the first lines of a message to Discord if it has more than 10.
+// shoutrrr 0.18.0 overwrites the first lines of a message to Discord if it has more than 10.
 func TestEachAlertArrivesOnce(t *testing.T) {
 	forEachSample(t, "heartbeat", func(t *testing.T, n *network, r *Receiver) {
 		for _, count := range []int{9, 10, 14} {
@@ -177,42 +179,52 @@ func TestTextOfATargetIsInertInEveryChat(t *testing.T) {
 	})
 }
 
-type roundTripper func(*http.Request) (*http.Response, error)
-
-func (f roundTripper) RoundTrip(req *http.Request) (*http.Response, error) { return f(req) }
-
-// The library is the reference for the services' APIs. After an upgrade, this test shows where they have changed.
-func TestRequestHasAllThatTheLibrarySends(t *testing.T) {
-	forEachSample(t, notChats+" smtp", func(t *testing.T, n *network, r *Receiver) {
-		client := http.Client{Transport: roundTripper(func(req *http.Request) (*http.Response, error) {
-			n.record(fieldsOf(req))
-			recorder := httptest.NewRecorder()
-			n.respond(recorder, req)
-			return recorder.Result(), nil
-		})}
-		http.DefaultTransport = client.Transport
+// shoutrrr 0.18.0 drops Pushbullet's token in SetHTTPClient (pushbullet.go).
+func TestRequestHasTheCredentials(t *testing.T) {
+	forEachSample(t, "smtp", func(t *testing.T, n *network, r *Receiver) {
 		got := n.deliver(r, outages(1)...)
-		library, err := new(router.ServiceRouter).Locate(r.url.String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		switch library := library.(type) {
-		case interface{ SetHTTPClient(*http.Client) }:
-			library.SetHTTPClient(&client)
-		case interface{ GetHTTPClient() *http.Client }:
-			*library.GetHTTPClient() = client
-		}
-		err = library.Send("Down", nil)
-		requests := n.take()
-		if len(requests) == 0 {
-			t.Fatal(err)
-		}
-		for field, want := range requests[len(requests)-1] {
-			irrelevant := want == "" || field == "header.User-Agent" || field == "header.Accept"
-			extended := (want == "Down" || want == "text/plain") && strings.Contains(got[field], want)
-			if got[field] != want && !irrelevant && !extended {
-				t.Errorf("%s is %q, want %q", field, got[field], want)
+		basic, _ := base64.StdEncoding.DecodeString(strings.TrimPrefix(got["header.Authorization"], "Basic "))
+		mustContain(t, fmt.Sprint(got, string(basic)), secret)
+	})
+}
+
+// shoutrrr 0.18.0 retries by itself for Discord, and registers an event queue with Zulip.
+func TestMessageIsOneRequest(t *testing.T) {
+	forEachSample(t, "smtp matrix login", func(t *testing.T, n *network, r *Receiver) {
+		for _, status := range []int{200, 429, 500} {
+			n.answer(status, "{}")
+			r.Send(t.Context(), Message{Alerts: outages(1)})
+			if got := n.take(); len(got) != 1 {
+				t.Errorf("status %d: got %v", status, got)
 			}
 		}
 	})
+}
+
+func TestRequestHasTheCorrections(t *testing.T) {
+	for _, c := range []struct{ sample, query, want string }{
+		{"discord", "&json=yes&splitLines=yes", "body.allowed_mentions.parse:[]"},
+		{"matrix", "", "body.m.mentions:map[]"},
+		{"ntfy", "&markdown=yes", "text/plain"},
+		{"slack", "", "a &amp; b"},
+		{"telegram", "&parsemode=Markdown", "parse_mode:HTML"},
+		{"telegram", "", "<code>a &amp; b *c*</code>"},
+		{"teams workflow", "", "∗c∗"},
+		{"teams", "", "a.webhook.office.com/webhookb2/" + uuid + "@" + uuid + "/IncomingWebhook/3333"},
+	} {
+		onNetwork(t, samples[c.sample].acceptance, func(t *testing.T, n *network) {
+			alert := outages(1)[0]
+			alert.Annotations["description"] = "a & b *c*"
+			mustContain(t, n.deliver(mustParse(t, Notify, samples[c.sample].setting()+c.query)[0], alert), c.want)
+		})
+	}
+}
+
+type panickingService struct{ generic.Service }
+
+func (*panickingService) Send(string, *types.Params) error { panic("broken") }
+
+func TestPanicOfTheLibraryIsAnError(t *testing.T) {
+	d := delivery{service: service{library: new(panickingService)}, url: url.URL{Scheme: "generic", Host: "a"}}
+	mustContain(t, d.send(t.Context()), "broken")
 }

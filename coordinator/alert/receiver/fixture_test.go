@@ -64,9 +64,10 @@ var samples = map[string]sample{
 	"smtp":       {Notify, "smtp://user:SECRET@localhost/?from=muster@a.test&to=ops@a.test", ""},
 	"teams": {Notify, "teams://" + uuid + "@" + uuid + "/33333333012222222222333333333344/" + uuid +
 		"/SECRET?host=a.webhook.office.com&color=f00", "1"},
-	"telegram": {Notify, "telegram://123:SECRET@telegram?chats=-100:5&preview=no&notification=no", `{"ok":true}`},
-	"wecom":    {Notify, "wecom://SECRET?mentioned_list=ann", `{"errcode":0}`},
-	"zulip":    {Notify, "zulip://bot%40a.test:SECRET@host.test?stream=s&topic=t", `{"result":"success"}`},
+	"teams workflow": {Notify, "teams://?host=" + url.QueryEscape("https://a.logic.azure.com/workflows/1?v=1&sig=SECRET"), ""},
+	"telegram":       {Notify, "telegram://123:SECRET@telegram?chats=-100:5&preview=no&notification=no", `{"ok":true}`},
+	"wecom":          {Notify, "wecom://SECRET?mentioned_list=ann", `{"errcode":0}`},
+	"zulip":          {Notify, "zulip://bot%40a.test:SECRET@host.test?stream=s&topic=t", `{"result":"success"}`},
 }
 
 func (s sample) setting() string { return strings.ReplaceAll(s.url, "SECRET", secret) }
@@ -181,6 +182,9 @@ func fieldsOf(req *http.Request) map[string]string {
 }
 
 func flatten(fields map[string]string, path string, value any) {
+	if text := fmt.Sprint(value); text == "[]" || text == "map[]" {
+		fields[path] = text
+	}
 	switch value := value.(type) {
 	case nil:
 	case map[string]any:

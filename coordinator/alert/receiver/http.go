@@ -13,7 +13,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptrace"
-	"net/url"
 	"regexp"
 	"slices"
 	"sync/atomic"
@@ -24,27 +23,17 @@ import (
 
 // request is an HTTP request to a receiver.
 type request struct {
-	// method is POST by default.
 	method, url string
-	// Headers with an empty value are left out.
-	headers headers
-	// body is sent as JSON, unless it is nil, a string or url.Values.
-	body any
+	header      http.Header
+	body        []byte
 	// proof is a regular expression that matches the body of an acceptance. Some services also answer 200 to a failure.
 	proof string
 	// insecure accepts any certificate.
 	insecure bool
 }
 
-type headers map[string]string
-
-// object is a JSON object that leaves out its empty strings.
+// object is a JSON object.
 type object map[string]any
-
-func (o object) MarshalJSON() ([]byte, error) {
-	maps.DeleteFunc(o, func(_ string, value any) bool { return value == "" })
-	return json.Marshal(map[string]any(o))
-}
 
 // response is a receiver's answer. It is empty if there was none.
 type response struct {
@@ -53,17 +42,9 @@ type response struct {
 	body   []byte
 }
 
-func (r request) encode() (body []byte, contentType string) {
-	switch body := r.body.(type) {
-	case nil:
-		return nil, ""
-	case string:
-		return []byte(body), "text/plain; charset=utf-8"
-	case url.Values:
-		return []byte(body.Encode()), "application/x-www-form-urlencoded"
-	}
-	body, _ = json.Marshal(r.body) // never fails for the types of this package
-	return body, "application/json"
+func postJSON(url, proof string, value any) request {
+	body, _ := json.Marshal(value) // never fails for the types of this package
+	return request{method: "POST", url: url, header: http.Header{"Content-Type": {"application/json"}}, body: body, proof: proof}
 }
 
 // send returns nil if the receiver accepts the request.
@@ -79,19 +60,13 @@ func (r request) exchange(ctx context.Context) (answer response, _ error) {
 		GetConn: func(string) { connecting.Store(true) },
 		GotConn: func(httptrace.GotConnInfo) { connecting.Store(false) },
 	})
-	body, contentType := r.encode()
-	req, err := http.NewRequestWithContext(ctx, cmp.Or(r.method, "POST"), r.url, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, r.method, r.url, bytes.NewReader(r.body))
 	if err != nil {
 		return answer, err
 	}
 	req.Close = true // a kept connection may be dead after an outage of the network
-	all := headers{"Content-Type": contentType, "User-Agent": "muster/" + version.Version}
-	maps.Copy(all, r.headers)
-	for name, value := range all {
-		if value != "" {
-			req.Header.Set(name, value)
-		}
-	}
+	req.Header.Set("User-Agent", "muster/"+version.Version)
+	maps.Copy(req.Header, r.header)
 	client := http.Client{CheckRedirect: keepMethod}
 	if r.insecure {
 		client.Transport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, TLSHandshakeTimeout: Timeout}
@@ -107,7 +82,7 @@ func (r request) exchange(ctx context.Context) (answer response, _ error) {
 		return answer, err
 	}
 	defer resp.Body.Close()
-	body, _ = io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes)) // the status and a part of the body may be enough
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes)) // the status and a part of the body may be enough
 	answer = response{resp.StatusCode, resp.Header, bytes.TrimSpace(body)}
 	if answer.status/100 != 2 || !regexp.MustCompile(r.proof).Match(answer.body) {
 		return answer, cmp.Or(ctx.Err(), answer.failure())

@@ -39,22 +39,27 @@ func cleanAddresses(c *mailurl.Config, server *url.URL) bool {
 	return parseHTTP("http://"+server.Host) != nil // the library replaces a wrong port with 25
 }
 
-func connectMail(config any) (string, sender) {
-	c := config.(*mailurl.Config)
-	server := net.JoinHostPort(c.Host, fmt.Sprint(c.Port))
-	return "http://" + server, func(ctx context.Context, n note) error {
-		conn, err := dialMail(ctx, "tcp", server)
-		if err != nil {
-			return unreachable(err)
-		}
-		defer conn.Close()
-		defer context.AfterFunc(ctx, func() { conn.Close() })()
-		client, err := greet(limitedConn{conn, io.LimitReader(conn, maxResponseBytes)}, c)
-		if err != nil {
-			return classify(err, false)
-		}
-		return submit(client, c, n)
+// sendMail replaces the library's sender, which takes no context, writes no Message-ID and does not tell which reply it got.
+func (d *delivery) sendMail(c *mailurl.Config) error {
+	if !cleanAddresses(c, &d.url) || c.Auth == mailurl.AuthLogin { // net/smtp has no LOGIN
+		return errNotSent
 	}
+	server := net.JoinHostPort(c.Host, fmt.Sprint(c.Port))
+	d.server = "http://" + server
+	if d.dry {
+		return errNotSent
+	}
+	conn, err := dialMail(d.ctx, "tcp", server)
+	if err != nil {
+		return unreachable(err)
+	}
+	defer conn.Close()
+	defer context.AfterFunc(d.ctx, func() { conn.Close() })()
+	client, err := greet(limitedConn{conn, io.LimitReader(conn, maxResponseBytes)}, c)
+	if err != nil {
+		return classify(err, false)
+	}
+	return submit(client, c, d.note)
 }
 
 // dialMail is a variable for tests on fake time.

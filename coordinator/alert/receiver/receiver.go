@@ -1,8 +1,8 @@
 // Package receiver makes one delivery to a chat, a mail address, a webhook, Alertmanager or a watchdog. Only the receiver's acceptance
 // is a success. Queues and retries belong to package alert.
 //
-// The library shoutrrr parses the URLs of chats, but it sends nothing: its senders hide failures, lose the message at a redirect,
-// give up after 10 s or never, and most of them accept neither a context nor an HTTP client.
+// The library shoutrrr parses the URLs of chats and builds their requests. This package makes those requests and judges the responses,
+// because the library hides failures, loses the message at a redirect, and gives up after 10 s or never.
 package receiver
 
 import (

@@ -24,6 +24,8 @@ func TestWrongURLIsRefusedWithAnExampleAndWithoutItsSecret(t *testing.T) {
 		"discord://S", "gotify://S", "generic://a/S?template=x", "matrix://S",
 		"matrix://:S@a?rooms=,", "mattermost://S", "rocketchat://S", "teams://S", "smtp://u:S@a/?from=a@a", "smtp://u:S@a/?from=a@a&to=a@a,",
 		"smtp://u:S@a:99999/?from=a@a&to=a@a", "smtp://u:S@a/?from=a@a&to=a%0Ab", "smtp://dummy@dummy.com", "bark://S", "zulip://a:S@a",
+		"zulip://a:S@a.test", "matrix://:@S", "mqtt://a/S", "ntfy+https://a/S", "smtp://u:S@a/?from=a@a&to=a@a&auth=login",
+		"teams://S?host=a.webhook.office.com", "teams://?host=https://a/S", "teams+https://a.webhook.office.com/S",
 	}} {
 		for _, setting := range settings {
 			_, err := Parse(kind, strings.ReplaceAll(setting, "S", secret))
@@ -78,11 +80,11 @@ func TestEachDestinationIsAReceiver(t *testing.T) {
 
 func TestPriorityFollowsTheSeverity(t *testing.T) {
 	for setting, want := range map[string][]string{
-		"ntfy://a/t":                {"Priority:5", "Priority:4", "Priority:3"},
-		"gotify://a/t":              {"priority:8", "priority:5", "priority:2"},
-		"pushover://:t@u":           {"priority:1", "priority:0", "priority:-1"},
-		"bark://:k@a":               {"timeSensitive", "active", "passive"},
-		"smtp://a/?from=m@a&to=o@a": {"Priority: 1", "Priority: 3", "Priority: 5"},
+		"ntfy://a/t":                 {"Priority:Max", "Priority:High", "Priority:Default"},
+		"gotify://a/A12345678901234": {"priority:8", "priority:5", "priority:2"},
+		"pushover://:t@u":            {"priority:1", "priority:0", "priority:-1"},
+		"bark://:k@a":                {"timeSensitive", "active", "passive"},
+		"smtp://a/?from=m@a&to=o@a":  {"Priority: 1", "Priority: 3", "Priority: 5"},
 	} {
 		onNetwork(t, `{"code":200}`, func(t *testing.T, n *network) {
 			alerts := outages(3)
@@ -96,7 +98,7 @@ func TestPriorityFollowsTheSeverity(t *testing.T) {
 }
 
 func TestMatrixLogsInOnceForEachTokenAndRepeatsNothingToAWorkingRoom(t *testing.T) {
-	onNetwork(t, `{"access_token":"t","joined_rooms":["!a","!b"]}`, func(t *testing.T, n *network) {
+	onNetwork(t, `{"flows":[{"type":"m.login.password"}],"access_token":"t","joined_rooms":["!a","!b"]}`, func(t *testing.T, n *network) {
 		r := mustParse(t, Notify, "matrix://user:password@host")[0]
 		accept := n.respond
 		for _, status := range []int{403, 500, 401, 200} {
@@ -110,7 +112,7 @@ func TestMatrixLogsInOnceForEachTokenAndRepeatsNothingToAWorkingRoom(t *testing.
 				t.Errorf("status %d: got %v", status, err)
 			}
 		}
-		if got := fmt.Sprint(n.take()); strings.Count(got, "/login") != 2 || strings.Count(got, "!b") != 1 {
+		if got := fmt.Sprint(n.take()); strings.Count(got, "body.password") != 2 || strings.Count(got, "!b") != 1 {
 			t.Errorf("got %s", got)
 		}
 	})
@@ -121,7 +123,7 @@ func TestCertificateIsVerifiedUnlessTheURLTurnsThatOff(t *testing.T) {
 	server.Config.ErrorLog = log.New(io.Discard, "", 0)
 	server.StartTLS()
 	defer server.Close()
-	for _, format := range []string{"ntfy://%s/t?disabletlsverification=%t", "gotify://%s/t?insecureskipverify=%t"} {
+	for _, format := range []string{"ntfy://%s/t?disabletlsverification=%t", "gotify://%s/A12345678901234?insecureskipverify=%t"} {
 		for _, off := range []bool{false, true} {
 			r := mustParse(t, Notify, fmt.Sprintf(format, server.Listener.Addr(), off))[0]
 			if err := r.Send(t.Context(), Message{Alerts: outages(1)}); (err == nil) != off {

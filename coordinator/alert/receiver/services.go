@@ -2,63 +2,72 @@ package receiver
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"fmt"
-	"maps"
-	"math"
-	"net/url"
+	"mime"
 	"regexp"
-	"slices"
 	"strings"
 
-	"github.com/nicholas-fedor/shoutrrr/pkg/format"
-	"github.com/nicholas-fedor/shoutrrr/pkg/router"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/discord"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/googlechat"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/lark"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/matrix"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/mattermost"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/rocketchat"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/signal"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/slack"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/teams"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/telegram"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/wecom"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/zulip"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/email/smtp"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/bark"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/gotify"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/ifttt"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/join"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/ntfy"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/pushbullet"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/pushover"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/specialized/generic"
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/specialized/notifiarr"
+	"github.com/nicholas-fedor/shoutrrr/pkg/types"
 )
 
 // service is a scheme of --notify.
 type service struct {
+	// library only gives the type. The library's router would also link the services that muster refuses, and a client for MQTT.
+	library types.Service
+	style   style
+	// proof is the value of request.proof.
+	proof string
 	// example is a URL without its scheme.
 	example string
-	style   style
-	connect connector
 }
 
-// connector takes the library's configuration of a service. It returns the server's address as an HTTP URL, and a function that
-// sends to it. The URL is invalid if the configuration is.
-type connector func(config any) (server string, send sender)
-
-type sender func(context.Context, note) error
-
 var services = map[string]service{
-	"bark":       {":KEY@api.day.app", plain, overHTTP(toBark)},
-	"discord":    {"TOKEN@ID", markdown, overHTTP(toDiscord)},
-	"generic":    {"example.test/hook", plain, overHTTP(toGeneric)},
-	"googlechat": {googleChatExample, markdown, overHTTP(toGoogleChat)},
-	"gotify":     {"gotify.example.test/TOKEN", plain, overHTTP(toGotify)},
-	"hangouts":   {googleChatExample, markdown, overHTTP(toGoogleChat)},
-	"ifttt":      {"KEY?events=EVENT", plain, overHTTP(toIFTTT)},
-	"join":       {":KEY@join?devices=DEVICE", plain, overHTTP(toJoin)},
-	"lark":       {"open.larksuite.com/TOKEN", plain, overHTTP(toLark)},
-	"matrix":     {":TOKEN@matrix.example.test?rooms=ROOM", plain, connectMatrix},
-	"mattermost": {"mattermost.example.test/TOKEN", markdown, overHTTP(toMattermost)},
-	"notifiarr":  {"KEY?channel=123", markdown, overHTTP(toNotifiarr)},
-	"ntfy":       {"ntfy.sh/TOPIC", plain, overHTTP(toNtfy)},
-	"pushbullet": {"TOKEN/DEVICE", plain, overHTTP(toPushbullet)},
-	"pushover":   {":TOKEN@USER", plain, overHTTP(toPushover)},
-	"rocketchat": {"chat.example.test/ID/TOKEN", markdown, overHTTP(toRocketChat)},
-	"signal":     {"signal.example.test:8080/+15550100/+15550101", plain, overHTTP(toSignal)},
-	"slack":      {"hook:T00000000-B00000000-TOKEN@webhook", markdown, overHTTP(toSlack)},
-	"smtp":       {"USER:PASSWORD@mail.example.test:587/?from=muster@example.test&to=ops@example.test", plain, connectMail},
-	"teams":      {"GROUP@TENANT/ID/OWNER/TOKEN?host=NAME.webhook.office.com", markdown, overHTTP(toTeams)},
-	"telegram":   {"123456:TOKEN@telegram?chats=CHAT", markdown, overHTTP(toTelegram)},
-	"wecom":      {"KEY", plain, overHTTP(toWeCom)},
-	"zulip":      {"BOT%40example.test:KEY@zulip.example.test?stream=STREAM&topic=TOPIC", markdown, overHTTP(toZulip)},
+	"bark":       {new(bark.Service), plain, `"code": *200`, ":KEY@api.day.app"},
+	"discord":    {new(discord.Service), markdown, notHTML, "TOKEN@ID"},
+	"generic":    {new(generic.Service), plain, anyBody, "example.test/hook"},
+	"googlechat": {new(googlechat.Service), markdown, notHTML, googleChatExample},
+	"gotify":     {new(gotify.Service), plain, jsonObject, "gotify.example.test/TOKEN"},
+	"hangouts":   {new(googlechat.Service), markdown, notHTML, googleChatExample},
+	"ifttt":      {new(ifttt.Service), plain, notHTML, "KEY?events=EVENT"},
+	"join":       {new(join.Service), plain, `"success": *true`, ":KEY@join?devices=DEVICE"},
+	"lark":       {new(lark.Service), plain, `"(code|StatusCode)": *0`, "open.larksuite.com/TOKEN"},
+	"matrix":     {new(matrix.Service), plain, jsonObject, ":TOKEN@matrix.example.test?rooms=ROOM"},
+	"mattermost": {new(mattermost.Service), markdown, notHTML, "mattermost.example.test/TOKEN"},
+	"notifiarr":  {new(notifiarr.Service), markdown, notHTML, "KEY?channel=123"},
+	"ntfy":       {new(ntfy.Service), plain, jsonObject, "ntfy.sh/TOPIC"},
+	"pushbullet": {new(pushbullet.Service), plain, jsonObject, "TOKEN/DEVICE"},
+	"pushover":   {new(pushover.Service), plain, notHTML, ":TOKEN@USER"},
+	"rocketchat": {new(rocketchat.Service), markdown, notHTML, "chat.example.test/ID/TOKEN"},
+	"signal":     {new(signal.Service), plain, notHTML, "signal.example.test:8080/+15550100/+15550101"},
+	"slack":      {new(slack.Service), markdown, `^(ok)?$`, "hook:T00000000-B00000000-TOKEN@webhook"},
+	"smtp":       {new(smtp.Service), plain, "", "USER:PASSWORD@mail.example.test:587/?from=muster@example.test&to=ops@example.test"},
+	// A connector of Teams answers "1", or a sentence about the failure.
+	"teams":    {new(teams.Service), markdown, `^\w*$|^\{`, "?host=ESCAPED_URL_OF_THE_WORKFLOW"},
+	"telegram": {new(telegram.Service), markdown, jsonOK, "123456:TOKEN@telegram?chats=CHAT"},
+	"wecom":    {new(wecom.Service), plain, `"errcode": *0`, "KEY"},
+	"zulip":    {new(zulip.Service), markdown, notHTML, "BOT%40example.test:KEY@zulip.example.test?stream=STREAM&topic=TOPIC"},
 }
 
 const googleChatExample = "chat.googleapis.com/v1/spaces/SPACE/messages?key=KEY&token=TOKEN"
@@ -70,123 +79,88 @@ var textLimits = map[string]int{"pushover": 1024, "smtp": 32 << 10}
 
 // Values of request.proof. A page of HTML comes from a login portal or from the wrong server.
 const (
+	anyBody    = ""
 	notHTML    = `^([^<]|$)`
 	jsonObject = `^\{`
 	jsonOK     = `"ok": *true`
 )
 
-// overHTTP connects a service that takes a message in one request. build returns no URL if its configuration is invalid.
-func overHTTP[Config any](build func(Config, note) request) connector {
-	return func(config any) (string, sender) {
-		c := *config.(*Config)
-		return build(c, note{}).url, func(ctx context.Context, n note) error {
-			req := build(c, n)
-			req.proof = cmp.Or(req.proof, notHTML)
-			return req.send(ctx)
+var (
+	// escapeTags escapes the three characters that Slack and Telegram reserve.
+	escapeTags = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace
+	// withoutEmphasis uses characters that look like those of Markdown.
+	withoutEmphasis = strings.NewReplacer("*", "∗", "_", "＿", "~", "∼").Replace
+	codeSpan        = regexp.MustCompile("`(.*)`")
+)
+
+// adapt fits the message to its service, and corrects the library. It returns the parameters for the library, and whether the URL
+// has the parts that the library forgets to ask for.
+func (d *delivery) adapt() (params types.Params, complete bool) {
+	params = types.Params{"title": d.title}
+	switch c := d.config.(type) {
+	case *googlechat.Config, *ifttt.Config, *rocketchat.Config, *signal.Config, *wecom.Config, *zulip.Config: // these show no title
+		d.text = d.titled()
+		clear(params)
+	case *generic.Config: // only its JSON has a title
+		d.text = d.titled()
+	case *bark.Config:
+		c.URL = cmp.Or(c.URL, d.link)
+		d.extra = object{"level": d.priority("timeSensitive", "active", "passive")}
+		return params, c.DeviceKey != ""
+	case *discord.Config:
+		c.SplitLines = false // the library would overwrite the first ten lines
+		c.JSON = false
+		d.extra = object{"allowed_mentions": object{"parse": []string{}}}
+	case *gotify.Config:
+		params["priority"] = d.priority("8", "5", "2")
+		d.insecure = c.InsecureSkipVerify
+	case *matrix.Config:
+		d.extra = object{"m.mentions": object{}}
+		return params, c.Password != ""
+	case *ntfy.Config:
+		params["title"] = mime.QEncoding.Encode("utf-8", d.title)
+		params["priority"] = d.priority("5", "4", "3")
+		c.Click = cmp.Or(c.Click, d.link)
+		c.Markdown = false
+		d.insecure = c.DisableTLSVerification
+	case *pushover.Config:
+		params["priority"] = d.priority("1", "0", "-1")
+		if c.Priority > 1 { // the library would send an emergency with the normal priority
+			params["priority"] = "1"
 		}
+	case *slack.Config:
+		d.text = escapeTags(d.text)
+		if c.Token.IsAPIToken() {
+			d.proof = jsonOK
+		}
+	case *teams.Config:
+		d.text = codeSpan.ReplaceAllStringFunc(d.text, withoutEmphasis) // a card has no code spans
+		if strings.HasSuffix(c.Host, ".webhook.office.com") {           // a connector takes the same card, but the library only knows workflows
+			d.endpoint = fmt.Sprintf("https://%s/webhookb2/%s@%s/IncomingWebhook%s", c.Host, d.url.User, d.url.Host, d.url.Path)
+			c.Host = "https://unused.logic.azure.com/workflows/"
+			return params, strings.Count(d.url.Path, "/") >= 3
+		}
+	case *telegram.Config:
+		d.text = codeSpan.ReplaceAllString(escapeTags(d.text), "<code>$1</code>")
+		c.ParseMode = telegram.ParseModes.HTML
+		c.Notification = c.Notification && d.urgency != ended
 	}
+	return params, true
 }
 
-var schemeName = regexp.MustCompile(`^[a-z]*`)
-
-// parseChats returns a copy of template for each destination of a URL.
-func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
-	scheme := schemeName.FindString(strings.ToLower(text))
-	service, known := services[scheme]
-	switch {
-	case scheme == "pagerduty" || scheme == "opsgenie":
-		return nil, fmt.Errorf("--notify: %s would never close its incidents: use it through Alertmanager, "+
-			"for example --alertmanager http://alertmanager.example.test:9093", scheme)
-	case strings.HasPrefix(scheme, "http"):
-		return nil, errors.New("--notify: name the service, for example ntfy://ntfy.sh/TOPIC, " +
-			"or generic+https://example.test/hook for plain text. Use --webhook for JSON")
-	case !known:
-		return nil, fmt.Errorf("--notify: unknown service: write for example ntfy://ntfy.sh/TOPIC. The services are %s",
-			strings.Join(slices.Sorted(maps.Keys(services)), ", "))
-	}
-	invalid := fmt.Errorf("--notify: the URL has the wrong form or an unknown parameter: write for example %s://%s", scheme, service.example)
-	template.url, _ = url.Parse(text)
-	config := configOf(template.url)
-	if config == nil {
-		return nil, invalid
-	}
-	fixed := map[string]string{}
-	for name, values := range template.url.Query() {
-		fixed[strings.ToLower(name)] = values[0]
-	}
-	destinations := destinationsOf(config)
-	for _, to := range slices.Compact(slices.Sorted(slices.Values(destinations))) {
-		endpoint, send := service.connect(config)
-		server := parseHTTP(endpoint)
-		if server == nil {
-			return nil, invalid
-		}
-		r := template
-		if len(destinations) > 1 {
-			r.ID = shortHash(text + "\n" + to)
-		}
-		r.Service = scheme
-		r.Destination = strings.TrimPrefix(to+" at "+server.Host, " at ")
-		r.Collects = true
-		r.MaxBatch = math.MaxInt32
-		r.send = func(ctx context.Context, m Message) error {
-			n := compose(m, cmp.Or(textLimits[scheme], maxText), service.style)
-			n.to = to
-			n.title = cmp.Or(fixed["title"], n.title)
-			n.fixedPriority = fixed["priority"]
-			return send(ctx, n)
-		}
-		all = append(all, &r)
-	}
-	return all, nil
-}
-
-// configOf returns the library's configuration for a URL, or nil if the URL is invalid. The library's errors quote secrets.
-func configOf(address *url.URL) any {
-	defer func() { _ = recover() }() // the library indexes some parts of a URL without checking that they exist
-	if address == nil {
-		return nil
-	}
-	if address.Scheme == "matrix" { // the router would log in
-		config := &matrix.Config{}
-		if config.SetURL(address) != nil || config.Password == "" {
-			return nil
-		}
-		return config
-	}
-	located, err := new(router.ServiceRouter).Locate(address.String())
-	if err != nil {
-		return nil
-	}
-	if mail, ok := located.(*smtp.Service); ok && !cleanAddresses(mail.Config, address) {
-		return nil
-	}
-	return format.GetServiceConfig(located)
-}
-
-// destinationsOf returns the destinations that need a request of their own, or one empty string.
-func destinationsOf(config any) []string {
+// destinationsOf returns the list of the destinations that need a request of their own. It is empty for most services.
+func destinationsOf(config any) *[]string {
 	switch c := config.(type) {
 	case *smtp.Config:
-		return c.ToAddresses
+		return &c.ToAddresses
 	case *telegram.Config:
-		return c.Chats
+		return &c.Chats
 	case *ifttt.Config:
-		return c.Events
+		return &c.Events
 	case *pushbullet.Config:
-		return c.Targets
+		return &c.Targets
 	case *matrix.Config:
-		if len(c.Rooms) > 0 {
-			return c.Rooms
-		}
+		return &c.Rooms
 	}
-	return []string{""}
-}
-
-// origin returns the start of a URL.
-func origin(disableTLS bool, host string) string {
-	if disableTLS {
-		return "http://" + host
-	}
-	return "https://" + host
+	return new([]string)
 }

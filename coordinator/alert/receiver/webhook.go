@@ -27,8 +27,8 @@ func (r *Receiver) sendHeartbeat(ctx context.Context, _ Message) error {
 }
 
 // encode returns the fields of an alert that Alertmanager's API and its webhook share.
-func (m Message) encode(alert *rules.Alert, start, end time.Time) map[string]any {
-	return map[string]any{
+func (m Message) encode(alert *rules.Alert, start, end time.Time) object {
+	return object{
 		"labels": alert.Labels, "annotations": alert.Annotations, "startsAt": start, "endsAt": end, "generatorURL": m.link(alert.Page),
 	}
 }
@@ -52,10 +52,10 @@ func (r *Receiver) sendWebhook(ctx context.Context, m Message) error {
 		}
 		list = append(list, fields)
 	}
-	return request{url: r.url.String(), body: map[string]any{
+	return postJSON(r.url.String(), anyBody, object{
 		"version": "4", "receiver": "muster", "status": status, "alerts": list, "truncatedAlerts": 0, "externalURL": m.link(""),
 		"groupKey": "{}:{}", "groupLabels": object{}, "commonLabels": labels, "commonAnnotations": annotations,
-	}}.send(ctx)
+	}).send(ctx)
 }
 
 // alertmanagerSender converts times to Alertmanager's clock, which decides whether an alert has ended.
@@ -93,5 +93,5 @@ func alertmanagerRequest(endpoint url.URL, m Message, skew time.Duration) reques
 		}
 		list = append(list, m.encode(alert, start.Add(skew), end.Add(skew)))
 	}
-	return request{url: endpoint.String(), body: list, proof: notHTML}
+	return postJSON(endpoint.String(), notHTML, list)
 }
