@@ -24,8 +24,6 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-const defaultName = "default"
-
 // Committer is the part of store.Store that an Alerter uses. Its calls never overlap.
 type Committer interface {
 	Commit(context.Context, store.Txn) (int64, error)
@@ -148,14 +146,14 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 // route implements rules.Evaluation.Route. An unknown name stands for the default. If no receiver has that name, all are the default.
 func (a *Alerter) route(wanted []string) (names []string) {
 	if len(wanted) == 0 {
-		wanted = []string{defaultName}
+		wanted = []string{rules.DefaultReceiver}
 	}
 	for _, name := range wanted {
 		switch {
 		case slices.Contains(a.names, name):
 			names = append(names, name)
-		case slices.Contains(a.names, defaultName):
-			names = append(names, defaultName)
+		case slices.Contains(a.names, rules.DefaultReceiver):
+			names = append(names, rules.DefaultReceiver)
 		default:
 			names = append(names, a.names...)
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
+	"github.com/musterhq/muster/coordinator/alert/rules"
 )
 
 const (
@@ -67,11 +68,11 @@ func (c *Config) queues() (all []*queue) {
 	byID := map[string]*queue{}
 	add := func(kind receiver.Kind, settings []string) {
 		for i, setting := range settings {
-			hash := shortHash(setting)
+			hash := receiver.ShortHash(setting)
 			parsed, err := receiver.Parse(kind, setting)
 			if err != nil {
 				parsed = []*receiver.Receiver{
-					{Name: defaultName, Kind: kind, ID: hash, Service: string(kind), Destination: fmt.Sprint("URL ", i+1), MaxBatch: 1},
+					{Name: rules.DefaultReceiver, Kind: kind, ID: hash, Service: string(kind), Destination: fmt.Sprint("URL ", i+1), MaxBatch: 1},
 				}
 			}
 			for _, r := range parsed {

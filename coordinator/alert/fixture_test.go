@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
@@ -242,7 +243,8 @@ func (f *fixture) wantStored(want int) {
 }
 
 func (f *fixture) put(key rules.Key, text string) {
-	write := store.Write{Key: store.Key{Family: store.Alerts, Name: shortHash(fmt.Sprintf("%q", key))}, Value: &spec.Blob{Data: []byte(text)}}
+	name := receiver.ShortHash(fmt.Sprintf("%q", key))
+	write := store.Write{Key: store.Key{Family: store.Alerts, Name: name}, Value: &spec.Blob{Data: []byte(text)}}
 	if _, err := f.kept.Commit(f.t.Context(), store.Txn{Then: []store.Write{write}}); err != nil {
 		f.t.Fatal(err)
 	}

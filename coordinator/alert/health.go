@@ -89,7 +89,7 @@ func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 			alert := rules.New(key.Name, rules.Critical, q.FailingSince, "Notifications fail: "+q.Name,
 				"Notifications do not reach the receiver "+q.String(), q.Error)
 			alert.Labels["receiver"] = q.Name
-			alert.Labels["receiver_id"] = shortHash(q.id)[:6] // too short to confirm a guess of the URL
+			alert.Labels["receiver_id"] = receiver.ShortHash(q.id)[:6] // too short to confirm a guess of the URL
 			e.Fire(key, alert)
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"iter"
@@ -12,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
@@ -53,9 +53,6 @@ type stored struct {
 }
 
 var healthKey = rules.Key{Name: "receivers"}
-
-// shortHash hides a text, which may be a secret URL.
-func shortHash(text string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(text))) }
 
 // await notes that a receiver lacks the latest state.
 func (r *record) await(id string) {
@@ -219,7 +216,7 @@ func notAfterNow(t time.Time) time.Time { return earlier(t, time.Now()) }
 
 // writeLocked implements backlog.Owner.Record.
 func (a *Alerter) writeLocked(key rules.Key) (write *store.Write, rest time.Duration) {
-	write = &store.Write{Key: store.Key{Family: store.Alerts, Name: shortHash(fmt.Sprintf("%q", key))}}
+	write = &store.Write{Key: store.Key{Family: store.Alerts, Name: receiver.ShortHash(fmt.Sprintf("%q", key))}}
 	s := stored{record: *cmp.Or(a.records[key], &record{Key: key}), Generation: a.deps.Generation, Health: map[string]health{}}
 	for _, q := range a.queues {
 		if key == healthKey {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
@@ -195,7 +196,7 @@ func TestRestoreRepeatsTheAlertsThatStillFireOnce(t *testing.T) {
 func TestRecordsOfAnOlderBuildLoadWithoutRepeatOrLoss(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.stop()
-		for name, waiting := range map[string]string{"sent": "null", "waits": `["` + shortHash(hookURL) + `"]`} {
+		for name, waiting := range map[string]string{"sent": "null", "waits": `["` + receiver.ShortHash(hookURL) + `"]`} {
 			f.put(rules.Key{Subject: name}, fmt.Sprintf(`{"Key":{"Subject":%[1]q},"Waiting":%s,"Alert":{"labels":{"alertname":%[1]q},`+
 				`"annotations":{"summary":"x"},"startsAt":"1999-01-01T00:00:00Z","endsAt":"0001-01-01T00:00:00Z"}}`, name, waiting))
 		}

@@ -54,7 +54,7 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 	for _, to := range slices.Compact(slices.Sorted(slices.Values(destinations))) {
 		r := template
 		if len(destinations) > 1 {
-			r.ID = shortHash(text + "\n" + to)
+			r.ID = ShortHash(text + "\n" + to)
 		}
 		r.url = address
 		r.Service = scheme

@@ -108,7 +108,7 @@ var (
 // It does not use the network. An error names the flag and has an example, but no part of the setting.
 func Parse(kind Kind, setting string) ([]*Receiver, error) {
 	parts := nameAndURL.FindStringSubmatch(setting)
-	r := Receiver{Name: cmp.Or(parts[1], "default"), Kind: kind, ID: shortHash(parts[2]), Service: string(kind), MaxBatch: 500}
+	r := Receiver{Name: cmp.Or(parts[1], rules.DefaultReceiver), Kind: kind, ID: ShortHash(parts[2]), Service: string(kind), MaxBatch: 500}
 	if !validName.MatchString(r.Name) {
 		return nil, fmt.Errorf("--%s: a name has up to 63 lower-case letters, digits and hyphens, for example ops=URL", kind)
 	}
@@ -143,7 +143,8 @@ func parseHTTP(text string) *url.URL {
 	return parsed
 }
 
-func shortHash(text string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(text))) }
+// ShortHash identifies a text without showing it. The text may be a secret URL.
+func ShortHash(text string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(text))) }
 
 // Send returns nil if the receiver has accepted the message, and otherwise an [*Error]. It does not retry, and blocks for at most
 // [Timeout]. It is safe for concurrent use.

@@ -10,6 +10,9 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 )
 
+// DefaultReceiver is the name of a receiver whose setting has none. It gets the alerts that name no receiver.
+const DefaultReceiver = "default"
+
 // The names of the alerts.
 const (
 	CheckDown              = "CheckDown"

@@ -203,7 +203,7 @@ func (r *targetRule) receivers(targets ...*verdict.Facts) (names []string) {
 	}
 	usesDefault := func(target *verdict.Facts) bool { return len(target.Check.Spec.Receivers) == 0 }
 	if len(names) > 0 && slices.ContainsFunc(targets, usesDefault) {
-		names = append(names, "default")
+		names = append(names, DefaultReceiver)
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
