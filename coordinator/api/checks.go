@@ -256,6 +256,9 @@ func (s *checkService) GetCheckHistory(_ context.Context, req *musterv1.GetCheck
 			id.URL = c.Spec.Targets[0]
 		}
 		history = t.History(id, now)
+		if history != nil {
+			history.Transitions = t.WithGaps(history.Transitions)
+		}
 	})
 	if history == nil {
 		return nil, invalid("target", "required, because the check has several targets")

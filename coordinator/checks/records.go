@@ -103,9 +103,9 @@ func (c *Checks) loadGaps() {
 
 // noteGapLocked records a gap if the coordinator has not run for minGap, because it was stopped, frozen or suspended.
 func (c *Checks) noteGapLocked(now time.Time) {
-	gap := verdict.Gap{From: c.lastRun, To: now.Round(0)} // the monotonic clock stands still during a suspend
+	gap := verdict.Gap{From: c.lastRun, To: now.Round(0), Unreported: true} // the monotonic clock stands still during a suspend
 	c.lastRun = gap.To
-	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap || c.deps.Cache.View().Len(store.Checks) == 0 {
+	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap {
 		return
 	}
 	var kept []verdict.Gap
@@ -120,4 +120,16 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	c.gaps = append(kept, gap)
 	c.backlog.MarkLocked(gapsID)
 	c.table.SetGaps(c.gaps)
+}
+
+// ReportGaps calls report with each gap, until a call in this term or a later one returns true. report must be quick.
+func (c *Checks) ReportGaps(report func(verdict.Gap) (done bool)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i, gap := range c.gaps {
+		if gap.Unreported && report(gap) {
+			c.gaps[i].Unreported = false
+			c.backlog.MarkLocked(gapsID)
+		}
+	}
 }

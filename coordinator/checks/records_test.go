@@ -122,11 +122,10 @@ func TestGapsAreLongDisjointRecentAndFew(t *testing.T) {
 			}
 			return gaps
 		}
-		f.restartAfter(time.Hour) // without checks
-		f.apply()
 		f.restartAfter(minGap - time.Second)
 		want(0)
-		f.restartAfter(minGap)
+		f.restartAfter(minGap) // also without checks, because pods were not watched either
+		f.apply()
 		f.restartAfter(time.Hour)
 		before := want(2)[1]
 		f.stop()

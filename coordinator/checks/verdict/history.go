@@ -23,7 +23,30 @@ const (
 )
 
 // Gap is an interval in which no coordinator ran. It is not measured for any target.
-type Gap struct{ From, To time.Time }
+type Gap struct {
+	From, To time.Time
+	// Unreported is true until the alert about the gap is delivered.
+	Unreported bool `json:",omitempty"`
+}
+
+// WithGaps returns a target's transitions for people: it was Unknown during each of the latest gaps.
+func (t *Table) WithGaps(transitions []spec.CheckTransition) []spec.CheckTransition {
+	for _, gap := range t.gaps[max(0, len(t.gaps)-maxTransitions):] {
+		next, _ := slices.BinarySearchFunc(transitions, gap.From, func(state spec.CheckTransition, from time.Time) int {
+			return cmp.Or(state.Time.Compare(from), -1)
+		})
+		if next == 0 {
+			continue
+		}
+		added := []spec.CheckTransition{{Time: gap.From, Verdict: spec.CheckUnknown, Message: "monitoring gap: the cluster had no leader"}}
+		if next == len(transitions) || transitions[next].Time.After(gap.To) {
+			added = append(added, transitions[next-1])
+			added[1].Time = gap.To
+		}
+		transitions = slices.Concat(transitions[:next], added, transitions[next:])
+	}
+	return transitions
+}
 
 // Flapping reports whether a target has had six transitions in the last ten minutes.
 func Flapping(record *spec.TargetRecord, now time.Time) bool {

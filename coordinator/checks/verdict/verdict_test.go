@@ -490,3 +490,16 @@ func TestHistoryIsBounded(t *testing.T) {
 		t.Errorf("%d results", len(results))
 	}
 }
+
+func TestHistoryShowsEachGapSinceTheFirstVerdict(t *testing.T) {
+	at := func(second int64) time.Time { return time.Unix(second, 0) }
+	table := New([]Gap{{From: at(1), To: at(5)}, {From: at(20), To: at(30)}, {From: at(40), To: at(50)}, {From: at(60), To: at(70)}})
+	got := ""
+	stored := []spec.CheckTransition{{Time: at(10), Verdict: spec.CheckUp}, {Time: at(45), Verdict: spec.CheckDown}}
+	for _, state := range table.WithGaps(stored) {
+		got += fmt.Sprintf("%d %s, ", state.Time.Unix(), state.Verdict)
+	}
+	if want := "10 Up, 20 Unknown, 30 Up, 40 Unknown, 45 Down, 60 Unknown, 70 Down, "; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

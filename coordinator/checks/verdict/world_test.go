@@ -116,7 +116,7 @@ func (w *world) setCheck(c *spec.Check) {
 // restart replaces the coordinator after a downtime. The agents keep probing, and reconnect one per second.
 func (w *world) restart(downtime time.Duration) {
 	if downtime >= Grace {
-		w.gaps = append(w.gaps, Gap{w.now, w.now.Add(downtime)})
+		w.gaps = append(w.gaps, Gap{From: w.now, To: w.now.Add(downtime)})
 	}
 	w.table = nil
 	w.run(downtime)
