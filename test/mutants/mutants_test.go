@@ -26,6 +26,7 @@ var mutants = slices.Concat(
 	coordinatorMutants,
 	checkMutants,
 	receiverMutants,
+	clusterAlertMutants,
 )
 
 // selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their short tests.

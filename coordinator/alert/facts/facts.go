@@ -1,0 +1,233 @@
+// Package facts collects what the rules about the cluster need to know, and stores their waits for the next leader.
+//
+// An evaluation reads only the store's cache and the results of background work, so neither the store nor an agent can block it.
+// objects.go finds the nodes and workloads with problems.
+package facts
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// saveInterval is the most progress of a wait that a takeover loses.
+	saveInterval = 10 * time.Second
+	// whyTimeout limits how long an alert waits for a pod's cause. keepTime is how long causes and deleted Jobs are kept.
+	whyTimeout, keepTime = 7 * time.Second, 15 * time.Second
+	// These limit the concurrent calls of Deps.Why, the waiting ones, and the bytes of a result.
+	whyWorkers, maxQuestions, maxCause = 8, 1000, 1000
+	// pausePerPod slows the collection while many pods are unwell: with 100,000, it runs every 10 s.
+	pausePerPod = 100 * time.Microsecond
+)
+
+// waitsKey has the result of rules.Cluster.Waits, as JSON.
+var waitsKey = store.Key{Family: store.Config, Name: "alertwaits"}
+
+// Deps are the sources of the facts.
+type Deps struct {
+	// Off ends all alerts about the cluster, and begins none.
+	Off bool
+	// PlannedStart is when a user started the whole cluster, or zero. A gap that began earlier gets no alert.
+	PlannedStart time.Time
+	Store        store.Store
+	Cache        *store.Cache
+	// Control and Why are called in the background, and may take some seconds. Why returns the cause of a pod's state.
+	Control func(context.Context) rules.Control
+	Why     func(context.Context, spec.ObjectName) string
+	// ReportGaps is the method of checks.Checks.
+	ReportGaps func(func(verdict.Gap) (done bool))
+	Log        *slog.Logger
+}
+
+// Collector runs the rules about the cluster during one term.
+type Collector struct {
+	deps      Deps
+	questions chan spec.ObjectName
+	unsaved   chan []rules.Wait
+
+	// Only Rule uses these fields.
+	rules            *rules.Cluster
+	objects          objects
+	firedGaps        map[rules.Key]bool
+	collected, saved time.Time
+
+	mu      sync.Mutex
+	control rules.Control
+	causes  map[spec.ObjectName]cause
+	// failures has the Jobs that have just failed, with their status. They may be deleted before the next evaluation.
+	failures map[*spec.Job]time.Time
+}
+
+type cause struct {
+	text  string
+	asked time.Time
+}
+
+// New returns a Collector with the stored waits. The cache must be ready.
+func New(deps Deps) *Collector {
+	var waits []rules.Wait
+	if err := json.Unmarshal(storedWaits(deps.Cache), &waits); err != nil {
+		deps.Log.Warn("cannot read the stored waits of alerts: they begin again", "err", err)
+	}
+	if time.Since(deps.PlannedStart) < time.Minute { // several restarts are no flapping
+		waits = nil
+	}
+	return &Collector{
+		deps: deps, questions: make(chan spec.ObjectName, maxQuestions), unsaved: make(chan []rules.Wait, 1),
+		rules: rules.NewCluster(waits), firedGaps: map[rules.Key]bool{}, saved: time.Now(),
+		objects: objects{view: &store.View{}, suspects: map[spec.ObjectName]bool{}},
+		causes:  map[spec.ObjectName]cause{}, failures: map[*spec.Job]time.Time{},
+	}
+}
+
+func storedWaits(cache *store.Cache) []byte {
+	if blob, _, ok := store.Get[*spec.Blob](cache.View(), waitsKey); ok {
+		return blob.Data
+	}
+	return []byte("null")
+}
+
+// Run does the background work until ctx ends.
+func (c *Collector) Run(ctx context.Context) error {
+	if c.deps.Off {
+		return nil
+	}
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	workers.Go(func() { c.followJobs(ctx) })
+	workers.Go(func() { serve(ctx, c.unsaved, c.save) })
+	for range whyWorkers {
+		workers.Go(func() { serve(ctx, c.questions, c.explain) })
+	}
+	for ; ctx.Err() == nil; wake.Sleep(ctx, 2*time.Second) {
+		control := c.deps.Control(ctx)
+		c.mu.Lock()
+		c.control = control
+		c.mu.Unlock()
+	}
+	return nil
+}
+
+func serve[T any](ctx context.Context, queue <-chan T, handle func(context.Context, T)) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case item := <-queue:
+			handle(ctx, item)
+		}
+	}
+}
+
+// offer drops an item if the queue is full.
+func offer[T any](queue chan<- T, item T) {
+	select {
+	case queue <- item:
+	default:
+	}
+}
+
+func (c *Collector) save(ctx context.Context, waits []rules.Wait) {
+	data, _ := json.Marshal(waits) // never fails
+	if !bytes.Equal(data, storedWaits(c.deps.Cache)) {
+		// The next call retries, and StoreAlmostFull reports a lasting failure.
+		_, _ = c.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{{Key: waitsKey, Value: &spec.Blob{Data: data}}}})
+	}
+}
+
+func (c *Collector) explain(ctx context.Context, pod spec.ObjectName) {
+	text := excerpt.Truncate(excerpt.OneLine(c.deps.Why(ctx, pod)), maxCause)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.causes[pod] = cause{text, c.causes[pod].asked}
+}
+
+// whyLocked implements rules.ClusterFacts.Why.
+func (c *Collector) whyLocked(pod rules.Pod) string {
+	known, asked := c.causes[pod.Name]
+	if !asked {
+		c.causes[pod.Name] = cause{asked: time.Now()}
+		offer(c.questions, pod.Name)
+	} else if known.text == "" && time.Since(known.asked) >= whyTimeout {
+		return `the cause was not found in time: run "muster why"`
+	}
+	return known.text
+}
+
+// followJobs sees each failure, even if a TTL or a history limit of 0 deletes the Job at once.
+func (c *Collector) followJobs(ctx context.Context) {
+	jobs := map[spec.ObjectName]*store.Record{}
+	c.deps.Cache.Follow(ctx, func(view *store.View) {
+		clear(jobs)
+		for record := range view.All(store.Jobs) {
+			jobs[record.Key.ObjectName()] = record
+		}
+	}, func(batch store.Changes) {
+		for _, change := range batch.Changes {
+			switch name, family := change.Key.ObjectName(), change.Key.Family; {
+			case family == store.Jobs && change.Record == nil:
+				delete(jobs, name)
+			case family == store.Jobs:
+				jobs[name] = change.Record
+			case family == store.JobState:
+				if job := failedJob(jobs[name], change.Record); job != nil {
+					c.mu.Lock()
+					c.failures[job] = time.Now()
+					c.mu.Unlock()
+				}
+			}
+		}
+	})
+}
+
+// Rule is for alert.Deps.Rules.
+func (c *Collector) Rule(e *rules.Evaluation) {
+	unwanted := c.deps.Off || len(e.Route(nil)) == 0
+	c.deps.ReportGaps(func(gap verdict.Gap) bool {
+		done := unwanted || gap.From.Before(c.deps.PlannedStart)
+		if key := rules.GapKey(gap); !done && !c.firedGaps[key] {
+			c.firedGaps[key] = true
+			rules.ReportGap(e, gap)
+		}
+		return done
+	})
+	if c.deps.Off {
+		c.rules.Evaluate(e, rules.ClusterFacts{Resolution: func(rules.Key, *rules.Alert) string { return rules.TurnedOff }})
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	o := &c.objects
+	if e.Now.Sub(c.collected) >= time.Duration(len(o.suspects))*pausePerPod {
+		c.collected = e.Now
+		o.collect(c.deps.Cache.View(), e, maps.Keys(c.failures))
+		maps.DeleteFunc(c.failures, func(_ *spec.Job, seen time.Time) bool { return e.Now.Sub(seen) > keepTime })
+	}
+	facts := rules.ClusterFacts{Control: c.control, Nodes: o.nodes, Workloads: o.workloads, Resolution: o.resolution, Why: c.whyLocked}
+	if o.simulatedLoss && len(o.nodes) == 0 {
+		facts.Frozen = ""
+	}
+	c.rules.Evaluate(e, facts)
+	maps.DeleteFunc(c.causes, func(_ spec.ObjectName, known cause) bool { return e.Now.Sub(known.asked) > keepTime })
+	if len(e.Changed) > 0 || e.Now.Sub(c.saved) >= saveInterval {
+		c.saved = e.Now
+		offer(c.unsaved, c.rules.Waits())
+	}
+}
+
+// Delivered is for alert.Deps.Delivered. Each leader reports a gap until a receiver has accepted it.
+func (c *Collector) Delivered(alerts map[rules.Key]*rules.Alert) {
+	c.deps.ReportGaps(func(gap verdict.Gap) bool { return alerts[rules.GapKey(gap)] != nil })
+}

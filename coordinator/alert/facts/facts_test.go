@@ -1,0 +1,273 @@
+package facts
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const someMinutes = 5 * time.Minute
+
+var off = map[string]string{spec.AnnotationAlert: "false"}
+
+func controlFault(control rules.Control) func(*fixture, bool) {
+	return func(f *fixture, bad bool) { f.control.Store(map[bool]*rules.Control{true: &control, false: {}}[bad]) }
+}
+
+func podFault(status spec.PodStatus) func(*fixture, bool) {
+	return func(f *fixture, bad bool) {
+		for _, name := range []string{"web-1", "web-2"} {
+			f.setPod(name, "n1", map[bool]spec.PodStatus{true: status, false: ready}[bad])
+		}
+	}
+}
+
+// soon is two days after the start of fake time.
+var soon = time.Date(2000, 1, 3, 0, 0, 0, 0, time.UTC)
+
+var faults = []struct {
+	alert string
+	set   func(f *fixture, bad bool)
+}{
+	{rules.NodeLost, func(f *fixture, bad bool) { f.setLost("n1", bad) }},
+	{rules.PodCrashLooping, podFault(crashing)},
+	{rules.WorkloadUnavailable, podFault(unready)},
+	{rules.FailoverWaiting, func(f *fixture, bad bool) {
+		f.put(store.Nodes, "n1", &spec.Node{Meta: spec.Meta{Name: "n1", Annotations: off}})
+		f.setLost("n1", bad)
+	}},
+	{rules.CoordinatorUnreachable, controlFault(absentCoordinator)},
+	{rules.FailoverFrozen, controlFault(rules.Control{Frozen: "too many"})},
+	{rules.StoreAlmostFull, controlFault(rules.Control{StoreShare: 0.9})},
+	{rules.StoreAlmostFull, controlFault(rules.Control{StoreShare: 1.1, StoreError: store.ErrFull})},
+	{rules.StoreAlmostFull, controlFault(rules.Control{Coordinators: []rules.Coordinator{{Name: "c1", DiskFull: true}}})},
+	{rules.CertificateExpiring, controlFault(rules.Control{CAExpiry: soon, Coordinators: []rules.Coordinator{{Name: "c1", Expiry: soon}}})},
+	{rules.CertificateExpiring, controlFault(rules.Control{Coordinators: []rules.Coordinator{{Name: "c1", Expiry: soon}}})},
+}
+
+func TestAProblemGivesOneAlertAndOneEndDespiteFlappingAndTakeovers(t *testing.T) {
+	for seed := range 10 * len(faults) {
+		fault := faults[seed%len(faults)]
+		inCluster(t, fmt.Sprint(fault.alert, seed), func(f *fixture) {
+			random := rand.New(rand.NewPCG(uint64(seed), 0))
+			good := random.IntN(26)
+			bad := max(good, 10) + random.IntN(60)
+			if random.IntN(3) == 0 { // the breaks are longer than an ordinary recovery
+				good = 32 + random.IntN(10)
+				bad = 20 + random.IntN(20)
+			}
+			term := 30 + random.IntN(200)
+			f.Logf("bad for %d s, good for %d s, a takeover every %d s", bad, good, term)
+			second := 0
+			for phase, want := range []string{"+" + fault.alert, "", "-" + fault.alert, ""} {
+				for range someMinutes / time.Second {
+					if at := second % (bad + good); at == 0 || at == bad {
+						fault.set(f, at == 0 && phase < 2)
+					}
+					second++
+					f.run(time.Second)
+					if second%term == 0 {
+						f.takeOver(0)
+					}
+				}
+				f.expect(0, want)
+			}
+		})
+	}
+}
+
+func TestShortProblemsAreQuietAndLastingOnesWriteNothing(t *testing.T) {
+	for _, fault := range faults {
+		inCluster(t, fault.alert, func(f *fixture) {
+			for range 3 {
+				fault.set(f, true)
+				f.run(40 * time.Second)
+				fault.set(f, false)
+				f.expect(3*time.Minute, "")
+			}
+			fault.set(f, true)
+			f.expect(someMinutes, "+"+fault.alert)
+			before := f.deps.Cache.View().Revision()
+			f.takeOver(0)
+			f.expect(time.Minute, "")
+			if f.deps.Cache.View().Revision() != before {
+				f.Error("the store was written")
+			}
+			f.deps.Off = true
+			f.takeOver(time.Hour)
+			f.expect(someMinutes, "-"+fault.alert, "turned off")
+		})
+	}
+}
+
+func TestALostMachineIsOneAlertThatHidesNothingElse(t *testing.T) {
+	for name, then := range map[string]func(*fixture){
+		"it returns": func(f *fixture) {
+			f.setLost("n1", false)
+			f.control.Store(&rules.Control{})
+			f.expect(30*time.Second, "-NodeLost")
+			f.run(time.Minute)
+			f.setPod("web-1", "n1", ready)
+			f.expect(someMinutes, "")
+		},
+		"only the node returns": func(f *fixture) {
+			f.setLost("n1", false)
+			f.expect(someMinutes, "+CoordinatorUnreachable +WorkloadUnavailable -NodeLost")
+		},
+		"the coordinator is lost again": func(f *fixture) {
+			f.control.Store(&rules.Control{})
+			f.run(time.Minute)
+			f.control.Store(&absentCoordinator)
+			f.expect(someMinutes, "+CoordinatorUnreachable", "quorum is at risk")
+		},
+		"a pod fails elsewhere": func(f *fixture) {
+			f.setPod("web-2", "n2", unready)
+			f.expect(someMinutes, "+WorkloadUnavailable", "cause of web-2", "workload:web", "pod:web-2")
+		},
+		"it is deleted": func(f *fixture) {
+			f.put(store.NodeInfo, "n1", nil)
+			f.expect(time.Second, "-NodeLost", "deleted")
+		},
+	} {
+		inCluster(t, name, func(f *fixture) {
+			f.loseMachine()
+			f.put(store.Failovers, "1", &spec.Failover{Cause: "Lost", From: "n1", To: "n2", Time: time.Now()})
+			f.put(store.Failovers, "0", &spec.Failover{Cause: "Lost", From: "n1", To: "n2", Time: time.Now().Add(-time.Hour)})
+			f.expect(51*time.Second, "+NodeLost", "node:n1", "coordinator:c1", "at risk", "1 moved", "moved to n2", "waits: cause of web-1")
+			f.takeOver(0)
+			f.expect(someMinutes, "")
+			then(f)
+		})
+	}
+}
+
+func TestPlannedWorkAndMutedObjectsAreQuiet(t *testing.T) {
+	loadTest := map[string]string{loadTestLabel: "1"}
+	for name, edit := range map[string]func(*spec.Deployment){
+		"workload":  func(d *spec.Deployment) { d.Annotations = off },
+		"template":  func(d *spec.Deployment) { d.Spec.Template.Annotations = off },
+		"load test": func(d *spec.Deployment) { d.Spec.Template.Labels = loadTest },
+		"scaled":    func(d *spec.Deployment) { d.Spec.Replicas = 0 },
+	} {
+		inCluster(t, name, func(f *fixture) {
+			f.setPod("web-1", "n1", unready)
+			f.expect(someMinutes, "+WorkloadUnavailable")
+			d := web()
+			edit(d)
+			f.put(store.Deployments, "web", d)
+			f.expect(someMinutes, "-WorkloadUnavailable")
+		})
+	}
+	inCluster(t, "pod", func(f *fixture) {
+		pod := spec.Pod{Meta: meta("bare"), Spec: spec.PodSpec{RestartPolicy: spec.RestartAlways}}
+		f.put(store.Pods, "bare", new(pod))
+		f.expect(someMinutes, "+WorkloadUnavailable", "pod:bare")
+		pod.Annotations = off
+		f.put(store.Pods, "bare", &pod)
+		f.expect(someMinutes, "-WorkloadUnavailable", "turned off")
+	})
+	inCluster(t, "rollouts", func(f *fixture) {
+		for generation := range int64(10) {
+			d := web()
+			d.Generation = generation
+			f.put(store.Deployments, "web", d)
+			f.setPod("web-1", "n1", unready)
+			f.run(time.Minute)
+			f.setPod("web-1", "n1", ready)
+			f.expect(10*time.Second, "")
+		}
+	})
+	inCluster(t, "drained, but not only cordoned", func(f *fixture) {
+		for _, node := range []string{"n1", "n2"} {
+			f.put(store.Nodes, node, &spec.Node{Meta: spec.Meta{Name: node}, Unschedulable: true})
+			f.put(store.Failovers, node, &spec.Failover{Cause: "drain", From: node, To: "n3", Time: time.Now()})
+			f.setLost(node, true)
+		}
+		f.expect(someMinutes, "+NodeLost", "node:n1")
+	})
+	inCluster(t, "restarts of muster dev", func(f *fixture) {
+		for range 5 {
+			f.loseMachine()
+			f.run(20 * time.Second)
+			f.deps.PlannedStart = time.Now().Add(time.Hour)
+			f.takeOver(time.Hour)
+		}
+		f.expect(20*time.Second, "")
+	})
+	inCluster(t, "simulated nodes", func(f *fixture) {
+		f.put(store.NodeInfo, "n2", &spec.NodeInfo{Labels: loadTest})
+		f.setLost("n2", true)
+		f.control.Store(&rules.Control{Frozen: "too many"})
+		f.expect(someMinutes, "")
+	})
+}
+
+func TestAHangingDiagnosisOnlyDelaysAnAlert(t *testing.T) {
+	inCluster(t, "node", func(f *fixture) {
+		f.deps.Why = func(ctx context.Context, _ spec.ObjectName) string {
+			<-ctx.Done()
+			return ""
+		}
+		f.takeOver(0)
+		f.loseMachine()
+		f.expect(time.Minute, "+NodeLost", "muster why")
+		f.expect(someMinutes, "")
+	})
+}
+
+func TestFailedJobsAreReportedEvenIfTheyAreDeletedAtOnce(t *testing.T) {
+	fail := func(f *fixture, name string, owner *spec.OwnerRef, deleted bool) {
+		job := &spec.Job{Meta: meta(name)}
+		job.Owner = owner
+		f.put(store.Jobs, name, job)
+		f.put(store.JobState, name, &spec.JobStatus{Conditions: []spec.Condition{
+			{Type: spec.JobFailed, Status: spec.ConditionTrue, Reason: "DeadlineExceeded", TransitionTime: time.Now()},
+		}})
+		if deleted {
+			f.put(store.Jobs, name, nil)
+			f.put(store.JobState, name, nil)
+		}
+	}
+	for _, deleted := range []bool{false, true} {
+		inCluster(t, fmt.Sprint("Job ", deleted), func(f *fixture) {
+			fail(f, "once", nil, deleted)
+			f.expect(12*time.Second, "+JobFailed", "DeadlineExceeded")
+			f.put(store.Jobs, "once", nil)
+			f.expect(someMinutes, "-JobFailed", "deleted")
+		})
+		inCluster(t, fmt.Sprint("CronJob ", deleted), func(f *fixture) {
+			f.put(store.CronJobs, "backup", &spec.CronJob{Meta: meta("backup")})
+			for range 2 {
+				for run := range 3 {
+					fail(f, fmt.Sprint("backup-", run), &spec.OwnerRef{Kind: spec.KindCronJob, Name: "backup"}, deleted)
+					f.run(someMinutes)
+					f.takeOver(0)
+				}
+				f.expect(0, "+JobFailed", "workload:backup")
+				f.put(store.CronJobState, "backup", &spec.CronJobStatus{LastSuccessfulTime: time.Now()})
+				f.expect(someMinutes, "-JobFailed")
+			}
+		})
+	}
+}
+
+func TestEachLeaderReportsAGapUntilItIsDelivered(t *testing.T) {
+	inCluster(t, "gap", func(f *fixture) {
+		f.deps.PlannedStart = time.Now().Add(time.Hour)
+		f.takeOver(time.Hour)
+		f.expect(time.Minute, "")
+		f.takeOver(150 * time.Second)
+		f.expect(time.Minute, "-MonitoringGap", "2m30s")
+		f.takeOver(0)
+		f.expect(time.Second, "-MonitoringGap")
+		f.collector.Delivered(f.e.Changed)
+		f.takeOver(30 * time.Second)
+		f.expect(time.Minute, "")
+	})
+}

@@ -1,0 +1,275 @@
+package facts
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// loadTestLabel marks the nodes and pods of "muster loadtest".
+	loadTestLabel = "muster.dev/loadtest"
+	kindPod       = "Pod"
+	// jobStartTime is how long the pod of a Job may take to start. A healthy Job with short pods may never have a ready one.
+	jobStartTime = 2 * time.Minute
+)
+
+// objects has the nodes and workloads with problems, in one view of the store.
+type objects struct {
+	view *store.View
+	// suspects has the pods that are unwell or have changed. No other pod is read.
+	suspects  map[spec.ObjectName]bool
+	nodes     map[string]*rules.Node
+	workloads map[string]*rules.Workload
+	// unready also has the nodes whose alerts are turned off. simulatedLoss is true if a load test has lost a node.
+	unready       map[string]*spec.NodeStatus
+	simulatedLoss bool
+}
+
+func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.Seq[*spec.Job]) {
+	for _, family := range fleet.PodFamilies {
+		for key := range view.Since(o.view, family) {
+			o.suspects[key.ObjectName()] = true
+		}
+	}
+	o.view = view
+	o.workloads = map[string]*rules.Workload{}
+	o.collectNodes()
+	o.collectStatuses()
+	o.collectMoves()
+	byName := func(a, b spec.ObjectName) int { return cmp.Compare(a.Name, b.Name) }
+	for _, name := range slices.SortedFunc(maps.Keys(o.suspects), byName) {
+		if pod, ok := fleet.LookupPod(view, name); !ok || !o.addPod(&pod, e.Now) {
+			delete(o.suspects, name)
+		}
+	}
+	for job := range failures {
+		o.addFailure(job)
+	}
+	for key, alert := range e.Firing { // the failure of a CronJob outlasts its Job
+		if key.Name == rules.JobFailed && alert.Labels["kind"] == spec.KindCronJob && o.resolution(key, alert) == "" {
+			o.workload(spec.KindCronJob, o.lookup(spec.KindCronJob, workloadName(alert))).Failure = &spec.Condition{}
+		}
+	}
+}
+
+func isMuted(labels, annotations map[string]string) bool {
+	return labels[loadTestLabel] != "" || annotations[spec.AnnotationAlert] == "false"
+}
+
+func isObjectMuted(object spec.Object) bool {
+	if w, ok := object.(spec.Workload); ok && isMuted(w.Template().Labels, w.Template().Annotations) {
+		return true
+	}
+	return isMuted(object.ObjectMeta().Labels, object.ObjectMeta().Annotations)
+}
+
+func (o *objects) collectNodes() {
+	before := o.unready
+	o.unready = map[string]*spec.NodeStatus{}
+	o.nodes = map[string]*rules.Node{}
+	o.simulatedLoss = false
+	for record := range o.view.All(store.NodeStatus) {
+		status := record.Value.(*spec.NodeStatus)
+		if status.Verdict == spec.VerdictReady {
+			continue
+		}
+		node, _ := fleet.LookupNode(o.view, record.Key.Name)
+		if node.Label(loadTestLabel) != "" {
+			o.simulatedLoss = true
+			continue
+		}
+		o.unready[node.Name] = status
+		if node.Info != nil && !isObjectMuted(new(node.Meta())) {
+			o.nodes[node.Name] = &rules.Node{
+				Host: node.Info.Address, Cause: fmt.Sprintf("It is %s: %s", status.Verdict, status.Cause),
+				Outpost: node.Outpost(), Cordoned: node.User != nil && node.User.Unschedulable,
+			}
+		}
+	}
+	if maps.Equal(before, o.unready) {
+		return
+	}
+	for record := range o.view.All(store.Bindings) {
+		if o.unready[record.Value.(*spec.Binding).Node] != nil {
+			o.suspects[record.Key.ObjectName()] = true
+		}
+	}
+}
+
+// collectMoves adds the moves of its current loss to each node. A shutdown moves pods shortly before the verdict changes.
+func (o *objects) collectMoves() {
+	for move := range store.AllOf[*spec.Failover](o.view, store.Failovers) {
+		planned := move.Cause == "drain" || move.Cause == "move"
+		judged := move.Time.Add(move.Phases.Detect + move.Phases.Confirm)
+		if node := o.nodes[move.From]; node != nil && !planned && o.unready[move.From].Since.Sub(judged) < time.Minute {
+			node.Moves = append(node.Moves, fmt.Sprintf("Pod %s moved to %s", move.Pod, move.To))
+		}
+	}
+}
+
+// collectStatuses finds the failed Jobs, and the workloads without a ready pod.
+func (o *objects) collectStatuses() {
+	for _, kind := range fleet.Workloads {
+		for record := range o.view.All(kind.Status) {
+			key := record.Key
+			key.Family = kind.Objects
+			noneReady := false
+			switch status := record.Value.(type) {
+			case *spec.DeploymentStatus:
+				noneReady = status.Ready == 0
+			case *spec.StatefulSetStatus:
+				noneReady = status.ReadyReplicas == 0
+			case *spec.DaemonSetStatus:
+				noneReady = status.NumberReady == 0 && status.DesiredNumberScheduled > 0
+			case *spec.JobStatus:
+				if job := failedJob(o.view.Lookup(key), record); job != nil {
+					o.addFailure(job)
+				}
+			}
+			if !noneReady {
+				continue
+			}
+			if w, _, ok := store.Get[spec.Workload](o.view, key); ok {
+				o.workload(kind.Name, w).Unavailable = w.Replicas() == nil || *w.Replicas() > 0
+			}
+		}
+	}
+}
+
+// failedJob returns a Job with its status, or nil unless it has failed. The records may be nil.
+func failedJob(job, status *store.Record) *spec.Job {
+	if job == nil || status == nil || status.Value.(*spec.JobStatus).Holds(spec.JobFailed) == nil {
+		return nil
+	}
+	return job.Value.(*spec.Job).WithStatus(status.Value).(*spec.Job)
+}
+
+func (o *objects) addFailure(job *spec.Job) {
+	failure := job.Status.Holds(spec.JobFailed)
+	if w := o.workload(spec.KindJob, job); !o.succeededSince(w.Kind, w.ObjectName, failure.TransitionTime) {
+		w.Failure = failure
+	}
+}
+
+func (o *objects) succeededSince(kind string, name spec.ObjectName, failure time.Time) bool {
+	if kind != spec.KindCronJob {
+		return false
+	}
+	status, _, ok := store.Get[*spec.CronJobStatus](o.view, fleet.WorkloadKindOf(kind).StatusKey(name))
+	return ok && !status.LastSuccessfulTime.Before(failure)
+}
+
+// addPod adds a pod to the facts of its node and its workload, and reports whether it must be read again.
+func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
+	state := p.State(o.view)
+	if state == fleet.Succeeded || p.Labels[loadTestLabel] != "" {
+		return false
+	}
+	pod := rules.Pod{Name: p.Key(), Node: p.Node(), Failed: state == fleet.Failed}
+	needsNode := !pod.Failed && !p.OwnerRules().PerNode
+	if node := o.nodes[pod.Node]; node != nil && needsNode && !p.Deleting() {
+		node.Pods = append(node.Pods, pod)
+	}
+	if state == fleet.Ready {
+		return o.unready[pod.Node] != nil
+	}
+	displaced := state == fleet.Unschedulable && p.Reported != nil
+	stranded := state == fleet.Unreachable || displaced
+	pod.Waits = needsNode && stranded
+	status := p.LastStatus()
+	for _, container := range slices.Concat(status.InitContainers, status.Containers) {
+		if end := container.Last.Terminated; end != nil && !container.Ready {
+			pod.Restarted = true
+			pod.LastRun = max(pod.LastRun, end.FinishedAt.Sub(cmp.Or(end.StartedAt, end.FinishedAt)))
+		}
+	}
+	pod.BacksOff = state == fleet.CrashLooping
+	if isObjectMuted(p.Pod) {
+		if owner := fleet.Owner(o.view, p.Pod); owner != nil && owner.Replicas() != nil && *owner.Replicas() == 1 {
+			o.workload(p.Owner.Kind, owner).Unavailable = false
+		}
+		return true
+	}
+	w := o.workload(kindPod, p.Pod)
+	w.Pods = append(w.Pods, pod)
+	if p.Spec.RestartPolicy != spec.RestartAlways {
+		stuck := status.Phase == spec.PhasePending && !p.Started() && now.Sub(p.CreateTime).Abs() > jobStartTime && !o.jobRuns(p)
+		w.Unavailable = w.Unavailable || stuck
+	} else if p.Owner == nil {
+		w.Unavailable = true
+	}
+	return true
+}
+
+// jobRuns reports whether a pod belongs to a Job that has a ready pod.
+func (o *objects) jobRuns(p *fleet.Pod) bool {
+	if p.Owner == nil {
+		return false
+	}
+	status, _, ok := store.Get[*spec.JobStatus](o.view, store.Key{Family: store.JobState, Namespace: p.Namespace, Name: p.Owner.Name})
+	return ok && status.Ready > 0
+}
+
+// lookup returns a pod or workload, or nil.
+func (o *objects) lookup(kind string, name spec.ObjectName) spec.Object {
+	key := store.Key{Family: cmp.Or(fleet.WorkloadKindOf(kind).Objects, store.Pods), Namespace: name.Namespace, Name: name.Name}
+	object, _, _ := store.Get[spec.Object](o.view, key)
+	return object
+}
+
+// workload returns the facts of an object's topmost owner. No rule sees them if that is deleted, or if the alerts are turned off.
+func (o *objects) workload(kind string, object spec.Object) *rules.Workload {
+	if object == nil || isObjectMuted(object) {
+		return &rules.Workload{}
+	}
+	meta := object.ObjectMeta()
+	if owner := meta.Owner; owner != nil {
+		return o.workload(owner.Kind, o.lookup(owner.Kind, spec.ObjectName{Namespace: meta.Namespace, Name: owner.Name}))
+	}
+	subject := kind + "/" + meta.Key().String()
+	w := o.workloads[subject]
+	if w == nil {
+		w = &rules.Workload{Kind: kind, ObjectName: meta.Key(), Version: fmt.Sprint(meta.UID, meta.Generation)}
+	}
+	if !meta.Deleting() {
+		o.workloads[subject] = w
+	}
+	return w
+}
+
+func workloadName(alert *rules.Alert) spec.ObjectName {
+	return spec.ObjectName{Namespace: alert.Labels["namespace"], Name: alert.Labels["workload"]}
+}
+
+// resolution implements rules.ClusterFacts.Resolution.
+func (o *objects) resolution(key rules.Key, alert *rules.Alert) string {
+	var object spec.Object
+	kind := alert.Labels["kind"]
+	if kind != "" {
+		object = o.lookup(kind, workloadName(alert))
+	} else if key.Name != rules.NodeLost {
+		return ""
+	} else if node, ok := fleet.LookupNode(o.view, key.Subject); ok {
+		object = new(node.Meta())
+	}
+	switch {
+	case object == nil && o.workloads[key.Subject] != nil: // a Job that was deleted right after its failure
+		return ""
+	case object == nil:
+		return "deleted"
+	case isObjectMuted(object):
+		return rules.TurnedOff
+	case key.Name == rules.JobFailed && o.succeededSince(kind, workloadName(alert), alert.StartsAt):
+		return "resolved"
+	}
+	return ""
+}

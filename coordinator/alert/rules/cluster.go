@@ -1,0 +1,237 @@
+package rules
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+)
+
+const (
+	// clusterWait leaves time for a takeover and for collecting a chat message, within 90 s of a power loss.
+	clusterWait = 50 * time.Second
+	// outpostWait is shorter, because a silent outpost stays Ready for up to 35 s.
+	outpostWait = 38 * time.Second
+	// effectWait is for problems that a lost node can cause, so that its alert comes first.
+	effectWait = 65 * time.Second
+	// fullShare is the share of its quota at which the store is almost full.
+	fullShare = 0.8
+	// A certificate gets an alert this long before it expires. A coordinator should have renewed its own 30 days before.
+	caNotice, coordinatorNotice = 180 * 24 * time.Hour, 7 * 24 * time.Hour
+	// maxNamedPods limits the waiting pods, and the moved pods, in the text of NodeLost.
+	maxNamedPods = 5
+)
+
+// TurnedOff is the resolution of an alert that a user no longer wants.
+const TurnedOff = "turned off"
+
+var clusterAlerts = []string{
+	NodeLost, CoordinatorUnreachable, StoreAlmostFull, FailoverFrozen, CertificateExpiring,
+	PodCrashLooping, WorkloadUnavailable, FailoverWaiting, JobFailed,
+}
+
+// Control has the facts about the coordinators and their store. The zero value is healthy.
+type Control struct {
+	Coordinators      []Coordinator
+	FailuresTolerated int
+	// StoreShare is the used share of the quota. StoreError is why the store accepts no writes.
+	StoreShare float64
+	StoreError error
+	// Frozen is why failover is frozen.
+	Frozen   string
+	CAExpiry time.Time
+}
+
+// Coordinator is a coordinator as the leader sees it.
+type Coordinator struct {
+	Name, Host string
+	// Absence is why it is of no use to the quorum, or "".
+	Absence  string
+	DiskFull bool
+	// Expiry is that of its certificate, or zero.
+	Expiry time.Time
+}
+
+// Node is a node or outpost that is not Ready.
+type Node struct {
+	Host, Cause       string
+	Outpost, Cordoned bool
+	// Pods has the pods that wait for the node. Moves has a text for each pod that has left because of its loss.
+	Pods  []Pod
+	Moves []string
+}
+
+// ClusterFacts describes what is wrong with the cluster, except with objects whose alerts are turned off.
+type ClusterFacts struct {
+	Control
+	// The keys of Nodes and Workloads are the subjects of their alerts.
+	Nodes     map[string]*Node
+	Workloads map[string]*Workload
+	// Resolution returns why a firing alert ends at once, or "".
+	Resolution func(Key, *Alert) string
+	// Why returns the cause that "muster why" gives. It may return "" for some seconds, and the alert then waits.
+	Why func(Pod) string
+}
+
+// Cluster has the rules about nodes, coordinators, the store and workloads. All of them begin and end their alerts through wait.go.
+type Cluster struct {
+	*Evaluation
+	facts ClusterFacts
+	waits map[Key]*Wait
+	// step is the time between the last two evaluations.
+	step      time.Duration
+	evaluated time.Time
+}
+
+// NewCluster continues the waits of the previous leader.
+func NewCluster(waits []Wait) *Cluster {
+	c := &Cluster{waits: map[Key]*Wait{}}
+	for _, w := range waits {
+		c.waits[w.Key] = &w
+	}
+	return c
+}
+
+// Evaluate begins and ends the alerts. Causes come before their effects.
+func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
+	c.Evaluation = e
+	c.facts = facts
+	c.step = min(e.Now.Sub(c.evaluated), e.Now.Sub(e.TermStart), maxStep)
+	c.evaluated = e.Now
+	for key, alert := range e.Firing {
+		if !slices.Contains(clusterAlerts, key.Name) {
+			continue
+		}
+		if resolution := facts.Resolution(key, alert); resolution != "" {
+			e.End(key, resolution, e.Now)
+			delete(c.waits, key)
+		} else if c.waits[key] == nil {
+			c.waits[key] = &Wait{Key: key}
+		}
+	}
+	for name, node := range facts.Nodes {
+		c.judgeNode(name, node)
+	}
+	c.judgeControl()
+	for _, coordinator := range facts.Coordinators {
+		c.judgeCoordinator(coordinator)
+	}
+	for subject, workload := range facts.Workloads {
+		c.judgeWorkload(subject, workload)
+	}
+	c.countRecoveries()
+}
+
+func (c *Cluster) fires(name, subject string) bool { return c.Firing[keyOf(name, subject)] != nil }
+
+func keyOf(name, subject string) Key { return Key{Name: name, Subject: subject} }
+
+func (c *Cluster) judgeNode(name string, node *Node) {
+	drained := node.Cordoned && len(node.Pods)+len(node.Moves) == 0
+	lost := problem{key: keyOf(NodeLost, name), wait: clusterWait, covered: drained}
+	kind := "Node"
+	if node.Outpost {
+		kind = "Outpost"
+		lost.wait = outpostWait
+	}
+	if !c.due(lost) {
+		return
+	}
+	var sentences []string
+	explained := true
+	for _, pod := range node.Pods[:min(len(node.Pods), maxNamedPods)] {
+		why := c.facts.Why(pod)
+		explained = explained && why != ""
+		sentences = append(sentences, fmt.Sprintf("Pod %s waits: %s", pod.Name, why))
+	}
+	if !explained {
+		return
+	}
+	// A chat cuts the text, so the short sentences about moves come first.
+	sentences = slices.Concat(node.Moves[:min(len(node.Moves), maxNamedPods)], sentences, []string{node.Cause})
+	summary := kind + " " + name + " is lost"
+	if len(sentences) > 1 {
+		summary += fmt.Sprintf(" (pods: %d moved, %d waiting)", len(node.Moves), len(node.Pods))
+	}
+	labels := map[string]string{"node": name}
+	for _, coordinator := range c.facts.Coordinators {
+		if w := c.waits[keyOf(CoordinatorUnreachable, coordinator.Name)]; w != nil && w.Good == 0 && coordinator.Host == node.Host {
+			w.NamedBy = name
+			labels["coordinator"] = coordinator.Name
+			summary += ", with coordinator " + coordinator.Name
+			sentences = slices.Insert(sentences, 0, c.quorumText())
+		}
+	}
+	alert := c.begin(lost.key, Critical, kind+" lost: "+name, summary, strings.Join(sentences, ". "))
+	alert.Page = "/node?name=" + name
+	maps.Copy(alert.Labels, labels)
+}
+
+func (c *Cluster) quorumText() string {
+	if c.facts.FailuresTolerated > 0 {
+		return fmt.Sprintf("The quorum survives the loss of %d more", c.facts.FailuresTolerated)
+	}
+	return "The quorum is at risk: one more lost coordinator stops the cluster"
+}
+
+func (c *Cluster) judgeControl() {
+	f := c.facts
+	if key := keyOf(FailoverFrozen, ""); f.Frozen != "" && c.due(problem{key: key, wait: clusterWait}) {
+		c.begin(key, Critical, "Failover frozen", "Failover is frozen, so pods stay on lost nodes",
+			f.Frozen+`. Run "muster resume" only if the nodes are really down.`).Page = "/nodes"
+	}
+	if key := keyOf(StoreAlmostFull, "/writes"); f.StoreError != nil && c.due(problem{key: key, wait: clusterWait}) {
+		c.begin(key, Critical, "Store is read-only", "The store accepts no writes", f.StoreError.Error())
+	}
+	space := problem{key: keyOf(StoreAlmostFull, ""), wait: effectWait, covered: c.fires(StoreAlmostFull, "/writes")}
+	if f.StoreShare > fullShare && c.due(space) {
+		c.begin(space.key, Warning, "Store almost full", "The store is almost full",
+			fmt.Sprintf("It uses %.0f%% of its quota. Delete objects that you don't need.", 100*f.StoreShare))
+	}
+	if key := keyOf(CertificateExpiring, ""); c.expires(f.CAExpiry, caNotice) && c.due(problem{key: key, wait: clusterWait}) {
+		c.begin(key, Warning, "CA expires", "The cluster's CA expires on "+f.CAExpiry.Format(time.DateOnly), `"muster rotate" replaces it.`)
+	}
+}
+
+func (c *Cluster) expires(expiry time.Time, notice time.Duration) bool {
+	return !expiry.IsZero() && expiry.Sub(c.Now) < notice
+}
+
+func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
+	name := coordinator.Name
+	report := func(alertName string, covered bool, severity, state, description string) {
+		if key := keyOf(alertName, name); c.due(problem{key: key, wait: effectWait, covered: covered}) {
+			summary := "Coordinator " + name + " " + state
+			c.begin(key, severity, summary, summary, description).Labels["coordinator"] = name
+		}
+	}
+	if coordinator.Absence != "" {
+		w := c.waits[keyOf(CoordinatorUnreachable, name)]
+		named := w != nil && c.fires(NodeLost, w.NamedBy)
+		report(CoordinatorUnreachable, named, Critical, "is unreachable", coordinator.Absence+". "+c.quorumText())
+	}
+	if coordinator.DiskFull {
+		report(StoreAlmostFull, c.fires(StoreAlmostFull, "/writes"), Critical, "has a full disk", "Free some space for its data directory.")
+	}
+	if c.expires(coordinator.Expiry, coordinatorNotice) {
+		report(CertificateExpiring, coordinator.Expiry.Equal(c.facts.CAExpiry), Warning, "has not renewed its certificate",
+			"It expires on "+coordinator.Expiry.Format(time.DateOnly)+". The coordinator's log has the cause.")
+	}
+}
+
+// GapKey returns the key of the alert about a gap.
+func GapKey(gap verdict.Gap) Key { return keyOf(MonitoringGap, gap.To.UTC().Format(time.RFC3339)) }
+
+// ReportGap begins and ends the alert about a gap.
+func ReportGap(e *Evaluation, gap verdict.Gap) {
+	key := GapKey(gap)
+	summary := fmt.Sprint("muster could not watch for ", gap.To.Sub(gap.From).Round(time.Second))
+	alert := New(MonitoringGap, Warning, gap.From, "Monitoring gap", summary,
+		"The cluster had no leader. Outages in that time got no alert, and uptime does not count it.")
+	alert.Labels["until"] = key.Subject
+	e.Fire(key, alert)
+	e.End(key, "resolved", gap.To)
+}

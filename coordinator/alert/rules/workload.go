@@ -1,0 +1,112 @@
+package rules
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// unavailableWait lets the only pod of a workload stop and start in a rollout.
+	unavailableWait = 150 * time.Second
+	// maxCrashHold is the time after which an agent no longer counts a container's earlier crashes.
+	maxCrashHold = 10 * time.Minute
+)
+
+// Workload is a workload with a problem. A pod without an owner is its own workload, and the Jobs of a CronJob belong to the CronJob.
+type Workload struct {
+	Kind string
+	spec.ObjectName
+	// Version changes with the spec.
+	Version string
+	// Unavailable means that it should have a ready pod, and has none.
+	Unavailable bool
+	// Pods has those that are not ready, sorted by name.
+	Pods []Pod
+	// Failure is the condition of a failed Job that no success has followed, or nil.
+	Failure *spec.Condition
+}
+
+// Pod is a pod that is not ready.
+type Pod struct {
+	Name spec.ObjectName
+	Node string
+	// Waits means that it needs a failover. BacksOff means that a container is in CrashLoopBackOff.
+	Waits, BacksOff, Restarted, Failed bool
+	// LastRun is how long that container ran before it ended.
+	LastRun time.Duration
+}
+
+func (c *Cluster) judgeWorkload(subject string, w *Workload) {
+	// report counts a problem, which the selected pods have.
+	report := func(name string, p problem, state string, selects func(Pod) bool) {
+		p.key = keyOf(name, subject)
+		p.version = w.Version
+		if c.due(p) {
+			c.beginWorkload(p.key, w, state, slices.IndexFunc(w.Pods, selects))
+		}
+	}
+	if w.Failure != nil {
+		report(JobFailed, problem{}, "has failed", func(p Pod) bool { return p.Failed })
+	}
+	reported := c.fires(WorkloadUnavailable, subject) || c.fires(JobFailed, subject)
+
+	backsOff := func(p Pod) bool { return p.BacksOff }
+	if i := slices.IndexFunc(w.Pods, backsOff); i >= 0 {
+		hold := min(recoveryTime+2*w.Pods[i].LastRun, maxCrashHold) // to run as long as before is no recovery
+		report(PodCrashLooping, problem{wait: effectWait, hold: hold, covered: reported}, "is crash-looping", backsOff)
+	}
+
+	waitsUnreported := func(p Pod) bool { return p.Waits && !c.fires(NodeLost, p.Node) }
+	if slices.ContainsFunc(w.Pods, func(p Pod) bool { return p.Waits }) {
+		covered := reported || !slices.ContainsFunc(w.Pods, waitsUnreported)
+		report(FailoverWaiting, problem{wait: 2 * effectWait, covered: covered}, "waits for a failover", waitsUnreported)
+	}
+
+	unreported := func(p Pod) bool {
+		loops := p.Restarted && c.fires(PodCrashLooping, subject)
+		waits := p.Waits && c.fires(FailoverWaiting, subject)
+		return !loops && !waits && !c.fires(NodeLost, p.Node)
+	}
+	if w.Unavailable {
+		covered := len(w.Pods) > 0 && !slices.ContainsFunc(w.Pods, unreported)
+		report(WorkloadUnavailable, problem{wait: unavailableWait, covered: covered}, "has no ready pod", unreported)
+	}
+}
+
+// beginWorkload fires an alert with the cause of the pod at an index, which is negative if there is none.
+func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
+	description := "There is no pod to examine"
+	if index >= 0 {
+		why := c.facts.Why(w.Pods[index])
+		if why == "" {
+			return
+		}
+		description = w.Pods[index].Name.Name + ": " + why
+	}
+	severity := Warning
+	if w.Unavailable {
+		severity = Critical
+	}
+	name := strings.ToLower(w.Kind) + "/" + w.Name
+	alert := c.begin(key, severity, name+" "+state, fmt.Sprintf("%s in namespace %s %s", name, w.Namespace, state), description)
+	alert.Page = "/pods?q=" + w.Name
+	alert.Labels["namespace"] = w.Namespace
+	alert.Labels["kind"] = w.Kind
+	alert.Labels["workload"] = w.Name
+	if index >= 0 {
+		pod := w.Pods[index].Name.Name
+		alert.Labels["pod"] = pod
+		alert.Page = "/pod?namespace=" + w.Namespace + "&name=" + pod
+	}
+	if key.Name == JobFailed {
+		alert.StartsAt = w.Failure.TransitionTime
+		alert.Annotations["description"] = w.Failure.Reason + ": " + w.Failure.Message + ". " + description
+		for _, earlier := range []string{PodCrashLooping, WorkloadUnavailable} {
+			c.End(keyOf(earlier, key.Subject), "now failed", c.Now)
+		}
+	}
+}
