@@ -16,6 +16,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/store"
@@ -64,6 +65,8 @@ type Config struct {
 	// StorageFenceCommand is a program that takes a lost node's access to the shared directory away, or "". Its arguments are the node's
 	// name and address.
 	StorageFenceCommand string
+	// PlannedStart is when "muster dev" started the whole cluster, or zero. The time before it is no MonitoringGap.
+	PlannedStart time.Time
 	// Heap is notified when start-up begins and ends. It may be nil.
 	Heap Heap
 	Log  *slog.Logger

@@ -191,7 +191,7 @@ func (r *run) buildPeers() error {
 		r.several = r.several || !raft.Alone()
 	}
 	r.peers = peers.New(peers.Config{
-		ID: r.id, Name: r.cfg.Name, Address: r.addresses.Listen, Known: r.known.Coordinators,
+		ID: r.id, Name: r.cfg.Name, Address: r.addresses.Listen, Known: r.known.Coordinators, Certificate: &r.certificate,
 		TLS: func() *tls.Config { return identity.ClientTLS(&r.certificate, r.credentials.Roots()...) },
 	}, deps)
 	r.hasPeers.Store(true)

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/alert/facts"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/backup/restore"
@@ -29,6 +30,7 @@ import (
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/results/usage"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
@@ -66,6 +68,8 @@ type term struct {
 	sessions  *dispatch.Sessions
 	checks    *checks.Checks
 	alerter   *alert.Alerter
+	facts     *facts.Collector
+	api       *api.API
 	restarts  *restarts.Table
 	leader    *leader.Leader
 	dispatch  *dispatch.Dispatch
@@ -94,7 +98,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	t.buildLeader()
 	t.buildSessions()
 	t.buildAlerter()
-	users := t.buildAPI()
+	t.api = t.buildAPI()
 	spawn(ctx, g, t.leases.Run, t.events.Run, t.forwardEvents, t.endpoints.Run, t.restarts.Run, t.dispatch.Run, t.checks.Run, t.alerter.Run)
 
 	// Wait until the stored objects are indexed. Otherwise, indexing would compete for CPU time with thousands of reconnecting agents,
@@ -107,7 +111,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if len(r.peers.Addresses()) > 1 {
 		t.recorder.Record(spec.ObjectRef{Kind: "Coordinator", Name: r.cfg.Name}, spec.EventNormal, "LeaderElection", r.cfg.Name+" became leader")
 	}
-	spawn(ctx, g, t.leader.Run, users.LogMissingReceiver)
+	spawn(ctx, g, t.leader.Run, t.facts.Run, t.api.LogMissingReceiver)
 	r.term.Store(t)
 	wake.Notify(r.firstTerm)
 	r.router.Serve(ctx, t.services, elected.Confirm)
@@ -203,13 +207,30 @@ func (t *term) buildAlerter() {
 	checkRule := func(e *rules.Evaluation) {
 		t.checks.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
 	}
+	t.facts = facts.New(facts.Deps{
+		Off: !t.settings.Alerts.ClusterAlerts, PlannedStart: t.cfg.PlannedStart, Store: t.store, Cache: t.cache, Log: t.log,
+		Control: t.controlFacts, ReportGaps: t.checks.ReportGaps,
+		Why: func(ctx context.Context, pod spec.ObjectName) string { return t.api.Why(ctx, pod) },
+	})
 	t.alerter = alert.New(t.settings.Alerts, alert.Deps{
-		Rules: []func(*rules.Evaluation){checkRule},
+		Rules: []func(*rules.Evaluation){t.facts.Rule, checkRule},
 		Delivered: func(alerts map[rules.Key]*rules.Alert) {
+			t.facts.Delivered(alerts)
 			t.checks.Do(func(table *verdict.Table, now time.Time) { rules.MarkNotified(table, alerts, now) })
 		},
 		Flush: t.checks.Flush, Store: t.store, Cache: t.cache, Generation: t.generation, Relay: t.relay, Log: t.log,
 	})
+}
+
+func (t *term) controlFacts(ctx context.Context) rules.Control {
+	control := t.followers.Facts()
+	control.Frozen = t.leader.Frozen()
+	control.CAExpiry = t.authority.CA().NotAfter
+	control.StoreError = t.db.Writable(ctx)
+	if t.cfg.Etcd == nil {
+		control.StoreShare = float64(t.db.UsedBytes()) / etcd.DefaultQuota
+	}
+	return control
 }
 
 // buildLeader builds the restart limiter and the leader loop.

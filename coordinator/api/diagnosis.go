@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -62,6 +63,29 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 	}
 	result := diagnosis.Diagnose(f)
 	return &musterv1.GetPodDiagnosisResponse{Diagnosis: wire.DiagnosisToProto(&result)}, nil
+}
+
+// Why returns the cause of a pod's state for an alert. For a pod on a node that is not Ready, that is why it has not moved.
+func (a *API) Why(ctx context.Context, name spec.ObjectName) string {
+	view := a.deps.Cache.View()
+	pod, _ := fleet.LookupPod(view, name)
+	if node, ok := fleet.LookupNode(view, pod.Node()); ok && node.Verdict() != spec.VerdictReady && !pod.Phase().Final() {
+		if node.Verdict() == spec.VerdictAgentDown {
+			return "its agent is down, and pods stay for --agent-grace"
+		}
+		return cmp.Or(a.whyNotMoved(&pod), "it may still run or write on "+node.Name)
+	}
+	resp, err := (&podService{API: a}).GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: name.Namespace, Name: name.Name})
+	if err != nil {
+		return err.Error()
+	}
+	result := resp.GetDiagnosis()
+	for _, step := range result.GetSteps() {
+		if result.GetKind() == musterv1.DiagnosisKind_DIAGNOSIS_KIND_FINISHED && step.GetTerminated() != nil {
+			return result.GetSummary() + ": " + step.GetText()
+		}
+	}
+	return result.GetSummary()
 }
 
 // movesOf returns a pod's failovers, oldest first.

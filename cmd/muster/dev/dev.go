@@ -219,7 +219,8 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	}
 	defer listener.Close()
 	// If the user has passed the flag too, that later value wins.
-	d.cfg.CoordinatorFlags = slices.Insert(d.cfg.CoordinatorFlags, 0, "--external-url=http://"+listener.Addr().String())
+	d.cfg.CoordinatorFlags = slices.Insert(d.cfg.CoordinatorFlags, 0, "--external-url=http://"+listener.Addr().String(),
+		"--planned-start="+time.Now().Format(time.RFC3339))
 	addresses, target, err := d.startCoordinators(ctx)
 	if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"os/exec"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -28,6 +29,7 @@ type coordinatorFlags struct {
 	join                    []string
 	token                   string
 	settings                coordinator.Settings
+	plannedStart            time.Time
 	storageFence            string
 	allowProbeHost          []string
 	podCIDR, serviceCIDR    string
@@ -58,6 +60,8 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&s.settings.Snapshots.Dir, "snapshot-dir", "", "directory for automatic snapshots (default: snapshots in the data directory)")
 	f.StringVar(&s.storageFence, "storage-fence-command", "",
 		"program that takes a lost node's access to --shared-volume-dir away; it gets the node's name and address")
+	f.TimeVar(&s.plannedStart, "planned-start", time.Time{}, []string{time.RFC3339}, `when "muster dev" started the cluster`)
+	f.Lookup("planned-start").Hidden = true
 	ServiceCIDRFlag(f, &s.serviceCIDR)
 	AlertFlags(f, &s.settings.Alerts)
 	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "CIDR ranges that probes may reach in addition to the pod's address")
@@ -132,6 +136,7 @@ To change one for all, change it on any coordinator and restart that one.`,
 		c, err := coordinator.New(coordinator.Config{
 			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
 			Name: s.name, Join: s.join, Token: s.token, Settings: s.settings, Etcd: external, OpenMetrics: s.metricsAuth == "none",
+			PlannedStart:        s.plannedStart,
 			StorageFenceCommand: s.storageFence, Heap: &tuning.Heap{Env: env}, Log: log,
 		})
 		if err != nil {

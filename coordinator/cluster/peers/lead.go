@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -228,6 +230,30 @@ func (f *Followers) List() *musterv1.ListCoordinatorsResponse {
 		resp.Coordinators = append(resp.Coordinators, c)
 	}
 	return resp
+}
+
+// Facts describes the coordinators for alerts.
+func (f *Followers) Facts() rules.Control {
+	all := f.settled()
+	voters, spare := f.count(all)
+	facts := rules.Control{FailuresTolerated: spare}
+	for _, s := range all {
+		c := rules.Coordinator{Name: s.Name, DiskFull: s.GetDiskFull()}
+		c.Host, _, _ = net.SplitHostPort(s.Address)
+		expiry := s.GetCertificateExpiry()
+		if s.self {
+			c.DiskFull = f.deps.Raft != nil && f.deps.Raft.DiskFull()
+			expiry = f.certificateExpiry()
+		}
+		if expiry != nil {
+			c.Expiry = expiry.AsTime()
+		}
+		if stalled := !s.ready() && !c.DiskFull; stalled || !s.reachable {
+			c.Absence = f.problem(s, voters)
+		}
+		facts.Coordinators = append(facts.Coordinators, c)
+	}
+	return facts
 }
 
 func (f *Followers) problem(s status, voters int) string {

@@ -53,6 +53,8 @@ var ErrNoQuorum = errors.New("no quorum")
 
 // Config describes this coordinator.
 type Config struct {
+	// Certificate has this coordinator's certificate. It may be nil.
+	Certificate *identity.Holder
 	// ID is the coordinator's ID in the roster. See RaftID.
 	ID   string
 	Name string
@@ -283,7 +285,7 @@ func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
 func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
 	resp := &peerv1.HeartbeatResponse{
 		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
-		Time: timestamppb.Now(),
+		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(),
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -306,6 +308,13 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 		p.deps.Log.Info("following", "term", next.term)
 	}
 	return resp, nil
+}
+
+func (p *Peers) certificateExpiry() *timestamppb.Timestamp {
+	if p.cfg.Certificate == nil {
+		return nil
+	}
+	return timestamppb.New(p.cfg.Certificate.Get().Leaf.NotAfter)
 }
 
 // Relay implements PeerService.

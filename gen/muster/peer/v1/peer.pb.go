@@ -393,9 +393,11 @@ type HeartbeatResponse struct {
 	// The time since it last had contact with a leader. It is not set if that is unknown.
 	SinceLeader *durationpb.Duration `protobuf:"bytes,5,opt,name=since_leader,json=sinceLeader,proto3" json:"since_leader,omitempty"`
 	// The time on its clock. Older builds don't set it.
-	Time          *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=time,proto3" json:"time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Time *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=time,proto3" json:"time,omitempty"`
+	// When its certificate expires. Older builds don't set it.
+	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *HeartbeatResponse) Reset() {
@@ -470,6 +472,13 @@ func (x *HeartbeatResponse) GetTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *HeartbeatResponse) GetCertificateExpiry() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CertificateExpiry
+	}
+	return nil
+}
+
 var File_muster_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_muster_peer_v1_peer_proto_rawDesc = "" +
@@ -502,14 +511,15 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\x10HeartbeatRequest\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\tR\x04term\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
-	"\aaddress\x18\x03 \x01(\tR\aaddress\"\xef\x01\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\"\xba\x02\n" +
 	"\x11HeartbeatResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12#\n" +
 	"\rwaiting_nodes\x18\x03 \x01(\x05R\fwaitingNodes\x12\x1b\n" +
 	"\tdisk_full\x18\x04 \x01(\bR\bdiskFull\x12<\n" +
 	"\fsince_leader\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vsinceLeader\x12.\n" +
-	"\x04time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x04time2\xe8\x01\n" +
+	"\x04time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12I\n" +
+	"\x12certificate_expiry\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x11certificateExpiry2\xe8\x01\n" +
 	"\vPeerService\x12A\n" +
 	"\x04Join\x12\x1b.muster.peer.v1.JoinRequest\x1a\x1c.muster.peer.v1.JoinResponse\x12P\n" +
 	"\tHeartbeat\x12 .muster.peer.v1.HeartbeatRequest\x1a!.muster.peer.v1.HeartbeatResponse\x12D\n" +
@@ -543,17 +553,18 @@ var file_muster_peer_v1_peer_proto_depIdxs = []int32{
 	6, // 0: muster.peer.v1.JoinRequest.settings:type_name -> muster.peer.v1.JoinRequest.SettingsEntry
 	7, // 1: muster.peer.v1.HeartbeatResponse.since_leader:type_name -> google.protobuf.Duration
 	8, // 2: muster.peer.v1.HeartbeatResponse.time:type_name -> google.protobuf.Timestamp
-	0, // 3: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
-	4, // 4: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
-	2, // 5: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
-	1, // 6: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
-	5, // 7: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
-	3, // 8: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
-	6, // [6:9] is the sub-list for method output_type
-	3, // [3:6] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	8, // 3: muster.peer.v1.HeartbeatResponse.certificate_expiry:type_name -> google.protobuf.Timestamp
+	0, // 4: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
+	4, // 5: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
+	2, // 6: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
+	1, // 7: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
+	5, // 8: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
+	3, // 9: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
+	7, // [7:10] is the sub-list for method output_type
+	4, // [4:7] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_muster_peer_v1_peer_proto_init() }
