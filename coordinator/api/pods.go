@@ -151,7 +151,7 @@ func affectedPods(v *store.View, c store.Change) []spec.ObjectName {
 		var names []spec.ObjectName
 		for rec := range v.All(store.Bindings) {
 			if rec.Value.(*spec.Binding).Node == c.Key.Name {
-				names = append(names, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name})
+				names = append(names, rec.Key.ObjectName())
 			}
 		}
 		return names

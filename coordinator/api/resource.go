@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -115,12 +114,10 @@ func metaMatcher(req kind.Request) (func(*spec.Meta) bool, error) {
 func (r *resource) names(v *store.View, match func(*spec.Meta) bool) (names []spec.ObjectName) {
 	for rec := range v.All(r.family()) {
 		if match(rec.Value.(spec.Object).ObjectMeta()) {
-			names = append(names, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name})
+			names = append(names, rec.Key.ObjectName())
 		}
 	}
-	slices.SortFunc(names, func(a, b spec.ObjectName) int {
-		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
-	})
+	slices.SortFunc(names, spec.ObjectName.Compare)
 	return names
 }
 

@@ -113,9 +113,7 @@ func Pods(v *store.View) []Pod {
 		pod := rec.Value.(*spec.Pod)
 		pods = append(pods, join(v, pod.Key(), pod, rec.Revision))
 	}
-	slices.SortFunc(pods, func(a, b Pod) int {
-		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
-	})
+	slices.SortFunc(pods, func(a, b Pod) int { return a.Key().Compare(b.Key()) })
 	return pods
 }
 

@@ -160,7 +160,7 @@ func (s *Index) PodsToReconcile(evacuating map[string]string) []*Pod {
 	for node := range evacuating {
 		out = append(out, s.ByNode[node]...)
 	}
-	slices.SortFunc(out, func(a, b *Pod) int { return byName(a.Key(), b.Key()) })
+	slices.SortFunc(out, func(a, b *Pod) int { return a.Key().Compare(b.Key()) })
 	return slices.Compact(out)
 }
 
@@ -175,7 +175,7 @@ func (s *Index) Pod(name spec.ObjectName) *Pod {
 
 // find returns the index of the named pod in a sorted list, using binary search.
 func find(pods []*Pod, name spec.ObjectName) (int, bool) {
-	return slices.BinarySearchFunc(pods, name, func(p *Pod, n spec.ObjectName) int { return byName(p.Key(), n) })
+	return slices.BinarySearchFunc(pods, name, func(p *Pod, n spec.ObjectName) int { return p.Key().Compare(n) })
 }
 
 func (p *Pod) ownerUID() string {
@@ -242,15 +242,11 @@ func changedNames(v, earlier *store.View, families ...store.Family) []spec.Objec
 	var names []spec.ObjectName
 	for _, f := range families {
 		for k := range v.Since(earlier, f) {
-			names = append(names, spec.ObjectName{Namespace: k.Namespace, Name: k.Name})
+			names = append(names, k.ObjectName())
 		}
 	}
-	slices.SortFunc(names, byName)
+	slices.SortFunc(names, spec.ObjectName.Compare)
 	return slices.Compact(names)
-}
-
-func byName(a, b spec.ObjectName) int {
-	return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 }
 
 // slabSize is the maximum number of pods or nodes that share one memory allocation. Sharing makes scans of the index faster. The
@@ -270,7 +266,7 @@ func merge[T any](
 	var slab []T
 	var removed []int
 	for n, name := range changed {
-		i := sort.Search(len(all), func(i int) bool { return byName(nameOf(all[i]), name) >= 0 })
+		i := sort.Search(len(all), func(i int) bool { return nameOf(all[i]).Compare(name) >= 0 })
 		known := i < len(all) && nameOf(all[i]) == name
 		current, exists := lookup(name)
 		switch {
@@ -301,7 +297,7 @@ func merge[T any](
 	end := len(all)
 	all = append(all, added...)
 	for n, entry := range slices.Backward(added) {
-		i := sort.Search(end, func(i int) bool { return byName(nameOf(all[i]), nameOf(entry)) > 0 })
+		i := sort.Search(end, func(i int) bool { return nameOf(all[i]).Compare(nameOf(entry)) > 0 })
 		copy(all[i+n+1:], all[i:end])
 		all[i+n] = entry
 		end = i

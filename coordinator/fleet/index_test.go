@@ -108,7 +108,7 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				evacuating["n1"] = "lost"
 			}
 			unsettled := s.PodsToReconcile(evacuating)
-			if !slices.IsSortedFunc(unsettled, func(a, b *Pod) int { return byName(a.Key(), b.Key()) }) {
+			if !slices.IsSortedFunc(unsettled, func(a, b *Pod) int { return a.Key().Compare(b.Key()) }) {
 				r.Fatalf("out of order: %+v", values(unsettled))
 			}
 			for _, p := range s.Pods {

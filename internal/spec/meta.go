@@ -1,6 +1,9 @@
 package spec
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // Meta is the metadata common to all objects.
 type Meta struct {
@@ -63,6 +66,11 @@ func (m *Meta) Key() ObjectName { return ObjectName{m.Namespace, m.Name} }
 
 // String returns "namespace/name".
 func (n ObjectName) String() string { return n.Namespace + "/" + n.Name }
+
+// Compare orders by namespace, and then by name.
+func (n ObjectName) Compare(other ObjectName) int {
+	return cmp.Or(cmp.Compare(n.Namespace, other.Namespace), cmp.Compare(n.Name, other.Name))
+}
 
 // Selector is a set of label requirements that must all be met. The zero Selector matches everything.
 type Selector struct {

@@ -532,9 +532,7 @@ func (w *Watch) Take() ([]spec.ObjectName, int64) {
 	revision := w.t.revision
 	w.dirty = map[spec.ObjectName]bool{}
 	w.t.mu.Unlock()
-	names := slices.SortedFunc(maps.Keys(dirty), func(a, b spec.ObjectName) int {
-		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
-	})
+	names := slices.SortedFunc(maps.Keys(dirty), spec.ObjectName.Compare)
 	return names, revision
 }
 

@@ -574,7 +574,7 @@ func (t *Table) orderLocked() []*pod {
 }
 
 func compare(a, b *pod) int {
-	return cmp.Or(cmp.Compare(a.name.Namespace, b.name.Namespace), cmp.Compare(a.name.Name, b.name.Name), cmp.Compare(a.uid, b.uid))
+	return cmp.Or(a.name.Compare(b.name), cmp.Compare(a.uid, b.uid))
 }
 
 func entries(pods []*pod) iter.Seq[*entry] {
