@@ -22,7 +22,7 @@ const (
 func ValidateCheck(check *Check) []FieldError {
 	c := checkChecker{&checker{}}
 	s := &check.Spec
-	c.meta("metadata", &check.Meta, true)
+	c.meta(&check.Meta, true)
 	if until, ok := check.Annotations[AnnotationPauseUntil]; ok && check.PausedUntil().IsZero() {
 		c.add("metadata.annotations["+AnnotationPauseUntil+"]", Invalid, until, "must be a time such as 2006-01-02T15:04:05Z")
 	}

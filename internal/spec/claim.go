@@ -139,7 +139,7 @@ func defaultClaimSpec(s *PersistentVolumeClaimSpec) {
 // ValidateClaim validates a claim after defaulting.
 func ValidateClaim(claim *PersistentVolumeClaim) []FieldError {
 	c := &checker{}
-	c.meta("metadata", &claim.Meta, true)
+	c.meta(&claim.Meta, true)
 	c.claimSpec("spec", &claim.Spec)
 	return c.errs
 }

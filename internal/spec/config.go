@@ -84,7 +84,7 @@ func DefaultSecret(s *Secret) {
 // ValidateConfigMap validates a ConfigMap after defaulting.
 func ValidateConfigMap(m *ConfigMap) []FieldError {
 	c := &checker{}
-	c.meta("metadata", &m.Meta, true)
+	c.meta(&m.Meta, true)
 	size := 0
 	for _, k := range slices.Sorted(maps.Keys(m.Data)) {
 		c.configKey("data", k)
@@ -101,7 +101,7 @@ func ValidateConfigMap(m *ConfigMap) []FieldError {
 // ValidateSecret validates a Secret after defaulting.
 func ValidateSecret(s *Secret) []FieldError {
 	c := &checker{}
-	c.meta("metadata", &s.Meta, true)
+	c.meta(&s.Meta, true)
 	c.configSize(c.configValues("data", s.Data))
 	if len(s.Type) > 253 {
 		c.add("type", TooLong, len(s.Type), "at most 253 characters")

@@ -128,7 +128,7 @@ func DefaultCronJob(j *CronJob) []FieldError {
 func ValidateCronJob(j *CronJob, opts Options) []FieldError {
 	c := jobChecker{&checker{opts: opts}}
 	s := &j.Spec
-	c.meta("metadata", &j.Meta, true)
+	c.meta(&j.Meta, true)
 	if len(j.Name) > maxCronJobName {
 		c.add("metadata.name", Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))
 	}

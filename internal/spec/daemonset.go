@@ -73,7 +73,7 @@ func ValidateDaemonSet(d *DaemonSet, opts Options) []FieldError {
 	const at = "spec.updateStrategy.rollingUpdate"
 	c := &checker{opts: opts}
 	s := &d.Spec.UpdateStrategy
-	c.meta("metadata", &d.Meta, true)
+	c.meta(&d.Meta, true)
 	c.noRestartLimit("metadata.annotations", d.Annotations)
 	if s.Type == RollingUpdate {
 		c.intOrPercent(at+".maxUnavailable", s.MaxUnavailable, true)

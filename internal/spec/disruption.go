@@ -55,7 +55,8 @@ func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 // ValidatePodDisruptionBudget validates a budget whose defaults have been applied. Either minAvailable or maxUnavailable must be
 // set. This differs from Kubernetes, which accepts a budget without these fields and then blocks every eviction.
 func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []FieldError {
-	c := &checker{errs: ValidateMeta(&b.Meta, true)}
+	c := &checker{}
+	c.meta(&b.Meta, true)
 	minAvailable, maxUnavailable := b.Spec.MinAvailable, b.Spec.MaxUnavailable
 	switch {
 	case minAvailable != nil && maxUnavailable != nil:

@@ -118,7 +118,7 @@ func DefaultJob(j *Job) []FieldError {
 // ValidateJob validates a Job after defaulting.
 func ValidateJob(j *Job, opts Options) []FieldError {
 	c := jobChecker{&checker{opts: opts}}
-	c.meta("metadata", &j.Meta, true)
+	c.meta(&j.Meta, true)
 	if why := CheckLabelValue(j.Name); len(c.errs) == 0 && why != "" {
 		c.add("metadata.name", Invalid, j.Name, "it is the value of the pods' label "+LabelJobName+": "+why)
 	}

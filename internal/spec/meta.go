@@ -41,13 +41,6 @@ type Object interface{ ObjectMeta() *Meta }
 // ObjectMeta implements Object.
 func (m *Meta) ObjectMeta() *Meta { return m }
 
-// ValidateMeta checks the name, labels and annotations of an object. If namespaced is true, it also checks the namespace.
-func ValidateMeta(m *Meta, namespaced bool) []FieldError {
-	c := &checker{}
-	c.meta("metadata", m, namespaced)
-	return c.errs
-}
-
 // OwnerRef identifies the workload that owns an object. The owner is always in the same namespace as the object.
 type OwnerRef struct {
 	Kind, Name, UID string

@@ -153,7 +153,7 @@ func DefaultService(s *Service) {
 // ValidateService validates a Service after defaulting.
 func ValidateService(s *Service) []FieldError {
 	c := &checker{}
-	c.meta("metadata", &s.Meta, true)
+	c.meta(&s.Meta, true)
 	if why := checkDNSLabel(s.Name); s.Name != "" && why != "" {
 		c.add("metadata.name", Invalid, s.Name, why)
 	} else if s.Name != "" && s.Name[0] >= '0' && s.Name[0] <= '9' {
@@ -279,7 +279,7 @@ func InheritAllocations(old, s *Service) []FieldError {
 // address and the ports of e.Endpoints[i].
 func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []FieldError {
 	c := &checker{}
-	c.meta("metadata", &e.Meta, true)
+	c.meta(&e.Meta, true)
 	c.atMost("subsets", len(e.Endpoints), maxEndpoints)
 	previous := ""
 	for i, x := range e.Endpoints[:min(len(e.Endpoints), maxEndpoints)] {

@@ -18,7 +18,7 @@ func DefaultServiceAccount(a *ServiceAccount) { a.Namespace = cmp.Or(a.Namespace
 // ValidateServiceAccount validates an account after defaulting. It always warns that pods get no API access.
 func ValidateServiceAccount(a *ServiceAccount) []FieldError {
 	c := &checker{}
-	c.meta("metadata", &a.Meta, true)
+	c.meta(&a.Meta, true)
 	c.atMost("imagePullSecrets", len(a.ImagePullSecrets), maxPullSecrets)
 	c.warn("kind", "ServiceAccount has no effect except for its imagePullSecrets: pods get no token and no access to a Kubernetes API")
 	return c.errs

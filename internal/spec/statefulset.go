@@ -136,7 +136,7 @@ func DefaultStatefulSet(set *StatefulSet) []FieldError {
 func ValidateStatefulSet(set *StatefulSet, opts Options) []FieldError {
 	c := &checker{opts: opts}
 	s := &set.Spec
-	c.meta("metadata", &set.Meta, true)
+	c.meta(&set.Meta, true)
 	c.noRestartLimit("metadata.annotations", set.Annotations)
 	// Kubernetes accepts a longer name, and then fails to create the pods.
 	if last := set.PodName(int(max(0, s.OrdinalsStart)) + int(max(1, s.Replicas)) - 1); len(c.errs) == 0 && checkDNSLabel(last) != "" {

@@ -184,7 +184,7 @@ func (c *checker) atMost(path string, n, limit int) {
 // ValidatePod validates a pod after defaulting.
 func ValidatePod(p *Pod, opts Options) []FieldError {
 	c := &checker{opts: opts}
-	c.meta("metadata", &p.Meta, true)
+	c.meta(&p.Meta, true)
 	c.failover("metadata.annotations", p.Annotations)
 	if p.Owner == nil {
 		c.noRestartLimit("metadata.annotations", p.Annotations)
@@ -207,7 +207,7 @@ func ValidatePod(p *Pod, opts Options) []FieldError {
 // ValidateDeployment validates a Deployment after defaulting.
 func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c := &checker{opts: opts}
-	c.meta("metadata", &d.Meta, true)
+	c.meta(&d.Meta, true)
 	c.restartLimit("metadata.annotations", d.Annotations)
 	c.rollout("spec", &d.Spec)
 	c.workload(KindDeployment, &d.Meta, d.Spec.Replicas, &d.Spec.Selector, &d.Spec.Template)
@@ -254,7 +254,7 @@ func (c *checker) template(at string, m *Meta, t *PodTemplate) {
 // ValidateNode validates a node's metadata and taints.
 func ValidateNode(n *Node) []FieldError {
 	c := &checker{}
-	c.meta("metadata", &n.Meta, false)
+	c.meta(&n.Meta, false)
 	placementChecker{c}.taints("spec.taints", n.Taints)
 	return c.errs
 }
@@ -276,23 +276,23 @@ func immutableField(path string, unchanged bool) []FieldError {
 	return []FieldError{{Path: path, Kind: Invalid, Message: "field is immutable", Immutable: true}}
 }
 
-func (c *checker) meta(at string, m *Meta, namespaced bool) {
+func (c *checker) meta(m *Meta, namespaced bool) {
 	if m.Name == "" {
-		c.add(at+".name", Required, nil, "name or generateName is required")
+		c.add("metadata.name", Required, nil, "name or generateName is required")
 	} else if why := checkSubdomain(m.Name); why != "" {
-		c.add(at+".name", Invalid, m.Name, why)
+		c.add("metadata.name", Invalid, m.Name, why)
 	}
 	if namespaced {
-		c.syntax(at+".namespace", m.Namespace, checkDNSLabel)
+		c.syntax("metadata.namespace", m.Namespace, checkDNSLabel)
 	}
 	if m.GenerateName != "" && checkSubdomain(m.GenerateName+"x") != "" {
-		c.add(at+".generateName", Invalid, m.GenerateName, checkSubdomain(m.GenerateName+"x"))
+		c.add("metadata.generateName", Invalid, m.GenerateName, checkSubdomain(m.GenerateName+"x"))
 	}
 	if size := len(strings.Join(m.Quantities, " ")); size > maxAnnotations {
-		c.add(at+".quantities", TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
+		c.add("metadata.quantities", TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
 	}
-	c.labels(at+".labels", m.Labels)
-	c.annotations(at+".annotations", m.Annotations)
+	c.labels("metadata.labels", m.Labels)
+	c.annotations("metadata.annotations", m.Annotations)
 }
 
 func (c *checker) labels(at string, labels map[string]string) {
