@@ -13,15 +13,11 @@ import (
 // goverter:output:file clone_gen.go
 // goverter:output:raw var copier = &generatedCopier{}
 // goverter:enum no
-// goverter:extend copyTime copyLabels bytes:Clone
+// goverter:extend copyTime copyLabels
 type deepCopier interface {
 	pod(*Pod) *Pod
 	podSpec(PodSpec) PodSpec
 	deployment(*Deployment) *Deployment
-	budget(*PodDisruptionBudget) *PodDisruptionBudget
-	service(*Service) *Service
-	configMap(*ConfigMap) *ConfigMap
-	secret(*Secret) *Secret
 }
 
 var _ deepCopier = copier
@@ -38,15 +34,3 @@ func (s PodSpec) Clone() PodSpec { return copier.podSpec(s) }
 
 // Clone returns a deep copy of d.
 func (d *Deployment) Clone() *Deployment { return copier.deployment(d) }
-
-// Clone returns a deep copy of b.
-func (b *PodDisruptionBudget) Clone() *PodDisruptionBudget { return copier.budget(b) }
-
-// Clone returns a deep copy of s.
-func (s *Service) Clone() *Service { return copier.service(s) }
-
-// Clone returns a deep copy of m.
-func (m *ConfigMap) Clone() *ConfigMap { return copier.configMap(m) }
-
-// Clone returns a deep copy of s.
-func (s *Secret) Clone() *Secret { return copier.secret(s) }

@@ -3,42 +3,12 @@
 
 package spec
 
-import (
-	"bytes"
-	"time"
-)
+import "time"
 
 var copier = &generatedCopier{}
 
 type generatedCopier struct{}
 
-func (c *generatedCopier) budget(source *PodDisruptionBudget) *PodDisruptionBudget {
-	var pSpecPodDisruptionBudget *PodDisruptionBudget
-	if source != nil {
-		var specPodDisruptionBudget PodDisruptionBudget
-		specPodDisruptionBudget.Meta = c.specMetaToSpecMeta((*source).Meta)
-		specPodDisruptionBudget.Spec = c.specPodDisruptionBudgetSpecToSpecPodDisruptionBudgetSpec((*source).Spec)
-		pSpecPodDisruptionBudget = &specPodDisruptionBudget
-	}
-	return pSpecPodDisruptionBudget
-}
-func (c *generatedCopier) configMap(source *ConfigMap) *ConfigMap {
-	var pSpecConfigMap *ConfigMap
-	if source != nil {
-		var specConfigMap ConfigMap
-		specConfigMap.Meta = c.specMetaToSpecMeta((*source).Meta)
-		specConfigMap.Data = copyLabels((*source).Data)
-		if (*source).Binary != nil {
-			specConfigMap.Binary = make(map[string][]uint8, len((*source).Binary))
-			for key, value := range (*source).Binary {
-				specConfigMap.Binary[key] = bytes.Clone(value)
-			}
-		}
-		specConfigMap.Immutable = (*source).Immutable
-		pSpecConfigMap = &specConfigMap
-	}
-	return pSpecConfigMap
-}
 func (c *generatedCopier) deployment(source *Deployment) *Deployment {
 	var pSpecDeployment *Deployment
 	if source != nil {
@@ -247,14 +217,7 @@ func (c *generatedCopier) pSpecResourceRefToPSpecResourceRef(source *ResourceRef
 func (c *generatedCopier) pSpecSelectorToPSpecSelector(source *Selector) *Selector {
 	var pSpecSelector *Selector
 	if source != nil {
-		var specSelector Selector
-		specSelector.Labels = copyLabels((*source).Labels)
-		if (*source).Expressions != nil {
-			specSelector.Expressions = make([]SelectorExpression, len((*source).Expressions))
-			for i := 0; i < len((*source).Expressions); i++ {
-				specSelector.Expressions[i] = c.specSelectorExpressionToSpecSelectorExpression((*source).Expressions[i])
-			}
-		}
+		specSelector := c.specSelectorToSpecSelector((*source))
 		pSpecSelector = &specSelector
 	}
 	return pSpecSelector
@@ -362,34 +325,6 @@ func (c *generatedCopier) podSpec(source PodSpec) PodSpec {
 		specPodSpec.HostUsers = &xbool
 	}
 	return specPodSpec
-}
-func (c *generatedCopier) secret(source *Secret) *Secret {
-	var pSpecSecret *Secret
-	if source != nil {
-		var specSecret Secret
-		specSecret.Meta = c.specMetaToSpecMeta((*source).Meta)
-		if (*source).Data != nil {
-			specSecret.Data = make(map[string][]uint8, len((*source).Data))
-			for key, value := range (*source).Data {
-				specSecret.Data[key] = bytes.Clone(value)
-			}
-		}
-		specSecret.Type = (*source).Type
-		specSecret.Immutable = (*source).Immutable
-		specSecret.Unreadable = (*source).Unreadable
-		pSpecSecret = &specSecret
-	}
-	return pSpecSecret
-}
-func (c *generatedCopier) service(source *Service) *Service {
-	var pSpecService *Service
-	if source != nil {
-		var specService Service
-		specService.Meta = c.specMetaToSpecMeta((*source).Meta)
-		specService.Spec = c.specServiceSpecToSpecServiceSpec((*source).Spec)
-		pSpecService = &specService
-	}
-	return pSpecService
 }
 func (c *generatedCopier) specAffinityToSpecAffinity(source Affinity) Affinity {
 	var specAffinity Affinity
@@ -698,14 +633,6 @@ func (c *generatedCopier) specPodAffinityToSpecPodAffinity(source PodAffinity) P
 	}
 	return specPodAffinity
 }
-func (c *generatedCopier) specPodDisruptionBudgetSpecToSpecPodDisruptionBudgetSpec(source PodDisruptionBudgetSpec) PodDisruptionBudgetSpec {
-	var specPodDisruptionBudgetSpec PodDisruptionBudgetSpec
-	specPodDisruptionBudgetSpec.MinAvailable = c.pSpecIntOrPercentToPSpecIntOrPercent(source.MinAvailable)
-	specPodDisruptionBudgetSpec.MaxUnavailable = c.pSpecIntOrPercentToPSpecIntOrPercent(source.MaxUnavailable)
-	specPodDisruptionBudgetSpec.Selector = c.pSpecSelectorToPSpecSelector(source.Selector)
-	specPodDisruptionBudgetSpec.UnhealthyPodPolicy = UnhealthyPodPolicy(source.UnhealthyPodPolicy)
-	return specPodDisruptionBudgetSpec
-}
 func (c *generatedCopier) specPodSecurityToSpecPodSecurity(source PodSecurity) PodSecurity {
 	var specPodSecurity PodSecurity
 	if source.RunAsUser != nil {
@@ -824,34 +751,6 @@ func (c *generatedCopier) specSelectorToSpecSelector(source Selector) Selector {
 		}
 	}
 	return specSelector
-}
-func (c *generatedCopier) specServicePortToSpecServicePort(source ServicePort) ServicePort {
-	var specServicePort ServicePort
-	specServicePort.Name = source.Name
-	specServicePort.Protocol = source.Protocol
-	specServicePort.Port = source.Port
-	specServicePort.Target = c.specPortRefToSpecPortRef(source.Target)
-	specServicePort.NodePort = source.NodePort
-	return specServicePort
-}
-func (c *generatedCopier) specServiceSpecToSpecServiceSpec(source ServiceSpec) ServiceSpec {
-	var specServiceSpec ServiceSpec
-	specServiceSpec.Selector = copyLabels(source.Selector)
-	if source.Ports != nil {
-		specServiceSpec.Ports = make([]ServicePort, len(source.Ports))
-		for i := 0; i < len(source.Ports); i++ {
-			specServiceSpec.Ports[i] = c.specServicePortToSpecServicePort(source.Ports[i])
-		}
-	}
-	specServiceSpec.ClusterIP = source.ClusterIP
-	specServiceSpec.PublishNotReady = source.PublishNotReady
-	specServiceSpec.Type = source.Type
-	specServiceSpec.ExternalName = source.ExternalName
-	specServiceSpec.Affinity = source.Affinity
-	specServiceSpec.AffinitySeconds = source.AffinitySeconds
-	specServiceSpec.InternalPolicy = source.InternalPolicy
-	specServiceSpec.ExternalPolicy = source.ExternalPolicy
-	return specServiceSpec
 }
 func (c *generatedCopier) specSpreadConstraintToSpecSpreadConstraint(source SpreadConstraint) SpreadConstraint {
 	var specSpreadConstraint SpreadConstraint
