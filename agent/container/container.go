@@ -179,8 +179,8 @@ type PodConfig struct {
 	Grace time.Duration
 	// OwnNetwork creates a network namespace for the pod. Otherwise the pod shares the node's network.
 	OwnNetwork bool
-	// HostNetwork, HostPID and HostIPC use the node's namespaces instead of the pod's own.
-	HostNetwork, HostPID, HostIPC bool
+	// HostPID and HostIPC use the node's namespaces instead of the pod's own.
+	HostPID, HostIPC bool
 	// Sysctls are set in this order, each as "net.ipv4.NAME=VALUE" or "kernel.shm_rmid_forced=VALUE". The pod must have its own network
 	// or IPC namespace for them.
 	Sysctls []string

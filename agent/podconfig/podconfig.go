@@ -90,8 +90,8 @@ func (b *Builder) Sandbox(p *spec.Pod, ref container.PodRef) (container.PodConfi
 	s := &p.Spec
 	cfg := container.PodConfig{
 		PodRef: ref, Namespace: p.Namespace, Name: p.Name, Hostname: hostname(p), Grace: s.TerminationGrace, IP: b.HostIP(),
-		OwnNetwork: b.Node.PodNetwork && !s.HostNetwork, HostNetwork: s.HostNetwork,
-		HostPID: s.HostPID, HostIPC: s.HostIPC, SharePID: s.ShareProcessNamespace,
+		OwnNetwork: b.Node.PodNetwork && !s.HostNetwork,
+		HostPID:    s.HostPID, HostIPC: s.HostIPC, SharePID: s.ShareProcessNamespace,
 		Volumes: b.volumes(p), Limits: podLimits(s, b.Node.PodPIDLimit()), UserNamespace: b.userNamespace(p),
 	}
 	if len(cfg.Hostname) > maxFQDN {

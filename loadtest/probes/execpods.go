@@ -64,7 +64,7 @@ func startPods(ctx context.Context, j *EngineJob) (*execPods, error) {
 	err = harness.Parallel(ctx, 4, len(p.instances), func(ctx context.Context, i int) error {
 		ref := container.PodRef{UID: podUID(i, j.Seed), Epoch: 1}
 		name := fmt.Sprintf("pod-%d", i)
-		cfg := container.PodConfig{PodRef: ref, Namespace: "loadtest", Name: name, Hostname: name, IP: "127.0.0.1", HostNetwork: true}
+		cfg := container.PodConfig{PodRef: ref, Namespace: "loadtest", Name: name, Hostname: name, IP: "127.0.0.1"}
 		if _, err := r.EnsurePod(ctx, cfg); err != nil {
 			return fmt.Errorf("start pod %s: %w", name, err)
 		}
