@@ -396,7 +396,7 @@ func (f *scheduler) syncInterPodRules(s *search, p *Pod) {
 }
 
 // countPlaced adds a newly placed pod to the counters for pod affinity, anti-affinity and topology spread.
-func (f *scheduler) countPlaced(s *search, p *Pod, n *node) {
+func (f *scheduler) countPlaced(s *search, n *node) {
 	if !f.interPod {
 		return
 	}

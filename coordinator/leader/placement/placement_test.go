@@ -323,7 +323,7 @@ func placeNaively(nodes []Node, pods []Pod) []Result {
 		}
 		best.addPod(p.Requests, s.owner, p.HostPorts)
 		best.updateLoad()
-		f.countPlaced(s, p, best)
+		f.countPlaced(s, best)
 		f.placed++
 		results = append(results, Result{Pod: p.Name, Node: best.Name})
 	}

@@ -187,7 +187,7 @@ func (f *scheduler) place(p *Pod) Result {
 	n.addPod(p.Requests, s.owner, p.HostPorts)
 	n.updateLoad()
 	f.log = append(f.log, n.index)
-	f.countPlaced(s, p, n)
+	f.countPlaced(s, n)
 	if !s.scans() {
 		s.push(f.rank(s, n))
 	}
