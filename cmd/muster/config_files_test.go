@@ -66,7 +66,7 @@ func (f configFile) settings() (*pflag.FlagSet, *config.Settings) {
 	flags := pflag.NewFlagSet(f.command, pflag.ContinueOnError)
 	cmd, _, _ := newRoot(cli.ProcessEnv()).Find([]string{f.command})
 	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
-		if flag.Name != "config-file" && flag.Name != "print-config" { // config.Add below declares these two flags again
+		if flag.Name != "config-file" && flag.Name != "print-config" && !flag.Hidden { // config.Add below declares these two flags again
 			flags.AddFlag(flag)
 		}
 	})

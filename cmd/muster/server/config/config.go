@@ -298,7 +298,7 @@ func (s *Settings) Source(flag string) string {
 func (s *Settings) Write(w io.Writer) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	s.flags.VisitAll(func(f *pflag.Flag) {
-		if f.Name == printFlag || f.Name == "help" {
+		if f.Name == printFlag || f.Name == "help" || f.Hidden {
 			return
 		}
 		value := f.Value.String()
