@@ -79,13 +79,15 @@ func (a *API) Why(ctx context.Context, name spec.ObjectName) string {
 	if err != nil {
 		return err.Error()
 	}
-	result := resp.GetDiagnosis()
-	for _, step := range result.GetSteps() {
-		if result.GetKind() == musterv1.DiagnosisKind_DIAGNOSIS_KIND_FINISHED && step.GetTerminated() != nil {
-			return result.GetSummary() + ": " + step.GetText()
+	var attempt, end string
+	for _, step := range resp.GetDiagnosis().GetSteps() {
+		if step.GetAttempt() != nil {
+			attempt = "; last probe: " + step.GetText()
+		} else if step.GetTerminated() != nil {
+			end = "; last run: " + step.GetText()
 		}
 	}
-	return result.GetSummary()
+	return resp.GetDiagnosis().GetSummary() + attempt + end
 }
 
 // movesOf returns a pod's failovers, oldest first.
