@@ -45,11 +45,19 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	o.collectNodes()
 	o.collectStatuses()
 	o.collectMoves()
-	byName := func(a, b spec.ObjectName) int { return cmp.Compare(a.Name, b.Name) }
-	for _, name := range slices.SortedFunc(maps.Keys(o.suspects), byName) {
-		if pod, ok := fleet.LookupPod(view, name); !ok || !o.addPod(&pod, e.Now) {
-			delete(o.suspects, name)
+	unwell := map[spec.ObjectName]bool{} // a new map, because the first one has had all pods
+	for name := range o.suspects {
+		if pod, ok := fleet.LookupPod(view, name); ok && o.addPod(&pod, e.Now) {
+			unwell[name] = true
 		}
+	}
+	o.suspects = unwell
+	byName := func(a, b rules.Pod) int { return cmp.Compare(a.Name.Name, b.Name.Name) }
+	for _, node := range o.nodes {
+		slices.SortFunc(node.Pods, byName)
+	}
+	for _, w := range o.workloads {
+		slices.SortFunc(w.Pods, byName)
 	}
 	for job := range failures {
 		o.addFailure(job)
