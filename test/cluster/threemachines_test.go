@@ -73,6 +73,8 @@ type machinesConfig struct {
 	externalEtcd bool
 	// etcdQuota is the quota of the external etcd in bytes, or 0 for its default.
 	etcdQuota int64
+	// onlyChat gives the first coordinator no flag but --notify. The receiver's name in the inbox is "chat".
+	onlyChat bool
 	// timed means that the test has time bounds. Its hosts get the CPU before other programs, and in "make soak" it runs alone.
 	timed bool
 	// options change the cluster. The flags of WithCoordinator go only to the first coordinator.
@@ -136,8 +138,11 @@ func startFirstCoordinator(t *testing.T, cfg machinesConfig) *machines {
 		}
 	})
 
-	webhook := m.serveHTTP(m.inbox) + "/webhook"
-	flags := []string{"--lease-ttl", m.LeaseTTL.String(), "--agent-grace", m.AgentGrace.String(), "--webhook", webhook}
+	receivers := m.serveHTTP(m.inbox)
+	flags := []string{"--lease-ttl", m.LeaseTTL.String(), "--agent-grace", m.AgentGrace.String(), "--webhook", receivers + "/webhook"}
+	if cfg.onlyChat {
+		flags = []string{"--notify", "generic+" + receivers + "/chat"}
+	}
 	if cfg.externalEtcd {
 		flags = append(flags, "--etcd-endpoints", m.startEtcd(t))
 	}
