@@ -19,7 +19,7 @@ rest  = $$(go list ./agent/container/process ./coordinator/store/etcd ./loadtest
 serial := checks/verdict|leader/failover|leader/placement|internal/fence|internal/manifest
 raced = $$(echo $(rest) | tr ' ' '\n' | grep -vE '$(serial)')
 # The tests of these packages use fake time or none, so CI can run them with the lowest priority.
-untimed := coordinator/(checks|cluster/(peers|router)|leader)|cmd/muster/ui|agent/pod$$|internal/(spec|wire)|test/(mutants|structure)
+untimed := coordinator/(checks|cluster/(peers|router)|leader)|cmd/muster/ui|agent/pod$$|internal/(spec|wire)|test/(mutants|promise|structure)
 # Package tests wait more than they compute, so more of them run at a time than there are cores. "make lint" includes go vet.
 unit  = -vet=off -p $$((2 * $$(nproc))) -parallel 6
 race_test = CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(summary) go test $(unit) -race -short
@@ -126,8 +126,9 @@ test-race-untimed:
 	$(race_test) $$(echo "$(raced)" | grep -E '$(untimed)')
 
 .PHONY: model
-model: ## check the fence's model with 300,000 seeded histories, and the verdicts of checks with 100
+model: ## check the fence's model with 300,000 seeded histories, the verdicts of checks with 100, and alerts with 200
 	MUSTER_MODEL_HISTORIES=$${MUSTER_MODEL_HISTORIES:-300000} go test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict
+	MUSTER_ALERT_HISTORIES=$${MUSTER_ALERT_HISTORIES:-200} go test -timeout 2h -run Random ./test/promise
 
 .PHONY: soak
 soak: build-bench ## run the long versions of the tests, with 20 rounds of each failure
@@ -136,7 +137,7 @@ soak: build-bench ## run the long versions of the tests, with 20 rounds of each 
 	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare soak-images test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
 	$(MAKE) test-flaky
 	$(MAKE) mutants
-	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000
+	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000 MUSTER_ALERT_HISTORIES=5000
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
 	$(MAKE) fuzz MUSTER_FUZZ=120000
 

@@ -25,6 +25,7 @@ var mutants = slices.Concat(
 	probeAndFenceMutants,
 	coordinatorMutants,
 	checkMutants,
+	promiseMutants,
 	receiverMutants,
 	clusterAlertMutants,
 )
@@ -35,6 +36,7 @@ var selections = map[string]string{
 	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
 	"coordinator":           "Outpost|OnlyAnAnswer",
 	"coordinator/dispatch":  "Outpost|Surplus|Renewal|OldBinding",
+	"test/promise":          "Random",
 	"coordinator/lease":     "Deleted",
 }
 
@@ -77,13 +79,13 @@ func TestEveryMutantIsDetected(t *testing.T) {
 	// Tests that fail without a fault would seem to detect every fault.
 	baselines := map[string]func() (string, error){}
 	for _, m := range mutants {
-		pkg := filepath.Dir(m.file)
+		pkg := m.testedBy()
 		baselines[pkg] = sync.OnceValues(func() (string, error) { return runTests(t, pkg) })
 	}
 	for _, m := range mutants {
 		t.Run(m.rule, func(t *testing.T) {
 			t.Parallel()
-			pkg := filepath.Dir(m.file)
+			pkg := m.testedBy()
 			if out, err := baselines[pkg](); err != nil {
 				t.Fatalf("the tests of %s fail without a fault: %v\n%s", pkg, err, out)
 			}
@@ -100,15 +102,23 @@ func TestEveryMutantIsDetected(t *testing.T) {
 	}
 }
 
+// testedBy returns the package whose tests must detect the fault.
+func (m *mutant) testedBy() string {
+	if m.rule == "promise" {
+		return "test/promise"
+	}
+	return filepath.Dir(m.file)
+}
+
 var firstFailure = regexp.MustCompile(`(?m)^(--- FAIL|panic|fatal error): .*`)
 
 // runTests runs the short tests of a package until one fails, and returns their output. The time is limited, because a fault may
 // make a test hang.
 func runTests(t *testing.T, pkg string, flags ...string) (string, error) {
-	args := []string{"test", "./" + pkg, "-short", "-failfast", "-vet=off", "-timeout", "2m", "-run", selections[pkg]}
+	args := []string{"test", "./" + pkg, "-short", "-failfast", "-vet=off", "-timeout", "3m", "-run", selections[pkg]}
 	cmd := exec.CommandContext(t.Context(), "go", append(args, flags...)...)
 	cmd.Dir = root
-	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s")
+	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s", "MUSTER_ALERT_HISTORIES=200")
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

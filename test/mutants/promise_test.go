@@ -1,0 +1,26 @@
+package mutants
+
+// The random histories of "make model" must detect each of these ways to stay silent, or to send too much.
+var promiseMutants = []mutant{
+	// Each recovery of a flapping target restarts the wait.
+	{"promise", "coordinator/alert/rules/history.go", `return flaps || h.mostlyBad(wait+extra, now)`,
+		`_ = flaps; return now.Sub(h.intervals[0].from) >= wait+extra`},
+	// Each recovery of a flapping target ends its alert.
+	{"promise", "coordinator/alert/rules/target.go", `if overdue < 0 {`, `if watched < 0 {`},
+	// One outpost has a veto.
+	{"promise", "coordinator/checks/verdict/decide.go", `failing != nil && passing == 1 &&`, `failing != nil && passing == 0 &&`},
+	// A target that dies with its zone is only Unknown.
+	{"promise", "coordinator/checks/verdict/decide.go", `case t.has((*voteState).fails):`,
+		`case t.has((*voteState).fails) && (t.count((*voteState).fails) < t.quorum() || t.has((*voteState).passes)):`},
+	// A failure is only Unknown if lost nodes keep the quorum high.
+	{"promise", "coordinator/checks/verdict/decide.go", `case t.has((*voteState).fails):`,
+		`case t.count((*voteState).fails) >= t.quorum() || t.has((*voteState).passes):`},
+	// One Unknown target hides all later ones.
+	{"promise", "coordinator/alert/rules/checks.go", `if decided == begins {`,
+		`if decided == begins && (rule != unknownRule || !strings.Contains(fmt.Sprint(c.named), ChecksUnknown)) {`},
+	// A dependency without an alert silences its dependents.
+	{"promise", "coordinator/alert/rules/target.go", `target.State.Reason == spec.CheckDependency && len(target.Dependencies) == 0:`,
+		`target.State.Reason == spec.CheckDependency:`},
+	// The times of a clock that was ahead stay in the record.
+	{"promise", "coordinator/checks/verdict/decide.go", `t.rewind(target, now)`, ``},
+}

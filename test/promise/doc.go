@@ -1,0 +1,8 @@
+// Package promise tests the three rules at the top of docs/alerts.md. It runs the real voters, verdicts, alert rules and queues on fake
+// time, from the attempts to the requests at the receivers.
+//
+// world_test.go has the true state of the world, as a list of faults. cluster_test.go runs muster in that world. judge_test.go compares
+// the world with what the receivers got, and knows nothing else.
+//
+// A seed fixes the faults. The schedules of the nodes stay random, so a rare failure may need "go test -count" to show again.
+package promise

@@ -1,0 +1,108 @@
+package promise
+
+import (
+	"bytes"
+	"context"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/alert/facts"
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/storetest"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// leader has the parts of a term, connected as in package coordinator.
+type leader struct {
+	*process
+	checks *checks.Checks
+	store  *storetest.Faults
+}
+
+func (c *cluster) startLeader() {
+	l := &leader{store: storetest.NewFaults(c.store)}
+	l.checks = checks.New(checks.Deps{
+		Store: l.store, Cache: c.cache, LastRun: c.lastLeader, Log: quiet,
+		Caller: func(ctx context.Context) (identity.Principal, error) {
+			return ctx.Value(callerKey{}).(identity.Principal), nil
+		},
+		Register: func(context.Context, string, *spec.NodeInfo) error { return nil },
+		Changed:  func(map[spec.ObjectName]bool) {},
+	})
+	base := "http://" + c.host()
+	settings := alert.Config{
+		Webhooks: []string{base + "/default", "team=" + base + "/team"}, Chats: []string{"generic+" + base + "/chat"},
+		Heartbeats: []string{base + "/heartbeat"}, ClusterAlerts: true,
+	}
+	checkRule := func(e *rules.Evaluation) {
+		l.checks.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
+	}
+	collector := facts.New(facts.Deps{
+		Store: l.store, Cache: c.cache, ReportGaps: l.checks.ReportGaps, Log: quiet,
+		Control: func(context.Context) rules.Control { return rules.Control{} },
+	})
+	alerter := alert.New(settings, alert.Deps{
+		Rules: []func(*rules.Evaluation){collector.Rule, checkRule}, Delivered: collector.Delivered,
+		Flush: l.checks.Flush, Store: l.store, Cache: c.cache, Generation: c.generation, Log: quiet,
+	})
+	l.process = startProcess(l.checks.Run, collector.Run, alerter.Run)
+	c.leader = l
+}
+
+// stopLeader ends the leader without a last write, like a loss of power.
+func (c *cluster) stopLeader() {
+	if c.leader == nil {
+		return
+	}
+	c.leader.store.On(func(storetest.Call) storetest.Fault { return storetest.Fault{Refuse: store.ErrUnknown} })
+	c.leader.stop()
+	c.leader = nil
+	c.lastLeader = time.Now()
+	for _, a := range c.agents {
+		a.stream.stop()
+		a.stream = nil
+	}
+}
+
+var jsonTime = regexp.MustCompile(`[12]\d{3}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)`)
+
+// shiftStoredTimes leaves the store as if all earlier leaders had had a wrong clock.
+func (c *cluster) shiftStoredTimes(offset time.Duration) {
+	shift := func(times ...*time.Time) {
+		for _, t := range times {
+			if !t.IsZero() {
+				*t = t.Add(offset)
+			}
+		}
+	}
+	for _, record := range c.state() {
+		switch value := record.Value.(type) {
+		case *spec.NodeStatus:
+			shifted := *value
+			shift(&shifted.Since)
+			c.put(record.Key, &shifted)
+		case *spec.TargetRecord:
+			shifted := *value
+			shift(&shifted.CreateTime, &shifted.UnsteadySince)
+			shifted.Transitions = slices.Clone(value.Transitions)
+			for i := range shifted.Transitions {
+				shift(&shifted.Transitions[i].Time, &shifted.Transitions[i].NotifyTime)
+			}
+			c.put(record.Key, &shifted)
+		case *spec.Blob:
+			if record.Key.Family != store.Alerts || bytes.Contains(value.Data, []byte(rules.MonitoringGap)) {
+				continue // the time of a gap is also its name
+			}
+			c.put(record.Key, &spec.Blob{Data: jsonTime.ReplaceAllFunc(value.Data, func(text []byte) []byte {
+				stored, _ := time.Parse(time.RFC3339Nano, string(text))
+				return stored.Add(offset).AppendFormat(nil, time.RFC3339Nano)
+			})})
+		}
+	}
+}

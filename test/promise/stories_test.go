@@ -1,0 +1,147 @@
+package promise
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+const web1, web2 = "http://web1.test/", "http://web2.test/"
+
+// during returns a fault between two minutes of the history.
+func during(from, to time.Duration, subject string, kind faultKind) fault {
+	return fault{kind: kind, subject: subject, from: from * minute, to: to * minute}
+}
+
+func (f fault) flapping(bad, good time.Duration) fault {
+	f.bad, f.good = bad*second, good*second
+	return f
+}
+
+func leaderChange(at time.Duration, kind faultKind, offset time.Duration) fault {
+	return fault{kind: kind, from: at * minute, to: at*minute + 3*second, offset: offset}
+}
+
+// The judge allows some messages in doubt. These stories have few faults, and state exactly what a person gets.
+func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
+	quickly := func(w *world) { w.check("web").period = 5 * second }
+	outage := during(6, 20, web1, refuses)
+	for name, story := range map[string]struct {
+		layout string
+		change func(*world)
+		faults []fault
+		// alerts has the names of the alerts with their subjects, sorted. chats counts the chat's messages.
+		alerts string
+		chats  int
+	}{
+		"short outage": {"aaa", quickly, []fault{during(2, 3, web1, refuses).flapping(40, 20)}, "", 0},
+		"outage":       {"aaa", nil, []fault{outage}, "CheckDown web1", 2},
+		"two outages":  {"aaa", nil, []fault{outage, during(25, 30, web1, hangs)}, "CheckDown web1, CheckDown web1", 4},
+		"crash loop":   {"aaa", quickly, []fault{outage.flapping(50, 10)}, "CheckDown web1", 2},
+		"long crashes": {"aaa", quickly, []fault{outage.flapping(80, 10)}, "CheckDown web1", 2},
+		"rare crashes": {"aaa", quickly, []fault{outage.flapping(20, 100)}, "CheckDown web1", 2},
+		"slow":         {"aaa", quickly, []fault{during(6, 20, "web", slow)}, "CheckWarning web1, CheckWarning web2, CheckWarning web3", 2},
+		"crash loop for longer than the stored history": {"aaa", func(w *world) {
+			quickly(w)
+			w.check("web").alertAfter = 20 * minute
+		}, []fault{during(2, 30, web1, refuses).flapping(20, 10), leaderChange(19, takeover, 0)}, "CheckDown web1", 2},
+		"takeovers and an edit": {"aab", nil, []fault{
+			outage, leaderChange(9, takeover, 0), during(10, 11, "web", edited), leaderChange(12, wrongClock, -30*minute),
+		}, "CheckDown web1", 2},
+		"clock ahead":                {"aaa", nil, []fault{leaderChange(2, wrongClock, 30*minute), outage}, "CheckDown web1", 2},
+		"pause":                      {"aaa", nil, []fault{during(2, 22, "web", paused), outage}, "", 0},
+		"lying outpost":              {"aaao", nil, []fault{during(2, 25, "o4", liesPass), outage}, "ChecksUnconfirmed web1", 2},
+		"crash loop, lying outpost":  {"aaao", quickly, []fault{during(2, 25, "o4", liesPass), outage.flapping(50, 10)}, "ChecksUnconfirmed web1", 2},
+		"outpost that begins to lie": {"aaao", nil, []fault{outage, during(10, 25, "o4", liesPass)}, "CheckDown web1", 2},
+		"broken node":                {"aaa", nil, []fault{during(6, 20, "a2", liesFail), leaderChange(12, takeover, 0)}, "CheckNodeSuspect a2", 2},
+		"lost outpost":               {"aaaoo", nil, []fault{during(6, 20, "o4", noPower)}, "NodeLost o4", 2},
+		"lost site": {
+			"aab", nil, []fault{during(6, 20, "b", noPower)}, "ChecksUnconfirmed remote1, ChecksUnknown pinned1, NodeLost b3", 4,
+		},
+		"broken uplink": {
+			"aab", nil, []fault{during(6, 20, home, noUplink), during(12, 13, "web", edited)},
+			"ChecksUnconfirmed cart1 remote1 shop1 shop2 uplink1 uplink2 web1 web2 web3, ChecksUnknown pinned1, NodeLost b3", 4,
+		},
+		"lost quorum": {
+			"aaa", nil, []fault{during(2, 25, "a2", noPower), during(2, 25, "a3", noPower), outage},
+			"ChecksUnconfirmed web1, NodeLost a2, NodeLost a3", 4,
+		},
+		"second mistake": {
+			"aaa", nil, []fault{during(1, 25, "local", noSecret), during(6, 20, "web", noSecret)},
+			"ChecksUnknown local1 local2, ChecksUnknown web1 web2 web3", 4,
+		},
+		"one of two mistakes ends": {
+			"aaa", nil, []fault{during(1, 25, "local", noSecret), during(1, 8, "remote", noSecret), during(15, 20, "remote", noSecret)},
+			"ChecksUnknown local1 local2 remote1, ChecksUnknown remote1", 5,
+		},
+		"dependency": {"aaa", func(w *world) {
+			w.check("uplink").period = 5 * second
+			w.check("shop").alertAfter = 0
+		}, []fault{during(6, 20, "uplink", refuses)}, "CheckDown uplink1, CheckDown uplink2", 2},
+		"dependency without alerts": {
+			"aaa", func(w *world) { w.check("uplink").noAlert = true }, []fault{during(6, 20, "uplink", refuses)},
+			"ChecksUnconfirmed shop1 shop2", 2,
+		},
+		"paused dependency": {
+			"aaa", nil, []fault{during(2, 25, "uplink", paused), during(6, 20, "uplink", refuses)}, "ChecksUnconfirmed shop1 shop2", 2,
+		},
+		"dependency of another team": {
+			"aaa", func(w *world) { w.check("uplink").receiver = "team" }, []fault{during(6, 20, "uplink", refuses)},
+			"ChecksUnconfirmed shop1 shop2", 2,
+		},
+		"no leader": {"aaa", nil, []fault{during(6, 9, "", takeover), during(6, 8, web2, refuses)}, "MonitoringGap MonitoringGap", 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := newWorld(story.layout)
+			if story.change != nil {
+				story.change(w)
+			}
+			w.add(story.faults...)
+			j := runAndJudge(t, w)
+			if got := j.alerts(); got != story.alerts {
+				t.Errorf("alerts: got %q, want %q", got, story.alerts)
+			}
+			if got := j.to("chat", 0, w.length); len(got) > story.chats {
+				t.Errorf("the chat got %d messages, want at most %d: %v", len(got), story.chats, got)
+			}
+		})
+	}
+}
+
+// alerts describes the alerts that the webhook "default" got.
+func (j *judge) alerts() string {
+	alerts := map[string]string{}
+	short := strings.NewReplacer("http://", "", ".test/", "")
+	for _, s := range slices.Concat(slices.Collect(maps.Values(j.spans))...) {
+		if s.receiver == "default" {
+			alerts[fmt.Sprint(s.Fingerprint, s.from)] = s.name() + " " + short.Replace(strings.Join(s.subjects(), " "))
+		}
+	}
+	return strings.Join(slices.Sorted(maps.Values(alerts)), ", ")
+}
+
+func TestManyTargetsThatFailTogetherGiveAtMostFiveChatMessages(t *testing.T) {
+	for _, kind := range []faultKind{hangs, noSecret} {
+		w := newWorld("aaa")
+		w.addCheck(check{name: "east"}, 1000)
+		w.addCheck(check{name: "west"}, 1000)
+		w.add(during(1, 5, "east", kind), during(1, 5, "west", kind))
+		w.length = 8 * minute
+		j := &judge{world: w, messages: run(t, w)}
+		named := map[string]bool{}
+		for _, m := range j.to("default", 0, w.length) {
+			for _, n := range m.Alerts {
+				for _, subject := range n.subjects() {
+					named[subject] = true
+				}
+			}
+		}
+		if chats := len(j.to("chat", 0, w.length)); chats < 2 || chats > 5 || len(named) != 2000 {
+			t.Errorf("%s: the chat got %d messages, and the webhook %d targets", kind, chats, len(named))
+		}
+	}
+}
