@@ -287,8 +287,7 @@ func labelsOf(rule *targetRule, target *verdict.Facts) map[string]string {
 
 // updateSuspects keeps one alert for each suspect node. A new leader first collects the evidence again.
 func (c *checkEvaluation) updateSuspects() {
-	suspects := c.table.Suspects()
-	for node, since := range suspects {
+	for node, since := range c.table.Suspects() {
 		if key := (Key{Name: CheckNodeSuspect, Subject: node}); c.Firing[key] == nil {
 			alert := New(CheckNodeSuspect, Warning, since, "Suspect: "+node,
 				"Node "+node+" fails many targets that other nodes reach", "Its votes don't count until it recovers. Look at its network.")
@@ -298,7 +297,7 @@ func (c *checkEvaluation) updateSuspects() {
 		}
 	}
 	for key := range c.Firing {
-		if key.Name == CheckNodeSuspect && suspects[key.Subject].IsZero() && c.Now.Sub(c.TermStart) >= verdict.Grace {
+		if key.Name == CheckNodeSuspect && !c.table.Doubts(key.Subject, c.Now) && c.Now.Sub(c.TermStart) >= verdict.Grace {
 			c.End(key, "resolved", c.Now)
 		}
 	}

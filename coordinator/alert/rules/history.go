@@ -80,6 +80,10 @@ func (h history) series(limit time.Duration) (s series) {
 // lasted reports whether a target that is bad now has been mostly bad or flapping for a wait, and for the extra time after that.
 func (h history) lasted(wait, extra time.Duration, now time.Time) bool {
 	recent := h.series(verdict.SteadyAfter)
-	flaps := recent.count >= flapIntervals && now.Sub(recent.start) >= max(wait, flapTime)+extra
+	flapWait := max(wait, flapTime)
+	if !h.unsteadySince.IsZero() { // the stored transitions may be too few for mostlyBad
+		flapWait = wait
+	}
+	flaps := recent.count >= flapIntervals && now.Sub(recent.start) >= flapWait+extra
 	return flaps || h.mostlyBad(wait+extra, now)
 }

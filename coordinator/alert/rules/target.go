@@ -204,7 +204,7 @@ func (r *targetRule) keepFiringFor(target *verdict.Facts, past history) time.Dur
 	if recent := past.series(limit); recent.count > 1 {
 		keep = min(keep+3*recent.longestBreak+2*target.Check.Spec.Probe.Period, limit)
 	}
-	if target.AttemptFailed && target.State.Verdict == spec.CheckUp {
+	if target.AttemptFailed && r != unknownRule {
 		keep += verdict.Grace
 	}
 	return keep

@@ -135,7 +135,7 @@ func TestOutpostCannotBackdateAnOutage(t *testing.T) {
 	}
 }
 
-func TestFlippingOutpostTriggersOtherNodesOncePerPeriod(t *testing.T) {
+func TestFlippingOutpostTriggersOtherNodesTwicePerPeriod(t *testing.T) {
 	for _, other := range []spec.Outcome{spec.OutcomeSuccess, spec.OutcomeWarning, spec.OutcomeErrored} {
 		w, lie := liarWorld(t, "a", "b", "c")
 		for range 1000 {
@@ -143,7 +143,7 @@ func TestFlippingOutpostTriggersOtherNodesOncePerPeriod(t *testing.T) {
 			lie(spec.OutcomeFailure, w.now)
 			lie(other, w.now)
 		}
-		if got := len(w.table.Take().Triggers["n2"]); got != 2 {
+		if got := len(w.table.Take().Triggers["n2"]); got != 4 {
 			t.Errorf("flips to %v cause %d triggers in two periods", other, got)
 		}
 	}

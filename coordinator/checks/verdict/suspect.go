@@ -103,3 +103,9 @@ func (t *Table) Suspects() map[string]time.Time {
 	}
 	return suspects
 }
+
+// Doubts reports whether a node is outvoted often enough to stay suspect. That takes less than to become so.
+func (t *Table) Doubts(name string, now time.Time) bool {
+	node := t.nodes[name]
+	return node != nil && (node.suspect() || now.Sub(node.lastDoubt) < clearAfter)
+}

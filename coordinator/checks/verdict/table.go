@@ -301,13 +301,13 @@ func (v *voteState) earliestSince(vote spec.Vote, probe *spec.CheckProbe, now ti
 	return now.Add(-Grace - time.Duration(probe.FailureThreshold)*max(probe.Timeout, 2*time.Second))
 }
 
-// spendTrigger reports whether a change of the vote may trigger the other nodes. An outpost has two triggers, for the start and the end
-// of an outage, and regains one in each period. Otherwise it could make the other nodes flood a target.
+// spendTrigger reports whether a change of the vote may trigger the other nodes. An outpost gets two triggers in each period, for the
+// start and the end of an outage. Otherwise it could make the other nodes flood a target.
 func (v *voteState) spendTrigger(period time.Duration, now time.Time) bool {
 	if v.node.Outpost && v.triggersPaid.Sub(now) > period {
 		return false
 	}
-	v.triggersPaid = later(v.triggersPaid, now).Add(period)
+	v.triggersPaid = later(v.triggersPaid, now).Add(period / 2)
 	return true
 }
 
