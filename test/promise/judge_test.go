@@ -31,6 +31,9 @@ type span struct {
 
 func (n notification) name() string { return n.Labels["alertname"] }
 
+// isOver is also true for the start of a gap, which comes together with its end.
+func (n notification) isOver() bool { return n.Annotations["resolution"] != "" }
+
 // subjects returns what a person reads in a notification as still wrong, or as just ended.
 func (n notification) subjects() (subjects []string) {
 	for line := range strings.Lines(n.Annotations["targets"]) {
@@ -100,7 +103,10 @@ func (j *judge) readWebhook(receiver string) {
 			repeated := before.Status == n.Status && before.StartsAt.Equal(n.StartsAt) && maps.Equal(before.Annotations, n.Annotations)
 			mayRepeat := j.mayRepeat(receiver, before.from, m.at)
 			j.require(!repeated || mayRepeat, "2, no repeat", n.name(), m.at)
-			if before.Status == "resolved" && n.Status == "resolved" && mayRepeat {
+			if before.Status == "resolved" && before.StartsAt.Equal(n.StartsAt) && mayRepeat && n.isOver() {
+				if n.Status == "firing" {
+					last[n.Fingerprint] = before
+				}
 				continue
 			}
 			subjects := n.subjects()
@@ -255,7 +261,7 @@ func (j *judge) requireGapsNamed() {
 		limit := f.to + someMinutes
 		if f.subject == "" && f.to-f.from > 2*minute && j.watches(f.to, limit) && j.accepts("default", limit) {
 			named := slices.ContainsFunc(j.to("default", f.to, limit), func(m message) bool {
-				return slices.ContainsFunc(m.Alerts, func(n notification) bool { return n.name() == "MonitoringGap" })
+				return slices.ContainsFunc(m.Alerts, func(n notification) bool { return n.name() == "MonitoringGap" && n.Status == "firing" })
 			})
 			j.require(named, "3, a gap is named", "", f.to)
 		}
