@@ -13,9 +13,7 @@ import (
 // IDs returns the targets of the checks whose names match, sorted by namespace, check and URL.
 func (t *Table) IDs(match func(spec.ObjectName) bool) (ids []TargetID) {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(t.checks)), func(name spec.ObjectName) bool { return !match(name) })
-	slices.SortFunc(names, func(a, b spec.ObjectName) int {
-		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
-	})
+	slices.SortFunc(names, spec.ObjectName.Compare)
 	for _, name := range names {
 		for _, target := range t.checks[name].targets {
 			ids = append(ids, target.id())
