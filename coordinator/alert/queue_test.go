@@ -31,7 +31,7 @@ func TestAlertReachesItsNamedReceiversOrTheDefault(t *testing.T) {
 			f.fire("a", strings.Fields(test.wanted)...)
 			f.sleep(time.Minute)
 			f.end("a")
-			for _, host := range strings.Fields(test.want) {
+			for host := range strings.FieldsSeq(test.want) {
 				f.want(time.Minute, host, "a", "a ended")
 			}
 			for _, host := range []string{"x", "y", "z"} {

@@ -45,7 +45,7 @@ var checkMutants = []mutant{
 	// An outpost backdates its vote with a second report.
 	{"outposts", "coordinator/checks/verdict/table.go", `return v.since`, `return time.Time{}`},
 	// Each flip of an outpost's vote triggers the other nodes.
-	{"outposts", "coordinator/checks/verdict/table.go", `later(v.triggersPaid, now).Add(period)`, `now.Add(period)`},
+	{"outposts", "coordinator/checks/verdict/table.go", `later(v.triggersPaid, now).Add(period / 2)`, `now.Add(period)`},
 	// The neighbors of an address from DHCPv6 are open.
 	{"outposts", "agent/checks/handler/access.go", `min(p.Bits(), 64)`, `p.Bits()`},
 
