@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -26,6 +27,7 @@ type Alerter interface {
 	Alerts() []alert.Status
 	Receivers() []alert.ReceiverStatus
 	Test(ctx context.Context, name string) []alert.ReceiverStatus
+	Warnings() []string
 }
 
 type alertService struct {
@@ -94,7 +96,7 @@ func sendsAlerts(c *spec.Check) bool {
 	return !c.Spec.NoAlert && c.Annotations[spec.AnnotationAlert] != "false"
 }
 
-// receiverWarnings says why the alerts of a check don't reach the receivers that it names.
+// receiverWarnings says why the alerts of a check may not reach its receivers.
 func (a *API) receiverWarnings(c *spec.Check) (warnings []string) {
 	if !sendsAlerts(c) {
 		return nil
@@ -104,12 +106,12 @@ func (a *API) receiverWarnings(c *spec.Check) (warnings []string) {
 		return []string{display.NoReceiver}
 	}
 	for _, name := range c.Spec.Receivers {
-		if name != "default" && !slices.Contains(known, name) {
+		if name != rules.DefaultReceiver && !slices.Contains(known, name) {
 			warnings = append(warnings,
 				fmt.Sprintf("unknown receiver %q, so the default receivers get its alerts; the cluster has: %s", name, strings.Join(known, ", ")))
 		}
 	}
-	return warnings
+	return append(warnings, a.deps.Alerter.Warnings()...)
 }
 
 // lacksReceiver reports whether a check would send alerts, and the cluster has no receiver.
@@ -129,6 +131,6 @@ func (a *API) LogMissingReceiver(ctx context.Context) error {
 			return nil
 		}
 	}
-	a.deps.Log.Warn(display.NoReceiver)
+	a.deps.Log.Warn(display.NoReceiver) //nolint:sloglint // it is a constant
 	return nil
 }

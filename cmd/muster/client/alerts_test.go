@@ -24,6 +24,15 @@ type fixedAlerter struct {
 func (f fixedAlerter) Alerts() []alert.Status            { return f.alerts }
 func (f fixedAlerter) Receivers() []alert.ReceiverStatus { return f.receivers }
 
+func (f fixedAlerter) Warnings() (warnings []string) {
+	for _, r := range f.receivers {
+		if r.Error != "" {
+			warnings = append(warnings, r.Name+" fails")
+		}
+	}
+	return warnings
+}
+
 func (f fixedAlerter) Test(ctx context.Context, name string) []alert.ReceiverStatus {
 	if end, ok := ctx.Deadline(); ok && time.Until(end) <= receiver.Timeout { // one slow receiver would hide all answers
 		return nil
@@ -87,6 +96,7 @@ func TestEachReceiverHasOneLineWithItsState(t *testing.T) {
 	}
 	s.shows("get receivers -o json", `(?s)"state": "Failing".*"kind": "List"`)
 	s.shows("notify test", `^good .*\nbad .*500 broken.*\nnew .*\nexit 1`)
+	s.shows("create check c http://x/", `(?s)bad fails.*exit 0`)
 	s.shows("notify test good", `^good .*OK\nexit 0`)
 	s.shows("notify test other", `^no receiver has that name.*\nexit 1`)
 }
@@ -111,6 +121,7 @@ func TestAlertsAreListedInFullAndWhyShowsThoseOfItsTarget(t *testing.T) {
 	if rows := strings.Count(table, "\nCheck"); rows != len(alerts) || !strings.Contains(table, "; http://last/\n") {
 		t.Errorf("got %d rows, want %d and all targets:\n%.500s", rows, len(alerts), table)
 	}
+	s.shows("status", `alerts: +FIRING`)
 	s.applyChecks("", "")
 	s.shows("why check/a", `\)\nA notification was delivered. CheckDown has reached chat.\nCheckDown still waits for mail.*\nexit 0`)
 	s.shows("why check/b", `\)\nChecksUnknown still waits for mail.*\nexit 0`)

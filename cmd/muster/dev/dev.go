@@ -275,6 +275,9 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	for _, warning := range state.GetWarnings() {
 		d.logf("warning: %s", warning)
 	}
+	if slices.ContainsFunc(state.GetReceivers(), func(r *musterv1.Receiver) bool { return r.GetSuccessTime() == nil }) {
+		d.logf(`run "muster notify test" to see whether alerts would reach you`)
+	}
 	if len(d.cfg.Files) > 0 {
 		if err := d.apply(ctx, d.clientConfig(), d.cfg.Files); err != nil {
 			// Keep the cluster running, so that the user can fix the manifests and apply them again.

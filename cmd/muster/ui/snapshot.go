@@ -274,7 +274,11 @@ func (s *snapshot) addProblems(c *copied) {
 			s.NoReceiver = true
 			continue
 		}
-		add(0, problem{Title: "Cluster", State: state{Level: warning, Word: "Warning", Reason: w, claim: "the cluster has a warning"}})
+		claim := "the cluster has a warning"
+		if strings.HasPrefix(w, "the receiver ") {
+			claim = "alerts do not reach a receiver"
+		}
+		add(0, problem{Title: "Cluster", State: state{Level: warning, Word: "Warning", Reason: w, claim: claim}})
 	}
 	for _, co := range c.coordinators.GetCoordinators() {
 		state := coordinatorState(co)

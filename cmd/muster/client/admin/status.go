@@ -31,7 +31,8 @@ func statusCommand(o *command.Options) *cobra.Command {
 			if o.Printer.Format != "table" {
 				return o.Printer.Value(statusValue(s))
 			}
-			return printStatus(o.Env.Stdout, c.Target.Server, s)
+			alerts, _ := c.Alerts.ListAlerts(ctx, &musterv1.ListAlertsRequest{PageSize: 1}) // an older leader lacks the service
+			return printStatus(o.Env.Stdout, c.Target.Server, s, len(alerts.GetAlerts()) > 0)
 		}),
 	}
 	o.ConnectFlags(cmd)
@@ -39,7 +40,7 @@ func statusCommand(o *command.Options) *cobra.Command {
 	return cmd
 }
 
-func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) error {
+func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, alertsFire bool) error {
 	leader := cmp.Or(s.GetLeader(), "none: pods are not scheduled or moved until a leader is elected")
 	store := fmt.Sprintf("writable, revision %d", s.GetRevision())
 	if !s.GetWritable() {
@@ -68,6 +69,9 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	}
 	if several {
 		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", display.Quorum(s.GetFailuresTolerated())})
+	}
+	if alertsFire {
+		rows = append(rows, [2]string{"alerts", `FIRING: see "muster get alerts"`})
 	}
 	for _, r := range s.GetReceivers() {
 		rows = append(rows, [2]string{"receiver", receiverLine(r)})

@@ -131,7 +131,7 @@ func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarge
 			notes = append(notes, fmt.Sprintf("A notification was delivered%s. %s has reached %s.", when, a.GetName(), names))
 		}
 		if names := strings.Join(a.GetWaiting(), ", "); names != "" {
-			notes = append(notes, fmt.Sprintf(`%s still waits for %s: see "muster get receivers".`, a.GetName(), names))
+			notes = append(notes, fmt.Sprintf(`%s still waits for %s. If that lasts, see "muster get receivers".`, a.GetName(), names))
 		}
 	}
 	return notes
