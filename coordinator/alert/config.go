@@ -71,6 +71,7 @@ func (c *Config) queues() (all []*queue) {
 			hash := receiver.ShortHash(setting)
 			parsed, err := receiver.Parse(kind, setting)
 			if err != nil {
+				err = fmt.Errorf("%w (in URL %d of %d)", err, i+1, len(settings))
 				parsed = []*receiver.Receiver{
 					{Name: rules.DefaultReceiver, Kind: kind, ID: hash, Service: string(kind), Destination: fmt.Sprint("URL ", i+1), MaxBatch: 1},
 				}

@@ -196,7 +196,7 @@ func (a *Alerter) Test(ctx context.Context, name string) []ReceiverStatus {
 
 func (a *Alerter) test(ctx context.Context, q *queue) (problem string) {
 	alert := rules.New("Test", rules.Warning, time.Now(), "Test from muster", "This is a test message from muster",
-		`"muster notify test" has sent it. No action is needed.`)
+		`"muster notify test" has sent it to the receiver `+q.Name+". No action is needed.")
 	if q.Kind == receiver.Alertmanager {
 		alert.EndsAt = alert.StartsAt.Add(briefLifetime)
 	}

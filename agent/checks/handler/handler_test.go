@@ -65,7 +65,7 @@ func withSecretHeader(target, value string, h spec.HTTPCheck) check {
 
 func TestUnusableHeaderSecretIsErrored(t *testing.T) {
 	t.Parallel()
-	const want = "errored: the key key of the Secret api does not exist, or is not a valid value of a header"
+	const want = `errored: the Secret api does not exist, or has no valid header value in its key "key"`
 	c := withSecretHeader("http://"+closedPort(t), "two\r\nlines", spec.HTTPCheck{})
 	c.want(t, want)
 	c.secrets = nil

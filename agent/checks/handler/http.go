@@ -68,7 +68,7 @@ func (p *Probe) compileHeaders(headers []spec.CheckHeader) (http.Header, error) 
 			value, exists := p.secrets[ref.String()]
 			header.Value = strings.TrimSpace(string(value))
 			if !exists || !spec.IsHeaderValue(header.Value) {
-				return nil, fmt.Errorf("the key %s of the Secret %s does not exist, or is not a valid value of a header", ref.Key, ref.Name)
+				return nil, fmt.Errorf("the Secret %s does not exist, or has no valid header value in its key %q", ref.Name, ref.Key)
 			}
 		}
 		compiled.Add(header.Name, header.Value)

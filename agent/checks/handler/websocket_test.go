@@ -155,7 +155,7 @@ func TestWebSocketSendsHeadersAndHidesTheirSecrets(t *testing.T) {
 		{Name: "sec-websocket-protocol", Value: "wamp, mqtt"},
 		{Name: "X-Key", Secret: &spec.SecretKeyRef{Name: "api", Key: "key"}},
 	}
-	c.want(t, "errored: the key key of the Secret api does not exist…")
+	c.want(t, "errored: the Secret api does not exist…")
 	c.secrets = map[string][]byte{}
 	for _, ref := range c.SecretKeys() {
 		c.secrets[ref.String()] = []byte("opensesame")

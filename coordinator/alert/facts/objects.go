@@ -98,7 +98,7 @@ func (o *objects) collectNodes() {
 		o.unready[node.Name] = status
 		if node.Info != nil && !isObjectMuted(new(node.Meta())) {
 			o.nodes[node.Name] = &rules.Node{
-				Host: node.Info.Address, Cause: fmt.Sprintf("It is %s: %s", status.Verdict, status.Cause),
+				Host: node.Info.Address, Cause: fmt.Sprintf("Node %s is %s: %s", node.Name, status.Verdict, status.Cause),
 				Outpost: node.Outpost(), Cordoned: node.User != nil && node.User.Unschedulable,
 			}
 		}

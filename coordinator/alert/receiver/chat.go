@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/nicholas-fedor/shoutrrr/pkg/format"
 )
 
 var schemeName = regexp.MustCompile(`^[a-z]*`)
@@ -30,19 +32,26 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 		return nil, fmt.Errorf("--notify: unknown service: write for example ntfy://ntfy.sh/TOPIC. The services are %s",
 			strings.Join(slices.Sorted(maps.Keys(services)), ", "))
 	}
-	invalid := fmt.Errorf("--notify: the URL has the wrong form or an unknown parameter: write for example %s://%s", scheme, service.example)
+	invalid := func(problem string) error {
+		return fmt.Errorf("--notify: the URL %s: write for example %s://%s", problem, scheme, service.example)
+	}
 	address, err := url.Parse(text)
 	if err != nil {
-		return nil, invalid
+		return nil, invalid("has a wrong port, or a character that needs percent-encoding")
 	}
 	// The library checks much of a URL only when it sends. A URL is valid if a delivery gets as far as the network.
 	trial := delivery{service: service, url: *address, note: note{text: "trial"}, session: new(matrixSession), dry: true}
-	_ = trial.send(context.Background()) // the library's errors quote secrets
+	err = trial.send(context.Background()) // the library's errors quote secrets
 	server := parseHTTP(trial.server)
 	destinations := *destinationsOf(trial.config)
 	unnamed := slices.Contains(destinations, "") && scheme != "pushbullet" // there it means all devices
-	if server == nil || unnamed {
-		return nil, invalid
+	switch {
+	case strings.Contains(fmt.Sprint(err), format.ErrInvalidConfigKey.Error()):
+		return nil, invalid("has an unknown parameter")
+	case server == nil && trial.server != "":
+		return nil, invalid("has a wrong host or port")
+	case server == nil || unnamed:
+		return nil, invalid("lacks a part, or has a wrong value")
 	}
 	if len(destinations) == 0 {
 		destinations = []string{""}

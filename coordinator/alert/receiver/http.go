@@ -91,6 +91,9 @@ func (r request) exchange(ctx context.Context) (answer response, _ error) {
 }
 
 func unreachable(err error) error {
+	if errors.Is(err, http.ErrSchemeMismatch) || errors.As(err, new(tls.RecordHeaderError)) {
+		return &Error{Text: "the server has no TLS: use http://, or add ?scheme=http for ntfy and ?disabletls=yes for others"}
+	}
 	return &Error{Text: "cannot connect: " + err.Error(), Unreachable: true}
 }
 

@@ -37,6 +37,16 @@ func TestWrongURLIsRefusedWithAnExampleAndWithoutItsSecret(t *testing.T) {
 	}
 }
 
+func TestErrorNamesTheWrongPartOfAURL(t *testing.T) {
+	for setting, want := range map[string]string{
+		"ntfy://a/t?schema=http": "unknown parameter", "ntfy://a:99999/t": "port", "ntfy://a:8o/t": "port", "ntfy://a": "lacks a part",
+	} {
+		if _, err := Parse(Notify, setting); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %v, want %q", setting, err, want)
+		}
+	}
+}
+
 func TestCutURLGivesReceiversOrAnError(t *testing.T) {
 	for _, s := range samples {
 		for i := range s.setting() {

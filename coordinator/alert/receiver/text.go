@@ -77,7 +77,7 @@ func compose(m Message, limit int, style style) note {
 	worst := alerts[0]
 	n := note{title: titleOf(worst, m.Reminder), urgency: urgencyOf(worst), link: m.link(worst.Page)}
 	if len(alerts) > 1 {
-		n.title += countOf(alerts, m.Reminder)
+		n.title += " and more" + countOf(alerts, m.Reminder)
 	}
 	if len(alerts) > 1 || len(worst.Page) > maxPage {
 		n.link = m.link("/")
@@ -92,9 +92,16 @@ func compose(m Message, limit int, style style) note {
 		turn := turns[kind]
 		turns[kind]++
 		headline := &part{text: "\n" + headlineOf(alert, m.Reminder), rank: turn, unit: "alerts"}
-		details := style.reason(alert.Annotations["description"], reasonLimit) + "\n" + votesAndTimes(alert)
+		details := style.reason(alert.Annotations["description"], reasonLimit)
+		if details != "" && urgencyOf(alert) == ended {
+			details = ". The cause was" + details
+		}
+		details += "\n" + votesAndTimes(alert)
 		parts = append(parts, headline, &part{text: details, rank: 1 + 4*turn, headline: headline})
 		for _, list := range []string{"targets", "recovered"} {
+			if len(alert.Targets) == 1 && list == "targets" { // the headline names the only target
+				continue
+			}
 			rank := turn
 			for line := range strings.Lines(alert.Annotations[list]) {
 				rank++

@@ -31,11 +31,11 @@ func TestEachStateOfAnAlertMakesSenseAlone(t *testing.T) {
 		}
 		check("Down: shop\nhttp://t0.test/ is Down (check/shop): got 503, want 2xx\n3 of 3 nodes fail, "+since, false, down)
 		check("Reminder: Down: shop\nhttp://t0.test/ is still Down, for 8h (check/shop): got 503", true, down)
-		check("Up: shop\nhttp://t0.test/ is now Up (check/shop), after 8h Down: got 503, want 2xx"+span, false, up)
+		check("Up: shop\nhttp://t0.test/ is now Up (check/shop), after 8h Down. The cause was: got 503, want 2xx"+span, false, up)
 		check("Lost: m3\nNode m3 is lost (NodeLost): its pods run on m1\n"+since, false, node)
 		check("Ended: Lost: m3\nResolved: Node m3 is lost (NodeLost, resolved after 8h)", false, node.Ended("resolved", time.Now()))
 		check("Gap\nNo target was checked for 8h (MonitoringGap): no leader"+span, false, gap.Ended("resolved", time.Now()))
-		check("Lost: m3 (1 new, 1 resolved)\nNode m3", false, up, node)
+		check("Lost: m3 and more (1 new, 1 resolved)\nNode m3", false, up, node)
 	})
 }
 

@@ -262,10 +262,14 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 }
 
 func describeVotes(target *verdict.Facts) string {
+	text := fmt.Sprintf("%d of %d nodes warn", target.Warning, target.Nodes)
 	if isDown(target.State) || target.State.Reason == spec.CheckPartial {
-		return fmt.Sprintf("%d of %d nodes fail", target.Failing, target.Nodes)
+		text = fmt.Sprintf("%d of %d nodes fail", target.Failing, target.Nodes)
 	}
-	return fmt.Sprintf("%d of %d nodes warn", target.Warning, target.Nodes)
+	if missing := target.Nodes - target.Passing - target.Failing; missing > 0 {
+		text += fmt.Sprintf(" (%d without a vote)", missing)
+	}
+	return text
 }
 
 // notInLabel matches what Alertmanager refuses in the name of a label.

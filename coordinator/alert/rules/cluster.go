@@ -156,14 +156,18 @@ func (c *Cluster) judgeNode(name string, node *Node) {
 	if len(sentences) > 1 {
 		summary += fmt.Sprintf(" (pods: %d moved, %d waiting)", len(node.Moves), len(node.Pods))
 	}
+	var coordinators []string
 	labels := map[string]string{"node": name}
 	for _, coordinator := range c.facts.Coordinators {
 		if w := c.waits[keyOf(CoordinatorUnreachable, coordinator.Name)]; w != nil && w.Good == 0 && coordinator.Host == node.Host {
 			w.NamedBy = name
 			labels["coordinator"] = coordinator.Name
-			summary += ", with coordinator " + coordinator.Name
-			sentences = slices.Insert(sentences, 0, c.quorumText())
+			coordinators = append(coordinators, coordinator.Name)
 		}
+	}
+	if len(coordinators) > 0 {
+		summary += ", with coordinator " + strings.Join(coordinators, " and ")
+		sentences = slices.Insert(sentences, 0, c.quorumText())
 	}
 	alert := c.begin(lost.key, Critical, kind+" lost: "+name, summary, strings.Join(sentences, ". "))
 	alert.Page = "/node?name=" + name
