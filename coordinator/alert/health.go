@@ -29,6 +29,8 @@ const (
 type health struct {
 	LastSuccess, FailingSince time.Time
 	Error                     string
+	// Retried is false if only tests have failed. The receiver may have worked since then.
+	Retried bool
 }
 
 // ReceiverStatus describes a receiver or a heartbeat.
@@ -66,6 +68,11 @@ func (a *Alerter) setRetrying(q *queue, retrying bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	q.retrying = retrying
+	if retrying && !q.Retried {
+		q.Retried = true
+		q.FailingSince = time.Now()
+		a.backlog.MarkLocked(healthKey)
+	}
 }
 
 // failingReceiversLocked is the rule for NotificationsFailing. A failed test alone begins no alert, because no retry would end it.
@@ -104,11 +111,12 @@ func (a *Alerter) beat(ctx context.Context, q *queue) {
 			wake.Sleep(ctx, stoppedPause)
 			continue
 		}
+		next := time.Now().Add(heartbeatInterval)
 		if failure := a.send(ctx, q, receiver.Message{}); ctx.Err() == nil {
 			a.noteResult(q, failure)
 			a.setRetrying(q, failure != nil)
 		}
-		wake.Sleep(ctx, heartbeatInterval)
+		wake.Sleep(ctx, time.Until(next))
 	}
 }
 

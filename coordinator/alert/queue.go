@@ -17,6 +17,9 @@ import (
 const (
 	// A chat collects changes until there has been none for collectQuiet, and at most for maxCollect.
 	collectQuiet, maxCollect = 10 * time.Second, 30 * time.Second
+	// Both times double with each message that is sent while changes keep coming, at most maxDoublings times. The attempts at many
+	// targets are spread over their period, which can be minutes.
+	maxDoublings = 2
 	// maxFlush limits how long a notification waits for the store.
 	maxFlush = 2 * time.Second
 
@@ -56,6 +59,9 @@ type queue struct {
 	pause    time.Duration
 	reminded time.Time
 	refusals map[*rules.Alert]int
+	// doublings applies to changes that come before calmAt.
+	doublings int
+	calmAt    time.Time
 
 	// Alerter.mu guards these fields. retrying means that an attempt of this term has failed, and that more will follow.
 	health
@@ -142,6 +148,7 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 	sendAt := now.Add(maxPause)
 	remindAt := sendAt
 	var lastChange time.Time
+	firstChange := now
 	for _, r := range a.records {
 		d, ok := r.Deliveries[q.id]
 		if !ok || d.Finished || a.finishLocked(q, r, d) {
@@ -149,7 +156,7 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		}
 		if d.Waiting {
 			changes = append(changes, notification{*r, d, r})
-			sendAt = earlier(sendAt, d.Since.Add(maxCollect))
+			firstChange = earlier(firstChange, d.Since)
 			lastChange = later(lastChange, r.changed)
 		} else if interval := a.reminderInterval(q, r, d); interval > 0 {
 			reminders = append(reminders, notification{*r, d, r})
@@ -164,7 +171,7 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		reminders = nil
 	}
 	if len(changes) > 0 {
-		sendAt = earlier(sendAt, lastChange.Add(collectQuiet))
+		sendAt = q.collectUntil(firstChange, lastChange, now)
 	} else if len(reminders) == 0 {
 		q.retrying = false
 	}
@@ -172,6 +179,20 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		changes = nil
 	}
 	return changes, reminders, earlier(sendAt, remindAt)
+}
+
+// collectUntil returns when a chat gets the changes of a time span. If that is now, it prepares the wait for the next ones.
+func (q *queue) collectUntil(first, last, now time.Time) time.Time {
+	if first.After(q.calmAt) || q.retrying {
+		q.doublings = 0
+	}
+	calmAt := last.Add(collectQuiet << q.doublings)
+	end := earlier(calmAt, first.Add(maxCollect<<q.doublings))
+	if !end.After(now) {
+		q.calmAt = calmAt
+		q.doublings = min(q.doublings+1, maxDoublings)
+	}
+	return end
 }
 
 // finishLocked ends the delivery of an ended alert if its time is over, and reports whether it did.

@@ -87,8 +87,8 @@ func TestChatCollectsChangesForALimitedTime(t *testing.T) {
 			f.fireMany(fmt.Sprint(i, "-"), 20)
 			f.sleep(time.Second)
 		}
-		f.wantMessages(0, "chat", 3)
-		f.wantMessages(collectQuiet, "chat", 1)
+		f.wantMessages(0, "chat", 2)
+		f.wantMessages(collectQuiet<<maxDoublings, "chat", 1)
 	})
 	run(t, func(f *fixture) {
 		f.fire("a")
@@ -250,4 +250,49 @@ func TestFollowerSendsOnlyIfTheLeaderCannotConnect(t *testing.T) {
 			f.want(5*time.Second, "hook", "b")
 		})
 	}
+}
+
+func TestRateLimitStopsNeitherASplitNorAReport(t *testing.T) {
+	run(t, func(f *fixture) {
+		var last time.Time
+		f.on("hook", func(r request) (*http.Response, error) {
+			if r.time.Sub(last) < time.Second {
+				return &http.Response{StatusCode: http.StatusTooManyRequests, Header: http.Header{"Retry-After": {"1"}}, Body: http.NoBody}, nil
+			}
+			last = r.time
+			return refuseIf(413, func(body string) bool { return len(body) > 2000 })(r)
+		})
+		f.fireMany("a", 20)
+		f.fire(rules.MonitoringGap)
+		f.end(rules.MonitoringGap)
+		f.sleep(time.Minute)
+		if got := f.notifications("hook"); len(got) != 22 {
+			t.Errorf("the webhook got %q", got)
+		}
+	})
+}
+
+func TestChatCollectsLongerWhileChangesKeepComing(t *testing.T) {
+	run(t, func(f *fixture) {
+		for i := range 100 {
+			f.fire(fmt.Sprint(i))
+			f.sleep(3 * time.Second)
+		}
+		f.wantMessages(5*time.Minute, "chat", 4)
+		f.fire("later")
+		f.wantMessages(12*time.Second, "chat", 1)
+	})
+}
+
+func TestOldFailedTestDoesNotCountAsTimeOfFailing(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg.ClusterAlerts = true
+		f.restart()
+		f.on("chat", status(500))
+		f.Test(f.t.Context(), "")
+		f.want(time.Hour, "hook", "Test")
+		f.fire("a")
+		f.want(time.Minute, "hook", "a")
+		f.want(2*time.Minute, "hook", rules.NotificationsFailing)
+	})
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // maxRefusals limits the refusals in a row during a split. It is enough to halve the largest batch down to one alert.
@@ -28,6 +29,10 @@ func (a *Alerter) sendAll(ctx context.Context, q *queue, all []notification, rem
 		batch := batches[0]
 		batches = batches[1:]
 		err := a.sendBatch(ctx, q, batch, reminder)
+		throttled := err != nil && 0 < err.RetryAfter && err.RetryAfter <= time.Minute
+		if throttled && len(batch) < len(all) && wake.Sleep(ctx, err.RetryAfter) { // a new attempt would begin with the refused batch
+			err = a.sendBatch(ctx, q, batch, reminder)
+		}
 		if err == nil {
 			accepts = true
 			allowed = maxRefusals

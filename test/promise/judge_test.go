@@ -13,6 +13,8 @@ const (
 	someMinutes = 5 * minute
 	// retryTime is how long a receiver that works again may wait for its notifications.
 	retryTime = 2 * minute
+	// collectTime is how long a chat may collect changes.
+	collectTime = 2*minute + second
 	// judgeEvery is the time between two comparisons of a receiver's open alerts with the world.
 	judgeEvery = 5 * second
 )
@@ -32,7 +34,7 @@ type span struct {
 func (n notification) name() string { return n.Labels["alertname"] }
 
 // isOver is also true for the start of a gap, which comes together with its end.
-func (n notification) isOver() bool { return n.Annotations["resolution"] != "" }
+func (n notification) isOver() bool { return n.Status == "resolved" || n.name() == "MonitoringGap" }
 
 // subjects returns what a person reads in a notification as still wrong, or as just ended.
 func (n notification) subjects() (subjects []string) {
@@ -388,14 +390,14 @@ func (j *judge) requireTrueDown(t target) {
 func (j *judge) requireChat() {
 	undisturbed := func(at time.Duration) bool {
 		return !slices.ContainsFunc(j.faults, func(f fault) bool {
-			return slices.Contains([]string{"", "chat", "default"}, f.subject) && f.overlaps(at-someMinutes, at+minute)
+			return slices.Contains([]string{"", "chat", "default"}, f.subject) && f.overlaps(at-someMinutes, at+collectTime)
 		})
 	}
-	for _, m := range j.to("default", 0, j.length-minute) {
-		j.require(!undisturbed(m.at) || len(j.to("chat", m.at, m.at+minute)) > 0, "1, the chat is told", "", m.at)
+	for _, m := range j.to("default", 0, j.length-collectTime) {
+		j.require(!undisturbed(m.at) || len(j.to("chat", m.at, m.at+collectTime)) > 0, "1, the chat is told", "", m.at)
 	}
 	for _, m := range j.to("chat", 0, j.length) {
-		j.require(!undisturbed(m.at) || len(j.to("default", m.at-minute, m.at)) > 0, "2, the chat gets only news", "", m.at)
+		j.require(!undisturbed(m.at) || len(j.to("default", m.at-collectTime, m.at)) > 0, "2, the chat gets only news", "", m.at)
 	}
 }
 

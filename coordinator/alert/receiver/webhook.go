@@ -33,24 +33,16 @@ func (m Message) encode(alert *rules.Alert, start, end time.Time) object {
 	}
 }
 
-// sendWebhook sends the JSON of Alertmanager's webhook, version 4. A report about the past fires first, because many programs ignore
-// the end of an alert that they don't know.
+// sendWebhook sends the JSON of Alertmanager's webhook, version 4. A report about the past is also listed as firing, because many
+// programs ignore the end of an alert that they don't know.
 func (r *Receiver) sendWebhook(ctx context.Context, m Message) error {
-	starts := Message{ExternalURL: m.ExternalURL}
 	for _, alert := range m.Alerts {
 		if isReport(alert) {
-			starts.Alerts = append(starts.Alerts, &rules.Alert{Labels: alert.Labels, Annotations: alert.Annotations, StartsAt: alert.StartsAt})
+			start := &rules.Alert{Labels: alert.Labels, Annotations: maps.Clone(alert.Annotations), StartsAt: alert.StartsAt}
+			delete(start.Annotations, "resolution")
+			m.Alerts = append([]*rules.Alert{start}, m.Alerts...)
 		}
 	}
-	if len(starts.Alerts) > 0 {
-		if err := r.postWebhook(ctx, starts); err != nil {
-			return err
-		}
-	}
-	return r.postWebhook(ctx, m)
-}
-
-func (r *Receiver) postWebhook(ctx context.Context, m Message) error {
 	labels, annotations := maps.Clone(m.Alerts[0].Labels), maps.Clone(m.Alerts[0].Annotations)
 	status := "resolved"
 	var list []any
