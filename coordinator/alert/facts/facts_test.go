@@ -271,3 +271,46 @@ func TestEachLeaderReportsAGapUntilItIsDelivered(t *testing.T) {
 		f.expect(time.Minute, "")
 	})
 }
+
+func TestWarningAboutOnePodDoesNotHideTheLossOfAll(t *testing.T) {
+	inCluster(t, "crash", func(f *fixture) {
+		f.setPod("web-2", "n1", crashing)
+		f.put(store.DeployState, "web", &spec.DeploymentStatus{Ready: 1})
+		f.expect(someMinutes, "+PodCrashLooping", "severity:warning")
+		f.setPod("web-1", "n1", crashing)
+		f.expect(someMinutes, "+WorkloadUnavailable", "severity:critical")
+	})
+}
+
+func TestJobThatKeepsFailingIsReportedBeforeItGivesUp(t *testing.T) {
+	for want, status := range map[string]*spec.JobStatus{
+		"+WorkloadUnavailable": {ConsecutiveFailures: 2},
+		"":                     {ConsecutiveFailures: 2, Active: 1},
+	} {
+		inCluster(t, want, func(f *fixture) {
+			f.put(store.Jobs, "once", &spec.Job{Meta: meta("once")})
+			f.put(store.JobState, "once", status)
+			f.expect(someMinutes, want)
+		})
+	}
+}
+
+func TestEarlierRestartOfACoordinatorDoesNotSplitTheAlertAboutItsMachine(t *testing.T) {
+	inCluster(t, "restart", func(f *fixture) {
+		f.control.Store(&absentCoordinator)
+		f.run(20 * time.Second)
+		f.control.Store(&rules.Control{})
+		f.run(time.Minute)
+		f.loseMachine()
+		f.expect(someMinutes, "+NodeLost", "coordinator:c1")
+	})
+}
+
+func TestCordonedOutpostIsStillMissed(t *testing.T) {
+	inCluster(t, "outpost", func(f *fixture) {
+		f.put(store.NodeInfo, "n2", &spec.NodeInfo{Outpost: true})
+		f.put(store.Nodes, "n2", &spec.Node{Meta: spec.Meta{Name: "n2"}, Unschedulable: true})
+		f.setLost("n2", true)
+		f.expect(someMinutes, "+NodeLost")
+	})
+}

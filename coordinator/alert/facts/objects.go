@@ -138,7 +138,9 @@ func (o *objects) collectStatuses() {
 				noneReady = status.ReadyReplicas == 0
 			case *spec.DaemonSetStatus:
 				noneReady = status.NumberReady == 0 && status.DesiredNumberScheduled > 0
-			case *spec.JobStatus:
+			case *spec.JobStatus: // the retries of a Job take 10 minutes by default, and a CronJob may replace it before that
+				backsOff := status.ConsecutiveFailures > 1 && status.Active == 0
+				noneReady = backsOff && status.Finished() == nil && status.Holds(spec.JobSuspended) == nil
 				if job := failedJob(o.view.Lookup(key), record); job != nil {
 					o.addFailure(job)
 				}
@@ -202,8 +204,8 @@ func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
 	}
 	pod.BacksOff = state == fleet.CrashLooping
 	if isObjectMuted(p.Pod) {
-		if owner := fleet.Owner(o.view, p.Pod); owner != nil && owner.Replicas() != nil && *owner.Replicas() == 1 {
-			o.workload(p.Owner.Kind, owner).Unavailable = false
+		if owner := fleet.Owner(o.view, p.Pod); owner != nil {
+			o.workload(p.Owner.Kind, owner).HasMutedPod = true
 		}
 		return true
 	}

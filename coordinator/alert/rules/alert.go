@@ -104,6 +104,8 @@ type Evaluation struct {
 	Now time.Time
 	// TermStart is when this leader began to collect evidence.
 	TermStart time.Time
+	// Restored means that the firing alerts are from a snapshot, and are about to be sent again. The stale ones must end at once.
+	Restored bool
 	// Route returns the sorted names of the existing receivers that get an alert with the given Alert.Receivers.
 	Route func(receivers []string) []string
 	// Firing has the firing alerts, including those of earlier leaders. Only Fire and End change it.

@@ -64,6 +64,9 @@ type Node struct {
 	Moves []string
 }
 
+// drained reports whether a user has taken the node out of service. A cordon has no effect on an outpost.
+func (n *Node) drained() bool { return n.Cordoned && !n.Outpost && len(n.Pods)+len(n.Moves) == 0 }
+
 // ClusterFacts describes what is wrong with the cluster, except with objects whose alerts are turned off.
 type ClusterFacts struct {
 	Control
@@ -130,8 +133,7 @@ func (c *Cluster) fires(name, subject string) bool { return c.Firing[keyOf(name,
 func keyOf(name, subject string) Key { return Key{Name: name, Subject: subject} }
 
 func (c *Cluster) judgeNode(name string, node *Node) {
-	drained := node.Cordoned && len(node.Pods)+len(node.Moves) == 0
-	lost := problem{key: keyOf(NodeLost, name), wait: clusterWait, covered: drained}
+	lost := problem{key: keyOf(NodeLost, name), wait: clusterWait, covered: node.drained()}
 	kind := "Node"
 	if node.Outpost {
 		kind = "Outpost"
@@ -215,6 +217,10 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 	if coordinator.Absence != "" {
 		w := c.waits[keyOf(CoordinatorUnreachable, name)]
 		named := w != nil && c.fires(NodeLost, w.NamedBy)
+		for nodeName, node := range c.facts.Nodes {
+			willBeNamed := node.Host == coordinator.Host && !node.drained() && !c.fires(NodeLost, nodeName)
+			named = named || willBeNamed
+		}
 		report(CoordinatorUnreachable, named, Critical, "is unreachable", coordinator.Absence+". "+c.quorumText())
 	}
 	if coordinator.DiskFull {

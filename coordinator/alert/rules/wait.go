@@ -86,7 +86,8 @@ func (c *Cluster) countRecoveries() {
 			continue
 		}
 		w.Good += c.step
-		if w.Good < max(w.Hold, recoveryTime) {
+		stale := c.Restored && w.Good >= minBreak
+		if w.Good < max(w.Hold, recoveryTime) && !stale {
 			continue
 		}
 		w.NamedBy = ""
@@ -106,7 +107,7 @@ func (c *Cluster) Waits() (waits []Wait) {
 	for key, w := range c.waits {
 		if saved := *w; c.Firing[key] != nil {
 			waits = append(waits, saved)
-		} else if saved.Bad >= notableTime {
+		} else if saved.Bad >= notableTime || saved.NamedBy != "" {
 			saved.Good = min(saved.Good, minBreak)
 			waits = append(waits, saved)
 		}

@@ -26,6 +26,8 @@ type Workload struct {
 	Unavailable bool
 	// Pods has those that are not ready, sorted by name.
 	Pods []Pod
+	// HasMutedPod means that Pods lacks a pod whose alerts are turned off.
+	HasMutedPod bool
 	// Failure is the condition of a failed Job that no success has followed, or nil.
 	Failure *spec.Condition
 }
@@ -66,13 +68,18 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 		report(FailoverWaiting, problem{wait: 2 * effectWait, covered: covered}, "waits for a failover", waitsUnreported)
 	}
 
+	critical := func(name string) bool { // a warning about some pods must not hide the loss of all
+		return c.fires(name, subject) && c.Firing[keyOf(name, subject)].Labels["severity"] == Critical
+	}
 	unreported := func(p Pod) bool {
-		loops := p.Restarted && c.fires(PodCrashLooping, subject)
-		waits := p.Waits && c.fires(FailoverWaiting, subject)
+		loops := p.Restarted && critical(PodCrashLooping)
+		waits := p.Waits && critical(FailoverWaiting)
 		return !loops && !waits && !c.fires(NodeLost, p.Node)
 	}
-	if w.Unavailable {
-		covered := len(w.Pods) > 0 && !slices.ContainsFunc(w.Pods, unreported)
+	allMuted := w.HasMutedPod && len(w.Pods) == 0
+	if w.Unavailable && !allMuted {
+		allReported := len(w.Pods) > 0 && !slices.ContainsFunc(w.Pods, unreported)
+		covered := allReported || c.fires(JobFailed, subject)
 		report(WorkloadUnavailable, problem{wait: unavailableWait, covered: covered}, "has no ready pod", unreported)
 	}
 }
@@ -88,7 +95,9 @@ func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
 		description = w.Pods[index].Name.Name + ": " + why
 	}
 	severity := Warning
-	if w.Unavailable {
+	outage := c.waits[keyOf(WorkloadUnavailable, key.Subject)] // crashing pods can be ready for a moment
+	recentOutage := outage != nil && outage.Good < recoveryTime && key.Name != JobFailed
+	if w.Unavailable || recentOutage {
 		severity = Critical
 	}
 	name := strings.ToLower(w.Kind) + "/" + w.Name
