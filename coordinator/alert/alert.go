@@ -122,6 +122,7 @@ func (a *Alerter) Run(ctx context.Context) error {
 // evaluate runs the rules once, and queues their changes.
 func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	e.Now = time.Now()
+	e.Restored = e.Now.Sub(a.started) < a.startDelay
 	for _, rule := range a.deps.Rules {
 		rule(e)
 	}

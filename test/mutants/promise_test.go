@@ -6,7 +6,7 @@ var promiseMutants = []mutant{
 	{"promise", "coordinator/alert/rules/history.go", `return flaps || h.mostlyBad(wait+extra, now)`,
 		`_ = flaps; return now.Sub(h.intervals[0].from) >= wait+extra`},
 	// Each recovery of a flapping target ends its alert.
-	{"promise", "coordinator/alert/rules/target.go", `if overdue < 0 {`, `if watched < 0 {`},
+	{"promise", "coordinator/alert/rules/target.go", `if overdue < 0 &&`, `if watched < 0 &&`},
 	// One outpost has a veto.
 	{"promise", "coordinator/checks/verdict/decide.go", `failing != nil && passing == 1 &&`, `failing != nil && passing == 0 &&`},
 	// A target that dies with its zone is only Unknown.

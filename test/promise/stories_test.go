@@ -65,6 +65,13 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 			"aab", nil, []fault{during(6, 20, home, noUplink), during(12, 13, "web", edited)},
 			"ChecksUnconfirmed cart1 remote1 shop1 shop2 uplink1 uplink2 web1 web2 web3, ChecksUnknown pinned1, NodeLost b3", 4,
 		},
+		"restore after a recovery": {
+			"aaa", nil, []fault{outage, during(6, 20, "a3", noPower), leaderChange(25, restore, 10*minute)}, "CheckDown web1, NodeLost a3", 5,
+		},
+		"short loss of a site": {
+			"aab", nil, []fault{{kind: noPower, subject: "b", from: 6 * minute, to: 6*minute + 150*second}},
+			"ChecksUnconfirmed remote1, ChecksUnknown pinned1, NodeLost b3", 4,
+		},
 		"lost quorum": {
 			"aaa", nil, []fault{during(2, 25, "a2", noPower), during(2, 25, "a3", noPower), outage},
 			"ChecksUnconfirmed web1, NodeLost a2, NodeLost a3", 4,

@@ -142,6 +142,10 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	if rule == unknownRule {
 		wait = max(wait, verdict.Grace)
 	}
+	if target.State.Reason == spec.CheckUnconfirmed { // unlike Down, this state begins only after a wait for more votes
+		waited := target.Undecided - c.Now.Sub(target.State.Time)
+		wait -= min(max(waited, 0), verdict.Grace, wait)
+	}
 	own := historyOf(target, rule.begins, c.Now)
 	if own.lasted(wait, extra, c.Now) {
 		return true
@@ -187,7 +191,7 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 	}
 	watched := min(c.Now.Sub(recovered), c.Now.Sub(c.TermStart))
 	overdue := watched - rule.keepFiringFor(target, past)
-	if overdue < 0 {
+	if overdue < 0 && !c.Restored {
 		return ending{}
 	}
 	return ending{"now " + string(target.State.Verdict), recovered, overdue < rule.groupWait(target)}

@@ -29,6 +29,8 @@ type Facts struct {
 	UnsteadySince time.Time
 	// Rewound is when the times of a wrong clock were replaced, or zero. The true age of that state is unknown.
 	Rewound time.Time
+	// Undecided is how long votes have failed without giving a verdict, in this term.
+	Undecided time.Duration
 	// Nodes counts the target's nodes, and the other fields their valid votes. Passing includes Warning.
 	Nodes, Passing, Warning, Failing int
 	// AttemptFailed means that the latest attempt of a Ready node has failed. Its vote may follow.
@@ -61,7 +63,7 @@ func (t *Table) Facts(id TargetID) *Facts {
 
 func (t *Table) factsOf(target *targetState) *Facts {
 	facts := &Facts{
-		ID: target.id(), Check: target.check.Check, State: target.current(), Rewound: target.rewound,
+		ID: target.id(), Check: target.check.Check, State: target.current(), Rewound: target.rewound, Undecided: target.undecided.total,
 		Transitions: target.record.Transitions, UnsteadySince: target.record.UnsteadySince, Nodes: len(target.votes),
 		Passing: target.count((*voteState).passes), Warning: target.count((*voteState).warns), Failing: target.count((*voteState).fails),
 	}
