@@ -6,7 +6,9 @@
 package checks
 
 import (
+	"cmp"
 	"context"
+	"hash/crc32"
 	"log/slog"
 	"math/rand/v2"
 	"sync"
@@ -34,7 +36,9 @@ type Config struct {
 	Compile func(handler spec.CheckHandler, probe *spec.CheckProbe, secrets map[string][]byte) AttemptFunc
 	// MaxInFlight limits the attempts at a time. Further attempts start late.
 	MaxInFlight int
-	Log         *slog.Logger
+	// Seed fixes the schedule of each target, for simulations. With 0, it is random.
+	Seed uint64
+	Log  *slog.Logger
 }
 
 // Voter probes a node's targets. It is safe for concurrent use.
@@ -122,7 +126,9 @@ func (v *Voter) removeTargetLocked(target *target) {
 }
 
 func (v *Voter) newTargetLocked(check *check, parsed spec.Target) *target {
-	target := &target{check: check, parsed: parsed, phase: rand.N(check.probe.Period), tally: tally{vote: spec.VoteMissing}}
+	random := rand.NewPCG(cmp.Or(v.cfg.Seed, rand.Uint64()), uint64(crc32.ChecksumIEEE([]byte(parsed.Host))))
+	phase := time.Duration(random.Uint64() % uint64(check.probe.Period))
+	target := &target{check: check, parsed: parsed, phase: phase, tally: tally{vote: spec.VoteMissing}}
 	target.due = v.nextSlot(target, time.Now())
 	target.timer = time.AfterFunc(time.Until(target.due), func() { v.probe(target) })
 	return target

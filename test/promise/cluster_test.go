@@ -189,7 +189,8 @@ func (c *cluster) stepNode(n node, at time.Duration) {
 		}
 	}
 	if c.agents[n] == nil && c.powered(n, at) {
-		voter := agentchecks.New(agentchecks.Config{Compile: c.compiler(n), MaxInFlight: agentchecks.MaxInFlight, Log: quiet})
+		seed := c.seed<<8 + uint64(slices.Index(c.nodes, n)+1)
+		voter := agentchecks.New(agentchecks.Config{Seed: seed, Compile: c.compiler(n), MaxInFlight: agentchecks.MaxInFlight, Log: quiet})
 		a = &agent{process: startProcess(voter.Run), voter: voter}
 		c.agents[n] = a
 	}

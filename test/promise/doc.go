@@ -4,5 +4,5 @@
 // world_test.go has the true state of the world, as a list of faults. cluster_test.go runs muster in that world. judge_test.go compares
 // the world with what the receivers got, and knows nothing else.
 //
-// A seed fixes the faults. The schedules of the nodes stay random, so a rare failure may need "go test -count" to show again.
+// A seed fixes the faults and the schedules of the nodes. Only the order of events at the same instant can vary.
 package promise

@@ -105,7 +105,7 @@ func (j *judge) readWebhook(receiver string) {
 			repeated := before.Status == n.Status && before.StartsAt.Equal(n.StartsAt) && maps.Equal(before.Annotations, n.Annotations)
 			mayRepeat := j.mayRepeat(receiver, before.from, m.at)
 			j.require(!repeated || mayRepeat, "2, no repeat", n.name(), m.at)
-			if before.Status == "resolved" && before.StartsAt.Equal(n.StartsAt) && mayRepeat && n.isOver() {
+			if before.Status == "resolved" && mayRepeat && n.isOver() {
 				if n.Status == "firing" {
 					last[n.Fingerprint] = before
 				}
@@ -364,6 +364,10 @@ func (j *judge) newEvidence(s *span, since time.Duration) (events int) {
 			events += oneIf(since < f.from && f.from < s.from) + oneIf(since < f.to && f.to <= s.from)
 		}
 	}
+	flaps := func(f fault) bool { return f.good > 0 && f.subject == s.subject && f.overlaps(since, s.from) }
+	if slices.ContainsFunc(j.faults, flaps) { // each new alert has a first break
+		return 2 * events
+	}
 	return events
 }
 
@@ -376,14 +380,22 @@ func (j *judge) requireTrueDown(t target) {
 			}
 			honest, _ := j.witnesses(t, f.from-second)
 			oneZone := !slices.ContainsFunc(honest, func(n node) bool { return n.zone != home })
-			confirmedByLie := slices.ContainsFunc(j.nodes, func(n node) bool { return j.has(f.to, n.name, liesFail) })
-			cutOff := f.kind == noUplink && (oneZone || confirmedByLie || j.has(f.to, t.name, noSecret))
+			misled := slices.ContainsFunc(j.nodes, func(n node) bool { return j.misleads(n, f) })
+			cutOff := f.kind == noUplink && (oneZone || misled || j.has(f.to, t.name, noSecret))
 			onlyWitness := f.kind == liesFail && t.from != ""
 			return j.breaks(f, t) || cutOff || onlyWitness
 		})
 		repeated := s != j.spans[t.url][0] && j.happens(0, s.from, "", restore)
 		j.require(s.name() != "CheckDown" || excused || repeated, "2, only a broken target is Down", t.url, s.from)
 	}
+}
+
+// misleads reports whether a node lies while its reports count as evidence about a broken uplink.
+func (j *judge) misleads(n node, uplink fault) bool {
+	if n.zone == home {
+		return j.happens(uplink.from, uplink.to, n.name, liesPass, liesFail)
+	}
+	return j.has(uplink.to, n.name, liesFail)
 }
 
 // requireChat checks that the chat hears of everything that the webhook "default" gets, and of nothing else.

@@ -5,17 +5,20 @@ import (
 	"maps"
 	"net/http"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"testing"
+
+	"golang.org/x/sync/errgroup"
 )
 
 func TestMain(m *testing.M) {
 	http.DefaultTransport = &receivers
-	debug.SetGCPercent(1000) // the heap is tiny, so the default would collect all the time
+	debug.SetGCPercent(400) // the heap is tiny, so the default would collect all the time
 	m.Run()
 }
 
@@ -26,22 +29,23 @@ func TestPromiseHoldsInRandomHistories(t *testing.T) {
 	}
 	var mu sync.Mutex
 	demands := map[string]int{}
-	t.Cleanup(func() { t.Log("the judge's demands:", demands) })
-	all := t
+	var workers errgroup.Group
+	workers.SetLimit(runtime.GOMAXPROCS(0))
 	for seed := range histories {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			if testing.Short() && all.Failed() {
-				return // -failfast does not stop parallel tests
-			}
-			j := runAndJudge(t, drawWorld(seed))
-			mu.Lock()
-			defer mu.Unlock()
-			for rule, count := range j.demands {
-				demands[rule] += count
-			}
+		workers.Go(func() error {
+			t.Run(fmt.Sprint(seed), func(t *testing.T) {
+				j := runAndJudge(t, drawWorld(seed))
+				mu.Lock()
+				defer mu.Unlock()
+				for rule, count := range j.demands {
+					demands[rule] += count
+				}
+			})
+			return nil
 		})
 	}
+	workers.Wait()
+	t.Log("the judge's demands:", demands)
 }
 
 func runAndJudge(t *testing.T, w *world) *judge {

@@ -110,6 +110,7 @@ func (f fault) overlaps(from, to time.Duration) bool { return f.from <= to && fr
 
 // world is the true state of everything, at all times.
 type world struct {
+	seed    uint64
 	layout  string
 	nodes   []node
 	checks  []*check
@@ -162,6 +163,7 @@ func pick[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN
 func drawWorld(seed uint64) *world {
 	random := rand.New(rand.NewPCG(seed, 0))
 	w := newWorld(pick(random, layouts...))
+	w.seed = seed
 	w.length = time.Hour
 	for _, c := range w.checks {
 		c.period = pick(random, 5*second, 15*second, 30*second, 30*second, minute)
