@@ -72,7 +72,8 @@ type part struct {
 // compose writes a message of at most limit bytes, with the worst alerts first.
 func compose(m Message, limit int, style style) note {
 	alerts := slices.SortedFunc(slices.Values(m.Alerts), func(a, b *rules.Alert) int {
-		return cmp.Or(urgencyOf(a)-urgencyOf(b), cmp.Compare(a.Annotations["summary"], b.Annotations["summary"]))
+		return cmp.Or(urgencyOf(a)-urgencyOf(b), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]), // checks come first
+			cmp.Compare(a.Annotations["summary"], b.Annotations["summary"]))
 	})
 	worst := alerts[0]
 	n := note{title: titleOf(worst, m.Reminder), urgency: urgencyOf(worst), link: m.link(worst.Page)}

@@ -33,7 +33,7 @@ type Facts struct {
 	Undecided time.Duration
 	// Nodes counts the target's nodes, and the other fields their valid votes. Passing includes Warning.
 	Nodes, Passing, Warning, Failing int
-	// AttemptFailed means that the latest attempt of a Ready node has failed. Its vote may follow.
+	// AttemptFailed means that the latest attempt of a sound node has failed. Its vote may follow.
 	AttemptFailed bool
 	// Unready has the target's nodes that are not Ready.
 	Unready []string
@@ -74,7 +74,7 @@ func (t *Table) factsOf(target *targetState) *Facts {
 	for _, vote := range target.votes {
 		if !vote.node.Ready {
 			facts.Unready = append(facts.Unready, vote.node.Name)
-		} else if vote.last != nil && vote.last.Outcome == spec.OutcomeFailure {
+		} else if vote.last != nil && vote.last.Outcome == spec.OutcomeFailure && !vote.node.suspect() {
 			facts.AttemptFailed = true
 		}
 	}
