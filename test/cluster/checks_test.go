@@ -157,7 +157,8 @@ func testRenewedCertificate(t *testing.T, w *world) {
 // Sources: louislam/uptime-kuma#4085 and #6475.
 func TestOnHostsCheckNotifiesOnceAlthoughTheCoordinatorRestarts(t *testing.T) {
 	w := startWorld(t, worldConfig{
-		nodes: 3, names: "192.0.2.100 shop.example.test blog.example.test\n", coordinatorFlags: []string{"--alertmanager", alertmanagerURL},
+		nodes: 3, names: "192.0.2.100 shop.example.test blog.example.test\n",
+		coordinatorFlags: []string{"--alertmanager", alertmanagerURL, "--cluster-alerts=false"}, // without MonitoringGap
 	})
 	w.startAlertmanager(t)
 	w.certify("shop.example.test", 90*day)
@@ -173,7 +174,7 @@ func TestOnHostsCheckNotifiesOnceAlthoughTheCoordinatorRestarts(t *testing.T) {
 	})
 	awaitSteadyRevision(w)
 
-	restart := func(stop time.Duration) (stopped time.Duration) {
+	restart := func(stop time.Duration, shop, blog string) (stopped time.Duration) {
 		killServer(w.Cluster, "coordinator")
 		start := time.Now()
 		w.staysQuiet(stop)
@@ -185,8 +186,8 @@ func TestOnHostsCheckNotifiesOnceAlthoughTheCoordinatorRestarts(t *testing.T) {
 		})
 		w.staysQuiet(pick(t, 2*time.Second, 150*time.Second)) // in soak, beyond the grace and the repetition for Alertmanager
 		w.mustBeNotified("webhook", "", "firing CheckDown "+shopURL)
-		w.mustHaveHad("shop", "Up Down")
-		w.mustHaveHad("blog", "Up")
+		w.mustHaveHad("shop", shop)
+		w.mustHaveHad("blog", blog)
 		return stopped
 	}
 	notMeasured := func(check string) (sum time.Duration) {
@@ -196,11 +197,11 @@ func TestOnHostsCheckNotifiesOnceAlthoughTheCoordinatorRestarts(t *testing.T) {
 		return sum
 	}
 	t.Log("the coordinator is killed and starts again")
-	restart(0)
+	restart(0, "Up Down", "Up")
 
 	t.Log("the coordinator stays away")
 	before, stop := map[string]time.Duration{"shop": notMeasured("shop"), "blog": notMeasured("blog")}, pick(t, time.Minute, 5*time.Minute)
-	stopped := restart(stop)
+	stopped := restart(stop, "Up Down Unknown Down", "Up Unknown Up")
 	for check, was := range before {
 		got := notMeasured(check) - was
 		t.Logf("check/%s: %v are not measured after a stop of %v", check, got.Round(time.Second), stopped.Round(time.Second))

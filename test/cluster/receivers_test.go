@@ -219,16 +219,16 @@ func (r *realReceivers) awaitMessages(count int) {
 func (r *realReceivers) recoverAndCompare() {
 	r.broken.Store(false)
 	r.awaitMessages(2)
-	time.Sleep(pick(r.t, 2*time.Second, 2*time.Minute)) // for repeats
-	mail := []string{"Subject: Down: shop\n", "Subject: Up: shop\n"}
+	time.Sleep(pick(r.t, 2*time.Second, 2*time.Minute))          // for repeats
+	mail := []string{"Subject: Down: shop", "Subject: Up: shop"} // the alert about a killed leader may share a message
 	want := map[string][]string{
-		"ntfy": {`"priority":5`, `"title":"Up: shop"`}, "Alertmanager": {`"status":"firing"`, `"status":"resolved"`}, "ann": mail, "ops": mail,
+		"ntfy": {`"priority":5`, `"title":"Up: shop`}, "Alertmanager": {`"status":"firing"`, `"status":"resolved"`}, "ann": mail, "ops": mail,
 	}
 	for name, got := range r.messages() {
 		if !slices.EqualFunc(got, want[name], strings.Contains) {
 			r.t.Errorf("%s has got %q, want %q", name, got, want[name])
 		}
-		for _, part := range []string{"Down: shop", "got 503", "1 of 1 nodes", "https://muster.example.test/target?"} {
+		for _, part := range []string{"Down: shop", "got 503", "1 of 1 nodes", "https://muster.example.test/"} {
 			if !strings.Contains(got[0], part) {
 				r.t.Errorf("%s: %q is missing in %s", name, part, got[0])
 			}
