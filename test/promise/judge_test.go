@@ -355,12 +355,12 @@ func (j *judge) requireCauses(subject string, limit time.Duration, allowed func(
 }
 
 // newEvidence counts the events before an alert that change what muster can know or may say: a witness comes or goes, a pause ends,
-// or a restore brings back an old state. Takeovers, edits and wrong clocks are not among them.
+// a dependency changes, or a restore brings back an old state. Takeovers, edits and wrong clocks are not among them.
 func (j *judge) newEvidence(s *span, since time.Duration) (events int) {
 	for _, f := range j.faults {
 		changesWitness := f.kind == noPower || f.kind == noUplink || slices.Contains(lies, f.kind)
 		ownPause := f.kind == paused && strings.Contains(s.subject, f.subject)
-		if changesWitness || ownPause || f.kind == restore {
+		if changesWitness || ownPause || j.breaksDependency(f, s.subject) || f.kind == restore {
 			events += oneIf(since < f.from && f.from < s.from) + oneIf(since < f.to && f.to <= s.from)
 		}
 	}
@@ -369,6 +369,14 @@ func (j *judge) newEvidence(s *span, since time.Duration) (events int) {
 		return 2 * events
 	}
 	return events
+}
+
+// breaksDependency reports whether a fault is that of a single target on which another one depends.
+func (j *judge) breaksDependency(f fault, url string) bool {
+	return slices.ContainsFunc(j.targets, func(t target) bool {
+		isSubject := func(dependency string) bool { return strings.HasPrefix(f.subject, "http://"+dependency) }
+		return t.url == url && slices.ContainsFunc(j.dependencies(t.check), isSubject)
+	})
 }
 
 // requireTrueDown checks that a broken uplink or a lie is not blamed on a target. That needs an honest witness in another zone.

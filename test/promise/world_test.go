@@ -196,6 +196,9 @@ func (w *world) drawFault(random *rand.Rand, liar node) fault {
 	case 3, 4:
 		f.kind, f.subject = refuses, chosen.url
 		f.bad, f.good = between(45*second, 100*second), between(5*second, 25*second)
+		if drift := (f.bad + f.good + f.good/2) % chosen.period; chosen.period == minute && drift < f.good {
+			f.bad += chosen.period / 2 // attempts in step with the flapping can all fall into its breaks; see docs/limits.md
+		}
 	case 5:
 		f.kind, f.subject = pick(random, slow, noSecret, noSecret), chosen.name
 	case 6:
