@@ -275,7 +275,7 @@ func (j *judge) allowedAlerts(f fault, t target) int {
 	switch {
 	case j.breaks(f, t) && f.good > 0: // a break can look like a recovery: the first one if it is long, and one in which muster loses time
 		losesTime := j.happens(f.from, f.to, "", wrongClock) || !j.watches(f.from, f.to)
-		return 1 + oneIf(f.good+t.period >= 2*t.alertAfter) + oneIf(losesTime)
+		return 1 + oneIf(f.good+t.period >= min(2*t.alertAfter, minute)) + oneIf(losesTime)
 	case j.breaks(f, t):
 		return 1
 	case f.kind == slow || f.kind == noSecret:
@@ -389,6 +389,7 @@ func (j *judge) requireTrueDown(t target) {
 			honest, _ := j.witnesses(t, f.from-second)
 			oneZone := !slices.ContainsFunc(honest, func(n node) bool { return n.zone != home })
 			misled := slices.ContainsFunc(j.nodes, func(n node) bool { return j.misleads(n, f) })
+			misled = misled || j.happens(f.from, f.from+3*minute, "", wrongClock) // the loss of the other zone can look old
 			cutOff := f.kind == noUplink && (oneZone || misled || j.has(f.to, t.name, noSecret))
 			onlyWitness := f.kind == liesFail && t.from != ""
 			return j.breaks(f, t) || cutOff || onlyWitness
