@@ -4,7 +4,7 @@ package mutants
 var promiseMutants = []mutant{
 	// Each recovery of a flapping target restarts the wait.
 	{"promise", "coordinator/alert/rules/history.go", `return flaps || h.mostlyBad(wait+extra, now)`,
-		`_ = flaps; return now.Sub(h.intervals[0].from) >= wait+extra`},
+		`_ = flaps; return len(h.intervals) > 0 && now.Sub(h.intervals[0].from) >= wait+extra`},
 	// Each recovery of a flapping target ends its alert.
 	{"promise", "coordinator/alert/rules/target.go", `if overdue < 0 &&`, `if watched < 0 &&`},
 	// One outpost has a veto.
