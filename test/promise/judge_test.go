@@ -362,6 +362,7 @@ func (j *judge) newEvidence(s *span, since time.Duration) (events int) {
 		ownPause := f.kind == paused && strings.Contains(s.subject, f.subject)
 		if changesWitness || ownPause || j.breaksDependency(f, s.subject) || f.kind == restore {
 			events += oneIf(since < f.from && f.from < s.from) + oneIf(since < f.to && f.to <= s.from)
+			events += oneIf(f.good > 0 && f.overlaps(since, s.from)) // a break of the dependency confirms the target's own outage
 		}
 	}
 	flaps := func(f fault) bool { return f.good > 0 && f.subject == s.subject && f.overlaps(since, s.from) }
@@ -371,10 +372,13 @@ func (j *judge) newEvidence(s *span, since time.Duration) (events int) {
 	return events
 }
 
-// breaksDependency reports whether a fault is that of a single target on which another one depends.
+// breaksDependency reports whether a fault hits a dependency of a target, without breaking that target too.
 func (j *judge) breaksDependency(f fault, url string) bool {
 	return slices.ContainsFunc(j.targets, func(t target) bool {
-		isSubject := func(dependency string) bool { return strings.HasPrefix(f.subject, "http://"+dependency) }
+		isSubject := func(dependency string) bool {
+			blinded := f.kind == noSecret && f.subject == dependency
+			return blinded || strings.HasPrefix(f.subject, "http://"+dependency)
+		}
 		return t.url == url && slices.ContainsFunc(j.dependencies(t.check), isSubject)
 	})
 }
