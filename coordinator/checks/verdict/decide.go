@@ -59,9 +59,12 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 // the target does not count, or it would hide every outage. A lost node counts only if it was lost together with the target, because
 // that is what a broken uplink of the one zone looks like.
 func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
-	becameUnknown := len(t.record.Transitions) > 0 && t.current().Verdict == spec.CheckUnknown
-	if becameUnknown && since.After(t.verdictSince()) { // the votes are new, for example after an edit, but the failure may be old
-		since = t.verdictSince().Add(-2 * Grace)
+	// An edit or a restart may have replaced the votes that failed first.
+	if t.current().Verdict == spec.CheckUnknown && t.lastKnown() != spec.CheckUnknown {
+		since = earlier(since, t.verdictSince().Add(-2*Grace))
+	}
+	if t.undecided.running {
+		since = earlier(since, t.undecided.lastRun.Add(-t.undecided.total))
 	}
 	for other, lost := range t.check.pool.lost {
 		lostTogether := since.Sub(lost) < t.check.voteLifetime()
