@@ -105,9 +105,23 @@ func (s *Store) reclaim(ctx context.Context) error {
 	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
 		return err
 	}
+	s.awaitOldReads()
 	s.countFreePages()
 	_, err = s.client.AlarmDisarm(ctx, &clientv3.AlarmMember{})
 	return err
+}
+
+// awaitOldReads waits a few seconds for the reads that began before the last commit, because their pages are not free yet. etcd 3.7.5
+// ends even its own read in the background (storage/backend/batch_tx.go), and counts the open ones only at a commit.
+func (s *Store) awaitOldReads() {
+	database := s.server.Server.Backend()
+	for range 100 {
+		database.ForceCommit()
+		if database.OpenReadTxN() <= 1 {
+			return
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
 }
 
 // countFreePages updates UsedBytes. etcd counts a page as free only two commits later, and a full store may have no other commits.

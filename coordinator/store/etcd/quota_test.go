@@ -97,6 +97,16 @@ func TestAFullStoreHasRoomAfterACompactionWithoutAnotherWrite(t *testing.T) {
 	}
 }
 
+func TestReclaimingOutlastsAnOpenRead(t *testing.T) {
+	s := open(t, t.TempDir(), minQuota)
+	fillAndDelete(t, s)
+	time.AfterFunc(300*time.Millisecond, s.server.Server.Backend().ConcurrentReadTx().RUnlock)
+	s.ReclaimIfFull(t.Context())
+	if err := s.Writable(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestAStartFreesSpaceAndClearsTheAlarmOfAnOlderBuild(t *testing.T) {
 	for _, alarm := range []bool{false, true} {
 		dir := t.TempDir()
