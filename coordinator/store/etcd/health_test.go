@@ -21,6 +21,10 @@ func TestWritableReportsAHangAndItsEnd(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := open(t, t.TempDir(), 0)
+			// A new etcd stores its version under a lock that a failed write needs too.
+			for s.server.Server.ClusterVersion() == nil {
+				time.Sleep(time.Millisecond)
+			}
 			lock(s).Lock()
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 			defer cancel()
