@@ -61,20 +61,26 @@ func (h *Handshakes) ChargeCall(outpost identity.Principal) {
 // Sweep closes the connections whose certificate has been revoked, and forgets unused accounts, until ctx ends.
 func (h *Handshakes) Sweep(ctx context.Context) {
 	for wake.Sleep(ctx, sweepPause) {
-		h.mu.Lock()
-		for name, owner := range h.accounts {
-			owner.conns = slices.DeleteFunc(owner.conns, (*peerConn).closed)
-			if len(owner.conns) == 0 {
-				delete(h.accounts, name)
-			}
-			for _, conn := range owner.conns {
-				if h.checkRevoked(conn.principal) != nil {
-					time.AfterFunc(time.Second, conn.abort) // its streams first end with the reason
-				}
+		for _, conn := range h.openConns() {
+			if h.checkRevoked(conn.principal) != nil {
+				time.AfterFunc(time.Second, conn.abort) // its streams first end with the reason
 			}
 		}
-		h.mu.Unlock()
 	}
+}
+
+// openConns returns the connections of all accounts, and deletes the accounts without any.
+func (h *Handshakes) openConns() (open []*peerConn) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for name, owner := range h.accounts {
+		owner.conns = slices.DeleteFunc(owner.conns, (*peerConn).closed)
+		if len(owner.conns) == 0 {
+			delete(h.accounts, name)
+		}
+		open = append(open, owner.conns...)
+	}
+	return open
 }
 
 // peerConn is a connection that has completed the TLS handshake. It is closed when ctx ends.
