@@ -274,7 +274,8 @@ func (j *judge) requireGapsNamed() {
 func (j *judge) allowedAlerts(f fault, t target) int {
 	switch {
 	case j.breaks(f, t) && f.good > 0: // a break can look like a recovery: the first one if it is long, and one in which muster loses time
-		losesTime := j.happens(f.from, f.to, "", wrongClock) || !j.watches(f.from, f.to)
+		// After a wrong clock, the loss of a zone looks new for two periods. The outage is then unconfirmed until its first break.
+		losesTime := j.happens(f.from-2*t.period, f.to, "", wrongClock) || !j.watches(f.from, f.to)
 		return 1 + oneIf(f.good+t.period >= min(2*t.alertAfter, minute)) + oneIf(losesTime)
 	case j.breaks(f, t):
 		return 1
