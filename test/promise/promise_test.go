@@ -48,6 +48,16 @@ func TestPromiseHoldsInRandomHistories(t *testing.T) {
 	t.Log("the judge's demands:", demands)
 }
 
+// Only long runs draw these histories.
+func TestPromiseHoldsInHistoriesThatOnceBrokeIt(t *testing.T) {
+	for name, seed := range map[string]uint64{
+		"an edit during the wait for another zone":               2778,
+		"a takeover while a suspect node fails only a few hosts": 3828,
+	} {
+		t.Run(name, func(t *testing.T) { runAndJudge(t, drawWorld(seed)) })
+	}
+}
+
 func runAndJudge(t *testing.T, w *world) *judge {
 	j := judgeMessages(w, run(t, w))
 	t.Cleanup(func() {

@@ -289,8 +289,17 @@ func labelsOf(rule *targetRule, target *verdict.Facts) map[string]string {
 	return labels
 }
 
-// updateSuspects keeps one alert for each suspect node. A new leader first collects the evidence again.
+// updateSuspects keeps one alert for each suspect node. A new leader learns the suspects from these alerts.
 func (c *checkEvaluation) updateSuspects() {
+	for key := range c.Firing {
+		if key.Name != CheckNodeSuspect {
+			continue
+		}
+		c.table.InheritSuspect(key.Subject, c.Now)
+		if c.table.Suspects()[key.Subject].IsZero() && c.Now.Sub(c.TermStart) >= verdict.Grace {
+			c.End(key, "resolved", c.Now)
+		}
+	}
 	for node, since := range c.table.Suspects() {
 		if key := (Key{Name: CheckNodeSuspect, Subject: node}); c.Firing[key] == nil {
 			alert := New(CheckNodeSuspect, Warning, since, "Suspect: "+node,
@@ -298,11 +307,6 @@ func (c *checkEvaluation) updateSuspects() {
 			alert.Labels["node"] = node
 			alert.Page = "/node?name=" + node
 			c.Fire(key, alert)
-		}
-	}
-	for key := range c.Firing {
-		if key.Name == CheckNodeSuspect && !c.table.Doubts(key.Subject, c.Now) && c.Now.Sub(c.TermStart) >= verdict.Grace {
-			c.End(key, "resolved", c.Now)
 		}
 	}
 }

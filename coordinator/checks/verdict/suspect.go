@@ -20,6 +20,8 @@ const (
 type suspicion struct {
 	// suspectSince is zero unless the node is suspect. lastDoubt is the last time at which a quarter of its votes were outvoted.
 	suspectSince, lastDoubt time.Time
+	// cleared means that an earlier suspicion has ended.
+	cleared bool
 	// These fields count the node's votes for targets that a majority reaches. Other targets prove nothing about the node.
 	agreed, outvoted int
 	outvotedHosts    []string // at most suspectHosts
@@ -68,6 +70,7 @@ func (t *Table) judge(node *nodeState, now time.Time) {
 		t.cancelOutages(node, now)
 	case node.suspect() && now.Sub(node.lastDoubt) >= clearAfter:
 		node.suspectSince = time.Time{}
+		node.cleared = true
 		t.move(node)
 	}
 	node.agreed = 0
@@ -104,8 +107,11 @@ func (t *Table) Suspects() map[string]time.Time {
 	return suspects
 }
 
-// Doubts reports whether a node is outvoted often enough to stay suspect. That takes less than to become so.
-func (t *Table) Doubts(name string, now time.Time) bool {
-	node := t.nodes[name]
-	return node != nil && (node.suspect() || now.Sub(node.lastDoubt) < clearAfter)
+// InheritSuspect makes a node suspect because an earlier coordinator found it so. New evidence could not replace that, because staying
+// suspect takes less of it. It does nothing for an unknown node, and for one that this Table has cleared.
+func (t *Table) InheritSuspect(name string, now time.Time) {
+	if node := t.nodes[name]; node != nil && !node.suspect() && !node.cleared {
+		node.suspectSince, node.lastDoubt = now, now
+		t.move(node)
+	}
 }
