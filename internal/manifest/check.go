@@ -2,6 +2,7 @@ package manifest
 
 import (
 	"fmt"
+	"math"
 	"time"
 
 	"k8s.io/client-go/util/jsonpath"
@@ -37,11 +38,17 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 	m.Field("successThreshold", &p.SuccessThreshold)
 	m.duration("warnAfter", &p.WarnAfter)
 	m.Field("certificateWarningDays", &p.CertificateWarningDays)
+	m.Field("warnFailurePercent", &p.WarnFailurePercent)
 	m.Field("ipFamily", &p.IPFamily)
+	m.Field("ipFamilyFallback", &p.IPFamilyFallback)
+	m.Field("addresses", &p.Addresses)
+	m.Object("dnsConfig").Field("nameservers", &p.Nameservers)
 	Optional(m, "tlsConfig", &p.TLS, func(m *Mapper, t *spec.CheckTLS) {
 		m.Field("secretName", &t.SecretName)
 		m.Field("serverName", &t.ServerName)
 		m.Field("insecureSkipVerify", &t.InsecureSkipVerify)
+		m.Field("allowLegacy", &t.AllowLegacy)
+		m.Field("certificateOnly", &t.CertificateOnly)
 	})
 	Optional(m, "http", &p.HTTP, mapHTTPCheck)
 	Optional(m, "websocket", &p.WebSocket, func(m *Mapper, w *spec.WebSocketCheck) {
@@ -55,7 +62,10 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 		List(m, "queryResponse", &t.QueryResponse, func(m *Mapper, step *spec.QueryResponse) {
 			m.Field("expect", &step.Expect)
 			m.Field("send", &step.Send)
+			m.Field("expectHex", &step.ExpectHex)
+			m.Field("sendHex", &step.SendHex)
 			m.Field("starttls", &step.StartTLS)
+			m.negated("newline", &step.NoNewline)
 		})
 	})
 	Optional(m, "dns", &p.DNS, func(m *Mapper, d *spec.DNSCheck) {
@@ -63,7 +73,11 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 		m.Field("queryType", &d.QueryType)
 		m.Field("validRcodes", &d.ValidRcodes)
 		m.Field("failIfNoneMatchesRegexp", &d.FailIfNoneMatchesRegexp)
+		m.Field("failIfMatchesRegexp", &d.FailIfMatchesRegexp)
+		m.Field("failIfNotMatchesRegexp", &d.FailIfNotMatchesRegexp)
+		m.Field("allowEmpty", &d.AllowEmpty)
 	})
+	Optional(m, "icmp", &p.ICMP, func(m *Mapper, i *spec.ICMPCheck) { m.Field("count", &i.Count) })
 	Optional(m, "grpc", &p.GRPC, func(m *Mapper, g *spec.GRPCCheck) { m.Field("service", &g.Service) })
 	Optional(m, "exec", &p.Exec, func(m *Mapper, e *spec.ExecAction) { m.Field("command", &e.Command) })
 }
@@ -77,6 +91,16 @@ func mapHTTPCheck(m *Mapper, h *spec.HTTPCheck) {
 	m.Field("failIfBodyMatchesRegexp", &h.FailIfBodyMatchesRegexp)
 	m.Field("failIfBodyNotMatchesRegexp", &h.FailIfBodyNotMatchesRegexp)
 	List(m, "json", &h.JSON, mapJSONAssertion)
+	List(m, "failIfHeaderMatches", &h.FailIfHeaderMatches, mapHeaderMatch)
+	List(m, "failIfHeaderNotMatches", &h.FailIfHeaderNotMatches, mapHeaderMatch)
+	m.Field("failIfNotSSL", &h.FailIfNotSSL)
+	m.Field("version", &h.Version)
+}
+
+func mapHeaderMatch(m *Mapper, match *spec.HeaderMatch) {
+	m.Field("header", &match.Header)
+	m.Field("regexp", &match.Regexp)
+	m.Field("allowMissing", &match.AllowMissing)
 }
 
 func mapCheckHeader(m *Mapper, header *spec.CheckHeader) {
@@ -90,19 +114,72 @@ func mapCheckHeader(m *Mapper, header *spec.CheckHeader) {
 
 func mapJSONAssertion(m *Mapper, a *spec.JSONAssertion) {
 	m.Field("path", &a.Path)
-	var equals any
-	if a.Equals != nil {
-		equals = *a.Equals
-	}
-	if !m.Field("equals", &equals) {
+	m.Field("absent", &a.Absent)
+	m.Field("allowMissing", &a.AllowMissing)
+	length := m.objectIf("length", a.OfLength)
+	if length == nil {
+		mapComparisons(m, a)
 		return
 	}
-	switch value := m.object["equals"].(type) { // Field has rounded large integers
-	case JSON, []any:
-		m.fail("equals", spec.Invalid, nil, "must be a string, a number or a boolean")
-	default: // values are compared as text, so they need no quotes
-		a.Equals = new(fmt.Sprint(value))
+	mapComparisons(length, a)
+	if !m.encoding() {
+		a.OfLength = true
+		var ofValue spec.JSONAssertion
+		mapComparisons(m, &ofValue)
+		if ofValue.Compares() {
+			m.fail("length", spec.Forbidden, nil, "write one assertion for the length, and another for the value")
+		}
 	}
+}
+
+func mapComparisons(m *Mapper, a *spec.JSONAssertion) {
+	m.operand("equals", &a.Equals)
+	m.operand("notEquals", &a.NotEquals)
+	m.operands("in", &a.In)
+	m.operands("notIn", &a.NotIn)
+	m.operand("matches", &a.Matches)
+	m.operand("notMatches", &a.NotMatches)
+	m.operand("lessThan", &a.LessThan)
+	m.operand("atMost", &a.AtMost)
+	m.operand("greaterThan", &a.GreaterThan)
+	m.operand("atLeast", &a.AtLeast)
+}
+
+// operand maps a text that needs no quotes. Unlike in other fields, null is a value.
+func (m *Mapper) operand(name string, text **string) {
+	m.Field(name, new(any))
+	if *text != nil {
+		m.emit(JSON{name: **text})
+	} else if value, isSet := m.object[name]; isSet {
+		*text = new(m.operandText(name, value))
+	}
+}
+
+func (m *Mapper) operands(name string, texts *[]string) {
+	if m.encoding() {
+		m.Field(name, texts)
+	} else if m.Field(name, new([]any)) {
+		for _, value := range m.object[name].([]any) {
+			*texts = append(*texts, m.operandText(name, value))
+		}
+		if len(*texts) == 0 {
+			m.fail(name, spec.Required, nil, "at least one value")
+		}
+	}
+}
+
+func (m *Mapper) operandText(name string, value any) string {
+	switch value := value.(type) {
+	case nil:
+		return "null"
+	case JSON, []any:
+		m.fail(name, spec.Invalid, nil, "must be a string, a number or a boolean")
+	case float64:
+		if math.Abs(value) >= 1<<53 {
+			m.fail(name, spec.Invalid, nil, "put such a large number in quotes, or it is rounded")
+		}
+	}
+	return fmt.Sprint(value)
 }
 
 // negated maps a boolean that is true by default to its opposite.
@@ -150,6 +227,6 @@ func EncodeCheck(c *spec.Check, s *spec.CheckStatus) JSON {
 		"passingVotes": s.PassingVotes, "votes": s.Votes,
 	}, JSON{
 		"reason": s.Reason, "message": s.Message, "target": s.Target, "since": timestamp(s.Since), "uptime": s.Uptime,
-		"durationSeconds": s.Duration.Seconds(), "certificateExpiry": timestamp(s.CertificateExpiry),
+		"durationSeconds": s.Duration.Seconds(), "certificateExpiry": timestamp(s.CertificateExpiry), "failureRatio": s.FailureRatio,
 	})})
 }

@@ -55,6 +55,15 @@ const (
 	IPv6 IPFamily = "IPv6"
 )
 
+// CheckAddresses says which addresses of a name an attempt probes. The empty value means AnyAddress.
+type CheckAddresses string
+
+// The values of CheckAddresses.
+const (
+	AnyAddress   CheckAddresses = "Any"
+	AllAddresses CheckAddresses = "All"
+)
+
 // CheckFrom selects the nodes that probe a target.
 type CheckFrom struct {
 	Nodes int32
@@ -71,6 +80,10 @@ type CheckTLS struct {
 	SecretName         string
 	ServerName         string
 	InsecureSkipVerify bool
+	// AllowLegacy allows TLS 1.0, TLS 1.1 and old ciphers. If it is nil, only checks without a Secret use them, with a warning.
+	AllowLegacy *bool
+	// CertificateOnly ends an attempt when the server's certificate is judged.
+	CertificateOnly bool
 }
 
 // CheckHeader is a request header. Either Value or Secret is set.

@@ -20,14 +20,22 @@ type CheckProbe struct {
 	// CertificateWarningDays makes an attempt pass with a warning if a certificate expires sooner. Zero turns that off. It is nil
 	// only before defaulting.
 	CertificateWarningDays *int32
-	IPFamily               IPFamily
-	TLS                    *CheckTLS
+	// WarnFailurePercent is the share of failures at which a target is flaky. nil means 10, and zero turns that off.
+	WarnFailurePercent *int32
+	IPFamily           IPFamily
+	// IPFamilyFallback allows the other family for a name without an address of IPFamily.
+	IPFamilyFallback bool
+	Addresses        CheckAddresses
+	// Nameservers replaces the node's resolver unless it is empty. Each is IP or IP:PORT.
+	Nameservers []string
+	TLS         *CheckTLS
 
 	HTTP      *HTTPCheck
 	WebSocket *WebSocketCheck
 	TCP       *TCPCheck
 	DNS       *DNSCheck
 	GRPC      *GRPCCheck
+	ICMP      *ICMPCheck
 	Exec      *ExecAction
 }
 
@@ -71,6 +79,17 @@ type HTTPCheck struct {
 	FailIfBodyMatchesRegexp    []string
 	FailIfBodyNotMatchesRegexp []string
 	JSON                       []JSONAssertion
+	FailIfHeaderMatches        []HeaderMatch
+	FailIfHeaderNotMatches     []HeaderMatch
+	FailIfNotSSL               bool
+	// Version is "1.1" or "2". Empty means "1.1".
+	Version string
+}
+
+// HeaderMatch is an assertion on a response header, as in blackbox_exporter.
+type HeaderMatch struct {
+	Header, Regexp string
+	AllowMissing   bool
 }
 
 // WithDefaults returns a copy that has a method. h may be nil.
@@ -85,11 +104,20 @@ func (h *HTTPCheck) NeedsBody() bool {
 	return len(h.FailIfBodyMatchesRegexp)+len(h.FailIfBodyNotMatchesRegexp)+len(h.JSON) > 0
 }
 
-// JSONAssertion requires a value in a JSON body. If Equals is nil, the path only has to exist.
+// JSONAssertion judges the values that a path selects in a JSON body. The API's message of the same name explains the fields.
 type JSONAssertion struct {
 	// Path is in kubectl's JSONPath, without braces.
-	Path   string
-	Equals *string
+	Path                                   string
+	Equals, NotEquals                      *string
+	In, NotIn                              []string
+	Matches, NotMatches                    *string
+	LessThan, AtMost, GreaterThan, AtLeast *string
+	OfLength, Absent, AllowMissing         bool
+}
+
+// Compares reports whether the assertion requires more than the presence or absence of a value.
+func (a JSONAssertion) Compares() bool {
+	return len(a.In)+len(a.NotIn) > 0 || cmp.Or(a.Equals, a.NotEquals, a.Matches, a.NotMatches, a.LessThan, a.AtMost, a.GreaterThan, a.AtLeast) != nil
 }
 
 // Template returns the path as a JSONPath template. The path's leading dot is optional.
@@ -190,9 +218,15 @@ type TCPCheck struct{ QueryResponse []QueryResponse }
 type QueryResponse struct {
 	// Expect reads lines until one matches this regular expression.
 	Expect string
+	// ExpectHex has the next bytes, in hexadecimal.
+	ExpectHex string
 	// Send is written with a newline after it.
-	Send     string
+	Send string
+	// SendHex has the bytes to write, in hexadecimal.
+	SendHex  string
 	StartTLS bool
+	// NoNewline lets Expect match an incomplete line, and omits the newline after Send.
+	NoNewline bool
 }
 
 func (c checkChecker) tcp(at string, p *CheckProbe) {
@@ -236,6 +270,10 @@ type DNSCheck struct {
 	ValidRcodes []string
 	// FailIfNoneMatchesRegexp lists patterns of which each must match a record of the answer, in zone file format.
 	FailIfNoneMatchesRegexp []string
+	// FailIfMatchesRegexp must match no record, and FailIfNotMatchesRegexp every record.
+	FailIfMatchesRegexp, FailIfNotMatchesRegexp []string
+	// AllowEmpty lets NOERROR pass without a record of QueryType.
+	AllowEmpty bool
 }
 
 // DNSQueryTypes and DNSRcodes are the values of DNSCheck.QueryType and DNSCheck.ValidRcodes.
@@ -269,7 +307,22 @@ var icmpProtocol = protocol{
 	handler:         HandlerICMP,
 	schemes:         []scheme{{name: "icmp", port: noPort}},
 	nodeRequirement: "CAP_NET_RAW or the sysctl net.ipv4.ping_group_range",
-	hasSettings:     func(*CheckProbe) bool { return false },
+	hasSettings:     func(p *CheckProbe) bool { return p.ICMP != nil },
+	validate:        checkChecker.echo,
+}
+
+// ICMPCheck has the number of echo requests in an attempt at an icmp:// target. Zero means 1.
+type ICMPCheck struct{ Count int32 }
+
+// EchoInterval is the time between the echo requests of an attempt.
+const EchoInterval = 100 * time.Millisecond
+
+func (c checkChecker) echo(at string, p *CheckProbe) {
+	count := cmp.Or(p.ICMP.Count, 1)
+	c.between(at+".count", int64(count), 1, 20)
+	if time.Duration(count)*EchoInterval > p.Timeout {
+		c.add(at+".count", Invalid, count, "the requests are 100 ms apart, and must fit into timeoutSeconds")
+	}
 }
 
 // Monitoring plugins

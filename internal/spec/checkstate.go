@@ -23,6 +23,8 @@ const (
 	CheckSlow               CheckReason = "Slow"
 	CheckCertificateExpires CheckReason = "CertificateExpires"
 	CheckPartial            CheckReason = "Partial"
+	CheckFlaky              CheckReason = "Flaky"
+	CheckAddress            CheckReason = "Address"
 )
 
 // CheckDenied is the reason of an errored attempt at an address that the node must not reach. Other errored attempts have no reason.
@@ -57,6 +59,10 @@ type CheckAttempt struct {
 	// certificate. It is zero if no certificate was seen.
 	CertificateExpiry time.Time
 	Phases            CheckPhases
+	// FailureRatio is the share of the node's recent attempts that failed, from 0 to 1. For ICMP, it is the share of lost requests.
+	FailureRatio float64
+	// Requests and LostRequests count the ICMP echo requests of this attempt.
+	Requests, LostRequests int32
 }
 
 // MaxCheckMessage limits CheckAttempt.Message, in bytes.
@@ -184,6 +190,8 @@ type CheckTarget struct {
 	Last *CheckAttempt
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
 	Uptime *float64
+	// FailureRatio is the mean of the nodes if most of them find the target flaky, and otherwise 0.
+	FailureRatio float64
 }
 
 // CheckStatus sums up the targets of a check. It is computed on demand and never stored.
@@ -202,6 +210,8 @@ type CheckStatus struct {
 	Duration time.Duration
 	// Uptime is the mean over the targets, or nil.
 	Uptime *float64
+	// FailureRatio is the highest of the targets.
+	FailureRatio float64
 	// CertificateExpiry is the earliest of the targets, or zero.
 	CertificateExpiry time.Time
 }

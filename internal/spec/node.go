@@ -49,6 +49,8 @@ type NodeInfo struct {
 	MissingCapabilities []string `json:",omitempty"`
 	// CheckHandlers lists the handlers with which the node probes targets. It is empty if checks are turned off.
 	CheckHandlers []CheckHandler
+	// CheckVersion is the agent's value of the constant CheckVersion.
+	CheckVersion int32
 	// Outpost is true for a node that only probes the targets of checks. It has no pods and never counts in a failover decision.
 	Outpost bool
 	// ReservedPorts has at most MaxReservedPorts ports in each list.

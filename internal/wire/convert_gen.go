@@ -114,13 +114,18 @@ func (c *decoding) checkProbe(context *parser, source *v11.CheckProbe) spec.Chec
 		specCheckProbe.SuccessThreshold = (*source).SuccessThreshold
 		specCheckProbe.WarnAfter = decodeDuration(context, (*source).WarnAfter)
 		specCheckProbe.CertificateWarningDays = (*source).CertificateWarningDays
+		specCheckProbe.WarnFailurePercent = (*source).WarnFailurePercent
 		specCheckProbe.IPFamily = decodeIPFamily(context, (*source).IpFamily)
+		specCheckProbe.IPFamilyFallback = (*source).IpFamilyFallback
+		specCheckProbe.Addresses = decodeAddresses(context, (*source).Addresses)
+		specCheckProbe.Nameservers = (*source).Nameservers
 		specCheckProbe.TLS = c.pMusterv1CheckTlsToPSpecCheckTLS((*source).Tls)
 		specCheckProbe.HTTP = c.pMusterv1HttpCheckToPSpecHTTPCheck((*source).Http)
 		specCheckProbe.WebSocket = c.pMusterv1WebSocketCheckToPSpecWebSocketCheck((*source).Websocket)
 		specCheckProbe.TCP = c.pMusterv1TcpCheckToPSpecTCPCheck((*source).Tcp)
 		specCheckProbe.DNS = c.pMusterv1DnsCheckToPSpecDNSCheck((*source).Dns)
 		specCheckProbe.GRPC = c.pMusterv1GrpcCheckToPSpecGRPCCheck((*source).Grpc)
+		specCheckProbe.ICMP = c.pMusterv1IcmpCheckToPSpecICMPCheck((*source).Icmp)
 		specCheckProbe.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).Exec)
 	}
 	return specCheckProbe
@@ -142,6 +147,7 @@ func (c *decoding) checkStatus(context *parser, source *v11.CheckStatus) *spec.C
 		specCheckStatus.Votes = (*source).Votes
 		specCheckStatus.Duration = decodeDuration(context, (*source).Duration)
 		specCheckStatus.Uptime = (*source).Uptime
+		specCheckStatus.FailureRatio = (*source).FailureRatio
 		specCheckStatus.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
 		pSpecCheckStatus = &specCheckStatus
 	}
@@ -574,6 +580,7 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.HostPolicy = c.pMusterv1HostPolicyToSpecHostPolicy((*source).HostPolicy)
 		specNodeInfo.MissingCapabilities = (*source).MissingCapabilities
 		specNodeInfo.CheckHandlers = decodeCheckHandlers((*source).CheckHandlers)
+		specNodeInfo.CheckVersion = (*source).CheckVersion
 		specNodeInfo.Outpost = (*source).Outpost
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
 		specNodeInfo.CannotStart = (*source).CannotStart
@@ -681,6 +688,9 @@ func (c *decoding) pMusterv1CheckAttemptToPSpecCheckAttempt(source *v11.CheckAtt
 		specCheckAttempt.TLS = (*source).Tls
 		specCheckAttempt.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
 		specCheckAttempt.Phases = c.pMusterv1CheckPhasesToSpecCheckPhases((*source).Phases, context)
+		specCheckAttempt.FailureRatio = (*source).FailureRatio
+		specCheckAttempt.Requests = (*source).Requests
+		specCheckAttempt.LostRequests = (*source).LostRequests
 		pSpecCheckAttempt = &specCheckAttempt
 	}
 	return pSpecCheckAttempt
@@ -744,6 +754,8 @@ func (c *decoding) pMusterv1CheckTlsToPSpecCheckTLS(source *v11.CheckTls) *spec.
 		specCheckTLS.SecretName = (*source).SecretName
 		specCheckTLS.ServerName = (*source).ServerName
 		specCheckTLS.InsecureSkipVerify = (*source).InsecureSkipVerify
+		specCheckTLS.AllowLegacy = (*source).AllowLegacy
+		specCheckTLS.CertificateOnly = (*source).CertificateOnly
 		pSpecCheckTLS = &specCheckTLS
 	}
 	return pSpecCheckTLS
@@ -957,6 +969,9 @@ func (c *decoding) pMusterv1DnsCheckToPSpecDNSCheck(source *v11.DnsCheck) *spec.
 		specDNSCheck.QueryType = (*source).QueryType
 		specDNSCheck.ValidRcodes = (*source).ValidRcodes
 		specDNSCheck.FailIfNoneMatchesRegexp = (*source).FailIfNoneMatchesRegexp
+		specDNSCheck.FailIfMatchesRegexp = (*source).FailIfMatchesRegexp
+		specDNSCheck.FailIfNotMatchesRegexp = (*source).FailIfNotMatchesRegexp
+		specDNSCheck.AllowEmpty = (*source).AllowEmpty
 		pSpecDNSCheck = &specDNSCheck
 	}
 	return pSpecDNSCheck
@@ -1106,6 +1121,15 @@ func (c *decoding) pMusterv1GrpcCheckToPSpecGRPCCheck(source *v11.GrpcCheck) *sp
 	}
 	return pSpecGRPCCheck
 }
+func (c *decoding) pMusterv1HeaderMatchToSpecHeaderMatch(source *v11.HeaderMatch) spec.HeaderMatch {
+	var specHeaderMatch spec.HeaderMatch
+	if source != nil {
+		specHeaderMatch.Header = (*source).Header
+		specHeaderMatch.Regexp = (*source).Regexp
+		specHeaderMatch.AllowMissing = (*source).AllowMissing
+	}
+	return specHeaderMatch
+}
 func (c *decoding) pMusterv1HostAliasToSpecHostAlias(source *v11.HostAlias) spec.HostAlias {
 	var specHostAlias spec.HostAlias
 	if source != nil {
@@ -1145,6 +1169,20 @@ func (c *decoding) pMusterv1HttpCheckToPSpecHTTPCheck(source *v11.HttpCheck) *sp
 				specHTTPCheck.JSON[j] = c.pMusterv1JsonAssertionToSpecJSONAssertion((*source).Json[j])
 			}
 		}
+		if (*source).FailIfHeaderMatches != nil {
+			specHTTPCheck.FailIfHeaderMatches = make([]spec.HeaderMatch, len((*source).FailIfHeaderMatches))
+			for k := 0; k < len((*source).FailIfHeaderMatches); k++ {
+				specHTTPCheck.FailIfHeaderMatches[k] = c.pMusterv1HeaderMatchToSpecHeaderMatch((*source).FailIfHeaderMatches[k])
+			}
+		}
+		if (*source).FailIfHeaderNotMatches != nil {
+			specHTTPCheck.FailIfHeaderNotMatches = make([]spec.HeaderMatch, len((*source).FailIfHeaderNotMatches))
+			for l := 0; l < len((*source).FailIfHeaderNotMatches); l++ {
+				specHTTPCheck.FailIfHeaderNotMatches[l] = c.pMusterv1HeaderMatchToSpecHeaderMatch((*source).FailIfHeaderNotMatches[l])
+			}
+		}
+		specHTTPCheck.FailIfNotSSL = (*source).FailIfNotSsl
+		specHTTPCheck.Version = (*source).Version
 		pSpecHTTPCheck = &specHTTPCheck
 	}
 	return pSpecHTTPCheck
@@ -1175,6 +1213,15 @@ func (c *decoding) pMusterv1HttpHeaderToSpecHeader(source *v11.HttpHeader) spec.
 		specHeader.Value = (*source).Value
 	}
 	return specHeader
+}
+func (c *decoding) pMusterv1IcmpCheckToPSpecICMPCheck(source *v11.IcmpCheck) *spec.ICMPCheck {
+	var pSpecICMPCheck *spec.ICMPCheck
+	if source != nil {
+		var specICMPCheck spec.ICMPCheck
+		specICMPCheck.Count = (*source).Count
+		pSpecICMPCheck = &specICMPCheck
+	}
+	return pSpecICMPCheck
 }
 func (c *decoding) pMusterv1JobSpecToSpecJobSpec(source *v11.JobSpec, context *parser) spec.JobSpec {
 	var specJobSpec spec.JobSpec
@@ -1230,6 +1277,18 @@ func (c *decoding) pMusterv1JsonAssertionToSpecJSONAssertion(source *v11.JsonAss
 	if source != nil {
 		specJSONAssertion.Path = (*source).Path
 		specJSONAssertion.Equals = (*source).Equals
+		specJSONAssertion.NotEquals = (*source).NotEquals
+		specJSONAssertion.In = (*source).In
+		specJSONAssertion.NotIn = (*source).NotIn
+		specJSONAssertion.Matches = (*source).Matches
+		specJSONAssertion.NotMatches = (*source).NotMatches
+		specJSONAssertion.LessThan = (*source).LessThan
+		specJSONAssertion.AtMost = (*source).AtMost
+		specJSONAssertion.GreaterThan = (*source).GreaterThan
+		specJSONAssertion.AtLeast = (*source).AtLeast
+		specJSONAssertion.OfLength = (*source).OfLength
+		specJSONAssertion.Absent = (*source).Absent
+		specJSONAssertion.AllowMissing = (*source).AllowMissing
 	}
 	return specJSONAssertion
 }
@@ -1434,8 +1493,11 @@ func (c *decoding) pMusterv1QueryResponseToSpecQueryResponse(source *v11.QueryRe
 	var specQueryResponse spec.QueryResponse
 	if source != nil {
 		specQueryResponse.Expect = (*source).Expect
+		specQueryResponse.ExpectHex = (*source).ExpectHex
 		specQueryResponse.Send = (*source).Send
+		specQueryResponse.SendHex = (*source).SendHex
 		specQueryResponse.StartTLS = (*source).StartTls
+		specQueryResponse.NoNewline = (*source).NoNewline
 	}
 	return specQueryResponse
 }
@@ -2156,6 +2218,9 @@ func (c *encoding) checkAttempt(source *spec.CheckAttempt) *v11.CheckAttempt {
 		musterv1CheckAttempt.Tls = (*source).TLS
 		musterv1CheckAttempt.CertificateExpiry = encodeTime((*source).CertificateExpiry)
 		musterv1CheckAttempt.Phases = c.checkPhases((*source).Phases)
+		musterv1CheckAttempt.FailureRatio = (*source).FailureRatio
+		musterv1CheckAttempt.Requests = (*source).Requests
+		musterv1CheckAttempt.LostRequests = (*source).LostRequests
 		pMusterv1CheckAttempt = &musterv1CheckAttempt
 	}
 	return pMusterv1CheckAttempt
@@ -2185,6 +2250,11 @@ func (c *encoding) checkProbe(source spec.CheckProbe) *v11.CheckProbe {
 	musterv1CheckProbe.Grpc = c.pSpecGRPCCheckToPMusterv1GrpcCheck(source.GRPC)
 	musterv1CheckProbe.Exec = c.exec(source.Exec)
 	musterv1CheckProbe.Websocket = c.pSpecWebSocketCheckToPMusterv1WebSocketCheck(source.WebSocket)
+	musterv1CheckProbe.Icmp = c.pSpecICMPCheckToPMusterv1IcmpCheck(source.ICMP)
+	musterv1CheckProbe.WarnFailurePercent = source.WarnFailurePercent
+	musterv1CheckProbe.Addresses = encodeAddresses(source.Addresses)
+	musterv1CheckProbe.Nameservers = source.Nameservers
+	musterv1CheckProbe.IpFamilyFallback = source.IPFamilyFallback
 	return &musterv1CheckProbe
 }
 func (c *encoding) checkResults(source []spec.CheckResult) []*v11.CheckResult {
@@ -2215,6 +2285,7 @@ func (c *encoding) checkStatus(source *spec.CheckStatus) *v11.CheckStatus {
 		musterv1CheckStatus.Duration = unsetIfZero((*source).Duration)
 		musterv1CheckStatus.Uptime = (*source).Uptime
 		musterv1CheckStatus.CertificateExpiry = encodeTime((*source).CertificateExpiry)
+		musterv1CheckStatus.FailureRatio = (*source).FailureRatio
 		pMusterv1CheckStatus = &musterv1CheckStatus
 	}
 	return pMusterv1CheckStatus
@@ -2241,6 +2312,7 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v11.CheckTarget {
 		}
 		musterv1CheckTarget.Last = c.checkAttempt((*source).Last)
 		musterv1CheckTarget.Uptime = (*source).Uptime
+		musterv1CheckTarget.FailureRatio = (*source).FailureRatio
 		pMusterv1CheckTarget = &musterv1CheckTarget
 	}
 	return pMusterv1CheckTarget
@@ -2743,6 +2815,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.MissingCapabilities = (*source).MissingCapabilities
 		musterv1NodeInfo.Volumes = (*source).Volumes
 		musterv1NodeInfo.Shared = encodeSharedStorage((*source).Shared)
+		musterv1NodeInfo.CheckVersion = (*source).CheckVersion
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo
@@ -2804,6 +2877,8 @@ func (c *encoding) pSpecCheckTLSToPMusterv1CheckTls(source *spec.CheckTLS) *v11.
 		musterv1CheckTls.SecretName = (*source).SecretName
 		musterv1CheckTls.ServerName = (*source).ServerName
 		musterv1CheckTls.InsecureSkipVerify = (*source).InsecureSkipVerify
+		musterv1CheckTls.AllowLegacy = (*source).AllowLegacy
+		musterv1CheckTls.CertificateOnly = (*source).CertificateOnly
 		pMusterv1CheckTls = &musterv1CheckTls
 	}
 	return pMusterv1CheckTls
@@ -2826,6 +2901,9 @@ func (c *encoding) pSpecDNSCheckToPMusterv1DnsCheck(source *spec.DNSCheck) *v11.
 		musterv1DnsCheck.QueryType = (*source).QueryType
 		musterv1DnsCheck.ValidRcodes = (*source).ValidRcodes
 		musterv1DnsCheck.FailIfNoneMatchesRegexp = (*source).FailIfNoneMatchesRegexp
+		musterv1DnsCheck.FailIfMatchesRegexp = (*source).FailIfMatchesRegexp
+		musterv1DnsCheck.FailIfNotMatchesRegexp = (*source).FailIfNotMatchesRegexp
+		musterv1DnsCheck.AllowEmpty = (*source).AllowEmpty
 		pMusterv1DnsCheck = &musterv1DnsCheck
 	}
 	return pMusterv1DnsCheck
@@ -2894,9 +2972,32 @@ func (c *encoding) pSpecHTTPCheckToPMusterv1HttpCheck(source *spec.HTTPCheck) *v
 				musterv1HttpCheck.Json[j] = c.specJSONAssertionToPMusterv1JsonAssertion((*source).JSON[j])
 			}
 		}
+		musterv1HttpCheck.Version = (*source).Version
+		if (*source).FailIfHeaderMatches != nil {
+			musterv1HttpCheck.FailIfHeaderMatches = make([]*v11.HeaderMatch, len((*source).FailIfHeaderMatches))
+			for k := 0; k < len((*source).FailIfHeaderMatches); k++ {
+				musterv1HttpCheck.FailIfHeaderMatches[k] = c.specHeaderMatchToPMusterv1HeaderMatch((*source).FailIfHeaderMatches[k])
+			}
+		}
+		if (*source).FailIfHeaderNotMatches != nil {
+			musterv1HttpCheck.FailIfHeaderNotMatches = make([]*v11.HeaderMatch, len((*source).FailIfHeaderNotMatches))
+			for l := 0; l < len((*source).FailIfHeaderNotMatches); l++ {
+				musterv1HttpCheck.FailIfHeaderNotMatches[l] = c.specHeaderMatchToPMusterv1HeaderMatch((*source).FailIfHeaderNotMatches[l])
+			}
+		}
+		musterv1HttpCheck.FailIfNotSsl = (*source).FailIfNotSSL
 		pMusterv1HttpCheck = &musterv1HttpCheck
 	}
 	return pMusterv1HttpCheck
+}
+func (c *encoding) pSpecICMPCheckToPMusterv1IcmpCheck(source *spec.ICMPCheck) *v11.IcmpCheck {
+	var pMusterv1IcmpCheck *v11.IcmpCheck
+	if source != nil {
+		var musterv1IcmpCheck v11.IcmpCheck
+		musterv1IcmpCheck.Count = (*source).Count
+		pMusterv1IcmpCheck = &musterv1IcmpCheck
+	}
+	return pMusterv1IcmpCheck
 }
 func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v11.KeyReference {
 	var pMusterv1KeyReference *v11.KeyReference
@@ -3541,6 +3642,13 @@ func (c *encoding) specFileSourceToPMusterv1FileSource(source spec.FileSource) *
 	}
 	return &musterv1FileSource
 }
+func (c *encoding) specHeaderMatchToPMusterv1HeaderMatch(source spec.HeaderMatch) *v11.HeaderMatch {
+	var musterv1HeaderMatch v11.HeaderMatch
+	musterv1HeaderMatch.Header = source.Header
+	musterv1HeaderMatch.Regexp = source.Regexp
+	musterv1HeaderMatch.AllowMissing = source.AllowMissing
+	return &musterv1HeaderMatch
+}
 func (c *encoding) specHeaderToPMusterv1HttpHeader(source spec.Header) *v11.HttpHeader {
 	var musterv1HttpHeader v11.HttpHeader
 	musterv1HttpHeader.Name = source.Name
@@ -3564,6 +3672,18 @@ func (c *encoding) specJSONAssertionToPMusterv1JsonAssertion(source spec.JSONAss
 	var musterv1JsonAssertion v11.JsonAssertion
 	musterv1JsonAssertion.Path = source.Path
 	musterv1JsonAssertion.Equals = source.Equals
+	musterv1JsonAssertion.NotEquals = source.NotEquals
+	musterv1JsonAssertion.In = source.In
+	musterv1JsonAssertion.NotIn = source.NotIn
+	musterv1JsonAssertion.Matches = source.Matches
+	musterv1JsonAssertion.NotMatches = source.NotMatches
+	musterv1JsonAssertion.LessThan = source.LessThan
+	musterv1JsonAssertion.AtMost = source.AtMost
+	musterv1JsonAssertion.GreaterThan = source.GreaterThan
+	musterv1JsonAssertion.AtLeast = source.AtLeast
+	musterv1JsonAssertion.OfLength = source.OfLength
+	musterv1JsonAssertion.Absent = source.Absent
+	musterv1JsonAssertion.AllowMissing = source.AllowMissing
 	return &musterv1JsonAssertion
 }
 func (c *encoding) specJobSpecToPMusterv1JobSpec(source spec.JobSpec) *v11.JobSpec {
@@ -3693,6 +3813,9 @@ func (c *encoding) specQueryResponseToPMusterv1QueryResponse(source spec.QueryRe
 	musterv1QueryResponse.Expect = source.Expect
 	musterv1QueryResponse.Send = source.Send
 	musterv1QueryResponse.StartTls = source.StartTLS
+	musterv1QueryResponse.ExpectHex = source.ExpectHex
+	musterv1QueryResponse.SendHex = source.SendHex
+	musterv1QueryResponse.NoNewline = source.NoNewline
 	return &musterv1QueryResponse
 }
 func (c *encoding) specReservedPortsToPMusterv1ReservedPorts(source spec.ReservedPorts) *v11.ReservedPorts {

@@ -69,6 +69,7 @@ var (
 	encodeCheckVerdict, decodeCheckVerdict = byText[musterv1.CheckVerdict, spec.CheckVerdict](optional)
 	encodeCheckReason, decodeCheckReason   = byText[musterv1.CheckReason, spec.CheckReason](optional)
 	encodeVote, decodeVote                 = byText[musterv1.Vote, spec.Vote](required)
+	encodeAddresses, decodeAddresses       = byText[musterv1.CheckAddresses, spec.CheckAddresses](optional)
 	encodeIPFamily, decodeIPFamily         = byText[musterv1.IpFamily, spec.IPFamily](optional)
 
 	encodeUnsatisfiable, decodeUnsatisfiable = byText[musterv1.TopologySpreadConstraint_WhenUnsatisfiable, spec.WhenUnsatisfiable](optional)

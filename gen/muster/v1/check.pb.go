@@ -25,6 +25,59 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// CheckAddresses says which addresses of a name an attempt probes.
+type CheckAddresses int32
+
+const (
+	// The same as ANY.
+	CheckAddresses_CHECK_ADDRESSES_UNSPECIFIED CheckAddresses = 0
+	// The first address that responds.
+	CheckAddresses_CHECK_ADDRESSES_ANY CheckAddresses = 1
+	// The lowest 16 addresses at the same time. The attempt fails if all fail, and warns if some do.
+	CheckAddresses_CHECK_ADDRESSES_ALL CheckAddresses = 2
+)
+
+// Enum value maps for CheckAddresses.
+var (
+	CheckAddresses_name = map[int32]string{
+		0: "CHECK_ADDRESSES_UNSPECIFIED",
+		1: "CHECK_ADDRESSES_ANY",
+		2: "CHECK_ADDRESSES_ALL",
+	}
+	CheckAddresses_value = map[string]int32{
+		"CHECK_ADDRESSES_UNSPECIFIED": 0,
+		"CHECK_ADDRESSES_ANY":         1,
+		"CHECK_ADDRESSES_ALL":         2,
+	}
+)
+
+func (x CheckAddresses) Enum() *CheckAddresses {
+	p := new(CheckAddresses)
+	*p = x
+	return p
+}
+
+func (x CheckAddresses) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CheckAddresses) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_check_proto_enumTypes[0].Descriptor()
+}
+
+func (CheckAddresses) Type() protoreflect.EnumType {
+	return &file_muster_v1_check_proto_enumTypes[0]
+}
+
+func (x CheckAddresses) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CheckAddresses.Descriptor instead.
+func (CheckAddresses) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{0}
+}
+
 // CheckHandler names the code that probes a target.
 type CheckHandler int32
 
@@ -82,11 +135,11 @@ func (x CheckHandler) String() string {
 }
 
 func (CheckHandler) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_check_proto_enumTypes[0].Descriptor()
+	return file_muster_v1_check_proto_enumTypes[1].Descriptor()
 }
 
 func (CheckHandler) Type() protoreflect.EnumType {
-	return &file_muster_v1_check_proto_enumTypes[0]
+	return &file_muster_v1_check_proto_enumTypes[1]
 }
 
 func (x CheckHandler) Number() protoreflect.EnumNumber {
@@ -95,7 +148,7 @@ func (x CheckHandler) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CheckHandler.Descriptor instead.
 func (CheckHandler) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{0}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{1}
 }
 
 // IpFamily is a version of IP.
@@ -135,11 +188,11 @@ func (x IpFamily) String() string {
 }
 
 func (IpFamily) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_check_proto_enumTypes[1].Descriptor()
+	return file_muster_v1_check_proto_enumTypes[2].Descriptor()
 }
 
 func (IpFamily) Type() protoreflect.EnumType {
-	return &file_muster_v1_check_proto_enumTypes[1]
+	return &file_muster_v1_check_proto_enumTypes[2]
 }
 
 func (x IpFamily) Number() protoreflect.EnumNumber {
@@ -148,7 +201,7 @@ func (x IpFamily) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use IpFamily.Descriptor instead.
 func (IpFamily) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{1}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{2}
 }
 
 // CheckVerdict is the coordinator's conclusion from the votes for a target.
@@ -196,11 +249,11 @@ func (x CheckVerdict) String() string {
 }
 
 func (CheckVerdict) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_check_proto_enumTypes[2].Descriptor()
+	return file_muster_v1_check_proto_enumTypes[3].Descriptor()
 }
 
 func (CheckVerdict) Type() protoreflect.EnumType {
-	return &file_muster_v1_check_proto_enumTypes[2]
+	return &file_muster_v1_check_proto_enumTypes[3]
 }
 
 func (x CheckVerdict) Number() protoreflect.EnumNumber {
@@ -209,7 +262,7 @@ func (x CheckVerdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CheckVerdict.Descriptor instead.
 func (CheckVerdict) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{3}
 }
 
 // CheckReason says why an attempt or a target is not plainly good.
@@ -252,6 +305,10 @@ const (
 	CheckReason_CHECK_REASON_DENIED CheckReason = 16
 	// Unknown: no node has a current vote, and at least one can't make its attempts, for example because a Secret is missing.
 	CheckReason_CHECK_REASON_ERRORED CheckReason = 17
+	// A warning: many recent attempts have failed; see CheckProbe.warn_failure_percent.
+	CheckReason_CHECK_REASON_FLAKY CheckReason = 18
+	// A warning: some addresses of the name fail.
+	CheckReason_CHECK_REASON_ADDRESS CheckReason = 19
 )
 
 // Enum value maps for CheckReason.
@@ -275,6 +332,8 @@ var (
 		15: "CHECK_REASON_UNCONFIRMED",
 		16: "CHECK_REASON_DENIED",
 		17: "CHECK_REASON_ERRORED",
+		18: "CHECK_REASON_FLAKY",
+		19: "CHECK_REASON_ADDRESS",
 	}
 	CheckReason_value = map[string]int32{
 		"CHECK_REASON_UNSPECIFIED":         0,
@@ -295,6 +354,8 @@ var (
 		"CHECK_REASON_UNCONFIRMED":         15,
 		"CHECK_REASON_DENIED":              16,
 		"CHECK_REASON_ERRORED":             17,
+		"CHECK_REASON_FLAKY":               18,
+		"CHECK_REASON_ADDRESS":             19,
 	}
 )
 
@@ -309,11 +370,11 @@ func (x CheckReason) String() string {
 }
 
 func (CheckReason) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_check_proto_enumTypes[3].Descriptor()
+	return file_muster_v1_check_proto_enumTypes[4].Descriptor()
 }
 
 func (CheckReason) Type() protoreflect.EnumType {
-	return &file_muster_v1_check_proto_enumTypes[3]
+	return &file_muster_v1_check_proto_enumTypes[4]
 }
 
 func (x CheckReason) Number() protoreflect.EnumNumber {
@@ -322,7 +383,7 @@ func (x CheckReason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CheckReason.Descriptor instead.
 func (CheckReason) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{4}
 }
 
 // Vote is the result of one node for one target, after the thresholds.
@@ -370,11 +431,11 @@ func (x Vote) String() string {
 }
 
 func (Vote) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_check_proto_enumTypes[4].Descriptor()
+	return file_muster_v1_check_proto_enumTypes[5].Descriptor()
 }
 
 func (Vote) Type() protoreflect.EnumType {
-	return &file_muster_v1_check_proto_enumTypes[4]
+	return &file_muster_v1_check_proto_enumTypes[5]
 }
 
 func (x Vote) Number() protoreflect.EnumNumber {
@@ -383,7 +444,7 @@ func (x Vote) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Vote.Descriptor instead.
 func (Vote) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{5}
 }
 
 // Check probes services that muster does not run. Several nodes probe each target, and a quorum of them decides.
@@ -583,9 +644,19 @@ type CheckProbe struct {
 	// $(TARGET) in an argument becomes the target's host. Exit code 0 passes, 1 warns, 2 fails, and others are errored.
 	Exec *ExecAction `protobuf:"bytes,13,opt,name=exec,proto3" json:"exec,omitempty"`
 	// The settings for ws:// and wss://.
-	Websocket     *WebSocketCheck `protobuf:"bytes,14,opt,name=websocket,proto3" json:"websocket,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Websocket *WebSocketCheck `protobuf:"bytes,14,opt,name=websocket,proto3" json:"websocket,omitempty"`
+	// The settings for icmp://.
+	Icmp *IcmpCheck `protobuf:"bytes,15,opt,name=icmp,proto3" json:"icmp,omitempty"`
+	// A node warns if this share of its recent attempts has failed, from 1 to 50. The default is 10, and 0 turns it off.
+	WarnFailurePercent *int32 `protobuf:"varint,16,opt,name=warn_failure_percent,json=warnFailurePercent,proto3,oneof" json:"warn_failure_percent,omitempty"`
+	// Which addresses of a name an attempt probes. The default is ANY.
+	Addresses CheckAddresses `protobuf:"varint,17,opt,name=addresses,proto3,enum=muster.v1.CheckAddresses" json:"addresses,omitempty"`
+	// Up to 3 name servers as IP or IP:PORT. They replace the node's name servers, search domains and hosts file.
+	Nameservers []string `protobuf:"bytes,18,rep,name=nameservers,proto3" json:"nameservers,omitempty"`
+	// If true, a name without an address of ip_family is probed at its other addresses.
+	IpFamilyFallback bool `protobuf:"varint,19,opt,name=ip_family_fallback,json=ipFamilyFallback,proto3" json:"ip_family_fallback,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *CheckProbe) Reset() {
@@ -716,6 +787,41 @@ func (x *CheckProbe) GetWebsocket() *WebSocketCheck {
 	return nil
 }
 
+func (x *CheckProbe) GetIcmp() *IcmpCheck {
+	if x != nil {
+		return x.Icmp
+	}
+	return nil
+}
+
+func (x *CheckProbe) GetWarnFailurePercent() int32 {
+	if x != nil && x.WarnFailurePercent != nil {
+		return *x.WarnFailurePercent
+	}
+	return 0
+}
+
+func (x *CheckProbe) GetAddresses() CheckAddresses {
+	if x != nil {
+		return x.Addresses
+	}
+	return CheckAddresses_CHECK_ADDRESSES_UNSPECIFIED
+}
+
+func (x *CheckProbe) GetNameservers() []string {
+	if x != nil {
+		return x.Nameservers
+	}
+	return nil
+}
+
+func (x *CheckProbe) GetIpFamilyFallback() bool {
+	if x != nil {
+		return x.IpFamilyFallback
+	}
+	return false
+}
+
 // CheckFrom selects the nodes that probe a target. Cordons and taints are ignored.
 type CheckFrom struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -799,8 +905,13 @@ type CheckTls struct {
 	ServerName string `protobuf:"bytes,2,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
 	// If true, any certificate is accepted.
 	InsecureSkipVerify bool `protobuf:"varint,3,opt,name=insecure_skip_verify,json=insecureSkipVerify,proto3" json:"insecure_skip_verify,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Whether a server may need TLS 1.0, TLS 1.1 or an old cipher. If unset, such a server passes with a warning, but a check
+	// with a Secret does not use them.
+	AllowLegacy *bool `protobuf:"varint,4,opt,name=allow_legacy,json=allowLegacy,proto3,oneof" json:"allow_legacy,omitempty"`
+	// If true, an attempt judges only the server's certificate, so a server may refuse the client afterwards.
+	CertificateOnly bool `protobuf:"varint,5,opt,name=certificate_only,json=certificateOnly,proto3" json:"certificate_only,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *CheckTls) Reset() {
@@ -854,6 +965,20 @@ func (x *CheckTls) GetInsecureSkipVerify() bool {
 	return false
 }
 
+func (x *CheckTls) GetAllowLegacy() bool {
+	if x != nil && x.AllowLegacy != nil {
+		return *x.AllowLegacy
+	}
+	return false
+}
+
+func (x *CheckTls) GetCertificateOnly() bool {
+	if x != nil {
+		return x.CertificateOnly
+	}
+	return false
+}
+
 // HttpCheck configures an HTTP request and judges its response. Assertions see at most 1 MiB of the decoded body.
 type HttpCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -872,7 +997,15 @@ type HttpCheck struct {
 	// RE2 patterns of which all must match the body.
 	FailIfBodyNotMatchesRegexp []string `protobuf:"bytes,7,rep,name=fail_if_body_not_matches_regexp,json=failIfBodyNotMatchesRegexp,proto3" json:"fail_if_body_not_matches_regexp,omitempty"`
 	// Values that a JSON body must have.
-	Json          []*JsonAssertion `protobuf:"bytes,8,rep,name=json,proto3" json:"json,omitempty"`
+	Json []*JsonAssertion `protobuf:"bytes,8,rep,name=json,proto3" json:"json,omitempty"`
+	// "1.1", which is the default, or "2". "2" offers only HTTP/2, and needs https://.
+	Version string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
+	// Headers of the last response of which no value may match.
+	FailIfHeaderMatches []*HeaderMatch `protobuf:"bytes,10,rep,name=fail_if_header_matches,json=failIfHeaderMatches,proto3" json:"fail_if_header_matches,omitempty"`
+	// Headers of the last response of which one value must match.
+	FailIfHeaderNotMatches []*HeaderMatch `protobuf:"bytes,11,rep,name=fail_if_header_not_matches,json=failIfHeaderNotMatches,proto3" json:"fail_if_header_not_matches,omitempty"`
+	// If true, the last response must have come over TLS.
+	FailIfNotSsl  bool `protobuf:"varint,12,opt,name=fail_if_not_ssl,json=failIfNotSsl,proto3" json:"fail_if_not_ssl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -963,6 +1096,98 @@ func (x *HttpCheck) GetJson() []*JsonAssertion {
 	return nil
 }
 
+func (x *HttpCheck) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *HttpCheck) GetFailIfHeaderMatches() []*HeaderMatch {
+	if x != nil {
+		return x.FailIfHeaderMatches
+	}
+	return nil
+}
+
+func (x *HttpCheck) GetFailIfHeaderNotMatches() []*HeaderMatch {
+	if x != nil {
+		return x.FailIfHeaderNotMatches
+	}
+	return nil
+}
+
+func (x *HttpCheck) GetFailIfNotSsl() bool {
+	if x != nil {
+		return x.FailIfNotSsl
+	}
+	return false
+}
+
+// HeaderMatch is an assertion on a response header.
+type HeaderMatch struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The header's name, in any case.
+	Header string `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// An RE2 pattern. The empty pattern matches every value.
+	Regexp string `protobuf:"bytes,2,opt,name=regexp,proto3" json:"regexp,omitempty"`
+	// If true, a response without the header passes.
+	AllowMissing  bool `protobuf:"varint,3,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeaderMatch) Reset() {
+	*x = HeaderMatch{}
+	mi := &file_muster_v1_check_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeaderMatch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeaderMatch) ProtoMessage() {}
+
+func (x *HeaderMatch) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeaderMatch.ProtoReflect.Descriptor instead.
+func (*HeaderMatch) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *HeaderMatch) GetHeader() string {
+	if x != nil {
+		return x.Header
+	}
+	return ""
+}
+
+func (x *HeaderMatch) GetRegexp() string {
+	if x != nil {
+		return x.Regexp
+	}
+	return ""
+}
+
+func (x *HeaderMatch) GetAllowMissing() bool {
+	if x != nil {
+		return x.AllowMissing
+	}
+	return false
+}
+
 // CheckHeader is a header of a check's request. Either value or secret is set.
 type CheckHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -978,7 +1203,7 @@ type CheckHeader struct {
 
 func (x *CheckHeader) Reset() {
 	*x = CheckHeader{}
-	mi := &file_muster_v1_check_proto_msgTypes[6]
+	mi := &file_muster_v1_check_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -990,7 +1215,7 @@ func (x *CheckHeader) String() string {
 func (*CheckHeader) ProtoMessage() {}
 
 func (x *CheckHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[6]
+	mi := &file_muster_v1_check_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1003,7 +1228,7 @@ func (x *CheckHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckHeader.ProtoReflect.Descriptor instead.
 func (*CheckHeader) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CheckHeader) GetName() string {
@@ -1040,7 +1265,7 @@ type SecretKeyRef struct {
 
 func (x *SecretKeyRef) Reset() {
 	*x = SecretKeyRef{}
-	mi := &file_muster_v1_check_proto_msgTypes[7]
+	mi := &file_muster_v1_check_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1052,7 +1277,7 @@ func (x *SecretKeyRef) String() string {
 func (*SecretKeyRef) ProtoMessage() {}
 
 func (x *SecretKeyRef) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[7]
+	mi := &file_muster_v1_check_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1065,7 +1290,7 @@ func (x *SecretKeyRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretKeyRef.ProtoReflect.Descriptor instead.
 func (*SecretKeyRef) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SecretKeyRef) GetName() string {
@@ -1082,20 +1307,44 @@ func (x *SecretKeyRef) GetKey() string {
 	return ""
 }
 
-// JsonAssertion requires a value in a JSON body.
+// JsonAssertion judges the values that a path selects in a JSON body. Each value must satisfy all fields that are set.
 type JsonAssertion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A path in kubectl's JSONPath, without braces, such as ".items[0].name".
 	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
-	// The value as text. If unset, the path only has to exist.
-	Equals        *string `protobuf:"bytes,2,opt,name=equals,proto3,oneof" json:"equals,omitempty"`
+	// The required value as text. A string has no quotes, and numbers are compared by value.
+	Equals *string `protobuf:"bytes,2,opt,name=equals,proto3,oneof" json:"equals,omitempty"`
+	// A forbidden value, written like equals.
+	NotEquals *string `protobuf:"bytes,3,opt,name=not_equals,json=notEquals,proto3,oneof" json:"not_equals,omitempty"`
+	// The allowed values, written like equals.
+	In []string `protobuf:"bytes,4,rep,name=in,proto3" json:"in,omitempty"`
+	// The forbidden values, written like equals.
+	NotIn []string `protobuf:"bytes,5,rep,name=not_in,json=notIn,proto3" json:"not_in,omitempty"`
+	// An RE2 pattern that must match the value's text.
+	Matches *string `protobuf:"bytes,6,opt,name=matches,proto3,oneof" json:"matches,omitempty"`
+	// An RE2 pattern that must not match the value's text.
+	NotMatches *string `protobuf:"bytes,7,opt,name=not_matches,json=notMatches,proto3,oneof" json:"not_matches,omitempty"`
+	// An exclusive upper bound, as a JSON number. With any bound, the value must be a number, or a string that contains only one.
+	LessThan *string `protobuf:"bytes,8,opt,name=less_than,json=lessThan,proto3,oneof" json:"less_than,omitempty"`
+	// An inclusive upper bound.
+	AtMost *string `protobuf:"bytes,9,opt,name=at_most,json=atMost,proto3,oneof" json:"at_most,omitempty"`
+	// An exclusive lower bound.
+	GreaterThan *string `protobuf:"bytes,10,opt,name=greater_than,json=greaterThan,proto3,oneof" json:"greater_than,omitempty"`
+	// An inclusive lower bound.
+	AtLeast *string `protobuf:"bytes,11,opt,name=at_least,json=atLeast,proto3,oneof" json:"at_least,omitempty"`
+	// If true, the fields above judge the value's length.
+	OfLength bool `protobuf:"varint,12,opt,name=of_length,json=ofLength,proto3" json:"of_length,omitempty"`
+	// If true, the path must select nothing.
+	Absent bool `protobuf:"varint,13,opt,name=absent,proto3" json:"absent,omitempty"`
+	// If true, the path may select nothing.
+	AllowMissing  bool `protobuf:"varint,14,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JsonAssertion) Reset() {
 	*x = JsonAssertion{}
-	mi := &file_muster_v1_check_proto_msgTypes[8]
+	mi := &file_muster_v1_check_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1107,7 +1356,7 @@ func (x *JsonAssertion) String() string {
 func (*JsonAssertion) ProtoMessage() {}
 
 func (x *JsonAssertion) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[8]
+	mi := &file_muster_v1_check_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1120,7 +1369,7 @@ func (x *JsonAssertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JsonAssertion.ProtoReflect.Descriptor instead.
 func (*JsonAssertion) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *JsonAssertion) GetPath() string {
@@ -1137,6 +1386,90 @@ func (x *JsonAssertion) GetEquals() string {
 	return ""
 }
 
+func (x *JsonAssertion) GetNotEquals() string {
+	if x != nil && x.NotEquals != nil {
+		return *x.NotEquals
+	}
+	return ""
+}
+
+func (x *JsonAssertion) GetIn() []string {
+	if x != nil {
+		return x.In
+	}
+	return nil
+}
+
+func (x *JsonAssertion) GetNotIn() []string {
+	if x != nil {
+		return x.NotIn
+	}
+	return nil
+}
+
+func (x *JsonAssertion) GetMatches() string {
+	if x != nil && x.Matches != nil {
+		return *x.Matches
+	}
+	return ""
+}
+
+func (x *JsonAssertion) GetNotMatches() string {
+	if x != nil && x.NotMatches != nil {
+		return *x.NotMatches
+	}
+	return ""
+}
+
+func (x *JsonAssertion) GetLessThan() string {
+	if x != nil && x.LessThan != nil {
+		return *x.LessThan
+	}
+	return ""
+}
+
+func (x *JsonAssertion) GetAtMost() string {
+	if x != nil && x.AtMost != nil {
+		return *x.AtMost
+	}
+	return ""
+}
+
+func (x *JsonAssertion) GetGreaterThan() string {
+	if x != nil && x.GreaterThan != nil {
+		return *x.GreaterThan
+	}
+	return ""
+}
+
+func (x *JsonAssertion) GetAtLeast() string {
+	if x != nil && x.AtLeast != nil {
+		return *x.AtLeast
+	}
+	return ""
+}
+
+func (x *JsonAssertion) GetOfLength() bool {
+	if x != nil {
+		return x.OfLength
+	}
+	return false
+}
+
+func (x *JsonAssertion) GetAbsent() bool {
+	if x != nil {
+		return x.Absent
+	}
+	return false
+}
+
+func (x *JsonAssertion) GetAllowMissing() bool {
+	if x != nil {
+		return x.AllowMissing
+	}
+	return false
+}
+
 // TcpCheck is a dialogue with a server.
 type TcpCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1148,7 +1481,7 @@ type TcpCheck struct {
 
 func (x *TcpCheck) Reset() {
 	*x = TcpCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[9]
+	mi := &file_muster_v1_check_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1160,7 +1493,7 @@ func (x *TcpCheck) String() string {
 func (*TcpCheck) ProtoMessage() {}
 
 func (x *TcpCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[9]
+	mi := &file_muster_v1_check_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1173,7 +1506,7 @@ func (x *TcpCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TcpCheck.ProtoReflect.Descriptor instead.
 func (*TcpCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TcpCheck) GetQueryResponse() []*QueryResponse {
@@ -1183,7 +1516,7 @@ func (x *TcpCheck) GetQueryResponse() []*QueryResponse {
 	return nil
 }
 
-// QueryResponse is one step of a dialogue. Its parts run in the order of the fields.
+// QueryResponse is one step of a dialogue. It first expects, then sends, and then starts TLS.
 type QueryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Lines are read until one matches this RE2 pattern.
@@ -1191,14 +1524,20 @@ type QueryResponse struct {
 	// This text is sent, followed by a newline.
 	Send string `protobuf:"bytes,2,opt,name=send,proto3" json:"send,omitempty"`
 	// If true, a TLS handshake follows.
-	StartTls      bool `protobuf:"varint,3,opt,name=start_tls,json=startTls,proto3" json:"start_tls,omitempty"`
+	StartTls bool `protobuf:"varint,3,opt,name=start_tls,json=startTls,proto3" json:"start_tls,omitempty"`
+	// The next bytes must be these, written in hexadecimal. It excludes expect.
+	ExpectHex string `protobuf:"bytes,4,opt,name=expect_hex,json=expectHex,proto3" json:"expect_hex,omitempty"`
+	// These bytes are sent, written in hexadecimal. It excludes send.
+	SendHex string `protobuf:"bytes,5,opt,name=send_hex,json=sendHex,proto3" json:"send_hex,omitempty"`
+	// If true, expect also matches an incomplete line, and send adds no newline.
+	NoNewline     bool `protobuf:"varint,6,opt,name=no_newline,json=noNewline,proto3" json:"no_newline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[10]
+	mi := &file_muster_v1_check_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1210,7 +1549,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[10]
+	mi := &file_muster_v1_check_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1223,7 +1562,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *QueryResponse) GetExpect() string {
@@ -1247,6 +1586,27 @@ func (x *QueryResponse) GetStartTls() bool {
 	return false
 }
 
+func (x *QueryResponse) GetExpectHex() string {
+	if x != nil {
+		return x.ExpectHex
+	}
+	return ""
+}
+
+func (x *QueryResponse) GetSendHex() string {
+	if x != nil {
+		return x.SendHex
+	}
+	return ""
+}
+
+func (x *QueryResponse) GetNoNewline() bool {
+	if x != nil {
+		return x.NoNewline
+	}
+	return false
+}
+
 // DnsCheck is a DNS query. A truncated answer is repeated over TCP.
 type DnsCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1258,13 +1618,19 @@ type DnsCheck struct {
 	ValidRcodes []string `protobuf:"bytes,3,rep,name=valid_rcodes,json=validRcodes,proto3" json:"valid_rcodes,omitempty"`
 	// RE2 patterns of which each must match a record of the answer, in zone file format.
 	FailIfNoneMatchesRegexp []string `protobuf:"bytes,4,rep,name=fail_if_none_matches_regexp,json=failIfNoneMatchesRegexp,proto3" json:"fail_if_none_matches_regexp,omitempty"`
-	unknownFields           protoimpl.UnknownFields
-	sizeCache               protoimpl.SizeCache
+	// RE2 patterns of which none may match a record of the answer.
+	FailIfMatchesRegexp []string `protobuf:"bytes,5,rep,name=fail_if_matches_regexp,json=failIfMatchesRegexp,proto3" json:"fail_if_matches_regexp,omitempty"`
+	// RE2 patterns of which each must match every record of the answer.
+	FailIfNotMatchesRegexp []string `protobuf:"bytes,6,rep,name=fail_if_not_matches_regexp,json=failIfNotMatchesRegexp,proto3" json:"fail_if_not_matches_regexp,omitempty"`
+	// If true, NOERROR passes without a record of the query's type.
+	AllowEmpty    bool `protobuf:"varint,7,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DnsCheck) Reset() {
 	*x = DnsCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[11]
+	mi := &file_muster_v1_check_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1276,7 +1642,7 @@ func (x *DnsCheck) String() string {
 func (*DnsCheck) ProtoMessage() {}
 
 func (x *DnsCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[11]
+	mi := &file_muster_v1_check_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1289,7 +1655,7 @@ func (x *DnsCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsCheck.ProtoReflect.Descriptor instead.
 func (*DnsCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DnsCheck) GetQueryName() string {
@@ -1320,6 +1686,73 @@ func (x *DnsCheck) GetFailIfNoneMatchesRegexp() []string {
 	return nil
 }
 
+func (x *DnsCheck) GetFailIfMatchesRegexp() []string {
+	if x != nil {
+		return x.FailIfMatchesRegexp
+	}
+	return nil
+}
+
+func (x *DnsCheck) GetFailIfNotMatchesRegexp() []string {
+	if x != nil {
+		return x.FailIfNotMatchesRegexp
+	}
+	return nil
+}
+
+func (x *DnsCheck) GetAllowEmpty() bool {
+	if x != nil {
+		return x.AllowEmpty
+	}
+	return false
+}
+
+// IcmpCheck configures the echo requests of an attempt. The attempt fails only if all are lost.
+type IcmpCheck struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of requests, from 1 to 20. The default is 1. They are 100 ms apart, and must fit into the timeout.
+	Count         int32 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IcmpCheck) Reset() {
+	*x = IcmpCheck{}
+	mi := &file_muster_v1_check_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IcmpCheck) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IcmpCheck) ProtoMessage() {}
+
+func (x *IcmpCheck) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IcmpCheck.ProtoReflect.Descriptor instead.
+func (*IcmpCheck) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *IcmpCheck) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 // GrpcCheck calls grpc.health.v1.Health/Check.
 type GrpcCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1331,7 +1764,7 @@ type GrpcCheck struct {
 
 func (x *GrpcCheck) Reset() {
 	*x = GrpcCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[12]
+	mi := &file_muster_v1_check_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1343,7 +1776,7 @@ func (x *GrpcCheck) String() string {
 func (*GrpcCheck) ProtoMessage() {}
 
 func (x *GrpcCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[12]
+	mi := &file_muster_v1_check_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1356,7 +1789,7 @@ func (x *GrpcCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrpcCheck.ProtoReflect.Descriptor instead.
 func (*GrpcCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GrpcCheck) GetService() string {
@@ -1379,7 +1812,7 @@ type WebSocketCheck struct {
 
 func (x *WebSocketCheck) Reset() {
 	*x = WebSocketCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[13]
+	mi := &file_muster_v1_check_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1391,7 +1824,7 @@ func (x *WebSocketCheck) String() string {
 func (*WebSocketCheck) ProtoMessage() {}
 
 func (x *WebSocketCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[13]
+	mi := &file_muster_v1_check_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1404,7 +1837,7 @@ func (x *WebSocketCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebSocketCheck.ProtoReflect.Descriptor instead.
 func (*WebSocketCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WebSocketCheck) GetHeaders() []*CheckHeader {
@@ -1434,7 +1867,7 @@ type WebSocketStep struct {
 
 func (x *WebSocketStep) Reset() {
 	*x = WebSocketStep{}
-	mi := &file_muster_v1_check_proto_msgTypes[14]
+	mi := &file_muster_v1_check_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1446,7 +1879,7 @@ func (x *WebSocketStep) String() string {
 func (*WebSocketStep) ProtoMessage() {}
 
 func (x *WebSocketStep) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[14]
+	mi := &file_muster_v1_check_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1459,7 +1892,7 @@ func (x *WebSocketStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebSocketStep.ProtoReflect.Descriptor instead.
 func (*WebSocketStep) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WebSocketStep) GetExpect() string {
@@ -1507,13 +1940,15 @@ type CheckStatus struct {
 	Uptime *float64 `protobuf:"fixed64,13,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
 	// The earliest expiry of a certificate. It is unset if none was seen.
 	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The highest failure_ratio of the targets.
+	FailureRatio  float64 `protobuf:"fixed64,15,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckStatus) Reset() {
 	*x = CheckStatus{}
-	mi := &file_muster_v1_check_proto_msgTypes[15]
+	mi := &file_muster_v1_check_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1525,7 +1960,7 @@ func (x *CheckStatus) String() string {
 func (*CheckStatus) ProtoMessage() {}
 
 func (x *CheckStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[15]
+	mi := &file_muster_v1_check_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1538,7 +1973,7 @@ func (x *CheckStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStatus.ProtoReflect.Descriptor instead.
 func (*CheckStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CheckStatus) GetVerdict() CheckVerdict {
@@ -1639,6 +2074,13 @@ func (x *CheckStatus) GetCertificateExpiry() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *CheckStatus) GetFailureRatio() float64 {
+	if x != nil {
+		return x.FailureRatio
+	}
+	return 0
+}
+
 // CheckAttempt is one attempt of one node to probe a target.
 type CheckAttempt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1663,14 +2105,20 @@ type CheckAttempt struct {
 	// The earliest expiry in the verified chains of all hops. Without verification, it is that of the server's own certificate.
 	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
 	// The parts of the duration.
-	Phases        *CheckPhases `protobuf:"bytes,11,opt,name=phases,proto3" json:"phases,omitempty"`
+	Phases *CheckPhases `protobuf:"bytes,11,opt,name=phases,proto3" json:"phases,omitempty"`
+	// The share of the node's recent attempts that failed, from 0 to 1. For ICMP, it is the share of lost requests.
+	FailureRatio float64 `protobuf:"fixed64,12,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
+	// The number of ICMP echo requests of this attempt, or 0.
+	Requests int32 `protobuf:"varint,13,opt,name=requests,proto3" json:"requests,omitempty"`
+	// The number of those that got no reply.
+	LostRequests  int32 `protobuf:"varint,14,opt,name=lost_requests,json=lostRequests,proto3" json:"lost_requests,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckAttempt) Reset() {
 	*x = CheckAttempt{}
-	mi := &file_muster_v1_check_proto_msgTypes[16]
+	mi := &file_muster_v1_check_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1682,7 +2130,7 @@ func (x *CheckAttempt) String() string {
 func (*CheckAttempt) ProtoMessage() {}
 
 func (x *CheckAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[16]
+	mi := &file_muster_v1_check_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1695,7 +2143,7 @@ func (x *CheckAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAttempt.ProtoReflect.Descriptor instead.
 func (*CheckAttempt) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CheckAttempt) GetTime() *timestamppb.Timestamp {
@@ -1775,6 +2223,27 @@ func (x *CheckAttempt) GetPhases() *CheckPhases {
 	return nil
 }
 
+func (x *CheckAttempt) GetFailureRatio() float64 {
+	if x != nil {
+		return x.FailureRatio
+	}
+	return 0
+}
+
+func (x *CheckAttempt) GetRequests() int32 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *CheckAttempt) GetLostRequests() int32 {
+	if x != nil {
+		return x.LostRequests
+	}
+	return 0
+}
+
 // CheckPhases are the parts of an attempt's duration, summed over redirects. The names are blackbox_exporter's.
 type CheckPhases struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1794,7 +2263,7 @@ type CheckPhases struct {
 
 func (x *CheckPhases) Reset() {
 	*x = CheckPhases{}
-	mi := &file_muster_v1_check_proto_msgTypes[17]
+	mi := &file_muster_v1_check_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1806,7 +2275,7 @@ func (x *CheckPhases) String() string {
 func (*CheckPhases) ProtoMessage() {}
 
 func (x *CheckPhases) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[17]
+	mi := &file_muster_v1_check_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1819,7 +2288,7 @@ func (x *CheckPhases) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPhases.ProtoReflect.Descriptor instead.
 func (*CheckPhases) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CheckPhases) GetResolve() *durationpb.Duration {
@@ -1878,7 +2347,7 @@ type NodeVote struct {
 
 func (x *NodeVote) Reset() {
 	*x = NodeVote{}
-	mi := &file_muster_v1_check_proto_msgTypes[18]
+	mi := &file_muster_v1_check_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1890,7 +2359,7 @@ func (x *NodeVote) String() string {
 func (*NodeVote) ProtoMessage() {}
 
 func (x *NodeVote) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[18]
+	mi := &file_muster_v1_check_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1903,7 +2372,7 @@ func (x *NodeVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeVote.ProtoReflect.Descriptor instead.
 func (*NodeVote) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{18}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *NodeVote) GetNode() string {
@@ -1980,14 +2449,16 @@ type CheckTarget struct {
 	// The fields create_time and days of the target's history. It is unset unless the request has include_days.
 	History *TargetRecord `protobuf:"bytes,14,opt,name=history,proto3" json:"history,omitempty"`
 	// The time up to which the days of the field "history" are counted, by the coordinator's clock.
-	HistoryTime   *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=history_time,json=historyTime,proto3" json:"history_time,omitempty"`
+	HistoryTime *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=history_time,json=historyTime,proto3" json:"history_time,omitempty"`
+	// The mean failure_ratio of the nodes if most of them find the target flaky, and otherwise 0.
+	FailureRatio  float64 `protobuf:"fixed64,16,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckTarget) Reset() {
 	*x = CheckTarget{}
-	mi := &file_muster_v1_check_proto_msgTypes[19]
+	mi := &file_muster_v1_check_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2470,7 @@ func (x *CheckTarget) String() string {
 func (*CheckTarget) ProtoMessage() {}
 
 func (x *CheckTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[19]
+	mi := &file_muster_v1_check_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2483,7 @@ func (x *CheckTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTarget.ProtoReflect.Descriptor instead.
 func (*CheckTarget) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{19}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CheckTarget) GetNamespace() string {
@@ -2120,6 +2591,13 @@ func (x *CheckTarget) GetHistoryTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *CheckTarget) GetFailureRatio() float64 {
+	if x != nil {
+		return x.FailureRatio
+	}
+	return 0
+}
+
 // CheckTransition is a change of a target's verdict, or of whether it is paused.
 type CheckTransition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2143,7 +2621,7 @@ type CheckTransition struct {
 
 func (x *CheckTransition) Reset() {
 	*x = CheckTransition{}
-	mi := &file_muster_v1_check_proto_msgTypes[20]
+	mi := &file_muster_v1_check_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2155,7 +2633,7 @@ func (x *CheckTransition) String() string {
 func (*CheckTransition) ProtoMessage() {}
 
 func (x *CheckTransition) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[20]
+	mi := &file_muster_v1_check_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2168,7 +2646,7 @@ func (x *CheckTransition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransition.ProtoReflect.Descriptor instead.
 func (*CheckTransition) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{20}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CheckTransition) GetTime() *timestamppb.Timestamp {
@@ -2235,7 +2713,7 @@ type CheckDay struct {
 
 func (x *CheckDay) Reset() {
 	*x = CheckDay{}
-	mi := &file_muster_v1_check_proto_msgTypes[21]
+	mi := &file_muster_v1_check_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2247,7 +2725,7 @@ func (x *CheckDay) String() string {
 func (*CheckDay) ProtoMessage() {}
 
 func (x *CheckDay) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[21]
+	mi := &file_muster_v1_check_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2260,7 +2738,7 @@ func (x *CheckDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckDay.ProtoReflect.Descriptor instead.
 func (*CheckDay) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{21}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CheckDay) GetDay() int32 {
@@ -2305,7 +2783,7 @@ type TargetRecord struct {
 
 func (x *TargetRecord) Reset() {
 	*x = TargetRecord{}
-	mi := &file_muster_v1_check_proto_msgTypes[22]
+	mi := &file_muster_v1_check_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2317,7 +2795,7 @@ func (x *TargetRecord) String() string {
 func (*TargetRecord) ProtoMessage() {}
 
 func (x *TargetRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[22]
+	mi := &file_muster_v1_check_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2330,7 +2808,7 @@ func (x *TargetRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetRecord.ProtoReflect.Descriptor instead.
 func (*TargetRecord) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{22}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TargetRecord) GetCheckUid() string {
@@ -2390,7 +2868,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_muster_v1_check_proto_msgTypes[23]
+	mi := &file_muster_v1_check_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2402,7 +2880,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[23]
+	mi := &file_muster_v1_check_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2415,7 +2893,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{23}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CheckResult) GetTarget() string {
@@ -2458,7 +2936,7 @@ type CheckTargetFilter struct {
 
 func (x *CheckTargetFilter) Reset() {
 	*x = CheckTargetFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[24]
+	mi := &file_muster_v1_check_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2470,7 +2948,7 @@ func (x *CheckTargetFilter) String() string {
 func (*CheckTargetFilter) ProtoMessage() {}
 
 func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[24]
+	mi := &file_muster_v1_check_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2483,7 +2961,7 @@ func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTargetFilter.ProtoReflect.Descriptor instead.
 func (*CheckTargetFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{24}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CheckTargetFilter) GetNamespace() string {
@@ -2538,7 +3016,7 @@ type ListCheckTargetsRequest struct {
 
 func (x *ListCheckTargetsRequest) Reset() {
 	*x = ListCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2550,7 +3028,7 @@ func (x *ListCheckTargetsRequest) String() string {
 func (*ListCheckTargetsRequest) ProtoMessage() {}
 
 func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2563,7 +3041,7 @@ func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -2607,7 +3085,7 @@ type ListCheckTargetsResponse struct {
 
 func (x *ListCheckTargetsResponse) Reset() {
 	*x = ListCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +3097,7 @@ func (x *ListCheckTargetsResponse) String() string {
 func (*ListCheckTargetsResponse) ProtoMessage() {}
 
 func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +3110,7 @@ func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListCheckTargetsResponse) GetTargets() []*CheckTarget {
@@ -2662,7 +3140,7 @@ type WatchCheckTargetsRequest struct {
 
 func (x *WatchCheckTargetsRequest) Reset() {
 	*x = WatchCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2674,7 +3152,7 @@ func (x *WatchCheckTargetsRequest) String() string {
 func (*WatchCheckTargetsRequest) ProtoMessage() {}
 
 func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2687,7 +3165,7 @@ func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WatchCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -2717,7 +3195,7 @@ type WatchCheckTargetsResponse struct {
 
 func (x *WatchCheckTargetsResponse) Reset() {
 	*x = WatchCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2729,7 +3207,7 @@ func (x *WatchCheckTargetsResponse) String() string {
 func (*WatchCheckTargetsResponse) ProtoMessage() {}
 
 func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2742,7 +3220,7 @@ func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WatchCheckTargetsResponse) GetType() ChangeType {
@@ -2774,7 +3252,7 @@ type GetCheckHistoryRequest struct {
 
 func (x *GetCheckHistoryRequest) Reset() {
 	*x = GetCheckHistoryRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2786,7 +3264,7 @@ func (x *GetCheckHistoryRequest) String() string {
 func (*GetCheckHistoryRequest) ProtoMessage() {}
 
 func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2799,7 +3277,7 @@ func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetCheckHistoryRequest) GetNamespace() string {
@@ -2834,7 +3312,7 @@ type GetCheckHistoryResponse struct {
 
 func (x *GetCheckHistoryResponse) Reset() {
 	*x = GetCheckHistoryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2846,7 +3324,7 @@ func (x *GetCheckHistoryResponse) String() string {
 func (*GetCheckHistoryResponse) ProtoMessage() {}
 
 func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2859,7 +3337,7 @@ func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetCheckHistoryResponse) GetHistory() *TargetRecord {
@@ -2886,7 +3364,7 @@ type ListCheckResultsRequest struct {
 
 func (x *ListCheckResultsRequest) Reset() {
 	*x = ListCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2898,7 +3376,7 @@ func (x *ListCheckResultsRequest) String() string {
 func (*ListCheckResultsRequest) ProtoMessage() {}
 
 func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2911,7 +3389,7 @@ func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListCheckResultsRequest) GetNamespace() string {
@@ -2953,7 +3431,7 @@ type ListCheckResultsResponse struct {
 
 func (x *ListCheckResultsResponse) Reset() {
 	*x = ListCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2965,7 +3443,7 @@ func (x *ListCheckResultsResponse) String() string {
 func (*ListCheckResultsResponse) ProtoMessage() {}
 
 func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2978,7 +3456,7 @@ func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListCheckResultsResponse) GetResults() []*CheckResult {
@@ -3003,7 +3481,7 @@ type WatchCheckResultsRequest struct {
 
 func (x *WatchCheckResultsRequest) Reset() {
 	*x = WatchCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3015,7 +3493,7 @@ func (x *WatchCheckResultsRequest) String() string {
 func (*WatchCheckResultsRequest) ProtoMessage() {}
 
 func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3028,7 +3506,7 @@ func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WatchCheckResultsRequest) GetNamespace() string {
@@ -3065,7 +3543,7 @@ type WatchCheckResultsResponse struct {
 
 func (x *WatchCheckResultsResponse) Reset() {
 	*x = WatchCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3077,7 +3555,7 @@ func (x *WatchCheckResultsResponse) String() string {
 func (*WatchCheckResultsResponse) ProtoMessage() {}
 
 func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3090,7 +3568,7 @@ func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WatchCheckResultsResponse) GetResults() []*CheckResult {
@@ -3118,7 +3596,7 @@ type RunCheckRequest struct {
 
 func (x *RunCheckRequest) Reset() {
 	*x = RunCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3608,7 @@ func (x *RunCheckRequest) String() string {
 func (*RunCheckRequest) ProtoMessage() {}
 
 func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3621,7 @@ func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckRequest.ProtoReflect.Descriptor instead.
 func (*RunCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RunCheckRequest) GetCheck() *Check {
@@ -3164,7 +3642,7 @@ type RunCheckResponse struct {
 
 func (x *RunCheckResponse) Reset() {
 	*x = RunCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3176,7 +3654,7 @@ func (x *RunCheckResponse) String() string {
 func (*RunCheckResponse) ProtoMessage() {}
 
 func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3189,7 +3667,7 @@ func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckResponse.ProtoReflect.Descriptor instead.
 func (*RunCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RunCheckResponse) GetResults() []*CheckResult {
@@ -3212,7 +3690,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3224,7 +3702,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3237,7 +3715,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetCheckRequest) GetNamespace() string {
@@ -3265,7 +3743,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3277,7 +3755,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3290,7 +3768,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetCheckResponse) GetCheck() *Check {
@@ -3315,7 +3793,7 @@ type ListChecksRequest struct {
 
 func (x *ListChecksRequest) Reset() {
 	*x = ListChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3327,7 +3805,7 @@ func (x *ListChecksRequest) String() string {
 func (*ListChecksRequest) ProtoMessage() {}
 
 func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3340,7 +3818,7 @@ func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksRequest.ProtoReflect.Descriptor instead.
 func (*ListChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListChecksRequest) GetFilter() *CheckFilter {
@@ -3379,7 +3857,7 @@ type ListChecksResponse struct {
 
 func (x *ListChecksResponse) Reset() {
 	*x = ListChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3391,7 +3869,7 @@ func (x *ListChecksResponse) String() string {
 func (*ListChecksResponse) ProtoMessage() {}
 
 func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3404,7 +3882,7 @@ func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksResponse.ProtoReflect.Descriptor instead.
 func (*ListChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListChecksResponse) GetChecks() []*Check {
@@ -3441,7 +3919,7 @@ type WatchChecksRequest struct {
 
 func (x *WatchChecksRequest) Reset() {
 	*x = WatchChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3931,7 @@ func (x *WatchChecksRequest) String() string {
 func (*WatchChecksRequest) ProtoMessage() {}
 
 func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3944,7 @@ func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksRequest.ProtoReflect.Descriptor instead.
 func (*WatchChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WatchChecksRequest) GetFilter() *CheckFilter {
@@ -3498,7 +3976,7 @@ type WatchChecksResponse struct {
 
 func (x *WatchChecksResponse) Reset() {
 	*x = WatchChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +3988,7 @@ func (x *WatchChecksResponse) String() string {
 func (*WatchChecksResponse) ProtoMessage() {}
 
 func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +4001,7 @@ func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksResponse.ProtoReflect.Descriptor instead.
 func (*WatchChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *WatchChecksResponse) GetType() ChangeType {
@@ -3560,7 +4038,7 @@ type CreateCheckRequest struct {
 
 func (x *CreateCheckRequest) Reset() {
 	*x = CreateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3572,7 +4050,7 @@ func (x *CreateCheckRequest) String() string {
 func (*CreateCheckRequest) ProtoMessage() {}
 
 func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3585,7 +4063,7 @@ func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckRequest.ProtoReflect.Descriptor instead.
 func (*CreateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CreateCheckRequest) GetCheck() *Check {
@@ -3615,7 +4093,7 @@ type CreateCheckResponse struct {
 
 func (x *CreateCheckResponse) Reset() {
 	*x = CreateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3627,7 +4105,7 @@ func (x *CreateCheckResponse) String() string {
 func (*CreateCheckResponse) ProtoMessage() {}
 
 func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3640,7 +4118,7 @@ func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckResponse.ProtoReflect.Descriptor instead.
 func (*CreateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CreateCheckResponse) GetCheck() *Check {
@@ -3672,7 +4150,7 @@ type UpdateCheckRequest struct {
 
 func (x *UpdateCheckRequest) Reset() {
 	*x = UpdateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3684,7 +4162,7 @@ func (x *UpdateCheckRequest) String() string {
 func (*UpdateCheckRequest) ProtoMessage() {}
 
 func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3697,7 +4175,7 @@ func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckRequest.ProtoReflect.Descriptor instead.
 func (*UpdateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UpdateCheckRequest) GetCheck() *Check {
@@ -3736,7 +4214,7 @@ type UpdateCheckResponse struct {
 
 func (x *UpdateCheckResponse) Reset() {
 	*x = UpdateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3748,7 +4226,7 @@ func (x *UpdateCheckResponse) String() string {
 func (*UpdateCheckResponse) ProtoMessage() {}
 
 func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3761,7 +4239,7 @@ func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckResponse.ProtoReflect.Descriptor instead.
 func (*UpdateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *UpdateCheckResponse) GetCheck() *Check {
@@ -3800,7 +4278,7 @@ type DeleteCheckRequest struct {
 
 func (x *DeleteCheckRequest) Reset() {
 	*x = DeleteCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3812,7 +4290,7 @@ func (x *DeleteCheckRequest) String() string {
 func (*DeleteCheckRequest) ProtoMessage() {}
 
 func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3825,7 +4303,7 @@ func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DeleteCheckRequest) GetNamespace() string {
@@ -3860,7 +4338,7 @@ type DeleteCheckResponse struct {
 
 func (x *DeleteCheckResponse) Reset() {
 	*x = DeleteCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +4350,7 @@ func (x *DeleteCheckResponse) String() string {
 func (*DeleteCheckResponse) ProtoMessage() {}
 
 func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +4363,7 @@ func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckResponse.ProtoReflect.Descriptor instead.
 func (*DeleteCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DeleteCheckResponse) GetCheck() *Check {
@@ -3910,7 +4388,7 @@ type CheckFilter struct {
 
 func (x *CheckFilter) Reset() {
 	*x = CheckFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3922,7 +4400,7 @@ func (x *CheckFilter) String() string {
 func (*CheckFilter) ProtoMessage() {}
 
 func (x *CheckFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3935,7 +4413,7 @@ func (x *CheckFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFilter.ProtoReflect.Descriptor instead.
 func (*CheckFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CheckFilter) GetNamespace() string {
@@ -3977,7 +4455,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bno_alert\x18\x05 \x01(\bR\anoAlert\x12:\n" +
 	"\valert_after\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"alertAfter\x12\x1c\n" +
-	"\treceivers\x18\a \x03(\tR\treceivers\"\xc3\x05\n" +
+	"\treceivers\x18\a \x03(\tR\treceivers\"\xc6\a\n" +
 	"\n" +
 	"CheckProbe\x121\n" +
 	"\x06period\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06period\x123\n" +
@@ -3995,8 +4473,14 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x03dns\x18\v \x01(\v2\x13.muster.v1.DnsCheckR\x03dns\x12(\n" +
 	"\x04grpc\x18\f \x01(\v2\x14.muster.v1.GrpcCheckR\x04grpc\x12)\n" +
 	"\x04exec\x18\r \x01(\v2\x15.muster.v1.ExecActionR\x04exec\x127\n" +
-	"\twebsocket\x18\x0e \x01(\v2\x19.muster.v1.WebSocketCheckR\twebsocketB\x1b\n" +
-	"\x19_certificate_warning_days\"\xf7\x01\n" +
+	"\twebsocket\x18\x0e \x01(\v2\x19.muster.v1.WebSocketCheckR\twebsocket\x12(\n" +
+	"\x04icmp\x18\x0f \x01(\v2\x14.muster.v1.IcmpCheckR\x04icmp\x125\n" +
+	"\x14warn_failure_percent\x18\x10 \x01(\x05H\x01R\x12warnFailurePercent\x88\x01\x01\x127\n" +
+	"\taddresses\x18\x11 \x01(\x0e2\x19.muster.v1.CheckAddressesR\taddresses\x12 \n" +
+	"\vnameservers\x18\x12 \x03(\tR\vnameservers\x12,\n" +
+	"\x12ip_family_fallback\x18\x13 \x01(\bR\x10ipFamilyFallbackB\x1b\n" +
+	"\x19_certificate_warning_daysB\x17\n" +
+	"\x15_warn_failure_percent\"\xf7\x01\n" +
 	"\tCheckFrom\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\x05R\x05nodes\x12\x16\n" +
 	"\x06quorum\x18\x02 \x01(\x05R\x06quorum\x12K\n" +
@@ -4004,13 +4488,16 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x13secrets_on_outposts\x18\x04 \x01(\bR\x11secretsOnOutposts\x1a?\n" +
 	"\x11NodeSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"~\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe2\x01\n" +
 	"\bCheckTls\x12\x1f\n" +
 	"\vsecret_name\x18\x01 \x01(\tR\n" +
 	"secretName\x12\x1f\n" +
 	"\vserver_name\x18\x02 \x01(\tR\n" +
 	"serverName\x120\n" +
-	"\x14insecure_skip_verify\x18\x03 \x01(\bR\x12insecureSkipVerify\"\xeb\x02\n" +
+	"\x14insecure_skip_verify\x18\x03 \x01(\bR\x12insecureSkipVerify\x12&\n" +
+	"\fallow_legacy\x18\x04 \x01(\bH\x00R\vallowLegacy\x88\x01\x01\x12)\n" +
+	"\x10certificate_only\x18\x05 \x01(\bR\x0fcertificateOnlyB\x0f\n" +
+	"\r_allow_legacy\"\xcd\x04\n" +
 	"\tHttpCheck\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x120\n" +
 	"\aheaders\x18\x02 \x03(\v2\x16.muster.v1.CheckHeaderR\aheaders\x12\x12\n" +
@@ -4019,31 +4506,76 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x12valid_status_codes\x18\x05 \x03(\x05R\x10validStatusCodes\x12<\n" +
 	"\x1bfail_if_body_matches_regexp\x18\x06 \x03(\tR\x17failIfBodyMatchesRegexp\x12C\n" +
 	"\x1ffail_if_body_not_matches_regexp\x18\a \x03(\tR\x1afailIfBodyNotMatchesRegexp\x12,\n" +
-	"\x04json\x18\b \x03(\v2\x18.muster.v1.JsonAssertionR\x04json\"h\n" +
+	"\x04json\x18\b \x03(\v2\x18.muster.v1.JsonAssertionR\x04json\x12\x18\n" +
+	"\aversion\x18\t \x01(\tR\aversion\x12K\n" +
+	"\x16fail_if_header_matches\x18\n" +
+	" \x03(\v2\x16.muster.v1.HeaderMatchR\x13failIfHeaderMatches\x12R\n" +
+	"\x1afail_if_header_not_matches\x18\v \x03(\v2\x16.muster.v1.HeaderMatchR\x16failIfHeaderNotMatches\x12%\n" +
+	"\x0ffail_if_not_ssl\x18\f \x01(\bR\ffailIfNotSsl\"b\n" +
+	"\vHeaderMatch\x12\x16\n" +
+	"\x06header\x18\x01 \x01(\tR\x06header\x12\x16\n" +
+	"\x06regexp\x18\x02 \x01(\tR\x06regexp\x12#\n" +
+	"\rallow_missing\x18\x03 \x01(\bR\fallowMissing\"h\n" +
 	"\vCheckHeader\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12/\n" +
 	"\x06secret\x18\x03 \x01(\v2\x17.muster.v1.SecretKeyRefR\x06secret\"4\n" +
 	"\fSecretKeyRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"K\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\xa0\x04\n" +
 	"\rJsonAssertion\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1b\n" +
-	"\x06equals\x18\x02 \x01(\tH\x00R\x06equals\x88\x01\x01B\t\n" +
-	"\a_equals\"K\n" +
+	"\x06equals\x18\x02 \x01(\tH\x00R\x06equals\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"not_equals\x18\x03 \x01(\tH\x01R\tnotEquals\x88\x01\x01\x12\x0e\n" +
+	"\x02in\x18\x04 \x03(\tR\x02in\x12\x15\n" +
+	"\x06not_in\x18\x05 \x03(\tR\x05notIn\x12\x1d\n" +
+	"\amatches\x18\x06 \x01(\tH\x02R\amatches\x88\x01\x01\x12$\n" +
+	"\vnot_matches\x18\a \x01(\tH\x03R\n" +
+	"notMatches\x88\x01\x01\x12 \n" +
+	"\tless_than\x18\b \x01(\tH\x04R\blessThan\x88\x01\x01\x12\x1c\n" +
+	"\aat_most\x18\t \x01(\tH\x05R\x06atMost\x88\x01\x01\x12&\n" +
+	"\fgreater_than\x18\n" +
+	" \x01(\tH\x06R\vgreaterThan\x88\x01\x01\x12\x1e\n" +
+	"\bat_least\x18\v \x01(\tH\aR\aatLeast\x88\x01\x01\x12\x1b\n" +
+	"\tof_length\x18\f \x01(\bR\bofLength\x12\x16\n" +
+	"\x06absent\x18\r \x01(\bR\x06absent\x12#\n" +
+	"\rallow_missing\x18\x0e \x01(\bR\fallowMissingB\t\n" +
+	"\a_equalsB\r\n" +
+	"\v_not_equalsB\n" +
+	"\n" +
+	"\b_matchesB\x0e\n" +
+	"\f_not_matchesB\f\n" +
+	"\n" +
+	"_less_thanB\n" +
+	"\n" +
+	"\b_at_mostB\x0f\n" +
+	"\r_greater_thanB\v\n" +
+	"\t_at_least\"K\n" +
 	"\bTcpCheck\x12?\n" +
-	"\x0equery_response\x18\x01 \x03(\v2\x18.muster.v1.QueryResponseR\rqueryResponse\"X\n" +
+	"\x0equery_response\x18\x01 \x03(\v2\x18.muster.v1.QueryResponseR\rqueryResponse\"\xb1\x01\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06expect\x18\x01 \x01(\tR\x06expect\x12\x12\n" +
 	"\x04send\x18\x02 \x01(\tR\x04send\x12\x1b\n" +
-	"\tstart_tls\x18\x03 \x01(\bR\bstartTls\"\xa9\x01\n" +
+	"\tstart_tls\x18\x03 \x01(\bR\bstartTls\x12\x1d\n" +
+	"\n" +
+	"expect_hex\x18\x04 \x01(\tR\texpectHex\x12\x19\n" +
+	"\bsend_hex\x18\x05 \x01(\tR\asendHex\x12\x1d\n" +
+	"\n" +
+	"no_newline\x18\x06 \x01(\bR\tnoNewline\"\xbb\x02\n" +
 	"\bDnsCheck\x12\x1d\n" +
 	"\n" +
 	"query_name\x18\x01 \x01(\tR\tqueryName\x12\x1d\n" +
 	"\n" +
 	"query_type\x18\x02 \x01(\tR\tqueryType\x12!\n" +
 	"\fvalid_rcodes\x18\x03 \x03(\tR\vvalidRcodes\x12<\n" +
-	"\x1bfail_if_none_matches_regexp\x18\x04 \x03(\tR\x17failIfNoneMatchesRegexp\"%\n" +
+	"\x1bfail_if_none_matches_regexp\x18\x04 \x03(\tR\x17failIfNoneMatchesRegexp\x123\n" +
+	"\x16fail_if_matches_regexp\x18\x05 \x03(\tR\x13failIfMatchesRegexp\x12:\n" +
+	"\x1afail_if_not_matches_regexp\x18\x06 \x03(\tR\x16failIfNotMatchesRegexp\x12\x1f\n" +
+	"\vallow_empty\x18\a \x01(\bR\n" +
+	"allowEmpty\"!\n" +
+	"\tIcmpCheck\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x05R\x05count\"%\n" +
 	"\tGrpcCheck\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x83\x01\n" +
 	"\x0eWebSocketCheck\x120\n" +
@@ -4051,7 +4583,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x0equery_response\x18\x02 \x03(\v2\x18.muster.v1.WebSocketStepR\rqueryResponse\";\n" +
 	"\rWebSocketStep\x12\x16\n" +
 	"\x06expect\x18\x01 \x01(\tR\x06expect\x12\x12\n" +
-	"\x04send\x18\x02 \x01(\tR\x04send\"\x91\x04\n" +
+	"\x04send\x18\x02 \x01(\tR\x04send\"\xb6\x04\n" +
 	"\vCheckStatus\x121\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x17.muster.v1.CheckVerdictR\averdict\x12.\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x16.muster.v1.CheckReasonR\x06reason\x12\x18\n" +
@@ -4067,8 +4599,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x05votes\x18\v \x01(\x05R\x05votes\x125\n" +
 	"\bduration\x18\f \x01(\v2\x19.google.protobuf.DurationR\bduration\x12\x1b\n" +
 	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01\x12I\n" +
-	"\x12certificate_expiry\x18\x0e \x01(\v2\x1a.google.protobuf.TimestampR\x11certificateExpiryB\t\n" +
-	"\a_uptime\"\xdd\x03\n" +
+	"\x12certificate_expiry\x18\x0e \x01(\v2\x1a.google.protobuf.TimestampR\x11certificateExpiry\x12#\n" +
+	"\rfailure_ratio\x18\x0f \x01(\x01R\ffailureRatioB\t\n" +
+	"\a_uptime\"\xc3\x04\n" +
 	"\fCheckAttempt\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x125\n" +
 	"\bduration\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bduration\x121\n" +
@@ -4082,7 +4615,10 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x03tls\x18\t \x01(\bR\x03tls\x12I\n" +
 	"\x12certificate_expiry\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\x11certificateExpiry\x12.\n" +
-	"\x06phases\x18\v \x01(\v2\x16.muster.v1.CheckPhasesR\x06phases\"\x96\x02\n" +
+	"\x06phases\x18\v \x01(\v2\x16.muster.v1.CheckPhasesR\x06phases\x12#\n" +
+	"\rfailure_ratio\x18\f \x01(\x01R\ffailureRatio\x12\x1a\n" +
+	"\brequests\x18\r \x01(\x05R\brequests\x12#\n" +
+	"\rlost_requests\x18\x0e \x01(\x05R\flostRequests\"\x96\x02\n" +
 	"\vCheckPhases\x123\n" +
 	"\aresolve\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\aresolve\x123\n" +
 	"\aconnect\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\aconnect\x12+\n" +
@@ -4097,7 +4633,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04vote\x18\x03 \x01(\x0e2\x0f.muster.v1.VoteR\x04vote\x120\n" +
 	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
 	"\x05cause\x18\x05 \x01(\v2\x17.muster.v1.CheckAttemptR\x05cause\x12\x18\n" +
-	"\amissing\x18\x06 \x01(\tR\amissing\"\xcb\x04\n" +
+	"\amissing\x18\x06 \x01(\tR\amissing\"\xf0\x04\n" +
 	"\vCheckTarget\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x1b\n" +
@@ -4114,7 +4650,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04last\x18\f \x01(\v2\x17.muster.v1.CheckAttemptR\x04last\x12\x1b\n" +
 	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01\x121\n" +
 	"\ahistory\x18\x0e \x01(\v2\x17.muster.v1.TargetRecordR\ahistory\x12=\n" +
-	"\fhistory_time\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\vhistoryTimeB\t\n" +
+	"\fhistory_time\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\vhistoryTime\x12#\n" +
+	"\rfailure_ratio\x18\x10 \x01(\x01R\ffailureRatioB\t\n" +
 	"\a_uptime\"\xbe\x02\n" +
 	"\x0fCheckTransition\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x121\n" +
@@ -4230,7 +4767,11 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\vCheckFilter\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
 	"\x0elabel_selector\x18\x02 \x01(\tR\rlabelSelector\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name*\xd8\x01\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name*u\n" +
+	"\x0eCheckAddresses\x12\x1f\n" +
+	"\x1bCHECK_ADDRESSES_UNSPECIFIED\x10\x00\x12 \n" +
+	"\x13CHECK_ADDRESSES_ANY\x10\x01\x1a\a\x82\xb5\x18\x03Any\x12 \n" +
+	"\x13CHECK_ADDRESSES_ALL\x10\x02\x1a\a\x82\xb5\x18\x03All*\xd8\x01\n" +
 	"\fCheckHandler\x12\x1d\n" +
 	"\x19CHECK_HANDLER_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12CHECK_HANDLER_HTTP\x10\x01\x12\x15\n" +
@@ -4249,7 +4790,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x10CHECK_VERDICT_UP\x10\x01\x1a\x06\x82\xb5\x18\x02Up\x12&\n" +
 	"\x15CHECK_VERDICT_WARNING\x10\x02\x1a\v\x82\xb5\x18\aWarning\x12 \n" +
 	"\x12CHECK_VERDICT_DOWN\x10\x03\x1a\b\x82\xb5\x18\x04Down\x12&\n" +
-	"\x15CHECK_VERDICT_UNKNOWN\x10\x04\x1a\v\x82\xb5\x18\aUnknown*\xd8\x05\n" +
+	"\x15CHECK_VERDICT_UNKNOWN\x10\x04\x1a\v\x82\xb5\x18\aUnknown*\xa2\x06\n" +
 	"\vCheckReason\x12\x1c\n" +
 	"\x18CHECK_REASON_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x10CHECK_REASON_DNS\x10\x01\x1a\a\x82\xb5\x18\x03DNS\x12%\n" +
@@ -4272,7 +4813,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x18CHECK_REASON_UNCONFIRMED\x10\x0f\x1a\x0f\x82\xb5\x18\vUnconfirmed\x12#\n" +
 	"\x13CHECK_REASON_DENIED\x10\x10\x1a\n" +
 	"\x82\xb5\x18\x06Denied\x12%\n" +
-	"\x14CHECK_REASON_ERRORED\x10\x11\x1a\v\x82\xb5\x18\aErrored*\x86\x01\n" +
+	"\x14CHECK_REASON_ERRORED\x10\x11\x1a\v\x82\xb5\x18\aErrored\x12!\n" +
+	"\x12CHECK_REASON_FLAKY\x10\x12\x1a\t\x82\xb5\x18\x05Flaky\x12%\n" +
+	"\x14CHECK_REASON_ADDRESS\x10\x13\x1a\v\x82\xb5\x18\aAddress*\x86\x01\n" +
 	"\x04Vote\x12\x14\n" +
 	"\x10VOTE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\fVOTE_MISSING\x10\x01\x1a\v\x82\xb5\x18\aMissing\x12\x17\n" +
@@ -4306,188 +4849,195 @@ func file_muster_v1_check_proto_rawDescGZIP() []byte {
 	return file_muster_v1_check_proto_rawDescData
 }
 
-var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_muster_v1_check_proto_goTypes = []any{
-	(CheckHandler)(0),                 // 0: muster.v1.CheckHandler
-	(IpFamily)(0),                     // 1: muster.v1.IpFamily
-	(CheckVerdict)(0),                 // 2: muster.v1.CheckVerdict
-	(CheckReason)(0),                  // 3: muster.v1.CheckReason
-	(Vote)(0),                         // 4: muster.v1.Vote
-	(*Check)(nil),                     // 5: muster.v1.Check
-	(*CheckSpec)(nil),                 // 6: muster.v1.CheckSpec
-	(*CheckProbe)(nil),                // 7: muster.v1.CheckProbe
-	(*CheckFrom)(nil),                 // 8: muster.v1.CheckFrom
-	(*CheckTls)(nil),                  // 9: muster.v1.CheckTls
-	(*HttpCheck)(nil),                 // 10: muster.v1.HttpCheck
-	(*CheckHeader)(nil),               // 11: muster.v1.CheckHeader
-	(*SecretKeyRef)(nil),              // 12: muster.v1.SecretKeyRef
-	(*JsonAssertion)(nil),             // 13: muster.v1.JsonAssertion
-	(*TcpCheck)(nil),                  // 14: muster.v1.TcpCheck
-	(*QueryResponse)(nil),             // 15: muster.v1.QueryResponse
-	(*DnsCheck)(nil),                  // 16: muster.v1.DnsCheck
-	(*GrpcCheck)(nil),                 // 17: muster.v1.GrpcCheck
-	(*WebSocketCheck)(nil),            // 18: muster.v1.WebSocketCheck
-	(*WebSocketStep)(nil),             // 19: muster.v1.WebSocketStep
-	(*CheckStatus)(nil),               // 20: muster.v1.CheckStatus
-	(*CheckAttempt)(nil),              // 21: muster.v1.CheckAttempt
-	(*CheckPhases)(nil),               // 22: muster.v1.CheckPhases
-	(*NodeVote)(nil),                  // 23: muster.v1.NodeVote
-	(*CheckTarget)(nil),               // 24: muster.v1.CheckTarget
-	(*CheckTransition)(nil),           // 25: muster.v1.CheckTransition
-	(*CheckDay)(nil),                  // 26: muster.v1.CheckDay
-	(*TargetRecord)(nil),              // 27: muster.v1.TargetRecord
-	(*CheckResult)(nil),               // 28: muster.v1.CheckResult
-	(*CheckTargetFilter)(nil),         // 29: muster.v1.CheckTargetFilter
-	(*ListCheckTargetsRequest)(nil),   // 30: muster.v1.ListCheckTargetsRequest
-	(*ListCheckTargetsResponse)(nil),  // 31: muster.v1.ListCheckTargetsResponse
-	(*WatchCheckTargetsRequest)(nil),  // 32: muster.v1.WatchCheckTargetsRequest
-	(*WatchCheckTargetsResponse)(nil), // 33: muster.v1.WatchCheckTargetsResponse
-	(*GetCheckHistoryRequest)(nil),    // 34: muster.v1.GetCheckHistoryRequest
-	(*GetCheckHistoryResponse)(nil),   // 35: muster.v1.GetCheckHistoryResponse
-	(*ListCheckResultsRequest)(nil),   // 36: muster.v1.ListCheckResultsRequest
-	(*ListCheckResultsResponse)(nil),  // 37: muster.v1.ListCheckResultsResponse
-	(*WatchCheckResultsRequest)(nil),  // 38: muster.v1.WatchCheckResultsRequest
-	(*WatchCheckResultsResponse)(nil), // 39: muster.v1.WatchCheckResultsResponse
-	(*RunCheckRequest)(nil),           // 40: muster.v1.RunCheckRequest
-	(*RunCheckResponse)(nil),          // 41: muster.v1.RunCheckResponse
-	(*GetCheckRequest)(nil),           // 42: muster.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),          // 43: muster.v1.GetCheckResponse
-	(*ListChecksRequest)(nil),         // 44: muster.v1.ListChecksRequest
-	(*ListChecksResponse)(nil),        // 45: muster.v1.ListChecksResponse
-	(*WatchChecksRequest)(nil),        // 46: muster.v1.WatchChecksRequest
-	(*WatchChecksResponse)(nil),       // 47: muster.v1.WatchChecksResponse
-	(*CreateCheckRequest)(nil),        // 48: muster.v1.CreateCheckRequest
-	(*CreateCheckResponse)(nil),       // 49: muster.v1.CreateCheckResponse
-	(*UpdateCheckRequest)(nil),        // 50: muster.v1.UpdateCheckRequest
-	(*UpdateCheckResponse)(nil),       // 51: muster.v1.UpdateCheckResponse
-	(*DeleteCheckRequest)(nil),        // 52: muster.v1.DeleteCheckRequest
-	(*DeleteCheckResponse)(nil),       // 53: muster.v1.DeleteCheckResponse
-	(*CheckFilter)(nil),               // 54: muster.v1.CheckFilter
-	nil,                               // 55: muster.v1.CheckFrom.NodeSelectorEntry
-	(*ObjectMeta)(nil),                // 56: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),       // 57: google.protobuf.Duration
-	(*ExecAction)(nil),                // 58: muster.v1.ExecAction
-	(*timestamppb.Timestamp)(nil),     // 59: google.protobuf.Timestamp
-	(ProbeOutcome)(0),                 // 60: muster.v1.ProbeOutcome
-	(ChangeType)(0),                   // 61: muster.v1.ChangeType
-	(WriteResult)(0),                  // 62: muster.v1.WriteResult
+	(CheckAddresses)(0),               // 0: muster.v1.CheckAddresses
+	(CheckHandler)(0),                 // 1: muster.v1.CheckHandler
+	(IpFamily)(0),                     // 2: muster.v1.IpFamily
+	(CheckVerdict)(0),                 // 3: muster.v1.CheckVerdict
+	(CheckReason)(0),                  // 4: muster.v1.CheckReason
+	(Vote)(0),                         // 5: muster.v1.Vote
+	(*Check)(nil),                     // 6: muster.v1.Check
+	(*CheckSpec)(nil),                 // 7: muster.v1.CheckSpec
+	(*CheckProbe)(nil),                // 8: muster.v1.CheckProbe
+	(*CheckFrom)(nil),                 // 9: muster.v1.CheckFrom
+	(*CheckTls)(nil),                  // 10: muster.v1.CheckTls
+	(*HttpCheck)(nil),                 // 11: muster.v1.HttpCheck
+	(*HeaderMatch)(nil),               // 12: muster.v1.HeaderMatch
+	(*CheckHeader)(nil),               // 13: muster.v1.CheckHeader
+	(*SecretKeyRef)(nil),              // 14: muster.v1.SecretKeyRef
+	(*JsonAssertion)(nil),             // 15: muster.v1.JsonAssertion
+	(*TcpCheck)(nil),                  // 16: muster.v1.TcpCheck
+	(*QueryResponse)(nil),             // 17: muster.v1.QueryResponse
+	(*DnsCheck)(nil),                  // 18: muster.v1.DnsCheck
+	(*IcmpCheck)(nil),                 // 19: muster.v1.IcmpCheck
+	(*GrpcCheck)(nil),                 // 20: muster.v1.GrpcCheck
+	(*WebSocketCheck)(nil),            // 21: muster.v1.WebSocketCheck
+	(*WebSocketStep)(nil),             // 22: muster.v1.WebSocketStep
+	(*CheckStatus)(nil),               // 23: muster.v1.CheckStatus
+	(*CheckAttempt)(nil),              // 24: muster.v1.CheckAttempt
+	(*CheckPhases)(nil),               // 25: muster.v1.CheckPhases
+	(*NodeVote)(nil),                  // 26: muster.v1.NodeVote
+	(*CheckTarget)(nil),               // 27: muster.v1.CheckTarget
+	(*CheckTransition)(nil),           // 28: muster.v1.CheckTransition
+	(*CheckDay)(nil),                  // 29: muster.v1.CheckDay
+	(*TargetRecord)(nil),              // 30: muster.v1.TargetRecord
+	(*CheckResult)(nil),               // 31: muster.v1.CheckResult
+	(*CheckTargetFilter)(nil),         // 32: muster.v1.CheckTargetFilter
+	(*ListCheckTargetsRequest)(nil),   // 33: muster.v1.ListCheckTargetsRequest
+	(*ListCheckTargetsResponse)(nil),  // 34: muster.v1.ListCheckTargetsResponse
+	(*WatchCheckTargetsRequest)(nil),  // 35: muster.v1.WatchCheckTargetsRequest
+	(*WatchCheckTargetsResponse)(nil), // 36: muster.v1.WatchCheckTargetsResponse
+	(*GetCheckHistoryRequest)(nil),    // 37: muster.v1.GetCheckHistoryRequest
+	(*GetCheckHistoryResponse)(nil),   // 38: muster.v1.GetCheckHistoryResponse
+	(*ListCheckResultsRequest)(nil),   // 39: muster.v1.ListCheckResultsRequest
+	(*ListCheckResultsResponse)(nil),  // 40: muster.v1.ListCheckResultsResponse
+	(*WatchCheckResultsRequest)(nil),  // 41: muster.v1.WatchCheckResultsRequest
+	(*WatchCheckResultsResponse)(nil), // 42: muster.v1.WatchCheckResultsResponse
+	(*RunCheckRequest)(nil),           // 43: muster.v1.RunCheckRequest
+	(*RunCheckResponse)(nil),          // 44: muster.v1.RunCheckResponse
+	(*GetCheckRequest)(nil),           // 45: muster.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),          // 46: muster.v1.GetCheckResponse
+	(*ListChecksRequest)(nil),         // 47: muster.v1.ListChecksRequest
+	(*ListChecksResponse)(nil),        // 48: muster.v1.ListChecksResponse
+	(*WatchChecksRequest)(nil),        // 49: muster.v1.WatchChecksRequest
+	(*WatchChecksResponse)(nil),       // 50: muster.v1.WatchChecksResponse
+	(*CreateCheckRequest)(nil),        // 51: muster.v1.CreateCheckRequest
+	(*CreateCheckResponse)(nil),       // 52: muster.v1.CreateCheckResponse
+	(*UpdateCheckRequest)(nil),        // 53: muster.v1.UpdateCheckRequest
+	(*UpdateCheckResponse)(nil),       // 54: muster.v1.UpdateCheckResponse
+	(*DeleteCheckRequest)(nil),        // 55: muster.v1.DeleteCheckRequest
+	(*DeleteCheckResponse)(nil),       // 56: muster.v1.DeleteCheckResponse
+	(*CheckFilter)(nil),               // 57: muster.v1.CheckFilter
+	nil,                               // 58: muster.v1.CheckFrom.NodeSelectorEntry
+	(*ObjectMeta)(nil),                // 59: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),       // 60: google.protobuf.Duration
+	(*ExecAction)(nil),                // 61: muster.v1.ExecAction
+	(*timestamppb.Timestamp)(nil),     // 62: google.protobuf.Timestamp
+	(ProbeOutcome)(0),                 // 63: muster.v1.ProbeOutcome
+	(ChangeType)(0),                   // 64: muster.v1.ChangeType
+	(WriteResult)(0),                  // 65: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
-	56, // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
-	6,  // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
-	20, // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
-	7,  // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
-	8,  // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
-	57, // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
-	57, // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
-	57, // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
-	57, // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
-	1,  // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
-	9,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
-	10, // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
-	14, // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
-	16, // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
-	17, // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
-	58, // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
-	18, // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
-	55, // 17: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
-	11, // 18: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
-	13, // 19: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
-	12, // 20: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
-	15, // 21: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
-	11, // 22: muster.v1.WebSocketCheck.headers:type_name -> muster.v1.CheckHeader
-	19, // 23: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
-	2,  // 24: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
-	3,  // 25: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	59, // 26: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	57, // 27: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	59, // 28: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	59, // 29: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	57, // 30: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	60, // 31: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	3,  // 32: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	59, // 33: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
-	22, // 34: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
-	57, // 35: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	57, // 36: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	57, // 37: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	57, // 38: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	57, // 39: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
-	4,  // 40: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	59, // 41: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
-	21, // 42: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
-	2,  // 43: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
-	3,  // 44: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	59, // 45: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
-	23, // 46: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
-	21, // 47: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	27, // 48: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	59, // 49: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	59, // 50: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	2,  // 51: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	3,  // 52: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	23, // 53: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	59, // 54: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	57, // 55: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	57, // 56: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	59, // 57: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	25, // 58: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	26, // 59: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	59, // 60: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	21, // 61: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	2,  // 62: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	29, // 63: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	24, // 64: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	29, // 65: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	61, // 66: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	24, // 67: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	27, // 68: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	28, // 69: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	28, // 70: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 71: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	28, // 72: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	5,  // 73: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	54, // 74: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	5,  // 75: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	54, // 76: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	61, // 77: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	5,  // 78: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	5,  // 79: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 80: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	5,  // 81: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	5,  // 82: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	62, // 83: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	5,  // 84: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	42, // 85: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	44, // 86: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	46, // 87: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	48, // 88: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	50, // 89: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	52, // 90: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	30, // 91: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	32, // 92: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	34, // 93: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	36, // 94: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	38, // 95: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	40, // 96: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	43, // 97: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	45, // 98: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	47, // 99: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	49, // 100: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	51, // 101: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	53, // 102: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	31, // 103: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	33, // 104: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	35, // 105: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	37, // 106: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	39, // 107: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	41, // 108: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	97, // [97:109] is the sub-list for method output_type
-	85, // [85:97] is the sub-list for method input_type
-	85, // [85:85] is the sub-list for extension type_name
-	85, // [85:85] is the sub-list for extension extendee
-	0,  // [0:85] is the sub-list for field type_name
+	59,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
+	7,   // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
+	23,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
+	8,   // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
+	9,   // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
+	60,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
+	60,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
+	60,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
+	60,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
+	2,   // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
+	10,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
+	11,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
+	16,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
+	18,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
+	20,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
+	61,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
+	21,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
+	19,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
+	0,   // 18: muster.v1.CheckProbe.addresses:type_name -> muster.v1.CheckAddresses
+	58,  // 19: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	13,  // 20: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
+	15,  // 21: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
+	12,  // 22: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
+	12,  // 23: muster.v1.HttpCheck.fail_if_header_not_matches:type_name -> muster.v1.HeaderMatch
+	14,  // 24: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
+	17,  // 25: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
+	13,  // 26: muster.v1.WebSocketCheck.headers:type_name -> muster.v1.CheckHeader
+	22,  // 27: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
+	3,   // 28: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 29: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
+	62,  // 30: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	60,  // 31: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	62,  // 32: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	62,  // 33: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	60,  // 34: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	63,  // 35: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	4,   // 36: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
+	62,  // 37: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	25,  // 38: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
+	60,  // 39: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	60,  // 40: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	60,  // 41: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	60,  // 42: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	60,  // 43: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	5,   // 44: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
+	62,  // 45: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	24,  // 46: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
+	3,   // 47: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 48: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
+	62,  // 49: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	26,  // 50: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
+	24,  // 51: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
+	30,  // 52: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	62,  // 53: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	62,  // 54: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	3,   // 55: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 56: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	26,  // 57: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	62,  // 58: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	60,  // 59: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	60,  // 60: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	62,  // 61: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	28,  // 62: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	29,  // 63: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	62,  // 64: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	24,  // 65: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	3,   // 66: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	32,  // 67: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	27,  // 68: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	32,  // 69: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	64,  // 70: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	27,  // 71: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	30,  // 72: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	31,  // 73: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	31,  // 74: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	6,   // 75: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	31,  // 76: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	6,   // 77: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	57,  // 78: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	6,   // 79: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	57,  // 80: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	64,  // 81: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	6,   // 82: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	6,   // 83: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	6,   // 84: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	6,   // 85: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	6,   // 86: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	65,  // 87: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	6,   // 88: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	45,  // 89: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	47,  // 90: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	49,  // 91: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	51,  // 92: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	53,  // 93: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	55,  // 94: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	33,  // 95: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	35,  // 96: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	37,  // 97: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	39,  // 98: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	41,  // 99: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	43,  // 100: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	46,  // 101: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	48,  // 102: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	50,  // 103: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	52,  // 104: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	54,  // 105: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	56,  // 106: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	34,  // 107: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	36,  // 108: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	38,  // 109: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	40,  // 110: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	42,  // 111: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	44,  // 112: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	101, // [101:113] is the sub-list for method output_type
+	89,  // [89:101] is the sub-list for method input_type
+	89,  // [89:89] is the sub-list for extension type_name
+	89,  // [89:89] is the sub-list for extension extendee
+	0,   // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
@@ -4498,16 +5048,17 @@ func file_muster_v1_check_proto_init() {
 	file_muster_v1_meta_proto_init()
 	file_muster_v1_probe_proto_init()
 	file_muster_v1_check_proto_msgTypes[2].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[8].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[15].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[19].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[4].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[9].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[17].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[21].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_check_proto_rawDesc), len(file_muster_v1_check_proto_rawDesc)),
-			NumEnums:      5,
-			NumMessages:   51,
+			NumEnums:      6,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -617,7 +617,9 @@ type NodeInfo struct {
 	// Up to 1,000 claims whose data is on the node. The key is the UID. The value is NAMESPACE/NAME, or empty if that is unknown.
 	Volumes map[string]string `protobuf:"bytes,48,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// How the node sees the directory of the storage class "shared". It is unset if the node has none.
-	Shared        *SharedStorage `protobuf:"bytes,49,opt,name=shared,proto3" json:"shared,omitempty"`
+	Shared *SharedStorage `protobuf:"bytes,49,opt,name=shared,proto3" json:"shared,omitempty"`
+	// The version of the settings that the handlers know. The node gets no check with a newer setting, which it would ignore.
+	CheckVersion  int32 `protobuf:"varint,50,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -888,6 +890,13 @@ func (x *NodeInfo) GetShared() *SharedStorage {
 		return x.Shared
 	}
 	return nil
+}
+
+func (x *NodeInfo) GetCheckVersion() int32 {
+	if x != nil {
+		return x.CheckVersion
+	}
+	return 0
 }
 
 // SharedStorage describes how a node sees the directory of the storage class "shared".
@@ -1945,7 +1954,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x8e\f\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xb3\f\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1982,7 +1991,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\aoutpost\x18. \x01(\bR\aoutpost\x121\n" +
 	"\x14missing_capabilities\x18/ \x03(\tR\x13missingCapabilities\x12:\n" +
 	"\avolumes\x180 \x03(\v2 .muster.v1.NodeInfo.VolumesEntryR\avolumes\x120\n" +
-	"\x06shared\x181 \x01(\v2\x18.muster.v1.SharedStorageR\x06shared\x1a9\n" +
+	"\x06shared\x181 \x01(\v2\x18.muster.v1.SharedStorageR\x06shared\x12#\n" +
+	"\rcheck_version\x182 \x01(\x05R\fcheckVersion\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +

@@ -48,6 +48,7 @@ func init() {
 	allow(spec.ClaimBound, spec.ClaimLost)
 	allow(spec.IfHealthyBudget, spec.AlwaysAllow)
 	allow("", spec.IPv4, spec.IPv6)
+	allow("", spec.AnyAddress, spec.AllAddresses)
 	allow(spec.CheckHandlers()...)
 	allow(spec.VoteMissing, spec.VotePass, spec.VoteWarn, spec.VoteFail)
 	allow(spec.CheckUp, spec.CheckWarning, spec.CheckDown, spec.CheckUnknown)
