@@ -185,32 +185,43 @@ type attempt struct {
 }
 
 // Attempt probes a target once. The result is meaningless if ctx has ended.
-func (p *Probe) Attempt(ctx context.Context, target *spec.Target) (r *spec.CheckAttempt) {
+func (p *Probe) Attempt(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
 	if target.Handler == spec.HandlerExec && p.plugins.Acquire(ctx, 1) == nil { // before the clock starts
 		defer p.plugins.Release(1)
 	}
-	r = &spec.CheckAttempt{Time: time.Now()}
+	r := &spec.CheckAttempt{Time: time.Now()}
 	a := &attempt{Probe: p, target: target, result: r, parent: ctx, lapStart: r.Time, curves: classicCurves}
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
+	a.probe()
+	return r
+}
+
+// probe runs the handler, and completes the result.
+func (a *attempt) probe() {
+	r := a.result
 	defer func() {
 		if cause := recover(); cause != nil { // several parsers read what the target sends, and a bug in one must not end the agent
 			r.Outcome, r.Message = spec.OutcomeErrored, "the handler has a bug"+a.evidence(fmt.Sprint(cause))
 		}
 	}()
-	err := p.run(a)
+	err := a.run(a)
 	if a.handshakeRefused { // the target may accept only post-quantum key exchanges
 		*r = spec.CheckAttempt{Time: r.Time}
 		a.curves = nil
 		a.lapStart = time.Now()
-		err = p.run(a)
+		err = a.run(a)
 	}
-	verdict := a.conclude(err)
+	a.record(a.conclude(err))
+}
+
+// record sets the attempt's outcome.
+func (a *attempt) record(verdict *problem) {
+	r := a.result
 	r.Outcome = verdict.outcome
 	r.Reason = verdict.reason
 	r.Message = excerpt.OneLine(excerpt.Head(verdict.message, spec.MaxCheckMessage))
-	return r
 }
 
 // conclude turns the result of a runFunc into the attempt's outcome.
