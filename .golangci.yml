@@ -200,7 +200,7 @@ linters:
           files:
             - "!${base-path}/internal/manifest/*.go"
             - "!${base-path}/internal/kind/*.go"
-            - "!${base-path}/agent/checks/handler/http_body.go"
+            - "!${base-path}/internal/jsonassert/*.go"
             - "!${base-path}/cmd/muster/client/output/*.go"
           deny:
             - pkg: k8s.io

@@ -5,8 +5,7 @@ import (
 	"math"
 	"time"
 
-	"k8s.io/client-go/util/jsonpath"
-
+	"github.com/musterhq/muster/internal/jsonassert"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -127,7 +126,7 @@ func mapJSONAssertion(m *Mapper, a *spec.JSONAssertion) {
 		var ofValue spec.JSONAssertion
 		mapComparisons(m, &ofValue)
 		if ofValue.Compares() {
-			m.fail("length", spec.Forbidden, nil, "write one assertion for the length, and another for the value")
+			m.fail("", spec.Forbidden, nil, "write one assertion for the length, and another for the value")
 		}
 	}
 }
@@ -145,9 +144,11 @@ func mapComparisons(m *Mapper, a *spec.JSONAssertion) {
 	m.operand("atLeast", &a.AtLeast)
 }
 
-// operand maps a text that needs no quotes. Unlike in other fields, null is a value.
+// operand is the type of a field whose text needs no quotes. Unlike in other fields, null is a value.
+type operand any
+
 func (m *Mapper) operand(name string, text **string) {
-	m.Field(name, new(any))
+	m.Field(name, new(operand))
 	if *text != nil {
 		m.emit(JSON{name: **text})
 	} else if value, isSet := m.object[name]; isSet {
@@ -158,7 +159,7 @@ func (m *Mapper) operand(name string, text **string) {
 func (m *Mapper) operands(name string, texts *[]string) {
 	if m.encoding() {
 		m.Field(name, texts)
-	} else if m.Field(name, new([]any)) {
+	} else if m.Field(name, new([]operand)) {
 		for _, value := range m.object[name].([]any) {
 			*texts = append(*texts, m.operandText(name, value))
 		}
@@ -212,10 +213,8 @@ func validateCheck(c *spec.Check) []spec.FieldError {
 		return errs
 	}
 	for i, a := range c.Spec.Probe.HTTP.JSON {
-		if _, err := jsonpath.Parse("", a.Template()); err != nil {
-			errs = append(errs, spec.FieldError{Path: fmt.Sprintf("spec.http.json[%d].path", i), Kind: spec.Invalid, Value: a.Path,
-				Message: err.Error()})
-		}
+		_, invalid := jsonassert.Compile(fmt.Sprintf("spec.http.json[%d]", i), a)
+		errs = append(errs, invalid...)
 	}
 	return errs
 }

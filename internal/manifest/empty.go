@@ -45,6 +45,9 @@ func dropEmpty(v any, t reflect.Type) {
 
 // isEmptyValue reports whether v is null, or the empty string or list in a field of the type t that takes strings or lists.
 func isEmptyValue(v any, t reflect.Type) bool {
+	if t == reflect.TypeFor[operand]() || t == reflect.TypeFor[[]operand]() {
+		return false
+	}
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}

@@ -117,16 +117,33 @@ type JSONAssertion struct {
 
 // Compares reports whether the assertion requires more than the presence or absence of a value.
 func (a JSONAssertion) Compares() bool {
-	return len(a.In)+len(a.NotIn) > 0 || cmp.Or(a.Equals, a.NotEquals, a.Matches, a.NotMatches, a.LessThan, a.AtMost, a.GreaterThan, a.AtLeast) != nil
+	operand := cmp.Or(a.Equals, a.NotEquals, a.Matches, a.NotMatches, a.LessThan, a.AtMost, a.GreaterThan, a.AtLeast)
+	return operand != nil || len(a.In)+len(a.NotIn) > 0
 }
 
-// Template returns the path as a JSONPath template. The path's leading dot is optional.
-func (a JSONAssertion) Template() string {
-	if strings.IndexAny(a.Path, ".[$") != 0 {
-		return "{." + a.Path + "}"
+func (c checkChecker) jsonAssertion(at string, a JSONAssertion) {
+	// With recursion or unions, the work could grow much faster than the size of the body.
+	isPlain := a.Path != "" && !strings.Contains(a.Path, "..") && !strings.ContainsAny(a.Path, "{},")
+	if c.text(at+".path", a.Path, 256) && !isPlain {
+		c.add(at+".path", Invalid, a.Path, `must be a path such as .items[0].name, without braces, commas or ".."`)
 	}
-	return "{" + a.Path + "}"
+	if a.OfLength {
+		at += ".length"
+	}
+	eachItem(c, at+".in", a.In, c.shortText)
+	eachItem(c, at+".notIn", a.NotIn, c.shortText)
+	ifSet := func(field string, text *string, validate func(at, text string)) {
+		if text != nil {
+			validate(at+field, *text)
+		}
+	}
+	ifSet(".equals", a.Equals, c.shortText)
+	ifSet(".notEquals", a.NotEquals, c.shortText)
+	ifSet(".matches", a.Matches, c.pattern)
+	ifSet(".notMatches", a.NotMatches, c.pattern)
 }
+
+func (c checkChecker) shortText(at, text string) { c.text(at, text, maxCheckText) }
 
 func (c checkChecker) http(at string, p *CheckProbe) {
 	h := p.HTTP
@@ -139,16 +156,7 @@ func (c checkChecker) http(at string, p *CheckProbe) {
 	}
 	eachItem(c, at+".failIfBodyMatchesRegexp", h.FailIfBodyMatchesRegexp, c.pattern)
 	eachItem(c, at+".failIfBodyNotMatchesRegexp", h.FailIfBodyNotMatchesRegexp, c.pattern)
-	eachItem(c, at+".json", h.JSON, func(at string, a JSONAssertion) {
-		// With recursion or unions, the work could grow much faster than the size of the body.
-		isPlain := a.Path != "" && !strings.Contains(a.Path, "..") && !strings.ContainsAny(a.Path, "{},")
-		if c.text(at+".path", a.Path, 256) && !isPlain {
-			c.add(at+".path", Invalid, a.Path, `must be a path such as .items[0].name, without braces, commas or ".."`)
-		}
-		if a.Equals != nil {
-			c.text(at+".equals", *a.Equals, maxCheckText)
-		}
-	})
+	eachItem(c, at+".json", h.JSON, c.jsonAssertion)
 	if h.Method == "HEAD" && h.NeedsBody() {
 		c.add(at+".method", Invalid, h.Method, "the response to HEAD has no body for the assertions")
 	}
@@ -342,7 +350,7 @@ func (c checkChecker) plugin(at string, p *CheckProbe) {
 	} else if !hasOnlyKeyCharacters(command[0]) || strings.Trim(command[0], ".") == "" {
 		c.add(at+".command[0]", Invalid, command[0], "must be the name of a file in the agent's --check-plugins, without a directory")
 	}
-	eachItem(c, at+".command", p.Exec.Command, func(at, arg string) { c.text(at, arg, maxCheckText) })
+	eachItem(c, at+".command", p.Exec.Command, c.shortText)
 	if p.IPFamily != "" {
 		c.add("spec.ipFamily", Forbidden, nil, "a plugin chooses its addresses itself")
 	}

@@ -18,7 +18,7 @@ const (
 	maxCheckBody = 64 << 10
 )
 
-// ValidateCheck validates a check after defaulting. It can't check the syntax of JSON paths; package manifest does that.
+// ValidateCheck validates a check after defaulting. Package jsonassert validates the meaning of JSON assertions.
 func ValidateCheck(check *Check) []FieldError {
 	c := checkChecker{&checker{}}
 	s := &check.Spec

@@ -77,15 +77,16 @@ type Handlers struct {
 	roots  func() *x509.CertPool
 	chains *lru.Cache[digest, verifiedChain]
 	proxy  func(*url.URL) (*url.URL, error)
-	// These semaphores limit the running plugins, the bodies above smallBody, and the expensive assertions at once.
-	plugins, largeBodies, judges *semaphore.Weighted
+	// These semaphores limit the running plugins, the bodies above smallBody, their parsed JSON, and the expensive patterns at once.
+	plugins, largeBodies, documents, judges *semaphore.Weighted
 }
 
 // New validates the configuration and reads its files.
 func New(cfg Config) (h *Handlers, err error) {
+	halfOfCores := int64(max(1, runtime.GOMAXPROCS(0)/2))
 	h = &Handlers{
 		cfg: cfg, plugins: semaphore.NewWeighted(maxPlugins), largeBodies: semaphore.NewWeighted(maxLargeBodies),
-		judges: semaphore.NewWeighted(int64(max(1, runtime.GOMAXPROCS(0)/2))),
+		documents: semaphore.NewWeighted(halfOfCores), judges: semaphore.NewWeighted(halfOfCores),
 	}
 	h.chains, _ = lru.New[digest, verifiedChain](maxChains) // fails only for a size below 1
 	if h.access, err = newAccess(cfg); err != nil {

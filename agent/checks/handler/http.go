@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/musterhq/muster/internal/jsonassert"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -37,6 +38,7 @@ type httpProbe struct {
 	header http.Header
 	// forbidden and required are the patterns for the body.
 	forbidden, required []*regexp.Regexp
+	json                []*jsonassert.Assertion
 }
 
 // hop is one request of an attempt.
@@ -54,6 +56,9 @@ func compileHTTP(p *Probe) (_ runFunc, err error) {
 		return nil, err
 	}
 	if h.forbidden, err = compilePatterns(h.FailIfBodyMatchesRegexp); err != nil {
+		return nil, err
+	}
+	if h.json, err = compileJSON(h.JSON); err != nil {
 		return nil, err
 	}
 	h.required, err = compilePatterns(h.FailIfBodyNotMatchesRegexp)

@@ -3,14 +3,10 @@ package handler
 import (
 	"compress/gzip"
 	"compress/zlib"
-	"encoding/json"
 	"io"
 	"net/http"
 	"strings"
 	"time"
-
-	"k8s.io/client-go/util/jsonpath"
-	kjson "sigs.k8s.io/json"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -80,59 +76,5 @@ func (h *httpProbe) judgeBody(a *attempt, body string) error {
 			return failure(spec.CheckContent, "%s does not match %#.100q%s", subject, pattern, a.evidence(start))
 		}
 	}
-	if len(h.JSON) == 0 {
-		return nil
-	}
-	// Parsing takes many times the body's size in memory. Acquire fails only if mayJudge does too.
-	if len(body) > smallBody && a.judges.Acquire(a.parent, 1) == nil {
-		defer a.judges.Release(1)
-	}
-	var document any
-	if a.mayJudge() && kjson.UnmarshalCaseSensitivePreserveInts([]byte(strings.TrimPrefix(body, "\ufeff")), &document) != nil {
-		return failure(spec.CheckContent, "%s is not JSON%s", subject, a.evidence(start))
-	}
-	var err error
-	for i := 0; i < len(h.JSON) && err == nil && a.mayJudge(); i++ {
-		err = a.judgeJSON(h.JSON[i], document)
-	}
-	return err
-}
-
-// judgeJSON requires that the path selects at least one value, and that all selected values equal the wanted one.
-func (a *attempt) judgeJSON(want spec.JSONAssertion, document any) error {
-	path := jsonpath.New("").AllowMissingKeys(true) // as in kubectl, a filter skips the items that lack its field
-	if err := path.Parse(want.Template()); err != nil {
-		return errored("the JSON path %s: %v", want.Path, err)
-	}
-	if document == nil {
-		return failure(spec.CheckContent, "the JSON body is null")
-	}
-	found, err := path.FindResults(document)
-	if err != nil || len(found) == 0 || len(found[0]) == 0 {
-		return failure(spec.CheckContent, "the JSON body has no %s", want.Path)
-	}
-	for _, v := range found[0] {
-		if got := v.Interface(); want.Equals != nil && !sameValue(got, *want.Equals) {
-			return failure(spec.CheckContent, "%s is not %.100q%s", want.Path, *want.Equals, a.evidence("it is "+jsonText(got)))
-		}
-	}
-	return nil
-}
-
-// sameValue compares a JSON value with a text. It compares numbers by value, so 14.0 equals "14".
-func sameValue(v any, text string) bool {
-	var parsed any
-	if _, isString := v.(string); !isString && kjson.UnmarshalCaseSensitivePreserveInts([]byte(text), &parsed) == nil {
-		text = jsonText(parsed)
-	}
-	return jsonText(v) == text
-}
-
-// jsonText returns a string without quotes, and any other value as JSON.
-func jsonText(v any) string {
-	if s, ok := v.(string); ok {
-		return s
-	}
-	text, _ := json.Marshal(v) // v comes from JSON
-	return string(text)
+	return h.judgeJSON(a, body)
 }

@@ -267,8 +267,8 @@ func TestHTTPAppliesJSONPaths(t *testing.T) {
 		{"status", "UP", ok},
 		{"$.status", exists, ok},
 		{".status", "up", `Content: .status is not "up": it is UP`},
-		{".Status", exists, "Content: the JSON body has no .Status"},
-		{".status.more", exists, "Content: the JSON body has no .status.more"},
+		{".Status", exists, "Content: the JSON body has no .Status: found only …"},
+		{".status.more", exists, "Content: the JSON body has no .status.more: found only …"},
 		{".zoom", "14", ok},
 		{".zoom", "14.0", ok},
 		{".zoom", "15", `Content: .zoom is not "15": it is 14`},
@@ -280,13 +280,13 @@ func TestHTTPAppliesJSONPaths(t *testing.T) {
 		{".none", exists, ok},
 		{`.a\.b`, "1", ok},
 		{".list[1]", "null", ok},
-		{".list[2]", exists, "Content: the JSON body has no .list[2]"},
+		{".list[2]", exists, "Content: the JSON body has no .list[2]: found only …"},
 		{".list", "1", `Content: .list is not "1": it is [1,null]`},
-		{".empty[*]", exists, "Content: the JSON body has no .empty[*]"},
+		{".empty[*]", exists, "Content: the JSON body has no .empty[*]: found only …"},
 		{".parts[-1].name", "mq", ok},
 		{`.parts[?(@.name=="db")].up`, "true", ok},
 		{".parts[*].up", "true", `Content: .parts[*].up is not "true": it is false`},
-		{".parts[", exists, "errored: the JSON path .parts[: …"},
+		{".parts[", exists, "errored: spec.http.json[1].path: …"},
 	} {
 		a := spec.JSONAssertion{Path: tc.path}
 		if tc.equals != exists {
@@ -295,7 +295,8 @@ func TestHTTPAppliesJSONPaths(t *testing.T) {
 		withHTTP(target, spec.HTTPCheck{JSON: []spec.JSONAssertion{{Path: ".ok"}, a, {Path: ".ok"}}}).want(t, tc.want)
 	}
 	for body, want := range map[string]string{
-		"<html>": "Content: the body is not JSON: <html>", "": "Content: the body is not JSON", "null": "Content: the JSON body is null",
+		"<html>": "Content: the body is not JSON: <html>", "": "Content: the body is not JSON",
+		"null": "Content: the JSON body has no .status: found only null",
 		`{"pad": "` + strings.Repeat("x", 2*smallBody) + `", "status": 1}`: ok,
 	} {
 		withHTTP("http://"+serveHTTP(t, nil, page(body)), spec.HTTPCheck{JSON: []spec.JSONAssertion{{Path: ".status"}}}).want(t, want)

@@ -121,7 +121,7 @@ func fill(t *rapid.T, v reflect.Value) {
 		v.SetInt(int64(rapid.Int32().Draw(t, "n")))
 	case reflect.Int64:
 		v.SetInt(rapid.Int64().Draw(t, "n"))
-	case reflect.Float32:
+	case reflect.Float32, reflect.Float64:
 		v.SetFloat(float64(rapid.Float32().Draw(t, "x")))
 	case reflect.Uint8:
 		v.SetUint(uint64(rapid.Byte().Draw(t, "byte")))

@@ -1,0 +1,45 @@
+package handler
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/musterhq/muster/internal/jsonassert"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func compileJSON(assertions []spec.JSONAssertion) (compiled []*jsonassert.Assertion, err error) {
+	for i, assertion := range assertions {
+		next, errs := jsonassert.Compile(fmt.Sprintf("spec.http.json[%d]", i), assertion)
+		if len(errs) > 0 { // an earlier build has stored the check
+			return nil, errors.New(errs[0].String())
+		}
+		compiled = append(compiled, next)
+	}
+	return compiled, nil
+}
+
+// judgeJSON applies the JSON assertions to a complete body.
+func (h *httpProbe) judgeJSON(a *attempt, body string) error {
+	if len(h.json) == 0 {
+		return nil
+	}
+	// Parsing takes many times the body's size in memory. Acquire fails only if mayJudge does too.
+	if len(body) > smallBody && a.documents.Acquire(a.parent, 1) == nil {
+		defer a.documents.Release(1)
+	}
+	if !a.mayJudge() {
+		return nil
+	}
+	document, valid := jsonassert.Parse(strings.TrimPrefix(body, "\ufeff"))
+	if !valid {
+		return failure(spec.CheckContent, "the body is not JSON%s", a.evidence(body[:min(len(body), 100)]))
+	}
+	for i := 0; i < len(h.json) && a.mayJudge(); i++ {
+		if violation, seen := h.json[i].Judge(document, jsonassert.Budget{Remains: a.mayJudge, Match: a.match}); violation != "" {
+			return failure(spec.CheckContent, "%s%s", violation, a.evidence(seen))
+		}
+	}
+	return nil
+}

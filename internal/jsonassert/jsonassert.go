@@ -1,0 +1,200 @@
+// Package jsonassert validates and applies the assertions of checks on JSON bodies. docs/checks.md has the rules for users.
+//
+// path.go selects values, and value.go compares them. The package has no clock: its caller limits the time through a [Budget].
+package jsonassert
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Budget limits the CPU time of assertions.
+type Budget struct {
+	// Remains reports whether there is time for more work. Once it has returned false, the result of Judge is meaningless.
+	Remains func() bool
+	// Match reports whether a pattern matches a text.
+	Match func(*regexp.Regexp, string) bool
+}
+
+// unlimited is for the values of the assertion itself, which are short.
+var unlimited = Budget{func() bool { return true }, (*regexp.Regexp).MatchString}
+
+// Assertion is a compiled spec.JSONAssertion. It is safe for concurrent use.
+type Assertion struct {
+	spec        spec.JSONAssertion
+	path        path
+	comparisons []comparison
+}
+
+type comparison struct {
+	// violation completes a sentence about a value for which the comparison does not hold.
+	violation string
+	holds     func(any, Budget) bool
+}
+
+// compiler collects the comparisons and the errors of an Assertion.
+type compiler struct {
+	Assertion
+	// at is the path of the comparisons in a manifest.
+	at   string
+	errs []spec.FieldError
+}
+
+// Compile also refuses an assertion that always fails or always passes. at is its path in a manifest. The Assertion is usable only
+// without errors. spec.ValidateCheck must have limited the sizes.
+func Compile(at string, a spec.JSONAssertion) (*Assertion, []spec.FieldError) {
+	c := &compiler{Assertion: Assertion{spec: a}, at: at}
+	var err error
+	c.path, err = parsePath(a.Path)
+	c.refuseIf(err != nil, ".path", fmt.Sprint(err))
+	c.refuseIf(a.Absent && (a.Compares() || a.AllowMissing), ".absent", "excludes the other conditions")
+	c.refuseIf(a.AllowMissing && !a.Compares(), ".allowMissing", "needs a comparison, or every body passes")
+	if a.OfLength {
+		c.at += ".length"
+		c.refuseIf(!a.Compares(), "", "needs a comparison, such as {atLeast: 1}")
+		c.refuseEmptyRange(new("0"), "<=")
+		for _, text := range slices.Concat(listOf(a.Equals), a.In, listOf(a.NotEquals), a.NotIn) {
+			c.refuseIf(strings.Trim(text, "0123456789") != "", "", "a length is a whole number, and not negative")
+		}
+	}
+	c.addValues(listOf(a.Equals), true, "is not")
+	c.addValues(a.In, true, "is not")
+	c.addValues(append(listOf(a.NotEquals), a.NotIn...), false, "must not be")
+	c.addPattern(".matches", a.Matches, true, "does not match")
+	c.addPattern(".notMatches", a.NotMatches, false, "matches")
+	c.addBound(".lessThan", "<", a.LessThan)
+	c.addBound(".atMost", "<=", a.AtMost)
+	c.addBound(".greaterThan", ">", a.GreaterThan)
+	c.addBound(".atLeast", ">=", a.AtLeast)
+	c.refuseEmptyRange(a.GreaterThan, "<")
+	c.refuseEmptyRange(a.AtLeast, "<=")
+	if allowed := append(listOf(a.Equals), a.In...); len(allowed) > 0 && len(c.errs) == 0 {
+		passes := func(text string) bool { return c.violation(text, unlimited) == "" }
+		c.refuseIf(!slices.ContainsFunc(allowed, passes), "", contradiction)
+	}
+	return &c.Assertion, c.errs
+}
+
+const contradiction = "no value satisfies all conditions"
+
+func listOf(text *string) []string {
+	if text == nil {
+		return nil
+	}
+	return []string{*text}
+}
+
+func (c *compiler) refuseIf(invalid bool, field, message string) {
+	if invalid {
+		c.errs = append(c.errs, spec.FieldError{Path: c.at + field, Kind: spec.Invalid, Message: message})
+	}
+}
+
+// refuseEmptyRange requires that a lower bound is below LessThan, and has the given relation to AtMost.
+func (c *compiler) refuseEmptyRange(lower *string, toAtMost string) {
+	violates := func(operator string, upper *string) bool {
+		return lower != nil && upper != nil && !operators[operator](json.Number(*lower), *upper)
+	}
+	c.refuseIf(violates("<", c.spec.LessThan) || violates(toAtMost, c.spec.AtMost), "", contradiction)
+}
+
+func (c *compiler) add(violation string, holds func(any, Budget) bool) {
+	c.comparisons = append(c.comparisons, comparison{violation, holds})
+}
+
+// addValues compares a string with the texts, and any other value with the JSON values of the texts.
+func (c *compiler) addValues(texts []string, allowed bool, violation string) {
+	if len(texts) == 0 {
+		return
+	}
+	var values []any
+	for _, text := range texts {
+		if value, valid := Parse(text); valid {
+			values = append(values, value)
+		}
+	}
+	c.add(fmt.Sprintf(`%s "%.100s"`, violation, strings.Join(texts, `" or "`)), func(got any, _ Budget) bool {
+		if text, isString := got.(string); isString {
+			return slices.Contains(texts, text) == allowed
+		}
+		return slices.ContainsFunc(values, func(value any) bool { return equal(got, value) }) == allowed
+	})
+}
+
+func (c *compiler) addPattern(field string, text *string, required bool, violation string) {
+	if text != nil {
+		pattern, err := regexp.Compile(*text)
+		c.refuseIf(err != nil, field, fmt.Sprint(err))
+		c.add(fmt.Sprintf("%s %#.100q", violation, *text), func(got any, b Budget) bool { return b.Match(pattern, Text(got)) == required })
+	}
+}
+
+func (c *compiler) addBound(field, operator string, text *string) {
+	if text != nil {
+		bound := json.Number(*text)
+		c.refuseIf(*text == "" || compare(bound, bound) == unordered, field, "must be a number")
+		c.add(fmt.Sprintf("is not %s %.40s", operator, bound), func(got any, _ Budget) bool { return operators[operator](got, bound) })
+	}
+}
+
+// violation describes the first comparison that does not hold, or returns "".
+func (a *Assertion) violation(value any, budget Budget) string {
+	for _, c := range a.comparisons {
+		if budget.Remains() && !c.holds(value, budget) {
+			return c.violation
+		}
+	}
+	return ""
+}
+
+// Judge applies the assertion to a result of Parse. violation is "" if it holds, and never quotes the document. seen describes
+// the part of the document that violates it, and may be long.
+func (a *Assertion) Judge(document any, budget Budget) (violation, seen string) {
+	values := a.path.selectFrom(document)
+	if a.spec.OfLength && a.path.endsInList {
+		present := slices.DeleteFunc(slices.Clone(values), isMissing)
+		if len(present) == len(values) || a.spec.AllowMissing && len(present) > 0 {
+			values = []any{present}
+		} else {
+			values = []any{missing{document}}
+		}
+	}
+	if len(values) == 0 {
+		values = []any{missing{document}}
+	}
+	for _, value := range values {
+		if violation, seen := a.judgeValue(value, budget); violation != "" {
+			return violation, seen
+		}
+	}
+	return "", ""
+}
+
+func (a *Assertion) judgeValue(value any, budget Budget) (violation, seen string) {
+	subject := a.spec.Path
+	switch {
+	case isMissing(value) && (a.spec.Absent || a.spec.AllowMissing):
+	case isMissing(value):
+		return "the JSON body has no " + subject, "found only " + Text(value.(missing).parent)
+	case a.spec.Absent:
+		violation = "must be absent"
+	case a.spec.OfLength && lengthOf(value) == nil:
+		violation = "has no length"
+	case a.spec.OfLength:
+		subject = "the length of " + subject
+		value = lengthOf(value)
+		fallthrough
+	default:
+		violation = a.violation(value, budget)
+	}
+	if violation == "" {
+		return "", ""
+	}
+	return subject + " " + violation, "it is " + cmp.Or(Text(value), "empty")
+}

@@ -1,0 +1,198 @@
+package jsonassert
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"k8s.io/client-go/util/jsonpath"
+)
+
+var (
+	// quotedKey matches ['KEY'], and special the characters that kubectl's parser would take for the end of that key.
+	quotedKey, special = regexp.MustCompile(`\['[^']*'\]`), regexp.MustCompile(`\\?(\W)`)
+	// foreignSyntax matches what has a meaning in other dialects, and another in kubectl's: a function, jq's [], and the root in a filter.
+	foreignSyntax = regexp.MustCompile(`\w\(\)|\[\]|[(=<> ]\$[.\[]`)
+	quotedText    = regexp.MustCompile(`"[^"]*"|'[^']*'`)
+)
+
+// missing stands for a value that a path requires in a parent, which lacks it.
+type missing struct{ parent any }
+
+func isMissing(value any) bool {
+	_, is := value.(missing)
+	return is
+}
+
+// step selects parts of a value.
+type step func(parent any) []any
+
+type path struct {
+	steps []step
+	// endsInList means that the last step can select several values.
+	endsInList bool
+}
+
+// parsePath uses only kubectl's parser. Its evaluator skips items without a field, and can't compare 21 with 21.5.
+func parsePath(text string) (path, error) {
+	if foreign := foreignSyntax.FindString(quotedText.ReplaceAllString(text, "0")); foreign != "" {
+		return path{}, errors.New("kubectl's JSONPath has no functions, no [] and no $ in filters: use the field length, [*] or @")
+	}
+	text = quotedKey.ReplaceAllStringFunc(text, func(key string) string {
+		return "." + special.ReplaceAllString(key[2:len(key)-2], `\$1`)
+	})
+	if strings.IndexAny(text, ".[$") != 0 {
+		text = "." + text
+	}
+	parsed, err := jsonpath.Parse("", "{"+text+"}")
+	if err != nil {
+		return path{}, err
+	}
+	return compilePath(parsed.Root.Nodes[0].(*jsonpath.ListNode))
+}
+
+func compilePath(list *jsonpath.ListNode) (p path, err error) {
+	for _, node := range list.Nodes {
+		next := children
+		p.endsInList = true
+		switch node := node.(type) {
+		case *jsonpath.WildcardNode:
+		case *jsonpath.FieldNode:
+			next, err = compileField(node.Value)
+			p.endsInList = false
+		case *jsonpath.ArrayNode:
+			next, err = compileSlice(node.Params[0], node.Params[1], node.Params[2])
+			p.endsInList = !node.Params[1].Derived
+		case *jsonpath.FilterNode:
+			next, err = compileFilter(node)
+		default:
+			err = errors.New(`has a stray word: write a text in a filter as "text", and a key with special characters as ['key']`)
+		}
+		if err != nil {
+			return p, err
+		}
+		p.steps = append(p.steps, next)
+	}
+	return p, nil
+}
+
+// selectFrom returns the selected values, and a [missing] for each branch on which the path ends early.
+func (p path) selectFrom(root any) []any {
+	values := []any{root}
+	for _, next := range p.steps {
+		parents := values
+		values = nil
+		for _, parent := range parents {
+			if isMissing(parent) {
+				values = append(values, parent)
+			} else {
+				values = append(values, next(parent)...)
+			}
+		}
+	}
+	return values
+}
+
+func children(parent any) (values []any) {
+	switch parent := parent.(type) {
+	case []any:
+		return parent
+	case map[string]any:
+		for _, key := range slices.Sorted(maps.Keys(parent)) {
+			values = append(values, parent[key])
+		}
+		return values
+	}
+	return []any{missing{parent}}
+}
+
+func compileField(key string) (step, error) {
+	if strings.Contains(strings.TrimRight(key, "="), "==") {
+		return nil, errors.New("must not compare outside a filter: use the field equals")
+	}
+	return func(parent any) []any {
+		object, _ := parent.(map[string]any)
+		if key == "" { // a lone dot
+			return []any{parent}
+		} else if value, exists := object[key]; exists {
+			return []any{value}
+		}
+		return []any{missing{parent}}
+	}, nil
+}
+
+// compileSlice also handles [*], which has no known parameter, and an index, whose end is derived.
+func compileSlice(start, end, stride jsonpath.ParamsEntry) (step, error) {
+	isReversed := end.Known && end.Value <= start.Value && (end.Value >= 0 || start.Value < 0)
+	if isReversed || stride.Known && stride.Value < 1 {
+		return nil, errors.New("has a slice that is always empty")
+	}
+	if !start.Known && !end.Known && !stride.Known {
+		return children, nil
+	}
+	return func(parent any) (values []any) {
+		list, _ := parent.([]any)
+		from, to := start.Value, end.Value
+		if from < 0 {
+			from += len(list)
+		}
+		if to <= 0 {
+			to += len(list)
+		}
+		if list == nil || from < 0 || from > to || to > len(list) {
+			return []any{missing{parent}}
+		}
+		for chunk := range slices.Chunk(list[from:to], max(1, stride.Value)) {
+			values = append(values, chunk[0])
+		}
+		return values
+	}, nil
+}
+
+// compileFilter follows kubectl: a filter skips the items that lack its field.
+func compileFilter(filter *jsonpath.FilterNode) (step, error) {
+	holds := operators[filter.Operator]
+	if holds == nil {
+		return nil, fmt.Errorf("a filter has no operator %s: use ==, !=, <, <=, > or >=", filter.Operator)
+	}
+	left, leftErr := compileOperand(filter.Left)
+	right, rightErr := compileOperand(filter.Right)
+	return func(parent any) (values []any) {
+		for _, item := range children(parent) {
+			others := slices.DeleteFunc(right(item), isMissing)
+			matches := func(value any) bool { return len(others) == 1 && !isMissing(value) && holds(value, others[0]) }
+			if isMissing(item) || slices.ContainsFunc(left(item), matches) {
+				values = append(values, item)
+			}
+		}
+		return values
+	}, errors.Join(leftErr, rightErr)
+}
+
+// compileOperand compiles one side of a filter, which is a constant or a path.
+func compileOperand(list *jsonpath.ListNode) (step, error) {
+	p, err := compilePath(list)
+	if err == nil || len(list.Nodes) > 1 {
+		return p.selectFrom, err
+	}
+	var constant any
+	switch node := list.Nodes[0].(type) {
+	case *jsonpath.TextNode:
+		constant = node.Text
+	case *jsonpath.BoolNode:
+		constant = node.Value
+	case *jsonpath.IntNode:
+		constant = json.Number(Text(node.Value))
+	case *jsonpath.FloatNode:
+		constant = json.Number(Text(node.Value))
+	default:
+		if word, isWord := node.(*jsonpath.IdentifierNode); !isWord || word.Name != "null" {
+			return nil, err
+		}
+	}
+	return func(any) []any { return []any{constant} }, nil
+}

@@ -1,0 +1,104 @@
+package jsonassert
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"math/big"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+)
+
+// Parse returns the value of a JSON text, and reports whether the text is valid. Numbers have the type json.Number.
+func Parse(text string) (value any, valid bool) {
+	decoder := json.NewDecoder(strings.NewReader(text))
+	decoder.UseNumber()
+	err := decoder.Decode(&value)
+	return value, err == nil && strings.TrimSpace(text[decoder.InputOffset():]) == ""
+}
+
+// Text returns a string without quotes, and any other value as compact JSON.
+func Text(value any) string {
+	if s, isString := value.(string); isString {
+		return s
+	}
+	var text strings.Builder
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(value) // the value comes from JSON
+	return strings.TrimSpace(text.String())
+}
+
+// operators has the operators of filters. "exists" is kubectl's name for a filter without one.
+var operators = map[string]func(a, b any) bool{
+	"exists": func(_, _ any) bool { return true },
+	"==":     equal,
+	"!=":     func(a, b any) bool { return !equal(a, b) },
+	"<":      orderIn(-1),
+	"<=":     orderIn(-1, 0),
+	">":      orderIn(1),
+	">=":     orderIn(1, 0),
+}
+
+// unordered is the result of compare for values without an order.
+const unordered = 2
+
+func orderIn(orders ...int) func(a, b any) bool {
+	return func(a, b any) bool { return slices.Contains(orders, compare(a, b)) }
+}
+
+// compare orders two strings by their bytes, and otherwise two numbers by their value. Integers are exact, and other numbers have
+// the precision of a float64.
+func compare(a, b any) int {
+	textA, textB := Text(a), Text(b)
+	if a == textA && b == textB {
+		return cmp.Compare(textA, textB)
+	}
+	floatA, isNumberA := number(textA)
+	floatB, isNumberB := number(textB)
+	if !isNumberA || !isNumberB {
+		return unordered
+	}
+	intA, isIntA := new(big.Int).SetString(textA, 10)
+	intB, isIntB := new(big.Int).SetString(textB, 10)
+	if isIntA && isIntB {
+		return intA.Cmp(intB)
+	}
+	return cmp.Compare(floatA, floatB)
+}
+
+// maxNumber limits the characters of a number, because the time to parse one grows with their square.
+const maxNumber = 400
+
+// number parses a decimal number in the range of a float64.
+func number(text string) (value float64, valid bool) {
+	value, err := strconv.ParseFloat(text, 64)
+	return value, err == nil && len(text) <= maxNumber && strings.Trim(text, "0123456789+-.eE") == ""
+}
+
+func equal(a, b any) bool {
+	switch a := a.(type) {
+	case []any:
+		b, isList := b.([]any)
+		return isList && slices.EqualFunc(a, b, equal)
+	case map[string]any:
+		b, isObject := b.(map[string]any)
+		return isObject && maps.EqualFunc(a, b, equal)
+	}
+	return a == b || compare(a, b) == 0
+}
+
+// lengthOf returns the number of items, keys or characters. It returns nil for other values.
+func lengthOf(value any) any {
+	switch value := value.(type) {
+	case []any:
+		return len(value)
+	case map[string]any:
+		return len(value)
+	case string:
+		return utf8.RuneCountInString(value)
+	}
+	return nil
+}
