@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 
@@ -19,6 +20,10 @@ const (
 	// nobody is the user and group of plugins if the agent runs as root.
 	nobody = 65534
 )
+
+// crashReport matches what shells, Python, Perl and Go write to stderr if a program is broken or has wrong arguments. All of them may
+// exit with 2, which otherwise means that the target is down.
+var crashReport = regexp.MustCompile(`(?im)^usage\b|^traceback |^goroutine \d|\d: syntax error|unexpected EOF while|open file '|@INC`)
 
 func compileExec(p *Probe) (runFunc, error) {
 	command := cmp.Or(p.spec.Exec, &spec.ExecAction{}).Command
@@ -33,8 +38,8 @@ func compileExec(p *Probe) (runFunc, error) {
 		}
 		cmd.Dir = "/"
 		cmd.Env = []string{"PATH=/usr/local/bin:/usr/bin:/bin", "LC_ALL=C"}
-		out := &firstBytes{}
-		cmd.Stdout, cmd.Stderr = out, out
+		stdout, stderr := &firstBytes{}, &lastBytes{}
+		cmd.Stdout, cmd.Stderr = stdout, stderr
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 		if os.Geteuid() == 0 {
 			cmd.SysProcAttr.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
@@ -49,16 +54,30 @@ func compileExec(p *Probe) (runFunc, error) {
 		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
 		_ = cmd.Wait()  // the exit code says more
 		_ = killGroup() // the plugin may have left processes behind
-		return a.judgeExit(cmd.ProcessState, string(*out))
+		return a.judgeExit(cmd.ProcessState, strings.TrimSpace(string(*stdout)), strings.TrimSpace(string(*stderr)))
 	}, err
 }
 
 // judgeExit follows the Monitoring Plugins' guidelines: the first line of the output is the text, and performance data follows a "|".
-func (a *attempt) judgeExit(exit *os.ProcessState, output string) error {
-	text, _, _ := strings.Cut(strings.TrimSpace(output), "\n")
+// Without output, the text is the last line of stderr, where a traceback has its cause.
+func (a *attempt) judgeExit(exit *os.ProcessState, stdout, stderr string) error {
+	text, _, _ := strings.Cut(stdout, "\n")
 	text, _, _ = strings.Cut(text, "|")
+	code := exit.ExitCode()
+	crashed := false
+	switch code {
+	case 1: // also the code of an uncaught exception in most languages
+		crashed = stdout == "" || crashReport.MatchString(stderr) && !strings.Contains(stdout, "WARN")
+	case 2:
+		crashed = stdout == "" && crashReport.MatchString(stderr)
+	}
+	if crashed || stdout == "" {
+		text = stderr[strings.LastIndex(stderr, "\n")+1:]
+	}
 	a.passed = exit.String() + a.evidence(text)
-	switch code := exit.ExitCode(); {
+	switch {
+	case crashed:
+		return errored("the plugin gave no result: %s", a.passed)
 	case code == 0:
 		return nil
 	case code == 1:
@@ -76,5 +95,14 @@ type firstBytes []byte
 
 func (b *firstBytes) Write(p []byte) (int, error) {
 	*b = append(*b, p[:min(len(p), 1024-len(*b))]...)
+	return len(p), nil
+}
+
+// lastBytes keeps the end of a plugin's errors.
+type lastBytes []byte
+
+func (b *lastBytes) Write(p []byte) (int, error) {
+	all := append(*b, p...)
+	*b = all[max(0, len(all)-16<<10):]
 	return len(p), nil
 }

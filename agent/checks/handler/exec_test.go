@@ -48,6 +48,29 @@ func TestPluginsExitCodeDecides(t *testing.T) {
 	}
 }
 
+// Python 3.11 exits with 1 for an uncaught exception, and with 2 for a wrong flag. dash 0.5 and bash 5.2 exit with 2 for a syntax error,
+// Perl 5.36 for a missing module, and Go for a panic.
+func TestBrokenPluginIsErrored(t *testing.T) {
+	t.Parallel()
+	const broken, traceback = "errored: the plugin gave no result: exit status ", "Traceback (most recent call last):\n"
+	for _, tc := range []struct{ stdout, stderr, code, want string }{
+		{"", "", "1", broken + "1"},
+		{"\n", traceback + strings.Repeat("  File x\n", 5000) + "ImportError: a | b\n", "1", broken + "1: ImportError: a | b"},
+		{"connecting\n", traceback + "KeyError: 1\n", "1", broken + "1: KeyError: 1"},
+		{"", "usage: check [-h]\ncheck: error: no -x\n", "2", broken + "2: check: error: no -x"},
+		{"", "Can't locate A.pm in @INC\nBEGIN failed\n", "2", broken + "2: BEGIN failed"},
+		{"", "panic: nil\n\ngoroutine 1 [running]:\nmain.go:3\n", "2", broken + "2: main.go:3"},
+		{"WARNING: retried\n", traceback, "1", "warning Exit: exit status 1: WARNING: retried"},
+		{"no connection\n", traceback, "2", "Exit: exit status 2: no connection"},
+		{"", "CRITICAL: disk usage: 99%\n", "2", "Exit: exit status 2: CRITICAL: disk usage: 99%"},
+		{"", "", "2", "Exit: exit status 2"},
+		{"OK\n", "DeprecationWarning\n", "0", "ok: exit status 0: OK"},
+	} {
+		withPlugin(t, "/bin/sh", "-c", `printf %s "$1" >&2; printf %s "$0"; exit $2`, tc.stdout, tc.stderr, tc.code).want(t, tc.want)
+	}
+	withScript(t, "if then").want(t, broken+"2: …")
+}
+
 // check_http of monitoring-plugins 2.3.3 exits with 1 for status 404, with 2 for status 500 and for a refusal, and with 3 for a wrong
 // flag. We saw that in a trial, and the project's development guidelines define the codes.
 func TestMonitoringPluginsGiveAllOutcomes(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -77,6 +78,8 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 		return failure(spec.CheckStatusCode, "got %s, want SERVING", response.GetStatus())
 	case a.result.Duration > a.spec.Timeout-10*time.Millisecond: // the server knows the deadline, and may report it first
 		return a.explain("response", context.DeadlineExceeded)
+	case strings.Contains(s.Message(), "message larger than max"), strings.Contains(s.Message(), "header list size"): // gRPC has no types
+		return errored("the response is too large for muster%s", a.evidence(s.Message()))
 	case s.Code() == codes.Unimplemented:
 		return failure(spec.CheckStatusCode, "the server does not have the service grpc.health.v1.Health")
 	default:

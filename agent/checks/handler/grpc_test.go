@@ -56,15 +56,16 @@ func TestGRPCExplainsErrors(t *testing.T) {
 		return check{target: "grpc://" + l.Addr().String()}
 	}
 	for code, want := range map[codes.Code]string{
-		codes.Unimplemented:    "Status: the server does not have the service grpc.health.v1.Health",
-		codes.Unauthenticated:  "Status: got the error Unauthenticated: text",
-		codes.DeadlineExceeded: "Status: got the error DeadlineExceeded: text", // a deadline of the server
+		codes.Unimplemented:     "Status: the server does not have the service grpc.health.v1.Health",
+		codes.ResourceExhausted: "Status: got the error ResourceExhausted: text",
+		codes.Unauthenticated:   "Status: got the error Unauthenticated: text",
+		codes.DeadlineExceeded:  "Status: got the error DeadlineExceeded: text", // a deadline of the server
 	} {
 		server(func(any, grpc.ServerStream) error { return status.Error(code, "text") }).want(t, want)
 	}
 	server(func(_ any, s grpc.ServerStream) error {
 		return s.SendMsg(&healthpb.HealthCheckRequest{Service: fmt.Sprintf("%*s", maxGRPCMessage, "")})
-	}).want(t, "Status: got the error ResourceExhausted: …")
+	}).want(t, "errored: the response is too large for muster: …")
 	server(func(_ any, s grpc.ServerStream) error {
 		<-s.Context().Done()
 		return s.Context().Err()
