@@ -83,6 +83,43 @@ func TestInvalidChecksNameTheField(t *testing.T) {
 	}
 }
 
+func TestDialoguesAndHandshakesThatCannotWorkAreRefused(t *testing.T) {
+	const only, onlyField = `tlsConfig: {certificateOnly: true}, `, "spec.tlsConfig.certificateOnly"
+	const first = "spec.tcp.queryResponse[0]"
+	dialogue := func(steps string) string { return `targets: ["tcp://a:1"], tcp: {queryResponse: [` + steps + `]}` }
+	for _, tc := range []struct{ fields, want string }{
+		{dialogue(`{expectHex: "0a FF", send: a, newline: false}`), ""},
+		{dialogue(`{expectHex: "abc"}`), first + ".expectHex"},
+		{dialogue(`{expectHex: " "}`), first + ".expectHex"},
+		{dialogue(`{expectHex: "00", expect: a}`), first + ".expectHex"},
+		{dialogue(`{sendHex: "0x00"}`), first + ".sendHex"},
+		{dialogue(`{sendHex: "00", send: a}`), first + ".sendHex"},
+		{dialogue(`{newline: false}`), first},
+		{dialogue(`{expect: "PONG\r\n"}`), first + ".expect"},
+		{dialogue(`{expect: '^\+PONG\r\n$'}`), first + ".expect"},
+		{dialogue(`{expect: 'a|\n'}, {expect: 'C:\\n'}, {expect: 'a\n?'}`), ""},
+		{only + `targets: ["https://a/"]`, ""},
+		{only + dialogue(`{expect: a}, {starttls: true}`), ""},
+		{only + dialogue(`{starttls: true}, {expect: a}`), onlyField},
+		{only + `targets: ["https://a/", "http://a/"]`, onlyField},
+		{only + `targets: ["https://a/"], http: {validStatusCodes: [200]}`, onlyField},
+		{only + `targets: ["grpcs://a:1"], grpc: {service: a}`, onlyField},
+		{only + `targets: ["tls://a:1"], tcp: {queryResponse: [{expect: a}]}`, onlyField},
+	} {
+		objects, err := Decode([]byte("{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {"+tc.fields+"}}"), "f", Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := ""
+		for _, e := range objects[0].Errors {
+			got += e.Path
+		}
+		if got != tc.want {
+			t.Errorf("%s: got %v, want the field %q", tc.fields, objects[0].Errors, tc.want)
+		}
+	}
+}
+
 func TestMappingDefinesFieldsAndTypesOfOwnKind(t *testing.T) {
 	for fields, want := range map[string]string{
 		`alert: "no"`:                     `spec.alert: Invalid value: "no": must be a boolean`,

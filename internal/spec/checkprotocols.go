@@ -2,7 +2,9 @@ package spec
 
 import (
 	"cmp"
+	"encoding/hex"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -239,12 +241,36 @@ type QueryResponse struct {
 
 func (c checkChecker) tcp(at string, p *CheckProbe) {
 	eachItem(c, at+".queryResponse", p.TCP.QueryResponse, func(at string, step QueryResponse) {
-		if step == (QueryResponse{}) {
+		if step == (QueryResponse{NoNewline: step.NoNewline}) {
 			c.add(at, Required, nil, "expect, send or starttls")
 		}
 		c.pattern(at+".expect", step.Expect)
 		c.text(at+".send", step.Send, maxCheckText)
+		c.hex(at+".expectHex", step.ExpectHex, step.Expect)
+		c.hex(at+".sendHex", step.SendHex, step.Send)
+		if endsWithNewline.MatchString(step.Expect) {
+			c.add(at+".expect", Invalid, step.Expect, "a pattern sees a line without its newline: end it with $")
+		}
 	})
+}
+
+// endsWithNewline matches a pattern without alternatives that requires a newline at its end.
+var endsWithNewline = regexp.MustCompile(`^([^|\\]|\\.)*(\n|\\n)\$?$`)
+
+// DecodeHex decodes pairs of hexadecimal digits, and ignores spaces.
+func DecodeHex(digits string) ([]byte, error) {
+	return hex.DecodeString(strings.Join(strings.Fields(digits), ""))
+}
+
+// hex validates the binary form of a field whose text form has the value text.
+func (c checkChecker) hex(at, digits, text string) {
+	switch decoded, err := DecodeHex(digits); {
+	case digits == "" || !c.text(at, digits, maxCheckText):
+	case text != "":
+		c.add(at, Forbidden, nil, "the step also has the text form: use two steps")
+	case err != nil || len(decoded) == 0:
+		c.add(at, Invalid, digits, "must be pairs of hexadecimal digits")
+	}
 }
 
 // gRPC

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -40,6 +41,9 @@ func ValidateCheck(check *Check) []FieldError {
 	c.oneOfIfSet("spec.ipFamily", string(s.Probe.IPFamily), string(IPv4), string(IPv6))
 	if handler := c.targets(s.Targets); handler != "" {
 		c.settings(handler, &s.Probe)
+	}
+	if s.Probe.TLS != nil && s.Probe.TLS.CertificateOnly {
+		c.certificateOnly(s)
 	}
 	return c.errs
 }
@@ -131,6 +135,23 @@ func (c checkChecker) settings(handler CheckHandler, p *CheckProbe) {
 	}
 	if p.TLS.ServerName != "" {
 		c.syntax("spec.tlsConfig.serverName", p.TLS.ServerName, checkHost)
+	}
+}
+
+// certificateOnly requires a handshake with each target, and refuses the settings that apply after it.
+func (c checkChecker) certificateOnly(s *CheckSpec) {
+	const at = "spec.tlsConfig.certificateOnly"
+	p := &s.Probe
+	steps := cmp.Or(p.TCP, &TCPCheck{}).QueryResponse
+	start := slices.IndexFunc(steps, func(step QueryResponse) bool { return step.StartTLS })
+	if p.HTTP != nil || p.WebSocket != nil || p.GRPC != nil || start < len(steps)-1 {
+		c.add(at, Forbidden, nil, "the attempt ends with the handshake: remove the settings for requests, responses and later steps")
+	}
+	for _, url := range s.Targets {
+		if t, _ := ParseTarget(url); t.TLS == (start >= 0) {
+			c.add(at, Forbidden, nil, "each target needs either a scheme with TLS or a step with starttls")
+			return
+		}
 	}
 }
 

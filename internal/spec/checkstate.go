@@ -18,7 +18,7 @@ const (
 	CheckExit        CheckReason = "Exit"
 )
 
-// The reasons of a warning. A plugin's warning has the reason CheckExit.
+// The reasons of a warning. A plugin's warning has the reason CheckExit, and outdated TLS has CheckTLSFailed.
 const (
 	CheckSlow               CheckReason = "Slow"
 	CheckCertificateExpires CheckReason = "CertificateExpires"

@@ -237,7 +237,7 @@ func TestNginxRefusesMissingClientCertificateWithStatus(t *testing.T) {
 		return
 	}
 	c := check{target: "https://" + serveNginx(t, "ssl", "ssl_verify_client on; return 204;")}
-	c.want(t, "Status: got 400, want 2xx")
+	c.want(t, "Status: got 400, want 2xx…"+clientHint)
 	c.withTLS(spec.CheckTLS{}, "tls.crt", siteCert.certPEM(), "tls.key", siteCert.keyPEM()).want(t, "ok: status 204")
 }
 

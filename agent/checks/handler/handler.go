@@ -12,7 +12,6 @@ package handler
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -179,10 +178,7 @@ type attempt struct {
 	passed string
 	// overrun means that the assertions were stopped, so their result is meaningless.
 	overrun bool
-	// curves are the key exchanges that a handshake offers. nil means Go's defaults.
-	curves []tls.CurveID
-	// handshakeRefused means that the target answered a handshake with an alert.
-	handshakeRefused bool
+	handshakes
 }
 
 // Attempt probes a target once. The result is meaningless if ctx has ended.
@@ -191,7 +187,7 @@ func (p *Probe) Attempt(ctx context.Context, target *spec.Target) *spec.CheckAtt
 		defer p.plugins.Release(1)
 	}
 	r := &spec.CheckAttempt{Time: time.Now()}
-	a := &attempt{Probe: p, target: target, result: r, parent: ctx, lapStart: r.Time, curves: classicCurves}
+	a := &attempt{Probe: p, target: target, result: r, parent: ctx, lapStart: r.Time}
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
@@ -207,13 +203,7 @@ func (a *attempt) probe() {
 			r.Outcome, r.Message = spec.OutcomeErrored, "the handler has a bug"+a.evidence(fmt.Sprint(cause))
 		}
 	}()
-	err := a.run(a)
-	if a.handshakeRefused { // the target may accept only post-quantum key exchanges
-		*r = spec.CheckAttempt{Time: r.Time}
-		a.curves = nil
-		a.lapStart = time.Now()
-		err = a.run(a)
-	}
+	err := a.retryHandshake(a.run)
 	a.record(a.conclude(err))
 }
 
@@ -229,23 +219,29 @@ func (a *attempt) record(verdict *problem) {
 func (a *attempt) conclude(err error) *problem {
 	a.stopClock()
 	r := a.result
+	if errors.Is(err, errCertificateOnly) {
+		a.passed = errCertificateOnly.Error()
+		err = nil
+	}
+	certificate, expiry := a.firstExpiry()
 	warningDays := *cmp.Or(a.spec.CertificateWarningDays, new(int32))
-	daysLeft := r.CertificateExpiry.Sub(r.Time).Hours() / 24
-	expires := warningDays > 0 && !r.CertificateExpiry.IsZero() && daysLeft < float64(warningDays)
+	daysLeft := expiry.Sub(r.Time).Hours() / 24
+	expires := warningDays > 0 && !expiry.IsZero() && daysLeft < float64(warningDays)
 	switch {
 	case a.overrun:
 		return errored("the assertions took too long on this node: use fewer or simpler ones, or raise timeoutSeconds")
 	case err != nil && r.Duration > a.spec.Timeout+stallAfter:
 		return errored("the agent was stalled for %v during the attempt", (r.Duration - a.spec.Timeout).Round(time.Second))
 	case err != nil:
-		return a.explain("response", err)
-	case expires && daysLeft < 0: // only without verification
-		return warning(spec.CheckCertificateExpires, "the certificate expired on %s", date(r.CertificateExpiry))
+		return a.withClientHint(a.explain("response", err))
+	case expires && daysLeft < 0: // a certificate that was not verified
+		return warning(spec.CheckCertificateExpires, "%s expired on %s", certificate, date(expiry))
 	case expires:
-		return warning(spec.CheckCertificateExpires, "the certificate expires in %s, on %s",
-			english.Plural(int(daysLeft), "day", ""), date(r.CertificateExpiry))
+		return warning(spec.CheckCertificateExpires, "%s expires in %s, on %s", certificate, english.Plural(int(daysLeft), "day", ""), date(expiry))
 	case a.spec.WarnAfter > 0 && r.Duration > a.spec.WarnAfter:
 		return warning(spec.CheckSlow, "took %v, more than %v", r.Duration.Round(time.Millisecond), a.spec.WarnAfter)
+	case a.legacy != "" && a.tls.AllowLegacy == nil:
+		return warning(spec.CheckTLSFailed, "%s", a.legacy)
 	}
 	return &problem{outcome: spec.OutcomeSuccess, message: a.passed}
 }

@@ -89,7 +89,11 @@ func (p *Probe) compileHeaders(headers []spec.CheckHeader) (http.Header, error) 
 func (h *httpProbe) run(a *attempt) error {
 	at := &hop{Target: *a.target, method: h.Method, body: h.Body, own: true}
 	for redirects := range maxRedirects + 1 {
-		next, err := h.exchange(a, at)
+		var next *hop
+		err := a.retryHandshake(func(a *attempt) (err error) { // for each hop, so that no request is sent twice
+			next, err = h.exchange(a, at)
+			return err
+		})
 		if err != nil && redirects > 0 {
 			p := a.explain("response", err)
 			p.message += " (after a redirect" + strings.Replace(a.evidence(at.URL.Scheme+"://"+at.URL.Host), ":", " to", 1) + ")"

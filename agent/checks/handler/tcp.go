@@ -47,11 +47,12 @@ func compileTCP(p *Probe) (runFunc, error) {
 			err = d.step(i, steps[i], expected[i])
 		}
 		inMailSession := strings.HasPrefix(d.greeting, "220") && !strings.EqualFold(strings.TrimSpace(d.sent), "QUIT")
-		if err == nil && inMailSession {
+		passed := err == nil || errors.Is(err, errCertificateOnly)
+		if passed && inMailSession {
 			_, _ = io.WriteString(c, "QUIT\r\n") // otherwise a mail server logs a lost connection
 		}
 		// With TLS 1.3, a server refuses a missing client certificate only after the client's handshake has succeeded.
-		if last := a.end(c); isAlert(last) {
+		if last := a.end(c); isAlert(last) && !a.tls.CertificateOnly {
 			return a.explain("handshake", last)
 		}
 		return err
@@ -59,14 +60,26 @@ func compileTCP(p *Probe) (runFunc, error) {
 }
 
 func (d *dialogue) step(index int, step spec.QueryResponse, expected *regexp.Regexp) error {
-	if step.Expect != "" {
-		if err := d.expect(expected); err != nil {
-			return d.explainStep(err, index, step.Send)
-		}
+	if d.lines == nil {
+		d.lines = bufio.NewReader(&d.limit)
 	}
-	if step.Send != "" {
-		d.sent = step.Send
-		if _, err := io.WriteString(d.conn, step.Send+"\n"); err != nil {
+	send, _ := spec.DecodeHex(step.SendHex) // validation has refused other values
+	if step.Send != "" && !step.NoNewline {
+		step.Send += "\n"
+	}
+	text := step.Send + string(send)
+	want, _ := spec.DecodeHex(step.ExpectHex)
+	err := d.expectBytes(want)
+	if step.Expect != "" {
+		err = d.expect(expected, step.NoNewline)
+	}
+	d.lap(&d.result.Phases.Processing)
+	if err != nil {
+		return d.explainStep(err, index, text)
+	}
+	if text != "" {
+		d.sent = text
+		if _, err := io.WriteString(d.conn, text); err != nil {
 			return d.explain("send", err)
 		}
 	}
@@ -86,29 +99,61 @@ func (a *attempt) explainStep(err error, index int, send string) *problem {
 	return p
 }
 
-// expect reads lines until one matches. As in blackbox_exporter, a line ends with a newline or with the connection.
-func (d *dialogue) expect(pattern *regexp.Regexp) error {
-	defer d.lap(&d.result.Phases.Processing)
-	if d.lines == nil {
-		d.lines = bufio.NewReader(&d.limit)
+// expectBytes reads exactly the wanted bytes. It fails at the first one that differs.
+func (d *dialogue) expectBytes(want []byte) error {
+	for n := range want {
+		got, err := d.lines.Peek(n + 1)
+		if err != nil {
+			return d.explainWait(fmt.Sprintf("byte %d of %.32x", n+1, want), err)
+		}
+		if got[n] != want[n] {
+			got, _ = d.lines.Peek(d.lines.Buffered())
+			return failure(spec.CheckContent, "the next bytes are not %.32x%s", want, d.evidence(fmt.Sprintf("%x", got)))
+		}
 	}
+	_, err := d.lines.Discard(len(want))
+	return err
+}
+
+// expect reads lines until one matches. As in blackbox_exporter, a line ends with a newline or with the connection. If partial is true,
+// the part of a line that has arrived may match too.
+func (d *dialogue) expect(pattern *regexp.Regexp, partial bool) error {
+	var line strings.Builder
 	last := ""
 	for {
-		line, err := d.lines.ReadString('\n')
-		if line != "" {
-			last = strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r")
+		b, err := d.lines.ReadByte()
+		if err == nil {
+			line.WriteByte(b)
+		}
+		if line.Len() > 0 {
+			last = strings.TrimSuffix(strings.TrimSuffix(line.String(), "\n"), "\r")
+		}
+		isClosed := errors.Is(err, io.EOF) && d.limit.N > 0
+		mayMatch := b == '\n' || isClosed || partial && d.lines.Buffered() == 0
+		if mayMatch && line.Len() > 0 {
 			d.greeting = cmp.Or(d.greeting, last)
-			isComplete := err == nil || errors.Is(err, io.EOF)
-			if isComplete && d.match(pattern, last) {
+			if d.match(pattern, last) {
 				return nil
 			}
 		}
 		switch {
+		case b == '\n':
+			line.Reset()
 		case err == nil:
-		case last != "" && !isAlert(err), d.limit.N == 0:
-			return failure(spec.CheckContent, "no complete line matches %#.100q%s", pattern, d.evidence(last))
+		case last == "" || isAlert(err) || d.limit.N == 0:
+			return d.explainWait(fmt.Sprintf("%#.100q", pattern), err)
+		case d.match(pattern, last):
+			return failure(spec.CheckContent, "only an incomplete line matches %#.100q: set newline: false in this step", pattern)
 		default:
-			return d.explain(fmt.Sprintf("wait for %#.100q", pattern), err)
+			return failure(spec.CheckContent, "no complete line matches %#.100q%s", pattern, d.evidence(last))
 		}
 	}
+}
+
+// explainWait converts the error of a read that has ended the wait for something.
+func (d *dialogue) explainWait(what string, err error) error {
+	if d.limit.N == 0 {
+		return errored("wait for %s: muster reads only the first %d KiB", what, maxDialogue>>10)
+	}
+	return d.explain("wait for "+what, err)
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -33,7 +34,7 @@ func TestDialogueMatchesLines(t *testing.T) {
 		withDialogue("tcp://"+serve(t, says(tc.sent)), tc.steps...).want(t, tc.want)
 	}
 	withDialogue("tcp://"+serve(t, hangs(t, "login: ")), step{Expect: "login"}).
-		wantAtTimeout(t, "Content: no complete line matches `login`: login:")
+		wantAtTimeout(t, "Content: only an incomplete line matches `login`: set newline: false in this step")
 }
 
 func TestDialogueFailsAtEveryKindOfStepAfterReset(t *testing.T) {
@@ -126,4 +127,56 @@ func TestDialogueEndsMailSessionWithOneQUIT(t *testing.T) {
 	if got := <-received; len(got) > 0 {
 		t.Errorf("a server of another protocol got %q", got)
 	}
+}
+
+func TestDialogueWithoutNewlinesIgnoresPacketBoundaries(t *testing.T) {
+	t.Parallel()
+	const ok = "ok: the dialogue is complete"
+	for _, tc := range []struct {
+		sent  string
+		steps []step
+		want  string
+	}{
+		{"hi\r\n\xff\xfblogin: ", []step{{Expect: "login: $", NoNewline: true}}, ok},
+		{"+OK\r\n> ", []step{{Expect: `^\+OK$`, NoNewline: true}, {Expect: "^> ", NoNewline: true}}, ok},
+		{"\x00\n\xff\x01", []step{{ExpectHex: "00 0A"}, {ExpectHex: "ff01"}}, ok},
+		{"a\n\x00\x01b\n", []step{{Expect: "^a$"}, {ExpectHex: "0001"}, {Expect: "^b$"}}, ok},
+		{"N", []step{{ExpectHex: "53 00"}}, "Content: the next bytes are not 5300: 4e"},
+		{"\x00S", []step{{ExpectHex: "53"}}, "Content: the next bytes are not 53: 00…"},
+	} {
+		for _, size := range []int{1, 100} {
+			withDialogue("tcp://"+serve(t, func(c net.Conn) {
+				for piece := range slices.Chunk([]byte(tc.sent), size) {
+					c.Write(piece)
+					time.Sleep(time.Millisecond)
+				}
+				drain(c)
+			}), tc.steps...).want(t, tc.want)
+		}
+	}
+	target := "tcp://" + serve(t, says("S"))
+	withDialogue(target, step{ExpectHex: "5300"}).want(t, "Refused: wait for byte 2 of 5300: the connection was closed too early")
+	withDialogue(target, step{ExpectHex: "00"}).withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()).
+		want(t, "Content: the next bytes are not 00")
+}
+
+func TestDialogueSendsExactBytes(t *testing.T) {
+	t.Parallel()
+	received := make(chan string, 1)
+	address := serve(t, func(c net.Conn) { received <- string(must(io.ReadAll(c))) })
+	withDialogue("tcp://"+address, step{SendHex: "00 fF"}, step{Send: "a"}, step{Send: "b", NoNewline: true}).want(t, "ok: …")
+	if got, want := <-received, "\x00\xffa\nb"; got != want {
+		t.Errorf("the server got %q, want %q", got, want)
+	}
+}
+
+func TestOpenExpectIsErroredAtTheDialoguesLimit(t *testing.T) {
+	t.Parallel()
+	const tooLong = "errored: wait for …: muster reads only the first 64 KiB"
+	target := "tcp://" + serve(t, says(strings.Repeat("x", maxDialogue-7)+"\nend\nOK, but broken\n"))
+	withDialogue(target, step{Expect: "^end$"}).want(t, "ok: …")
+	withDialogue(target, step{Expect: "broken"}).want(t, tooLong)
+	withDialogue(target, step{Expect: "^OK$"}).want(t, tooLong) // the limit is not the end of the line
+	withDialogue(target, step{Expect: "^end$"}, step{ExpectHex: "4f4b2c"}).want(t, tooLong)
+	withDialogue(target, step{Expect: "^end$"}, step{ExpectHex: "00"}).want(t, "Content: …")
 }

@@ -5,12 +5,16 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/crypto/ocsp"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -24,11 +28,17 @@ const (
 // classicCurves are Go's default key exchanges without the post-quantum ones, which add about a third to the cost of an attempt.
 var classicCurves = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
 
+// mayBeOwnLimit matches the errors of a handshake with a server that needs something that crypto/tls lacks.
+var mayBeOwnLimit = regexp.MustCompile(`handshake failure|security|support|parse`)
+
+// errCertificateOnly ends an attempt with tlsConfig.certificateOnly after a valid certificate. The attempt passes.
+var errCertificateOnly = errors.New("the certificate is accepted")
+
 // keepBallast makes garbage collections rarer from its first call on. Handshakes leave much garbage, and an agent's heap is small.
 // The ballast counts as live heap. Nothing writes to it, so it takes almost no memory itself.
 var keepBallast = sync.OnceValue(func() []byte { return make([]byte, 8<<20) })
 
-// digest is a SHA-256 hash. The key of a cached chain is that of the roots, the name and the certificates.
+// digest is a SHA-256 hash. The key of a cached chain is that of the roots, the name, the staple and the certificates.
 type digest = [sha256.Size]byte
 
 type verifiedChain struct{ expiry, cachedUntil time.Time }
@@ -37,9 +47,27 @@ type verifiedChain struct{ expiry, cachedUntil time.Time }
 type tlsSettings struct {
 	spec.CheckTLS
 	// roots replaces the node's roots unless it is nil.
-	roots        *x509.CertPool
-	rootsHash    digest
-	certificates []tls.Certificate
+	roots     *x509.CertPool
+	rootsHash digest
+	client    tls.Certificate
+	// rootCerts and clientChain are the certificates of ca.crt and tls.crt.
+	rootCerts, clientChain []*x509.Certificate
+}
+
+// handshakes is the TLS state of an attempt.
+type handshakes struct {
+	// refusal is the error of a handshake that failed before the server's certificate. It is set until the second try ends.
+	refusal error
+	// legacy describes the old version or cipher that a server needs, or is empty.
+	legacy string
+	// expiring names the certificate that has the result's CertificateExpiry.
+	expiring string
+	// clientRequested means that the server of the latest handshake asked for a client certificate.
+	clientRequested bool
+	// session is the latest connection whose handshake succeeded, or nil.
+	session *tls.Conn
+	// noRenegotiation makes a second try decline a renegotiation.
+	noRenegotiation bool
 }
 
 func (p *Probe) compileTLS() error {
@@ -55,6 +83,7 @@ func (p *Probe) compileTLS() error {
 	}
 	if len(ca) > 0 {
 		t.roots = x509.NewCertPool()
+		t.rootCerts = parseCertificates(ca)
 		t.rootsHash = sha256.Sum256(ca)
 		if !t.roots.AppendCertsFromPEM(ca) {
 			return fmt.Errorf("ca.crt of the Secret %s has no certificate in PEM format", t.SecretName)
@@ -65,9 +94,48 @@ func (p *Probe) compileTLS() error {
 		if err != nil { // its text may quote the Secret
 			return fmt.Errorf("tls.crt and tls.key of the Secret %s are not a certificate and its key in PEM format", t.SecretName)
 		}
-		t.certificates = []tls.Certificate{pair}
+		t.client = pair
+		t.clientChain = parseCertificates(cert)
 	}
 	return nil
+}
+
+// parseCertificates returns the certificates of a PEM file, and skips its other blocks.
+func parseCertificates(text []byte) (certs []*x509.Certificate) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
+			certs = append(certs, cert)
+		}
+	}
+	return certs
+}
+
+// retryHandshake calls run, and calls it once more if the target refuses a handshake. The second handshake offers more algorithms.
+// If calls are nested, only the innermost one retries.
+func (a *attempt) retryHandshake(run runFunc) error {
+	err := run(a)
+	// Unlike OpenSSL, crypto/tls fails if data arrives during a renegotiation. Such a server does not wait for it, so the second try
+	// declines it. Handshake only returns the stored result.
+	a.noRenegotiation = err != nil && a.session != nil && isLocalAlert(a.session.Handshake(), "unexpected message")
+	if a.refusal != nil || a.noRenegotiation {
+		a.result.Duration = 0 // restarts the clock
+		err = run(a)
+		a.refusal, a.session = nil, nil
+	}
+	return err
+}
+
+// Read continues after a declined renegotiation, which crypto/tls reports as an error.
+func (c *conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if isLocalAlert(err, "no renegotiation") {
+		return c.Conn.Read(p)
+	}
+	return n, err
+}
+
+func isLocalAlert(err error, name string) bool {
+	return err != nil && err.Error() == "local error: tls: "+name
 }
 
 // handshake starts TLS on a connection, and verifies the certificate for the host. If own is false, the host is that of a redirect,
@@ -75,58 +143,160 @@ func (p *Probe) compileTLS() error {
 // hide a replaced certificate.
 func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string) error {
 	keepBallast()
-	// VerifyConnection does the verification, so that the expiry is known even if it fails.
-	cfg := &tls.Config{ServerName: strings.TrimSuffix(host, "."), NextProtos: protocols, InsecureSkipVerify: true}
-	cfg.CurvePreferences = a.curves
+	cfg := a.offer(protocols)
+	cfg.ServerName = strings.TrimSuffix(host, ".")
+	a.clientRequested = false
 	if own {
 		cfg.ServerName = cmp.Or(a.tls.ServerName, cfg.ServerName)
-		cfg.Certificates = a.tls.certificates
+		cfg.GetClientCertificate = a.clientCertificate
 	}
+	sawCertificate := false
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
-		expiry, err := a.verify(s.PeerCertificates, cfg.ServerName, own)
-		if r := a.result; r.CertificateExpiry.IsZero() || expiry.Before(r.CertificateExpiry) {
-			r.CertificateExpiry = expiry
-		}
-		return err
+		sawCertificate = true
+		return cmp.Or(a.verify(&s, cfg.ServerName, own), a.judgeSecondTry(&s))
 	}
 	client := tls.Client(c.Conn, cfg)
 	err := client.Handshake()
 	a.lap(&a.result.Phases.TLS)
 	if err == nil {
-		c.Conn = client
+		c.Conn, a.session = client, client
 		a.result.TLS = true
-		return nil
 	}
-	a.handshakeRefused = isAlert(err)
-	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
+	isVerified := err == nil || a.clientRequested // crypto/tls handles that request after the server's certificate and signature
+	switch {
+	case isVerified && a.tls.CertificateOnly:
+		return errCertificateOnly
+	case err == nil:
+		return nil
+	case errors.As(err, new(tls.RecordHeaderError)):
 		return failure(spec.CheckTLSFailed, "handshake: the target does not speak TLS")
 	}
-	if p := a.explain("handshake", err); p.reason != spec.CheckContent {
-		return p
+	p := a.explain("handshake", err)
+	if p.reason == spec.CheckContent {
+		p = failure(spec.CheckTLSFailed, "the handshake failed%s", a.evidence(strings.TrimPrefix(err.Error(), "tls: ")))
 	}
-	return failure(spec.CheckTLSFailed, "the handshake failed%s", a.evidence(strings.TrimPrefix(err.Error(), "tls: ")))
+	if !sawCertificate && p.reason != spec.CheckTimeout {
+		a.refusal = err
+		if mayBeOwnLimit.MatchString(err.Error()) {
+			p.message += "; this may be a limit of muster, which lacks DHE ciphers and parses certificates strictly"
+		}
+	}
+	return p
 }
 
-// verify returns the expiry of the verified chain. Without one, it returns the expiry of the server's own certificate.
-func (a *attempt) verify(certs []*x509.Certificate, name string, own bool) (expiry time.Time, err error) {
-	leaf := certs[0]
-	if a.tls.InsecureSkipVerify {
-		return leaf.NotAfter, nil
+// offer returns the versions and algorithms of a handshake. Only a second try has the old ones, because some servers prefer them.
+func (a *attempt) offer(protocols []string) *tls.Config {
+	// VerifyConnection does the verification, so that the expiry is known even if it fails.
+	cfg := &tls.Config{NextProtos: protocols, InsecureSkipVerify: true}
+	if !a.noRenegotiation && !slices.Contains(protocols, "h2") { // RFC 9113, 9.2.1
+		cfg.Renegotiation = tls.RenegotiateOnceAsClient
 	}
-	if a.tls.roots != nil {
-		expiry, err = a.verifyChain(certs, name, a.tls.roots, a.tls.rootsHash)
+	if !isAlert(a.refusal) {
+		cfg.CurvePreferences = classicCurves
 	}
-	mayBePublic := err != nil && !own // a private site may redirect to a public one
-	if a.tls.roots == nil || mayBePublic {
-		if a.roots().Equal(x509.NewCertPool()) {
-			return leaf.NotAfter, errored("the node has no CA certificates: install ca-certificates, or start the agent with --check-ca")
+	if a.refusal != nil {
+		cfg.MinVersion = tls.VersionTLS10
+		for _, suite := range append(tls.CipherSuites(), tls.InsecureCipherSuites()...) {
+			cfg.CipherSuites = append(cfg.CipherSuites, suite.ID)
 		}
-		expiry, err = a.verifyChain(certs, name, a.roots(), digest{})
 	}
-	if err == nil {
+	return cfg
+}
+
+// judgeSecondTry returns an error if a second handshake must not continue. The client has sent only its hello at this point.
+func (a *attempt) judgeSecondTry(s *tls.ConnectionState) error {
+	if a.refusal == nil {
+		return nil
+	}
+	isChosen := func(suite *tls.CipherSuite) bool { return suite.ID == s.CipherSuite }
+	if s.Version >= tls.VersionTLS12 && slices.ContainsFunc(tls.CipherSuites(), isChosen) {
+		if s.Version == tls.VersionTLS13 && !slices.Contains(classicCurves, s.CurveID) {
+			return nil
+		}
+		return a.refusal // the first try offered all of this, so a pass would hide a server that drops some connections
+	}
+	a.legacy = fmt.Sprintf("the target needs %s with %s, which is outdated: set tlsConfig.allowLegacy to true to accept it",
+		tls.VersionName(s.Version), tls.CipherSuiteName(s.CipherSuite))
+	switch allowed := a.tls.AllowLegacy; {
+	case allowed == nil && len(a.secrets) > 0:
+		return errored("%s in a check with a Secret", a.legacy)
+	case allowed != nil && !*allowed:
+		return failure(spec.CheckTLSFailed, "%s", a.legacy)
+	}
+	return nil
+}
+
+// clientCertificate returns the Secret's certificate, or an empty one. Like curl, it ignores the server's list of CAs.
+func (a *attempt) clientCertificate(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+	a.clientRequested = true
+	for _, cert := range a.tls.clientChain {
+		if err := a.checkOwnDates(spec.SecretKeyCert, cert); err != nil {
+			return nil, err
+		}
+	}
+	return &a.tls.client, nil
+}
+
+// checkOwnDates returns an error if a certificate from a key of the Secret is outside its validity period.
+func (a *attempt) checkOwnDates(key string, cert *x509.Certificate) error {
+	switch now := time.Now(); {
+	case now.After(cert.NotAfter):
+		return errored("%s expired on %s", a.tls.describe(key), date(cert.NotAfter))
+	case now.Before(cert.NotBefore):
+		return errored("%s is not valid before %s", a.tls.describe(key), cert.NotBefore)
+	}
+	return nil
+}
+
+func (t *tlsSettings) describe(key string) string {
+	return "a certificate in " + key + " of the Secret " + t.SecretName
+}
+
+// verify judges the server's certificates. It records the expiry of the verified chain, or else that of the server's own certificate.
+func (a *attempt) verify(s *tls.ConnectionState, name string, own bool) error {
+	leaf := s.PeerCertificates[0]
+	expiry, err := a.findChain(s, name, own)
+	expiry = cmp.Or(expiry, leaf.NotAfter)
+	if earliest := a.result.CertificateExpiry; !earliest.IsZero() && !expiry.Before(earliest) {
+		return err
+	}
+	a.result.CertificateExpiry = expiry
+	endsChain := func(cert *x509.Certificate) bool { return cert.NotAfter.Equal(expiry) }
+	switch {
+	case !endsChain(leaf) && slices.ContainsFunc(a.tls.rootCerts, endsChain):
+		a.expiring = a.tls.describe(spec.SecretKeyCA)
+	case own:
+		a.expiring = "the certificate"
+	default:
+		a.expiring = "the certificate of" + cmp.Or(strings.TrimPrefix(a.evidence(name), ":"), " a redirect's host")
+	}
+	return err
+}
+
+// findChain returns the expiry of the verified chain, or zero without one.
+func (a *attempt) findChain(s *tls.ConnectionState, name string, own bool) (expiry time.Time, err error) {
+	if a.tls.InsecureSkipVerify {
 		return expiry, nil
 	}
-	return leaf.NotAfter, failure(spec.CheckCertificate, "%s", a.certificateFault(certs, err))
+	if a.tls.roots != nil {
+		expiry, err = a.verifyChain(s, name, a.tls.roots, a.tls.rootsHash)
+	}
+	mayBePublic := !own && errors.As(err, new(x509.UnknownAuthorityError)) // a private site may redirect to a public one
+	if a.tls.roots == nil || mayBePublic {
+		if a.roots().Equal(x509.NewCertPool()) {
+			return expiry, errored("the node has no CA certificates: install ca-certificates, or start the agent with --check-ca")
+		}
+		expiry, err = a.verifyChain(s, name, a.roots(), digest{})
+	}
+	if err == nil || errors.As(err, new(*problem)) {
+		return expiry, err
+	}
+	fault := failure(spec.CheckCertificate, "%s", a.certificateFault(s.PeerCertificates, err))
+	invalid, _ := errors.AsType[x509.CertificateInvalidError](err)
+	if invalid.Cert != s.PeerCertificates[0] && slices.ContainsFunc(a.tls.rootCerts, invalid.Cert.Equal) {
+		return expiry, cmp.Or[error](a.checkOwnDates(spec.SecretKeyCA, invalid.Cert), fault)
+	}
+	return expiry, fault
 }
 
 // certificateFault explains why a chain is invalid. Names are evidence, because a redirect may have taken them from the request.
@@ -147,10 +317,11 @@ func (a *attempt) certificateFault(certs []*x509.Certificate, err error) string 
 }
 
 // verifyChain returns when the longest-lived valid chain expires. Certificates that no chain needs are ignored.
-func (h *Handlers) verifyChain(certs []*x509.Certificate, name string, roots *x509.CertPool, rootsHash digest) (time.Time, error) {
+func (h *Handlers) verifyChain(s *tls.ConnectionState, name string, roots *x509.CertPool, rootsHash digest) (time.Time, error) {
 	now := time.Now()
+	certs := s.PeerCertificates
 	sum := sha256.New()
-	fmt.Fprintf(sum, "%x %q", rootsHash, name)
+	fmt.Fprintf(sum, "%x %q %x", rootsHash, name, s.OCSPResponse)
 	for _, c := range certs {
 		sum.Write(c.Raw)
 	}
@@ -170,8 +341,46 @@ func (h *Handlers) verifyChain(certs []*x509.Certificate, name string, roots *x5
 			expiry = first.NotAfter
 		}
 	}
+	if err == nil && len(chains[0]) > 1 {
+		err = checkStaple(s.OCSPResponse, certs[0], chains[0][1])
+	}
 	if err == nil {
 		h.chains.Add(key, verifiedChain{expiry, now.Add(chainLife)})
 	}
 	return expiry, err
+}
+
+// checkStaple returns a failure if the issuer or its responder has signed that the certificate is revoked. It ignores all other
+// OCSP responses. Their age does not matter, because a revocation is final.
+func checkStaple(staple []byte, leaf, issuer *x509.Certificate) error {
+	// Given the issuer, the parser would refuse a response to which an intermediate CA has attached its own certificate.
+	r, err := ocsp.ParseResponseForCert(staple, leaf, nil)
+	if err != nil || r.Status != ocsp.Revoked {
+		return nil
+	}
+	isDelegated := r.Certificate != nil && r.Certificate.CheckSignatureFrom(issuer) == nil // the parser has verified its signature
+	if isDelegated || r.CheckSignatureFrom(issuer) == nil {
+		return failure(spec.CheckCertificate, "the certificate was revoked on %s (stapled OCSP response)", date(r.RevokedAt))
+	}
+	return nil
+}
+
+// firstExpiry returns the certificate that expires first, among those of the servers and the client. The time is zero without TLS.
+func (a *attempt) firstExpiry() (name string, expiry time.Time) {
+	name, expiry = a.expiring, a.result.CertificateExpiry
+	for _, cert := range a.tls.clientChain {
+		if cert.NotAfter.Before(expiry) {
+			name, expiry = a.tls.describe(spec.SecretKeyCert), cert.NotAfter
+		}
+	}
+	return name, expiry
+}
+
+// withClientHint adds the remedies to a failure that a missing client certificate may have caused. nginx responds with status 400.
+func (a *attempt) withClientHint(p *problem) *problem {
+	isRefusal := p.reason == spec.CheckTLSFailed || p.reason == spec.CheckRefused || a.result.StatusCode/100 == 4
+	if isRefusal && a.clientRequested && a.tls.clientChain == nil {
+		p.message += "; the target asks for a client certificate: set tlsConfig.secretName or tlsConfig.certificateOnly"
+	}
+	return p
 }

@@ -229,7 +229,7 @@ func TestMissingClientCertificateIsReported(t *testing.T) {
 	t.Parallel()
 	cfg := siteCert.config()
 	cfg.ClientAuth, cfg.ClientCAs = tls.RequireAndVerifyClientCert, testCA.pool()
-	client, address := testCA.issue("client", day, "client.test"), serve(t, overTLS(cfg, says("hello\n")))
+	client, address := testCA.issue("client", 90*day, "client.test"), serve(t, overTLS(cfg, says("hello\n")))
 	for _, c := range []check{
 		{target: "tls://" + address},
 		withDialogue("tls://"+address, spec.QueryResponse{Expect: "hello"}),
@@ -238,7 +238,8 @@ func TestMissingClientCertificateIsReported(t *testing.T) {
 		{target: "grpcs://" + serveGRPC(t, listen(t, "127.0.0.1"), cfg)},
 	} {
 		for range 5 { // the alert races with the client's writes
-			c.withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()).want(t, `TLS: …: the target sent the alert "certificate required"`)
+			c.withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()).
+				want(t, `TLS: …: the target sent the alert "certificate required"`+clientHint)
 		}
 		c.withTLS(spec.CheckTLS{}, "tls.crt", client.certPEM(), "tls.key", client.keyPEM()).want(t, "ok: …")
 	}
@@ -284,12 +285,15 @@ func TestOnlyATargetThatNeedsAPostQuantumKeyExchangeGetsASecondHandshake(t *test
 
 func TestFailedHandshakeIsExplained(t *testing.T) {
 	t.Parallel()
-	old := siteCert.config()
-	old.MinVersion, old.MaxVersion = tls.VersionTLS10, tls.VersionTLS11
+	garbled := siteCert.config()
+	garbled.Certificates[0].Certificate = [][]byte{[]byte("not a certificate")}
+	const alert = "\x15\x03\x03\x00\x02\x02"
 	for want, server := range map[string]func(net.Conn){
-		"TLS: handshake: the target does not speak TLS":                              says("220 mail.test ESMTP\r\n"),
-		`TLS: handshake: the target sent the alert "protocol version not supported"`: overTLS(old, drain),
-		"Refused: handshake: the connection was closed too early":                    says(""),
+		"TLS: handshake: the target does not speak TLS":                 says("220 mail.test ESMTP\r\n"),
+		`TLS: … "handshake failure"; this may be a limit of muster, …`:  says(alert + "\x28"),
+		`TLS: handshake: the target sent the alert "unrecognized name"`: says(alert + "\x70"),
+		`TLS: … failed to parse certificate…a limit of muster, …`:       overTLS(garbled, drain),
+		"Refused: handshake: the connection was closed too early":       says(""),
 	} {
 		check{target: "tls://" + serve(t, server)}.want(t, want)
 	}
