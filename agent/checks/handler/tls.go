@@ -56,17 +56,22 @@ type tlsSettings struct {
 
 // handshakes is the TLS state of an attempt.
 type handshakes struct {
-	// refusal is the error of a handshake that failed before the server's certificate. It is set until the second try ends.
-	refusal error
+	retryState
 	// legacy describes the old version or cipher that a server needs, or is empty.
 	legacy string
 	// expiring names the certificate that has the result's CertificateExpiry.
 	expiring string
 	// clientRequested means that the server of the latest handshake asked for a client certificate.
 	clientRequested bool
+}
+
+// retryState lasts for one call of retryHandshake.
+type retryState struct {
+	// refusal is the error of a handshake that failed before the server's certificate, or nil.
+	refusal error
 	// session is the latest connection whose handshake succeeded, or nil.
 	session *tls.Conn
-	// noRenegotiation makes a second try decline a renegotiation.
+	// noRenegotiation makes the connection decline a renegotiation.
 	noRenegotiation bool
 }
 
@@ -114,14 +119,20 @@ func parseCertificates(text []byte) (certs []*x509.Certificate) {
 // If calls are nested, only the innermost one retries.
 func (a *attempt) retryHandshake(run runFunc) error {
 	err := run(a)
-	// Unlike OpenSSL, crypto/tls fails if data arrives during a renegotiation. Such a server does not wait for it, so the second try
-	// declines it. Handshake only returns the stored result.
-	a.noRenegotiation = err != nil && a.session != nil && isLocalAlert(a.session.Handshake(), "unexpected message")
-	if a.refusal != nil || a.noRenegotiation {
+	again := func() {
 		a.result.Duration = 0 // restarts the clock
 		err = run(a)
-		a.refusal, a.session = nil, nil
 	}
+	if a.refusal != nil {
+		again()
+	}
+	// Unlike OpenSSL, crypto/tls fails if data arrives during a renegotiation. Such a server does not wait for it, so another try
+	// declines it. Handshake only returns the stored result.
+	if err != nil && a.session != nil && isLocalAlert(a.session.Handshake(), "unexpected message") {
+		a.noRenegotiation = true
+		again()
+	}
+	a.retryState = retryState{}
 	return err
 }
 
