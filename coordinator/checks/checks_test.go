@@ -175,7 +175,7 @@ func (f *fixture) connect(name string, outpost *spec.NodeInfo) *agent {
 
 func (f *fixture) reports(targets []*agentv1.AssignedTarget) (all []spec.VoteReport) {
 	for _, g := range targets {
-		a := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Duration: time.Second / 4, StatusCode: 200, HTTPVersion: 1.1}
+		a := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Duration: time.Second / 4, StatusCode: 200, HTTPVersion: 1.1, FailureRatio: 0.125}
 		if f.failing {
 			a.Outcome = spec.OutcomeFailure
 			a.Reason = spec.CheckRefused
@@ -490,7 +490,7 @@ func TestMetricsHaveBlackboxExportersNamesAndFollowTheVerdict(t *testing.T) {
 		want(map[string]string{
 			"probe_success": "[1]", "probe_duration_seconds": "[0.25]", "probe_http_status_code": "[200]", "probe_http_version": "[1.1]",
 			"probe_http_duration_seconds": "[0 0 0 0 0]", "probe_icmp_duration_seconds": "[]", "probe_ssl_earliest_cert_expiry": "[]",
-			"muster_check_vote": "[1 1 1]",
+			"muster_check_vote": "[1 1 1]", "muster_check_failure_ratio": "[0.125 0.125 0.125]",
 		})
 		f.fail(true)
 		want(map[string]string{"probe_success": "[0]", "muster_check_vote": "[0 0 0]"})
@@ -501,5 +501,40 @@ func TestMetricsHaveBlackboxExportersNamesAndFollowTheVerdict(t *testing.T) {
 		f.apply(func(c *spec.Check) { c.Spec.From.NodeSelector = map[string]string{"no": "node"} })
 		f.sleep(2 * verdict.Grace)
 		want(map[string]string{"probe_success": "[]", "muster_check_paused": "[0]", "muster_check_verdict": "[1]", "muster_check_vote": "[]"})
+	})
+}
+
+func TestEverySeriesHasTheLabelsOfItsCheckUnderUniqueNames(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1")
+		labels := map[string]string{"group": "home", "a.b": "first", "a/b": "second", "1.x": "digit", "exported_job": "twice", "empty": ""}
+		want := map[string]string{"group": "home", "a_b": "second", "exported___x": "digit", "exported_exported_job": "twice",
+			"check": shop.Name, "namespace": shop.Namespace, "instance": shopURL, "job": "", "z3": "v", "z4": ""}
+		for name := range strings.FieldsSeq("check instance namespace node phase reason verdict job") {
+			labels[name] = "own"
+			want["exported_"+name] = "own"
+		}
+		for i := range 10 { // four of them are within the limit
+			labels[fmt.Sprint("z", i)] = "v"
+		}
+		f.apply(func(c *spec.Check) { c.Labels = labels })
+		w := httptest.NewRecorder()
+		f.ServeHTTP(w, httptest.NewRequest("GET", "/metrics/checks", nil))
+		parser := expfmt.NewTextParser(model.LegacyValidation) // it refuses duplicate names
+		families, err := parser.TextToMetricFamilies(w.Body)
+		if err != nil || families["probe_success"] == nil {
+			t.Fatalf("got %v and the error %v", families, err)
+		}
+		for metric, family := range families {
+			got := map[string]string{}
+			for _, label := range family.GetMetric()[0].GetLabel() {
+				got[label.GetName()] = label.GetValue()
+			}
+			for name, value := range want {
+				if got[name] != value {
+					t.Errorf("%s has %s=%q, want %q", metric, name, got[name], value)
+				}
+			}
+		}
 	})
 }

@@ -5,8 +5,10 @@ import (
 	"compress/gzip"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"net/http"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -86,6 +88,8 @@ var families = []family{
 		ofVotes(func(vote *spec.NodeVote) float64 { return telemetry.Bool(vote.Vote != spec.VoteFail) })},
 	{"muster_check_duration_seconds", "Duration of the latest attempt that agrees with the node's vote.",
 		ofVotes(func(vote *spec.NodeVote) float64 { return vote.Cause.Duration.Seconds() })},
+	{"muster_check_failure_ratio", "Share of the node's recent attempts that failed. For ICMP, the share of lost requests.",
+		ofVotes(func(vote *spec.NodeVote) float64 { return vote.Cause.FailureRatio })},
 }
 
 func ofVotes(value func(*spec.NodeVote) float64) func(*spec.CheckTarget, sample) {
@@ -100,6 +104,19 @@ func ofVotes(value func(*spec.NodeVote) float64) func(*spec.CheckTarget, sample)
 
 var labelValue = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
+// reservedLabel matches the names that these metrics or Prometheus use. It also matches their replacements, which keeps names unique.
+var reservedLabel = regexp.MustCompile(`^(exported_)*(check|instance|namespace|node|phase|reason|verdict|job|le|quantile|__.*)$`)
+
+// formatLabels returns the labels of a check, each after a comma. As in Prometheus, a reserved name gets the prefix "exported_".
+func formatLabels(check *spec.Check) string {
+	var text strings.Builder
+	labels := check.RoutingLabels()
+	for _, name := range slices.Sorted(maps.Keys(labels)) {
+		fmt.Fprintf(&text, ",%s=%q", reservedLabel.ReplaceAllString(name, "exported_$0"), labels[name])
+	}
+	return text.String()
+}
+
 // ServeHTTP serves /metrics/checks in Prometheus' text format, to one client at a time. It streams the samples, because a registry of
 // client_golang would first build all of them in memory, and there can be two million.
 func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -113,8 +130,12 @@ func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.Do(func(table *verdict.Table, _ time.Time) { ids = table.IDs(func(spec.ObjectName) bool { return true }) })
 	var targets []*spec.CheckTarget
 	var labels []string
-	for _, id := range ids { // one at a time, so that votes don't wait
-		if target, _ := c.Target(id); target != nil {
+	checkLabels := map[spec.ObjectName]string{} // the targets of a check share this text
+	for _, id := range ids {                    // one at a time, so that votes don't wait
+		if target, check := c.Target(id); target != nil {
+			if checkLabels[id.Check] == "" {
+				checkLabels[id.Check] = formatLabels(check)
+			}
 			targets = append(targets, target)
 			labels = append(labels, fmt.Sprintf(`{check=%q,instance="%s",namespace=%q`, id.Check.Name, labelValue.Replace(id.URL),
 				id.Check.Namespace))
@@ -139,7 +160,7 @@ func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(out, "# HELP %s %s\n# TYPE %[1]s gauge\n", family.name, family.help)
 		for i, target := range targets {
 			family.values(target, func(value float64, more ...string) {
-				write(family.name, labels[i])
+				write(family.name, labels[i], checkLabels[target.Check])
 				for pair := range slices.Chunk(more, 2) { // these values have no special characters
 					write(",", pair[0], `="`, pair[1], `"`)
 				}

@@ -2,6 +2,8 @@ package spec
 
 import (
 	"cmp"
+	"maps"
+	"regexp"
 	"slices"
 	"time"
 )
@@ -147,6 +149,23 @@ func (p *CheckProbe) Secrets() (names []string) {
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// maxRoutingLabels limits the labels that alerts and metrics take from a check, so that records and requests stay small.
+const maxRoutingLabels = 16
+
+// notInRoutingLabel matches what Prometheus and Alertmanager refuse in the name of a label.
+var notInRoutingLabel = regexp.MustCompile(`^[0-9]|\W`)
+
+// RoutingLabels returns a new map with the check's labels for alerts and metrics. If two keys get the same name, the later one wins.
+func (c *Check) RoutingLabels() map[string]string {
+	labels := map[string]string{}
+	for _, key := range slices.Sorted(maps.Keys(c.Labels)) {
+		if value := c.Labels[key]; value != "" && len(labels) < maxRoutingLabels {
+			labels[notInRoutingLabel.ReplaceAllString(key, "_")] = value
+		}
+	}
+	return labels
 }
 
 // PausedUntil returns the time of AnnotationPauseUntil, or zero.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -16,8 +15,6 @@ import (
 )
 
 const (
-	// maxLabels limits the labels that an alert takes from its check, so that records and requests stay small.
-	maxLabels = 16
 	// maxGroupBytes limits the names of the targets in one alert. Further targets get another alert.
 	maxGroupBytes = 32 << 10
 	// explainedTargets is the number of a group's targets that are listed with their reason.
@@ -272,16 +269,8 @@ func describeVotes(target *verdict.Facts) string {
 	return text
 }
 
-// notInLabel matches what Alertmanager refuses in the name of a label.
-var notInLabel = regexp.MustCompile(`^[0-9]|\W`)
-
 func labelsOf(rule *targetRule, target *verdict.Facts) map[string]string {
-	labels := map[string]string{}
-	for _, name := range slices.Sorted(maps.Keys(target.Check.Labels)) {
-		if value := target.Check.Labels[name]; value != "" && len(labels) < maxLabels {
-			labels[notInLabel.ReplaceAllString(name, "_")] = value
-		}
-	}
+	labels := target.Check.RoutingLabels()
 	labels["alertname"] = rule.name
 	labels["namespace"] = target.ID.Check.Namespace
 	labels["check"] = target.ID.Check.Name
