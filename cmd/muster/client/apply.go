@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -70,9 +71,11 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 		if err != nil {
 			return err
 		}
+		all := objects
 		for len(objects) > 0 && ctx.Err() == nil {
 			n := batchSize(objects)
 			inOrder(n, maxConcurrentWrites, func(i int) outcome { return applyObject(ctx, objects[i], c, a) }, func(i int, r outcome) bool {
+				r.dropWarningsAbout(all, objects[i].Namespace)
 				failed = printOutcome(o, &objects[i], a, r) || failed
 				return ctx.Err() == nil
 			})
@@ -92,6 +95,20 @@ type outcome struct {
 	// generated is the name that the coordinator has made from metadata.generateName, or empty.
 	generated string
 	err       error
+}
+
+// missingObject matches the coordinator's warning about a reference. Its groups are the kind and the name.
+var missingObject = regexp.MustCompile(`: the (\w+) (\S+) does not exist, so `)
+
+// dropWarningsAbout drops the warnings that one of the objects is missing in a namespace. The coordinator sees one object at a time, so
+// it knows neither the later ones nor those of a dry run.
+func (r *outcome) dropWarningsAbout(objects []object.Manifest, namespace string) {
+	r.warnings = slices.DeleteFunc(r.warnings, func(warning string) bool {
+		missing := missingObject.FindStringSubmatch(warning)
+		return missing != nil && slices.ContainsFunc(objects, func(x object.Manifest) bool {
+			return x.Name == missing[2] && x.Namespace == namespace && strings.EqualFold(x.Kind.Singular(), missing[1])
+		})
+	})
 }
 
 // printOutcome prints the warnings and the result for an object, and reports whether applying it failed.

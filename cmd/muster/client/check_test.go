@@ -183,3 +183,29 @@ func TestTargetsOfAllChecksArePagedInOrder(t *testing.T) {
 	eventually(t, all, `(?s)000\.test.*399\.test`)
 	s.shows("why check/b", `lists the other 390 targets`)
 }
+
+func TestReferencesWithinTheAppliedFilesGiveNoWarning(t *testing.T) {
+	document := func(version, kind, meta, rest string) string {
+		return "---\n{apiVersion: " + version + ", kind: " + kind + ", metadata: {" + meta + "}, " + rest + "}\n"
+	}
+	check := document("muster.dev/v1", "Check", "name: a",
+		"spec: {targets: ['https://192.0.2.1/'], alert: false, dependsOn: b, tlsConfig: {secretName: b}}")
+	dependency := document("muster.dev/v1", "Check", "name: b", "spec: {targets: ['icmp://x'], alert: false}")
+	secret := document("v1", "Secret", "name: b", "stringData: {ca.crt: x}")
+	foreignSecret := document("v1", "Secret", "name: b, namespace: other", "stringData: {ca.crt: x}")
+	service := document("v1", "Service", "name: s, annotations: {muster.dev/check: a}", "spec: {ports: [{port: 80}]}")
+	s := shellWithAlerter(t, fixedAlerter{})
+	for _, c := range []struct{ command, file, want string }{
+		{"apply --dry-run=server", secret + dependency + check + service, ""},
+		{"apply --dry-run=server", check + dependency + secret, ""},
+		{"apply --dry-run=server", check + secret, "the check b does not exist"},
+		{"apply --dry-run=server", check + dependency + foreignSecret, "the Secret b does not exist"},
+		{"diff", check + dependency + secret, ""},
+		{"apply", check + secret + dependency, ""},
+	} {
+		got := s.runWith(c.file, strings.Fields(c.command+" -f -")...).stderr
+		if !strings.Contains(got, c.want) || strings.Count(got, "\n") != min(1, len(c.want)) {
+			t.Errorf("%s: got %q, want %q for:\n%s", c.command, got, c.want, c.file)
+		}
+	}
+}

@@ -83,6 +83,7 @@ func runDiff(ctx context.Context, o *command.Options, d applyFlags) error {
 		inOrder(len(objects), maxConcurrentWrites, func(i int) outcome {
 			return compare(ctx, objects[i], c, d.replace, &all[i])
 		}, func(i int, r outcome) bool {
+			r.dropWarningsAbout(objects, objects[i].Namespace)
 			failed = printProblems(o, &objects[i], r) || failed
 			return ctx.Err() == nil
 		})
