@@ -106,6 +106,9 @@ func (h *HTTPCheck) NeedsBody() bool {
 	return len(h.FailIfBodyMatchesRegexp)+len(h.FailIfBodyNotMatchesRegexp)+len(h.JSON) > 0
 }
 
+// StatusHasBody reports whether a response with the status code can have a body.
+func StatusHasBody(code int32) bool { return code >= 200 && code != 204 && code != 304 }
+
 // JSONAssertion judges the values that a path selects in a JSON body. The API's message of the same name explains the fields.
 type JSONAssertion struct {
 	// Path is in kubectl's JSONPath, without braces.

@@ -50,7 +50,7 @@ type CheckAttempt struct {
 	Message string
 	// Address is the IP address that was used, or empty.
 	Address string
-	// StatusCode and HTTPVersion (1.0 or 1.1) describe the last HTTP response. They are 0 without one.
+	// StatusCode and HTTPVersion (1.0, 1.1 or 2) describe the last HTTP response. They are 0 without one.
 	StatusCode  int32
 	HTTPVersion float32
 	// TLS is true if the last connection used TLS.

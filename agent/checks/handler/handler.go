@@ -176,6 +176,10 @@ type attempt struct {
 	lapStart time.Time
 	// passed describes a success, such as "status 200".
 	passed string
+	// cookies has the values that evidence must hide.
+	cookies []string
+	// redirectedTo is the origin of the last redirect. A message names it, which leaves less room for other evidence.
+	redirectedTo string
 	// overrun means that the assertions were stopped, so their result is meaningless.
 	overrun bool
 	handshakes
@@ -268,7 +272,7 @@ func (a *attempt) evidence(text string) string {
 	if len(a.secrets) > 0 || text == "" {
 		return ""
 	}
-	return ": " + excerpt.OneLine(excerpt.Head(text, 256))
+	return ": " + excerpt.OneLine(a.hideCookies(excerpt.Head(text, 256-len(a.redirectedTo))))
 }
 
 // problem is the outcome of an attempt, with its explanation.

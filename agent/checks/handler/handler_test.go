@@ -82,7 +82,7 @@ func TestResultHasNoSecretThatTargetRepeats(t *testing.T) {
 	lapsed := testCA.issue(secret, -day)
 	const redirect = "HTTP/1.1 302 Found\r\nLocation: "
 	for _, response := range []string{
-		"KEY\r\n", okHeader + "KEY\r\n\r\n", okHeader + "Content-Length: KEY\r\n\r\n", okHeader + "Transfer-Encoding: KEY\r\n\r\n",
+		"KEY\r\n", okHeader + "Content-Length: KEY\r\n\r\n", "HTTP/1.1 500 Error\r\n\r\nKEY",
 		okHeader + "\r\nKEY", okHeader + "\r\n{KEY", okHeader + "\r\n" + `{"a": "KEY"}`,
 		redirect + "KEY:\r\n\r\n", redirect + "http://KEY:0/\r\n\r\n", redirect + "http://KEY.missing.test/\r\n\r\n",
 		redirect + "http://" + named("KEY.test", closedPort(t)) + "\r\n\r\n",
@@ -136,7 +136,7 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 		frames := func(server func(net.Conn)) check {
 			return withMessages("ws://"+serve(t, answersUpgrade(switching+"\r\n", server)), message{Expect: "end"})
 		}
-		const large, cut = "Content: response: the header is larger than 64 KiB", "Content: the first MiB of the body does not match…"
+		const large, cut = "errored: response: the header is larger than muster's limit of 64 KiB", "errored: `end` is undecided…"
 		for _, tc := range []struct {
 			check
 			want string
@@ -146,11 +146,11 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 			{web(repeats("", "HTTP/1.1 100 Continue\r\n\r\n")), large},
 			{web(repeats(okHeader+"\r\n", "x")), cut},
 			{web(repeats(okHeader+"Transfer-Encoding: chunked\r\n\r\n", "10\r\n0123456789abcdef\r\n")), cut},
-			{web(repeats("HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n", "x")), "Status: more than 10 redirects"},
+			{web(repeats("HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n", "x")), "Status: more than 20 redirects"},
 			{check{target: "https://" + serve(t, overTLS(siteTLS, repeats(okHeader+"\r\n", "x")))}, "ok: status 200"},
 			{withMessages("ws://" + serve(t, repeats(switching, "Name: value\r\n"))), large},
-			{frames(repeats("", frame(textFrame, "some text"))), "Content: no message in the first 64 KiB matches…"},
-			{frames(repeats(frame(firstFragment, ""), frame(0, "some text"))), "Content: no message in the first 64 KiB matches…"},
+			{frames(repeats("", frame(textFrame, "some text"))), cut},
+			{frames(repeats(frame(firstFragment, ""), frame(0, "some text"))), cut},
 			{lines(repeats("", "x")), "errored: …only the first 64 KiB"},
 			{lines(repeats("", "\n")), "errored: …only the first 64 KiB"},
 			{check{target: "tcp://" + serve(t, repeats("", "x"))}, "ok: connected"},
@@ -174,10 +174,10 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 			"Timeout: handshake: timed out after …":   {target: "tls://" + silent},
 			"Timeout: response: timed out after …":    {target: "grpc://" + silent},
 			"Timeout: response: timed out after …s":   web(hangs(t, okHeader)),
-			"Timeout: body: timed out after …":        web(hangs(t, okHeader+"\r\nstart")),
+			"Timeout: body: timed out after …":        web(hangs(t, okHeader+"Content-Length: 9\r\n\r\nstart")),
 			"Timeout: wait for `end`: timed out aft…": lines(hangs(t, "")),
 			"Timeout: wait for `end`: timed out af…":  frames(hangs(t, "")),
-			"Timeout: body: timed out after …s": web(func(c net.Conn) {
+			cut: web(func(c net.Conn) {
 				for _, err := c.Write([]byte(okHeader + "\r\n")); err == nil; time.Sleep(10 * time.Millisecond) {
 					_, err = c.Write([]byte("x"))
 				}

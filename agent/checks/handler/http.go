@@ -3,10 +3,10 @@ package handler
 import (
 	"bufio"
 	"cmp"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/cookiejar"
 	"net/url"
 	"regexp"
 	"slices"
@@ -14,17 +14,16 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/jsonassert"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-const (
-	maxRedirects = 10
-	// maxHeader limits the headers of a response, including informational responses before it, in bytes.
-	maxHeader = 64 << 10
-	// maxCookies limits the cookies that one redirect may set.
-	maxCookies = 50
-)
+// maxRedirects is the limit of browsers.
+const maxRedirects = 20
+
+// oddInURL matches percent signs with their digits, and the characters that browsers escape in a URL.
+var oddInURL = regexp.MustCompile(`%[[:xdigit:]]{0,2}|[^!-~]`)
 
 var readers = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
 
@@ -36,9 +35,12 @@ type httpProbe struct {
 	*spec.HTTPCheck
 	// header is for the target's own host. The other hosts of redirects get defaultHeader.
 	header http.Header
-	// forbidden and required are the patterns for the body.
-	forbidden, required []*regexp.Regexp
-	json                []*jsonassert.Assertion
+	json   []*jsonassert.Assertion
+	// protocol is the name of the version in a handshake.
+	protocol string
+	// Each of these has the forbidden patterns, and then the required ones.
+	bodyPatterns, headerPatterns []*regexp.Regexp
+	headerMatches                []spec.HeaderMatch
 }
 
 // hop is one request of an attempt.
@@ -51,17 +53,25 @@ type hop struct {
 }
 
 func compileHTTP(p *Probe) (_ runFunc, err error) {
-	h := &httpProbe{HTTPCheck: p.spec.HTTP.WithDefaults()}
+	h := &httpProbe{HTTPCheck: p.spec.HTTP.WithDefaults(), protocol: "http/1.1"}
+	if h.Version == "2" {
+		h.protocol = "h2"
+	}
 	if h.header, err = p.compileHeaders(h.Headers); err != nil {
 		return nil, err
 	}
-	if h.forbidden, err = compilePatterns(h.FailIfBodyMatchesRegexp); err != nil {
+	if h.bodyPatterns, err = compilePatterns(slices.Concat(h.FailIfBodyMatchesRegexp, h.FailIfBodyNotMatchesRegexp)); err != nil {
 		return nil, err
 	}
 	if h.json, err = compileJSON(h.JSON); err != nil {
 		return nil, err
 	}
-	h.required, err = compilePatterns(h.FailIfBodyNotMatchesRegexp)
+	h.headerMatches = slices.Concat(h.FailIfHeaderMatches, h.FailIfHeaderNotMatches)
+	var patterns []string
+	for _, match := range h.headerMatches {
+		patterns = append(patterns, match.Regexp)
+	}
+	h.headerPatterns, err = compilePatterns(patterns)
 	return h.run, err
 }
 
@@ -88,6 +98,7 @@ func (p *Probe) compileHeaders(headers []spec.CheckHeader) (http.Header, error) 
 
 func (h *httpProbe) run(a *attempt) error {
 	at := &hop{Target: *a.target, method: h.Method, body: h.Body, own: true}
+	a.cookies = slices.Clone(h.header["Cookie"])
 	for redirects := range maxRedirects + 1 {
 		var next *hop
 		err := a.retryHandshake(func(a *attempt) (err error) { // for each hop, so that no request is sent twice
@@ -96,13 +107,14 @@ func (h *httpProbe) run(a *attempt) error {
 		})
 		if err != nil && redirects > 0 {
 			p := a.explain("response", err)
-			p.message += " (after a redirect" + strings.Replace(a.evidence(at.URL.Scheme+"://"+at.URL.Host), ":", " to", 1) + ")"
+			p.message += " (after a redirect" + strings.Replace(a.evidence(a.redirectedTo), ":", " to", 1) + ")"
 			return p
 		}
 		if next == nil {
 			return err
 		}
 		at = next
+		a.redirectedTo = excerpt.Head(at.URL.Scheme+"://"+at.URL.Host, 128)
 	}
 	return failure(spec.CheckStatusCode, "more than %d redirects", maxRedirects)
 }
@@ -123,68 +135,68 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 			go c.finish() //nolint:errcheck // it ends within closeWait, which must not count against the next request
 		}
 	}()
-	if at.TLS {
-		if err := a.handshakeHTTP(c, req, at.own); err != nil {
-			return nil, err
-		}
-	}
-	_ = send(c) // after a failed write, the read explains more: the target may have sent a TLS alert or an early response
-	limit := &io.LimitedReader{R: c, N: maxHeader}
 	reader := readers.Get().(*bufio.Reader)
-	reader.Reset(limit)
 	defer readers.Put(reader)
 	defer reader.Reset(nil)
-	resp, err := a.readResponse(req, reader, limit)
+	var resp *http.Response
+	if at.TLS {
+		err = a.handshakeHTTP(c, req, at.own, h.protocol)
+	}
+	switch {
+	case err != nil:
+	case at.TLS && h.protocol == "h2":
+		resp, err = a.roundTripHTTP2(c, req)
+	default:
+		_ = send(c) // after a failed write, the read explains more: the target may have sent a TLS alert or an early response
+		wire := &meter{Reader: c}
+		reader.Reset(wire)
+		resp, err = a.readResponse(req, reader, wire)
+	}
 	if err != nil {
-		return nil, err
+		return nil, h.suggestVersion(a, c, err)
 	}
 	if resp.StatusCode == http.StatusProxyAuthRequired && proxy != nil && !at.TLS {
 		return nil, errored("the proxy wants other credentials in --check-proxy")
 	}
 	if slices.Contains([]int{301, 302, 303, 307, 308}, resp.StatusCode) && !h.NoRedirects && resp.Header.Get("Location") != "" {
+		at.storeCookies(req, resp.Header["Set-Cookie"])
 		return a.redirect(at, resp)
 	}
-	limit.N = 2 * maxBody // leaves room for the chunked encoding
-	return nil, h.judge(a, resp)
+	return nil, h.judge(a, c, resp)
+}
+
+// suggestVersion adds a hint if the target refuses the protocol in the handshake, or ignores the offer and closes without a response.
+func (h *httpProbe) suggestVersion(a *attempt, c *conn, err error) error {
+	p := a.explain("response", err)
+	ignoresOffer := c.lacksProtocol() && p.reason == spec.CheckRefused && a.result.HTTPVersion == 0
+	if ignoresOffer || strings.Contains(p.message, "no application protocol") {
+		return failure(p.reason, "%s (muster offered only %s: see http.version)", p.message, h.protocol)
+	}
+	return err
+}
+
+// lacksProtocol reports whether the target has completed a handshake without choosing the offered protocol.
+func (c *conn) lacksProtocol() bool {
+	secured, isTLS := c.Conn.(*tls.Conn)
+	return isTLS && secured.ConnectionState().NegotiatedProtocol == ""
 }
 
 // handshakeHTTP starts TLS for a request. As in blackbox_exporter, a Host header also names the server in the handshake.
-func (a *attempt) handshakeHTTP(c *conn, req *http.Request, own bool) error {
-	return a.handshake(c, cmp.Or((&url.URL{Host: req.Host}).Hostname(), req.URL.Hostname()), own, "http/1.1")
-}
-
-// readResponse skips informational responses, and records the status of the final one. reader must read from limit, which allows
-// maxHeader bytes.
-func (a *attempt) readResponse(req *http.Request, reader *bufio.Reader, limit *io.LimitedReader) (*http.Response, error) {
-	resp, err := http.ReadResponse(reader, req)
-	for err == nil && resp.StatusCode/100 == 1 && resp.StatusCode != http.StatusSwitchingProtocols {
-		resp, err = http.ReadResponse(reader, req)
-	}
-	a.lap(&a.result.Phases.Processing)
-	if err != nil && limit.N == 0 {
-		return nil, failure(spec.CheckContent, "response: the header is larger than %d KiB", maxHeader>>10)
-	}
-	if err != nil {
-		return nil, a.explain("response", err)
-	}
-	a.result.StatusCode = int32(resp.StatusCode)
-	a.result.HTTPVersion = float32(resp.ProtoMajor) + float32(resp.ProtoMinor)/10
-	return resp, nil
+func (a *attempt) handshakeHTTP(c *conn, req *http.Request, own bool, protocol string) error {
+	return a.handshake(c, cmp.Or((&url.URL{Host: req.Host}).Hostname(), req.URL.Hostname()), own, protocol)
 }
 
 func (h *httpProbe) request(at *hop) *http.Request {
-	req := &http.Request{Method: at.method, URL: at.URL, Header: defaultHeader, Close: true}
+	req := &http.Request{Method: at.method, URL: at.URL, Header: defaultHeader}
 	if at.own {
 		req.Header, req.Host = h.header, h.header.Get("Host")
 	}
+	req.Close = req.Header["Connection"] == nil
 	if at.body != "" {
 		req.Body, req.ContentLength = io.NopCloser(strings.NewReader(at.body)), int64(len(at.body))
 	}
 	if at.jar != nil {
-		req.Header = req.Header.Clone()
-		for _, cookie := range at.jar.Cookies(at.URL) {
-			req.AddCookie(cookie)
-		}
+		at.addCookies(req)
 	}
 	return req
 }
@@ -192,14 +204,13 @@ func (h *httpProbe) request(at *hop) *http.Request {
 // redirect returns the request that a browser would send next.
 func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 	location := resp.Header.Get("Location")
-	u, err := from.URL.Parse(location)
+	u, err := from.URL.Parse(oddInURL.ReplaceAllStringFunc(location, escapeOnce))
 	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
 	if !isHTTP || u.Hostname() == "" {
 		return nil, failure(spec.CheckContent, "the redirect has no valid URL%s", a.evidence(location))
 	}
 	u.User = nil
-	// The query of a redirect may be much longer than ParseTarget allows. It may also have spaces, which browsers encode.
-	u.RawQuery = strings.ReplaceAll(u.RawQuery, " ", "%20")
+	// The query of a redirect may be much longer than ParseTarget allows.
 	to := *from
 	if to.Target, err = spec.ParseTarget(u.Scheme + "://" + u.Host); err != nil {
 		return nil, failure(spec.CheckContent, "the redirect has no valid host%s", a.evidence(location))
@@ -211,16 +222,18 @@ func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 	if resp.StatusCode <= http.StatusSeeOther && to.method != http.MethodHead {
 		to.method, to.body = http.MethodGet, ""
 	}
-	if cookies := resp.Cookies(); len(cookies) > 0 {
-		if to.jar == nil {
-			to.jar, _ = cookiejar.New(nil) // never fails
-		}
-		to.jar.SetCookies(from.URL, cookies[:min(len(cookies), maxCookies)])
-	}
 	return &to, nil
 }
 
-func (h *httpProbe) judge(a *attempt, resp *http.Response) error {
+// escapeOnce escapes a part of a URL, unless it is a valid escape already.
+func escapeOnce(part string) string {
+	if part[0] == '%' && len(part) == 3 {
+		return part
+	}
+	return url.PathEscape(part)
+}
+
+func (h *httpProbe) judge(a *attempt, c *conn, resp *http.Response) error {
 	code := a.result.StatusCode
 	valid := h.ValidStatusCodes
 	passesByDefault := len(valid) == 0 && code/100 == 2
@@ -229,11 +242,38 @@ func (h *httpProbe) judge(a *attempt, resp *http.Response) error {
 		if len(valid) > 8 {
 			want = "one of validStatusCodes"
 		}
-		return failure(spec.CheckStatusCode, "got %d, want %s", code, cmp.Or(want, "2xx"))
+		return a.wrongStatus(c, resp, cmp.Or(want, "2xx"))
+	}
+	needsTLS := h.FailIfNotSSL || h.Version == "2"
+	if needsTLS && !a.result.TLS {
+		return failure(spec.CheckTLSFailed, "the last response came without TLS")
+	}
+	if err := h.judgeHeader(a, resp.Header); err != nil {
+		return err
 	}
 	a.passed = "status " + strconv.Itoa(int(code))
-	if !h.NeedsBody() {
-		return nil
+	return h.readBody(a, c, resp)
+}
+
+// judgeHeader applies the assertions on headers. As in blackbox_exporter, each line of a header is one value.
+func (h *httpProbe) judgeHeader(a *attempt, header http.Header) error {
+	for i, match := range h.headerMatches {
+		isForbidden := i < len(h.FailIfHeaderMatches)
+		values := header.Values(match.Header)
+		at := slices.IndexFunc(values, func(value string) bool { return a.match(h.headerPatterns[i], value) })
+		seen := strings.Join(values[max(at, 0):], ", ")
+		if strings.Contains(strings.ToLower(match.Header), "cookie") {
+			seen = ""
+		}
+		switch {
+		case values == nil && match.AllowMissing:
+		case values == nil:
+			return failure(spec.CheckContent, "the header %s is missing", match.Header)
+		case isForbidden && at >= 0:
+			return failure(spec.CheckContent, "the header %s matches %#.100q%s", match.Header, match.Regexp, a.evidence(seen))
+		case !isForbidden && at < 0:
+			return failure(spec.CheckContent, "the header %s does not match %#.100q%s", match.Header, match.Regexp, a.evidence(seen))
+		}
 	}
-	return h.readBody(a, resp)
+	return nil
 }

@@ -1,10 +1,15 @@
 package handler
 
 import (
+	"bufio"
+	"compress/flate"
 	"compress/gzip"
 	"compress/zlib"
+	"errors"
 	"io"
 	"net/http"
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,66 +20,150 @@ const (
 	// Assertions see the first maxBody bytes of a decoded body. Only maxLargeBodies attempts at a time may keep more than smallBody,
 	// which limits the memory that endless bodies can take.
 	maxBody, smallBody, maxLargeBodies = 1 << 20, 32 << 10, 64
+	// maxDownload is the largest Content-Length whose end an attempt waits for. Other bodies are cut soon after maxBody.
+	maxDownload = 16 << 20
+	// maxCodings limits the decompressors of one body.
+	maxCodings = 5
+	// streamWait is how long an attempt without assertions listens to a stream.
+	streamWait = time.Second
+	// evidenceWait limits the wait for the body of a wrong status.
+	evidenceWait = 200 * time.Millisecond
 )
 
-// readBody reads the body and applies the assertions.
-func (h *httpProbe) readBody(a *attempt, resp *http.Response) error {
-	var body strings.Builder
-	decoded, err := decode(resp)
-	if err == nil {
-		_, err = io.CopyBuffer(&body, io.LimitReader(decoded, smallBody), make([]byte, 4<<10))
+// streamType matches the media types of streams, which may be idle between events.
+var streamType = regexp.MustCompile(`event-stream|x-mixed-replace|ndjson|json-seq|stream=`)
+
+// transfer is the state of one body while it is read.
+type transfer struct {
+	*attempt
+	// kept is the start of the decompressed body. cut means that there is more.
+	kept strings.Builder
+	cut  bool
+	// places is 1 while the body has a place in Handlers.largeBodies, and otherwise 0. waited is the time that it took to get one.
+	places int64
+	waited time.Duration
+}
+
+// readBody reads the body up to its end or to a bound, and applies the assertions.
+func (h *httpProbe) readBody(a *attempt, c *conn, resp *http.Response) error {
+	t := &transfer{attempt: a}
+	defer func() { a.largeBodies.Release(t.places) }()
+	mayBeEndless := resp.ContentLength < 0
+	isStream := mayBeEndless && streamType.MatchString(strings.ToLower(resp.Header.Get("Content-Type")))
+	deadline, _ := a.ctx.Deadline()
+	if isStream && !h.NeedsBody() {
+		deadline = a.shortenRead(c, streamWait)
 	}
-	if err == nil && body.Len() == smallBody {
-		asked := time.Now()
-		admitted := a.largeBodies.Acquire(a.ctx, 1) == nil
-		waited := time.Since(asked)
-		if admitted {
-			defer a.largeBodies.Release(1)
-			_, err = io.Copy(&body, io.LimitReader(decoded, maxBody-smallBody))
-		}
-		lackedTime := err != nil && waited > a.spec.Timeout/10
-		if !admitted || lackedTime {
-			return errored("the node is busy with the large bodies of other targets")
-		}
-		a.lapStart = a.lapStart.Add(waited)
-		a.result.Duration = time.Since(a.result.Time) - waited
+	raw := &meter{Reader: resp.Body, left: maxBody + smallBody} // compression can make a body slightly larger
+	if resp.ContentLength <= maxDownload {
+		raw.left += resp.ContentLength
 	}
-	a.lap(&a.result.Phases.Transfer)
-	a.stopClock()
-	if err != nil {
+	err := t.read(raw, resp, h.NeedsBody())
+
+	timedOut := (err != nil || t.cut) && time.Now().After(deadline)
+	// Any steady pace has data in the second half of the wait. A body that ends with the connection has no end to miss.
+	keepsArriving := raw.arrived.Sub(a.lapStart) > deadline.Sub(raw.arrived)
+	mayBeIdle := isStream || resp.Close && !raw.arrived.IsZero()
+	isCut := errors.Is(err, errBound) || timedOut && (keepsArriving || mayBeIdle)
+	a.result.Duration = a.lapStart.Sub(a.result.Time)
+	if !isCut || !mayBeEndless { // the time that muster listens to an endless body is not the target's
+		a.result.Phases.Transfer = time.Since(a.lapStart) - t.waited
+		a.result.Duration += a.result.Phases.Transfer
+	}
+	switch {
+	case timedOut && t.waited > a.spec.Timeout/10:
+		return errored("the node is busy with the large bodies of other targets")
+	case err != nil && !isCut:
 		return a.explain("body", err)
+	case !h.NeedsBody():
+		return nil
 	}
-	return h.judgeBody(a, body.String())
+	return h.judgeBody(a, decodeText(t.kept.String(), resp.Header, isCut || t.cut))
 }
 
-// decode undoes the Content-Encoding. A target uses one if the check sends Accept-Encoding, and some use one unasked.
-func decode(resp *http.Response) (io.Reader, error) {
-	switch strings.ToLower(resp.Header.Get("Content-Encoding")) {
-	case "gzip", "x-gzip":
-		return gzip.NewReader(resp.Body)
-	case "deflate":
-		return zlib.NewReader(resp.Body)
-	case "br", "zstd":
-		return nil, errored("muster can decode only gzip and deflate: change the check's Accept-Encoding header")
+// read decompresses the start of a body, and discards the rest of raw.
+func (t *transfer) read(raw io.Reader, resp *http.Response, keep bool) error {
+	body, err := t.decompress(raw, resp)
+	_, isUnknownCoding := errors.AsType[*problem](err)
+	switch {
+	case isUnknownCoding && !keep:
+		err = nil
+	case err == nil && keep:
+		err = t.keep(body)
+	case err == nil:
+		_, err = io.Copy(io.Discard, body)
 	}
-	return resp.Body, nil
+	if err != nil && !errors.Is(err, errBound) {
+		return err
+	}
+	t.cut = err != nil || t.kept.Len() > maxBody
+	_, err = io.Copy(io.Discard, raw)
+	return err
 }
 
-func (h *httpProbe) judgeBody(a *attempt, body string) error {
-	subject := "the body"
-	if len(body) == maxBody {
-		subject = "the first MiB of the body"
+// keep stores the start of a body. One byte more than maxBody shows that there is more.
+func (t *transfer) keep(body io.Reader) error {
+	n, err := io.CopyBuffer(&t.kept, io.LimitReader(body, smallBody), make([]byte, 4<<10))
+	if err != nil || n < smallBody {
+		return err
 	}
-	start := body[:min(len(body), 100)]
-	for _, pattern := range h.forbidden {
-		if a.match(pattern, body) {
-			return failure(spec.CheckContent, "%s matches %#.100q", subject, pattern)
+	asked := time.Now()
+	err = t.largeBodies.Acquire(t.ctx, 1)
+	t.waited = time.Since(asked)
+	if err != nil {
+		return errBound // the time is over, and readBody decides by the wait whose fault that is
+	}
+	t.places = 1
+	_, err = io.Copy(&t.kept, io.LimitReader(body, maxBody+1-smallBody))
+	return err
+}
+
+// shortenRead lets reads end after a wait, or at the attempt's deadline if that is earlier. It returns the new deadline.
+func (a *attempt) shortenRead(c *conn, wait time.Duration) time.Time {
+	deadline := a.result.Time.Add(min(time.Since(a.result.Time)+wait, a.spec.Timeout))
+	_ = c.SetReadDeadline(deadline) // fails only for a closed socket
+	return deadline
+}
+
+// wrongStatus returns the failure for a status, with the start of the body if that arrives soon.
+func (a *attempt) wrongStatus(c *conn, resp *http.Response, want string) error {
+	a.stopClock()
+	a.shortenRead(c, evidenceWait)
+	var start []byte
+	if body, err := a.decompress(resp.Body, resp); err == nil {
+		start, _ = io.ReadAll(io.LimitReader(body, 1<<10)) // a part is enough
+	}
+	text := decodeText(string(start), resp.Header, true).text
+	return failure(spec.CheckStatusCode, "got %d, want %s%s", resp.StatusCode, want, a.textEvidence(text))
+}
+
+// decompress undoes the codings of a body. A target uses them if the check sends Accept-Encoding, and some use them unasked.
+// The error is a *problem if the limit is muster's.
+func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, error) {
+	codings := listItems(slices.Concat(resp.Header["Content-Encoding"], resp.Header["Transfer-Encoding"]))
+	for _, coding := range slices.Backward(codings) {
+		if slices.Contains([]string{"chunked", "identity", "none", "utf-8"}, coding) { // the last two are common mistakes
+			continue
 		}
-	}
-	for _, pattern := range h.required {
-		if !a.match(pattern, body) {
-			return failure(spec.CheckContent, "%s does not match %#.100q%s", subject, pattern, a.evidence(start))
+		packed := bufio.NewReader(body)
+		magic, err := packed.Peek(1)
+		switch {
+		case errors.Is(err, io.EOF): // servers also label an empty body
+			return packed, nil
+		case err != nil:
+		case len(codings) > maxCodings || !slices.Contains([]string{"gzip", "x-gzip", "deflate"}, coding):
+			err = errored("muster can't decode the body, so set Accept-Encoding to gzip%s", a.evidence("it is "+strings.Join(codings, ", ")))
+		case magic[0]&0x0f == 8: // the method in a zlib header
+			body, err = zlib.NewReader(packed)
+		case coding == "deflate": // some servers omit that header
+			body = flate.NewReader(packed)
+		default:
+			body, err = gzip.NewReader(packed)
 		}
+		if err != nil {
+			return nil, err
+		}
+		body = &meter{Reader: body, left: maxBody + 1}
 	}
-	return h.judgeJSON(a, body)
+	return body, nil
 }

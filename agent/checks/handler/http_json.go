@@ -3,7 +3,6 @@ package handler
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/musterhq/muster/internal/jsonassert"
 	"github.com/musterhq/muster/internal/spec"
@@ -22,9 +21,6 @@ func compileJSON(assertions []spec.JSONAssertion) (compiled []*jsonassert.Assert
 
 // judgeJSON applies the JSON assertions to a complete body.
 func (h *httpProbe) judgeJSON(a *attempt, body string) error {
-	if len(h.json) == 0 {
-		return nil
-	}
 	// Parsing takes many times the body's size in memory. Acquire fails only if mayJudge does too.
 	if len(body) > smallBody && a.documents.Acquire(a.parent, 1) == nil {
 		defer a.documents.Release(1)
@@ -32,9 +28,9 @@ func (h *httpProbe) judgeJSON(a *attempt, body string) error {
 	if !a.mayJudge() {
 		return nil
 	}
-	document, valid := jsonassert.Parse(strings.TrimPrefix(body, "\ufeff"))
+	document, valid := jsonassert.Parse(body)
 	if !valid {
-		return failure(spec.CheckContent, "the body is not JSON%s", a.evidence(body[:min(len(body), 100)]))
+		return failure(spec.CheckContent, "the body is not JSON%s", a.textEvidence(body))
 	}
 	for i := 0; i < len(h.json) && a.mayJudge(); i++ {
 		if violation, seen := h.json[i].Judge(document, jsonassert.Budget{Remains: a.mayJudge, Match: a.match}); violation != "" {

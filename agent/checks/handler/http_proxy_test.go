@@ -86,7 +86,7 @@ func TestHeadersFromProxyAreLimited(t *testing.T) {
 	proxy := serve(t, says(okHeader+strings.Repeat("Name: value\r\n", maxHeader/10)+"\r\n"))
 	node := newNode(Config{Proxy: "http://" + proxy})
 	check{target: "https://site.test"}.from(node).want(t, "errored: the proxy of --check-proxy: response: …")
-	check{target: "http://site.test"}.from(node).want(t, "Content: response: the header is larger than 64 KiB")
+	check{target: "http://site.test"}.from(node).want(t, "errored: response: the header is larger than muster's limit of 64 KiB")
 }
 
 func TestProxyWorksWhileNodesNameServerIsSilent(t *testing.T) {
@@ -112,7 +112,7 @@ func TestProxyIsSkippedForExceptionsAndOtherHandlers(t *testing.T) {
 	t.Parallel()
 	address := serve(t, says("HTTP/1.1 407 X\r\n\r\n"))
 	node := newNode(Config{Proxy: "http://" + closedPort(t), NoProxy: []string{"site.test"}})
-	check{target: "http://" + named("www.site.test", address)}.from(node).want(t, "Status: got 407, want 2xx")
+	check{target: "http://" + named("www.site.test", address)}.from(node).want(t, "Status: got 407, want 2xx…")
 	check{target: "http://" + named("other.test", address)}.from(node).want(t, "errored: the proxy…")
 	check{target: "tcp://" + named("other.test", address)}.from(node).want(t, "ok: connected")
 }

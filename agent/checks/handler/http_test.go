@@ -6,7 +6,6 @@ import (
 	"compress/zlib"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"strconv"
 	"strings"
@@ -82,24 +81,13 @@ func TestHTTPUnderstandsUnusualResponses(t *testing.T) {
 		"":                                    "Refused: response: the connection was closed too early",
 		ok + "Server: cut":                    "Refused: response: the connection was closed too early",
 		ok + "Content-Length: 10\r\n\r\nfine": "Refused: body: the connection was closed too early",
-		"SSH-2.0-Example\r\n":                 `Content: response: invalid data: …"SSH-2.0-Example"`,
-		ok + "Content-Length: many\r\n\r\n":   `Content: response: invalid data: …"many"`,
+		"SSH-2.0-Example\r\n":                 `Content: response: invalid status line: SSH-2.0-Example`,
+		ok + "Content-Length: many\r\n\r\n":   `Content: response: invalid data: the Content-Length is many`,
 		ok + "Transfer-Encoding: chunked\r\n\r\nfine\r\n":         "Content: body: invalid data: …",
 		ok + "Content-Encoding: gzip\r\n\r\nfine, but not packed": "Content: body: invalid data: gzip: invalid header",
-		ok + "Content-Encoding: br\r\n\r\nfine":                   "errored: muster can decode only gzip and deflate…",
+		ok + "Content-Encoding: br\r\n\r\nfine":                   "errored: muster can't decode the body…: it is br",
 	} {
 		withHTTP("http://"+serve(t, says(response)), spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"^fine$"}}).want(t, want)
-	}
-}
-
-func TestHTTPDoesNotWaitForBodyWithoutAssertions(t *testing.T) {
-	t.Parallel()
-	address := serve(t, func(c net.Conn) {
-		io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 60000000000\r\n\r\n")
-		drain(c)
-	})
-	for _, method := range []string{"GET", "HEAD"} {
-		withHTTP("http://"+address, spec.HTTPCheck{Method: method}).want(t, "ok: status 200")
 	}
 }
 
@@ -120,7 +108,7 @@ func TestHTTPTimesEachPhase(t *testing.T) {
 	}
 }
 
-func TestHTTPFollowsTenRedirects(t *testing.T) {
+func TestHTTPFollowsTwentyRedirects(t *testing.T) {
 	t.Parallel()
 	address := serveHTTP(t, nil, func(w http.ResponseWriter, r *http.Request) {
 		if n := must(strconv.Atoi(r.URL.Path[1:])); n > 0 {
@@ -128,8 +116,8 @@ func TestHTTPFollowsTenRedirects(t *testing.T) {
 			w.WriteHeader([]int{301, 302, 303, 307, 308}[n%5])
 		}
 	})
-	check{target: "http://" + address + "/10"}.want(t, "ok: status 200")
-	check{target: "http://" + address + "/11"}.want(t, "Status: more than 10 redirects")
+	check{target: "http://" + address + "/20"}.want(t, "ok: status 200")
+	check{target: "http://" + address + "/21"}.want(t, "Status: more than 20 redirects")
 	withHTTP("http://"+address+"/1", spec.HTTPCheck{NoRedirects: true}).want(t, "Status: got 302, want 2xx")
 	withHTTP("http://"+address+"/1", spec.HTTPCheck{NoRedirects: true, ValidStatusCodes: []int32{302}}).want(t, "ok: status 302")
 }
@@ -249,7 +237,7 @@ func TestHTTPAppliesPatterns(t *testing.T) {
 	}{
 		{[]string{"Shop", `^<title>.+</title>`, `(?m)^v\d\.\d`, `(?i)GRÖßER$`, ""}, []string{"error", "^Shop", "^<title>$"}, "ok: status 200"},
 		{[]string{"Shop", `v2\.0`}, nil, "Content: the body does not match `v2\\.0`: <title>Shop</title> v1.2 in read-only mode, größer"},
-		{nil, []string{"error", "read-only mode"}, "Content: the body matches `read-only mode`"},
+		{nil, []string{"error", "read-only mode"}, "Content: the body matches `read-only mode`: read-only mode, größer"},
 		{[]string{"("}, nil, "errored: error parsing regexp…"},
 	} {
 		withHTTP(target, spec.HTTPCheck{FailIfBodyNotMatchesRegexp: tc.required, FailIfBodyMatchesRegexp: tc.forbidden}).want(t, tc.want)
@@ -311,10 +299,10 @@ func TestHTTPDecodesAtMostOneMiB(t *testing.T) {
 	} {
 		var packed bytes.Buffer
 		w := pack(&packed)
-		io.WriteString(w, strings.Repeat(" ", maxBody-len("inside"))+"insideoutside")
+		io.WriteString(w, strings.Repeat(" ", maxBody-len("inside"))+"inside outside")
 		w.Close()
 		target := "http://" + serve(t, says("HTTP/1.1 200 OK\r\nContent-Encoding: "+encoding+"\r\n\r\n"+packed.String()))
 		withHTTP(target, spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"inside", "outside"}}).
-			want(t, "Content: the first MiB of the body does not match `outside`…")
+			want(t, "errored: `outside` is undecided…")
 	}
 }

@@ -16,6 +16,9 @@ const (
 	turn = 2 * time.Millisecond
 )
 
+// anchored matches a pattern that begins with an anchor.
+var anchored = regexp.MustCompile(`^(\(\?\w+\))?(\^|\\A)`)
+
 func compilePatterns(patterns []string) (compiled []*regexp.Regexp, err error) {
 	compiled = make([]*regexp.Regexp, len(patterns))
 	for i := 0; i < len(patterns) && err == nil; i++ {
@@ -24,18 +27,35 @@ func compilePatterns(patterns []string) (compiled []*regexp.Regexp, err error) {
 	return compiled, err
 }
 
-// match reports whether the pattern matches the text. One pattern can take seconds for a MiB, so match takes turns with other attempts.
-// It gives up when the attempt's time is over.
+// match reports whether the pattern matches the text.
 func (a *attempt) match(re *regexp.Regexp, text string) bool {
+	at, _ := a.find(re, text)
+	return at != nil
+}
+
+// find returns the start and end of the first match, or nil. isFinal is true if the search has ended before the text did.
+// One pattern can take seconds for a MiB, so find takes turns with other attempts. It gives up when the attempt's time is over.
+func (a *attempt) find(re *regexp.Regexp, text string) (at []int, isFinal bool) {
 	prefix, _ := re.LiteralPrefix()
-	first := strings.Index(text, prefix) // much faster than MatchReader
-	if first < 0 || prefix == re.String() {
-		return first >= 0
+	first := strings.Index(text, prefix) // much faster than FindReaderIndex
+	switch {
+	case anchored.MatchString(re.String()):
+		first = 0
+	case first < 0:
+		return nil, false
+	case prefix == re.String():
+		return []int{first, first + len(prefix)}, false
 	}
-	// No match begins earlier. The byte before the prefix stays, so that ^ does not match there.
-	r := &turnReader{Reader: strings.NewReader(text[max(0, first-1):]), attempt: a, turnEnd: time.Now().Add(turn)}
+	skipped := max(0, first-1) // no match begins earlier; the byte before the prefix stays, so that ^ does not match there
+	r := &turnReader{Reader: strings.NewReader(text[skipped:]), attempt: a, turnEnd: time.Now().Add(turn)}
 	defer func() { a.judges.Release(r.places) }()
-	return a.mayJudge() && re.MatchReader(r)
+	if a.mayJudge() {
+		at = re.FindReaderIndex(r)
+	}
+	for i := range at {
+		at[i] += skipped
+	}
+	return at, r.Len() > 0
 }
 
 // mayJudge reports whether there is time for more assertions. If not, the attempt is errored.

@@ -36,7 +36,7 @@ func TestMatchAgreesWithPackageRegexp(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		pattern := join(rt, "pattern", "a", "b", "é", "^", "$", ".", "a*", "|", `\b`, `\.`, "(?i)", "(?m)", "\ufffd")
 		re, text := regexp.MustCompile(pattern), join(rt, "text", "a", "b", "A", "é", ".", "\n", "\xff")
-		if got := newAttempt(t.Context(), node, patience).match(re, text); got != re.MatchString(text) {
+		if got, _ := newAttempt(t.Context(), node, patience).find(re, text); !slices.Equal(got, re.FindStringIndex(text)) {
 			rt.Errorf("got %v", got)
 		}
 	})

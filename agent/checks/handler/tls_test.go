@@ -70,7 +70,7 @@ func TestCertificateNearExpiryWarns(t *testing.T) {
 		wantExpiry(t, c.want(t, tc.want), cert)
 	}
 	soon := testCA.issue("site", day, "127.0.0.1")
-	wantExpiry(t, check{target: "https://" + serveHTTP(t, soon.config(), http.NotFound)}.want(t, "Status: got 404, want 2xx"), soon)
+	wantExpiry(t, check{target: "https://" + serveHTTP(t, soon.config(), http.NotFound)}.want(t, "Status: got 404, want 2xx…"), soon)
 }
 
 func TestWithoutVerificationExpiryIsOnlyWarning(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -48,6 +49,7 @@ func compileWebSocket(p *Probe) (runFunc, error) {
 // run passes no deadline to the library, because the connection has that of the attempt.
 func (w *webSocketProbe) run(a *attempt) error {
 	session := &webSocketSession{attempt: a}
+	a.cookies = slices.Clone(w.options.HTTPHeader["Cookie"])
 	defer session.finish()
 	if err := session.open(w.options); err != nil {
 		return err
@@ -75,7 +77,7 @@ func (w *webSocketProbe) run(a *attempt) error {
 type webSocketSession struct {
 	*attempt
 	conn     *conn // nil until the target is connected
-	limit    io.LimitedReader
+	limit    meter
 	reader   *bufio.Reader
 	messages *websocket.Conn // nil until the upgrade is verified
 	writeErr error
@@ -91,7 +93,7 @@ func (s *webSocketSession) open(options websocket.DialOptions) error {
 		return err
 	}
 	messages.SetReadLimit(maxDialogue)
-	s.limit.N = int64(maxDialogue - s.reader.Buffered())
+	s.limit.left = int64(maxDialogue - s.reader.Buffered())
 	s.messages = messages
 	return nil
 }
@@ -108,14 +110,14 @@ func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) 
 		sent.Header[strings.Replace(name, "Sec-Websocket-", "Sec-WebSocket-", 1)] = values
 	}
 	_ = sent.Write(s.conn) // after a failed write, the read explains more
-	s.limit = io.LimitedReader{R: s.conn, N: maxHeader}
+	s.limit.Reader = s.conn
 	s.reader = bufio.NewReader(&s.limit)
 	resp, err := s.readResponse(req, s.reader, &s.limit)
 	if err != nil {
 		return nil, err
 	}
 	if resp.StatusCode != http.StatusSwitchingProtocols {
-		return nil, failure(spec.CheckStatusCode, "got %d, want 101", resp.StatusCode)
+		return nil, s.wrongStatus(s.conn, resp, "101")
 	}
 	resp.Body = s
 	return resp, nil
@@ -154,7 +156,7 @@ func (s *webSocketSession) connect(req *http.Request) (err error) {
 	if err != nil || !s.target.TLS {
 		return err
 	}
-	return s.handshakeHTTP(s.conn, req, true)
+	return s.handshakeHTTP(s.conn, req, true, "http/1.1")
 }
 
 // expect reads text and binary messages until one matches.
@@ -180,8 +182,8 @@ func (s *webSocketSession) explainWait(pattern *regexp.Regexp, last string, err 
 	phase := fmt.Sprintf("wait for %#.100q", pattern)
 	closed, isClosed := errors.AsType[websocket.CloseError](err)
 	switch {
-	case s.limit.N == 0:
-		return failure(spec.CheckContent, "no message in the first %d KiB matches %#.100q%s", maxDialogue>>10, pattern, s.evidence(last))
+	case errors.Is(err, errBound):
+		return errored("%#.100q is undecided: muster reads only the first %d KiB%s", pattern, maxDialogue>>10, s.evidence(last))
 	case last != "":
 		return failure(spec.CheckContent, "no message matches %#.100q%s", pattern, s.evidence(last))
 	case isClosed:
@@ -198,7 +200,7 @@ func (s *webSocketSession) finish() {
 	s.stopClock()
 	defer time.AfterFunc(closeWait, s.conn.abort).Stop() // one limit for both steps
 	if s.messages != nil {
-		s.limit.N = closeBytes
+		s.limit.left = closeBytes
 		_ = s.messages.Close(websocket.StatusNormalClosure, "")
 	}
 	_ = s.end(s.conn)

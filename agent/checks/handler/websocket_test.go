@@ -85,7 +85,7 @@ func TestWebSocketPassesOnlyForValidUpgrade(t *testing.T) {
 		{strings.Replace(switching, "websocket", "h2c", 1), invalid + "h2c…"},
 		{switching + "Sec-WebSocket-Protocol: unasked\r\n", invalid + "unasked…"},
 		{switching + "Sec-WebSocket-Extensions: permessage-deflate\r\n", invalid + "extensions…"},
-		{"SSH-2.0-Example\r\n", "Content: response: invalid data…"},
+		{"SSH-2.0-Example\r\n", "Content: response: invalid status line…"},
 	} {
 		t.Run(tc.want, func(t *testing.T) {
 			t.Parallel()
@@ -118,7 +118,7 @@ func TestWebSocketDialogueMatchesWholeMessages(t *testing.T) {
 		{frame(textFrame, "a") + frame(textFrame, "b"), "^b$", complete},
 		{frame(firstFragment, "a") + frame(pingFrame, "x") + frame(lastFragment, "b"), "^ab$", complete},
 		{frame(textFrame, large+"b"), "b$", complete},
-		{frame(textFrame, large) + frame(textFrame, large+"b"), "b$", "Content: no message in the first 64 KiB matches `b$`: xxx…"},
+		{frame(textFrame, large) + frame(textFrame, large+"b"), "b$", "errored: `b$` is undecided: muster reads only the first 64 KiB: xxx…"},
 		{frame(textFrame, "a"), "b", "Content: no message matches `b`: a"},
 		{frame(closeFrame, "\x03\xf0bad token"), "b", "Refused: wait for `b`: the target closed with the code 1008: bad token"},
 		{frame(textFrame, "b\xff"), "b", "Content: a text message is not valid UTF-8"},
@@ -221,13 +221,13 @@ func TestWebSocketWorksWithRealServerBehindNginx(t *testing.T) {
 			proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection upgrade;
 		}
 		location /plain { proxy_pass http://127.0.0.1:9000; }`)
-	withMessages("wss://"+address+"/chat").want(t, "Status: got 502, want 101")
+	withMessages("wss://"+address+"/chat").want(t, "Status: got 502, want 101: …Bad Gateway…")
 	start(t, server)
 	waitFor(t, "the server", func() bool { return fits(check{target: "tcp://127.0.0.1:9000"}.run(), "ok: …") })
 	for _, origin := range []string{"ws://127.0.0.1:8081", "wss://" + address} {
 		withMessages(origin+"/chat").want(t, upgraded)
 		withMessages(origin+"/chat", message{Expect: "^welcome$", Send: "ping"}, message{Expect: "^got ping$"}).want(t, complete)
-		withMessages(origin+"/plain").want(t, "Status: got 426, want 101")
+		withMessages(origin+"/plain").want(t, "Status: got 426, want 101: Upgrade Required")
 	}
 	waitFor(t, "four normal closures", func() bool {
 		codes, _ := os.ReadFile(closeCodes)

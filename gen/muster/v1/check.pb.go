@@ -988,7 +988,7 @@ type HttpCheck struct {
 	Headers []*CheckHeader `protobuf:"bytes,2,rep,name=headers,proto3" json:"headers,omitempty"`
 	// The request's body, at most 64 KiB.
 	Body string `protobuf:"bytes,3,opt,name=body,proto3" json:"body,omitempty"`
-	// If true, a redirect is the final response. Otherwise up to 10 redirects are followed.
+	// If true, a redirect is the final response. Otherwise up to 20 redirects are followed.
 	NoRedirects bool `protobuf:"varint,4,opt,name=no_redirects,json=noRedirects,proto3" json:"no_redirects,omitempty"`
 	// The status codes that pass. The default is 200 to 299.
 	ValidStatusCodes []int32 `protobuf:"varint,5,rep,packed,name=valid_status_codes,json=validStatusCodes,proto3" json:"valid_status_codes,omitempty"`

@@ -1,0 +1,124 @@
+package handler
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"regexp"
+	"strings"
+	"unicode/utf8"
+
+	"golang.org/x/net/html/charset"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+var (
+	// mime.ParseMediaType would drop the charset if another parameter is malformed.
+	headerCharset = regexp.MustCompile(`charset\s*=\s*["']?([\w.:-]+)`)
+	xmlCharset    = regexp.MustCompile(`^\s*<\?xml[^>]+encoding\s*=\s*["']([\w.:-]+)`)
+	textType      = regexp.MustCompile(`^text/|json|xml|charset`)
+	// nonASCII matches a pattern that names a character outside ASCII.
+	nonASCII = regexp.MustCompile(`[^[:ascii:]]|\\p|\\x[^0-7]`)
+	// looksAhead matches a pattern whose match may depend on the next character.
+	looksAhead = regexp.MustCompile(`\$|\\[bBz]`)
+)
+
+// bodyText is a body in UTF-8.
+type bodyText struct {
+	text string
+	// cut means that the body continues after text.
+	cut bool
+	// garbled means that the characters outside ASCII may be wrong. opaque means that all may be.
+	garbled, opaque bool
+}
+
+// decodeText converts a body to UTF-8. A byte order mark wins over a declared charset.
+func decodeText(raw string, header http.Header, cut bool) bodyText {
+	contentType := strings.ToLower(strings.Join(header["Content-Type"], ","))
+	encoding, name := charset.Lookup(declaredCharset(raw, contentType))
+	isUnknown := encoding == nil || name == "replacement" // the name of the charsets that browsers have dropped
+	if isUnknown {
+		encoding = unicode.UTF8
+	}
+	text, _, _ := transform.String(unicode.BOMOverride(encoding.NewDecoder()), raw) // invalid bytes become U+FFFD
+	if cut {
+		text = strings.TrimSuffix(text, "\ufffd") // the cut may have split a character
+	}
+	hasInvalid := strings.ContainsRune(text, utf8.RuneError) && !utf8.ValidString(raw)
+	isWide := textType.MatchString(contentType) && strings.Contains(excerpt.Head(text, 4), "\x00") // UTF-32, or undeclared UTF-16
+	return bodyText{text, cut, isUnknown || hasInvalid, isUnknown && hasInvalid || isWide}
+}
+
+// declaredCharset returns the label of a body's charset. The default is UTF-8.
+func declaredCharset(raw, contentType string) string {
+	start := strings.ToLower(excerpt.Head(raw, 1024))
+	inHeader := headerCharset.FindStringSubmatch(contentType)
+	inXML := xmlCharset.FindStringSubmatch(start)
+	switch {
+	case strings.Contains(contentType, "json") && utf8.ValidString(raw) && !strings.Contains(start, "\x00"):
+		// Clients read JSON as UTF-8, and some servers add their default charset to every type.
+	case inHeader != nil:
+		return inHeader[1]
+	case inXML != nil && inXML[1] != "utf-16": // a declaration in UTF-16 would not have matched
+		return inXML[1]
+	case strings.Contains(cmp.Or(contentType, http.DetectContentType([]byte(start))), "html"):
+		_, name, _ := charset.DetermineEncoding([]byte("é "+start), "") // without <meta>, it would guess windows-1252 for ASCII
+		return name
+	}
+	return "utf-8"
+}
+
+// mayHide reports whether a fault in decoding may hide what an assertion looks for.
+func (b bodyText) mayHide(assertion string) bool {
+	return b.opaque || b.garbled && nonASCII.MatchString(assertion)
+}
+
+// undecided explains why an assertion is still open.
+func (b bodyText) undecided(assertion string) error {
+	if b.cut {
+		return errored("%s is undecided: muster reads a body only up to 1 MiB, and until the timeout", assertion)
+	}
+	return errored("%s is undecided: muster can't decode the body's charset", assertion)
+}
+
+// judgeBody applies the assertions. One that fails wins over one that is undecided.
+func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
+	var open error
+	for i, pattern := range h.bodyPatterns {
+		isForbidden := i < len(h.FailIfBodyMatchesRegexp)
+		at, isFinal := a.find(pattern, body.text)
+		if at != nil {
+			isFinal = at[1] < len(body.text) || !looksAhead.MatchString(pattern.String())
+		}
+		switch {
+		case body.cut && !isFinal, at == nil && body.mayHide(pattern.String()):
+			open = body.undecided(fmt.Sprintf("%#.100q", pattern))
+		case isForbidden && at != nil:
+			return failure(spec.CheckContent, "the body matches %#.100q%s", pattern, a.textEvidence(body.text[at[0]:]))
+		case !isForbidden && at == nil:
+			return failure(spec.CheckContent, "the body does not match %#.100q%s", pattern, a.textEvidence(body.text))
+		}
+	}
+	if len(h.JSON) == 0 {
+		return open
+	}
+	assertions, _ := json.Marshal(h.JSON) // they have only strings and booleans
+	if body.cut || body.mayHide(string(assertions)) {
+		return body.undecided("the JSON")
+	}
+	return cmp.Or(h.judgeJSON(a, body.text), open)
+}
+
+// textEvidence is like evidence, but returns "" for binary data.
+func (a *attempt) textEvidence(text string) string {
+	text = strings.TrimSpace(text)
+	if !strings.HasPrefix(http.DetectContentType([]byte(" "+excerpt.Head(text, 256))), "text/") { // the space turns off file signatures
+		return ""
+	}
+	return a.evidence(text)
+}

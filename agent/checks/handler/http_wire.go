@@ -1,0 +1,215 @@
+package handler
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/textproto"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// This file reads responses. http.ReadResponse refuses many that curl accepts, removes headers, and quotes cookies in its errors.
+// Its strictness protects proxies and reused connections, and an attempt has neither.
+
+const (
+	// maxHeader limits the headers of an HTTP/1 response, including informational responses before it, in bytes.
+	maxHeader = 64 << 10
+	// http2Buffer limits the header and the unread body of an HTTP/2 response, in bytes. Chromium has the same limit for headers.
+	http2Buffer = 256 << 10
+)
+
+var (
+	statusLine = regexp.MustCompile(`^(?i:HTTP)/(\d(?:\.\d)?)\s+([1-9]\d\d)(?:\D|$)`)
+
+	errBound = errors.New("more data than muster reads")
+)
+
+// meter returns errBound after a number of bytes. Unlike with io.LimitedReader, a cut differs from the end of the data.
+type meter struct {
+	io.Reader
+	left int64
+	// arrived is the time of the last data, or zero.
+	arrived time.Time
+}
+
+func (m *meter) Read(p []byte) (int, error) {
+	if m.left <= 0 {
+		return 0, errBound
+	}
+	n, err := m.Reader.Read(p[:min(int64(len(p)), m.left)])
+	m.left -= int64(n)
+	if n > 0 {
+		m.arrived = time.Now()
+	}
+	return n, err
+}
+
+// readResponse reads an HTTP/1 response up to its body, and skips informational ones. reader must read from wire.
+func (a *attempt) readResponse(req *http.Request, reader *bufio.Reader, wire *meter) (*http.Response, error) {
+	wire.left = maxHeader
+	resp, err := a.readHead(reader)
+	for err == nil && resp.StatusCode < http.StatusOK && resp.StatusCode != http.StatusSwitchingProtocols {
+		resp, err = a.readHead(reader)
+	}
+	a.lap(&a.result.Phases.Processing)
+	if err != nil && wire.left == 0 {
+		return nil, errored("response: the header is larger than muster's limit of %d KiB", maxHeader>>10)
+	}
+	if err != nil {
+		return nil, a.explain("response", err)
+	}
+	a.noteResponse(resp)
+	if req.Method != http.MethodHead && spec.StatusHasBody(a.result.StatusCode) {
+		err = frameBody(resp, reader)
+	}
+	wire.left = max(resp.ContentLength, 2*maxBody) // leaves room for the sizes of chunks
+	return resp, err
+}
+
+// noteResponse records the status of a final response, and the cookies to hide.
+func (a *attempt) noteResponse(resp *http.Response) {
+	a.result.StatusCode = int32(resp.StatusCode)
+	for _, line := range resp.Header["Set-Cookie"] {
+		a.cookies = append(a.cookies, cookieValue.FindString(line))
+	}
+}
+
+// readHead reads a status line and its header. Like browsers, it accepts any value, and ignores lines without a colon.
+func (a *attempt) readHead(reader *bufio.Reader) (*http.Response, error) {
+	lines := textproto.NewReader(reader)
+	line, err := lines.ReadLine()
+	parts := statusLine.FindStringSubmatch(line)
+	switch {
+	case err != nil:
+		return nil, err
+	case strings.HasPrefix(line, "\x00\x00"): // the length of a SETTINGS frame
+		return nil, failure(spec.CheckContent, `response: binary data (for HTTP/2, muster needs https:// and http.version "2")`)
+	case parts == nil:
+		return nil, failure(spec.CheckContent, "response: invalid status line%s", a.evidence(line))
+	}
+	version, _ := strconv.ParseFloat(parts[1], 32) // statusLine allows only numbers
+	a.result.HTTPVersion = float32(version)
+	code, _ := strconv.Atoi(parts[2])
+	header := http.Header{}
+	for {
+		line, err := lines.ReadContinuedLine()
+		if line == "" {
+			return &http.Response{StatusCode: code, Header: header, Body: http.NoBody}, err
+		}
+		if name, value, ok := strings.Cut(line, ":"); ok {
+			header.Add(textproto.TrimString(name), textproto.TrimString(value))
+		}
+	}
+}
+
+// listItems splits the values of a header at commas and spaces, and converts them to lower case.
+func listItems(values []string) []string {
+	return strings.Fields(strings.ToLower(strings.ReplaceAll(strings.Join(values, " "), ",", " ")))
+}
+
+// frameBody sets a response's Body and ContentLength. It sets Close if the body ends only with the connection.
+func frameBody(resp *http.Response, reader *bufio.Reader) error {
+	body := &framedBody{reader: reader, chunked: slices.Contains(listItems(resp.Header["Transfer-Encoding"]), "chunked")}
+	resp.Body = io.NopCloser(body)
+	resp.ContentLength = -1
+	lengths := slices.Compact(listItems(resp.Header["Content-Length"]))
+	switch {
+	case body.chunked:
+	case len(lengths) == 0:
+		resp.Body = io.NopCloser(reader)
+		resp.Close = true
+	default:
+		text := strings.Join(lengths, ", ") // lengths that differ are invalid, as in browsers
+		length, err := strconv.ParseInt(text, 10, 64)
+		if err != nil || length < 0 {
+			return errors.New("the Content-Length is " + text)
+		}
+		body.left = length
+		resp.ContentLength = length
+	}
+	return nil
+}
+
+// framedBody reads a body that has a length or chunks. It returns io.ErrUnexpectedEOF if the body breaks off.
+type framedBody struct {
+	reader *bufio.Reader
+	// left is the rest of the body or of the current chunk, in bytes.
+	left int64
+	// chunked is true while more chunks follow.
+	chunked bool
+}
+
+func (b *framedBody) Read(p []byte) (n int, err error) {
+	for b.left == 0 && err == nil {
+		if !b.chunked {
+			return 0, io.EOF
+		}
+		err = b.nextChunk()
+	}
+	if err == nil {
+		n, err = b.reader.Read(p[:min(int64(len(p)), b.left)])
+		b.left -= int64(n)
+	}
+	if errors.Is(err, io.EOF) {
+		err = io.ErrUnexpectedEOF
+	}
+	return n, err
+}
+
+// nextChunk reads one line between chunks. It ignores the trailer, because the body is complete without it.
+func (b *framedBody) nextChunk() error {
+	line, err := b.reader.ReadSlice('\n')
+	text, _, _ := strings.Cut(string(line), ";")
+	text = strings.TrimSpace(text)
+	if err != nil || text == "" {
+		return err
+	}
+	size, err := strconv.ParseUint(text, 16, 63)
+	if err != nil {
+		return errors.New("a chunk has no valid size")
+	}
+	b.left = int64(size)
+	b.chunked = size > 0
+	return nil
+}
+
+// roundTripHTTP2 makes a request after a handshake that has offered h2. The client's goroutines end when the connection is closed.
+func (a *attempt) roundTripHTTP2(c *conn, req *http.Request) (*http.Response, error) {
+	if c.lacksProtocol() {
+		return nil, failure(spec.CheckTLSFailed, "handshake: the target does not offer HTTP/2")
+	}
+	defer a.lap(&a.result.Phases.Processing)
+	transport := &http.Transport{
+		DialContext: func(context.Context, string, string) (net.Conn, error) {
+			return meteredConn{lentConn{c}, &meter{Reader: c, left: 2 * maxDownload}}, nil
+		},
+		Protocols: new(http.Protocols), DisableCompression: true, MaxResponseHeaderBytes: http2Buffer,
+		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: http2Buffer},
+	}
+	transport.Protocols.SetUnencryptedHTTP2(true)                      // c has made the handshake already
+	client, err := transport.NewClientConn(a.ctx, "http", "target:80") // DialContext ignores the address
+	if err != nil {
+		return nil, err
+	}
+	resp, err := client.RoundTrip(req)
+	if err == nil {
+		a.result.HTTPVersion = 2
+		a.noteResponse(resp)
+	}
+	return resp, err
+}
+
+// meteredConn limits the bytes that the HTTP/2 client reads, also those of frames without data.
+type meteredConn struct {
+	lentConn
+	io.Reader
+}

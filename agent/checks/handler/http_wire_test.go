@@ -1,0 +1,189 @@
+package handler
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	status200     = "ok: status 200"
+	chunkedHeader = okHeader + "Transfer-Encoding: chunked\r\n"
+)
+
+func requiring(patterns ...string) spec.HTTPCheck {
+	return spec.HTTPCheck{FailIfBodyNotMatchesRegexp: patterns}
+}
+func forbidding(patterns ...string) spec.HTTPCheck {
+	return spec.HTTPCheck{FailIfBodyMatchesRegexp: patterns}
+}
+
+// answered returns a check whose target sends a response and closes.
+func answered(t *testing.T, response string, h spec.HTTPCheck) check {
+	return withHTTP("http://"+serve(t, says(response)), h)
+}
+
+func chunk(data string) string { return fmt.Sprintf("%x\r\n%s\r\n", len(data), data) }
+
+func offering(protocols ...string) *tls.Config {
+	cfg := siteCert.config()
+	cfg.NextProtos = protocols
+	return cfg
+}
+
+// http.ReadResponse of Go 1.26 refuses or misreads most of these. curl 7.88 accepts all but the line without a colon.
+func TestHTTPAcceptsWhatOrdinaryClientsAccept(t *testing.T) {
+	t.Parallel()
+	for _, response := range []string{
+		"HTTP/1.1 200OK\r\n\r\nfine",
+		"http/1.1  200 ok\r\n\r\nfine",
+		"HTTP/2 200\r\n\r\nfine",
+		okHeader + "Set-Cookie: c=ab\x01cd\r\n\r\nfine",
+		okHeader + "A: \x7f\r\nB(é): a\rb\r\n: c\r\nD : e\r\n\r\nfine",
+		okHeader + "no colon\r\n\r\nfine",
+		okHeader + "A: b\r\n Content-Length: 1\r\n\r\nfine",
+		okHeader + "Content-Length: 4, 4\r\ncontent-length: 4\r\n\r\nfine and more",
+		okHeader + "Content-Length: +4\r\n\r\nfine",
+		okHeader + "Transfer-Encoding: identity\r\n\r\nfine",
+		okHeader + "Transfer-Encoding: gzip, Chunked\r\n\r\n" + chunk(gzipped("fine")) + chunk(""),
+		chunkedHeader + "Transfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n" + chunk("fine") + chunk(""),
+		chunkedHeader + "Trailer: Content-Length\n\n2;a=b\nfi\n2 \nne\n0\nA: \x01\n\n",
+		"HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + chunk("fine") + chunk(""),
+	} {
+		t.Run(response, func(t *testing.T) {
+			answered(t, response, requiring("^fine$")).want(t, status200)
+			answered(t, response, spec.HTTPCheck{}).want(t, status200)
+		})
+	}
+	withMessages("ws://"+serve(t, answersUpgrade(switching+"Set-Cookie: c=ab\x01cd\r\n\r\n", drain))).want(t, upgraded)
+	withoutCloseNotify := func(c net.Conn) { io.WriteString(tls.Server(c, siteTLS), okHeader+"\r\nfine") }
+	withHTTP("https://"+serve(t, withoutCloseNotify), requiring("^fine$")).want(t, status200)
+}
+
+func TestHTTPSendsOnlyConnectionHeaderOfCheck(t *testing.T) {
+	t.Parallel()
+	address := serveHTTP(t, nil, func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Connection") == "Upgrade" {
+			echoMessages(w, r)
+		} else {
+			fmt.Fprint(w, r.Header["Connection"])
+		}
+	})
+	withHTTP("http://"+address, spec.HTTPCheck{ValidStatusCodes: []int32{101}, Headers: []spec.CheckHeader{
+		{Name: "connection", Value: "Upgrade"}, {Name: "Upgrade", Value: "websocket"},
+		{Name: "Sec-WebSocket-Version", Value: "13"}, {Name: "Sec-WebSocket-Key", Value: "c2l4dGVlbiBieXRlcyBvaw=="},
+	}}).want(t, "ok: status 101")
+	h := requiring(`^\[keep-alive\]$`)
+	h.Headers = []spec.CheckHeader{{Name: "Connection", Value: "keep-alive"}}
+	withHTTP("http://"+address, h).want(t, status200)
+}
+
+func TestHTTP2IsJudgedLikeHTTP1(t *testing.T) {
+	t.Parallel()
+	plain := serveHTTP(t, nil, page("plain"))
+	origin := "https://" + serveHTTP(t, offering("h2", "http/1.1"), func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/":
+			fmt.Fprintf(w, "%s %t %s %s", r.Proto, r.TLS != nil, must(io.ReadAll(r.Body)), r.Header.Get("Cookie"))
+		case "/moved":
+			w.Header().Set("Set-Cookie", "a=b")
+			http.Redirect(w, r, "/", http.StatusTemporaryRedirect)
+		case "/plain":
+			redirectTo("http://"+plain)(w, r)
+		case "/busy":
+			http.Error(w, "try later", http.StatusServiceUnavailable)
+		case "/short":
+			w.Header().Set("Content-Length", "9")
+			io.WriteString(w, "start")
+		case "/large":
+			io.WriteString(w, strings.Repeat("x", 3*maxBody))
+		case "/silent":
+			<-r.Context().Done()
+		default:
+			w.Header().Set("Content-Type", "text"+r.URL.Path)
+			io.WriteString(w, "start")
+			w.(http.Flusher).Flush()
+			if r.URL.Path == "/reset" {
+				panic(http.ErrAbortHandler)
+			}
+			<-r.Context().Done()
+		}
+	})
+	post := spec.HTTPCheck{Version: "2", Method: "POST", Body: "hello", FailIfBodyNotMatchesRegexp: []string{"^HTTP/2.0 true hello a=b$"}}
+	if r := withHTTP(origin+"/moved", post).want(t, status200); r.HTTPVersion != 2 || r.CertificateExpiry.IsZero() {
+		t.Errorf("got %+v, want the version 2 and an expiry", r)
+	}
+	withHTTP(origin, requiring("^HTTP/1.1")).want(t, status200)
+	withHTTP(origin+"/short", spec.HTTPCheck{Version: "2", Method: "HEAD"}).want(t, status200)
+	for path, want := range map[string]string{
+		"/plain":        "TLS: the last response came without TLS (after a redirect…",
+		"/busy":         "Status: got 503, want 2xx: try later",
+		"/short":        "Refused: body: the connection was closed too early",
+		"/reset":        "Content: …INTERNAL_ERROR…",
+		"/large":        status200,
+		"/event-stream": status200,
+		"/html":         "Timeout: body: timed out after …",
+		"/silent":       "Timeout: response: timed out after …",
+	} {
+		withHTTP(origin+path, spec.HTTPCheck{Version: "2"}).wantAtTimeout(t, want)
+	}
+}
+
+func TestHTTPExplainsVersionThatTargetLacks(t *testing.T) {
+	t.Parallel()
+	const settingsFrame = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
+	for _, tc := range []struct {
+		version string
+		server  func(net.Conn)
+		want    string
+	}{
+		{"2", overTLS(siteTLS, drain), "TLS: handshake: the target does not offer HTTP/2"},
+		{"2", overTLS(offering("http/1.1"), drain), "TLS: …(muster offered only h2: see http.version)"},
+		{"", overTLS(offering("h2"), says("")), "Refused: …(muster offered only http/1.1: see http.version)"},
+		{"", overTLS(offering("h2"), says(settingsFrame)), "Content: …http.version…"},
+		{"", overTLS(offering("other"), drain), "TLS: …http.version)"},
+		{"", overTLS(offering("http/1.1"), says("")), "Refused: response: the connection was closed too early"},
+	} {
+		withHTTP("https://"+serve(t, tc.server), spec.HTTPCheck{Version: tc.version}).want(t, tc.want)
+	}
+}
+
+func TestHTTPAppliesHeaderAssertions(t *testing.T) {
+	t.Parallel()
+	response := chunkedHeader + "Connection: close\r\nPragma: no-cache\r\nVia: one\r\nvia: two\r\nEmpty:\r\nSet-Cookie: a=b; Secure\r\n\r\n" + chunk("")
+	for _, tc := range []struct {
+		header, pattern     string
+		allowMissing        bool
+		required, forbidden string
+	}{
+		{"VIA", "^two$", false, status200, "Content: the header VIA matches `^two$`: two"},
+		{"Via", "three", true, "Content: the header Via does not match `three`: one, two", status200},
+		{"Age", "1", false, "Content: the header Age is missing", "Content: the header Age is missing"},
+		{"Cache-Control", "", true, status200, status200},
+		{"Empty", "^$", false, status200, "Content: the header Empty matches `^$`"},
+		{"Connection", "close", false, status200, "Content: …: close"},
+		{"Transfer-Encoding", "chunked", false, status200, "Content: …: chunked"},
+		{"set-cookie", "Secure", false, status200, "Content: the header set-cookie matches `Secure`"},
+		{"Set-Cookie", "HttpOnly", false, "Content: the header Set-Cookie does not match `HttpOnly`", status200},
+	} {
+		matches := []spec.HeaderMatch{{Header: tc.header, Regexp: tc.pattern, AllowMissing: tc.allowMissing}}
+		answered(t, response, spec.HTTPCheck{FailIfHeaderNotMatches: matches}).want(t, tc.required)
+		answered(t, response, spec.HTTPCheck{FailIfHeaderMatches: matches}).want(t, tc.forbidden)
+	}
+}
+
+func TestFailIfNotSSLJudgesLastResponse(t *testing.T) {
+	t.Parallel()
+	h := spec.HTTPCheck{FailIfNotSSL: true}
+	plain := "http://" + serveHTTP(t, nil, page(""))
+	secure := "https://" + serveHTTP(t, siteTLS, page(""))
+	withHTTP(plain, h).want(t, "TLS: the last response came without TLS")
+	withHTTP("http://"+serveHTTP(t, nil, redirectTo(secure)), h).want(t, status200)
+	withHTTP("https://"+serveHTTP(t, siteTLS, redirectTo(plain)), h).want(t, "TLS: the last response came without TLS (after…")
+}
