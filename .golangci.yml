@@ -78,6 +78,7 @@ linters:
             - github.com/musterhq/muster/coordinator/checks/verdict
             - github.com/dustin/go-humanize/english
             - github.com/robfig/cron/v3 # only its parser is used
+            - golang.org/x/net/idna
           deny:
             - pkg: context
               desc: pure packages must not block

@@ -12,6 +12,7 @@ import (
 
 func TestInvalidChecksNameTheField(t *testing.T) {
 	const web = `targets: ["http://a/"], `
+	const plugin = `targets: ["exec://a"], exec: {command: [b]}, `
 	const socket = `targets: ["wss://a/b?c"], websocket: `
 	for fields, want := range map[string]string{
 		``:                                                              "spec.targets: Required",
@@ -23,7 +24,20 @@ func TestInvalidChecksNameTheField(t *testing.T) {
 		`targets: ["tls://a:1/path"]`:                                   "spec.targets[0]: Invalid value: must not have a path",
 		`targets: ["http:///"]`:                                         "spec.targets[0]: Invalid value: its host must be",
 		`targets: ["exec://-H"]`:                                        "spec.targets[0]: Invalid value: its host must be",
-		`targets: ["http://bücher.test/"]`:                              "Punycode",
+		`targets: ["http://bücher／a.test/"]`:                            "spec.targets[0]: Invalid value: its host must be",
+		`targets: ["http://bücher：81/"]`:                                "spec.targets[0]: Invalid value: its host must be",
+		`targets: ["http://b%FCcher.test/"]`:                            "spec.targets[0]: Invalid value: its host must be",
+		`targets: ["exec://－H"]`:                                        "spec.targets[0]: Invalid value: its host must be",
+		web + `addresses: all`:                                          "spec.addresses: Unsupported",
+		web + `ipFamilyFallback: true`:                                  "spec.ipFamilyFallback: Forbidden",
+		web + `dnsConfig: {nameservers: [ns.test]}`:                     "spec.dnsConfig.nameservers[0]: Invalid",
+		web + `dnsConfig: {nameservers: ["::1", "192.0.2.1:0"]}`:        "spec.dnsConfig.nameservers[1]: Invalid",
+		web + `dnsConfig: {nameservers: ["fe80::1%eth0"]}`:              "spec.dnsConfig.nameservers[0]: Invalid",
+		web + `dnsConfig: {nameservers: [a, b, c, d]}`:                  "spec.dnsConfig.nameservers: Too many",
+		plugin + `addresses: All`:                                       "spec.addresses: Forbidden",
+		plugin + `dnsConfig: {nameservers: [192.0.2.1]}`:                "spec.dnsConfig: Forbidden",
+		`targets: ["icmp://a"], icmp: {count: 21}`:                      "spec.icmp.count: Invalid",
+		`targets: ["icmp://a"], icmp: {count: 11}, periodSeconds: 1`:    "spec.icmp.count: Invalid",
 		`targets: ["http://a/?q=a b"]`:                                  "spec.targets[0]: Invalid value: must not contain spaces",
 		`targets: ["http://a/", "http://a/"]`:                           "spec.targets[1]: Duplicate",
 		`targets: ["http://a/", "icmp://a"]`:                            `spec.targets[1]: Invalid value: "icmp://a": must use the handler http`,

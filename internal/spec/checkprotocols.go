@@ -319,9 +319,10 @@ var (
 	DNSRcodes     = strings.Fields("NOERROR FORMERR SERVFAIL NXDOMAIN NOTIMP REFUSED")
 )
 
-// WithDefaults returns a copy that has a query type and response codes. d may be nil.
+// WithDefaults returns a copy that has a name in ASCII, a query type and response codes. d may be nil.
 func (d *DNSCheck) WithDefaults() *DNSCheck {
 	settings := *cmp.Or(d, &DNSCheck{})
+	settings.QueryName = ASCIIHost(settings.QueryName)
 	settings.QueryType = cmp.Or(settings.QueryType, "A")
 	if len(settings.ValidRcodes) == 0 {
 		settings.ValidRcodes = []string{"NOERROR"}
@@ -380,7 +381,14 @@ func (c checkChecker) plugin(at string, p *CheckProbe) {
 		c.add(at+".command[0]", Invalid, command[0], "must be the name of a file in the agent's --check-plugins, without a directory")
 	}
 	eachItem(c, at+".command", p.Exec.Command, c.shortText)
+	const why = "a plugin chooses its addresses itself"
 	if p.IPFamily != "" {
-		c.add("spec.ipFamily", Forbidden, nil, "a plugin chooses its addresses itself")
+		c.add("spec.ipFamily", Forbidden, nil, why)
+	}
+	if p.Addresses != "" {
+		c.add("spec.addresses", Forbidden, nil, why)
+	}
+	if len(p.Nameservers) > 0 {
+		c.add("spec.dnsConfig", Forbidden, nil, why)
 	}
 }

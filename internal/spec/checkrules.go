@@ -38,7 +38,7 @@ func ValidateCheck(check *Check) []FieldError {
 	for i, name := range s.Receivers[:min(len(s.Receivers), MaxCheckReceivers)] {
 		c.syntax(fmt.Sprintf("spec.receivers[%d]", i), name, checkDNSLabel)
 	}
-	c.oneOfIfSet("spec.ipFamily", string(s.Probe.IPFamily), string(IPv4), string(IPv6))
+	c.addresses(&s.Probe)
 	if handler := c.targets(s.Targets); handler != "" {
 		c.settings(handler, &s.Probe)
 	}
@@ -79,6 +79,22 @@ func (c checkChecker) timing(s *CheckSpec) {
 	c.between("spec.failureThreshold", int64(p.FailureThreshold), 1, 100)
 	c.between("spec.successThreshold", int64(p.SuccessThreshold), 1, 100)
 	c.between("spec.certificateWarningDays", int64(*p.CertificateWarningDays), 0, 3650)
+}
+
+// addresses validates the settings that select the addresses of a name.
+func (c checkChecker) addresses(p *CheckProbe) {
+	c.oneOfIfSet("spec.ipFamily", string(p.IPFamily), string(IPv4), string(IPv6))
+	if p.IPFamilyFallback && p.IPFamily == "" {
+		c.add("spec.ipFamilyFallback", Forbidden, nil, "it needs ipFamily")
+	}
+	c.oneOfIfSet("spec.addresses", string(p.Addresses), string(AnyAddress), string(AllAddresses))
+	const at = "spec.dnsConfig.nameservers"
+	c.atMost(at, len(p.Nameservers), MaxNameservers)
+	eachItem(c, at, p.Nameservers, func(at, text string) {
+		if server := ParseNameserver(text); server.Port() == 0 || server.Addr().Zone() != "" {
+			c.add(at, Invalid, text, "must be IP or IP:PORT, such as 192.0.2.53 or [2001:db8::53]:5353")
+		}
+	})
 }
 
 // targets returns the handler of the first valid target, or "".
@@ -211,11 +227,12 @@ var hostName = regexp.MustCompile(`^\w[\w-]{0,62}(\.\w[\w-]{0,62})*\.?$`)
 // checkHost returns why s is neither an IP address nor a host name, or "". Unlike the names of objects, host names may have upper
 // case, underscores and a final dot.
 func checkHost(s string) string {
+	s = ASCIIHost(s)
 	ip, err := netip.ParseAddr(s)
 	isAddress := err == nil && ip.Zone() == ""
 	isName := len(s) <= 254 && hostName.MatchString(s)
 	if isAddress || isName {
 		return ""
 	}
-	return "must be an IP address or a host name; write international names in Punycode"
+	return "must be an IP address or a host name"
 }

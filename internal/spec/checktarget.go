@@ -3,11 +3,15 @@ package spec
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"unicode"
+	"unicode/utf8"
+
+	"golang.org/x/net/idna"
 )
 
 // protocol declares the targets and settings of one handler. The declarations are in checkprotocols.go.
@@ -115,7 +119,7 @@ type Target struct {
 	Handler CheckHandler
 	// TLS is true if the connection begins with a TLS handshake.
 	TLS bool
-	// Host is a name or an IP address, without brackets.
+	// Host is a name in ASCII, or an IP address without brackets.
 	Host string
 	// Port is 0 for icmp:// and exec://.
 	Port int
@@ -130,6 +134,7 @@ func ParseTarget(text string) (Target, error) {
 	if err != nil || u.Opaque != "" || HandlerOf(u.Scheme) == "" {
 		return Target{}, errors.New("must be a valid URL with " + listSchemes(protocols))
 	}
+	u.Host = ASCIIHost(u.Host)
 	protocol, scheme := lookupScheme(u.Scheme)
 	t := Target{URL: u, Handler: protocol.handler, TLS: scheme.tls, Host: u.Hostname(), Port: scheme.port}
 	if u.Port() != "" {
@@ -152,4 +157,28 @@ func ParseTarget(text string) (Target, error) {
 		err = fmt.Errorf("must not have a path or query with %s://", u.Scheme)
 	}
 	return t, err
+}
+
+// ASCIIHost converts an international name to Punycode, as browsers do (UTS 46). A port may follow the name. Any other text is
+// returned unchanged.
+func ASCIIHost(host string) string {
+	name, _, _ := strings.Cut(host, ":")
+	if utf8.RuneCountInString(name) == len(name) {
+		return host
+	}
+	// Unlike idna.Lookup, browsers allow labels such as "_dmarc" and "r3---edge".
+	ascii, err := idna.New(idna.MapForLookup(), idna.BidiRule(), idna.StrictDomainName(false), idna.CheckHyphens(false)).ToASCII(name)
+	if err != nil || !hostName.MatchString(ascii) {
+		return host
+	}
+	return ascii + host[len(name):]
+}
+
+// ParseNameserver parses IP or IP:PORT. It returns the zero value for any other text.
+func ParseNameserver(text string) netip.AddrPort {
+	if ip, err := netip.ParseAddr(text); err == nil {
+		return netip.AddrPortFrom(ip, 53)
+	}
+	server, _ := netip.ParseAddrPort(text)
+	return server
 }

@@ -86,6 +86,9 @@ func (p *Probe) compileHeaders(headers []spec.CheckHeader) (http.Header, error) 
 				return nil, fmt.Errorf("the Secret %s does not exist, or has no valid header value in its key %q", ref.Name, ref.Key)
 			}
 		}
+		if strings.EqualFold(header.Name, "Host") {
+			header.Value = spec.ASCIIHost(header.Value)
+		}
 		compiled.Add(header.Name, header.Value)
 	}
 	for name, values := range defaultHeader {
@@ -215,6 +218,7 @@ func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 	if to.Target, err = spec.ParseTarget(u.Scheme + "://" + u.Host); err != nil {
 		return nil, failure(spec.CheckContent, "the redirect has no valid host%s", a.evidence(location))
 	}
+	u.Host = to.URL.Host // in Punycode
 	to.URL = u
 	sameService := to.Port == a.target.Port && to.TLS == a.target.TLS
 	isUpgrade := to.TLS && !a.target.TLS

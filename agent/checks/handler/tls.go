@@ -78,6 +78,7 @@ type retryState struct {
 func (p *Probe) compileTLS() error {
 	t := &p.tls
 	t.CheckTLS = *cmp.Or(p.spec.TLS, &spec.CheckTLS{})
+	t.ServerName = spec.ASCIIHost(t.ServerName)
 	if t.SecretName == "" {
 		return nil
 	}
