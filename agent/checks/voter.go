@@ -14,6 +14,9 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
+	"github.com/musterhq/muster/agent/checks/handler"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -44,7 +47,7 @@ type Config struct {
 // Voter probes a node's targets. It is safe for concurrent use.
 type Voter struct {
 	cfg   Config
-	slots chan struct{}
+	slots *semaphore.Weighted
 	start time.Time
 	// ctx ends when Run returns. attempts counts the goroutines that use it.
 	ctx      context.Context
@@ -86,7 +89,7 @@ type target struct {
 
 // New returns a Voter without targets.
 func New(cfg Config) *Voter {
-	v := &Voter{cfg: cfg, slots: make(chan struct{}, cfg.MaxInFlight), start: time.Now(), checks: map[string]*check{},
+	v := &Voter{cfg: cfg, slots: semaphore.NewWeighted(int64(cfg.MaxInFlight)), start: time.Now(), checks: map[string]*check{},
 		handles: map[uint64]*target{}}
 	v.ctx, v.cancel = context.WithCancel(context.Background())
 	return v
@@ -188,9 +191,22 @@ func (v *Voter) probe(target *target) {
 
 // attempt waits for a slot and makes an attempt. It returns nil if the Voter stops.
 func (v *Voter) attempt(check *check, target *spec.Target) *spec.CheckAttempt {
-	v.slots <- struct{}{} // running attempts end soon after v.ctx
-	defer func() { <-v.slots }()
-	attempt := check.attempt(v.ctx, target)
+	ctx := v.ctx
+	slots := 1
+	if check.probe.Addresses == spec.AllAddresses {
+		// Each address needs a slot. A wait for more during the attempt would use up its timeout, so it begins with the maximum.
+		slots = min(handler.MaxAddresses, v.cfg.MaxInFlight)
+		ctx = handler.WithAddressCount(ctx, func(count int) {
+			unused := max(0, slots-count)
+			v.slots.Release(int64(unused))
+			slots -= unused
+		})
+	}
+	if v.slots.Acquire(ctx, int64(slots)) != nil {
+		return nil
+	}
+	defer func() { v.slots.Release(int64(slots)) }()
+	attempt := check.attempt(ctx, target)
 	if v.ctx.Err() != nil {
 		return nil
 	}

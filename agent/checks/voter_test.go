@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/musterhq/muster/agent/checks/handler"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -314,6 +315,30 @@ func TestAttemptsBeyondTheLimitWait(t *testing.T) {
 				t.Errorf("%d attempts at a time, want 10; %d of 40 targets were probed", f.most, len(f.attempts))
 			}
 		})
+	})
+}
+
+func TestAttemptAtAllAddressesKeepsOneSlotForEach(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := New(Config{MaxInFlight: handler.MaxAddresses})
+		defer v.cancel()
+		wantFree := func(n int64) {
+			t.Helper()
+			if v.slots.TryAcquire(n+1) || !v.slots.TryAcquire(n) {
+				t.Fatalf("want %d free slots", n)
+			}
+			v.slots.Release(n)
+		}
+		node, _ := handler.New(handler.Config{})
+		target, _ := spec.ParseTarget("tcp://127.0.0.1:1") // it is denied
+		all := &check{probe: spec.CheckProbe{Addresses: spec.AllAddresses, Timeout: time.Second}}
+		all.attempt = func(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
+			wantFree(0)
+			defer wantFree(handler.MaxAddresses - 1)
+			return node.Compile(target.Handler, &all.probe, nil).Attempt(ctx, target)
+		}
+		v.attempt(all, &target)
+		wantFree(handler.MaxAddresses)
 	})
 }
 

@@ -9,6 +9,6 @@ var handlerMutants = []mutant{
 	{"handlers", "agent/checks/handler/http_proxy.go", `io.LimitReader(c, maxHeader)`, `c`},
 	// A failed write in a TCP dialogue is ignored, so a target that resets the connection before the last send passes.
 	{"handlers", "agent/checks/handler/tcp.go", `return d.explain("send", err)`, `return nil`},
-	// The TCP retry of a truncated DNS response resolves the server's name again, so it may judge a different server.
-	{"handlers", "agent/checks/handler/dns.go", `a.query("tcp", a.result.Address, query)`, `a.query("tcp", a.target.Host, query)`},
+	// A truncated DNS response is judged, although it lacks records.
+	{"handlers", "agent/checks/handler/dns.go", `a.exchangeDNS(ctx, "tcp", server, query)`, `response, nil`},
 }

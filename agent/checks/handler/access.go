@@ -75,7 +75,7 @@ func newAccess(cfg Config) (*access, error) {
 }
 
 // check returns an errored problem if the address is denied.
-func (a *access) check(ip netip.Addr) error {
+func (a *access) check(ip netip.Addr) *problem {
 	ip = ip.Unmap().WithZone("")
 	if nat64.Contains(ip) {
 		if err := a.check(netip.AddrFrom4([4]byte(ip.AsSlice()[12:]))); err != nil {

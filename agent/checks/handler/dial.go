@@ -1,7 +1,6 @@
 package handler
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -9,9 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -32,54 +29,54 @@ type conn struct {
 	detach func() bool
 }
 
-// dial resolves a host and connects to one of its addresses, as net.Dialer does. network is "tcp" or "udp".
+// dial resolves a host and connects to the first of its addresses that accepts.
 func (a *attempt) dial(network, host string, port int) (*conn, error) {
-	return a.dialIf(a.access.check, network+strings.TrimPrefix(string(a.spec.IPFamily), "IPv"), host, port)
+	a.result.TLS = false
+	socket, err := reach(a, host, port, func(ctx context.Context, to netip.AddrPort) (net.Conn, *problem) {
+		return a.openSocket(ctx, network, to)
+	})
+	a.lap(&a.result.Phases.Connect)
+	if err != nil {
+		return nil, err
+	}
+	return a.attach(socket), nil
 }
 
-func (a *attempt) dialIf(allowed func(netip.Addr) error, network, host string, port int) (*conn, error) {
-	// The dialer may try two addresses at once, and the loser may call Control after the dial has returned.
-	var first struct {
-		sync.Once
-		ip   netip.Addr
-		time time.Time
-	}
-	dialer := net.Dialer{KeepAlive: -1, Control: func(_, address string, _ syscall.RawConn) error {
-		to, _ := netip.ParseAddrPort(address)
-		ip := cmp.Or(to.Addr().Unmap(), netip.IPv4Unspecified()) // the rules deny it, if the dialer ever passes no address
-		first.Do(func() {
-			first.ip = ip
-			first.time = time.Now()
-		})
-		return allowed(ip)
-	}}
-	socket, err := dialer.DialContext(a.ctx, network, net.JoinHostPort(host, strconv.Itoa(port)))
-	first.Do(func() { first.time = time.Now() })
-	a.result.Phases.Resolve += first.time.Sub(a.lapStart)
-	a.lapStart = first.time
-	a.lap(&a.result.Phases.Connect)
-	a.result.Address = ""
-	a.result.TLS = false
-	if err != nil && !first.ip.IsValid() {
-		return nil, a.explain("resolve", err)
-	}
-	if errors.Is(err, syscall.ENETUNREACH) && first.ip.Is6() && !hasRoute(first.ip) { // many healthy nodes have no IPv6
-		return nil, errored("connect: the node has no IPv6 route to %s", first.ip)
-	}
-	if err != nil {
-		a.result.Address = first.ip.String()
-		return nil, a.explain("connect", err)
-	}
-	a.result.Address, _, _ = net.SplitHostPort(socket.RemoteAddr().String())
+// attach ends a socket's use together with the attempt.
+func (a *attempt) attach(socket net.Conn) *conn {
 	deadline, _ := a.ctx.Deadline()
 	_ = socket.SetDeadline(deadline) // fails only for a closed socket
-	return &conn{socket, socket, context.AfterFunc(a.parent, func() { socket.Close() })}, nil
+	return &conn{socket, socket, context.AfterFunc(a.parent, func() { socket.Close() })}
 }
 
-// hasRoute reports whether the node has a route to an address. Connecting a UDP socket sends nothing.
-func hasRoute(ip netip.Addr) bool {
+// openSocket connects to one address. It does not apply the access rules.
+func (a *attempt) openSocket(ctx context.Context, network string, to netip.AddrPort) (net.Conn, *problem) {
+	socket, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, to.String())
+	if err != nil {
+		return nil, a.explainConnect(to.Addr(), err)
+	}
+	return socket, nil
+}
+
+func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {
+	p := a.explain("connect", err)
+	switch {
+	case ip.Is4() && errors.Is(err, syscall.EACCES): // with IPv6, the target's firewall can cause it too
+		return a.explain("connect", syscall.EPERM)
+	case ip.Is6() && p.reason == spec.CheckUnreachable && !sourceFor(ip).IsValid(): // many healthy nodes have no IPv6
+		return errored("connect: the node has no IPv6 route to %s", ip)
+	}
+	return p
+}
+
+// sourceFor returns the node's address for packets to ip, or the zero value without a route. Connecting a UDP socket sends nothing.
+func sourceFor(ip netip.Addr) netip.Addr {
 	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, 9)))
-	return err == nil && c.Close() == nil
+	if err != nil {
+		return netip.Addr{}
+	}
+	defer c.Close()
+	return c.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
 }
 
 // abort closes the connection at once.
@@ -122,20 +119,7 @@ func (a *attempt) explain(phase string, err error) *problem {
 		return p
 	}
 	errno, _ := errors.AsType[syscall.Errno](err)
-	lookup, isLookup := errors.AsType[*net.DNSError](err)
-	_, noAddress := errors.AsType[*net.AddrError](err)
-	lacksAddress := noAddress || isLookup && lookup.IsNotFound
-	// A DNSError wraps no cause, so only its text shows this.
-	cannotQuery := isLookup && (strings.Contains(lookup.Err, "socket: ") || strings.HasSuffix(lookup.Err, "refused"))
 	switch {
-	case a.spec.IPFamily != "" && lacksAddress:
-		return failure(spec.CheckDNS, "resolve: the host has no %s address", a.spec.IPFamily)
-	case isLookup && lookup.IsTimeout:
-		return failure(spec.CheckDNS, "resolve: no response from the node's name server")
-	case cannotQuery:
-		return errored("resolve: the node can't query its name server: %s", lookup.Err)
-	case isLookup:
-		return failure(spec.CheckDNS, "resolve: %s", lookup.Err)
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded), errno == syscall.ETIMEDOUT:
 		return failure(spec.CheckTimeout, "%s: timed out after %v", phase, a.spec.Timeout)
 	case isAlert(err):
@@ -148,6 +132,8 @@ func (a *attempt) explain(phase string, err error) *problem {
 		return failure(spec.CheckContent, "%s: invalid data%s", phase, a.evidence(err.Error()))
 	case syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE:
 		return failure(spec.CheckRefused, "%s: %v", phase, errno)
+	case syscall.EPERM:
+		return errored("%s: the node's own firewall or security policy forbids it", phase)
 	case syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM, syscall.EADDRNOTAVAIL, syscall.EAFNOSUPPORT, syscall.EAGAIN:
 		return errored("%s: %v", phase, errno)
 	}

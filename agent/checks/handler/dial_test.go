@@ -91,7 +91,7 @@ func TestBothFamiliesAreTriedUnlessOneIsForced(t *testing.T) {
 func TestFaultsOfTargetAreFailuresInEveryHandler(t *testing.T) {
 	t.Parallel()
 	for address, want := range map[string]string{
-		"missing.test:1": "DNS: resolve: no such host", "broken.test:1": "DNS: resolve: server misbehaving",
+		"missing.test:1": "DNS: resolve: no such host", "broken.test:1": "DNS: resolve: … not for this name: got SERVFAIL",
 	} {
 		for _, c := range networkChecks(address) {
 			c.want(t, want)
@@ -100,7 +100,7 @@ func TestFaultsOfTargetAreFailuresInEveryHandler(t *testing.T) {
 	for _, host := range []string{"six.test", "[::1]"} {
 		check{target: "http://" + host, CheckProbe: spec.CheckProbe{IPFamily: spec.IPv4}}.want(t, "DNS: resolve: the host has no IPv4 address")
 	}
-	check{target: "http://silent.test"}.wantAtTimeout(t, "DNS: resolve: no response from the node's name server")
+	check{target: "http://silent.test"}.wantAtTimeout(t, "DNS: resolve: … not for this name: response: timed out after …")
 	for _, c := range networkChecks(closedPort(t))[:8] {
 		if r := c.want(t, "Refused: connect: connection refused"); r.Address != "127.0.0.1" {
 			t.Errorf("%s: got the address %q", c.target, r.Address)
@@ -156,8 +156,9 @@ func TestStoppedNameServerOfNodeIsErrored(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	useNameServer("127.0.0.1:53")
-	check{target: "http://site.test"}.want(t, "errored: resolve: the node can't query its name server: …connection refused")
+	node := newNode(Config{})
+	node.resolver.etc = os.DirFS(t.TempDir())
+	check{target: "http://site.test"}.from(node).want(t, "errored: resolve: no name server works (127.0.0.1): response: connection refused")
 }
 
 // wantNoResets fails the test if a TCP reset was sent in its network namespace.

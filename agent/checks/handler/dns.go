@@ -2,7 +2,9 @@ package handler
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -20,10 +22,7 @@ func compileDNS(p *Probe) (runFunc, error) {
 	patterns, err := compilePatterns(settings.FailIfNoneMatchesRegexp)
 	return func(a *attempt) error {
 		query := new(dns.Msg).SetQuestion(dns.Fqdn(settings.QueryName), dns.StringToType[settings.QueryType]).SetEdns0(ednsSize, false)
-		response, err := a.query("udp", a.target.Host, query)
-		if response != nil && response.Truncated { // it has some of the records, or none
-			response, err = a.query("tcp", a.result.Address, query)
-		}
+		response, err := a.query(query)
 		if err != nil {
 			return err
 		}
@@ -48,14 +47,34 @@ func compileDNS(p *Probe) (runFunc, error) {
 	}, err
 }
 
-func (a *attempt) query(network, host string, query *dns.Msg) (*dns.Msg, error) {
-	c, err := a.dial(network, host, a.target.Port)
-	if err != nil {
-		return nil, err
-	}
-	defer c.abort() // the response has been read in full, so this sends no reset
+// query returns the response of the first of the target's addresses that responds.
+func (a *attempt) query(query *dns.Msg) (*dns.Msg, error) {
 	defer a.lap(&a.result.Phases.Processing)
+	return reach(a, a.target.Host, a.target.Port, func(ctx context.Context, server netip.AddrPort) (*dns.Msg, *problem) {
+		return a.exchangeDNS(ctx, "udp", server, query.Copy()) // sending changes a message
+	})
+}
+
+// exchangeDNS sends a query to one server. It repeats the query over TCP if the response is truncated.
+func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) (_ *dns.Msg, fault *problem) {
+	socket, fault := a.openSocket(ctx, network, server)
+	if fault != nil {
+		return nil, fault
+	}
+	defer socket.Close() // the response has been read in full, so this sends no reset
+	defer context.AfterFunc(ctx, func() { socket.Close() })()
+	defer func() {
+		if recover() != nil { // as in attempt.probe, which may be on another goroutine
+			fault = errored("the DNS parser has a bug")
+		}
+	}()
 	// Without Timeout, the client would shorten the context's deadline to 2 s.
-	response, _, err := (&dns.Client{Timeout: a.spec.Timeout}).ExchangeWithConnContext(a.ctx, query, &dns.Conn{Conn: c.socket})
-	return response, err
+	response, _, err := (&dns.Client{Timeout: a.spec.Timeout}).ExchangeWithConnContext(ctx, query, &dns.Conn{Conn: socket})
+	if response != nil && response.Truncated && network == "udp" { // it has some of the records, or none
+		return a.exchangeDNS(ctx, "tcp", server, query)
+	}
+	if err != nil {
+		return nil, a.explain("response", cmp.Or(ctx.Err(), err))
+	}
+	return response, nil
 }

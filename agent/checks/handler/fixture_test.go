@@ -23,6 +23,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"github.com/miekg/dns"
@@ -42,7 +43,7 @@ const (
 // names maps a name to its addresses, or to SERVFAIL, NXDOMAIN or "silent". Other names under .test have the address 127.0.0.1.
 var names sync.Map
 
-// TestMain replaces the resolver, so that no query leaves the machine.
+// TestMain starts the name server of newNode, so that no query leaves the machine.
 func TestMain(m *testing.M) {
 	if os.Getenv(childVariable) != "" {
 		must(0, netlink.LinkSetUp(must(netlink.LinkByName("lo"))))
@@ -55,21 +56,23 @@ func TestMain(m *testing.M) {
 	}
 	socket := must(net.ListenPacket("udp", "127.0.0.1:0"))
 	go (&dns.Server{PacketConn: socket, Handler: dns.HandlerFunc(resolve)}).ActivateAndServe()
-	useNameServer(socket.LocalAddr().String())
+	nameServer = socket.LocalAddr().String()
 	os.Exit(m.Run())
 }
 
-func useNameServer(address string) {
-	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
-		return net.Dial("udp", address)
-	}}
+// nameServer is the address of the server for names.
+var nameServer string
+
+// etcWith returns the files of a node's resolver.
+func etcWith(resolvConf, hosts string) fstest.MapFS {
+	return fstest.MapFS{"resolv.conf": {Data: []byte("search\n" + resolvConf)}, "hosts": {Data: []byte(hosts)}}
 }
 
 func resolve(w dns.ResponseWriter, query *dns.Msg) {
 	q := query.Question[0]
 	r := new(dns.Msg).SetReply(query)
 	value := "NXDOMAIN"
-	if v, ok := names.Load(strings.TrimSuffix(q.Name, ".")); ok {
+	if v, ok := names.Load(strings.ToLower(strings.TrimSuffix(q.Name, "."))); ok {
 		value = v.(string)
 	} else if strings.HasSuffix(q.Name, ".test.") {
 		value = "127.0.0.1"
@@ -156,6 +159,7 @@ func newNode(cfg Config) *Handlers {
 	}
 	h := must(New(cfg))
 	h.roots = testCA.pool
+	h.resolver.etc = etcWith("nameserver "+nameServer, "127.0.0.1 localhost")
 	return h
 }
 

@@ -5,6 +5,7 @@
 // within the check's timeout plus judgeTime and closeWait, and reads a bounded number of bytes. A fault of the node gives the outcome
 // errored, and never a failure.
 //
+// resolve.go finds the addresses of a name, and addresses.go tries one or all of them.
 // dial.go and tls.go open connections for all handlers, and access.go decides which addresses they may reach. match.go limits
 // the CPU time of patterns.
 package handler
@@ -16,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"net/url"
 	"os"
 	"runtime"
@@ -71,11 +73,13 @@ type Config struct {
 
 // Handlers is the state that all attempts of a node share. It is safe for concurrent use.
 type Handlers struct {
-	cfg    Config
-	access *access
-	roots  func() *x509.CertPool
-	chains *lru.Cache[digest, verifiedChain]
-	proxy  func(*url.URL) (*url.URL, error)
+	cfg      Config
+	access   *access
+	roots    func() *x509.CertPool
+	chains   *lru.Cache[digest, verifiedChain]
+	proxy    func(*url.URL) (*url.URL, error)
+	resolver resolverFiles
+	controls *lru.Cache[controlKey, *controlQuery]
 	// These semaphores limit the running plugins, the bodies above smallBody, their parsed JSON, and the expensive patterns at once.
 	plugins, largeBodies, documents, judges *semaphore.Weighted
 }
@@ -88,6 +92,8 @@ func New(cfg Config) (h *Handlers, err error) {
 		documents: semaphore.NewWeighted(halfOfCores), judges: semaphore.NewWeighted(halfOfCores),
 	}
 	h.chains, _ = lru.New[digest, verifiedChain](maxChains) // fails only for a size below 1
+	h.controls, _ = lru.New[controlKey, *controlQuery](maxControls)
+	h.resolver.etc = os.DirFS("/etc")
 	if h.access, err = newAccess(cfg); err != nil {
 		return nil, err
 	}
@@ -172,6 +178,10 @@ type attempt struct {
 	result *spec.CheckAttempt
 	// ctx ends at the deadline. parent ends only if the attempt is no longer wanted.
 	ctx, parent context.Context
+	// pinned replaces the addresses of the target's host if it is valid.
+	pinned netip.Addr
+	// resolverWait is the time that faulty name servers have cost. It does not make the target slow.
+	resolverWait time.Duration
 	// lapStart is when the current phase began.
 	lapStart time.Time
 	// passed describes a success, such as "status 200".
@@ -195,7 +205,11 @@ func (p *Probe) Attempt(ctx context.Context, target *spec.Target) *spec.CheckAtt
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
-	a.probe()
+	if p.spec.Addresses == spec.AllAddresses && !a.usesProxy() { // dialProxy explains why that can't work
+		a.probeAll()
+	} else {
+		a.probe()
+	}
 	return r
 }
 
@@ -236,13 +250,15 @@ func (a *attempt) conclude(err error) *problem {
 		return errored("the assertions took too long on this node: use fewer or simpler ones, or raise timeoutSeconds")
 	case err != nil && r.Duration > a.spec.Timeout+stallAfter:
 		return errored("the agent was stalled for %v during the attempt", (r.Duration - a.spec.Timeout).Round(time.Second))
+	case err != nil && a.lostTimeToResolver(a.explain("response", err)):
+		return errored("resolve: the name servers took %v of the timeout of %v", r.Phases.Resolve.Round(time.Millisecond), a.spec.Timeout)
 	case err != nil:
 		return a.withClientHint(a.explain("response", err))
 	case expires && daysLeft < 0: // a certificate that was not verified
 		return warning(spec.CheckCertificateExpires, "%s expired on %s", certificate, date(expiry))
 	case expires:
 		return warning(spec.CheckCertificateExpires, "%s expires in %s, on %s", certificate, english.Plural(int(daysLeft), "day", ""), date(expiry))
-	case a.spec.WarnAfter > 0 && r.Duration > a.spec.WarnAfter:
+	case a.spec.WarnAfter > 0 && r.Duration-a.resolverWait > a.spec.WarnAfter:
 		return warning(spec.CheckSlow, "took %v, more than %v", r.Duration.Round(time.Millisecond), a.spec.WarnAfter)
 	case a.legacy != "" && a.tls.AllowLegacy == nil:
 		return warning(spec.CheckTLSFailed, "%s", a.legacy)

@@ -37,11 +37,16 @@ func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn,
 
 // dialProxy connects to the node's proxy, for a request to host. A fault of the proxy is not the target's.
 func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
+	a.result.Address = ""
+	a.result.TLS = false
+	if a.spec.Addresses == spec.AllAddresses || len(a.spec.Nameservers) > 0 {
+		return nil, errored("a proxy ignores addresses and dnsConfig: add the target to the agent's --check-no-proxy")
+	}
 	// The proxy resolves the name again, and may know names that the node does not. So this check is only a best effort.
 	// A node behind a proxy may get no response to such queries at all.
 	ctx, cancel := context.WithTimeout(a.ctx, a.spec.Timeout/4)
 	defer cancel()
-	addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	addresses, _ := a.lookUp(ctx, host, "")
 	lastLabel := host[strings.LastIndexByte(strings.TrimSuffix(host, "."), '.')+1:]
 	isNumeric := lastLabel[0] >= '0' && lastLabel[0] <= '9'
 	if len(addresses) == 0 && isNumeric {
@@ -53,12 +58,25 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 		}
 	}
 	port, _ := strconv.Atoi(cmp.Or(proxy.Port(), "80")) // url.Parse allows only digits
-	c, err := a.dialIf(func(netip.Addr) error { return nil }, "tcp", proxy.Hostname(), port)
-	a.result.Address = ""
-	if err != nil {
-		return nil, errored("the proxy of --check-proxy: %v", err)
+	addresses, fault := a.lookUp(a.ctx, proxy.Hostname(), "")
+	if fault != nil {
+		return nil, errored("the proxy of --check-proxy: %v", fault)
 	}
-	return c, nil
+	best := race(a.ctx, addresses, headStart, func(ctx context.Context, ip netip.Addr) (net.Conn, *problem) {
+		return a.openSocket(ctx, "tcp", netip.AddrPortFrom(ip, uint16(port)))
+	})
+	a.lap(&a.result.Phases.Connect)
+	if best.fault != nil {
+		return nil, errored("the proxy of --check-proxy: %v", best.fault)
+	}
+	return a.attach(best.value), nil
+}
+
+// usesProxy reports whether the first request of the attempt goes through the proxy.
+func (a *attempt) usesProxy() bool {
+	u := a.target.URL
+	proxy, _ := a.proxy(&url.URL{Scheme: strings.Replace(u.Scheme, "ws", "http", 1), Host: u.Host}) // nil for other schemes
+	return proxy != nil
 }
 
 func withProxyCredentials(h http.Header, proxy *url.URL) http.Header {

@@ -1,16 +1,21 @@
 package handler
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
+	"fmt"
 	"net/netip"
 	"os"
 	"syscall"
+	"time"
 
 	"golang.org/x/net/icmp"
 	"golang.org/x/net/ipv4"
 	"golang.org/x/net/ipv6"
+
+	"github.com/musterhq/muster/internal/spec"
 )
 
 // pingSocket opens a ping socket, or else a raw one. Root needs the second in a new network namespace, where ping_group_range is empty.
@@ -29,14 +34,32 @@ func canPing() bool {
 
 func compileICMP(*Probe) (runFunc, error) { return ping, nil }
 
+// echoes counts the echo requests to one address.
+type echoes struct {
+	replies, lost int32
+	// total and slowest describe the round trips of the replies.
+	total, slowest time.Duration
+}
+
 func ping(a *attempt) error {
-	// Connecting a UDP socket sends nothing. It resolves the name, applies the access rules and finds an address with a route.
-	route, err := a.dial("udp", a.target.Host, 9)
+	e, err := reach(a, a.target.Host, 0, a.pingAddress)
+	r := a.result
+	r.Requests, r.LostRequests = e.replies+e.lost, e.lost
+	a.lap(&r.Phases.Processing)
 	if err != nil {
 		return err
 	}
-	route.abort()
-	ip := netip.MustParseAddr(a.result.Address)
+	r.Phases.Processing = e.total / time.Duration(e.replies)
+	r.Duration = r.Phases.Resolve + r.Phases.Processing // without the pauses, and without the wait for lost requests
+	a.passed = "echo reply"
+	if r.Requests > 1 {
+		a.passed = fmt.Sprintf("%d of %d echo replies", e.replies, r.Requests)
+	}
+	return nil
+}
+
+func (a *attempt) pingAddress(ctx context.Context, address netip.AddrPort) (echoes, *problem) {
+	ip := address.Addr()
 	family := syscall.AF_INET6
 	request := icmp.Type(ipv6.ICMPTypeEchoRequest)
 	reply := byte(ipv6.ICMPTypeEchoReply)
@@ -49,31 +72,89 @@ func ping(a *attempt) error {
 	}
 	fd, err := pingSocket(family, request.Protocol())
 	if err != nil {
-		return errored("open an ICMP socket, which needs CAP_NET_RAW or net.ipv4.ping_group_range: %v", err)
+		return echoes{}, errored("open an ICMP socket, which needs CAP_NET_RAW or net.ipv4.ping_group_range: %v", err)
 	}
 	socket := os.NewFile(uintptr(fd), "icmp")
 	defer socket.Close()
 	if err := syscall.Connect(fd, to); err != nil { // so that a raw socket gets no packets from other hosts
-		return a.explain("connect", err)
+		return echoes{}, a.explainConnect(ip, err)
 	}
-	deadline, _ := a.ctx.Deadline()
-	_ = socket.SetDeadline(deadline) // fails only for a blocking socket
-	defer context.AfterFunc(a.parent, func() { socket.Close() })()
-	// The kernel replaces the ID of a ping socket's packets, so only the payload identifies the reply.
-	payload := []byte(rand.Text())
-	packet, _ := (&icmp.Message{Type: request, Body: &icmp.Echo{ID: int(payload[0])<<8 | int(payload[1]), Data: payload}}).Marshal(nil)
-	a.lap(&a.result.Phases.Connect)
-	defer a.lap(&a.result.Phases.Processing)
-	_, err = socket.Write(packet)
-	buffer := make([]byte, 256)
-	for err == nil {
-		var n int
-		n, err = socket.Read(buffer)
-		// A reply is as long as the request, and begins with its type. A raw IPv4 socket puts the IP header before it.
-		if n >= len(packet) && buffer[n-len(packet)] == reply && bytes.HasSuffix(buffer[:n], payload) {
-			a.passed = "echo reply"
-			return nil
+	defer context.AfterFunc(ctx, func() { socket.Close() })()
+	p := &pinger{socket: socket, request: request, reply: reply, unanswered: map[string]time.Time{}}
+	err = p.run(ctx, max(1, cmp.Or(a.spec.ICMP, &spec.ICMPCheck{}).Count))
+	if p.replies == 0 {
+		return p.echoes, a.explain("echo", cmp.Or(err, ctx.Err()))
+	}
+	return p.echoes, nil
+}
+
+// The lengths of the parts of an echo request, in bytes.
+const echoHeader, echoPayload = 8, 26
+
+// pinger sends a series of echo requests to one address.
+type pinger struct {
+	echoes
+	socket  *os.File
+	request icmp.Type
+	reply   byte
+	// unanswered has the times of requests by their payload. The kernel replaces the ID of a ping socket's packets.
+	unanswered map[string]time.Time
+}
+
+// run returns when each request has a reply or an error, or when ctx ends. It returns the last of these errors.
+func (p *pinger) run(ctx context.Context, count int32) (last error) {
+	var sent, failed int32
+	for due := time.Now(); p.replies+failed < count && ctx.Err() == nil; {
+		var err error
+		if sent < count && !time.Now().Before(due) {
+			sent++
+			due = due.Add(spec.EchoInterval)
+			err = p.send(int(sent))
+		} else if sent < count {
+			err = p.receive(due)
+		} else {
+			err = p.receive(time.Time{})
+		}
+		if errno, ok := errors.AsType[syscall.Errno](err); ok {
+			failed++
+			last = errno
 		}
 	}
-	return a.explain("echo", err)
+	for _, sendTime := range p.unanswered {
+		if time.Since(sendTime) > 2*p.slowest { // the reply to a later request may still be on its way
+			p.lost++
+		}
+	}
+	p.lost = max(p.lost, failed)
+	return last
+}
+
+func (p *pinger) send(sequence int) error {
+	payload := rand.Text()[:echoPayload]
+	echo := &icmp.Echo{ID: int(payload[0])<<8 | int(payload[1]), Seq: sequence, Data: []byte(payload)}
+	packet, _ := (&icmp.Message{Type: p.request, Body: echo}).Marshal(nil)
+	p.unanswered[payload] = time.Now()
+	_, err := p.socket.Write(packet)
+	return err
+}
+
+// receive reads one packet. The zero deadline means none.
+func (p *pinger) receive(deadline time.Time) error {
+	_ = p.socket.SetReadDeadline(deadline) // the read fails too
+	buffer := make([]byte, 256)
+	n, err := p.socket.Read(buffer)
+	// A reply is as long as the request, and begins with its type. A raw IPv4 socket puts the IP header before it.
+	start := n - echoPayload - echoHeader
+	if start < 0 || buffer[start] != p.reply {
+		return err
+	}
+	payload := string(buffer[n-echoPayload : n])
+	if sendTime, ok := p.unanswered[payload]; ok {
+		delete(p.unanswered, payload)
+		took := time.Since(sendTime)
+		p.replies++
+		p.total += took
+		p.slowest = max(p.slowest, took)
+	}
+	return nil
 }

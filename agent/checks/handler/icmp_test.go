@@ -7,6 +7,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -81,4 +82,35 @@ func TestPingWithoutPermissionIsErrored(t *testing.T) {
 		t.Error("a node without capabilities supports ICMP")
 	}
 	check{target: "icmp://127.0.0.1"}.want(t, "errored: open an ICMP socket, which needs CAP_NET_RAW or net.ipv4.ping_group_range: …")
+}
+
+func TestPingCountsLostRequestsAndFailsOnlyWithoutReply(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	firewall(t, "input", `icmp type != echo-request accept; ip daddr 127.0.0.2 icmp sequence { 1, 3 } drop; ip daddr 127.0.0.3 drop
+		ip daddr 127.0.0.4 icmp sequence 2 reject with icmpx admin-prohibited`)
+	names.Store("half.test", "127.0.0.1 127.0.0.3")
+	var pings sync.WaitGroup
+	for _, tc := range []struct {
+		host        string
+		count, lost int32
+		want        string
+	}{
+		{"127.0.0.1", 1, 0, "ok: echo reply"},
+		{"[::1]", 8, 0, "ok: 8 of 8 echo replies"},
+		{"half.test", 5, 0, "ok: 5 of 5 echo replies"},
+		{"127.0.0.2", 5, 2, "ok: 3 of 5 echo replies"},
+		{"127.0.0.4", 5, 1, "ok: 4 of 5 echo replies"},
+		{"127.0.0.3", 1, 1, "Timeout: echo: timed out after 2s"},
+		{"127.0.0.3", 3, 3, "Timeout: echo: timed out after 2s"},
+	} {
+		c := check{target: "icmp://" + tc.host, CheckProbe: spec.CheckProbe{ICMP: &spec.ICMPCheck{Count: tc.count}, WarnAfter: time.Second / 2}}
+		pings.Go(func() {
+			if r := c.wantWithin(t, 2*time.Second, tc.want); r.Requests != tc.count || r.LostRequests != tc.lost {
+				t.Errorf("%+v: %d of %d requests are lost", tc, r.LostRequests, r.Requests)
+			}
+		})
+	}
+	pings.Wait()
 }

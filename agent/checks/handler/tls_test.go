@@ -202,7 +202,9 @@ func TestPrivateCAComesFromAgentOrSecret(t *testing.T) {
 	cfg := private.issue("site", 90*day, "site.test", "127.0.0.1").config()
 	c := tlsTarget(t, cfg)
 	c.want(t, "Certificate: the issuer is unknown…")
-	c.from(must(New(Config{Allow: []string{"127.0.0.1"}, CAFile: writeFile(t.TempDir(), "ca", private.certPEM())}))).want(t, "ok: connected")
+	node := must(New(Config{Allow: []string{"127.0.0.1"}, CAFile: writeFile(t.TempDir(), "ca", private.certPEM())}))
+	node.resolver.etc = etcWith("nameserver "+nameServer, "")
+	c.from(node).want(t, "ok: connected")
 	c.withTLS(spec.CheckTLS{}, "ca.crt", private.certPEM()).want(t, "ok: connected")
 
 	public := "https://" + named("other.test", serveHTTP(t, siteTLS, page("")))

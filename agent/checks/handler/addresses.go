@@ -1,0 +1,149 @@
+package handler
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/miekg/dns"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// MaxAddresses limits the addresses of a name that an attempt uses.
+const MaxAddresses = 16
+
+type addressCountKey struct{}
+
+// WithAddressCount returns a context for Probe.Attempt. An attempt at all addresses calls report when it knows their number.
+func WithAddressCount(ctx context.Context, report func(int)) context.Context {
+	return context.WithValue(ctx, addressCountKey{}, report)
+}
+
+// addressesOf returns the addresses of a host that the check's settings select. There is at least one.
+func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
+	if a.pinned.IsValid() && dns.CanonicalName(host) == dns.CanonicalName(a.target.Host) {
+		return []netip.Addr{a.pinned}, nil
+	}
+	required := a.spec.IPFamily
+	if a.spec.IPFamilyFallback {
+		required = ""
+	}
+	all, fault := a.lookUp(a.ctx, host, required)
+	if fault != nil || a.spec.IPFamily == "" {
+		return all, fault
+	}
+	preferred := slices.DeleteFunc(slices.Clone(all), func(ip netip.Addr) bool { return ip.Is4() != (a.spec.IPFamily == spec.IPv4) })
+	switch {
+	case len(preferred) > 0:
+		return preferred, nil
+	case required == "":
+		return all, nil
+	}
+	return nil, noAddress(required)
+}
+
+// reach resolves a host, and returns the value of the first allowed address that responds. try may be called concurrently.
+func reach[V any](a *attempt, host string, port int, try func(context.Context, netip.AddrPort) (V, *problem)) (none V, _ error) {
+	a.result.Address = ""
+	addresses, fault := a.addressesOf(host)
+	if fault != nil {
+		return none, fault
+	}
+	addresses = inDialOrder(addresses)
+	delay := min(headStart, timeLeft(a.ctx)/time.Duration(2*len(addresses))) // the last address still gets half of the time
+	best := race(a.ctx, addresses, delay, func(ctx context.Context, ip netip.Addr) (V, *problem) {
+		if err := a.access.check(ip); err != nil {
+			return none, err
+		}
+		return try(ctx, netip.AddrPortFrom(ip, uint16(port)))
+	})
+	a.result.Address = best.candidate.String()
+	if best.fault != nil {
+		return best.value, best.fault
+	}
+	return best.value, nil
+}
+
+// inDialOrder moves one IPv6 address to the front if the node has a matching source address, as browsers do (RFC 6724, RFC 8305).
+func inDialOrder(addresses []netip.Addr) []netip.Addr {
+	if i := slices.IndexFunc(addresses, netip.Addr.Is6); i > 0 {
+		if source := sourceFor(addresses[i]); source.IsValid() && source.IsPrivate() == addresses[i].IsPrivate() {
+			addresses = slices.Concat(addresses[i:i+1], addresses[:i], addresses[i+1:])
+		}
+	}
+	return addresses[:min(len(addresses), MaxAddresses)]
+}
+
+// probeAll probes the lowest addresses of the target at the same time.
+func (a *attempt) probeAll() {
+	addresses, fault := a.addressesOf(a.target.Host)
+	if fault != nil {
+		a.record(a.conclude(fault))
+		return
+	}
+	addresses = slices.Compact(slices.SortedFunc(slices.Values(addresses), netip.Addr.Compare))
+	forks := make([]attempt, min(len(addresses), MaxAddresses))
+	if report, ok := a.parent.Value(addressCountKey{}).(func(int)); ok {
+		report(len(forks))
+	}
+	var running sync.WaitGroup
+	for i := range forks {
+		forks[i] = *a
+		forks[i].result = new(*a.result)
+		forks[i].pinned = addresses[i]
+		running.Go(forks[i].probe)
+	}
+	running.Wait()
+	*a.result = *forks[0].result
+	forks = slices.DeleteFunc(forks, func(fork attempt) bool { return fork.result.Outcome == spec.OutcomeErrored })
+	if len(forks) > 0 && len(addresses) > 1 {
+		a.merge(forks, len(addresses))
+	}
+}
+
+var worstFirst = []spec.Outcome{spec.OutcomeFailure, spec.OutcomeWarning, spec.OutcomeSuccess}
+
+// merge makes the worst result of the addresses that of the attempt. total also counts the addresses without a result.
+func (a *attempt) merge(forks []attempt, total int) {
+	worst := slices.MinFunc(forks, func(x, y attempt) int {
+		return cmp.Or(slices.Index(worstFirst, x.result.Outcome)-slices.Index(worstFirst, y.result.Outcome),
+			x.result.CertificateExpiry.Compare(y.result.CertificateExpiry))
+	})
+	r := a.result
+	*r = *worst.result
+	var failing []string
+	mostLost := int32(-1)
+	for _, fork := range forks {
+		own := fork.result
+		if expiry := own.CertificateExpiry; r.CertificateExpiry.IsZero() || !expiry.IsZero() && expiry.Before(r.CertificateExpiry) {
+			r.CertificateExpiry = expiry
+		}
+		if own.Outcome == spec.OutcomeFailure {
+			failing = append(failing, fork.pinned.String())
+		} else if own.LostRequests > mostLost { // a dead address is not packet loss
+			mostLost = own.LostRequests
+			r.Requests, r.LostRequests = own.Requests, own.LostRequests
+		}
+	}
+	verdict := &problem{outcome: r.Outcome, reason: r.Reason, message: worst.pinned.String() + ": " + r.Message}
+	if n := len(failing); n > 0 {
+		verdict.message = fmt.Sprintf("%d of %d addresses %s: %v", n, len(forks), english.PluralWord(n, "fails", "fail"), verdict)
+		if n < len(forks) {
+			verdict = warning(spec.CheckAddress, "%v", verdict)
+		}
+	}
+	if len(forks) < total || r.Outcome == spec.OutcomeSuccess {
+		verdict.message += fmt.Sprintf("; probed %d of %d addresses", len(forks), total)
+	}
+	if len(failing) > 1 {
+		verdict.message += "; failing: " + strings.Join(failing, ", ")
+	}
+	a.record(verdict)
+}
