@@ -82,7 +82,8 @@ func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error, opened func())
 	defer conn.Close()
 	// Only a coordinator of an earlier build reads the labels. Without them, it would erase the stored ones.
 	info := &spec.NodeInfo{
-		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), CheckHandlers: a.checkHandlers, Version: version.Version, OS: runtime.GOOS, Arch: arch,
+		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), CheckHandlers: a.checkHandlers, CheckVersion: spec.CheckVersion,
+		Version: version.Version, OS: runtime.GOOS, Arch: arch,
 	}
 	var following sync.WaitGroup
 	defer following.Wait()

@@ -23,7 +23,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		Isolation: a.runtimeInfo.Isolation, Images: a.images.mode, NoImages: a.images.reason,
 		BootID: proc.BootID(), DataDirID: a.lease.Incarnation().DataDirID, Version: version.Version, OS: "linux", Arch: arch,
 		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: podconfig.WithResolvedPaths(a.cfg.HostPathAllow),
-		HostPolicy: a.hostPolicy(), MissingCapabilities: missingCapabilities(), CheckHandlers: a.checkHandlers,
+		HostPolicy: a.hostPolicy(), MissingCapabilities: missingCapabilities(), CheckHandlers: a.checkHandlers, CheckVersion: spec.CheckVersion,
 	}
 	if uts := new(unix.Utsname); unix.Uname(uts) == nil {
 		fixed.Kernel = unix.ByteSliceToString(uts.Release[:])

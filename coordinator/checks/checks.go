@@ -234,7 +234,9 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 		c.table.RemoveNode(name)
 		return
 	}
-	update := verdict.Node{Name: name, Labels: node.Meta().Labels, Handlers: node.Info.CheckHandlers, Outpost: node.Outpost()}
+	update := verdict.Node{
+		Name: name, Labels: node.Meta().Labels, Handlers: node.Info.CheckHandlers, Version: node.Info.CheckVersion, Outpost: node.Outpost(),
+	}
 	healthy := node.Status == nil || node.Verdict() == spec.VerdictReady
 	if !healthy {
 		update.UnreadySince = node.Status.Since

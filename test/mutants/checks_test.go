@@ -2,8 +2,8 @@ package mutants
 
 var checkMutants = []mutant{
 	// A check with a Secret shares its pool of nodes with a check that outposts may probe.
-	{"verdicts", "coordinator/checks/verdict/assign.go", `check.Handler(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
-		`check.Handler(), true, check.Spec.From.NodeSelector)`},
+	{"verdicts", "coordinator/checks/verdict/assign.go", `check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
+		`check.NeededVersion(), true, check.Spec.From.NodeSelector)`},
 	// A record is forgotten if its write fails.
 	{"verdicts", "coordinator/store/backlog/backlog.go", `w.MarkLocked(key)`, `_ = key`},
 	// An outpost that was just deleted gets a status.

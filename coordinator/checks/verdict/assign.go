@@ -23,6 +23,8 @@ type pool struct {
 	moved []*nodeState
 	// lost has, for each zone with an unavailable node, when the last of them stopped being Ready.
 	lost map[string]time.Time
+	// lacksUpgrade means that the cluster has an agent that is too old for the check.
+	lacksUpgrade bool
 }
 
 func allowsOutposts(check *spec.Check) bool {
@@ -31,17 +33,19 @@ func allowsOutposts(check *spec.Check) bool {
 
 // poolKey has everything that newPool reads from a check.
 func poolKey(check *spec.Check) string {
-	return fmt.Sprintf("%s %t %q", check.Handler(), allowsOutposts(check), check.Spec.From.NodeSelector)
+	return fmt.Sprintf("%s %d %t %q", check.Handler(), check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)
 }
 
 func (t *Table) newPool(check *spec.Check) *pool {
 	eligible := &pool{lost: map[string]time.Time{}}
 	selector := spec.Selector{Labels: check.Spec.From.NodeSelector}
-	handler := check.Handler()
+	handler, version := check.Handler(), check.NeededVersion()
 	outpostsAllowed := allowsOutposts(check)
 	for _, node := range t.nodes {
 		trusted := outpostsAllowed || !node.Outpost
-		if !trusted || !slices.Contains(node.Handlers, handler) || !selector.Matches(node.Labels) {
+		eligible.lacksUpgrade = eligible.lacksUpgrade || node.Version < version
+		able := node.Version >= version && slices.Contains(node.Handlers, handler)
+		if !trusted || !able || !selector.Matches(node.Labels) {
 			continue
 		}
 		eligible.nodes = append(eligible.nodes, node)

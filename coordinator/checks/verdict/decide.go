@@ -99,6 +99,7 @@ func (t *targetState) has(selected func(*voteState) bool) bool { return t.find(s
 func (v *voteState) passes() bool { return v.effective == spec.VotePass || v.warns() }
 func (v *voteState) warns() bool  { return v.effective == spec.VoteWarn }
 func (v *voteState) fails() bool  { return v.effective == spec.VoteFail }
+func (v *voteState) flaky() bool  { return v.warns() && v.cause.Reason == spec.CheckFlaky }
 
 func (v *voteState) errored() bool { return v.last != nil && v.last.Outcome == spec.OutcomeErrored }
 func (v *voteState) denied() bool  { return v.errored() && v.last.Reason == spec.CheckDenied }
@@ -384,6 +385,9 @@ func (c *checkState) whyNoNodes() string {
 	message := "no node matches from.nodeSelector and has the handler " + string(c.Handler())
 	if requirement := c.Handler().NodeRequirement(); requirement != "" {
 		message += ", which needs " + requirement
+	}
+	if c.pool.lacksUpgrade {
+		message += "; agents of an older build don't know the check's settings, so upgrade them"
 	}
 	if !allowsOutposts(c.Check) {
 		message += "; outposts get a check with a Secret only with from.secretsOnOutposts"

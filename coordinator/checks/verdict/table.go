@@ -20,7 +20,9 @@ type Node struct {
 	Name     string
 	Labels   map[string]string
 	Handlers []spec.CheckHandler
-	Outpost  bool
+	// Version is the node's spec.CheckVersion.
+	Version int32
+	Outpost bool
 	// Ready means that the node is connected and healthy. The votes of other nodes are missing.
 	Ready bool
 	// Lost means that the node is known to be dead, so it is replaced without a wait.
@@ -161,7 +163,8 @@ func (t *Table) SetNode(update Node, now time.Time) {
 		t.nodes[update.Name] = node
 		t.move(node)
 	}
-	if node.Outpost != update.Outpost || !maps.Equal(node.Labels, update.Labels) || !slices.Equal(node.Handlers, update.Handlers) {
+	sameAbilities := node.Version == update.Version && slices.Equal(node.Handlers, update.Handlers)
+	if node.Outpost != update.Outpost || !maps.Equal(node.Labels, update.Labels) || !sameAbilities {
 		t.move(node)
 	}
 	if node.Ready && !update.Ready {
