@@ -138,6 +138,7 @@ soak: build-bench ## run the long versions of the tests, with 20 rounds of each 
 	$(MAKE) test-flaky
 	$(MAKE) mutants
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000 MUSTER_ALERT_HISTORIES=5000
+	MUSTER_LOSSY_DAYS=30 go test -count=1 -timeout 1h -run SteadyShare ./agent/checks
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
 	$(MAKE) fuzz MUSTER_FUZZ=120000
 

@@ -6,6 +6,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
+// extraRetries limits the retries at a flaky target after its vote has begun to fail.
+const extraRetries = 5
+
 // tally turns a node's attempts at one target into its vote. The zero value is not valid: vote must begin as spec.VoteMissing.
 type tally struct {
 	vote spec.Vote
@@ -16,7 +19,8 @@ type tally struct {
 
 	run run
 	// passed counts the latest attempts in a row that passed, with or without a warning.
-	passed int32
+	passed    int32
+	flakiness flakiness
 }
 
 // run is the latest series of attempts that imply the same vote.
@@ -26,14 +30,15 @@ type run struct {
 	length int32
 }
 
-// add counts an attempt, and reports whether it differs from the resulting vote. An errored attempt changes nothing.
+// add counts an attempt, and reports whether the vote needs a quick retry. An errored attempt changes nothing.
 func (t *tally) add(attempt *spec.CheckAttempt, probe *spec.CheckProbe) (undecided bool) {
 	t.last = attempt
-	implied := attempt.Outcome.Vote()
-	if implied == spec.VoteMissing {
+	if attempt.Outcome.Vote() == spec.VoteMissing {
 		return false
 	}
+	t.flakiness.judge(attempt, probe)
 
+	implied := attempt.Outcome.Vote()
 	if implied != t.run.vote {
 		t.run = run{vote: implied, start: attempt.Time}
 	}
@@ -51,7 +56,14 @@ func (t *tally) add(attempt *spec.CheckAttempt, probe *spec.CheckProbe) (undecid
 		t.vote, t.since = implied, t.run.start
 	}
 	t.cause = attempt
-	return false
+	return t.mayFailByChance(probe)
+}
+
+// mayFailByChance reports whether a failing vote is probably a series of the usual failures of a flaky target. Without a retry, such a
+// vote would count for a whole period.
+func (t *tally) mayFailByChance(probe *spec.CheckProbe) bool {
+	mostlyPasses := t.flakiness.flaky && t.last.FailureRatio < 0.4
+	return mostlyPasses && t.vote == spec.VoteFail && t.run.length < probe.FailureThreshold+extraRetries
 }
 
 // thresholdReached reports whether a run that differs from the vote replaces it.
@@ -60,6 +72,8 @@ func (t *tally) thresholdReached(probe *spec.CheckProbe) bool {
 	switch {
 	case t.vote == spec.VoteFail && !recovered:
 		return false
+	case t.last.Reason == spec.CheckFlaky: // many attempts have confirmed it
+		return true
 	case t.run.vote != spec.VotePass: // failures and warnings share a threshold
 		return t.run.length >= probe.FailureThreshold
 	case t.vote == spec.VoteWarn: // only successes end a warning

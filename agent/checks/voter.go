@@ -1,8 +1,9 @@
 // Package checks runs an agent's side of checks. A [Voter] gets its targets from the coordinator, probes them, turns the attempts
 // into votes and reports both. It keeps probing while the coordinator is away.
 //
-// voter.go schedules the attempts, tally.go applies the thresholds, and stream.go talks to the coordinator. Package handler makes the
-// attempts. A Voter shares no queue, limit or stream with the probes of pods, so silent targets can't delay those.
+// voter.go schedules the attempts, tally.go applies the thresholds, flaky.go counts scattered failures, and stream.go talks to the
+// coordinator. Package handler makes the attempts. A Voter shares no queue, limit or stream with the probes of pods, so
+// silent targets can't delay those.
 package checks
 
 import (

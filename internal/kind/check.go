@@ -48,7 +48,7 @@ var Check = declare(declaration[*spec.Check, *checkProto]{
 		{"SINCE", always, func(c *checkProto) string { return display.Age(c.GetStatus().GetSince()) }},
 		{"TIME", always, func(c *checkProto) string { return display.Latency(c.GetStatus().GetDuration()) }},
 		{"30 DAYS", always, func(c *checkProto) string {
-			return display.Uptime(cmp.Or(c.GetStatus(), &musterv1.CheckStatus{}).Uptime)
+			return display.Uptime(cmp.Or(c.GetStatus(), &musterv1.CheckStatus{}).Uptime) + display.Failing(c.GetStatus().GetFailureRatio())
 		}},
 		{"CERTIFICATE", wide, func(c *checkProto) string { return display.DaysLeft(c.GetStatus().GetCertificateExpiry()) }},
 		{"PERIOD", wide, func(c *checkProto) string { return display.Duration(c.GetSpec().GetProbe().GetPeriod().AsDuration()) }},
@@ -84,7 +84,7 @@ var CheckTarget = declareReadOnly(readOnly[*targetProto]{
 		}},
 		{"SINCE", always, func(t *targetProto) string { return display.Age(t.GetSince()) }},
 		{"TIME", always, func(t *targetProto) string { return display.Latency(t.GetLast().GetDuration()) }},
-		{"30 DAYS", always, func(t *targetProto) string { return display.Uptime(t.Uptime) }},
+		{"30 DAYS", always, func(t *targetProto) string { return display.Uptime(t.Uptime) + display.Failing(t.GetFailureRatio()) }},
 		{"CERTIFICATE", wide, func(t *targetProto) string { return display.DaysLeft(t.GetLast().GetCertificateExpiry()) }},
 		{"REASON", always, func(t *targetProto) string { return display.CheckReason(t.GetReason(), t.GetMessage()) }},
 	},

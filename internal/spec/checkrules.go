@@ -78,6 +78,7 @@ func (c checkChecker) timing(s *CheckSpec) {
 	}
 	c.between("spec.failureThreshold", int64(p.FailureThreshold), 1, 100)
 	c.between("spec.successThreshold", int64(p.SuccessThreshold), 1, 100)
+	c.between("spec.warnFailurePercent", int64(*cmp.Or(p.WarnFailurePercent, new(int32))), 0, 50)
 	c.between("spec.certificateWarningDays", int64(*p.CertificateWarningDays), 0, 3650)
 }
 

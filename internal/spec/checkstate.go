@@ -190,7 +190,7 @@ type CheckTarget struct {
 	Last *CheckAttempt
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
 	Uptime *float64
-	// FailureRatio is the mean of the nodes if most of them find the target flaky, and otherwise 0.
+	// FailureRatio is the mean of the nodes that find the target flaky. It is 0 without such nodes, and while the target is Up.
 	FailureRatio float64
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"strings"
 	"time"
@@ -97,6 +98,8 @@ func validateReport(r spec.VoteReport) error {
 		return errors.New("attempt.message: required for an errored attempt")
 	case !explains(a.Reason, a.Outcome):
 		return fmt.Errorf("attempt.reason: %q contradicts the outcome %s", a.Reason, a.Outcome)
+	case a.FailureRatio < 0 || a.FailureRatio > 1 || math.IsNaN(a.FailureRatio):
+		return errors.New("attempt.failure_ratio: must be between 0 and 1")
 	case a.Duration < 0:
 		return errors.New("attempt.duration: must not be negative")
 	case r.Vote != spec.VoteMissing && r.Since.IsZero():

@@ -84,8 +84,9 @@ type (
 	// check is a row of the public page. A template finds no target, node or reason in it.
 	check struct {
 		row
-		Uptime  *float64
-		targets []*musterv1.CheckTarget
+		Uptime       *float64
+		FailureRatio float64
+		targets      []*musterv1.CheckTarget
 	}
 )
 
@@ -225,6 +226,7 @@ func (s *snapshot) addChecks(c *copied) {
 		measured := 0.0
 		for _, t := range ch.targets {
 			paused = t.GetPaused()
+			ch.FailureRatio = max(ch.FailureRatio, t.GetFailureRatio())
 			if t.Uptime != nil {
 				sum += t.GetUptime()
 				measured++

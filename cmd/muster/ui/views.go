@@ -68,7 +68,8 @@ func parseTemplates() *template.Template {
 		"failoverScale": func(list []*musterv1.Failover) time.Duration { return longest(list, display.FailoverDuration) },
 
 		"checkPhases": display.CheckPhases, "failoverPhases": display.FailoverPhases, "failoverTotal": display.FailoverTotal,
-		"latency": display.Latency, "uptime": display.Uptime, "summary": display.TargetSummary, "notes": display.TargetNotes,
+		"latency": display.Latency, "uptime": display.Uptime, "failing": display.Failing,
+		"summary": display.TargetSummary, "notes": display.TargetNotes,
 		"certificate": certificate, "labels": display.Labels, "restarts": restarts, "quorum": display.Quorum, "text": wire.Text,
 
 		"link": link, "title": title, "containers": containers, "badge": newBadge, "message": message, "explanation": explanation,

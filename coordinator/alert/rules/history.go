@@ -87,3 +87,13 @@ func (h history) lasted(wait, extra time.Duration, now time.Time) bool {
 	flaps := recent.count >= flapIntervals && now.Sub(recent.start) >= flapWait+extra
 	return flaps || h.mostlyBad(wait+extra, now)
 }
+
+// chanceBreak returns how long a flaky target can be without an outage by chance. It returns 0 if the outages are too few, or the last
+// one was too long, to be series of its usual failures.
+func (h history) chanceBreak(period time.Duration) time.Duration {
+	longestOutage, longestBreak := 25*period, 500*period
+	if h.series(longestBreak).count < flapIntervals || h.intervals[0].to.Sub(h.intervals[0].from) > longestOutage {
+		return 0
+	}
+	return longestBreak
+}

@@ -38,6 +38,16 @@ func isFailing(s spec.CheckTransition) bool { return isDown(s) || verdict.MayBeD
 // isNotPassing includes Unknown, because that is no evidence of a recovery.
 func isNotPassing(s spec.CheckTransition) bool { return isNotUp(s) && !isWarning(s) }
 
+// isFlaky reports whether a target is flaky, or was so right before its outage.
+func isFlaky(target *verdict.Facts) bool {
+	for _, state := range slices.Backward(target.Transitions) {
+		if !isDown(state) {
+			return state.Reason == spec.CheckFlaky || target.State.Reason == spec.CheckFlaky
+		}
+	}
+	return false
+}
+
 // targetRules has a rule for every state other than Up. The first one whose field "begins" matches applies.
 var targetRules = []*targetRule{
 	{CheckDown, Critical, "Down", "Down", isDown, isNotPassing, nil, false},
@@ -147,6 +157,9 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 		wait -= min(max(waited, 0), verdict.Grace, wait)
 	}
 	own := historyOf(target, rule.begins, c.Now)
+	if rule.name == CheckDown && isFlaky(target) && c.names(target, CheckWarning) { // its short outages come by chance
+		return own.mostlyBad(wait+extra, c.Now)
+	}
 	if own.lasted(wait, extra, c.Now) {
 		return true
 	}
@@ -207,6 +220,9 @@ func (r *targetRule) keepFiringFor(target *verdict.Facts, past history) time.Dur
 	limit := max(verdict.SteadyAfter, wait)
 	if recent := past.series(limit); recent.count > 1 {
 		keep = min(keep+3*recent.longestBreak+2*target.Check.Spec.Probe.Period, limit)
+	}
+	if r.name == CheckDown && isFlaky(target) {
+		keep = max(keep, past.chanceBreak(target.Check.Spec.Probe.Period))
 	}
 	if target.AttemptFailed && r != unknownRule {
 		keep += verdict.Grace

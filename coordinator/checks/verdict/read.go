@@ -58,8 +58,18 @@ func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
 		Check: id.Check, CheckUID: target.check.UID, Target: target.url,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.verdictSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
-		Uptime: t.uptime(target, now), Flapping: Flapping(&target.record, now),
+		Uptime: t.uptime(target, now), Flapping: Flapping(&target.record, now), FailureRatio: target.failureRatio(),
 	}
+}
+
+// failureRatio returns the mean share of failures of the nodes that find the target flaky. It is 0 while the target is Up.
+func (t *targetState) failureRatio() (mean float64) {
+	for _, vote := range t.votes {
+		if vote.flaky() && t.current().Verdict != spec.CheckUp {
+			mean += vote.cause.FailureRatio / float64(t.count((*voteState).flaky))
+		}
+	}
+	return mean
 }
 
 // verdictSince returns when the current verdict began. A pause does not change it.
@@ -198,6 +208,7 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 			measured++
 			status.Uptime = new(uptimeSum / measured)
 		}
+		status.FailureRatio = max(status.FailureRatio, target.FailureRatio)
 		addVotes(&status, target.Votes)
 	}
 	status.Duration /= time.Duration(max(1, status.PassingVotes))

@@ -2450,7 +2450,7 @@ type CheckTarget struct {
 	History *TargetRecord `protobuf:"bytes,14,opt,name=history,proto3" json:"history,omitempty"`
 	// The time up to which the days of the field "history" are counted, by the coordinator's clock.
 	HistoryTime *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=history_time,json=historyTime,proto3" json:"history_time,omitempty"`
-	// The mean failure_ratio of the nodes if most of them find the target flaky, and otherwise 0.
+	// The mean failure_ratio of the nodes that find the target flaky. It is 0 without such nodes, and while the target is Up.
 	FailureRatio  float64 `protobuf:"fixed64,16,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

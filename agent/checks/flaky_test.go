@@ -1,0 +1,273 @@
+package checks
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// lossyWorld has one target and three nodes, with the real tallies, verdicts and alert rules. It has no goroutines, so a month is cheap.
+type lossyWorld struct {
+	rules.Evaluation
+	check  spec.Check
+	table  *verdict.Table
+	nodes  []*lossyNode
+	random *rand.Rand
+	// alerts has the name and the reason of each alert that has begun.
+	alerts []string
+}
+
+type lossyNode struct {
+	tally
+	name       string
+	handle     uint64
+	slot, next time.Time
+}
+
+func newLossyWorld(seed uint64, probe spec.CheckProbe) *lossyWorld {
+	w := &lossyWorld{table: verdict.New(nil), random: rand.New(rand.NewPCG(seed, 0))}
+	w.Now = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	w.Firing, w.Changed = map[rules.Key]*rules.Alert{}, map[rules.Key]*rules.Alert{}
+	w.check.Name = "shop"
+	w.check.Spec = spec.CheckSpec{Targets: []string{"http://shop.test/"}, Probe: probe}
+	spec.DefaultCheck(&w.check)
+	w.table.SetCheck(&w.check, "", func(string) *spec.TargetRecord { return nil }, w.Now)
+	for _, name := range []string{"n1", "n2", "n3"} {
+		w.table.SetNode(verdict.Node{Name: name, Handlers: spec.CheckHandlers(), Version: spec.CheckVersion, Ready: true}, w.Now)
+		w.table.Reassign(w.Now)
+		_, targets := w.table.Assignment(name, w.check.Key())
+		slot := w.Now.Add(time.Duration(w.random.Int64N(int64(w.check.Spec.Probe.Period))))
+		w.nodes = append(w.nodes, &lossyNode{tally{vote: spec.VoteMissing}, name, targets[0].Handle, slot, w.Now})
+	}
+	return w
+}
+
+// run loses a random share of the requests. It takes one share for all nodes, or one for each.
+func (w *lossyWorld) run(duration time.Duration, shares ...float64) {
+	for end := w.Now.Add(duration); w.Now.Before(end); {
+		node := slices.MinFunc(w.nodes, func(a, b *lossyNode) int { return a.next.Compare(b.next) })
+		isFailing := slices.ContainsFunc(w.nodes, func(n *lossyNode) bool { return n.vote == spec.VoteFail })
+		if isFailing && node.next.Sub(w.Now) > time.Second { // waits can end between two attempts
+			w.Now = w.Now.Add(time.Second)
+			w.table.Tick(w.Now)
+		} else {
+			w.Now = node.next
+			w.probe(node, shares[slices.Index(w.nodes, node)%len(shares)])
+		}
+		rules.Checks(&w.Evaluation, w.table)
+		for key, alert := range w.Changed {
+			if alert.Firing() {
+				w.alerts = append(w.alerts, key.Name+" "+alert.Annotations["reason"])
+			}
+		}
+		clear(w.Changed)
+	}
+}
+
+// probe makes an attempt, and schedules the next ones as a Voter does.
+func (w *lossyWorld) probe(node *lossyNode, share float64) {
+	probe := &w.check.Spec.Probe
+	attempt := &spec.CheckAttempt{Time: w.Now, Outcome: spec.OutcomeSuccess, Requests: 1}
+	if probe.ICMP != nil {
+		attempt.Requests = probe.ICMP.Count
+	}
+	for range attempt.Requests {
+		if w.random.Float64() < share {
+			attempt.LostRequests++
+		}
+	}
+	if attempt.LostRequests == attempt.Requests {
+		attempt.Outcome, attempt.Reason, attempt.Message = spec.OutcomeFailure, spec.CheckStatusCode, "got 503"
+	}
+	for !node.slot.After(w.Now) {
+		node.slot = node.slot.Add(probe.Period)
+	}
+	node.next = node.slot
+	if node.add(attempt, probe) {
+		node.next = w.Now.Add(min(retryAfter, probe.Period))
+	}
+	w.table.Observe(node.name, spec.VoteReport{Handle: node.handle, Vote: node.vote, Since: node.since, Attempt: attempt}, w.Now)
+	triggers := w.table.Take().Triggers
+	for _, other := range w.nodes {
+		if soon := w.Now.Add(50 * time.Millisecond); triggers[other.name] != nil && soon.Before(other.next) {
+			other.next = soon
+		}
+	}
+}
+
+func (w *lossyWorld) target() *spec.CheckTarget {
+	return w.table.Target(verdict.TargetID{Check: w.check.Key(), URL: w.check.Spec.Targets[0]}, w.Now)
+}
+
+// MUSTER_LOSSY_DAYS=30 runs the whole month. Otherwise a run has 1,000 periods.
+func TestSteadyShareOfFailuresRaisesAtMostThreeAlerts(t *testing.T) {
+	days, _ := strconv.Atoi(os.Getenv("MUSTER_LOSSY_DAYS"))
+	for _, period := range []time.Duration{2 * time.Second, 30 * time.Second} {
+		for percent := 1; percent <= 20; percent++ {
+			t.Run(fmt.Sprintf("%v/%d%%", period, percent), func(t *testing.T) {
+				t.Parallel()
+				w := newLossyWorld(uint64(percent), spec.CheckProbe{Period: period})
+				w.run(max(time.Duration(days)*24*time.Hour, 1000*period), float64(percent)/100)
+				t.Log(w.alerts)
+				if len(w.alerts) > 3 || percent == 1 && len(w.alerts) > 0 || percent >= 10 && len(w.Firing) != 1 {
+					t.Errorf("%d alerts, of which %d still fire", len(w.alerts), len(w.Firing))
+				}
+			})
+		}
+	}
+}
+
+// This is cheap enough for a month at a period of 2 s, because it leaves out the coordinator.
+func TestMajorityOfNodesRarelyBecomesFlakyAgainNearAnyThreshold(t *testing.T) {
+	for _, threshold := range []int32{2, 10, 30} {
+		for _, part := range []float64{0.3, 0.45, 0.6, 0.75} {
+			if begins := majorityBegins(0, threshold, part*float64(threshold)/100); begins > 3 {
+				t.Errorf("%v of %d%%: the warning begins %d times", part, threshold, begins)
+			}
+		}
+	}
+}
+
+func majorityBegins(seed uint64, threshold int32, share float64) (begins int) {
+	random := rand.New(rand.NewPCG(seed, 0))
+	rule := flakyRuleOf(&spec.CheckProbe{WarnFailurePercent: &threshold}, 1)
+	attempts := 30 * 24 * 1800
+	if testing.Short() {
+		attempts /= 30
+	}
+	var nodes [3]flakiness
+	before := 0
+	for range attempts {
+		flaky := 0
+		for i := range nodes {
+			nodes[i].record(rule, random.Float64() < share, 0)
+			nodes[i].decide(rule)
+			if nodes[i].flaky {
+				flaky++
+			}
+		}
+		if flaky >= 2 && before < 2 {
+			begins++
+		}
+		before = flaky
+	}
+	return begins
+}
+
+func TestSharesOfFailuresShowAsSoonAsTheDocsSay(t *testing.T) {
+	docs, err := os.ReadFile("../../docs/alerts.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, percent := range []float64{10, 15, 20, 40, 60} {
+		var minutes []int
+		for seed := range uint64(100) {
+			w := newLossyWorld(seed, spec.CheckProbe{})
+			w.run(time.Minute, 0)
+			start := w.Now
+			for len(w.alerts) == 0 && w.Now.Sub(start) < 48*time.Hour {
+				w.run(time.Second, percent/100)
+			}
+			minutes = append(minutes, int(math.Ceil(w.Now.Sub(start).Minutes())))
+		}
+		slices.Sort(minutes)
+		if row := fmt.Sprintf("| %v%% | %d min | %d min |", percent, minutes[49], minutes[89]); !strings.Contains(string(docs), row) {
+			t.Errorf("the docs lack %s", row)
+		}
+	}
+}
+
+func TestFlakyTargetShowsItsShareAndRecovers(t *testing.T) {
+	for message, icmp := range map[string]*spec.ICMPCheck{
+		"of the last 64 attempts failed: got 503": nil,
+		"of the last 160 echo requests were lost": {Count: 10},
+	} {
+		w := newLossyWorld(1, spec.CheckProbe{Period: time.Second, ICMP: icmp})
+		for range 2 {
+			w.run(2*time.Minute, 0.2)
+			got := w.target()
+			if len(w.Firing) != 1 || !strings.HasSuffix(got.Message, message) || math.Abs(got.FailureRatio-0.2) > 0.07 {
+				t.Errorf("%v after 2 minutes of failures: %+v", w.alerts, got)
+			}
+			w.run(130*time.Second, 0)
+			if got := w.target(); got.Verdict != spec.CheckUp || got.FailureRatio != 0 {
+				t.Errorf("after 130 passes: %+v", got)
+			}
+			w.run(5*time.Minute, 0)
+		}
+	}
+}
+
+func TestWarningFollowsTheSettingAndTheMajority(t *testing.T) {
+	for _, tc := range []struct {
+		percent int32
+		shares  []float64
+		want    spec.CheckVerdict
+	}{
+		{10, []float64{0.2, 0, 0}, spec.CheckUp},
+		{10, []float64{0.2, 0.2, 0}, spec.CheckWarning},
+		{0, []float64{0.12}, spec.CheckUp},
+		{40, []float64{0.15}, spec.CheckUp},
+		{1, []float64{0.02}, spec.CheckWarning},
+	} {
+		w := newLossyWorld(1, spec.CheckProbe{WarnFailurePercent: &tc.percent})
+		w.run(48*time.Hour, tc.shares...)
+		if got := w.target(); got.Verdict != tc.want || (len(w.alerts) == 0) != (tc.want == spec.CheckUp) {
+			t.Errorf("%+v: %s, and the alerts %v", tc, got.Verdict, w.alerts)
+		}
+	}
+}
+
+func TestOutagesLeaveNoWarningBehind(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		probe := spec.CheckProbe{Period: time.Second, FailureThreshold: rapid.Int32Range(1, 20).Draw(t, "threshold")}
+		probe.ICMP = &spec.ICMPCheck{Count: rapid.Int32Range(1, 10).Draw(t, "requests")}
+		w := newLossyWorld(0, probe)
+		for _, seconds := range rapid.SliceOfN(rapid.IntRange(22, 100), 1, 6).Draw(t, "outages") {
+			w.run(time.Duration(seconds)*time.Second, 1)
+			w.run(3*time.Second, 0)
+			if got := w.target(); got.Verdict != spec.CheckUp {
+				t.Fatalf("%s: %s", got.Verdict, got.Message)
+			}
+		}
+	})
+}
+
+func TestOutageOfAFlakyTargetAlertsWithItsUsualWait(t *testing.T) {
+	w := newLossyWorld(1, spec.CheckProbe{})
+	w.run(time.Hour, 0.2)
+	w.run(95*time.Second, 1)
+	if !slices.Equal(w.alerts, []string{"CheckWarning Flaky", "CheckDown Status"}) {
+		t.Error(w.alerts)
+	}
+	w.run(5*time.Minute, 0.2)
+	if len(w.Firing) != 1 || len(w.alerts) != 3 {
+		t.Errorf("after the outage, %d of %v fire", len(w.Firing), w.alerts)
+	}
+}
+
+func TestHighShareOfFailuresDoesNotAlternateBetweenAlerts(t *testing.T) {
+	for _, period := range []time.Duration{2 * time.Second, 30 * time.Second} {
+		for _, share := range []float64{0.4, 0.5, 0.6, 0.8} {
+			w := newLossyWorld(1, spec.CheckProbe{Period: period})
+			w.run(1000*period, share)
+			lacksCritical := share > 0.7 && !slices.Contains(w.alerts, "CheckDown Status")
+			w.run(260*period+4*time.Minute, 0)
+			if len(w.alerts) == 0 || len(w.alerts) > 3 || lacksCritical || len(w.Firing) > 0 {
+				t.Errorf("%v at %v: %d of %v still fire", share, period, len(w.Firing), w.alerts)
+			}
+		}
+	}
+}
