@@ -154,16 +154,80 @@ func (c checkChecker) http(at string, p *CheckProbe) {
 	h := p.HTTP
 	c.oneOfIfSet(at+".method", h.Method, "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PROPFIND", "PUT")
 	c.text(at+".body", h.Body, maxCheckBody)
-	eachItem(c, at+".httpHeaders", h.Headers, c.header)
+	eachItem(c, at+".httpHeaders", h.Headers, func(at string, header CheckHeader) {
+		c.header(at, header)
+		if h.Version == "2" && slices.Contains([]string{"connection", "upgrade"}, strings.ToLower(header.Name)) {
+			c.add(at+".name", Forbidden, header.Name, "HTTP/2 does not have this header")
+		}
+	})
 	c.atMost(at+".validStatusCodes", len(h.ValidStatusCodes), 500)
 	if i := slices.IndexFunc(h.ValidStatusCodes, func(code int32) bool { return code < 100 || code > 599 }); i >= 0 {
 		c.between(fmt.Sprintf("%s.validStatusCodes[%d]", at, i), int64(h.ValidStatusCodes[i]), 100, 599)
 	}
-	eachItem(c, at+".failIfBodyMatchesRegexp", h.FailIfBodyMatchesRegexp, c.pattern)
-	eachItem(c, at+".failIfBodyNotMatchesRegexp", h.FailIfBodyNotMatchesRegexp, c.pattern)
-	eachItem(c, at+".json", h.JSON, c.jsonAssertion)
+	isFinal := func(code int32) bool { return code >= 200 || code == 101 }
+	switch codes := h.ValidStatusCodes; {
+	case len(codes) == 0:
+	case !slices.ContainsFunc(codes, isFinal):
+		c.add(at+".validStatusCodes", Invalid, nil, "an informational response is never the last one")
+	case h.NeedsBody() && !slices.ContainsFunc(codes, StatusHasBody):
+		c.add(at+".validStatusCodes", Invalid, nil, "these responses have no body for the assertions")
+	}
 	if h.Method == "HEAD" && h.NeedsBody() {
 		c.add(at+".method", Invalid, h.Method, "the response to HEAD has no body for the assertions")
+	}
+	c.oneOfIfSet(at+".version", h.Version, "1.1", "2")
+	c.httpAssertions(at, h)
+}
+
+func (c checkChecker) httpAssertions(at string, h *HTTPCheck) {
+	eachItem(c, at+".failIfBodyMatchesRegexp", h.FailIfBodyMatchesRegexp, func(at, pattern string) {
+		c.pattern(at, pattern)
+		if alwaysMatches(pattern) || slices.Contains(h.FailIfBodyNotMatchesRegexp, pattern) {
+			c.add(at, Invalid, pattern, "fails for every body: it matches the empty text, or is also required")
+		}
+	})
+	eachItem(c, at+".failIfBodyNotMatchesRegexp", h.FailIfBodyNotMatchesRegexp, func(at, pattern string) {
+		c.pattern(at, pattern)
+		if pattern == "" {
+			c.add(at, Required, nil, "")
+		} else if alwaysMatches(pattern) { // files of other tools have ".*" for any body
+			c.warn(at, "matches every body")
+		}
+	})
+	eachItem(c, at+".json", h.JSON, c.jsonAssertion)
+	eachItem(c, at+".failIfHeaderMatches", h.FailIfHeaderMatches, func(at string, m HeaderMatch) {
+		c.headerMatch(at, m, !m.AllowMissing)
+		if slices.Contains(h.FailIfHeaderNotMatches, m) {
+			c.add(at, Invalid, m.Regexp, "is also in failIfHeaderNotMatches")
+		}
+	})
+	eachItem(c, at+".failIfHeaderNotMatches", h.FailIfHeaderNotMatches, func(at string, m HeaderMatch) {
+		c.headerMatch(at, m, m.AllowMissing)
+	})
+}
+
+// headerMatch validates an assertion on a header. missingIsMatch means that a missing header has the same result as a match.
+func (c checkChecker) headerMatch(at string, m HeaderMatch, missingIsMatch bool) {
+	if !responseHeaderName.MatchString(m.Header) {
+		c.add(at+".header", Invalid, m.Header, "must be the name of a header")
+	}
+	c.pattern(at+".regexp", m.Regexp)
+	if missingIsMatch && alwaysMatches(m.Regexp) {
+		c.add(at+".regexp", Invalid, m.Regexp, "matches every value, so all responses get the same result: change it or allowMissing")
+	}
+}
+
+var responseHeaderName = regexp.MustCompile(`^[\w.-]{1,256}$`)
+
+func isPlainHTTP(url string) bool { return strings.HasPrefix(strings.ToLower(url), "http:") }
+
+// plainHTTP refuses the settings that an http:// target can't satisfy.
+func (c checkChecker) plainHTTP(h *HTTPCheck) {
+	if h.Version == "2" {
+		c.add("spec.http.version", Invalid, h.Version, "needs https:// targets")
+	}
+	if h.FailIfNotSSL && h.NoRedirects {
+		c.add("spec.http.failIfNotSSL", Forbidden, nil, "an http:// target needs followRedirects to reach TLS")
 	}
 }
 

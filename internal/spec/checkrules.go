@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"regexp"
+	"regexp/syntax"
 	"slices"
 	"strings"
 	"time"
@@ -44,6 +45,9 @@ func ValidateCheck(check *Check) []FieldError {
 	}
 	if s.Probe.TLS != nil && s.Probe.TLS.CertificateOnly {
 		c.certificateOnly(s)
+	}
+	if s.Probe.HTTP != nil && slices.ContainsFunc(s.Targets, isPlainHTTP) {
+		c.plainHTTP(s.Probe.HTTP)
 	}
 	return c.errs
 }
@@ -180,13 +184,49 @@ func (c checkChecker) text(at, text string, limit int) bool {
 	return len(text) <= limit
 }
 
+var (
+	// byteEscapes matches escapes before any character class that make sense only as bytes: a control character, UTF-8, or a signature.
+	byteEscapes = regexp.MustCompile(`(?i)^([^[\\]|\\.)*\\x([89]|[c-f].\\x[ab]|ff\\x)`)
+	// LooksAhead matches a pattern whose match may depend on the next character.
+	LooksAhead = regexp.MustCompile(`\$|\\[bBz]`)
+)
+
 func (c checkChecker) pattern(at, pattern string) {
 	if !c.text(at, pattern, maxCheckText) {
 		return
 	}
-	if _, err := regexp.Compile(pattern); err != nil {
+	switch tree, err := syntax.Parse(pattern, syntax.Perl); {
+	case err != nil:
 		c.add(at, Invalid, pattern, err.Error())
+	case neverMatches(tree):
+		c.add(at, Invalid, pattern, `can never match: ^ and $ are the ends of the text, so write \$ for the sign, or (?m) for lines`)
+	case byteEscapes.MatchString(pattern):
+		c.add(at, Invalid, pattern, `\xNN is a character, not a byte: write the character itself, or \x{NN}`)
 	}
+}
+
+// neverMatches reports whether a pattern needs a character directly before the start of the text, or after its end.
+func neverMatches(re *syntax.Regexp) bool {
+	for i := 1; i < len(re.Sub) && re.Op == syntax.OpConcat; i++ {
+		first, second := re.Sub[i-1], re.Sub[i]
+		if first.Op == syntax.OpEndText && needsCharacter(second) || needsCharacter(first) && second.Op == syntax.OpBeginText {
+			return true
+		}
+	}
+	return false
+}
+
+func needsCharacter(re *syntax.Regexp) bool {
+	return len(re.Rune) > 0 || re.Op == syntax.OpPlus && needsCharacter(re.Sub[0])
+}
+
+// alwaysMatches reports whether a valid pattern matches the empty start of every text.
+func alwaysMatches(pattern string) bool {
+	if len(pattern) > maxCheckText || LooksAhead.MatchString(pattern) {
+		return false
+	}
+	matches, _ := regexp.MatchString(pattern, "") // checkChecker.pattern reports the error
+	return matches
 }
 
 // eachItem validates the length and the items of a list.

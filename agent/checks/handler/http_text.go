@@ -24,8 +24,6 @@ var (
 	textType      = regexp.MustCompile(`^text/|json|xml|charset`)
 	// nonASCII matches a pattern that names a character outside ASCII.
 	nonASCII = regexp.MustCompile(`[^[:ascii:]]|\\p|\\x[^0-7]`)
-	// looksAhead matches a pattern whose match may depend on the next character.
-	looksAhead = regexp.MustCompile(`\$|\\[bBz]`)
 )
 
 // bodyText is a body in UTF-8.
@@ -93,7 +91,7 @@ func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 		isForbidden := i < len(h.FailIfBodyMatchesRegexp)
 		at, isFinal := a.find(pattern, body.text)
 		if at != nil {
-			isFinal = at[1] < len(body.text) || !looksAhead.MatchString(pattern.String())
+			isFinal = at[1] < len(body.text) || !spec.LooksAhead.MatchString(pattern.String())
 		}
 		switch {
 		case body.cut && !isFinal, at == nil && body.mayHide(pattern.String()):
