@@ -187,3 +187,17 @@ func TestFailIfNotSSLJudgesLastResponse(t *testing.T) {
 	withHTTP("http://"+serveHTTP(t, nil, redirectTo(secure)), h).want(t, status200)
 	withHTTP("https://"+serveHTTP(t, siteTLS, redirectTo(plain)), h).want(t, "TLS: the last response came without TLS (after…")
 }
+
+func TestHTTP2WorksWithNginx(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	address := serveNginx(t, "ssl http2", `listen 127.0.0.1:8081 ssl; listen 127.0.0.1:8082 http2; keepalive_timeout 0;
+		return 200 "$scheme $server_protocol";`)
+	h := spec.HTTPCheck{Version: "2", FailIfBodyNotMatchesRegexp: []string{"^https HTTP/2.0$"}}
+	if r := withHTTP("https://"+address, h).want(t, status200); r.HTTPVersion != 2 {
+		t.Errorf("got the version %v, want 2", r.HTTPVersion)
+	}
+	withHTTP("https://127.0.0.1:8081", h).want(t, "TLS: handshake: …")
+	check{target: "http://127.0.0.1:8082"}.want(t, "Content: …http.version…")
+}
