@@ -202,9 +202,12 @@ func TestGatusBodyPatterns(t *testing.T) {
 		`pat(\[\*\]\\\a\.*)`:    {[]string{`[*]\a.x`}, []string{`[x]\a.x`, `[*]\axx`}},
 		`pat(*)`:                {[]string{"", "x"}, nil},
 	} {
-		r := translate(t, "gatus", `endpoints: [{url: "http://a.test", conditions: ['[BODY] == `+right+`', '[BODY] != `+right+`']}]`)
-		h := r.checks[0].Spec.Probe.HTTP
-		if !slices.Equal(h.FailIfBodyMatchesRegexp, h.FailIfBodyNotMatchesRegexp) {
+		with := func(op string) *spec.HTTPCheck {
+			r := translate(t, "gatus", `endpoints: [{url: "http://a.test", conditions: ['[BODY] `+op+` `+right+`']}]`)
+			return r.checks[0].Spec.Probe.HTTP
+		}
+		h := with("==")
+		if !slices.Equal(with("!=").FailIfBodyMatchesRegexp, h.FailIfBodyNotMatchesRegexp) {
 			t.Errorf("%s: == and != have different patterns: %+v", right, h)
 		}
 		re := regexp.MustCompile(h.FailIfBodyNotMatchesRegexp[0])
