@@ -1,4 +1,4 @@
-// Package handler makes one attempt at the target of a check. Each protocol has one file and one line in the table "handlers".
+// Package handler makes one attempt at the target of a check. Each protocol has its own files and one line in the table "handlers".
 // docs/extending.md shows how to add one.
 //
 // Every attempt resolves the name, opens a new connection and makes a full TLS handshake, so it sees what a new client sees. It ends

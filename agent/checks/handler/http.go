@@ -30,7 +30,7 @@ var readers = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
 // defaultHeader has the headers of every request, unless the check replaces them.
 var defaultHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
 
-// httpProbe speaks HTTP/1.1 without http.Transport, whose pool and goroutines would double the cost of an attempt.
+// httpProbe uses http.Transport only for HTTP/2, because its pool and goroutines would double the cost of an attempt.
 type httpProbe struct {
 	*spec.HTTPCheck
 	// header is for the target's own host. The other hosts of redirects get defaultHeader.

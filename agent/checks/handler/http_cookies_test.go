@@ -68,21 +68,29 @@ func TestMessagesShowNoCookies(t *testing.T) {
 	}
 	checks = append(checks, answered(t, "Set-Cookie: "+cookie+"\r\n", requiring("x")),
 		answered(t, okHeader+"\r\nSet-Cookie: "+cookie, requiring("x")),
-		withHTTP(serveRedirect(t, "/next", cookie, page(`{"a": "opensesame"}`)), spec.HTTPCheck{JSON: []spec.JSONAssertion{{Path: ".a", Equals: new("b")}}}))
+		withHTTP(serveRedirect(t, "/next", cookie, page(`{"a": "opensesame"}`)),
+			spec.HTTPCheck{JSON: []spec.JSONAssertion{{Path: ".a", Equals: new("b")}}}))
 	for _, c := range checks {
 		if r := c.run(); r.Outcome != spec.OutcomeFailure || strings.Contains(r.Message, "open") {
 			t.Errorf("got %s", summary(r))
 		}
 	}
-	answered(t, "HTTP/1.1 403 No\r\nSet-Cookie: "+cookie+"\r\nSet-Cookie: n=42\r\n\r\nthe session opensesame with n=42 is over", spec.HTTPCheck{}).
-		want(t, "Status: got 403, want 2xx: the session * with n* is over")
+	answered(t, "HTTP/1.1 403 No\r\nSet-Cookie: "+cookie+"\r\nSet-Cookie: n=42\r\n\r\nthe session opensesame with n=42 is over",
+		spec.HTTPCheck{}).want(t, "Status: got 403, want 2xx: the session * with n* is over")
+}
+
+func TestCookieWithURLDoesNotHideHost(t *testing.T) {
+	t.Parallel()
+	end := "https://" + named("www.site.test", closedPort(t))
+	check{target: "http://" + named("site.test", serveRedirect(t, end, "back="+strings.TrimRight(end, "0123456789"), nil))}.
+		want(t, "Refused: … (after a redirect to "+end+")")
 }
 
 func TestEvidenceAndHostOfRedirectShareOneLimit(t *testing.T) {
 	t.Parallel()
 	host := strings.Repeat("q", 60) + ".test"
 	end := "http://" + named(host, serveHTTP(t, nil, page(strings.Repeat("q", 1000))))
-	r := withHTTP(serveRedirect(t, end, "back=https://127.0.0.1/", nil), requiring("x")).want(t, "Content: …qqq (after a redirect to "+end+")")
+	r := withHTTP(serveRedirect(t, end, "", nil), requiring("x")).want(t, "Content: …qqq (after a redirect to "+end+")")
 	if n := strings.Count(r.Message, "q"); n > 256 {
 		t.Errorf("got %d bytes from the target", n)
 	}

@@ -156,7 +156,8 @@ func TestHTTPExplainsVersionThatTargetLacks(t *testing.T) {
 
 func TestHTTPAppliesHeaderAssertions(t *testing.T) {
 	t.Parallel()
-	response := chunkedHeader + "Connection: close\r\nPragma: no-cache\r\nVia: one\r\nvia: two\r\nEmpty:\r\nSet-Cookie: a=b; Secure\r\n\r\n" + chunk("")
+	response := chunkedHeader + "Connection: close\r\nPragma: no-cache\r\nVia: one\r\nvia: two\r\nEmpty:\r\n" +
+		"Set-Cookie: a=b; Secure\r\n\r\n" + chunk("")
 	for _, tc := range []struct {
 		header, pattern     string
 		allowMissing        bool
