@@ -80,6 +80,7 @@ func testGatusFile(t *testing.T, w *world) {
 	}
 	mustHaveTargets(w, "dns://ns.example.test", site, site+"planet.pmtiles", site+"search?q=Berlin", site+"tiles.json")
 	w.awaitState("Up 3/3")
+	w.mustPrint("get checks -l group=DNS", "dns-address")
 
 	t.Log("the conditions can fail")
 	w.write("tiles.json", `{"minzoom": 0, "maxzoom": 140}`)
@@ -105,7 +106,8 @@ func testBlackboxModules(t *testing.T, w *world) {
 	}()
 	w.startAlertmanager(t)
 	w.Muster("config", "export", "--role", "viewer", w.files+"/viewer")
-	w.write("rules.yml", "groups: [{name: home, rules: [{alert: ProbeFailed, expr: probe_success == 0}]}]")
+	w.write("rules.yml",
+		`groups: [{name: home, rules: [{alert: ProbeFailed, expr: 'probe_success{group="home", exported_node="nas"} == 0'}]}]`)
 	w.daemon("coordinator", "prometheus", "--storage.tsdb.path", w.files+"/prometheus", "--config.file", w.write("prometheus.yml", `
 global: {scrape_interval: `+pick(t, "2s", "15s")+`, evaluation_interval: `+pick(t, "1s", "15s")+`}
 rule_files: [rules.yml]

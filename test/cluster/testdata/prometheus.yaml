@@ -29,6 +29,7 @@ scrape_configs:
       module: [ssh_banner]
     static_configs:
       - targets: [nas.example.test:22]
+        labels: {group: home, node: nas}
     relabel_configs: *exporter
 
   - job_name: dns

@@ -2,8 +2,7 @@ package convert
 
 import (
 	"cmp"
-	"fmt"
-	"path/filepath"
+	"encoding/hex"
 	"regexp"
 	"slices"
 	"strings"
@@ -15,99 +14,28 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The targets: jobs of Prometheus, and Probes of its operator
-
-// job is a scrape configuration, or the spec of a Probe.
-type job struct {
-	draft
-	modules map[string]yaml.Node
-	// dir is the directory of the modules file. moduleLabel is the label that names a target's module.
-	name, dir, moduleLabel string
-}
-
-// blackbox translates the modules that the jobs of a Prometheus configuration use, or the Probe objects of its operator.
-func (d *draft) blackbox(modulesFile, targetsFile string) {
-	j := job{draft: *d, dir: filepath.Dir(modulesFile), moduleLabel: "__param_module"}
-	j.load(modulesFile, strings.Clone, fields{"modules": &j.modules})
-	readJob := func(n node) { j.translate(n) } // it copies j after "global" and "metadata" have been read
-	times := fields{"scrape_interval": &j.Period, "scrape_timeout": &j.Timeout}.ignoring("evaluation_interval external_labels query_log_file")
-	table := fields{"global": times, "scrape_configs": readJob, "spec": readJob, "metadata": func(n node) { j.name = n.scalars()["name"] }}
-	table["items"] = func(n node) { j.read(n, table) } // a List of Probes
-	j.load(targetsFile, strings.Clone, table.ignoring("alerting remote_read remote_write rule_files storage tracing apiVersion kind"))
-}
-
-// translate reads a job into a copy of the global settings.
-func (j job) translate(n node) {
-	head := n.scalars()
-	if head["job_name"] != "" && !strings.HasSuffix(head["metrics_path"], "/probe") {
-		return // it scrapes something else
-	}
-	j.name = cmp.Or(head["job_name"], j.name)
-	var params []string
-	// The keys of the targets sort after the others, so the other settings have been read by then.
-	readTargets := func(n node) { j.staticConfig(n, cmp.Or(cmp.Or(params...), head["module"])) }
-	j.read(node{n.Node, n.path + "(" + j.name + ")"}, fields{
-		"scrape_interval": &j.Period, "scrape_timeout": &j.Timeout, "params": fields{"module": &params},
-		"relabel_configs": j.relabelRule, "static_configs": readTargets,
-		// the keys of a Probe
-		"interval": &j.Period, "scrapeTimeout": &j.Timeout, "targets": fields{"staticConfig": readTargets},
-	}.ignoring(`job_name metrics_path scheme tls_config basic_auth authorization honor_labels honor_timestamps metric_relabel_configs
-		body_size_limit sample_limit target_limit label_limit label_name_length_limit label_value_length_limit jobName prober tlsConfig
-		basicAuth metricRelabelings sampleLimit targetLimit labelLimit labelNameLengthLimit labelValueLengthLimit module`))
-}
-
-// relabelRule finds the label that names the module. It reports a rule that drops targets or changes the exporter's parameters.
-func (j *job) relabelRule(n node) {
-	var from []string
-	var to, action, regex, replacement string
-	j.read(n, fields{"source_labels": &from, "sourceLabels": &from, "target_label": &to, "targetLabel": &to,
-		"action": &action, "regex": &regex, "replacement": &replacement}.ignoring("separator modulus"))
-	copies := len(from) == 1 && regex == "" && replacement == ""
-	if copies && to == "__param_module" {
-		j.moduleLabel = from[0]
-	} else if passesTarget := copies && from[0] == "__address__" && to == "__param_target"; !passesTarget {
-		drops := slices.Contains([]string{"keep", "keepequal", "drop", "dropequal"}, strings.ToLower(action))
-		j.reportIf(drops || strings.HasPrefix(to, "__param_"), n.path, "the relabeling rule "+untranslated)
-	}
-}
-
-// staticConfig translates a list of targets with common labels, in a copy of the job. A label can replace the job's module.
-func (j job) staticConfig(n node, moduleName string) {
-	addresses := []string{}
-	labels := map[string]string{}
-	j.read(n, fields{"targets": &addresses, "static": &addresses, "labels": &labels, "relabelingConfigs": j.relabelRule})
-	for label := range labels {
-		changesProbe := strings.HasPrefix(label, "__scrape_") || strings.HasPrefix(label, "__param_") && label != "__param_module"
-		j.reportIf(changesProbe, n.path+".labels", untranslated)
-	}
-	moduleName = cmp.Or(labels[j.moduleLabel], moduleName, "http_2xx")
-	settings, found := j.modules[moduleName]
-	j.reportIf(!found, n.path, "left out: there is no module "+moduleName)
-	if found {
-		m := module{job: j, path: "modules." + moduleName, familyFallback: true, follow: true, dns: spec.DNSCheck{QueryType: "ANY"}}
-		m.translate(node{settings, m.path})
-		m.emitChecks(n.path, addresses)
-	}
-}
-
-// The modules
-
 const probers = "http tcp dns icmp grpc websocket"
 
 // tlsSchemes has the schemes for the probers with the setting "tls".
 var tlsSchemes = map[string]string{"tcp": "tls", "grpc": "grpcs"}
 
+// allowsLegacy maps the values of min_version that have a counterpart to allowLegacy.
+var allowsLegacy = map[string]*bool{"TLS10": new(true), "TLS12": new(false)}
+
+// postgresRequest asks PostgreSQL for TLS. The exporter's sample module sends it with a newline, which is an error for the server.
+const postgresRequest = "\x00\x00\x00\x08\x04\xd2\x16\x2f"
+
 // matchReference matches what blackbox_exporter replaces in "send" after an "expect", such as ${1}.
 var matchReference = regexp.MustCompile(`\$[\w{$]`)
 
-// module is a module of blackbox_exporter on its way to the checks of one static configuration.
+// module is a module of blackbox_exporter on its way to the checks of targets with the same labels.
 type module struct {
 	job
-	path, prober, family, service            string
-	familyFallback, follow, useTLS, needsTLS bool
-	httpVersions                             []string
-	tcp                                      spec.TCPCheck
-	dns                                      spec.DNSCheck
+	path, prober, family, service         string
+	familyFallback, follow, useTLS, http2 bool
+	httpVersions                          []string
+	tcp                                   spec.TCPCheck
+	dns                                   spec.DNSCheck
 }
 
 // section describes the settings of all probers. blackbox_exporter itself refuses a key in the wrong section.
@@ -115,24 +43,43 @@ func (m *module) section() fields {
 	return fields{
 		"preferred_ip_protocol": &m.family, "ip_protocol_fallback": &m.familyFallback, "tls": &m.useTLS,
 		"tls_config": fields{"insecure_skip_verify": &m.tls.InsecureSkipVerify, "server_name": &m.tls.ServerName,
-			"ca_file": m.file(&m.ca), "cert_file": m.file(&m.cert), "key_file": m.file(&m.key)},
+			"ca_file": m.file(&m.ca), "cert_file": m.file(&m.cert), "key_file": m.file(&m.key),
+			"ca": &m.ca, "cert": &m.cert, "key": &m.key, "min_version": m.readMinVersion, "max_version": only{"TLS13"}},
 		// HTTP requests
-		"method": &m.http.Method, "headers": &m.headers, "body": &m.http.Body, "enable_http3": only{false},
-		"follow_redirects": &m.follow, "no_follow_redirects": &m.http.NoRedirects,
+		"method": &m.http.Method, "headers": &m.headers, "body": &m.http.Body, "enable_http2": &m.http2, "enable_http3": only{false},
+		"follow_redirects": &m.follow, "no_follow_redirects": &m.http.NoRedirects, "proxy_from_environment": only{false},
 		"bearer_token": &m.token, "bearer_token_file": m.file(&m.token),
 		"authorization": fields{"type": &m.tokenType, "credentials": &m.token, "credentials_file": m.file(&m.token)},
 		"basic_auth":    fields{"username": &m.user, "password": &m.password, "password_file": m.file(&m.password)},
 		// HTTP responses
 		"valid_status_codes": &m.http.ValidStatusCodes, "valid_http_versions": &m.httpVersions,
 		"fail_if_body_matches_regexp": &m.http.FailIfBodyMatchesRegexp, "fail_if_body_not_matches_regexp": &m.http.FailIfBodyNotMatchesRegexp,
-		"fail_if_not_ssl": &m.needsTLS, "fail_if_ssl": only{false},
+		"fail_if_header_matches":     m.headerMatch(&m.http.FailIfHeaderMatches),
+		"fail_if_header_not_matches": m.headerMatch(&m.http.FailIfHeaderNotMatches),
+		"fail_if_not_ssl":            &m.http.FailIfNotSSL, "fail_if_ssl": only{false},
+		"compression": only{"", "identity"}, "body_size_limit": only{0, "0B"},
 		// DNS
 		"query_name": &m.dns.QueryName, "query_type": &m.dns.QueryType, "valid_rcodes": &m.dns.ValidRcodes, "query_class": only{"IN"},
-		"validate_answer_rrs": fields{"fail_if_none_matches_regexp": &m.dns.FailIfNoneMatchesRegexp},
-		"recursion_desired":   only{true}, "transport_protocol": only{"udp"}, "dns_over_tls": only{false},
+		"validate_answer_rrs": fields{"fail_if_none_matches_regexp": &m.dns.FailIfNoneMatchesRegexp,
+			"fail_if_matches_regexp": &m.dns.FailIfMatchesRegexp, "fail_if_not_matches_regexp": &m.dns.FailIfNotMatchesRegexp},
+		"recursion_desired": only{true}, "transport_protocol": only{"udp"}, "dns_over_tls": only{false},
 		// TCP, gRPC and ICMP
-		"query_response": m.addStep, "service": &m.service, "ttl": only{64}, "dont_fragment": only{false},
-	}.ignoring("enable_http2")
+		"query_response": m.addStep, "service": &m.service, "ttl": only{64}, "dont_fragment": only{false}, "payload_size": only{0},
+	}.ignoring("check_revoked skip_resolve_phase_with_proxy") // a revoked certificate changes only a metric
+}
+
+func (m *module) readMinVersion(n node) {
+	m.tls.AllowLegacy = allowsLegacy[n.Value]
+	m.refuseIf(m.tls.AllowLegacy == nil, n.path, untranslated)
+}
+
+// headerMatch returns the destination of a list of assertions on headers.
+func (m *module) headerMatch(list *[]spec.HeaderMatch) func(node) {
+	return func(n node) {
+		var match spec.HeaderMatch
+		m.read(n, fields{"header": &match.Header, "regexp": &match.Regexp, "allow_missing": &match.AllowMissing})
+		*list = append(*list, match)
+	}
 }
 
 // webSocketSection describes the prober websocket. It shares some settings with the others, in a layout of its own.
@@ -174,58 +121,82 @@ func (m *module) translate(n node) {
 		section = m.webSocketSection()
 	}
 	// The sections of the other probers have no effect.
-	m.read(n, fields{"timeout": &timeout, m.prober: section}.ignoring("prober "+probers))
-	m.reportIf(!slices.Contains(strings.Fields(probers), m.prober), m.path+".prober", untranslated)
-	m.reportIf(len(m.httpVersions) > 0 && !slices.Contains(m.httpVersions, "HTTP/1.1"), m.path+".http.valid_http_versions", untranslated)
+	m.read(n, fields{"timeout": &timeout, m.prober: section}.ignoring("prober unix "+probers))
+	m.refuseIf(!slices.Contains(strings.Fields(probers), m.prober), m.path+".prober", untranslated)
 	m.Period = cmp.Or(m.Period, time.Minute)
 	m.Timeout = shorter(timeout, min(cmp.Or(m.Timeout, 10*time.Second), m.Period))
 	m.http.NoRedirects = m.http.NoRedirects || !m.follow
 	m.TCP, m.GRPC = nilIfZero(m.tcp), nilIfZero(spec.GRPCCheck{Service: m.service})
-	// With the fallback, a check tries both families.
-	if !m.familyFallback {
-		m.IPFamily = spec.IPFamily(strings.Replace(cmp.Or(m.family, "ip6"), "ip", "IPv", 1)) // IPv4 or IPv6
+	if !m.allows("HTTP/1.1") {
+		m.http.Version = "2"
+	}
+	// The prober grpc connects by name, so a mere preference has no effect.
+	if m.prober != "grpc" || !m.familyFallback {
+		m.setFamily()
 	}
 	if m.prober == "dns" {
-		m.DNS = &m.dns
+		m.setQuery()
 	}
+	m.setHostname(m.labels["__param_hostname"])
+}
+
+// allows reports whether a response may have a version of HTTP.
+func (m *module) allows(version string) bool {
+	return len(m.httpVersions) == 0 || slices.Contains(m.httpVersions, version)
+}
+
+// setFamily follows the exporter, which prefers IPv6 by default, and reads every other text as "ip4".
+func (m *module) setFamily() {
+	m.IPFamilyFallback = m.familyFallback
+	m.IPFamily = spec.IPv4
+	if m.family == "" || m.family == "ip6" {
+		m.IPFamily = spec.IPv6
+	}
+}
+
+// setQuery follows the exporter, which accepts an empty answer unless a pattern must match.
+func (m *module) setQuery() {
+	m.DNS = &m.dns
+	m.dns.QueryType = cmp.Or(m.dns.QueryType, "ANY")
+	m.dns.AllowEmpty = true
 	// blackbox_exporter needs a match for one of these patterns, and muster for each.
 	if patterns := m.dns.FailIfNoneMatchesRegexp; len(patterns) > 1 {
 		m.dns.FailIfNoneMatchesRegexp = []string{"(" + strings.Join(patterns, ")|(") + ")"}
 	}
 }
 
+// setHostname translates the exporter's parameter "hostname".
+func (m *module) setHostname(name string) {
+	switch {
+	case m.prober == "tcp":
+		m.tls.ServerName = cmp.Or(m.tls.ServerName, name)
+	case m.prober == "http" && name != "" && name != m.header("Host"):
+		m.refuseIf(m.header("Host") != "", m.path, "the header Host differs from the parameter hostname")
+		m.http.Headers = []spec.CheckHeader{{Name: "Host", Value: name}}
+	}
+}
+
 // addStep reads one item of query_response.
 func (m *module) addStep(n node) {
 	var step spec.QueryResponse
-	m.read(n, fields{"expect": &step.Expect, "send": &step.Send, "starttls": &step.StartTLS}.ignoring("labels"))
-	sendsMatch := step.Expect != "" && matchReference.MatchString(step.Send)
-	m.refuseIf(sendsMatch || !utf8.ValidString(step.Send), n.path, "left out with the whole check: it sends a match or binary data")
+	var expected string
+	m.read(n, fields{"expect": &step.Expect, "expect_bytes": &expected, "send": &step.Send, "starttls": &step.StartTLS}.ignoring("labels"))
+	m.refuseIf(step.Expect != "" && matchReference.MatchString(step.Send), n.path, "a check can't send a part of a match")
+	isBinary := !utf8.ValidString(step.Send)
 	if m.prober == "websocket" {
-		m.reportIf(step.StartTLS, n.path+".starttls", untranslated)
+		m.refuseIf(isBinary || step.StartTLS || expected != "", n.path, untranslated)
 		m.webSocket.QueryResponse = append(m.webSocket.QueryResponse, spec.WebSocketStep{Expect: step.Expect, Send: step.Send})
 		return
 	}
-	m.tcp.QueryResponse = append(m.tcp.QueryResponse, step)
-}
-
-// file returns the destination of a setting that names a file. It stores the file's content, trimmed as blackbox_exporter does.
-func (m *module) file(content *string) func(node) {
-	return func(n node) {
-		var name string
-		m.read(n, &name)
-		if name == "" {
-			return
+	step.ExpectHex = hex.EncodeToString([]byte(expected))
+	if isBinary {
+		if step.Send != postgresRequest {
+			step.Send += "\n"
 		}
-		if !filepath.IsAbs(name) {
-			name = filepath.Join(m.dir, name)
-		}
-		text, err := m.readFile(name)
-		*content = strings.TrimSpace(string(text))
-		if err != nil { // The stand-in is never printed. It makes the check refer to its Secret.
-			*content, m.lacksFile = "missing", true
-			m.reportIf(true, n.path, "the check's Secret is left out: "+err.Error())
-		}
+		step.SendHex = hex.EncodeToString([]byte(step.Send))
+		step.Send = ""
 	}
+	m.tcp.QueryResponse = append(m.tcp.QueryResponse, step)
 }
 
 // target returns the URL for an address of Prometheus.
@@ -240,18 +211,26 @@ func (m *module) target(address string) string {
 	return targetURL(m.prober, address)
 }
 
+// keepsVersions reports whether a check of the target can judge valid_http_versions. The exporter lets a server with TLS choose HTTP/2,
+// but a check offers only one version.
+func (m *module) keepsVersions(target string) bool {
+	if m.http2 && strings.HasPrefix(strings.ToLower(target), "https://") {
+		return m.allows("HTTP/2.0")
+	}
+	return m.allows("HTTP/1.1")
+}
+
 // emitChecks emits the checks that probe the addresses at a path.
-func (m *module) emitChecks(path string, addresses []string) {
+func (m *module) emitChecks(path string, addresses []address) {
 	var valid []string
-	for i, address := range addresses {
-		target := m.target(address)
-		alwaysTLS := strings.HasPrefix(strings.ToLower(target), "https://") && m.http.NoRedirects
-		m.reportIf(m.needsTLS && !alwaysTLS, m.path+".http.fail_if_not_ssl", untranslated+", except for https:// without redirects")
-		targetPath := fmt.Sprintf("%s.targets[%d]", path, i)
-		if m.prober == "websocket" && target != address {
-			m.reportIf(true, targetPath, "left out: the prober websocket needs ws:// or wss://")
+	for _, a := range addresses {
+		target := m.target(a.text)
+		if m.prober == "websocket" && target != a.text {
+			m.reportIf(true, a.path, "left out: the prober websocket needs ws:// or wss://")
+		} else if !m.keepsVersions(target) {
+			m.reportIf(true, a.path, "left out: "+m.path+".http.valid_http_versions "+untranslated+" unless it has HTTP/1.1 and HTTP/2.0")
 		} else if _, err := spec.ParseTarget(target); err != nil { // it has a password, or emit reports the error
-			m.emit(targetPath, m.name, target)
+			m.emit(a.path, m.name, target)
 		} else if !slices.Contains(valid, target) {
 			valid = append(valid, target)
 		}

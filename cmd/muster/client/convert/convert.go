@@ -1,7 +1,8 @@
 // Package convert translates the configurations of Gatus and blackbox_exporter to manifests of Checks and Secrets.
 //
-// A table of [fields] describes each mapping of the input. A key that is not in its table is reported as a problem, so a new setting
-// of these tools can't get lost. The code for each tool fills a [draft], and [draft.emit] prints it.
+// A printed check gives the verdict of the old tool. A table of [fields] describes each mapping of the input, and a key that is not in
+// its table leaves the check out. So a new setting of these tools can't get lost. The code for each tool fills a [draft], and
+// [draft.emit] prints it.
 package convert
 
 import (
@@ -12,6 +13,7 @@ import (
 	"maps"
 	"net/netip"
 	"net/url"
+	"path/filepath"
 	"reflect"
 	"regexp"
 	"slices"
@@ -19,6 +21,7 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+	"golang.org/x/net/idna"
 	kyaml "sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/internal/manifest"
@@ -55,12 +58,15 @@ type draft struct {
 	webSocket spec.WebSocketCheck
 	tls       spec.CheckTLS
 	headers   map[string]string
+	labels    map[string]string
+	// dir is the start of relative paths.
+	dir string
 	// secretHeaders names the headers that the input marks as confidential.
 	secretHeaders []string
 	// ca, cert and key are in PEM format.
 	user, password, tokenType, token, ca, cert, key string
-	// refused omits the check. lacksFile omits only its Secret, so that the check is Unknown, and not Down, until the user adds it.
-	refused, lacksFile bool
+	// refused leaves the check out.
+	refused bool
 }
 
 const untranslated = "can't be translated"
@@ -72,7 +78,7 @@ func (d *draft) reportIf(bad bool, path, problem string) {
 	}
 }
 
-// refuseIf is like reportIf, for a problem that makes the check useless.
+// refuseIf is like reportIf, for a problem that can change a verdict. It leaves out all checks that inherit from the draft.
 func (d *draft) refuseIf(bad bool, path, problem string) {
 	d.reportIf(bad, path, problem)
 	d.refused = d.refused || bad
@@ -96,8 +102,12 @@ func (n node) scalars() (values map[string]string) {
 // that receives the value, the fields of a nested mapping, an [only], or a func(node) that reads the value or each item of a list.
 type fields map[string]any
 
-// only is the destination of a setting that has one harmless value. Other values are problems.
-type only struct{ value any }
+// only is the destination of a setting without a counterpart. It lists the values that change no verdict.
+type only []any
+
+// outsideChecks matches the paths of untranslated keys that change no verdict of a printed check: the keys of a whole file, other
+// sources of targets, and times without alerts.
+var outsideChecks = regexp.MustCompile(`^\.?[^.]*$|^global\.|(_sd_configs|\.targets\.ingress|\.maintenance-windows)$`)
 
 // ignoring adds keys that change no verdict to the table, unless it has them already. Spaces separate the keys.
 func (f fields) ignoring(keys string) fields {
@@ -132,8 +142,8 @@ func (d *draft) load(file string, expand func(string) string, table fields) {
 // read stores a node in a destination, as described at [fields].
 func (d *draft) read(n node, destination any) {
 	switch to := destination.(type) {
-	case nil: // The key is in no table. A top-level key with an anchor is a template, whose content is read where it is used.
-		d.reportIf(n.Anchor == "" || strings.Contains(n.path, "."), n.path, untranslated)
+	case nil:
+		d.readUnknown(n)
 	case fields:
 		var values map[string]yaml.Node
 		d.read(n, &values)
@@ -150,10 +160,48 @@ func (d *draft) read(n node, destination any) {
 		}
 	case only:
 		var value any
-		d.reportIf(n.Decode(&value) != nil || value != to.value, n.path, untranslated)
+		d.refuseIf(n.Decode(&value) != nil || !slices.Contains(to, value), n.path, untranslated)
 	default: // The decoder's error may quote a password.
 		d.refuseIf(n.Decode(to) != nil, n.path, fmt.Sprintf("the value in line %d has the wrong type or format", n.Line))
 	}
+}
+
+// readUnknown handles a key that is in no table.
+func (d *draft) readUnknown(n node) {
+	if outsideChecks.MatchString(n.path) {
+		isTemplate := n.Anchor != "" && !strings.Contains(n.path, ".") // its content is read where it is used
+		d.reportIf(!isTemplate, n.path, untranslated)
+		return
+	}
+	hasValue := n.Value != "" || len(n.Content) > 0
+	d.refuseIf(hasValue, n.path, untranslated)
+}
+
+// file returns the destination of a setting that names a file. It stores the file's content, trimmed as blackbox_exporter does.
+func (d *draft) file(content *string) func(node) {
+	return func(n node) {
+		var name string
+		d.read(n, &name)
+		if name == "" {
+			return
+		}
+		if !filepath.IsAbs(name) {
+			name = filepath.Join(d.dir, name)
+		}
+		text, err := d.readFile(name)
+		d.refuseIf(err != nil, n.path, fmt.Sprint(err))
+		*content = strings.TrimSpace(string(text))
+	}
+}
+
+// header returns the value of a request header, whose name may be in any case.
+func (d *draft) header(name string) string {
+	for key, value := range d.headers {
+		if strings.EqualFold(key, name) {
+			return value
+		}
+	}
+	return ""
 }
 
 // Printing a check
@@ -166,9 +214,15 @@ var credentialField = regexp.MustCompile(credentialName.String() + `(=|"\s*:)`)
 
 var notInNames = regexp.MustCompile(`[^a-z0-9]+`)
 
+var notInLabels = regexp.MustCompile(`[^\pL\pN_.-]+`)
+
 // emit appends a check of the targets to the output, after its Secret. A target with a password must be the only one. emit completes
 // its own copy of the draft, so it can be called again for other targets.
 func (d draft) emit(path, title string, targets ...string) {
+	if d.refused {
+		d.reportIf(true, path, "left out: its verdict could change")
+		return
+	}
 	name := d.freeName(title)
 	// The suffix keeps "muster apply" from replacing the Secret of an application.
 	secret := spec.Secret{Meta: spec.Meta{Name: name + "-check"}, Data: map[string][]byte{}}
@@ -190,14 +244,14 @@ func (d draft) emit(path, title string, targets ...string) {
 	}
 	d.reportIf(slices.ContainsFunc(public, credentialField.MatchString), path, "a credential in a URL or body can't become a Secret")
 	d.fitTimes(path)
-	check := spec.Check{Meta: spec.Meta{Name: name}, Spec: spec.CheckSpec{Targets: targets, Probe: d.CheckProbe}}
+	check := spec.Check{Meta: d.meta(name), Spec: spec.CheckSpec{Targets: targets, Probe: d.CheckProbe}}
 	// Validation adds the defaults, so it gets copies.
 	errs := manifest.CheckForm.Check(new(check), manifest.AnyHost)
 	for _, e := range append(errs, manifest.SecretForm.Check(new(secret), manifest.AnyHost)...) {
 		d.refuseIf(!e.Warning, path, "left out: "+e.String())
 	}
 	text := checkYAML(&check)
-	if len(secret.Data) > 0 && !d.lacksFile {
+	if len(secret.Data) > 0 {
 		text = secretYAML(&secret) + text
 	}
 	d.refuseIf(d.output.Len()+len(text) > manifest.MaxFile, path, "left out: the output is too large")
@@ -215,6 +269,29 @@ func (d *draft) freeName(title string) (name string) {
 		d.names[base]++
 	}
 	return name
+}
+
+// meta returns the metadata of a check. If the value of a label must change, an annotation with the same key has the original.
+func (d *draft) meta(name string) spec.Meta {
+	meta := spec.Meta{Name: name, Labels: map[string]string{}, Annotations: map[string]string{}}
+	for _, original := range slices.Sorted(maps.Keys(d.labels)) {
+		key, value := labelText(original), d.labels[original]
+		if key == "" || value == "" || strings.HasPrefix(original, "__") {
+			continue
+		}
+		meta.Labels[key] = labelText(value)
+		if meta.Labels[key] != value {
+			meta.Annotations[key] = value
+		}
+	}
+	return meta
+}
+
+// labelText returns a text that is valid in a label. Punycode keeps the texts of other alphabets apart.
+func labelText(text string) string {
+	text = strings.Trim(notInLabels.ReplaceAllString(text, "-"), "-")
+	text, _ = idna.ToASCII(text) // it fails only for a text that looks like Punycode, and returns that unchanged
+	return strings.Trim(fmt.Sprintf("%.63s", text), "-_.")
 }
 
 // addHeaders appends the request's headers to a list. Credentials move into the Secret, so it returns the target without its user
@@ -258,8 +335,8 @@ func (d *draft) setTLS(secret *spec.Secret) {
 // fitTimes adapts the times to muster's limits. The timeout is rounded up to whole seconds, and the exact one becomes a warning.
 // The period grows to make room for the timeout, because a shorter timeout would change verdicts.
 func (d *draft) fitTimes(path string) {
-	d.reportIf(d.Timeout > time.Minute, path, "the timeout is shortened to 60s")
 	d.WarnAfter = shorter(d.WarnAfter, d.Timeout)
+	d.refuseIf(d.WarnAfter > time.Minute, path, "left out: the timeout is longer than 60s")
 	d.Timeout = min(d.Timeout+time.Second-1, time.Minute).Truncate(time.Second)
 	d.Period = min(max(d.Period.Round(time.Second), d.Timeout), 24*time.Hour)
 	if d.WarnAfter >= d.Timeout {

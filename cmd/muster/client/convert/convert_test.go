@@ -67,13 +67,15 @@ func translate(t *testing.T, tool string, texts ...string) result {
 	return r
 }
 
+const leftOut = ": left out: its verdict could change\n"
+
 // row describes the translation of one endpoint or module.
 type row struct {
 	name, in string
 	// want has the fields that the spec of the only check must have, in YAML. A null means that the field is absent. If want is
 	// empty, there must be no check.
 	want string
-	// problems has a part of each line on stderr.
+	// problems has a part of each line on stderr, except for the line that only names a check as left out.
 	problems []string
 	secrets  map[string]string
 }
@@ -81,6 +83,7 @@ type row struct {
 func (want row) compare(t *testing.T, got result) {
 	t.Helper()
 	lines := slices.Collect(strings.Lines(got.problems))
+	lines = slices.DeleteFunc(lines, func(line string) bool { return want.want == "" && strings.HasSuffix(line, leftOut) })
 	if !slices.EqualFunc(lines, want.problems, strings.Contains) {
 		t.Errorf("got the problems %q, want %q", lines, want.problems)
 	}
@@ -119,7 +122,9 @@ func TestGatusEndpoints(t *testing.T) {
 		{name: "the period makes room for the timeout", in: web + ok + `, interval: 2s`, want: `periodSeconds: 10, timeoutSeconds: 10`},
 		{name: "a long period", in: web + ok + `, interval: 100h`, want: `periodSeconds: 86400`},
 		{name: "a short timeout", in: web + ok + `, client: {timeout: 1500ms}`, want: `timeoutSeconds: 2, warnAfter: 1.5s`},
-		{name: "a long timeout", in: web + ok + `, client: {timeout: 2m}`, want: `timeoutSeconds: 60`, problems: []string{"shortened to 60s"}},
+		{name: "a long timeout", in: web + ok + `, client: {timeout: 2m}`, problems: []string{"left out: the timeout is longer than 60s"}},
+		{name: "a long timeout that decides nothing", in: with(`"[RESPONSE_TIME] < 900"`) + `, client: {timeout: 2m}`,
+			want: `timeoutSeconds: 60`},
 		{name: "limits become warnings", in: with(`"[RESPONSE_TIME] < 300", "[RESPONSE_TIME] <= 2s", "[CERTIFICATE_EXPIRATION] > 49h"`),
 			want: `warnAfter: 300ms, certificateWarningDays: 3`},
 		{name: "a limit beyond the timeout", in: with(`"[RESPONSE_TIME] < 10000"`), want: `warnAfter: null`},
@@ -127,22 +132,24 @@ func TestGatusEndpoints(t *testing.T) {
 			want: `http: {validStatusCodes: [401, 403, 404]}`},
 		{name: "any and pat for statuses", in: web + `conditions: ["[STATUS] == any(200, 301,429)", "[STATUS] != pat(3*)"]`,
 			want: `http: {validStatusCodes: [200, 429]}`},
-		{name: "no status can pass", in: web + `conditions: ["[STATUS] == 99"]`, problems: []string{"left out: no condition", "[STATUS] == 99"}},
+		{name: "no status can pass", in: web + `conditions: ["[STATUS] == 99"]`, problems: []string{"[STATUS] == 99"}},
 		{name: "JSON", in: with(`"[BODY].a[0].b-c == x y", "[BODY][1] == 14", "has([BODY].id) == true"`),
-			want: `http: {validStatusCodes: [200], json: [{path: ".a[0].b-c", equals: x y}, {path: "[1]", equals: "14"}, {path: .id}]}`},
-		{name: "conditions without an equivalent", want: `http: {validStatusCodes: [200]}`,
-			in: with(`"[BODY].a != 1", "[BODY].b == pat(x*)", "[BODY].c == [BODY].d", "[CONNECTED] == false", "[IP] == 192.0.2.1", "bad",
-				"has([BODY].e) == false", "len([BODY].f) > 0"`),
-			problems: []string{"].a != 1", "].b == pat", "].c ==", "[CONNECTED]", "[IP]", "bad", "has(", "len("}},
+			want: `http: {validStatusCodes: [200], json: [{path: ".a[0].b-c", equals: x y},
+				{path: "[1]", atLeast: "14", atMost: "14"}, {path: .id, notEquals: "null"}]}`},
+		{name: "conditions without an equivalent",
+			in: with(`"[BODY].a == [1,2]", "[BODY].b == [body].a", "[BODY].c == [BODY].d", "[CONNECTED] == false", "[IP] == 192.0.2.1", "bad",
+				"has([BODY].e) == 1", "len([BODY]) > 5"`),
+			problems: []string{"].a ==", "].b ==", "].c ==", "[CONNECTED]", "[IP]", "bad", "has(", "len("}},
+		{name: "a bound that is not a number", in: with(`"[BODY].age < 2s"`), problems: []string{"left out: spec.http.json[0]"}},
 		{name: "no condition is left", in: web + `conditions: ["[DOMAIN_EXPIRATION] > 720h"]`,
-			problems: []string{"left out: no condition", "endpoints[0](e): the condition [DOMAIN_EXPIRATION] > 720h can't be translated"}},
+			problems: []string{"endpoints[0](e): the condition [DOMAIN_EXPIRATION] > 720h can't be translated"}},
 		{name: "no conditions", in: web + `conditions: []`, problems: []string{"no conditions"}},
 		{name: "a request", in: web + ok + `, method: POST, body: "a$$b", headers: {X-Id: 7}, client: {insecure: true, ignore-redirect: true}`,
 			want: `tlsConfig: {insecureSkipVerify: true},
 				http: {method: POST, body: a$b, httpHeaders: [{name: X-Id, value: "7"}], followRedirects: false, validStatusCodes: [200]}`},
 		{name: "GraphQL", in: web + ok + `, graphql: true, body: '{a(b: "c")}'`, want: `http: {validStatusCodes: [200],
 			body: '{"query":"{a(b: \"c\")}"}', httpHeaders: [{name: Content-Type, value: application/json}]}`},
-		{name: "a placeholder in the body", in: web + ok + `, body: "[RANDOM_STRING_8]"`, want: `dns: null`, problems: []string{"(e).body"}},
+		{name: "a placeholder in the body", in: web + ok + `, body: "[RANDOM_STRING_8]"`, problems: []string{"(e).body"}},
 		{name: "variables and a credential", in: ok + `, url: "https://$HOST/", headers: {X-API-Key: "${TOKEN}"}`,
 			secrets: map[string]string{"e-check/X-API-Key": "t0ken"}, want: `targets: ["https://a.test/"],
 				http: {validStatusCodes: [200], httpHeaders: [{name: X-API-Key, valueFrom: {secretKeyRef: {name: e-check, key: X-API-Key}}}]}`},
@@ -154,29 +161,49 @@ func TestGatusEndpoints(t *testing.T) {
 		{name: "alerts go to the coordinator's receivers", want: `alert: null, failureThreshold: null, successThreshold: null`,
 			in: web + ok + `, alerts: [{type: email, failure-threshold: 9, success-threshold: 9}]`},
 		{name: "a check alerts although its endpoint did not", in: web + ok, want: `alert: null`},
-		{name: "settings with one harmless value", in: web + ok + `, client: {network: ip4, store-cookies: false}`, want: `dns: null`,
-			problems: []string{"(e).client.network"}},
+		{name: "harmless values", in: web + ok + `, client: {store-cookies: false, proxy-url: ""}, extra-labels: null`, want: `dns: null`},
+		{name: "cookies of earlier attempts", in: web + ok + `, client: {store-cookies: true}`, problems: []string{"(e).client.store-cookies"}},
+		{name: "maintenance stops only alerts", in: web + ok + `, maintenance-windows: [{start: "23:00", duration: 1h}]`, want: `dns: null`,
+			problems: []string{"(e).maintenance-windows"}},
+		{name: "a family for ICMP", in: up + `, url: "icmp://a.test", client: {network: ip6}`, want: `ipFamily: IPv6, ipFamilyFallback: null`},
+		{name: "Gatus ignores the family for HTTP", in: web + ok + `, client: {network: ip4}`, want: `ipFamily: null`},
+		{name: "a resolver", in: web + ok + `, client: {dns-resolver: "tcp://192.0.2.53:53"}`,
+			want: `dnsConfig: {nameservers: ["192.0.2.53:53"]}`},
+		{name: "a resolver with a name", in: web + ok + `, client: {dns-resolver: "udp://ns.test:53"}`, problems: []string{"nameservers[0]"}},
+		{name: "Gatus ignores the resolver for TCP", in: up + `, url: "tcp://a.test:1", client: {dns-resolver: "udp://192.0.2.53:53"}`,
+			want: `dnsConfig: null`},
+		{name: "a missing client certificate", in: web + ok + `, client: {tls: {certificate-file: gone, private-key-file: conf/tls/key}}`,
+			problems: []string{"certificate-file: open gone"}},
+		{name: "TXT records", in: `url: 192.0.2.53, dns: {query-name: a.test, query-type: TXT}, conditions: ["[BODY] == pat(*spf*)"]`,
+			problems: []string{"pat(*spf*)"}},
+		{name: "PTR for an address", in: `url: ns.test, dns: {query-name: 192.0.2.1, query-type: PTR}, conditions: ["[DNS_RCODE] == NOERROR"]`,
+			want: `dns: {queryName: 1.2.0.192.in-addr.arpa., queryType: PTR, validRcodes: [NOERROR], allowEmpty: true}`},
+		{name: "the header Host does not name the certificate", in: web + ok + `, headers: {host: b}`, want: `tlsConfig: {serverName: a.test}`},
 		{name: "a body that YAML must quote", in: web + ok + `, body: "  a\n    - 200\n", headers: {X-A: "no", X-B: "1:2"}`,
 			want: `http: {validStatusCodes: [200], body: "  a\n    - 200\n", httpHeaders: [{name: X-A, value: "no"}, {name: X-B, value: "1:2"}]}`},
-		{name: "unknown keys", in: web + ok + `, colour: red, client: {oauth2: &o {a: b}, web: 1}`, want: `dns: null`,
+		{name: "unknown keys", in: web + ok + `, colour: red, client: {oauth2: &o {a: b}, web: 1}`,
 			problems: []string{"(e).client.oauth2", "(e).client.web", "(e).colour"}},
 		{name: "a wrong type", in: web + ok + `, interval: often`, problems: []string{"(e).interval: the value in line 1"}},
 		{name: "an invalid check", in: with(`"[BODY] == x"`) + `, method: HEAD`, problems: []string{"left out: spec.http.method"}},
 		{name: "TCP", in: up + `, url: "tcp://a.test:5432", client: {insecure: false}`, want: `targets: ["tcp://a.test:5432"], http: null`},
-		{name: "TCP with a body", in: up + `, url: "tcp://a.test:1", body: hi`, want: `tcp: null`, problems: []string{"(e).body"}},
+		{name: "a condition on a TCP body", in: `url: "tcp://a.test:1", body: hi, conditions: ["[CONNECTED] == true", "[BODY] == ho"]`,
+			problems: []string{"[BODY] == ho"}},
+		{name: "TLS with a body", in: up + `, url: "tls://a.test:1", body: hi`, problems: []string{"(e).body"}},
 		{name: "TLS", in: `url: "tls://a.test:993", conditions: ["[CERTIFICATE_EXPIRATION] > 48h"]`,
 			want: `certificateWarningDays: 2, http: null`},
 		{name: "STARTTLS", in: up + `, url: "starttls://a.test:587"`, want: `targets: ["tcp://a.test:587"], tcp: {queryResponse: [
 			{expect: "^220 ", send: "EHLO localhost\r"}, {expect: "^250 ", send: "STARTTLS\r"}, {expect: "^220", starttls: true}]}`},
 		{name: "ICMP", in: up + `, url: "icmp://2001:db8::1", client: {insecure: true}`, want: `targets: ["icmp://[2001:db8::1]"]`},
 		{name: "gRPC", in: `url: "grpc://a.test:1", conditions: ["[BODY].status == SERVING"]`, want: `targets: ["grpc://a.test:1"]`},
-		{name: "gRPC in any state", in: up + `, url: "grpc://a.test:1"`, want: `grpc: null`, problems: []string{"SERVING"}},
+		{name: "gRPC in any state", in: up + `, url: "grpc://a.test:1"`, problems: []string{"SERVING"}},
 		{name: "DNS", in: zone + `conditions: ["[DNS_RCODE] == NOERROR", "[BODY] == mx.a.test."]`, want: `targets: ["dns://192.0.2.53"],
-			dns: {queryName: a.test, queryType: MX, validRcodes: [NOERROR], failIfNoneMatchesRegexp: ['\tMX\t(\d+ )?mx\.a\.test\.$']}`},
+			dns: {queryName: a.test, queryType: MX, allowEmpty: true,
+				validRcodes: [NOERROR], failIfNoneMatchesRegexp: ['\tMX\t(\d+ )?mx\.a\.test\.$']}`},
 		{name: "DNS with any response code", in: zone + up,
-			want: `dns: {queryName: a.test, queryType: MX, validRcodes: [NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED]}`},
+			want: `dns: {queryName: a.test, queryType: MX, allowEmpty: true,
+				validRcodes: [NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED]}`},
 		{name: "DNS without a query", in: `url: "dns://a.test", conditions: ["[DNS_RCODE] == NOERROR"]`,
-			problems: []string{"left out: no condition", "[DNS_RCODE]"}},
+			problems: []string{"[DNS_RCODE]"}},
 		{name: "another protocol", in: up + `, url: "sctp://a.test:1"`, problems: []string{"(e): left out: spec.targets[0]"}},
 	} {
 		t.Run(r.name, func(t *testing.T) { r.compare(t, translate(t, "gatus", "endpoints: [{name: e, "+r.in+"}]")) })
@@ -248,17 +275,22 @@ func TestBlackboxModules(t *testing.T) {
 	const fromSecret = `http: {httpHeaders: [{name: Authorization, valueFrom: {secretKeyRef: {name: j-check, key: Authorization}}}]}`
 	for _, r := range []row{
 		{name: "defaults", in: `prober: http`,
-			want: `targets: ["http://a.test:1"], periodSeconds: 60, timeoutSeconds: 10, http: null, ipFamily: null, certificateWarningDays: null`},
+			want: `targets: ["http://a.test:1"], periodSeconds: 60, timeoutSeconds: 10, http: null, certificateWarningDays: null`},
 		{name: "a short timeout", in: `prober: tcp, timeout: 3s`, want: `targets: ["tcp://a.test:1"], timeoutSeconds: 3`},
 		{name: "the scrape's timeout is shorter", in: `prober: tcp, timeout: 30s`, want: `timeoutSeconds: 10`},
-		{name: "a preferred family", in: `prober: tcp, tcp: {preferred_ip_protocol: ip4}`, want: `ipFamily: null`},
+		{name: "a preferred family", in: `prober: tcp, tcp: {preferred_ip_protocol: ip4}`, want: `ipFamily: IPv4, ipFamilyFallback: true`},
+		{name: "the default family", in: `prober: http`, want: `ipFamily: IPv6, ipFamilyFallback: true`},
+		{name: "a misspelled family", in: `prober: tcp, tcp: {preferred_ip_protocol: ipv6}`, want: `ipFamily: IPv4`},
+		{name: "gRPC has no preferred family", in: `prober: grpc, grpc: {preferred_ip_protocol: ip4}`, want: `ipFamily: null`},
 		{name: "only IPv4", in: `prober: tcp, tcp: {preferred_ip_protocol: ip4, ip_protocol_fallback: false}`, want: `ipFamily: IPv4`},
 		{name: "only the default family", in: `prober: tcp, tcp: {ip_protocol_fallback: false}`, want: `ipFamily: IPv6`},
 		{name: "settings without effect", want: `http: null`,
 			in: `prober: http, tcp: {tls: true}, http: {valid_http_versions: [HTTP/2.0, HTTP/1.1], fail_if_ssl: false, headers: null}`},
-		{name: "settings without an equivalent", want: `http: null`,
-			in:       `prober: http, new: 1, http: {valid_http_versions: [HTTP/2.0], fail_if_not_ssl: true, tls_config: {ca_file: ca.pem}}`,
-			problems: []string{"modules.m.http.fail_if_not_ssl", "http.tls_config.ca_file", "http.valid_http_versions", "modules.m.new"}},
+		{name: "an unknown key", in: `prober: http, new: 1`, problems: []string{"modules.m.new"}},
+		{name: "empty settings", in: `prober: http, http: {proxy_url: "", oauth2: {}, body_size_limit: 0, check_revoked: true}`,
+			want: `http: null`},
+		{name: "no old TLS", in: `prober: http, http: {tls_config: {min_version: TLS12}}`, want: `tlsConfig: {allowLegacy: false}`},
+		{name: "old TLS", in: `prober: http, http: {tls_config: {min_version: TLS10}}`, want: `tlsConfig: {allowLegacy: true}`},
 		{name: "a token", in: `prober: http, http: {authorization: {type: Token, credentials: abc}}`, want: `dns: null`,
 			secrets: map[string]string{"j-check/Authorization": "Token abc"}},
 		{name: "a password file", in: `prober: http, http: {basic_auth: {username: me, password_file: password}}`, want: fromSecret,
@@ -271,18 +303,20 @@ func TestBlackboxModules(t *testing.T) {
 			want:    `tlsConfig: {secretName: j-check}`,
 			secrets: map[string]string{"j-check/ca.crt": "CA\n", "j-check/tls.crt": "CERT\n", "j-check/tls.key": "KEY\n"}},
 		{name: "an empty file name", in: `prober: http, http: {tls_config: {ca_file: ""}}`, want: `tlsConfig: null`},
-		{name: "a missing token file", in: `prober: http, http: {bearer_token_file: gone}`, want: fromSecret,
-			problems: []string{"modules.m.http.bearer_token_file: the check's Secret is left out: open conf/gone"}},
-		{name: "one of several files is missing", want: `tlsConfig: {secretName: j-check}`, problems: []string{"ca_file: the check's Secret"},
+		{name: "a missing token file", in: `prober: http, http: {bearer_token_file: gone}`, problems: []string{"token_file: open conf/gone"}},
+		{name: "one of several files is missing", problems: []string{"ca_file: open conf/gone"},
 			in: `prober: grpc, grpc: {tls: true, tls_config: {ca_file: gone, cert_file: tls/cert, key_file: tls/key}}`},
 		{name: "gRPC", in: `prober: grpc, grpc: {tls: true, service: s, tls_config: {server_name: b.test}}`,
 			want: `targets: ["grpcs://a.test:1"], grpc: {service: s}, tlsConfig: {serverName: b.test}`},
-		{name: "DNS", in: `prober: dns, dns: {query_name: b.test, transport_protocol: tcp}`,
-			want: `dns: {queryName: b.test, queryType: ANY}`, problems: []string{"dns.transport_protocol"}},
+		{name: "DNS", in: `prober: dns, dns: {query_name: b.test}`, want: `dns: {queryName: b.test, queryType: ANY, allowEmpty: true}`},
 		{name: "a reference to a match", in: `prober: tcp, tcp: {query_response: [{expect: "PING (.*)", send: "PONG ${1}"}]}`,
-			problems: []string{"query_response[0]: left out"}},
-		{name: "a binary line", in: `prober: tcp, tcp: {query_response: [{send: !!binary /w==}]}`, problems: []string{"binary data"}},
-		{name: "another prober", in: `prober: unix`, problems: []string{"modules.m.prober", "(j).static_configs[0].targets[0]: left out"}},
+			problems: []string{"query_response[0]: a check can't send"}},
+		{name: "a binary line", in: `prober: tcp, tcp: {query_response: [{send: !!binary /w==}]}`,
+			want: `tcp: {queryResponse: [{sendHex: ff0a}]}`},
+		{name: "PostgreSQL gets no newline",
+			in:   `prober: tcp, tcp: {query_response: [{send: !!binary AAAACATSFi8=}, {expect_bytes: S, starttls: true}]}`,
+			want: `tcp: {queryResponse: [{sendHex: 0000000804d2162f}, {expectHex: "53", starttls: true}]}`},
+		{name: "another prober", in: `prober: unix`, problems: []string{"modules.m.prober"}},
 	} {
 		t.Run(r.name, func(t *testing.T) {
 			r.compare(t, translate(t, "blackbox", "modules: {m: {"+r.in+"}}", probeJob("a.test:1")))
@@ -299,11 +333,11 @@ func TestGatusWebSockets(t *testing.T) {
 			want: `targets: ["wss://a.test/x"], http: null, tlsConfig: {insecureSkipVerify: true}, websocket: {` + origin + `}`},
 		{name: "a body needs a reply", in: up + `, body: hi`, want: `websocket: {` + origin + `, queryResponse: [{send: hi}, {expect: ^}]}`},
 		{name: "one condition on the reply", in: `body: hi, conditions: ["[BODY] == pat(*a*)", "[BODY] == pat(*b*)", "[BODY].c == 1"]`,
-			want: `websocket: {` + origin + `, queryResponse: [{send: hi}, {expect: "(?s)a"}]}`, problems: []string{"pat(*b*)", "[BODY].c"}},
+			problems: []string{"pat(*b*)", "[BODY].c"}},
 		{name: "a greeting", in: `conditions: ["[BODY] == pat(*a*)"]`, want: `websocket: {` + origin + `, queryResponse: [{expect: "(?s)a"}]}`},
 		{name: "headers", in: up + `, headers: {origin: b, Cookie: c}`, secrets: map[string]string{"e-check/Cookie": "c"},
 			want: `websocket: {httpHeaders: [{name: Cookie, valueFrom: {secretKeyRef: {name: e-check, key: Cookie}}}, {name: origin, value: b}]}`},
-		{name: "a placeholder", in: up + `, body: "[LOCAL_ADDRESS]"`, want: `http: null`, problems: []string{"(e).body"}},
+		{name: "a placeholder", in: up + `, body: "[LOCAL_ADDRESS]"`, problems: []string{"(e).body"}},
 	} {
 		t.Run(r.name, func(t *testing.T) {
 			r.compare(t, translate(t, "gatus", `endpoints: [{name: e, url: "wss://a.test/x", `+r.in+`}]`))
@@ -314,19 +348,19 @@ func TestGatusWebSockets(t *testing.T) {
 // Unlike its prober http, blackbox_exporter 0.29.1's websocket has credentials under http_config, and lists for the values of a header.
 func TestBlackboxWebSockets(t *testing.T) {
 	for _, r := range []row{
-		{name: "defaults", want: `targets: ["wss://a.test/x"], websocket: null, ipFamily: null`},
+		{name: "defaults", want: `targets: ["wss://a.test/x"], websocket: null, ipFamily: IPv6`},
 		{name: "a dialogue", in: `query_response: [{send: a}, {expect: b, send: c}]`,
 			want: `tcp: null, websocket: {queryResponse: [{send: a}, {expect: b, send: c}]}`},
 		{name: "a reference to a match", in: `query_response: [{expect: "(a)", send: "${1}"}]`,
-			problems: []string{"query_response[0]: left out"}},
+			problems: []string{"query_response[0]: a check can't send"}},
 		{name: "a credential in a message", in: `query_response: [{send: "token=a"}]`, want: `tcp: null`, problems: []string{"a credential"}},
-		{name: "http_config", in: `http_config: {basic_auth: {username: me, password: pw}, tls_config: {server_name: b.test}, proxy_url: x}`,
-			want: `http: null, tlsConfig: {serverName: b.test}`, problems: []string{"http_config.proxy_url"},
+		{name: "http_config", in: `http_config: {basic_auth: {username: me, password: pw}, tls_config: {server_name: b.test}}`,
+			want:    `http: null, tlsConfig: {serverName: b.test}`,
 			secrets: map[string]string{"j-check/Authorization": "Basic bWU6cHc="}},
 		{name: "plain headers", in: `headers: {A: {values: [b, c]}}`, want: `websocket: {httpHeaders: [{name: A, value: "b, c"}]}`},
 		{name: "confidential headers", in: `headers: {A: {secrets: [b]}, C: {files: [token]}}`, want: `http: null`,
 			secrets: map[string]string{"j-check/A": "b", "j-check/C": "abc"}},
-		{name: "a setting of another prober", in: `method: POST`, want: `http: null`, problems: []string{"websocket.method"}},
+		{name: "a setting of another prober", in: `method: POST`, problems: []string{"websocket.method"}},
 	} {
 		t.Run(r.name, func(t *testing.T) {
 			r.compare(t, translate(t, "blackbox", "modules: {m: {prober: websocket, websocket: {"+r.in+"}}}", probeJob(`"wss://a.test/x"`)))
@@ -336,22 +370,102 @@ func TestBlackboxWebSockets(t *testing.T) {
 		compare(t, translate(t, "blackbox", "modules: {m: {prober: websocket}}", probeJob(`a.test:1, "https://a.test/"`)))
 }
 
-func TestFailIfNotSSLIsHarmlessOnlyForHTTPSWithoutRedirects(t *testing.T) {
-	for _, c := range []struct {
-		redirects, targets string
-		harmless           bool
-	}{
-		{"follow_redirects: false", `"https://a.test", "https://me:pw@b.test"`, true},
-		{"no_follow_redirects: true", `"https://a.test"`, true},
-		{"follow_redirects: true", `"https://a.test"`, false},
-		{"follow_redirects: false", `"https://a.test", "http://b.test"`, false},
-		{"follow_redirects: false", `"a.test:443"`, false},
+func TestAnUntranslatedSettingLeavesOutEveryJobOfItsModule(t *testing.T) {
+	const jobs = `scrape_configs:
+- &job {job_name: a, metrics_path: /probe, params: {module: [m]}, static_configs: [{targets: [a.test]}]}
+- {<<: *job, job_name: b, params: {module: [plain]}}
+- {<<: *job, job_name: c}`
+	for prober, settings := range map[string][]string{
+		"http": {"compression: deflate", "compression: gzip", "body_size_limit: 1KB", "fail_if_body_json_not_matches_cel: body.count == 3",
+			"fail_if_body_json_matches_cel: body.state != 'ok'", "fail_if_ssl: true", "proxy_url: 'http://p.test'", "body_file: token",
+			"tls_config: {min_version: TLS13}", "tls_config: {max_version: TLS12}", "enable_http3: true", "tomorrow: false"},
+		"dns": {"transport_protocol: tcp", "recursion_desired: false", "validate_answer_rrs: {fail_if_all_match_regexp: [a]}",
+			"validate_authority_rrs: {fail_if_matches_regexp: [a]}"},
+		"icmp": {"ttl: 5", "payload_size: 1472", "source_ip_address: 192.0.2.1"},
+		"grpc": {"metadata: {a: [b]}"},
 	} {
-		r := translate(t, "blackbox", "modules: {m: {prober: http, http: {fail_if_not_ssl: true, "+c.redirects+"}}}", probeJob(c.targets))
-		named := strings.HasPrefix(r.problems, "modules.m.http.fail_if_not_ssl: ")
-		if len(r.checks) == 0 || named == c.harmless || c.harmless && r.problems != "" {
-			t.Errorf("%+v: got %d checks and the problems %q", c, len(r.checks), r.problems)
+		for _, setting := range settings {
+			r := translate(t, "blackbox", fmt.Sprintf("modules: {plain: {prober: http}, m: {prober: %s, %[1]s: {%s}}}", prober, setting), jobs)
+			key, _, _ := strings.Cut(setting, ":")
+			namesAll := strings.HasPrefix(r.problems, "modules.m."+prober+"."+key) && strings.Count(r.problems, leftOut) == 2
+			if !namesAll || !slices.Equal(names(r), []string{"b"}) {
+				t.Errorf("%s: got the checks %v and the problems %q", setting, names(r), r.problems)
+			}
 		}
+	}
+}
+
+func TestSettingsOfAWholeFileLeaveOutNoCheck(t *testing.T) {
+	row{want: `dns: null`, problems: []string{".base", "connectivity"}}.compare(t, translate(t, "gatus",
+		`{.base: {a: b}, connectivity: {checker: {target: a}}, endpoints: [{url: "icmp://a.test", conditions: ["[CONNECTED] == true"]}]}`))
+	row{want: `dns: null`, problems: []string{"global.sample_limit", "otlp"}}.compare(t, translate(t, "blackbox",
+		"modules: {m: {prober: icmp}}", probeJob("a.test")+"\nglobal: {sample_limit: 9}\notlp: {a: b}"))
+}
+
+// blackbox_exporter 0.29.1 uses HTTP/2 if a server with TLS offers it, and knows it only as "HTTP/2.0" (prober/http.go).
+func TestHTTPVersionsAreKeptOrTheirTargetsAreLeftOut(t *testing.T) {
+	const both, plain = `targets: ["http://a.test", "https://a.test"], http: null`, `targets: ["http://a.test"], http: null`
+	for _, r := range []row{
+		{in: `[HTTP/1.1, HTTP/2.0]`, want: both},
+		{in: `[HTTP/1.1], enable_http2: false`, want: both},
+		{in: `[HTTP/1.1]`, want: plain, problems: []string{"targets[1]: left out: modules.m.http.valid_http_versions"}},
+		{in: `[HTTP/1.1, HTTP/2]`, want: plain, problems: []string{"targets[1]"}},
+		{in: `[HTTP/2.0]`, want: `targets: ["https://a.test"], http: {version: "2"}`, problems: []string{"targets[0]"}},
+		{in: `[HTTP/2.0], enable_http2: false`, problems: []string{"targets[0]", "targets[1]"}},
+		{in: `[HTTP/1.0]`, problems: []string{"targets[0]", "targets[1]"}},
+	} {
+		t.Run(r.in, func(t *testing.T) {
+			modules := "modules: {m: {prober: http, http: {valid_http_versions: " + r.in + "}}}"
+			r.compare(t, translate(t, "blackbox", modules, probeJob(`a.test, "https://a.test"`)))
+		})
+	}
+}
+
+func TestGroupsAndExtraLabelsBecomeValidLabels(t *testing.T) {
+	long := strings.Repeat("a", 62)
+	for group, want := range map[string]string{
+		"home": "home", "Shop_v1.2": "Shop_v1.2", "My Shop": "My-Shop", "🏠 Home / Lab!": "Home-Lab", "商店": "xn--czrs0t", "🏠": "",
+		long + " b": long, "xn--0": "xn--0",
+	} {
+		r := translate(t, "gatus", `endpoints: [{group: "`+group+`", extra-labels: {_tier: 1, empty: ""}, url: "icmp://a.test",
+			conditions: ["[CONNECTED] == true"]}]`)
+		meta := r.checks[0].Meta
+		if diff := cmp.Diff(map[string]string{"group": want, "tier": "1"}, meta.Labels); diff != "" || r.problems != "" {
+			t.Errorf("%s (-want +got):\n%s%s", group, diff, r.problems)
+		}
+		if hasOriginal := meta.Annotations["group"] == group; hasOriginal != (want != group) {
+			t.Errorf("%s: got the annotations %v", group, meta.Annotations)
+		}
+	}
+}
+
+func TestTargetsKeepTheirLabelsAfterRelabeling(t *testing.T) {
+	r := translate(t, "blackbox", "modules: {http_2xx: {prober: http}}", `scrape_configs:
+- job_name: j
+  metrics_path: /probe
+  static_configs:
+  - {targets: ["a.test;AMS", "b.test;FRA", "c.test;AMS"], labels: {team: shop, old: x, __meta_tier: web}}
+  - {targets: ["d.test;"], labels: {instance: router}}
+  relabel_configs:
+  - {source_labels: [__address__], regex: "(.*);.*", target_label: __param_target}
+  - {source_labels: [__address__], regex: ".*;(.*)", target_label: __tmp_site}
+  - {source_labels: [__tmp_site], action: lowercase, target_label: site}
+  - {source_labels: [__param_target], target_label: url}
+  - {source_labels: [team, __address__], regex: "shop;(.*)", target_label: instance}
+  - {action: labelmap, regex: "__meta_(.+)"}
+  - {action: labeldrop, regex: old}
+  - {target_label: __address__, replacement: "exporter:9115"}`)
+	var got []string
+	for _, check := range r.checks {
+		got = append(got, fmt.Sprint(check.Spec.Targets, check.Labels))
+	}
+	want := []string{
+		"[http://a.test http://c.test] map[site:ams team:shop tier:web]",
+		"[http://b.test] map[site:fra team:shop tier:web]",
+		"[http://d.test] map[instance:router]",
+	}
+	if diff := cmp.Diff(want, got); diff != "" || r.problems != "" {
+		t.Errorf("(-want +got):\n%s%s", diff, r.problems)
 	}
 }
 
@@ -361,10 +475,11 @@ func TestJobsDoNotShareSettings(t *testing.T) {
 - {job_name: a, metrics_path: /probe, scrape_interval: 2m, relabel_configs: [{source_labels: [m], target_label: __param_module}],
    static_configs: [{targets: [a.test], labels: {m: bad}}, {targets: [a.test], labels: {m: private}}]}
 - {job_name: b, metrics_path: /probe, static_configs: [{targets: [b.test], labels: {m: private}}]}`)
-	if !slices.Equal(names(r), []string{"a", "b"}) || len(r.secrets) != 2 || strings.Count(r.problems, "\n") != 1 {
+	if !slices.Equal(names(r), []string{"a", "b"}) || len(r.secrets) != 2 || strings.Count(r.problems, "\n") != 2 {
 		t.Fatalf("got the problems %q and:\n%s", r.problems, r.text)
 	}
-	if diff := cmp.Diff(spec.CheckProbe{Period: time.Minute, Timeout: 10 * time.Second}, r.checks[1].Spec.Probe); diff != "" {
+	want := spec.CheckProbe{Period: time.Minute, Timeout: 10 * time.Second, IPFamily: spec.IPv6, IPFamilyFallback: true}
+	if diff := cmp.Diff(want, r.checks[1].Spec.Probe); diff != "" {
 		t.Errorf("the second job (-want +got):\n%s", diff)
 	}
 }
@@ -387,10 +502,22 @@ func TestBlackboxTargets(t *testing.T) {
 			secrets: map[string]string{"j-check/Authorization": "Basic bWU6cHc="}},
 		{name: "a module from a label", in: job(static + `, relabel_configs: [{source_labels: [kind], target_label: __param_module}]`),
 			want: `targets: ["icmp://a.test"]`},
-		{name: "a rule that changes targets", want: `dns: null`, problems: []string{"relabeling"},
+		{name: "a rule that changes targets", want: `targets: ["http://a.test/x"]`,
 			in: job(static + `, relabel_configs: [{source_labels: [__address__], target_label: __param_target, replacement: "$1/x"}]`)},
-		{name: "a rule that drops targets", want: `dns: null`, problems: []string{"relabeling"},
-			in: job(static + `, relabel_configs: [{source_labels: [kind], regex: m, action: drop}]`)},
+		{name: "a rule that changes the address first", want: `targets: ["http://a.test:81"]`, in: job(static + `, relabel_configs: [
+			{source_labels: [__address__], target_label: __address__, replacement: "${1}:81"},
+			{source_labels: [__address__], target_label: __param_target}]`)},
+		{name: "rules that drop targets", want: `targets: ["http://ab"]`, in: job(`static_configs: [{targets: [a, ab, b]}], relabel_configs: [
+			{source_labels: [__address__], regex: a, action: drop}, {source_labels: [__address__], regex: a.*, action: Keep}]`)},
+		{name: "an unknown action", in: job(static + `, relabel_configs: [{action: hashmod, modulus: 2}]`), problems: []string{"relabeling"}},
+		{name: "an invalid rule", in: job(static + `, relabel_configs: [{regex: "("}]`), problems: []string{"relabeling"}},
+		{name: "an unknown key after the targets", in: job(static + `, tomorrow: 1`), problems: []string{"(j).tomorrow"}},
+		{name: "the way to the exporter", in: job(static + `, proxy_url: "http://p.test", follow_redirects: false`), want: `http: null`},
+		{name: "a target as a parameter", in: job(static + `, params: {target: [b.test]}`), want: `targets: ["http://b.test"]`},
+		{name: "times in labels", in: job(`static_configs: [{targets: [a.test], labels: {__scrape_interval__: 2m, __scrape_timeout__: 3s}}]`),
+			want: `periodSeconds: 120, timeoutSeconds: 3`},
+		{name: "a host name", in: job(`static_configs: [{targets: [192.0.2.1], labels: {__param_hostname: a.test}}]`),
+			want: `http: {httpHeaders: [{name: Host, value: a.test}]}`},
 		{name: "discovery", in: job(static + `, file_sd_configs: [{files: [a]}]`), want: `dns: null`, problems: []string{"(j).file_sd_configs"}},
 		{name: "a missing module", in: job(static + `, params: {module: [x]}`), problems: []string{"there is no module x"}},
 		{name: "only other jobs", in: `scrape_configs: [{job_name: node, ` + static + `}]`, problems: []string{"second.yaml: the file has no"}},
@@ -442,7 +569,7 @@ func TestExampleFiles(t *testing.T) {
 	if want := []string{"maps-website", "maps-planet-download", "api-tiles", "api-search", "dns-address"}; !slices.Equal(names(r), want) {
 		t.Errorf("got the checks %v, want %v", names(r), want)
 	}
-	const wantProblems = "endpoints[5](DNS/Domain): left out: no condition can be translated\n" +
+	const wantProblems = "endpoints[5](DNS/Domain)" + leftOut +
 		"endpoints[5](DNS/Domain): the condition [DOMAIN_EXPIRATION] > 720h can't be translated\n"
 	if r.problems != wantProblems {
 		t.Errorf("got the problems %q, want %q", r.problems, wantProblems)

@@ -1,6 +1,7 @@
 package convert
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -39,6 +40,10 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 	secure.StartTLS()
 	t.Cleanup(plain.Close)
 	t.Cleanup(secure.Close)
+	http2 := httptest.NewUnstartedServer(http.HandlerFunc(serveSite))
+	http2.EnableHTTP2 = true
+	http2.StartTLS()
+	t.Cleanup(http2.Close)
 	web := plain.Listener.Addr().String()
 	tls := secure.Listener.Addr().String()
 	ns := serveDNS(t)
@@ -75,7 +80,14 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 			targets{mutual}, nil},
 		{`http, http: {fail_if_not_ssl: true, follow_redirects: false, tls_config: {insecure_skip_verify: true}}`,
 			targets{secure.URL}, targets{secure.URL + "/302"}},
-		{`http, timeout: 1s`, nil, targets{web + "/hang"}},
+		{`http, http: {fail_if_not_ssl: true, tls_config: {insecure_skip_verify: true}}`,
+			targets{secure.URL, web + "/302?to=" + secure.URL}, targets{web, secure.URL + "/302?to=" + plain.URL}},
+		{`http, http: {fail_if_header_not_matches: [{header: location, regexp: ^/a}]}`,
+			targets{web + "/200?to=/a"}, targets{web, web + "/200"}},
+		{`http, http: {fail_if_header_matches: [{header: Location, regexp: ^/a}]}`, targets{web + "/200"}, targets{web, web + "/200?to=/a"}},
+		{`http, http: {fail_if_header_matches: [{header: Location, regexp: ., allow_missing: true}]}`, targets{web}, targets{web + "/200"}},
+		{`http, http: {valid_http_versions: [HTTP/2.0], tls_config: {insecure_skip_verify: true}}`, targets{http2.URL}, targets{secure.URL}},
+		{`http, timeout: 1s`, nil, targets{web + "/hang", web + "/stall"}},
 		{`tcp`, targets{web, ssh}, targets{closed}},
 		{`tcp, tcp: {ip_protocol_fallback: false}`, nil, targets{web}},
 		{`tcp, tcp: {ip_protocol_fallback: false, preferred_ip_protocol: ip4}`, targets{web}, nil},
@@ -89,6 +101,7 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 		{`dns, dns: {query_name: b.test, valid_rcodes: [NXDOMAIN]}`, targets{ns}, nil},
 		{`dns, dns: {query_name: a.test, validate_answer_rrs: {fail_if_none_matches_regexp: [other, "\tANY"]}}`, nil, targets{ns}},
 		{`dns, dns: {query_name: a.test, validate_answer_rrs: {fail_if_none_matches_regexp: [other, '"type ANY"$']}}`, targets{ns}, nil},
+		{`dns, dns: {query_name: empty.test, query_type: A}`, targets{ns}, nil},
 		{`grpc, grpc: {}`, targets{rpc}, targets{closed}}, // see findings/blackbox-grpc-defaults.sh
 		{`grpc, grpc: {service: stopped}`, nil, targets{rpc}},
 	}
@@ -97,10 +110,6 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 		modules += fmt.Sprintf("  m%d: {prober: %s}\n", i, row.module)
 	}
 	exporter := startExporter(t, program, modules)
-	handlers, err := handler.New(handler.Config{Allow: []string{"127.0.0.0/8"}})
-	if err != nil {
-		t.Fatal(err)
-	}
 	for i, row := range rows {
 		for j, target := range append(row.pass, row.fail...) {
 			want := j < len(row.pass)
@@ -108,18 +117,146 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 			if !strings.Contains(metrics, map[bool]string{true: "\nprobe_success 1", false: "\nprobe_success 0"}[want]) {
 				t.Errorf("%s, %s: want blackbox_exporter to pass: %v\n%s", row.module, target, want, metrics)
 			}
-			r := translate(t, "blackbox", "modules: {m: {prober: "+row.module+"}}", probeJob(strconv.Quote(target)))
-			if r.problems != "" {
-				t.Fatalf("%s, %s: %s", row.module, target, r.problems)
-			}
-			check := r.checks[0]
-			spec.DefaultCheck(check)
-			parsed, _ := spec.ParseTarget(check.Spec.Targets[0])
-			got := handlers.Compile(parsed.Handler, &check.Spec.Probe, r.secrets).Attempt(t.Context(), &parsed)
-			if got.Outcome != map[bool]spec.Outcome{true: spec.OutcomeSuccess, false: spec.OutcomeFailure}[want] {
+			got := attempt(t, translate(t, "blackbox", "modules: {m: {prober: "+row.module+"}}", probeJob(strconv.Quote(target))))
+			if got.Outcome != outcomes[want] {
 				t.Errorf("%s, %s: got %v (%s), want the check to pass: %v", row.module, target, got.Outcome, got.Message, want)
 			}
 		}
+	}
+}
+
+var outcomes = map[bool]spec.Outcome{true: spec.OutcomeSuccess, false: spec.OutcomeFailure}
+
+// attempt probes the first target of a complete translation.
+func attempt(t *testing.T, r result) *spec.CheckAttempt {
+	t.Helper()
+	if r.problems != "" {
+		t.Fatal(r.problems)
+	}
+	handlers, err := handler.New(handler.Config{Allow: []string{"127.0.0.0/8"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	check := r.checks[0]
+	spec.DefaultCheck(check)
+	target, _ := spec.ParseTarget(check.Spec.Targets[0])
+	return handlers.Compile(target.Handler, &check.Spec.Probe, r.secrets).Attempt(t.Context(), &target)
+}
+
+// bodyRow has the bodies with which the check of a Gatus condition passes and fails.
+type bodyRow struct {
+	condition  string
+	pass, fail bodies
+}
+
+type bodies = []string
+
+func testBodies(t *testing.T, rows []bodyRow) {
+	site := httptest.NewServer(http.HandlerFunc(serveSite))
+	t.Cleanup(site.Close)
+	for _, row := range rows {
+		t.Run(row.condition, func(t *testing.T) {
+			for i, body := range append(row.pass, row.fail...) {
+				file := fmt.Sprintf("endpoints: [{url: %q, conditions: [%q]}]", site.URL+"/echo?body="+url.QueryEscape(body), row.condition)
+				if got, want := attempt(t, translate(t, "gatus", file)), outcomes[i < len(row.pass)]; got.Outcome != want {
+					t.Errorf("%s: got %v (%s), want %v", body, got.Outcome, got.Message, want)
+				}
+			}
+		})
+	}
+}
+
+// Gatus has no package to test against. The verdicts were recorded with 5.36.0, or follow from its config/endpoint/condition.go.
+func TestTranslatedConditionsGiveTheVerdictsOfGatus(t *testing.T) {
+	testBodies(t, []bodyRow{
+		{`has([BODY].e) == true`, bodies{`{"e":0}`, `{"e":""}`, `{"e":[]}`}, bodies{`{"e":null}`, `{}`, `text`}},
+		{`has([BODY].e) == false`, bodies{`{"e":null}`, `{}`}, bodies{`{"e":false}`, `{"e":{}}`}},
+		{`has([BODY].e[1].f) != true`, bodies{`{"e":[{"f":1}]}`, `{"e":null}`, `{"e":"x"}`}, bodies{`{"e":[0,{"f":1}]}`}},
+		{`[BODY].n == 7`, bodies{`{"n":7}`, `{"n":7.0}`, `{"n":"007"}`, `{"n":"+7"}`}, bodies{`{"n":7.5}`, `{"n":"7a"}`, `{}`}},
+		{`[BODY].n != 7`, bodies{`{"n":70}`, `{"n":"x"}`, `{}`}, bodies{`{"n":7.0}`, `{"n":"007"}`}},
+		{`[BODY].n == 010`, bodies{`{"n":8}`, `{"n":"010"}`}, bodies{`{"n":10}`}},
+		{`[BODY].n != 0x10`, bodies{`{"n":10}`}, bodies{`{"n":16}`, `{"n":"0x10"}`}},
+		{`[BODY].n == 0`, bodies{`{"n":-0.0}`}, bodies{`{"n":null}`, `{"n":""}`}},
+		{`[BODY].n == 18446744073709551615`, bodies{`{"n":"18446744073709551615"}`}, bodies{`{"n":18446744073709551614}`}},
+		{`[BODY].l == [1 2]`, bodies{`{"l":[1, 2]}`, `{"l":["1","2"]}`}, bodies{`{"l":[12]}`, `{"l":[1,2,3]}`}},
+		{`[BODY].l != []`, bodies{`{"l":[0]}`, `{}`}, bodies{`{"l":[ ]}`}},
+		{`[BODY].o == {"a":1}`, bodies{`{"o":{"a": 1}}`}, bodies{`{"o":{}}`}},
+		{`[BODY].größe == true`, bodies{`{"größe":true}`, `{"größe":"true"}`}, bodies{`{"größe":1}`}},
+		{`[BODY].n < 2`, bodies{`{"n":1}`, `{"n":"1"}`, `{"n":1.9}`}, bodies{`{"n":2}`, `{"n":3}`}},
+		{`[BODY].n <= 010`, bodies{`{"n":8}`}, bodies{`{"n":9}`}},
+		{`[BODY].n > 2`, bodies{`{"n":"7"}`}, bodies{`{"n":2}`, `{"n":"high"}`, `{}`}},
+		{`[BODY][0] >= -2`, bodies{`[-2]`}, bodies{`[-3]`}},
+		{`[BODY].s != bad`, bodies{`{"s":"good"}`, `{"s":null}`, `{}`}, bodies{`{"s":"bad"}`}},
+		{`[BODY].s == any(ok, 1)`, bodies{`{"s":"ok"}`, `{"s":1}`}, bodies{`{"s":"okay"}`, `{"s":"01"}`, `{}`}},
+		{`[BODY].s != any(a,b)`, bodies{`{"s":"ab"}`, `{}`}, bodies{`{"s":"b"}`}},
+		{`[BODY].s == pat(1.*)`, bodies{`{"s":"1.\n2"}`, `{"s":1.5}`}, bodies{`{"s":"11.2"}`, `{}`}},
+		{`[BODY].s != pat(*err*)`, bodies{`{"s":"fine"}`, `{}`}, bodies{`{"s":"an error"}`, `{"s":["error"]}`}},
+		{`len([BODY].l) == 0`, bodies{`{"l":[]}`, `{"l":""}`}, bodies{`{"l":[1]}`, `{"l":null}`, `{}`}},
+		{`len([BODY].l) != 0`, bodies{`{"l":[1]}`, `{}`}, bodies{`{"l":[]}`}},
+		{`len([BODY].l) > 1`, bodies{`{"l":[1,2]}`, `{"l":"ab"}`}, bodies{`{"l":[1]}`, `{}`}},
+		{`len([BODY].l) == any(1, 3)`, bodies{`{"l":[1]}`}, bodies{`{"l":[1,2]}`}},
+		{`len([BODY]) > 0`, bodies{`[1]`, `<p>`, `{}`}, bodies{``, `[]`}},
+	})
+}
+
+// Gatus 5.36.0 gives the opposite verdict for each of these bodies. docs/checks.md lists the differences.
+func TestTranslatedConditionsDoNotCopyTheFaultsOfGatus(t *testing.T) {
+	testBodies(t, []bodyRow{
+		{`[BODY].e == null`, bodies{`{"e":null}`}, nil},
+		{`[BODY].n == 1000000`, bodies{`{"n":1000000}`}, nil},
+		{`[BODY].n == 1.0`, bodies{`{"n":1.0}`}, nil},
+		{`[BODY].n > 1.2`, bodies{`{"n":1.7}`}, nil},
+		{`[BODY].n < 10`, nil, bodies{`{}`, `{"n":"high"}`}},
+		{`[BODY].s != bad`, nil, bodies{`<h1>Bad Gateway</h1>`}},
+		{`has([BODY].id) == true`, nil, bodies{`[]`}},
+		{`[BODY].db.ok == true`, nil, bodies{`{"db":true}`}},
+		{`[BODY] == pat(*N/A*)`, nil, bodies{`NA`}},
+		{`len([BODY].v) == 1`, bodies{`{"v":"é"}`, `{"v":{"a":1}}`}, nil},
+		{`len([BODY]) > 0`, nil, bodies{"[]\n"}},
+	})
+}
+
+func TestTranslatedEndpointsReachTheirServers(t *testing.T) {
+	site, secure := httptest.NewServer(http.HandlerFunc(serveSite)), httptest.NewTLSServer(http.HandlerFunc(serveSite))
+	t.Cleanup(site.Close)
+	t.Cleanup(secure.Close)
+	mutual, files := serveMutualTLS(t, secure.TLS)
+	certificate := fmt.Sprintf("tls: {certificate-file: %s/cert, private-key-file: %[1]s/key, renegotiation: never}", files)
+	tcp := "tcp://" + site.Listener.Addr().String()
+	for _, row := range []struct {
+		url, condition, settings string
+		passes                   bool
+	}{
+		{site.URL + "/chain/" + strings.Repeat("x", 11), "[STATUS] == 200", "", true},
+		{"http://127.0.0.1:1", "[STATUS] < 400", "", false}, // Gatus passes, with the status 0
+		{mutual, "[STATUS] == 200", "client: {insecure: true, " + certificate + "}", true},
+		{mutual, "[STATUS] == 200", "client: {insecure: true}", false},
+		{site.URL, "[CERTIFICATE_EXPIRATION] > 48h", "", false},
+		{site.URL + "/302?to=" + secure.URL, "[CERTIFICATE_EXPIRATION] > 48h", "client: {insecure: true}", true},
+		{tcp, "[CONNECTED] == true", `body: "GET / HTTP/1.0\n\n"`, true},
+		{tcp, "[CONNECTED] == true", `body: "GET / HTTP/1.0\n", client: {timeout: 1s}`, false},
+		{serveDNS(t), "[DNS_RCODE] == NOERROR", "dns: {query-name: empty.test, query-type: A}", true},
+		{serveDNS(t), "[BODY] == 192.0.2.1", "dns: {query-name: empty.test, query-type: A}", false},
+		{serveDNS(t), "[DNS_RCODE] == NXDOMAIN", "dns: {query-name: b.test, query-type: A}", true},
+	} {
+		file := fmt.Sprintf("endpoints: [{url: %q, conditions: [%q], %s}]", row.url, row.condition, row.settings)
+		if got := attempt(t, translate(t, "gatus", file)); got.Outcome != outcomes[row.passes] {
+			t.Errorf("%+v: got %v (%s)", row, got.Outcome, got.Message)
+		}
+	}
+}
+
+// Gatus 5.36.0 passes, because its clock stops at the headers.
+func TestASlowBodyPassesTheResponseTimeWithAWarning(t *testing.T) {
+	site := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.(http.Flusher).Flush()
+		time.Sleep(200 * time.Millisecond)
+		io.WriteString(w, "ok")
+	}))
+	t.Cleanup(site.Close)
+	got := attempt(t, translate(t, "gatus", `endpoints: [{url: "`+site.URL+`", conditions: ["[RESPONSE_TIME] < 100", "[BODY] == ok"]}]`))
+	if got.Outcome != spec.OutcomeWarning {
+		t.Errorf("got %v (%s), want a warning", got.Outcome, got.Message)
 	}
 }
 
@@ -166,10 +303,18 @@ func serveSite(w http.ResponseWriter, r *http.Request) {
 	switch code, _ := strconv.Atoi(r.URL.Path[1:]); {
 	case r.URL.Path == "/hang":
 		<-r.Context().Done()
+	case r.URL.Path == "/stall":
+		w.Header().Set("Content-Length", "2")
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	case r.URL.Path == "/echo":
+		io.WriteString(w, r.FormValue("body"))
+	case strings.HasPrefix(r.URL.Path, "/chain/x"): // one redirect for each x
+		http.Redirect(w, r, strings.TrimSuffix(r.URL.Path, "x"), http.StatusFound)
 	case r.URL.Path == "/loop":
 		http.Redirect(w, r, "/loop", http.StatusFound)
 	case code != 0:
-		w.Header().Set("Location", "/")
+		w.Header().Set("Location", cmp.Or(r.FormValue("to"), "/"))
 		w.WriteHeader(code)
 	case credentials != "" && r.Header.Get("Authorization") != credentials:
 		w.WriteHeader(http.StatusUnauthorized)
@@ -222,7 +367,7 @@ func serveBanner(t *testing.T, banner string) string {
 	return l.Addr().String()
 }
 
-// serveDNS knows only a.test. Its record names the type of the query.
+// serveDNS knows three names. The record of a.test names the type of the query.
 func serveDNS(t *testing.T) string {
 	c, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -231,7 +376,14 @@ func serveDNS(t *testing.T) string {
 	t.Cleanup(func() { c.Close() })
 	go dns.ActivateAndServe(nil, c, dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
 		reply := new(dns.Msg).SetRcode(query, dns.RcodeNameError)
-		if q := query.Question[0]; q.Name == "a.test." {
+		switch q := query.Question[0]; q.Name {
+		case "empty.test.":
+			reply.Rcode = dns.RcodeSuccess
+		case "alias.test.":
+			alias, _ := dns.NewRR("alias.test. CNAME host.test.")
+			address, _ := dns.NewRR("host.test. A 192.0.2.1")
+			reply.Rcode, reply.Answer = dns.RcodeSuccess, []dns.RR{alias, address}
+		case "a.test.":
 			record, _ := dns.NewRR(`a.test. TXT "type ` + dns.TypeToString[q.Qtype] + `"`)
 			reply.Rcode, reply.Answer = dns.RcodeSuccess, []dns.RR{record}
 		}
