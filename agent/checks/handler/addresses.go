@@ -40,6 +40,9 @@ func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 		return all, fault
 	}
 	preferred := slices.DeleteFunc(slices.Clone(all), func(ip netip.Addr) bool { return ip.Is4() != (a.spec.IPFamily == spec.IPv4) })
+	if a.spec.IPFamilyFallback { // many healthy nodes have no IPv6
+		preferred = slices.DeleteFunc(preferred, func(ip netip.Addr) bool { return ip.Is6() && !sourceFor(ip).IsValid() })
+	}
 	switch {
 	case len(preferred) > 0:
 		return preferred, nil

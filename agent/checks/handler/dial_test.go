@@ -128,6 +128,8 @@ func TestMissingRouteIsErroredOnlyForIPv6(t *testing.T) {
 		}
 	}
 	check{target: "icmp://dual.test"}.want(t, "ok: echo reply")
+	check{target: "icmp://dual.test", CheckProbe: spec.CheckProbe{IPFamily: spec.IPv6, IPFamilyFallback: true}}.want(t, "ok: echo reply")
+	check{target: "icmp://dual.test", CheckProbe: spec.CheckProbe{IPFamily: spec.IPv6}}.want(t, "errored: connect: …")
 	check{target: "tcp://" + named("dual.test", serve(t, drain))}.want(t, "ok: connected")
 	check{target: "tcp://dual.test:1"}.want(t, "Refused: connect: connection refused")
 
