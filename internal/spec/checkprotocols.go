@@ -401,6 +401,8 @@ func (c checkChecker) query(at string, p *CheckProbe) {
 	c.oneOfIfSet(at+".queryType", p.DNS.QueryType, DNSQueryTypes...)
 	eachItem(c, at+".validRcodes", p.DNS.ValidRcodes, func(at, code string) { c.oneOf(at, code, DNSRcodes...) })
 	eachItem(c, at+".failIfNoneMatchesRegexp", p.DNS.FailIfNoneMatchesRegexp, c.pattern)
+	eachItem(c, at+".failIfMatchesRegexp", p.DNS.FailIfMatchesRegexp, c.pattern)
+	eachItem(c, at+".failIfNotMatchesRegexp", p.DNS.FailIfNotMatchesRegexp, c.pattern)
 }
 
 // ICMP

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/miekg/dns"
 	"github.com/vishvananda/netlink"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -58,7 +57,7 @@ func healthyChecks(t *testing.T, ip string) []check {
 		{target: "tls://" + serveOn(t, listen(t, ip), overTLS(siteTLS, says("220 hello\r\n")))},
 		{target: "grpc://" + serveGRPC(t, politeListener{listen(t, ip), "late"}, nil)},
 		{target: "grpcs://" + serveGRPC(t, politeListener{listen(t, ip), ""}, siteTLS)},
-		withQuery("dns://"+serveUDP(t, ip, replies(rcode(dns.RcodeSuccess))), spec.DNSCheck{}),
+		withQuery("dns://"+serveUDP(t, ip, replies(withRecords("A 192.0.2.1"))), spec.DNSCheck{}),
 	}
 }
 

@@ -5,8 +5,11 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
@@ -17,34 +20,104 @@ import (
 // ednsSize is the largest UDP response that a query allows. It avoids fragmentation on almost every path (DNS Flag Day 2020).
 const ednsSize = 1232
 
+// zoneEscape matches an escaped byte in the zone file format, such as \" or \195.
+var zoneEscape = regexp.MustCompile(`\\(\d{3}|.)`)
+
+type dnsProbe struct {
+	*spec.DNSCheck
+	question dns.Question
+	// A pattern must match some record of the answer, every record, or none.
+	some, every, none []*regexp.Regexp
+}
+
 func compileDNS(p *Probe) (runFunc, error) {
-	settings := p.spec.DNS.WithDefaults()
-	patterns, err := compilePatterns(settings.FailIfNoneMatchesRegexp)
-	return func(a *attempt) error {
-		query := new(dns.Msg).SetQuestion(dns.Fqdn(settings.QueryName), dns.StringToType[settings.QueryType]).SetEdns0(ednsSize, false)
-		response, err := a.query(query)
-		if err != nil {
-			return err
+	s := p.spec.DNS.WithDefaults()
+	question := dns.Question{Name: dns.Fqdn(s.QueryName), Qtype: dns.StringToType[s.QueryType], Qclass: dns.ClassINET}
+	some, someErr := compilePatterns(s.FailIfNoneMatchesRegexp)
+	every, everyErr := compilePatterns(s.FailIfNotMatchesRegexp)
+	none, noneErr := compilePatterns(s.FailIfMatchesRegexp)
+	return (&dnsProbe{s, question, some, every, none}).run, cmp.Or(someErr, everyErr, noneErr)
+}
+
+func (d *dnsProbe) run(a *attempt) error {
+	query := new(dns.Msg).SetQuestion(d.question.Name, d.question.Qtype).SetEdns0(ednsSize, false)
+	response, err := a.query(query)
+	if err != nil {
+		return err
+	}
+	code := cmp.Or(dns.RcodeToString[response.Rcode], fmt.Sprint("code ", response.Rcode))
+	isOther := func(q dns.Question) bool { return !strings.EqualFold(q.String(), d.question.String()) }
+	switch {
+	case !response.Response:
+		return failure(spec.CheckContent, "response: the target sent a query, so it is not a name server")
+	case slices.ContainsFunc(response.Question, isOther):
+		return failure(spec.CheckContent, "response: the target answered another question")
+	case !slices.Contains(d.ValidRcodes, code):
+		return failure(spec.CheckStatusCode, "got %s, want %s", code, strings.Join(d.ValidRcodes, " or "))
+	case code == "NOERROR" && !slices.ContainsFunc(response.Answer, d.hasType) && !d.allowsEmpty():
+		return failure(spec.CheckContent, "the answer has no %s record, and dns.allowEmpty is not set%s",
+			d.QueryType, a.quoteRecords(append(response.Answer, response.Ns...)...))
+	}
+	a.passed = code + " with " + english.Plural(len(response.Answer), "record", "")
+	return d.judgeRecords(a, response.Answer)
+}
+
+func (d *dnsProbe) hasType(record dns.RR) bool {
+	return d.QueryType == "ANY" || record.Header().Rrtype == d.question.Qtype
+}
+
+// allowsEmpty reports whether the check needs no record of its type. That is so if it accepts a missing name, forbids such records
+// whatever their data is, or describes the records that it needs.
+func (d *dnsProbe) allowsEmpty() bool {
+	forbidsAll := func(re *regexp.Regexp) bool { return re.MatchString(d.question.Name + "\t\tIN\t" + d.QueryType + "\t") }
+	return d.AllowEmpty || slices.Contains(d.ValidRcodes, "NXDOMAIN") || slices.ContainsFunc(d.none, forbidsAll) || len(d.some) > 0
+}
+
+func (d *dnsProbe) judgeRecords(a *attempt, records []dns.RR) error {
+	for _, pattern := range slices.Concat(d.some, d.every) {
+		if !slices.ContainsFunc(records, func(record dns.RR) bool { return a.matchRecord(pattern, record) }) {
+			return failure(spec.CheckContent, "no record matches %#.100q%s", pattern, a.quoteRecords(records...))
 		}
-		if !response.Response {
-			return failure(spec.CheckContent, "response: the target sent a query, so it is not a name server")
-		}
-		code := cmp.Or(dns.RcodeToString[response.Rcode], fmt.Sprint("code ", response.Rcode))
-		if !slices.Contains(settings.ValidRcodes, code) {
-			return failure(spec.CheckStatusCode, "got %s, want %s", code, strings.Join(settings.ValidRcodes, " or "))
-		}
-		var records []string
-		for _, record := range response.Answer {
-			records = append(records, record.String())
-		}
-		for _, pattern := range patterns {
-			if !slices.ContainsFunc(records, func(record string) bool { return a.match(pattern, record) }) {
-				return failure(spec.CheckContent, "no record matches %#.100q%s", pattern, a.evidence(strings.Join(records, "; ")))
+	}
+	for _, record := range records {
+		for _, pattern := range d.every {
+			if !a.matchRecord(pattern, record) {
+				return failure(spec.CheckContent, "a record does not match %#.100q%s", pattern, a.quoteRecords(record))
 			}
 		}
-		a.passed = code + " with " + english.Plural(len(records), "record", "")
-		return nil
-	}, err
+		for _, pattern := range d.none {
+			if a.matchRecord(pattern, record) {
+				return failure(spec.CheckContent, "a record matches %#.100q%s", pattern, a.quoteRecords(record))
+			}
+		}
+	}
+	return nil
+}
+
+// matchRecord reports whether a pattern matches a record in zone file format, or the text of a TXT record. The strings of such a record
+// are one text (RFC 6376, 3.6.2.2).
+func (a *attempt) matchRecord(pattern *regexp.Regexp, record dns.RR) bool {
+	if a.match(pattern, record.String()) {
+		return true
+	}
+	txt, ok := record.(*dns.TXT)
+	return ok && a.match(pattern, zoneEscape.ReplaceAllStringFunc(strings.Join(txt.Txt, ""), unescapeByte))
+}
+
+func unescapeByte(escape string) string {
+	if n, err := strconv.Atoi(escape[1:]); err == nil {
+		return string([]byte{byte(n)})
+	}
+	return escape[1:]
+}
+
+// quoteRecords returns records as evidence.
+func (a *attempt) quoteRecords(records ...dns.RR) string {
+	var texts []string
+	for _, record := range records {
+		texts = append(texts, record.String())
+	}
+	return a.evidence(strings.Join(texts, "; "))
 }
 
 // query returns the response of the first of the target's addresses that responds.
@@ -55,7 +128,7 @@ func (a *attempt) query(query *dns.Msg) (*dns.Msg, error) {
 	})
 }
 
-// exchangeDNS sends a query to one server. It repeats the query over TCP if the response is truncated.
+// exchangeDNS sends a query to one server. It repeats the query over TCP after a truncated response, and without EDNS after FORMERR.
 func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) (_ *dns.Msg, fault *problem) {
 	socket, fault := a.openSocket(ctx, network, server)
 	if fault != nil {
@@ -68,8 +141,16 @@ func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.
 			fault = errored("the DNS parser has a bug")
 		}
 	}()
+	if network == "udp" && a.spec.DNS != nil { // a packet may be lost; a lookup repeats its queries itself
+		packet, _ := query.Pack() // the exchange reports the error
+		defer time.AfterFunc(a.spec.Timeout/3, func() { _, _ = socket.Write(packet) }).Stop()
+	}
 	// Without Timeout, the client would shorten the context's deadline to 2 s.
 	response, _, err := (&dns.Client{Timeout: a.spec.Timeout}).ExchangeWithConnContext(ctx, query, &dns.Conn{Conn: socket})
+	if response != nil && response.Rcode == dns.RcodeFormatError && len(query.Extra) > 0 { // the server may lack EDNS (RFC 6891, 7)
+		query.Extra = nil
+		return a.exchangeDNS(ctx, network, server, query)
+	}
 	if response != nil && response.Truncated && network == "udp" { // it has some of the records, or none
 		return a.exchangeDNS(ctx, "tcp", server, query)
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
+	"strings"
 	"testing"
 
 	"github.com/miekg/dns"
@@ -48,14 +49,102 @@ func replies(changes ...func(*dns.Msg)) func([]byte) [][]byte {
 
 func rcode(code int) func(*dns.Msg) { return func(r *dns.Msg) { r.Rcode = code } }
 
+// withRecords adds records for the name of the query. It changes the name's case, as some servers do.
+func withRecords(records ...string) func(*dns.Msg) {
+	return func(r *dns.Msg) {
+		for _, record := range records {
+			r.Answer = append(r.Answer, must(dns.NewRR(r.Question[0].Name+" "+record)))
+		}
+		r.Question[0].Name = strings.ToUpper(r.Question[0].Name)
+	}
+}
+
+func TestDNSAnswerNeedsTheRecordsThatTheCheckExpects(t *testing.T) {
+	t.Parallel()
+	const ok, empty = "ok: …", "Content: the answer has no A record, and dns.allowEmpty is not set"
+	none := func(patterns ...string) spec.DNSCheck { return spec.DNSCheck{FailIfMatchesRegexp: patterns} }
+	every := func(patterns ...string) spec.DNSCheck {
+		return spec.DNSCheck{FailIfNotMatchesRegexp: patterns, AllowEmpty: true}
+	}
+	alias, two := []string{"CNAME cdn.test."}, []string{"A 192.0.2.1", "A 10.0.0.1"}
+	for _, tc := range []struct {
+		records []string
+		query   spec.DNSCheck
+		want    string
+	}{
+		{nil, spec.DNSCheck{}, empty},
+		{nil, spec.DNSCheck{QueryType: "ANY"}, "Content: the answer has no ANY record…"},
+		{nil, spec.DNSCheck{AllowEmpty: true}, ok},
+		{nil, spec.DNSCheck{ValidRcodes: []string{"NOERROR", "NXDOMAIN"}}, ok},
+		{nil, spec.DNSCheck{ValidRcodes: []string{"NOERROR", "REFUSED"}}, empty},
+		{nil, none("."), ok},
+		{nil, none(`\tA\t`), ok},
+		{nil, none(`\t10\.`, `\tA\t[^1]`, "CNAME"), empty},
+		{nil, every("."), "Content: no record matches `.`"},
+		{alias, spec.DNSCheck{}, empty + ": www.example.test. 3600 IN CNAME cdn.test."},
+		{alias, spec.DNSCheck{QueryType: "CNAME"}, ok},
+		{alias, spec.DNSCheck{QueryType: "ANY"}, ok},
+		{alias, spec.DNSCheck{FailIfNoneMatchesRegexp: []string{"cdn"}}, ok},
+		{append(alias, two...), spec.DNSCheck{}, ok},
+		{append(alias, two...), every(`\tA\t`), "Content: a record does not match `\\tA\\t`: … CNAME cdn.test."},
+		{two, every(`\tA\t`, `1$`), ok},
+		{two, none(`\t172\.`), ok},
+		{two, none(`\t172\.`, `\t10\.`), "Content: a record matches `\\t10\\.`: www.example.test. 3600 IN A 10.0.0.1"},
+	} {
+		withQuery("dns://"+serveUDP(t, "127.0.0.1", replies(withRecords(tc.records...))), tc.query).want(t, tc.want)
+	}
+}
+
+// miekg/dns v1.1.74 escapes the strings in TXT.Txt as in a zone file, so joining them is not enough.
+func TestPatternsSeeBothFormsOfTXTRecord(t *testing.T) {
+	t.Parallel()
+	key := strings.Repeat("k", 300)
+	for record, patterns := range map[string][]string{
+		`"p=` + key[:250] + `" "` + key[250:] + `"`: {"^p=" + key + "$"},
+		`"v=spf1 " "-all"`:                          {`^v=spf1 -all$`, `spf1 " "-all"$`},
+		`"a\"b;c\195\169"`:                          {`é`, `a"b`, `\\195\\169`},
+		`"\195" "\169\\" "065"`:                     {`^é\\065$`},
+	} {
+		target := "dns://" + serveUDP(t, "127.0.0.1", replies(withRecords("TXT "+record)))
+		withQuery(target, spec.DNSCheck{QueryType: "TXT", FailIfNoneMatchesRegexp: patterns, FailIfNotMatchesRegexp: patterns}).want(t, "ok: …")
+		withQuery(target, spec.DNSCheck{QueryType: "TXT", FailIfMatchesRegexp: patterns[:1]}).want(t, "Content: a record matches …")
+	}
+}
+
+func TestDNSRepeatsQueryWithoutEDNS(t *testing.T) {
+	t.Parallel()
+	withQuery("dns://"+serveUDP(t, "127.0.0.1", func(query []byte) [][]byte {
+		if additionalRecords := query[11]; additionalRecords > 0 {
+			return replies(func(r *dns.Msg) { r.Rcode, r.Question = dns.RcodeFormatError, nil })(query)
+		}
+		return replies(withRecords("A 192.0.2.1"))(query)
+	}), spec.DNSCheck{}).want(t, "ok: NOERROR with 1 record")
+}
+
+func TestDNSRepeatsLostQuery(t *testing.T) {
+	t.Parallel()
+	seen := map[string]bool{}
+	withQuery("dns://"+serveUDP(t, "127.0.0.1", func(query []byte) [][]byte {
+		if !seen[string(query)] {
+			seen[string(query)] = true
+			return nil
+		}
+		return replies(withRecords("A 192.0.2.1"))(query)
+	}), spec.DNSCheck{}).wantAtTimeout(t, "ok: NOERROR with 1 record")
+}
+
 func TestDNSJudgesResponses(t *testing.T) {
 	t.Parallel()
 	server := func(respond func([]byte) [][]byte) string { return "dns://" + serveUDP(t, "127.0.0.1", respond) }
+	referral := func(r *dns.Msg) { r.Ns = []dns.RR{must(dns.NewRR("test. NS ns.test."))} }
 	otherID := func(r *dns.Msg) { r.Id, r.Rcode = r.Id+1, dns.RcodeRefused }
 	for want, respond := range map[string]func([]byte) [][]byte{
 		"Status: got SERVFAIL, want NOERROR":                                     replies(rcode(dns.RcodeServerFailure)),
 		"Status: got code 15, want NOERROR":                                      replies(rcode(15)),
-		"ok: NOERROR with 0 records":                                             replies(otherID, rcode(dns.RcodeSuccess)),
+		"ok: NOERROR with 1 record":                                              replies(otherID, withRecords("A 192.0.2.1")),
+		"Content: response: the target answered another question":                replies(func(r *dns.Msg) { r.Question[0].Name = "other.test." }),
+		"Status: got FORMERR, want NOERROR":                                      replies(rcode(dns.RcodeFormatError)),
+		"Content: the answer has no A record, …: test. 3600 IN NS ns.test.":      replies(referral),
 		"Content: response: invalid data: …":                                     func([]byte) [][]byte { return [][]byte{[]byte("hello")} },
 		"Content: response: the target sent a query, so it is not a name server": func(query []byte) [][]byte { return [][]byte{query} },
 	} {
@@ -93,6 +182,7 @@ func TestDNSRepeatsTruncatedQueryOverTCP(t *testing.T) {
 			{"many.example.test", "", all, "ok: NOERROR with 120 records"},
 			{"www.example.test", "AAAA", []string{`\tAAAA\t2001:db8::80$`}, "ok: NOERROR with 1 record"},
 			{"example.test.", "MX", []string{"mail"}, "ok: NOERROR with 1 record"},
+			{"example.test", "A", nil, "Content: the answer has no A record, …"},
 			{"none.example.test", "", nil, "Status: got NXDOMAIN, want NOERROR"},
 			{"www.example.test", "A", []string{"80$", "81$"}, "Content: no record matches `81$`: www.example.test. 0 IN A 192.0.2.80"},
 		} {
