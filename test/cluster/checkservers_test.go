@@ -4,6 +4,8 @@ import (
 	"encoding/base64"
 	"fmt"
 	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -17,6 +19,7 @@ func TestOnHostsChecksOfRealServers(t *testing.T) {
 	w := startWorld(t, worldConfig{
 		nodes: 3,
 		names: `192.0.2.25 mx.example.test
+192.0.2.54 db.example.test
 192.0.2.53 ns.example.test
 192.0.2.80 www.example.test api.example.test plugin.example.test paused.example.test
 192.0.2.100 shop.example.test
@@ -33,6 +36,7 @@ func TestOnHostsChecksOfRealServers(t *testing.T) {
 	})
 	w.run(t, "a certificate is renewed", testRenewedCertificate)
 	w.run(t, "Postfix passes a dialogue with STARTTLS", testMailDialogue)
+	w.run(t, "PostgreSQL shows its certificate", testPostgreSQLDialogue)
 	w.run(t, "dnsmasq is a target", testNameServer)
 	w.run(t, "monitoring plugins give their verdicts", testPlugins)
 	w.run(t, "IPv6 targets work", testIPv6Targets)
@@ -94,6 +98,46 @@ postlog unix-dgram n - n - 1 postlogd
 	w.awaitState("Down Certificate", "mail")
 	w.mustPrint("why check/mail", "valid for mx.example.test, not mx2.example.test")
 	w.Muster("delete", "check", "mail")
+}
+
+// The check is the example of docs/checks.md.
+func testPostgreSQLDialogue(t *testing.T, w *world) {
+	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
+	if len(programs) == 0 {
+		skipUnlessCI(t, "PostgreSQL is not installed")
+	}
+	expiry := w.certify("db.example.test", 60*day)
+	dir := w.files + "/postgres"
+	w.runOn(internet, "install", "-d", "-o", "nobody", dir)
+	_, stop := w.daemon(internet, "setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "sh", "-ec", `cd "$0"
+		"$1"/initdb -N -A trust --no-locale data
+		install -m 600 ../db.example.test.pem data/server.key
+		exec "$1"/postgres -D data -h 192.0.2.54 -k "$0" -c ssl=on -c ssl_cert_file=server.key -c log_connections=on \
+			-c shared_buffers=8MB -c dynamic_shared_memory_type=mmap 2>log`, dir, filepath.Dir(programs[0]))
+	defer stop()
+	logAfterStart := func() (string, bool) {
+		text, _ := os.ReadFile(dir + "/log") // it does not exist at first
+		_, after, started := strings.Cut(string(text), "ready to accept connections\n")
+		return after, started
+	}
+	w.await(2*time.Minute, "PostgreSQL runs", func() bool {
+		_, started := logAfterStart()
+		return started
+	})
+
+	docs, err := os.ReadFile("../../docs/checks.md")
+	w.noError(err)
+	example := regexp.MustCompile("apiVersion.*\nkind: Check\nmetadata: {name: postgres}[^`]*").Find(docs)
+	w.Apply(string(example) + "  periodSeconds: 5\n")
+	w.awaitState("Up 3/3", "postgres")
+	if got := w.target("postgres").GetLast().GetCertificateExpiry().AsTime(); !got.Equal(expiry) {
+		t.Errorf("the certificate expires at %v, want %v", got, expiry)
+	}
+	log, _ := logAfterStart()
+	if n := strings.Count(log, "connection received"); n < 3 || n != strings.Count(log, "\n") {
+		t.Errorf("want only a line for each connection, but PostgreSQL logs:\n%s", log)
+	}
+	w.Muster("delete", "check", "postgres")
 }
 
 func testNameServer(_ *testing.T, w *world) {
