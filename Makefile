@@ -134,7 +134,7 @@ model: ## check the fence's model with 300,000 seeded histories, the verdicts of
 soak: build-bench ## run the long versions of the tests, with 20 rounds of each failure
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
-	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare soak-images test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
+	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare soak-images soak-lockout test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
 	$(MAKE) test-flaky
 	$(MAKE) mutants
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000 MUSTER_ALERT_HISTORIES=5000
@@ -149,6 +149,11 @@ $(IMAGES)/built: internal/tools/images/build.sh $(wildcard internal/tools/images
 .PHONY: soak-images
 soak-images: build $(IMAGES)/built ## as root: run nginx, redis, PostgreSQL, Java and Python in a cluster (needs mmdebstrap)
 	MUSTER_IMAGES=$(abspath $(IMAGES)) MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 30m -run 'RealServers|PostgreSQL' $(e2e)
+
+.PHONY: soak-lockout
+soak-lockout: ## as root: test the remedies for probes that MariaDB and OpenSSH block (needs Debian and micromamba)
+	internal/tools/lockout.sh $(CURDIR)/bin/lockout
+	MUSTER_LOCKOUT=$(CURDIR)/bin/lockout go test -count=1 -v -run Lockout ./agent/checks/handler
 
 # The build for this machine comes last, so that the embedded supervisor stays that of this machine.
 .PHONY: test-guest

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -178,6 +179,7 @@ func TestJSONAssertionsNeedNoQuotesAndZeroIsNotTheDefault(t *testing.T) {
 func TestRiskyChecksGetAWarning(t *testing.T) {
 	for want, s := range map[string]spec.CheckSpec{
 		"MariaDB": {Targets: []string{"tcp://db:3306"}},
+		"OpenSSH": {Targets: []string{"tcp://a:22", "tcp://a:80"}, Probe: spec.CheckProbe{Period: time.Second}},
 		"viewers": {Targets: []string{"http://a/"},
 			Probe: spec.CheckProbe{HTTP: &spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "Authorization", Value: "x"}}}}},
 	} {

@@ -278,12 +278,8 @@ func (c checkChecker) webSocket(at string, p *CheckProbe) {
 // TCP
 
 var tcpProtocol = protocol{
-	handler: HandlerTCP,
-	schemes: []scheme{{name: "tcp", port: portRequired}, {name: "tls", port: portRequired, tls: true}},
-	portWarnings: map[int]string{
-		3306: "MySQL and MariaDB can block a node's address after 100 connections without a login: " +
-			"raise max_connect_errors, or use the plugin check_mysql",
-	},
+	handler:     HandlerTCP,
+	schemes:     []scheme{{name: "tcp", port: portRequired}, {name: "tls", port: portRequired, tls: true}},
 	hasSettings: func(p *CheckProbe) bool { return p.TCP != nil },
 	validate:    checkChecker.tcp,
 }

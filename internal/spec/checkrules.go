@@ -40,7 +40,7 @@ func ValidateCheck(check *Check) []FieldError {
 		c.syntax(fmt.Sprintf("spec.receivers[%d]", i), name, checkDNSLabel)
 	}
 	c.addresses(&s.Probe)
-	if handler := c.targets(s.Targets); handler != "" {
+	if handler := c.targets(s.Targets, s.Probe.Period); handler != "" {
 		c.settings(handler, &s.Probe)
 	}
 	if s.Probe.TLS != nil && s.Probe.TLS.CertificateOnly {
@@ -103,7 +103,7 @@ func (c checkChecker) addresses(p *CheckProbe) {
 }
 
 // targets returns the handler of the first valid target, or "".
-func (c checkChecker) targets(urls []string) (handler CheckHandler) {
+func (c checkChecker) targets(urls []string, period time.Duration) (handler CheckHandler) {
 	if len(urls) == 0 {
 		c.add("spec.targets", Required, nil, "")
 	}
@@ -122,7 +122,9 @@ func (c checkChecker) targets(urls []string) (handler CheckHandler) {
 		default:
 			handler = t.Handler
 			seen[url] = true
-			warning = cmp.Or(warning, handler.protocol().portWarnings[t.Port])
+			if harm, remedy := Lockout(t.Port, period); harm != "" && handler == HandlerTCP {
+				warning = harm + ": " + remedy
+			}
 		}
 	}
 	if warning != "" {

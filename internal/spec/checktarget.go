@@ -21,8 +21,6 @@ type protocol struct {
 	schemes []scheme
 	// allowsPath is true if a target may have a path and a query.
 	allowsPath bool
-	// portWarnings has a warning for each port whose usual server suffers from probes.
-	portWarnings map[int]string
 	// nodeRequirement is empty if every node can run the handler.
 	nodeRequirement string
 

@@ -1,6 +1,8 @@
 package spec
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -136,6 +138,36 @@ const (
 type PortRef struct {
 	Number int32
 	Name   string
+}
+
+// Resolve returns the number of a numeric or named port (rule 3.1.3 of docs/probes.md).
+func (p PortRef) Resolve(ports []Port) (int, error) {
+	n := int(p.Number)
+	if p.Name != "" {
+		i := slices.IndexFunc(ports, func(port Port) bool { return port.Name == p.Name })
+		if i < 0 {
+			return 0, fmt.Errorf("port %q not found", p.Name)
+		}
+		n = int(ports[i].Number)
+	}
+	if n < 1 || n > 65535 {
+		return 0, fmt.Errorf("invalid port number: %d", n)
+	}
+	return n, nil
+}
+
+// Lockout describes how the usual server of a port reacts to connections without a login, one in each period. Both results are
+// empty if they do no harm. "make soak-lockout" tests the remedies.
+func Lockout(port int, period time.Duration) (harm, remedy string) {
+	switch {
+	case port == 3306:
+		return "MySQL and MariaDB can block a node's address after 100 connections without a login",
+			"set max_connect_errors=4294967295 on the server, or log in with the plugin check_mysql or an exec probe of mariadb-admin ping"
+	case port == 22 && period <= time.Second:
+		return "OpenSSH can block a node's address at one connection a second without a login",
+			"set periodSeconds to 5 or more, or add the nodes to PerSourcePenaltyExemptList in sshd_config"
+	}
+	return "", ""
 }
 
 // Outcome classifies a single probe attempt.

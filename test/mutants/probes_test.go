@@ -22,7 +22,7 @@ var probeAndFenceMutants = []mutant{
 	{"2.6", checkGo, "if k.Probe(kind) != nil {\n\t\t\t\tc.add(p", "if false {\n\t\t\t\tc.add(p"},
 	// Probe handlers.
 	{"3.1.2", probeGo, `cmp.Or(host, q.Address)`, `cmp.Or(q.Address, host)`},
-	{"3.1.3", probeGo, `if n < 1 || n > 65535 {`, `if n < 1 {`},
+	{"3.1.3", "internal/spec/probe.go", `if n < 1 || n > 65535 {`, `if n < 1 {`},
 	{"3.1.4", fastGo, `c.complete = n == h.size+h.contentLength`, `c.complete = true`},
 	{"3.2.2", probeGo, `if res.ExitCode != 0 {`, `if res.ExitCode == 1 {`},
 	{"3.2.3", probeGo, `string(res.Stdout) + string(res.Stderr)`, `string(res.Stderr) + string(res.Stdout)`},

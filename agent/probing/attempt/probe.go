@@ -14,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -161,24 +160,8 @@ func (q *Request) endpoint() (host string, port int, err error) {
 	if host == "" { // an empty host would mean the node's loopback
 		return "", 0, errors.New("the pod has no address")
 	}
-	port, err = resolvePort(ref, q.Ports)
+	port, err = ref.Resolve(q.Ports)
 	return host, port, err
-}
-
-// resolvePort returns the number of a numeric or named port (rule 3.1.3 of docs/probes.md).
-func resolvePort(p spec.PortRef, ports []spec.Port) (int, error) {
-	n := int(p.Number)
-	if p.Name != "" {
-		i := slices.IndexFunc(ports, func(port spec.Port) bool { return port.Name == p.Name })
-		if i < 0 {
-			return 0, fmt.Errorf("port %q not found", p.Name)
-		}
-		n = int(ports[i].Number)
-	}
-	if n < 1 || n > 65535 {
-		return 0, fmt.Errorf("invalid port number: %d", n)
-	}
-	return n, nil
 }
 
 // execute runs an exec probe (rule 3.2 of docs/probes.md).

@@ -60,7 +60,9 @@ func (x Manifest) Lint() []probelint.Warning {
 		return nil // the caller reports invalid objects
 	}
 	at := "spec"
-	if x.Kind.IsWorkload() {
+	if x.Kind == kind.CronJob {
+		at = "spec.jobTemplate.spec.template.spec"
+	} else if x.Kind.IsWorkload() {
 		at = "spec.template.spec"
 	}
 	return probelint.Pod(at, &pod.Spec, nil)

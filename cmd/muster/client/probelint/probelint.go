@@ -105,6 +105,12 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 		if p.Exec != nil {
 			l.exec(field+".exec.command", c, p.Exec.Command)
 		}
+		if p.TCP != nil && kind != spec.Startup { // a startup probe ends with its first connection
+			port, _ := p.TCP.Port.Resolve(c.Ports) // 0 for an unknown name
+			if harm, remedy := spec.Lockout(port, p.Period); harm != "" {
+				l.add(c, field+".tcpSocket.port", "locks-out", harm, remedy)
+			}
+		}
 		l.measurements(field, c, kind)
 	}
 	if c.Liveness != nil {

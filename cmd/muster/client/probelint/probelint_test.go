@@ -19,6 +19,10 @@ func command(words ...string) *spec.Probe {
 	return &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: words}}}
 }
 
+func connect(port spec.PortRef, period time.Duration) *spec.Probe {
+	return &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: port}}, Period: period}
+}
+
 func sh(script string) *spec.Probe { return command("sh", "-c", script) }
 
 func with(p *spec.Probe, change func(*spec.Probe)) *spec.Probe {
@@ -52,6 +56,14 @@ func TestRules(t *testing.T) {
 		"liveness elsewhere": {
 			live(with(get("/healthz"), func(p *spec.Probe) { p.HTTP.Host = "10.0.0.1" })), []string{"liveness-elsewhere"},
 		},
+		"SSH each second":    {live(connect(spec.PortRef{Number: 22}, time.Second)), []string{"locks-out"}},
+		"SSH less often":     {live(connect(spec.PortRef{Number: 22}, 2*time.Second)), nil},
+		"MariaDB":            {live(connect(spec.PortRef{Number: 3306}, time.Minute)), []string{"locks-out"}},
+		"MariaDB at startup": {func(p *spec.Pod) { p.Spec.Containers[0].Startup = connect(spec.PortRef{Number: 3306}, 0) }, nil},
+		"MariaDB by a port's name": {func(p *spec.Pod) {
+			p.Spec.Containers[0].Ports = []spec.Port{{Name: "db", Number: 3306}}
+			p.Spec.Containers[0].Readiness = connect(spec.PortRef{Name: "db"}, 0)
+		}, []string{"locks-out"}},
 		"liveness on loopback": {live(with(get("/healthz"), func(p *spec.Probe) { p.HTTP.Host = "127.0.0.1" })), nil},
 		"timeout equals period": {
 			live(with(get("/healthz"), func(p *spec.Probe) { p.Timeout = 10 * time.Second })), []string{"timeout-not-below-period"},
