@@ -257,7 +257,8 @@ func (a *attempt) conclude(err error) *problem {
 	case expires && daysLeft < 0: // a certificate that was not verified
 		return warning(spec.CheckCertificateExpires, "%s expired on %s", certificate, date(expiry))
 	case expires:
-		return warning(spec.CheckCertificateExpires, "%s expires in %s, on %s", certificate, english.Plural(int(daysLeft), "day", ""), date(expiry))
+		return warning(spec.CheckCertificateExpires, "%s expires in %s, on %s",
+			certificate, english.Plural(int(daysLeft), "day", ""), date(expiry))
 	case a.spec.WarnAfter > 0 && r.Duration-a.resolverWait > a.spec.WarnAfter:
 		return warning(spec.CheckSlow, "took %v, more than %v", r.Duration.Round(time.Millisecond), a.spec.WarnAfter)
 	case a.legacy != "" && a.tls.AllowLegacy == nil:

@@ -159,7 +159,8 @@ func TestOutdatedTLSFollowsAllowLegacy(t *testing.T) {
 func TestCheckWithSecretCompletesNoOutdatedHandshake(t *testing.T) {
 	t.Parallel()
 	address := serve(t, overTLS(onlyTLS10(), func(net.Conn) { t.Error("the handshake is complete") }))
-	c := withHTTP("https://"+address, spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "A", Secret: &spec.SecretKeyRef{Name: "a", Key: "b"}}}})
+	headers := []spec.CheckHeader{{Name: "A", Secret: &spec.SecretKeyRef{Name: "a", Key: "b"}}}
+	c := withHTTP("https://"+address, spec.HTTPCheck{Headers: headers})
 	c.secrets = map[string][]byte{"a/b": []byte("token")}
 	c.want(t, "errored: …tlsConfig.allowLegacy…")
 }
