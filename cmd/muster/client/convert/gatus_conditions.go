@@ -19,7 +19,7 @@ var comparison = regexp.MustCompile(`(?s)^(\S+) +([=!]=|[<>]=?) +((any|pat)\((.*
 var notConstant = regexp.MustCompile(`\[[A-Z_]+\]|^(len\(|has\()?\[(?i:body|status|ip)\]| [=!]= `)
 
 // jsonField matches a left side such as [BODY].items[0].name or has([BODY].id). Its groups are the function and the JSON path.
-var jsonField = regexp.MustCompile(`^(?:(has|len)\()?\[BODY\]((?:\.[\pL\w][\pL\w-]*|\[\d+\])+)\)?$`)
+var jsonField = regexp.MustCompile(`^(?:(has|len)\()?\[BODY\]((?:\.[\pL\w][\pL\w-]*|\.?\[\d+\])+)\)?$`)
 
 // otherList matches a right side with a list that listToJSON can't translate. Gatus writes a list as [a b], and never as JSON.
 var otherList = regexp.MustCompile(`^\[.*([,"]|map\[).*\]$|^any\(.*\[|^pat\(\\\[`)

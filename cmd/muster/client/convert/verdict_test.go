@@ -102,6 +102,13 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 		{`dns, dns: {query_name: a.test, validate_answer_rrs: {fail_if_none_matches_regexp: [other, "\tANY"]}}`, nil, targets{ns}},
 		{`dns, dns: {query_name: a.test, validate_answer_rrs: {fail_if_none_matches_regexp: [other, '"type ANY"$']}}`, targets{ns}, nil},
 		{`dns, dns: {query_name: empty.test, query_type: A}`, targets{ns}, nil},
+		{`dns, dns: {query_name: empty.test, validate_answer_rrs: {fail_if_matches_regexp: [.]}}`, targets{ns}, nil},
+		{`dns, dns: {query_name: empty.test, validate_answer_rrs: {fail_if_not_matches_regexp: [.]}}`, nil, targets{ns}},
+		{`dns, dns: {query_name: b.test, valid_rcodes: [NXDOMAIN, NOERROR], validate_answer_rrs: {fail_if_not_matches_regexp: [.]}}`,
+			nil, targets{ns}},
+		{`dns, dns: {query_name: alias.test, query_type: A, validate_answer_rrs: {fail_if_not_matches_regexp: [192.0.2.1]}}`, nil, targets{ns}},
+		{`dns, dns: {query_name: alias.test, query_type: A, validate_answer_rrs: {fail_if_not_matches_regexp: [test]}}`, targets{ns}, nil},
+		{`dns, dns: {query_name: alias.test, query_type: A, validate_answer_rrs: {fail_if_matches_regexp: [CNAME]}}`, nil, targets{ns}},
 		{`grpc, grpc: {}`, targets{rpc}, targets{closed}}, // see findings/blackbox-grpc-defaults.sh
 		{`grpc, grpc: {service: stopped}`, nil, targets{rpc}},
 	}
@@ -186,6 +193,7 @@ func TestTranslatedConditionsGiveTheVerdictsOfGatus(t *testing.T) {
 		{`[BODY].n <= 010`, bodies{`{"n":8}`}, bodies{`{"n":9}`}},
 		{`[BODY].n > 2`, bodies{`{"n":"7"}`}, bodies{`{"n":2}`, `{"n":"high"}`, `{}`}},
 		{`[BODY][0] >= -2`, bodies{`[-2]`}, bodies{`[-3]`}},
+		{`[BODY].[0].s == ok`, bodies{`[{"s":"ok"}]`}, bodies{`[]`}},
 		{`[BODY].s != bad`, bodies{`{"s":"good"}`, `{"s":null}`, `{}`}, bodies{`{"s":"bad"}`}},
 		{`[BODY].s == any(ok, 1)`, bodies{`{"s":"ok"}`, `{"s":1}`}, bodies{`{"s":"okay"}`, `{"s":"01"}`, `{}`}},
 		{`[BODY].s != any(a,b)`, bodies{`{"s":"ab"}`, `{}`}, bodies{`{"s":"b"}`}},
