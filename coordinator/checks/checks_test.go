@@ -175,7 +175,8 @@ func (f *fixture) connect(name string, outpost *spec.NodeInfo) *agent {
 
 func (f *fixture) reports(targets []*agentv1.AssignedTarget) (all []spec.VoteReport) {
 	for _, g := range targets {
-		a := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Duration: time.Second / 4, StatusCode: 200, HTTPVersion: 1.1, FailureRatio: 0.125}
+		a := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Duration: time.Second / 4,
+			StatusCode: 200, HTTPVersion: 1.1, FailureRatio: 0.125}
 		if f.failing {
 			a.Outcome = spec.OutcomeFailure
 			a.Reason = spec.CheckRefused
