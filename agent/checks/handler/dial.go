@@ -29,11 +29,11 @@ type conn struct {
 	detach func() bool
 }
 
-// dial resolves a host and connects to the first of its addresses that accepts.
-func (a *attempt) dial(network, host string, port int) (*conn, error) {
+// dial resolves a host and opens a TCP connection to the first of its addresses that accepts.
+func (a *attempt) dial(host string, port int) (*conn, error) {
 	a.result.TLS = false
 	socket, err := reach(a, host, port, func(ctx context.Context, to netip.AddrPort) (net.Conn, *problem) {
-		return a.openSocket(ctx, network, to)
+		return a.openSocket(ctx, "tcp", to)
 	})
 	a.lap(&a.result.Phases.Connect)
 	if err != nil {

@@ -27,7 +27,7 @@ func compileGRPC(p *Probe) (runFunc, error) {
 	req := &healthpb.HealthCheckRequest{Service: cmp.Or(p.spec.GRPC, &spec.GRPCCheck{}).Service}
 	return func(a *attempt) error {
 		target := a.target
-		c, err := a.dial("tcp", target.Host, target.Port)
+		c, err := a.dial(target.Host, target.Port)
 		if err != nil {
 			return err
 		}

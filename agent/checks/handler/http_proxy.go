@@ -22,7 +22,7 @@ import (
 func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn, send func(io.Writer) error, err error) {
 	switch {
 	case proxy == nil:
-		c, err = a.dial("tcp", at.Host, at.Port)
+		c, err = a.dial(at.Host, at.Port)
 		return c, req.Write, err
 	case at.TLS:
 		c, err = a.tunnel(proxy, at.Host, at.Port)

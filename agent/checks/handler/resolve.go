@@ -144,6 +144,9 @@ func (l *lookup) askFamilies(ctx context.Context, server netip.AddrPort, name st
 	took := time.Since(start)
 	if len(four.addresses) == 0 && !four.noSuchName {
 		pending.Wait()
+		if four.fault != nil && ctx.Err() != nil { // half of an answer must not beat the search that has ended this one
+			return answer{}, four.fault
+		}
 		return answer{six.addresses, time.Since(start)}, cmp.Or(four.fault, six.fault)
 	}
 	defer time.AfterFunc(2*l.delay, cancel).Stop()

@@ -109,12 +109,12 @@ func TestSlowFirstNameServerKeepsItsPrivateNames(t *testing.T) {
 func TestLostQueryIsRepeated(t *testing.T) {
 	t.Parallel()
 	var queries atomic.Int32
-	lossy := serveNames(t, ifQuestionHas("site.test", func(w dns.ResponseWriter, query *dns.Msg) {
-		if query.Question[0].Qtype == dns.TypeA && queries.Add(1)%2 == 0 {
+	lossy := serveNames(t, ifQuestionHas("both.test", func(w dns.ResponseWriter, query *dns.Msg) {
+		if query.Question[0].Qtype == dns.TypeAAAA || queries.Add(1)%2 == 0 {
 			resolve(w, query)
 		}
 	}, resolve))
-	check{target: "tcp://" + named("site.test", serve(t, drain)), CheckProbe: spec.CheckProbe{Timeout: 3 * time.Second}}.
+	check{target: "tcp://" + named("both.test", serve(t, drain)), CheckProbe: spec.CheckProbe{Timeout: 3 * time.Second}}.
 		from(nodeAsking("", lossy)).want(t, "ok: connected")
 }
 

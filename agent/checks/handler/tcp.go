@@ -33,7 +33,7 @@ func compileTCP(p *Probe) (runFunc, error) {
 	}
 	expected, err := compilePatterns(patterns)
 	return func(a *attempt) error {
-		c, err := a.dial("tcp", a.target.Host, a.target.Port)
+		c, err := a.dial(a.target.Host, a.target.Port)
 		if err != nil {
 			return err
 		}

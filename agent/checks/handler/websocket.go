@@ -151,7 +151,7 @@ func (s *webSocketSession) connect(req *http.Request) (err error) {
 	if proxy, _ := s.proxy(req.URL); proxy != nil { // New has validated the proxy
 		s.conn, err = s.tunnel(proxy, s.target.Host, s.target.Port)
 	} else {
-		s.conn, err = s.dial("tcp", s.target.Host, s.target.Port)
+		s.conn, err = s.dial(s.target.Host, s.target.Port)
 	}
 	if err != nil || !s.target.TLS {
 		return err
