@@ -174,3 +174,21 @@ func TestAlertTakesTheFirstLabelsOfItsCheckAndKeepsItsOwn(t *testing.T) {
 		}
 	}
 }
+
+func TestErroredTargetAlertsIfItsFailingDependencyIsMuted(t *testing.T) {
+	f := newCheckFixture(time.Minute, shopURL)
+	f.Route = func(names []string) []string { return names }
+	shop, uplink := f.check, f.check
+	shop.Spec.DependsOn = "uplink"
+	uplink.Name, uplink.UID, uplink.Spec.NoAlert = "uplink", "uplink", true
+	f.run(time.Minute, spec.OutcomeSuccess)
+	for range 60 {
+		f.check = uplink
+		f.run(time.Second, spec.OutcomeFailure)
+		f.check = shop
+		f.run(time.Second, spec.OutcomeErrored)
+	}
+	if len(f.sent) != 1 || f.sent[0].Labels["cause"] != "dependency" {
+		t.Errorf("got %+v, want one alert with the cause dependency", f.sent)
+	}
+}

@@ -136,8 +136,8 @@ func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) b
 		return c.Now.Sub(c.TermStart) >= reconnectTime
 	case rule.name == CheckWarning:
 		return target.Warning+target.Failing > 0
-	case target.State.Reason == spec.CheckDependency && len(target.Dependencies) == 0:
-		return false
+	case target.State.Reason == spec.CheckDependency:
+		return len(target.Dependencies) > 0 && (target.Failing > 0 || target.Errored)
 	}
 	return target.Failing > 0
 }

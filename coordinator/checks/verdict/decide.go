@@ -188,8 +188,10 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		target.outvoted.total = 0
 	}
 
-	// Row 1: the failing votes suffice, but all targets of the dependency are Down.
-	if failuresSuffice && dependency != nil && dependency.down() {
+	// Row 1: the failing votes suffice or the attempts have become errored, but all targets of the dependency are Down.
+	// A broken uplink often cuts off the name servers too.
+	becameErrored := passing == 0 && target.has((*voteState).errored) && !Unjudged(target.current())
+	if (failuresSuffice || becameErrored) && dependency != nil && dependency.down() {
 		target.endWait()
 		target.undecided.total = 0
 		return conclusion{spec.CheckUnknown, spec.CheckDependency, "the check " + dependency.Name + " is Down"}

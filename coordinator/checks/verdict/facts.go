@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MayBeDown reports whether an Unknown target with this reason has failing votes.
+// MayBeDown reports whether an Unknown target with this reason has failing votes or a failing dependency.
 func MayBeDown(reason spec.CheckReason) bool {
 	return reason == spec.CheckUnconfirmed || reason == spec.CheckDependency
 }
@@ -35,6 +35,8 @@ type Facts struct {
 	Nodes, Passing, Warning, Failing int
 	// AttemptFailed means that the latest attempt of a sound node has failed. Its vote may follow.
 	AttemptFailed bool
+	// Errored means that the latest attempt of a node is errored.
+	Errored bool
 	// Unready has the target's nodes that are not Ready.
 	Unready []string
 	// Dependencies has the chain of failing checks behind the reason Dependency. It is empty while their recovery is being confirmed.
@@ -66,6 +68,7 @@ func (t *Table) factsOf(target *targetState) *Facts {
 		ID: target.id(), Check: target.check.Check, State: target.current(), Rewound: target.rewound, Undecided: target.undecided.total,
 		Transitions: target.record.Transitions, UnsteadySince: target.record.UnsteadySince, Nodes: len(target.votes),
 		Passing: target.count((*voteState).passes), Warning: target.count((*voteState).warns), Failing: target.count((*voteState).fails),
+		Errored: target.has((*voteState).errored),
 	}
 	facts.State.Reason, facts.State.Message = target.reason, target.message
 	if len(facts.Transitions) == 0 {

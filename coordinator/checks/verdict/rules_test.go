@@ -227,6 +227,27 @@ func TestDependenciesFormChainsWithinTheirNamespace(t *testing.T) {
 	}
 }
 
+func TestDependencyCoversOnlyErrorsThatBeginWithItsOutage(t *testing.T) {
+	w := healthy(t, 1)
+	w.apply("uplink", 1)
+	for _, name := range []string{"web", "denied"} {
+		w.apply(name, 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+	}
+	hold := func(uplink string) {
+		for range 20 {
+			w.cast(idOf("uplink", 0), uplink)
+			w.cast(idOf("web", 0), "EEE")
+			w.cast(idOf("denied", 0), "EEE")
+			w.skip(10 * time.Second)
+		}
+	}
+	hold("FFF")
+	w.want("web", spec.CheckUnknown, spec.CheckDependency)
+	w.want("denied", spec.CheckUnknown, spec.CheckErrored)
+	hold("PPP")
+	w.want("web", spec.CheckUnknown, spec.CheckErrored)
+}
+
 func TestSilentDependencyDelaysAnOutageOnlyForTheGrace(t *testing.T) {
 	w := healthy(t, 1)
 	w.apply("uplink", 1)
