@@ -45,6 +45,9 @@ For headers, assertions, dialogues, DNS queries and monitoring plugins, apply a 
 			if s.Probe.Period == 0 || s.From.Nodes == 0 { // the API would use its defaults
 				return cli.Usagef("--period and --nodes must not be 0")
 			}
+			if !slices.Contains([]spec.CheckAddresses{"", spec.AnyAddress, spec.AllAddresses}, s.Probe.Addresses) {
+				return cli.Usagef("--addresses must be Any or All")
+			}
 			x := object.Manifest{Kind: kind.Check, Namespace: o.Namespace, Name: args[0]}
 			x.Value = kind.Check.ToProto(&spec.Check{Meta: spec.Meta{Namespace: x.Namespace, Name: x.Name}, Spec: s})
 			if try {
@@ -67,6 +70,8 @@ For headers, assertions, dialogues, DNS queries and monitoring plugins, apply a 
 	f.DurationVar(s.AlertAfter, "alert-after", time.Minute, "time for which a target must be Down or Warning before an alert, up to 24h")
 	f.Int32Var(&s.From.Nodes, "nodes", 3, "number of nodes that probe each target, 1 to 9")
 	f.StringSliceVar(&s.Receivers, "receiver", nil, `name of a receiver for the alerts, instead of "default" (may be repeated)`)
+	f.StringVar((*string)(&s.Probe.Addresses), "addresses", "", "addresses of a name to probe: Any (the default) or All")
+	f.StringSliceVar(&s.Probe.Nameservers, "nameserver", nil, "`IP[:PORT]` of a name server to use instead of the node's (may be repeated)")
 	f.BoolVar(&try, "try", false, "only make one attempt from each of --nodes nodes; exit with 1 if one fails or none passes")
 	o.ConfigFlags(cmd)
 	o.NamespaceFlag(cmd)
