@@ -14,7 +14,7 @@ const CheckVersion = 1
 // NeededVersion returns the lowest CheckVersion of an agent that probes the check as written.
 func (c *Check) NeededVersion() int32 {
 	p := &c.Spec.Probe
-	tls, http, dns := cmp.Or(p.TLS, &CheckTLS{}), p.HTTP.WithDefaults(), p.DNS.WithDefaults()
+	tls, http, dns := cmp.Or(p.TLS, &CheckTLS{}), p.HTTP.WithDefaults(), cmp.Or(p.DNS, &DNSCheck{})
 	isNewAssertion := func(a JSONAssertion) bool {
 		return !reflect.DeepEqual(a, JSONAssertion{Path: a.Path, Equals: a.Equals})
 	}

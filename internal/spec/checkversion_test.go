@@ -45,6 +45,10 @@ func TestEachSettingThatOlderAgentsIgnoreNeedsANewerVersion(t *testing.T) {
 			t.Errorf("%s needs the version %d", name, got)
 		}
 	})
+	query := &Check{Spec: CheckSpec{Probe: CheckProbe{DNS: &DNSCheck{QueryName: "bücher.test"}}}}
+	if query.NeededVersion() == 0 {
+		t.Error("an international queryName needs no newer version")
+	}
 	check.Spec.Targets = append(check.Spec.Targets, "http://bücher.test/")
 	if check.NeededVersion() == 0 {
 		t.Error("an international name needs no newer version")
