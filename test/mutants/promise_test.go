@@ -19,8 +19,8 @@ var promiseMutants = []mutant{
 	{"promise", "coordinator/alert/rules/checks.go", `if decided == begins {`,
 		`if decided == begins && (rule != unknownRule || !strings.Contains(fmt.Sprint(c.named), ChecksUnknown)) {`},
 	// A dependency without an alert silences its dependents.
-	{"promise", "coordinator/alert/rules/target.go", `target.State.Reason == spec.CheckDependency && len(target.Dependencies) == 0:`,
-		`target.State.Reason == spec.CheckDependency:`},
+	{"promise", "coordinator/alert/rules/target.go", `len(target.Dependencies) > 0 &&`,
+		`true &&`},
 	// The times of a clock that was ahead stay in the record.
 	{"promise", "coordinator/checks/verdict/decide.go", `t.rewind(target, now)`, ``},
 }

@@ -104,7 +104,7 @@ func TestProxyMakesChoiceOfAddressesErrored(t *testing.T) {
 	node := newNode(Config{Proxy: "http://" + closedPort(t), NoProxy: []string{"other.test"}})
 	for _, settings := range []spec.CheckProbe{{Addresses: spec.AllAddresses}, {Nameservers: []string{nameServer}}} {
 		for _, scheme := range []string{"http", "https", "ws", "wss"} {
-			check{target: scheme + "://missing.test", CheckProbe: settings, node: node}.want(t, "errored: a proxy ignores addresses and dnsConfig…")
+			check{target: scheme + "://missing.test", CheckProbe: settings, node: node}.want(t, "errored: a proxy ignores addresses…")
 		}
 		for _, direct := range []string{"http://other.test", "tcp://site.test"} {
 			check{target: named(direct, serveHTTP(t, nil, page(""))), CheckProbe: settings, node: node}.want(t, "ok: …")

@@ -221,7 +221,8 @@ func TestNodeMayResolveOnlyOverTCP(t *testing.T) {
 	t.Parallel()
 	l := listen(t, "127.0.0.1")
 	go (&dns.Server{Listener: l, Handler: dns.HandlerFunc(resolve)}).ActivateAndServe()
-	check{target: "tcp://" + named("site.test", serve(t, drain))}.from(nodeAsking("options edns0 use-vc", l.Addr().String())).want(t, "ok: …")
+	node := nodeAsking("options edns0 use-vc", l.Addr().String())
+	check{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).want(t, "ok: …")
 }
 
 // In our trial, dnsmasq 2.90 refused a name without an upstream server, and gave an extended error. It also refused queries above
