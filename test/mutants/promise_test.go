@@ -20,7 +20,7 @@ var promiseMutants = []mutant{
 		`if decided == begins && (rule != unknownRule || !strings.Contains(fmt.Sprint(c.named), ChecksUnknown)) {`},
 	// A dependency without an alert silences its dependents.
 	{"promise", "coordinator/alert/rules/target.go", `len(target.Dependencies) > 0 &&`,
-		`true &&`},
+		`false &&`},
 	// The times of a clock that was ahead stay in the record.
 	{"promise", "coordinator/checks/verdict/decide.go", `t.rewind(target, now)`, ``},
 }
