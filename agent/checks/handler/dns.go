@@ -151,7 +151,8 @@ func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.
 		query.Extra = nil
 		return a.exchangeDNS(ctx, network, server, query)
 	}
-	if response != nil && response.Truncated && network == "udp" { // it has some of the records, or none
+	isPartial := response != nil && (response.Truncated || err != nil) // some servers ignore ednsSize, and the read cuts their packet
+	if isPartial && network == "udp" {
 		return a.exchangeDNS(ctx, "tcp", server, query)
 	}
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -119,6 +120,20 @@ func TestDNSRepeatsQueryWithoutEDNS(t *testing.T) {
 		}
 		return replies(withRecords("A 192.0.2.1"))(query)
 	}), spec.DNSCheck{}).want(t, "ok: NOERROR with 1 record")
+}
+
+// miekg/dns v1.1.74 reads only as many bytes of a packet as the query has allowed. dig 9.18 reads the whole packet.
+func TestDNSRepeatsQueryOverTCPAfterOversizedPacket(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	respond := replies(withRecords(slices.Repeat([]string{"A 192.0.2.1"}, 100)...))
+	address := serveUDP(t, "127.0.0.1", respond)
+	serveOn(t, must(net.Listen("tcp", address)), func(c net.Conn) {
+		stream := &dns.Conn{Conn: c}
+		stream.Write(respond(must(stream.ReadMsgHeader(nil)))[0])
+	})
+	withQuery("dns://"+address, spec.DNSCheck{}).want(t, "ok: NOERROR with 100 records")
 }
 
 func TestDNSRepeatsLostQuery(t *testing.T) {

@@ -2,6 +2,7 @@ package handler
 
 import (
 	"bufio"
+	"cmp"
 	"compress/flate"
 	"compress/gzip"
 	"compress/zlib"
@@ -158,7 +159,8 @@ func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, er
 		case coding == "deflate": // some servers omit that header
 			body = flate.NewReader(packed)
 		default:
-			body, err = gzip.NewReader(packed)
+			members := &gzipMembers{packed: packed}
+			body, err = members, members.Reset(packed)
 		}
 		if err != nil {
 			return nil, err
@@ -166,4 +168,23 @@ func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, er
 		body = &meter{Reader: body, left: maxBody + 1}
 	}
 	return body, nil
+}
+
+// gzipMembers ignores other data after the last member of a gzip stream, as browsers do. Scripts often print a newline there.
+type gzipMembers struct {
+	gzip.Reader
+	packed *bufio.Reader
+}
+
+func (g *gzipMembers) Read(p []byte) (int, error) {
+	g.Multistream(false)
+	n, err := g.Reader.Read(p)
+	if !errors.Is(err, io.EOF) {
+		return n, err
+	}
+	magic, err := g.packed.Peek(2)
+	if string(magic) != "\x1f\x8b" {
+		return n, cmp.Or(err, io.EOF)
+	}
+	return n, g.Reset(g.packed)
 }

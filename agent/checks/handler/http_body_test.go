@@ -164,6 +164,9 @@ func TestHTTPUndoesCodingsOrIsErrored(t *testing.T) {
 		{"deflate, x-gzip", gzipped(deflated), found},
 		{"gzip\r\nContent-Encoding: gzip", gzipped(gzipped("error")), found},
 		{"gzip", gzipped("err") + gzipped("or"), found},
+		// compress/gzip of Go 1.26 reads what follows a member as the next header, and fails.
+		{"gzip", gzipped("error") + "\n", found},
+		{"gzip", gzipped("err") + gzipped("") + gzipped("or") + "<!-- from the cache -->", found},
 		{"none", "error", found},
 		{"zstd", "packed", unknown},
 		{"compress, gzip", gzipped("packed"), unknown},
