@@ -41,6 +41,8 @@ GUESTS ?= .cache/guests
 GUEST_ARCH ?= amd64 arm64
 # Where the programs of the reference node of compare are cached.
 KUBELET ?= .cache/kubelet
+# Where the programs of compare-checks are cached.
+REFERENCES ?= .cache/references
 # The file that build writes.
 out := bin/muster
 # The commit in "muster version". Set it by hand to build without a Git checkout.
@@ -134,7 +136,7 @@ model: ## check the fence's model with 300,000 seeded histories, the verdicts of
 soak: build-bench ## run the long versions of the tests, with 20 rounds of each failure
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
-	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare soak-images soak-lockout test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
+	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare compare-checks soak-images soak-lockout test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
 	$(MAKE) test-flaky
 	$(MAKE) mutants
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000 MUSTER_ALERT_HISTORIES=5000
@@ -197,6 +199,18 @@ compare: build $(KUBELET)/built ## as root: run generated pods under a real kube
 compare-recorded: build ## as root: compare muster with the kubelet's recorded reports (MUSTER_PODS=. for all pods)
 	MUSTER_PODS=$${MUSTER_PODS:-'^(-?[^-])*$$'} MUSTER_KUBELET=recorded MUSTER_BIN=$(CURDIR)/bin/muster \
 		go test -vet=off -count=1 -timeout 20m -run AsUnderTheKubelet ./test/compare
+
+$(REFERENCES)/built: internal/tools/references.sh
+	$< $(REFERENCES)
+	touch $@
+
+.PHONY: compare-checks
+compare-checks: build $(REFERENCES)/built ## as root: probe generated servers with muster, curl, dig and blackbox_exporter (needs micromamba)
+	MUSTER_REFERENCES=$(abspath $(REFERENCES))/bin MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v ./test/compare/checks
+
+.PHONY: compare-checks-recorded
+compare-checks-recorded: build ## as root: compare muster with the recorded verdicts of compare-checks
+	MUSTER_REFERENCES=recorded MUSTER_BIN=$(CURDIR)/bin/muster go test -vet=off -count=1 ./test/compare/checks
 
 .PHONY: mutants
 mutants: ## check that the tests catch injected bugs (MUTANTS=alerts selects an area)
@@ -291,4 +305,4 @@ tools-ci: ## install the tests' system dependencies with apt-get
 ci: ## run all checks that a change must pass
 	internal/tools/ci.sh test \
 		'test-cluster test-user-quick / lint lint-workflows gen-check proto-check crosscheck oracle model build-arm64 build-race test-race-untimed' \
-		compare-recorded test-slow fuzz test-race-timed
+		compare-recorded compare-checks-recorded test-slow fuzz test-race-timed

@@ -1,0 +1,14 @@
+// Package checks probes generated servers with muster, with curl or dig, and with blackbox_exporter, and compares the verdicts.
+// docs/checks.md lists the differences that remain, and the test fails for any other.
+//
+//   - http_test.go, tls_test.go, dns_test.go and names_test.go generate the servers. convert_test.go generates the exporter's modules.
+//   - world_test.go has the private network, and probers_test.go runs the programs in it.
+//   - compare_test.go compares the verdicts with each other, with the documentation and with testdata/verdicts.txt.
+//
+// "make compare-checks" and "make compare-checks-recorded" run the comparison. They pass these variables:
+//
+//	MUSTER_BIN         the muster binary
+//	MUSTER_REFERENCES  the directory that internal/tools/references.sh has filled, or "recorded"
+//	MUSTER_CASES       a regular expression that selects cases by name, and logs their results (default: all, without a log)
+//	UPDATE_GOLDEN      if set, the verdicts replace the recorded ones
+package checks
