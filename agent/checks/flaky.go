@@ -79,8 +79,8 @@ func (f *flakiness) judge(attempt *spec.CheckAttempt, probe *spec.CheckProbe) {
 	}
 	message := fmt.Sprintf("%d of the last %d attempts failed: %s", lost, sent, f.lastFailure)
 	switch {
-	case lost == 0:
-		message = fmt.Sprintf("it failed often, and has now passed %d of %d times in a row", f.passes, f.recovery(rule))
+	case f.passes >= rule.window/2:
+		message = fmt.Sprintf("the last %d attempts have passed, and %d in a row end this warning", f.passes, f.recovery(rule))
 	case rule.requests > 1:
 		message = fmt.Sprintf("%d of the last %d echo requests were lost", lost, sent)
 	}

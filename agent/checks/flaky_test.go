@@ -13,8 +13,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/coordinator/alert/rules"
-	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/alert/rules"    //nolint:depguard // the simulation needs the unexported tally
+	"github.com/musterhq/muster/coordinator/checks/verdict" //nolint:depguard // as above
 	"github.com/musterhq/muster/internal/spec"
 )
 

@@ -19,7 +19,8 @@ import (
 
 // decode reads the fields of an assertion as "muster apply" does.
 func decode(fields string) (spec.JSONAssertion, error) {
-	text := `{apiVersion: muster.dev/v1, kind: Check, metadata: {name: c}, spec: {targets: ["http://a.test"], http: {json: [{` + fields + `}]}}}`
+	text := `{apiVersion: muster.dev/v1, kind: Check, metadata: {name: c},
+  spec: {targets: ["http://a.test"], http: {json: [{` + fields + `}]}}}`
 	objects, err := manifest.Decode([]byte(text), "test", manifest.Options{})
 	if err != nil {
 		return spec.JSONAssertion{}, err
@@ -166,7 +167,7 @@ func TestPathsSelectTheValuesThatKubectlSelects(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = reference.Execute(&selected, document) // an index beyond the list selects nothing
-		for _, n := range strings.Fields("0 1 2 3") {
+		for n := range strings.FieldsSeq("0 1 2 3") {
 			assertion := spec.JSONAssertion{Path: path, NotEquals: &n, AllowMissing: true}
 			_, errs := jsonassert.Compile("", assertion)
 			if got := errs == nil && judge(t, assertion, body) != ""; got != strings.Contains(selected.String(), n) {

@@ -50,7 +50,7 @@ func parsePath(text string) (path, error) {
 	}
 	parsed, err := jsonpath.Parse("", "{"+text+"}")
 	if err != nil {
-		return path{}, err
+		return path{}, fmt.Errorf("%w; want a path such as .items[0].name", err)
 	}
 	return compilePath(parsed.Root.Nodes[0].(*jsonpath.ListNode))
 }

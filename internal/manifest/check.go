@@ -174,7 +174,7 @@ func (m *Mapper) operandText(name string, value any) string {
 	case nil:
 		return "null"
 	case JSON, []any:
-		m.fail(name, spec.Invalid, nil, "must be a string, a number or a boolean")
+		m.fail(name, spec.Invalid, nil, "must be a string, a number or a boolean; in and notIn take a list of those")
 	case float64:
 		if math.Abs(value) >= 1<<53 {
 			m.fail(name, spec.Invalid, nil, "put such a large number in quotes, or it is rounded")

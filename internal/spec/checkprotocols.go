@@ -213,7 +213,8 @@ func (c checkChecker) headerMatch(at string, m HeaderMatch, missingIsMatch bool)
 	}
 	c.pattern(at+".regexp", m.Regexp)
 	if missingIsMatch && alwaysMatches(m.Regexp) {
-		c.add(at+".regexp", Invalid, m.Regexp, "matches every value, so all responses get the same result: change it or allowMissing")
+		c.add(at+".regexp", Invalid, m.Regexp, "matches every value, so all responses get the same result. "+
+			"To forbid a header, use failIfHeaderMatches with allowMissing; to require one, use failIfHeaderNotMatches without it")
 	}
 }
 

@@ -34,7 +34,7 @@ func TestOnHostsChecksOfLossyTargets(t *testing.T) {
 	t.Log("the alert came after", time.Since(start).Round(time.Second))
 	w.await(w.patience(), "both are Flaky, with their share", func() bool { // two nodes can fail together for a moment
 		out := w.Muster("get", "checks")
-		return strings.Count(out, "% fail)") == 2 && strings.Count(out, "Flaky: ") == 2
+		return strings.Count(out, "% fail now)") == 2 && strings.Count(out, "Flaky: ") == 2
 	})
 	w.await(w.patience(), "one node shows its loss", func() bool {
 		return strings.Count(w.Muster("why", "check/lossy-line"), "echo requests were lost") == 1

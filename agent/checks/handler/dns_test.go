@@ -157,7 +157,7 @@ func TestDNSJudgesResponses(t *testing.T) {
 		"Status: got SERVFAIL, want NOERROR":                                     replies(rcode(dns.RcodeServerFailure)),
 		"Status: got code 15, want NOERROR":                                      replies(rcode(15)),
 		"ok: NOERROR with 1 record":                                              replies(otherID, withRecords("A 192.0.2.1")),
-		"Content: response: the target answered another question":                replies(func(r *dns.Msg) { r.Question[0].Name = "other.test." }),
+		"Content: response: the target answered another question":                replies(func(r *dns.Msg) { r.Question[0].Name = "b.test." }),
 		"Status: got FORMERR, want NOERROR":                                      replies(rcode(dns.RcodeFormatError)),
 		"Content: the answer has no A record, …: test. 3600 IN NS ns.test.":      replies(referral),
 		"Content: response: invalid data: …":                                     func([]byte) [][]byte { return [][]byte{[]byte("hello")} },

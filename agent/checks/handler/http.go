@@ -272,7 +272,7 @@ func (h *httpProbe) judgeHeader(a *attempt, header http.Header) error {
 		switch {
 		case values == nil && match.AllowMissing:
 		case values == nil:
-			return failure(spec.CheckContent, "the header %s is missing", match.Header)
+			return failure(spec.CheckContent, "the header %s is missing, and allowMissing is not set", match.Header)
 		case isForbidden && at >= 0:
 			return failure(spec.CheckContent, "the header %s matches %#.100q%s", match.Header, match.Regexp, a.evidence(seen))
 		case !isForbidden && at < 0:

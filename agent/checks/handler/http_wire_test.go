@@ -165,7 +165,7 @@ func TestHTTPAppliesHeaderAssertions(t *testing.T) {
 	}{
 		{"VIA", "^two$", false, status200, "Content: the header VIA matches `^two$`: two"},
 		{"Via", "three", true, "Content: the header Via does not match `three`: one, two", status200},
-		{"Age", "1", false, "Content: the header Age is missing", "Content: the header Age is missing"},
+		{"Age", "1", false, "Content: the header Age is missing…", "Content: the header Age is missing…"},
 		{"Cache-Control", "", true, status200, status200},
 		{"Empty", "^$", false, status200, "Content: the header Empty matches `^$`"},
 		{"Connection", "close", false, status200, "Content: …: close"},

@@ -392,7 +392,7 @@ func (a *attempt) firstExpiry() (name string, expiry time.Time) {
 func (a *attempt) withClientHint(p *problem) *problem {
 	isRefusal := p.reason == spec.CheckTLSFailed || p.reason == spec.CheckRefused || a.result.StatusCode/100 == 4
 	if isRefusal && a.clientRequested && a.tls.clientChain == nil {
-		p.message += "; the target asks for a client certificate: set tlsConfig.secretName or tlsConfig.certificateOnly"
+		p.message += "; the target asks for a client certificate: give tlsConfig a Secret with tls.crt, or set certificateOnly"
 	}
 	return p
 }

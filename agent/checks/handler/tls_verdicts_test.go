@@ -21,7 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-const clientHint = "; the target asks for a client certificate: set tlsConfig.secretName or tlsConfig.certificateOnly"
+const clientHint = "; the target asks for a client certificate: give tlsConfig a Secret with tls.crt, or set certificateOnly"
 
 // everyTLSHandler returns a check for each way to reach a handshake. All servers use cfg.
 func everyTLSHandler(t *testing.T, cfg *tls.Config) []check {

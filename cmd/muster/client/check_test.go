@@ -103,7 +103,7 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	s.ok("wait", "--for=jsonpath={.status.verdict}=Up", "check/shop")
 	s.shows("why check/shop", `(?s)is Up: .*The last outage began at`)
 	s.shows("probe history check/shop --changes", `(?s)Up .*Down .*Down,Paused .*Down .*Up `)
-	s.shows("describe check shop", `URLs: +http://`)
+	s.shows("describe check shop", `(?s)URLs: +http://.*Settings:.*failureThreshold: +3`)
 	s.ok("delete", "check", "shop")
 	for _, command := range []string{"why", "probe history", "probe tail", "resume", "pause --for 1h"} {
 		s.shows(command+" check/shop", `(?s)"?shop"? not found.*exit 1`)

@@ -59,12 +59,12 @@ func Uptime(share *float64) string {
 	return fmt.Sprint(math.Floor(*share*1e4)/100, "%")
 }
 
-// Failing formats the share of failures of a flaky target, to follow its uptime, as in " (20% fail)". It returns "" for zero.
+// Failing formats the share of failures of a flaky target, to follow its uptime, as in " (20% fail now)". It returns "" for zero.
 func Failing(share float64) string {
 	if share == 0 {
 		return ""
 	}
-	return fmt.Sprintf(" (%.0f%% fail)", max(1, 100*share))
+	return fmt.Sprintf(" (%.0f%% fail now)", max(1, 100*share))
 }
 
 // DaysLeft returns the whole days until a certificate expires, such as "63d". It returns "-" for nil.

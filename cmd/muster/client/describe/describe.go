@@ -139,7 +139,7 @@ func describe(ctx context.Context, c *object.Client, t object.Ref) (string, erro
 		}
 	case *musterv1.Check:
 		d.columns(i)
-		d.line(0, "URLs", x.GetSpec().GetTargets()...)
+		d.check(x)
 	default:
 		d.columns(i)
 	}

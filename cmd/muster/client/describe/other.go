@@ -12,7 +12,10 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/jsonassert"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -292,3 +295,15 @@ func (d *description) budget(b *musterv1.PodDisruptionBudget) {
 
 // diskPressure is the name of a Kubernetes node condition. It means that pods cannot start because of a problem with the node's disk.
 const diskPressure = "DiskPressure"
+
+// check writes each setting as it is in a manifest.
+func (d *description) check(c *musterv1.Check) {
+	d.line(0, "URLs", c.GetSpec().GetTargets()...)
+	document, _ := kind.Check.Encode(c) // a check of a newer build is shown without its settings
+	settings, _ := manifest.Lookup(document, "spec").(manifest.JSON)
+	delete(settings, "targets")
+	d.head(0, "Settings")
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		d.line(1, name, jsonassert.Text(settings[name]))
+	}
+}
