@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"reflect"
 	"slices"
 	"sort"
 	"time"
@@ -27,7 +28,7 @@ const defaultCheckResults, maxCheckResults = 50, 2000
 // checks returns the standard methods of Checks. Their status is computed from the votes in memory.
 func (a *API) checks() *resource {
 	return &resource{
-		API: a, kind: kind.Check, warn: a.checkProblems, beforeWrite: keepPause,
+		API: a, kind: kind.Check, warn: a.checkProblems, keepsSpec: a.keepsCheckSpec, beforeWrite: keepPause,
 		withStatus: func(_ *store.View, object spec.Object) kind.Message {
 			c := object.(*spec.Check)
 			targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *spec.CheckTarget) bool { return g.CheckUID != c.UID })
@@ -36,6 +37,13 @@ func (a *API) checks() *resource {
 		statusFamilies: []store.Family{store.CheckStates}, statusInMemory: true,
 		affected: func(_ *store.View, c store.Change) []spec.ObjectName { return []spec.ObjectName{checks.CheckOf(c.Key)} },
 	}
+}
+
+// keepsCheckSpec lets users pause and label a check that validation would now refuse.
+func (a *API) keepsCheckSpec(object spec.Object) bool {
+	c := object.(*spec.Check)
+	old, _, exists := store.Get[*spec.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: c.Namespace, Name: c.Name})
+	return exists && reflect.DeepEqual(old.Spec, c.Spec)
 }
 
 // keepPause keeps a running pause when a manifest is applied. Only an update of a check that the client has read ends it.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -24,6 +25,9 @@ type resource struct {
 
 	// warn returns warnings that depend on the state of the cluster.
 	warn func(spec.Object) []spec.FieldError
+	// keepsSpec reports whether an object has the stored spec. Errors in that spec are then warnings, because an earlier build has
+	// accepted it.
+	keepsSpec func(spec.Object) bool
 	// beforeWrite may modify a validated object before it is stored. It is also called in a dry run. For a new object, old is nil.
 	beforeWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
 	// afterWrite adds data to the response after a successful Create or Update. It is also called in a dry run. For a new object,
@@ -179,6 +183,11 @@ func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string
 		Annotations: m.Annotations, Quantities: m.Quantities,
 	}
 	errs := r.kind.Admit(object, r.cfg.Validation)
+	if r.keepsSpec != nil && r.keepsSpec(object) {
+		for i, e := range errs {
+			errs[i].Warning = e.Warning || strings.HasPrefix(e.Path, "spec.")
+		}
+	}
 	if r.warn != nil {
 		errs = append(errs, r.warn(object)...)
 	}

@@ -1,0 +1,40 @@
+package api
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/musterhq/muster/coordinator/store"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func TestStoredCheckThatIsNoLongerValidCanBePaused(t *testing.T) {
+	w := serve(t)
+	stored := &spec.Check{Meta: spec.Meta{Namespace: "default", Name: "old", UID: "u1"}}
+	stored.Spec.Targets = []string{"http://a.test/"}
+	stored.Spec.Probe.HTTP = &spec.HTTPCheck{FailIfBodyMatchesRegexp: []string{"costs $0"}}
+	spec.DefaultCheck(stored)
+	w.put(store.Key{Family: store.Checks, Namespace: "default", Name: "old"}, stored)
+	client := musterv1.NewCheckServiceClient(w.conn)
+	pause := func(until, target string) error {
+		got, err := client.GetCheck(t.Context(), &musterv1.GetCheckRequest{Namespace: "default", Name: "old"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		got.Check.Meta.Annotations = map[string]string{spec.AnnotationPauseUntil: until}
+		got.Check.Spec.Targets = []string{target}
+		_, err = client.UpdateCheck(t.Context(), &musterv1.UpdateCheckRequest{Check: got.Check})
+		return err
+	}
+	const until = "2100-01-01T00:00:00Z"
+	if err := pause(until, "http://b.test/"); !slices.Contains(violations(err), "spec.http.failIfBodyMatchesRegexp[0]") {
+		t.Errorf("with a changed spec: got %v, want an error in the pattern", err)
+	}
+	if err := pause("soon", "http://a.test/"); len(violations(err)) != 1 {
+		t.Errorf("with an invalid time: got %v, want only that error", err)
+	}
+	if err := pause(until, "http://a.test/"); err != nil {
+		t.Error(err)
+	}
+}
