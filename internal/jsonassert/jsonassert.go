@@ -54,6 +54,7 @@ func Compile(at string, a spec.JSONAssertion) (*Assertion, []spec.FieldError) {
 	c.path, err = parsePath(a.Path)
 	c.refuseIf(err != nil, ".path", fmt.Sprint(err))
 	c.refuseIf(a.Absent && (a.Compares() || a.AllowMissing), ".absent", "excludes the other conditions")
+	c.refuseIf(a.Absent && strings.Trim(a.Path, "$@.") == "", ".absent", "the whole body is never absent")
 	c.refuseIf(a.AllowMissing && !a.Compares(), ".allowMissing", "needs a comparison, or every body passes")
 	if a.OfLength {
 		c.at += ".length"
@@ -138,7 +139,7 @@ func (c *compiler) addPattern(field string, text *string, required bool, violati
 func (c *compiler) addBound(field, operator string, text *string) {
 	if text != nil {
 		bound := json.Number(*text)
-		c.refuseIf(*text == "" || compare(bound, bound) == unordered, field, "must be a number")
+		c.refuseIf(compare(bound, bound) == unordered, field, "must be a number")
 		c.add(fmt.Sprintf("is not %s %.40s", operator, bound), func(got any, _ Budget) bool { return operators[operator](got, bound) })
 	}
 }
@@ -184,11 +185,11 @@ func (a *Assertion) judgeValue(value any, budget Budget) (violation, seen string
 		return "the JSON body has no " + subject, "found only " + Text(value.(missing).parent)
 	case a.spec.Absent:
 		violation = "must be absent"
-	case a.spec.OfLength && lengthOf(value) == nil:
+	case a.spec.OfLength && lengthOf(value) < 0:
 		violation = "has no length"
 	case a.spec.OfLength:
 		subject = "the length of " + subject
-		value = lengthOf(value)
+		value = json.Number(Text(lengthOf(value)))
 		fallthrough
 	default:
 		violation = a.violation(value, budget)

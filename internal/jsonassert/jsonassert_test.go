@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"k8s.io/client-go/util/jsonpath"
 	"pgregory.net/rapid"
@@ -109,13 +110,14 @@ func TestAssertionThatCannotMeanWhatItSaysIsRefusedWithItsField(t *testing.T) {
 		".path": {
 			`path: 'a['`, `path: a.length()`, `path: 'a[].b'`, `path: a b`, `path: 'a "b"'`, `path: a 1`, `path: a==b`, `path: 'a[2:1]'`,
 			`path: 'a[:0]'`, `path: 'a[::0]'`, `path: 'a[?(@.b=1)]'`, `path: 'a[?(@.b==ok)]'`, `path: 'a[?(@.b<$.c)]'`, `path: 'a[?(@.b<1e3)]'`,
-			`path: 'a[?(@.b==1 && @.c==2)]'`, `path: 'a[?(@.b=~"c")]'`,
+			`path: 'a[?(@.b==1 && @.c==2)]'`, `path: 'a[?(@.b=~"c")]'`, `path: a!=b`, `path: a<5`, `path: a>=5`, `path: a|length`,
 		},
 		".equals":         {`path: a, equals: 18446744073709551615`, `path: a, equals: {b: 1}`},
 		".in":             {`path: a, in: []`, `path: a, in: [[1]]`},
-		".matches":        {`path: a, matches: "("`},
+		".matches":        {`path: a, matches: "("`, `path: a, matches: ""`},
+		".notMatches":     {`path: a, notMatches: ".*"`, `path: a, notMatches: "error|"`, `path: a, matches: b, notMatches: b`},
 		".lessThan":       {`path: a, lessThan: 5s`, `path: a, lessThan: ""`, `path: a, lessThan: NaN`, `path: a, lessThan: null`},
-		".absent":         {`path: a, absent: true, equals: 1`},
+		".absent":         {`path: a, absent: true, equals: 1`, `path: ., absent: true`, `path: $, absent: true`},
 		".allowMissing":   {`path: a, allowMissing: true`},
 		".length":         {`path: a, length: {}`, `path: a, length: {equals: -1}`, `path: a, length: {lessThan: 0}`, `path: a, length: 3`},
 		".length.atLeast": {`path: a, length: {atLeast: many}`},
@@ -175,4 +177,16 @@ func TestPathsSelectTheValuesThatKubectlSelects(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A Budget can't stop a filter, so its work must not grow with the square of the body.
+func TestFilterComparesManyValuesWithLargeOneQuickly(t *testing.T) {
+	list := "[" + strings.Repeat("1,", 20_000) + "1]"
+	for _, large := range []string{list, strings.Repeat("1", 500_000)} {
+		start := time.Now()
+		judge(t, spec.JSONAssertion{Path: "[?(@.used[*]>@.limit)]"}, `[{"used":`+list+`,"limit":`+large+`}]`)
+		if took := time.Since(start); took > 5*time.Second {
+			t.Fatalf("took %v", took)
+		}
+	}
 }

@@ -18,6 +18,8 @@ var (
 	// foreignSyntax matches what has a meaning in other dialects, and another in kubectl's: a function, jq's [], and the root in a filter.
 	foreignSyntax = regexp.MustCompile(`\w\(\)|\[\]|[(=<> ]\$[.\[]`)
 	quotedText    = regexp.MustCompile(`"[^"]*"|'[^']*'`)
+	// condition matches what is meant as a comparison, but would be part of a key.
+	condition = regexp.MustCompile(`[=!]=[^=]|\w[<>]=?\d|\|length`)
 )
 
 // missing stands for a value that a path requires in a parent, which lacks it.
@@ -111,8 +113,8 @@ func children(parent any) (values []any) {
 }
 
 func compileField(key string) (step, error) {
-	if strings.Contains(strings.TrimRight(key, "="), "==") {
-		return nil, errors.New("must not compare outside a filter: use the field equals")
+	if condition.MatchString(key) {
+		return nil, errors.New("must not compare outside a filter: use a field such as equals")
 	}
 	return func(parent any) []any {
 		object, _ := parent.(map[string]any)

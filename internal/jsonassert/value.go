@@ -52,7 +52,7 @@ func orderIn(orders ...int) func(a, b any) bool {
 // compare orders two strings by their bytes, and otherwise two numbers by their value. Integers are exact, and other numbers have
 // the precision of a float64.
 func compare(a, b any) int {
-	textA, textB := Text(a), Text(b)
+	textA, textB := orderedText(a), orderedText(b)
 	if a == textA && b == textB {
 		return cmp.Compare(textA, textB)
 	}
@@ -69,12 +69,20 @@ func compare(a, b any) int {
 	return cmp.Compare(floatA, floatB)
 }
 
+// orderedText returns the text of a string or a number, and otherwise "". It copies nothing, because a filter may compare each of
+// many values with a large one.
+func orderedText(value any) string {
+	text, _ := value.(string)
+	digits, _ := value.(json.Number)
+	return cmp.Or(text, string(digits))
+}
+
 // maxNumber limits the characters of a number, because the time to parse one grows with their square.
 const maxNumber = 400
 
 // number parses a decimal number in the range of a float64.
 func number(text string) (value float64, valid bool) {
-	value, err := strconv.ParseFloat(text, 64)
+	value, err := strconv.ParseFloat(text[:min(len(text), maxNumber)], 64)
 	return value, err == nil && len(text) <= maxNumber && strings.Trim(text, "0123456789+-.eE") == ""
 }
 
@@ -90,8 +98,8 @@ func equal(a, b any) bool {
 	return a == b || compare(a, b) == 0
 }
 
-// lengthOf returns the number of items, keys or characters. It returns nil for other values.
-func lengthOf(value any) any {
+// lengthOf returns the number of items, keys or characters. It returns -1 for other values.
+func lengthOf(value any) int {
 	switch value := value.(type) {
 	case []any:
 		return len(value)
@@ -100,5 +108,5 @@ func lengthOf(value any) any {
 	case string:
 		return utf8.RuneCountInString(value)
 	}
-	return nil
+	return -1
 }

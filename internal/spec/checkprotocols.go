@@ -144,8 +144,8 @@ func (c checkChecker) jsonAssertion(at string, a JSONAssertion) {
 	}
 	ifSet(".equals", a.Equals, c.shortText)
 	ifSet(".notEquals", a.NotEquals, c.shortText)
-	ifSet(".matches", a.Matches, c.pattern)
-	ifSet(".notMatches", a.NotMatches, c.pattern)
+	ifSet(".matches", a.Matches, c.requiredPattern)
+	ifSet(".notMatches", a.NotMatches, c.forbiddenPattern(*cmp.Or(a.Matches, new(string))))
 }
 
 func (c checkChecker) shortText(at, text string) { c.text(at, text, maxCheckText) }
@@ -180,20 +180,8 @@ func (c checkChecker) http(at string, p *CheckProbe) {
 }
 
 func (c checkChecker) httpAssertions(at string, h *HTTPCheck) {
-	eachItem(c, at+".failIfBodyMatchesRegexp", h.FailIfBodyMatchesRegexp, func(at, pattern string) {
-		c.pattern(at, pattern)
-		if alwaysMatches(pattern) || slices.Contains(h.FailIfBodyNotMatchesRegexp, pattern) {
-			c.add(at, Invalid, pattern, "fails for every body: it matches the empty text, or is also required")
-		}
-	})
-	eachItem(c, at+".failIfBodyNotMatchesRegexp", h.FailIfBodyNotMatchesRegexp, func(at, pattern string) {
-		c.pattern(at, pattern)
-		if pattern == "" {
-			c.add(at, Required, nil, "")
-		} else if alwaysMatches(pattern) { // files of other tools have ".*" for any body
-			c.warn(at, "matches every body")
-		}
-	})
+	eachItem(c, at+".failIfBodyMatchesRegexp", h.FailIfBodyMatchesRegexp, c.forbiddenPattern(h.FailIfBodyNotMatchesRegexp...))
+	eachItem(c, at+".failIfBodyNotMatchesRegexp", h.FailIfBodyNotMatchesRegexp, c.requiredPattern)
 	eachItem(c, at+".json", h.JSON, c.jsonAssertion)
 	eachItem(c, at+".failIfHeaderMatches", h.FailIfHeaderMatches, func(at string, m HeaderMatch) {
 		c.headerMatch(at, m, !m.AllowMissing)
@@ -204,6 +192,25 @@ func (c checkChecker) httpAssertions(at string, h *HTTPCheck) {
 	eachItem(c, at+".failIfHeaderNotMatches", h.FailIfHeaderNotMatches, func(at string, m HeaderMatch) {
 		c.headerMatch(at, m, m.AllowMissing)
 	})
+}
+
+// forbiddenPattern returns the validation of a pattern that must not match the text that the required ones match.
+func (c checkChecker) forbiddenPattern(required ...string) func(at, pattern string) {
+	return func(at, pattern string) {
+		c.pattern(at, pattern)
+		if alwaysMatches(pattern) || slices.Contains(required, pattern) {
+			c.add(at, Invalid, pattern, "always fails: it matches the empty text, or is also required")
+		}
+	}
+}
+
+func (c checkChecker) requiredPattern(at, pattern string) {
+	c.pattern(at, pattern)
+	if pattern == "" {
+		c.add(at, Required, nil, "")
+	} else if alwaysMatches(pattern) { // files of other tools have ".*" for any body
+		c.warn(at, "matches every text")
+	}
 }
 
 // headerMatch validates an assertion on a header. missingIsMatch means that a missing header has the same result as a match.
