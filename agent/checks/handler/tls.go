@@ -268,6 +268,8 @@ func (t *tlsSettings) describe(key string) string {
 func (a *attempt) verify(s *tls.ConnectionState, name string, own bool) error {
 	leaf := s.PeerCertificates[0]
 	expiry, err := a.findChain(s, name, own)
+	name = strings.ToLower(name)
+	isCertified := !expiry.IsZero() && slices.Contains(leaf.DNSNames, name) // so the name is no echo of a Secret
 	expiry = cmp.Or(expiry, leaf.NotAfter)
 	if earliest := a.result.CertificateExpiry; !earliest.IsZero() && !expiry.Before(earliest) {
 		return err
@@ -279,6 +281,8 @@ func (a *attempt) verify(s *tls.ConnectionState, name string, own bool) error {
 		a.expiring = a.tls.describe(spec.SecretKeyCA)
 	case own:
 		a.expiring = "the certificate"
+	case isCertified:
+		a.expiring = "the certificate of " + name
 	default:
 		a.expiring = "the certificate of" + cmp.Or(strings.TrimPrefix(a.evidence(name), ":"), " a redirect's host")
 	}

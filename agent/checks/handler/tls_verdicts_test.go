@@ -243,8 +243,15 @@ func TestExpiryWarningNamesHostOfRedirect(t *testing.T) {
 	middle := "https://" + named("other.test", serveHTTP(t, soon, redirectTo("https://"+serveHTTP(t, siteTLS, page("")))))
 	c := check{target: "https://" + serveHTTP(t, siteTLS, redirectTo(middle))}
 	c.want(t, "warning CertificateExpires: the certificate of other.test expires in 5 days, on …")
-	c.asClient(siteCert).want(t, "warning CertificateExpires: the certificate of a redirect's host expires in 5 days, on …")
+	c.asClient(siteCert).want(t, "warning CertificateExpires: the certificate of other.test expires in 5 days, on …")
 	check{target: middle}.want(t, "warning CertificateExpires: the certificate expires in 5 days, on …")
+
+	// A name that no CA has signed may repeat the Secret.
+	const hidden = "warning CertificateExpires: the certificate of a redirect's host expires in 5 days, on …"
+	c.withTLS(spec.CheckTLS{InsecureSkipVerify: true}, "ca.crt", testCA.certPEM()).want(t, hidden)
+	wildcard := testCA.issue("soon", 5*day+time.Hour, "*.other.test").config()
+	end := "https://" + named("token.other.test", serveHTTP(t, wildcard, page("")))
+	check{target: "https://" + serveHTTP(t, siteTLS, redirectTo(end))}.asClient(siteCert).want(t, hidden)
 }
 
 // ParseResponseForCert of x/crypto v0.60.0 reports a bad signature if an intermediate CA attaches its own certificate, as
