@@ -20,7 +20,7 @@ const (
 
 var (
 	cookieValue = regexp.MustCompile(`=[^;]*`)
-	cookieLine  = regexp.MustCompile(`(?i)(cookies?"? ?:).*`)
+	cookieLine  = regexp.MustCompile(`(?i)(cookies?"? ?: ?).+`)
 	// longWord omits short words, which would often occur in a cookie by chance, unless they follow "=".
 	longWord = regexp.MustCompile(`[\pL\d]{4,}|=\w{1,3}\b`)
 )
@@ -66,7 +66,7 @@ func (at *hop) addCookies(req *http.Request) {
 // hideCookies removes cookies from a short text. It compares words, because a target may repeat a value in part or with escapes.
 func (a *attempt) hideCookies(text string) string {
 	values := strings.Join(a.cookies, ";")
-	return longWord.ReplaceAllStringFunc(cookieLine.ReplaceAllString(text, "$1 *"), func(word string) string {
+	return longWord.ReplaceAllStringFunc(cookieLine.ReplaceAllString(text, "$1*"), func(word string) string {
 		size := min(len(word), cookiePart)
 		inCookie := strings.Contains(values, word[:size]) || strings.Contains(values, word[len(word)-size:])
 		if inCookie && !strings.Contains("https "+a.target.Host, word) { // a cookie often has the URL, and messages must name hosts

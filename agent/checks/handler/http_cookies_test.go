@@ -95,3 +95,11 @@ func TestEvidenceAndHostOfRedirectShareOneLimit(t *testing.T) {
 		t.Errorf("got %d bytes from the target", n)
 	}
 }
+
+func TestHiddenCookiesDoNotLengthenEvidence(t *testing.T) {
+	t.Parallel()
+	r := answered(t, "HTTP/1.1 403 No\r\n\r\n"+strings.Repeat("cookie:\n", 50), spec.HTTPCheck{}).run()
+	if _, evidence, _ := strings.Cut(r.Message, ": "); len(evidence) > 256 {
+		t.Errorf("got %d bytes of evidence", len(evidence))
+	}
+}
