@@ -103,10 +103,10 @@ func (c *conn) closeWrite() error {
 	return c.socket.(*net.TCPConn).CloseWrite()
 }
 
-// end stops the clock and closes the connection. It does not wait for a target that has timed out.
+// end stops the clock and closes the connection. After the timeout, it does not wait for the target.
 func (a *attempt) end(c *conn) error {
 	a.stopClock()
-	if a.result.Duration >= a.spec.Timeout {
+	if time.Since(a.result.Time) >= a.spec.Timeout {
 		c.abort()
 		return nil
 	}

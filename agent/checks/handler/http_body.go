@@ -27,6 +27,8 @@ const (
 	maxCodings = 5
 	// streamWait is how long an attempt without assertions listens to a stream.
 	streamWait = time.Second
+	// A body with a length has stalled if its last pause exceeds all earlier ones by pauseMargin.
+	pauseMargin = time.Second
 	// evidenceWait limits the wait for the body of a wrong status.
 	evidenceWait = 200 * time.Millisecond
 )
@@ -62,9 +64,12 @@ func (h *httpProbe) readBody(a *attempt, c *conn, resp *http.Response) error {
 	err := t.read(raw, resp, h.NeedsBody())
 
 	timedOut := (err != nil || t.cut) && time.Now().After(deadline)
-	// Any steady pace has data in the second half of the wait. A body that ends with the connection has no end to miss.
-	keepsArriving := raw.arrived.Sub(a.lapStart) > deadline.Sub(raw.arrived)
-	mayBeIdle := isStream || resp.Close && !raw.arrived.IsZero()
+	usualPause := raw.arrived.Sub(a.lapStart) // any steady pace has data in the second half of the wait
+	if !mayBeEndless {
+		usualPause = min(usualPause, raw.pause+pauseMargin)
+	}
+	keepsArriving := deadline.Sub(raw.arrived) < usualPause
+	mayBeIdle := isStream || resp.Close && !raw.arrived.IsZero() // a body that ends with the connection has no end to miss
 	isCut := errors.Is(err, errBound) || timedOut && (keepsArriving || mayBeIdle)
 	a.result.Duration = a.lapStart.Sub(a.result.Time)
 	if !isCut || !mayBeEndless { // the time that muster listens to an endless body is not the target's
@@ -143,7 +148,7 @@ func (a *attempt) wrongStatus(c *conn, resp *http.Response, want string) error {
 func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, error) {
 	codings := listItems(slices.Concat(resp.Header["Content-Encoding"], resp.Header["Transfer-Encoding"]))
 	for _, coding := range slices.Backward(codings) {
-		if slices.Contains([]string{"chunked", "identity", "none", "utf-8"}, coding) { // the last two are common mistakes
+		if slices.Contains([]string{"chunked", "aws-chunked", "identity", "none", "utf-8"}, coding) { // the last three are mistakes
 			continue
 		}
 		packed := bufio.NewReader(body)

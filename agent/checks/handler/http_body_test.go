@@ -79,6 +79,39 @@ func TestBodyThatStallsFails(t *testing.T) {
 	}
 }
 
+func TestDownloadThatStallsLateFails(t *testing.T) {
+	t.Parallel()
+	c := check{target: "http://" + serve(t, func(c net.Conn) {
+		c.SetWriteDeadline(time.Now().Add(2200 * time.Millisecond))
+		trickles(withLength(maxBody), "tick")(c)
+		drain(c)
+	})}
+	c.Timeout = 4 * time.Second
+	c.want(t, "Timeout: body: timed out after 4s")
+}
+
+func TestDownloadWithLongSteadyPausesPasses(t *testing.T) {
+	t.Parallel()
+	c := check{target: "http://" + serve(t, func(c net.Conn) {
+		for _, err := io.WriteString(c, withLength(maxBody)); err == nil; time.Sleep(2200 * time.Millisecond) {
+			_, err = io.WriteString(c, "tick")
+		}
+	})}
+	c.Timeout = 4 * time.Second
+	c.want(t, status200)
+}
+
+// At a period of 1 s, a wait for the close would let each vote expire before the next one.
+func TestAttemptAtStreamEndsAtTimeout(t *testing.T) {
+	t.Parallel()
+	c := check{target: "http://" + serve(t, trickles(chunkedHeader+"\r\n", chunk("tick")))}
+	c.Timeout = time.Second
+	r := c.want(t, status200)
+	if took := time.Since(r.Time); took >= c.Timeout+closeWait {
+		t.Errorf("took %v", took)
+	}
+}
+
 func TestBodyThatKeepsArrivingPassesUnlessAssertionIsOpen(t *testing.T) {
 	t.Parallel()
 	for name, server := range map[string]func(net.Conn){
@@ -168,6 +201,7 @@ func TestHTTPUndoesCodingsOrIsErrored(t *testing.T) {
 		{"gzip", gzipped("error") + "\n", found},
 		{"gzip", gzipped("err") + gzipped("") + gzipped("or") + "<!-- from the cache -->", found},
 		{"none", "error", found},
+		{"aws-chunked", "error", found},
 		{"zstd", "packed", unknown},
 		{"compress, gzip", gzipped("packed"), unknown},
 		{strings.Repeat("gzip,", maxCodings+1), "packed", unknown},

@@ -39,16 +39,20 @@ type meter struct {
 	left int64
 	// arrived is the time of the last data, or zero.
 	arrived time.Time
+	// pause is the longest wait that has ended with data.
+	pause time.Duration
 }
 
 func (m *meter) Read(p []byte) (int, error) {
 	if m.left <= 0 {
 		return 0, errBound
 	}
+	start := time.Now()
 	n, err := m.Reader.Read(p[:min(int64(len(p)), m.left)])
 	m.left -= int64(n)
 	if n > 0 {
 		m.arrived = time.Now()
+		m.pause = max(m.pause, m.arrived.Sub(start))
 	}
 	return n, err
 }
@@ -201,11 +205,15 @@ func (a *attempt) roundTripHTTP2(c *conn, req *http.Request) (*http.Response, er
 		return nil, err
 	}
 	resp, err := client.RoundTrip(req)
-	if err == nil {
-		a.result.HTTPVersion = 2
-		a.noteResponse(resp)
+	if err != nil {
+		return nil, err
 	}
-	return resp, err
+	a.result.HTTPVersion = 2
+	a.noteResponse(resp)
+	if !spec.StatusHasBody(a.result.StatusCode) {
+		resp.Body = http.NoBody
+	}
+	return resp, nil
 }
 
 // meteredConn limits the bytes that the HTTP/2 client reads, also those of frames without data.

@@ -202,3 +202,13 @@ func TestHTTP2WorksWithNginx(t *testing.T) {
 	withHTTP("https://127.0.0.1:8081", h).want(t, "TLS: handshake: …")
 	check{target: "http://127.0.0.1:8082"}.want(t, "Content: …http.version…")
 }
+
+// The HTTP/2 client of Go 1.26 gives such a response a body that fails with io.ErrUnexpectedEOF (missingBody in h2_bundle.go).
+func TestHTTP2StatusWithoutBodyMayHaveLength(t *testing.T) {
+	t.Parallel()
+	target := "https://" + serveHTTP(t, offering("h2"), func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", "9")
+		w.WriteHeader(http.StatusNotModified)
+	})
+	withHTTP(target, spec.HTTPCheck{Version: "2", ValidStatusCodes: []int32{304}}).want(t, "ok: status 304")
+}
