@@ -79,6 +79,7 @@ func (a *attempt) lostTimeToResolver(p *problem) bool {
 }
 
 // askServer searches twice, because a packet may be lost. The second search runs with a control query, which decides whose fault it is.
+// It ignores the option ndots, so that a silent search domain can't hide the names outside it.
 func (l *lookup) askServer(ctx context.Context, address string) (answer, *problem) {
 	server := spec.ParseNameserver(address)
 	if len(l.spec.Nameservers) > 0 {
@@ -90,8 +91,9 @@ func (l *lookup) askServer(ctx context.Context, address string) (answer, *proble
 	best := race(ctx, []bool{false, true}, timeLeft(ctx)/3, func(ctx context.Context, isSecond bool) (answer, *problem) {
 		if isSecond {
 			control = l.startControl(server)
+			return l.search(ctx, server, l.likeliestFirst())
 		}
-		return l.search(ctx, server)
+		return l.search(ctx, server, l.NameList(l.host))
 	})
 	switch {
 	case best.fault == nil && len(best.value.addresses) == 0 && address != l.Servers[0]:
@@ -111,17 +113,22 @@ func noAddress(family spec.IPFamily) *problem {
 	return failure(spec.CheckDNS, "resolve: no such host")
 }
 
-// search tries the names of the search list. If none has an address, it returns the first fault.
-func (l *lookup) search(ctx context.Context, server netip.AddrPort) (_ answer, first *problem) {
-	for _, name := range l.NameList(l.host) {
-		if _, valid := dns.IsDomainName(name); !valid { // too long, or from the search domain "."
+// likeliestFirst returns the host's full names. The first is the host itself if it has a dot, and else that in the first search domain.
+func (l *lookup) likeliestFirst() []string {
+	return (&dns.ClientConfig{Search: l.Search, Ndots: 1}).NameList(l.host)
+}
+
+// search tries names in order. If none has an address, it returns the first fault.
+func (l *lookup) search(ctx context.Context, server netip.AddrPort, names []string) (_ answer, first *problem) {
+	for _, name := range names {
+		if _, valid := dns.IsDomainName(name); !valid { // too long
 			continue
 		}
 		found, fault := l.askFamilies(ctx, server, name)
 		if len(found.addresses) > 0 {
 			return found, nil
 		}
-		if fault != refusedQuery || name == dns.Fqdn(l.host) { // a server for a few zones refuses the other search domains
+		if fault != refusedQuery || name == l.likeliestFirst()[0] { // a server for a few zones refuses the other search domains
 			first = cmp.Or(first, fault)
 		}
 	}
@@ -149,7 +156,11 @@ func (l *lookup) askFamilies(ctx context.Context, server netip.AddrPort, name st
 		}
 		return answer{six.addresses, time.Since(start)}, cmp.Or(four.fault, six.fault)
 	}
-	defer time.AfterFunc(2*l.delay, cancel).Stop()
+	patience := 2 * l.delay
+	if l.spec.Addresses == spec.AllAddresses {
+		patience = timeLeft(ctx) / 4 // it ends before the second search begins
+	}
+	defer time.AfterFunc(patience, cancel).Stop()
 	pending.Wait()
 	return answer{append(four.addresses, six.addresses...), took}, nil
 }
@@ -227,7 +238,7 @@ type controlQuery struct {
 // startControl queries a random name in the host's top-level domain. No cache has that name, so a resolver needs its upstream servers
 // for it. A resolver that has only a private domain can answer too.
 func (l *lookup) startControl(server netip.AddrPort) *controlQuery {
-	domain := path.Ext(strings.TrimSuffix(l.host, "."))
+	domain := path.Ext(strings.TrimSuffix(l.likeliestFirst()[0], "."))
 	c := &controlQuery{done: make(chan struct{})}
 	if running, ok, _ := l.controls.PeekOrAdd(controlKey{server, domain, time.Now().Unix(), l.spec.Timeout}, c); ok {
 		return running
@@ -236,7 +247,8 @@ func (l *lookup) startControl(server netip.AddrPort) *controlQuery {
 		defer close(c.done)
 		ctx, cancel := context.WithTimeout(l.parent, l.spec.Timeout/2)
 		defer cancel()
-		response, _ := l.ask(ctx, server, "muster-"+rand.Text()+domain+".", dns.TypeA)
+		detached := lookup{attempt: &attempt{Probe: l.Probe}, resolverConfig: l.resolverConfig} // the attempt keeps changing its fields
+		response, _ := detached.ask(ctx, server, "muster-"+rand.Text()+domain+".", dns.TypeA)
 		c.response.Store(response)
 	}()
 	return c

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -55,6 +56,7 @@ func (f *resolverFiles) config() (resolverConfig, error) {
 	hostname, _ := os.Hostname()
 	_, domain, _ := strings.Cut(hostname, ".")
 	client, _ := dns.ClientConfigFromReader(strings.NewReader("domain " + domain + "\n" + conf)) // never fails
+	client.Search = slices.DeleteFunc(client.Search, func(domain string) bool { return domain == "." })
 	client.Servers = client.Servers[:min(len(client.Servers), spec.MaxNameservers)]
 	if len(client.Servers) == 0 {
 		client.Servers = []string{"127.0.0.1"}

@@ -248,3 +248,21 @@ func TestRefusalOfDnsmasqClearsItOnlyIfItHasNoUpstream(t *testing.T) {
 		check{target: "http://www.broken.test", node: node, CheckProbe: spec.CheckProbe{Timeout: 1500 * time.Millisecond}}.want(t, tc.want)
 	}
 }
+
+// A name server may reject all names without a dot, so that proves nothing about its health.
+func TestMissingShortNameFails(t *testing.T) {
+	t.Parallel()
+	for _, code := range []int{dns.RcodeRefused, dns.RcodeServerFailure} {
+		working := serveNames(t, ifQuestionHas(".test.", answersCode(dns.RcodeNameError), answersCode(code)))
+		for _, search := range []string{"search office.test", "search . office.test\noptions ndots:0"} {
+			check{target: "tcp://db:1"}.from(nodeAsking(search, working)).want(t, "DNS: resolve: …")
+			check{target: "tcp://db:1"}.from(nodeAsking(search, serveNames(t, answersCode(code)))).want(t, "errored: resolve: …")
+		}
+	}
+}
+
+func TestSilentSearchDomainMakesNoOtherNameFail(t *testing.T) {
+	t.Parallel()
+	node := nodeAsking("search office.test\noptions ndots:5", serveNames(t, ifQuestionHas("office.", ignoresQuery, resolve)))
+	check{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).wantWithin(t, time.Second, "ok: connected")
+}
