@@ -28,7 +28,7 @@ func (a *Agent) buildVoter(context.Context) error {
 	files := syscall.Rlimit{Cur: 1024}
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // never fails
 	a.voter = checks.New(checks.Config{
-		// An attempt may have two sockets open, and the pods need the other half of the descriptors.
+		// An attempt usually has up to two sockets open, and the pods need the other half of the descriptors.
 		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), Log: a.log,
 		Compile: func(name spec.CheckHandler, probe *spec.CheckProbe, secrets map[string][]byte) checks.AttemptFunc {
 			if a.cfg.SimulateAttempt != nil {

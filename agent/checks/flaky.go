@@ -24,7 +24,7 @@ const (
 // flakiness decides whether a target fails often, although it passes in between. The zero value is ready for use.
 type flakiness struct {
 	flaky bool
-	// attempts counts the attempts, without the errored ones and those in the rest of an outage.
+	// attempts counts the judged attempts, without those in the rest of an outage.
 	attempts int
 	// began is the attempt at which the target became flaky.
 	began int
@@ -63,10 +63,11 @@ func flakyRuleOf(probe *spec.CheckProbe, requests int) flakyRule {
 	return flakyRule{float64(percent) / 100, max(minWindow, window/requests), requests, max(3, int(probe.FailureThreshold))}
 }
 
-// judge counts an attempt that is not errored, and sets its FailureRatio. While the target is flaky, it turns a pass into a warning.
+// judge counts an attempt, and sets its FailureRatio. While the target is flaky, it turns a pass into a warning.
 func (f *flakiness) judge(attempt *spec.CheckAttempt, probe *spec.CheckProbe) {
 	rule := flakyRuleOf(probe, int(max(1, cmp.Or(probe.ICMP, &spec.ICMPCheck{}).Count)))
-	failed := attempt.Outcome == spec.OutcomeFailure
+	passed := attempt.Outcome == spec.OutcomeSuccess || attempt.Outcome == spec.OutcomeWarning
+	failed := !passed || attempt.Reason == spec.CheckAddress
 	f.record(rule, failed, int(attempt.LostRequests))
 	lost := f.decide(rule)
 	sent := min(f.attempts, rule.window) * rule.requests
@@ -74,7 +75,7 @@ func (f *flakiness) judge(attempt *spec.CheckAttempt, probe *spec.CheckProbe) {
 	if failed {
 		f.lastFailure = attempt.Message
 	}
-	if failed || !f.flaky {
+	if !passed || !f.flaky {
 		return
 	}
 	message := fmt.Sprintf("%d of the last %d attempts failed: %s", lost, sent, f.lastFailure)

@@ -271,3 +271,34 @@ func TestHighShareOfFailuresDoesNotAlternateBetweenAlerts(t *testing.T) {
 		}
 	}
 }
+
+// Linux reports an error for an echo request that the node's own output chain drops, so such an attempt is errored.
+func TestScatteredLossesCountWithoutFailedAttempt(t *testing.T) {
+	probe := &spec.CheckProbe{FailureThreshold: 3, SuccessThreshold: 1}
+	for _, tc := range []struct {
+		bad    spec.CheckAttempt
+		counts bool
+	}{
+		{spec.CheckAttempt{Outcome: spec.OutcomeErrored, LostRequests: 1}, true},
+		{spec.CheckAttempt{Outcome: spec.OutcomeWarning, Reason: spec.CheckAddress}, true},
+		{spec.CheckAttempt{Outcome: spec.OutcomeErrored}, false},
+		{spec.CheckAttempt{Outcome: spec.OutcomeWarning, Reason: spec.CheckSlow}, false},
+	} {
+		for series, scattered := range map[string]bool{strings.Repeat("x....", 20): true, strings.Repeat("x", 50) + "..": false} {
+			counted := tally{vote: spec.VoteMissing}
+			for _, mark := range series {
+				attempt := spec.CheckAttempt{Outcome: spec.OutcomeSuccess}
+				if mark == 'x' {
+					attempt = tc.bad
+				}
+				counted.add(&attempt, probe)
+				if mark == 'x' && attempt.Outcome != tc.bad.Outcome {
+					t.Fatalf("%s has become %s", tc.bad.Outcome, attempt.Outcome)
+				}
+			}
+			if flaky := counted.cause.Reason == spec.CheckFlaky; flaky != (tc.counts && scattered) {
+				t.Errorf("%s %s in %s: flaky is %t", tc.bad.Outcome, tc.bad.Reason, series, flaky)
+			}
+		}
+	}
+}

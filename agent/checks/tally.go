@@ -30,13 +30,15 @@ type run struct {
 	length int32
 }
 
-// add counts an attempt, and reports whether the vote needs a quick retry. An errored attempt changes nothing.
+// add counts an attempt, and reports whether the vote needs a quick retry. An errored attempt changes no vote.
 func (t *tally) add(attempt *spec.CheckAttempt, probe *spec.CheckProbe) (undecided bool) {
 	t.last = attempt
-	if attempt.Outcome.Vote() == spec.VoteMissing {
+	if !t.errored() || attempt.LostRequests > 0 { // an echo request that the node's own firewall drops is still a loss
+		t.flakiness.judge(attempt, probe)
+	}
+	if t.errored() {
 		return false
 	}
-	t.flakiness.judge(attempt, probe)
 
 	implied := attempt.Outcome.Vote()
 	if implied != t.run.vote {

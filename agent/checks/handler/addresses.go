@@ -71,6 +71,7 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 	if best.fault != nil {
 		return best.value, best.fault
 	}
+	a.reached = true
 	return best.value, nil
 }
 
@@ -105,13 +106,13 @@ func (a *attempt) probeAll() {
 	}
 	running.Wait()
 	*a.result = *forks[0].result
-	forks = slices.DeleteFunc(forks, func(fork attempt) bool { return fork.result.Outcome == spec.OutcomeErrored })
+	forks = slices.DeleteFunc(forks, func(fork attempt) bool { return fork.result.Outcome == spec.OutcomeErrored && !fork.reached })
 	if len(forks) > 0 && len(addresses) > 1 {
 		a.merge(forks, len(addresses))
 	}
 }
 
-var worstFirst = []spec.Outcome{spec.OutcomeFailure, spec.OutcomeWarning, spec.OutcomeSuccess}
+var worstFirst = []spec.Outcome{spec.OutcomeFailure, spec.OutcomeWarning, spec.OutcomeErrored, spec.OutcomeSuccess}
 
 // merge makes the worst result of the addresses that of the attempt. total also counts the addresses without a result.
 func (a *attempt) merge(forks []attempt, total int) {

@@ -151,3 +151,27 @@ func TestOnlyPolicyOfNodeIsErrored(t *testing.T) {
 	firewall(t, "input", "tcp dport 1 reject with icmpx admin-prohibited")
 	check{target: "tcp://[::1]:1"}.want(t, "Unreachable: connect: permission denied")
 }
+
+func TestUnjudgedResponseOfOneAddressIsNoPass(t *testing.T) {
+	if !inNamespace(t) { // the servers need the same port
+		return
+	}
+	serveHTTPOn(t, must(net.Listen("tcp", "127.0.0.1:80")), nil, page("well"))
+	serveHTTPOn(t, must(net.Listen("tcp", "127.0.0.2:80")), nil, page(strings.Repeat(" ", 2<<20)+"Fatal"))
+	c := atAll("http://site.test")
+	c.HTTP = &spec.HTTPCheck{FailIfBodyMatchesRegexp: []string{"Fatal"}}
+	for addresses, want := range map[string]string{
+		"127.0.0.1 127.0.0.2":           "errored: 127.0.0.2: … is undecided…",
+		"127.0.0.2 127.0.0.3":           "warning Address: 1 of 2 addresses fails: 127.0.0.3: …",
+		"127.0.0.1 127.0.0.2 127.0.0.3": "warning Address: 1 of 3 addresses fails: 127.0.0.3: …",
+	} {
+		names.Store("site.test", addresses)
+		c.want(t, want)
+	}
+}
+
+func TestAllAddressesWaitForSlowIPv6Answer(t *testing.T) {
+	t.Parallel()
+	node := nodeAsking("", serveNames(t, ifQuestionHas(" AAAA", answersAfter(3*headStart), resolve)))
+	atAll("tcp://"+named("both.test", serve(t, drain))).from(node).wantWithin(t, 10*time.Second, "…1 of 2 addresses…")
+}

@@ -180,6 +180,8 @@ type attempt struct {
 	ctx, parent context.Context
 	// pinned replaces the addresses of the target's host if it is valid.
 	pinned netip.Addr
+	// reached means that an address has responded.
+	reached bool
 	// resolverWait is the time that faulty name servers have cost. It does not make the target slow.
 	resolverWait time.Duration
 	// lapStart is when the current phase began.
