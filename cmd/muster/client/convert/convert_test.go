@@ -444,7 +444,7 @@ func TestTargetsKeepTheirLabelsAfterRelabeling(t *testing.T) {
 - job_name: j
   metrics_path: /probe
   static_configs:
-  - {targets: ["a.test;AMS", "b.test;FRA", "c.test;AMS"], labels: {team: shop, old: x, __meta_tier: web}}
+  - {targets: ["a.test;AMS", "b.test;FRA", "c.test;AMS"], labels: {team: shop, old: x, other: x, __meta_tier: web}}
   - {targets: ["d.test;"], labels: {instance: router}}
   relabel_configs:
   - {source_labels: [__address__], regex: "(.*);.*", target_label: __param_target}
@@ -454,6 +454,7 @@ func TestTargetsKeepTheirLabelsAfterRelabeling(t *testing.T) {
   - {source_labels: [team, __address__], regex: "shop;(.*)", target_label: instance}
   - {action: labelmap, regex: "__meta_(.+)"}
   - {action: labeldrop, regex: old}
+  - {action: labelkeep, regex: "__.*|instance|old|site|team|tier|url"}
   - {target_label: __address__, replacement: "exporter:9115"}`)
 	var got []string
 	for _, check := range r.checks {

@@ -142,7 +142,7 @@ func (j *job) addRule(n node) {
 		"action": &r.action, "regex": &regex, "replacement": &r.replacement, "separator": &r.separator}.ignoring("modulus"))
 	r.action = strings.ToLower(r.action)
 	r.pattern, _ = regexp.Compile("^(?s:" + regex + ")$")
-	isKnown := slices.Contains(strings.Fields("replace lowercase uppercase keep drop labeldrop labelmap"), r.action)
+	isKnown := slices.Contains(strings.Fields("replace lowercase uppercase keep drop labeldrop labelkeep labelmap"), r.action)
 	j.refuseIf(!isKnown || r.pattern == nil, n.path, "the relabeling rule "+untranslated)
 	if !j.refused {
 		j.rules = append(j.rules, r)
@@ -172,6 +172,8 @@ func (r relabelRule) apply(labels map[string]string) bool {
 		labels[r.to] = strings.ToUpper(source)
 	case "labeldrop":
 		maps.DeleteFunc(labels, func(name, _ string) bool { return r.pattern.MatchString(name) })
+	case "labelkeep":
+		maps.DeleteFunc(labels, func(name, _ string) bool { return !r.pattern.MatchString(name) })
 	case "labelmap":
 		for name, value := range maps.Clone(labels) {
 			if r.pattern.MatchString(name) {
