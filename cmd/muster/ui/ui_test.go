@@ -140,7 +140,7 @@ func newCluster(n int, text string) *fakeCluster {
 		}
 		add("WatchChecks", parse[musterv1.WatchChecksResponse](`type: 1 check {%s status {verdict: %s message: %q}}`, meta, verdict, text))
 		add("WatchCheckTargets", parse[musterv1.WatchCheckTargetsResponse](`type: 1 target {namespace: "default" check: "n%03d" target: %q
-			verdict: %s message: %[2]q uptime: 0.5 votes {node: "secret-node" zone: %[2]q vote: %[4]s
+			verdict: %s message: %[2]q uptime: 0.5 failure_ratio: 0.2 votes {node: "secret-node" zone: %[2]q vote: %[4]s
 			cause {message: %[2]q}}}`, i, text, verdict, vote))
 		add("WatchNodes", parse[musterv1.WatchNodesResponse](`type: 1 node {%s status {verdict: 1} info {kernel: %q}}`,
 			strings.Replace(meta, `namespace: "default"`, "", 1), text))
@@ -294,6 +294,17 @@ func TestPageListsAlertsAndReceiversOrWarnsOfNone(t *testing.T) {
 		none := newCluster(1, "x")
 		none.responses["GetStatus"][0] = &musterv1.GetStatusResponse{Writable: true, Warnings: []string{display.NoReceiver}}
 		shows(none, "There is no receiver", "There are none")
+	})
+}
+
+func TestShareOfFailuresFollowsTheUptime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for view, public := range map[string]bool{"": true, "checks": false, "target?namespace=default&name=n000&target=x": false} {
+			body := get(newCluster(1, "x").start(t, Config{Public: public}), view).Body.String()
+			if !strings.Contains(strings.ReplaceAll(body, "<small>", ""), "50% (20% fail now)") {
+				t.Errorf("%q:\n%s", view, body)
+			}
+		}
 	})
 }
 
