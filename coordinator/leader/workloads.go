@@ -193,9 +193,12 @@ func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWork
 	t.writeObjects(v, w, out)
 	if out.Status != nil {
 		_, err := t.commit(t.ctx, store.Swap(statusKey, w.status, out.Status, w.unchanged()))
-		if e := out.Event; !t.writeFailed(err, "status of "+w.String()) && e != nil {
-			t.deps.Events.Record(w.ref(), e.Type, e.Reason, e.Message)
+		if t.writeFailed(err, "status of "+w.String()) {
+			return due
 		}
+	}
+	for _, e := range out.Events {
+		t.deps.Events.Record(w.ref(), e.Type, e.Reason, e.Message)
 	}
 	return due
 }

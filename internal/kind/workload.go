@@ -31,6 +31,13 @@ func WorkloadOf(m proto.Message) *Workload {
 	return nil
 }
 
+// Waiting returns the field status.waiting of a workload.
+func Waiting(workload proto.Message) string {
+	m := workload.ProtoReflect()
+	status := m.Get(m.Descriptor().Fields().ByName("status")).Message()
+	return status.Get(status.Descriptor().Fields().ByName("waiting")).String()
+}
+
 // IsWorkload reports whether the objects of this kind create pods from a template.
 func (k *Kind) IsWorkload() bool { return !k.ReadOnly && WorkloadOf(k.message) != nil }
 

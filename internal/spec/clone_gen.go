@@ -476,6 +476,7 @@ func (c *generatedCopier) specDeploymentStatusToSpecDeploymentStatus(source Depl
 	}
 	specDeploymentStatus.Revision = source.Revision
 	specDeploymentStatus.ProgressTime = copyTime(source.ProgressTime)
+	specDeploymentStatus.Waiting = source.Waiting
 	return specDeploymentStatus
 }
 func (c *generatedCopier) specEnvFromToSpecEnvFrom(source EnvFrom) EnvFrom {

@@ -71,6 +71,8 @@ type CronJobStatus struct {
 	Active []string
 	// LastScheduleTime is when the latest Job was due. LastSuccessfulTime is when a Job last completed.
 	LastScheduleTime, LastSuccessfulTime time.Time
+	// Waiting says what blocks the CronJob and how to end that, or is empty.
+	Waiting string
 }
 
 // AnnotationScheduledTime has the time at which a CronJob's Job was due, in RFC 3339.

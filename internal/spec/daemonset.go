@@ -53,6 +53,8 @@ type DaemonSetStatus struct {
 	CurrentNumberScheduled, UpdatedNumberScheduled, NumberReady, NumberAvailable int32
 	// Revision is the number of the latest ControllerRevision.
 	Revision int64
+	// Waiting says what blocks the DaemonSet and how to end that, or is empty.
+	Waiting string
 }
 
 // DefaultDaemonSet is like DefaultPod, for a DaemonSet and its template.

@@ -86,6 +86,8 @@ type StatefulSetStatus struct {
 	CurrentRevision, UpdateRevision string
 	// Revision is the number of the latest ControllerRevision.
 	Revision int64
+	// Waiting says what blocks the StatefulSet and how to end that, or is empty.
+	Waiting string
 }
 
 // The labels that a StatefulSet gives its pods, as in Kubernetes.

@@ -57,6 +57,8 @@ type DeploymentStatus struct {
 	Revision int64
 	// ProgressTime is when the rollout last made progress.
 	ProgressTime time.Time
+	// Waiting says what blocks the Deployment and how to end that, or is empty.
+	Waiting string
 }
 
 // Event records something that happened to an object.

@@ -305,6 +305,7 @@ func (c *decoding) cronJobStatus(context *parser, source *v11.CronJobStatus) *sp
 		specCronJobStatus.Active = (*source).Active
 		specCronJobStatus.LastScheduleTime = decodeTime(context, (*source).LastScheduleTime)
 		specCronJobStatus.LastSuccessfulTime = decodeTime(context, (*source).LastSuccessfulTime)
+		specCronJobStatus.Waiting = (*source).Waiting
 		pSpecCronJobStatus = &specCronJobStatus
 	}
 	return pSpecCronJobStatus
@@ -332,6 +333,7 @@ func (c *decoding) daemonSetStatus(context *parser, source *v11.DaemonSetStatus)
 		specDaemonSetStatus.NumberReady = (*source).NumberReady
 		specDaemonSetStatus.NumberAvailable = (*source).NumberAvailable
 		specDaemonSetStatus.Revision = (*source).Revision
+		specDaemonSetStatus.Waiting = (*source).Waiting
 		pSpecDaemonSetStatus = &specDaemonSetStatus
 	}
 	return pSpecDaemonSetStatus
@@ -379,6 +381,7 @@ func (c *decoding) deploymentStatus(context *parser, source *v11.DeploymentStatu
 		}
 		specDeploymentStatus.Revision = (*source).Revision
 		specDeploymentStatus.ProgressTime = decodeTime(context, (*source).ProgressTime)
+		specDeploymentStatus.Waiting = (*source).Waiting
 	}
 	return specDeploymentStatus
 }
@@ -504,6 +507,7 @@ func (c *decoding) jobStatus(context *parser, source *v11.JobStatus) *spec.JobSt
 		specJobStatus.RetryTime = decodeTime(context, (*source).RetryTime)
 		specJobStatus.NextPod = (*source).NextPod
 		specJobStatus.UncountedPods = (*source).UncountedPods
+		specJobStatus.Waiting = (*source).Waiting
 		pSpecJobStatus = &specJobStatus
 	}
 	return pSpecJobStatus
@@ -915,6 +919,7 @@ func (c *decoding) pMusterv1CronJobStatusToSpecCronJobStatus(source *v11.CronJob
 		specCronJobStatus.Active = (*source).Active
 		specCronJobStatus.LastScheduleTime = decodeTime(context, (*source).LastScheduleTime)
 		specCronJobStatus.LastSuccessfulTime = decodeTime(context, (*source).LastSuccessfulTime)
+		specCronJobStatus.Waiting = (*source).Waiting
 	}
 	return specCronJobStatus
 }
@@ -940,6 +945,7 @@ func (c *decoding) pMusterv1DaemonSetStatusToSpecDaemonSetStatus(source *v11.Dae
 		specDaemonSetStatus.NumberReady = (*source).NumberReady
 		specDaemonSetStatus.NumberAvailable = (*source).NumberAvailable
 		specDaemonSetStatus.Revision = (*source).Revision
+		specDaemonSetStatus.Waiting = (*source).Waiting
 	}
 	return specDaemonSetStatus
 }
@@ -1260,6 +1266,7 @@ func (c *decoding) pMusterv1JobStatusToSpecJobStatus(source *v11.JobStatus, cont
 		specJobStatus.RetryTime = decodeTime(context, (*source).RetryTime)
 		specJobStatus.NextPod = (*source).NextPod
 		specJobStatus.UncountedPods = (*source).UncountedPods
+		specJobStatus.Waiting = (*source).Waiting
 	}
 	return specJobStatus
 }
@@ -1579,6 +1586,7 @@ func (c *decoding) pMusterv1StatefulSetStatusToSpecStatefulSetStatus(source *v11
 		specStatefulSetStatus.CurrentRevision = (*source).CurrentRevision
 		specStatefulSetStatus.UpdateRevision = (*source).UpdateRevision
 		specStatefulSetStatus.Revision = (*source).Revision
+		specStatefulSetStatus.Waiting = (*source).Waiting
 	}
 	return specStatefulSetStatus
 }
@@ -2010,6 +2018,7 @@ func (c *decoding) statefulSetStatus(context *parser, source *v11.StatefulSetSta
 		specStatefulSetStatus.CurrentRevision = (*source).CurrentRevision
 		specStatefulSetStatus.UpdateRevision = (*source).UpdateRevision
 		specStatefulSetStatus.Revision = (*source).Revision
+		specStatefulSetStatus.Waiting = (*source).Waiting
 		pSpecStatefulSetStatus = &specStatefulSetStatus
 	}
 	return pSpecStatefulSetStatus
@@ -2466,6 +2475,7 @@ func (c *encoding) cronJobStatus(source *spec.CronJobStatus) *v11.CronJobStatus 
 		musterv1CronJobStatus.Active = (*source).Active
 		musterv1CronJobStatus.LastScheduleTime = encodeTime((*source).LastScheduleTime)
 		musterv1CronJobStatus.LastSuccessfulTime = encodeTime((*source).LastSuccessfulTime)
+		musterv1CronJobStatus.Waiting = (*source).Waiting
 		pMusterv1CronJobStatus = &musterv1CronJobStatus
 	}
 	return pMusterv1CronJobStatus
@@ -2502,6 +2512,7 @@ func (c *encoding) daemonSetStatus(source *spec.DaemonSetStatus) *v11.DaemonSetS
 		musterv1DaemonSetStatus.NumberReady = (*source).NumberReady
 		musterv1DaemonSetStatus.NumberAvailable = (*source).NumberAvailable
 		musterv1DaemonSetStatus.Revision = (*source).Revision
+		musterv1DaemonSetStatus.Waiting = (*source).Waiting
 		pMusterv1DaemonSetStatus = &musterv1DaemonSetStatus
 	}
 	return pMusterv1DaemonSetStatus
@@ -2545,6 +2556,7 @@ func (c *encoding) deploymentStatus(source spec.DeploymentStatus) *v11.Deploymen
 	}
 	musterv1DeploymentStatus.Revision = source.Revision
 	musterv1DeploymentStatus.ProgressTime = encodeTime(source.ProgressTime)
+	musterv1DeploymentStatus.Waiting = source.Waiting
 	return &musterv1DeploymentStatus
 }
 func (c *encoding) emptyDir(source *spec.EmptyDir) *v11.EmptyDir {
@@ -2699,6 +2711,7 @@ func (c *encoding) jobStatus(source *spec.JobStatus) *v11.JobStatus {
 		musterv1JobStatus.RetryTime = encodeTime((*source).RetryTime)
 		musterv1JobStatus.NextPod = (*source).NextPod
 		musterv1JobStatus.UncountedPods = (*source).UncountedPods
+		musterv1JobStatus.Waiting = (*source).Waiting
 		pMusterv1JobStatus = &musterv1JobStatus
 	}
 	return pMusterv1JobStatus
@@ -3552,6 +3565,7 @@ func (c *encoding) specCronJobStatusToPMusterv1CronJobStatus(source spec.CronJob
 	musterv1CronJobStatus.Active = source.Active
 	musterv1CronJobStatus.LastScheduleTime = encodeTime(source.LastScheduleTime)
 	musterv1CronJobStatus.LastSuccessfulTime = encodeTime(source.LastSuccessfulTime)
+	musterv1CronJobStatus.Waiting = source.Waiting
 	return &musterv1CronJobStatus
 }
 func (c *encoding) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v11.DnsOption {
@@ -3570,6 +3584,7 @@ func (c *encoding) specDaemonSetStatusToPMusterv1DaemonSetStatus(source spec.Dae
 	musterv1DaemonSetStatus.NumberReady = source.NumberReady
 	musterv1DaemonSetStatus.NumberAvailable = source.NumberAvailable
 	musterv1DaemonSetStatus.Revision = source.Revision
+	musterv1DaemonSetStatus.Waiting = source.Waiting
 	return &musterv1DaemonSetStatus
 }
 func (c *encoding) specDaemonSetUpdateStrategyToPMusterv1DaemonSetUpdateStrategy(source spec.DaemonSetUpdateStrategy) *v11.DaemonSetUpdateStrategy {
@@ -3720,6 +3735,7 @@ func (c *encoding) specJobStatusToPMusterv1JobStatus(source spec.JobStatus) *v11
 	musterv1JobStatus.RetryTime = encodeTime(source.RetryTime)
 	musterv1JobStatus.NextPod = source.NextPod
 	musterv1JobStatus.UncountedPods = source.UncountedPods
+	musterv1JobStatus.Waiting = source.Waiting
 	return &musterv1JobStatus
 }
 func (c *encoding) specJobTemplateToPMusterv1JobTemplate(source spec.JobTemplate) *v11.JobTemplate {
@@ -3850,6 +3866,7 @@ func (c *encoding) specStatefulSetStatusToPMusterv1StatefulSetStatus(source spec
 	musterv1StatefulSetStatus.CurrentRevision = source.CurrentRevision
 	musterv1StatefulSetStatus.UpdateRevision = source.UpdateRevision
 	musterv1StatefulSetStatus.Revision = source.Revision
+	musterv1StatefulSetStatus.Waiting = source.Waiting
 	return &musterv1StatefulSetStatus
 }
 func (c *encoding) specStrategyToPMusterv1DeploymentStrategy(source spec.Strategy) *v11.DeploymentStrategy {
@@ -3977,6 +3994,7 @@ func (c *encoding) statefulSetStatus(source *spec.StatefulSetStatus) *v11.Statef
 		musterv1StatefulSetStatus.CurrentRevision = (*source).CurrentRevision
 		musterv1StatefulSetStatus.UpdateRevision = (*source).UpdateRevision
 		musterv1StatefulSetStatus.Revision = (*source).Revision
+		musterv1StatefulSetStatus.Waiting = (*source).Waiting
 		pMusterv1StatefulSetStatus = &musterv1StatefulSetStatus
 	}
 	return pMusterv1StatefulSetStatus

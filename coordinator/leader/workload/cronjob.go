@@ -33,6 +33,7 @@ func decideCronJob(j *spec.CronJob, in Input) Decision {
 			c.deleteWorkload(job)
 		}
 	}
+	c.updateWaiting(&c.status.Waiting)
 	if !reflect.DeepEqual(c.status, j.Status) {
 		c.out.Status = &c.status
 	}
@@ -60,7 +61,7 @@ func (c *cronJob) survey() (running []spec.Workload) {
 		if at, _ := time.Parse(time.RFC3339, job.Annotations[spec.AnnotationScheduledTime]); at.After(st.LastScheduleTime) &&
 			!at.After(job.CreateTime) {
 			st.LastScheduleTime = at.UTC()
-			c.out.Event = &spec.Event{Type: spec.EventNormal, Reason: "SuccessfulCreate", Message: "Created job " + job.Name}
+			c.record(spec.EventNormal, "SuccessfulCreate", "Created job "+job.Name)
 		}
 		if job.Status.CompletionTime.After(st.LastSuccessfulTime) {
 			st.LastSuccessfulTime = job.Status.CompletionTime

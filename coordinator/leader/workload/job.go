@@ -43,6 +43,7 @@ func decideJob(j *spec.Job, in Input) Decision {
 	}
 	c.prune(spec.PhaseSucceeded)
 	c.prune(spec.PhaseFailed)
+	c.updateWaiting(&st.Waiting)
 	if !reflect.DeepEqual(*st, j.Status) {
 		c.out.Status = st
 	}
@@ -137,11 +138,11 @@ func (c *job) advance() {
 	}
 	if failure != nil {
 		c.setCondition(spec.JobFailed, spec.ConditionTrue, failure.Reason, failure.Message)
-		c.out.Event = &spec.Event{Type: spec.EventWarning, Reason: failure.Reason, Message: failure.Message}
+		c.record(spec.EventWarning, failure.Reason, failure.Message)
 	} else if c.complete() {
 		c.setCondition(spec.JobComplete, spec.ConditionTrue, "CompletionsReached", "Reached expected number of succeeded pods")
 		st.CompletionTime = c.Now
-		c.out.Event = &spec.Event{Type: spec.EventNormal, Reason: "Completed", Message: "Job completed"}
+		c.record(spec.EventNormal, "Completed", "Job completed")
 	}
 }
 

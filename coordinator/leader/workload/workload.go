@@ -28,6 +28,9 @@ type Pod struct {
 	Ready bool
 	// Bound is true if the pod has a node.
 	Bound bool
+	// Stuck is empty unless the pod is on a node that is not Ready, and muster can neither move nor remove it by itself. It then names
+	// the pod, the node and the command that ends the wait.
+	Stuck string
 	// ReadySince is the time at which the pod became ready, according to the clock of its node.
 	ReadySince time.Time
 	Phase      spec.Phase
@@ -65,8 +68,8 @@ type Decision struct {
 	Forget []*spec.ControllerRevision
 	// Status is a pointer to the new status, such as a *spec.DeploymentStatus. It is nil if the status is unchanged.
 	Status any
-	// Event is what to record about the workload once the new Status is stored, or nil. It has a type, a reason and a message.
-	Event *spec.Event
+	// Events are what to record about the workload once the decision is stored. Each has a type, a reason and a message.
+	Events []spec.Event
 	// Recheck is the time at which Decide must be called again, even if the input is unchanged. It is zero if no such call is needed.
 	Recheck time.Time
 }
@@ -123,7 +126,9 @@ type controller struct {
 	newest *spec.ControllerRevision
 	// gone contains the pods that are already in out.Delete.
 	gone map[*spec.Pod]bool
-	out  Decision
+	// obstacle is the first cause of a wait in this decision.
+	obstacle spec.Event
+	out      Decision
 }
 
 func newController(kind string, w spec.Workload, minReady time.Duration, in Input) controller {
@@ -145,6 +150,26 @@ func (c *controller) remove() Decision {
 	}
 	c.out.Remove = len(c.Pods)+len(c.Owned) == 0
 	return c.out
+}
+
+func (c *controller) record(eventType, reason, message string) {
+	c.out.Events = append(c.out.Events, spec.Event{Type: eventType, Reason: reason, Message: message})
+}
+
+// waitFor notes why the workload can't advance, unless an earlier call has. The message must name the command that ends the wait, and
+// must stay the same while the wait lasts.
+func (c *controller) waitFor(eventType, reason, message string) {
+	if c.obstacle.Message == "" {
+		c.obstacle = spec.Event{Type: eventType, Reason: reason, Message: message}
+	}
+}
+
+// updateWaiting sets the field Waiting of a status, and records an event for a new wait. Call it at the end of a decision.
+func (c *controller) updateWaiting(waiting *string) {
+	if message := c.obstacle.Message; message != "" && message != *waiting {
+		c.out.Events = append(c.out.Events, c.obstacle)
+	}
+	*waiting = c.obstacle.Message
 }
 
 // isCurrent reports whether a pod was created from the current template.

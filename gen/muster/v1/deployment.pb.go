@@ -487,7 +487,9 @@ type DeploymentStatus struct {
 	// The number of the latest ControllerRevision, or 0 if there is none yet.
 	Revision int64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
 	// When the rollout last made progress.
-	ProgressTime  *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=progress_time,json=progressTime,proto3" json:"progress_time,omitempty"`
+	ProgressTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=progress_time,json=progressTime,proto3" json:"progress_time,omitempty"`
+	// What the Deployment waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
+	Waiting       string `protobuf:"bytes,12,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -576,6 +578,13 @@ func (x *DeploymentStatus) GetProgressTime() *timestamppb.Timestamp {
 		return x.ProgressTime
 	}
 	return nil
+}
+
+func (x *DeploymentStatus) GetWaiting() string {
+	if x != nil {
+		return x.Waiting
+	}
+	return ""
 }
 
 // ControllerRevision records a current or past template of a Deployment, StatefulSet or DaemonSet. The leader writes it.
@@ -1601,7 +1610,7 @@ const file_muster_v1_deployment_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf3\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x03\n" +
 	"\x10DeploymentStatus\x12/\n" +
 	"\x13observed_generation\x18\x01 \x01(\x03R\x12observedGeneration\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x05R\breplicas\x12)\n" +
@@ -1613,7 +1622,8 @@ const file_muster_v1_deployment_proto_rawDesc = "" +
 	"conditions\x12\x1a\n" +
 	"\brevision\x18\n" +
 	" \x01(\x03R\brevision\x12?\n" +
-	"\rprogress_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\fprogressTime\"\x86\x02\n" +
+	"\rprogress_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\fprogressTime\x12\x18\n" +
+	"\awaiting\x18\f \x01(\tR\awaiting\"\x86\x02\n" +
 	"\x12ControllerRevision\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x122\n" +
 	"\btemplate\x18\x02 \x01(\v2\x16.muster.v1.PodTemplateR\btemplate\x12;\n" +

@@ -289,6 +289,8 @@ type JobStatus struct {
 	NextPod int64 `protobuf:"varint,14,opt,name=next_pod,json=nextPod,proto3" json:"next_pod,omitempty"`
 	// The numbers of those pods that have no result yet.
 	UncountedPods []int64 `protobuf:"varint,15,rep,packed,name=uncounted_pods,json=uncountedPods,proto3" json:"uncounted_pods,omitempty"`
+	// What the Job waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
+	Waiting       string `protobuf:"bytes,16,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -426,6 +428,13 @@ func (x *JobStatus) GetUncountedPods() []int64 {
 		return x.UncountedPods
 	}
 	return nil
+}
+
+func (x *JobStatus) GetWaiting() string {
+	if x != nil {
+		return x.Waiting
+	}
+	return ""
 }
 
 // CronJob creates Jobs on a schedule. A deletion sets meta.delete_time, and removes the CronJob after its Jobs.
@@ -674,8 +683,10 @@ type CronJobStatus struct {
 	LastScheduleTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=last_schedule_time,json=lastScheduleTime,proto3" json:"last_schedule_time,omitempty"`
 	// When a Job last completed.
 	LastSuccessfulTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=last_successful_time,json=lastSuccessfulTime,proto3" json:"last_successful_time,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// What the CronJob waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
+	Waiting       string `protobuf:"bytes,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CronJobStatus) Reset() {
@@ -727,6 +738,13 @@ func (x *CronJobStatus) GetLastSuccessfulTime() *timestamppb.Timestamp {
 		return x.LastSuccessfulTime
 	}
 	return nil
+}
+
+func (x *CronJobStatus) GetWaiting() string {
+	if x != nil {
+		return x.Waiting
+	}
+	return ""
 }
 
 // GetJobRequest is the request of GetJob.
@@ -2269,7 +2287,7 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\asuspend\x18\b \x01(\bR\asuspendB\x0e\n" +
 	"\f_parallelismB\x0e\n" +
 	"\f_completionsB\x10\n" +
-	"\x0e_backoff_limit\"\xf1\x04\n" +
+	"\x0e_backoff_limit\"\x8b\x05\n" +
 	"\tJobStatus\x12/\n" +
 	"\x13observed_generation\x18\x01 \x01(\x03R\x12observedGeneration\x124\n" +
 	"\n" +
@@ -2290,7 +2308,8 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\n" +
 	"retry_time\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\tretryTime\x12\x19\n" +
 	"\bnext_pod\x18\x0e \x01(\x03R\anextPod\x12%\n" +
-	"\x0euncounted_pods\x18\x0f \x03(\x03R\runcountedPods\"\x92\x01\n" +
+	"\x0euncounted_pods\x18\x0f \x03(\x03R\runcountedPods\x12\x18\n" +
+	"\awaiting\x18\x10 \x01(\tR\awaiting\"\x92\x01\n" +
 	"\aCronJob\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12*\n" +
 	"\x04spec\x18\x02 \x01(\v2\x16.muster.v1.CronJobSpecR\x04spec\x120\n" +
@@ -2315,11 +2334,12 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbf\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd9\x01\n" +
 	"\rCronJobStatus\x12\x16\n" +
 	"\x06active\x18\x01 \x03(\tR\x06active\x12H\n" +
 	"\x12last_schedule_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10lastScheduleTime\x12L\n" +
-	"\x14last_successful_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x12lastSuccessfulTime\"A\n" +
+	"\x14last_successful_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x12lastSuccessfulTime\x12\x18\n" +
+	"\awaiting\x18\x04 \x01(\tR\awaiting\"A\n" +
 	"\rGetJobRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"2\n" +

@@ -480,7 +480,9 @@ type StatefulSetStatus struct {
 	// The template in the spec, in the same form.
 	UpdateRevision string `protobuf:"bytes,8,opt,name=update_revision,json=updateRevision,proto3" json:"update_revision,omitempty"`
 	// The number of update_revision in the history.
-	Revision      int64 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"`
+	// What the StatefulSet waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
+	Waiting       string `protobuf:"bytes,10,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -576,6 +578,13 @@ func (x *StatefulSetStatus) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *StatefulSetStatus) GetWaiting() string {
+	if x != nil {
+		return x.Waiting
+	}
+	return ""
 }
 
 // ListStatefulSetRevisionsRequest is the request of ListStatefulSetRevisions.
@@ -1507,7 +1516,7 @@ const file_muster_v1_statefulset_proto_rawDesc = "" +
 	"\x04Type\x12\x14\n" +
 	"\x10TYPE_UNSPECIFIED\x10\x00\x12*\n" +
 	"\x13TYPE_ROLLING_UPDATE\x10\x01\x1a\x11\x82\xb5\x18\rRollingUpdate\x12 \n" +
-	"\x0eTYPE_ON_DELETE\x10\x02\x1a\f\x82\xb5\x18\bOnDelete\"\xfc\x02\n" +
+	"\x0eTYPE_ON_DELETE\x10\x02\x1a\f\x82\xb5\x18\bOnDelete\"\x96\x03\n" +
 	"\x11StatefulSetStatus\x12/\n" +
 	"\x13observed_generation\x18\x01 \x01(\x03R\x12observedGeneration\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x05R\breplicas\x12%\n" +
@@ -1517,7 +1526,9 @@ const file_muster_v1_statefulset_proto_rawDesc = "" +
 	"\x10updated_replicas\x18\x06 \x01(\x05R\x0fupdatedReplicas\x12)\n" +
 	"\x10current_revision\x18\a \x01(\tR\x0fcurrentRevision\x12'\n" +
 	"\x0fupdate_revision\x18\b \x01(\tR\x0eupdateRevision\x12\x1a\n" +
-	"\brevision\x18\t \x01(\x03R\brevision\"\x8f\x01\n" +
+	"\brevision\x18\t \x01(\x03R\brevision\x12\x18\n" +
+	"\awaiting\x18\n" +
+	" \x01(\tR\awaiting\"\x8f\x01\n" +
 	"\x1fListStatefulSetRevisionsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +

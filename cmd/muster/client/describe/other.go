@@ -159,7 +159,7 @@ func (d *description) job(x *musterv1.Job) {
 		st.GetActive(), st.GetReady(), st.GetSucceeded(), st.GetFailed()))
 	d.optional(0, "Completed Indexes", st.GetCompletedIndexes())
 	d.line(0, "Backoff Limit", fmt.Sprint(s.GetBackoffLimit()))
-	d.line(0, "State", object.BatchState(x))
+	d.line(0, "State", object.WorkloadState(x))
 	d.template(s.GetTemplate())
 	d.conditions(st.GetConditions())
 }
@@ -167,7 +167,7 @@ func (d *description) job(x *musterv1.Job) {
 func (d *description) cronJob(x *musterv1.CronJob) {
 	s := x.GetSpec()
 	d.line(0, "Concurrency", wire.Text(s.GetConcurrencyPolicy()))
-	d.line(0, "State", object.BatchState(x))
+	d.line(0, "State", object.WorkloadState(x))
 	if t := x.GetStatus().GetLastSuccessfulTime(); t != nil {
 		d.line(0, "Last Success", display.Age(t)+" ago")
 	}

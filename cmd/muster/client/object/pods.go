@@ -37,8 +37,11 @@ func WorkloadPods(ctx context.Context, c *Client, w kind.Message) ([]*musterv1.P
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool { return !slices.Contains(owners, p.GetMeta().GetOwner().GetUid()) }), err
 }
 
-// BatchState says in one line what a Job or a CronJob is doing. It returns "" for other kinds.
-func BatchState(m kind.Message) string {
+// WorkloadState says in one line what a workload waits for, or else what a Job or a CronJob is doing. Otherwise it returns "".
+func WorkloadState(m kind.Message) string {
+	if waiting := kind.Waiting(m); waiting != "" {
+		return excerpt.OneLine(waiting)
+	}
 	switch x := m.(type) {
 	case *musterv1.CronJob:
 		schedule := spec.CronJobSpec{Schedule: x.GetSpec().GetSchedule(), TimeZone: x.GetSpec().GetTimeZone()}

@@ -63,7 +63,7 @@ func chooseBest(rank podRank) podChooser {
 	return func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
 		pod, err := bestPod(t, pods, rank)
 		if err != nil {
-			if state := object.BatchState(workload.Object); state != "" {
+			if state := object.WorkloadState(workload.Object); state != "" {
 				err = fmt.Errorf("%s has no running pod: %s", workload.Ref(), state)
 			}
 			return nil, err

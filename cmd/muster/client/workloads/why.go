@@ -50,9 +50,9 @@ For a workload, such as job/NAME, explain its newest pod that is not ready. For 
 	return cmd
 }
 
-// choosePodToExplain is the podChooser of "muster why". In text output, it first prints the state of a Job or a CronJob.
+// choosePodToExplain is the podChooser of "muster why". In text output, it first prints the workload's own state.
 func choosePodToExplain(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
-	state := object.BatchState(workload.Object)
+	state := object.WorkloadState(workload.Object)
 	if state == "" || o.Output == "json" || o.Output == "yaml" {
 		return chooseBest(troubledPod)(o, t, workload, pods)
 	}
