@@ -45,7 +45,9 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 	if p.Binding == nil {
 		f.Refusal = s.deps.Leader.Explain(p.Pod)
 	} else {
-		if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictLost {
+		if p.Deleting() {
+			f.Refusal = fleet.Stuck(v, &p)
+		} else if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictLost {
 			f.Refusal = s.whyNotMoved(&p)
 		}
 		if fleet.Withheld(v, &p) {

@@ -9,6 +9,27 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
+// Stuck explains why a pod can neither leave its node nor be removed without a user's command, and names that command. It returns ""
+// for any other pod.
+func Stuck(v *store.View, p *Pod) string {
+	switch n, _ := LookupNode(v, p.Node()); {
+	case Withheld(v, p):
+		return p.WithheldReason()
+	case n.Verdict() != spec.VerdictLost || p.Phase().Final():
+	case !p.Deleting():
+		return p.StayReason()
+	case p.Binding.LateWrites, p.Binding.Class == spec.Stay && !p.EndsWithNode():
+		return "it may still run or write on the lost node " + p.Node() + p.giveUp()
+	}
+	return ""
+}
+
+// giveUp returns the end of a message, with the command that removes a pod from its lost node.
+func (p *Pod) giveUp() string {
+	return fmt.Sprintf(": start that node, or run \"muster delete pod %s --allow-second-copy -n %s\" once you know that it is switched off",
+		p.Name, p.Namespace)
+}
+
 // StayReason explains why a bound pod waits on a lost node. It is ConsentReason, or else the risk of late writes.
 func (p *Pod) StayReason() string {
 	if why := p.ConsentReason(); why != "" || !p.Binding.LateWrites {
@@ -30,12 +51,12 @@ func (p *Pod) ConsentReason() string {
 		return fmt.Sprintf("the pod has restartPolicy Never and may still run: \"muster move %s --accept-risk -n %s\" marks it as Failed, "+
 			"once you know that it no longer runs", p.Name, p.Namespace)
 	case p.OwnerRules().PerNode:
-		return "the pod belongs to a " + p.Owner.Kind + ", so it waits for node " + p.Node() + " and never moves"
+		return "the pod belongs to a " + p.Owner.Kind + ", so it waits for node " + p.Node() + " and never moves" + p.giveUp()
 	case p.HasLocalClaim() && !p.RunsOnce():
 		return fmt.Sprintf("the pod has a local volume claim (%s), so it waits for node %s: if that node is gone for ever, delete the claim "+
 			"and run \"muster delete pod %s --allow-second-copy -n %s\"", strings.Join(p.Spec.Claims(), ", "), p.Node(), p.Name, p.Namespace)
 	case p.Pinned() && !p.RunsOnce():
-		return "the pod has spec.nodeName, so it waits for node " + p.Node() + " and never moves"
+		return "the pod has spec.nodeName, so it waits for node " + p.Node() + " and never moves" + p.giveUp()
 	case len(p.LocalData()) > 0:
 		why = "the pod's failover class is stay, and a move leaves its data in " + strings.Join(p.LocalData(), ", ") + " behind"
 	case class == spec.Stay:

@@ -135,9 +135,7 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 	t.mu.Lock()
 	accepted := t.riskAccepted[p.Epoch]
 	t.mu.Unlock()
-	why := p.ConsentReason()
-	daemon := p.OwnerRules().PerNode
-	stranded := failover.Stranded{Class: p.Binding.Class, WantsToStay: why != "", Deleting: p.Deleting(), RiskAccepted: accepted}
+	stranded := failover.Stranded{Class: p.Binding.Class, WantsToStay: p.ConsentReason() != "", Deleting: p.Deleting(), RiskAccepted: accepted}
 	if p.EndsWithNode() && stranded.Class == spec.Stay {
 		stranded.Class = spec.Fast // its deletion need not wait, because its successor runs on the same node
 	}
@@ -153,15 +151,17 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 	case failover.Released:
 		return extraTxn, true
 	case failover.Stays:
-		if !p.Deleting() && !daemon {
-			t.recordWait(p, why)
+		if p.Deleting() || !p.OwnerRules().PerNode {
+			t.recordWait(p)
 		}
 	}
 	return extraTxn, false
 }
 
-func (t *loop) recordWait(p *fleet.Pod, why string) {
-	t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
+func (t *loop) recordWait(p *fleet.Pod) {
+	if why := fleet.Stuck(t.index.View, p); why != "" { // it is empty until the node's verdict is stored
+		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
+	}
 }
 
 // beginVoluntaryMove starts to record a pod's move to another node. It is called once the pod has stopped at the leader's request.

@@ -28,7 +28,7 @@ type storageFence struct {
 // necessary. The node's sealed lease must have expired, and have the given revision.
 func (t *loop) storageFenced(now time.Duration, p *fleet.Pod, lease int64) bool {
 	if t.deps.FenceStorage == nil {
-		t.recordWait(p, p.StayReason())
+		t.recordWait(p)
 		return false
 	}
 	if p.Stop == nil && !p.Deleting() { // if the node returns without its access, the pod must still leave

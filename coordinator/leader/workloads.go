@@ -149,6 +149,9 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 		if c := shown.Condition(spec.ConditionReady); c != nil {
 			one.ReadySince = c.TransitionTime
 		}
+		if why := fleet.Stuck(v, p); why != "" {
+			one.Stuck = fmt.Sprintf("pod %s waits on node %s: %s", p.Name, p.Node(), why)
+		}
 		if shown.Reason == reasonNodeLost {
 			one.LostWith = p.Node()
 		}

@@ -205,6 +205,9 @@ func (t *builder) insert(step Step) {
 func (t *builder) explainDeleting() {
 	since := t.Pod.DeleteTime
 	t.conclude(Deleting, since, "the pod is being deleted")
+	if t.Node != "" && t.Refusal != "" {
+		t.out.Summary += ", but " + t.Refusal
+	}
 	t.step(Step{Time: since, Kind: Requested, Text: "deletion requested with a grace period of " + durationText(t.Pod.DeleteGrace),
 		Duration: t.Pod.DeleteGrace})
 	if c, e := t.lastTermination(); e != nil {
