@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -92,13 +95,68 @@ func (j *CronJob) NewJob(name string) *Job {
 
 // Timetable returns a function that finds the first time of the schedule after t. That time is zero if there is none within five years,
 // or if the spec is invalid.
+//
+// A schedule with a fixed hour and minute is due when the clock first reaches or passes its time, so it runs once when the clocks change.
 func (s *CronJobSpec) Timetable() func(t time.Time) time.Time {
 	schedule, err := s.parse()
 	zone, zoneErr := time.LoadLocation(s.TimeZone)
 	if err != nil || zoneErr != nil {
 		return func(time.Time) time.Time { return time.Time{} }
 	}
-	return func(t time.Time) time.Time { return schedule.Next(t.In(zone)) }
+	if intervalSchedule.MatchString(s.Schedule) {
+		return func(t time.Time) time.Time { return schedule.Next(t.In(zone)) }
+	}
+	offset := func(t time.Time) time.Duration {
+		_, east := t.In(zone).Zone()
+		return time.Duration(east) * time.Second
+	}
+	return func(t time.Time) time.Time {
+		// clock is a reading of the zone's clock. It is written as UTC, in which each reading exists once.
+		for clock := schedule.Next(t.UTC().Add(offset(t))); !clock.IsZero(); clock = schedule.Next(clock) {
+			at := clock.Add(-max(offset(clock.AddDate(0, 0, -1)), offset(clock.AddDate(0, 0, 1))))
+			for at.Add(offset(at)).Before(clock) {
+				at = at.Add(time.Minute)
+			}
+			if at.After(t) {
+				return at.In(zone)
+			}
+		}
+		return time.Time{}
+	}
+}
+
+var (
+	// intervalSchedule matches the schedules whose minute or hour is not fixed.
+	intervalSchedule = regexp.MustCompile(`^@hourly|^@every|^\s*(\S+\s+)?\S*[*?]`)
+	// untilSeven matches the weekday 7, or a range that ends with it. The groups are the first day and the step.
+	untilSeven = regexp.MustCompile(`^(?:0?(\w+)-)?0?7(?:/(\d\d?))?$`)
+)
+
+// replaceWeekdaySeven rewrites a schedule for the parser, which knows Sunday only as 0.
+func replaceWeekdaySeven(schedule string) string {
+	fields := strings.Fields(schedule)
+	if len(fields) != 5 {
+		return schedule
+	}
+	names := strings.Fields("0 1 2 3 4 5 6 7 sun mon tue wed thu fri sat")
+	parts := strings.Split(fields[4], ",")
+	for i, part := range parts {
+		match := untilSeven.FindStringSubmatch(strings.ToLower(part))
+		if match == nil {
+			continue
+		}
+		first := slices.Index(names, cmp.Or(match[1], "7")) % 8
+		step, _ := strconv.Atoi(cmp.Or(match[2], "1"))
+		if first < 0 || step == 0 {
+			continue // the parser refuses it
+		}
+		parts[i] = names[first%7]
+		for day := first + step; day <= 7; day += step {
+			parts[i] += "," + names[day%7]
+		}
+	}
+	fields[4] = strings.Join(parts, ",")
+	return strings.Join(fields, " ")
 }
 
 // parse uses the same library as Kubernetes.
@@ -106,7 +164,7 @@ func (s *CronJobSpec) parse() (cron.Schedule, error) {
 	if strings.Contains(s.Schedule, "TZ") {
 		return nil, errors.New("cannot use TZ or CRON_TZ in schedule, use timeZone field instead")
 	}
-	schedule, err := cron.ParseStandard(s.Schedule)
+	schedule, err := cron.ParseStandard(replaceWeekdaySeven(s.Schedule))
 	if every, ok := schedule.(cron.ConstantDelaySchedule); ok && every.Delay < time.Minute {
 		return nil, errors.New("must not run more often than once a minute") // a Job is named after its minute
 	}
@@ -152,5 +210,20 @@ func ValidateCronJob(j *CronJob, opts Options) []FieldError {
 	c.optionalSeconds("spec.startingDeadlineSeconds", s.StartingDeadline)
 	c.optionalCount("spec.successfulJobsHistoryLimit", s.SuccessfulJobsHistoryLimit)
 	c.optionalCount("spec.failedJobsHistoryLimit", s.FailedJobsHistoryLimit)
+	if isZero(s.StartingDeadline) {
+		c.warn("spec.startingDeadlineSeconds", "with 0, each run is too late, so no Job will run")
+	}
+	job := &s.JobTemplate.Spec
+	if isZero(job.ActiveDeadline) {
+		c.warn("spec.jobTemplate.spec.activeDeadlineSeconds", "with 0, each Job fails before it starts a pod")
+	}
+	if isZero(job.Parallelism) {
+		c.warn("spec.jobTemplate.spec.parallelism", "with 0, no Job will start a pod")
+	}
+	if job.Suspend {
+		c.warn("spec.jobTemplate.spec.suspend", "each Job is created suspended, and starts no pod. To pause the schedule, use spec.suspend")
+	}
 	return c.errs
 }
+
+func isZero[T int32 | time.Duration](n *T) bool { return n != nil && *n == 0 }

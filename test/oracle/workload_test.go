@@ -96,7 +96,7 @@ var workloads = []struct {
 	}},
 	{manifest.CronJobForm, &batchv1.CronJob{}, &batch.CronJob{}, choices{
 		"jobTemplate": choices{"spec": jobChoices}, "startingDeadlineSeconds": counts, "suspend": []any{nil, true},
-		"schedule":                   []any{"* * * * *", "@daily", "0 0 30 2 *", "0 0 * * 7", "* * * *", "TZ=UTC * * * * *", "@every 2h", nil},
+		"schedule":                   []any{"* * * * *", "@daily", "0 0 30 2 *", "0 0 * * 8", "* * * *", "TZ=UTC * * * * *", "@every 2h", nil},
 		"timeZone":                   []any{nil, "Europe/Berlin", "UTC", "Local", "Nowhere/Town"},
 		"concurrencyPolicy":          []any{nil, "Forbid", "Replace", "x"},
 		"successfulJobsHistoryLimit": counts, "failedJobsHistoryLimit": counts,

@@ -1,0 +1,105 @@
+package spec
+
+import (
+	"fmt"
+	"testing"
+	"time"
+	_ "time/tzdata"
+
+	"github.com/robfig/cron/v3"
+	"pgregory.net/rapid"
+)
+
+// drawClockChange returns the time of a change, in its zone. Some zones change at midnight, Lord Howe by 30 minutes, and Troll by two
+// hours. Apia skipped a whole day in 2011.
+func drawClockChange(t *rapid.T) time.Time {
+	zone, err := time.LoadLocation(rapid.SampledFrom([]string{
+		"Europe/Berlin", "America/New_York", "America/Havana", "America/Santiago", "America/Sao_Paulo", "Asia/Beirut", "Africa/Casablanca",
+		"Australia/Lord_Howe", "Antarctica/Troll", "Pacific/Chatham", "Pacific/Apia", "America/St_Johns", "America/Nuuk",
+	}).Draw(t, "zone"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	change, _ := time.Date(2012, time.Month(rapid.IntRange(1, 200).Draw(t, "month")), 15, 0, 0, 0, 0, zone).ZoneBounds()
+	return change
+}
+
+// robfig/cron v3.0.1 alone (SpecSchedule.Next in its spec.go) omits a skipped time, and returns a repeated time twice.
+func TestAFixedTimeRunsOnceWhenTheClocksChange(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		change := drawClockChange(t)
+		hour := (change.Hour() + rapid.IntRange(22, 25).Draw(t, "hour")) % 24
+		schedule := rapid.SampledFrom([]string{
+			fmt.Sprintf("%d %d * * *", rapid.IntRange(0, 59).Draw(t, "minute"), hour), "0,15,45 0-3,23 * * *", "30 2 * * 0", "@daily", "@weekly",
+		}).Draw(t, "schedule")
+		next := (&CronJobSpec{Schedule: schedule, TimeZone: change.Location().String()}).Timetable()
+		plain, _ := cron.ParseStandard(schedule)
+		clock := func(at time.Time) time.Time {
+			return time.Date(at.Year(), at.Month(), at.Day(), at.Hour(), at.Minute(), 0, 0, time.UTC)
+		}
+		// The reference is a person who watches the clock, and waits for one reading after the other.
+		start := change.Add(-4 * time.Hour)
+		awaited := plain.Next(clock(start))
+		for at := start; at.Before(change.Add(4 * time.Hour)); {
+			got := next(at)
+			at = at.Add(time.Minute)
+			due := !clock(at).Before(awaited)
+			if got.Before(at) || got.Equal(at) != due {
+				t.Fatalf("a minute before %v, the next run is at %v; due: %t", at, got, due)
+			}
+			if due {
+				awaited = plain.Next(clock(at))
+			}
+		}
+	})
+}
+
+func TestOtherSchedulesKeepKubernetesTimesWhenTheClocksChange(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		at := drawClockChange(t).Add(time.Duration(rapid.IntRange(-120, 120).Draw(t, "minutes")) * time.Minute)
+		for _, schedule := range []string{"* * * * *", "*/20 2 * * *", " 30  * * * *", "0 */2 * * *", "5 ? * * *", "@hourly", "@every 90m"} {
+			plain, _ := cron.ParseStandard(schedule)
+			if got := (&CronJobSpec{Schedule: schedule, TimeZone: at.Location().String()}).Timetable()(at); !got.Equal(plain.Next(at)) {
+				t.Fatalf("%q after %v: %v, want %v", schedule, at, got, plain.Next(at))
+			}
+		}
+	})
+}
+
+// robfig/cron v3.0.1 limits weekdays to 6 (dow in its spec.go), but crontab(5) allows 7.
+func TestTheWeekdaySevenIsSunday(t *testing.T) {
+	saturday := time.Date(2026, 7, 4, 12, 0, 0, 0, time.UTC)
+	for field, want := range map[string]string{
+		"7": "0", "07": "0", "7-7": "0", "7/2": "0", "0,7": "0", "7,3": "03", "5-7": "056", "Fri-7": "056", "0-7": "0123456", "1-7": "0123456",
+		"1-7/2": "0135", "2-7/2": "246", "1/2": "135", "*/7": "0", "1-6/7": "1",
+		"8": "", "17": "", "5-8": "", "8-7": "", "7-1": "", "1-7/0": "", "1,x-7": "", "-7": "",
+	} {
+		next := (&CronJobSpec{Schedule: "7 7 * 7 " + field}).Timetable()
+		got := ""
+		for at := next(saturday); !at.IsZero() && at.Before(saturday.AddDate(0, 0, 7)); at = next(at) {
+			got += fmt.Sprint(int(at.Weekday()))
+		}
+		if got != want {
+			t.Errorf("%s runs on the days %q, want %q", field, got, want)
+		}
+	}
+}
+
+func TestACronJobThatCanNeverSucceedGetsAWarningAboutTheField(t *testing.T) {
+	const job = "spec.jobTemplate.spec."
+	for field, edit := range map[string]func(*CronJobSpec){
+		"spec.schedule":                func(s *CronJobSpec) { s.Schedule = "0 0 31 4,6 *" },
+		"spec.startingDeadlineSeconds": func(s *CronJobSpec) { s.StartingDeadline = new(time.Duration) },
+		job + "activeDeadlineSeconds":  func(s *CronJobSpec) { s.JobTemplate.Spec.ActiveDeadline = new(time.Duration) },
+		job + "parallelism":            func(s *CronJobSpec) { s.JobTemplate.Spec.Parallelism = new(int32) },
+		job + "suspend":                func(s *CronJobSpec) { s.JobTemplate.Spec.Suspend = true },
+	} {
+		j := &CronJob{Meta: Meta{Name: "backup"}, Spec: CronJobSpec{Schedule: "0 0 29 2 *", StartingDeadline: new(time.Second)}}
+		j.Template().Spec = PodSpec{RestartPolicy: RestartNever, Containers: []Container{{Name: "main", Command: []string{"true"}}}}
+		DefaultCronJob(j)
+		edit(&j.Spec)
+		if got := ValidateCronJob(j, Options{}); len(got) != 1 || !got[0].Warning || got[0].Path != field {
+			t.Errorf("%s: %v", field, got)
+		}
+	}
+}
