@@ -31,6 +31,8 @@ type workloadInputs struct {
 	object, status, dependents int64
 	deferred                   string
 	deferralUnknown            bool
+	// unrecorded is the result of workload.Unrecorded for the Job of a CronJob.
+	unrecorded bool
 }
 
 // storedWorkload is a workload with its records.
@@ -118,6 +120,7 @@ func (t *loop) loadWorkloads(v *store.View) map[string]*storedWorkload {
 			owner := all[ref.UID]
 			owner.owned = append(owner.owned, w.Workload)
 			owner.dependents = owner.dependents + w.object + w.status
+			w.unrecorded = workload.Unrecorded(owner.Workload.(*spec.CronJob), w.Workload.(*spec.Job))
 		}
 	}
 	return all
@@ -128,6 +131,14 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 	in := workload.Input{
 		History: w.revisions, Owned: w.owned, RestartsDeferred: w.deferred, DeferralUnknown: w.deferralUnknown,
 		Exists: func(o spec.Object) bool { return v.Lookup(store.KeyOf(o)) != nil }, Suffix: t.deps.Suffix, Now: time.Now(),
+	}
+	restored, _, _, _ := restore.Load(v) // a term does not start with a damaged record
+	in.RestoreTime = restored.RestoreTime
+	for _, job := range w.owned {
+		in.JobRuns = in.JobRuns || slices.ContainsFunc(t.index.ByOwner[job.ObjectMeta().UID], func(p *fleet.Pod) bool {
+			node, _ := fleet.LookupNode(v, p.Node())
+			return p.Started() && !p.Phase().Final() && node.Verdict() == spec.VerdictReady
+		})
 	}
 	in.Nodes = func() (nodes []workload.Node) {
 		w.nodes = max(1, t.index.NodesRevision)
@@ -185,7 +196,7 @@ func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWork
 		due = min(due, now+max(0, out.Recheck.Sub(in.Now)))
 	}
 	statusKey := w.kind.StatusKey(w.key.ObjectName())
-	if out.Remove {
+	if out.Remove && !w.unrecorded {
 		_, err := t.commit(t.ctx, store.Txn{If: []store.Cond{w.unchanged()}, Then: []store.Write{{Key: w.key}, {Key: statusKey}}})
 		t.writeFailed(err, "remove "+w.String())
 		return due

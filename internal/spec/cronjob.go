@@ -76,6 +76,12 @@ type CronJobStatus struct {
 	LastScheduleTime, LastSuccessfulTime time.Time
 	// Waiting says what blocks the CronJob and how to end that, or is empty.
 	Waiting string
+	// ObservedSchedule is the schedule and time zone that the leader has last seen.
+	ObservedSchedule string
+	// SkippedUntil is the time of the last skipped run or change of the schedule. Only later runs can start.
+	SkippedUntil time.Time
+	// MissedSince is since when runs are due without the start of a pod. It is zero during a suspension, and while a Job runs.
+	MissedSince time.Time
 }
 
 // AnnotationScheduledTime has the time at which a CronJob's Job was due, in RFC 3339.

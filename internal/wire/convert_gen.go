@@ -306,6 +306,9 @@ func (c *decoding) cronJobStatus(context *parser, source *v11.CronJobStatus) *sp
 		specCronJobStatus.LastScheduleTime = decodeTime(context, (*source).LastScheduleTime)
 		specCronJobStatus.LastSuccessfulTime = decodeTime(context, (*source).LastSuccessfulTime)
 		specCronJobStatus.Waiting = (*source).Waiting
+		specCronJobStatus.ObservedSchedule = (*source).ObservedSchedule
+		specCronJobStatus.SkippedUntil = decodeTime(context, (*source).SkippedUntil)
+		specCronJobStatus.MissedSince = decodeTime(context, (*source).MissedSince)
 		pSpecCronJobStatus = &specCronJobStatus
 	}
 	return pSpecCronJobStatus
@@ -920,6 +923,9 @@ func (c *decoding) pMusterv1CronJobStatusToSpecCronJobStatus(source *v11.CronJob
 		specCronJobStatus.LastScheduleTime = decodeTime(context, (*source).LastScheduleTime)
 		specCronJobStatus.LastSuccessfulTime = decodeTime(context, (*source).LastSuccessfulTime)
 		specCronJobStatus.Waiting = (*source).Waiting
+		specCronJobStatus.ObservedSchedule = (*source).ObservedSchedule
+		specCronJobStatus.SkippedUntil = decodeTime(context, (*source).SkippedUntil)
+		specCronJobStatus.MissedSince = decodeTime(context, (*source).MissedSince)
 	}
 	return specCronJobStatus
 }
@@ -2476,6 +2482,9 @@ func (c *encoding) cronJobStatus(source *spec.CronJobStatus) *v11.CronJobStatus 
 		musterv1CronJobStatus.LastScheduleTime = encodeTime((*source).LastScheduleTime)
 		musterv1CronJobStatus.LastSuccessfulTime = encodeTime((*source).LastSuccessfulTime)
 		musterv1CronJobStatus.Waiting = (*source).Waiting
+		musterv1CronJobStatus.ObservedSchedule = (*source).ObservedSchedule
+		musterv1CronJobStatus.SkippedUntil = encodeTime((*source).SkippedUntil)
+		musterv1CronJobStatus.MissedSince = encodeTime((*source).MissedSince)
 		pMusterv1CronJobStatus = &musterv1CronJobStatus
 	}
 	return pMusterv1CronJobStatus
@@ -3566,6 +3575,9 @@ func (c *encoding) specCronJobStatusToPMusterv1CronJobStatus(source spec.CronJob
 	musterv1CronJobStatus.LastScheduleTime = encodeTime(source.LastScheduleTime)
 	musterv1CronJobStatus.LastSuccessfulTime = encodeTime(source.LastSuccessfulTime)
 	musterv1CronJobStatus.Waiting = source.Waiting
+	musterv1CronJobStatus.ObservedSchedule = source.ObservedSchedule
+	musterv1CronJobStatus.SkippedUntil = encodeTime(source.SkippedUntil)
+	musterv1CronJobStatus.MissedSince = encodeTime(source.MissedSince)
 	return &musterv1CronJobStatus
 }
 func (c *encoding) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v11.DnsOption {

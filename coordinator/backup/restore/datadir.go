@@ -79,7 +79,7 @@ func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.
 	if err != nil {
 		return nil, nil, err
 	}
-	state := &State{Generation: baseRevision(sum.Revision, sum.Time, o.Now), Snapshot: sum.Revision, Time: sum.Time,
+	state := &State{Generation: baseRevision(sum.Revision, sum.Time, o.Now), Snapshot: sum.Revision, Time: sum.Time, RestoreTime: o.Now,
 		Longest: max(longest, sum.LeaseTTL), Pending: true}
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, nil, err

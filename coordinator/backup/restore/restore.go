@@ -35,6 +35,8 @@ type State struct {
 	Snapshot int64 `json:"snapshot"`
 	// Time is when the snapshot was taken.
 	Time time.Time `json:"time"`
+	// RestoreTime is when it was restored. The store knows nothing about the time in between.
+	RestoreTime time.Time `json:"restore_time"`
 	// Longest is the longest lease TTL that a coordinator may have granted before the restore.
 	Longest time.Duration `json:"longest_ns"`
 	// Pending is true during the recovery period, in which agents confirm that they still have the restored pods. Unconfirmed

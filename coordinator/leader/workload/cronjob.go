@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
@@ -9,29 +10,26 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
+const cronJobSuspended = `it is suspended. To resume it, set spec.suspend to false and run "muster apply -f FILE". ` +
+	"The latest missed run then starts at once, unless startingDeadlineSeconds has passed"
+
 // decideCronJob creates a Job when one is due, and deletes old ones. Of several missed runs, it starts only the latest, as in Kubernetes.
 //
-// A Job's name follows from its time, and that time counts as done only when the Job exists. So a takeover neither loses nor doubles a run.
+// A Job's name follows from its time, and that time counts as done only when the Job exists. The Job stays until the status has its
+// time. So a takeover neither loses nor doubles a run.
 func decideCronJob(j *spec.CronJob, in Input) Decision {
 	c := &cronJob{CronJob: j, controller: newController(spec.KindCronJob, j, 0, in), status: j.Status}
 	if j.Deleting() {
 		return c.remove()
 	}
-	running := c.survey()
-	switch due, policy := c.due(), j.Spec.ConcurrencyPolicy; {
-	case due.IsZero():
-	case len(running) == 0 || policy == spec.AllowConcurrent:
-		job := j.NewJob(fmt.Sprint(j.Name, "-", due.Unix()/60))
-		job.Owner = c.ownerRef()
-		job.Generation = 1
-		job.Quantities = j.Quantities
-		job.Annotations[spec.AnnotationScheduledTime] = due.Format(time.RFC3339)
-		spec.DefaultJob(job)
-		c.out.Create = append(c.out.Create, job)
-	case policy == spec.ReplaceConcurrent:
-		for _, job := range running {
-			c.deleteWorkload(job)
-		}
+	c.survey()
+	c.followSchedule()
+	if j.Spec.Suspend {
+		c.status.MissedSince = time.Time{}
+		c.waitFor(spec.EventNormal, "Suspended", cronJobSuspended)
+	} else {
+		c.findDue()
+		c.advance()
 	}
 	c.updateWaiting(&c.status.Waiting)
 	if !reflect.DeepEqual(c.status, j.Status) {
@@ -45,10 +43,14 @@ type cronJob struct {
 	*spec.CronJob
 	controller
 	status spec.CronJobStatus
+	// blockers has the unfinished Jobs that the concurrency policy lets no run overlap.
+	blockers []*spec.Job
+	// due has the times that have come, and are neither started nor skipped, in ascending order.
+	due []time.Time
 }
 
-// survey updates the status, deletes the Jobs beyond the history limits, and returns those that have not finished.
-func (c *cronJob) survey() (running []spec.Workload) {
+// survey updates the status, deletes the Jobs beyond the history limits, and fills c.blockers.
+func (c *cronJob) survey() {
 	st := &c.status
 	room := map[string]int32{
 		spec.JobComplete: *c.Spec.SuccessfulJobsHistoryLimit, spec.JobFailed: *c.Spec.FailedJobsHistoryLimit,
@@ -57,44 +59,161 @@ func (c *cronJob) survey() (running []spec.Workload) {
 	newestFirst := func(a, b spec.Workload) int { return b.ObjectMeta().CreateTime.Compare(a.ObjectMeta().CreateTime) }
 	for _, w := range slices.SortedFunc(slices.Values(c.Owned), newestFirst) {
 		job := w.(*spec.Job)
-		// Users can edit the annotation, so a time in the future does not count.
-		if at, _ := time.Parse(time.RFC3339, job.Annotations[spec.AnnotationScheduledTime]); at.After(st.LastScheduleTime) &&
-			!at.After(job.CreateTime) {
-			st.LastScheduleTime = at.UTC()
-			c.record(spec.EventNormal, "SuccessfulCreate", "Created job "+job.Name)
+		if at := scheduledTime(job); at.After(st.LastScheduleTime) {
+			st.LastScheduleTime = at
+			c.record(spec.EventNormal, "SuccessfulCreate", "Created job "+job.Name+" for "+runName(at))
 		}
 		if job.Status.CompletionTime.After(st.LastSuccessfulTime) {
 			st.LastSuccessfulTime = job.Status.CompletionTime
 		}
-		if end := job.Status.Finished(); end == nil {
-			running = append(running, job)
-			st.Active = append(st.Active, job.Name)
-		} else {
+		end := job.Status.Finished()
+		hasResult := end != nil || job.Status.Succeeded+job.Status.Failed > 0 // a short pod may never be seen running
+		if hasResult && !job.CreateTime.Before(st.MissedSince) {
+			st.MissedSince = time.Time{}
+		}
+		if end != nil {
 			room[end.Type]--
 			if room[end.Type] < 0 {
 				c.deleteWorkload(job)
 			}
+			continue
+		}
+		st.Active = append(st.Active, job.Name)
+		if c.Spec.ConcurrencyPolicy != spec.AllowConcurrent {
+			c.blockers = append(c.blockers, job)
 		}
 	}
 	slices.Sort(st.Active)
-	return running
 }
 
-// due returns the latest time of the schedule that has come and has no Job yet, or zero.
-func (c *cronJob) due() (latest time.Time) {
-	if c.Spec.Suspend {
-		return latest
-	}
-	after := c.status.LastScheduleTime
-	next := c.Spec.Timetable()
-	if after.IsZero() {
-		after = c.CreateTime
-	}
-	for at := next(after); at.After(after) && c.reached(at); after, at = at, next(at) {
-		latest = at
-	}
-	if limit := c.Spec.StartingDeadline; limit != nil && c.Now.Sub(latest) > *limit {
+// scheduledTime returns when a Job was due, or zero. Users can edit the annotation, so a time in the future does not count.
+func scheduledTime(job *spec.Job) time.Time {
+	at, _ := time.Parse(time.RFC3339, job.Annotations[spec.AnnotationScheduledTime])
+	if at.After(job.CreateTime) {
 		return time.Time{}
 	}
-	return latest
+	return at.UTC()
+}
+
+// Unrecorded reports whether a Job is the only record of its run. Its removal must then wait, or the run would be due again.
+func Unrecorded(owner *spec.CronJob, job *spec.Job) bool {
+	return !owner.Deleting() && scheduledTime(job).After(owner.Status.LastScheduleTime)
+}
+
+func runName(at time.Time) string { return "the run of " + at.UTC().Format(time.RFC3339) }
+
+// followSchedule keeps a changed schedule or time zone from applying to the past.
+func (c *cronJob) followSchedule() {
+	st := &c.status
+	st.ObservedSchedule = c.Spec.Schedule + " in " + cmp.Or(c.Spec.TimeZone, "UTC")
+	changed := st.ObservedSchedule != c.Status.ObservedSchedule
+	if c.Status.ObservedSchedule == "" { // it is new, or an earlier build has run it
+		changed = c.Generation > 1 && st.LastScheduleTime.IsZero()
+	}
+	if changed {
+		st.SkippedUntil = c.Now.UTC()
+		c.record(spec.EventNormal, "ScheduleChanged", "The schedule "+st.ObservedSchedule+" applies from now on. No earlier run will start")
+	}
+}
+
+// findDue leaves at most one run in c.due, skips the others, and updates MissedSince.
+func (c *cronJob) findDue() {
+	st := &c.status
+	after := slices.MaxFunc([]time.Time{c.CreateTime, st.LastScheduleTime, st.SkippedUntil}, time.Time.Compare)
+	next := c.Spec.Timetable()
+	for at := next(after); at.After(after) && c.reached(at); after, at = at, next(at) {
+		c.due = append(c.due, at)
+	}
+	c.skipBefore(c.RestoreTime, spec.EventWarning, "the cluster was restored, and the work may have run after the snapshot. "+c.manualRun())
+	if len(c.due) == 0 {
+		return
+	}
+	first := c.due[0]
+	latest := c.due[len(c.due)-1]
+	if c.Status.Waiting != "" { // if the time of that wait counts, MissedSince is already set
+		first = c.Now
+	}
+	resumed := c.Status.Waiting == cronJobSuspended
+	eventType := spec.EventWarning
+	if resumed || c.JobRuns {
+		eventType = spec.EventNormal
+	}
+	c.skipBefore(latest, eventType, "only the latest missed run starts")
+	if limit := c.Spec.StartingDeadline; limit != nil && c.reached(latest.Add(*limit+time.Nanosecond)) {
+		c.skipBefore(c.Now, eventType, "startingDeadlineSeconds has passed")
+	}
+	if !resumed || len(c.due) > 0 {
+		st.MissedSince = cmp.Or(st.MissedSince, first.UTC())
+	}
+}
+
+// skipBefore drops the due runs before a time. No later edit brings them back.
+func (c *cronJob) skipBefore(end time.Time, eventType, cause string) {
+	n, _ := slices.BinarySearchFunc(c.due, end, time.Time.Compare)
+	if n == 0 {
+		return
+	}
+	runs := runName(c.due[0])
+	if n > 1 {
+		runs += fmt.Sprint(" and the next ", n-1)
+	}
+	c.record(eventType, "MissSchedule", "Skipped "+runs+": "+cause)
+	c.status.SkippedUntil = c.due[n-1].UTC()
+	c.due = c.due[n:]
+}
+
+func (c *cronJob) manualRun() string {
+	return fmt.Sprintf(`"muster create job %s-now --from cronjob/%[1]s -n %s" runs it now`, c.Name, c.Namespace)
+}
+
+// advance starts the due run, or says what prevents a run.
+func (c *cronJob) advance() {
+	st := &c.status
+	if c.JobRuns {
+		st.MissedSince = time.Time{}
+	}
+	switch {
+	case len(c.blockers) > 0:
+		for _, job := range c.blockers {
+			c.waitForJob(job)
+		}
+	case len(c.due) > 0:
+		c.start(c.due[0])
+	case len(st.Active) == 0 && !st.MissedSince.IsZero():
+		c.waitFor(spec.EventWarning, "MissSchedule", "it has missed its last run, and waits for the next time of its schedule. "+c.manualRun())
+	}
+}
+
+// waitForJob names the due run in its message, so each run gets its own event. With the policy Replace, it also deletes the Job.
+func (c *cronJob) waitForJob(job *spec.Job) {
+	run := "the next run"
+	command := "delete job " + job.Name
+	if len(c.due) > 0 {
+		run = runName(c.due[0])
+		if c.Spec.ConcurrencyPolicy == spec.ReplaceConcurrent {
+			c.deleteWorkload(job)
+			command = "delete pods --grace-period 0 -l job-name=" + job.Name
+		}
+	}
+	message := run + " waits for job " + job.Name
+	if job.Status.Waiting != "" {
+		c.waitFor(spec.EventWarning, "JobAlreadyActive", message+": "+job.Status.Waiting)
+	} else if len(c.due) > 0 {
+		c.waitFor(spec.EventNormal, "JobAlreadyActive", fmt.Sprintf(`%s. "muster %s -n %s" ends that job`, message, command, c.Namespace))
+	}
+}
+
+func (c *cronJob) start(due time.Time) {
+	job := c.NewJob(fmt.Sprint(c.Name, "-", due.Unix()/60))
+	if c.Exists(job) {
+		c.waitFor(spec.EventWarning, "FailedCreate",
+			fmt.Sprintf(`%s waits, because another job has its name. "muster delete job %s -n %s" frees it`, runName(due), job.Name, c.Namespace))
+		return
+	}
+	job.Owner = c.ownerRef()
+	job.Generation = 1
+	job.Quantities = c.Quantities
+	job.Annotations[spec.AnnotationScheduledTime] = due.Format(time.RFC3339)
+	spec.DefaultJob(job)
+	c.out.Create = append(c.out.Create, job)
 }

@@ -227,7 +227,7 @@ func runCron(s spec.CronJobSpec, keepStatus bool, minutes ...float64) string {
 	for _, minute := range minutes {
 		for range 3 {
 			at := start.Add(time.Duration(minute * float64(time.Minute)))
-			out := Decide(j, Input{Owned: jobs, Now: at})
+			out := Decide(j, Input{Owned: jobs, Now: at, Exists: nameIsFree})
 			for _, o := range out.Create {
 				o.ObjectMeta().CreateTime, jobs = at, append(jobs, o.(*spec.Job))
 				note("+", o.ObjectMeta())
@@ -243,6 +243,8 @@ func runCron(s spec.CronJobSpec, keepStatus bool, minutes ...float64) string {
 	}
 	return strings.Join(changes, " ")
 }
+
+func nameIsFree(spec.Object) bool { return false }
 
 func TestACronJobCreatesEachDueJobOnceEvenIfItsStatusIsLost(t *testing.T) {
 	const each = "* * * * *"
@@ -364,7 +366,7 @@ func TestACronJobIgnoresAScheduledTimeInTheFuture(t *testing.T) {
 	j := &spec.CronJob{Meta: spec.Meta{CreateTime: now}, Spec: spec.CronJobSpec{Schedule: "* * * * *"}}
 	spec.DefaultCronJob(j)
 	edited := &spec.Job{Meta: spec.Meta{CreateTime: now, Annotations: map[string]string{spec.AnnotationScheduledTime: "2100-01-01T00:00:00Z"}}}
-	if out := Decide(j, Input{Owned: []spec.Workload{edited}, Now: now.Add(time.Minute)}); len(out.Create) != 1 {
+	if out := Decide(j, Input{Owned: []spec.Workload{edited}, Now: now.Add(time.Minute), Exists: nameIsFree}); len(out.Create) != 1 {
 		t.Errorf("it creates %d Jobs, want 1", len(out.Create))
 	}
 }

@@ -87,6 +87,10 @@ type Input struct {
 	DeferralUnknown bool
 	// Owned has the workloads that this one has created, with their status, in any order.
 	Owned []spec.Workload
+	// JobRuns is true if a pod of one of them runs on a Ready node.
+	JobRuns bool
+	// RestoreTime is when the store was last restored from a snapshot, or zero.
+	RestoreTime time.Time
 	// Nodes returns all nodes, sorted by name.
 	Nodes func() []Node
 	// Exists reports whether the store has an object with the same kind and name.

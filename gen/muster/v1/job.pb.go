@@ -684,7 +684,13 @@ type CronJobStatus struct {
 	// When a Job last completed.
 	LastSuccessfulTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=last_successful_time,json=lastSuccessfulTime,proto3" json:"last_successful_time,omitempty"`
 	// What the CronJob waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
-	Waiting       string `protobuf:"bytes,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	Waiting string `protobuf:"bytes,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// The schedule and time zone that the leader has last seen.
+	ObservedSchedule string `protobuf:"bytes,5,opt,name=observed_schedule,json=observedSchedule,proto3" json:"observed_schedule,omitempty"`
+	// The time of the last skipped run or change of the schedule. Only later runs can start.
+	SkippedUntil *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=skipped_until,json=skippedUntil,proto3" json:"skipped_until,omitempty"`
+	// Since when runs are due without the start of a pod. It is unset during a suspension, and while a Job runs on a Ready node.
+	MissedSince   *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=missed_since,json=missedSince,proto3" json:"missed_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -745,6 +751,27 @@ func (x *CronJobStatus) GetWaiting() string {
 		return x.Waiting
 	}
 	return ""
+}
+
+func (x *CronJobStatus) GetObservedSchedule() string {
+	if x != nil {
+		return x.ObservedSchedule
+	}
+	return ""
+}
+
+func (x *CronJobStatus) GetSkippedUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SkippedUntil
+	}
+	return nil
+}
+
+func (x *CronJobStatus) GetMissedSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.MissedSince
+	}
+	return nil
 }
 
 // GetJobRequest is the request of GetJob.
@@ -2334,12 +2361,15 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd9\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x86\x03\n" +
 	"\rCronJobStatus\x12\x16\n" +
 	"\x06active\x18\x01 \x03(\tR\x06active\x12H\n" +
 	"\x12last_schedule_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10lastScheduleTime\x12L\n" +
 	"\x14last_successful_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x12lastSuccessfulTime\x12\x18\n" +
-	"\awaiting\x18\x04 \x01(\tR\awaiting\"A\n" +
+	"\awaiting\x18\x04 \x01(\tR\awaiting\x12+\n" +
+	"\x11observed_schedule\x18\x05 \x01(\tR\x10observedSchedule\x12?\n" +
+	"\rskipped_until\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\fskippedUntil\x12=\n" +
+	"\fmissed_since\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\vmissedSince\"A\n" +
 	"\rGetJobRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"2\n" +
@@ -2534,59 +2564,61 @@ var file_muster_v1_job_proto_depIdxs = []int32{
 	2,  // 18: muster.v1.JobTemplate.spec:type_name -> muster.v1.JobSpec
 	40, // 19: muster.v1.CronJobStatus.last_schedule_time:type_name -> google.protobuf.Timestamp
 	40, // 20: muster.v1.CronJobStatus.last_successful_time:type_name -> google.protobuf.Timestamp
-	1,  // 21: muster.v1.GetJobResponse.job:type_name -> muster.v1.Job
-	20, // 22: muster.v1.ListJobsRequest.filter:type_name -> muster.v1.JobFilter
-	1,  // 23: muster.v1.ListJobsResponse.jobs:type_name -> muster.v1.Job
-	20, // 24: muster.v1.WatchJobsRequest.filter:type_name -> muster.v1.JobFilter
-	41, // 25: muster.v1.WatchJobsResponse.type:type_name -> muster.v1.ChangeType
-	1,  // 26: muster.v1.WatchJobsResponse.job:type_name -> muster.v1.Job
-	1,  // 27: muster.v1.CreateJobRequest.job:type_name -> muster.v1.Job
-	1,  // 28: muster.v1.CreateJobResponse.job:type_name -> muster.v1.Job
-	1,  // 29: muster.v1.UpdateJobRequest.job:type_name -> muster.v1.Job
-	1,  // 30: muster.v1.UpdateJobResponse.job:type_name -> muster.v1.Job
-	42, // 31: muster.v1.UpdateJobResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 32: muster.v1.DeleteJobResponse.job:type_name -> muster.v1.Job
-	4,  // 33: muster.v1.GetCronJobResponse.cron_job:type_name -> muster.v1.CronJob
-	33, // 34: muster.v1.ListCronJobsRequest.filter:type_name -> muster.v1.CronJobFilter
-	4,  // 35: muster.v1.ListCronJobsResponse.cron_jobs:type_name -> muster.v1.CronJob
-	33, // 36: muster.v1.WatchCronJobsRequest.filter:type_name -> muster.v1.CronJobFilter
-	41, // 37: muster.v1.WatchCronJobsResponse.type:type_name -> muster.v1.ChangeType
-	4,  // 38: muster.v1.WatchCronJobsResponse.cron_job:type_name -> muster.v1.CronJob
-	4,  // 39: muster.v1.CreateCronJobRequest.cron_job:type_name -> muster.v1.CronJob
-	4,  // 40: muster.v1.CreateCronJobResponse.cron_job:type_name -> muster.v1.CronJob
-	4,  // 41: muster.v1.UpdateCronJobRequest.cron_job:type_name -> muster.v1.CronJob
-	4,  // 42: muster.v1.UpdateCronJobResponse.cron_job:type_name -> muster.v1.CronJob
-	42, // 43: muster.v1.UpdateCronJobResponse.result:type_name -> muster.v1.WriteResult
-	4,  // 44: muster.v1.DeleteCronJobResponse.cron_job:type_name -> muster.v1.CronJob
-	8,  // 45: muster.v1.JobService.GetJob:input_type -> muster.v1.GetJobRequest
-	10, // 46: muster.v1.JobService.ListJobs:input_type -> muster.v1.ListJobsRequest
-	12, // 47: muster.v1.JobService.WatchJobs:input_type -> muster.v1.WatchJobsRequest
-	14, // 48: muster.v1.JobService.CreateJob:input_type -> muster.v1.CreateJobRequest
-	16, // 49: muster.v1.JobService.UpdateJob:input_type -> muster.v1.UpdateJobRequest
-	18, // 50: muster.v1.JobService.DeleteJob:input_type -> muster.v1.DeleteJobRequest
-	21, // 51: muster.v1.CronJobService.GetCronJob:input_type -> muster.v1.GetCronJobRequest
-	23, // 52: muster.v1.CronJobService.ListCronJobs:input_type -> muster.v1.ListCronJobsRequest
-	25, // 53: muster.v1.CronJobService.WatchCronJobs:input_type -> muster.v1.WatchCronJobsRequest
-	27, // 54: muster.v1.CronJobService.CreateCronJob:input_type -> muster.v1.CreateCronJobRequest
-	29, // 55: muster.v1.CronJobService.UpdateCronJob:input_type -> muster.v1.UpdateCronJobRequest
-	31, // 56: muster.v1.CronJobService.DeleteCronJob:input_type -> muster.v1.DeleteCronJobRequest
-	9,  // 57: muster.v1.JobService.GetJob:output_type -> muster.v1.GetJobResponse
-	11, // 58: muster.v1.JobService.ListJobs:output_type -> muster.v1.ListJobsResponse
-	13, // 59: muster.v1.JobService.WatchJobs:output_type -> muster.v1.WatchJobsResponse
-	15, // 60: muster.v1.JobService.CreateJob:output_type -> muster.v1.CreateJobResponse
-	17, // 61: muster.v1.JobService.UpdateJob:output_type -> muster.v1.UpdateJobResponse
-	19, // 62: muster.v1.JobService.DeleteJob:output_type -> muster.v1.DeleteJobResponse
-	22, // 63: muster.v1.CronJobService.GetCronJob:output_type -> muster.v1.GetCronJobResponse
-	24, // 64: muster.v1.CronJobService.ListCronJobs:output_type -> muster.v1.ListCronJobsResponse
-	26, // 65: muster.v1.CronJobService.WatchCronJobs:output_type -> muster.v1.WatchCronJobsResponse
-	28, // 66: muster.v1.CronJobService.CreateCronJob:output_type -> muster.v1.CreateCronJobResponse
-	30, // 67: muster.v1.CronJobService.UpdateCronJob:output_type -> muster.v1.UpdateCronJobResponse
-	32, // 68: muster.v1.CronJobService.DeleteCronJob:output_type -> muster.v1.DeleteCronJobResponse
-	57, // [57:69] is the sub-list for method output_type
-	45, // [45:57] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	40, // 21: muster.v1.CronJobStatus.skipped_until:type_name -> google.protobuf.Timestamp
+	40, // 22: muster.v1.CronJobStatus.missed_since:type_name -> google.protobuf.Timestamp
+	1,  // 23: muster.v1.GetJobResponse.job:type_name -> muster.v1.Job
+	20, // 24: muster.v1.ListJobsRequest.filter:type_name -> muster.v1.JobFilter
+	1,  // 25: muster.v1.ListJobsResponse.jobs:type_name -> muster.v1.Job
+	20, // 26: muster.v1.WatchJobsRequest.filter:type_name -> muster.v1.JobFilter
+	41, // 27: muster.v1.WatchJobsResponse.type:type_name -> muster.v1.ChangeType
+	1,  // 28: muster.v1.WatchJobsResponse.job:type_name -> muster.v1.Job
+	1,  // 29: muster.v1.CreateJobRequest.job:type_name -> muster.v1.Job
+	1,  // 30: muster.v1.CreateJobResponse.job:type_name -> muster.v1.Job
+	1,  // 31: muster.v1.UpdateJobRequest.job:type_name -> muster.v1.Job
+	1,  // 32: muster.v1.UpdateJobResponse.job:type_name -> muster.v1.Job
+	42, // 33: muster.v1.UpdateJobResponse.result:type_name -> muster.v1.WriteResult
+	1,  // 34: muster.v1.DeleteJobResponse.job:type_name -> muster.v1.Job
+	4,  // 35: muster.v1.GetCronJobResponse.cron_job:type_name -> muster.v1.CronJob
+	33, // 36: muster.v1.ListCronJobsRequest.filter:type_name -> muster.v1.CronJobFilter
+	4,  // 37: muster.v1.ListCronJobsResponse.cron_jobs:type_name -> muster.v1.CronJob
+	33, // 38: muster.v1.WatchCronJobsRequest.filter:type_name -> muster.v1.CronJobFilter
+	41, // 39: muster.v1.WatchCronJobsResponse.type:type_name -> muster.v1.ChangeType
+	4,  // 40: muster.v1.WatchCronJobsResponse.cron_job:type_name -> muster.v1.CronJob
+	4,  // 41: muster.v1.CreateCronJobRequest.cron_job:type_name -> muster.v1.CronJob
+	4,  // 42: muster.v1.CreateCronJobResponse.cron_job:type_name -> muster.v1.CronJob
+	4,  // 43: muster.v1.UpdateCronJobRequest.cron_job:type_name -> muster.v1.CronJob
+	4,  // 44: muster.v1.UpdateCronJobResponse.cron_job:type_name -> muster.v1.CronJob
+	42, // 45: muster.v1.UpdateCronJobResponse.result:type_name -> muster.v1.WriteResult
+	4,  // 46: muster.v1.DeleteCronJobResponse.cron_job:type_name -> muster.v1.CronJob
+	8,  // 47: muster.v1.JobService.GetJob:input_type -> muster.v1.GetJobRequest
+	10, // 48: muster.v1.JobService.ListJobs:input_type -> muster.v1.ListJobsRequest
+	12, // 49: muster.v1.JobService.WatchJobs:input_type -> muster.v1.WatchJobsRequest
+	14, // 50: muster.v1.JobService.CreateJob:input_type -> muster.v1.CreateJobRequest
+	16, // 51: muster.v1.JobService.UpdateJob:input_type -> muster.v1.UpdateJobRequest
+	18, // 52: muster.v1.JobService.DeleteJob:input_type -> muster.v1.DeleteJobRequest
+	21, // 53: muster.v1.CronJobService.GetCronJob:input_type -> muster.v1.GetCronJobRequest
+	23, // 54: muster.v1.CronJobService.ListCronJobs:input_type -> muster.v1.ListCronJobsRequest
+	25, // 55: muster.v1.CronJobService.WatchCronJobs:input_type -> muster.v1.WatchCronJobsRequest
+	27, // 56: muster.v1.CronJobService.CreateCronJob:input_type -> muster.v1.CreateCronJobRequest
+	29, // 57: muster.v1.CronJobService.UpdateCronJob:input_type -> muster.v1.UpdateCronJobRequest
+	31, // 58: muster.v1.CronJobService.DeleteCronJob:input_type -> muster.v1.DeleteCronJobRequest
+	9,  // 59: muster.v1.JobService.GetJob:output_type -> muster.v1.GetJobResponse
+	11, // 60: muster.v1.JobService.ListJobs:output_type -> muster.v1.ListJobsResponse
+	13, // 61: muster.v1.JobService.WatchJobs:output_type -> muster.v1.WatchJobsResponse
+	15, // 62: muster.v1.JobService.CreateJob:output_type -> muster.v1.CreateJobResponse
+	17, // 63: muster.v1.JobService.UpdateJob:output_type -> muster.v1.UpdateJobResponse
+	19, // 64: muster.v1.JobService.DeleteJob:output_type -> muster.v1.DeleteJobResponse
+	22, // 65: muster.v1.CronJobService.GetCronJob:output_type -> muster.v1.GetCronJobResponse
+	24, // 66: muster.v1.CronJobService.ListCronJobs:output_type -> muster.v1.ListCronJobsResponse
+	26, // 67: muster.v1.CronJobService.WatchCronJobs:output_type -> muster.v1.WatchCronJobsResponse
+	28, // 68: muster.v1.CronJobService.CreateCronJob:output_type -> muster.v1.CreateCronJobResponse
+	30, // 69: muster.v1.CronJobService.UpdateCronJob:output_type -> muster.v1.UpdateCronJobResponse
+	32, // 70: muster.v1.CronJobService.DeleteCronJob:output_type -> muster.v1.DeleteCronJobResponse
+	59, // [59:71] is the sub-list for method output_type
+	47, // [47:59] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_job_proto_init() }
