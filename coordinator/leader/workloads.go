@@ -131,6 +131,7 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 	in := workload.Input{
 		History: w.revisions, Owned: w.owned, RestartsDeferred: w.deferred, DeferralUnknown: w.deferralUnknown,
 		Exists: func(o spec.Object) bool { return v.Lookup(store.KeyOf(o)) != nil }, Suffix: t.deps.Suffix, Now: time.Now(),
+		Restoring: t.restoring,
 	}
 	restored, _, _, _ := restore.Load(v) // a term does not start with a damaged record
 	in.RestoreTime = restored.RestoreTime
@@ -189,7 +190,7 @@ func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWork
 	if t.restoring && slices.ContainsFunc(pods, func(p *fleet.Pod) bool { return restore.Unreported(p) && !onLostNode(v, p) }) {
 		// The store was restored from a snapshot, and the health of some pods is still unknown. Update only the status, and do
 		// not create or delete pods.
-		out = workload.Decision{Status: out.Status}
+		out = workload.Decision{Status: out.Status, Events: out.Events}
 	}
 	due := now + resyncInterval
 	if !out.Recheck.IsZero() {

@@ -71,6 +71,8 @@ type JobStatus struct {
 	// NextPod is above the LabelJobPod of all pods that this status has seen. UncountedPods has the numbers of those without a result.
 	NextPod       int64
 	UncountedPods []int64
+	// DismissedPods replaces UncountedPods for the pods that stop for a suspension or a lower Parallelism. Only their success counts.
+	DismissedPods []int64
 	// Waiting says what blocks the Job and how to end that, or is empty.
 	Waiting string
 }

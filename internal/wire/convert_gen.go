@@ -510,6 +510,7 @@ func (c *decoding) jobStatus(context *parser, source *v11.JobStatus) *spec.JobSt
 		specJobStatus.RetryTime = decodeTime(context, (*source).RetryTime)
 		specJobStatus.NextPod = (*source).NextPod
 		specJobStatus.UncountedPods = (*source).UncountedPods
+		specJobStatus.DismissedPods = (*source).DismissedPods
 		specJobStatus.Waiting = (*source).Waiting
 		pSpecJobStatus = &specJobStatus
 	}
@@ -1272,6 +1273,7 @@ func (c *decoding) pMusterv1JobStatusToSpecJobStatus(source *v11.JobStatus, cont
 		specJobStatus.RetryTime = decodeTime(context, (*source).RetryTime)
 		specJobStatus.NextPod = (*source).NextPod
 		specJobStatus.UncountedPods = (*source).UncountedPods
+		specJobStatus.DismissedPods = (*source).DismissedPods
 		specJobStatus.Waiting = (*source).Waiting
 	}
 	return specJobStatus
@@ -2721,6 +2723,7 @@ func (c *encoding) jobStatus(source *spec.JobStatus) *v11.JobStatus {
 		musterv1JobStatus.NextPod = (*source).NextPod
 		musterv1JobStatus.UncountedPods = (*source).UncountedPods
 		musterv1JobStatus.Waiting = (*source).Waiting
+		musterv1JobStatus.DismissedPods = (*source).DismissedPods
 		pMusterv1JobStatus = &musterv1JobStatus
 	}
 	return pMusterv1JobStatus
@@ -3748,6 +3751,7 @@ func (c *encoding) specJobStatusToPMusterv1JobStatus(source spec.JobStatus) *v11
 	musterv1JobStatus.NextPod = source.NextPod
 	musterv1JobStatus.UncountedPods = source.UncountedPods
 	musterv1JobStatus.Waiting = source.Waiting
+	musterv1JobStatus.DismissedPods = source.DismissedPods
 	return &musterv1JobStatus
 }
 func (c *encoding) specJobTemplateToPMusterv1JobTemplate(source spec.JobTemplate) *v11.JobTemplate {

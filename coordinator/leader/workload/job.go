@@ -2,6 +2,7 @@ package workload
 
 import (
 	"cmp"
+	"fmt"
 	"hash/crc32"
 	"maps"
 	"reflect"
@@ -22,23 +23,32 @@ const (
 	maxFinishedPods = 1000
 )
 
-// decideJob runs pods until enough have succeeded. It replaces a pod only after that pod has stopped.
+// ReasonResultUnknown is the reason of a warning that a Job may repeat work, and MayRunAgain is the end of its message.
+const (
+	ReasonResultUnknown = "ResultUnknown"
+	MayRunAgain         = ". Its work may have succeeded, and a retry would repeat it"
+)
+
+// decideJob runs pods until enough have succeeded. It counts and replaces a pod only after that pod has stopped.
 //
 // Each pod has a number, and the status lists the numbers that have no result yet. One write of the status removes a number and counts its
 // result, so no result counts twice. None is lost, because the leader removes a deleted pod only after that write.
 func decideJob(j *spec.Job, in Input) Decision {
 	c := &job{Job: j, controller: newController(spec.KindJob, j, 0, in), status: j.Status}
-	if j.Deleting() {
-		return c.remove()
-	}
 	st := &c.status
 	st.ObservedGeneration = j.Generation
 	st.Conditions = slices.Clone(st.Conditions)
-	st.UncountedPods = nil
-	if end := st.Finished(); end == nil {
+	for _, p := range c.Pods {
+		c.waitFor(spec.EventWarning, "PodStuck", p.Stuck)
+	}
+	switch end, ttl := st.Finished(), j.Spec.TTLAfterFinished; {
+	case j.Deleting():
+		c.remove()
+	case end == nil:
+		c.explainPause()
 		c.countResults()
 		c.advance()
-	} else if ttl := j.Spec.TTLAfterFinished; ttl != nil && c.reached(end.TransitionTime.Add(max(*ttl, minTTL))) {
+	case ttl != nil && c.reached(end.TransitionTime.Add(max(*ttl, minTTL))):
 		c.deleteWorkload(j)
 	}
 	c.prune(spec.PhaseSucceeded)
@@ -55,20 +65,39 @@ type job struct {
 	*spec.Job
 	controller
 	status spec.JobStatus
-	// active has the pods without a result, and stopping those that are being deleted and may still run.
+	// active has the pods that should go on running, and stopping those that are being deleted and may still run.
 	active, stopping []Pod
 	// done has an entry for each index of an indexed Job, which is true if the index has succeeded.
 	done []bool
+	// interruption describes a pod that this call has counted as failed after its deletion, in the form of lastFailure.
+	interruption string
 }
 
 func byPodNumber(a, b Pod) int {
 	return cmp.Compare(labelNumber(a, spec.LabelJobPod), labelNumber(b, spec.LabelJobPod))
 }
 
-// countResults adds the new results to the status, and fills c.active, c.stopping and c.done.
+// explainPause notes why the Job starts no pods for now.
+func (c *job) explainPause() {
+	const apply = ` in its manifest, and run "muster apply -f FILE"`
+	switch {
+	case c.Restoring:
+		c.waitFor(spec.EventWarning, ReasonResultUnknown, fmt.Sprintf("the cluster was restored, and work that has succeeded since the "+
+			`snapshot may run again: "muster delete job %s -n %s" prevents that`, c.Name, c.Namespace))
+	case c.Spec.Suspend:
+		c.waitFor(spec.EventNormal, "Suspended", "the Job is suspended: set spec.suspend to false"+apply)
+	case *c.Spec.Parallelism == 0:
+		c.waitFor(spec.EventNormal, "NoParallelism", "spec.parallelism is 0: raise it"+apply)
+	}
+}
+
+// countResults adds the new results to the status, and fills c.active, c.stopping and c.done. It leaves only stopping pods in the
+// status' lists of numbers, and scale adds the active ones.
 func (c *job) countResults() {
 	st := &c.status
+	st.UncountedPods, st.DismissedPods = nil, nil
 	lost := map[string]bool{}
+	seen := map[int64]bool{}
 	failures := int32(0)
 	succeeded := c.status.Succeeded
 	if c.Spec.Indexed {
@@ -76,18 +105,21 @@ func (c *job) countResults() {
 	}
 	for _, p := range c.Pods {
 		n := labelNumber(p, spec.LabelJobPod)
+		seen[n] = true
 		_, uncounted := slices.BinarySearch(c.Status.UncountedPods, n)
-		counted := !uncounted && n < c.Status.NextPod
-		if !p.Phase.Final() && (p.Deleting() || counted) {
+		_, dismissed := slices.BinarySearch(c.Status.DismissedPods, n)
+		unwanted := !uncounted && n < c.Status.NextPod
+		if !p.Phase.Final() && (p.Deleting() || unwanted) {
 			c.stopping = append(c.stopping, p)
-			if !p.Deleting() { // an earlier deletion was not written
+			if !p.Deleting() {
 				c.delete(p)
 			}
 		}
-		if counted {
+		if unwanted && !dismissed { // its result is counted
 			continue
 		}
 		st.NextPod = max(st.NextPod, n+1)
+		failed := p.Phase == spec.PhaseFailed || p.Deleting() && !p.Bound
 		switch index := labelNumber(p, spec.LabelCompletionIndex); {
 		case p.Phase == spec.PhaseSucceeded && !c.Spec.Indexed:
 			st.Succeeded++
@@ -96,17 +128,27 @@ func (c *job) countResults() {
 				st.Succeeded++
 				c.done[index] = true
 			}
-		case p.Deleting() && c.Spec.Suspend:
 		case p.LostWith != "":
 			st.Failed++
 			lost[p.LostWith] = true
-		case p.Phase == spec.PhaseFailed || p.Deleting():
-			st.Failed++
+			c.record(spec.EventWarning, ReasonResultUnknown, "A pod was lost with node "+p.LostWith+MayRunAgain)
+		case dismissed && failed:
+		case dismissed:
+			st.DismissedPods = append(st.DismissedPods, n)
+		case failed:
 			failures++
+			if p.Deleting() {
+				c.interruption = ": pod " + p.Name + " was deleted or drained, and ended without success"
+			}
+		case p.Deleting():
+			st.UncountedPods = append(st.UncountedPods, n)
 		default:
 			c.active = append(c.active, p)
 		}
 	}
+	failures += c.countRemoved(c.Status.UncountedPods, seen)
+	c.countRemoved(c.Status.DismissedPods, seen)
+	st.Failed += failures
 	st.Failures += failures + int32(len(lost))
 	if st.Succeeded > succeeded {
 		st.ConsecutiveFailures = 0
@@ -117,6 +159,18 @@ func (c *job) countResults() {
 		st.ConsecutiveFailures += failures
 		st.RetryTime = c.Now.Add(min(minBackoff<<min(st.ConsecutiveFailures-1, 10), maxBackoff))
 	}
+}
+
+// countRemoved warns about the pods with the given numbers that are gone without a final phase, and returns how many they are.
+func (c *job) countRemoved(numbers []int64, exists map[int64]bool) (removed int32) {
+	for _, n := range numbers {
+		if !exists[n] {
+			removed++
+			c.interruption = ": a pod was deleted, and its node never reported the result"
+			c.record(spec.EventWarning, ReasonResultUnknown, "A pod was deleted, and its node never reported the result"+MayRunAgain)
+		}
+	}
+	return removed
 }
 
 // advance sets the conditions, and creates or deletes pods. A Job ends only after all its pods have stopped.
@@ -130,6 +184,7 @@ func (c *job) advance() {
 	if failure != nil {
 		st.Failed += int32(len(c.active))
 		c.scale(0)
+		st.DismissedPods = nil // as in Kubernetes, a success comes too late now
 	} else {
 		c.scale(c.wanted())
 	}
@@ -176,7 +231,7 @@ func (c *job) complete() bool {
 // enforceLimits sets the condition FailureTarget if the Job has failed too often, or has run too long.
 func (c *job) enforceLimits() {
 	if c.exceedsBackoffLimit() {
-		message := "Job has reached the specified backoff limit" + c.lastFailure()
+		message := "Job has reached the specified backoff limit" + cmp.Or(c.interruption, c.lastFailure())
 		c.setCondition(spec.JobFailureTarget, spec.ConditionTrue, "BackoffLimitExceeded", message)
 		return
 	}
@@ -223,21 +278,27 @@ func (c *job) exceedsBackoffLimit() bool {
 	return c.status.Failures > limit || c.template.Spec.RestartPolicy == spec.RestartOnFailure && restarts >= max(1, limit)
 }
 
-// scale moves toward the wanted number of pods, and counts the pods in the status. A pod that it deletes gets no result.
+// scale moves toward the wanted number of pods, and counts the pods in the status. It only dismisses a surplus pod. The next
+// decision deletes it, so that the status always knows why a pod has stopped.
 func (c *job) scale(want int) {
 	st := &c.status
 	slices.SortFunc(c.active, byPodNumber)
 	kept := c.active[:min(want, len(c.active))]
 	for _, p := range c.active[len(kept):] {
-		c.delete(p)
+		st.DismissedPods = append(st.DismissedPods, labelNumber(p, spec.LabelJobPod))
 	}
 	for _, p := range kept {
 		st.UncountedPods = append(st.UncountedPods, labelNumber(p, spec.LabelJobPod))
 	}
+	slices.Sort(st.UncountedPods)
+	slices.Sort(st.DismissedPods)
 	st.Active, st.Ready = int32(len(kept)), int32(count(kept, func(p Pod) bool { return p.Ready }))
 	st.Terminating = int32(len(c.stopping) + len(c.active) - len(kept))
 	if missing := want - len(c.active) - len(c.stopping); missing > 0 && c.reached(st.RetryTime) {
 		c.createPods(missing)
+	} else if missing > 0 {
+		c.waitFor(spec.EventNormal, "BackOff", fmt.Sprintf(`a pod has failed, and the next one starts at %s: `+
+			`"muster delete job %s -n %s" ends the retries`, st.RetryTime.UTC().Format(time.RFC3339), c.Name, c.Namespace))
 	}
 }
 

@@ -18,6 +18,7 @@ type jobWorld struct {
 	pods    []Pod
 	now     time.Time
 	expired bool
+	events  []spec.Event
 }
 
 func newJobWorld(s spec.JobSpec) *jobWorld {
@@ -38,7 +39,7 @@ func (w *jobWorld) exists(o spec.Object) bool {
 func (w *jobWorld) decide(keepStatus bool) {
 	out := Decide(w.j, Input{Pods: w.pods, Now: w.now, Exists: w.exists})
 	for _, o := range out.Create {
-		w.pods = append(w.pods, Pod{Pod: o.(*spec.Pod), Phase: spec.PhaseRunning})
+		w.pods = append(w.pods, Pod{Pod: o.(*spec.Pod), Phase: spec.PhaseRunning, Bound: true})
 	}
 	for _, p := range out.Delete {
 		p.DeleteTime = w.now
@@ -46,6 +47,7 @@ func (w *jobWorld) decide(keepStatus bool) {
 	w.expired = len(out.DeleteWorkloads) > 0
 	if keepStatus {
 		w.j = w.j.WithStatus(out.Status).(*spec.Job)
+		w.events = append(w.events, out.Events...)
 	}
 }
 
@@ -99,7 +101,7 @@ func TestAJobHasExactlyItsCompletionsDespiteFailuresDeletionsAndLostWrites(t *te
 		for _, step := range rapid.SliceOfN(rapid.IntRange(0, 5), 0, 80).Draw(t, "steps") {
 			if running := w.running(); len(running) > int(parallel) {
 				t.Fatalf("%d pods run, at most %d", len(running), parallel)
-			} else if step < 2 && len(running) > 0 && !running[0].Deleting() {
+			} else if step < 2 && len(running) > 0 {
 				running[0].Phase = spec.PhaseFailed
 				if step == 0 {
 					succeed(running[0])
@@ -182,6 +184,7 @@ func TestAJobRepeatsADeletionThatWasNotWritten(t *testing.T) {
 	w := newJobWorld(spec.JobSpec{})
 	w.settle(0)
 	w.j.Spec.Suspend = true
+	w.decide(true)
 	w.decide(true)
 	w.pods[0].DeleteTime = time.Time{}
 	w.settle(0)

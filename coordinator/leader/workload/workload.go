@@ -85,6 +85,8 @@ type Input struct {
 	// DeferralUnknown is true if the state of the restart limiter is not known yet. Decide then keeps the existing RestartsDeferred
 	// condition.
 	DeferralUnknown bool
+	// Restoring is true during the wait after a restore from a snapshot. No fenced pod starts in that time.
+	Restoring bool
 	// Owned has the workloads that this one has created, with their status, in any order.
 	Owned []spec.Workload
 	// JobRuns is true if a pod of one of them runs on a Ready node.

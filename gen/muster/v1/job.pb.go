@@ -290,7 +290,9 @@ type JobStatus struct {
 	// The numbers of those pods that have no result yet.
 	UncountedPods []int64 `protobuf:"varint,15,rep,packed,name=uncounted_pods,json=uncountedPods,proto3" json:"uncounted_pods,omitempty"`
 	// What the Job waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
-	Waiting       string `protobuf:"bytes,16,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	Waiting string `protobuf:"bytes,16,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// Replaces uncounted_pods for the pods that stop for a suspension or a lower parallelism. Only their success counts.
+	DismissedPods []int64 `protobuf:"varint,17,rep,packed,name=dismissed_pods,json=dismissedPods,proto3" json:"dismissed_pods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -435,6 +437,13 @@ func (x *JobStatus) GetWaiting() string {
 		return x.Waiting
 	}
 	return ""
+}
+
+func (x *JobStatus) GetDismissedPods() []int64 {
+	if x != nil {
+		return x.DismissedPods
+	}
+	return nil
 }
 
 // CronJob creates Jobs on a schedule. A deletion sets meta.delete_time, and removes the CronJob after its Jobs.
@@ -2314,7 +2323,7 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\asuspend\x18\b \x01(\bR\asuspendB\x0e\n" +
 	"\f_parallelismB\x0e\n" +
 	"\f_completionsB\x10\n" +
-	"\x0e_backoff_limit\"\x8b\x05\n" +
+	"\x0e_backoff_limit\"\xb2\x05\n" +
 	"\tJobStatus\x12/\n" +
 	"\x13observed_generation\x18\x01 \x01(\x03R\x12observedGeneration\x124\n" +
 	"\n" +
@@ -2336,7 +2345,8 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"retry_time\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\tretryTime\x12\x19\n" +
 	"\bnext_pod\x18\x0e \x01(\x03R\anextPod\x12%\n" +
 	"\x0euncounted_pods\x18\x0f \x03(\x03R\runcountedPods\x12\x18\n" +
-	"\awaiting\x18\x10 \x01(\tR\awaiting\"\x92\x01\n" +
+	"\awaiting\x18\x10 \x01(\tR\awaiting\x12%\n" +
+	"\x0edismissed_pods\x18\x11 \x03(\x03R\rdismissedPods\"\x92\x01\n" +
 	"\aCronJob\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12*\n" +
 	"\x04spec\x18\x02 \x01(\v2\x16.muster.v1.CronJobSpecR\x04spec\x120\n" +
