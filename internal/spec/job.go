@@ -155,7 +155,7 @@ func (c jobChecker) jobSpec(at string, m *Meta, name string, s *JobSpec) {
 	if s.Template.Spec.RestartPolicy == RestartAlways {
 		c.add(at+".template.spec.restartPolicy", Required, nil, `valid values: "OnFailure", "Never"`)
 	}
-	c.template(at+".template", m, &s.Template)
+	c.template(KindJob, at+".template", m, &s.Template)
 }
 
 func (c jobChecker) optionalCount(at string, n *int32) {

@@ -72,7 +72,7 @@ func (f *FieldError) Detail() string {
 	if f.Message != "" {
 		words += ": " + f.Message
 	}
-	if f.Immutable {
+	if hasRemedy := strings.Contains(f.Message, "--replace"); f.Immutable && !hasRemedy {
 		words += "; delete it first, or apply with --replace"
 	}
 	return words
@@ -227,7 +227,7 @@ func (c *checker) workload(kind string, m *Meta, replicas int32, selector *Selec
 	if t.Spec.ActiveDeadline != 0 {
 		c.add("spec.template.spec.activeDeadlineSeconds", Forbidden, nil, "activeDeadlineSeconds in a "+kind+" is not supported")
 	}
-	c.template("spec.template", m, t)
+	c.template(kind, "spec.template", m, t)
 }
 
 func (c *checker) podCount(at string, n int32) {
@@ -238,7 +238,7 @@ func (c *checker) podCount(at string, n int32) {
 }
 
 // template validates the pod template of the workload with the metadata m.
-func (c *checker) template(at string, m *Meta, t *PodTemplate) {
+func (c *checker) template(kind, at string, m *Meta, t *PodTemplate) {
 	for _, key := range []string{AnnotationFailover, AnnotationProbeOverride} {
 		if m.Annotations[key] != "" && m.Annotations[key] != t.Annotations[key] {
 			c.warn("metadata.annotations["+key+"]", "has no effect here; set it in "+at+".metadata.annotations")
@@ -249,6 +249,22 @@ func (c *checker) template(at string, m *Meta, t *PodTemplate) {
 	c.failover(at+".metadata.annotations", t.Annotations)
 	c.noRestartLimit(at+".metadata.annotations", t.Annotations)
 	c.podSpec(at+".spec", &t.Spec)
+	c.hostData(kind, at, t)
+}
+
+// hostData warns if a workload's next pod may start on another node than the one with its data.
+func (c *checker) hostData(kind, at string, t *PodTemplate) {
+	_, bad := SplitWarnings(c.errs) // the volumes and mounts may be invalid or too many
+	pinned := kind == KindDaemonSet || t.Spec.NodeName != "" || t.Spec.NodeSelector["kubernetes.io/hostname"] != ""
+	class := FailoverClass(t.Annotations[AnnotationFailover])
+	if len(bad) > 0 || pinned || class == Fenced || class == Fast {
+		return
+	}
+	if paths := t.Spec.WritableHostPaths(); len(paths) > 0 {
+		c.warn(at+".spec.volumes", "the pods write to the hostPath "+strings.Join(paths, ", ")+", and a later pod may start on another node "+
+			`without that data. Use a volume claim or nodeName. If all nodes share the data or it does not matter, set the annotation "`+
+			AnnotationFailover+": "+string(ownerRules[kind].Class)+`" in the template`)
+	}
 }
 
 // ValidateNode validates a node's metadata and taints.
