@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"strings"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -21,6 +22,12 @@ type Claim struct {
 	Lost bool
 	// Rivals has the other bound pods that can still use the claim. It is empty if many nodes may use the claim.
 	Rivals []Rival
+	// Users has all other bound pods that refer to the claim, including finished ones. They delay its deletion.
+	Users []Rival
+	// NodeLost and NodeCordoned describe the node of Volume.
+	NodeLost, NodeCordoned bool
+	// Earlier is the data of a forgotten claim with the same name, or zero.
+	Earlier struct{ Node, UID string }
 
 	// The remaining fields matter only without a Volume.
 
@@ -28,8 +35,15 @@ type Claim struct {
 	Restored bool
 	// FoundOn is a node that reports the claim's data, or "".
 	FoundOn string
-	// Earlier is the data of a forgotten claim with the same name, or zero.
-	Earlier struct{ Node, UID string }
+}
+
+// Warning names the earlier data of a claim that has already got a new volume. It returns "" for any other claim.
+func (c *Claim) Warning() string {
+	if c.Volume == nil || c.Earlier.Node == "" {
+		return ""
+	}
+	return fmt.Sprintf("Node %s has data of an earlier claim with the name %q, which no pod uses. It is in volumes/%s below the agent's "+
+		"data directory: copy what you need, delete that directory, and restart the agent", c.Earlier.Node, c.Name, c.Earlier.UID)
 }
 
 // Rival is a pod that uses a claim.
@@ -37,6 +51,8 @@ type Rival struct {
 	Name, Node string
 	// Withheld explains why the pod's node does not get the pod. It is empty unless that node has a new agent.
 	Withheld string
+	// Stuck is true if the pod can't stop without a user's command.
+	Stuck bool
 }
 
 // Node is a node that may have data.
@@ -72,6 +88,8 @@ type Set struct {
 	NewVolumes int
 	// Missing and Blocked explain why the pod can't be bound now. Missing is about a claim that does not exist.
 	Missing, Blocked string
+	// Remedy is the end of the message for a pod that does not fit on Node. It may be empty.
+	Remedy string
 	// InDoubt is true if a new claim may have data that the cluster does not know. That blocks the pod, unless a user accepts the risk.
 	InDoubt bool
 }
@@ -81,7 +99,7 @@ func Resolve(in Input) (s Set) {
 	for _, name := range in.Pod.Spec.Claims() {
 		c := in.Claims[name]
 		if c == nil {
-			s.Missing = fmt.Sprintf("persistentvolumeclaim %q not found", name)
+			s.Missing = fmt.Sprintf(`persistentvolumeclaim %q not found: create it with "muster apply -f FILE"`, name)
 			continue
 		}
 		if why := s.add(c, in); why != "" {
@@ -106,11 +124,11 @@ func (s *Set) add(c *Claim, in Input) (why string) {
 	s.Node = cmp.Or(s.Node, node)
 	switch {
 	case c.Deleting():
-		return "is being deleted"
+		return "is being deleted" + c.usedBy(c.Users)
 	case node != "" && node != s.Node:
-		return "is on node " + node + ", but another claim of the pod is on node " + s.Node
+		return "is on node " + node + ", but another claim of the pod is on node " + s.Node + changeClaims
 	case why == "" && c.onePod() && len(c.Rivals) > 0:
-		return "has the access mode ReadWriteOncePod, and another pod uses it"
+		return "has the access mode ReadWriteOncePod" + c.usedBy(c.Rivals)
 	}
 	return why
 }
@@ -120,7 +138,7 @@ func (s *Set) addShared(c *Claim) (node, why string) {
 	s.Shared = true
 	if c.Volume != nil {
 		if s.SharedID != "" && s.SharedID != c.Volume.SharedID {
-			why = "is in another shared directory than another claim of the pod"
+			why = "is in another shared directory than another claim of the pod" + changeClaims
 		}
 		s.SharedID = c.Volume.SharedID
 	}
@@ -138,7 +156,12 @@ func (s *Set) addShared(c *Claim) (node, why string) {
 func (s *Set) addLocal(c *Claim, in Input) (node, why string) {
 	if c.Volume != nil {
 		if c.Lost {
-			why = "has lost its data on node " + c.Volume.Node + ": bring the data back, or delete the claim to begin without data"
+			why = "has lost its data on node " + c.Volume.Node + ": bring the data back" + c.orGiveUp()
+		}
+		if c.NodeLost {
+			s.Remedy = "; start node " + c.Volume.Node + c.orGiveUp()
+		} else if c.NodeCordoned {
+			s.Remedy = `; run "muster uncordon ` + c.Volume.Node + `"`
 		}
 		return c.Volume.Node, why
 	}
@@ -147,7 +170,7 @@ func (s *Set) addLocal(c *Claim, in Input) (node, why string) {
 	case c.FoundOn != "":
 		return c.FoundOn, ""
 	case c.Restored:
-		return "", "may have data from before the restore, but no node reports it: start that node, or delete the claim to begin without data"
+		return "", "may have data from before the restore, but no node reports it: start that node" + c.orGiveUp()
 	case c.Earlier.Node != "":
 		return "", fmt.Sprintf("is new, but node %s has data of an earlier claim with this name: rename volumes/%s to volumes/%s "+
 			"or delete it, and restart the agent", c.Earlier.Node, c.Earlier.UID, c.UID)
@@ -159,6 +182,32 @@ func (s *Set) addLocal(c *Claim, in Input) (node, why string) {
 	}
 	return "", fmt.Sprintf("is new, but node %s has not connected since the restore, and may have data with that name: start or delete "+
 		"that node, or run \"muster move %s --accept-risk -n %s\" to begin without data", absent, in.Pod.Name, in.Pod.Namespace)
+}
+
+// changeClaims is the remedy for claims that no node can provide together.
+const changeClaims = `: remove one of them from the manifest, and run "muster apply -f FILE"`
+
+// orGiveUp returns the end of a message, with the command that gives up the claim's data.
+func (c *Claim) orGiveUp() string {
+	return fmt.Sprintf(`, or run "muster delete pvc %s --wait=false -n %s" to begin without data`, c.Name, c.Namespace)
+}
+
+// usedBy returns the end of a message, with the command that deletes the given users of the claim.
+func (c *Claim) usedBy(pods []Rival) string {
+	if len(pods) == 0 {
+		return ""
+	}
+	var names []string
+	var flag, condition string
+	for _, p := range pods {
+		names = append(names, p.Name)
+		if p.Stuck {
+			flag = " --allow-second-copy"
+			condition = " once you know that the old instance on node " + p.Node + " is dead"
+		}
+	}
+	return fmt.Sprintf(`, and another pod still uses it: run "muster delete pod %s%s -n %s"%s`,
+		strings.Join(names, " "), flag, c.Namespace, condition)
 }
 
 func (c *Claim) onePod() bool { return slices.Contains(c.Spec.AccessModes, spec.ReadWriteOncePod) }

@@ -61,6 +61,7 @@ func inBothOrders(in Input, test func(Set)) {
 }
 
 func TestConstraintsOfClaimsAddUpInAnyOrder(t *testing.T) {
+	const missing = `persistentvolumeclaim "c0" not found: create it with "muster apply -f FILE"`
 	nodes := sharing("", "", "", "unmounted", "x", "x", "y")
 	for name, tt := range map[string]struct {
 		claims []*Claim
@@ -71,7 +72,7 @@ func TestConstraintsOfClaimsAddUpInAnyOrder(t *testing.T) {
 		"with data and new":     {[]*Claim{on("a"), local(Claim{})}, Set{Node: "a", NewVolumes: 1}},
 		"two on one node":       {[]*Claim{on("a"), on("a")}, Set{Node: "a"}},
 		"found after a restore": {[]*Claim{local(Claim{Restored: true, FoundOn: "a"})}, Set{Node: "a", NewVolumes: 1}},
-		"missing":               {[]*Claim{nil, on("a")}, Set{Node: "a", Missing: `persistentvolumeclaim "c0" not found`}},
+		"missing":               {[]*Claim{nil, on("a")}, Set{Node: "a", Missing: missing}},
 		"new and shared":        {[]*Claim{newShared()}, Set{Shared: true, SharedID: "x"}},
 		"in a rare directory":   {[]*Claim{newShared(), shared("y", onePod), shared("y", oneNode)}, Set{Shared: true, SharedID: "y"}},
 		"shared and in use":     {[]*Claim{shared("x", oneNode, Rival{Node: "a"})}, Set{Node: "a", Shared: true, SharedID: "x"}},
@@ -241,6 +242,33 @@ func TestOnlyAReadyNodeWithTheSameDirectoryTakesOverADeletion(t *testing.T) {
 	}{{"x", Node{}, "n3"}, {"x", nodes[1], "n3"}, {"x", nodes[2], "n3"}, {"x", nodes[4], ""}, {"z", Node{}, ""}, {"", nodes[2], ""}} {
 		if got := NextDeleter(&spec.PersistentVolume{SharedID: tt.id}, tt.deleter, slices.Values(nodes)); got != tt.want {
 			t.Errorf("directory %q after node %q: got %q, want %q", tt.id, tt.deleter.Name, got, tt.want)
+		}
+	}
+}
+
+func TestAWaitNamesTheCommandThatEndsIt(t *testing.T) {
+	const giveUp = `"muster delete pvc c0 --wait=false -n shop"`
+	volume := &spec.PersistentVolume{Node: "a"}
+	deleted := func(users ...Rival) *Claim {
+		c := local(Claim{Volume: volume, Users: users})
+		c.DeleteTime = c.DeleteTime.AddDate(2000, 0, 0)
+		return c
+	}
+	for name, tt := range map[string]struct {
+		claim *Claim
+		want  string
+	}{
+		"the data is lost":         {local(Claim{Volume: volume, Lost: true}), giveUp},
+		"the node is lost":         {local(Claim{Volume: volume, NodeLost: true, NodeCordoned: true}), giveUp},
+		"the node is drained":      {local(Claim{Volume: volume, NodeCordoned: true}), `"muster uncordon a"`},
+		"no node reports the data": {local(Claim{Restored: true}), giveUp},
+		"one pod at a time":        {shared("x", onePod, Rival{Name: "p"}), `"muster delete pod p -n shop"`},
+		"deleted and in use":       {deleted(Rival{Name: "p"}, Rival{Name: "q"}), `"muster delete pod p q -n shop"`},
+		"in use on a lost node":    {deleted(Rival{Name: "p", Stuck: true}), `"muster delete pod p --allow-second-copy -n shop"`},
+	} {
+		tt.claim.Namespace = "shop"
+		if got := Resolve(input(nil, tt.claim)); !strings.Contains(got.Blocked+got.Remedy, tt.want) {
+			t.Errorf("%s: got %+v, want %s", name, got, tt.want)
 		}
 	}
 }
