@@ -2,6 +2,7 @@ package api
 
 import (
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
@@ -14,6 +15,7 @@ func (a *API) claims() *resource {
 		withStatus: func(v *store.View, object spec.Object) kind.Message {
 			c := *object.(*spec.PersistentVolumeClaim)
 			c.Status = fleet.ClaimStatus(v, c.UID)
+			c.Status.Warning = a.claimWarning(c.Namespace, c.Name)
 			return kind.PersistentVolumeClaim.ToProto(&c)
 		},
 		statusFamilies: []store.Family{store.Volumes, store.NodeInfo},
@@ -42,4 +44,9 @@ func affectedClaims(v *store.View, c store.Change) (names []spec.ObjectName) {
 		}
 	}
 	return names
+}
+
+func (a *API) claimWarning(namespace, name string) (warning string) {
+	a.deps.Fleet.Read(func(f *fleet.Index) { warning = leader.ClaimWarning(f, namespace, name) })
+	return warning
 }

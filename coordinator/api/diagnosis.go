@@ -42,6 +42,11 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 			f.Events = append(f.Events, *e)
 		}
 	}
+	for _, claim := range p.Spec.Claims() { // the claim's own event expires, but the data stays
+		if warning := s.claimWarning(p.Namespace, claim); warning != "" {
+			f.Events = append(f.Events, spec.Event{Reason: spec.ReasonDataLeftBehind, Message: warning, LastTime: f.Now})
+		}
+	}
 	if p.Binding == nil {
 		f.Refusal = s.deps.Leader.Explain(p.Pod)
 	} else {

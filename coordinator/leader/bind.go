@@ -66,9 +66,9 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 		if c.from != "" && budget == 0 || slices.ContainsFunc(c.claims.Exclusive(), func(uid string) bool { return claimed[uid] }) {
 			continue
 		}
-		r := round.Place(&request[i])
+		r := placeNearData(v, round, c.pod, &request[i])
 		if r.Node == "" {
-			t.deps.Events.Record(podRef(c.pod.Pod), spec.EventWarning, "FailedScheduling", r.Why)
+			t.deps.Events.Record(podRef(c.pod.Pod), spec.EventWarning, "FailedScheduling", r.Why+c.claims.Remedy)
 			continue
 		}
 		if c.from != "" {
@@ -95,6 +95,19 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	}
 	t.writeMoves(moved)
 	return recheck
+}
+
+// placeNearData places a pod. A StatefulSet's pod gets the node that has its host paths if it fits there, whatever it prefers.
+func placeNearData(v *store.View, round *placement.Round, p *fleet.Pod, request *placement.Pod) placement.Result {
+	if set, ok := fleet.Owner(v, p.Pod).(*spec.StatefulSet); ok && request.VolumeNode == "" {
+		stored, _ := fleet.WorkloadKindOf(spec.KindStatefulSet).WithStatus(v, set)
+		tied := *request
+		tied.VolumeNode = stored.(*spec.StatefulSet).Status.DataNodes[p.Name]
+		if r := round.Place(&tied); r.Node != "" {
+			return r
+		}
+	}
+	return round.Place(request)
 }
 
 // sortByUrgency puts the pods first that have no owner, or whose owner has no ready pod.

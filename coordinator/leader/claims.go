@@ -23,14 +23,18 @@ func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) b
 		c := describeClaim(f, stored)
 		found[name] = c
 		for _, user := range f.ClaimUsers(c.Key()) {
-			if user.Key() == p.Key() || c.Spec.ManyNodes() || finished(user) {
+			if user.Key() == p.Key() {
+				continue
+			}
+			rival := claims.Rival{Name: user.Name, Node: user.Node(), Stuck: fleet.Stuck(f.View, user) != ""}
+			c.Users = append(c.Users, rival)
+			if c.Spec.ManyNodes() || finished(user) {
 				continue
 			}
 			if c.Spec.Shared() && fenced(user) {
 				leaving = append(leaving, user)
 				continue
 			}
-			rival := claims.Rival{Name: user.Name, Node: user.Node()}
 			if fleet.Withheld(f.View, user) {
 				rival.Withheld = user.WithheldReason()
 			}
@@ -44,15 +48,40 @@ func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) b
 // describeClaim collects the facts about a claim's data.
 func describeClaim(f *fleet.Index, stored fleet.Claim) *claims.Claim {
 	c := &claims.Claim{PersistentVolumeClaim: stored.PersistentVolumeClaim, Volume: stored.Volume}
+	c.Earlier = f.Unrecorded(c.Key().String())
 	if c.Volume != nil {
+		n, _ := fleet.LookupNode(f.View, c.Volume.Node)
+		c.NodeLost = n.Verdict() == spec.VerdictLost
+		c.NodeCordoned = n.User != nil && n.User.Unschedulable
 		c.Lost = fleet.ClaimStatus(f.View, c.UID).Phase == spec.ClaimLost
 		return c
 	}
 	snapshot, _, _, err := restore.Load(f.View)
 	c.Restored = err != nil || stored.Record.Created <= snapshot.Generation
 	c.FoundOn = f.Unrecorded(c.UID).Node
-	c.Earlier = f.Unrecorded(c.Key().String())
 	return c
+}
+
+// ClaimWarning returns claims.Claim.Warning for the named claim, or "" if it does not exist.
+func ClaimWarning(f *fleet.Index, namespace, name string) string {
+	if stored, _ := fleet.LookupClaim(f.View, namespace, name); stored.Volume != nil {
+		return describeClaim(f, stored).Warning()
+	}
+	return ""
+}
+
+// warnAboutEarlierData records the warnings of all claims. Only a node's report can cause one, so it waits for a change of the nodes.
+func (t *loop) warnAboutEarlierData(v *store.View) {
+	if t.claimsChecked == t.index.NodesRevision {
+		return
+	}
+	t.claimsChecked = t.index.NodesRevision
+	for c := range store.AllOf[*spec.PersistentVolumeClaim](v, store.Claims) {
+		if warning := ClaimWarning(&t.index, c.Namespace, c.Name); warning != "" {
+			ref := spec.ObjectRef{Kind: "PersistentVolumeClaim", Namespace: c.Namespace, Name: c.Name, UID: c.UID}
+			t.deps.Events.Record(ref, spec.EventWarning, spec.ReasonDataLeftBehind, warning)
+		}
+	}
 }
 
 // claimNodes returns the nodes that an agent has registered.

@@ -91,7 +91,10 @@ func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 		return "", set.Blocked
 	}
 	d := placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{request})[0]
-	return d.Node, d.Why
+	if d.Node == "" {
+		return "", d.Why + set.Remedy
+	}
+	return d.Node, ""
 }
 
 // ExplainMove checks whether a pod fits on a node other than its current node. It returns "" if so, and the reason if not.

@@ -37,6 +37,8 @@ type loop struct {
 	due           time.Duration
 	workloads     map[string]workloadMemo  // by UID
 	storageFences map[string]*storageFence // the latest one of each node
+	// claimsChecked is the fleet.Index.NodesRevision that warnAboutEarlierData has last seen.
+	claimsChecked int64
 	// restoring is true after a restore from a snapshot, while leases granted before the restore may still be valid. During that
 	// time, the leader binds and moves only pods of the failover class "fast".
 	restoring bool
@@ -167,6 +169,7 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.due = min(t.due, t.evictTainted(now, nodes, perNode))
 	t.due = min(t.due, t.reconcilePods(now, v))
 	t.releaseClaims(v)
+	t.warnAboutEarlierData(v)
 	t.trackMoves(now)
 }
 

@@ -158,6 +158,7 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 	for _, p := range t.index.ByOwner[w.ObjectMeta().UID] {
 		shown := fleet.PodStatus(v, p)
 		one := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Bound: p.Binding != nil, Phase: shown.Phase, Evicted: shown.Reason == "Evicted"}
+		one.Node = p.Node()
 		if c := shown.Condition(spec.ConditionReady); c != nil {
 			one.ReadySince = c.TransitionTime
 		}
@@ -213,7 +214,7 @@ func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWork
 		}
 	}
 	for _, e := range out.Events {
-		t.deps.Events.Record(w.ref(), e.Type, e.Reason, e.Message)
+		t.deps.Events.Record(cmp.Or(e.Involved, w.ref()), e.Type, e.Reason, e.Message)
 	}
 	return due
 }

@@ -174,20 +174,25 @@ func (t *builder) addChanges() {
 	}
 }
 
-// addWarnings inserts limit hits and denials into the timeline. A pod can survive them, so its status may show nothing.
+// addWarnings inserts limit hits, denials and data left behind into the timeline. A pod can survive them, so its status may show nothing.
 func (t *builder) addWarnings() {
 	for _, e := range slices.SortedFunc(slices.Values(t.Events), func(a, b spec.Event) int { return a.LastTime.Compare(b.LastTime) }) {
 		_, name, _ := strings.Cut(strings.TrimSuffix(e.Involved.FieldPath, "}"), "{")
-		lasts := e.Reason == spec.ReasonSandboxFailed && t.out.Kind == Starting ||
+		leftBehind := e.Reason == spec.ReasonDataLeftBehind
+		lasts := leftBehind || e.Reason == spec.ReasonSandboxFailed && t.out.Kind == Starting ||
 			e.Reason == spec.ReasonPullSecretMissing && t.out.Kind != Healthy
 		repeated := e.Reason == spec.ReasonOOMKilled && t.out.Kind == OOMKilled
 		if t.Container != "" && name != "" && name != t.Container || repeated || !lasts && !e.IsLimitHit() && !e.IsDenial() {
 			continue
 		}
 		t.insert(Step{Time: e.LastTime, Kind: State, Container: name, Text: e.Message})
-		if t.out.Kind == Healthy && e.IsDenial() {
+		switch {
+		case t.out.Kind != Healthy:
+		case leftBehind:
+			t.conclude(Healthy, t.out.Since, "the pod is ready, but it runs without its earlier data")
+		case e.IsDenial():
 			t.conclude(Healthy, e.LastTime, "the pod is ready, but it lacked a permission when it started ("+e.Reason+")")
-		} else if t.out.Kind == Healthy {
+		default:
 			t.conclude(Healthy, e.LastTime, "the pod is ready, but it has hit a limit ("+e.Reason+")")
 		}
 	}

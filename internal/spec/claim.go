@@ -71,6 +71,8 @@ type PersistentVolumeClaimStatus struct {
 	Phase ClaimPhase
 	// Node has the data. It is empty until a pod uses the claim, and for a shared claim.
 	Node string
+	// Warning names the data of an earlier claim with the same name, or is empty.
+	Warning string
 }
 
 // ClaimPhase is the state of a claim.

@@ -19,6 +19,9 @@ const (
 	ReasonRightNotGiven  = "RightNotGiven"
 )
 
+// ReasonDataLeftBehind is the reason of the warning event that names a node and a directory with data that a pod no longer gets.
+const ReasonDataLeftBehind = "DataLeftBehind"
+
 // ReasonSandboxFailed is the reason of the warning event that reports that a node can't create a pod's sandbox, as in Kubernetes.
 const ReasonSandboxFailed = "FailedCreatePodSandBox"
 

@@ -88,6 +88,8 @@ type StatefulSetStatus struct {
 	Revision int64
 	// Waiting says what blocks the StatefulSet and how to end that, or is empty.
 	Waiting string
+	// DataNodes has the last node of each pod that keeps data in a hostPath, by pod name. An entry outlives its pod.
+	DataNodes map[string]string
 }
 
 // The labels that a StatefulSet gives its pods, as in Kubernetes.
@@ -194,10 +196,15 @@ func ValidateStatefulSetUpdate(old, set *StatefulSet) []FieldError {
 			slices.Equal(a.Spec.AccessModes, b.Spec.AccessModes) && a.Spec.StorageClassName == b.Spec.StorageClassName &&
 			a.Spec.StorageBytes == b.Spec.StorageBytes
 	}
+	claims := immutableField("spec.volumeClaimTemplates", slices.EqualFunc(was.VolumeClaimTemplates, is.VolumeClaimTemplates, sameClaim))
+	if claims != nil {
+		claims[0].Message += `; for more space, raise spec.resources.requests.storage of each claim ("muster get pvc NAME -o yaml", then ` +
+			"apply it). Applying the StatefulSet with --replace restarts its pods, and changes only the claims that it creates later"
+	}
 	return slices.Concat(
 		immutableField("spec.selector", sameSelector(was.Selector, is.Selector)),
 		immutableField("spec.serviceName", was.ServiceName == is.ServiceName),
 		immutableField("spec.podManagementPolicy", was.PodManagementPolicy == is.PodManagementPolicy),
-		immutableField("spec.volumeClaimTemplates", slices.EqualFunc(was.VolumeClaimTemplates, is.VolumeClaimTemplates, sameClaim)),
+		claims,
 	)
 }

@@ -1425,6 +1425,7 @@ func (c *decoding) pMusterv1PersistentVolumeClaimStatusToSpecPersistentVolumeCla
 	if source != nil {
 		specPersistentVolumeClaimStatus.Phase = decodeClaimPhase(context, (*source).Phase)
 		specPersistentVolumeClaimStatus.Node = (*source).Node
+		specPersistentVolumeClaimStatus.Warning = (*source).Warning
 	}
 	return specPersistentVolumeClaimStatus
 }
@@ -1595,6 +1596,7 @@ func (c *decoding) pMusterv1StatefulSetStatusToSpecStatefulSetStatus(source *v11
 		specStatefulSetStatus.UpdateRevision = (*source).UpdateRevision
 		specStatefulSetStatus.Revision = (*source).Revision
 		specStatefulSetStatus.Waiting = (*source).Waiting
+		specStatefulSetStatus.DataNodes = (*source).DataNodes
 	}
 	return specStatefulSetStatus
 }
@@ -2027,6 +2029,7 @@ func (c *decoding) statefulSetStatus(context *parser, source *v11.StatefulSetSta
 		specStatefulSetStatus.UpdateRevision = (*source).UpdateRevision
 		specStatefulSetStatus.Revision = (*source).Revision
 		specStatefulSetStatus.Waiting = (*source).Waiting
+		specStatefulSetStatus.DataNodes = (*source).DataNodes
 		pSpecStatefulSetStatus = &specStatefulSetStatus
 	}
 	return pSpecStatefulSetStatus
@@ -3817,6 +3820,7 @@ func (c *encoding) specPersistentVolumeClaimStatusToPMusterv1PersistentVolumeCla
 	var musterv1PersistentVolumeClaimStatus v11.PersistentVolumeClaimStatus
 	musterv1PersistentVolumeClaimStatus.Phase = encodeClaimPhase(source.Phase)
 	musterv1PersistentVolumeClaimStatus.Node = source.Node
+	musterv1PersistentVolumeClaimStatus.Warning = source.Warning
 	return &musterv1PersistentVolumeClaimStatus
 }
 func (c *encoding) specPodTemplateToPMusterv1PodTemplate(source spec.PodTemplate) *v11.PodTemplate {
@@ -3883,6 +3887,7 @@ func (c *encoding) specStatefulSetStatusToPMusterv1StatefulSetStatus(source spec
 	musterv1StatefulSetStatus.UpdateRevision = source.UpdateRevision
 	musterv1StatefulSetStatus.Revision = source.Revision
 	musterv1StatefulSetStatus.Waiting = source.Waiting
+	musterv1StatefulSetStatus.DataNodes = source.DataNodes
 	return &musterv1StatefulSetStatus
 }
 func (c *encoding) specStrategyToPMusterv1DeploymentStrategy(source spec.Strategy) *v11.DeploymentStrategy {
@@ -4011,6 +4016,7 @@ func (c *encoding) statefulSetStatus(source *spec.StatefulSetStatus) *v11.Statef
 		musterv1StatefulSetStatus.UpdateRevision = (*source).UpdateRevision
 		musterv1StatefulSetStatus.Revision = (*source).Revision
 		musterv1StatefulSetStatus.Waiting = (*source).Waiting
+		musterv1StatefulSetStatus.DataNodes = (*source).DataNodes
 		pMusterv1StatefulSetStatus = &musterv1StatefulSetStatus
 	}
 	return pMusterv1StatefulSetStatus

@@ -235,7 +235,7 @@ type Round struct{ scheduler *scheduler }
 func NewRound(nodes []Node, pods []Pod) *Round { return &Round{newScheduler(nodes, pods)} }
 
 // Place chooses a node for p and reserves the pod's resources on that node for the rest of the round. The pod must have been
-// passed to NewRound.
+// passed to NewRound, possibly with another VolumeNode.
 func (r *Round) Place(p *Pod) Result { return r.scheduler.place(p) }
 
 // Refusal explains why a pod does not fit on a node. Why is empty if the pod fits.

@@ -3,6 +3,7 @@ package workload
 import (
 	"cmp"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
 
@@ -23,6 +24,7 @@ func decideStatefulSet(s *spec.StatefulSet, in Input) Decision {
 	}
 	slices.SortFunc(c.surplus, func(a, b *Pod) int { return cmp.Compare(ordinalOf(b), ordinalOf(a)) })
 	if s.Deleting() {
+		c.forgetData()
 		return c.remove()
 	}
 	c.updateHistory(*s.Spec.RevisionHistoryLimit, false)
@@ -191,7 +193,8 @@ func (c *statefulSet) status() {
 	}
 	st.CurrentRevision = c.revisionName(c.current.Hash)
 	st.CurrentReplicas = live(func(p Pod) bool { return p.TemplateHash() == c.current.Hash })
-	if st != c.Status {
+	st.DataNodes = c.followData()
+	if !reflect.DeepEqual(st, c.Status) {
 		c.out.Status = &st
 	}
 }

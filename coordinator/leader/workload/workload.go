@@ -28,6 +28,8 @@ type Pod struct {
 	Ready bool
 	// Bound is true if the pod has a node.
 	Bound bool
+	// Node is the name of that node.
+	Node string
 	// Stuck is empty unless the pod is on a node that is not Ready, and muster can neither move nor remove it by itself. It then names
 	// the pod, the node and the command that ends the wait.
 	Stuck string
@@ -68,7 +70,8 @@ type Decision struct {
 	Forget []*spec.ControllerRevision
 	// Status is a pointer to the new status, such as a *spec.DeploymentStatus. It is nil if the status is unchanged.
 	Status any
-	// Events are what to record about the workload once the decision is stored. Each has a type, a reason and a message.
+	// Events are what to record about the workload once the decision is stored. Each has a type, a reason and a message. An event
+	// about a pod also has Involved.
 	Events []spec.Event
 	// Recheck is the time at which Decide must be called again, even if the input is unchanged. It is zero if no such call is needed.
 	Recheck time.Time

@@ -273,7 +273,9 @@ type PersistentVolumeClaimStatus struct {
 	// The state.
 	Phase ClaimPhase `protobuf:"varint,1,opt,name=phase,proto3,enum=muster.v1.ClaimPhase" json:"phase,omitempty"`
 	// The node that has the data. It is empty until a pod uses the claim, and for a shared claim.
-	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// Names the node and the directory that have data of an earlier claim with the same name. It is empty if there are none.
+	Warning       string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -318,6 +320,13 @@ func (x *PersistentVolumeClaimStatus) GetPhase() ClaimPhase {
 func (x *PersistentVolumeClaimStatus) GetNode() string {
 	if x != nil {
 		return x.Node
+	}
+	return ""
+}
+
+func (x *PersistentVolumeClaimStatus) GetWarning() string {
+	if x != nil {
+		return x.Warning
 	}
 	return ""
 }
@@ -1167,10 +1176,11 @@ const file_muster_v1_claim_proto_rawDesc = "" +
 	"\x19PersistentVolumeClaimSpec\x128\n" +
 	"\faccess_modes\x18\x01 \x03(\x0e2\x15.muster.v1.AccessModeR\vaccessModes\x12,\n" +
 	"\x12storage_class_name\x18\x02 \x01(\tR\x10storageClassName\x12#\n" +
-	"\rstorage_bytes\x18\x03 \x01(\x03R\fstorageBytes\"^\n" +
+	"\rstorage_bytes\x18\x03 \x01(\x03R\fstorageBytes\"x\n" +
 	"\x1bPersistentVolumeClaimStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.muster.v1.ClaimPhaseR\x05phase\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\"\x7f\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
+	"\awarning\x18\x03 \x01(\tR\awarning\"\x7f\n" +
 	"\x10PersistentVolume\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\vdata_dir_id\x18\x02 \x01(\tR\tdataDirId\x12\x1a\n" +

@@ -482,7 +482,9 @@ type StatefulSetStatus struct {
 	// The number of update_revision in the history.
 	Revision int64 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"`
 	// What the StatefulSet waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
-	Waiting       string `protobuf:"bytes,10,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	Waiting string `protobuf:"bytes,10,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// The last node of each pod that keeps data in a hostPath, by the name of the pod. Its replacement returns there.
+	DataNodes     map[string]string `protobuf:"bytes,11,rep,name=data_nodes,json=dataNodes,proto3" json:"data_nodes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -585,6 +587,13 @@ func (x *StatefulSetStatus) GetWaiting() string {
 		return x.Waiting
 	}
 	return ""
+}
+
+func (x *StatefulSetStatus) GetDataNodes() map[string]string {
+	if x != nil {
+		return x.DataNodes
+	}
+	return nil
 }
 
 // ListStatefulSetRevisionsRequest is the request of ListStatefulSetRevisions.
@@ -1516,7 +1525,7 @@ const file_muster_v1_statefulset_proto_rawDesc = "" +
 	"\x04Type\x12\x14\n" +
 	"\x10TYPE_UNSPECIFIED\x10\x00\x12*\n" +
 	"\x13TYPE_ROLLING_UPDATE\x10\x01\x1a\x11\x82\xb5\x18\rRollingUpdate\x12 \n" +
-	"\x0eTYPE_ON_DELETE\x10\x02\x1a\f\x82\xb5\x18\bOnDelete\"\x96\x03\n" +
+	"\x0eTYPE_ON_DELETE\x10\x02\x1a\f\x82\xb5\x18\bOnDelete\"\xa0\x04\n" +
 	"\x11StatefulSetStatus\x12/\n" +
 	"\x13observed_generation\x18\x01 \x01(\x03R\x12observedGeneration\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x05R\breplicas\x12%\n" +
@@ -1528,7 +1537,12 @@ const file_muster_v1_statefulset_proto_rawDesc = "" +
 	"\x0fupdate_revision\x18\b \x01(\tR\x0eupdateRevision\x12\x1a\n" +
 	"\brevision\x18\t \x01(\x03R\brevision\x12\x18\n" +
 	"\awaiting\x18\n" +
-	" \x01(\tR\awaiting\"\x8f\x01\n" +
+	" \x01(\tR\awaiting\x12J\n" +
+	"\n" +
+	"data_nodes\x18\v \x03(\v2+.muster.v1.StatefulSetStatus.DataNodesEntryR\tdataNodes\x1a<\n" +
+	"\x0eDataNodesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8f\x01\n" +
 	"\x1fListStatefulSetRevisionsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
@@ -1609,7 +1623,7 @@ func file_muster_v1_statefulset_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_statefulset_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_muster_v1_statefulset_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_muster_v1_statefulset_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_muster_v1_statefulset_proto_goTypes = []any{
 	(PodManagementPolicy)(0),                 // 0: muster.v1.PodManagementPolicy
 	(StatefulSetUpdateStrategy_Type)(0),      // 1: muster.v1.StatefulSetUpdateStrategy.Type
@@ -1635,63 +1649,65 @@ var file_muster_v1_statefulset_proto_goTypes = []any{
 	(*StatefulSetFilter)(nil),                // 21: muster.v1.StatefulSetFilter
 	nil,                                      // 22: muster.v1.ClaimTemplate.LabelsEntry
 	nil,                                      // 23: muster.v1.ClaimTemplate.AnnotationsEntry
-	(*ObjectMeta)(nil),                       // 24: muster.v1.ObjectMeta
-	(*LabelSelector)(nil),                    // 25: muster.v1.LabelSelector
-	(*PodTemplate)(nil),                      // 26: muster.v1.PodTemplate
-	(*durationpb.Duration)(nil),              // 27: google.protobuf.Duration
-	(*PersistentVolumeClaimSpec)(nil),        // 28: muster.v1.PersistentVolumeClaimSpec
-	(*IntOrPercent)(nil),                     // 29: muster.v1.IntOrPercent
-	(*ControllerRevision)(nil),               // 30: muster.v1.ControllerRevision
-	(ChangeType)(0),                          // 31: muster.v1.ChangeType
-	(WriteResult)(0),                         // 32: muster.v1.WriteResult
+	nil,                                      // 24: muster.v1.StatefulSetStatus.DataNodesEntry
+	(*ObjectMeta)(nil),                       // 25: muster.v1.ObjectMeta
+	(*LabelSelector)(nil),                    // 26: muster.v1.LabelSelector
+	(*PodTemplate)(nil),                      // 27: muster.v1.PodTemplate
+	(*durationpb.Duration)(nil),              // 28: google.protobuf.Duration
+	(*PersistentVolumeClaimSpec)(nil),        // 29: muster.v1.PersistentVolumeClaimSpec
+	(*IntOrPercent)(nil),                     // 30: muster.v1.IntOrPercent
+	(*ControllerRevision)(nil),               // 31: muster.v1.ControllerRevision
+	(ChangeType)(0),                          // 32: muster.v1.ChangeType
+	(WriteResult)(0),                         // 33: muster.v1.WriteResult
 }
 var file_muster_v1_statefulset_proto_depIdxs = []int32{
-	24, // 0: muster.v1.StatefulSet.meta:type_name -> muster.v1.ObjectMeta
+	25, // 0: muster.v1.StatefulSet.meta:type_name -> muster.v1.ObjectMeta
 	3,  // 1: muster.v1.StatefulSet.spec:type_name -> muster.v1.StatefulSetSpec
 	6,  // 2: muster.v1.StatefulSet.status:type_name -> muster.v1.StatefulSetStatus
-	25, // 3: muster.v1.StatefulSetSpec.selector:type_name -> muster.v1.LabelSelector
-	26, // 4: muster.v1.StatefulSetSpec.template:type_name -> muster.v1.PodTemplate
+	26, // 3: muster.v1.StatefulSetSpec.selector:type_name -> muster.v1.LabelSelector
+	27, // 4: muster.v1.StatefulSetSpec.template:type_name -> muster.v1.PodTemplate
 	4,  // 5: muster.v1.StatefulSetSpec.volume_claim_templates:type_name -> muster.v1.ClaimTemplate
 	0,  // 6: muster.v1.StatefulSetSpec.pod_management_policy:type_name -> muster.v1.PodManagementPolicy
 	5,  // 7: muster.v1.StatefulSetSpec.update_strategy:type_name -> muster.v1.StatefulSetUpdateStrategy
-	27, // 8: muster.v1.StatefulSetSpec.min_ready:type_name -> google.protobuf.Duration
+	28, // 8: muster.v1.StatefulSetSpec.min_ready:type_name -> google.protobuf.Duration
 	22, // 9: muster.v1.ClaimTemplate.labels:type_name -> muster.v1.ClaimTemplate.LabelsEntry
 	23, // 10: muster.v1.ClaimTemplate.annotations:type_name -> muster.v1.ClaimTemplate.AnnotationsEntry
-	28, // 11: muster.v1.ClaimTemplate.spec:type_name -> muster.v1.PersistentVolumeClaimSpec
+	29, // 11: muster.v1.ClaimTemplate.spec:type_name -> muster.v1.PersistentVolumeClaimSpec
 	1,  // 12: muster.v1.StatefulSetUpdateStrategy.type:type_name -> muster.v1.StatefulSetUpdateStrategy.Type
-	29, // 13: muster.v1.StatefulSetUpdateStrategy.max_unavailable:type_name -> muster.v1.IntOrPercent
-	30, // 14: muster.v1.ListStatefulSetRevisionsResponse.revisions:type_name -> muster.v1.ControllerRevision
-	2,  // 15: muster.v1.GetStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
-	21, // 16: muster.v1.ListStatefulSetsRequest.filter:type_name -> muster.v1.StatefulSetFilter
-	2,  // 17: muster.v1.ListStatefulSetsResponse.stateful_sets:type_name -> muster.v1.StatefulSet
-	21, // 18: muster.v1.WatchStatefulSetsRequest.filter:type_name -> muster.v1.StatefulSetFilter
-	31, // 19: muster.v1.WatchStatefulSetsResponse.type:type_name -> muster.v1.ChangeType
-	2,  // 20: muster.v1.WatchStatefulSetsResponse.stateful_set:type_name -> muster.v1.StatefulSet
-	2,  // 21: muster.v1.CreateStatefulSetRequest.stateful_set:type_name -> muster.v1.StatefulSet
-	2,  // 22: muster.v1.CreateStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
-	2,  // 23: muster.v1.UpdateStatefulSetRequest.stateful_set:type_name -> muster.v1.StatefulSet
-	2,  // 24: muster.v1.UpdateStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
-	32, // 25: muster.v1.UpdateStatefulSetResponse.result:type_name -> muster.v1.WriteResult
-	2,  // 26: muster.v1.DeleteStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
-	9,  // 27: muster.v1.StatefulSetService.GetStatefulSet:input_type -> muster.v1.GetStatefulSetRequest
-	11, // 28: muster.v1.StatefulSetService.ListStatefulSets:input_type -> muster.v1.ListStatefulSetsRequest
-	13, // 29: muster.v1.StatefulSetService.WatchStatefulSets:input_type -> muster.v1.WatchStatefulSetsRequest
-	15, // 30: muster.v1.StatefulSetService.CreateStatefulSet:input_type -> muster.v1.CreateStatefulSetRequest
-	17, // 31: muster.v1.StatefulSetService.UpdateStatefulSet:input_type -> muster.v1.UpdateStatefulSetRequest
-	19, // 32: muster.v1.StatefulSetService.DeleteStatefulSet:input_type -> muster.v1.DeleteStatefulSetRequest
-	7,  // 33: muster.v1.StatefulSetService.ListStatefulSetRevisions:input_type -> muster.v1.ListStatefulSetRevisionsRequest
-	10, // 34: muster.v1.StatefulSetService.GetStatefulSet:output_type -> muster.v1.GetStatefulSetResponse
-	12, // 35: muster.v1.StatefulSetService.ListStatefulSets:output_type -> muster.v1.ListStatefulSetsResponse
-	14, // 36: muster.v1.StatefulSetService.WatchStatefulSets:output_type -> muster.v1.WatchStatefulSetsResponse
-	16, // 37: muster.v1.StatefulSetService.CreateStatefulSet:output_type -> muster.v1.CreateStatefulSetResponse
-	18, // 38: muster.v1.StatefulSetService.UpdateStatefulSet:output_type -> muster.v1.UpdateStatefulSetResponse
-	20, // 39: muster.v1.StatefulSetService.DeleteStatefulSet:output_type -> muster.v1.DeleteStatefulSetResponse
-	8,  // 40: muster.v1.StatefulSetService.ListStatefulSetRevisions:output_type -> muster.v1.ListStatefulSetRevisionsResponse
-	34, // [34:41] is the sub-list for method output_type
-	27, // [27:34] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	30, // 13: muster.v1.StatefulSetUpdateStrategy.max_unavailable:type_name -> muster.v1.IntOrPercent
+	24, // 14: muster.v1.StatefulSetStatus.data_nodes:type_name -> muster.v1.StatefulSetStatus.DataNodesEntry
+	31, // 15: muster.v1.ListStatefulSetRevisionsResponse.revisions:type_name -> muster.v1.ControllerRevision
+	2,  // 16: muster.v1.GetStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
+	21, // 17: muster.v1.ListStatefulSetsRequest.filter:type_name -> muster.v1.StatefulSetFilter
+	2,  // 18: muster.v1.ListStatefulSetsResponse.stateful_sets:type_name -> muster.v1.StatefulSet
+	21, // 19: muster.v1.WatchStatefulSetsRequest.filter:type_name -> muster.v1.StatefulSetFilter
+	32, // 20: muster.v1.WatchStatefulSetsResponse.type:type_name -> muster.v1.ChangeType
+	2,  // 21: muster.v1.WatchStatefulSetsResponse.stateful_set:type_name -> muster.v1.StatefulSet
+	2,  // 22: muster.v1.CreateStatefulSetRequest.stateful_set:type_name -> muster.v1.StatefulSet
+	2,  // 23: muster.v1.CreateStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
+	2,  // 24: muster.v1.UpdateStatefulSetRequest.stateful_set:type_name -> muster.v1.StatefulSet
+	2,  // 25: muster.v1.UpdateStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
+	33, // 26: muster.v1.UpdateStatefulSetResponse.result:type_name -> muster.v1.WriteResult
+	2,  // 27: muster.v1.DeleteStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
+	9,  // 28: muster.v1.StatefulSetService.GetStatefulSet:input_type -> muster.v1.GetStatefulSetRequest
+	11, // 29: muster.v1.StatefulSetService.ListStatefulSets:input_type -> muster.v1.ListStatefulSetsRequest
+	13, // 30: muster.v1.StatefulSetService.WatchStatefulSets:input_type -> muster.v1.WatchStatefulSetsRequest
+	15, // 31: muster.v1.StatefulSetService.CreateStatefulSet:input_type -> muster.v1.CreateStatefulSetRequest
+	17, // 32: muster.v1.StatefulSetService.UpdateStatefulSet:input_type -> muster.v1.UpdateStatefulSetRequest
+	19, // 33: muster.v1.StatefulSetService.DeleteStatefulSet:input_type -> muster.v1.DeleteStatefulSetRequest
+	7,  // 34: muster.v1.StatefulSetService.ListStatefulSetRevisions:input_type -> muster.v1.ListStatefulSetRevisionsRequest
+	10, // 35: muster.v1.StatefulSetService.GetStatefulSet:output_type -> muster.v1.GetStatefulSetResponse
+	12, // 36: muster.v1.StatefulSetService.ListStatefulSets:output_type -> muster.v1.ListStatefulSetsResponse
+	14, // 37: muster.v1.StatefulSetService.WatchStatefulSets:output_type -> muster.v1.WatchStatefulSetsResponse
+	16, // 38: muster.v1.StatefulSetService.CreateStatefulSet:output_type -> muster.v1.CreateStatefulSetResponse
+	18, // 39: muster.v1.StatefulSetService.UpdateStatefulSet:output_type -> muster.v1.UpdateStatefulSetResponse
+	20, // 40: muster.v1.StatefulSetService.DeleteStatefulSet:output_type -> muster.v1.DeleteStatefulSetResponse
+	8,  // 41: muster.v1.StatefulSetService.ListStatefulSetRevisions:output_type -> muster.v1.ListStatefulSetRevisionsResponse
+	35, // [35:42] is the sub-list for method output_type
+	28, // [28:35] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_statefulset_proto_init() }
@@ -1709,7 +1725,7 @@ func file_muster_v1_statefulset_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_statefulset_proto_rawDesc), len(file_muster_v1_statefulset_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

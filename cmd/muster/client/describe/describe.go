@@ -134,6 +134,9 @@ func describe(ctx context.Context, c *object.Client, t object.Ref) (string, erro
 		}
 		d.columns(i)
 		d.line(0, "Used By", claimUsers(pods, t.Name)...)
+		if warning := x.GetStatus().GetWarning(); warning != "" {
+			d.line(0, "Warning", warning)
+		}
 		if x.GetMeta().GetDeleteTime() != nil {
 			d.line(0, "Waits For", "the deletion of these pods")
 		}
