@@ -25,10 +25,15 @@ func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, extraTxn store.Txn) er
 	if err != nil {
 		return fmt.Errorf("evict pod %s: %w", p.Key(), err)
 	}
+	l.avoidNode(p)
+	return l.deps.Cache.Wait(ctx, rev)
+}
+
+// avoidNode keeps a pod off its current node when it is placed again.
+func (l *Leader) avoidNode(p *fleet.Pod) {
 	l.mu.Lock()
 	l.avoid[p.Key()] = avoided{uid: p.UID, node: p.Node()}
 	l.mu.Unlock()
-	return l.deps.Cache.Wait(ctx, rev)
 }
 
 // Errors returned by Move.
@@ -84,6 +89,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	if n.Verdict() == spec.VerdictLost {
 		stays := p.StayReason() != ""
 		if !stays && l.waitReason(p.Pod) == "" {
+			l.avoidNode(&p)
 			return nil // failover moves the pod as soon as that is safe
 		}
 		if !acceptRisk {
@@ -100,9 +106,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	if p.RunsOnce() && p.Started() {
 		return fmt.Errorf("pod %s %w", name, ErrRunsOnce)
 	}
-	l.mu.Lock()
-	l.avoid[name] = avoided{uid: p.UID, node: p.Node()}
-	l.mu.Unlock()
+	l.avoidNode(&p)
 	if p.Stop != nil {
 		return nil
 	}

@@ -60,6 +60,7 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 		case p.Deleting():
 			ending = append(ending, p)
 			ends = append(ends, mergeTxns(removeTxn(p), extraTxn))
+		case t.heldByRollout(p):
 		case p.RunsOnce() && p.Binding != nil:
 			// The pod's node is lost. Mark the pod as Failed instead of moving it, because restartPolicy Never forbids a second
 			// run. Even a Pending pod may have started since its agent last reported.

@@ -58,9 +58,7 @@ func (t *loop) stopForTaint(p *fleet.Pod, taint spec.Taint, keepOff bool) {
 		return
 	}
 	if keepOff {
-		t.mu.Lock()
-		t.avoid[name] = avoided{uid: p.UID, node: node}
-		t.mu.Unlock()
+		t.avoidNode(p)
 	}
 	t.deps.Log.Info("pod has to leave a tainted node", "pod", name.String(), "node", node, "taint", taint.String())
 	t.deps.Events.Record(podRef(p.Pod), spec.EventNormal, "TaintEviction",

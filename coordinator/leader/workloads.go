@@ -22,6 +22,8 @@ type workloadMemo struct {
 	due  time.Duration
 	// nodes is the fleet.Index.NodesRevision that the decision has used, or 0 if it does not depend on the nodes.
 	nodes int64
+	// held is the decision's Hold.
+	held []*spec.Pod
 }
 
 // workloadInputs contains a workload's store revisions and the state of its restart limiter. The leader compares these values to
@@ -45,6 +47,7 @@ type storedWorkload struct {
 	owned     []spec.Workload
 	// nodes is set to fleet.Index.NodesRevision when the decision reads the nodes.
 	nodes int64
+	held  []*spec.Pod
 }
 
 func (w *storedWorkload) String() string {
@@ -67,9 +70,10 @@ func (w *storedWorkload) revisionKey(hash string) store.Key {
 func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duration {
 	recheck := now + resyncInterval
 	all := t.loadWorkloads(v)
+	newLoss := len(t.plan.Status) > 0 && len(t.plan.Evacuate) > 0 // pods may move before the index shows the verdict
 	for uid, w := range all {
 		was, ok := t.workloads[uid]
-		sameNodes := was.nodes == 0 || was.nodes == t.index.NodesRevision
+		sameNodes := !newLoss && (was.nodes == 0 || was.nodes == t.index.NodesRevision)
 		if ok && was.seen == w.workloadInputs && sameNodes && now < was.due && !t.index.DirtyOwners[uid] {
 			recheck = min(recheck, was.due)
 			continue
@@ -78,9 +82,9 @@ func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duratio
 		t.failed = false
 		due := t.reconcileWorkload(now, v, w)
 		if t.failed { // retry in the next reconciliation
-			delete(t.workloads, uid)
+			t.workloads[uid] = workloadMemo{held: w.held}
 		} else {
-			t.workloads[uid] = workloadMemo{w.workloadInputs, due, w.nodes}
+			t.workloads[uid] = workloadMemo{w.workloadInputs, due, w.nodes, w.held}
 			delete(t.index.DirtyOwners, uid)
 		}
 		t.failed = t.failed || failed
@@ -89,6 +93,14 @@ func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duratio
 	maps.DeleteFunc(t.workloads, func(uid string, _ workloadMemo) bool { return all[uid] == nil })
 	maps.DeleteFunc(t.index.DirtyOwners, func(uid string, _ bool) bool { return all[uid] == nil })
 	return recheck
+}
+
+// heldByRollout reports whether the pod's workload keeps it on its failed node. "muster move" overrides that.
+func (t *loop) heldByRollout(p *fleet.Pod) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	moved := t.riskAccepted[p.Epoch] || t.avoid[p.Key()].uid == p.UID
+	return !moved && p.Owner != nil && slices.Contains(t.workloads[p.Owner.UID].held, p.Pod)
 }
 
 // loadWorkloads returns all workloads by UID. It deletes the history of those that no longer exist.
@@ -148,6 +160,9 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 				continue
 			}
 			one := workload.Node{Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady && !n.Info.ShuttingDown}
+			if n.Status != nil {
+				one.Since = n.Status.Since
+			}
 			if n.User != nil {
 				one.Taints = n.User.Taints
 			}
@@ -164,6 +179,9 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 		}
 		if why := fleet.Stuck(v, p); why != "" {
 			one.Stuck = fmt.Sprintf("pod %s waits on node %s: %s", p.Name, p.Node(), why)
+		}
+		if n, exists := fleet.LookupNode(v, p.Node()); exists && (n.Verdict() != spec.VerdictReady || t.plan.Evacuate[n.Name] != "") {
+			one.DownNode = n.Name
 		}
 		if shown.Reason == reasonNodeLost {
 			one.LostWith = p.Node()
@@ -188,6 +206,7 @@ func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWork
 	in := t.workloadInput(v, w)
 	pods := t.index.ByOwner[w.ObjectMeta().UID]
 	out := workload.Decide(w.Workload, in)
+	w.held = out.Hold
 	if t.restoring && slices.ContainsFunc(pods, func(p *fleet.Pod) bool { return restore.Unreported(p) && !onLostNode(v, p) }) {
 		// The store was restored from a snapshot, and the health of some pods is still unknown. Update only the status, and do
 		// not create or delete pods.
@@ -246,7 +265,15 @@ func (t *loop) writeObjects(v *store.View, w *storedWorkload, out workload.Decis
 		txns = append(txns, store.Swap(rec.Key, rec.Revision, del))
 	}
 	for i, r := range t.commitAll(txns) {
-		t.writeFailed(r.err, "create or delete "+txns[i].Then[0].Key.String())
+		write := txns[i].Then[0]
+		if t.writeFailed(r.err, "create or delete "+write.Key.String()) || w.kind.Name != spec.KindDaemonSet {
+			continue
+		}
+		if write.Value.(*spec.Pod).Deleting() {
+			t.deps.Events.Record(w.ref(), spec.EventNormal, "SuccessfulDelete", "Deleted pod: "+write.Key.Name)
+		} else {
+			t.deps.Events.Record(w.ref(), spec.EventNormal, "SuccessfulCreate", "Created pod: "+write.Key.Name)
+		}
 	}
 }
 

@@ -337,6 +337,7 @@ func (c *decoding) daemonSetStatus(context *parser, source *v11.DaemonSetStatus)
 		specDaemonSetStatus.NumberAvailable = (*source).NumberAvailable
 		specDaemonSetStatus.Revision = (*source).Revision
 		specDaemonSetStatus.Waiting = (*source).Waiting
+		specDaemonSetStatus.SkippedNodes = (*source).SkippedNodes
 		pSpecDaemonSetStatus = &specDaemonSetStatus
 	}
 	return pSpecDaemonSetStatus
@@ -953,6 +954,7 @@ func (c *decoding) pMusterv1DaemonSetStatusToSpecDaemonSetStatus(source *v11.Dae
 		specDaemonSetStatus.NumberAvailable = (*source).NumberAvailable
 		specDaemonSetStatus.Revision = (*source).Revision
 		specDaemonSetStatus.Waiting = (*source).Waiting
+		specDaemonSetStatus.SkippedNodes = (*source).SkippedNodes
 	}
 	return specDaemonSetStatus
 }
@@ -2527,6 +2529,7 @@ func (c *encoding) daemonSetStatus(source *spec.DaemonSetStatus) *v11.DaemonSetS
 		musterv1DaemonSetStatus.NumberAvailable = (*source).NumberAvailable
 		musterv1DaemonSetStatus.Revision = (*source).Revision
 		musterv1DaemonSetStatus.Waiting = (*source).Waiting
+		musterv1DaemonSetStatus.SkippedNodes = (*source).SkippedNodes
 		pMusterv1DaemonSetStatus = &musterv1DaemonSetStatus
 	}
 	return pMusterv1DaemonSetStatus
@@ -3603,6 +3606,7 @@ func (c *encoding) specDaemonSetStatusToPMusterv1DaemonSetStatus(source spec.Dae
 	musterv1DaemonSetStatus.NumberAvailable = source.NumberAvailable
 	musterv1DaemonSetStatus.Revision = source.Revision
 	musterv1DaemonSetStatus.Waiting = source.Waiting
+	musterv1DaemonSetStatus.SkippedNodes = source.SkippedNodes
 	return &musterv1DaemonSetStatus
 }
 func (c *encoding) specDaemonSetUpdateStrategyToPMusterv1DaemonSetUpdateStrategy(source spec.DaemonSetUpdateStrategy) *v11.DaemonSetUpdateStrategy {

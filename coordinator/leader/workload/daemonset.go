@@ -1,21 +1,23 @@
 package workload
 
 import (
+	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// decideDaemonSet keeps one pod on each node that the template selects. It leaves the nodes that are not ready alone, so they do not
-// block a rolling update as they do in Kubernetes.
+// decideDaemonSet keeps one pod on each node that the template selects. A node that is not ready counts against a rolling update only if
+// the update has reached it. Kubernetes counts all such nodes.
 func decideDaemonSet(d *spec.DaemonSet, in Input) Decision {
 	c := &daemonSet{DaemonSet: d, controller: newController(spec.KindDaemonSet, d, d.Spec.MinReady, in)}
 	if d.Deleting() {
 		return c.remove()
 	}
 	c.updateHistory(*d.Spec.RevisionHistoryLimit, false)
-	c.status = spec.DaemonSetStatus{ObservedGeneration: d.Generation, Revision: c.newest.Revision}
+	c.status = spec.DaemonSetStatus{ObservedGeneration: d.Generation, Revision: c.newest.Revision, Waiting: d.Status.Waiting}
 	byNode := map[string][]Pod{}
 	for _, p := range c.Pods {
 		byNode[p.Spec.NodeName] = append(byNode[p.Spec.NodeName], p)
@@ -25,8 +27,13 @@ func decideDaemonSet(d *spec.DaemonSet, in Input) Decision {
 		pods := byNode[n.Name]
 		switch start, stay := selects(&d.Spec.Template.Spec, &n); {
 		case start:
-			if one := c.survey(n.Name, pods); n.Ready {
+			switch one := c.survey(&n, pods); {
+			case n.Ready:
 				ready = append(ready, one)
+			case c.newRevision(), one.stale != nil && len(pods) == 1, slices.Contains(d.Status.SkippedNodes, n.Name):
+				c.status.SkippedNodes = append(c.status.SkippedNodes, n.Name)
+			default:
+				c.failed = append(c.failed, n.Name)
 			}
 		case !stay:
 			continue
@@ -42,7 +49,11 @@ func decideDaemonSet(d *spec.DaemonSet, in Input) Decision {
 		}
 	}
 	c.update(ready)
-	if c.status != d.Status {
+	for _, node := range slices.Concat(c.failed, c.status.SkippedNodes) {
+		c.waitFor(spec.EventWarning, "NodeSkipped", "node "+node+" is skipped until it is Ready: "+forgetNode(node))
+	}
+	c.updateWaiting(&c.status.Waiting)
+	if !reflect.DeepEqual(c.status, d.Status) {
 		c.out.Status = &c.status
 	}
 	return c.out
@@ -53,15 +64,24 @@ type daemonSet struct {
 	*spec.DaemonSet
 	controller
 	status spec.DaemonSetStatus
+	// failed has the nodes that are not ready, and that the current template may have killed.
+	failed []string
+}
+
+// newRevision reports whether the stored status is from before the last change of the template.
+func (c *daemonSet) newRevision() bool { return c.Status.Revision != c.status.Revision }
+
+func forgetNode(node string) string {
+	return fmt.Sprintf(`start the node again, or run "muster delete node %s" if it is gone for good`, node)
 }
 
 // daemonNode has the pods of a node that should have one.
 type daemonNode struct {
-	name string
+	*Node
 	// fresh has the current template, and stale another one. Both may be nil, and neither is being deleted.
 	fresh, stale *Pod
-	// empty is true if the node has no pod at all, not even one that is being deleted.
-	empty bool
+	// pods also has those that are being deleted.
+	pods []Pod
 }
 
 // selects reports whether a node may get a new pod, and whether it may keep the one that it has.
@@ -87,6 +107,7 @@ func (c *daemonSet) collectLive(pods []Pod) (live []Pod) {
 		switch {
 		case p.Deleting():
 		case c.finished(p):
+			c.record(spec.EventWarning, "FailedDaemonPod", fmt.Sprintf("Pod %s on node %s has ended, and is deleted", p.Name, p.Spec.NodeName))
 			c.delete(p)
 		default:
 			live = append(live, p)
@@ -97,8 +118,8 @@ func (c *daemonSet) collectLive(pods []Pod) (live []Pod) {
 }
 
 // survey adds a desired node to the status, and deletes its surplus pods.
-func (c *daemonSet) survey(name string, pods []Pod) daemonNode {
-	n := daemonNode{name: name, empty: len(pods) == 0}
+func (c *daemonSet) survey(node *Node, pods []Pod) daemonNode {
+	n := daemonNode{Node: node, pods: pods}
 	live := c.collectLive(pods)
 	for i, p := range live {
 		switch {
@@ -133,32 +154,46 @@ func (c *daemonSet) update(nodes []daemonNode) {
 		room = int(max(strategy.MaxSurge.Of(desired, true), strategy.MaxUnavailable.Of(desired, true)))
 		surge = strategy.MaxSurge.Value > 0
 	}
+	room -= len(c.failed)
+	// An update starts only after the status has recorded which nodes were down before it.
+	halted := room <= 0 || c.newRevision()
 	works := func(p *Pod) bool { return p != nil && c.available(*p) }
+	// A node that returns from a crash shows its pod's old status at first, so the node too must last for minReadySeconds.
+	updated := func(n daemonNode) bool { return works(n.fresh) && c.reached(n.Since.Add(c.minReady)) }
+	var pods []Pod
 	for _, n := range nodes {
-		if surge && n.fresh != nil && n.stale != nil || !surge && !works(n.fresh) && !works(n.stale) {
+		surging := n.fresh != nil && n.stale != nil
+		if surge && surging || !updated(n) && !works(n.stale) {
 			room--
 		}
+		pods = append(pods, n.pods...)
 	}
 	for _, n := range nodes {
 		switch {
-		case n.empty:
-			c.createPod(n.name)
+		case len(n.pods) == 0:
+			c.createPod(n.Name)
 		case n.stale == nil:
 		case n.fresh != nil:
-			if works(n.fresh) || !works(n.stale) || !surge {
+			if updated(n) || !n.stale.Ready || !surge {
 				c.delete(*n.stale)
 			}
 		case strategy.Type == spec.OnDelete:
-		case !works(n.stale):
+			c.waitForDelete(*n.stale)
+		case halted:
+			for _, node := range c.failed {
+				c.waitForNode(node, forgetNode(node))
+			}
+		case !n.stale.Ready:
 			c.delete(*n.stale)
 		case room > 0 && surge:
 			room--
-			c.createPod(n.name)
+			c.createPod(n.Name)
 		case room > 0:
 			room--
 			c.delete(*n.stale)
 		}
 	}
+	c.waitForPods(pods)
 }
 
 // createPod creates the pod of a node. As in Kubernetes, the pod also starts on a cordoned node.

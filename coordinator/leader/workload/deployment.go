@@ -15,20 +15,25 @@ func decideDeployment(d *spec.Deployment, in Input) Decision {
 	r.surge, r.unavailable = int(surge), int(unavailable)
 	if d.Deleting() {
 		r.collectLive()
-		r.status()
+		r.waitForPods(r.Pods)
+		r.setStatus(r.status())
 		return r.remove()
 	}
 	r.updateHistory(*d.Spec.RevisionHistoryLimit, d.Spec.Paused)
 	r.collectLive()
-	r.status()
+	status := r.status()
+	r.holdNewPods()
 	switch {
 	case d.Spec.Paused:
+		r.waitFor(spec.EventNormal, reasonPaused, "the rollout is paused: "+r.rolloutCommand("resume")+" continues it")
 		r.scalePaused()
 	case d.Spec.Strategy.Type == spec.Recreate:
 		r.recreate()
 	default:
 		r.rollingUpdate()
 	}
+	r.waitForPods(r.live)
+	r.setStatus(status)
 	return r.out
 }
 
@@ -52,6 +57,19 @@ func (r *rollout) collectLive() {
 			r.delete(p)
 		default:
 			r.live = append(r.live, p)
+		}
+	}
+}
+
+// holdNewPods calls hold for each pod with another template than the oldest pod. That includes the pods of a paused or undone rollout.
+func (r *rollout) holdNewPods() {
+	if len(r.live) == 0 {
+		return
+	}
+	oldest := slices.MinFunc(r.live, func(a, b Pod) int { return a.CreateTime.Compare(b.CreateTime) })
+	for _, p := range r.live {
+		if p.TemplateHash() != oldest.TemplateHash() {
+			r.hold(p, len(r.live)-r.want()+r.unavailable)
 		}
 	}
 }
@@ -133,6 +151,7 @@ func (r *rollout) recreate() {
 	}
 	fresh = r.deleteSurplus(fresh)
 	if slices.ContainsFunc(r.Pods, func(p Pod) bool { return !r.isCurrent(p) && !p.Phase.Final() }) {
+		r.waitForPods(r.Pods)
 		return
 	}
 	for range r.want() - len(fresh) {

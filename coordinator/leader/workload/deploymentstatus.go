@@ -22,7 +22,7 @@ const (
 )
 
 // status computes the Deployment's status from the pods in r.live.
-func (r *rollout) status() {
+func (r *rollout) status() *spec.DeploymentStatus {
 	live, old := r.live, &r.Status
 	st := spec.DeploymentStatus{
 		ObservedGeneration: r.Generation,
@@ -32,6 +32,7 @@ func (r *rollout) status() {
 		Available:          int32(count(live, r.available)),
 		Revision:           old.Revision,
 		ProgressTime:       old.ProgressTime,
+		Waiting:            old.Waiting,
 	}
 	if r.newest != nil {
 		st.Revision = r.newest.Revision
@@ -60,8 +61,14 @@ func (r *rollout) status() {
 			c.TransitionTime = was.TransitionTime
 		}
 	}
-	if !sameStatus(old, &st) {
-		r.out.Status = &st
+	return &st
+}
+
+// setStatus completes the status, and adds it to the decision if it has changed.
+func (r *rollout) setStatus(st *spec.DeploymentStatus) {
+	r.updateWaiting(&st.Waiting)
+	if !sameStatus(&r.Status, st) {
+		r.out.Status = st
 	}
 }
 
@@ -121,7 +128,8 @@ func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 // sameStatus reports whether two statuses are equal, ignoring the transition times of conditions.
 func sameStatus(a, b *spec.DeploymentStatus) bool {
 	if a.ObservedGeneration != b.ObservedGeneration || a.Replicas != b.Replicas || a.UpdatedReplicas != b.UpdatedReplicas ||
-		a.Ready != b.Ready || a.Available != b.Available || a.Revision != b.Revision || !a.ProgressTime.Equal(b.ProgressTime) {
+		a.Ready != b.Ready || a.Available != b.Available || a.Revision != b.Revision || !a.ProgressTime.Equal(b.ProgressTime) ||
+		a.Waiting != b.Waiting {
 		return false
 	}
 	return slices.EqualFunc(a.Conditions, b.Conditions, func(x, y spec.Condition) bool {

@@ -35,9 +35,16 @@ func decideStatefulSet(s *spec.StatefulSet, in Input) Decision {
 		}
 	}
 	c.out.Forget = slices.DeleteFunc(c.out.Forget, func(h *spec.ControllerRevision) bool { return h == c.current })
-	c.status()
+	status := c.status()
+	c.holdNewPods()
 	if c.scaleUp() && c.scaleDown() && s.Spec.UpdateStrategy.Type == spec.RollingUpdate {
 		c.rollingUpdate()
+	}
+	c.waitForPods(c.Pods)
+	c.waitForUser()
+	c.updateWaiting(&status.Waiting)
+	if !reflect.DeepEqual(status, s.Status) {
+		c.out.Status = &status
 	}
 	return c.out
 }
@@ -122,12 +129,54 @@ func (c *statefulSet) scaleDown() bool {
 	return true
 }
 
+func (c *statefulSet) maxUnavailable() int {
+	if limit := c.Spec.UpdateStrategy.MaxUnavailable; limit != nil {
+		return max(1, int(limit.Of(c.Spec.Replicas, false)))
+	}
+	return 1
+}
+
+// updating reports whether a rolling update has pods left to replace.
+func (c *statefulSet) updating() bool {
+	for i := range c.replicas {
+		if c.outdated(i) {
+			return true
+		}
+	}
+	return false
+}
+
+// holdNewPods calls hold for each pod whose template has not completed a rollout.
+func (c *statefulSet) holdNewPods() {
+	if !c.updating() {
+		return
+	}
+	for _, p := range c.Pods {
+		if p.TemplateHash() != c.current.Hash {
+			c.hold(p, c.maxUnavailable())
+		}
+	}
+}
+
+// waitForUser reports the old pod with the highest ordinal if the strategy does not replace it.
+func (c *statefulSet) waitForUser() {
+	for i, p := range slices.Backward(c.replicas) {
+		switch {
+		case p == nil || p.Deleting() || c.outdated(i):
+			return
+		case c.isCurrent(*p):
+		case c.Spec.UpdateStrategy.Type == spec.OnDelete:
+			c.waitForDelete(*p)
+		default:
+			c.waitFor(spec.EventNormal, "Partitioned",
+				"the update stops before pod "+p.Name+`: lower spec.updateStrategy.rollingUpdate.partition, and run "muster apply" again`)
+		}
+	}
+}
+
 // rollingUpdate deletes outdated pods from the highest ordinal, within maxUnavailable.
 func (c *statefulSet) rollingUpdate() {
-	room := 1
-	if limit := c.Spec.UpdateStrategy.MaxUnavailable; limit != nil {
-		room = max(1, int(limit.Of(c.Spec.Replicas, false)))
-	}
+	room := c.maxUnavailable()
 	for _, p := range c.replicas {
 		if !c.healthy(p) {
 			room--
@@ -179,14 +228,14 @@ func (c *statefulSet) createClaims(pod string) {
 }
 
 // status computes the status. A rollout is complete when exactly the desired pods exist, and all are updated and ready.
-func (c *statefulSet) status() {
+func (c *statefulSet) status() spec.StatefulSetStatus {
 	live := func(which func(Pod) bool) int32 {
 		return int32(count(c.Pods, func(p Pod) bool { return !p.Deleting() && which(p) }))
 	}
 	st := spec.StatefulSetStatus{
 		ObservedGeneration: c.Generation, Replicas: int32(len(c.Pods)), ReadyReplicas: live(func(p Pod) bool { return p.Ready }),
 		AvailableReplicas: live(c.available), UpdatedReplicas: live(c.isCurrent),
-		UpdateRevision: c.revisionName(c.hash), Revision: c.newest.Revision,
+		UpdateRevision: c.revisionName(c.hash), Revision: c.newest.Revision, Waiting: c.Status.Waiting,
 	}
 	if want := c.Spec.Replicas; st.Replicas == want && st.UpdatedReplicas == want && st.ReadyReplicas == want {
 		c.current = c.newest
@@ -194,7 +243,5 @@ func (c *statefulSet) status() {
 	st.CurrentRevision = c.revisionName(c.current.Hash)
 	st.CurrentReplicas = live(func(p Pod) bool { return p.TemplateHash() == c.current.Hash })
 	st.DataNodes = c.followData()
-	if !reflect.DeepEqual(st, c.Status) {
-		c.out.Status = &st
-	}
+	return st
 }

@@ -38,6 +38,8 @@ type Pod struct {
 	Phase      spec.Phase
 	// Evicted is true if the pod's node has evicted it.
 	Evicted bool
+	// DownNode is the pod's node if that node exists and is not Ready.
+	DownNode string
 	// LostWith is the pod's node if the pod has failed because that node was lost.
 	LostWith string
 	// Restarts is the sum over all containers.
@@ -53,6 +55,8 @@ type Node struct {
 	Taints []spec.Taint
 	// Ready is true if the node can start and stop pods now.
 	Ready bool
+	// Since is the time of the node's current verdict.
+	Since time.Time
 }
 
 // Decision lists the next changes for a workload.
@@ -60,6 +64,8 @@ type Decision struct {
 	// Create contains the new objects, such as pods. The caller sets their UID and creation time.
 	Create []spec.Object
 	Delete []*spec.Pod
+	// Hold has the pods that must not fail over until the next decision, because they may have killed their node.
+	Hold []*spec.Pod
 	// DeleteWorkloads has workloads to mark as deleted. It may include the one that is being decided.
 	DeleteWorkloads []spec.Workload
 	// Remove tells the caller to remove the workload from the store. It is set when a deleted workload has no pods left.
@@ -185,9 +191,9 @@ func (c *controller) updateWaiting(waiting *string) {
 func (c *controller) isCurrent(p Pod) bool { return p.TemplateHash() == c.hash }
 
 // available reports whether a pod has been ready for at least minReadySeconds. If a ready pod must still wait, the method
-// schedules another check through Decision.Recheck.
+// schedules another check through Decision.Recheck. A held pod is unavailable, even if its last report says otherwise.
 func (c *controller) available(p Pod) bool {
-	return p.Ready && (c.minReady == 0 || c.reached(p.ReadySince.Add(c.minReady)))
+	return p.Ready && !slices.Contains(c.out.Hold, p.Pod) && (c.minReady == 0 || c.reached(p.ReadySince.Add(c.minReady)))
 }
 
 func (c *controller) recheck(at time.Time) {

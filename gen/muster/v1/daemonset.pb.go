@@ -309,7 +309,9 @@ type DaemonSetStatus struct {
 	// The number of the current template in the history.
 	Revision int64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// What the DaemonSet waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
-	Waiting       string `protobuf:"bytes,9,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	Waiting string `protobuf:"bytes,9,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// The nodes that are not Ready, and failed before the update to this revision reached them. They do not block the update.
+	SkippedNodes  []string `protobuf:"bytes,10,rep,name=skipped_nodes,json=skippedNodes,proto3" json:"skipped_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -405,6 +407,13 @@ func (x *DaemonSetStatus) GetWaiting() string {
 		return x.Waiting
 	}
 	return ""
+}
+
+func (x *DaemonSetStatus) GetSkippedNodes() []string {
+	if x != nil {
+		return x.SkippedNodes
+	}
+	return nil
 }
 
 // ListDaemonSetRevisionsRequest is the request of ListDaemonSetRevisions.
@@ -1318,7 +1327,7 @@ const file_muster_v1_daemonset_proto_rawDesc = "" +
 	"\x04Type\x12\x14\n" +
 	"\x10TYPE_UNSPECIFIED\x10\x00\x12*\n" +
 	"\x13TYPE_ROLLING_UPDATE\x10\x01\x1a\x11\x82\xb5\x18\rRollingUpdate\x12 \n" +
-	"\x0eTYPE_ON_DELETE\x10\x02\x1a\f\x82\xb5\x18\bOnDelete\"\xa5\x03\n" +
+	"\x0eTYPE_ON_DELETE\x10\x02\x1a\f\x82\xb5\x18\bOnDelete\"\xca\x03\n" +
 	"\x0fDaemonSetStatus\x12/\n" +
 	"\x13observed_generation\x18\x01 \x01(\x03R\x12observedGeneration\x128\n" +
 	"\x18desired_number_scheduled\x18\x02 \x01(\x05R\x16desiredNumberScheduled\x12/\n" +
@@ -1328,7 +1337,9 @@ const file_muster_v1_daemonset_proto_rawDesc = "" +
 	"\fnumber_ready\x18\x06 \x01(\x05R\vnumberReady\x12)\n" +
 	"\x10number_available\x18\a \x01(\x05R\x0fnumberAvailable\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x03R\brevision\x12\x18\n" +
-	"\awaiting\x18\t \x01(\tR\awaiting\"\x8d\x01\n" +
+	"\awaiting\x18\t \x01(\tR\awaiting\x12#\n" +
+	"\rskipped_nodes\x18\n" +
+	" \x03(\tR\fskippedNodes\"\x8d\x01\n" +
 	"\x1dListDaemonSetRevisionsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +

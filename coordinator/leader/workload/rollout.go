@@ -1,0 +1,64 @@
+package workload
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// slowPod is how long a pod may take to become ready or to stop before its workload reports the wait. Most rollouts then report none.
+const slowPod = 30 * time.Second
+
+// rolloutCommand returns a quoted command line for the workload, such as "muster rollout undo deployment/web -n default".
+func (c *controller) rolloutCommand(verb string) string {
+	return fmt.Sprintf(`"muster rollout %s %s/%s -n %s"`, verb, strings.ToLower(c.kind), c.owner.Name, c.owner.Namespace)
+}
+
+func podCommand(verb string, p Pod) string {
+	return fmt.Sprintf(`"muster %s pod/%s -n %s"`, verb, p.Name, p.Namespace)
+}
+
+// hold keeps a new pod on its node if that node has failed, because the pod might kill the next node too. The pod then uses up the
+// rollout's budget. The limit is the number of pods that the strategy can spare. Further pods fail over as usual.
+func (c *controller) hold(p Pod, limit int) {
+	if p.DownNode != "" && !p.Deleting() && len(c.out.Hold) < limit {
+		c.out.Hold = append(c.out.Hold, p.Pod)
+		c.waitForNode(p.DownNode, cmp.Or(p.Stuck, podCommand("delete", p)+" tries another node"))
+	}
+}
+
+func (c *controller) waitForNode(node, remedy string) {
+	c.waitFor(spec.EventWarning, "NodeFailedInRollout", fmt.Sprintf(
+		"node %s failed after the update reached it. If the new pod is the cause, run %s. Otherwise: %s", node, c.rolloutCommand("undo"), remedy))
+}
+
+// waitForPods reports the first pod that is stuck on its node, or else the first that is slow to stop or to become ready.
+func (c *controller) waitForPods(pods []Pod) {
+	for _, p := range pods {
+		if p.Stuck != "" {
+			c.waitFor(spec.EventWarning, "PodStuck", p.Stuck)
+		}
+	}
+	for _, p := range pods {
+		switch {
+		case p.Deleting():
+			if c.reached(p.DeleteTime.Add(slowPod)) {
+				c.waitFor(spec.EventNormal, "WaitingForPod", fmt.Sprintf("pod %s has not stopped yet: see %s", p.Name, podCommand("why", p)))
+			}
+		case !p.Ready && c.reached(p.CreateTime.Add(slowPod)):
+			message := fmt.Sprintf("pod %s is not ready: %s shows the cause", p.Name, podCommand("why", p))
+			if c.isCurrent(p) && len(c.History) > 1 {
+				message += ", and " + c.rolloutCommand("undo") + " restores the previous template"
+			}
+			c.waitFor(spec.EventNormal, "WaitingForPod", message)
+		}
+	}
+}
+
+// waitForDelete reports an old pod that the strategy OnDelete leaves to the user.
+func (c *controller) waitForDelete(p Pod) {
+	c.waitFor(spec.EventNormal, "WaitingForDelete", "the update strategy is OnDelete: "+podCommand("delete", p)+" updates the next pod")
+}
