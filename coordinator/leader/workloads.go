@@ -148,10 +148,7 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 	restored, _, _, _ := restore.Load(v) // a term does not start with a damaged record
 	in.RestoreTime = restored.RestoreTime
 	for _, job := range w.owned {
-		in.JobRuns = in.JobRuns || slices.ContainsFunc(t.index.ByOwner[job.ObjectMeta().UID], func(p *fleet.Pod) bool {
-			node, _ := fleet.LookupNode(v, p.Node())
-			return p.Started() && !p.Phase().Final() && node.Verdict() == spec.VerdictReady
-		})
+		in.JobRuns = in.JobRuns || slices.ContainsFunc(t.index.ByOwner[job.ObjectMeta().UID], t.runsOnReadyNode)
 	}
 	in.Nodes = func() (nodes []workload.Node) {
 		w.nodes = max(1, t.index.NodesRevision)
@@ -199,6 +196,12 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 		in.Pods = append(in.Pods, one)
 	}
 	return in
+}
+
+func (t *loop) runsOnReadyNode(p *fleet.Pod) bool {
+	node, _ := fleet.LookupNode(t.index.View, p.Node())
+	initializes := slices.ContainsFunc(p.LastStatus().InitContainers, func(c spec.ContainerStatus) bool { return c.State.Running != nil })
+	return (initializes || p.Phase() == spec.PhaseRunning) && node.Verdict() == spec.VerdictReady
 }
 
 // reconcileWorkload calls workload.Decide and writes the result to the store. It returns the time at which the next call is due.

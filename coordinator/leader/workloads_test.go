@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -63,6 +64,48 @@ func TestACronJobStartsOnTimeAndFollowsItsJobAtOnce(t *testing.T) {
 			t.Errorf("after the Job has finished, the status is %+v", st)
 		}
 	})
+}
+
+func TestADeletedJobStaysUntilItsCronJobHasStoredTheRun(t *testing.T) {
+	lead(t, 1, func(w *world) {
+		j := *w.putCronJob()
+		j.Spec.SuccessfulJobsHistoryLimit = new(int32(0))
+		j.Spec.JobTemplate.Spec.Completions = new(int32(0))
+		w.put(keyOf(store.CronJobs, "web"), &j)
+		allow := w.refuseWrites(store.CronJobState)
+		time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + 20*time.Second)))
+		allow()
+		w.mustCount(store.Jobs, 0)
+		if n := strings.Count(strings.Join(w.events(), "\n"), "Job completed"); n != 1 {
+			t.Errorf("the Job has run %d times", n)
+		}
+	})
+}
+
+func TestOnlyAJobThatRunsOnAReadyNodeExcusesAMissedRun(t *testing.T) {
+	initializing := spec.PodStatus{
+		Phase: spec.PhasePending, InitContainers: []spec.ContainerStatus{{State: spec.ContainerState{Running: &spec.Running{}}}},
+	}
+	for _, status := range []spec.PodStatus{{Phase: spec.PhaseRunning}, initializing} {
+		lead(t, 3, func(w *world) {
+			j := *w.putCronJob()
+			j.Spec.ConcurrencyPolicy = spec.ForbidConcurrent
+			j.Template().Annotations = map[string]string{spec.AnnotationFailover: "stay"}
+			w.put(keyOf(store.CronJobs, "web"), &j)
+			mustMiss := func(want bool, when string) {
+				time.Sleep(2 * time.Minute)
+				if st, _, _ := store.Get[*spec.CronJobStatus](w.cache.View(), keyOf(store.CronJobState, "web")); st.MissedSince.IsZero() == want {
+					t.Errorf("%s, the status is %+v", when, st)
+				}
+			}
+			mustMiss(true, "before the pod starts")
+			pod := fleet.Pods(w.cache.View())[0]
+			w.report(pod.Name, false, status)
+			mustMiss(false, "while the pod runs")
+			w.kill(pod.Node())
+			mustMiss(true, "after the loss of the node")
+		})
+	}
 }
 
 func TestADaemonSetFollowsTheNodesAtOnce(t *testing.T) {

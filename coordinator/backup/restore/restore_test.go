@@ -362,7 +362,7 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 	if alive, err := os.Stat(filepath.Join(restored, datadir.AliveFile)); err != nil || !alive.ModTime().Equal(sum.Time) {
 		t.Errorf("the time since the snapshot would count for the uptime of checks: %v", err)
 	}
-	if state.Longest != 5*time.Minute || !state.Pending || state.Generation <= sum.Revision {
+	if state.Longest != 5*time.Minute || !state.Pending || state.Generation <= sum.Revision || !state.RestoreTime.Equal(now) {
 		t.Errorf("state %+v", state)
 	}
 	db = open(t, restored)

@@ -20,15 +20,13 @@ const cronJobSuspended = `it is suspended. To resume it, set spec.suspend to fal
 func decideCronJob(j *spec.CronJob, in Input) Decision {
 	c := &cronJob{CronJob: j, controller: newController(spec.KindCronJob, j, 0, in), status: j.Status}
 	if j.Deleting() {
-		return c.remove()
-	}
-	c.survey()
-	c.followSchedule()
-	if j.Spec.Suspend {
-		c.status.MissedSince = time.Time{}
-		c.waitFor(spec.EventNormal, "Suspended", cronJobSuspended)
+		c.remove()
+		for _, job := range c.Owned {
+			c.waitFor(spec.EventNormal, "DeletionWaits", job.(*spec.Job).Status.Waiting)
+		}
 	} else {
-		c.findDue()
+		c.survey()
+		c.followSchedule()
 		c.advance()
 	}
 	c.updateWaiting(&c.status.Waiting)
@@ -169,6 +167,12 @@ func (c *cronJob) manualRun() string {
 // advance starts the due run, or says what prevents a run.
 func (c *cronJob) advance() {
 	st := &c.status
+	if c.Spec.Suspend {
+		st.MissedSince = time.Time{}
+		c.waitFor(spec.EventNormal, "Suspended", cronJobSuspended)
+		return
+	}
+	c.findDue()
 	if c.JobRuns {
 		st.MissedSince = time.Time{}
 	}
