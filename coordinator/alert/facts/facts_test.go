@@ -257,6 +257,45 @@ func TestFailedJobsAreReportedEvenIfTheyAreDeletedAtOnce(t *testing.T) {
 	}
 }
 
+func TestAMissedRunIsOneAlertAfterFiveMinutes(t *testing.T) {
+	miss := func(f *fixture, since time.Time) {
+		f.put(store.CronJobs, "backup", &spec.CronJob{Meta: meta("backup")})
+		f.put(store.CronJobState, "backup", &spec.CronJobStatus{MissedSince: since, Waiting: "waits for job backup-1"})
+	}
+	for name, end := range map[string]func(*fixture){
+		"a run starts":  func(f *fixture) { miss(f, time.Time{}) },
+		"it is deleted": func(f *fixture) { f.put(store.CronJobs, "backup", nil) },
+		"it is muted": func(f *fixture) {
+			muted := &spec.CronJob{Meta: meta("backup")}
+			muted.Annotations = off
+			f.put(store.CronJobs, "backup", muted)
+		},
+		"cluster alerts are off": func(f *fixture) {
+			f.deps.Off = true
+			f.takeOver(0)
+		},
+	} {
+		inCluster(t, name, func(f *fixture) {
+			miss(f, time.Now())
+			f.run(time.Minute)
+			f.takeOver(0)
+			f.expect(4*time.Minute-time.Second, "")
+			f.expect(2*time.Second, "+CronJobMissed", "workload:backup", "waits for job backup-1")
+			f.takeOver(0)
+			f.expect(someMinutes, "")
+			end(f)
+			f.expect(35*time.Second, "-CronJobMissed")
+			f.expect(someMinutes, "")
+		})
+	}
+	inCluster(t, "a run that starts right after an outage is quiet", func(f *fixture) {
+		miss(f, time.Now().Add(-time.Hour))
+		f.run(20 * time.Second)
+		miss(f, time.Time{})
+		f.expect(someMinutes, "")
+	})
+}
+
 func TestEachLeaderReportsAGapUntilItIsDelivered(t *testing.T) {
 	inCluster(t, "gap", func(f *fixture) {
 		f.deps.PlannedStart = time.Now().Add(time.Hour)

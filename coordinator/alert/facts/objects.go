@@ -124,7 +124,7 @@ func (o *objects) collectMoves() {
 	}
 }
 
-// collectStatuses finds the failed Jobs, and the workloads without a ready pod.
+// collectStatuses finds the failed Jobs, the missed runs, and the workloads without a ready pod.
 func (o *objects) collectStatuses() {
 	for _, kind := range fleet.Workloads {
 		for record := range o.view.All(kind.Status) {
@@ -138,6 +138,12 @@ func (o *objects) collectStatuses() {
 				noneReady = status.ReadyReplicas == 0
 			case *spec.DaemonSetStatus:
 				noneReady = status.NumberReady == 0 && status.DesiredNumberScheduled > 0
+			case *spec.CronJobStatus:
+				if !status.MissedSince.IsZero() {
+					w := o.workload(kind.Name, o.lookup(kind.Name, key.ObjectName()))
+					w.MissedSince = status.MissedSince
+					w.Waiting = status.Waiting
+				}
 			case *spec.JobStatus: // the retries of a Job take 10 minutes by default, and a CronJob may replace it before that
 				backsOff := status.ConsecutiveFailures > 1 && status.Active == 0
 				noneReady = backsOff && status.Finished() == nil && status.Holds(spec.JobSuspended) == nil

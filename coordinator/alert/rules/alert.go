@@ -32,6 +32,7 @@ const (
 	FailoverFrozen         = "FailoverFrozen"
 	CertificateExpiring    = "CertificateExpiring"
 	JobFailed              = "JobFailed"
+	CronJobMissed          = "CronJobMissed"
 )
 
 // The values of the label "severity". A check's own label may have another one.

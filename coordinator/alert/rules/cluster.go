@@ -30,7 +30,7 @@ const TurnedOff = "turned off"
 
 var clusterAlerts = []string{
 	NodeLost, CoordinatorUnreachable, StoreAlmostFull, FailoverFrozen, CertificateExpiring,
-	PodCrashLooping, WorkloadUnavailable, FailoverWaiting, JobFailed,
+	PodCrashLooping, WorkloadUnavailable, FailoverWaiting, JobFailed, CronJobMissed,
 }
 
 // Control has the facts about the coordinators and their store. The zero value is healthy.

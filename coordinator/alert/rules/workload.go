@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,6 +15,9 @@ const (
 	unavailableWait = 150 * time.Second
 	// maxCrashHold is the time after which an agent no longer counts a container's earlier crashes.
 	maxCrashHold = 10 * time.Minute
+	// maxRunDelay is how late the run of a CronJob may be. A leader must see the last catchUpWait of that time, so that the run can
+	// start after an outage.
+	maxRunDelay, catchUpWait = 5 * time.Minute, 30 * time.Second
 )
 
 // Workload is a workload with a problem. A pod without an owner is its own workload, and the Jobs of a CronJob belong to the CronJob.
@@ -30,6 +34,9 @@ type Workload struct {
 	HasMutedPod bool
 	// Failure is the condition of a failed Job that no success has followed, or nil.
 	Failure *spec.Condition
+	// MissedSince and Waiting are from the status of a CronJob whose due run has not started.
+	MissedSince time.Time
+	Waiting     string
 }
 
 // Pod is a pod that is not ready.
@@ -53,6 +60,9 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	}
 	if w.Failure != nil {
 		report(JobFailed, problem{}, "has failed", func(p Pod) bool { return p.Failed })
+	}
+	if !w.MissedSince.IsZero() && c.Now.Sub(w.MissedSince) > maxRunDelay-catchUpWait {
+		report(CronJobMissed, problem{wait: catchUpWait}, "has missed a run", func(p Pod) bool { return w.Waiting == "" && !p.Failed })
 	}
 	reported := c.fires(WorkloadUnavailable, subject) || c.fires(JobFailed, subject)
 
@@ -86,7 +96,7 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 
 // beginWorkload fires an alert with the cause of the pod at an index, which is negative if there is none.
 func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
-	description := "There is no pod to examine"
+	description := cmp.Or(w.Waiting, "There is no pod to examine")
 	if index >= 0 {
 		why := c.facts.Why(w.Pods[index])
 		if why == "" {
