@@ -316,7 +316,9 @@ type Mount struct {
 	Volume string
 	// SubPath selects a path inside Source or Volume. The path is created if it is missing. Symlinks in the path must not lead
 	// out of Source or Volume.
-	SubPath  string
+	SubPath string
+	// Empty mounts an empty directory in place of Volume. SubPath must not be set.
+	Empty    bool
 	Target   string
 	ReadOnly bool
 }

@@ -212,6 +212,11 @@ func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, cfg *container.Conta
 		all = append(all, spec.Event{Reason: spec.ReasonRightNotGiven, Message: "A requested right has no effect: the pod is on a node " + why})
 	}
 	for i, m := range cfg.Mounts {
+		if m.Empty {
+			all = append(all, spec.Event{Reason: "SubPathMissing", Message: fmt.Sprintf(
+				"Volume %q has no file for subPath %q, so %s is an empty directory. Correct the subPath, or add the key and restart the pod",
+				m.Volume, sc.Mounts[i].SubPath, m.Target)})
+		}
 		f := b.foreign(p, cfg, m)
 		if f == nil || f.denied == "" {
 			continue

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/volume"
@@ -62,6 +63,10 @@ func (b *Builder) mount(p Pod, m spec.Mount, mapped bool) (container.Mount, erro
 		out.Volume = v.Name
 	case v.Files != nil:
 		out.Volume, out.ReadOnly = v.Name, true
+		// The kubelet creates a missing subPath inside the volume, where it hides a key that is added later.
+		if b.lacksSubPath(p, v.Files, m.SubPath) {
+			out.SubPath, out.Empty = "", true
+		}
 	case v.Claim != nil:
 		var err error
 		if out.Source, err = b.claim(p, v.Claim.ClaimName, mapped); err != nil {
@@ -86,6 +91,14 @@ func (b *Builder) mount(p Pod, m spec.Mount, mapped bool) (container.Mount, erro
 		}
 	}
 	return out, nil
+}
+
+// lacksSubPath reports whether a volume has neither a file nor a directory at subPath.
+func (b *Builder) lacksSubPath(p Pod, volume *spec.Files, subPath string) bool {
+	files, err := b.Files(p.Pod, volume)                                   // after an error, the start fails when the volume is written
+	name := filepath.Join(".", strings.TrimPrefix(subPath+"/", "..data/")) // the link ..data has the same files as the volume
+	found := slices.ContainsFunc(files, func(f container.File) bool { return contains(name, f.Path) })
+	return err == nil && name != "." && !found
 }
 
 // claim returns the directory of a claim. The runtime mounts it like a hostPath, so the IDs on disk are the same as in one.

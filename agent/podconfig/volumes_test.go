@@ -3,6 +3,7 @@ package podconfig
 import (
 	"os"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -91,6 +92,47 @@ func TestVolumesThatTheKubeletKeepsInMemoryAreSticky(t *testing.T) {
 	for i, v := range new(Builder).volumes(p) {
 		if v.Sticky != (i >= 2) {
 			t.Errorf("%s: sticky is %v", v.Name, v.Sticky)
+		}
+	}
+}
+
+func TestSubPathOfAMissingKeyIsAnEmptyDirectoryWithAWarning(t *testing.T) {
+	config := spec.FileSource{Kind: spec.FilesConfigMap, Name: "app"}
+	secret := spec.FileSource{Kind: spec.FilesSecret, Name: "app", Optional: true, Items: []spec.FileItem{
+		{Key: "conf", Path: "dir/file"}, {Key: "absent", Path: "dir/optional"},
+	}}
+	for name, c := range map[string]struct {
+		sources          []spec.FileSource
+		present, missing []string
+	}{
+		"ConfigMap": {[]spec.FileSource{config}, []string{"conf", "./conf", "..data", "..data/conf"}, []string{"con", "a/b", "..data/a"}},
+		"Secret":    {[]spec.FileSource{secret}, []string{"dir", "dir/", "dir/file"}, []string{"conf", "dir/optional", "dir/file/a"}},
+		"projected": {[]spec.FileSource{config, secret}, []string{"conf", "dir/file"}, []string{"file"}},
+		"downward":  {[]spec.FileSource{{Kind: spec.FilesDownwardAPI}}, []string{""}, []string{"labels"}},
+		"optional":  {[]spec.FileSource{{Kind: spec.FilesSecret, Name: "absent", Optional: true}}, []string{"", "."}, []string{"conf"}},
+	} {
+		p := pod("u1")
+		p.Spec.Volumes = []spec.Volume{{Name: "v", Files: &spec.Files{Sources: c.sources}}}
+		sc := &p.Spec.Containers[0]
+		configKey, _ := config.Object(p.Namespace)
+		secretKey, _ := secret.Object(p.Namespace)
+		for _, subPath := range slices.Concat(c.present, c.missing) {
+			sc.Mounts = []spec.Mount{{Volume: "v", Path: "/etc/app.conf", SubPath: subPath}}
+			var builder *Builder
+			cfg, refused := configOf(t, p, func(b *Builder) {
+				builder = b
+				values := map[spec.ConfigKey]map[string][]byte{configKey: {"conf": nil}, secretKey: {"conf": nil}}
+				b.Configure(ConfigUpdate{Full: true, Values: values})
+			})
+			want := container.Mount{Volume: "v", Target: "/etc/app.conf", ReadOnly: true, Empty: slices.Contains(c.missing, subPath)}
+			if !want.Empty {
+				want.SubPath = subPath
+			}
+			events := builder.Warnings(p, sc, &cfg)
+			warns := len(events) == 1 && strings.Contains(events[0].Message, `subPath "`+subPath+`", so /etc/app.conf is an empty`)
+			if !slices.Contains(cfg.Mounts, want) || warns != want.Empty {
+				t.Errorf("%s, subPath %q: got %+v, warnings %v, refusal %q; want %+v", name, subPath, cfg.Mounts, events, refused, want)
+			}
 		}
 	}
 }

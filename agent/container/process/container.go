@@ -103,6 +103,12 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 		cfg.TerminationLog = c.TerminationMessagePath
 	}
 	for _, m := range c.Mounts {
+		if m.Empty {
+			m.Volume = c.Name + ".empty" // the names of the pod's own volumes have no dot
+			if err := p.makeVolume(container.PodVolume{Name: m.Volume, GID: -1}); err != nil {
+				return cfg, err
+			}
+		}
 		source := m.Source
 		if m.Volume != "" {
 			source = p.volumeDir(m.Volume)

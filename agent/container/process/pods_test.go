@@ -361,6 +361,24 @@ func TestNestedMountDoesNotShadowOuterVolume(t *testing.T) {
 	}
 }
 
+func TestEmptyMountLeavesItsVolumeAlone(t *testing.T) {
+	b := newFixture(t)
+	b.needs("user")
+	ref := b.addPod(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "files", Files: true, GID: -1}} })
+	for _, key := range []string{"other", "conf"} {
+		if err := b.WriteFiles(b.ctx, ref, "files", []container.File{{Path: key, Data: []byte("text\n"), Mode: 0o644}}); err != nil {
+			t.Fatal(err)
+		}
+		const script = "ls -A /muster-empty; stat -c %A /muster-empty; ls /muster-test; cat /muster-test/*"
+		got := b.runIn(ref, key, script, func(c *container.ContainerConfig) {
+			c.Mounts = []container.Mount{{Volume: "files", Target: "/muster-test"}, {Volume: "files", Empty: true, Target: "/muster-empty"}}
+		})
+		if want := "drwxrwxrwx\n" + key + "\ntext\n"; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestWriteFilesKeepsNestedMounts(t *testing.T) {
 	b := newFixture(t)
 	b.needs("user")
