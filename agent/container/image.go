@@ -67,6 +67,8 @@ type Image struct {
 	InUse bool
 	// Config is set by Find and Pull only.
 	Config ImageConfig
+	// HighOwner describes one file whose user or group is above 65535, or is empty. It is set by Find and Pull only.
+	HighOwner string
 }
 
 // ImageConfig contains the container defaults that an image defines. The fields follow the OCI image specification.

@@ -45,8 +45,12 @@ type record struct {
 	// Layers lists the image's layers, lowest first.
 	Layers   []*layer
 	LastUsed time.Time
+	// HighOwner caches container.Image.HighOwner. It is nil until the image's files have been searched.
+	HighOwner *string
 
 	users int
+	// searching is held during that search, so that pods which start together share it. Lock it before Store.mu.
+	searching sync.Mutex
 }
 
 // nameEntry records which image a tag or digest refers to.

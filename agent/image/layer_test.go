@@ -171,3 +171,27 @@ func TestDockerImagesWithNoOrManyLayersMount(t *testing.T) {
 		equal(t, "files", treeOf(t, s, img.ID), want)
 	}
 }
+
+func TestOwnersAbove65535AreReported(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only a root agent keeps the owners of an image")
+	}
+	t.Parallel()
+	s, reg := newStore(t), imagetest.NewRegistry(t)
+	for name, c := range map[string]struct {
+		lower, upper file
+		want         string
+	}{
+		"directory": {file{Name: "app/", UID: 197609, GID: 197121}, file{Name: "f"}, `"/app" belongs to 197609:197121`},
+		"group":     {file{Name: "f"}, file{Name: "a/b", GID: 65536}, `"/a/b" belongs to 0:65536`},
+		"user":      {file{Name: "f"}, file{Name: "l -> f", UID: 65536}, `"/l" belongs to 65536:0`},
+		"corrected": {file{Name: "app/", UID: 70000}, file{Name: "app/", UID: 65535, GID: 65535}, ""},
+		"deleted":   {file{Name: "f", UID: 70000}, file{Name: ".wh.f"}, ""},
+	} {
+		ref := reg.Push(t, name+":1", imagetest.Image(t, imagetest.Config{}, imagetest.Layer(t, c.lower), imagetest.Layer(t, c.upper)))
+		img := pullImage(t, s, ref)
+		equal(t, name, img.HighOwner, c.want)
+		s.index.Images[img.ID].HighOwner = nil
+		equal(t, name+", stored by an earlier build", must(s.Find(t.Context(), ref, nil)).HighOwner, c.want)
+	}
+}

@@ -36,6 +36,7 @@ func (s *Store) Pull(
 			return err
 		})
 	})
+	img.HighOwner = s.highOwner(ctx, img.ID)
 	return img, err
 }
 

@@ -28,6 +28,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/registry"
+	"github.com/musterhq/muster/agent/image/unpack"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -123,12 +124,36 @@ func (s *Store) Run(ctx context.Context) error {
 }
 
 // Find implements container.Images. It updates the time at which the image was last used.
-func (s *Store) Find(_ context.Context, name string, auth []container.DockerConfig) (container.Image, error) {
+func (s *Store) Find(ctx context.Context, name string, auth []container.DockerConfig) (container.Image, error) {
 	ref, err := registry.ParseReference(name)
 	if err != nil {
 		return container.Image{}, err
 	}
-	return s.find(ref, registry.SecretIDs(ref, auth))
+	img, err := s.find(ref, registry.SecretIDs(ref, auth))
+	img.HighOwner = s.highOwner(ctx, img.ID)
+	return img, err
+}
+
+// highOwner returns container.Image.HighOwner. It searches at the first use of an image, which an earlier build may have stored.
+func (s *Store) highOwner(ctx context.Context, id string) string {
+	s.mu.Lock()
+	rec := s.index.Images[id]
+	s.mu.Unlock()
+	if rec == nil {
+		return ""
+	}
+	rec.searching.Lock()
+	defer rec.searching.Unlock()
+	if rec.HighOwner == nil {
+		owner, err := unpack.FindHighOwner(ctx, s.layersDir, topFirst(rec.Layers))
+		if err != nil {
+			return "" // only a warning is lost, and the next use searches again
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		rec.HighOwner = &owner
+	}
+	return *rec.HighOwner
 }
 
 func (s *Store) find(ref registry.Reference, secretIDs []string) (container.Image, error) {

@@ -162,7 +162,7 @@ func TestWarningNamesTheOwnerOfAHostPathAndTheRemedy(t *testing.T) {
 			b.Node.AllowPrivileged = tt.privileged
 		})
 		warning := refused
-		for _, e := range builder.Warnings(p, &p.Spec.Containers[0], &cfg) {
+		for _, e := range builder.Warnings(p, &p.Spec.Containers[0], nil, &cfg) {
 			warning += e.Message
 		}
 		for _, text := range [][2]string{{warning, tt.warning}, {builder.FailureHint(p, &cfg), tt.hint}} {
@@ -179,7 +179,7 @@ func TestWarningNamesTheOwnerOfAHostPathAndTheRemedy(t *testing.T) {
 func TestWarningUnderANonRootAgentNamesItsUser(t *testing.T) {
 	b := &Builder{Node: Node{Isolation: container.IsolationUser}}
 	p := mounting("/usr", "")
-	got := b.Warnings(p, &p.Spec.Containers[0], &container.ContainerConfig{Mounts: []container.Mount{{Source: "/usr"}}})
+	got := b.Warnings(p, &p.Spec.Containers[0], nil, &container.ContainerConfig{Mounts: []container.Mount{{Source: "/usr"}}})
 	if denied := len(got) == 1 && strings.Contains(got[0].Message, "/usr belongs to root"); denied != (os.Geteuid() != 0) {
 		t.Errorf("user %d gets %v", os.Geteuid(), got)
 	}
@@ -197,7 +197,7 @@ func TestSocketOfRootGetsAWarningEvenIfItIsReadOnly(t *testing.T) {
 	defer socket.Close()
 	p, b := mounting(path, "Socket"), &Builder{Node: Node{Isolation: container.IsolationFull}, RunsImages: true}
 	cfg := &container.ContainerConfig{Image: "app", Mounts: []container.Mount{{Source: path, ReadOnly: true}}}
-	if got := b.Warnings(p, &p.Spec.Containers[0], cfg); len(got) != 1 || !strings.Contains(got[0].Message, "can't connect to") {
+	if got := b.Warnings(p, &p.Spec.Containers[0], nil, cfg); len(got) != 1 || !strings.Contains(got[0].Message, "can't connect to") {
 		t.Errorf("got %v", got)
 	}
 }

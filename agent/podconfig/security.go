@@ -203,13 +203,18 @@ func (b *Builder) refusePrivileges(p *spec.Pod) error {
 //
 // Placement keeps a pod away from a node that can't give its rights. The pod may have been placed before an upgrade or a change of
 // settings. It then gets a warning and keeps working as before, because a right without effect does no harm.
-func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) (all []spec.Event) {
+func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, img *container.Image, cfg *container.ContainerConfig) (all []spec.Event) {
 	info := spec.NodeInfo{PrivilegedPods: b.Node.AllowPrivileged, Isolation: b.Node.Isolation, MissingCapabilities: b.Node.MissingCapabilities}
 	rights := info.Rights()
 	rights.RunImages = b.RunsImages
 	rights.SharedNetwork = !b.Node.PodNetwork
 	if why := rights.Refusal(p.Spec.Rights()); why != "" {
 		all = append(all, spec.Event{Reason: spec.ReasonRightNotGiven, Message: "A requested right has no effect: the pod is on a node " + why})
+	}
+	if img != nil && img.HighOwner != "" && b.userNamespace(p) {
+		all = append(all, spec.Event{Reason: spec.ReasonImageOwnerUnmapped, Message: "The image's " + img.HighOwner +
+			", but the pod's user namespace has no ids above 65535, so even its root can't change such files. " +
+			"Build the image with lower ids, or set hostUsers: true to run the pod on a node with --allow-privileged-pods"})
 	}
 	for i, m := range cfg.Mounts {
 		if m.Empty {

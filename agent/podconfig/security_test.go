@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -187,9 +188,25 @@ func TestContainerStartsWithAWarningIfARightHasNoEffect(t *testing.T) {
 			b.RunsImages = true
 			b.Node.AllowPrivileged = privileged
 		})
-		got := builder.Warnings(p, c, &cfg)
+		got := builder.Warnings(p, c, nil, &cfg)
 		if warns := len(got) == 1 && strings.Contains(got[0].Message, "NET_RAW"); refused != "" || warns == privileged {
 			t.Errorf("privileged %v: refused with %q, warnings %v", privileged, refused, got)
+		}
+	}
+}
+
+func TestHighOwnerInAnImageWarnsOnlyInAUserNamespace(t *testing.T) {
+	p := pod("u1")
+	c := &p.Spec.Containers[0]
+	c.Image = "app"
+	img := &container.Image{HighOwner: `"/app" belongs to 197609:197121`}
+	for _, privileged := range []bool{false, true} {
+		b := &Builder{RunsImages: true, Node: Node{Isolation: container.IsolationFull}}
+		b.Node.AllowPrivileged = privileged
+		got := b.Warnings(p, c, img, &container.ContainerConfig{})
+		warns := len(got) == 1 && strings.Contains(got[0].Message, img.HighOwner) && strings.Contains(got[0].Message, "hostUsers: true")
+		if warns == privileged {
+			t.Errorf("privileged %v: warnings %v", privileged, got)
 		}
 	}
 }

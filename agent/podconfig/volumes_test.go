@@ -128,7 +128,7 @@ func TestSubPathOfAMissingKeyIsAnEmptyDirectoryWithAWarning(t *testing.T) {
 			if !want.Empty {
 				want.SubPath = subPath
 			}
-			events := builder.Warnings(p, sc, &cfg)
+			events := builder.Warnings(p, sc, nil, &cfg)
 			warns := len(events) == 1 && strings.Contains(events[0].Message, `subPath "`+subPath+`", so /etc/app.conf is an empty`)
 			if !slices.Contains(cfg.Mounts, want) || warns != want.Empty {
 				t.Errorf("%s, subPath %q: got %+v, warnings %v, refusal %q; want %+v", name, subPath, cfg.Mounts, events, refused, want)

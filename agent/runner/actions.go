@@ -292,7 +292,7 @@ func (a *action) start(ctx context.Context) (c container.Container, hint string,
 			return c, "", err
 		}
 	}
-	for _, e := range r.builder.Warnings(w.Pod, sc, &cfg) {
+	for _, e := range r.builder.Warnings(w.Pod, sc, img, &cfg) {
 		a.event(spec.EventWarning, e.Reason, "%s", e.Message)
 	}
 	if img != nil {

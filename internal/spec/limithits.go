@@ -16,7 +16,9 @@ func (e *Event) IsLimitHit() bool {
 // The reasons of the warning events that report that a node denies something to a container, which starts anyway.
 const (
 	ReasonHostPathDenied = "HostPathDenied"
-	ReasonRightNotGiven  = "RightNotGiven"
+	// ReasonImageOwnerUnmapped means that a file of the image has an owner that the pod's user namespace lacks.
+	ReasonImageOwnerUnmapped = "ImageOwnerUnmapped"
+	ReasonRightNotGiven      = "RightNotGiven"
 )
 
 // ReasonDataLeftBehind is the reason of the warning event that names a node and a directory with data that a pod no longer gets.
@@ -30,5 +32,5 @@ const ReasonPullSecretMissing = "FailedToRetrieveImagePullSecret"
 
 // IsDenial reports whether the event says that the node denies something to a container.
 func (e *Event) IsDenial() bool {
-	return e.Reason == ReasonHostPathDenied || e.Reason == ReasonRightNotGiven
+	return e.Reason == ReasonHostPathDenied || e.Reason == ReasonRightNotGiven || e.Reason == ReasonImageOwnerUnmapped
 }

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -56,12 +58,24 @@ func serve() (resp response, err error) {
 	if err := enterImage(req); err != nil {
 		return resp, err
 	}
-	if req.Layer != nil {
+	if req.FindOwner {
+		err = filepath.WalkDir("/", resp.checkOwner)
+	} else if req.Layer != nil {
 		resp.SizeBytes, err = applyLayer(req.Layer, req.Rootless)
 	} else if resp.Passwd, err = readAccounts("/etc/passwd"); err == nil {
 		resp.Group, err = readAccounts("/etc/group")
 	}
 	return resp, err
+}
+
+// checkOwner is an fs.WalkDirFunc. It sets HighOwner and ends the walk if a pod's user namespace lacks the file's user or group.
+func (r *response) checkOwner(name string, _ os.DirEntry, _ error) error {
+	var st unix.Stat_t
+	if unix.Lstat(name, &st) != nil || max(st.Uid, st.Gid) <= math.MaxUint16 {
+		return nil
+	}
+	r.HighOwner = fmt.Sprintf("%.200q belongs to %d:%d", name, st.Uid, st.Gid)
+	return filepath.SkipAll
 }
 
 // createDirs creates a layer's directories. The layer's root directory gets the owner and mode that it has in the layer below.

@@ -45,12 +45,15 @@ type request struct {
 	Lower    []string
 	Layer    *Layer
 	Rootless bool
+	// FindOwner requests only response.HighOwner.
+	FindOwner bool
 }
 
 // response is the output of the child process.
 type response struct {
 	SizeBytes     int64
 	Passwd, Group []byte
+	HighOwner     string
 	Error         string
 	DiskFull      bool
 }
@@ -68,6 +71,12 @@ func Apply(ctx context.Context, dir string, lower []string, layer Layer) (sizeBy
 func ReadAccounts(ctx context.Context, dir string, layers []string) (passwd, group string, err error) {
 	resp, err := runChild(ctx, dir, request{Lower: layers})
 	return string(resp.Passwd), string(resp.Group), err
+}
+
+// FindHighOwner describes the image's first file whose user or group is above 65535. It returns "" if there is none.
+func FindHighOwner(ctx context.Context, dir string, layers []string) (string, error) {
+	resp, err := runChild(ctx, dir, request{Lower: layers, FindOwner: true})
+	return resp.HighOwner, err
 }
 
 func runChild(ctx context.Context, dir string, req request, files ...*os.File) (resp response, err error) {
