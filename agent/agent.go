@@ -79,7 +79,7 @@ type Agent struct {
 	podNet         *hostgw.Network // nil unless the network mode is host-gw
 	inventory      *inventory
 	runImageStore  func(context.Context) error
-	collectImages  func()
+	collectImages  func() bool
 	capacity       resources
 	allocatable    resources // the part of capacity that all pods together may use
 	runtime        container.Runtime

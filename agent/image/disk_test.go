@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
@@ -43,7 +44,7 @@ func sizedImage(t *testing.T, name string, percent int) v1.Image {
 func fillTo(s *Store, percent float64) {
 	filler := filepath.Join(s.cfg.Dir, "filler")
 	os.Remove(filler)
-	used, _ := s.diskUse()
+	used := s.diskUse()
 	os.WriteFile(filler, make([]byte, int((percent-used)*smallDiskPercent)), 0o600)
 }
 
@@ -117,6 +118,67 @@ func TestFullDiskCollectsGarbageThenFailsCleanly(t *testing.T) {
 		ageImages(s)
 		pullImage(t, s, reg.Push(t, "new:1", sizedImage(t, "new", 16)))
 		equal(t, "images", shortTags(t, s), "new:1")
+	})
+}
+
+// noise returns content that can't be compressed, with the given percentage of the small disk's size.
+func noise(percent int) string {
+	data := make([]byte, percent*smallDiskPercent)
+	rand.NewChaCha8([32]byte{}).Read(data)
+	return string(data)
+}
+
+func filling(percent int) string { return strings.Repeat("x", percent*smallDiskPercent) }
+
+func TestImageThatCanNeverFitDeletesNoOtherImage(t *testing.T) {
+	onSmallDisk(t, func(s *Store, reg *imagetest.Registry) {
+		check(t, unix.Mount("", s.cfg.Dir, "", unix.MS_REMOUNT, "nr_inodes=200"))
+		s.Acquire(pullImage(t, s, reg.Push(t, "running:1", imageOf(t, filling(20)))).ID)
+		pullImage(t, s, reg.Push(t, "old:1", imageOf(t, filling(20), filling(15))))
+		ageImages(s)
+		fillTo(s, 80) // 10% are usable now, and 25% without old:1
+		var files []file
+		for i := range 300 {
+			files = append(files, file{Name: fmt.Sprint(i)})
+		}
+		for name, img := range map[string]v1.Image{
+			"download":               imageOf(t, noise(26)),
+			"download-and-files":     imageOf(t, noise(15)),
+			"unpacked":               imageOf(t, filling(35)),
+			"sum-of-layers":          imageOf(t, filling(21), filling(10)),
+			"on-top-of-unused-image": imageOf(t, filling(20), filling(15), filling(22)),
+			"inodes":                 imagetest.Image(t, imagetest.Config{}, imagetest.Layer(t, files...)),
+		} {
+			ref := reg.Push(t, name+":1", img)
+			for range 2 {
+				_, err := s.Pull(t.Context(), ref, nil, nil)
+				wantIs(t, err, unix.ENOSPC)
+				wantError(t, err, "has room for only 3 MiB")
+				equal(t, "images after "+name, shortTags(t, s), "old:1 running:1")
+			}
+		}
+		_, err := s.Import(t.Context(), bytes.NewReader(imagetest.Archive(t, "big:1", imageOf(t, filling(35)))))
+		wantIs(t, err, unix.ENOSPC)
+		equal(t, "images after the import", shortTags(t, s), "old:1 running:1")
+
+		pullImage(t, s, reg.Push(t, "fits:1", imageOf(t, filling(20), filling(22))))
+		equal(t, "images", shortTags(t, s), "fits:1 running:1")
+		ageImages(s)
+		must(s.Import(t.Context(), bytes.NewReader(imagetest.Archive(t, "fits:2", imageOf(t, filling(22))))))
+		equal(t, "images", shortTags(t, s), "fits:2 running:1")
+	})
+}
+
+func TestGarbageCollectionWaitsForAPullThatFillsTheDisk(t *testing.T) {
+	onSmallDisk(t, func(s *Store, reg *imagetest.Registry) {
+		pullImage(t, s, reg.Push(t, "old:1", imageOf(t, "old")))
+		ageImages(s)
+		fillTo(s, 80)
+		ref := reg.Push(t, "big:1", imageOf(t, filling(7), filling(30)))
+		_, err := s.Pull(t.Context(), ref, nil, func(container.PullProgress) { s.CollectIfFull() })
+		wantIs(t, err, unix.ENOSPC)
+		equal(t, "postponed after the pull", s.CollectIfFull(), false)
+		equal(t, "images", shortTags(t, s), "old:1")
 	})
 }
 

@@ -64,7 +64,12 @@ type spool struct {
 }
 
 func (w *spool) Write(p []byte) (int, error) {
-	check := func() error { return unpack.CheckSpace(w.store.layersDir, int64(len(p))) }
+	check := func(dryRun *room) error {
+		if dryRun != nil {
+			return nil // the length of the stream is unknown
+		}
+		return unpack.CheckSpace(w.store.layersDir, int64(len(p)))
+	}
 	if err := cmp.Or(w.ctx.Err(), w.store.withSpace(check)); err != nil {
 		return 0, err
 	}
@@ -136,8 +141,8 @@ func (s *Store) importArchive(ctx context.Context, a *archive, defaultName strin
 			return nil, err
 		}
 		var img container.Image
-		err = s.withSpace(func() (err error) {
-			img, err = s.importImage(ctx, a, contents[name], ref)
+		err = s.withSpace(func(dryRun *room) (err error) {
+			img, err = s.importImage(ctx, a, contents[name], ref, dryRun)
 			return err
 		})
 		if errors.Is(err, errPlatform) {
@@ -193,7 +198,9 @@ func (img archivedImage) openLayer(a *archive, i int, want v1.Descriptor) (unpac
 	return blob, verify(blob.Reader(), want)
 }
 
-func (s *Store) importImage(ctx context.Context, a *archive, img archivedImage, ref registry.Reference) (container.Image, error) {
+func (s *Store) importImage(
+	ctx context.Context, a *archive, img archivedImage, ref registry.Reference, dryRun *room,
+) (container.Image, error) {
 	meta, digest, err := img.resolve(ctx, a)
 	if err != nil {
 		return container.Image{}, err
@@ -204,16 +211,24 @@ func (s *Store) importImage(ctx context.Context, a *archive, img archivedImage, 
 	layers := s.retainChain(meta.diffIDs)
 	defer s.release(layers)
 	for i, l := range layers {
-		if s.canReuse(l, nil) {
+		freed := dryRun != nil && dryRun.freed[l]
+		if s.canReuse(l, nil) && !freed {
 			continue
 		}
 		blob, err := img.openLayer(a, i, meta.blobs[i])
-		if err == nil {
+		switch {
+		case err != nil:
+		case dryRun != nil:
+			err = unpack.Simulate(blob.Reader(), &dryRun.Space)
+		default:
 			err = s.unpackTop(ctx, layers[:i+1], blob, meta.diffIDs[i], access{everyone})
 		}
 		if err != nil {
 			return container.Image{}, fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)
 		}
+	}
+	if dryRun != nil {
+		return container.Image{}, nil
 	}
 	return s.commit(ctx, meta, layers, naming{ref: ref, digest: digest, key: everyone, imported: true})
 }

@@ -78,7 +78,7 @@ func TestInterruptedPrivatePullIsNotContinuedByOthers(t *testing.T) {
 func TestGarbageCollectionDeletesTheWorkOfInterruptedPulls(t *testing.T) {
 	s, reg := newStore(t), imagetest.NewRegistry(t)
 	interrupt(t, s, reg, imageOf(t, "base", "top"), []byte("part"))
-	equal(t, "something was deleted", s.collect(0), true)
+	s.collect(0)
 	wantEmpty(t, s)
 }
 

@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"time"
 
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/registry"
 	"github.com/musterhq/muster/agent/image/unpack"
@@ -26,13 +28,13 @@ func (s *Store) Pull(
 	if err != nil {
 		return img, err
 	}
-	err = s.withSpace(func() error {
+	err = s.withSpace(func(dryRun *room) error {
 		return s.registry.Try(ctx, ref, auth, func(session *registry.Session, version string) (err error) {
 			p := &pull{store: s, ref: ref, session: session, progress: progress, keys: access{everyone}}
 			if session.SecretID != "" {
 				p.keys = access{session.SecretID, ref.Repository()}
 			}
-			img, err = p.run(ctx, version)
+			img, err = p.run(ctx, version, dryRun)
 			return err
 		})
 	})
@@ -59,7 +61,7 @@ type pull struct {
 	interrupted bool
 }
 
-func (p *pull) run(ctx context.Context, version string) (_ container.Image, err error) {
+func (p *pull) run(ctx context.Context, version string, dryRun *room) (_ container.Image, err error) {
 	s := p.store
 	if img, err := s.find(p.ref, p.keys); err == nil && len(img.Digests) > 0 {
 		digest, err := p.session.Resolve(ctx, version)
@@ -82,6 +84,9 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 		}
 		s.release(layers)
 	}()
+	if dryRun != nil {
+		return container.Image{}, p.simulate(ctx, layers, dryRun)
+	}
 	missing := p.startDownloads(layers)
 	defer func() {
 		// Cancel in reverse order. Otherwise each cancellation would let the next queued download start.
@@ -101,6 +106,29 @@ func (p *pull) run(ctx context.Context, version string) (_ container.Image, err 
 	}
 	p.report()
 	return s.commit(ctx, p.meta, layers, name)
+}
+
+// simulate fails with ENOSPC if the pull needs more than r. It streams the layers, because a manifest lacks their unpacked sizes.
+// It assumes the worst case, in which all downloads end before the first layer is unpacked.
+func (p *pull) simulate(ctx context.Context, layers []*layer, r *room) error {
+	var missing []v1.Descriptor
+	for i, blob := range p.meta.blobs {
+		stays := p.store.canReuse(layers[i], p.heldKeys()) && !r.freed[layers[i]]
+		if !stays && blob.Size > 0 {
+			missing = append(missing, blob)
+			r.FreeBytes -= blob.Size
+		}
+	}
+	for _, blob := range missing {
+		body := p.session.BlobFrom(ctx, blob.Digest.String(), 0, blob.Size)
+		err := unpack.Simulate(body, &r.Space)
+		body.Close()
+		if err != nil {
+			return err
+		}
+		r.FreeBytes += blob.Size
+	}
+	return nil
 }
 
 // heldKeys returns the access keys that allow this pull to reuse stored layers. The repository's name counts as a key, because

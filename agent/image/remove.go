@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/registry"
+	"github.com/musterhq/muster/agent/image/unpack"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -26,6 +27,8 @@ const (
 	// minUnused is how long an image must be unused before garbage collection may delete it. This gives the agent time to start a
 	// container after Find or Pull has returned the image.
 	minUnused = 2 * time.Minute
+	// overshootBytes is how much of the disk's reserve pulls may use by mistake. Each writer checks the space only once per MiB.
+	overshootBytes = 16 << 20
 	// shortIDLength is the minimum number of hexadecimal digits in an abbreviated image ID.
 	shortIDLength = 12
 )
@@ -104,33 +107,36 @@ func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
 	return s.release(rec.Layers), nil
 }
 
-// diskUse returns the percentage of the file system's bytes or inodes that is in use, whichever is higher, and the number of free
-// bytes. Both results are 0 if they are unknown.
-func (s *Store) diskUse() (percent float64, freeBytes int64) {
+// diskUse returns the percentage of the file system's bytes or inodes that is in use, whichever is higher, or 0 if it is unknown.
+func (s *Store) diskUse() float64 {
 	space, err := datadir.SpaceOf(s.layersDir)
 	if err != nil || space.Bytes == 0 {
-		return 0, 0
+		return 0
 	}
 	free := float64(space.FreeBytes) / float64(space.Bytes)
 	if space.Inodes > 0 {
 		free = min(free, float64(space.FreeInodes)/float64(space.Inodes))
 	}
-	return 100 - 100*free, space.FreeBytes
+	return 100 - 100*free
 }
 
 // CollectIfFull deletes unused images if more than 85% of the disk's bytes or inodes are in use. It stops at 80%.
-func (s *Store) CollectIfFull() {
-	if percent, _ := s.diskUse(); percent > highPercent {
+//
+// An image that is being written may prove too large, and then frees its space again. So the collection is postponed during a
+// write, unless something else uses up the disk's reserve.
+func (s *Store) CollectIfFull() (postponed bool) {
+	postponed = s.writers.Load() > 0 && unpack.CheckSpace(s.layersDir, -overshootBytes) == nil
+	if !postponed && s.diskUse() > highPercent {
 		s.collect(lowPercent)
 	}
+	return postponed
 }
 
 // collect deletes unused images until the disk usage is at most targetPercent. It first deletes the work of interrupted pulls.
-// It reports whether it deleted anything.
-func (s *Store) collect(targetPercent float64) bool {
+func (s *Store) collect(targetPercent float64) {
 	var images, freedBytes int64
-	dropped := s.dropKept(0)
-	for percent, _ := s.diskUse(); percent > targetPercent; percent, _ = s.diskUse() {
+	s.dropKept(0)
+	for s.diskUse() > targetPercent {
 		rec := s.dropLeastRecentlyUsed()
 		if rec == nil {
 			break
@@ -148,46 +154,36 @@ func (s *Store) collect(targetPercent float64) bool {
 		s.cfg.Log.Info("deleted unused images", "images", images, "freed_bytes", freedBytes)
 		s.cfg.Event(false, "ImagesCollected", fmt.Sprintf("Disk space is low: deleted %d unused image(s), %d MiB", images, freedBytes>>20))
 	}
-	return images > 0 || dropped
 }
 
-// dropLeastRecentlyUsed removes the least recently used image from s.index and returns it. It skips images that are imported, in
-// use, or unused for less than minUnused. It returns nil if no image can be removed.
+// unusedLocked returns the IDs of the images that garbage collection may delete, least recently used first. It skips images that
+// are imported, in use, or unused for less than minUnused.
+func (s *Store) unusedLocked() (ids []string) {
+	imported := map[string]bool{}
+	for _, entry := range s.index.Names {
+		imported[entry.ID] = imported[entry.ID] || entry.Imported
+	}
+	images := s.index.Images
+	for id, rec := range images {
+		if rec.users == 0 && !imported[id] && time.Since(rec.LastUsed) > minUnused {
+			ids = append(ids, id)
+		}
+	}
+	slices.SortFunc(ids, func(a, b string) int { return images[a].LastUsed.Compare(images[b].LastUsed) })
+	return ids
+}
+
+// dropLeastRecentlyUsed removes the first of the unused images from s.index and returns it. It returns nil if there is none.
 func (s *Store) dropLeastRecentlyUsed() *record {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	imported := map[string]bool{}
-	for _, entry := range s.index.Names {
-		imported[entry.ID] = imported[entry.ID] || entry.Imported
+	ids := s.unusedLocked()
+	if len(ids) == 0 {
+		return nil
 	}
-	oldest := ""
-	before := time.Now().Add(-minUnused)
-	for id, rec := range s.index.Images {
-		if rec.users == 0 && !imported[id] && rec.LastUsed.Before(before) {
-			oldest, before = id, rec.LastUsed
-		}
-	}
-	rec := s.index.Images[oldest]
-	if rec != nil {
-		s.dropLocked(oldest)
-	}
+	rec := s.index.Images[ids[0]]
+	s.dropLocked(ids[0])
 	return rec
-}
-
-// withSpace calls write(). If the call fails because the disk is full, withSpace deletes all unused images and retries once. It
-// deletes all of them because the required space is unknown until the new image is unpacked.
-func (s *Store) withSpace(write func() error) error {
-	s.deleteLeftovers()
-	err := write()
-	if errors.Is(err, unix.ENOSPC) && s.collect(0) {
-		err = write()
-	}
-	if errors.Is(err, unix.ENOSPC) {
-		_, free := s.diskUse()
-		return fmt.Errorf("the disk is too full for the image (%d MiB free in %s, and no unused image to delete): %w",
-			free>>20, s.cfg.Dir, unix.ENOSPC)
-	}
-	return err
 }

@@ -24,6 +24,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
@@ -57,6 +58,8 @@ type Store struct {
 	// deleteLeftovers deletes incomplete files that the previous agent left behind. Only the first call has an effect. It can be
 	// slow, so it is not called by New, but by Run and before a pull or import.
 	deleteLeftovers func()
+	// writers counts the running calls of withSpace.
+	writers atomic.Int32
 
 	// writeMu serializes changes to the index, in memory and on disk. Lock it before mu. Unlike mu, it stays locked while the
 	// index is written to disk.

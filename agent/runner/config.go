@@ -122,8 +122,8 @@ type Deps struct {
 	Failed func()
 	// Space returns the capacity of the pods' file system, or zero values if it is unknown.
 	Space func() datadir.Space
-	// CollectImages deletes unused images if the disk is almost full. It is optional.
-	CollectImages func()
+	// CollectImages deletes unused images if the disk is almost full. It postpones that while a pull may be the cause. It is optional.
+	CollectImages func() (postponed bool)
 	// HTTPHook sends the request of an httpGet lifecycle hook. If it is nil, such hooks fail.
 	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port, dial attempt.DialFunc) error
 	Log      *slog.Logger

@@ -249,7 +249,7 @@ func (b *fixture) start() {
 		FlushShared:  b.flushShared,
 		ProbeReports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage,
 		HTTPHook: b.httpHook, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
-		Space: func() datadir.Space { return b.disk.Load().space() }, CollectImages: func() { b.disk.Load().set("images", 0) },
+		Space: func() datadir.Space { return b.disk.Load().space() }, CollectImages: func() bool { return b.disk.Load().collect() },
 	}
 	if b.published != nil {
 		deps.PublishPorts = b.Publish

@@ -72,8 +72,8 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 		last.free = max(last.free, free)
 		return
 	}
-	if e.deps.CollectImages != nil {
-		e.deps.CollectImages()
+	if e.deps.CollectImages != nil && e.deps.CollectImages() {
+		return // the collection is postponed, and may make an eviction unnecessary
 	}
 	threshold, free = s.threshold(e.deps.Space())
 	if free >= threshold {

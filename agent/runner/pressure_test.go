@@ -20,7 +20,7 @@ type disk struct {
 	inodes bool
 
 	mu       sync.Mutex
-	used     map[string]int64 // by pod UID, "images" or "other"
+	used     map[string]int64 // by pod UID, "images", "pull" or "other"
 	measured int
 }
 
@@ -43,6 +43,16 @@ func (d *disk) set(user string, units int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.used[user] = units
+}
+
+func (d *disk) collect() (postponed bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.used["pull"] > 0 {
+		return true
+	}
+	d.used["images"] = 0
+	return false
 }
 
 func (d *disk) space() datadir.Space {
@@ -72,6 +82,7 @@ func TestDiskPressureEvictsOnlyPodsWhoseEvictionHelps(t *testing.T) {
 		want   string // the pod "s" has the class stay
 	}{
 		"at the threshold":                {steps: []usage{{"a": 900}}},
+		"during a pull":                   {steps: []usage{{"a": 600, "images": 200, "pull": 150}}},
 		"the largest pod":                 {steps: []usage{{"a": 300, "b": 601}}, want: "b"},
 		"inodes at the threshold":         {inodes: true, steps: []usage{{"a": 950}}},
 		"inodes":                          {inodes: true, steps: []usage{{"a": 651, "b": 300}}, want: "a"},

@@ -17,8 +17,8 @@ import (
 const (
 	whiteoutPrefix = ".wh."
 	opaqueWhiteout = ".wh..wh..opq"
-	// blockBytes is the block size that is assumed when estimating disk usage.
-	blockBytes = 4096
+	// blockBytes and inodeBytes are the sizes that are assumed when estimating disk usage.
+	blockBytes, inodeBytes = 4096, 256
 	// maxEntries limits the number of files in a layer.
 	maxEntries = 2_000_000
 	// maxPathBytes limits the total length of a layer's file paths, which are kept in memory.
@@ -164,7 +164,7 @@ func (e *extractor) mkdir(name string) error {
 
 // create creates the file for a tar entry. If the name exists, it fails with EEXIST without reading any content.
 func (e *extractor) create(name string, h *tar.Header, content io.Reader) error {
-	if err := e.space.add(256); err != nil { // count the space for the inode
+	if err := e.space.add(inodeBytes); err != nil {
 		return err
 	}
 	switch h.Typeflag {
@@ -206,7 +206,7 @@ func (e *extractor) writeFile(name string, size int64, content io.Reader) error 
 	defer f.Close()
 	for size > 0 {
 		n := min(size, int64(len(e.buffer)))
-		if err := e.space.add((n + blockBytes - 1) / blockBytes * blockBytes); err != nil {
+		if err := e.space.add(wholeBlocks(n)); err != nil {
 			return err
 		}
 		if _, err := io.ReadFull(content, e.buffer[:n]); err != nil {

@@ -1,7 +1,9 @@
 package unpack
 
 import (
+	"archive/tar"
 	"fmt"
+	"io"
 
 	"golang.org/x/sys/unix"
 
@@ -29,8 +31,39 @@ func CheckSpace(dir string, bytes int64) error {
 }
 
 func fits(s datadir.Space, bytes int64) bool {
-	return (s.Bytes == 0 || bytes <= s.FreeBytes-min(s.Bytes/10, maxReserveBytes)) && s.FreeInodes >= min(s.Inodes/10, maxReserveInodes)
+	return (s.Bytes == 0 || bytes <= Usable(s)) && s.FreeInodes >= min(s.Inodes/10, maxReserveInodes)
 }
+
+// Usable returns the free bytes without the reserve. The result is negative if a part of the reserve is in use.
+func Usable(s datadir.Space) int64 { return s.FreeBytes - min(s.Bytes/10, maxReserveBytes) }
+
+// Simulate subtracts from space what Apply would use for a layer, and writes nothing. It returns syscall.ENOSPC at the first file
+// that does not fit.
+func Simulate(blob io.Reader, space *datadir.Space) error {
+	plain, err := Decompress(blob)
+	if err != nil {
+		return err
+	}
+	defer plain.Close()
+	archive := tar.NewReader(plain)
+	for fits(*space, 0) {
+		h, err := archive.Next()
+		if err == io.EOF {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if h.Typeflag == tar.TypeDir {
+			h.Size = blockBytes
+		}
+		space.FreeBytes -= inodeBytes + wholeBlocks(h.Size)
+		space.FreeInodes-- // this wraps around only on a file system without a limit
+	}
+	return unix.ENOSPC
+}
+
+func wholeBlocks(bytes int64) int64 { return (bytes + blockBytes - 1) / blockBytes * blockBytes }
 
 // SpaceGuard counts the bytes that are written in Dir, and calls CheckSpace once per MiB.
 type SpaceGuard struct {
