@@ -2,6 +2,7 @@ package client
 
 import (
 	"encoding/json"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -399,6 +400,48 @@ func TestLogsPassesFlagsToAPI(t *testing.T) {
 	if got := s.ok("logs", "pod/web", "-c", "main", "--previous", "--tail=5", "--since",
 		"1m"); got != "container=main previous=true follow=false tail=5 since=1m0s\n" {
 		t.Errorf("logs with flags: %q", got)
+	}
+}
+
+func TestLogsWithASelectorPrintsEachMatchingPod(t *testing.T) {
+	f := newFake()
+	for name, group := range map[string]string{"web": "w", "broken": "w", "chunks1": "c", "chunks2": "c"} {
+		p := webPod(name, "n1", true)
+		p.Meta.Labels = map[string]string{"app": name, "group": group}
+		p.Spec.InitContainers = []*musterv1.Container{{Name: "init"}}
+		p.Spec.Containers = []*musterv1.Container{{Name: "main"}, {Name: "side"}}
+		f.setPod(p)
+	}
+	line := func(container string, tail int) string {
+		return fmt.Sprintf("container=%s previous=false follow=false tail=%d since=0s\n", container, tail)
+	}
+	s := newShell(t, f)
+	for args, want := range map[string]struct {
+		stdout, stderr string
+		status         int
+	}{
+		"-l app=web":                         {stdout: line("main", 10)},
+		"-l app=web --tail -1":               {stdout: line("main", 0)},
+		"-l app=web --tail 3 -c side":        {stdout: line("side", 3)},
+		"web --all-containers":               {stdout: line("init", 0) + line("main", 0) + line("side", 0)},
+		"-l group=c":                         {stdout: "chunks1 one\ntwo\nchunks2 one\ntwo\n"},
+		"-l app=chunks1 --prefix":            {stdout: "[pod/chunks1/main] chunks1 one\n[pod/chunks1/main] two\n"},
+		"-l app=none":                        {stderr: "No pods match app=none in namespace default"},
+		"-l group=w":                         {stdout: line("main", 10), stderr: "[pod/broken/main] ", status: 1},
+		"-l group=c -f --all-containers":     {stderr: "6 logs, but the limit is 5", status: 2},
+		"-l group=c -f --max-log-requests 1": {stderr: "2 logs, but the limit is 1", status: 2},
+	} {
+		got := s.run(strings.Fields("logs " + args)...)
+		if got.stdout != want.stdout || !strings.Contains(got.stderr, want.stderr) || got.status != want.status {
+			t.Errorf("logs %s: got %+v, want %+v", args, got, want)
+		}
+	}
+	stdout, _, stop := s.background("logs", "-l", "group=c", "-f")
+	defer stop()
+	for start := time.Now(); strings.Count(stdout.String(), " one\n") < 2; time.Sleep(10 * time.Millisecond) {
+		if time.Since(start) > time.Minute {
+			t.Fatalf("-f printed %q, want a line of each pod", stdout.String())
+		}
 	}
 }
 

@@ -524,6 +524,15 @@ func (s podServer) MovePod(ctx context.Context, r *musterv1.MovePodRequest) (*mu
 }
 
 func (s podServer) ReadPodLogs(r *musterv1.ReadPodLogsRequest, stream grpc.ServerStreamingServer[musterv1.ReadPodLogsResponse]) error {
+	if strings.HasPrefix(r.GetName(), "chunks") {
+		for _, chunk := range []string{r.GetName(), " one\ntw", "o"} {
+			stream.Send(&musterv1.ReadPodLogsResponse{Data: []byte(chunk)})
+		}
+		if r.GetFollow() {
+			<-stream.Context().Done()
+		}
+		return nil
+	}
 	if r.GetName() != "web" {
 		return notFound("pod " + r.GetName())
 	}
