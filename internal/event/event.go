@@ -6,7 +6,7 @@
 //
 // The limits follow rule 12.2 of docs/probes.md:
 //   - After 10 events in 10 minutes that differ only in their message, further ones are combined into one Event.
-//   - Each object may have a burst of 25 new Events, and then one every 5 minutes.
+//   - Each object may have a burst of 25 new Events of each type, and then one every 5 minutes.
 //   - The cache is limited to 4,096 Events and 4,096 objects. The count of an evicted Event restarts at 1.
 //
 // Events over a limit are dropped, so consumers must not rely on receiving every event.
@@ -35,7 +35,7 @@ const (
 	// Event. Events are similar if they differ only in their message.
 	SimilarMax    = 10
 	SimilarWindow = 10 * time.Minute
-	// Burst is the number of new Events that one object may get at once.
+	// Burst is the number of new Events of one type that one object may get at once.
 	Burst = 25
 	// Refill sets the rate limit for an object that has used up its Burst: one new Event per Refill.
 	Refill = 5 * time.Minute
@@ -101,7 +101,7 @@ func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	k := key{ref, kind, reason, message}
-	o := r.objectLocked(ref, now)
+	o := r.objectLocked(ref, kind, now)
 	if o.shouldCombine([2]string{kind, reason}, message, now) {
 		k.message = combined
 		message = combined + message
@@ -206,8 +206,8 @@ func (r *Recorder) evictLocked() {
 	r.fresh = slices.DeleteFunc(r.fresh, func(e *entry) bool { return gone[e] })
 }
 
-func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *objectLimiter {
-	ref.FieldPath = ""
+func (r *Recorder) objectLocked(ref spec.ObjectRef, kind string, now time.Time) *objectLimiter {
+	ref.FieldPath = kind // all containers share a limit, but Normal events must not crowd out a Warning
 	o := r.objects[ref]
 	if o != nil {
 		return o

@@ -166,3 +166,16 @@ func TestInvalidUTF8IsReplaced(t *testing.T) {
 		}
 	})
 }
+
+func TestNormalEventsDoNotCrowdOutAWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := event.New("agent", "n1")
+		for i := range event.Burst {
+			r.Record(spec.ObjectRef{}, spec.EventNormal, fmt.Sprint(i), "")
+		}
+		r.Record(spec.ObjectRef{}, spec.EventWarning, "Failed", "")
+		if n := len(drain(t, r, time.Second)); n != event.Burst+1 {
+			t.Errorf("%d events, want %d", n, event.Burst+1)
+		}
+	})
+}
