@@ -63,6 +63,7 @@ func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, 
 	if !req.ValidateOnly && pod.Spec.ServiceAccount() != was.ServiceAccount() {
 		a.warnOfMissingAccount(pod, resp)
 	}
+	resp.Warnings = append(resp.Warnings, surgeWarnings(a.deps.Cache.View(), w, pod)...)
 	ports := pod.Spec.HostPorts()
 	rights := pod.Spec.Rights()
 	privilege := pod.Spec.Privilege(false)
