@@ -116,11 +116,14 @@ func describe(ctx context.Context, c *object.Client, t object.Ref) (string, erro
 		d.budget(x)
 	case *musterv1.Deployment:
 		d.deployment(x)
+		d.optional(0, "Waiting", object.WorkloadState(x))
 	case *musterv1.StatefulSet:
 		d.statefulSet(x)
+		d.optional(0, "Waiting", object.WorkloadState(x))
 	case *musterv1.DaemonSet:
 		d.columns(i)
 		d.daemonSet(x.GetSpec())
+		d.optional(0, "Waiting", object.WorkloadState(x))
 	case *musterv1.Job:
 		d.columns(i)
 		d.job(x)

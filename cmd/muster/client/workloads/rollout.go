@@ -135,6 +135,9 @@ func rolloutProgress(m kind.Message, pinned int64) (text string, done bool, err 
 	if pinned > 0 && revision != pinned {
 		return "", false, fmt.Errorf("desired revision (%d) is different from the running revision (%d)", pinned, revision)
 	}
+	if waiting := object.WorkloadState(m); waiting != "" && !done {
+		text += "\n  " + waiting
+	}
 	return text, done, err
 }
 
