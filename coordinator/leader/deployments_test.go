@@ -139,3 +139,25 @@ func (w *world) list(f store.Family) iter.Seq[store.Record] {
 	}
 	return slices.Values(recs)
 }
+
+func TestANewPodThatMayHaveKilledItsNodeMovesOnlyOnRequest(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		w.put(keyOf(store.Deployments, "web"), w.deployment(3, "a"))
+		w.simulateAgents(3)
+		w.put(keyOf(store.Deployments, "web"), w.deployment(3, "b"))
+		time.Sleep(time.Second)
+		fresh := slices.MaxFunc(fleet.Pods(w.cache.View()), func(a, b fleet.Pod) int { return a.CreateTime.Compare(b.CreateTime) })
+		w.kill(fresh.Node())
+		time.Sleep(time.Minute)
+		for _, p := range fleet.Pods(w.cache.View()) {
+			if stays := p.Node() == fresh.Node(); stays != (p.UID == fresh.UID) {
+				t.Errorf("pod %s is on %s, want only %s on %s", p.Name, p.Node(), fresh.Name, fresh.Node())
+			}
+		}
+		err := w.leader.Move(t.Context(), fresh.Key(), false)
+		time.Sleep(5 * time.Second)
+		if err != nil || w.getPod(fresh.Name).Node() == fresh.Node() {
+			t.Errorf("the pod has not moved: %v", err)
+		}
+	})
+}

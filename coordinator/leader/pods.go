@@ -2,6 +2,7 @@ package leader
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -61,6 +62,8 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			ending = append(ending, p)
 			ends = append(ends, mergeTxns(removeTxn(p), extraTxn))
 		case t.heldByRollout(p):
+			t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", fmt.Sprintf(
+				`The pod stays, because its new template may have killed the node: "muster move %s -n %s" tries another`, p.Name, p.Namespace))
 		case p.RunsOnce() && p.Binding != nil:
 			// The pod's node is lost. Mark the pod as Failed instead of moving it, because restartPolicy Never forbids a second
 			// run. Even a Pending pod may have started since its agent last reported.

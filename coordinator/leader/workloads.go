@@ -272,11 +272,11 @@ func (t *loop) writeObjects(v *store.View, w *storedWorkload, out workload.Decis
 		if t.writeFailed(r.err, "create or delete "+write.Key.String()) || w.kind.Name != spec.KindDaemonSet {
 			continue
 		}
+		reason, message := "SuccessfulCreate", "Created pod: "
 		if write.Value.(*spec.Pod).Deleting() {
-			t.deps.Events.Record(w.ref(), spec.EventNormal, "SuccessfulDelete", "Deleted pod: "+write.Key.Name)
-		} else {
-			t.deps.Events.Record(w.ref(), spec.EventNormal, "SuccessfulCreate", "Created pod: "+write.Key.Name)
+			reason, message = "SuccessfulDelete", "Deleted pod: "
 		}
+		t.deps.Events.Record(w.ref(), spec.EventNormal, reason, message+write.Key.Name)
 	}
 }
 

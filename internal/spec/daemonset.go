@@ -55,7 +55,7 @@ type DaemonSetStatus struct {
 	Revision int64
 	// Waiting says what blocks the DaemonSet and how to end that, or is empty.
 	Waiting string
-	// SkippedNodes are not Ready, and failed before the update to Revision reached them. They do not block the update.
+	// SkippedNodes have been down since before the update to Revision. They do not block the update.
 	SkippedNodes []string
 }
 

@@ -10,7 +10,7 @@ import (
 )
 
 // decideDaemonSet keeps one pod on each node that the template selects. A node that is not ready counts against a rolling update only if
-// the update has reached it. Kubernetes counts all such nodes.
+// it has failed since the template changed. Kubernetes counts all such nodes.
 func decideDaemonSet(d *spec.DaemonSet, in Input) Decision {
 	c := &daemonSet{DaemonSet: d, controller: newController(spec.KindDaemonSet, d, d.Spec.MinReady, in)}
 	if d.Deleting() {
@@ -30,7 +30,7 @@ func decideDaemonSet(d *spec.DaemonSet, in Input) Decision {
 			switch one := c.survey(&n, pods); {
 			case n.Ready:
 				ready = append(ready, one)
-			case c.newRevision(), one.stale != nil && len(pods) == 1, slices.Contains(d.Status.SkippedNodes, n.Name):
+			case c.newRevision(), slices.Contains(d.Status.SkippedNodes, n.Name):
 				c.status.SkippedNodes = append(c.status.SkippedNodes, n.Name)
 			default:
 				c.failed = append(c.failed, n.Name)

@@ -16,6 +16,8 @@ type daemonWorld struct {
 	d     *spec.DaemonSet
 	nodes []Node
 	pods  []Pod
+	// history has only the newest revision.
+	history []*spec.ControllerRevision
 }
 
 func newDaemonWorld(t *testing.T, strategy spec.DaemonSetUpdateStrategy) *daemonWorld {
@@ -32,7 +34,12 @@ func (w *daemonWorld) roll(command, want string) {
 	w.d.Spec.Template.Spec.Containers = []spec.Container{{Command: []string{command}}}
 	var steps []string
 	for len(steps) < 20 {
-		out := Decide(w.d, Input{Pods: w.pods, Now: now, Nodes: func() []Node { return w.nodes }, Suffix: func() string { return "x" }})
+		out := Decide(w.d, Input{
+			Pods: w.pods, History: w.history, Now: now, Nodes: func() []Node { return w.nodes }, Suffix: func() string { return "x" },
+		})
+		if out.Record != nil {
+			w.history = []*spec.ControllerRevision{out.Record}
+		}
 		w.d = w.d.WithStatus(out.Status).(*spec.DaemonSet)
 		var changes []string
 		for _, o := range out.Create {
@@ -42,10 +49,11 @@ func (w *daemonWorld) roll(command, want string) {
 		for _, p := range out.Delete {
 			w.pods, changes = slices.DeleteFunc(w.pods, func(q Pod) bool { return q.Pod == p }), append(changes, "-"+p.Spec.NodeName)
 		}
-		if len(changes) == 0 {
+		if len(changes) > 0 {
+			steps = append(steps, strings.Join(changes, " "))
+		} else if out.Record == nil {
 			break
 		}
-		steps = append(steps, strings.Join(changes, " "))
 	}
 	if got := strings.Join(steps, ", "); got != want {
 		w.t.Fatalf("steps %q, want %q", got, want)

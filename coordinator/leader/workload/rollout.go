@@ -32,7 +32,7 @@ func (c *controller) hold(p Pod, limit int) {
 
 func (c *controller) waitForNode(node, remedy string) {
 	c.waitFor(spec.EventWarning, "NodeFailedInRollout", fmt.Sprintf(
-		"node %s failed after the update reached it. If the new pod is the cause, run %s. Otherwise: %s", node, c.rolloutCommand("undo"), remedy))
+		"node %s failed during the update. If the new pod is the cause, run %s. Otherwise: %s", node, c.rolloutCommand("undo"), remedy))
 }
 
 // waitForPods reports the first pod that is stuck on its node, or else the first that is slow to stop or to become ready.

@@ -310,7 +310,7 @@ type DaemonSetStatus struct {
 	Revision int64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// What the DaemonSet waits for, and how to end that wait, as text for people. It is empty if nothing blocks it.
 	Waiting string `protobuf:"bytes,9,opt,name=waiting,proto3" json:"waiting,omitempty"`
-	// The nodes that are not Ready, and failed before the update to this revision reached them. They do not block the update.
+	// The nodes that have been down since before the update to this revision. They do not block the update.
 	SkippedNodes  []string `protobuf:"bytes,10,rep,name=skipped_nodes,json=skippedNodes,proto3" json:"skipped_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
