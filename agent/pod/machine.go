@@ -733,7 +733,7 @@ func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 			continue
 		}
 		alive = true
-		if !w.Pod.Deleting() {
+		if !w.Pod.Deleting() && !w.Pod.InJob() {
 			c.MustRestart = c.Instance.ID // if the request to stop the pod is withdrawn, the container must restart
 		}
 		m.stop(now, w, sc, c, 0, grace(w, sc, 0), "Stopping container "+sc.Name, plan)

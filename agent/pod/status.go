@@ -102,6 +102,12 @@ func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 	if m.status.Phase.Final() {
 		return m.status.Phase
 	}
+	running := m.pending(StartContainer, "") || m.any((*container).running)
+	// The work of a Job must not run again, so its exit codes also count if the pod was asked to stop.
+	workDone := w.Pod.InJob() && m.completed(w.Pod) && m.allExitedZero()
+	if workDone && !running && m.evictedReason != ReasonDeadlineExceeded {
+		return spec.PhaseSucceeded
+	}
 	if w.stopping() {
 		switch ended := m.stopped || !w.leaving() && !s.Exists && m.Idle(); {
 		case ended && m.evictedMessage != "" && m.cannotRerun(w):
@@ -115,7 +121,6 @@ func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 		return cmp.Or(m.status.Phase, spec.PhasePending)
 	}
 	over := m.finished(w)
-	running := m.pending(StartContainer, "") || m.any((*container).running)
 	switch {
 	case m.evictedMessage != "" && !running:
 		return spec.PhaseFailed

@@ -66,6 +66,9 @@ func (p *Pod) SingleInstance() bool {
 // write data that another pod then uses.
 func (p *Pod) EndsWithNode() bool { return p.OwnerRules().PerNode && len(p.Spec.Claims()) == 0 }
 
+// InJob reports whether a Job owns the pod.
+func (p *Pod) InJob() bool { return p.Owner != nil && p.Owner.Kind == KindJob }
+
 // TemplateHash returns the hash of the template from which the pod's owner has created it, or "" for a bare pod.
 func (p *Pod) TemplateHash() string {
 	value := p.Labels[p.OwnerRules().RevisionLabel]
