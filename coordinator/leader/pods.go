@@ -9,6 +9,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/claims"
 	"github.com/musterhq/muster/coordinator/leader/failover"
+	"github.com/musterhq/muster/coordinator/leader/workload"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -88,6 +89,7 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 				t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailedScheduling", why)
 				continue
 			}
+			t.warnOfRepeatedWork(p)
 			candidates = append(candidates, candidate{pod: p, extraTxn: extraTxn, cause: t.plan.Evacuate[p.Node()], from: p.Node(), claims: set})
 		}
 	}
@@ -97,6 +99,14 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 		}
 	}
 	return t.bind(now, v, candidates)
+}
+
+// warnOfRepeatedWork warns a Job if its pod is about to move without a last report from its node.
+func (t *loop) warnOfRepeatedWork(p *fleet.Pod) {
+	if p.InJob() && p.Binding != nil {
+		job := spec.ObjectRef{Kind: spec.KindJob, Namespace: p.Namespace, Name: p.Owner.Name, UID: p.Owner.UID}
+		t.deps.Events.Record(job, spec.EventWarning, workload.ReasonResultUnknown, "A pod was lost with node "+p.Node()+workload.MayRunAgain)
+	}
 }
 
 // failLost marks a pod on a lost node as Failed. extraTxn must come from mayLeave, and is committed in the same transaction.
