@@ -233,7 +233,8 @@ func reportWorkloads(report telemetry.Report, v *store.View) {
 			case *spec.Job:
 				if w.Status.Finished() == nil {
 					one("_active", int64(w.Status.Active))
-				} else if failed := w.Status.Holds(spec.JobFailed); failed != nil && lastSuccess(v, w).Before(failed.TransitionTime) {
+				}
+				if failed := w.Status.Holds(spec.JobFailureTarget); failed != nil && lastSuccess(v, w).Before(failed.TransitionTime) {
 					one("_failed", 1)
 				}
 			case *spec.CronJob:

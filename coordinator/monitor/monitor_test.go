@@ -124,6 +124,15 @@ func TestMetricsDistinguishBrokenPods(t *testing.T) {
 	})
 }
 
+func TestAJobCountsAsFailedBeforeItsPodsHaveStopped(t *testing.T) {
+	c := newCluster(t)
+	c.put(store.Jobs, "shop", "backup", &spec.Job{Meta: spec.Meta{Namespace: "shop", Name: "backup"}})
+	c.put(store.JobState, "shop", "backup", &spec.JobStatus{Conditions: []spec.Condition{
+		{Type: spec.JobFailureTarget, Status: spec.ConditionTrue, TransitionTime: time.Now()},
+	}})
+	c.expect(map[string]int{`muster_job_failed{job_name="backup",namespace="shop"} 1`: 1})
+}
+
 func TestOnlyPerPodSeriesAreLimited(t *testing.T) {
 	c := newCluster(t)
 	for i := range 1100 {

@@ -227,7 +227,7 @@ func TestFailedJobsAreReportedEvenIfTheyAreDeletedAtOnce(t *testing.T) {
 		job.Owner = owner
 		f.put(store.Jobs, name, job)
 		f.put(store.JobState, name, &spec.JobStatus{Conditions: []spec.Condition{
-			{Type: spec.JobFailed, Status: spec.ConditionTrue, Reason: "DeadlineExceeded", TransitionTime: time.Now()},
+			{Type: spec.JobFailureTarget, Status: spec.ConditionTrue, Reason: "DeadlineExceeded", TransitionTime: time.Now()},
 		}})
 		if deleted {
 			f.put(store.Jobs, name, nil)

@@ -161,16 +161,16 @@ func (o *objects) collectStatuses() {
 	}
 }
 
-// failedJob returns a Job with its status, or nil unless it has failed. The records may be nil.
+// failedJob returns a Job with its status, or nil unless it has failed. Its pods need not have stopped. The records may be nil.
 func failedJob(job, status *store.Record) *spec.Job {
-	if job == nil || status == nil || status.Value.(*spec.JobStatus).Holds(spec.JobFailed) == nil {
+	if job == nil || status == nil || status.Value.(*spec.JobStatus).Holds(spec.JobFailureTarget) == nil {
 		return nil
 	}
 	return job.Value.(*spec.Job).WithStatus(status.Value).(*spec.Job)
 }
 
 func (o *objects) addFailure(job *spec.Job) {
-	failure := job.Status.Holds(spec.JobFailed)
+	failure := job.Status.Holds(spec.JobFailureTarget)
 	if w := o.workload(spec.KindJob, job); !o.succeededSince(w.Kind, w.ObjectName, failure.TransitionTime) {
 		w.Failure = failure
 	}
