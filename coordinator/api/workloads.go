@@ -34,6 +34,7 @@ type daemonSetService struct {
 func (a *API) workloads(k *kind.Kind) *resource {
 	stored := fleet.WorkloadKindOf(k.Name)
 	r := &resource{API: a, kind: k, beforeWrite: a.beforeWorkloadWrite, statusFamilies: []store.Family{stored.Status}}
+	r.warn = a.outageWarning
 	r.withStatus = func(v *store.View, object spec.Object) kind.Message {
 		w, revision := stored.WithStatus(v, object.(spec.Workload))
 		w.ObjectMeta().Revision = revision

@@ -35,10 +35,15 @@ func CreateJobCommand(o *command.Options) *cobra.Command {
 					return err
 				}
 				job := kind.Job.ToProto(cronJob.(*spec.CronJob).NewJob(args[0]))
-				if _, err = kind.Job.Call(ctx, c, kind.Create, kind.Request{Object: job}); err == nil {
-					fmt.Fprintf(o.Env.Stdout, "job/%s created\n", args[0])
+				resp, err := kind.Job.Call(ctx, c, kind.Create, kind.Request{Object: job})
+				if err != nil {
+					return err
 				}
-				return err
+				for _, warning := range resp.Warnings {
+					fmt.Fprintln(o.Env.Stderr, "warning:", warning)
+				}
+				fmt.Fprintf(o.Env.Stdout, "job/%s created\n", args[0])
+				return nil
 			})
 		},
 	}
