@@ -236,11 +236,12 @@ type foreignPath struct {
 	isDir  bool
 }
 
-// foreign returns nil unless the container has a user namespace and m is a foreignPath.
+// foreign returns nil unless m is a foreignPath. Without a user namespace, it checks only claims.
 func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
 	oneUser := b.Node.Isolation == container.IsolationUser
 	st := new(unix.Stat_t)
-	if m.Source == "" || !oneUser && (cfg.Image == "" || !b.userNamespace(p)) {
+	nodeUsers := !oneUser && (cfg.Image == "" || !b.userNamespace(p))
+	if m.Source == "" || nodeUsers && (!m.Claim || cfg.UID <= 0) {
 		return nil
 	}
 	source, _ := resolve(m.Source)
@@ -264,17 +265,18 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	permitted := !errors.Is(unix.Access(path, need), unix.EACCES)
 	if !oneUser {
 		ids := idsOf(path)
+		ids.unchanged = nodeUsers
 		_, noACL := unix.Getxattr(path, "system.posix_acl_access", nil) // an ACL may permit more than the mode
 		uid, gid = ids.of(cfg.UID), ids.of(cfg.GID)
 		foreign = !ids.has(st.Uid) || !ids.has(st.Gid)
-		permitted = noACL == nil || ids.permits(cfg.UID, cfg.Groups, st, need)
+		permitted = noACL == nil || ids.permits(cfg.UID, append([]int{cfg.GID}, cfg.Groups...), st, need)
 		// The container's root overrides the mode of a path that is not foreign. Another user can't, even in a path that muster created.
 		foreign = foreign || !permitted && cfg.UID != 0 && !slices.Contains(cfg.AddCapabilities, "DAC_OVERRIDE")
 		if group := int(st.Gid % container.FirstMappedID); ids.has(st.Gid) && !permitted && ids.permits(cfg.UID, []int{group}, st, need) {
 			out.remedy = fmt.Sprintf("add %d to supplementalGroups, or ", group)
 		}
 	}
-	if !foreign {
+	if !foreign || m.Claim && int(st.Uid) == uid { // a program may protect its own files
 		return nil
 	}
 	if permitted {
@@ -286,9 +288,32 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	return out
 }
 
+// maxCheckedFiles limits how many files of a claim are checked at each start of a container.
+const maxCheckedFiles = 100
+
+// deniedInClaim returns a file of a mounted claim to which the container has no access, or nil. It checks the mounted path and its entries,
+// because the top directory of a claim is open to all users.
+func (b *Builder) deniedInClaim(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
+	dir, _ := os.OpenFile(filepath.Join(m.Source, m.SubPath), unix.O_DIRECTORY, 0) // a nil file has no entries
+	defer dir.Close()
+	names, _ := dir.Readdirnames(maxCheckedFiles)
+	for _, name := range append(names, ".") {
+		entry := m
+		entry.SubPath = filepath.Join(m.SubPath, name)
+		if f := b.foreign(p, cfg, entry); f != nil && f.denied != "" {
+			return f
+		}
+	}
+	return nil
+}
+
 // diskIDs relates the IDs of a pod's user namespace to the IDs in a host path. Only root differs, unless the file system has no ID-mapped
 // mounts. All IDs are then shifted. The supervisor's hostPathMap defines the mapping.
-type diskIDs struct{ shifted bool }
+type diskIDs struct {
+	shifted bool
+	// unchanged is true for a container without a user namespace.
+	unchanged bool
+}
 
 // idsOf returns the diskIDs for the file system of a path.
 func idsOf(path string) diskIDs {
@@ -298,7 +323,7 @@ func idsOf(path string) diskIDs {
 
 // of returns the ID on disk of a container's ID.
 func (d diskIDs) of(id int) int {
-	if d.shifted || id == 0 {
+	if !d.unchanged && (d.shifted || id == 0) {
 		return container.FirstMappedID + id
 	}
 	return id
@@ -307,7 +332,7 @@ func (d diskIDs) of(id int) int {
 // has reports whether an ID on disk exists in the user namespace.
 func (d diskIDs) has(onDisk uint32) bool {
 	id := int(onDisk % container.FirstMappedID)
-	return id < spec.UserNamespaceIDs && d.of(id) == int(onDisk)
+	return d.unchanged || id < spec.UserNamespaceIDs && d.of(id) == int(onDisk)
 }
 
 // permits reports whether a foreign file's mode gives a container's user the bits in need. Capabilities have no effect on such a file.

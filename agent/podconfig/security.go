@@ -222,6 +222,14 @@ func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, img *container.Image
 				"Volume %q has no file for subPath %q, so %s is an empty directory. Correct the subPath, or add the key and restart the pod",
 				m.Volume, sc.Mounts[i].SubPath, m.Target)})
 		}
+		if m.Claim {
+			if f := b.deniedInClaim(p, cfg, m); f != nil {
+				text := fmt.Sprintf("The container can't %s data in volume %q: %s %s. Set the pod's fsGroup, run it as that owner, or change "+
+					"the owner of the files. If the container only reads, set readOnly: true", f.denied, sc.Mounts[i].Volume, f.owner, b.Node.Name)
+				all = append(all, spec.Event{Reason: spec.ReasonClaimDenied, Message: text})
+			}
+			continue
+		}
 		f := b.foreign(p, cfg, m)
 		if f == nil || f.denied == "" {
 			continue

@@ -16,6 +16,7 @@ func (e *Event) IsLimitHit() bool {
 // The reasons of the warning events that report that a node denies something to a container, which starts anyway.
 const (
 	ReasonHostPathDenied = "HostPathDenied"
+	ReasonClaimDenied    = "ClaimDenied"
 	// ReasonImageOwnerUnmapped means that a file of the image has an owner that the pod's user namespace lacks.
 	ReasonImageOwnerUnmapped = "ImageOwnerUnmapped"
 	ReasonRightNotGiven      = "RightNotGiven"
@@ -32,5 +33,6 @@ const ReasonPullSecretMissing = "FailedToRetrieveImagePullSecret"
 
 // IsDenial reports whether the event says that the node denies something to a container.
 func (e *Event) IsDenial() bool {
-	return e.Reason == ReasonHostPathDenied || e.Reason == ReasonRightNotGiven || e.Reason == ReasonImageOwnerUnmapped
+	return e.Reason == ReasonHostPathDenied || e.Reason == ReasonRightNotGiven || e.Reason == ReasonImageOwnerUnmapped ||
+		e.Reason == ReasonClaimDenied
 }
