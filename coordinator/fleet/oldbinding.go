@@ -53,8 +53,8 @@ func (p *Pod) ConsentReason() string {
 	case p.OwnerRules().PerNode:
 		return "the pod belongs to a " + p.Owner.Kind + ", so it waits for node " + p.Node() + " and never moves" + p.giveUp()
 	case p.HasLocalClaim() && !p.RunsOnce():
-		return fmt.Sprintf("the pod has a local volume claim (%s), so it waits for node %s: if that node is gone for ever, delete the claim "+
-			"and run \"muster delete pod %s --allow-second-copy -n %s\"", strings.Join(p.Spec.Claims(), ", "), p.Node(), p.Name, p.Namespace)
+		return "the pod has a local volume claim (" + strings.Join(p.Spec.Claims(), ", ") + "), so it waits for node " + p.Node() + p.giveUp() +
+			`; "muster why" then says how its replacement can begin without data`
 	case p.Pinned() && !p.RunsOnce():
 		return "the pod has spec.nodeName, so it waits for node " + p.Node() + " and never moves" + p.giveUp()
 	case len(p.LocalData()) > 0:

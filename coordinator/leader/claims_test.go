@@ -289,3 +289,51 @@ func TestAllUsersOfASharedClaimAreStoppedBeforeOneLeavesTheirLostNode(t *testing
 		}
 	})
 }
+
+func TestEarlierDataThatAppearsLateGetsOneWarning(t *testing.T) {
+	for _, node := range []string{"n0", "n1"} { // one of them has the new volume
+		lead(t, 2, func(w *world) {
+			w.putClaim("data", spec.ReadWriteOnce, time.Time{})
+			w.putClaimUser("p", "data")
+			w.reportVolumes(w.nodeOf("p"), "", "data")
+			w.reportVolumes(node, "", "old")
+			time.Sleep(time.Minute)
+			w.mustHaveEvent(spec.ReasonDataLeftBehind, "Node "+node, "volumes/old")
+			w.reportVolumes(node, "")
+			if got := strings.Count(strings.Join(w.events(), ""), spec.ReasonDataLeftBehind); got != 1 {
+				t.Errorf("%d warnings, want 1", got)
+			}
+		})
+	}
+}
+
+func TestEachWaitForAClaimOnALostNodeNamesTheNextCommand(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		const forget = `"muster delete pod backup --allow-second-copy -n default"`
+		w.putClaim("data", spec.ReadWriteOnce, time.Time{})
+		w.putClaimUser("backup", "data")
+		home := w.nodeOf("backup")
+		w.delete("backup")
+		if why := fleet.Stuck(w.cache.View(), w.getPod("backup")); why != "" {
+			t.Errorf("stuck on a Ready node: %s", why)
+		}
+		w.kill(home)
+		time.Sleep(time.Minute)
+		w.mustHaveEvent("FailoverWaits", forget)
+		w.putClaimUser("db", "data")
+		mustName := func(command string) {
+			time.Sleep(time.Second)
+			w.mustHaveEvent("FailedScheduling", command)
+			if why := w.leader.Explain(w.getPod("db").Pod); !strings.Contains(why, command) {
+				t.Errorf("%q lacks %s", why, command)
+			}
+		}
+		mustName(`"muster delete pvc data --wait=false -n default"`)
+		w.putClaim("data", spec.ReadWriteOnce, time.Now())
+		mustName(forget)
+		if err := w.leader.Forget(w.t.Context(), w.getPod("backup").Key()); err != nil {
+			t.Fatal(err)
+		}
+		w.mustCount(store.Claims, 0)
+	})
+}

@@ -107,3 +107,35 @@ func TestPodThatARestoreStopsKeepsItsNode(t *testing.T) {
 		}
 	})
 }
+
+func TestAStatefulSetsPodReturnsToItsHostPathOrGetsAWarning(t *testing.T) {
+	type change func(w *world, s *spec.StatefulSet)
+	for name, replace := range map[string]change{
+		"deletion": func(w *world, _ *spec.StatefulSet) { w.delete("web-0") },
+		"update":   func(_ *world, s *spec.StatefulSet) { s.Spec.Template.Annotations = map[string]string{"a": "b"} },
+		"scaling":  func(_ *world, s *spec.StatefulSet) { s.Spec.Replicas = 0 },
+	} {
+		for effect, returns := range map[spec.TaintEffect]bool{spec.PreferNoSchedule: true, spec.NoSchedule: false} {
+			lead(t, 2, func(w *world) {
+				set := spec.StatefulSet{Meta: webMeta("set"), Spec: spec.StatefulSetSpec{Replicas: 1}}
+				set.Spec.Template.Spec = w.database().Spec.Clone()
+				spec.DefaultStatefulSet(&set)
+				w.put(keyOf(store.StatefulSets, "web"), new(set))
+				home := w.nodeOf("web-0")
+				first := w.getPod("web-0").UID
+				w.taint(home, spec.Taint{Key: "a", Effect: effect})
+				replace(w, &set)
+				w.put(keyOf(store.StatefulSets, "web"), new(set))
+				time.Sleep(time.Second)
+				w.reportReady("web-0", true)
+				set.Spec.Replicas = 1
+				w.put(keyOf(store.StatefulSets, "web"), new(set))
+				node := w.nodeOf("web-0")
+				warned := strings.Contains(strings.Join(w.events(), ""), "/srv/db stays on node "+home)
+				if w.getPod("web-0").UID == first || (node == home) != returns || warned == returns {
+					t.Errorf("%s, %s: the pod is on %q, its data on %s: %q", name, effect, node, home, w.events())
+				}
+			})
+		}
+	}
+}

@@ -249,11 +249,11 @@ func (c *checker) template(kind, at string, m *Meta, t *PodTemplate) {
 	c.failover(at+".metadata.annotations", t.Annotations)
 	c.noRestartLimit(at+".metadata.annotations", t.Annotations)
 	c.podSpec(at+".spec", &t.Spec)
-	c.hostData(kind, at, t)
+	warnAboutHostData(c, kind, at, t)
 }
 
-// hostData warns if a workload's next pod may start on another node than the one with its data.
-func (c *checker) hostData(kind, at string, t *PodTemplate) {
+// warnAboutHostData warns if a workload's next pod may start on another node than the one with its data.
+func warnAboutHostData(c *checker, kind, at string, t *PodTemplate) {
 	_, bad := SplitWarnings(c.errs) // the volumes and mounts may be invalid or too many
 	pinned := kind == KindDaemonSet || t.Spec.NodeName != "" || t.Spec.NodeSelector["kubernetes.io/hostname"] != ""
 	class := FailoverClass(t.Annotations[AnnotationFailover])

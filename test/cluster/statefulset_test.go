@@ -62,6 +62,7 @@ func TestOnHostsAPodWithALocalClaimNeverStartsWithoutItsData(t *testing.T) {
 
 	c.Muster("drain", home)
 	c.eventuallyPrints("volume claims, which is on "+home, "why", "ledger-0")
+	c.eventuallyPrints("muster uncordon "+home, "why", "ledger-0")
 	c.Muster("uncordon", home)
 	mustStartAgain("a drain")
 
@@ -97,6 +98,18 @@ func TestOnHostsAPodWithALocalClaimNeverStartsWithoutItsData(t *testing.T) {
 	c.Muster("delete", "pod", "ledger-0", "--allow-second-copy")
 	starts = 0
 	mustStartAgain("giving up a dead node's data")
+
+	// The node returns with a directory that the cluster does not know, as after a restore.
+	const forgotten = "volumes/11111111-2222-4333-8444-555555555555"
+	if err := os.Mkdir(filepath.Join(c.Dir, home, forgotten), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(c.Dir, home, "state", forgotten), []byte("default/data-ledger-0\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	rebootedMachine.end(c, home)
+	c.eventuallyPrints(forgotten, "why", "ledger-0")
+	c.eventuallyPrints("DataLeftBehind", "describe", "pvc", "data-ledger-0")
 }
 
 func TestOnHostsALocalClaimKeepsItsDataAfterARestoreFromAnOlderSnapshotAndWithANewDataDirectory(t *testing.T) {
