@@ -19,7 +19,7 @@ func Stuck(v *store.View, p *Pod) string {
 	case !p.Deleting():
 		return p.StayReason()
 	case p.Binding.LateWrites, p.Binding.Class == spec.Stay && !p.EndsWithNode():
-		return "it may still run or write on the lost node " + p.Node() + p.giveUp()
+		return "it may still run, or have cached writes, on the lost node " + p.Node() + p.giveUp()
 	}
 	return ""
 }

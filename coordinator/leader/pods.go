@@ -149,7 +149,8 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 	t.mu.Lock()
 	accepted := t.riskAccepted[p.Epoch]
 	t.mu.Unlock()
-	stranded := failover.Stranded{Class: p.Binding.Class, WantsToStay: p.ConsentReason() != "", Deleting: p.Deleting(), RiskAccepted: accepted}
+	stays := p.ConsentReason() != ""
+	stranded := failover.Stranded{Class: p.Binding.Class, WantsToStay: stays, Deleting: p.Deleting(), RiskAccepted: accepted}
 	if p.EndsWithNode() && stranded.Class == spec.Stay {
 		stranded.Class = spec.Fast // its deletion need not wait, because its successor runs on the same node
 	}

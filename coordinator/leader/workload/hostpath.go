@@ -48,5 +48,6 @@ func (c *statefulSet) forgetData() {
 
 func (c *statefulSet) leaveData(p Pod, message string) {
 	pod := spec.ObjectRef{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}
-	c.out.Events = append(c.out.Events, spec.Event{Involved: pod, Type: spec.EventWarning, Reason: spec.ReasonDataLeftBehind, Message: message})
+	warning := spec.Event{Involved: pod, Type: spec.EventWarning, Reason: spec.ReasonDataLeftBehind, Message: message}
+	c.out.Events = append(c.out.Events, warning)
 }
