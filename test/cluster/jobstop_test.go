@@ -11,8 +11,11 @@ import (
 	"time"
 )
 
+// jobCluster runs Jobs whose work ends when the test allows it.
+type jobCluster struct{ *Cluster }
+
 // gatedJob returns a fenced Job without retries. Its pod ignores SIGTERM, and finishes after the Job's gate has opened.
-func (c *Cluster) gatedJob(name, fields string) string {
+func (c jobCluster) gatedJob(name, fields string) string {
 	const script = "trap 'echo term >>$LOG' TERM; echo start >>$LOG; until [ -e $LOG.open ]; do sleep 0.2; done; echo done >>$LOG"
 	log := c.NewWriters(name).path
 	return fmt.Sprintf(`{apiVersion: batch/v1, kind: Job, metadata: {name: %s}, spec: {%s backoffLimit: 0, podReplacementPolicy: Failed,
@@ -21,14 +24,14 @@ func (c *Cluster) gatedJob(name, fields string) string {
     volumes: [{name: log, hostPath: {path: %[5]s}}]}}}}`, name, fields, script, log, filepath.Dir(log))
 }
 
-func (c *Cluster) openGate(job string) {
+func (c jobCluster) openGate(job string) {
 	if err := os.WriteFile(c.NewWriters(job).path+".open", nil, 0o644); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
 // awaitSteps waits until the pods of a gatedJob have taken exactly the given steps.
-func (c *Cluster) awaitSteps(job, want string) {
+func (c jobCluster) awaitSteps(job, want string) {
 	c.t.Helper()
 	c.Eventually(time.Minute, "the steps of "+job+" are: "+want, func() bool {
 		steps, _ := os.ReadFile(c.NewWriters(job).path)
@@ -38,7 +41,7 @@ func (c *Cluster) awaitSteps(job, want string) {
 
 func TestAJobWhosePodFinishesInItsGracePeriodRunsOnce(t *testing.T) {
 	t.Parallel()
-	c := Start(t, 2, WithLease(time.Minute, time.Minute))
+	c := jobCluster{Start(t, 2, WithLease(time.Minute, time.Minute))}
 	// check runs a Job, and lets its work finish after stop has caused a SIGTERM. It returns the pod's node.
 	check := func(job, policy string, stop func(pod, node string)) string {
 		c.Apply(strings.Replace(c.gatedJob(job, ""), "Never", policy, 1))
@@ -81,7 +84,7 @@ func TestAJobWhosePodFinishesInItsGracePeriodRunsOnce(t *testing.T) {
 // In "make soak", the work takes 70 s and the outage 20 s.
 func TestOnlyAJobThatStaysSurvivesAnOutageOfTheOnlyCoordinator(t *testing.T) {
 	t.Parallel()
-	c := Start(t, 1, WithLease(10*time.Second, 10*time.Second))
+	c := jobCluster{Start(t, 1, WithLease(10*time.Second, 10*time.Second))}
 	const stay = "muster.dev/failover: stay"
 	mustWarn := func(want bool, stdin string, args ...string) {
 		t.Helper()
