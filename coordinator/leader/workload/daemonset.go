@@ -173,10 +173,9 @@ func (c *daemonSet) update(nodes []daemonNode) {
 		case len(n.pods) == 0:
 			c.createPod(n.Name)
 		case n.stale == nil:
-		case n.fresh != nil:
-			if updated(n) || !n.stale.Ready || !surge {
-				c.delete(*n.stale)
-			}
+		case n.fresh != nil && (updated(n) || !n.stale.Ready):
+			c.delete(*n.stale)
+		case n.fresh != nil && surge:
 		case strategy.Type == spec.OnDelete:
 			c.waitForDelete(*n.stale)
 		case halted:
