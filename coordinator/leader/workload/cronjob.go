@@ -181,6 +181,8 @@ func (c *cronJob) advance() {
 		for _, job := range c.blockers {
 			c.waitForJob(job)
 		}
+	case len(c.due) > 0 && st.SkippedUntil.After(c.Status.SkippedUntil):
+		// The skipped runs are stored first. After a takeover, the new Job would hide them.
 	case len(c.due) > 0:
 		c.start(c.due[0])
 	case len(st.Active) == 0 && !st.MissedSince.IsZero():
@@ -202,7 +204,7 @@ func (c *cronJob) waitForJob(job *spec.Job) {
 	message := run + " waits for job " + job.Name
 	if job.Status.Waiting != "" {
 		c.waitFor(spec.EventWarning, "JobAlreadyActive", message+": "+job.Status.Waiting)
-	} else if len(c.due) > 0 {
+	} else if len(c.due) > 0 || !c.status.MissedSince.IsZero() {
 		c.waitFor(spec.EventNormal, "JobAlreadyActive", fmt.Sprintf(`%s. "muster %s -n %s" ends that job`, message, command, c.Namespace))
 	}
 }

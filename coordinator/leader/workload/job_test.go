@@ -239,7 +239,7 @@ func runCron(s spec.CronJobSpec, keepStatus bool, minutes ...float64) string {
 				jobs = slices.DeleteFunc(jobs, func(w spec.Workload) bool { return w == old })
 				note("-", old.ObjectMeta())
 			}
-			if keepStatus {
+			if keepStatus || len(out.Create) == 0 {
 				j = j.WithStatus(out.Status).(*spec.CronJob)
 			}
 		}
