@@ -49,16 +49,16 @@ func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) b
 func describeClaim(f *fleet.Index, stored fleet.Claim) *claims.Claim {
 	c := &claims.Claim{PersistentVolumeClaim: stored.PersistentVolumeClaim, Volume: stored.Volume}
 	c.Earlier = f.Unrecorded(c.Key().String())
+	c.FoundOn = f.Unrecorded(c.UID).Node
+	n, _ := fleet.LookupNode(f.View, c.DataNode())
+	c.NodeLost = n.Verdict() == spec.VerdictLost
+	c.NodeCordoned = n.User != nil && n.User.Unschedulable
 	if c.Volume != nil {
-		n, _ := fleet.LookupNode(f.View, c.Volume.Node)
-		c.NodeLost = n.Verdict() == spec.VerdictLost
-		c.NodeCordoned = n.User != nil && n.User.Unschedulable
 		c.Lost = fleet.ClaimStatus(f.View, c.UID).Phase == spec.ClaimLost
 		return c
 	}
 	snapshot, _, _, err := restore.Load(f.View)
 	c.Restored = err != nil || stored.Record.Created <= snapshot.Generation
-	c.FoundOn = f.Unrecorded(c.UID).Node
 	return c
 }
 

@@ -24,7 +24,7 @@ type Claim struct {
 	Rivals []Rival
 	// Users has all other bound pods that refer to the claim, including finished ones. They delay its deletion.
 	Users []Rival
-	// NodeLost and NodeCordoned describe the node of Volume.
+	// NodeLost and NodeCordoned describe the DataNode.
 	NodeLost, NodeCordoned bool
 	// Earlier is the data of a forgotten claim with the same name, or zero.
 	Earlier struct{ Node, UID string }
@@ -35,6 +35,14 @@ type Claim struct {
 	Restored bool
 	// FoundOn is a node that reports the claim's data, or "".
 	FoundOn string
+}
+
+// DataNode returns the node that has the data of a local claim, or "".
+func (c *Claim) DataNode() string {
+	if c.Volume != nil {
+		return c.Volume.Node
+	}
+	return c.FoundOn
 }
 
 // Warning names the earlier data of a claim that has already got a new volume. It returns "" for any other claim.
@@ -154,16 +162,17 @@ func (s *Set) addShared(c *Claim) (node, why string) {
 
 // addLocal returns the node that has a local claim's data, and why the pod must wait. Both may be empty.
 func (s *Set) addLocal(c *Claim, in Input) (node, why string) {
+	node = c.DataNode()
+	if c.NodeLost {
+		s.Remedy = "; start node " + node + c.orGiveUp()
+	} else if c.NodeCordoned {
+		s.Remedy = `; run "muster uncordon ` + node + `"`
+	}
 	if c.Volume != nil {
 		if c.Lost {
-			why = "has lost its data on node " + c.Volume.Node + ": bring the data back" + c.orGiveUp()
+			why = "has lost its data on node " + node + ": bring the data back" + c.orGiveUp()
 		}
-		if c.NodeLost {
-			s.Remedy = "; start node " + c.Volume.Node + c.orGiveUp()
-		} else if c.NodeCordoned {
-			s.Remedy = `; run "muster uncordon ` + c.Volume.Node + `"`
-		}
-		return c.Volume.Node, why
+		return node, why
 	}
 	s.NewVolumes++
 	switch {
