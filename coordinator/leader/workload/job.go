@@ -38,6 +38,10 @@ func decideJob(j *spec.Job, in Input) Decision {
 	st := &c.status
 	st.ObservedGeneration = j.Generation
 	st.Conditions = slices.Clone(st.Conditions)
+	if c.Restoring && st.Finished() == nil { // no other wait may hide this warning
+		c.waitFor(spec.EventWarning, ReasonResultUnknown, fmt.Sprintf("the cluster was restored, and work that has succeeded since the "+
+			`snapshot may run again: "muster delete job %s -n %s" prevents that`, c.Name, c.Namespace))
+	}
 	for _, p := range c.Pods {
 		c.waitFor(spec.EventWarning, "PodStuck", p.Stuck)
 	}
@@ -81,9 +85,6 @@ func byPodNumber(a, b Pod) int {
 func (c *job) explainPause() {
 	const apply = ` in its manifest, and run "muster apply -f FILE"`
 	switch {
-	case c.Restoring:
-		c.waitFor(spec.EventWarning, ReasonResultUnknown, fmt.Sprintf("the cluster was restored, and work that has succeeded since the "+
-			`snapshot may run again: "muster delete job %s -n %s" prevents that`, c.Name, c.Namespace))
 	case c.Spec.Suspend:
 		c.waitFor(spec.EventNormal, "Suspended", "the Job is suspended: set spec.suspend to false"+apply)
 	case *c.Spec.Parallelism == 0:
