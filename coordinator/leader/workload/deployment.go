@@ -66,10 +66,11 @@ func (r *rollout) holdNewPods() {
 	if len(r.live) == 0 {
 		return
 	}
+	spare := r.unavailable + min(r.surge, len(r.live)-count(r.live, r.isCurrent)) // only an old pod can cover for a surge pod
 	oldest := slices.MinFunc(r.live, func(a, b Pod) int { return a.CreateTime.Compare(b.CreateTime) })
 	for _, p := range r.live {
 		if p.TemplateHash() != oldest.TemplateHash() {
-			r.hold(p, len(r.live)-r.want()+r.unavailable)
+			r.hold(p, spare)
 		}
 	}
 }
