@@ -16,7 +16,7 @@ e2e  := -parallel 7 ./test/cluster/...
 # The packages with the longest tests come first, so that they start first.
 rest  = $$(go list ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster)
 # The tests of these packages are slow under the race detector. They start no goroutines, or only those that other tests race.
-serial := alert/rules|test/promise|checks/verdict|leader/failover|leader/placement|internal/fence|internal/manifest
+serial := alert/rules|test/promise|test/workloads|checks/verdict|leader/failover|leader/placement|internal/fence|internal/manifest
 raced = $$(echo $(rest) | tr ' ' '\n' | grep -vE '$(serial)')
 # The tests of these packages use fake time or none, so CI can run them with the lowest priority.
 untimed := coordinator/(alert|checks|store/backlog|cluster/(peers|router)|leader)|cmd/muster/ui|agent/pod$$|internal/(spec|wire)|test/(mutants|structure)
@@ -128,9 +128,10 @@ test-race-untimed:
 	$(race_test) $$(echo "$(raced)" | grep -E '$(untimed)')
 
 .PHONY: model
-model: ## check the fence's model with 300,000 seeded histories, the verdicts of checks with 100, and alerts with 200
+model: ## check the fence's model with 300,000 seeded histories, the verdicts of checks with 100, alerts with 200, and workloads with 20,000
 	MUSTER_MODEL_HISTORIES=$${MUSTER_MODEL_HISTORIES:-300000} go test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict
 	MUSTER_ALERT_HISTORIES=$${MUSTER_ALERT_HISTORIES:-200} go test -timeout 2h -run Random ./test/promise
+	MUSTER_WORKLOAD_HISTORIES=$${MUSTER_WORKLOAD_HISTORIES:-20000} go test -timeout 1h -run Random ./test/workloads
 
 .PHONY: soak
 soak: build-bench ## run the long versions of the tests, with 20 rounds of each failure

@@ -17,7 +17,7 @@ var coordinatorMutants = []mutant{
 	// A StatefulSet forgets the template of the pods below its partition.
 	{"workloads", "coordinator/leader/workload/statefulset.go", `{ return h == c.current }`, `{ return h == c.newest }`},
 	// A DaemonSet with maxSurge deletes a working pod before its successor works.
-	{"workloads", "coordinator/leader/workload/daemonset.go", `if updated(n) || `, `if n.fresh.Ready || `},
+	{"workloads", "coordinator/leader/workload/daemonset.go", `(updated(n) || `, `(n.fresh.Ready || `},
 
 	// A pod is bound although its claim was deleted since the decision.
 	{"claims", "coordinator/leader/claims.go", `txn.If = append(txn.If, store.Cond{Key: key, Revision: v.Lookup(key).Revision})`, `_ = key`},

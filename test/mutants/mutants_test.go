@@ -26,6 +26,7 @@ var mutants = slices.Concat(
 	coordinatorMutants,
 	checkMutants,
 	promiseMutants,
+	workloadMutants,
 	receiverMutants,
 	clusterAlertMutants,
 )
@@ -107,6 +108,9 @@ func (m *mutant) testedBy() string {
 	if m.rule == "promise" {
 		return "test/promise"
 	}
+	if slices.Contains(workloadMutants, *m) {
+		return "test/workloads"
+	}
 	return filepath.Dir(m.file)
 }
 
@@ -118,7 +122,8 @@ func runTests(t *testing.T, pkg string, flags ...string) (string, error) {
 	args := []string{"test", "./" + pkg, "-short", "-failfast", "-vet=off", "-timeout", "3m", "-run", selections[pkg]}
 	cmd := exec.CommandContext(t.Context(), "go", append(args, flags...)...)
 	cmd.Dir = root
-	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s", "MUSTER_ALERT_HISTORIES=200")
+	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s", "MUSTER_ALERT_HISTORIES=200",
+		"MUSTER_WORKLOAD_HISTORIES=3000")
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

@@ -397,58 +397,6 @@ func TestLongNamesStayWithinAHostname(t *testing.T) {
 	}
 }
 
-func TestAnyChangeConvergesAndRollsWithinItsBounds(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		w := &world{d: deployment(rapid.Int32Range(0, 9).Draw(t, "replicas"), "a")}
-		for range rapid.IntRange(1, 4).Draw(t, "changes") {
-			for range 40 {
-				_, before := w.live()
-				out := w.step()
-				n, ready := w.live()
-				want := int(w.d.Spec.Replicas)
-				if len(out.Create) > 0 && n > want+(want+3)/4 {
-					t.Fatalf("%d pods for %d replicas", n, want)
-				}
-				if floor := want - want/4; ready < before && ready < min(floor, before) {
-					t.Fatalf("ready pods fell to %d from %d, want at least %d", ready, before, floor)
-				}
-				if again := w.decide(now); len(again.Create)+len(again.Delete) != 0 {
-					t.Fatalf("deciding again gives %d to create, %d to delete", len(again.Create), len(again.Delete))
-				}
-				// Randomly make pods ready and remove terminating pods.
-				for i := range w.pods {
-					if rapid.Bool().Draw(t, "ready") {
-						w.pods[i].Ready, w.pods[i].Bound, w.pods[i].Phase = true, true, spec.PhaseRunning
-					}
-				}
-				w.pods = slices.DeleteFunc(w.pods, func(p Pod) bool { return p.Deleting() && rapid.Bool().Draw(t, "gone") })
-			}
-			for range 30 {
-				w.allReady()
-				w.step()
-			}
-			w.allReady()
-			hash := spec.TemplateHash(&w.d.Spec.Template)
-			for _, p := range w.pods {
-				if p.Labels[spec.LabelTemplateHash] != hash {
-					t.Fatalf("pod %s is still of the old template", p.Name)
-				}
-			}
-			if len(w.pods) != int(w.d.Spec.Replicas) {
-				t.Fatalf("%d pods for %d replicas", len(w.pods), w.d.Spec.Replicas)
-			}
-			if rapid.Bool().Draw(t, "template") {
-				w.d.Spec.Template.Spec.Containers = []spec.Container{
-					{Name: "c", Command: []string{rapid.StringMatching("[a-z]{3}").Draw(t, "command")}},
-				}
-			} else {
-				w.d.Spec.Replicas = rapid.Int32Range(0, 9).Draw(t, "replicas")
-			}
-			w.d.Generation++
-		}
-	})
-}
-
 func TestDeferredRestartsSetCondition(t *testing.T) {
 	w := &world{d: deployment(3, "a")}
 	limited := func(why string) *spec.Condition {

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -79,51 +77,6 @@ func (w *jobWorld) must(t *testing.T, want string) {
 	if got != want {
 		t.Fatalf("%s; want %s", got, want)
 	}
-}
-
-func TestAJobHasExactlyItsCompletionsDespiteFailuresDeletionsAndLostWrites(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		n, parallel := rapid.Int32Range(0, 12).Draw(t, "completions"), rapid.Int32Range(1, 5).Draw(t, "parallelism")
-		w := newJobWorld(spec.JobSpec{
-			Completions: &n, Parallelism: &parallel, BackoffLimit: new(int32(1000)), Indexed: rapid.Bool().Draw(t, "indexed"),
-		})
-		successes := map[string]bool{}
-		succeed := func(p *Pod) {
-			key := p.Labels[spec.LabelCompletionIndex]
-			if key == "" {
-				key = p.Name
-			}
-			if successes[key] {
-				t.Fatalf("%s succeeded twice", key)
-			}
-			p.Phase, successes[key] = spec.PhaseSucceeded, true
-		}
-		for _, step := range rapid.SliceOfN(rapid.IntRange(0, 5), 0, 80).Draw(t, "steps") {
-			if running := w.running(); len(running) > int(parallel) {
-				t.Fatalf("%d pods run, at most %d", len(running), parallel)
-			} else if step < 2 && len(running) > 0 {
-				running[0].Phase = spec.PhaseFailed
-				if step == 0 {
-					succeed(running[0])
-				}
-			} else if step == 2 && len(w.pods) > 0 {
-				w.pods[rapid.IntRange(0, len(w.pods)-1).Draw(t, "deleted")].DeleteTime = w.now
-			} else if step == 3 {
-				w.decide(false)
-			} else if step == 4 {
-				w.settle(time.Hour)
-			}
-		}
-		for i := 0; w.j.Status.Finished() == nil && i < 100; i++ {
-			w.settle(time.Hour)
-			for _, p := range w.running() {
-				succeed(p)
-			}
-		}
-		if st := &w.j.Status; st.Holds(spec.JobComplete) == nil || st.Succeeded != n || len(successes) != int(n) {
-			t.Fatalf("%d successes, want %d; status %+v", len(successes), n, st)
-		}
-	})
 }
 
 func TestAJobRetriesWithAGrowingDelayUntilItsBackoffLimit(t *testing.T) {

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -221,26 +219,6 @@ func TestADeletedStatefulSetIsRemovedAfterItsPods(t *testing.T) {
 	if !removed() {
 		t.Error("it stays without pods")
 	}
-}
-
-func TestAStatefulSetConvergesAfterAnyChanges(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		w := newSetWorld(t, 2, rapid.SampledFrom([]spec.PodManagementPolicy{spec.OrderedReady, spec.Parallel}).Draw(t, "policy"), "a")
-		t.Repeat(map[string]func(*rapid.T){
-			"step":      func(*rapid.T) { w.step() },
-			"act":       func(*rapid.T) { w.act() },
-			"scale":     func(t *rapid.T) { w.s.Spec.Replicas = rapid.Int32Range(0, 4).Draw(t, "n") },
-			"partition": func(t *rapid.T) { w.s.Spec.UpdateStrategy.Partition = rapid.Int32Range(0, 5).Draw(t, "n") },
-			"template":  func(t *rapid.T) { w.use(rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "command")) },
-		})
-		w.use("last")
-		w.s.Spec.UpdateStrategy.Partition = 0
-		w.act()
-		w.settle()
-		if n := count(w.pods, func(p Pod) bool { return commandOf(p) == "last" }); n != len(w.pods) || n != int(w.s.Spec.Replicas) {
-			t.Fatalf("%d of %d pods are updated, want %d", n, len(w.pods), w.s.Spec.Replicas)
-		}
-	})
 }
 
 func TestTheTemplateBelowThePartitionOutlivesItsPods(t *testing.T) {

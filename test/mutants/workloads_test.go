@@ -1,0 +1,27 @@
+package mutants
+
+// The four rules of test/workloads must detect each of these faults, without the help of any other test.
+var workloadMutants = []mutant{
+	// A DaemonSet does not count the nodes that it may have killed.
+	{"workloads", "coordinator/leader/workload/daemonset.go", `room -= len(c.failed)`, ``},
+	// A new pod that has killed its node moves on to the next one.
+	{"workloads", "coordinator/leader/workload/rollout.go", `c.out.Hold = append(c.out.Hold, p.Pod)`, ``},
+	// A pod counts as failed when its deletion begins.
+	{"workloads", "coordinator/leader/workload/job.go", `p.Deleting() && !p.Bound`, `p.Deleting()`},
+	// A changed schedule applies to the past.
+	{"workloads", "coordinator/leader/workload/cronjob.go", `st.SkippedUntil = c.Now.UTC()`, ``},
+	// A restore repeats a run.
+	{"workloads", "coordinator/leader/workload/cronjob.go", `c.skipBefore(c.RestoreTime,`, `c.skipBefore(time.Time{},`},
+	// A StatefulSet does not know the node that has a pod's hostPath.
+	{"workloads", "coordinator/leader/workload/hostpath.go", `nodes[p.Name] = p.Node`, ``},
+	// Only a bare pod gets a warning about its hostPath.
+	{"workloads", "internal/spec/validate.go", `warnAboutHostData(c, kind, at, t)`, ``},
+	// Earlier data matters only while a claim has no node.
+	{"workloads", "coordinator/leader/claims/claims.go", `c.Volume == nil || c.Earlier.Node == ""`,
+		`c.Volume != nil || c.Earlier.Node == ""`},
+	// A run waits for an earlier Job without an event.
+	{"workloads", "coordinator/leader/workload/cronjob.go", `if job.Status.Waiting != "" {`,
+		`if true { return }; if job.Status.Waiting != "" {`},
+	// A CronJob names a command that does not end its wait for a lost node.
+	{"workloads", "coordinator/leader/workload/job.go", `c.waitFor(spec.EventWarning, "PodStuck", p.Stuck)`, `_ = p`},
+}
