@@ -66,7 +66,10 @@ func (s *Index) Update(v *store.View) (changed bool) {
 		s.states, s.phases = nil, nil
 	}
 	s.updateOldBindings(v, s.View)
-	s.View, s.unrecorded = v, nil
+	if len(changedNames(v, s.View, store.NodeInfo, store.Volumes)) > 0 {
+		s.unrecorded = nil
+	}
+	s.View = v
 	if len(dirty) > 0 {
 		s.NodesRevision = v.Revision()
 	}

@@ -227,3 +227,26 @@ func BenchmarkUpdate(b *testing.B) {
 		}
 	})
 }
+
+// A list of claims updates the index once for each claim, so a scan of all directories each time would take quadratic time.
+func TestUnrecordedDirectoriesAreScannedOnlyAfterAChange(t *testing.T) {
+	w := newFixture(t)
+	var s Index
+	mustFindOn := func(want string) {
+		t.Helper()
+		s.Update(w.cache.View())
+		if got := s.Unrecorded("u").Node; got != want {
+			t.Errorf("the directory is on %q, want %q", got, want)
+		}
+	}
+	mustFindOn("")
+	w.put(store.Key{Family: store.NodeInfo, Name: "n"}, &spec.NodeInfo{Volumes: map[string]string{"u": "default/data"}})
+	mustFindOn("n")
+	w.put(store.Key{Family: store.NodeLeases, Name: "n"}, &spec.NodeLease{})
+	s.Update(w.cache.View())
+	if s.unrecorded == nil {
+		t.Error("a lease has discarded the result")
+	}
+	w.put(store.VolumeKey("u"), &spec.PersistentVolume{Node: "n"})
+	mustFindOn("")
+}

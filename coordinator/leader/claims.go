@@ -23,7 +23,7 @@ func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) b
 		c := describeClaim(f, stored)
 		found[name] = c
 		for _, user := range f.ClaimUsers(c.Key()) {
-			if user.Key() == p.Key() {
+			if user.Key() == p.Key() || c.Spec.ManyNodes() && !c.Deleting() { // such a claim may have thousands of users
 				continue
 			}
 			rival := claims.Rival{Name: user.Name, Node: user.Node(), Stuck: fleet.Stuck(f.View, user) != ""}

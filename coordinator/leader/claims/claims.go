@@ -22,7 +22,8 @@ type Claim struct {
 	Lost bool
 	// Rivals has the other bound pods that can still use the claim. It is empty if many nodes may use the claim.
 	Rivals []Rival
-	// Users has all other bound pods that refer to the claim, including finished ones. They delay its deletion.
+	// Users has all other bound pods that refer to the claim, including finished ones. They delay its deletion, and may be
+	// left out before that.
 	Users []Rival
 	// NodeLost and NodeCordoned describe the DataNode.
 	NodeLost, NodeCordoned bool
