@@ -26,3 +26,14 @@ func TestAReadyPodWithoutItsDataIsExplained(t *testing.T) {
 		}
 	}
 }
+
+func TestAPodThatARolloutHoldsOnALostNodeNamesTheRemedy(t *testing.T) {
+	node := &spec.NodeStatus{Verdict: spec.VerdictLost, PodsNotReady: true, Since: time.Now()}
+	for afterLoss, want := range map[time.Duration]bool{time.Second: true, -time.Minute: false} {
+		wait := spec.Event{Reason: "FailoverWaits", Message: "remedy", LastTime: node.Since.Add(afterLoss)}
+		d := Diagnose(&Input{Node: "n", NodeStatus: node, Pod: &spec.Pod{}, Events: []spec.Event{wait}})
+		if slices.ContainsFunc(d.Steps, func(s Step) bool { return s.Text == "remedy" }) != want {
+			t.Errorf("an event %v after the loss: got %+v", afterLoss, d)
+		}
+	}
+}

@@ -248,6 +248,11 @@ func (t *builder) explainNode() {
 	if t.Refusal != "" {
 		t.step(Step{Time: n.Since, Kind: State, Text: "stays on the node: " + t.Refusal})
 	}
+	for _, e := range t.Events { // only the leader knows that a rollout holds the pod
+		if t.Refusal == "" && e.Reason == "FailoverWaits" && !e.LastTime.Before(n.Since) {
+			t.step(Step{Time: n.Since, Kind: State, Text: e.Message})
+		}
+	}
 	if m := t.lastMove(); m != nil && m.From == t.Node {
 		t.addMove(m)
 	}
