@@ -204,7 +204,7 @@ func (c *cronJob) waitForJob(job *spec.Job) {
 	message := run + " waits for job " + job.Name
 	if job.Status.Waiting != "" {
 		c.waitFor(spec.EventWarning, "JobAlreadyActive", message+": "+job.Status.Waiting)
-	} else if len(c.due) > 0 || !c.status.MissedSince.IsZero() {
+	} else if len(c.due) > 0 || !c.status.MissedSince.IsZero() && c.reached(job.CreateTime.Add(slowPod)) {
 		c.waitFor(spec.EventNormal, "JobAlreadyActive", fmt.Sprintf(`%s. "muster %s -n %s" ends that job`, message, command, c.Namespace))
 	}
 }

@@ -183,3 +183,14 @@ func TestEachWaitingRunNamesItsObstacleAndTheCommand(t *testing.T) {
 		d.mustStart("01:10", "01:00")
 	})
 }
+
+func TestARunThatStartsInTimeReportsNoWait(t *testing.T) {
+	for _, policy := range []spec.ConcurrencyPolicy{spec.ForbidConcurrent, spec.ReplaceConcurrent} {
+		onCronDay(t, string(policy), func(d *cronDay) {
+			d.Spec.ConcurrencyPolicy = policy
+			d.mustStart("01:00", "01:00")
+			mustWaitFor(d.T, d.Status.Waiting, "")
+			d.mustStart("01:01", "", "JobAlreadyActive") // its pod still does not run
+		})
+	}
+}
