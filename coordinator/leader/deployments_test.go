@@ -161,3 +161,26 @@ func TestANewPodThatMayHaveKilledItsNodeMovesOnlyOnRequest(t *testing.T) {
 		}
 	})
 }
+
+func TestACanaryFailsOverOnceItHasBeenReadyForAnHour(t *testing.T) {
+	for readyFor, want := range map[time.Duration]bool{time.Hour - 30*time.Second: false, 72 * time.Hour: true} {
+		lead(t, 3, func(w *world) {
+			w.put(keyOf(store.Deployments, "web"), w.deployment(3, "a"))
+			w.simulateAgents(3)
+			w.put(keyOf(store.Deployments, "web"), w.deployment(3, "b"))
+			time.Sleep(time.Second)
+			paused := w.deployment(3, "b")
+			paused.Spec.Paused = true
+			w.put(keyOf(store.Deployments, "web"), paused)
+			canary := slices.MaxFunc(fleet.Pods(w.cache.View()), func(a, b fleet.Pod) int { return a.CreateTime.Compare(b.CreateTime) })
+			ready := spec.Condition{Type: spec.ConditionReady, Status: spec.ConditionTrue, TransitionTime: time.Now().Add(-readyFor)}
+			status := spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{ready}}
+			w.put(store.StatusKey(canary.Key()), &spec.ReportedStatus{UID: canary.UID, Epoch: canary.Epoch, Status: status})
+			w.kill(canary.Node())
+			time.Sleep(time.Minute)
+			if moved := w.getPod(canary.Name).Node() != canary.Node(); moved != want {
+				t.Errorf("ready for %v: moved is %v, want %v", readyFor, moved, want)
+			}
+		})
+	}
+}

@@ -169,8 +169,7 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 	}
 	for _, p := range t.index.ByOwner[w.ObjectMeta().UID] {
 		shown := fleet.PodStatus(v, p)
-		one := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Bound: p.Binding != nil, Phase: shown.Phase, Evicted: shown.Reason == "Evicted"}
-		one.Node = p.Node()
+		one := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Node: p.Node(), Phase: shown.Phase, Evicted: shown.Reason == "Evicted"}
 		if c := shown.Condition(spec.ConditionReady); c != nil {
 			one.ReadySince = c.TransitionTime
 		}
@@ -178,7 +177,7 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 			one.Stuck = fmt.Sprintf("pod %s waits on node %s: %s", p.Name, p.Node(), why)
 		}
 		if n, exists := fleet.LookupNode(v, p.Node()); exists && (n.Verdict() != spec.VerdictReady || t.plan.Evacuate[n.Name] != "") {
-			one.DownNode = n.Name
+			one.MayHaveKilledNode = !provenOn(n.Status, p.LastStatus())
 		}
 		if shown.Reason == reasonNodeLost {
 			one.LostWith = p.Node()
@@ -196,6 +195,11 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 		in.Pods = append(in.Pods, one)
 	}
 	return in
+}
+
+// provenOn reports whether a pod had been ready for an hour when its node failed, as the canary of a paused rollout may be.
+func provenOn(node *spec.NodeStatus, pod spec.PodStatus) bool {
+	return node != nil && pod.Ready() && node.Since.Sub(pod.Condition(spec.ConditionReady).TransitionTime) > time.Hour
 }
 
 func (t *loop) runsOnReadyNode(p *fleet.Pod) bool {

@@ -7,7 +7,7 @@ var workloadMutants = []mutant{
 	// A new pod that has killed its node moves on to the next one.
 	{"workloads", "coordinator/leader/workload/rollout.go", `c.out.Hold = append(c.out.Hold, p.Pod)`, ``},
 	// A pod counts as failed when its deletion begins.
-	{"workloads", "coordinator/leader/workload/job.go", `p.Deleting() && !p.Bound`, `p.Deleting()`},
+	{"workloads", "coordinator/leader/workload/job.go", `p.Deleting() && p.Node == ""`, `p.Deleting()`},
 	// A changed schedule applies to the past.
 	{"workloads", "coordinator/leader/workload/cronjob.go", `st.SkippedUntil = c.Now.UTC()`, ``},
 	// A restore repeats a run.

@@ -148,7 +148,7 @@ func (l *leader) input(o spec.Workload) workload.Input {
 
 func (l *leader) describePod(p *pod) workload.Pod {
 	one := workload.Pod{
-		Pod: p.Pod, Ready: p.ready(), Bound: p.machine != nil, ReadySince: p.readySince, Phase: p.phase, LostWith: p.lostWith,
+		Pod: p.Pod, Ready: p.ready(), ReadySince: p.readySince, Phase: p.phase, LostWith: p.lostWith,
 		Restarts: p.restarts,
 	}
 	if p.machine == nil {
@@ -156,7 +156,7 @@ func (l *leader) describePod(p *pod) workload.Pod {
 	}
 	one.Node = p.machine.name
 	if !p.machine.on && l.node(one.Node) != nil {
-		one.DownNode = one.Node
+		one.MayHaveKilledNode = true
 	}
 	if why := l.stuck(p); why != "" {
 		one.Stuck = "pod " + p.Name + " waits on node " + one.Node + ": " + why

@@ -14,7 +14,8 @@ import (
 func decideDaemonSet(d *spec.DaemonSet, in Input) Decision {
 	c := &daemonSet{DaemonSet: d, controller: newController(spec.KindDaemonSet, d, d.Spec.MinReady, in)}
 	if d.Deleting() {
-		return c.remove()
+		status := d.Status
+		return c.removeAndReport(&status, &status.Waiting)
 	}
 	c.updateHistory(*d.Spec.RevisionHistoryLimit, false)
 	c.status = spec.DaemonSetStatus{ObservedGeneration: d.Generation, Revision: c.newest.Revision, Waiting: d.Status.Waiting}
@@ -160,12 +161,19 @@ func (c *daemonSet) update(nodes []daemonNode) {
 	works := func(p *Pod) bool { return p != nil && c.available(*p) }
 	// A node that returns from a crash shows its pod's old status at first, so the node too must last for minReadySeconds.
 	updated := func(n daemonNode) bool { return works(n.fresh) && c.reached(n.Since.Add(c.minReady)) }
+	// Old pods that are not ready need no room. But until a node has survived the template, only this many nodes may try it.
+	trials := room
+	survived := false
 	var pods []Pod
 	for _, n := range nodes {
 		surging := n.fresh != nil && n.stale != nil
 		if surge && surging || !updated(n) && !works(n.stale) {
 			room--
 		}
+		if n.fresh != nil || n.stale == nil {
+			trials--
+		}
+		survived = survived || updated(n) || n.fresh != nil && c.reached(n.fresh.CreateTime.Add(c.minReady+slowPod))
 		pods = append(pods, n.pods...)
 	}
 	for _, n := range nodes {
@@ -178,11 +186,11 @@ func (c *daemonSet) update(nodes []daemonNode) {
 		case n.fresh != nil && surge:
 		case strategy.Type == spec.OnDelete:
 			c.waitForDelete(*n.stale)
-		case halted:
-			for _, node := range c.failed {
-				c.waitForNode(node, forgetNode(node))
-			}
+		case halted && len(c.failed) > 0:
+			c.waitForNode(c.failed[0], forgetNode(c.failed[0]))
+		case halted, trials <= 0 && !survived:
 		case !n.stale.Ready:
+			trials--
 			c.delete(*n.stale)
 		case room > 0 && surge:
 			room--

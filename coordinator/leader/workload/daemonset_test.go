@@ -44,6 +44,7 @@ func (w *daemonWorld) roll(command, want string) {
 		var changes []string
 		for _, o := range out.Create {
 			p := Pod{Pod: o.(*spec.Pod), Ready: command != "broken", ReadySince: now}
+			p.CreateTime = now
 			w.pods, changes = append(w.pods, p), append(changes, "+"+p.Spec.NodeName)
 		}
 		for _, p := range out.Delete {
@@ -124,7 +125,8 @@ func TestEachStepOfADaemonSetsUpdateWaitsForMinReady(t *testing.T) {
 func TestADaemonSetKeepsOnePodOnANodeAndWaitsForOneThatStops(t *testing.T) {
 	w := newDaemonWorld(t, spec.DaemonSetUpdateStrategy{})
 	twin := Pod{Pod: w.pods[0].Clone()}
-	twin.CreateTime = now
+	twin.CreateTime = now.Add(time.Second)
+	w.pods[1].CreateTime = now.Add(-minLife)
 	w.pods[1].Phase = spec.PhaseFailed
 	w.pods[2].DeleteTime = now
 	w.pods = slices.Insert(w.pods, 0, twin)

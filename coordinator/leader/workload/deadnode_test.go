@@ -89,7 +89,7 @@ func TestADeploymentHoldsOnlyTheNewPodsThatItCanSpare(t *testing.T) {
 	w.step()
 	w.allReady()
 	for i := range w.pods { // two old pods and two new ones
-		w.pods[i].DownNode = "a"
+		w.pods[i].MayHaveKilledNode = true
 	}
 	for _, w.d.Spec.Paused = range []bool{false, true} {
 		out := w.step()
@@ -109,7 +109,7 @@ func TestAStatefulSetStopsAtAFailedNodeWhosePodSeemsReady(t *testing.T) {
 			w.step()
 			w.act()
 		}
-		w.pod("db-2").DownNode = "a"
+		w.pod("db-2").MayHaveKilledNode = true
 		if got := w.step(); got != "" {
 			t.Errorf("%s: the update continues with %q", policy, got)
 		}
@@ -144,4 +144,40 @@ func TestADeploymentReportsEachWaitOnce(t *testing.T) {
 	}
 	w.d.Spec.Paused = true
 	mustWaitFor(t, w.step().Status.Waiting, "muster rollout resume deployment/web")
+}
+
+func TestADaemonSetWithoutReadyPodsTriesANewTemplateOnOneNodeFirst(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change func(*daemonWorld, *Pod)
+		want   string
+	}{
+		"the node dies":       {func(w *daemonWorld, _ *Pod) { w.nodes[0].Ready = false }, ""},
+		"the pod works":       {func(_ *daemonWorld, p *Pod) { p.ReadySince = now.Add(-time.Minute) }, "-b -c, +b +c"},
+		"only the node works": {func(_ *daemonWorld, p *Pod) { p.Ready, p.CreateTime = false, now.Add(-2*time.Minute) }, "-b -c, +b +c"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newDaemonWorld(t, spec.DaemonSetUpdateStrategy{})
+			w.d.Spec.MinReady = time.Minute
+			for i := range w.pods {
+				w.pods[i].Ready = false
+			}
+			w.roll("2", "-a, +a")
+			tt.change(w, &w.pods[2])
+			w.roll("2", tt.want)
+		})
+	}
+}
+
+func TestADeletedWorkloadNamesThePodThatItWaitsFor(t *testing.T) {
+	const stuck = "its node is lost"
+	set := newSetWorld(t, 1, spec.OrderedReady, "a")
+	set.settle()
+	set.s.DeleteTime, set.pods[0].Stuck = now, stuck
+	set.step()
+	mustWaitFor(t, set.s.Status.Waiting, stuck)
+
+	daemons := newDaemonWorld(t, spec.DaemonSetUpdateStrategy{})
+	daemons.d.DeleteTime, daemons.pods[0].DeleteTime, daemons.pods[0].Stuck = now, now, stuck
+	daemons.roll("1", "-b -c")
+	mustWaitFor(t, daemons.d.Status.Waiting, stuck)
 }

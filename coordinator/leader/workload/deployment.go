@@ -196,8 +196,8 @@ func (r *rollout) deletionOrder(a, b Pod) int {
 		return 0
 	}
 	return cmp.Or(
-		cmp.Compare(bit(r.available(a)), bit(r.available(b))), cmp.Compare(bit(a.Bound), bit(b.Bound)), cmp.Compare(bit(a.Ready), bit(b.Ready)),
-		b.CreateTime.Compare(a.CreateTime), cmp.Compare(a.Name, b.Name),
+		cmp.Compare(bit(r.available(a)), bit(r.available(b))), cmp.Compare(bit(a.Node != ""), bit(b.Node != "")),
+		cmp.Compare(bit(a.Ready), bit(b.Ready)), b.CreateTime.Compare(a.CreateTime), cmp.Compare(a.Name, b.Name),
 	)
 }
 

@@ -102,7 +102,7 @@ func (w *world) live() (n, ready int) {
 func (w *world) allReady() {
 	w.pods = slices.DeleteFunc(w.pods, func(p Pod) bool { return p.Deleting() })
 	for i := range w.pods {
-		w.pods[i].Ready, w.pods[i].Bound, w.pods[i].Phase = true, true, spec.PhaseRunning
+		w.pods[i].Ready, w.pods[i].Node, w.pods[i].Phase = true, "a", spec.PhaseRunning
 	}
 }
 
@@ -181,7 +181,7 @@ func TestScalingDownTakesAPodWithoutANodeBeforeOneThatIsNotReadyYet(t *testing.T
 	w := &world{d: deployment(3, "a")}
 	w.step()
 	w.allReady()
-	w.pods[0].Ready, w.pods[0].Bound = false, false
+	w.pods[0].Ready, w.pods[0].Node = false, ""
 	w.pods[2].Ready = false
 	w.d.Spec.Replicas = 2
 	if out := w.step(); len(out.Delete) != 1 || out.Delete[0].Name != w.pods[0].Name {
@@ -347,7 +347,7 @@ func TestTheOrderOfThePodsDoesNotMatter(t *testing.T) {
 					Labels: map[string]string{
 						spec.LabelTemplateHash: rapid.SampledFrom([]string{hash, "old"}).Draw(t, "hash"),
 					}}},
-				Ready: rapid.Bool().Draw(t, "ready"), Bound: rapid.Bool().Draw(t, "bound"),
+				Ready: rapid.Bool().Draw(t, "ready"), Node: rapid.SampledFrom([]string{"", "a"}).Draw(t, "node"),
 				Phase: rapid.SampledFrom([]spec.Phase{spec.PhasePending, spec.PhaseRunning, spec.PhaseFailed}).Draw(t, "phase"),
 			}
 			if rapid.IntRange(0, 4).Draw(t, "deleting") == 0 {

@@ -27,7 +27,7 @@ func TestAWarningNamesTheHostPathThatAPodLeavesBehind(t *testing.T) {
 		template.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "host", ReadOnly: tt.readOnly}}
 		w.step()
 		w.s.Status.DataNodes = map[string]string{"db-0": "a"}
-		w.pods[0].Node, w.pods[0].Bound = tt.node, tt.node != ""
+		w.pods[0].Node = tt.node
 		if tt.deleted {
 			w.s.DeleteTime = now
 		}

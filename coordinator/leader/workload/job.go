@@ -120,7 +120,7 @@ func (c *job) countResults() {
 			continue
 		}
 		st.NextPod = max(st.NextPod, n+1)
-		failed := p.Phase == spec.PhaseFailed || p.Deleting() && !p.Bound
+		failed := p.Phase == spec.PhaseFailed || p.Deleting() && p.Node == ""
 		switch index := labelNumber(p, spec.LabelCompletionIndex); {
 		case p.Phase == spec.PhaseSucceeded && !c.Spec.Indexed:
 			st.Succeeded++

@@ -37,7 +37,7 @@ func (w *jobWorld) exists(o spec.Object) bool {
 func (w *jobWorld) decide(keepStatus bool) {
 	out := Decide(w.j, Input{Pods: w.pods, Now: w.now, Exists: w.exists})
 	for _, o := range out.Create {
-		w.pods = append(w.pods, Pod{Pod: o.(*spec.Pod), Phase: spec.PhaseRunning, Bound: true})
+		w.pods = append(w.pods, Pod{Pod: o.(*spec.Pod), Phase: spec.PhaseRunning, Node: "a"})
 	}
 	for _, p := range out.Delete {
 		p.DeleteTime = w.now

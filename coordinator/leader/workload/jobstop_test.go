@@ -77,7 +77,10 @@ func TestAJobCountsAStoppedPodByItsFinalPhase(t *testing.T) {
 func TestAJobNamesADeletionAsTheCauseOfItsFailure(t *testing.T) {
 	for _, phase := range []spec.Phase{spec.PhaseFailed, spec.PhasePending} {
 		w := stoppingJob(t, "deletion", false)
-		w.pods[0].Phase, w.pods[0].Bound = phase, phase.Final()
+		w.pods[0].Phase = phase
+		if !phase.Final() {
+			w.pods[0].Node = ""
+		}
 		w.settle(0)
 		w.mustRecord(t, "BackoffLimitExceeded", "was deleted or drained", 1)
 		w.mustRecord(t, ReasonResultUnknown, "", 0)

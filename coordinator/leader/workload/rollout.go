@@ -24,9 +24,9 @@ func podCommand(verb string, p Pod) string {
 // hold keeps a new pod on its node if that node has failed, because the pod might kill the next node too. The pod then uses up the
 // rollout's budget. The limit is the number of pods that the strategy can spare. Further pods fail over as usual.
 func (c *controller) hold(p Pod, limit int) {
-	if p.DownNode != "" && !p.Deleting() && len(c.out.Hold) < limit {
+	if p.MayHaveKilledNode && !p.Deleting() && len(c.out.Hold) < limit {
 		c.out.Hold = append(c.out.Hold, p.Pod)
-		c.waitForNode(p.DownNode, cmp.Or(p.Stuck, podCommand("delete", p)+" tries another node"))
+		c.waitForNode(p.Node, cmp.Or(p.Stuck, podCommand("delete", p)+" tries another node"))
 	}
 }
 
@@ -56,6 +56,16 @@ func (c *controller) waitForPods(pods []Pod) {
 			c.waitFor(spec.EventNormal, "WaitingForPod", message)
 		}
 	}
+}
+
+// removeAndReport is remove for a workload whose status only needs to say what the deletion waits for. waiting must point into status.
+func (c *controller) removeAndReport(status any, waiting *string) Decision {
+	c.waitForPods(c.Pods)
+	if c.obstacle.Message != *waiting {
+		c.out.Status = status
+	}
+	c.updateWaiting(waiting)
+	return c.remove()
 }
 
 // waitForDelete reports an old pod that the strategy OnDelete leaves to the user.

@@ -318,7 +318,7 @@ func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 			for i := range w.pods {
 				switch rapid.IntRange(0, 5).Draw(t, "pod") {
 				case 0, 1:
-					w.pods[i].Ready, w.pods[i].Bound, w.pods[i].Phase = true, true, spec.PhaseRunning
+					w.pods[i].Ready, w.pods[i].Node, w.pods[i].Phase = true, "a", spec.PhaseRunning
 				case 2:
 					w.pods[i].Ready = false
 				}

@@ -25,7 +25,8 @@ func decideStatefulSet(s *spec.StatefulSet, in Input) Decision {
 	slices.SortFunc(c.surplus, func(a, b *Pod) int { return cmp.Compare(ordinalOf(b), ordinalOf(a)) })
 	if s.Deleting() {
 		c.forgetData()
-		return c.remove()
+		status := s.Status
+		return c.removeAndReport(&status, &status.Waiting)
 	}
 	c.updateHistory(*s.Spec.RevisionHistoryLimit, false)
 	c.current = c.newest
@@ -88,7 +89,7 @@ func (c *statefulSet) scaleUp() bool {
 		case p.Deleting():
 		case c.finished(*p), c.ordered() && c.stuck(i):
 			c.delete(*p)
-		case !p.Bound:
+		case p.Node == "":
 			c.createClaims(p.Name) // a user may have deleted a claim whose node was lost
 		}
 		if c.ordered() && !c.healthy(p) {

@@ -79,7 +79,7 @@ func (w *setWorld) step() string {
 func (w *setWorld) act() {
 	w.pods = slices.DeleteFunc(w.pods, func(p Pod) bool { return p.Deleting() })
 	for i, p := range w.pods {
-		w.pods[i].Bound, w.pods[i].Phase, w.pods[i].Ready = true, spec.PhaseRunning, commandOf(p) != "broken"
+		w.pods[i].Node, w.pods[i].Phase, w.pods[i].Ready = "a", spec.PhaseRunning, commandOf(p) != "broken"
 	}
 }
 

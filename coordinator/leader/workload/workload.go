@@ -26,9 +26,7 @@ type Pod struct {
 	*spec.Pod
 	// Ready is the pod's Ready condition.
 	Ready bool
-	// Bound is true if the pod has a node.
-	Bound bool
-	// Node is the name of that node.
+	// Node is the node that the pod is bound to, or "".
 	Node string
 	// Stuck is empty unless the pod is on a node that is not Ready, and muster can neither move nor remove it by itself. It then names
 	// the pod, the node and the command that ends the wait.
@@ -38,8 +36,8 @@ type Pod struct {
 	Phase      spec.Phase
 	// Evicted is true if the pod's node has evicted it.
 	Evicted bool
-	// DownNode is the pod's node if that node exists and is not Ready.
-	DownNode string
+	// MayHaveKilledNode is true if the pod's node exists and is not Ready, unless the pod had long been ready there.
+	MayHaveKilledNode bool
 	// LostWith is the pod's node if the pod has failed because that node was lost.
 	LostWith string
 	// Restarts is the sum over all containers.
