@@ -1,3 +1,6 @@
+// These simulations have no goroutines, and would be slow under the race detector.
+//go:build !race
+
 package checks
 
 import (
@@ -143,10 +146,7 @@ func TestMajorityOfNodesRarelyBecomesFlakyAgainNearAnyThreshold(t *testing.T) {
 func majorityBegins(seed uint64, threshold int32, share float64) (begins int) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	rule := flakyRuleOf(&spec.CheckProbe{WarnFailurePercent: &threshold}, 1)
-	attempts := 30 * 24 * 1800
-	if testing.Short() {
-		attempts /= 30
-	}
+	const attempts = 30 * 24 * 1800
 	var nodes [3]flakiness
 	before := 0
 	for range attempts {
