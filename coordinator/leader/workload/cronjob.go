@@ -205,6 +205,9 @@ func (c *cronJob) waitForJob(job *spec.Job) {
 	if job.Status.Waiting != "" {
 		c.waitFor(spec.EventWarning, "JobAlreadyActive", message+": "+job.Status.Waiting)
 	} else if len(c.due) > 0 || !c.status.MissedSince.IsZero() && c.reached(job.CreateTime.Add(slowPod)) {
+		if !c.JobRuns {
+			message += ", which has no running pod. The next job may wait for the same cause"
+		}
 		c.waitFor(spec.EventNormal, "JobAlreadyActive", fmt.Sprintf(`%s. "muster %s -n %s" ends that job`, message, command, c.Namespace))
 	}
 }

@@ -73,7 +73,7 @@ type daemonSet struct {
 func (c *daemonSet) newRevision() bool { return c.Status.Revision != c.status.Revision }
 
 func forgetNode(node string) string {
-	return fmt.Sprintf(`start the node again, or run "muster delete node %s" if it is gone for good`, node)
+	return fmt.Sprintf(`start the node again, or run "muster delete node %s" if it is gone for good and its other pods have left`, node)
 }
 
 // daemonNode has the pods of a node that should have one.

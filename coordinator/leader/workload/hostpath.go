@@ -27,7 +27,8 @@ func (c *statefulSet) followData() map[string]string {
 			continue
 		}
 		if last := nodes[p.Name]; last != "" && last != p.Node {
-			c.leaveData(p, fmt.Sprintf("The pod starts on node %s, but its data in the hostPath %s stays on node %s", p.Node, paths, last))
+			c.leaveData(p, fmt.Sprintf("The pod starts on node %s, but its data in the hostPath %s stays on node %s. "+
+				"Copy the data, or cordon the other nodes and delete the pod", p.Node, paths, last))
 		}
 		nodes[p.Name] = p.Node
 	}

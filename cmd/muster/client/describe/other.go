@@ -149,6 +149,7 @@ func (d *description) daemonSet(s *musterv1.DaemonSetSpec) {
 			display.IntOrPercent(u.GetMaxUnavailable()), display.IntOrPercent(u.GetMaxSurge()))
 	}
 	d.line(0, "Strategy", strategy)
+	d.line(0, "Min Ready", s.GetMinReady().AsDuration().String())
 	d.template(s.GetTemplate())
 }
 
