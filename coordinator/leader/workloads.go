@@ -132,7 +132,7 @@ func (t *loop) loadWorkloads(v *store.View) map[string]*storedWorkload {
 			owner := all[ref.UID]
 			owner.owned = append(owner.owned, w.Workload)
 			owner.dependents = owner.dependents + w.object + w.status
-			w.unrecorded = workload.Unrecorded(owner.Workload.(*spec.CronJob), w.Workload.(*spec.Job))
+			w.unrecorded = workload.Unrecorded(owner.Workload, w.Workload)
 		}
 	}
 	return all

@@ -94,8 +94,10 @@ func scheduledTime(job *spec.Job) time.Time {
 }
 
 // Unrecorded reports whether a Job is the only record of its run. Its removal must then wait, or the run would be due again.
-func Unrecorded(owner *spec.CronJob, job *spec.Job) bool {
-	return !owner.Deleting() && scheduledTime(job).After(owner.Status.LastScheduleTime)
+func Unrecorded(owner, owned spec.Workload) bool {
+	cronJob, isCronJob := owner.(*spec.CronJob)
+	job, isJob := owned.(*spec.Job)
+	return isCronJob && isJob && !cronJob.Deleting() && scheduledTime(job).After(cronJob.Status.LastScheduleTime)
 }
 
 func runName(at time.Time) string { return "the run of " + at.UTC().Format(time.RFC3339) }
