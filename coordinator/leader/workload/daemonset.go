@@ -31,7 +31,7 @@ func decideDaemonSet(d *spec.DaemonSet, in Input) Decision {
 			switch one := c.survey(&n, pods); {
 			case n.Ready:
 				ready = append(ready, one)
-			case c.newRevision(), slices.Contains(d.Status.SkippedNodes, n.Name):
+			case c.wasDownBefore(one):
 				c.status.SkippedNodes = append(c.status.SkippedNodes, n.Name)
 			default:
 				c.failed = append(c.failed, n.Name)
@@ -71,6 +71,13 @@ type daemonSet struct {
 
 // newRevision reports whether the stored status is from before the last change of the template.
 func (c *daemonSet) newRevision() bool { return c.Status.Revision != c.status.Revision }
+
+// wasDownBefore reports whether a node that is not ready has failed before the current update.
+func (c *daemonSet) wasDownBefore(n daemonNode) bool {
+	// If a takeover has lost the update's first status, a node with the new pod may have failed since.
+	inDoubt := c.out.Record == nil && n.fresh != nil
+	return c.newRevision() && !inDoubt || slices.Contains(c.Status.SkippedNodes, n.Name)
+}
 
 func forgetNode(node string) string {
 	return fmt.Sprintf(`start the node again, or run "muster delete node %s" if it is gone for good and its other pods have left`, node)
