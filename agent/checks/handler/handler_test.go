@@ -130,6 +130,9 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 	descriptors := func() int { return len(must(os.ReadDir("/proc/self/fd"))) }
 	goroutines, open := runtime.NumGoroutine(), descriptors()
 	body := spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"end"}}
+	// The race detector makes sync.Pool drop a quarter of its items, so package regexp allocates 32 KiB for every fourth line.
+	build, _ := debug.ReadBuildInfo()
+	isRaced := slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 	t.Run("attempts", func(t *testing.T) {
 		web := func(server func(net.Conn)) check { return withHTTP("http://"+serve(t, server), body) }
 		lines := func(server func(net.Conn)) check { return withDialogue("tcp://"+serve(t, server), step{Expect: "end"}) }
@@ -161,7 +164,7 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 			runtime.ReadMemStats(&before)
 			tc.check.want(t, tc.want)
 			runtime.ReadMemStats(&after)
-			if after.TotalAlloc-before.TotalAlloc > 16*maxBody {
+			if after.TotalAlloc-before.TotalAlloc > 16*maxBody && !isRaced {
 				t.Errorf("%s: allocated %d bytes", tc.want, after.TotalAlloc-before.TotalAlloc)
 			}
 		}
