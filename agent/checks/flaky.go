@@ -133,7 +133,7 @@ func (f *flakiness) decide(rule flakyRule) (lost int) {
 	share := float64(lost) / float64(rule.window*rule.requests)
 	hasRisen := share >= rule.threshold+baselineMargin*f.baseline
 	staysHigh := min(share, f.baseline) >= rule.threshold
-	isScattered := shortSeries >= max(minShortSeries, outages) // a target with many outages flaps, which has its own alert
+	isScattered := shortSeries >= max(minShortSeries, 2*outages) // a target with many outages flaps, which has its own alert
 	switch {
 	case !f.flaky && rule.threshold > 0 && isScattered && (hasRisen || staysHigh):
 		f.flaky = true
