@@ -241,13 +241,17 @@ bench-failover: build-bench ## measure how fast pods move off lost nodes (FAILOV
 	bin/bench failover $(FAILOVER)
 
 .PHONY: bench-peers
-bench-peers: build-bench ## compare muster with the kubelet and blackbox_exporter; updates docs/performance.md (30 min; PEERS=--quick only prints, 5 min)
+bench-peers: build-bench ## compare the probes of pods with the kubelet and blackbox_exporter; updates docs/performance.md (30 min; PEERS=--quick only prints, 5 min)
 	cd test/bench/peers/kubelet && go vet ./... && go test ./... && go build -o $(CURDIR)/bin/kubelet-prober .
 	bin/bench peers --write docs/performance.md $(PEERS)
 
+# The version is that of compare-checks. If the download fails, bench-checks runs without this peer.
+$(REFERENCES)/bin/blackbox_exporter: internal/tools/references.sh
+	-GOBIN=$(abspath $(@D)) go install $$(grep -o 'github.com/prometheus/blackbox_exporter@.*' $<)
+
 .PHONY: bench-checks
-bench-checks: build-bench ## print only the rows of bench-peers about checks (5 min; PEERS=--quick, 1 min)
-	bin/bench peers --loads check-http:1000:10s,check-https:1000:10s $(PEERS)
+bench-checks: build-bench $(REFERENCES)/bin/blackbox_exporter ## compare an agent's checks with blackbox_exporter; updates docs/performance.md (9 min; PEERS=--quick only prints, 3 min)
+	bin/bench peers --checks --blackbox-current $(REFERENCES)/bin/blackbox_exporter --write docs/performance.md $(PEERS)
 
 .PHONY: bench-images
 bench-images: build $(IMAGES)/built ## as root: compare muster with containerd; updates docs/performance.md (needs mmdebstrap, containerd)

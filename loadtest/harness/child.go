@@ -186,18 +186,6 @@ func ReadJob(ctx context.Context, in io.Reader, into any) (context.Context, cont
 	return ctx, cancel, more, nil
 }
 
-// Answer runs in a child process. It prints the counts at once and for each query, until ctx ends; see Child.Counts.
-func Answer(ctx context.Context, queries <-chan []byte, out io.Writer, counts func() map[string]int64) (err error) {
-	for err == nil && ctx.Err() == nil {
-		err = json.NewEncoder(out).Encode(counts())
-		select {
-		case <-ctx.Done():
-		case <-queries:
-		}
-	}
-	return err
-}
-
 // TailBuffer is a writer that keeps the last 4 KiB. It is safe for concurrent use.
 type TailBuffer struct {
 	mu   sync.Mutex

@@ -9,20 +9,17 @@ import (
 	"io"
 	"iter"
 	"log/slog"
-	"math/rand/v2"
 	"net/netip"
 	"os"
 	"os/signal"
 	"runtime/pprof"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
 
 	"github.com/musterhq/muster/agent"
-	checkhandler "github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/probing/prober"
@@ -151,41 +148,6 @@ func ReadRun(engine *harness.Child, sampled func(Sample)) (*EngineRun, error) {
 			sampled(*m.Sample)
 		}
 	}
-}
-
-// ChecksJob is the input of RunChecks. The URLs must be http:// or https:// on loopback. Certificates must be valid for "localhost".
-type ChecksJob struct {
-	URLs   []string
-	Period time.Duration
-}
-
-// RunChecks implements the child process of "make bench-peers" that makes the attempts of a check. As in an agent, each target has a
-// timer with a random phase. It prints the counts of outcomes at the start and for each further line of input, until the input is closed.
-func RunChecks(ctx context.Context, in io.Reader, out io.Writer) error {
-	var j ChecksJob
-	ctx, cancel, queries, err := harness.ReadJob(ctx, in, &j)
-	if err != nil {
-		return err
-	}
-	defer cancel()
-	handlers, _ := checkhandler.New(checkhandler.Config{Allow: []string{"127.0.0.0/8"}}) // the configuration is valid
-	probe := handlers.Compile(spec.HandlerHTTP,
-		&spec.CheckProbe{Timeout: harness.ProbeTimeout, TLS: &spec.CheckTLS{ServerName: "localhost"}}, nil)
-	var counts [2]atomic.Int64 // failed, successful
-	for _, url := range j.URLs {
-		target, _ := spec.ParseTarget(url)      // the parent has built it
-		due := time.Now().Add(rand.N(j.Period)) //nolint:gosec // not a secret
-		var attempt func()
-		attempt = func() {
-			counts[int(telemetry.Bool(probe.Attempt(ctx, &target).Outcome == spec.OutcomeSuccess))].Add(1)
-			due = due.Add(j.Period)
-			time.AfterFunc(time.Until(due), attempt) // the timers end with the process
-		}
-		time.AfterFunc(time.Until(due), attempt)
-	}
-	return harness.Answer(ctx, queries, out, func() map[string]int64 {
-		return map[string]int64{"failed": counts[0].Load(), "successful": counts[1].Load()}
-	})
 }
 
 // engine runs the agent's prober and measures it.

@@ -17,7 +17,7 @@ import (
 )
 
 func init() {
-	runtime.LockOSThread() // peers.RunScraper must run on the main thread
+	runtime.LockOSThread() // peers.Children must run on the main thread
 }
 
 func main() {
@@ -25,7 +25,10 @@ func main() {
 	env := cli.ProcessEnv()
 	o := &load.Options{Env: env}
 	root := cli.Parent("bench", "Run muster's benchmarks", failoverCommand(o), machinesCommand(o), hostCommand(), writerCommand(env),
-		peersCommand(env), load.ChildCommand(env, peers.Scrape, peers.RunScraper))
+		peersCommand(env))
+	for name, run := range peers.Children {
+		root.AddCommand(load.ChildCommand(env, name, run))
+	}
 	root.SilenceErrors, root.SilenceUsage = true, true
 	status := cli.Run(ctx, root, os.Args[1:], env)
 	stop()

@@ -23,7 +23,7 @@ func Command(env cli.Env) *cobra.Command {
 	o := &Options{Env: env}
 	return cli.Parent("loadtest", "Measure muster's performance on this machine",
 		probesCommand(o), checksCommand(o), fleetCommand(o), targetCommand(o), ChildCommand(o.Env, "cluster", runCluster),
-		agentChildCommand(o.Env, "engine", probes.RunEngine), agentChildCommand(o.Env, "check-engine", probes.RunChecks),
+		agentChildCommand(o.Env, "engine", probes.RunEngine),
 		ChildCommand(o.Env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
 			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.Env})
 		}), ChildCommand(o.Env, "agents", fleet.RunAgents))

@@ -23,12 +23,29 @@ const (
 	musterName   = "muster"
 	kubeletName  = "kubelet"
 	blackboxName = "blackbox_exporter"
+	// baselineName is another build of muster, and releaseName is the current release of blackbox_exporter.
+	baselineName = "baseline"
+	releaseName  = "blackbox_exporter, current"
 )
 
-// The kinds of loads that compare the attempts of checks. The kubelet takes no part in them, because it verifies no certificate.
-const checkHTTP, checkHTTPS = "check-http", "check-https"
+// proberNames has the order of the table.
+var proberNames = []string{musterName, baselineName, kubeletName, blackboxName, releaseName}
 
-var loadKinds = []string{probes.KindHTTP, probes.KindHTTPS, probes.KindTCP, probes.KindGRPC, checkHTTP, checkHTTPS}
+func isMuster(name string) bool { return name == musterName || name == baselineName }
+
+// The kinds of loads that compare the attempts of checks. The kubelet takes no part in them, because it verifies no certificate.
+const (
+	checkHTTP  = "check-http"
+	checkHTTPS = "check-https"
+	checkTCP   = "check-tcp"
+	// checkNames is HTTP with a DNS lookup in each attempt.
+	checkNames = "check-names"
+)
+
+// maxExporterRate is more HTTP probes per second than blackbox_exporter can make on one CPU.
+const maxExporterRate = 2000
+
+var loadKinds = []string{probes.KindHTTP, probes.KindHTTPS, probes.KindTCP, probes.KindGRPC, checkHTTP, checkHTTPS, checkTCP, checkNames}
 
 // load is a workload that each prober runs in a comparison.
 type load struct {
@@ -68,22 +85,35 @@ func (l load) check() error {
 // String formats the load in the syntax that parseLoad accepts.
 func (l load) String() string { return fmt.Sprintf("%s:%d:%s", l.Kind, l.Targets, l.Period) }
 
-func (l load) ofChecks() bool { return l.Kind == checkHTTP || l.Kind == checkHTTPS }
+func (l load) ofChecks() bool { return strings.HasPrefix(l.Kind, "check-") }
+
+// testsSchedule reports whether only muster runs the load, against a target that records the time of each attempt.
+func (l load) testsSchedule() bool { return l.Kind == checkHTTP && l.wantRate() > maxExporterRate }
 
 // protocol returns the kind of the load's target server.
-func (l load) protocol() string { return strings.TrimPrefix(l.Kind, "check-") }
+func (l load) protocol() string {
+	if l.Kind == checkNames {
+		return probes.KindHTTP
+	}
+	return strings.TrimPrefix(l.Kind, "check-")
+}
 
 // wantRate returns the number of attempts per second that the load demands.
 func (l load) wantRate() float64 { return float64(l.Targets) / l.Period.Seconds() }
 
 // defaultLoads are the probe workloads of a large node and of a smaller node. The fifth workload is more than most probers can
-// handle on one CPU. HTTPS, gRPC and the checks run at the rate of the smaller node.
+// handle on one CPU. HTTPS and gRPC run at the rate of the smaller node.
 var defaultLoads = []load{
 	{probes.KindHTTP, 10_000, 10 * time.Second}, {probes.KindHTTP, 1000, 10 * time.Second},
 	{probes.KindTCP, 10_000, 10 * time.Second}, {probes.KindTCP, 1000, 10 * time.Second},
 	{probes.KindHTTP, 10_000, time.Second},
 	{probes.KindHTTPS, 1000, 10 * time.Second}, {probes.KindGRPC, 1000, 10 * time.Second},
-	{checkHTTP, 1000, 10 * time.Second}, {checkHTTPS, 1000, 10 * time.Second},
+}
+
+// checkLoads replace defaultLoads with --checks.
+var checkLoads = []load{
+	{checkHTTP, 1000, 10 * time.Second}, {checkHTTPS, 1000, 10 * time.Second}, {checkTCP, 1000, 10 * time.Second},
+	{checkNames, 1000, 10 * time.Second}, {checkHTTP, 30_000, 10 * time.Second},
 }
 
 // config configures a comparison of muster's prober with others.
@@ -93,11 +123,11 @@ type config struct {
 	Rounds int
 	// Duration is the length of one measurement, from 1 s to harness.MaxPeriod.
 	Duration time.Duration
-	// Muster, Kubelet and Blackbox are paths of executables. Blackbox may also be a name to look up in PATH. If blackbox_exporter
+	// These are the executables of the probers. All but Muster may be empty, or a name to look up in PATH. If a blackbox_exporter
 	// is not found, the comparison runs without it.
-	Muster, Kubelet, Blackbox string
-	// ScrapeArgv is the command line of a program that calls RunScraper.
-	ScrapeArgv []string
+	Muster, Baseline, Kubelet, Blackbox, Release string
+	// Self is the path of a program that has Children as subcommands.
+	Self string
 }
 
 func (c *config) check() error {
@@ -126,7 +156,7 @@ type result struct {
 	Duration time.Duration
 	// Versions contains the version of each measured prober, except for muster.
 	Versions map[string]string
-	// Skipped maps each prober that was not measured to the reason.
+	// Skipped maps each prober or load that was not measured to the reason.
 	Skipped map[string]string
 	Loads   []loadFigures
 }
@@ -157,6 +187,10 @@ type figures struct {
 	Failed int64
 	// Connections is the number of connections that the target server counted, including the warm-up.
 	Connections int64
+	// Queries is the number of queries that the name server counted, including the warm-up.
+	Queries int64
+	// Gaps includes the warm-up. It is known only if the load tests the schedule.
+	Gaps gaps
 	// Missed counts the attempts that did not start within one period. It is known only for the probes of muster, and otherwise negative.
 	Missed int64
 	// LagP99 is the 99th percentile of the attempts' start delay, in ms. It is known only for the probes of muster, and otherwise negative.
@@ -207,31 +241,54 @@ func newComparison(cfg config) (*comparison, error) {
 	p := &comparison{cfg: cfg, cpu: cpus[0], otherCPUs: others, result: result{
 		Machine: harness.ThisMachine(), Rounds: cfg.Rounds, Duration: cfg.Duration, Versions: map[string]string{}, Skipped: map[string]string{},
 	}}
-	if slices.ContainsFunc(cfg.Loads, func(l load) bool { return !l.ofChecks() }) {
-		if p.result.Versions[kubeletName], err = kubeletVersion(cfg.Kubelet); err != nil {
-			return nil, err
+	p.cfg.Loads = nil
+	for _, l := range cfg.Loads {
+		if l.Kind == checkNames && os.Geteuid() != 0 {
+			p.result.Skipped[l.String()] = "the private name server needs root"
+		} else {
+			p.cfg.Loads = append(p.cfg.Loads, l)
 		}
 	}
-	p.contenders = []contender{{musterName, p.startMuster}, {kubeletName, p.startKubelet}}
-	program, err := exec.LookPath(cfg.Blackbox)
+	if !slices.ContainsFunc(cfg.Loads, func(l load) bool { return !l.ofChecks() }) {
+		cfg.Kubelet = ""
+	}
+	p.contenders = []contender{{musterName, cfg.Muster, p.startMuster}}
+	return p, errors.Join(
+		p.add(contender{baselineName, cfg.Baseline, p.startMuster}, musterVersion),
+		p.add(contender{kubeletName, cfg.Kubelet, p.startKubelet}, kubeletVersion),
+		p.addExporter(blackboxName, cfg.Blackbox, "run apt-get install prometheus-blackbox-exporter, or set --blackbox"),
+		p.addExporter(releaseName, cfg.Release, "set --blackbox-current"))
+}
+
+// add adds a prober, unless its program is empty.
+func (p *comparison) add(c contender, version func(program string) (string, error)) (err error) {
+	if c.program == "" {
+		return nil
+	}
+	c.program, err = exec.LookPath(c.program)
 	if err != nil {
-		p.result.Skipped[blackboxName] = fmt.Sprintf("%s not found: run apt-get install prometheus-blackbox-exporter, or set --blackbox",
-			cfg.Blackbox)
-		return p, nil
+		return err
 	}
-	if p.cfg.Blackbox, err = filepath.Abs(program); err != nil {
-		return nil, err
+	p.contenders = append(p.contenders, c)
+	p.result.Versions[c.name], err = version(c.program)
+	return err
+}
+
+// addExporter adds a blackbox_exporter, or records that it is missing.
+func (p *comparison) addExporter(name, program, remedy string) error {
+	err := p.add(contender{name, program, p.startBlackbox}, blackboxVersion)
+	if errors.As(err, new(*exec.Error)) {
+		p.result.Skipped[name] = program + " not found: " + remedy
+		return nil
 	}
-	if p.result.Versions[blackboxName], err = blackboxVersion(p.cfg.Blackbox); err != nil {
-		return nil, err
-	}
-	p.contenders = append(p.contenders, contender{blackboxName, p.startBlackbox})
-	return p, nil
+	return err
 }
 
 // contendersOf returns the probers that take part in a load.
 func (p *comparison) contendersOf(l load) []contender {
-	return slices.DeleteFunc(slices.Clone(p.contenders), func(c contender) bool { return c.name == kubeletName && l.ofChecks() })
+	return slices.DeleteFunc(slices.Clone(p.contenders), func(c contender) bool {
+		return c.name == kubeletName && l.ofChecks() || !isMuster(c.name) && l.testsSchedule()
+	})
 }
 
 // estimatedDuration returns roughly how long run takes.
@@ -239,7 +296,7 @@ func (p *comparison) estimatedDuration() time.Duration {
 	var all time.Duration
 	for _, l := range p.cfg.Loads {
 		for _, of := range p.contendersOf(l) {
-			all += warmUp(of.name, l) + p.cfg.Duration + time.Second
+			all += warmUp(of.name, l) + p.window(of.name, l) + time.Second/2
 		}
 	}
 	return all * time.Duration(p.cfg.Rounds)
@@ -268,32 +325,24 @@ func (p *comparison) measureLoad(ctx context.Context, l load, report func(progre
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	// Each prober has a separate target, so that its TIME_WAIT sockets don't affect the others.
-	targets := map[string]*harness.Child{}
-	jobs := map[string]peerJob{}
-	for _, of := range contenders {
-		ca := filepath.Join(dir, of.name+".pem")
-		argv := []string{p.cfg.Muster, "loadtest", "target", "--kind", l.protocol(), "--ca-file", ca, "--driven"}
-		target, byKind, err := harness.StartReady("start the targets", argv, p.otherCPUs, nil)
-		if err != nil {
-			return nil, err
-		}
-		defer func() { _ = target.Stop() }()
-		targets[of.name] = target
-		jobs[of.name] = peerJob{l.protocol(), l.Targets, l.Period, probes.BaseAddress, int(byKind[l.protocol()]), ca}
-	}
-	for round := range p.cfg.Rounds {
-		for i := range contenders {
-			of := contenders[(i+round)%len(contenders)]
-			window, err := p.measureWindow(ctx, of, l, targets[of.name], jobs[of.name], round)
-			if err != nil {
-				return nil, fmt.Errorf("%s, %s, round %d: %w", l, of.name, round+1, err)
+	measure := func() error {
+		for round := range p.cfg.Rounds {
+			for i := range contenders {
+				of := contenders[(i+round)%len(contenders)]
+				window, err := p.measureWindow(ctx, of, l, filepath.Join(dir, "ca.pem"), round)
+				if err != nil {
+					return fmt.Errorf("%s, %s, round %d: %w", l, of.name, round+1, err)
+				}
+				f.ByProber[of.name] = append(f.ByProber[of.name], *window)
+				report(progress{l, of.name, round + 1, p.cfg.Rounds, *window})
 			}
-			f.ByProber[of.name] = append(f.ByProber[of.name], *window)
-			report(progress{l, of.name, round + 1, p.cfg.Rounds, *window})
 		}
+		return nil
 	}
-	return f, nil
+	if l.Kind == checkNames {
+		return f, withPrivateResolver(dir, measure)
+	}
+	return f, measure()
 }
 
 // stallLimit is how much longer a window may last while no probe has reached its target.
@@ -301,15 +350,14 @@ const stallLimit = 30 * time.Second
 
 // measureWindow starts a prober, waits until it has warmed up, and measures it. The kernel reports the CPU and memory usage. The
 // probed server counts the connections.
-func (p *comparison) measureWindow(
-	ctx context.Context, of contender, l load, target *harness.Child, j peerJob, round int,
-) (f *figures, err error) {
-	first, err := probes.Connections(target)
+func (p *comparison) measureWindow(ctx context.Context, of contender, l load, caFile string, round int) (f *figures, err error) {
+	target, err := p.startTarget(l, caFile)
 	if err != nil {
 		return nil, err
 	}
-	_ = os.Setenv("SSL_CERT_FILE", j.CAFile) // the prober inherits it. blackbox_exporter would read a ca_file again for each probe
-	r, err := of.start(l, j, round)
+	defer target.stop()
+	_ = os.Setenv("SSL_CERT_FILE", caFile) // the prober inherits it. blackbox_exporter would read a ca_file again for each probe
+	r, err := of.start(of.program, l, target.job, round)
 	if err != nil {
 		return nil, err
 	}
@@ -324,7 +372,7 @@ func (p *comparison) measureWindow(
 	}
 	f = &figures{Missed: -1, LagP99: -1}
 	for to := from; ; {
-		left := p.cfg.Duration - to.at.Sub(from.at)
+		left := p.window(of.name, l) - to.at.Sub(from.at)
 		if to.connections == from.connections {
 			left += stallLimit
 		}
@@ -346,9 +394,7 @@ func (p *comparison) measureWindow(
 	if f.Attempts == 0 {
 		return nil, errors.New("no probe reached its target")
 	}
-	last, err := r.count(r.child, target, f)
-	f.Connections = last - first
-	return f, err
+	return f, r.count(r.child, target, f)
 }
 
 // proberSnapshot has a prober's resource usage and connection count at one point in time.
@@ -360,10 +406,12 @@ type proberSnapshot struct {
 	cpuBusy time.Duration
 }
 
-func (p *comparison) snapshot(target *harness.Child, pid int) (l proberSnapshot, err error) {
-	if l.connections, err = probes.Connections(target); err != nil {
+func (p *comparison) snapshot(target *targetServer, pid int) (l proberSnapshot, err error) {
+	var totals figures
+	if err := target.count(&totals); err != nil {
 		return l, err
 	}
+	l.connections = totals.Connections
 	l.at = time.Now()
 	if l.usage, err = harness.ProcessUsage(pid); err != nil {
 		return l, err
@@ -375,22 +423,32 @@ func (p *comparison) snapshot(target *harness.Child, pid int) (l proberSnapshot,
 // warmUp returns how long a prober takes to reach a steady rate. muster and the kubelet need a full period, because they start
 // their probes gradually. blackbox_exporter receives requests at the full rate from the start.
 func warmUp(name string, l load) time.Duration {
-	if name == blackboxName {
+	if name == blackboxName || name == releaseName {
 		return 2 * time.Second
 	}
 	return max(l.Period+time.Second, 3*time.Second)
 }
 
+// window returns the length of a measurement. An agent collects garbage rarely, so its window has at least a whole period.
+func (p *comparison) window(name string, l load) time.Duration {
+	switch {
+	case l.testsSchedule():
+		return max(p.cfg.Duration, 2*l.Period)
+	case l.ofChecks() && isMuster(name):
+		return max(p.cfg.Duration, l.Period)
+	}
+	return p.cfg.Duration
+}
+
 // names returns the measured probers, starting with muster.
 func (l *loadFigures) names() []string {
-	all := []string{musterName, kubeletName, blackboxName}
-	return slices.DeleteFunc(all, func(n string) bool { return len(l.ByProber[n]) == 0 })
+	return slices.DeleteFunc(slices.Clone(proberNames), func(n string) bool { return len(l.ByProber[n]) == 0 })
 }
 
 // String formats the measurements as one progress line.
 func (p progress) String() string {
 	f := &p.Figures
-	return fmt.Sprintf("%s  round %d/%d  %-17s  %4.0f µs/probe  %s of %s/s  CPU %3.0f%%, others %.0f%%  %4.0f MiB  "+
+	return fmt.Sprintf("%s  round %d/%d  %-26s  %4.0f µs/probe  %s of %s/s  CPU %3.0f%%, others %.0f%%  %4.0f MiB  "+
 		"%.3f connections/attempt  %d failed",
 		p.Load, p.Round, p.Rounds, p.Prober, f.perProbe(), thousands(f.rate()), thousands(p.Load.wantRate()), f.busy(), f.others(), f.anonMiB(),
 		float64(f.Connections)/float64(max(f.Reported, 1)), f.Failed)

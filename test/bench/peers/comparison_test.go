@@ -113,19 +113,21 @@ func TestTableWarnsAboutBusyMachine(t *testing.T) {
 }
 
 func TestInsertReplacesOnlyTextBetweenMarkers(t *testing.T) {
+	const makeTarget = "bench-peers"
+	beginMarker, endMarker := markers(makeTarget)
 	place := beginMarker + "\nold\n" + endMarker + "\n"
-	got, err := insert([]byte("before\n"+place+"after\n"), "\nnew\n")
+	got, err := insert([]byte("before\n"+place+"after\n"), makeTarget, "\nnew\n")
 	if want := "before\n" + beginMarker + "\n\nnew\n\n" + endMarker + "\nafter\n"; err != nil || string(got) != want {
 		t.Errorf("%v, %q, want %q", err, got, want)
 	}
-	again, err := insert(got, "new")
+	again, err := insert(got, makeTarget, "new")
 	if err != nil || string(again) != string(got) {
 		t.Errorf("written twice: %v, %q", err, again)
 	}
 	for _, document := range []string{
 		"", "before\n", beginMarker + "\n", endMarker + "\n" + beginMarker + "\n", place + place, beginMarker + endMarker,
 	} {
-		if got, err := insert([]byte(document), "new"); !errors.Is(err, errNoMarkers) || got != nil {
+		if got, err := insert([]byte(document), makeTarget, "new"); !errors.Is(err, errNoMarkers) || got != nil {
 			t.Errorf("%q: %q, %v, want errNoMarkers", document, got, err)
 		}
 	}
@@ -186,9 +188,9 @@ func testComparison(t *testing.T) *comparison {
 	}
 	p := &comparison{cpu: cpus[0], otherCPUs: others, cfg: config{
 		Loads: []load{{probes.KindHTTP, 50, time.Second}}, Rounds: 2, Duration: time.Second,
-		Muster: self(t), Blackbox: self(t), ScrapeArgv: []string{self(t), "scrape"},
+		Muster: self(t), Self: self(t),
 	}}
-	p.contenders = []contender{{musterName, p.startMuster}, {blackboxName, p.startBlackbox}}
+	p.contenders = []contender{{musterName, self(t), p.startMuster}, {blackboxName, self(t), p.startBlackbox}}
 	return p
 }
 
@@ -232,22 +234,22 @@ func TestHTTPSChecksPassOnlyWithTheRootOfTheirTarget(t *testing.T) {
 	}
 	p := testComparison(t)
 	var err error
-	if p.cfg.Blackbox, err = exec.LookPath("prometheus-blackbox-exporter"); err != nil && os.Getenv("CI") == "true" {
+	if p.contenders[1].program, err = exec.LookPath("prometheus-blackbox-exporter"); err != nil && os.Getenv("CI") == "true" {
 		t.Fatal(`blackbox_exporter is missing: run "make tools-ci"`)
 	} else if err != nil {
 		t.Skip(err)
 	}
 	ca := filepath.Join(t.TempDir(), "ca.pem")
-	target, ports, err := startPeer([]string{self(t), "loadtest", "target", "--kind", "https", "--ca-file", ca}, nil, nil)
+	l := load{checkHTTPS, 10, time.Second}
+	target, err := p.startTarget(l, ca)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = target.Stop() }()
-	l := load{checkHTTPS, 10, time.Second}
+	defer target.stop()
 	for _, of := range p.contenders {
 		for file, trusted := range map[string]bool{ca: true, os.DevNull: false} {
 			t.Setenv("SSL_CERT_FILE", file)
-			r, err := of.start(l, peerJob{l.protocol(), l.Targets, l.Period, probes.BaseAddress, int(ports["https"]), file}, 0)
+			r, err := of.start(of.program, l, target.job, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -255,7 +257,8 @@ func TestHTTPSChecksPassOnlyWithTheRootOfTheirTarget(t *testing.T) {
 			// A busy machine can make an attempt time out, so wait for a success if one is expected.
 			for end := time.Now().Add(30 * time.Second); err == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 				f = figures{}
-				if _, err = r.count(r.child, target, &f); f.Reported > f.Failed || !trusted && f.Failed >= 3 {
+				err = r.count(r.child, target, &f)
+				if f.Reported > f.Failed || !trusted && f.Failed >= 3 {
 					break
 				}
 			}
@@ -263,6 +266,26 @@ func TestHTTPSChecksPassOnlyWithTheRootOfTheirTarget(t *testing.T) {
 				t.Errorf("%s, trusted %t: %d of %d attempts failed, %v", of.name, trusted, f.Failed, f.Reported, err)
 			}
 		}
+	}
+}
+
+func TestEachAttemptAtAHostNameQueriesThePrivateNameServer(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes 4 s")
+	}
+	t.Parallel()
+	if err := withPrivateResolver(t.TempDir(), func() error { return nil }); errors.Is(err, os.ErrPermission) {
+		t.Skip(err)
+	}
+	p := testComparison(t)
+	p.cfg.Rounds = 1
+	p.contenders = p.contenders[:1]
+	l, err := p.measureLoad(t.Context(), load{checkNames, 20, time.Second}, func(progress) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if f := l.ByProber[musterName][0]; f.Queries < f.Connections || f.Failed >= f.Reported {
+		t.Errorf("%d queries for %d connections, and %d of %d attempts failed", f.Queries, f.Connections, f.Failed, f.Reported)
 	}
 }
 
@@ -288,7 +311,7 @@ func TestScraperProbesEachTargetAndStopsExporter(t *testing.T) {
 	}
 	defer l.Close()
 	port := l.Addr().(*net.TCPAddr).Port
-	job := scrapeJob{peerJob{probes.KindTCP, 2, time.Second, netip.MustParseAddr("127.93.0.1"), port, ""}, probes.KindTCP, self(t), p.cpu}
+	job := driverJob{peerJob{probes.KindTCP, 2, time.Second, netip.MustParseAddr("127.93.0.1"), port, false}, probes.KindTCP, self(t), p.cpu}
 	scraper, counts, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err != nil {
 		t.Fatal(err)
@@ -297,14 +320,13 @@ func TestScraperProbesEachTargetAndStopsExporter(t *testing.T) {
 	if err := syscall.Kill(pid, 0); err != nil {
 		t.Errorf("the exporter, process %d: %v", pid, err)
 	}
-	var f figures
-	for deadline := time.Now().Add(30 * time.Second); f.Failed < 2 || f.Reported-f.Failed < 2; time.Sleep(50 * time.Millisecond) {
-		f = figures{}
-		if _, err := queryPeer(scraper, nil, &f); err != nil {
+	for deadline := time.Now().Add(30 * time.Second); counts["failed"] < 2 || counts["successful"] < 2; time.Sleep(50 * time.Millisecond) {
+		counts, err = scraper.Counts()
+		if err != nil {
 			t.Fatal(err)
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("still %+v, want two of each", f)
+			t.Fatalf("still %+v, want two of each", counts)
 		}
 	}
 	if err := scraper.Stop(); err != nil {
@@ -318,7 +340,7 @@ func TestScraperProbesEachTargetAndStopsExporter(t *testing.T) {
 func TestExporterExitsWhenScraperIsKilled(t *testing.T) {
 	t.Parallel()
 	p := testComparison(t)
-	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, ""}, probes.KindTCP, self(t), p.cpu}
+	job := driverJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, false}, probes.KindTCP, self(t), p.cpu}
 	scraper, counts, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err != nil {
 		t.Fatal(err)
@@ -340,7 +362,7 @@ func TestExporterFailureIncludesStderr(t *testing.T) {
 	t.Parallel()
 	p := testComparison(t)
 	// Run /bin/ls in place of blackbox_exporter. It fails immediately, because it does not know the flags.
-	job := scrapeJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, ""}, probes.KindTCP, "/bin/ls", p.cpu}
+	job := driverJob{peerJob{probes.KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9, false}, probes.KindTCP, "/bin/ls", p.cpu}
 	_, _, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err == nil || !strings.Contains(err.Error(), "config.file") {
 		t.Errorf("%v, want the error of ls about --config.file", err)
@@ -356,7 +378,7 @@ func TestBlackboxVersion(t *testing.T) {
 	}
 }
 
-// fakeExporter implements the parts of blackbox_exporter that RunScraper uses. It really connects to the targets.
+// fakeExporter implements the parts of blackbox_exporter that runScraper uses. It really connects to the targets.
 func fakeExporter(args []string) error {
 	if args[0] == "--version" {
 		_, err := fmt.Println("blackbox_exporter, version 0.0.1 (branch: b, revision: r)\n  go version:       go1.19")

@@ -1,5 +1,5 @@
 // Package peers compares muster's prober with the kubelet's prober and blackbox_exporter, and prints a table. Run it with "make
-// bench-peers", which builds the required programs.
+// bench-peers" or "make bench-checks", which build the required programs.
 package peers
 
 import (
@@ -8,14 +8,25 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
 )
 
-// Scrape is the subcommand that must call RunScraper.
-const Scrape = "scrape"
+const scrapeChild, agentChild, targetChild, namesChild = "scrape", "drive-agent", "timed-target", "name-server"
+
+// Children are the child processes of the comparison, by subcommand. They must run on the main thread.
+var Children = map[string]func(context.Context, io.Reader, io.Writer) error{
+	scrapeChild: runScraper, agentChild: runAgent, targetChild: runTimedTarget, namesChild: runNameServer,
+}
+
+// Defaults with --checks.
+const (
+	checkRounds   = 3
+	checkDuration = 5 * time.Second
+)
 
 // Settings for --quick.
 const (
@@ -23,28 +34,37 @@ const (
 	quickDuration = 5 * time.Second
 )
 
-// Run compares the probers as the flags in args say. It starts this program again with the argument Scrape.
+// Run compares the probers as the flags in args say. It starts this program again to run its Children.
 func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	cfg := config{
 		Rounds: 5, Duration: 8 * time.Second, Muster: "bin/muster", Kubelet: "bin/kubelet-prober", Blackbox: "prometheus-blackbox-exporter",
 	}
+	suite := defaultLoads
+	if slices.Contains(args, "--checks") { // it changes the defaults of other flags
+		suite = checkLoads
+		cfg.Rounds = checkRounds
+		cfg.Duration = checkDuration
+	}
 	quick := false
 	write := ""
 	loads := []string{}
-	for _, l := range defaultLoads {
+	for _, l := range suite {
 		loads = append(loads, l.String())
 	}
 	f := pflag.NewFlagSet("peers", pflag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.SortFlags = false
+	f.Bool("checks", false, "use the defaults and the table of checks, in place of those of the probes of pods")
 	f.StringSliceVar(&loads, "loads", loads, "loads as KIND:TARGETS:PERIOD, such as http:1000:10s; kinds: "+strings.Join(loadKinds, ", "))
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, "measurements per prober and load, 1 to 100")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "length of a measurement after the warm-up, 1s to 1h")
 	f.BoolVar(&quick, "quick", false, fmt.Sprintf("run %d round of %v for a rough result, and ignore --write", quickRounds, quickDuration))
 	f.StringVar(&write, "write", "", "replace the table between the marker lines in this file")
 	f.StringVar(&cfg.Muster, "muster", cfg.Muster, "path of the muster binary")
-	f.StringVar(&cfg.Kubelet, "kubelet", cfg.Kubelet, "path of the binary built from test/bench/peers/kubelet")
-	f.StringVar(&cfg.Blackbox, "blackbox", cfg.Blackbox, "path or name of blackbox_exporter; skipped if not found")
+	f.StringVar(&cfg.Baseline, "baseline", "", "path of another muster binary to compare with")
+	f.StringVar(&cfg.Kubelet, "kubelet", cfg.Kubelet, "path of the binary built from test/bench/peers/kubelet; skipped if empty")
+	f.StringVar(&cfg.Blackbox, "blackbox", cfg.Blackbox, "path or name of blackbox_exporter; skipped if empty or not found")
+	f.StringVar(&cfg.Release, "blackbox-current", "", "the same for the current release of blackbox_exporter")
 	switch err := f.Parse(args); {
 	case errors.Is(err, pflag.ErrHelp):
 		return nil
@@ -71,7 +91,7 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	// Before the long measurement, check that the table of results can be inserted into the output file.
 	if write != "" {
-		if _, err := withTable(write, ""); err != nil {
+		if _, err := withTable(write, makeTargetOf(args), ""); err != nil {
 			return err
 		}
 	}
@@ -79,7 +99,7 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	cfg.ScrapeArgv = []string{program, Scrape}
+	cfg.Self = program
 	peers, err := newComparison(cfg)
 	if err != nil {
 		return err
@@ -94,7 +114,7 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	table := result.markdown(command(args))
 	if write != "" {
-		document, err := withTable(write, table)
+		document, err := withTable(write, makeTargetOf(args), table)
 		if err != nil {
 			return err
 		}
@@ -107,15 +127,22 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 }
 
 // withTable reads a Markdown file and returns its content, with the table between the marker lines replaced.
-func withTable(path, table string) ([]byte, error) {
+func withTable(path, makeTarget, table string) ([]byte, error) {
 	document, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	if document, err = insert(document, table); err != nil {
+	if document, err = insert(document, makeTarget, table); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return document, nil
+}
+
+func makeTargetOf(args []string) string {
+	if slices.Contains(args, "--checks") {
+		return "bench-checks"
+	}
+	return "bench-peers"
 }
 
 // command returns the make command that repeats a run with these arguments.
@@ -124,7 +151,8 @@ func command(args []string) string {
 	for i := 0; i < len(args); i++ {
 		name, _, whole := strings.Cut(args[i], "=")
 		switch name {
-		case "--write", "--muster", "--kubelet", "--blackbox": // omit these flags, because their values are paths on this machine
+		case "--checks": // the make target implies it
+		case "--write", "--muster", "--baseline", "--kubelet", "--blackbox", "--blackbox-current": // their values are paths on this machine
 			if !whole {
 				i++
 			}
@@ -133,7 +161,7 @@ func command(args []string) string {
 		}
 	}
 	if len(flags) == 0 {
-		return "make bench-peers"
+		return "make " + makeTargetOf(args)
 	}
-	return fmt.Sprintf("make bench-peers PEERS='%s'", strings.Join(flags, " "))
+	return fmt.Sprintf("make %s PEERS='%s'", makeTargetOf(args), strings.Join(flags, " "))
 }

@@ -10,11 +10,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/server"
 	"github.com/musterhq/muster/loadtest/probes"
 )
 
 func init() {
-	runtime.LockOSThread() // RunScraper must run on the main thread
+	runtime.LockOSThread() // Children must run on the main thread
 }
 
 // TestMain runs the tests. The tests also start this binary in place of muster, this command and blackbox_exporter.
@@ -24,12 +26,14 @@ func TestMain(m *testing.M) {
 	switch {
 	case args == "loadtest engine":
 		err = probes.RunEngine(ctx, os.Stdin, os.Stdout)
-	case args == "loadtest check-engine":
-		err = probes.RunChecks(ctx, os.Stdin, os.Stdout)
+	case strings.HasPrefix(args, "agent "):
+		agent := server.AgentCommand(cli.ProcessEnv())
+		agent.SetArgs(os.Args[2:])
+		err = agent.ExecuteContext(ctx)
 	case strings.HasPrefix(args, "loadtest target --kind "):
 		err = probes.RunTargets(ctx, []probes.Target{{Kind: os.Args[4], CAFile: os.Args[6]}}, os.Stdin, os.Stdout)
-	case args == Scrape:
-		err = RunScraper(ctx, os.Stdin, os.Stdout)
+	case Children[args] != nil:
+		err = Children[args](ctx, os.Stdin, os.Stdout)
 	case args == "--version" || strings.HasPrefix(args, "--config.file"):
 		err = fakeExporter(os.Args[1:])
 	default:
@@ -47,6 +51,7 @@ func TestCommandOmitsLocalPaths(t *testing.T) {
 		"make bench-peers PEERS='--loads http:10:1s --rounds 2'": "--write=x --loads http:10:1s --blackbox /opt/b --rounds 2 " +
 			"--muster m --kubelet=k",
 		"make bench-peers PEERS='--quick'": "--write x --quick",
+		"make bench-checks":                "--checks --blackbox-current b --write x",
 	} {
 		if got := command(strings.Fields(args)); got != want {
 			t.Errorf("%s: %s, want %s", args, got, want)

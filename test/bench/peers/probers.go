@@ -1,8 +1,11 @@
 package peers
 
 import (
+	"context"
 	"debug/buildinfo"
+	"encoding/json"
 	"fmt"
+	"io"
 	"net/netip"
 	"os/exec"
 	"strings"
@@ -14,19 +17,18 @@ import (
 
 // contender is one of the compared probers.
 type contender struct {
-	name  string
-	start func(l load, j peerJob, round int) (*runningProber, error)
+	name, program string
+	start         func(program string, l load, j peerJob, round int) (*runningProber, error)
 }
 
 // runningProber is a prober that has been started for a measurement.
 type runningProber struct {
-	// child is the prober's process. If the prober is blackbox_exporter, child is a helper that starts the exporter and sends
-	// requests to it.
+	// child is the prober's process, or a driver that has started it; see driverJob.
 	child *harness.Child
 	// pid identifies the process to measure.
 	pid int
-	// count reads the prober's counters into f. It also returns how many connections the probed server has accepted so far.
-	count func(prober, target *harness.Child, f *figures) (connections int64, err error)
+	// count reads the counters of the prober and of its target into f.
+	count func(prober *harness.Child, target *targetServer, f *figures) error
 }
 
 // peerJob describes the targets of a prober.
@@ -37,8 +39,18 @@ type peerJob struct {
 	// The probes use consecutive addresses that start at Base, all with the same Port.
 	Base netip.Addr
 	Port int
-	// CAFile has the root certificate of the targets. It exists only if Kind is probes.KindHTTPS.
-	CAFile string `json:"-"`
+	// Named means that the targets have host names in place of their addresses.
+	Named bool `json:",omitempty"`
+}
+
+// driverJob configures a driver, which is a child process that starts a prober and gives it work.
+type driverJob struct {
+	peerJob
+	// Module is a module of exporterConfig. An agent needs none.
+	Module string
+	// Program is the path of the prober, and CPU is the CPU to pin it to.
+	Program string
+	CPU     int
 }
 
 // targets returns the address of each target, or its URL for HTTP and HTTPS.
@@ -47,6 +59,9 @@ func (j *peerJob) targets() []string {
 	address := j.Base
 	for i := range all {
 		all[i] = netip.AddrPortFrom(address, uint16(j.Port)).String()
+		if j.Named {
+			all[i] = fmt.Sprintf("%s:%d", hostName(address), j.Port)
+		}
 		if strings.HasPrefix(j.Kind, "http") {
 			all[i] = fmt.Sprintf("%s://%s/ready/%d", j.Kind, all[i], i)
 		}
@@ -58,11 +73,15 @@ func (j *peerJob) targets() []string {
 // windowMargin is the extra time that muster's prober measures before the benchmark's own measurement.
 const windowMargin = 500 * time.Millisecond
 
-func (p *comparison) startMuster(l load, j peerJob, round int) (*runningProber, error) {
+func (p *comparison) startMuster(program string, l load, j peerJob, round int) (*runningProber, error) {
 	if l.ofChecks() {
-		return p.startProber([]string{p.cfg.Muster, "loadtest", "check-engine"}, probes.ChecksJob{URLs: j.targets(), Period: j.Period})
+		driver, response, err := startPeer([]string{p.cfg.Self, agentChild}, p.otherCPUs, &driverJob{j, "", program, p.cpu})
+		if err != nil {
+			return nil, err
+		}
+		return &runningProber{driver, int(response["pid"]), queryAgent}, nil
 	}
-	engine, err := harness.Start([]string{p.cfg.Muster, "loadtest", "engine"}, []int{p.cpu}, &probes.EngineJob{
+	engine, err := harness.Start([]string{program, "loadtest", "engine"}, []int{p.cpu}, &probes.EngineJob{
 		Kind: l.Kind, Targets: l.Targets, Period: l.Period, Warmup: warmUp(musterName, l) - windowMargin,
 		Duration: harness.MaxDuration, Seed: uint64(round + 1), Base: j.Base, Port: j.Port,
 	})
@@ -72,39 +91,44 @@ func (p *comparison) startMuster(l load, j peerJob, round int) (*runningProber, 
 	return &runningProber{engine, engine.PID(), queryEngine}, nil
 }
 
-// queryEngine stops engine, the process that runs muster's prober, and stores its measurements in f. It returns the
-// number of connections that the probed server has accepted.
-func queryEngine(engine, target *harness.Child, f *figures) (int64, error) {
+// queryEngine stops engine, the process that runs muster's prober, and stores its measurements in f.
+func queryEngine(engine *harness.Child, target *targetServer, f *figures) error {
 	r, err := probes.ReadRun(engine, func(s probes.Sample) {
 		if !s.WarmUp {
 			engine.CloseStdin()
 		}
 	})
 	if err != nil {
-		return 0, err
+		return err
 	}
 	f.Reported = r.TotalAttempts
 	f.Failed = r.Failed
 	f.Missed = r.Missed
 	f.LagP99 = r.Lag.P99
-	return probes.Connections(target) // the result has arrived, so probing has stopped
+	return target.count(f) // the result has arrived, so probing has stopped
 }
 
-func (p *comparison) startKubelet(_ load, j peerJob, _ int) (*runningProber, error) {
-	return p.startProber([]string{p.cfg.Kubelet}, j)
+// queryAgent is like queryPeer. An agent reports its attempts in batches, so queryAgent waits up to a second for the next one.
+func queryAgent(driver *harness.Child, target *targetServer, f *figures) error {
+	err := queryPeer(driver, target, f)
+	before := f.Reported
+	for limit := time.Now().Add(time.Second); err == nil && f.Reported == before && time.Now().Before(limit); {
+		time.Sleep(20 * time.Millisecond)
+		err = queryPeer(driver, target, f)
+	}
+	return err
 }
 
-// startProber starts a program that probes by itself and reports its counts.
-func (p *comparison) startProber(argv []string, job any) (*runningProber, error) {
-	prober, _, err := startPeer(argv, []int{p.cpu}, job)
+func (p *comparison) startKubelet(program string, _ load, j peerJob, _ int) (*runningProber, error) {
+	prober, _, err := startPeer([]string{program}, []int{p.cpu}, j)
 	if err != nil {
 		return nil, err
 	}
 	return &runningProber{prober, prober.PID(), queryPeer}, nil
 }
 
-func (p *comparison) startBlackbox(l load, j peerJob, _ int) (*runningProber, error) {
-	scraper, response, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{j, l.Kind, p.cfg.Blackbox, p.cpu})
+func (p *comparison) startBlackbox(program string, l load, j peerJob, _ int) (*runningProber, error) {
+	scraper, response, err := startPeer([]string{p.cfg.Self, scrapeChild}, p.otherCPUs, &driverJob{j, l.Kind, program, p.cpu})
 	if err != nil {
 		return nil, err
 	}
@@ -117,27 +141,48 @@ func startPeer(argv []string, cpus []int, job any) (*harness.Child, map[string]i
 	return harness.StartReady(argv[0]+" exited early", argv, cpus, job)
 }
 
-// queryPeer adds the attempt counts of the prober p to f. It returns the number of connections that the probed server (target)
-// has received.
+// answer runs in a child process. It prints the counts at once and for each query, until ctx ends; see harness.Child.Counts.
+func answer(ctx context.Context, queries <-chan []byte, out io.Writer, counts func() map[string]int64) (err error) {
+	for err == nil && ctx.Err() == nil {
+		err = json.NewEncoder(out).Encode(counts())
+		select {
+		case <-ctx.Done():
+		case <-queries:
+		}
+	}
+	return err
+}
+
+// queryPeer stores the counts of the prober p and of its target server in f.
 //
 // It queries the server first, because p can be slow to respond. The server's count would keep growing during that wait.
-func queryPeer(p, target *harness.Child, f *figures) (int64, error) {
-	seen, err := probes.Connections(target)
-	if err != nil {
-		return 0, err
+func queryPeer(p *harness.Child, target *targetServer, f *figures) error {
+	if err := target.count(f); err != nil {
+		return err
 	}
 	counts, err := p.Counts()
 	if err != nil {
-		return 0, fmt.Errorf("query the prober: %w", err)
+		return fmt.Errorf("query the prober: %w", err)
 	}
 	delete(counts, "pid")
+	f.Reported, f.Failed = 0, 0
 	for result, n := range counts {
 		f.Reported += n
 		if result != "successful" {
 			f.Failed += n
 		}
 	}
-	return seen, nil
+	return nil
+}
+
+// musterVersion returns the first line of "muster version".
+func musterVersion(program string) (string, error) {
+	out, err := exec.Command(program, "version").Output() //nolint:gosec // the user chose the program
+	if err != nil {
+		return "", fmt.Errorf("run %s version: %w", program, err)
+	}
+	line, _, _ := strings.Cut(string(out), "\n")
+	return line, nil
 }
 
 // kubeletVersion reads the Kubernetes and Go versions from the program's build info.
@@ -154,8 +199,11 @@ func kubeletVersion(program string) (string, error) {
 	return "", fmt.Errorf("%s was not built with k8s.io/kubernetes", program)
 }
 
-// blackboxVersion parses the output of the exporter's --version flag.
+// blackboxVersion parses the output of the exporter's --version flag. After "go install", only the build info has the version.
 func blackboxVersion(program string) (string, error) {
+	if info, err := buildinfo.ReadFile(program); err == nil && info.Main.Sum != "" {
+		return fmt.Sprintf("%s, built with %s", strings.TrimPrefix(info.Main.Version, "v"), info.GoVersion), nil
+	}
 	out, err := exec.Command(program, "--version").CombinedOutput() //nolint:gosec // the user chose the program
 	if err != nil {
 		return "", fmt.Errorf("run %s --version: %w", program, err)

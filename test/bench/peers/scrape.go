@@ -39,31 +39,23 @@ const (
 const exporterConfig = `modules:
   http: &http {prober: http, timeout: 1s, http: {preferred_ip_protocol: ip4}}
   https: {prober: http, timeout: 1s, http: {preferred_ip_protocol: ip4, tls_config: {insecure_skip_verify: true}}}
-  tcp: {prober: tcp, timeout: 1s, tcp: {preferred_ip_protocol: ip4}}
+  tcp: &tcp {prober: tcp, timeout: 1s, tcp: {preferred_ip_protocol: ip4}}
   grpc: {prober: grpc, timeout: 1s, grpc: {preferred_ip_protocol: ip4}}
   check-http: *http
+  check-names: *http
+  check-tcp: *tcp
   check-https: {prober: http, timeout: 1s, http: {preferred_ip_protocol: ip4, enable_http2: false, tls_config: {server_name: localhost}}}
 `
 
-// scrapeJob configures the process that sends requests to blackbox_exporter.
-type scrapeJob struct {
-	peerJob
-	// Module is a module of exporterConfig.
-	Module string
-	// Exporter is the path of blackbox_exporter, and CPU is the CPU to pin it to.
-	Exporter string
-	CPU      int
-}
-
-// RunScraper implements a child process of the comparison. It starts blackbox_exporter and scrapes each probe once per period. The
+// runScraper implements a child process of the comparison. It starts blackbox_exporter and scrapes each probe once per period. The
 // scrapes are spread evenly over the period. Unlike Prometheus, it disables compression, so the exporter has less work.
 //
-// The first input line is the configuration, and RunScraper responds to each line with the exporter's PID and
+// The first input line is the configuration, and runScraper responds to each line with the exporter's PID and
 // the counts of probe results. It returns when the input is closed.
 //
 // The calling goroutine must be locked to the main thread. If the calling thread exited, the kernel would kill the exporter.
-func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
-	var j scrapeJob
+func runScraper(ctx context.Context, in io.Reader, out io.Writer) error {
+	var j driverJob
 	ctx, cancel, queries, err := harness.ReadJob(ctx, in, &j)
 	if err != nil {
 		return err
@@ -80,7 +72,7 @@ func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 			s.run(ctx)
 			return nil
 		})
-		return harness.Answer(ctx, queries, out, func() map[string]int64 {
+		return answer(ctx, queries, out, func() map[string]int64 {
 			return map[string]int64{"pid": int64(e.cmd.Process.Pid), "successful": s.successful.Load(), "failed": s.failed.Load()}
 		})
 	})
@@ -94,7 +86,7 @@ type exporter struct {
 	client *http.Client
 }
 
-func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
+func startExporter(ctx context.Context, j *driverJob) (*exporter, error) {
 	address, err := freeAddress()
 	if err != nil {
 		return nil, err
@@ -103,7 +95,7 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 		Timeout: scrapeTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: maxScrapes, DisableCompression: true},
 	}}
 	stderr := &harness.TailBuffer{}
-	e.cmd = exec.Command(j.Exporter, "--config.file", "/dev/stdin", "--web.listen-address", address,
+	e.cmd = exec.Command(j.Program, "--config.file", "/dev/stdin", "--web.listen-address", address,
 		"--log.level", "error") //nolint:gosec // the user chose the program
 	e.cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
 	e.cmd.Stdin = strings.NewReader(exporterConfig)
@@ -111,7 +103,7 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 	e.cmd.WaitDelay = time.Second
 	e.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := harness.StartOn([]int{j.CPU}, e.cmd); err != nil {
-		return nil, fmt.Errorf("start %s: %w", j.Exporter, err)
+		return nil, fmt.Errorf("start %s: %w", j.Program, err)
 	}
 	go func() {
 		defer close(e.ended)
@@ -128,12 +120,12 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 		}
 		select {
 		case <-e.ended:
-			return nil, fmt.Errorf("%s exited: %v: %s", j.Exporter, e.cmd.ProcessState, stderr)
+			return nil, fmt.Errorf("%s exited: %v: %s", j.Program, e.cmd.ProcessState, stderr)
 		default:
 		}
 		if time.Now().After(limit) || !wake.Sleep(ctx, 20*time.Millisecond) {
 			e.stop() // this also waits until all of the exporter's stderr has been read
-			return nil, fmt.Errorf("%s does not respond: %w: %s", j.Exporter, err, stderr)
+			return nil, fmt.Errorf("%s does not respond: %w: %s", j.Program, err, stderr)
 		}
 	}
 }
@@ -157,7 +149,7 @@ func freeAddress() (string, error) {
 
 // scraper sends probe requests to an exporter.
 type scraper struct {
-	job                *scrapeJob
+	job                *driverJob
 	client             *http.Client
 	base               string
 	successful, failed atomic.Int64

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -57,8 +58,11 @@ func thousands(v float64) string {
 	return text
 }
 
-// formatRatio formats a ratio, with one decimal if it is below 10.
+// formatRatio formats a ratio, with one decimal if it is below 10, and with two if it is near 1.
 func formatRatio(v float64) string {
+	if v > 0.85 && v < 1.15 {
+		return fmt.Sprintf("%.2f×", v)
+	}
 	if v >= 9.95 {
 		return harness.Whole(v) + "×"
 	}
@@ -70,12 +74,13 @@ func (r *result) markdown(command string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "`%s`: %s.\n%s, %d processors, Linux %s, %s.\n",
 		command, r.rounds(), r.Machine.CPU, r.Machine.CPUs, r.Machine.Kernel, r.Machine.Go)
-	for _, name := range []string{kubeletName, blackboxName} {
+	for _, name := range proberNames {
 		if v := r.Versions[name]; v != "" {
 			fmt.Fprintf(&b, "%s: %s.\n", name, v)
-		} else if why := r.Skipped[name]; why != "" {
-			fmt.Fprintf(&b, "%s: not measured (%s).\n", name, why)
 		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.Skipped)) {
+		fmt.Fprintf(&b, "%s: not measured (%s).\n", name, r.Skipped[name])
 	}
 	all := r.figures()
 	used := harness.Median(all, (*figures).others)
@@ -87,8 +92,8 @@ func (r *result) markdown(command string) string {
 	b.WriteString("\n\n| load | prober | CPU per probe, µs | ÷ muster | probes per second | CPU, % | anonymous memory, MiB | ÷ muster |\n")
 	b.WriteString("|---|---|---|---|---|---|---|---|\n")
 	for _, l := range r.Loads {
-		what := fmt.Sprintf("%s, %s at %gs", strings.NewReplacer("CHECK-", "checks: ", "GRPC", "gRPC").Replace(strings.ToUpper(l.Load.Kind)),
-			thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
+		kind := strings.NewReplacer("CHECK-", "checks: ", "GRPC", "gRPC", "NAMES", "HTTP with host names").Replace(strings.ToUpper(l.Load.Kind))
+		what := fmt.Sprintf("%s, %s at %gs", kind, thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
 		for _, name := range l.names() {
 			runs, muster := l.ByProber[name], l.ByProber[musterName]
 			cpu, memory := "1", "1"
@@ -156,6 +161,7 @@ func (r *result) notes() (notes []string) {
 			notes = append(notes, fmt.Sprintf("- %s: muster missed %s, lag p99 %s ms.", l.Load, thousands(float64(missed)), lag))
 		}
 		for _, name := range l.names() {
+			notes = append(notes, l.serverNotes(name)...)
 			seen := harness.Median(l.ByProber[name], func(f *figures) float64 { return float64(f.Connections) / float64(max(f.Reported, 1)) })
 			if seen < 1-countTolerance || seen > 1+countTolerance {
 				if name == kubeletName {
@@ -168,20 +174,39 @@ func (r *result) notes() (notes []string) {
 	return notes
 }
 
-// Marker lines that enclose the generated table in a document.
-const (
-	beginMarker = "<!-- begin: written by make bench-peers -->"
-	endMarker   = "<!-- end: written by make bench-peers -->"
-)
+// serverNotes returns what the name server or the timed target has recorded about a prober, in all rounds together.
+func (l *loadFigures) serverNotes(name string) []string {
+	var all figures
+	for _, f := range l.ByProber[name] {
+		all.Connections += f.Connections
+		all.Queries += f.Queries
+		all.RSS = max(all.RSS, f.RSS)
+		all.Gaps = gaps{max(all.Gaps.longest, f.Gaps.longest), all.Gaps.missed + f.Gaps.missed}
+	}
+	switch {
+	case l.Load.Kind == checkNames:
+		return []string{fmt.Sprintf("- %s: %.1f DNS queries per attempt of %s.", l.Load, float64(all.Queries)/float64(all.Connections), name)}
+	case l.Load.testsSchedule():
+		return []string{fmt.Sprintf("- %s: %s made %s attempts and missed %s, longest gap %.2f s, at most %d MiB resident.",
+			l.Load, name, thousands(float64(all.Connections)), thousands(float64(all.Gaps.missed)), all.Gaps.longest.Seconds(), all.RSS>>20)}
+	}
+	return nil
+}
+
+// markers returns the lines that enclose the table of a make target in a document.
+func markers(makeTarget string) (begin, end string) {
+	return "<!-- begin: written by make " + makeTarget + " -->", "<!-- end: written by make " + makeTarget + " -->"
+}
 
 // errNoMarkers means that a document does not have exactly one pair of marker lines.
-var errNoMarkers = errors.New("want one line " + beginMarker + " and one " + endMarker + " after it")
+var errNoMarkers = errors.New("no place for the table")
 
-// insert replaces the content between beginMarker and endMarker with the given text, and returns the new document.
-func insert(document []byte, text string) ([]byte, error) {
+// insert replaces the content between the markers of a make target with the given text, and returns the new document.
+func insert(document []byte, makeTarget, text string) ([]byte, error) {
+	beginMarker, endMarker := markers(makeTarget)
 	begin, end := bytes.Index(document, []byte(beginMarker+"\n")), bytes.Index(document, []byte(endMarker+"\n"))
 	if bytes.Count(document, []byte(beginMarker)) != 1 || bytes.Count(document, []byte(endMarker)) != 1 || begin < 0 || end < begin {
-		return nil, errNoMarkers
+		return nil, fmt.Errorf("%w: want one line %s and one %s after it", errNoMarkers, beginMarker, endMarker)
 	}
 	return slices.Concat(document[:begin+len(beginMarker)+1], []byte("\n"+strings.TrimSpace(text)+"\n\n"), document[end:]), nil
 }
