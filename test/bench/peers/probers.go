@@ -175,14 +175,13 @@ func queryPeer(p *harness.Child, target *targetServer, f *figures) error {
 	return nil
 }
 
-// musterVersion returns the first line of "muster version".
+// musterVersion returns the version of a muster binary.
 func musterVersion(program string) (string, error) {
-	out, err := exec.Command(program, "version").Output() //nolint:gosec // the user chose the program
+	out, err := exec.Command(program, "version", "--client").Output() //nolint:gosec // the user chose the program
 	if err != nil {
 		return "", fmt.Errorf("run %s version: %w", program, err)
 	}
-	line, _, _ := strings.Cut(string(out), "\n")
-	return line, nil
+	return strings.TrimSpace(strings.TrimPrefix(string(out), "client")), nil
 }
 
 // kubeletVersion reads the Kubernetes and Go versions from the program's build info.
