@@ -34,6 +34,8 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 type routeTable struct {
 	nodes  map[string]spec.NetworkNode
 	digest uint64
+	// networks has the pod CIDRs of that moment.
+	networks *store.View
 	// changed lists the nodes that differ from the table with the digest "previous".
 	changed  []string
 	previous uint64
@@ -78,7 +80,7 @@ func (c *routeCache) current(cache *store.Cache, origin int64) *routeTable {
 		return c.table
 	}
 	v := cache.View()
-	t := &routeTable{nodes: map[string]spec.NetworkNode{}, digest: wire.Digest("", origin)}
+	t := &routeTable{nodes: map[string]spec.NetworkNode{}, digest: wire.Digest("", origin), networks: v.Only(store.NodeNetworks)}
 	for rec := range v.All(store.NodeNetworks) {
 		if n, ok := networkNode(v, rec.Key.Name); ok {
 			t.nodes[n.Node] = n
@@ -105,7 +107,7 @@ func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) erro
 		return nil
 	}
 	own := netip.Prefix{}
-	if n, _, ok := store.Get[*spec.NodeNetwork](d.deps.Cache.View(), store.Key{Family: store.NodeNetworks, Name: s.node}); ok {
+	if n, _, ok := store.Get[*spec.NodeNetwork](table.networks, store.Key{Family: store.NodeNetworks, Name: s.node}); ok {
 		own = n.PodCIDR
 	}
 	known := table.digest == s.known.GetNetwork()
