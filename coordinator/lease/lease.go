@@ -2,7 +2,8 @@
 //
 // The package opens a lease for each session, and acknowledges renewals without writing to the store. When the leader seals a
 // lease, the package stops acknowledging its renewals. It then stores how long the leader must wait before moving the pods.
-// Before a graceful shutdown, the package extends all leases (shutdown.go).
+// An agent may resume the lease of its previous session, also with a new leader. Before a graceful shutdown, the
+// package extends all leases (shutdown.go).
 //
 // The protocol rules are in fence.Grantor. This package adds the clock, the store and a lock per node.
 package lease
@@ -35,6 +36,8 @@ type Config struct {
 	Grantor string
 	// Wait is how long earlier leaders may still acknowledge renewals.
 	Wait time.Duration
+	// Generation identifies the last restore from a snapshot. See fence.Grantor.Resume.
+	Generation int64
 	// TTL is how long an acknowledged renewal is valid, from 3 s to 10 min.
 	TTL time.Duration
 	// Now reads a monotonic clock.
@@ -72,8 +75,10 @@ type Activity struct {
 	Ago time.Duration
 	// Seen is true if the node has opened or renewed its lease in this term.
 	Seen bool
-	// Connected is true while a session is open.
+	// Connected is true while a session is open or resumed.
 	Connected bool
+	// Resumed is true from the resumption of a session until the next session has finished its full sync.
+	Resumed bool
 	// Expired is true if the node's lease has certainly expired, even with the worst clock drift. It also accounts for renewals
 	// that earlier leaders have acknowledged.
 	Expired bool
@@ -89,6 +94,8 @@ type slot struct {
 	session         int64 // number of the open session, or 0
 	lastSeen        time.Duration
 	seen            bool
+	opened          bool // the node has opened a session in this term
+	resumed         bool // see Activity.Resumed
 	restartDeadline time.Duration
 	lower           *pendingWrite // a queued write that resets an extended lease to the normal TTL; see lowerAll
 }
@@ -114,7 +121,7 @@ type Leases struct {
 	slots     map[string]*slot
 	lastOpen  time.Duration // when the last session opened, or else when the term began
 	opened    int           // the nodes that have opened a session in this term
-	arrival   time.Duration // like lastOpen, for the first session of a node in this term
+	arrival   time.Duration // like lastOpen, for the first session or resumption of a node in this term
 	extending bool          // shutdown has begun, so newly opened leases are extended too
 }
 
@@ -239,7 +246,8 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 		s.mu.Unlock()
 		return ErrSealed
 	}
-	first := !s.seen
+	first := !s.opened
+	s.opened = true
 	s.session = h.Session
 	s.lastSeen = received
 	s.seen = true
@@ -289,7 +297,8 @@ func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRem
 	}
 	// An agent without its assignments cannot run pods, so its renewals do not make the node Ready.
 	if synced {
-		s.lastSeen, s.seen = now, true
+		s.lastSeen = now
+		s.resumed = false
 	}
 	if !l.cfg.Certain() {
 		return Ack{}, fmt.Errorf("node %s session %d: %w", node, session, ErrUncertain)
@@ -300,6 +309,32 @@ func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRem
 		wake.Notify(l.wake)
 	}
 	return Ack{TTL: ttl}, nil
+}
+
+// Resume is like Renew, for a session whose connection has ended. The session may be from an earlier term. After ErrSealed, the agent
+// must open a new session.
+func (l *Leases) Resume(h Hello) (Ack, error) {
+	s := l.slot(h.Node)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.grantor.Resume(h.Hello, l.cfg.Generation); err != nil {
+		return Ack{}, err
+	}
+	now := l.cfg.Now()
+	if !s.seen {
+		l.mu.Lock()
+		l.arrival = now
+		l.mu.Unlock()
+	}
+	s.session = h.Session
+	s.lastSeen = now
+	s.seen = true
+	s.resumed = true
+	ttl, err := s.grantor.Renew(now, h.Session)
+	if !l.cfg.Certain() {
+		return Ack{}, ErrUncertain
+	}
+	return Ack{TTL: ttl}, err
 }
 
 // Revision returns the revision of the node's stored lease, or false if the given session is over. Callers make their writes
@@ -339,7 +374,10 @@ func (l *Leases) Activity(node string) Activity {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := l.cfg.Now()
-	a := Activity{Connected: s.session != 0, Seen: s.seen, Expired: s.grantor.Expired(now), RestartGrace: max(0, s.restartDeadline-now)}
+	a := Activity{
+		Connected: s.session != 0, Resumed: s.resumed, Seen: s.seen, Expired: s.grantor.Expired(now),
+		RestartGrace: max(0, s.restartDeadline-now),
+	}
 	if s.seen {
 		a.Ago = now - s.lastSeen
 	}

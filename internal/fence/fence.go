@@ -119,7 +119,7 @@ func (l Incarnation) EndedBy(m Incarnation) bool {
 // Record is the stored form of a node's lease.
 type Record struct {
 	State State
-	// Grantor identifies the term of the leader that acknowledges renewals.
+	// Grantor identifies the term of the leader that has opened the session.
 	Grantor string
 	// Session is the session number of the agent that holds the lease.
 	Session int64

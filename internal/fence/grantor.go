@@ -2,9 +2,11 @@ package fence
 
 import "time"
 
-// Hello is an agent's request to open a session.
+// Hello is an agent's request to open or resume a session.
 type Hello struct {
 	Session int64
+	// Generation identifies the last restore from a snapshot before the agent's latest session. Only Resume uses it.
+	Generation int64
 	Incarnation
 }
 
@@ -23,6 +25,10 @@ type Grantor struct {
 	missing bool
 	// open is true while this coordinator acknowledges lease renewals from the session that rec names.
 	open bool
+	// inherited is true while rec is the open lease of an earlier term, and nothing has begun to seal or replace it. See Resume.
+	inherited bool
+	// own is true once this term has opened a session. From then on, the agent ignores the acknowledgements of earlier leaders.
+	own bool
 	// received is when the agent's last request to open or renew the lease arrived.
 	received time.Duration
 	// seen is the monotonic time at which this process first saw the current revision of the lease.
@@ -44,7 +50,7 @@ type grantorFaults struct {
 // lease. Each term of leadership needs new Grantors. The argument "self" identifies the term. By the time "start", all earlier
 // leaders must have stopped acknowledging renewals. That time may be in the future: see [TakeoverWait].
 func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, start, now time.Duration) *Grantor {
-	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
+	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now, inherited: rec.State == Open}
 }
 
 // Record returns the last known lease record, and the revision to use in the next compare-and-swap. The revision is 0 if the
@@ -74,13 +80,13 @@ func (g *Grantor) expiry() time.Duration {
 		return g.start
 	case g.rec.State == Sealed:
 		return g.seen + g.rec.Remaining
-	case g.rec.Grantor == g.self && g.received != 0:
+	case g.rec.Grantor == g.self && g.own:
 		return g.received + g.rec.TTL + g.margin()
 	case g.noRestartWait:
 		return g.start
 	}
-	// This coordinator process has not renewed the lease. The last renewal therefore happened before the process started.
-	return g.start + g.rec.TTL + g.margin()
+	// An earlier leader may acknowledge renewals until g.start, even after this one has resumed the session.
+	return max(g.start, g.received) + g.rec.TTL + g.margin()
 }
 
 // Expired reports whether the deadlines of all fenced pods under this lease have passed. The lease does not have to be sealed.
@@ -99,6 +105,7 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 	case g.rec.DataDirID == h.DataDirID && h.Session <= g.rec.Session:
 		return Record{}, ErrStale
 	}
+	g.inherited = false
 	next := Record{State: Open, Grantor: g.self, Session: h.Session, Incarnation: h.Incarnation, TTL: g.ttl}
 	if same {
 		// Keep the previous session's TTL if it is longer, because running pods may still have deadlines based on that TTL.
@@ -107,6 +114,23 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 		g.open = false // the previous session must not renew while the new lease record is being written
 	}
 	return next, nil
+}
+
+// Resume lets Renew acknowledge a session whose connection has ended, even if an earlier leader has opened it. It needs no write. If
+// it returns ErrNotOpen, the agent must open a new session.
+//
+// A sealed lease reopens only for a new session. So a lease that is still Open for this session was never sealed, and no pod has
+// been taken from the node. A restore from a snapshot breaks that rule, because it writes every lease as Open. The argument
+// generation is the revision of those writes, or 1 if the store was never restored.
+func (g *Grantor) Resume(h Hello, generation int64) error {
+	sameSession := h.Session == g.rec.Session && g.rec.Same(h.Incarnation)
+	restored := h.Generation != generation || generation > 1 && g.revision <= generation
+	if !sameSession || restored || g.missing || !g.open && !g.inherited {
+		return ErrNotOpen
+	}
+	g.open = true
+	g.inherited = false
+	return nil
 }
 
 // rebooted reports whether the node has certainly rebooted since its last session was opened. The second argument identifies the
@@ -127,6 +151,7 @@ func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) boo
 	g.revision = revision
 	g.received = max(g.received, received)
 	g.open = true
+	g.own = true
 	g.extended = false
 	g.extensionAcked = false
 	return true
@@ -139,7 +164,7 @@ func (g *Grantor) Revision(session int64) (int64, bool) {
 }
 
 // Observe updates g with a lease record from the store. It ignores a record with an outdated revision. If the lease is no longer
-// Open, or belongs to another coordinator or session, g stops acknowledging renewals.
+// Open, or has passed to another term or session, g stops acknowledging renewals.
 func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 	if revision >= g.revision {
 		g.missing = false
@@ -147,7 +172,8 @@ func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 	if revision <= g.revision {
 		return
 	}
-	if rec.State != Open || rec.Grantor != g.self || rec.Session != g.rec.Session {
+	g.inherited = false
+	if rec.State != Open || rec.Grantor != g.rec.Grantor || rec.Session != g.rec.Session {
 		if !g.ackAfterSeal {
 			g.open = false
 		}
@@ -173,11 +199,12 @@ func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, er
 // LowerTTL returns a lease record that lowers the stored TTL, such as ShutdownTTL, to the configured TTL. The argument is the
 // longest time that any fenced pod on the node may still run, as reported by the agent. LowerTTL returns false if:
 //   - no session is open;
+//   - an earlier leader has opened the session, so its acknowledgement with the longer TTL may still reach the agent;
 //   - this coordinator has extended the lease for its own shutdown;
 //   - the stored TTL is already low enough;
 //   - a pod may still run for longer than the configured TTL.
 func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
-	if !g.open || g.extended || g.rec.TTL <= g.ttl || longest > g.ttl {
+	if !g.open || !g.own || g.extended || g.rec.TTL <= g.ttl || longest > g.ttl {
 		return Record{}, false
 	}
 	next := g.rec
