@@ -15,7 +15,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -235,7 +234,7 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 // when the cluster's CAs have changed. It runs until ctx ends.
 //
 // The handshake of that renewal causes a second one. That shows the coordinator that the node has saved its new certificate.
-func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
+func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (locator.Conn, error)) error {
 	due := func() bool { return !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	var repeats telemetry.Repeats
 	for urgent := c.creds.Load().Previous != nil; ; { // the last process may have ended before its second renewal
@@ -266,7 +265,7 @@ func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*g
 	}
 }
 
-func (c *certificate) renew(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
+func (c *certificate) renew(ctx context.Context, dial func(context.Context) (locator.Conn, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	c.mu.Lock()

@@ -29,6 +29,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
 )
 
@@ -46,7 +47,7 @@ func TestCertificateIsRenewedSoonAfterClockJump(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() {
-			done <- c.rotate(ctx, func(context.Context) (*grpc.ClientConn, error) { return nil, errors.New("no coordinator") })
+			done <- c.rotate(ctx, func(context.Context) (locator.Conn, error) { return nil, errors.New("no coordinator") })
 		}()
 		time.Sleep(time.Hour)
 		synctest.Wait()

@@ -46,7 +46,7 @@ func (a *Agent) buildSession(context.Context) error {
 }
 
 // dialSession is like dialCoordinator. If the node was deleted, it first leaves the cluster's networks.
-func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
+func (a *Agent) dialSession(ctx context.Context, lastErr error) (locator.Conn, error) {
 	if reason.Of(lastErr) == reason.Revoked {
 		a.services.leave()
 		if a.podNet != nil {
@@ -58,7 +58,7 @@ func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientCon
 
 // dialCoordinator connects to a coordinator. If the agent's certificate is expired or revoked, it replaces the certificate first.
 // lastErr is the error that ended the previous session.
-func (a *Agent) dialCoordinator(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
+func (a *Agent) dialCoordinator(ctx context.Context, lastErr error) (locator.Conn, error) {
 	if reason.Of(lastErr) == reason.Revoked {
 		a.voter.Clear()
 	}
@@ -90,7 +90,7 @@ func (a *Agent) checkSession(context.Context) error {
 const coordinatorsFile = "coordinators"
 
 // newLocator returns a locator that keeps its addresses on disk. The agent then finds the cluster even if those in --join are gone.
-func newLocator(cfg *Config, dir string, dial func(address string) (*grpc.ClientConn, error)) *locator.Locator {
+func newLocator(cfg *Config, dir string, dial func(address string) (locator.Conn, error)) *locator.Locator {
 	path := filepath.Join(dir, coordinatorsFile)
 	saved, _ := os.ReadFile(path) // without it, --join is all that the agent knows
 	return locator.New(locator.Config{
@@ -104,14 +104,14 @@ func newLocator(cfg *Config, dir string, dial func(address string) (*grpc.Client
 }
 
 // dial connects to a coordinator with the node's certificate.
-func (c *certificate) dial(address string) (*grpc.ClientConn, error) {
+func (c *certificate) dial(address string) (locator.Conn, error) {
 	// Build a new TLS config each time. Its server name (SNI) is derived from the agent's certificate, which can change.
 	creds := credentials.NewTLS(c.noticeRotation(identity.AgentTLS(&c.holder, c.creds.Load().Roots()...)))
 	return grpc.NewClient("passthrough:///"+address, append(session.DialOptions(), grpc.WithTransportCredentials(creds))...)
 }
 
 // dialCurrent connects to the session's coordinator, for a call outside the session.
-func (c *certificate) dialCurrent(context.Context) (*grpc.ClientConn, error) {
+func (c *certificate) dialCurrent(context.Context) (locator.Conn, error) {
 	return c.dial(c.locator.Current())
 }
 

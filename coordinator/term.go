@@ -99,10 +99,15 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	t.buildSessions()
 	t.buildAlerter()
 	t.api = t.buildAPI()
+	indexed := make(chan struct{})
+	g.Go(func() error {
+		r.router.Serve(ctx, t.services, elected.Confirm, indexed)
+		return nil
+	})
 	spawn(ctx, g, t.leases.Run, t.events.Run, t.forwardEvents, t.endpoints.Run, t.restarts.Run, t.dispatch.Run, t.checks.Run, t.alerter.Run)
 
-	// Wait until the stored objects are indexed. Otherwise, indexing would compete for CPU time with thousands of reconnecting agents,
-	// and their lease renewals would be late. The calls fail only if the term has ended.
+	// Wait until the stored objects are indexed. Until then, agents only resume their leases.
+	// The calls fail only if the term has ended.
 	var indexing sync.WaitGroup
 	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })
 	_, _ = t.endpoints.Wait(ctx), t.dispatch.Wait(ctx)
@@ -114,7 +119,8 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	spawn(ctx, g, t.leader.Run, t.facts.Run, t.api.LogMissingReceiver)
 	r.term.Store(t)
 	wake.Notify(r.firstTerm)
-	r.router.Serve(ctx, t.services, elected.Confirm)
+	close(indexed)
+	<-ctx.Done()
 	r.term.Store(nil)
 	return g.Wait()
 }
@@ -131,7 +137,9 @@ func (t *term) buildLeases() (err error) {
 	if notice := t.restoreNotice(); notice != "" {
 		t.log.Warn("the store was restored from a snapshot", "generation", t.generation, "waits", notice)
 	}
-	cfg := lease.Config{Grantor: t.elected.ID, Wait: t.elected.Wait, Certain: t.elected.Certain, TTL: t.settings.LeaseTTL, Now: t.now}
+	cfg := lease.Config{
+		Grantor: t.elected.ID, Wait: t.elected.Wait, Certain: t.elected.Certain, Generation: t.generation, TTL: t.settings.LeaseTTL, Now: t.now,
+	}
 	t.leases, err = lease.New(cfg, t.store, t.cache, t.log)
 	return err
 }

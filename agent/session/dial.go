@@ -12,7 +12,6 @@ import (
 
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -23,8 +22,8 @@ const (
 	handshakeTimeout = time.Minute
 	// searchTimeout limits one search for the leader.
 	searchTimeout = 20 * time.Second
-	// maxSilence is how long the agent waits for the leader's response before it asks the other coordinators who leads. Asking is
-	// harmless, because the session stays open until another one does. In a large cluster, Welcome raises this time.
+	// maxSilence is how long the agent waits for the leader's response before it asks the other coordinators who leads. The session
+	// stays open until another one does. The time is longer in a large fleet, and after a slow response.
 	maxSilence = 750 * time.Millisecond
 	// window is the size of the flow control window in bytes. The size is fixed, because with a dynamic size gRPC sends a ping
 	// for each received message. That ping would cost more than a lease renewal does.
@@ -41,13 +40,14 @@ func DialOptions() []grpc.DialOption {
 			MinConnectTimeout: handshakeTimeout,
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
+		grpc.WithIdleTimeout(0), // a standby connection has no calls
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(8 << 20)),
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 	}
 }
 
 // Connect returns a connection to the coordinator that l finds. lastErr is the error that ended the previous connection, or nil.
-func Connect(ctx context.Context, l *locator.Locator, lastErr error) (*grpc.ClientConn, error) {
+func Connect(ctx context.Context, l *locator.Locator, lastErr error) (locator.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	return l.Connect(ctx, reason.Of(lastErr) == reason.NotLeader)
@@ -58,35 +58,65 @@ type lookout struct {
 	ctx     context.Context
 	locator *locator.Locator
 	// found is called if another coordinator leads.
-	found     func()
-	searching sync.WaitGroup
+	found func()
+	// searching is held during a search.
+	searching sync.Mutex
 
-	mu   sync.Mutex
-	stop context.CancelFunc // nil unless a response is due
+	mu    sync.Mutex
+	timer *time.Timer
+	term  string
+	// asked is when the leader began to owe a response, or zero.
+	asked time.Time
+	// slowness is the least patience. It follows from the delay of the last response, so a leader that stays slow causes one search.
+	slowness time.Duration
+	stop     context.CancelFunc // ends the latest search
 }
 
-// expect notes that a response from the leader with this term is due. The search begins after the given time.
+// expect notes that a response from the leader with this term is due. The search begins after the given time, at the earliest.
 func (l *lookout) expect(term string, patience time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.stop != nil || l.locator == nil {
+	if !l.asked.IsZero() || l.locator == nil {
 		return
 	}
-	ctx, stop := context.WithCancel(l.ctx)
-	l.stop = stop
-	l.searching.Go(func() {
-		if wake.Sleep(ctx, patience) && l.locator.Replace(ctx, term) {
-			l.found()
-		}
-	})
+	l.asked = time.Now()
+	l.term = term
+	l.timer = time.AfterFunc(max(patience, l.slowness), l.search)
 }
 
-// answered ends the search.
-func (l *lookout) answered() {
+func (l *lookout) search() {
+	l.searching.Lock()
+	defer l.searching.Unlock()
+	ctx, stop := context.WithCancel(l.ctx)
+	defer stop()
+	l.mu.Lock()
+	l.stop = stop
+	due := !l.asked.IsZero()
+	term := l.term
+	l.mu.Unlock()
+	if due && l.locator.Replace(ctx, term) {
+		l.found()
+	}
+}
+
+// answered ends the search. The argument is the lease's TTL, of which the next search must leave enough for a takeover.
+func (l *lookout) answered(ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.asked.IsZero() {
+		return
+	}
+	l.slowness = min(2*time.Since(l.asked), ttl/3)
+	l.asked = time.Time{}
+	l.timer.Stop()
 	if l.stop != nil {
 		l.stop()
-		l.stop = nil
 	}
+}
+
+// close ends the search, and waits for it.
+func (l *lookout) close() {
+	l.answered(0)
+	l.searching.Lock()
+	defer l.searching.Unlock()
 }

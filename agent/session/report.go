@@ -15,14 +15,13 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// report sends the status of all local pods and probes, and then every change.
-func (o *connection) report(ctx context.Context) error {
+// report sends the status of all local pods and probes. It then starts the goroutines in g that send every change.
+func (o *connection) report(ctx context.Context, g *errgroup.Group) error {
 	statuses, complete := o.deps.Pods.All(ctx)
 	o.deps.Results.resync(o.deps.Probes.States)
 	if err := o.sendStatuses(ctx, o.withoutStored(statuses), complete); err != nil {
 		return err
 	}
-	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return o.reportUsage(ctx) })
 	g.Go(func() error { return o.reportRestarts(ctx) })
 	g.Go(func() error {
@@ -45,7 +44,7 @@ func (o *connection) report(ctx context.Context) error {
 		}
 		return ctx.Err()
 	})
-	return g.Wait()
+	return nil
 }
 
 // withoutStored removes the statuses that the coordinator has already stored, and acknowledges them to the runner.

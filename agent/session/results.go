@@ -97,6 +97,13 @@ func (r *Results) queued() int {
 	return len(r.attempts)
 }
 
+// hasVerdicts reports whether a verdict waits to be sent.
+func (r *Results) hasVerdicts() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.verdicts) > 0
+}
+
 // batch moves the queued probe attempts into a message. If the argument is true, it also moves the queued verdicts. It drops the
 // results of pods that are no longer assigned, and returns nil if there is nothing to send.
 func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {

@@ -4,6 +4,8 @@
 // with a full sync, in which the coordinator sends all assignments and the agent reports all its pods. Both leave out what has the same
 // digest on the other side. After that, both send only changes. The next full sync repairs any lost message.
 //
+// Between two sessions, the agent renews the lease of the previous one until the leader has time for its full sync (resume.go).
+//
 // session.go opens sessions and renews the lease, receive.go handles incoming messages, and report.go sends statuses, probe
 // results and events. request.go and interact.go serve requests such as logs and exec. The package only transports data; the
 // decisions are in agent/lease, agent/runner and agent/probing/prober.
@@ -19,6 +21,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -57,10 +60,8 @@ const (
 	// costs a disk sync and a write to the store.
 	stableAfter = 5 * time.Second
 	// quickRetry is the longest back-off while no coordinator can be reached, or one has temporarily refused a session. It is short
-	// because the lease is running out. In a large cluster, Welcome raises it for unreachable coordinators.
+	// because the lease is running out.
 	quickRetry = 500 * time.Millisecond
-	// largeClusterDelay is the Welcome.max_reconnect_delay of 200 nodes.
-	largeClusterDelay = 100 * time.Millisecond
 	// restartTime is the expected downtime that an agent announces when it stops. The coordinator does not move the node's pods
 	// during this time.
 	restartTime = 30 * time.Second
@@ -144,7 +145,7 @@ type Config struct {
 	// Connected is called with the local address of each connection, before NodeInfo. It may be nil.
 	Connected func(local netip.Addr)
 	// Dial connects to a coordinator for a new session. lastErr is the error that ended the previous session, or nil.
-	Dial func(ctx context.Context, lastErr error) (*grpc.ClientConn, error)
+	Dial func(ctx context.Context, lastErr error) (locator.Conn, error)
 	// Welcomed is called at the start of each session. It must not block.
 	Welcomed func(Welcome)
 	// RevokedUsers receives the revoked certificates of users, if there are any. It must not block, and may be nil.
@@ -182,15 +183,16 @@ type Session struct {
 	// generation increases each time the cluster is restored from a snapshot. The value comes from the coordinator's last Welcome
 	// message. Only Run accesses this field.
 	generation int64
-	// maxReconnectDelay is the value from the last Welcome message. Only Run accesses this field.
-	maxReconnectDelay time.Duration
+	// spread is the time over which all agents spread their return, in nanoseconds. The leader sends it.
+	spread atomic.Int64
+	// previous is zero if no session can be resumed. Only Run and the goroutine that sends renewals access it.
+	previous previous
 	// received lasts from one session to the next. Run reads it, and only the receiving goroutine changes it.
 	received received
 
 	mu      sync.Mutex
 	up      bool
 	lastErr error
-	large   bool // the last Welcome has shown a large cluster
 }
 
 // New returns a Session. It does not connect before Run.
@@ -203,19 +205,17 @@ func (s *Session) Up() (bool, error) {
 	return s.up, s.lastErr
 }
 
-// inLargeCluster reports whether a session is open, in a cluster whose TLS handshakes would delay a takeover.
-func (s *Session) inLargeCluster() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.up && s.large
-}
+// nodes returns the size of the fleet, as s.spread implies it.
+func (s *Session) nodes() int { return int(time.Duration(s.spread.Load()) / locator.SpreadPerNode) }
+
+// patience returns how long the leader may take for a response before the agent looks for another one.
+func (s *Session) patience() time.Duration { return maxSilence + time.Duration(s.spread.Load()) }
 
 func (s *Session) setUp(up bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.up = up
 	s.lastErr = err
-	s.large = s.maxReconnectDelay >= largeClusterDelay
 }
 
 // Run keeps a session open, reconnecting with back-off. When ctx ends, Run returns. If it is still connected, it first tells the
@@ -224,7 +224,7 @@ func (s *Session) Run(ctx context.Context) error {
 	if s.cfg.Locator != nil {
 		var standby sync.WaitGroup
 		defer standby.Wait()
-		standby.Go(func() { s.cfg.Locator.KeepStandby(ctx, s.inLargeCluster) })
+		standby.Go(func() { s.cfg.Locator.KeepStandby(ctx, s.nodes) })
 	}
 	pause := time.Duration(0)
 	var repeats telemetry.Repeats
@@ -243,23 +243,36 @@ func (s *Session) Run(ctx context.Context) error {
 				s.deps.Log.Warn("session ended", "err", text)
 			}
 		}
-		pause = min(max(2*pause, minRetry), s.longestPause(opened, err))
+		pause = min(max(2*pause, minRetry), longestPause(opened, err))
 		if opened && time.Since(begun) >= stableAfter || errors.Is(err, errOtherLeader) {
 			pause = 0
 		}
-		if !wake.Sleep(ctx, rand.N(pause+1)) {
+		if !wake.Sleep(ctx, max(rand.N(pause+1), s.stagger(err))) {
 			return nil
 		}
 	}
 }
 
+// stagger returns a random delay for the return to a leader, if all agents of a large fleet may have lost it at the same moment. No
+// agent returns in the first quarter of the time, because the coordinators need their CPUs for the election.
+func (s *Session) stagger(err error) time.Duration {
+	if !leaderGone(err) || s.nodes() < locator.LargeFleet {
+		return 0
+	}
+	spread := min(time.Duration(s.spread.Load()), maxRetry)
+	return spread - rand.N(spread*3/4)
+}
+
+// leaderGone reports whether err means that the connection or the leader's term has ended. A sealed lease has the same code.
+func leaderGone(err error) bool {
+	return status.Code(err) == codes.Unavailable && reason.Of(err) != reason.LeaseSealed
+}
+
 // longestPause returns the limit of the back-off after an attempt that ended with err.
-func (s *Session) longestPause(opened bool, err error) time.Duration {
+func longestPause(opened bool, err error) time.Duration {
 	switch r := reason.Of(err); {
-	case r == reason.LeaseSealed, r == reason.NodeQuarantined, r == reason.NotLeader:
+	case r == reason.LeaseSealed, r == reason.NodeQuarantined, r == reason.NotLeader, !opened && status.Code(err) == codes.Unavailable:
 		return quickRetry
-	case !opened && status.Code(err) == codes.Unavailable:
-		return min(max(s.maxReconnectDelay, quickRetry), maxRetry)
 	}
 	return maxRetry
 }
@@ -281,7 +294,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	defer conn.Close()
+	defer func() { s.release(conn, err) }()
 	client := agentv1.NewAgentServiceClient(conn)
 
 	// The streams outlive ctx briefly, so that the Bye message can still be sent.
@@ -290,14 +303,20 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	watch := &lookout{ctx: streamCtx, locator: s.cfg.Locator, found: func() { end(errOtherLeader) }}
 	defer func() {
 		cancel()
-		watch.searching.Wait()
+		watch.close()
 		if errors.Is(context.Cause(streamCtx), errOtherLeader) {
 			err = errOtherLeader
 		}
 	}()
-	watch.expect("", maxSilence+s.maxReconnectDelay)
+	watch.expect("", s.patience())
 	stopOpening := context.AfterFunc(ctx, cancel)
 	defer stopOpening()
+	turn, endTurn := context.WithCancel(streamCtx)
+	defer endTurn()
+	if err := s.resume(turn, client, watch, errors.Is(lastErr, errReopen)); err != nil {
+		return false, err
+	}
+	watch.expect("", s.patience())
 	stream, err := client.Connect(streamCtx)
 	if err != nil {
 		return false, err
@@ -309,14 +328,13 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("save the session number: %w", err)
 	}
-	info, self := s.cfg.NodeInfo(), s.cfg.Incarnation
+	info := s.cfg.NodeInfo()
 	s.deps.Lease.Sent(number, 0)
-	hello := &agentv1.Hello{
-		Node: s.cfg.Node, Session: number, DataDirId: self.DataDirID, BootId: self.Boot, Directory: self.Directory, Machine: self.Machine,
-		Version: s.cfg.Version, Info: wire.NodeInfoToProto(&info), Generation: s.generation, Known: s.received.digests(),
-	}
+	hello := s.hello(number)
+	hello.Info = wire.NodeInfoToProto(&info)
+	hello.Known = s.received.digests()
 	o := &connection{
-		Session: s, number: number, client: client, stream: stream, cancel: cancel, lookout: watch,
+		Session: s, number: number, client: client, stream: stream, cancel: cancel, lookout: watch, endTurn: endTurn,
 		sending: make(chan struct{}, 1), assigned: make(chan struct{}, 1), handles: map[spec.ProbeID]uint32{},
 		storedStatuses: map[string]uint64{}, storedVerdicts: map[uint32]uint64{},
 	}
@@ -332,9 +350,10 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if welcome == nil {
 		return false, errors.New("the coordinator's first message must be Welcome")
 	}
-	watch.answered()
+	watch.answered(0)
 	watchdog.Reset(fullSyncTimeout)
-	s.generation, s.maxReconnectDelay = welcome.GetGeneration(), welcome.GetMaxReconnectDelay().AsDuration()
+	s.generation = welcome.GetGeneration()
+	s.spread.Store(int64(welcome.GetMaxReconnectDelay().AsDuration()))
 	s.cfg.Welcomed(Welcome{
 		ClusterID: welcome.GetClusterId(), GossipKey: welcome.GetGossipKey(), NextGossipKey: welcome.GetNextGossipKey(),
 		GossipSeeds: welcome.GetGossipSeeds(),
@@ -364,6 +383,25 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	return true, o.run(ctx, streamCtx, welcome, watchdog)
 }
 
+// release keeps a connection that has ended its session, unless it is the cause. The same coordinator may lead again.
+func (s *Session) release(conn locator.Conn, cause error) {
+	refused := status.Code(cause) == codes.Unauthenticated || status.Code(cause) == codes.PermissionDenied
+	if s.cfg.Locator == nil || refused || errors.Is(cause, errAddressLost) {
+		conn.Close()
+		return
+	}
+	s.cfg.Locator.Release(conn)
+}
+
+// hello returns the part of Hello that identifies a session.
+func (s *Session) hello(number int64) *agentv1.Hello {
+	self := s.cfg.Incarnation
+	return &agentv1.Hello{
+		Node: s.cfg.Node, Session: number, DataDirId: self.DataDirID, BootId: self.Boot, Directory: self.Directory, Machine: self.Machine,
+		Version: s.cfg.Version, Generation: s.generation,
+	}
+}
+
 func localPodsToProto(all []spec.LocalPod) *agentv1.LocalPods {
 	pb := &agentv1.LocalPods{}
 	for _, h := range all {
@@ -389,6 +427,8 @@ type connection struct {
 	stream  agentv1.AgentService_ConnectClient
 	cancel  context.CancelFunc
 	lookout *lookout
+	// endTurn lets the next agent begin its full sync.
+	endTurn context.CancelFunc
 
 	sending chan struct{} // locks stream.Send, which is not safe for concurrent use
 	// sendingResults keeps the batches of verdicts in order.
@@ -435,14 +475,15 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 		o.cancel()
 	})
 	g.Go(func() error { return o.receive(gctx, synced, watchdog) })
-	g.Go(func() error { return o.renew(gctx, streamCtx, welcome) })
+	g.Go(func() error { return o.renew(gctx, streamCtx, g, welcome) })
 	g.Go(func() error { return o.reportEvents(gctx) })
 	g.Go(func() error { return o.reportNodeInfo(gctx) })
 	g.Go(func() error {
 		if !wake.Wait(gctx, synced) {
 			return gctx.Err()
 		}
-		g.Go(func() error { return o.report(gctx) })
+		o.endTurn()
+		g.Go(func() error { return o.report(gctx, g) })
 		// Reopen asks for a new session, which a pod needs to restart after its lease has expired. Read Reopen only after the full
 		// sync, because the full sync clears any request from before this session.
 		select {
@@ -484,8 +525,8 @@ func (o *connection) isSynced() bool {
 	return o.synced
 }
 
-// renew sends periodic lease renewals, with recent probe results attached, and passes the acknowledgements to the lease.
-func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welcome) error {
+// renew starts two goroutines in g. One sends lease renewals with recent probe results, and one passes acknowledgements to the lease.
+func (o *connection) renew(ctx, streamCtx context.Context, g *errgroup.Group, welcome *agentv1.Welcome) error {
 	every := welcome.GetRenewEvery().AsDuration()
 	if every <= 0 {
 		return errors.New("welcome.renew_every is not positive")
@@ -494,7 +535,6 @@ func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welc
 	if err != nil {
 		return err
 	}
-	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		for {
 			m, err := stream.Recv()
@@ -502,7 +542,10 @@ func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welc
 				return err
 			}
 			o.deps.Lease.Acked(o.number, m.GetNumber(), m.GetTtl().AsDuration())
-			o.lookout.answered()
+			o.lookout.answered(m.GetTtl().AsDuration())
+			if spread := m.GetMaxReconnectDelay(); spread != nil {
+				o.spread.Store(int64(spread.AsDuration()))
+			}
 			if o.cfg.RevokedUsers != nil && len(m.GetRevokedUsers()) > 0 {
 				o.cfg.RevokedUsers(m.GetRevokedUsers())
 			}
@@ -526,8 +569,11 @@ func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welc
 				wake.Notify(o.deps.Results.changed)
 			}
 			due.Reset(every - time.Duration(time.Now().UnixNano())%min(renewalGrid, every))
+			if m.GetSynced() {
+				o.previous = previous{session: o.number, renewals: n, renewEvery: every}
+			}
 			o.deps.Lease.Sent(o.number, n)
-			o.lookout.expect(welcome.GetGrantor(), maxSilence+welcome.GetMaxReconnectDelay().AsDuration())
+			o.lookout.expect(welcome.GetGrantor(), o.patience())
 			if stream.Send(m) != nil {
 				<-ctx.Done() // wait for the receiving goroutine, which reports why the stream failed
 				return ctx.Err()
@@ -540,5 +586,5 @@ func (o *connection) renew(ctx, streamCtx context.Context, welcome *agentv1.Welc
 			}
 		}
 	})
-	return g.Wait()
+	return nil
 }

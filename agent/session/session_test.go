@@ -59,6 +59,8 @@ type world struct {
 
 	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty list of assignments.
 	opening func(l *link) error
+	// resuming serves Resume. If it is nil, the coordinator is of a build without that call.
+	resuming func(agentv1.AgentService_ResumeServer) error
 	// silent keeps the coordinator from acknowledging renewals. successor is the term that the coordinator "other" leads, or nil.
 	silent    atomic.Bool
 	successor atomic.Pointer[string]
@@ -270,7 +272,7 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 		agentv1.RegisterAgentServiceServer(server, w)
 		musterv1.RegisterCoordinatorServiceServer(server, w)
 		go func() { _ = server.Serve(l) }()
-		dial := func(address string) (*grpc.ClientConn, error) {
+		dial := func(address string) (locator.Conn, error) {
 			return grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 				grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 					w.mu.Lock()
@@ -287,7 +289,7 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 		w.s = New(Config{
 			Node: "node-1", Incarnation: fence.Incarnation{DataDirID: "i", Boot: "b"}, Version: "1.2.3",
 			NodeInfo: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
-			Dial: func(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
+			Dial: func(ctx context.Context, lastErr error) (locator.Conn, error) {
 				if w.successor.Load() == nil {
 					return dial("bufconn")
 				}

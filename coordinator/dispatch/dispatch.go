@@ -5,7 +5,8 @@
 // session.go handles a session from the Hello message to its end. assignments.go sends pods, status.go stores their statuses, and
 // verdicts.go stores the verdicts of their probes. requests.go relays logs, exec and port-forward. handshakes.go keeps TLS handshakes
 // from overloading the server, and accounts.go limits outposts and revoked certificates. oldbindings.go records that a pod's earlier
-// instance has stopped, which allows a waiting fenced pod to start.
+// instance has stopped, which allows a waiting fenced pod to start. resume.go renews the leases of returning agents, and paces their
+// full syncs.
 //
 // [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling Answer, or Interact if data flows
 // in both directions. Join and RotateCertificate give agents their certificates.
@@ -70,6 +71,7 @@ type Config struct {
 type Leases interface {
 	Open(ctx context.Context, h lease.Hello) (lease.Opened, error)
 	Renew(node string, session int64, number uint64, synced bool, maxRemaining time.Duration) (lease.Ack, error)
+	Resume(h lease.Hello) (lease.Ack, error)
 	Closed(node string, session int64)
 	Revision(node string, session int64) (int64, bool)
 	Bye(node string, session int64, restart time.Duration)
@@ -151,6 +153,9 @@ type Dispatch struct {
 	statuses      *statusQueues
 	// opening limits how many sessions are being opened concurrently.
 	opening slots
+	turns   *turns
+	// rebuilt is true once Run has built the indexes.
+	rebuilt atomic.Bool
 }
 
 // New returns a Dispatch. Sessions make progress only while Run is running.
@@ -167,6 +172,7 @@ func New(cfg Config, deps Deps) *Dispatch {
 		indexAdvanced: make(chan struct{}),
 		statuses:      newStatusQueues(),
 		opening:       make(slots, maxOpening),
+		turns:         newTurns(),
 	}
 }
 
@@ -193,6 +199,7 @@ func (d *Dispatch) rebuild(v *store.View) {
 	declaring.Go(func() { d.declareAllProbes(v) })
 	d.index(v)
 	declaring.Wait()
+	d.rebuilt.Store(true)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.indexedLocked(v.Revision())
@@ -257,6 +264,9 @@ func (d *Dispatch) declareIfRunning(v *store.View, name spec.ObjectName) string 
 	p, ok := fleet.LookupPod(v, name)
 	if !ok || p.Binding == nil || p.Stopped() {
 		return ""
+	}
+	if p.Current() == nil || p.Stop != nil || p.Deleting() {
+		d.turns.awaited.Store(p.Node(), nil)
 	}
 	d.declare(&p)
 	return p.UID
@@ -332,6 +342,9 @@ func (d *Dispatch) apply(changes store.Changes) {
 	}
 	for _, c := range changes.Changes {
 		name := c.Key.ObjectName()
+		if c.Key.Family == store.Pods || c.Key.Family == store.Stops {
+			d.turns.awaited.Store(d.bound[name], nil)
+		}
 		switch c.Key.Family {
 		case store.Claims: // the size may have changed
 			d.wakeClaimUsersLocked(name)

@@ -24,6 +24,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
@@ -49,6 +50,7 @@ var (
 	errStopping  = status.Error(codes.Unavailable, "the coordinator is stopping, or no longer leads")
 	errReplaced  = status.Error(codes.Aborted, "a newer session of this node has opened")
 	errSlow      = status.Error(codes.ResourceExhausted, "the agent does not keep up with its messages")
+	errNoHello   = status.Errorf(codes.DeadlineExceeded, "no hello within %v", helloTimeout)
 	errLocalPods = status.Error(codes.DeadlineExceeded, "the agent did not list its local pods in time")
 	errLease     = fmt.Errorf("the session is over: %w", lease.ErrSealed)
 )
@@ -127,17 +129,14 @@ func (s *session) send(m *agentv1.ConnectResponse) {
 	}
 }
 
-// reconnectDelayPerNode is what each node adds to the agents' longest sleep between two attempts to connect. All agents together
-// then make at most about 4,000 attempts per second.
-const reconnectDelayPerNode = 500 * time.Microsecond
-
 // Connect implements AgentService. It opens the node's lease, sends the agent its complete state, and then exchanges updates
 // until the session ends.
 func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
-	hello, err := d.receiveHello(stream)
+	first, err := receiveHello(d, stream)
 	if err != nil {
 		return err
 	}
+	hello := first.GetHello()
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	log := d.deps.Log.With("node", hello.GetNode(), "session", hello.GetSession())
@@ -149,12 +148,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	}
 	defer release()
 
-	opened, err := d.deps.Leases.Open(ctx, lease.Hello{
-		Node: hello.GetNode(),
-		Hello: fence.Hello{Session: hello.GetSession(), Incarnation: fence.Incarnation{
-			DataDirID: hello.GetDataDirId(), Boot: hello.GetBootId(), Directory: hello.GetDirectory(), Machine: hello.GetMachine(),
-		}},
-	})
+	opened, err := d.deps.Leases.Open(ctx, leaseHello(hello))
 	if err != nil {
 		log.Warn("session refused", "err", err)
 		return fmt.Errorf("open session of node %s: %w", hello.GetNode(), err)
@@ -168,6 +162,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	}
 	d.admit(s)
 	defer d.dismiss(s)
+	defer d.turns.awaited.Delete(s.node)
 	log.Info("session opened", "revision", opened.Revision)
 
 	// Wait until the cache contains this session's lease. With an older cache, the agent could be assigned a fenced pod that has
@@ -189,7 +184,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		AskLocalPods: ask, Grantor: d.cfg.Owner, LeaseTtl: durationpb.New(opened.TTL), RenewEvery: durationpb.New(opened.RenewEvery),
 		ClusterId: d.cfg.ClusterID, Generation: d.cfg.Generation, Version: d.cfg.Version,
 		GossipKey: d.cfg.GossipKey, NextGossipKey: d.cfg.NextGossipKey, GossipSeeds: d.cfg.GossipSeeds(),
-		MaxReconnectDelay: durationpb.New(time.Duration(d.deps.Cache.View().Len(store.NodeInfo)) * reconnectDelayPerNode),
+		MaxReconnectDelay: durationpb.New(d.spread()),
 	}
 	if err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err
@@ -227,38 +222,52 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	return err
 }
 
-func (d *Dispatch) receiveHello(stream connectStream) (*agentv1.Hello, error) {
+// spread returns the time over which agents must spread their return to a leader.
+func (d *Dispatch) spread() time.Duration {
+	return time.Duration(d.deps.Cache.View().Len(store.NodeInfo)) * locator.SpreadPerNode
+}
+
+func leaseHello(h *agentv1.Hello) lease.Hello {
+	incarnation := fence.Incarnation{DataDirID: h.GetDataDirId(), Boot: h.GetBootId(), Directory: h.GetDirectory(), Machine: h.GetMachine()}
+	return lease.Hello{Node: h.GetNode(), Hello: fence.Hello{Session: h.GetSession(), Generation: h.GetGeneration(), Incarnation: incarnation}}
+}
+
+// receiver is the receiving half of a stream.
+type receiver[M any] interface {
+	Context() context.Context
+	Recv() (M, error)
+}
+
+// receiveHello reads the first message of a stream, and checks its Hello.
+func receiveHello[M interface{ GetHello() *agentv1.Hello }](d *Dispatch, stream receiver[M]) (m M, err error) {
 	node, err := d.deps.Authority.Caller(stream.Context())
 	if err != nil {
-		return nil, err
+		return m, err
 	}
-	timeout := status.Errorf(codes.DeadlineExceeded, "no hello within %v", helloTimeout)
-	m, err := receiveWithin(stream.Context(), stream, helloTimeout, timeout)
+	m, err = receiveWithin(stream.Context(), stream, helloTimeout, errNoHello)
 	switch h := m.GetHello(); {
 	case err != nil:
-		return nil, err
 	case h == nil:
-		return nil, status.Error(codes.InvalidArgument, "the first message must be Hello")
+		err = status.Error(codes.InvalidArgument, "the first message must be Hello")
 	case h.GetNode() != node:
-		return nil, status.Errorf(codes.PermissionDenied, "hello.node is %q, the certificate is for %q", h.GetNode(), node)
+		err = status.Errorf(codes.PermissionDenied, "hello.node is %q, the certificate is for %q", h.GetNode(), node)
 	case h.GetDataDirId() == "" || h.GetBootId() == "" || h.GetSession() <= 0:
-		return nil, status.Error(codes.InvalidArgument, "hello.data_dir_id, hello.boot_id and hello.session are required")
+		err = status.Error(codes.InvalidArgument, "hello.data_dir_id, hello.boot_id and hello.session are required")
 	case h.GetGeneration() > d.cfg.Generation && d.cfg.Generation > 0:
-		return nil, status.Errorf(codes.FailedPrecondition,
+		err = status.Errorf(codes.FailedPrecondition,
 			"this coordinator's data is older than the cluster's last restore: it has generation %d, but the agent has seen %d",
 			d.cfg.Generation, h.GetGeneration())
 	case skewed(h.GetVersion(), d.cfg.Version):
-		return nil, status.Errorf(codes.FailedPrecondition,
+		err = status.Errorf(codes.FailedPrecondition,
 			"agent %s and coordinator %s are more than one minor version apart", h.GetVersion(), d.cfg.Version)
-	default:
-		return h, nil
 	}
+	return m, err
 }
 
 // receiveWithin reads one message. If no message arrives within the duration d, it returns the given timeout error. After an
 // error, the read may still be pending. The gRPC handler must then return, so that the read ends.
-func receiveWithin(ctx context.Context, stream connectStream, d time.Duration, timeout error) (*agentv1.ConnectRequest, error) {
-	var m *agentv1.ConnectRequest
+func receiveWithin[M any](ctx context.Context, stream receiver[M], d time.Duration, timeout error) (M, error) {
+	var m, none M
 	var err error
 	done := make(chan struct{})
 	go func() {
@@ -268,7 +277,7 @@ func receiveWithin(ctx context.Context, stream connectStream, d time.Duration, t
 	ctx, cancel := context.WithTimeoutCause(ctx, d, timeout)
 	defer cancel()
 	if !wake.Wait(ctx, done) {
-		return nil, context.Cause(ctx)
+		return none, context.Cause(ctx)
 	}
 	return m, err
 }
@@ -500,7 +509,10 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 		return err
 	}
 	from := remote(stream.Context())
-	for told, toldUsers := []string(nil), int64(0); ; {
+	var told []string
+	var toldUsers int64
+	var toldSpread time.Duration
+	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -523,6 +535,10 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 			if d.cfg.Coordinators != nil && !slices.Equal(d.cfg.Coordinators(), told) {
 				told = d.cfg.Coordinators()
 				resp.Coordinators = told
+			}
+			if spread := d.spread(); spread != toldSpread {
+				toldSpread = spread
+				resp.MaxReconnectDelay = durationpb.New(spread)
 			}
 			if d.cfg.RevokedUsers != nil {
 				if revoked, revision := d.cfg.RevokedUsers(); revision != toldUsers {

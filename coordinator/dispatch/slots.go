@@ -16,11 +16,25 @@ func (p slots) acquire(ctx context.Context, limit time.Duration) (release func()
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	case p <- struct{}{}:
+		return p.releaseAfter(limit), nil
 	}
+}
+
+// tryAcquire is like acquire, but returns nil if no slot is free.
+func (p slots) tryAcquire(limit time.Duration) (release func()) {
+	select {
+	case p <- struct{}{}:
+		return p.releaseAfter(limit)
+	default:
+		return nil
+	}
+}
+
+func (p slots) releaseAfter(limit time.Duration) (release func()) {
 	once := sync.OnceFunc(func() { <-p })
 	timer := time.AfterFunc(limit, once)
 	return func() {
 		timer.Stop()
 		once()
-	}, nil
+	}
 }

@@ -26,6 +26,8 @@ type leaseRecords map[string]int64
 func (leaseRecords) Open(context.Context, lease.Hello) (lease.Opened, error) {
 	return lease.Opened{}, nil
 }
+func (leaseRecords) Resume(lease.Hello) (lease.Ack, error) { return lease.Ack{}, lease.ErrSealed }
+
 func (leaseRecords) Renew(string, int64, uint64, bool, time.Duration) (lease.Ack, error) {
 	return lease.Ack{}, nil
 }

@@ -204,7 +204,7 @@ func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	s := &switcher{creds: creds, locator: locator.New(locator.Config{
 		Given: []string{c.Server}, Learned: c.Coordinators, Save: c.Learned,
 		LastRead: func() time.Time { return *cmp.Or(creds.lastRead.Load(), &time.Time{}) },
-		Dial: func(address string) (*grpc.ClientConn, error) {
+		Dial: func(address string) (locator.Conn, error) {
 			return grpc.NewClient("passthrough:///"+address, append(slices.Clip(opts), grpc.WithTransportCredentials(creds.TransportCredentials))...)
 		},
 	})}

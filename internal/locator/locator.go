@@ -16,6 +16,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -23,9 +24,16 @@ import (
 )
 
 const (
+	// LargeFleet is the number of nodes from which their return to a new leader needs pacing.
+	LargeFleet = 200
+	// SpreadPerNode is what each node adds to the time over which agents spread their return. So about 2,000 arrive per second.
+	SpreadPerNode = 500 * time.Microsecond
+)
+
+const (
 	// retryPause is the pause before a coordinator that has failed is asked again. It delays no other.
 	retryPause = 250 * time.Millisecond
-	// restTime replaces retryPause in a search that has standby connections.
+	// restTime replaces retryPause while standby connections are kept.
 	restTime = 2 * time.Second
 	// answerTime is how late a response may be before Follow looks for another coordinator.
 	answerTime = time.Second
@@ -41,6 +49,14 @@ func MaxWait(state *musterv1.GetLeaderResponse) time.Duration {
 	return time.Second
 }
 
+// Conn is the part of grpc.ClientConn that agents use.
+type Conn interface {
+	grpc.ClientConnInterface
+	Close() error
+	GetState() connectivity.State
+	WaitForStateChange(ctx context.Context, from connectivity.State) bool
+}
+
 // Config configures a Locator. Addresses are HOST:PORT.
 type Config struct {
 	// Given has at least one address. Learned has the last argument of Save, if there is one.
@@ -48,7 +64,7 @@ type Config struct {
 	// LeaderOnly is true for nodes.
 	LeaderOnly bool
 	// Dial returns a connection, which need not be established yet.
-	Dial func(address string) (*grpc.ClientConn, error)
+	Dial func(address string) (Conn, error)
 	// Save is called with the addresses of all coordinators when they have changed. It may be nil.
 	Save func([]string)
 	// LastRead returns when the current connection last received data. It may be nil.
@@ -64,9 +80,9 @@ type Locator struct {
 	// current is the address of the last connection, and term the last term that a search has found.
 	current, term string
 	// found is the result of Replace, for the next call of Connect.
-	found *grpc.ClientConn
-	// standby has unused connections by address. It is nil until KeepStandby has made one, and after it has returned.
-	standby map[string]*grpc.ClientConn
+	found Conn
+	// standby has unused connections by address. It is nil unless KeepStandby keeps connections.
+	standby map[string]Conn
 	// drops counts the calls of DropStandby. A connection that was in use during such a call is not kept.
 	drops int
 }
@@ -106,11 +122,11 @@ func (l *Locator) Learn(state *musterv1.GetLeaderResponse) {
 	}
 }
 
-// Connect returns a connection to a coordinator that works. The caller must close it. If there is only one address, Connect asks
-// nobody, unless refused is true. Set that if the last coordinator has said that it does not lead.
+// Connect returns a connection to a coordinator that works. The caller must close or release it. If there is only one address,
+// Connect sends no question, unless refused is true. Set that if the last coordinator has said that it does not lead.
 //
 // It fails with the code Unavailable when all addresses have failed, or when ctx ends before a leader is found.
-func (l *Locator) Connect(ctx context.Context, refused bool) (*grpc.ClientConn, error) {
+func (l *Locator) Connect(ctx context.Context, refused bool) (Conn, error) {
 	l.mu.Lock()
 	found := l.found
 	l.found = nil
@@ -119,7 +135,7 @@ func (l *Locator) Connect(ctx context.Context, refused bool) (*grpc.ClientConn, 
 		return found, nil
 	}
 	if all := l.Addresses(); len(all) == 1 && !refused {
-		return l.cfg.Dial(all[0])
+		return l.dial(all[0])
 	}
 	return l.search(ctx, "", "")
 }
@@ -186,21 +202,20 @@ func (r *reply) failure() error {
 }
 
 // search asks all coordinators but one, and returns the connection to the first that works. It also asks those that they name.
-func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.ClientConn, error) {
+func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error) {
 	l.mu.Lock()
-	standby := len(l.standby) > 0
-	drops := l.drops
+	standby := l.standby != nil
 	l.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
-	conns := map[string]*grpc.ClientConn{}
+	conns := map[string]Conn{}
 	failed := map[string]bool{}
 	replies := make(chan reply)
 	defer func() {
 		cancel()
 		asking.Wait()
-		for address, conn := range conns {
-			l.release(address, conn, drops)
+		for _, conn := range conns {
+			l.Release(conn)
 		}
 	}()
 	last := errors.New("no answer")
@@ -259,7 +274,7 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (*grpc.Clien
 }
 
 // poll sends a coordinator's replies to a channel until ctx ends. Unless retry is true, it also stops after an error.
-func poll(ctx context.Context, address string, conn *grpc.ClientConn, replies chan<- reply, retry bool) {
+func poll(ctx context.Context, address string, conn Conn, replies chan<- reply, retry bool) {
 	for r, pause := (reply{address: address}), time.Duration(0); (retry || r.err == nil) && wake.Sleep(ctx, pause); {
 		r.state, r.err = musterv1.NewCoordinatorServiceClient(conn).GetLeader(ctx, &musterv1.GetLeaderRequest{Previous: r.state})
 		pause = 0

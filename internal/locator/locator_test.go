@@ -68,7 +68,7 @@ func withCluster(t *testing.T, cfg Config, test func(t *testing.T, c *cluster, l
 			defer server.Stop()
 		}
 		cfg.Save = func(addresses []string) { c.set(func() { c.saved = addresses }) }
-		cfg.Dial = func(address string) (*grpc.ClientConn, error) {
+		cfg.Dial = func(address string) (Conn, error) {
 			return grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 				grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 					var l *bufconn.Listener
@@ -84,7 +84,7 @@ func withCluster(t *testing.T, cfg Config, test func(t *testing.T, c *cluster, l
 }
 
 // connect returns the connection that l finds, and fails the test if that takes any time.
-func connect(t *testing.T, l *Locator, refused bool) *grpc.ClientConn {
+func connect(t *testing.T, l *Locator, refused bool) Conn {
 	t.Helper()
 	start := time.Now()
 	conn, err := l.Connect(t.Context(), refused)
@@ -141,8 +141,8 @@ func TestReplaceTakesNoSecondAddressOfTheSameLeader(t *testing.T) {
 			if !l.Replace(t.Context(), "") || time.Since(start).Round(100*time.Millisecond) != 5*time.Second {
 				t.Fatalf("the search has ended after %v, want when b begins to lead", time.Since(start))
 			}
-			if conn := connect(t, l, false); conn.Target() != "passthrough:///b" {
-				t.Errorf("connected to %s", conn.Target())
+			if conn := connect(t, l, false); conn.(dialed).address != "b" {
+				t.Errorf("connected to %s", conn.(dialed).address)
 			}
 		})
 }
@@ -188,36 +188,37 @@ func TestFollowStaysWhileTheConnectionReceivesOtherData(t *testing.T) {
 func TestSearchUsesTheStandbyConnections(t *testing.T) {
 	cfg := Config{Given: []string{"c"}, Learned: []string{"a", "b", "c", "dead"}, LeaderOnly: true}
 	withCluster(t, cfg, func(t *testing.T, c *cluster, l *Locator) {
-		var dialed []*grpc.ClientConn
-		dial, wanted := l.cfg.Dial, false
-		l.cfg.Dial = func(address string) (conn *grpc.ClientConn, err error) {
+		var made []Conn
+		dial := l.cfg.Dial
+		nodes := LargeFleet - 1
+		l.cfg.Dial = func(address string) (conn Conn, err error) {
 			conn, err = dial(address)
-			c.set(func() { dialed = append(dialed, conn) })
+			c.set(func() { made = append(made, conn) })
 			return conn, err
 		}
-		open := func() (conns []*grpc.ClientConn) {
+		open := func() (conns []Conn) {
 			synctest.Wait()
-			c.set(func() { conns = slices.Clone(dialed) })
-			return slices.DeleteFunc(conns, func(conn *grpc.ClientConn) bool { return conn.GetState() == connectivity.Shutdown })
+			c.set(func() { conns = slices.Clone(made) })
+			return slices.DeleteFunc(conns, func(conn Conn) bool { return conn.GetState() == connectivity.Shutdown })
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go l.KeepStandby(ctx, func() (is bool) {
-			c.set(func() { is = wanted })
-			return is
+		go l.KeepStandby(ctx, func() (n int) {
+			c.set(func() { n = nodes })
+			return n
 		})
-		time.Sleep(standbyInterval)
+		time.Sleep(3 * minStandbyInterval)
 		if len(open()) != 0 {
-			t.Fatal("it connects before that is wanted")
+			t.Fatal("it connects in a small fleet")
 		}
-		c.set(func() { wanted = true })
-		time.Sleep(3 * standbyInterval)
+		c.set(func() { nodes++ })
+		time.Sleep(3 * minStandbyInterval)
 		standby := open()
-		if len(standby) != 2 {
+		if len(standby) != 2 || l.Standby() != 2 {
 			t.Fatalf("%d connections are open, want those to a and b", len(standby))
 		}
 		c.set(func() { c.leader, c.all = "b", append(c.all, "dead") })
-		conn := connect(t, l, false)
+		conn := connect(t, l, false).(dialed).Conn
 		if l.Current() != "b" || !slices.Contains(standby, conn) {
 			t.Errorf("a new connection to %s, want the standby connection to b", l.Current())
 		}
@@ -227,17 +228,17 @@ func TestSearchUsesTheStandbyConnections(t *testing.T) {
 		before := 0
 		c.set(func() {
 			c.leader = ""
-			before = len(dialed)
-			wanted = false
+			before = len(made)
+			nodes = 0
 		})
 		ended, cancel := context.WithTimeout(ctx, 10*restTime)
 		defer cancel()
 		l.Replace(ended, "b")
-		if len(dialed) < before+3 || len(dialed) > before+13 {
-			t.Errorf("%d connections in a search of 10 rests, want one to the dead coordinator after each", len(dialed)-before)
+		if len(made) < before+3 || len(made) > before+13 {
+			t.Errorf("%d connections in a search of 10 rests, want one to the dead coordinator after each", len(made)-before)
 		}
 		stop()
-		if !slices.Equal(open(), []*grpc.ClientConn{conn}) {
+		if !slices.Equal(open(), []Conn{conn}) {
 			t.Errorf("%d connections are open at the end, want only the caller's", len(open()))
 		}
 	})
@@ -248,10 +249,10 @@ func TestSearchWithStandbyAsksAFailedCoordinatorAgain(t *testing.T) {
 	withCluster(t, cfg, func(t *testing.T, c *cluster, l *Locator) {
 		b := c.listeners["b"]
 		delete(c.listeners, "b")
-		ctx, stop := context.WithTimeout(t.Context(), 2*standbyInterval+2*restTime)
+		ctx, stop := context.WithTimeout(t.Context(), 2*minStandbyInterval+2*restTime)
 		defer stop()
-		go l.KeepStandby(ctx, func() bool { return true })
-		time.Sleep(2 * standbyInterval)
+		go l.KeepStandby(ctx, func() int { return LargeFleet })
+		time.Sleep(2 * minStandbyInterval)
 		c.set(func() { c.leader, c.silent = "", "a" })
 		time.AfterFunc(100*time.Millisecond, func() { c.set(func() { c.listeners["b"], c.leader = b, "b" }) })
 		if !l.Replace(ctx, "c") {
@@ -266,19 +267,73 @@ func TestStandbyEndsWithTheAddressOrTheCertificate(t *testing.T) {
 	withCluster(t, cfg, func(t *testing.T, _ *cluster, l *Locator) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go l.KeepStandby(ctx, func() bool { return true })
-		time.Sleep(2 * standbyInterval)
+		go l.KeepStandby(ctx, func() int { return LargeFleet })
+		time.Sleep(2 * minStandbyInterval)
 		l.mu.Lock()
 		a, b := l.standby["a"], l.standby["b"]
 		l.mu.Unlock()
 		l.Learn(&musterv1.GetLeaderResponse{Coordinators: []string{"b", "c"}})
-		time.Sleep(2 * standbyInterval)
+		time.Sleep(2 * minStandbyInterval)
 		if a.GetState() != connectivity.Shutdown || b.GetState() != connectivity.Ready {
 			t.Errorf("the removed coordinator's connection is %v, and the other is %v", a.GetState(), b.GetState())
 		}
 		l.DropStandby()
 		if b.GetState() != connectivity.Shutdown {
 			t.Errorf("the connection with the old certificate is %v", b.GetState())
+		}
+	})
+}
+
+// keepConnections makes l keep its connections as in a large fleet, and returns the list of those that it makes.
+func keepConnections(t *testing.T, l *Locator) *[]Conn {
+	var made []Conn
+	dial := l.cfg.Dial
+	l.cfg.Dial = func(address string) (Conn, error) {
+		conn, err := dial(address)
+		made = append(made, conn)
+		return conn, err
+	}
+	l.standby = map[string]Conn{}
+	t.Cleanup(l.DropStandby)
+	return &made
+}
+
+func TestCanceledSearchesShareOneSlowHandshake(t *testing.T) {
+	withCluster(t, Config{Given: []string{"c"}, Learned: []string{"slow", "c"}, LeaderOnly: true}, func(t *testing.T, c *cluster, l *Locator) {
+		slow := bufconn.Listen(1 << 16)
+		c.listeners["slow"] = slow
+		made := keepConnections(t, l)
+		for range 10 {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			l.Replace(ctx, "c")
+			cancel()
+		}
+		if len(*made) != 1 {
+			t.Errorf("%d handshakes for 10 searches, want 1", len(*made))
+		}
+		slow.Close()
+		synctest.Wait()
+		if state := (*made)[0].GetState(); state != connectivity.Shutdown {
+			t.Errorf("the connection is %v after its handshake has failed", state)
+		}
+	})
+}
+
+func TestTakeoversAmongLiveCoordinatorsNeedNoHandshake(t *testing.T) {
+	withCluster(t, Config{Given: []string{"a", "b", "c"}, LeaderOnly: true}, func(t *testing.T, c *cluster, l *Locator) {
+		made := keepConnections(t, l)
+		c.set(func() { c.leader = "" })
+		for _, leader := range []string{"c", "a", "c", "c", "b"} {
+			time.AfterFunc(time.Second, func() { c.set(func() { c.leader = leader }) })
+			conn, err := l.Connect(t.Context(), true)
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.set(func() { c.leader = "" })
+			l.Release(conn)
+		}
+		if len(*made) != 3 {
+			t.Errorf("%d connections, want one to each coordinator", len(*made))
 		}
 	})
 }

@@ -41,7 +41,7 @@ type simulatedAgent struct {
 	ended chan struct{}
 
 	mu   sync.Mutex
-	conn *grpc.ClientConn
+	conn locator.Conn
 	// capacity is the pod limit that the node reports. It is 0 while the node must not accept pods; see the admit method.
 	capacity int32
 	// lost means that the test has simulated the loss of this node. The agent then does not reconnect.
@@ -147,7 +147,7 @@ func newSimulatedAgent(
 	if admitted {
 		a.capacity = a.maxPods
 	}
-	coordinators := locator.New(locator.Config{Given: []string{server}, LeaderOnly: true, Dial: func(to string) (*grpc.ClientConn, error) {
+	coordinators := locator.New(locator.Config{Given: []string{server}, LeaderOnly: true, Dial: func(to string) (locator.Conn, error) {
 		return grpc.NewClient("passthrough:///"+to, append(session.DialOptions(), grpc.WithTransportCredentials(tls))...)
 	}})
 	a.session = session.New(session.Config{
@@ -158,7 +158,7 @@ func newSimulatedAgent(
 			return info
 		},
 		Locator: coordinators,
-		Dial: func(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
+		Dial: func(ctx context.Context, lastErr error) (locator.Conn, error) {
 			conn, err := session.Connect(ctx, coordinators, lastErr)
 			if err != nil {
 				return nil, err
@@ -478,7 +478,7 @@ func (a *simulatedAgent) lose() {
 }
 
 // setConn records the agent's new connection. If the test has simulated the loss of the node, setConn closes conn and returns errLost.
-func (a *simulatedAgent) setConn(conn *grpc.ClientConn) (*grpc.ClientConn, error) {
+func (a *simulatedAgent) setConn(conn locator.Conn) (locator.Conn, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.lost {

@@ -24,6 +24,7 @@ import (
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -77,6 +78,7 @@ type term struct {
 	ctx      context.Context
 	services Services
 	confirm  func(context.Context) error
+	indexed  <-chan struct{}
 }
 
 // New returns a Router. Every coordinator serves the methods in own itself.
@@ -87,9 +89,9 @@ func New(p Peers, own Services) *Router {
 }
 
 // Serve routes calls to the services of a term until ctx ends. A user's call first waits for confirm, so that a deposed leader
-// answers no read with old data.
-func (r *Router) Serve(ctx context.Context, services Services, confirm func(context.Context) error) {
-	r.term.Store(&term{ctx, services, confirm})
+// answers no read with old data. Until indexed is closed, only the resumption of leases runs, and all other calls wait.
+func (r *Router) Serve(ctx context.Context, services Services, confirm func(context.Context) error, indexed <-chan struct{}) {
+	r.term.Store(&term{ctx, services, confirm, indexed})
 	close(*r.begun.Swap(new(make(chan struct{}))))
 	<-ctx.Done()
 	r.term.Store(nil)
@@ -225,6 +227,9 @@ func until(ctx, other context.Context) (context.Context, func()) {
 func (t *term) serve(ctx context.Context, c call) error {
 	ctx, cancel := until(ctx, t.ctx)
 	defer cancel()
+	if c.method != agentv1.AgentService_Resume_FullMethodName && !wake.Wait(ctx, t.indexed) {
+		return errNotBegun
+	}
 	if trust.Principal(ctx).Kind == identity.KindUser && t.confirm(ctx) != nil {
 		return errNotBegun
 	}

@@ -159,12 +159,14 @@ func (c *coordinator) lead(work func(context.Context) error) (end context.Cancel
 
 func (c *coordinator) serve(services Services) context.CancelCauseFunc {
 	ctx, end := context.WithCancelCause(c.t.Context())
+	indexed := make(chan struct{})
+	close(indexed)
 	go c.router.Serve(ctx, services, func(context.Context) error {
 		if c.deposed.Load() {
 			return election.ErrNotLeader
 		}
 		return nil
-	})
+	}, indexed)
 	synctest.Wait()
 	return end
 }
@@ -409,5 +411,25 @@ func TestMessagesPassUnchangedAndAStreamClosesItsConnection(t *testing.T) {
 		if err := s.RecvMsg(got); !errors.Is(err, io.EOF) || b.dialed.Load().GetState() != connectivity.Shutdown {
 			t.Errorf("the stream ends with %v, and its connection is %v", err, b.dialed.Load().GetState())
 		}
+	})
+}
+
+func TestOnlyLeasesAreResumedUntilTheTermHasItsIndexes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		indexed := make(chan struct{})
+		serving := &term{ctx: t.Context(), indexed: indexed}
+		ran := make(chan string, 2)
+		for _, method := range []string{"Connect", "Resume"} {
+			go serving.serve(t.Context(), call{method: "/muster.agent.v1.AgentService/" + method, run: func(context.Context, handler) error {
+				ran <- method
+				return nil
+			}})
+		}
+		time.Sleep(time.Minute)
+		if len(ran) != 1 || <-ran != "Resume" {
+			t.Fatal("want only Resume to run without the indexes")
+		}
+		close(indexed)
+		<-ran
 	})
 }

@@ -4880,6 +4880,8 @@ type RenewResponse struct {
 	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// The API addresses of all coordinators, as HOST:PORT. They are sent in a stream's first response, and after each change.
 	Coordinators []string `protobuf:"bytes,3,rep,name=coordinators,proto3" json:"coordinators,omitempty"`
+	// Replaces Welcome.max_reconnect_delay. It is sent at first, and after a change.
+	MaxReconnectDelay *durationpb.Duration `protobuf:"bytes,4,opt,name=max_reconnect_delay,json=maxReconnectDelay,proto3" json:"max_reconnect_delay,omitempty"`
 	// For each user with revoked certificates, the lowest series number that is valid. It is sent at first, and after a change.
 	RevokedUsers  map[string]int64 `protobuf:"bytes,10,rep,name=revoked_users,json=revokedUsers,proto3" json:"revoked_users,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
@@ -4937,11 +4939,129 @@ func (x *RenewResponse) GetCoordinators() []string {
 	return nil
 }
 
+func (x *RenewResponse) GetMaxReconnectDelay() *durationpb.Duration {
+	if x != nil {
+		return x.MaxReconnectDelay
+	}
+	return nil
+}
+
 func (x *RenewResponse) GetRevokedUsers() map[string]int64 {
 	if x != nil {
 		return x.RevokedUsers
 	}
 	return nil
+}
+
+// ResumeRequest renews the lease of a session whose connection has ended.
+type ResumeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The session's Hello, with the generation of its Welcome and without info and digests. Only the first request has it.
+	Hello *Hello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
+	// Whether the agent needs its turn soon, for example to report a new verdict.
+	Urgent        bool `protobuf:"varint,2,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeRequest) Reset() {
+	*x = ResumeRequest{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeRequest) ProtoMessage() {}
+
+func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
+func (*ResumeRequest) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *ResumeRequest) GetHello() *Hello {
+	if x != nil {
+		return x.Hello
+	}
+	return nil
+}
+
+func (x *ResumeRequest) GetUrgent() bool {
+	if x != nil {
+		return x.Urgent
+	}
+	return false
+}
+
+// ResumeResponse answers one ResumeRequest.
+type ResumeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long the lease stays valid, counted from the time at which the agent sent the request. It is not set if the coordinator is
+	// not sure that it still leads. The lease is then not renewed.
+	Ttl *durationpb.Duration `protobuf:"bytes,1,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// Whether the agent must now open a new session.
+	Turn          bool `protobuf:"varint,2,opt,name=turn,proto3" json:"turn,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeResponse) Reset() {
+	*x = ResumeResponse{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeResponse) ProtoMessage() {}
+
+func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
+func (*ResumeResponse) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *ResumeResponse) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
+}
+
+func (x *ResumeResponse) GetTurn() bool {
+	if x != nil {
+		return x.Turn
+	}
+	return false
 }
 
 // ReviewTokenRequest contains the token to validate.
@@ -4955,7 +5075,7 @@ type ReviewTokenRequest struct {
 
 func (x *ReviewTokenRequest) Reset() {
 	*x = ReviewTokenRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4967,7 +5087,7 @@ func (x *ReviewTokenRequest) String() string {
 func (*ReviewTokenRequest) ProtoMessage() {}
 
 func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4980,7 +5100,7 @@ func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
 func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReviewTokenRequest) GetToken() string {
@@ -4999,7 +5119,7 @@ type ReviewTokenResponse struct {
 
 func (x *ReviewTokenResponse) Reset() {
 	*x = ReviewTokenResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5011,7 +5131,7 @@ func (x *ReviewTokenResponse) String() string {
 func (*ReviewTokenResponse) ProtoMessage() {}
 
 func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5024,7 +5144,7 @@ func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
 func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
 }
 
 var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
@@ -5394,25 +5514,33 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x123\n" +
 	"\alongest\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alongest\x126\n" +
-	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\"\x90\x02\n" +
+	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\"\xdb\x02\n" +
 	"\rRenewResponse\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\"\n" +
-	"\fcoordinators\x18\x03 \x03(\tR\fcoordinators\x12U\n" +
+	"\fcoordinators\x18\x03 \x03(\tR\fcoordinators\x12I\n" +
+	"\x13max_reconnect_delay\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\x12U\n" +
 	"\rrevoked_users\x18\n" +
 	" \x03(\v20.muster.agent.v1.RenewResponse.RevokedUsersEntryR\frevokedUsers\x1a?\n" +
 	"\x11RevokedUsersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"*\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"U\n" +
+	"\rResumeRequest\x12,\n" +
+	"\x05hello\x18\x01 \x01(\v2\x16.muster.agent.v1.HelloR\x05hello\x12\x16\n" +
+	"\x06urgent\x18\x02 \x01(\bR\x06urgent\"Q\n" +
+	"\x0eResumeResponse\x12+\n" +
+	"\x03ttl\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x12\n" +
+	"\x04turn\x18\x02 \x01(\bR\x04turn\"*\n" +
 	"\x12ReviewTokenRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\"\x15\n" +
-	"\x13ReviewTokenResponse2\xd9\x04\n" +
+	"\x13ReviewTokenResponse2\xa8\x05\n" +
 	"\fAgentService\x12C\n" +
 	"\x04Join\x12\x1c.muster.agent.v1.JoinRequest\x1a\x1d.muster.agent.v1.JoinResponse\x12j\n" +
 	"\x11RotateCertificate\x12).muster.agent.v1.RotateCertificateRequest\x1a*.muster.agent.v1.RotateCertificateResponse\x12X\n" +
 	"\vReviewToken\x12#.muster.agent.v1.ReviewTokenRequest\x1a$.muster.agent.v1.ReviewTokenResponse\x12P\n" +
 	"\aConnect\x12\x1f.muster.agent.v1.ConnectRequest\x1a .muster.agent.v1.ConnectResponse(\x010\x01\x12J\n" +
-	"\x05Renew\x12\x1d.muster.agent.v1.RenewRequest\x1a\x1e.muster.agent.v1.RenewResponse(\x010\x01\x12K\n" +
+	"\x05Renew\x12\x1d.muster.agent.v1.RenewRequest\x1a\x1e.muster.agent.v1.RenewResponse(\x010\x01\x12M\n" +
+	"\x06Resume\x12\x1e.muster.agent.v1.ResumeRequest\x1a\x1f.muster.agent.v1.ResumeResponse(\x010\x01\x12K\n" +
 	"\x06Answer\x12\x1e.muster.agent.v1.AnswerRequest\x1a\x1f.muster.agent.v1.AnswerResponse(\x01\x12S\n" +
 	"\bInteract\x12 .muster.agent.v1.InteractRequest\x1a!.muster.agent.v1.InteractResponse(\x010\x01B8Z6github.com/musterhq/muster/gen/muster/agent/v1;agentv1b\x06proto3"
 
@@ -5428,7 +5556,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 	return file_muster_agent_v1_session_proto_rawDescData
 }
 
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*JoinRequest)(nil),               // 0: muster.agent.v1.JoinRequest
 	(*JoinResponse)(nil),              // 1: muster.agent.v1.JoinResponse
@@ -5485,32 +5613,34 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*AnswerResponse)(nil),            // 52: muster.agent.v1.AnswerResponse
 	(*RenewRequest)(nil),              // 53: muster.agent.v1.RenewRequest
 	(*RenewResponse)(nil),             // 54: muster.agent.v1.RenewResponse
-	(*ReviewTokenRequest)(nil),        // 55: muster.agent.v1.ReviewTokenRequest
-	(*ReviewTokenResponse)(nil),       // 56: muster.agent.v1.ReviewTokenResponse
-	nil,                               // 57: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 58: muster.agent.v1.ConfigObject.DataEntry
-	nil,                               // 59: muster.agent.v1.RenewResponse.RevokedUsersEntry
-	(*v1.NodeInfo)(nil),               // 60: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 61: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 62: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 63: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 64: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 65: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 66: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 67: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 68: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 69: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 70: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 71: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 72: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 73: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 74: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 75: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 76: muster.v1.ConfigKind
-	(*v1.ContainerTerminated)(nil),    // 77: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 78: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 79: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 80: muster.v1.Image
+	(*ResumeRequest)(nil),             // 55: muster.agent.v1.ResumeRequest
+	(*ResumeResponse)(nil),            // 56: muster.agent.v1.ResumeResponse
+	(*ReviewTokenRequest)(nil),        // 57: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 58: muster.agent.v1.ReviewTokenResponse
+	nil,                               // 59: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 60: muster.agent.v1.ConfigObject.DataEntry
+	nil,                               // 61: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 62: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 63: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 64: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 65: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 66: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 67: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 68: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 69: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 70: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 71: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 72: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 73: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 74: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 75: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 76: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 77: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 78: muster.v1.ConfigKind
+	(*v1.ContainerTerminated)(nil),    // 79: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 80: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 81: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 82: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	7,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -5521,26 +5651,26 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	13,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
 	24,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	5,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	60,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	62,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
 	6,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	60,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	62,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
 	8,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	61,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	62,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	63,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	64,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	11,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	63,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	62,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	64,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	65,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	64,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	66,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	67,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	67,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	68,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	68,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	68,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	69,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	67,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	65,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	64,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	66,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	67,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	66,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	68,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	69,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	69,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	70,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	70,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	70,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	71,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	69,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
 	18,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
 	19,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
 	27,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
@@ -5551,36 +5681,36 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	22,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
 	16,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
 	17,  // 37: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	67,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	67,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	67,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	69,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	69,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	69,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
 	20,  // 41: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
 	26,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	70,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	71,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	72,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	57,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	62,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	72,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	73,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	74,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	59,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	64,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
 	21,  // 48: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
 	23,  // 49: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	67,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	69,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
 	25,  // 51: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	67,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	69,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
 	26,  // 53: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
 	26,  // 54: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
 	29,  // 55: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
 	31,  // 56: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
 	35,  // 57: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
 	35,  // 58: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	73,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	74,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	75,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	73,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	75,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	76,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	77,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	75,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
 	33,  // 63: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
 	34,  // 64: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
 	34,  // 65: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	58,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	76,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	60,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	78,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
 	43,  // 68: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
 	44,  // 69: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
 	42,  // 70: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
@@ -5589,51 +5719,56 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	38,  // 73: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
 	37,  // 74: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
 	40,  // 75: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	62,  // 76: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	67,  // 77: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	64,  // 78: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	77,  // 79: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	78,  // 80: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	62,  // 81: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	67,  // 82: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	64,  // 83: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	62,  // 84: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	79,  // 85: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	67,  // 86: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	78,  // 87: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	78,  // 88: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	64,  // 76: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	69,  // 77: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	66,  // 78: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	79,  // 79: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	80,  // 80: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	64,  // 81: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	69,  // 82: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	66,  // 83: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	64,  // 84: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	81,  // 85: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	69,  // 86: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	80,  // 87: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	80,  // 88: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
 	48,  // 89: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
 	49,  // 90: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
 	47,  // 91: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
 	39,  // 92: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	64,  // 93: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	64,  // 94: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	66,  // 93: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	66,  // 94: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
 	49,  // 95: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	80,  // 96: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	79,  // 97: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	67,  // 98: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	82,  // 96: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	81,  // 97: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	69,  // 98: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
 	10,  // 99: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	67,  // 100: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	59,  // 101: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	0,   // 102: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,   // 103: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	55,  // 104: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,   // 105: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	53,  // 106: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	46,  // 107: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	50,  // 108: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,   // 109: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,   // 110: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	56,  // 111: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	15,  // 112: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	54,  // 113: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	52,  // 114: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	51,  // 115: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	109, // [109:116] is the sub-list for method output_type
-	102, // [102:109] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	69,  // 100: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	69,  // 101: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
+	61,  // 102: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	7,   // 103: muster.agent.v1.ResumeRequest.hello:type_name -> muster.agent.v1.Hello
+	69,  // 104: muster.agent.v1.ResumeResponse.ttl:type_name -> google.protobuf.Duration
+	0,   // 105: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,   // 106: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	57,  // 107: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,   // 108: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	53,  // 109: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	55,  // 110: muster.agent.v1.AgentService.Resume:input_type -> muster.agent.v1.ResumeRequest
+	46,  // 111: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	50,  // 112: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,   // 113: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,   // 114: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	58,  // 115: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	15,  // 116: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	54,  // 117: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	56,  // 118: muster.agent.v1.AgentService.Resume:output_type -> muster.agent.v1.ResumeResponse
+	52,  // 119: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	51,  // 120: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	113, // [113:121] is the sub-list for method output_type
+	105, // [105:113] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -5707,7 +5842,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   60,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,6 +24,7 @@ const (
 	AgentService_ReviewToken_FullMethodName       = "/muster.agent.v1.AgentService/ReviewToken"
 	AgentService_Connect_FullMethodName           = "/muster.agent.v1.AgentService/Connect"
 	AgentService_Renew_FullMethodName             = "/muster.agent.v1.AgentService/Renew"
+	AgentService_Resume_FullMethodName            = "/muster.agent.v1.AgentService/Resume"
 	AgentService_Answer_FullMethodName            = "/muster.agent.v1.AgentService/Answer"
 	AgentService_Interact_FullMethodName          = "/muster.agent.v1.AgentService/Interact"
 )
@@ -45,6 +46,9 @@ type AgentServiceClient interface {
 	Connect(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ConnectRequest, ConnectResponse], error)
 	// Renews the lease of an open session, once per second.
 	Renew(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RenewRequest, RenewResponse], error)
+	// Renews the lease of the agent's previous session, until it is the agent's turn to open a new one. Each request gets one response.
+	// The turn lasts until the agent ends the stream.
+	Resume(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ResumeRequest, ResumeResponse], error)
 	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[AnswerRequest, AnswerResponse], error)
 	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
@@ -116,9 +120,22 @@ func (c *agentServiceClient) Renew(ctx context.Context, opts ...grpc.CallOption)
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_RenewClient = grpc.BidiStreamingClient[RenewRequest, RenewResponse]
 
+func (c *agentServiceClient) Resume(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ResumeRequest, ResumeResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[2], AgentService_Resume_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ResumeRequest, ResumeResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type AgentService_ResumeClient = grpc.BidiStreamingClient[ResumeRequest, ResumeResponse]
+
 func (c *agentServiceClient) Answer(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[AnswerRequest, AnswerResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[2], AgentService_Answer_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[3], AgentService_Answer_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +148,7 @@ type AgentService_AnswerClient = grpc.ClientStreamingClient[AnswerRequest, Answe
 
 func (c *agentServiceClient) Interact(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[InteractRequest, InteractResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[3], AgentService_Interact_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[4], AgentService_Interact_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -159,6 +176,9 @@ type AgentServiceServer interface {
 	Connect(grpc.BidiStreamingServer[ConnectRequest, ConnectResponse]) error
 	// Renews the lease of an open session, once per second.
 	Renew(grpc.BidiStreamingServer[RenewRequest, RenewResponse]) error
+	// Renews the lease of the agent's previous session, until it is the agent's turn to open a new one. Each request gets one response.
+	// The turn lasts until the agent ends the stream.
+	Resume(grpc.BidiStreamingServer[ResumeRequest, ResumeResponse]) error
 	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(grpc.ClientStreamingServer[AnswerRequest, AnswerResponse]) error
 	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
@@ -188,6 +208,9 @@ func (UnimplementedAgentServiceServer) Connect(grpc.BidiStreamingServer[ConnectR
 }
 func (UnimplementedAgentServiceServer) Renew(grpc.BidiStreamingServer[RenewRequest, RenewResponse]) error {
 	return status.Error(codes.Unimplemented, "method Renew not implemented")
+}
+func (UnimplementedAgentServiceServer) Resume(grpc.BidiStreamingServer[ResumeRequest, ResumeResponse]) error {
+	return status.Error(codes.Unimplemented, "method Resume not implemented")
 }
 func (UnimplementedAgentServiceServer) Answer(grpc.ClientStreamingServer[AnswerRequest, AnswerResponse]) error {
 	return status.Error(codes.Unimplemented, "method Answer not implemented")
@@ -284,6 +307,13 @@ func _AgentService_Renew_Handler(srv interface{}, stream grpc.ServerStream) erro
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_RenewServer = grpc.BidiStreamingServer[RenewRequest, RenewResponse]
 
+func _AgentService_Resume_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(AgentServiceServer).Resume(&grpc.GenericServerStream[ResumeRequest, ResumeResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type AgentService_ResumeServer = grpc.BidiStreamingServer[ResumeRequest, ResumeResponse]
+
 func _AgentService_Answer_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(AgentServiceServer).Answer(&grpc.GenericServerStream[AnswerRequest, AnswerResponse]{ServerStream: stream})
 }
@@ -328,6 +358,12 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Renew",
 			Handler:       _AgentService_Renew_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "Resume",
+			Handler:       _AgentService_Resume_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},

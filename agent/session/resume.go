@@ -1,0 +1,66 @@
+package session
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// previous is a session that has finished its full sync, so its renewals still extend the deadlines of pods.
+type previous struct {
+	session int64
+	// renewals is the number of its last renewal.
+	renewals   uint64
+	renewEvery time.Duration
+}
+
+// resume renews the lease of the previous session until the agent may open a new one. That is at its turn, which lasts until ctx ends,
+// or at once if the coordinator refuses. resume fails if the coordinator is gone or too slow. The next call then resumes the same session.
+func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient, watch *lookout, urgent bool) error {
+	if s.previous.session == 0 {
+		return nil
+	}
+	err := s.awaitTurn(ctx, client, watch, urgent)
+	if code := status.Code(err); leaderGone(err) || code == codes.Canceled || code == codes.DeadlineExceeded {
+		return err
+	}
+	s.previous = previous{}
+	return nil
+}
+
+// awaitTurn sends a renewal only after the response to the last one, so a slow leader gets fewer of them.
+func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClient, watch *lookout, urgent bool) error {
+	stream, err := client.Resume(ctx)
+	if err != nil {
+		return err
+	}
+	p := &s.previous
+	hello := s.hello(p.session)
+	// The first pause is random, because agents that arrive together would also renew together.
+	for pause := rand.N(p.renewEvery); ; pause = p.renewEvery {
+		next := time.Now().Add(pause).Truncate(renewalGrid)
+		p.renewals++
+		s.deps.Lease.Sent(p.session, p.renewals)
+		watch.expect("", s.patience())
+		_ = stream.Send(&agentv1.ResumeRequest{Hello: hello, Urgent: urgent || s.deps.Results.hasVerdicts()}) // Recv returns the cause
+		hello = nil
+		resp, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		if ttl := resp.GetTtl().AsDuration(); ttl > 0 {
+			s.deps.Lease.Acked(p.session, p.renewals, ttl)
+			watch.answered(ttl)
+		}
+		if resp.GetTurn() {
+			return nil
+		}
+		wake.Sleep(ctx, min(time.Until(next), pause)) // if ctx ends, Recv fails
+	}
+}
