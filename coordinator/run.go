@@ -329,6 +329,7 @@ func (r *run) campaign() error {
 	cfg := election.Config{Name: r.cfg.Name, Home: home, Now: proc.Boottime, StoreFull: r.peers.NoteFullStore}
 	if r.cfg.Etcd == nil {
 		cfg.Raft = r.peers
+		cfg.Yield = r.peers.Yield
 	}
 	r.spawn(func(ctx context.Context) error { return election.New(cfg, r.db, r.cache, r.log).Run(ctx, r.lead) })
 	if r.cfg.Etcd == nil && !r.several && !wake.Wait(r.starting, r.firstTerm) {

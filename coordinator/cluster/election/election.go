@@ -66,6 +66,8 @@ type Config struct {
 	Raft Raft
 	// Now reads a monotonic clock that keeps counting while the machine is suspended.
 	Now func() time.Duration
+	// Yield is called before each claim with the embedded etcd. It reports whether the last leader goes on, and may be nil.
+	Yield func(context.Context) bool
 	// StoreFull is called each time that the store has no room for a claim. It may be nil.
 	StoreFull func()
 }
@@ -91,6 +93,9 @@ func (e *Elector) Run(ctx context.Context, lead func(context.Context, *Term) err
 		pause = pollInterval
 		held, revision, taken := store.Get[*spec.Leadership](e.cache.View(), Key)
 		if e.cfg.Raft != nil && !e.cfg.Raft.Leads() || e.cfg.Raft == nil && taken && held.Home != e.cfg.Home {
+			continue
+		}
+		if e.cfg.Yield != nil && e.cfg.Yield(ctx) {
 			continue
 		}
 		t, err := e.claim(ctx, revision)

@@ -13,14 +13,18 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/cluster/election"
+	"github.com/musterhq/muster/coordinator/store"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
 	// heartbeatInterval is the time between two heartbeats to a follower.
 	heartbeatInterval = 250 * time.Millisecond
+	// maxAnswerGap is the longest time between two responses of a follower, unless it or the leader is overloaded.
+	maxAnswerGap = 3 * heartbeatInterval
 	// handOverTimeout limits a hand-over.
 	handOverTimeout = time.Second
 	// maxClockOffset is the largest difference between clocks that gives no warning. An answer can be maxSilence old.
@@ -58,6 +62,8 @@ type answer struct {
 	lag int64
 	// advanced is when the follower last had no lag, or had a new revision.
 	advanced time.Time
+	// slow is when a response last came after a pause of more than maxAnswerGap.
+	slow time.Time
 }
 
 // TermDeps are the parts of a term that Followers uses.
@@ -96,6 +102,35 @@ func (p *Peers) LastLeader(ctx context.Context) time.Time {
 	return last
 }
 
+// Yield returns the leadership of Raft to a leader that is still in its term, and reports whether it did. In a large fleet, a busy
+// moment is enough for an election of Raft. A new term would then cost a full sync of every node, and make the next leader busier.
+func (p *Peers) Yield(ctx context.Context) bool {
+	nodes := p.deps.Cache.View().Len(store.NodeLeases)
+	if nodes < locator.LargeFleet {
+		return false
+	}
+	// Agents wait longer than this for a silent leader, so the question does not delay a takeover.
+	question, cancel := context.WithTimeout(ctx, time.Duration(nodes)*locator.SpreadPerNode/2)
+	defer cancel()
+	var leader atomic.Uint64
+	var asking sync.WaitGroup
+	p.ask(question, &asking, &peerv1.HeartbeatRequest{}, func(resp *peerv1.HeartbeatResponse) {
+		if resp.GetKeepsTerm() && !resp.GetDiskFull() {
+			leader.Store(Member{ID: resp.GetId()}.raftID())
+			cancel()
+		}
+	})
+	asking.Wait()
+	if leader.Load() == 0 {
+		return false
+	}
+	ctx, cancel = context.WithTimeout(ctx, handOverTimeout)
+	defer cancel()
+	err := p.deps.Raft.HandOver(ctx, leader.Load())
+	p.deps.Log.Warn("returning Raft to the leader, which was only slow", "err", err)
+	return err == nil || !p.Leads()
+}
+
 // AllAnswer reports whether all other coordinators answer within 2 s.
 func (p *Peers) AllAnswer(ctx context.Context) bool {
 	var answers atomic.Int64
@@ -126,6 +161,7 @@ func (p *Peers) ask(ctx context.Context, asking *sync.WaitGroup, req *peerv1.Hea
 // Run announces the term until ctx ends. It promotes learners, and hands over if another coordinator would be a better leader.
 func (f *Followers) Run(ctx context.Context) error {
 	self := &Leader{Self: true, Address: f.cfg.Address, term: f.term.ID, revision: f.term.Revision}
+	f.handingOver.Store(false)
 	f.mu.Lock()
 	f.followLocked(self)
 	f.mu.Unlock()
@@ -154,7 +190,10 @@ func (f *Followers) record(resp *peerv1.HeartbeatResponse, revision int64) {
 	f.answersMu.Lock()
 	defer f.answersMu.Unlock()
 	was := f.answers[resp.GetId()]
-	now := answer{resp, time.Now(), max(0, revision-resp.GetRevision()), time.Now()}
+	now := answer{resp, time.Now(), max(0, revision-resp.GetRevision()), time.Now(), was.slow}
+	if !was.at.IsZero() && now.at.Sub(was.at) > maxAnswerGap {
+		now.slow = now.at
+	}
 	if now.lag > 0 && now.GetRevision() == was.GetRevision() {
 		now.advanced = was.advanced
 	}
@@ -319,7 +358,9 @@ func (f *Followers) weakness(all []status) string {
 	if raft := f.deps.Raft; ok && raft != nil && raft.DiskFull() {
 		return "its disk is full"
 	}
-	if best.GetWaitingNodes() > 0 {
+	// Agents also ask the others if this leader is overloaded. Its heartbeats are then slow too, and a successor would have more work.
+	overloaded := time.Since(best.at) > maxAnswerGap || time.Since(best.slow) < maxSilence
+	if best.GetWaitingNodes() > 0 && !overloaded {
 		if onTime, arriving := f.termDeps.Nodes(); !arriving && int(best.GetWaitingNodes()) > onTime {
 			return "more agents reach another coordinator"
 		}
@@ -344,10 +385,12 @@ func (f *Followers) HandOver(ctx context.Context, why string) bool {
 	if !ok {
 		return false
 	}
+	f.handingOver.Store(true)
 	if raft := f.deps.Raft; raft != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handOverTimeout)
 		defer cancel()
 		if err := raft.HandOver(ctx, next.raftID()); err != nil {
+			f.handingOver.Store(false)
 			f.deps.Log.Warn("cannot hand over", "to", next.Name, "why", why, "err", err)
 			return false
 		}

@@ -1,15 +1,19 @@
 package peers
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/cluster/election"
+	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 func TestFollowerWhoseCopyStandsStillIsNotReady(t *testing.T) {
@@ -207,5 +211,81 @@ func TestLeaderWarnsWhileClocksDiffer(t *testing.T) {
 		w.states.Store(3, "dead")
 		sleep(2 * maxSilence)
 		w.equal("later warnings", f.ClockWarnings(), "[]")
+	})
+}
+
+func TestAnOverloadedLeaderKeepsItsTermWhileAgentsAskTheOthers(t *testing.T) {
+	inCluster(t, "external: jerky", func(w *world) {
+		f := w.lead()
+		sleep(3 * time.Second)
+		w.states.Store(2, "jerky+popular")
+		sleep(time.Minute)
+		w.equal("leads", f.term.Certain(), true)
+		w.states.Store(2, "popular")
+		sleep(3 * maxSilence)
+		w.equal("leads once the overload is no excuse", f.term.Certain(), false)
+	})
+}
+
+func TestInALargeFleetRaftReturnsToALeaderThatKeepsItsTerm(t *testing.T) {
+	for _, tt := range []struct {
+		others string
+		nodes  int
+		want   string
+	}{
+		{"dead keeps", locator.LargeFleet, "hand over to 3"},
+		{"ok keeps", locator.LargeFleet - 1, ""},
+		{"ok dead", locator.LargeFleet, ""},
+		{"ok keeps+full", locator.LargeFleet, ""},
+	} {
+		inCluster(t, tt.others, func(w *world) {
+			for n := range tt.nodes {
+				_, err := w.store.Commit(w.t.Context(), store.Swap(store.Key{Family: store.NodeLeases, Name: fmt.Sprint(n)}, 0, &spec.NodeLease{}))
+				w.expect(err, nil)
+			}
+			synctest.Wait()
+			began := time.Now()
+			w.equal("yields", w.Yield(w.t.Context()), tt.want != "")
+			w.equal("Raft", w.raft.history(), tt.want)
+			w.equal("delays a takeover", time.Since(began) > locator.LargeFleet*locator.SpreadPerNode, false)
+			w.raft.broken.Store(true)
+			w.equal("yields to a member that can't lead Raft", w.Yield(w.t.Context()), false)
+		})
+	}
+}
+
+func TestALeaderKeepsItsTermUnlessItDoubtsOrHandsOver(t *testing.T) {
+	inCluster(t, "ok ok", func(w *world) {
+		w.equal("before its term", w.report().GetKeepsTerm(), false)
+		f := w.lead()
+		w.raft.broken.Store(true)
+		f.HandOver(w.t.Context(), "test")
+		w.equal("after a failed hand-over", w.report().GetKeepsTerm(), true)
+		w.raft.broken.Store(false)
+		f.HandOver(w.t.Context(), "test")
+		w.equal("after a hand-over", w.report().GetKeepsTerm(), false)
+		sleep(maxSilence)
+		w.equal("in its next term", w.report().GetKeepsTerm(), true)
+		w.store.On(func(storetest.Call) storetest.Fault { return storetest.Fault{Refuse: errBroken} })
+		sleep(fence.Certainty + maxAnswerGap)
+		w.equal("in doubt", w.report().GetKeepsTerm(), false)
+	})
+}
+
+func TestACrowdOfWaitingNodesIsWokenGraduallyAndOnlyByTheLeader(t *testing.T) {
+	inCluster(t, "ok ok", func(w *world) {
+		const crowd = 1000
+		w.run()
+		for n := range crowd {
+			w.awaitChange(fmt.Sprint("node/n", n))
+		}
+		w.hear(1)
+		sleep(time.Millisecond)
+		w.equal("waiting after another coordinator's election", w.report().GetWaitingNodes(), crowd-locator.LargeFleet)
+		sleep(time.Second)
+		w.lead()
+		w.equal("most still wait", w.report().GetWaitingNodes() > crowd/2, true)
+		sleep(crowd * locator.SpreadPerNode)
+		w.equal("waiting at the end", w.report().GetWaitingNodes(), 0)
 	})
 }

@@ -12,9 +12,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -44,6 +46,8 @@ const (
 	electionTime = 2 * time.Second
 	// lastAnswers is how long a follower still waits for the responses of a replaced leader.
 	lastAnswers = 200 * time.Millisecond
+	// waitPerNode is what each waiting node adds to the wait in GetLeader, so that all of them together call at most 200 times a second.
+	waitPerNode = 5 * time.Millisecond
 	// window is the size of the flow control window between coordinators, in bytes.
 	window = 1 << 20
 )
@@ -110,7 +114,9 @@ type Peers struct {
 	cfg       Config
 	deps      Deps
 	handOvers *rate.Limiter
-	stopped   chan struct{}
+	// handingOver is true from the start of a hand-over until it fails, or until this coordinator leads again.
+	handingOver atomic.Bool
+	stopped     chan struct{}
 
 	mu     sync.Mutex
 	leader *Leader
@@ -289,6 +295,7 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	resp.KeepsTerm = p.leader != nil && p.leader.Self && !p.handingOver.Load() && time.Since(p.contact) < maxAnswerGap
 	resp.WaitingNodes = int32(len(p.waiting))
 	if !p.contact.IsZero() {
 		resp.SinceLeader = durationpb.New(time.Since(p.contact))
@@ -328,18 +335,30 @@ func (p *Peers) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (
 	if req.GetPrevious() == nil || !proto.Equal(state, req.GetPrevious()) {
 		return state, nil
 	}
+	crowd := 0
 	if caller := trust.Principal(ctx); caller.Role == identity.RoleNode {
-		p.countWaiting(caller.Name, 1)
+		crowd = p.countWaiting(caller.Name, 1) - 1
 		defer p.countWaiting(caller.Name, -1)
 	}
-	select {
-	case <-changed:
-	case <-time.After(locator.MaxWait(state)):
-	case <-ctx.Done():
-	case <-p.stopped:
-		return nil, store.ErrClosed
+	ctx, cancel := context.WithTimeout(ctx, max(locator.MaxWait(state), time.Duration(crowd)*waitPerNode))
+	defer cancel()
+	for ctx.Err() == nil {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		case <-p.stopped:
+			return nil, store.ErrClosed
+		}
+		state, changed = p.State()
+		if crowd < locator.LargeFleet {
+			break
+		}
+		// Only the leader wakes a crowd, and not all of it at once. Each node waits at all coordinators, so it misses nothing.
+		if state.GetLeads() {
+			wake.Sleep(ctx, rand.N(time.Duration(crowd)*locator.SpreadPerNode))
+			break
+		}
 	}
-	state, _ = p.State()
 	return state, nil
 }
 
@@ -348,13 +367,15 @@ func (p *Peers) GetTime(context.Context, *musterv1.GetTimeRequest) (*musterv1.Ge
 	return &musterv1.GetTimeResponse{Time: timestamppb.Now()}, nil
 }
 
-func (p *Peers) countWaiting(node string, calls int) {
+// countWaiting adds to a node's waiting calls, and returns the number of nodes that wait.
+func (p *Peers) countWaiting(node string, calls int) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.waiting[node] += calls
 	if p.waiting[node] == 0 {
 		delete(p.waiting, node)
 	}
+	return len(p.waiting)
 }
 
 // AwaitLeader blocks until the cluster has a leader, and reports whether ctx is still active.

@@ -172,6 +172,10 @@ func (w *world) respond(ctx context.Context, n int, resp *peerv1.HeartbeatRespon
 			resp.Revision = 1
 		case "full":
 			resp.DiskFull = true
+		case "keeps":
+			resp.KeepsTerm = true
+		case "jerky": // it answers only at full seconds
+			time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
 		case "popular":
 			resp.WaitingNodes = 3
 		case "led": // it had a leader n seconds ago
