@@ -83,7 +83,7 @@ func (CoordinatorRole) EnumDescriptor() ([]byte, []int) {
 type GetLeaderRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The previous response. If it is set, the call waits for a change. It returns after 1 s at the latest, or after 1 min in a
-	// cluster with one coordinator.
+	// cluster with one coordinator. Nodes wait longer if there are many of them.
 	Previous      *GetLeaderResponse `protobuf:"bytes,1,opt,name=previous,proto3" json:"previous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
