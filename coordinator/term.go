@@ -116,7 +116,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if len(r.peers.Addresses()) > 1 {
 		t.recorder.Record(spec.ObjectRef{Kind: "Coordinator", Name: r.cfg.Name}, spec.EventNormal, "LeaderElection", r.cfg.Name+" became leader")
 	}
-	spawn(ctx, g, t.leader.Run, t.facts.Run, t.api.LogMissingReceiver)
+	spawn(ctx, g, t.leader.Run, t.leader.MeasureLag, t.facts.Run, t.api.LogMissingReceiver)
 	r.term.Store(t)
 	wake.Notify(r.firstTerm)
 	close(indexed)
@@ -255,7 +255,8 @@ func (t *term) buildLeader() {
 	t.leader = leader.New(cfg, leader.Deps{
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
 		FenceStorage: storageFence(t.cfg.StorageFenceCommand),
-		AskGuard:     askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Members: memberStates(t.gossip), Rejoin: t.gossip.Rejoin,
+		AskGuard:     askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Rejoin: t.gossip.Rejoin,
+		Member: func(node string) string { return string(t.gossip.State(node)) }, Certain: t.elected.Certain,
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
 		Coordinators: t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
 	})

@@ -38,18 +38,6 @@ func askGuard(ctx context.Context, address string) failover.GuardResult {
 	return guardResult(membership.QueryGuard(ctx, address))
 }
 
-// memberStates returns a function that lists the gossip state of each member by name.
-func memberStates(m *membership.Membership) func() map[string]string {
-	return func() map[string]string {
-		all := m.Members()
-		out := make(map[string]string, len(all))
-		for _, member := range all {
-			out[member.Name] = string(member.State)
-		}
-		return out
-	}
-}
-
 // ringSeed is the hash seed that chooseWitnesses uses to place member names on a hash ring.
 var ringSeed = maphash.MakeSeed()
 

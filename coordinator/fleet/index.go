@@ -110,10 +110,7 @@ func (s *Index) Update(v *store.View) (changed bool) {
 		}
 		s.Nodes, s.Outposts = update(s.Nodes, false), update(s.Outposts, true)
 		for _, n := range dirty {
-			s.DirtyNodes[n.Name] = true
-			for _, p := range s.ByNode[n.Name] {
-				s.markDirty(p)
-			}
+			s.MarkNodeDirty(n.Name)
 		}
 	}
 	return len(pods)+len(nodes) > 0
@@ -134,6 +131,14 @@ func (s *Index) CountPods() (states, phases map[string]int32) {
 // NodesAndOutposts returns both, sorted by name.
 func (s *Index) NodesAndOutposts() []*Node {
 	return slices.SortedFunc(slices.Values(slices.Concat(s.Nodes, s.Outposts)), func(a, b *Node) int { return cmp.Compare(a.Name, b.Name) })
+}
+
+// MarkNodeDirty marks a node and the owners of its pods as changed.
+func (s *Index) MarkNodeDirty(node string) {
+	s.DirtyNodes[node] = true
+	for _, p := range s.ByNode[node] {
+		s.markDirty(p)
+	}
 }
 
 // markDirty marks the owner and the node of p as changed. p may be nil.

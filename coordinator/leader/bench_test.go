@@ -67,7 +67,7 @@ func BenchmarkPass(b *testing.B) {
 	n := 0
 	l := New(Config{AgentGrace: 5 * time.Second, PodCIDR: netip.MustParsePrefix("10.77.0.0/16"), Now: w.now}, Deps{
 		Store: w.store, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
-		Members: func() map[string]string { return nil }, Suffix: func() string {
+		Member: func(string) string { return "" }, Suffix: func() string {
 			n++
 			return strconv.Itoa(n)
 		},
@@ -77,7 +77,7 @@ func BenchmarkPass(b *testing.B) {
 	began := time.Now()
 	for passes := 1; w.cache.View().Len(store.Bindings) < pods; passes++ {
 		before := w.cache.View().Revision()
-		t.pass(w.now(), 0, true)
+		t.pass(true)
 		b.Logf("pass %d: %v, %d pods, %d bound", passes, time.Since(began), w.cache.View().Len(store.Pods), w.cache.View().Len(store.Bindings))
 		for w.cache.View().Revision() == before {
 			time.Sleep(time.Millisecond)
@@ -91,13 +91,13 @@ func BenchmarkPass(b *testing.B) {
 	for t.reconciled == nil || t.reconciled != w.cache.View() {
 		put(store.Key{Family: store.Nodes, Name: "n2"}, &spec.Node{Meta: spec.Meta{Name: "n2"}})
 		settle()
-		t.pass(w.now(), 0, true)
+		t.pass(true)
 		time.Sleep(10 * time.Millisecond)
 	}
 	b.Run("calm", func(b *testing.B) {
 		for b.Loop() {
 			t.reconciled, t.due = w.cache.View(), w.now()+time.Hour
-			t.pass(w.now(), 0, false)
+			t.pass(false)
 		}
 	})
 	b.Run("change", func(b *testing.B) {
@@ -105,7 +105,7 @@ func BenchmarkPass(b *testing.B) {
 		for b.Loop() {
 			put(store.StatusKey(t.index.Pods[7].Key()), h)
 			settle()
-			t.pass(w.now(), 0, true)
+			t.pass(true)
 		}
 	})
 }

@@ -8,7 +8,8 @@
 // conflict is harmless, because the competing write triggers another pass.
 //
 // loop.go contains the loop and the steps of a pass. nodes.go polls nodes and seals their leases, pods.go decides which pods
-// need a node, and bind.go writes the bindings. commands.go and dryrun.go serve API requests.
+// need a node, and bind.go writes the bindings. commands.go and dryrun.go serve API requests. lag.go measures the
+// coordinator's own delay.
 package leader
 
 import (
@@ -37,8 +38,11 @@ const (
 	// iteration handle many changes. If an iteration takes longer than minPause, the following delay is equally long. This limits
 	// the loop to half of a CPU.
 	minPause = 20 * time.Millisecond
-	// reconnectPause replaces minPause while many agents reconnect, because each of them changes the store.
-	reconnectPause = 200 * time.Millisecond
+	// After a pass, the loop rests restFactor times as long as it took to scan the nodes. So the scans use a tenth of a CPU at most.
+	// They use a fortieth while the leader doubts itself, for example while all agents rewrite their leases after a takeover.
+	restFactor, restFactorInDoubt = 9, 39
+	// maxRest limits that rest, because a stall of the process can make one scan very long.
+	maxRest = 500 * time.Millisecond
 	// resyncInterval is how often the leader reconciles everything even if nothing has changed.
 	resyncInterval = 10 * time.Second
 	// maxConcurrentWrites limits the leader's transactions in flight.
@@ -48,6 +52,8 @@ const (
 	pollsPerSecond = 1000
 	// pollBurst is the number of node polls that may start at once.
 	pollBurst = 500
+	// pollCostInDoubt is how many polls each one counts as while the leader doubts itself. This leaves 20 per second.
+	pollCostInDoubt = 50
 	// avoidFor is how long a moved or evicted pod is kept away from its previous node.
 	avoidFor = 30 * time.Second
 	// maxFailoverRecords is the number of failover records kept in the store.
@@ -111,8 +117,10 @@ type Deps struct {
 	Leases       Leases
 	AskGuard     GuardPoller
 	AskWitnesses WitnessPoller
-	// Members returns the gossip state of each member by name.
-	Members func() map[string]string
+	// Member returns the gossip state of a node, or "" if it is unknown.
+	Member func(node string) string
+	// Certain reports whether the coordinator may acknowledge renewals now. MeasureLag counts all other time as lag.
+	Certain func() bool
 	// Rejoin contacts the known gossip members again. It is called after an outage of the coordinator's network.
 	Rejoin func()
 	// IsLocal reports whether HOST:PORT is on this machine.
@@ -163,6 +171,7 @@ type Leader struct {
 	deps   Deps
 	wake   Wakeup
 	dryRun dryRunner
+	lag    lagMeter
 	// lastWrite is the revision of this leader's latest write.
 	lastWrite atomic.Int64
 	// mayStartEmpty has the UIDs of the unbound pods for which a user has overruled claims.Set.InDoubt.
@@ -189,7 +198,7 @@ func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
 		delivered: map[int64]time.Duration{}, riskAccepted: map[int64]bool{}, avoid: map[spec.ObjectName]avoided{},
-		polls: map[string]*nodePoll{}, dryRun: dryRunner{fleet: deps.Fleet, now: cfg.Now},
+		polls: map[string]*nodePoll{}, dryRun: dryRunner{fleet: deps.Fleet, now: cfg.Now}, lag: lagMeter{now: cfg.Now},
 	}
 }
 

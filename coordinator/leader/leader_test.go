@@ -183,7 +183,7 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 				return w.guard[address]
 			},
 			AskWitnesses: w.witness,
-			Members:      func() map[string]string { return nil },
+			Member:       func(string) string { return "" },
 			IsLocal:      func(string) bool { return false },
 			Rejoin:       func() {},
 			RestartsDeferred: func(string) (string, bool) {
@@ -454,12 +454,19 @@ func TestAFencedPodLeavesThoughTheLeaseRecordWasDeleted(t *testing.T) {
 
 func TestSealWaitCountsFromTheViewThatContainsIt(t *testing.T) {
 	lead(t, 1, func(w *world) {
-		leader := New(w.leader.cfg, w.leader.deps)
-		term, woke := leader.newLoop(t.Context()), w.now()
-		time.Sleep(2 * time.Second) // simulate a leader loop that gets no CPU time
-		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Remaining: 4 * time.Second})
-		synctest.Wait()
-		term.pass(woke, 0, false)
+		stall := sync.OnceFunc(func() { // the loop gets no CPU time right after it has read the clock
+			time.Sleep(2 * time.Second)
+			w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Remaining: 4 * time.Second})
+			synctest.Wait()
+		})
+		cfg := w.leader.cfg
+		cfg.Now = func() time.Duration {
+			defer stall()
+			return w.now()
+		}
+		term := New(cfg, w.leader.deps).newLoop(t.Context())
+		term.pass(false)
+		term.pass(false)
 		if left, ok := term.sealers["n0"].Remaining(w.now()); !ok || left != 4*time.Second {
 			t.Errorf("%v left, want 4s", left)
 		}
@@ -670,14 +677,11 @@ func TestNodePollsAreFairAndRateLimited(t *testing.T) {
 			w.dead[fmt.Sprint("n", i)], w.guard[fmt.Sprint("n", i)] = w.now(), failover.GuardAgentRuns
 		}
 		w.mu.Unlock()
-		for w.totalPolls() == 0 {
+		for w.totalPolls() < pollBurst { // the leader first doubts itself, and polls slowly
 			time.Sleep(10 * time.Millisecond)
 		}
 		for second := range 6 {
 			before := w.totalPolls()
-			if second == 0 {
-				before = 0
-			}
 			time.Sleep(time.Second)
 			if n := w.totalPolls() - before; n > pollsPerSecond+pollBurst || second > 0 && n > pollsPerSecond+100 || n < pollsPerSecond-100 {
 				t.Errorf("%d polls in second %d", n, second)

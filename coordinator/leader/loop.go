@@ -24,12 +24,19 @@ type loop struct {
 	pacer        failover.Pacer
 	polling      pollGroup
 	plan         failover.Plan
-	signals      []failover.Signals        // buffer that collectSignals reuses
+	signals      []failover.Signals        // in the order of index.Nodes
 	podCIDRs     map[string]cidrAllocation // allocations not yet in the store cache, by node
 	cidrShortage string                    // the last logged message about exhausted pod CIDRs
 	nextPoll     int                       // index of the node at which pollNodes continues
 	index        fleet.Index
 	nodeCache    nodeCache
+	// described has the records from which each entry of signals was built. It is valid until describedUntil.
+	described      []fleet.Node
+	describedUntil time.Duration
+	// totalLag is the reading of the lagMeter in the last pass.
+	totalLag time.Duration
+	// rest is the minimum pause after the last pass. See restFactor.
+	rest time.Duration
 	// reconciled lets the leader loop skip reconcile while the store is unchanged. It is the view of the store that the last
 	// call of reconcile used. It is nil if work remains, for example after a failed write.
 	reconciled *store.View
@@ -70,28 +77,24 @@ func (l *Leader) Run(ctx context.Context) error {
 			l.deps.Traces.Moved(m, l.cfg.Now(), OutcomeLeadershipLost)
 		}
 	}()
-	due := l.cfg.Now()
 	notified := true
 	for {
 		changed := l.deps.Cache.Changed()
 		now := l.cfg.Now()
-		recheck := t.pass(now, max(0, now-due), notified)
+		recheck := t.pass(notified)
 		took := l.cfg.Now() - now
-		pause := max(minPause, took)
-		if t.plan.ManyReconnecting {
-			pause = max(pause, reconnectPause)
-		}
-		due = min(recheck, now+time.Second)
+		rest := max(took, t.rest)
+		pause := max(minPause, rest)
+		due := min(recheck, now+time.Second)
 		notified = false
 		select {
 		case <-ctx.Done():
 		case <-time.After(max(pause, due-l.cfg.Now())):
 		case <-changed:
 			due = l.cfg.Now() + pause
-		// A user request or the result of a node poll has arrived, so do not wait for minPause. Pause only for as long as the
-		// last iteration took. This limits the loop to half of a CPU.
+		// A user request or the result of a node poll has arrived, so do not wait for minPause.
 		case <-l.wake:
-			due = max(l.cfg.Now(), now+2*took)
+			due = max(l.cfg.Now(), now+took+rest)
 			notified = true
 		}
 		if ctx.Err() != nil {
@@ -105,29 +108,17 @@ func (l *Leader) Run(ctx context.Context) error {
 
 // pass runs one iteration of the leader loop and returns the deadline for the next iteration. It always updates the verdicts of
 // the nodes. It calls reconcile only if something has changed or a deadline has passed.
-//
-// The first argument is the monotonic time at which the loop woke up. The second is how much later than planned that was.
-func (t *loop) pass(woke, lag time.Duration, notified bool) time.Duration {
+func (t *loop) pass(notified bool) time.Duration {
 	v := t.deps.Cache.View()
 	// Read the clock after the cache. If v shows a newly sealed lease, the wait for its expiry starts at this time. With a time from
 	// before the seal, the wait would end too early and a fenced pod could run twice.
-	now := t.cfg.Now()
-	lag += now - woke
+	now, totalLag := t.lag.read()
 	t.index.Update(v)
-	in := t.collectSignals(now, lag)
-	t.mu.Lock()
-	t.plan = t.tracker.Decide(in)
-	wasFrozen := t.frozen
-	t.frozen = t.plan.Frozen
-	t.mu.Unlock()
-	if t.plan.Reconnected {
-		t.deps.Rejoin()
-	}
-	if t.plan.Frozen != wasFrozen {
-		t.frozenChanged()
-	}
-	idle := len(t.plan.Status)+len(t.plan.Poll)+len(t.plan.Evacuate)+len(t.moves) == 0
-	if idle && !notified && v == t.reconciled && now < t.due {
+	t.scanNodes(now, totalLag-t.totalLag)
+	t.totalLag = totalLag
+	idle := len(t.plan.Status)+len(t.plan.Evacuate)+len(t.moves) == 0
+	unchanged := t.reconciled != nil && v.SameExcept(t.reconciled, store.NodeLeases) // leases matter only in an evacuation
+	if idle && !notified && unchanged && now < t.due {
 		return min(t.plan.Recheck, t.due)
 	}
 	// Wait until the cache includes the leader's own writes. Otherwise the leader would create pods twice and overcommit nodes.
@@ -148,7 +139,6 @@ func (t *loop) pass(woke, lag time.Duration, notified bool) time.Duration {
 func (t *loop) reconcile(now time.Duration, v *store.View) {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	t.writeVerdicts(v, nodes)
-	t.pollNodes(now, nodes)
 	t.allocatePodCIDRs(v, nodes)
 	t.due = now + resyncInterval
 	t.restoring = false

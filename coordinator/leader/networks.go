@@ -62,7 +62,7 @@ func (t *loop) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 		t.cidrShortage = refused
 		if refused != "" {
 			t.deps.Log.Error("nodes without a pod cidr", "reason", refused)
-			t.deps.Events.Record(spec.ObjectRef{Kind: "Node", Name: "cluster"}, spec.EventWarning, "PodCIDRsExhausted", refused)
+			t.deps.Events.Record(clusterRef, spec.EventWarning, "PodCIDRsExhausted", refused)
 		}
 	}
 }

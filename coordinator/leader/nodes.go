@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -38,75 +39,118 @@ type nodePoll struct {
 
 func statusKey(node string) store.Key { return store.Key{Family: store.NodeStatus, Name: node} }
 
+// clusterRef is the object of the events that concern all nodes.
+var clusterRef = spec.ObjectRef{Kind: "Node", Name: "cluster"}
+
+// scanNodes updates t.plan and starts the polls that it asks for.
+func (t *loop) scanNodes(now, lag time.Duration) {
+	began := t.cfg.Now()
+	was := t.plan
+	in := t.collectSignals(now, lag)
+	t.mu.Lock()
+	t.plan = t.tracker.Decide(in)
+	wasFrozen := t.frozen
+	t.frozen = t.plan.Frozen
+	t.mu.Unlock()
+	t.pollNodes(now, t.index.Nodes)
+	factor := time.Duration(restFactor)
+	if t.plan.Doubt {
+		factor = restFactorInDoubt
+	}
+	t.rest = min(factor*(t.cfg.Now()-began), maxRest)
+	if t.plan.Reconnected {
+		t.deps.Rejoin()
+	}
+	if t.plan.Frozen != wasFrozen {
+		t.frozenChanged()
+	}
+	switch {
+	case t.plan.Overloaded && !was.Overloaded:
+		const message = "The coordinator or many nodes are late: a node is Lost only if its guard or other nodes confirm it"
+		t.deps.Log.Warn("the coordinator may be overloaded: silent nodes get extra time", "lag", lag)
+		t.deps.Events.Record(clusterRef, spec.EventWarning, "CoordinatorLate", message)
+	case was.Overloaded && !t.plan.Overloaded:
+		t.deps.Log.Info("silent nodes no longer get extra time")
+	}
+}
+
 func (t *loop) frozenChanged() {
-	ref := spec.ObjectRef{Kind: "Node", Name: "cluster"}
 	if t.plan.Frozen == "" {
 		t.deps.Log.Info("failover resumed")
-		t.deps.Events.Record(ref, spec.EventNormal, "FailoverResumed", "Failover resumed")
+		t.deps.Events.Record(clusterRef, spec.EventNormal, "FailoverResumed", "Failover resumed")
 		return
 	}
 	t.deps.Log.Error("failover is frozen", "reason", t.plan.Frozen)
-	t.deps.Events.Record(ref, spec.EventWarning, "FailoverFrozen", "Failover is frozen: "+t.plan.Frozen)
+	t.deps.Events.Record(clusterRef, spec.EventWarning, "FailoverFrozen", "Failover is frozen: "+t.plan.Frozen)
 }
 
-// collectSignals gathers the observations from which package failover decides the nodes' verdicts. It also passes each node's
-// stored lease to that node's fence.Sealer.
+// collectSignals gathers the observations from which package failover decides the nodes' verdicts.
 func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
-	in := failover.Input{Now: now, Wall: time.Now(), LoopLag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL,
-		Nodes: t.signals[:0]}
+	if len(t.signals) != len(nodes) || now >= t.describedUntil { // this machine's addresses may change too
+		t.signals = slices.Grow(t.signals[:0], len(nodes))[:len(nodes)]
+		t.described = make([]fleet.Node, len(nodes))
+		t.describedUntil = now + resyncInterval
+	}
+	in := failover.Input{Now: now, Wall: time.Now(), Lag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL, Nodes: t.signals}
 	if t.deps.Coordinators != nil {
 		in.Coordinators = len(slices.DeleteFunc(t.deps.Coordinators(), t.deps.IsLocal))
 	}
-	members := t.deps.Members()
-	for _, n := range nodes {
+	for i, n := range nodes {
+		s := &t.signals[i]
+		if t.described[i] != *n {
+			t.described[i] = *n
+			*s = t.describe(now, n)
+		}
 		activity := t.deps.Leases.Activity(n.Name)
-		s := failover.Signals{
-			Responded: -1, Node: n.Name, Domain: n.Label(labelZone), Connected: activity.Connected, RestartGrace: activity.RestartGrace,
-			Member: members[n.Name], Local: n.Info != nil && t.deps.IsLocal(n.Info.GuardAddress), Stored: n.Verdict(),
-		}
-		if st := n.Status; st != nil {
-			s.StoredCause = st.Cause
-			s.StoredReason = st.UnreachableReason
-			s.StoredNotReady = st.PodsNotReady
-			s.StoredFrozen = st.Frozen
-		}
+		s.Connected, s.Resumed = activity.Connected, activity.Resumed
+		s.LeaseExpired, s.RestartGrace = activity.Expired, activity.RestartGrace
+		s.Member = t.deps.Member(n.Name)
 		if activity.Seen {
 			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because activity.Ago is relative to the current time
 		}
-		if !s.OnTime(now) { // skip healthy nodes, because scanning all their pods is slow
+		if !s.OnTime(now) { // a node that is on time is Ready in any case
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })
+			t.readPoll(now, s)
 		}
-		s.LeaseExpired = activity.Expired
-		t.mu.Lock()
-		if poll := t.polls[n.Name]; poll != nil {
-			s.Guard, s.Responded = poll.guard, poll.responded
-			for member, w := range poll.witnesses {
-				if w.Expired(now) {
-					delete(poll.witnesses, member)
-					continue
-				}
-				s.Witnesses = append(s.Witnesses, w)
-			}
-		}
-		t.mu.Unlock()
-		if n.Verdict() == spec.VerdictReady && n.Info != nil {
+		if s.Stored == spec.VerdictReady && n.Info != nil {
 			in.SpareCapacity += max(0, int(n.Info.MaxPods)-len(perNode[n.Name]))
 		}
-		in.Nodes = append(in.Nodes, s)
-		sealer := t.sealers[n.Name]
-		if sealer == nil {
-			sealer = &fence.Sealer{}
-			t.sealers[n.Name] = sealer
-		}
-		if n.Lease != nil {
-			sealer.Observe(now, lease.Record(n.Lease), n.LeaseRevision)
-		} else {
-			sealer.Missing()
-		}
 	}
-	t.signals = in.Nodes
 	return in
+}
+
+// describe returns the signals that follow from a node's records. It also passes the stored lease to the node's fence.Sealer.
+func (t *loop) describe(now time.Duration, n *fleet.Node) failover.Signals {
+	sealer := t.sealers[n.Name]
+	if sealer == nil {
+		sealer = &fence.Sealer{}
+		t.sealers[n.Name] = sealer
+	}
+	if n.Lease != nil {
+		sealer.Observe(now, lease.Record(n.Lease), n.LeaseRevision)
+	} else {
+		sealer.Missing()
+	}
+	s := failover.Signals{Node: n.Name, Domain: n.Label(labelZone), Local: n.Info != nil && t.deps.IsLocal(n.Info.GuardAddress)}
+	if st := n.Status; st != nil {
+		s.Stored = st.Verdict
+		s.StoredCause = st.Cause
+		s.StoredReason = st.UnreachableReason
+		s.StoredNotReady = st.PodsNotReady
+		s.StoredFrozen = st.Frozen
+	}
+	return s
+}
+
+// readPoll copies the results of the node's polls to s.
+func (t *loop) readPoll(now time.Duration, s *failover.Signals) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	poll := cmp.Or(t.polls[s.Node], &nodePoll{responded: -1})
+	maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.Expired(now) })
+	s.Guard, s.Responded = poll.guard, poll.responded
+	s.Witnesses = slices.AppendSeq(s.Witnesses[:0], maps.Values(poll.witnesses))
 }
 
 // finished reports whether a pod has succeeded or failed under its current binding. The processes of such a pod never run again.
@@ -147,25 +191,30 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 // pollNodes starts contacting the guard and the witnesses of each node in t.plan.Poll. For all other nodes, it discards the
 // results of earlier polls. Polls are rate-limited, so some nodes may have to wait for the next call.
 func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
+	t.mu.Lock()
+	maps.DeleteFunc(t.polls, func(node string, poll *nodePoll) bool { return t.plan.Poll[node] == 0 && !poll.running })
+	t.mu.Unlock()
+	cost := 1
+	if t.plan.Doubt {
+		cost = pollCostInDoubt
+	}
+	clock := time.Time{}.Add(now)
 	first := t.nextPoll
 	renewing := sync.OnceValue(func() map[string]bool { return t.renewingWithoutGossip(now) })
 	for i := range nodes {
 		at := (first + i) % len(nodes)
-		n := nodes[at]
-		if witnesses := t.plan.Poll[n.Name]; witnesses > 0 {
-			if t.startPoll(now, n, witnesses, renewing) {
-				t.nextPoll = at + 1
-			}
-			continue
+		s := &t.signals[at]
+		evacuated := s.Stored == spec.VerdictLost && !s.HasPods && !s.StoredFrozen
+		switch witnesses := t.plan.Poll[s.Node]; {
+		case witnesses == 0:
+		case evacuated && t.plan.Doubt: // leave the few polls to the other nodes
+		case t.polling.rate.TokensAt(clock) < float64(cost):
+			t.plan.Recheck = min(t.plan.Recheck, now+time.Duration(cost)*minPause)
+			return
+		case t.startPoll(now, nodes[at], witnesses, renewing):
+			t.polling.rate.AllowN(clock, cost)
+			t.nextPoll = at + 1
 		}
-		t.mu.Lock()
-		if poll := t.polls[n.Name]; poll != nil && !poll.running {
-			delete(t.polls, n.Name)
-		}
-		t.mu.Unlock()
-	}
-	if t.polling.rate.TokensAt(time.Time{}.Add(now)) < 1 {
-		t.plan.Recheck = min(t.plan.Recheck, now+minPause)
 	}
 }
 
@@ -181,7 +230,7 @@ func (t *loop) renewingWithoutGossip(now time.Duration) map[string]bool {
 }
 
 // startPoll contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is
-// already being polled or was polled too recently, or if the rate limit is reached.
+// already being polled or was polled too recently.
 func (t *loop) startPoll(now time.Duration, n *fleet.Node, witnesses int, renewing func() map[string]bool) bool {
 	t.mu.Lock()
 	poll := t.polls[n.Name]
@@ -189,7 +238,7 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, witnesses int, renewi
 		poll = &nodePoll{witnesses: map[string]failover.Witness{}, responded: -1, last: now - failover.PollInterval}
 		t.polls[n.Name] = poll
 	}
-	if poll.running || now-poll.last < failover.PollInterval || n.Info == nil || !t.polling.rate.AllowN(time.Time{}.Add(now), 1) {
+	if poll.running || now-poll.last < failover.PollInterval || n.Info == nil {
 		t.mu.Unlock()
 		return false
 	}
@@ -205,6 +254,10 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, witnesses int, renewi
 			q.Answered[member] = w.Reusable(now)
 		}
 	}
+	wake := t.wake
+	if n.Verdict() == spec.VerdictLost && poll.responded >= 0 && !frozen {
+		wake = nil // further results about a lost node can wait for the next regular pass
+	}
 	t.mu.Unlock()
 	t.polling.Go(func() {
 		ctx, cancel := context.WithTimeout(t.ctx, 2*time.Second)
@@ -215,7 +268,7 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, witnesses int, renewi
 			t.mu.Lock()
 			poll.guard = g
 			t.mu.Unlock()
-			t.wake.Notify()
+			wake.Notify()
 		})
 		asking.Go(func() {
 			responded := t.deps.AskWitnesses(ctx, q, func(w failover.Witness) {
@@ -223,7 +276,7 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, witnesses int, renewi
 				w.At = t.cfg.Now()
 				poll.witnesses[w.Member] = w
 				t.mu.Unlock()
-				t.wake.Notify()
+				wake.Notify()
 			})
 			t.mu.Lock()
 			poll.responded = responded
@@ -238,7 +291,7 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, witnesses int, renewi
 		t.mu.Lock()
 		poll.running = false
 		t.mu.Unlock()
-		t.wake.Notify()
+		wake.Notify()
 	})
 	return true
 }
@@ -250,11 +303,14 @@ func (t *loop) sealLeases(now time.Duration, nodes []*fleet.Node, perNode map[st
 	var names []string
 	var txns []store.Txn
 	for _, n := range nodes {
+		if t.plan.Evacuate[n.Name] == "" {
+			continue
+		}
 		sealer := t.sealers[n.Name]
 		if left, ok := sealer.Remaining(now); ok {
 			recheck = min(recheck, now+left)
 		}
-		if t.restoring || t.plan.Evacuate[n.Name] == "" || !slices.ContainsFunc(perNode[n.Name], needsFence) {
+		if t.restoring || !slices.ContainsFunc(perNode[n.Name], needsFence) {
 			continue
 		}
 		rec, revision, ok := sealer.Seal(now)

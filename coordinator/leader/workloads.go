@@ -70,10 +70,14 @@ func (w *storedWorkload) revisionKey(hash string) store.Key {
 func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duration {
 	recheck := now + resyncInterval
 	all := t.loadWorkloads(v)
-	newLoss := len(t.plan.Status) > 0 && len(t.plan.Evacuate) > 0 // pods may move before the index shows the verdict
+	for node := range t.plan.Status { // pods may move before the index shows the verdict
+		if t.plan.Evacuate[node] != "" {
+			t.index.MarkNodeDirty(node)
+		}
+	}
 	for uid, w := range all {
 		was, ok := t.workloads[uid]
-		sameNodes := !newLoss && (was.nodes == 0 || was.nodes == t.index.NodesRevision)
+		sameNodes := was.nodes == 0 || was.nodes == t.index.NodesRevision
 		if ok && was.seen == w.workloadInputs && sameNodes && now < was.due && !t.index.DirtyOwners[uid] {
 			recheck = min(recheck, was.due)
 			continue

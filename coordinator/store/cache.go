@@ -188,6 +188,16 @@ func (v *View) Only(f Family) *View {
 	return &View{revision: v.revision, families: map[Family]*family{f: v.families[f]}}
 }
 
+// SameExcept reports whether all writes since an earlier view went to the given family.
+func (v *View) SameExcept(earlier *View, except Family) bool {
+	for f, records := range v.families {
+		if f != except && records != earlier.families[f] {
+			return false
+		}
+	}
+	return len(v.families) == len(earlier.families)
+}
+
 // Since yields the keys of [Family] f that were added, changed or deleted since an earlier view. The order is unspecified.
 // Comparing consecutive views takes about a microsecond, because the data that they share is skipped.
 func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {

@@ -113,7 +113,7 @@ var probeAndFenceMutants = []mutant{
 	},
 	{"fence", "coordinator/cluster/election/term.go", `s.Store.Commit(ctx, s.term.guard(txn))`, `s.Store.Commit(ctx, txn)`},
 	{"fence", "coordinator/cluster/election/election.go", `t.Wait = fence.TakeoverWait`, ``},
-	{"fence", "coordinator/leader/loop.go", "now := t.cfg.Now()\n\tlag +=", "now := woke\n\tlag +="},
+	{"fence", "coordinator/leader/loop.go", `t.index.Update(v)`, `t.index.Update(t.deps.Cache.View())`},
 	{"fence", "coordinator/leader/pods.go", `store.Txn{Then: keepOldBinding(p)}`, `store.Txn{}`},
 	{"fence", "coordinator/dispatch/oldbindings.go", ` && b.DataDirID == s.dataDirID`, ``},
 	{"fence", "coordinator/lease/lease.go", `s.grantor.Missing()`, ``},

@@ -43,15 +43,6 @@ func TestVerdictEdgeCases(t *testing.T) {
 	}
 }
 
-func TestSmallLoopLagIsNotCompensated(t *testing.T) {
-	f := newFleet(3, 1)
-	f.loopLag, f.silent["n1"] = MaxLoopLag, true
-	f.runFor(MaxRenewalAge + 200*ms)
-	if f.node("n1").Stored != spec.VerdictUnreachable {
-		t.Errorf("verdict %s", f.node("n1").Stored)
-	}
-}
-
 func TestLoopLagDoesNotExcuseFutureSilence(t *testing.T) {
 	f := newFleet(3, 1)
 	f.loopLag = time.Hour

@@ -14,7 +14,9 @@
 //
 // To a coordinator, a fault in its own network looks like the loss of many nodes. Failover is therefore frozen, and no pod
 // moves, while the coordinator may be at fault. freeze.go has the conditions. After an outage of the coordinator's network, and after
-// a leader change, agents get extra time to reconnect (reconnect.go). So do all nodes while more than 100 are late at once.
+// a leader change, agents get extra time to reconnect (reconnect.go).
+//
+// An overloaded coordinator doubts itself before its nodes. It then believes only the answers of guards and witnesses (doubt.go).
 //
 // move.go records how long each phase of a failover took.
 //
@@ -35,9 +37,6 @@ const (
 	MaxRenewalAge = 1600 * time.Millisecond
 	// NotReadyAfter is how long a node must be Unreachable before its pods are shown as not ready.
 	NotReadyAfter = 3 * time.Second
-	// MaxLoopLag is the longest normal delay of the leader loop. After a longer delay, nodes get extra time to renew their leases.
-	// The extra time equals the delay.
-	MaxLoopLag = 250 * time.Millisecond
 	// PollInterval is how often the leader polls a node that is not Ready.
 	PollInterval = 500 * time.Millisecond
 	// reconnectWait is how long a new leader waits for an agent to reconnect. Agents retry within 5 s. The wait starts again
@@ -47,11 +46,11 @@ const (
 	reconnectWaitPerNode = 5 * time.Millisecond
 	// maxReconnectWait limits the total time for which a leader waits for an agent to reconnect.
 	maxReconnectWait = 2 * time.Minute
-	// maxReconnectGrace limits the extra time that a node gets to renew its lease while other agents are reconnecting.
+	// maxReconnectGrace limits Input.grace.
 	maxReconnectGrace = 10 * time.Second
-	// Plan.ManyReconnecting is true while more than manyMissing nodes have no session, and one has reconnected within reconnectGap.
+	// Tracker.manyReconnecting is true while more than manyMissing nodes have no session, and one has reconnected within reconnectGap.
 	manyMissing, reconnectGap = 100, 2 * time.Second
-	// If more than manyMissing Ready nodes have not renewed for overloadAge, the coordinator is probably too busy to read their renewals.
+	// If more than manyMissing nodes have not renewed for overloadAge, the coordinator is probably too busy to read their renewals.
 	// The value is below MaxRenewalAge, so that the leader notices the crowd before it judges the first of them.
 	overloadAge = 1250 * time.Millisecond
 	// maxWitnesses is the maximum number of witnesses in one poll of a node.
@@ -77,8 +76,8 @@ type Input struct {
 	Now time.Duration
 	// Wall is the wall-clock time at Now. It is used only for display.
 	Wall time.Time
-	// LoopLag is how late the current iteration of the leader loop has started.
-	LoopLag time.Duration
+	// Lag is for how long the coordinator could not answer agents promptly since the previous call of Decide.
+	Lag time.Duration
 	// AgentGrace is how long pods stay on a node whose agent is down.
 	AgentGrace time.Duration
 	// LeaseTTL is the duration of node leases.
@@ -100,8 +99,8 @@ type Input struct {
 	isolatedAt time.Duration
 	// lastReconnect is a copy of Tracker.lastReconnect.
 	lastReconnect time.Duration
-	// overloadedAt is a copy of Tracker.overloadedAt.
-	overloadedAt time.Duration
+	// starved and doubt are the results of doubt.observeLag and doubt.update.
+	starved, doubt bool
 }
 
 // Plan lists the actions that the leader should take. All maps are keyed by node name.
@@ -119,8 +118,10 @@ type Plan struct {
 	Frozen string
 	// Reconnected is true if the coordinator was cut off from most nodes and has just reached one of them again.
 	Reconnected bool
-	// ManyReconnecting is true while many agents are reconnecting. They need the CPU time more than the leader does.
-	ManyReconnecting bool
+	// Doubt is true while silent nodes may be waiting for the coordinator. They need the CPU time more than the leader does.
+	Doubt bool
+	// Overloaded is like Doubt, but is false after an ordinary takeover.
+	Overloaded bool
 	// MovesPerSecond limits the rate at which pods move after many nodes were lost. Zero means no limit.
 	MovesPerSecond int
 	// Recheck is the deadline for the next call of Decide. It uses the same monotonic clock as Input.Now.
@@ -133,16 +134,15 @@ type Tracker struct {
 	nodes map[string]*node
 	// startedAt is the time of the first call of Decide.
 	startedAt time.Duration
-	// isolatedAt is when the coordinator was last paused or cut off from most nodes, on the monotonic clock. If a node was silent
+	// isolatedAt is when the coordinator was last starved or cut off from most nodes, on the monotonic clock. If a node was silent
 	// before this time, the coordinator may be at fault. The first call of Decide also sets isolatedAt.
 	isolatedAt time.Duration
 	// isolated is the latest result of isIsolated. It stays false until resumedUntil.
 	isolated bool
 	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage.
 	lastReconnect time.Duration
-	// overloadedAt is when many nodes were last late at once, or zero. See overloadAge.
-	overloadedAt time.Duration
-	freezeReason string
+	doubt         doubt
+	freezeReason  string
 	// lostAtFreeze contains the lost nodes that caused failover to freeze.
 	lostAtFreeze map[string]bool
 	// readyAtFreeze is set when failover freezes because many nodes are lost. It is the number of Ready nodes before these losses.
@@ -171,14 +171,15 @@ func (t *Tracker) Decide(in Input) Plan {
 	if t.nodes == nil {
 		t.startedAt = in.Now
 		t.isolatedAt = in.Now
+		t.doubt = doubt{at: in.Now, began: in.Now, until: in.Now + in.grace()}
 		t.nodes = map[string]*node{}
 	}
 	p.Reconnected = t.observeFleet(&in)
-	p.ManyReconnecting = t.manyReconnecting(&in)
+	p.Doubt, p.Overloaded = in.doubt, t.doubt.overloaded
 	lost := map[string]string{}
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
-		n := t.nodes[s.Node]
+		n := s.state
 		verdict, cause := n.judge(s, &in)
 		changed := n.setVerdict(verdict, cause, s, &in)
 		n.notReady = n.notReadyNow(in.Now)
@@ -186,15 +187,13 @@ func (t *Tracker) Decide(in Input) Plan {
 		if changed || s.Stored != verdict || s.StoredNotReady != n.notReady || n.causeNeedsWrite(s) {
 			p.Status[s.Node] = n.status()
 		}
-		if verdict != spec.VerdictReady || !n.reconnected {
-			if verdict != spec.VerdictReady || s.Member == "dead" || !p.ManyReconnecting {
+		if verdict != spec.VerdictReady || !n.reconnected || !n.present(s, &in) {
+			if verdict != spec.VerdictReady || s.Member == "dead" || !t.manyReconnecting(&in) {
 				p.Poll[s.Node] = 3
 			}
 			p.Recheck = min(p.Recheck, in.Now+PollInterval)
-		} else if late := n.lastSeen + MaxRenewalAge; late >= in.Now {
-			p.Recheck = min(p.Recheck, max(late, in.Now+time.Millisecond))
-		} else { // it has extra time, because the coordinator is busy
-			p.Recheck = min(p.Recheck, in.Now+PollInterval)
+		} else {
+			p.Recheck = min(p.Recheck, max(n.lastSeen+MaxRenewalAge, in.Now+time.Millisecond))
 		}
 		if why := n.evacuationCause(s, &in); why != "" {
 			lost[s.Node] = why
@@ -216,7 +215,7 @@ func (t *Tracker) Decide(in Input) Plan {
 		s := &in.Nodes[i]
 		frozen := t.lostAtFreeze[s.Node]
 		if _, writes := p.Status[s.Node]; writes || frozen != s.StoredFrozen {
-			status := t.nodes[s.Node].status()
+			status := s.state.status()
 			status.Frozen = frozen
 			p.Status[s.Node] = status
 		}

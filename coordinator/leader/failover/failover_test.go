@@ -69,7 +69,7 @@ func (f *fleet) tick(d time.Duration) Plan {
 		}
 	}
 	f.plan = f.Decide(Input{
-		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.loopLag, AgentGrace: grace,
+		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), Lag: f.loopLag, AgentGrace: grace,
 		LeaseTTL: lease, Nodes: f.nodes, SpareCapacity: f.free, Coordinators: f.coordinators,
 	})
 	for name, st := range f.plan.Status {
@@ -491,8 +491,7 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 		member   string
 		timeout  time.Duration
 	}{
-		"other nodes are reconnecting": {2000, true, "alive", MaxRenewalAge + maxReconnectGrace},
-		"small fleet":                  {200, true, "alive", MaxRenewalAge + 200*reconnectWaitPerNode},
+		"other nodes are reconnecting": {200, true, "alive", 199*100*ms + 200*reconnectWaitPerNode},
 		"no more nodes reconnect":      {2000, false, "alive", MaxRenewalAge},
 		"dead in gossip":               {2000, true, "dead", MaxRenewalAge},
 	} {
@@ -529,7 +528,7 @@ func TestSilentGuardIsToleratedWhileThousandsReconnect(t *testing.T) {
 		member string
 		after  time.Duration // expected time from the coordinator's restart until n1 stops being Ready
 	}{
-		"large fleet":    {2000, "alive", 4*sec + reconnectWait}, // the nodes other than n1 need 4 s to reconnect
+		"large fleet":    {2000, "alive", 4*sec + maxReconnectGrace}, // the nodes other than n1 need 4 s to reconnect
 		"small fleet":    {20, "alive", MaxRenewalAge},
 		"dead in gossip": {2000, "dead", MaxRenewalAge},
 	} {
@@ -1184,7 +1183,7 @@ func TestMissingNodesAreNotPolledWhileManyReconnect(t *testing.T) {
 
 func TestManyLateNodesGetLimitedExtraTimeUnlessGossipReportsThemDead(t *testing.T) {
 	const nodes = 400
-	const extra = nodes * reconnectWaitPerNode
+	const extra = overloadAge + nodes*reconnectWaitPerNode
 	for name, c := range map[string]struct {
 		late      int
 		member    string

@@ -60,7 +60,7 @@ func (t *Tracker) countNodes(in *Input) nodeCounts {
 	c := nodeCounts{recentlyLost: map[string]bool{}}
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
-		n := t.nodes[s.Node]
+		n := s.state
 		if n.verdict == spec.VerdictReady {
 			c.readyNow++
 		}
@@ -94,11 +94,21 @@ func (c *nodeCounts) massLoss() bool {
 
 // confirmLosses reports whether all recent losses are confirmed. It makes the plan ask more witnesses about the unconfirmed ones.
 func (t *Tracker) confirmLosses(p *Plan, in *Input, c *nodeCounts) bool {
+	// Nodes on the coordinator's machine share its network faults, so they cannot confirm the loss of another machine.
+	ready, remote := map[string]int{}, map[string]int{}
+	for i := range in.Nodes {
+		if s := &in.Nodes[i]; s.state.verdict == spec.VerdictReady {
+			ready[s.Domain]++
+			if !s.Local {
+				remote[s.Domain]++
+			}
+		}
+	}
 	all := true
 	for i := range in.Nodes {
 		switch s := &in.Nodes[i]; {
 		case !c.recentlyLost[s.Node]:
-		case t.confirmed(s, in):
+		case s.Local && s.confirmed(ready), !s.Local && s.confirmed(remote):
 			p.Poll[s.Node] = min(p.Poll[s.Node], 1) // the node's loss is already confirmed, so ask at most one witness
 		default:
 			all = false
@@ -134,11 +144,11 @@ func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
 	return t.lostAtFreeze[name] || n.since >= now-lossWindow && n.since > t.resumedUntil
 }
 
-// confirmed is like Tracker.confirmedNow, but remembers a true result until a witness reaches the node. Otherwise, a node's loss
+// confirmed is like confirmedNow, but remembers a true result until a witness reaches the node. Otherwise, a node's loss
 // could become unconfirmed only because different witnesses were asked.
-func (t *Tracker) confirmed(s *Signals, in *Input) bool {
-	n := t.nodes[s.Node]
-	current := t.confirmedNow(s, in)
+func (s *Signals) confirmed(readyByZone map[string]int) bool {
+	n := s.state
+	current := s.confirmedNow(readyByZone)
 	n.confirmed = (n.confirmed || current) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	return n.confirmed || current
 }
@@ -150,22 +160,15 @@ func (t *Tracker) confirmed(s *Signals, in *Input) bool {
 //
 // The possible witnesses are the Ready nodes in other zones (Signals.Domain), or all Ready nodes if no other zone has one. If there
 // are more than maxWitnesses, half of the answers are enough, but at least half of maxWitnesses must confirm.
-func (t *Tracker) confirmedNow(s *Signals, in *Input) bool {
+func (s *Signals) confirmedNow(readyByZone map[string]int) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true
 	}
-	others, all := 0, 0
-	for i := range in.Nodes {
-		o := &in.Nodes[i]
-		// Nodes on the coordinator's machine share its network faults, so they cannot confirm the loss of another machine.
-		if t.nodes[o.Node].verdict != spec.VerdictReady || o.Local && !s.Local {
-			continue
-		}
-		all++
-		if o.Domain != s.Domain {
-			others++
-		}
+	all := 0
+	for _, count := range readyByZone {
+		all += count
 	}
+	others := all - readyByZone[s.Domain]
 	confirm, responded := 0, 0
 	for i := range s.Witnesses {
 		if w := &s.Witnesses[i]; others == 0 || w.Domain != s.Domain {

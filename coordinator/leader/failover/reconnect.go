@@ -11,16 +11,23 @@ import (
 func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	wasIsolated := t.isolated
 	quiet := in.Now-t.lastReconnect >= reconnectWait
+	in.starved = t.doubt.observeLag(in)
 	late := 0
+	returned := false
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.observeNode(s, in)
+		s.state = n
 		if s.Connected {
 			in.connected++
-			if n.verdict == spec.VerdictReady && s.Member != "dead" && in.Now-n.lastSeen > overloadAge {
-				late++
-			}
 		}
+		seemsAlive := n.verdict == spec.VerdictReady && s.Member != "dead" || n.reason == spec.CutOff
+		if seemsAlive && n.reconnected && in.Now-n.lastSeen > overloadAge {
+			late++
+		}
+		settled := n.present(s, in) && !s.Resumed
+		returned = returned || settled && !n.settled
+		n.settled = settled
 		inTime := s.OnTime(in.Now)
 		reconnected = reconnected || wasIsolated && inTime && n.verdict == spec.VerdictUnreachable
 		switch {
@@ -35,27 +42,25 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	// Another coordinator shows that the network works, even before the agent on its machine has found this leader.
 	in.reachable = max(in.reachable, min(in.Coordinators, in.machines))
 	t.isolated = in.Now >= t.resumedUntil && isIsolated(in)
-	// Treat a long pause of the coordinator like a failure of its network. In both cases, healthy nodes cannot renew their leases.
-	if t.isolated || in.LoopLag > MaxRenewalAge {
+	// Treat starvation of the coordinator like a failure of its network. In both cases, healthy nodes cannot renew their leases.
+	if t.isolated || in.starved {
 		t.isolatedAt = in.Now
 	}
 	if reconnected && quiet {
 		t.lastReconnect = in.Now
 		for i := range in.Nodes {
 			if s := &in.Nodes[i]; !s.OnTime(in.Now) {
-				t.nodes[s.Node].awaitReconnect(in)
+				s.state.awaitReconnect(in)
 			}
 		}
 	}
-	if late > manyMissing {
-		t.overloadedAt = in.Now
-	}
-	in.lastReconnect, in.isolatedAt, in.overloadedAt = t.lastReconnect, t.isolatedAt, t.overloadedAt
+	in.doubt = t.doubt.update(in, late, returned)
+	in.lastReconnect, in.isolatedAt = t.lastReconnect, t.isolatedAt
 	return reconnected
 }
 
-// observeNode updates the Tracker's state for one node from s, and returns that state. If the leader itself was delayed, the node
-// does not count as silent during that delay.
+// observeNode updates the Tracker's state for one node from s, and returns that state. A short lag of the coordinator does not
+// count as silence of the node.
 func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	n := t.nodes[s.Node]
 	if n == nil {
@@ -81,8 +86,8 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 		t.lastReconnect = in.Now
 	}
 	n.lastSeen, n.renewed = max(n.lastSeen, s.LastSeen), max(n.renewed, s.LastSeen)
-	if in.LoopLag > MaxLoopLag {
-		n.lastSeen = min(in.Now, n.lastSeen+in.LoopLag)
+	if !in.starved && n.verdict == spec.VerdictReady { // lasting lag must not hide a dead node from the polls
+		n.lastSeen = min(in.Now, n.lastSeen+in.Lag)
 	}
 	n.member = s.Member
 	return n
@@ -116,26 +121,8 @@ func (t *Tracker) manyReconnecting(in *Input) bool {
 	return len(in.Nodes)-in.connected > manyMissing && in.Now-max(t.lastReconnect, t.startedAt) < reconnectGap
 }
 
-// reconnectGrace returns the extra time that a node gets to renew its lease while other nodes reconnect, or while many are
-// late. The coordinator is then busy, so it may be slow to read messages from agents and guards. A node that gossip reports as dead
-// gets no extra time.
-func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
-	if s.Member == "dead" || !in.overloaded() && !n.othersReconnecting(in, in.grace()) {
-		return 0
-	}
-	return in.grace()
-}
-
-func (in *Input) grace() time.Duration {
-	return min(maxReconnectGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
-}
-
-// overloaded reports whether many nodes have recently been late at once.
-func (in *Input) overloaded() bool { return in.overloadedAt > 0 && in.Now-in.overloadedAt < in.grace() }
-
 // othersReconnecting reports whether more nodes are expected to reconnect. It returns false if no node has reconnected for the
-// given duration, unless the coordinator was too busy for that. It also returns false once maxReconnectWait has passed
-// since n.waitStart.
+// given duration. It also returns false once maxReconnectWait has passed since n.waitStart.
 func (n *node) othersReconnecting(in *Input, pause time.Duration) bool {
-	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect, in.overloadedAt) < pause
+	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect) < pause
 }

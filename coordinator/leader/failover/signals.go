@@ -56,6 +56,8 @@ type Signals struct {
 	Local bool
 	// Connected is true while the node has a session.
 	Connected bool
+	// Resumed is true from a takeover until the node has completed its full sync. It does not renew during that sync.
+	Resumed bool
 	// LastSeen is when the node last renewed its lease, on the clock of Input.Now. It is zero if the node has not renewed since
 	// the coordinator started.
 	LastSeen time.Duration
@@ -85,6 +87,9 @@ type Signals struct {
 	StoredNotReady bool
 	// StoredFrozen is NodeStatus.Frozen in the store.
 	StoredFrozen bool
+
+	// state is set by Tracker.observeFleet, to save further lookups.
+	state *node
 }
 
 // OnTime reports whether the node is connected and has renewed its lease recently. Such a node is always Ready.

@@ -18,7 +18,7 @@ type node struct {
 	since   time.Duration
 	// wall is the wall-clock time at which the verdict last changed.
 	wall time.Time
-	// lastSeen is the monotonic time of the last lease renewal. If the leader loop runs late, the delay is added to lastSeen,
+	// lastSeen is the monotonic time of the last lease renewal. A short lag of the coordinator is added to lastSeen,
 	// so that it does not count against the node.
 	lastSeen time.Duration
 	// renewed is like lastSeen, but is never adjusted. It is zero if this leader has seen no renewal.
@@ -42,6 +42,8 @@ type node struct {
 	waitStart    time.Duration // when the tracker began to wait for the node to reconnect
 	// reconnected is true if the node has renewed its lease since waitStart.
 	reconnected bool
+	// settled is true if the node was present and had completed its full sync at the last call of Decide.
+	settled bool
 	// unreachableSince is the monotonic time at which the node stopped being Ready.
 	unreachableSince time.Duration
 	losses           []time.Duration // the times within flapWindow at which the node was lost while it had pods
@@ -49,24 +51,25 @@ type node struct {
 	flapUntil        time.Duration
 	flapPenalty      time.Duration
 	lastReady        time.Duration // last monotonic time at which this leader considered the node Ready; -1 if never
-	confirmed        bool          // true once the node's loss is confirmed; see Tracker.confirmed
+	confirmed        bool          // true once the node's loss is confirmed; see Signals.confirmed
 }
 
 // wasReady reports whether the node has been Ready under this leader, or is assumed to have been Ready shortly before.
 func (n *node) wasReady() bool { return n.lastReady >= 0 }
 
+// present reports whether the node has a session and renews on time, apart from the coordinator's own lag. A node that is not Ready
+// needs a real renewal, because awaitReconnect also sets n.lastSeen.
+func (n *node) present(s *Signals, in *Input) bool {
+	return s.OnTime(in.Now) || s.Connected && n.verdict == spec.VerdictReady && in.Now-n.lastSeen <= MaxRenewalAge
+}
+
 // judge returns the node's verdict and its cause. It handles nodes that renew on time or are still expected to reconnect. For all
 // other nodes, it calls judgeAbsent.
 func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
-	ago := in.Now - n.lastSeen
-	grace := n.reconnectGrace(s, in)
-	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // the agent may still be running
-	expected := ago <= MaxRenewalAge || n.awaited(in) && mayRun
-	// A Lost or AgentDown node must renew its lease to become Ready again. An open session or a recent n.lastSeen is no proof of a
-	// renewal: the session may be stale, and awaitReconnect also sets n.lastSeen.
-	stillFailed := (n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown) && !n.reconnected && !s.OnTime(in.Now)
+	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns
+	expected := in.Now-n.lastSeen <= MaxRenewalAge || n.awaited(in) && mayRun
 	switch {
-	case s.Connected && ago <= MaxRenewalAge+grace && !stillFailed:
+	case n.present(s, in):
 		n.staleVerdict = false
 		if s.Member == "dead" {
 			return spec.VerdictReady, "gossip reports it as dead: is UDP blocked?"
@@ -74,12 +77,13 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 		return spec.VerdictReady, ""
 	case n.staleVerdict && n.verdict == spec.VerdictReady && expected:
 		return spec.VerdictReady, n.cause // the node still has time to reconnect
-	case n.verdict == spec.VerdictReady && in.overloaded() && mayRun && grace > 0 && ago <= MaxRenewalAge+grace:
-		return spec.VerdictReady, n.cause // its session may have timed out because of the coordinator
 	case n.staleVerdict && n.verdict != "" && n.verdict != spec.VerdictReady && s.Guard == GuardUnknown:
 		return n.verdict, n.cause // keep the earlier verdict until the guard has been polled
 	}
 	verdict, cause, known := n.judgeAbsent(s, in)
+	if verdict == spec.VerdictUnreachable && n.verdict == spec.VerdictReady && s.Member != "dead" && n.excused(s, in) {
+		return spec.VerdictReady, n.cause
+	}
 	n.staleVerdict = n.staleVerdict && !known
 	n.graceExpired = verdict == spec.VerdictAgentDown &&
 		in.Now-max(n.lastSeen, n.lastSeenRunning, in.isolatedAt) >= in.AgentGrace && s.RestartGrace == 0
@@ -114,6 +118,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		}
 	}
 	cutOff := s.Guard == GuardAgentRuns || slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
+	witnessed := len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded
+	excused := n.excused(s, in)
+	sharesOverload := excused && s.Local // its guard may be as starved as the coordinator
 	switch {
 	case s.Guard == GuardAgentDown:
 		n.lastSeenDown = in.Now
@@ -122,9 +129,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
 	case s.Guard == GuardRefused:
 		return spec.VerdictLost, why + ", the machine is up but muster is not running on it", true
-	case !cutOff && s.Guard == GuardSilent && (len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded):
+	case !cutOff && s.Guard == GuardSilent && witnessed && !sharesOverload:
 		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or its witnesses (%d)", why, silent), true
-	case s.LeaseExpired && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+reconnectWait:
+	case s.LeaseExpired && !excused && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+reconnectWait:
 		if cutOff && n.lastSeenDown > 0 && in.Now-n.lastSeenDown < reconnectWait && (n.verdict != spec.VerdictLost || n.graceExpired) {
 			return spec.VerdictAgentDown, why + ", the agent is starting", true // the lease has expired while it was down
 		}

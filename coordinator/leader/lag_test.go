@@ -1,0 +1,91 @@
+package leader
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/leader/failover"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func TestOnlyLongGapsCountAsLagEvenBeforeTheyEnd(t *testing.T) {
+	now := time.Hour
+	m := lagMeter{now: func() time.Duration { return now }}
+	m.beat()
+	now += maxBeatGap
+	m.beat()
+	now += time.Second
+	_, during := m.read()
+	m.beat()
+	if _, after := m.read(); during != time.Second || after != time.Second {
+		t.Errorf("the lag is %v during a gap of 1s, and %v after it", during, after)
+	}
+}
+
+func TestUncertaintyCountsAsLag(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var beats atomic.Int64
+	now := func() time.Duration { return time.Hour + time.Duration(beats.Load())*maxBeatGap }
+	l := New(Config{Now: now}, Deps{Certain: func() bool {
+		beat := beats.Add(1)
+		if beat == 3 {
+			cancel()
+		}
+		return beat > 1
+	}})
+	err := l.MeasureLag(ctx)
+	if _, lag := l.lag.read(); err != nil || lag != 2*maxBeatGap {
+		t.Errorf("lag %v, error %v, want only the gap around the first beat", lag, err)
+	}
+}
+
+func TestALateLeaderPollsLittleAndStillFindsADeadNode(t *testing.T) {
+	const nodes, seconds = 80, 10
+	lead(t, nodes, func(w *world) {
+		w.leader.lag.beat() // no other beat follows
+		time.Sleep(3 * time.Second)
+		w.mu.Lock()
+		for i := range nodes {
+			name := fmt.Sprint("n", i)
+			w.dead[name], w.guard[name] = w.now(), failover.GuardSilent
+		}
+		w.mu.Unlock()
+		w.kill("n9")
+		before := w.totalPolls()
+		time.Sleep(seconds * time.Second)
+		if polls := w.totalPolls() - before; polls > 25*seconds {
+			t.Errorf("%d polls in %d s", polls, seconds)
+		}
+		for rec := range w.cache.View().All(store.NodeStatus) {
+			want := spec.VerdictReady
+			if rec.Key.Name == "n9" {
+				want = spec.VerdictLost
+			}
+			if got := rec.Value.(*spec.NodeStatus).Verdict; got != want {
+				t.Errorf("%s is %s, want %s", rec.Key.Name, got, want)
+			}
+		}
+		w.mustHaveEvent("CoordinatorLate")
+	})
+}
+
+func TestNewSessionsAndPollsOfALostNodeReconcileNothing(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, w.deployment(0, "x"))
+		w.kill("n1")
+		time.Sleep(5 * time.Second)
+		before := w.passes.Load()
+		for session := range int64(20) {
+			w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseOpen, Session: 2 + session})
+			time.Sleep(100 * time.Millisecond)
+		}
+		if n := w.passes.Load() - before; n > 1 {
+			t.Errorf("the workloads were examined %d times", n)
+		}
+	})
+}
