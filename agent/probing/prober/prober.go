@@ -1,6 +1,6 @@
 // Package prober schedules the probes of a node, runs them with limited concurrency and reports the results.
 //
-// A waiting probe is an entry in a timing wheel (wheel.go) and has no goroutine or timer. Probes that are due at about the same time
+// A waiting probe is an entry in a timing wheel and has no goroutine or timer. Probes that are due at about the same time
 // share one wake-up.
 //
 // An agent that is short of CPU must not fail healthy containers. If an attempt times out because the agent was stalled, the attempt
@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/probing/health"
+	"github.com/musterhq/muster/agent/probing/wheel"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -191,7 +192,7 @@ type Prober struct {
 
 	mu      sync.Mutex
 	entries map[spec.ProbeID]*entry
-	wheel   wheel
+	wheel   wheel.Wheel[moment, *entry]
 	// free holds up to MaxInFlight finished runs for reuse.
 	free     []*run
 	overload overload
@@ -342,7 +343,9 @@ func (w *entry) state(last *spec.Attempt) spec.ProbeState {
 // queue schedules the probe to run at runAt, replacing any earlier schedule. Its next period is counted from periodStart.
 func (p *Prober) queue(w *entry, periodStart, runAt moment) {
 	w.periodStart, w.queued = periodStart, true
-	if p.wheel.add(w, runAt, SlotWidth(w.request.Probe.Period)) {
+	var soonest bool
+	w.due, soonest = p.wheel.Add(w, runAt, SlotWidth(w.request.Probe.Period))
+	if soonest {
 		wake.Notify(p.wake)
 	}
 }
@@ -355,8 +358,8 @@ func (p *Prober) Run(ctx context.Context) error {
 	var waiting []*entry
 	for {
 		p.mu.Lock()
-		waiting = p.wheel.take(p.clock.now(), waiting)
-		next, queued := p.wheel.next()
+		waiting = p.wheel.Take(p.clock.now(), waiting)
+		next, queued := p.wheel.Next()
 		p.mu.Unlock()
 		begun := 0
 		for begun < len(waiting) && p.begin(ctx, waiting[begun]) {
