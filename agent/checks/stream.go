@@ -3,6 +3,7 @@ package checks
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"maps"
@@ -170,9 +171,9 @@ func (v *Voter) assignLocked(update *agentv1.CheckAssignments, listed map[string
 func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 	uid := assignment.GetUid()
 	check := v.checks[uid]
-	if check == nil || check.handler != handlerOf(assignment) || !proto.Equal(check.settings, settingsOf(assignment)) {
+	if key := keyOf(assignment); check == nil || check.key != key {
 		v.removeCheckLocked(uid)
-		check = v.compile(assignment)
+		check = v.newCheckLocked(key, assignment)
 		v.checks[uid] = check
 	}
 	removed := maps.Clone(check.targets)
@@ -211,27 +212,35 @@ func (v *Voter) setHandleLocked(target *target, handle uint64) {
 	}
 }
 
-func settingsOf(assignment *agentv1.CheckAssignment) *agentv1.CheckAssignment {
-	return &agentv1.CheckAssignment{Probe: assignment.GetProbe(), Secrets: assignment.GetSecrets()}
-}
-
-func handlerOf(assignment *agentv1.CheckAssignment) spec.CheckHandler {
-	return spec.HandlerOf(cmp.Or(assignment.GetTargets()...).GetUrl())
-}
-
-// compile prepares a check. If the agent can't read it, all its attempts are errored.
-func (v *Voter) compile(assignment *agentv1.CheckAssignment) *check {
-	probe, err := wire.CheckProbeFromProto(assignment.GetProbe())
-	check := &check{settings: settingsOf(assignment), handler: handlerOf(assignment), probe: probe, targets: map[string]*target{}}
-	if err == nil && probe.Period > 0 {
-		check.attempt = v.cfg.Compile(check.handler, &check.probe, assignment.GetSecrets())
-		return check
+func (v *Voter) newCheckLocked(key settingsKey, assignment *agentv1.CheckAssignment) *check {
+	shared := v.compiled[key]
+	if shared == nil {
+		shared = v.compile(key, assignment)
+		v.compiled[key] = shared
 	}
-	check.probe.Period = time.Minute
-	check.attempt = func(context.Context, *spec.Target) *spec.CheckAttempt {
+	shared.users++
+	return &check{shared, map[string]*target{}}
+}
+
+func keyOf(assignment *agentv1.CheckAssignment) settingsKey {
+	relevant := &agentv1.CheckAssignment{Probe: assignment.GetProbe(), Secrets: assignment.GetSecrets()}
+	encoded, _ := proto.MarshalOptions{Deterministic: true}.Marshal(relevant) // it has arrived in this encoding
+	return settingsKey{spec.HandlerOf(cmp.Or(assignment.GetTargets()...).GetUrl()), sha256.Sum256(encoded)}
+}
+
+// compile prepares a check's settings. If the agent can't read them, all attempts are errored.
+func (v *Voter) compile(key settingsKey, assignment *agentv1.CheckAssignment) *settings {
+	probe, err := wire.CheckProbeFromProto(assignment.GetProbe())
+	s := &settings{key: key, probe: probe}
+	if err == nil && probe.Period > 0 {
+		s.attempt = v.cfg.Compile(key.handler, &s.probe, assignment.GetSecrets())
+		return s
+	}
+	s.probe.Period = time.Minute
+	s.attempt = func(context.Context, *spec.Target) *spec.CheckAttempt {
 		return &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("upgrade the agent: %.400v", err)}
 	}
-	return check
+	return s
 }
 
 // tryLocked starts one attempt at each target of a trial. The coordinator limits their number.
@@ -239,11 +248,14 @@ func (v *Voter) tryLocked(assignment *agentv1.CheckAssignment, out *outbox) {
 	if assignment == nil || v.ctx.Err() != nil {
 		return
 	}
-	check := v.compile(assignment)
+	settings := v.compile(keyOf(assignment), assignment)
 	for _, assigned := range assignment.GetTargets() {
 		v.attempts.Go(func() {
+			if !v.acquire(settings) {
+				return
+			}
 			parsed, _ := spec.ParseTarget(assigned.GetUrl())
-			if attempt := v.attempt(check, &parsed); attempt != nil {
+			if attempt := v.attempt(settings, &parsed); attempt != nil {
 				v.mu.Lock()
 				defer v.mu.Unlock()
 				out.trials = append(out.trials, spec.VoteReport{Handle: assigned.GetHandle(), Vote: spec.VoteMissing, Attempt: attempt})

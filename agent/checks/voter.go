@@ -1,7 +1,7 @@
 // Package checks runs an agent's side of checks. A [Voter] gets its targets from the coordinator, probes them, turns the attempts
 // into votes and reports both. It keeps probing while the coordinator is away.
 //
-// voter.go schedules the attempts, tally.go applies the thresholds, flaky.go counts scattered failures, and stream.go talks to the
+// schedule.go starts the attempts, tally.go applies the thresholds, flaky.go counts scattered failures, and stream.go talks to the
 // coordinator. Package handler makes the attempts. A Voter shares no queue, limit or stream with the probes of pods, so
 // silent targets can't delay those.
 package checks
@@ -9,34 +9,30 @@ package checks
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"hash/crc32"
 	"log/slog"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
 
 	"github.com/musterhq/muster/agent/checks/handler"
-	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/agent/probing/wheel"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-const (
-	// MaxInFlight is the usual limit of attempts at a time. It is enough for 4,096 silent targets without a pause between their attempts.
-	MaxInFlight = 4096
-	// retryAfter is the time from the start of an attempt that differs from the vote to the next attempt.
-	retryAfter = 2 * time.Second
-	// hurryGap is the time between two attempts outside their schedule. A burst of thousands would distort their durations.
-	hurryGap = time.Millisecond
-)
+// MaxInFlight is the usual limit of attempts at a time. It is enough for 4,096 silent targets without a pause between their attempts.
+const MaxInFlight = 4096
 
 // AttemptFunc makes one attempt at a target. It is called concurrently, and must return soon after ctx ends.
 type AttemptFunc func(ctx context.Context, target *spec.Target) *spec.CheckAttempt
 
 // Config configures a Voter.
 type Config struct {
-	// Compile prepares the attempts of a check. secrets has the values of Secrets by "NAME/KEY".
+	// Compile prepares the attempts of all checks with the same settings. secrets has the values of Secrets by "NAME/KEY".
 	Compile func(handler spec.CheckHandler, probe *spec.CheckProbe, secrets map[string][]byte) AttemptFunc
 	// MaxInFlight limits the attempts at a time. Further attempts start late.
 	MaxInFlight int
@@ -49,11 +45,17 @@ type Config struct {
 type Voter struct {
 	cfg   Config
 	slots *semaphore.Weighted
+	// start is the origin of the times in the schedule.
 	start time.Time
 	// ctx ends when Run returns. attempts counts the goroutines that use it.
 	ctx      context.Context
 	cancel   context.CancelFunc
 	attempts sync.WaitGroup
+	// wake notifies Run of an earlier attempt.
+	wake chan struct{}
+	// jobs passes attempts to the workers that idle counts.
+	jobs chan func()
+	idle atomic.Int32
 
 	mu      sync.Mutex
 	checks  map[string]*check // by UID
@@ -61,28 +63,42 @@ type Voter struct {
 	// out is the work for the open stream, or nil.
 	out *outbox
 	// hurried is the start of the latest attempt outside its schedule.
-	hurried time.Time
+	hurried time.Duration
+	wheel   wheel.Wheel[time.Duration, *target]
+	// load is the sum of target.load.
+	load     float64
+	compiled map[settingsKey]*settings
 }
 
 type check struct {
-	// settings has the probe and the Secrets, to detect their change.
-	settings *agentv1.CheckAssignment
-	handler  spec.CheckHandler
-	probe    spec.CheckProbe
-	attempt  AttemptFunc
-	targets  map[string]*target // by URL
+	*settings
+	targets map[string]*target // by URL
+}
+
+// settings is the compiled form of a probe and its Secrets. Checks with the same key share it, because it is larger than a target.
+type settings struct {
+	key     settingsKey
+	probe   spec.CheckProbe
+	attempt AttemptFunc
+	// users counts the checks. Voter.mu guards it.
+	users int
+}
+
+type settingsKey struct {
+	handler spec.CheckHandler
+	digest  [sha256.Size]byte
 }
 
 type target struct {
-	check  *check
-	parsed spec.Target
+	// settings is nil after the target's removal. The wheel keeps the target until it is due, and must not keep its Secrets.
+	settings *settings
+	parsed   spec.Target
 	// handle is 0 until the open stream has assigned the target.
 	handle uint64
 	// phase spreads the targets over their period.
-	phase            time.Duration
-	timer            *time.Timer
-	due              time.Time
-	running, removed bool
+	phase   time.Duration
+	due     time.Duration
+	running bool
 	// awaited means that the coordinator waits for the next attempt.
 	awaited bool
 	tally
@@ -91,18 +107,9 @@ type target struct {
 // New returns a Voter without targets.
 func New(cfg Config) *Voter {
 	v := &Voter{cfg: cfg, slots: semaphore.NewWeighted(int64(cfg.MaxInFlight)), start: time.Now(), checks: map[string]*check{},
-		handles: map[uint64]*target{}}
+		handles: map[uint64]*target{}, compiled: map[settingsKey]*settings{}, wake: make(chan struct{}, 1), jobs: make(chan func())}
 	v.ctx, v.cancel = context.WithCancel(context.Background())
 	return v
-}
-
-// Run blocks until ctx ends, and then stops all attempts.
-func (v *Voter) Run(ctx context.Context) error {
-	<-ctx.Done()
-	v.cancel()
-	v.Clear()
-	v.attempts.Wait()
-	return nil
 }
 
 // Clear forgets all checks and their Secrets. Call it when the node has been deleted.
@@ -120,94 +127,76 @@ func (v *Voter) removeCheckLocked(uid string) {
 			v.removeTargetLocked(target)
 		}
 		delete(v.checks, uid)
+		check.users--
+		if check.users == 0 {
+			delete(v.compiled, check.key)
+		}
 	}
 }
 
 func (v *Voter) removeTargetLocked(target *target) {
-	target.removed = true
-	target.timer.Stop()
+	v.load -= target.load()
+	target.settings = nil
 	delete(v.handles, target.handle)
 }
 
 func (v *Voter) newTargetLocked(check *check, parsed spec.Target) *target {
 	random := rand.NewPCG(cmp.Or(v.cfg.Seed, rand.Uint64()), uint64(crc32.ChecksumIEEE([]byte(parsed.Host))))
 	phase := time.Duration(random.Uint64() % uint64(check.probe.Period))
-	target := &target{check: check, parsed: parsed, phase: phase, tally: tally{vote: spec.VoteMissing}}
-	target.due = v.nextSlot(target, time.Now())
-	target.timer = time.AfterFunc(time.Until(target.due), func() { v.probe(target) })
+	target := &target{settings: check.settings, parsed: parsed, phase: phase, tally: tally{vote: spec.VoteMissing}}
+	v.load += target.load()
+	v.scheduleLocked(target, time.Since(v.start))
 	return target
 }
 
-// nextSlot returns the first time in the target's schedule after the given one.
-func (v *Voter) nextSlot(target *target, after time.Time) time.Time {
-	period := target.check.probe.Period
-	return after.Add(period - (after.Sub(v.start)+target.phase)%period)
-}
-
-// hurryLocked moves a target's next attempt forward, and has its result sent at once.
-func (v *Voter) hurryLocked(target *target) {
-	target.awaited = true
-	due := v.hurried.Add(hurryGap)
-	if now := time.Now(); due.Before(now) {
-		due = now
-	}
-	if !target.running && due.Before(target.due) {
-		v.hurried = due
-		target.due = due
-		target.timer.Reset(time.Until(due))
-	}
-}
-
-// probe makes a target's attempt and schedules the next one.
-func (v *Voter) probe(target *target) {
-	v.mu.Lock()
-	if target.running || target.removed || v.ctx.Err() != nil {
-		v.mu.Unlock()
-		return
-	}
-	target.running = true
-	v.attempts.Add(1)
-	v.mu.Unlock()
-	defer v.attempts.Done()
-	attempt := v.attempt(target.check, &target.parsed)
-
+// record counts and reports a target's attempt, and schedules the next one.
+func (v *Voter) record(target *target, attempt *spec.CheckAttempt) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	target.running = false
-	if target.removed || attempt == nil {
+	if target.settings == nil || attempt == nil {
 		return
 	}
 	before := target.tally
-	undecided := target.add(attempt, &target.check.probe)
-	if undecided {
-		target.due = attempt.Time.Add(min(retryAfter, target.check.probe.Period))
+	probe := &target.settings.probe
+	began := attempt.Time.Sub(v.start)
+	if undecided := target.add(attempt, probe); undecided {
+		v.queueLocked(target, began+min(retryAfter, probe.Period), hurryGap)
 	} else {
-		target.due = v.nextSlot(target, attempt.Time)
+		v.scheduleLocked(target, began)
 	}
-	target.timer.Reset(time.Until(target.due))
 	changed := before.last == nil || target.vote != before.vote || target.errored() != before.errored()
 	v.reportLocked(target, attempt, false, target.awaited || changed)
 	target.awaited = false
 }
 
-// attempt waits for a slot and makes an attempt. It returns nil if the Voter stops.
-func (v *Voter) attempt(check *check, target *spec.Target) *spec.CheckAttempt {
+// slotsOf returns the slots with which an attempt begins. Each address needs one. A wait for more during the attempt would use up its
+// timeout, so an attempt at all addresses begins with the maximum.
+func (v *Voter) slotsOf(settings *settings) int {
+	if settings.probe.Addresses == spec.AllAddresses {
+		return min(handler.MaxAddresses, v.cfg.MaxInFlight)
+	}
+	return 1
+}
+
+// acquire waits for the slots of an attempt. It returns false if the Voter stops.
+func (v *Voter) acquire(settings *settings) bool {
+	return v.slots.Acquire(v.ctx, int64(v.slotsOf(settings))) == nil
+}
+
+// attempt makes an attempt after acquire, and releases its slots. It returns nil if the Voter stops.
+func (v *Voter) attempt(settings *settings, target *spec.Target) *spec.CheckAttempt {
 	ctx := v.ctx
-	slots := 1
-	if check.probe.Addresses == spec.AllAddresses {
-		// Each address needs a slot. A wait for more during the attempt would use up its timeout, so it begins with the maximum.
-		slots = min(handler.MaxAddresses, v.cfg.MaxInFlight)
+	slots := v.slotsOf(settings)
+	if slots > 1 {
 		ctx = handler.WithAddressCount(ctx, func(count int) {
 			unused := max(0, slots-count)
 			v.slots.Release(int64(unused))
 			slots -= unused
 		})
 	}
-	if v.slots.Acquire(ctx, int64(slots)) != nil {
-		return nil
-	}
 	defer func() { v.slots.Release(int64(slots)) }()
-	attempt := check.attempt(ctx, target)
+	attempt := settings.attempt(ctx, target)
 	if v.ctx.Err() != nil {
 		return nil
 	}

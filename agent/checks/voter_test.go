@@ -280,7 +280,7 @@ func TestChangedSettingsDiscardTheVote(t *testing.T) {
 				change(changed)
 				f.assign(&agentv1.CheckAssignments{Checks: []*agentv1.CheckAssignment{changed}})
 				f.want(time.Second, "2:Missing:failure")
-				if f.voter.checks["t"].handler != handlerOf(changed) {
+				if f.voter.checks["t"].key.handler != spec.HandlerOf(changed.Targets[0].Url) {
 					t.Error("the check keeps its old handler")
 				}
 			})
@@ -331,12 +331,13 @@ func TestAttemptAtAllAddressesKeepsOneSlotForEach(t *testing.T) {
 		}
 		node, _ := handler.New(handler.Config{})
 		target, _ := spec.ParseTarget("tcp://127.0.0.1:1") // it is denied
-		all := &check{probe: spec.CheckProbe{Addresses: spec.AllAddresses, Timeout: time.Second}}
+		all := &settings{probe: spec.CheckProbe{Addresses: spec.AllAddresses, Timeout: time.Second}}
 		all.attempt = func(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
 			wantFree(0)
 			defer wantFree(handler.MaxAddresses - 1)
 			return node.Compile(target.Handler, &all.probe, nil).Attempt(ctx, target)
 		}
+		v.acquire(all)
 		v.attempt(all, &target)
 		wantFree(handler.MaxAddresses)
 	})
