@@ -219,10 +219,11 @@ mutants: ## check that the tests catch injected bugs (MUTANTS=alerts selects an 
 
 # The limit is a number of inputs. With a duration, Go 1.26 sometimes fails the run when the time is up (go.dev/issue/75804).
 .PHONY: fuzz
-fuzz: ## compare muster's probes with net/http and grpc-go, and send hostile reports (2,000 inputs each, or MUSTER_FUZZ)
+fuzz: ## compare the fast paths with net, net/http and grpc-go, and send hostile reports (2,000 inputs each, or MUSTER_FUZZ)
 	for name in HTTPAttempt HTTP2Attempt; do \
 		go test -run '^$$' -fuzz $$name -fuzztime $${MUSTER_FUZZ:-2000}x -fuzzminimizetime 20x ./agent/probing/attempt || exit; \
 	done
+	go test -run '^$$' -fuzz BothPaths -fuzztime $${MUSTER_FUZZ:-2000}x -fuzzminimizetime 20x ./agent/checks/handler
 	go test -run AfterAnyReports ./coordinator/checks/verdict -rapid.checks $${MUSTER_FUZZ:-2000}
 	go test -run '^$$' -fuzz Reports -fuzztime $$(($${MUSTER_FUZZ:-2000} / 50 + 10))x -fuzzminimizetime 1x ./coordinator/checks # 150 reports each
 

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -46,16 +47,30 @@ func (a *attempt) dial(host string, port int) (*conn, error) {
 func (a *attempt) attach(socket net.Conn) *conn {
 	deadline, _ := a.ctx.Deadline()
 	_ = socket.SetDeadline(deadline) // fails only for a closed socket
+	if stream, ok := socket.(*fast.Stream); ok {
+		stream.SetContext(a.parent)
+		return &conn{socket, socket, func() bool { return true }}
+	}
 	return &conn{socket, socket, context.AfterFunc(a.parent, func() { socket.Close() })}
 }
 
 // openSocket connects to one address. It does not apply the access rules.
 func (a *attempt) openSocket(ctx context.Context, network string, to netip.AddrPort) (net.Conn, *problem) {
-	socket, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, to.String())
+	socket, err := a.connect(ctx, network, to)
 	if err != nil {
 		return nil, a.explainConnect(to.Addr(), err)
 	}
 	return socket, nil
+}
+
+// connect takes the fast path if it can. Both paths differ only in their sockets: the same code reads and judges the response.
+func (a *attempt) connect(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
+	if a.fastPath && a.dialer != nil {
+		if stream, err := a.dialer.Dial(ctx, network, to); !errors.Is(err, errors.ErrUnsupported) {
+			return stream, err
+		}
+	}
+	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, to.String())
 }
 
 func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {
@@ -88,6 +103,10 @@ func (c *conn) abort() {
 // finish closes a TCP connection in order: it sends close_notify and FIN, and reads until the target closes too. Closing with unread
 // data would send a reset, which servers log, and which ends some of them. It returns the error of the last read, or nil.
 func (c *conn) finish() error {
+	if stream, ok := c.Conn.(*fast.Stream); ok { // without TLS, the last read has no alert to wait for
+		stream.Linger()
+		return nil
+	}
 	defer c.abort()
 	_ = c.closeWrite()
 	_, err := io.CopyN(io.Discard, c.Conn, closeBytes)
@@ -100,7 +119,7 @@ func (c *conn) closeWrite() error {
 	if t, ok := c.Conn.(*tls.Conn); ok {
 		_ = t.CloseWrite()
 	}
-	return c.socket.(*net.TCPConn).CloseWrite()
+	return c.socket.(interface{ CloseWrite() error }).CloseWrite()
 }
 
 // end stops the clock and closes the connection. After the timeout, it does not wait for the target.

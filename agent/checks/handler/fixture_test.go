@@ -29,6 +29,7 @@ import (
 	"github.com/miekg/dns"
 	"github.com/vishvananda/netlink"
 
+	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -152,12 +153,16 @@ func waitFor(t *testing.T, what string, done func() bool) {
 	}
 }
 
+// sharedDialer lets the tests reuse each other's sockets, as the checks of a node do.
+var sharedDialer = fast.NewDialer()
+
 // newNode returns the handlers of a node that trusts testCA. Unless cfg has rules, it may reach loopback addresses.
 func newNode(cfg Config) *Handlers {
 	if cfg.Allow == nil && cfg.Deny == nil {
 		cfg.Allow = []string{"127.0.0.0/8", "::1"}
 	}
 	h := must(New(cfg))
+	h.dialer = sharedDialer
 	h.roots = testCA.pool
 	h.resolver.etc = etcWith("nameserver "+nameServer, "127.0.0.1 localhost")
 	return h

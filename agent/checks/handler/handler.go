@@ -31,6 +31,7 @@ import (
 	"golang.org/x/net/http/httpproxy"
 	"golang.org/x/sync/semaphore"
 
+	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
@@ -79,6 +80,8 @@ type Handlers struct {
 	chains   *lru.Cache[digest, verifiedChain]
 	proxy    func(*url.URL) (*url.URL, error)
 	resolver resolverFiles
+	// dialer opens the connections of the fast path. Tests set it to nil to compare both paths.
+	dialer   *fast.Dialer
 	controls *lru.Cache[controlKey, *controlQuery]
 	// These semaphores limit the running plugins, the bodies above smallBody, their parsed JSON, and the expensive patterns at once.
 	plugins, largeBodies, documents, judges *semaphore.Weighted
@@ -93,6 +96,7 @@ func New(cfg Config) (h *Handlers, err error) {
 	}
 	h.chains, _ = lru.New[digest, verifiedChain](maxChains) // fails only for a size below 1
 	h.controls, _ = lru.New[controlKey, *controlQuery](maxControls)
+	h.dialer = fast.NewDialer()
 	h.resolver.etc = os.DirFS("/etc")
 	if h.access, err = newAccess(cfg); err != nil {
 		return nil, err
@@ -146,6 +150,8 @@ type Probe struct {
 	secrets map[string][]byte
 	tls     tlsSettings
 	run     runFunc
+	// fastPath means that the handler uses a connection from one goroutine, and begins with a write or with closing it.
+	fastPath bool
 }
 
 // Compile prepares the attempts of a check. secrets has the values of Secrets by "NAME/KEY". If the settings can't be used, for

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"crypto/tls"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -25,7 +26,7 @@ const maxRedirects = 20
 // oddInURL matches percent signs with their digits, and the characters that browsers escape in a URL.
 var oddInURL = regexp.MustCompile(`%[[:xdigit:]]{0,2}|[^!-~]`)
 
-var readers = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
+var buffers = sync.Pool{New: func() any { return bufio.NewReadWriter(bufio.NewReader(nil), bufio.NewWriter(nil)) }}
 
 // defaultHeader has the headers of every request, unless the check replaces them.
 var defaultHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
@@ -36,6 +37,8 @@ type httpProbe struct {
 	// header is for the target's own host. The other hosts of redirects get defaultHeader.
 	header http.Header
 	json   []*jsonassert.Assertion
+	// jsonText has all text of the JSON assertions.
+	jsonText string
 	// protocol is the name of the version in a handshake.
 	protocol string
 	// Each of these has the forbidden patterns, and then the required ones.
@@ -54,6 +57,7 @@ type hop struct {
 
 func compileHTTP(p *Probe) (_ runFunc, err error) {
 	h := &httpProbe{HTTPCheck: p.spec.HTTP.WithDefaults(), protocol: "http/1.1"}
+	p.fastPath = h.Version != "2"
 	if h.Version == "2" {
 		h.protocol = "h2"
 	}
@@ -66,6 +70,8 @@ func compileHTTP(p *Probe) (_ runFunc, err error) {
 	if h.json, err = compileJSON(h.JSON); err != nil {
 		return nil, err
 	}
+	assertions, _ := json.Marshal(h.JSON) // they have only strings and booleans
+	h.jsonText = string(assertions)
 	h.headerMatches = slices.Concat(h.FailIfHeaderMatches, h.FailIfHeaderNotMatches)
 	var patterns []string
 	for _, match := range h.headerMatches {
@@ -77,6 +83,9 @@ func compileHTTP(p *Probe) (_ runFunc, err error) {
 
 // compileHeaders returns a check's headers with the values of their Secrets, and the default headers.
 func (p *Probe) compileHeaders(headers []spec.CheckHeader) (http.Header, error) {
+	if len(headers) == 0 {
+		return defaultHeader, nil
+	}
 	compiled := http.Header{}
 	for _, header := range headers {
 		if ref := header.Secret; ref != nil {
@@ -138,9 +147,10 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 			go c.finish() //nolint:errcheck // it ends within closeWait, which must not count against the next request
 		}
 	}()
-	reader := readers.Get().(*bufio.Reader)
-	defer readers.Put(reader)
-	defer reader.Reset(nil)
+	buffer := buffers.Get().(*bufio.ReadWriter)
+	defer buffers.Put(buffer)
+	defer buffer.Reader.Reset(nil)
+	defer buffer.Writer.Reset(nil)
 	var resp *http.Response
 	if at.TLS {
 		err = a.handshakeHTTP(c, req, at.own, h.protocol)
@@ -150,10 +160,12 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	case at.TLS && h.protocol == "h2":
 		resp, err = a.roundTripHTTP2(c, req)
 	default:
-		_ = send(c) // after a failed write, the read explains more: the target may have sent a TLS alert or an early response
+		buffer.Writer.Reset(c)
+		_ = send(buffer.Writer)
+		_ = buffer.Flush() // after a failed write, the read explains more: the target may have sent a TLS alert or an early response
 		wire := &meter{Reader: c}
-		reader.Reset(wire)
-		resp, err = a.readResponse(req, reader, wire)
+		buffer.Reader.Reset(wire)
+		resp, err = a.readResponse(req, buffer.Reader, wire)
 	}
 	if err != nil {
 		return nil, h.suggestVersion(a, c, err)

@@ -109,7 +109,7 @@ func (t *transfer) read(raw io.Reader, resp *http.Response, keep bool) error {
 
 // keep stores the start of a body. One byte more than maxBody shows that there is more.
 func (t *transfer) keep(body io.Reader) error {
-	n, err := io.CopyBuffer(&t.kept, io.LimitReader(body, smallBody), make([]byte, 4<<10))
+	n, err := io.CopyBuffer(&t.kept, io.LimitReader(body, smallBody), make([]byte, 512))
 	if err != nil || n < smallBody {
 		return err
 	}

@@ -2,7 +2,6 @@ package handler
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"regexp"
@@ -43,12 +42,15 @@ func decodeText(raw string, header http.Header, cut bool) bodyText {
 	if isUnknown {
 		encoding = unicode.UTF8
 	}
-	text, _, _ := transform.String(unicode.BOMOverride(encoding.NewDecoder()), raw) // invalid bytes become U+FFFD
+	text := strings.TrimPrefix(raw, "\ufeff")
+	if name != "utf-8" || !utf8.ValidString(raw) {
+		text, _, _ = transform.String(unicode.BOMOverride(encoding.NewDecoder()), raw) // invalid bytes become U+FFFD
+	}
 	if cut {
 		text = strings.TrimSuffix(text, "\ufffd") // the cut may have split a character
 	}
 	hasInvalid := strings.ContainsRune(text, utf8.RuneError) && !utf8.ValidString(raw)
-	isWide := textType.MatchString(contentType) && strings.Contains(excerpt.Head(text, 4), "\x00") // UTF-32, or undeclared UTF-16
+	isWide := strings.Contains(excerpt.Head(text, 4), "\x00") && textType.MatchString(contentType) // UTF-32, or undeclared UTF-16
 	return bodyText{text, cut, isUnknown || hasInvalid, isUnknown && hasInvalid || isWide}
 }
 
@@ -90,7 +92,7 @@ func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 	for i, pattern := range h.bodyPatterns {
 		isForbidden := i < len(h.FailIfBodyMatchesRegexp)
 		at, isFinal := a.find(pattern, body.text)
-		if at != nil {
+		if at != nil && body.cut {
 			isFinal = at[1] < len(body.text) || !spec.LooksAhead.MatchString(pattern.String())
 		}
 		switch {
@@ -105,8 +107,7 @@ func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 	if len(h.JSON) == 0 {
 		return open
 	}
-	assertions, _ := json.Marshal(h.JSON) // they have only strings and booleans
-	if body.cut || body.mayHide(string(assertions)) {
+	if body.cut || body.mayHide(h.jsonText) {
 		return body.undecided("the JSON")
 	}
 	return cmp.Or(h.judgeJSON(a, body.text), open)

@@ -91,7 +91,10 @@ func (a *attempt) noteResponse(resp *http.Response) {
 func (a *attempt) readHead(reader *bufio.Reader) (*http.Response, error) {
 	lines := textproto.NewReader(reader)
 	line, err := lines.ReadLine()
-	parts := statusLine.FindStringSubmatch(line)
+	parts := []string{line, "1.1", "200"}
+	if !strings.HasPrefix(line, "HTTP/1.1 200 ") { // almost every response spares the pattern
+		parts = statusLine.FindStringSubmatch(line)
+	}
 	switch {
 	case err != nil:
 		return nil, err

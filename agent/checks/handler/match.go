@@ -16,8 +16,13 @@ const (
 	turn = 2 * time.Millisecond
 )
 
-// anchored matches a pattern that begins with an anchor.
-var anchored = regexp.MustCompile(`^(\(\?\w+\))?(\^|\\A)`)
+// isAnchored reports whether a pattern begins with an anchor, which may follow flags.
+func isAnchored(pattern string) bool {
+	if strings.HasPrefix(pattern, "(?") {
+		pattern = strings.TrimPrefix(strings.TrimLeft(pattern[2:], "imsU"), ")")
+	}
+	return strings.HasPrefix(pattern, "^") || strings.HasPrefix(pattern, `\A`)
+}
 
 func compilePatterns(patterns []string) (compiled []*regexp.Regexp, err error) {
 	compiled = make([]*regexp.Regexp, len(patterns))
@@ -39,7 +44,7 @@ func (a *attempt) find(re *regexp.Regexp, text string) (at []int, isFinal bool) 
 	prefix, _ := re.LiteralPrefix()
 	first := strings.Index(text, prefix) // much faster than FindReaderIndex
 	switch {
-	case anchored.MatchString(re.String()):
+	case isAnchored(re.String()):
 		first = 0
 	case first < 0:
 		return nil, false

@@ -27,6 +27,7 @@ type dialogue struct {
 
 func compileTCP(p *Probe) (runFunc, error) {
 	steps := cmp.Or(p.spec.TCP, &spec.TCPCheck{}).QueryResponse
+	p.fastPath = len(steps) == 0 || steps[0].Expect+steps[0].ExpectHex == ""
 	var patterns []string
 	for _, step := range steps {
 		patterns = append(patterns, step.Expect)

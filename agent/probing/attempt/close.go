@@ -1,6 +1,7 @@
 package attempt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -35,6 +36,8 @@ const (
 type socketPool struct {
 	// dialed is the number of connections from dial that are still in use. net/http closes them after the attempt has returned.
 	dialed atomic.Int32
+	// limit replaces maxLingering unless it is 0.
+	limit int
 
 	mu sync.Mutex
 	// spare stores disconnected IPv4 sockets for reuse. Reusing a socket is 20% cheaper than closing it and opening a new one.
@@ -83,7 +86,7 @@ func (p *socketPool) put(s socket, reusable, peerClosed bool) {
 		p.releaseLocked(s, true) // unlike close, disconnect sends no reset for unread data
 		return
 	}
-	if len(p.lingering) == maxLingering {
+	if len(p.lingering) == cmp.Or(p.limit, maxLingering) {
 		p.drainLocked(&p.lingering[0], true)
 		p.lingering = p.lingering[1:]
 	}

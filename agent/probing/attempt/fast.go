@@ -208,6 +208,10 @@ type conn struct {
 	slot int32
 	// next is the attempt's next step. After poller.add, only the poller goroutine uses it.
 	next stage
+
+	// resume is nil unless the conn is part of a Stream. The poller then only waits for the epoll events in awaited, and notifies resume.
+	resume  chan struct{}
+	awaited uint32
 }
 
 // socket is a TCP socket.
@@ -261,10 +265,16 @@ func (c *conn) advance(buf []byte) (next stage) {
 // begin connects and sends as much of the request as possible without blocking.
 func (c *conn) begin() stage {
 	c.request = c.q.appendRequest(c.request, c.to)
+	return c.dial()
+}
+
+// dial connects, with a new socket unless c has a spare one.
+func (c *conn) dial() stage {
 	if c.fd < 0 {
-		if err := c.open(); err != nil {
+		if err := c.open(unix.SOCK_STREAM); err != nil {
 			return c.dialFailed(err)
 		}
+		deferACK(c.fd)
 	}
 	switch err := connect(c.fd, c.to); {
 	case err == nil, errors.Is(err, unix.EINPROGRESS), errors.Is(err, unix.EINTR):
@@ -276,19 +286,21 @@ func (c *conn) begin() stage {
 	}
 }
 
-func (c *conn) open() (err error) {
+func (c *conn) open(socketType int) (err error) {
 	family := unix.AF_INET
 	if c.to.Addr().Is6() {
 		family = unix.AF_INET6
 	}
-	if c.fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0); err == nil {
-		deferACK(c.fd)
-	}
+	c.fd, err = unix.Socket(family, socketType|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	return os.NewSyscallError("socket", err)
 }
 
 // dialFailed fails the attempt with the message that package net would give for a failed dial.
 func (c *conn) dialFailed(err error) stage {
+	if c.resume != nil {
+		c.err = err
+		return finished
+	}
 	err = &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(c.to), Err: err}
 	if c.q.Probe.HTTP != nil {
 		return c.getFailed(err)
@@ -429,6 +441,8 @@ func (h *head) evaluate(read []byte, full bool) (stage, Result) {
 // expire fails an attempt that has timed out or was canceled.
 func (c *conn) expire() stage {
 	switch err := c.ctx.Err(); {
+	case c.resume != nil:
+		return finished
 	case err != nil && c.q.Probe.HTTP != nil:
 		return c.getFailed(err)
 	case err != nil:
@@ -457,6 +471,8 @@ func (c *conn) handOver(client *httpClient) Result {
 // poller finishes the TCP and HTTP probe attempts that must wait for their socket. It uses one goroutine for all of them.
 type poller struct {
 	client *httpClient
+	// interval is how often the poller looks for canceled attempts.
+	interval time.Duration
 
 	mu sync.Mutex
 	// poll is an epoll instance that is itself watched by Go's network poller. It is created on first use.
@@ -516,7 +532,9 @@ func (w *poller) add(c *conn) error {
 // watch arms a one-shot epoll event for the attempt's socket.
 func (w *poller) watch(c *conn, generation int32) error {
 	ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT, Fd: c.slot, Pad: generation}
-	if len(c.request) == 0 || c.sent < len(c.request) {
+	if c.resume != nil {
+		ev.Events = c.awaited | unix.EPOLLONESHOT
+	} else if len(c.request) == 0 || c.sent < len(c.request) {
 		ev.Events |= unix.EPOLLOUT
 	}
 	op := unix.EPOLL_CTL_ADD
@@ -525,6 +543,21 @@ func (w *poller) watch(c *conn, generation int32) error {
 	}
 	c.watched = true
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(w.epoll, op, c.fd, &ev))
+}
+
+// sweepNow makes the poller look for canceled attempts at once.
+func (w *poller) sweepNow() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.nextDeadline = time.Now()
+	_ = w.poll.SetReadDeadline(w.nextDeadline)
+}
+
+// open creates the epoll instance, unless it exists.
+func (w *poller) open() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.openLocked()
 }
 
 func (w *poller) openLocked() error {
@@ -560,7 +593,7 @@ func (w *poller) serve() {
 		n = 0
 		_ = raw.Read(poll) // an error only means that the read deadline has passed
 		w.ended = w.step(w.events[:n], w.buf[:], w.ended[:0])
-		if now := time.Now(); n == 0 || now.Sub(swept) >= sweepInterval {
+		if now := time.Now(); n == 0 || now.Sub(swept) >= w.interval {
 			w.ended = w.sweep(now, w.ended)
 			swept = now
 		}
@@ -579,9 +612,9 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 		_ = w.poll.SetReadDeadline(time.Time{}) // avoid a useless wake-up
 		return false
 	}
-	at := swept.Add(sweepInterval)
+	at := swept.Add(w.interval)
 	if at.Before(now) {
-		at = now.Add(sweepInterval)
+		at = now.Add(w.interval)
 	}
 	if w.nextDeadline.Before(at) {
 		at = w.nextDeadline
@@ -606,6 +639,8 @@ func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*co
 		switch {
 		case c == nil:
 			continue
+		case c.resume != nil:
+			c.next = finished
 		case c.deadline.Before(now):
 			c.next = c.expire() // a response after the deadline does not count
 		default:
@@ -667,12 +702,15 @@ func (w *poller) finish(ended []*conn) {
 	}
 	w.mu.Unlock()
 	for _, c := range ended {
-		if c.next == fallBack {
+		switch {
+		case c.resume != nil:
+			c.resume <- struct{}{}
+		case c.next == fallBack:
 			go func() { c.done.Done(c.handOver(w.client)) }()
-			continue
+		default:
+			done, result := c.done, c.result
+			c.release(w.client.sockets)
+			done.Done(result)
 		}
-		done, result := c.done, c.result
-		c.release(w.client.sockets)
-		done.Done(result)
 	}
 }

@@ -6,6 +6,8 @@
 // TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets directly (fast.go). It gives
 // the same results as the standard path (probe.go, http.go) with less CPU. gRPC and HTTPS probes exchange one request
 // directly (frames.go, https.go), and use grpc-go or http.Transport only for what is unusual. All end their connections in close.go.
+//
+// [Dialer] gives checks their own instance of the fast path (stream.go).
 package attempt
 
 import (
@@ -101,7 +103,7 @@ type Attempter struct {
 // New returns an Attempter that runs exec probes with e.
 func New(e Execer) *Attempter {
 	client := newHTTPClient(&socketPool{})
-	return &Attempter{exec: e, http: client, sockets: client.sockets, poller: poller{client: client}}
+	return &Attempter{exec: e, http: client, sockets: client.sockets, poller: poller{client: client, interval: sweepInterval}}
 }
 
 func errored(err error) Result {

@@ -27,10 +27,13 @@ func connect(fd int, to netip.AddrPort) error {
 // deferACK saves a packet: the last ACK of the handshake travels with the request or the FIN. If neither follows, Linux sends it after
 // 200 ms. The option is TCP_DEFER_ACCEPT, which has this effect on a client's socket. It still applies after disconnect. An error only
 // costs that packet.
-func deferACK(fd int) {
+func deferACK(fd int) { enable(fd, unix.TCP_DEFER_ACCEPT) }
+
+// enable turns a TCP option on.
+func enable(fd int, option uintptr) {
 	on := int32(1)
 	_, _, _ = unix.RawSyscall6(unix.SYS_SETSOCKOPT,
-		uintptr(fd), unix.IPPROTO_TCP, unix.TCP_DEFER_ACCEPT, uintptr(unsafe.Pointer(&on)), unsafe.Sizeof(on), 0)
+		uintptr(fd), unix.IPPROTO_TCP, option, uintptr(unsafe.Pointer(&on)), unsafe.Sizeof(on), 0)
 }
 
 // shutdown sends FIN. The socket can still receive.

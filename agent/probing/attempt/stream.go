@@ -1,0 +1,176 @@
+package attempt
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file offers the sockets and the poller of the fast path to checks. A check has its own rules for a response, so it gets the
+// bytes and not a Result.
+
+// Dialer opens Streams. It has its own poller and sockets, so its load can't delay an Attempter. It is safe for concurrent use.
+type Dialer struct {
+	sockets socketPool
+	poller  poller
+}
+
+// NewDialer returns a Dialer. Its lingering sockets take at most a sixteenth of the descriptors of the process.
+func NewDialer() *Dialer {
+	var files unix.Rlimit
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // never fails
+	return &Dialer{
+		sockets: socketPool{limit: int(min(maxLingering, files.Cur/16))},
+		poller:  poller{interval: time.Hour}, // a Stream reports the end of its context itself
+	}
+}
+
+// Stream is a connection that costs less than one of package net. Only one goroutine at a time may use it, also for Close.
+// It has one deadline for both directions, and its errors do not name the addresses.
+type Stream struct {
+	conn
+	dialer *Dialer
+}
+
+// Dial connects over "tcp" or "udp". ctx must have a deadline, and also limits the use of the Stream. The error is errors.ErrUnsupported
+// if the caller must use package net.
+//
+// The caller must write or close first. Until then, a TCP server may not see the connection for 200 ms; see deferACK.
+func (d *Dialer) Dial(ctx context.Context, network string, to netip.AddrPort) (*Stream, error) {
+	if to.Addr().Zone() != "" || ctx.Err() != nil || d.poller.open() != nil {
+		return nil, errors.ErrUnsupported
+	}
+	s := &Stream{conn{to: to, ctx: ctx, socket: socket{fd: -1}, resume: make(chan struct{}, 1)}, d}
+	s.deadline, _ = ctx.Deadline()
+	connect := s.connectTCP
+	if network == "udp" {
+		connect = s.connectUDP
+	}
+	if err := connect(); err != nil {
+		s.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *Stream) connectTCP() error {
+	if s.to.Addr().Is4() {
+		s.socket = s.dialer.sockets.take()
+	}
+	next := s.dial()
+	for ; next == wait; next = s.finishConnect() {
+		if err := s.await(unix.EPOLLOUT); err != nil {
+			return err
+		}
+	}
+	if next == fallBack {
+		return errors.ErrUnsupported
+	}
+	return s.err
+}
+
+func (s *Stream) connectUDP() error {
+	if err := s.open(unix.SOCK_DGRAM); err != nil {
+		return err
+	}
+	return connect(s.fd, s.to)
+}
+
+// await blocks until the socket has one of the epoll events, or until the Stream's time is over.
+func (s *Stream) await(events uint32) error {
+	s.awaited, s.next = events, wait
+	if err := s.dialer.poller.add(&s.conn); err != nil {
+		return err
+	}
+	select {
+	case <-s.resume:
+	case <-s.ctx.Done():
+		s.dialer.poller.sweepNow()
+		<-s.resume
+	}
+	return s.expired()
+}
+
+// expired returns an error after the deadline or the end of the context.
+func (s *Stream) expired() error {
+	if time.Until(s.deadline) <= 0 {
+		return os.ErrDeadlineExceeded
+	}
+	return s.ctx.Err()
+}
+
+// transfer reads or writes once, as soon as the socket is ready for it.
+func (s *Stream) transfer(call func(int, []byte) (int, error), p []byte, events uint32) (int, error) {
+	err := s.expired()
+	for ; err == nil; err = s.await(events) {
+		if n, err := call(s.fd, p); !errors.Is(err, unix.EAGAIN) {
+			return max(0, n), err
+		}
+	}
+	return 0, err
+}
+
+func (s *Stream) Read(p []byte) (int, error) {
+	n, err := s.transfer(read, p, unix.EPOLLIN)
+	if n == 0 && err == nil && len(p) > 0 {
+		return 0, io.EOF
+	}
+	return n, err
+}
+
+func (s *Stream) Write(p []byte) (sent int, err error) {
+	if s.sent > 0 { // Nagle's algorithm would delay this write until the earlier one is acknowledged
+		enable(s.fd, unix.TCP_NODELAY)
+	}
+	for n := 0; sent < len(p) && err == nil; sent += n {
+		n, err = s.transfer(write, p[sent:], unix.EPOLLOUT)
+	}
+	s.sent += sent
+	return sent, err
+}
+
+// CloseWrite sends FIN.
+func (s *Stream) CloseWrite() error { return shutdown(s.fd) }
+
+// Close closes the socket at once. Unread data causes a reset.
+func (s *Stream) Close() error {
+	if s.fd >= 0 {
+		closeSocket(s.fd)
+	}
+	s.fd = -1
+	return nil
+}
+
+// Linger closes a TCP connection without a reset, and does not wait for the server; see close.go.
+func (s *Stream) Linger() {
+	// After a request, the server may close first. A reused socket could not repeat its last FIN then, which a distant server may need.
+	s.dialer.sockets.put(s.socket, s.to.Addr().Is4() && s.sent == 0, false)
+	s.fd = -1
+}
+
+// SetContext replaces the context of Dial. The deadline stays.
+func (s *Stream) SetContext(ctx context.Context) { s.ctx = ctx }
+
+// SetDeadline limits later reads and writes. The time must not be zero.
+func (s *Stream) SetDeadline(t time.Time) error {
+	s.deadline = t
+	return nil
+}
+
+// SetReadDeadline is the same as SetDeadline.
+func (s *Stream) SetReadDeadline(t time.Time) error { return s.SetDeadline(t) }
+
+// SetWriteDeadline does nothing. crypto/tls uses it to forbid writes after close_notify, which must not end the reads.
+func (s *Stream) SetWriteDeadline(time.Time) error { return nil }
+
+// LocalAddr implements net.Conn.
+func (s *Stream) LocalAddr() net.Addr { return net.TCPAddrFromAddrPort(localAddr(s.fd)) }
+
+// RemoteAddr implements net.Conn.
+func (s *Stream) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(s.to) }
