@@ -11,7 +11,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
-	"strings"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -91,14 +91,22 @@ func startExporter(ctx context.Context, j *driverJob) (*exporter, error) {
 	if err != nil {
 		return nil, err
 	}
+	dir, err := os.MkdirTemp("", "muster-peers-exporter-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	config := filepath.Join(dir, "blackbox.yaml") // not a pipe, because version 0.29 reads the file twice
+	if err := os.WriteFile(config, []byte(exporterConfig), 0o600); err != nil {
+		return nil, err
+	}
 	e := &exporter{ended: make(chan struct{}), base: "http://" + address, client: &http.Client{
 		Timeout: scrapeTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: maxScrapes, DisableCompression: true},
 	}}
 	stderr := &harness.TailBuffer{}
-	e.cmd = exec.Command(j.Program, "--config.file", "/dev/stdin", "--web.listen-address", address,
+	e.cmd = exec.Command(j.Program, "--config.file", config, "--web.listen-address", address,
 		"--log.level", "error") //nolint:gosec // the user chose the program
 	e.cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
-	e.cmd.Stdin = strings.NewReader(exporterConfig)
 	e.cmd.Stderr = stderr
 	e.cmd.WaitDelay = time.Second
 	e.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
