@@ -92,7 +92,10 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 		t.described = make([]fleet.Node, len(nodes))
 		t.describedUntil = now + resyncInterval
 	}
-	in := failover.Input{Now: now, Wall: time.Now(), Lag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL, Nodes: t.signals}
+	in := failover.Input{
+		Now: now, Wall: time.Now(), Lag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL,
+		Nodes: t.signals, SpareCapacity: t.spareCapacity,
+	}
 	if t.deps.Coordinators != nil {
 		in.Coordinators = len(slices.DeleteFunc(t.deps.Coordinators(), t.deps.IsLocal))
 	}
@@ -113,11 +116,17 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })
 			t.readPoll(now, s)
 		}
-		if s.Stored == spec.VerdictReady && n.Info != nil {
-			in.SpareCapacity += max(0, int(n.Info.MaxPods)-len(perNode[n.Name]))
-		}
 	}
 	return in
+}
+
+func (t *loop) spareCapacity() (pods int) {
+	for _, n := range t.index.Nodes {
+		if n.Verdict() == spec.VerdictReady && n.Info != nil {
+			pods += max(0, int(n.Info.MaxPods)-len(t.index.ByNode[n.Name]))
+		}
+	}
+	return pods
 }
 
 // describe returns the signals that follow from a node's records. It also passes the stored lease to the node's fence.Sealer.
@@ -204,9 +213,12 @@ func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 	for i := range nodes {
 		at := (first + i) % len(nodes)
 		s := &t.signals[at]
+		witnesses := t.plan.Poll[s.Node]
+		if witnesses == 0 {
+			continue
+		}
 		evacuated := s.Stored == spec.VerdictLost && !s.HasPods && !s.StoredFrozen
-		switch witnesses := t.plan.Poll[s.Node]; {
-		case witnesses == 0:
+		switch {
 		case evacuated && t.plan.Doubt: // leave the few polls to the other nodes
 		case t.polling.rate.TokensAt(clock) < float64(cost):
 			t.plan.Recheck = min(t.plan.Recheck, now+time.Duration(cost)*minPause)

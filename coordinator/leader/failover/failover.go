@@ -83,8 +83,8 @@ type Input struct {
 	// LeaseTTL is the duration of node leases.
 	LeaseTTL time.Duration
 	Nodes    []Signals
-	// SpareCapacity is the number of additional pods that the Ready nodes can run.
-	SpareCapacity int
+	// SpareCapacity returns the number of additional pods that the Ready nodes can run.
+	SpareCapacity func() int
 	// Coordinators is the number of coordinators on other machines that answer.
 	Coordinators int
 

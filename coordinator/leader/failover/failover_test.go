@@ -70,7 +70,7 @@ func (f *fleet) tick(d time.Duration) Plan {
 	}
 	f.plan = f.Decide(Input{
 		Now: f.now, Wall: time.Unix(0, 0).Add(f.now), Lag: f.loopLag, AgentGrace: grace,
-		LeaseTTL: lease, Nodes: f.nodes, SpareCapacity: f.free, Coordinators: f.coordinators,
+		LeaseTTL: lease, Nodes: f.nodes, SpareCapacity: func() int { return f.free }, Coordinators: f.coordinators,
 	})
 	for name, st := range f.plan.Status {
 		s := f.node(name)

@@ -38,7 +38,7 @@ func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	t.lostAtFreeze = nil
 	// Limit the rate of moves if many nodes are lost. massLoss counts only recently lost nodes, so also check the total.
 	if c.massLoss() || isMassLoss(len(lost), c.readyNow+len(lost)) {
-		p.MovesPerSecond = max(1, in.SpareCapacity/5)
+		p.MovesPerSecond = max(1, in.SpareCapacity()/5)
 	}
 	p.Evacuate = lost
 }

@@ -62,7 +62,10 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 // observeNode updates the Tracker's state for one node from s, and returns that state. A short lag of the coordinator does not
 // count as silence of the node.
 func (t *Tracker) observeNode(s *Signals, in *Input) *node {
-	n := t.nodes[s.Node]
+	n := s.state
+	if n == nil || in.Now == t.startedAt { // s may come from an earlier Tracker
+		n = t.nodes[s.Node]
+	}
 	if n == nil {
 		// The node is new to this leader. Start with the stored verdict, and measure the node's silence from now.
 		n = &node{

@@ -88,7 +88,7 @@ type Signals struct {
 	// StoredFrozen is NodeStatus.Frozen in the store.
 	StoredFrozen bool
 
-	// state is set by Tracker.observeFleet, to save further lookups.
+	// state is set by Tracker.observeFleet, to save lookups. So a caller may reuse a Signals only for the same node.
 	state *node
 }
 
