@@ -11,7 +11,6 @@ import (
 	"os/signal"
 	"runtime"
 	"runtime/debug"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -39,8 +38,8 @@ type job struct {
 	Config
 	// ClientConfig is the path of an admin's client config.
 	ClientConfig string
-	// CoordinatorPID identifies the process to measure.
-	CoordinatorPID int
+	// PIDs has the process of each running coordinator, by its name.
+	PIDs map[string]int
 	// Guard is the address of the fake guard that the simulated nodes share. The guard runs in the parent process, so that busy
 	// agents cannot delay its answers.
 	Guard string
@@ -48,8 +47,8 @@ type job struct {
 
 // parentMessage is a message to the process that runs the simulated agents. At most one field is set.
 type parentMessage struct {
-	// CoordinatorPID is the PID of the new coordinator.
-	CoordinatorPID int `json:",omitempty"`
+	// PIDs replaces job.PIDs. It is the response to each request.
+	PIDs map[string]int `json:",omitempty"`
 	// Recovered means that the load test's main process has received all probe verdicts from the new coordinator.
 	Recovered bool `json:",omitempty"`
 }
@@ -58,20 +57,22 @@ type parentMessage struct {
 type agentsMessage struct {
 	// Activity describes the current step, for the progress line.
 	Activity string `json:",omitempty"`
-	// External describes the user's own coordinator, which the test did not start. If the test cannot use that coordinator,
-	// Refused is sent instead.
+	// External describes the user's own coordinator, which the test did not start.
 	External *ExternalCoordinator `json:",omitempty"`
-	// Refused is the reason why the test cannot use the external coordinator.
-	Refused string       `json:",omitempty"`
-	Sample  *Sample      `json:",omitempty"`
-	Run     *measurement `json:",omitempty"`
-	// Churned is the result of the churn phase, which replaces pods and cuts connections.
-	Churned *ChurnResult `json:",omitempty"`
-	// AddFollowers asks the load test's main process to start the other coordinators, and then to send an empty parentMessage.
+	// Failed is the error that has ended the test, if there is nothing to clean up.
+	Failed string       `json:",omitempty"`
+	Phase  *Phase       `json:",omitempty"`
+	Sample *Sample      `json:",omitempty"`
+	Run    *measurement `json:",omitempty"`
+	// AddFollowers asks the load test's main process to start the other coordinators.
 	AddFollowers bool `json:",omitempty"`
-	// Kill asks the load test's main process to kill and restart the coordinator.
-	Kill bool `json:",omitempty"`
-	// Restarted ends the phase that restarts the coordinator. Only its fields about leases are set.
+	// Throttle asks the main process to throttle the coordinators for Config.Throttle.
+	Throttle bool `json:",omitempty"`
+	// Killed names the leader that was just killed. The main process observes the recovery, and restarts a lone coordinator.
+	Killed string `json:",omitempty"`
+	// Churned has the results of churn, rollout and node loss.
+	Churned *ChurnResult `json:",omitempty"`
+	// Restarted ends the test. Only its fields about leases are set.
 	Restarted *RestartResult `json:",omitempty"`
 }
 
@@ -116,19 +117,14 @@ type measurement struct {
 // garbage collection rare, which leaves more CPU time for the coordinator.
 const agentsGCPercent = 400
 
-// pauseGC disables garbage collection until the returned function is called. With 5,000 agents, a collection delays lease
-// renewals by a second, and the coordinator would then mark nodes as unreachable.
+// pauseGC disables garbage collection for the rest of the test. With 5,000 agents, a collection delays lease renewals by a second.
 //
 // A collection still runs if the process reaches a memory limit. That limit is at least a third of the machine's memory.
-func pauseGC() (release func()) {
+func pauseGC() {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	was := debug.SetMemoryLimit(max(int64(m.Sys)*2, harness.ThisMachine().MemoryBytes/3)) //nolint:gosec // memory sizes fit in int64
+	debug.SetMemoryLimit(max(int64(m.Sys)*2, harness.ThisMachine().MemoryBytes/3)) //nolint:gosec // memory sizes fit in int64
 	debug.SetGCPercent(-1)
-	return func() {
-		debug.SetGCPercent(agentsGCPercent)
-		debug.SetMemoryLimit(was)
-	}
 }
 
 // RunAgents implements the child process that runs the simulated agents. Its input is a job, and its output is a stream of
@@ -151,8 +147,8 @@ func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	switch {
 	case f.needsCleanup:
 		err = errors.Join(err, f.cleanUp(ctx))
-	case j.External != nil && err != nil:
-		err = f.send(agentsMessage{Refused: err.Error()})
+	case err != nil:
+		err = f.send(agentsMessage{Failed: err.Error()})
 	}
 	f.close()
 	return err
@@ -160,13 +156,12 @@ func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 
 // close closes all agent sessions and the admin connection.
 func (f *fleet) close() {
-	all := slices.Concat(f.agents, f.lost)
-	for _, a := range all {
+	for _, a := range f.agents {
 		if a.stop != nil {
 			a.stop()
 		}
 	}
-	for _, a := range all {
+	for _, a := range f.agents {
 		a.close()
 	}
 	if f.conn != nil {
@@ -190,9 +185,8 @@ type fleet struct {
 	conn     *grpc.ClientConn
 	target   clientconfig.Context
 	agents   []*simulatedAgent
-	// lost contains the agents that loseNodes has disconnected.
-	lost []*simulatedAgent
-	// guardToLose is the guard of those agents. It answers until their loss, or else one late renewal would make them Lost.
+	// guardToLose is the guard of the agents that loseNodes disconnects. It answers until their loss, or else one late renewal would
+	// make them Lost.
 	guardToLose net.Listener
 	// label is the value of simulatedLabel on this test's nodes and pods. It is random.
 	label string
@@ -206,6 +200,16 @@ type fleet struct {
 	offered      atomic.Int64
 	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
 	backgroundRate float64
+	monitor        monitor
+	// latency is the result of measureChanges.
+	latency watcherTimes
+	// churned collects the results of churn, rollout and node loss.
+	churned ChurnResult
+	// killed is when the test killed the leader.
+	killed time.Time
+	// leaderCPU and lastCPU, which is keyed by PID, belong to leaderUsage.
+	leaderCPU time.Duration
+	lastCPU   map[int]time.Duration
 
 	pods        musterv1.PodServiceClient
 	deployments musterv1.DeploymentServiceClient
@@ -228,83 +232,30 @@ func (f *fleet) run(ctx context.Context) (err error) {
 		}
 		f.needsCleanup = true
 	}
-	f.progress("joining %d agents", f.job.Agents)
-	if err := f.join(ctx); err != nil {
-		return err
-	}
-	if err := harness.Parallel(ctx, maxConcurrentCalls, len(f.agents), f.connect); err != nil {
-		return err
-	}
-	if f.job.External != nil {
-		if err := f.taintNodes(ctx); err != nil {
-			return err
-		}
-	}
 	f.watcher = &watcher{target: f.target, sent: map[probeKey]sentChange{}, took: harness.NewHistogram(3), recent: harness.NewHistogram(3)}
 	return harness.During(ctx, func(ctx context.Context, g *errgroup.Group) error {
-		f.progress("placing %d pods", f.job.Agents*f.job.Pods)
-		if err := f.place(ctx); err != nil {
+		g.Go(func() error { return f.monitor.measureLag(ctx) })
+		g.Go(func() error { return f.monitor.followTerms(ctx, musterv1.NewCoordinatorServiceClient(f.conn)) })
+		if err := f.phase(ctx, "join", time.Duration(f.job.Agents)*timePerObject, f.join); err != nil {
 			return err
 		}
-		if f.job.Coordinators > 1 {
-			if _, err := f.ask(ctx, agentsMessage{AddFollowers: true}); err != nil {
-				return err
-			}
+		g.Go(func() error { return follow(ctx, f.target, watchNodes, f.monitor.observeNode) })
+		if err := f.phase(ctx, "placement", time.Duration(f.job.Agents*f.job.Pods)*timePerObject, f.place); err != nil {
+			return err
 		}
 		f.pickChanging()
 		watching, unwatch := context.WithCancel(ctx)
 		defer unwatch()
 		f.unwatch = unwatch
 		g.Go(func() error { return f.watcher.run(watching) })
-		if err := f.settle(ctx); err != nil {
+		if err := f.phase(ctx, "preparation", settleTimeout, f.prepare); err != nil {
 			return err
 		}
-		if err := f.measureBackground(ctx); err != nil {
-			return err
-		}
+		agents := f.agents // loseNodes changes the field
 		g.Go(func() error { return f.toggleVerdicts(ctx) })
-		for i, a := range f.agents {
-			g.Go(func() error {
-				a.feed(ctx, f.changing[a], f.job.Period, f.job.Seed+uint64(i), func(n int) { f.offered.Add(int64(n)) })
-				return nil
-			})
-		}
+		g.Go(func() error { return f.feed(ctx, agents) })
 		return f.runPhases(ctx)
 	})
-}
-
-// runPhases runs the warm-up, the steady-state measurements, and the optional churn and restart phases.
-func (f *fleet) runPhases(ctx context.Context) error {
-	release := func() {}
-	measure := f.measure
-	// Pause garbage collection, because it can delay lease renewals. Late renewals cause store writes, and the steady state must
-	// have none.
-	if !f.job.IngestOnly {
-		release = pauseGC()
-		measure = f.measureSteady
-	}
-	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
-		return err
-	}
-	for range f.job.Runs {
-		r, err := measure(ctx)
-		if err != nil {
-			return err
-		}
-		if err := f.send(agentsMessage{Run: r}); err != nil {
-			return err
-		}
-	}
-	release()
-	if !f.job.IngestOnly {
-		if err := f.churn(ctx); err != nil {
-			return err
-		}
-	}
-	if f.job.restarts() {
-		return f.restart(ctx)
-	}
-	return nil
 }
 
 // dial connects to the coordinator as an admin.
@@ -334,19 +285,19 @@ func (f *fleet) retry(
 	return err
 }
 
-// ask sends a message to the parent process, and waits for the response.
-func (f *fleet) ask(ctx context.Context, m agentsMessage) (response parentMessage, err error) {
+// ask sends a request to the parent process, and waits until it is done.
+func (f *fleet) ask(ctx context.Context, m agentsMessage) error {
 	if err := f.send(m); err != nil {
-		return response, err
+		return err
 	}
 	select {
 	case <-ctx.Done():
-		return response, ctx.Err()
+		return ctx.Err()
 	case line := <-f.updates:
-		if err := json.Unmarshal(line, &response); err != nil {
-			return response, fmt.Errorf("read from the parent process: %w", err)
-		}
-		return response, nil
+		var response parentMessage
+		err := json.Unmarshal(line, &response)
+		f.job.PIDs = response.PIDs
+		return err
 	}
 }
 
@@ -360,14 +311,17 @@ const testNamespace = "loadtest"
 
 func (f *fleet) nodeName(i int) string { return fmt.Sprintf("loadtest-%d", i) }
 
-// join uses join tokens to obtain a certificate for each agent, as real agents do.
+// join uses join tokens to obtain a certificate for each agent, as real agents do. It then connects the agents.
 func (f *fleet) join(ctx context.Context) error {
 	for from := 0; from < f.job.Agents; from += maxTokenUses {
 		if err := f.joinBatch(ctx, from, min(f.job.Agents, from+maxTokenUses)); err != nil {
 			return err
 		}
 	}
-	return nil
+	if err := harness.Parallel(ctx, maxConcurrentCalls, len(f.agents), f.connect); err != nil || f.job.External == nil {
+		return err
+	}
+	return f.taintNodes(ctx)
 }
 
 // maxTokenUses is the API's limit on the uses of one token.
@@ -417,24 +371,23 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 		if err != nil {
 			return fmt.Errorf("join as %s: %w", node, err)
 		}
-		guard := f.job.Guard
-		if i >= f.job.Agents-f.nodesToLose() {
-			guard = f.guardToLose.Addr().String()
-		}
-		f.agents = append(f.agents, newSimulatedAgent(node, f.label, f.podCapacity(), f.job.External == nil, guard, f.target.Server, creds))
+		f.agents = append(f.agents, f.newAgent(i, creds))
 	}
 	return nil
 }
 
-// connect starts the i-th agent, and waits a while for its session. Real machines don't all join at the same moment either.
+// connect starts the i-th agent, and waits for its session. Real machines don't all join at the same moment either.
 func (f *fleet) connect(ctx context.Context, i int) error {
 	f.agents[i].start(ctx)
-	for end := time.Now().Add(time.Second); time.Now().Before(end) && wake.Sleep(ctx, 10*time.Millisecond); {
-		if up, _ := f.agents[i].session.Up(); up {
-			break
+	for {
+		up, err := f.agents[i].session.Up()
+		if up {
+			return nil
+		}
+		if !wake.Sleep(ctx, 10*time.Millisecond) {
+			return errors.Join(ctx.Err(), err)
 		}
 	}
-	return nil
 }
 
 // pod returns the i-th test pod. Its probes are simulated and never run.
@@ -460,39 +413,24 @@ func (f *fleet) pod(i int) *spec.Pod {
 // place creates the pods and waits until all of them are assigned to agents.
 func (f *fleet) place(ctx context.Context) error {
 	all := f.job.Agents * f.job.Pods
-	reporting, stop := context.WithCancel(ctx)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		for wake.Sleep(reporting, harness.SampleInterval) {
-			f.progress("placing %d pods: %d are assigned", all, f.assigned())
-		}
-	}()
-	defer func() {
-		stop()
-		<-done
-	}()
 	if err := f.deploy(ctx, "1"); err != nil {
 		return fmt.Errorf("create a Deployment: %w", err)
 	}
-	if err := harness.Parallel(ctx, maxConcurrentCalls, all-f.rolloutPods(), f.createPod); err != nil {
-		return fmt.Errorf("create a pod: %w", err)
-	}
-	return f.waitAssigned(ctx, time.Minute+time.Duration(all)*20*time.Millisecond, 100*time.Millisecond)
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return harness.Parallel(ctx, maxConcurrentCalls, all-f.rolloutPods(), f.createPod) })
+	g.Go(func() error { return f.waitAssigned(ctx) })
+	return g.Wait()
 }
 
-// waitAssigned polls until all pods of the test are assigned to agents.
-func (f *fleet) waitAssigned(ctx context.Context, timeout, interval time.Duration) error {
-	all := f.job.Agents * f.job.Pods
-	for deadline := time.Now().Add(timeout); f.assigned() != all; {
-		if time.Now().After(deadline) {
-			return fmt.Errorf("place the pods: %d of %d are assigned after %v", f.assigned(), all, timeout)
+// waitAssigned waits until all pods of the test are assigned to agents.
+func (f *fleet) waitAssigned(ctx context.Context) error {
+	return f.waitFor(ctx, "pods without a node", func() (int, error) {
+		missing := f.job.Agents * f.job.Pods
+		for _, a := range f.agents {
+			missing -= a.pods.count()
 		}
-		if !wake.Sleep(ctx, interval) {
-			return ctx.Err()
-		}
-	}
-	return nil
+		return missing, nil
+	})
 }
 
 func (f *fleet) createPod(ctx context.Context, i int) error {
@@ -500,14 +438,6 @@ func (f *fleet) createPod(ctx context.Context, i int) error {
 		_, err := f.pods.CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(f.pod(i))})
 		return err
 	})
-}
-
-// assigned returns the total number of pods assigned to the agents.
-func (f *fleet) assigned() (n int) {
-	for _, a := range f.agents {
-		n += a.pods.count()
-	}
-	return n
 }
 
 // sampleFor measures the coordinator for the duration d, and sends a sample to the parent process every second. It returns the

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,11 +13,9 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc"
 
 	"github.com/musterhq/muster/coordinator"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 )
@@ -35,7 +32,7 @@ type coordinatorJob struct {
 }
 
 // RunCoordinator implements the child process that runs the coordinator under test. Its input is a coordinatorJob. It prints one
-// line as soon as the coordinator is serving. When the input is closed, it stops the coordinator and removes the data directory.
+// line as soon as the coordinator is serving. When the input is closed, it stops the coordinator and removes its data and its log.
 func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coordinator.Heap) error {
 	signal.Ignore(syscall.SIGPIPE) // keep running after the parent exits, in order to remove the data directory
 	var j coordinatorJob
@@ -45,11 +42,16 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 	}
 	defer cancel()
 	dir := j.Dir
+	log, err := os.OpenFile(dir+".log", os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
 	settings := coordinator.DefaultSettings()
 	settings.LeaseTTL = j.LeaseTTL
 	c, err := coordinator.New(coordinator.Config{
 		DataDir: dir, Listen: j.Listen, HTTPListen: anyPort, GossipListen: anyPort, Advertise: "127.0.0.1", Name: j.Name,
-		Join: j.Join, Token: j.Token, Settings: settings, Heap: heap, Log: slog.New(slog.DiscardHandler),
+		Join: j.Join, Token: j.Token, Settings: settings, Heap: heap, Log: slog.New(slog.NewTextHandler(log, nil)),
 	})
 	if err != nil {
 		return err
@@ -65,7 +67,11 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 		}
 		return nil
 	})
-	err = errors.Join(g.Wait(), os.RemoveAll(dir))
+	if err := g.Wait(); err != nil {
+		fmt.Fprintln(log, err)
+		return err
+	}
+	err = errors.Join(os.RemoveAll(dir), os.Remove(log.Name()))
 	_ = os.Remove(filepath.Dir(dir)) // it works only for the last coordinator
 	return err
 }
@@ -74,8 +80,9 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 type coordinators struct {
 	test *Test
 	dir  string
-	// running is keyed by the coordinator's name.
-	running map[string]*harness.Child
+	// children and pids are keyed by the coordinator's name. A killed one stays in children.
+	children map[string]*harness.Child
+	pids     map[string]int
 }
 
 // firstCoordinator is the name of the coordinator that creates the cluster, and so leads it.
@@ -87,19 +94,33 @@ func (c *coordinators) clientConfig() string {
 }
 
 // start starts a coordinator and waits until it is serving. It sets j.Dir and j.LeaseTTL.
-func (c *coordinators) start(j coordinatorJob) error {
+func (c *coordinators) start(ctx context.Context, j coordinatorJob) error {
 	j.Dir = filepath.Join(c.dir, j.Name)
 	j.LeaseTTL = c.test.cfg.LeaseTTL
-	child, _, err := harness.StartReady("start the coordinator", c.test.cfg.CoordinatorArgv, c.test.coordinatorCPUs, j)
-	if err == nil {
-		c.running[j.Name] = child
+	child, err := harness.Start(c.test.cfg.CoordinatorArgv, c.test.coordinatorCPUs, j)
+	if err != nil {
+		return err
 	}
-	return err
+	c.children[j.Name] = child
+	c.pids[j.Name] = child.PID()
+	ctx, cancel := context.WithTimeout(ctx, phaseSlack)
+	defer cancel()
+	defer context.AfterFunc(ctx, child.Kill)()
+	if child.Receive(&struct{}{}) != nil {
+		return fmt.Errorf("start coordinator %s within %v: %w", j.Name, phaseSlack, child.ExitError())
+	}
+	return nil
 }
 
 // addFollowers starts the other coordinators. They join after the pods are placed, because placing is much slower with them.
 func (c *coordinators) addFollowers(ctx context.Context) error {
-	target, conn, err := c.dial()
+	ctx, cancel := context.WithTimeout(ctx, phaseSlack)
+	defer cancel()
+	target, err := harness.LoadContext(c.clientConfig())
+	if err != nil {
+		return err
+	}
+	conn, err := target.Dial()
 	if err != nil {
 		return err
 	}
@@ -110,45 +131,53 @@ func (c *coordinators) addFollowers(ctx context.Context) error {
 			return fmt.Errorf("create a token: %w", err)
 		}
 		name := fmt.Sprintf("%s-coordinator-%d", firstCoordinator, i)
-		if err := c.start(coordinatorJob{Name: name, Listen: anyPort, Join: []string{target.Server}, Token: made.GetToken()}); err != nil {
+		if err := c.start(ctx, coordinatorJob{Name: name, Listen: anyPort, Join: []string{target.Server}, Token: made.GetToken()}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (c *coordinators) dial() (clientconfig.Context, *grpc.ClientConn, error) {
-	target, err := harness.LoadContext(c.clientConfig())
-	if err != nil {
-		return target, nil, err
-	}
-	conn, err := target.Dial()
-	return target, conn, err
-}
+const (
+	// throttleDivisor gives the throttled coordinators a tenth of a core.
+	throttleDivisor = 10
+	// throttleStep is how often throttle reads their CPU time. Busy coordinators then run about every 100 ms, as under a cgroup's quota.
+	throttleStep = 5 * time.Millisecond
+)
 
-// leader returns the admin's credentials, and the name of the coordinator that leads.
-func (c *coordinators) leader(ctx context.Context) (clientconfig.Context, string, error) {
-	target, conn, err := c.dial()
-	if err != nil {
-		return target, "", err
-	}
-	defer conn.Close()
-	list, err := musterv1.NewCoordinatorServiceClient(conn).ListCoordinators(ctx, &musterv1.ListCoordinatorsRequest{})
-	for _, one := range list.GetCoordinators() {
-		if one.GetRole() == musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER {
-			return target, one.GetName(), nil
+// throttle stops all coordinators whenever they together have used more than their share of the time. Unlike a cgroup, this needs no root.
+func (c *coordinators) throttle(ctx context.Context, length time.Duration) {
+	defer c.signal(syscall.SIGCONT)
+	before := c.cpu()
+	for began := time.Now(); time.Since(began) < length && wake.Sleep(ctx, throttleStep); {
+		if c.cpu()-before > time.Since(began)/throttleDivisor {
+			c.signal(syscall.SIGSTOP)
+		} else {
+			c.signal(syscall.SIGCONT)
 		}
 	}
-	return target, "", fmt.Errorf("find the leader: %w", cmp.Or(err, errors.New("there is none")))
 }
 
-// stop stops all coordinators, and removes their data. A killed one has left its directory behind.
-func (c *coordinators) stop() error {
-	for _, child := range c.running {
-		child.CloseStdin() // all at once, or the last ones would wait for a quorum
+func (c *coordinators) cpu() (sum time.Duration) {
+	for _, pid := range c.pids {
+		u, _ := harness.ProcessUsage(pid) // a child exists until it is waited for
+		sum += u.CPU
 	}
-	for _, child := range c.running {
-		_ = child.Stop() // the measurements are complete
+	return sum
+}
+
+func (c *coordinators) signal(s syscall.Signal) {
+	for _, pid := range c.pids {
+		_ = syscall.Kill(pid, s)
 	}
-	return os.RemoveAll(c.dir)
+}
+
+// stop kills all coordinators, because an overloaded one takes long to stop. It removes their data, but not their logs.
+func (c *coordinators) stop() (err error) {
+	for name, child := range c.children {
+		child.Kill()
+		_ = child.Stop() // it only reports the signal
+		err = errors.Join(err, os.RemoveAll(filepath.Join(c.dir, name)))
+	}
+	return err
 }

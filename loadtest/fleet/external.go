@@ -50,7 +50,7 @@ type ExternalCoordinator struct {
 func (f *fleet) coordinatorUsage(ctx context.Context) (harness.Usage, error) {
 	switch {
 	case f.job.External == nil:
-		return harness.ProcessUsage(f.job.CoordinatorPID)
+		return f.leaderUsage(), nil
 	case f.metrics == nil:
 		return harness.UnknownUsage, nil
 	}
@@ -99,7 +99,6 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 // taintNodes taints each simulated node and then raises its capacity. The nodes start with a capacity of 0, so that they receive
 // no real pods before they are tainted.
 func (f *fleet) taintNodes(ctx context.Context) error {
-	limit := time.Now().Add(time.Minute + time.Duration(len(f.agents))*cleanupTimePerPod)
 	return harness.Parallel(ctx, maxConcurrentCalls, len(f.agents), func(ctx context.Context, i int) error {
 		for {
 			r, err := f.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: f.nodeName(i)})
@@ -115,7 +114,7 @@ func (f *fleet) taintNodes(ctx context.Context) error {
 			case err == nil:
 				f.agents[i].admit(ctx)
 				return nil
-			case code != codes.NotFound && code != codes.Aborted || time.Now().After(limit):
+			case code != codes.NotFound && code != codes.Aborted:
 				return fmt.Errorf("taint node %s: %w", f.nodeName(i), err)
 			case !wake.Sleep(ctx, 50*time.Millisecond):
 				return ctx.Err()

@@ -11,10 +11,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"runtime"
 	"slices"
+	"strings"
+	"syscall"
 	"time"
 
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -31,6 +32,8 @@ const (
 	// maxAgentResults is the maximum number of probe results that one agent may produce per second. An agent buffers its results
 	// and sends them with the next lease renewal, and the buffer's size is limited.
 	maxAgentResults = 15_000
+	// spareFiles is the number of open files that the simulator may need in addition to one per agent and coordinator.
+	spareFiles = 500
 )
 
 // Config configures a Test.
@@ -61,8 +64,10 @@ type Config struct {
 	// its own coordinator.
 	LeaseTTL time.Duration
 	// Coordinators is the number of coordinators that the test starts: 1 (the default), 3 or 5. CPU time and memory are those of the
-	// first, which leads. With several, the fleet test kills the leader and does not restart it.
+	// leader. With several, the fleet test kills the leader and does not restart it.
 	Coordinators int
+	// Throttle is how long all coordinators together get a tenth of a core, before the leader is killed. It may be 0.
+	Throttle time.Duration
 	// CoordinatorArgv is the command line of a program that calls RunCoordinator.
 	CoordinatorArgv []string
 	// AgentsArgv is the command line of a program that calls RunAgents.
@@ -96,7 +101,10 @@ type Test struct {
 func New(cfg Config) (*Test, error) {
 	cfg.LeaseTTL = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL)
 	cfg.Coordinators = cmp.Or(cfg.Coordinators, 1)
+	var files syscall.Rlimit
+	needFiles := uint64(cfg.Agents*cfg.Coordinators + spareFiles) //nolint:gosec // it is used only if both are positive
 	err := errors.Join(
+		syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files), harness.CheckRange("throttle", cfg.Throttle, 0, harness.MaxDuration),
 		harness.CheckRange("agents", cfg.Agents, 1, MaxAgents), harness.CheckRange("pods", cfg.Pods, 1, MaxAgentPods),
 		harness.CheckRange("probes", cfg.Probes, 1, maxProbesPerPod), harness.CheckRange("runs", cfg.Runs, 1, harness.MaxRuns),
 		harness.CheckRange("period", cfg.Period, harness.MinPeriod, harness.MaxPeriod),
@@ -112,6 +120,10 @@ func New(cfg Config) (*Test, error) {
 	case float64(cfg.Pods*cfg.Probes) > maxAgentResults*cfg.Period.Seconds():
 		return nil, fmt.Errorf("%d pods × %d probes every %v: an agent can send at most %d results per second",
 			cfg.Pods, cfg.Probes, cfg.Period, maxAgentResults)
+	case files.Cur < needFiles:
+		return nil, fmt.Errorf("%d agents need %d open files, and the limit is %d: raise it with \"ulimit -n\"", cfg.Agents, needFiles, files.Cur)
+	case cfg.Throttle > 0 && !cfg.restarts():
+		return nil, errors.New("throttle: needs all phases, and coordinators that the test starts")
 	case cfg.Cores > 0 && cfg.External != nil:
 		return nil, errors.New("cores: can't pin a coordinator that is already running")
 	case cfg.External != nil:
@@ -126,14 +138,30 @@ func New(cfg Config) (*Test, error) {
 
 // Run runs the test, and reports each step and sample to the callback. If ctx is canceled, Run returns the completed
 // measurements, or harness.ErrNoData if there are none. After a failure, it returns the completed measurements together with the error.
+// Violations are a failure with ErrFailed. The error of a failure names the coordinators' logs, which Run otherwise removes.
 // All child processes have exited when Run returns.
-func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error) {
+func (t *Test) Run(ctx context.Context, progress func(Progress)) (r *Result, err error) {
 	o, err := t.run(ctx, progress)
-	if len(o.runs) == 0 {
-		return nil, cmp.Or(err, harness.ErrNoData)
+	if ctx.Err() != nil && t.cfg.External == nil { // the interruption has killed the child processes
+		err = nil
 	}
-	return t.result(o), err
+	if len(o.runs) > 0 {
+		r = t.result(o)
+	}
+	if r != nil && r.Resilience != nil && len(r.Failures) > 0 {
+		err = errors.Join(err, fmt.Errorf("%w: %s", ErrFailed, strings.Join(r.Failures, "; ")))
+	}
+	if err != nil && ctx.Err() == nil && o.dir != "" {
+		return r, fmt.Errorf("%w; the coordinators' logs are in %s", err, o.dir)
+	}
+	if r == nil {
+		err = cmp.Or(err, harness.ErrNoData)
+	}
+	return r, errors.Join(err, os.RemoveAll(o.dir))
 }
+
+// ErrFailed means that the result lists failures.
+var ErrFailed = errors.New("failed")
 
 // outcome collects the raw measurements of a test.
 type outcome struct {
@@ -144,6 +172,9 @@ type outcome struct {
 	restarted   *RestartResult
 	series      []Sample
 	interrupted bool
+	phases      []Phase
+	// dir has the logs of the coordinators. It is empty for an external one.
+	dir string
 }
 
 // run starts the child processes and collects their measurements. After an error, it still returns the measurements collected
@@ -156,13 +187,14 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 		return len(o.runs) >= cfg.Runs && (cfg.IngestOnly || o.churned != nil) && (!cfg.restarts() || o.restarted != nil)
 	}
 	defer func() { o.machine.LoadAfter, o.interrupted = harness.LoadAverage(), !done() }()
-	c := &coordinators{test: t, running: map[string]*harness.Child{}}
+	c := &coordinators{test: t, children: map[string]*harness.Child{}, pids: map[string]int{}}
 	if cfg.External == nil {
 		if c.dir, err = os.MkdirTemp(cfg.TempDir, "muster-loadtest-"); err != nil {
 			return o, err
 		}
+		o.dir = c.dir
 		defer func() { err = errors.Join(err, c.stop()) }()
-		if err := c.start(coordinatorJob{Name: firstCoordinator, Listen: anyPort}); err != nil {
+		if err := c.start(ctx, coordinatorJob{Name: firstCoordinator, Listen: anyPort}); err != nil {
 			return o, err
 		}
 		guards, err := serveFakeGuard()
@@ -172,7 +204,7 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 		defer guards.Close()
 		j.Guard = guards.Addr().String()
 		j.ClientConfig = c.clientConfig()
-		j.CoordinatorPID = c.running[firstCoordinator].PID()
+		j.PIDs = c.pids
 	}
 	agents, err := harness.Start(cfg.AgentsArgv, t.otherCPUs, j)
 	if err != nil {
@@ -180,12 +212,17 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 	}
 	if cfg.External != nil {
 		agents.StopTimeout += cleanupTimeout(cfg.Agents * cfg.Pods)
+		defer agents.Finish("the agents", &err)
+		defer context.AfterFunc(ctx, agents.CloseStdin)()
+	} else { // the agents have nothing to clean up
+		agents.StopTimeout = 0
+		defer func() { _ = agents.Stop() }()
+		defer context.AfterFunc(ctx, agents.Kill)()
 	}
-	defer agents.Finish("the agents", &err)
-	defer context.AfterFunc(ctx, agents.CloseStdin)()
+	respond := func() error { return agents.Send(parentMessage{PIDs: c.pids}) }
 	var seen *observers // nil until the coordinator is killed
 	at := 0.0           // seconds since the first sample
-	for !done() {
+	for err == nil && !done() {
 		var s agentsMessage
 		switch err = agents.Receive(&s); {
 		case errors.Is(err, io.EOF) && ctx.Err() != nil:
@@ -196,8 +233,8 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 			return o, fmt.Errorf("read from the agents: %w", err)
 		case s.External != nil:
 			o.external = s.External
-		case s.Refused != "":
-			return o, errors.New(s.Refused)
+		case s.Failed != "":
+			return o, errors.New(s.Failed)
 		case s.Run != nil:
 			o.runs = append(o.runs, *s.Run)
 		case s.Churned != nil:
@@ -205,18 +242,18 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 		case s.Restarted != nil:
 			o.restarted = seen.finish(s.Restarted)
 		case s.AddFollowers:
-			progress(Progress{Activity: "starting the other coordinators"})
-			if err := errors.Join(c.addFollowers(ctx), agents.Send(parentMessage{})); err != nil && ctx.Err() == nil {
-				return o, err
-			}
-		case s.Kill:
-			if seen, err = t.restart(ctx, agents, c); err != nil {
-				if ctx.Err() != nil { // the cancellation has already closed the agents' stdin
-					continue
-				}
+			err = errors.Join(c.addFollowers(ctx), respond())
+		case s.Phase != nil:
+			o.phases = append(o.phases, *s.Phase)
+		case s.Throttle:
+			c.throttle(ctx, cfg.Throttle)
+			err = respond()
+		case s.Killed != "":
+			if seen, err = t.restart(ctx, c, s.Killed); err != nil {
 				return o, err
 			}
 			defer seen.close()
+			err = respond()
 		default:
 			if s.Sample != nil {
 				if seen != nil && seen.recovered() {
@@ -235,7 +272,7 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 			progress(Progress{Activity: s.Activity, Run: min(len(o.runs)+1, cfg.Runs), Runs: cfg.Runs, Sample: s.Sample})
 		}
 	}
-	return o, nil
+	return o, err
 }
 
 // maxSeries limits the number of samples in a report.
@@ -256,39 +293,24 @@ func (o *outcome) phase(cfg *Config, warmUp bool) string {
 	return "restart"
 }
 
-// restart kills the leader. If that is the only coordinator, restart starts a new one with the same data and address. It reports the PID of
-// a running coordinator to the process that simulates the agents. It returns API clients that measure how fast the cluster recovers.
-func (t *Test) restart(ctx context.Context, agents *harness.Child, c *coordinators) (_ *observers, err error) {
-	target, leader, err := c.leader(ctx)
+// restart follows the kill of the leader. If that was the only coordinator, restart starts a new one with the same data and address.
+// It returns API clients that measure how fast the cluster recovers.
+func (t *Test) restart(ctx context.Context, c *coordinators, leader string) (*observers, error) {
+	killed := time.Now()
+	target, err := harness.LoadContext(c.clientConfig())
 	if err != nil {
 		return nil, err
 	}
-	if len(t.otherCPUs) == 0 { // the agents share CPUs with the coordinator, and would slow down its recovery
-		if err := agents.LowerPriority(); err != nil {
-			return nil, err
-		}
-	}
-	killed := time.Now()
-	c.running[leader].Kill()
-	_ = c.running[leader].Stop() // ignore the error, which only says that the process was killed
-	delete(c.running, leader)
+	_ = c.children[leader].Stop() // ignore the error, which only says that the process was killed
+	delete(c.pids, leader)
 	seen := startObservers(target, t.cfg.Period, t.cfg.Agents*t.cfg.Pods*t.cfg.Probes, killed)
-	defer func() {
-		if err != nil {
-			seen.close()
-		}
-	}()
-	if len(c.running) == 0 {
-		if err := os.Remove(c.clientConfig()); err != nil {
-			return nil, err
-		}
-		if err := c.start(coordinatorJob{Name: leader, Listen: target.Server}); err != nil {
-			return nil, err
-		}
-		seen.setServingAfter(time.Since(killed))
+	if len(c.pids) > 0 {
+		return seen, nil
 	}
-	if err := agents.Send(parentMessage{CoordinatorPID: slices.Collect(maps.Values(c.running))[0].PID()}); err != nil {
-		return nil, fmt.Errorf("notify the agents: %w", err)
+	if err := errors.Join(os.Remove(c.clientConfig()), c.start(ctx, coordinatorJob{Name: leader, Listen: target.Server})); err != nil {
+		seen.close()
+		return nil, err
 	}
+	seen.setServingAfter(time.Since(killed))
 	return seen, nil
 }

@@ -79,7 +79,7 @@ func (c fakeCluster) GetStatus(context.Context, *musterv1.GetStatusRequest, ...g
 // fakeFleet returns a fleet without agents or connections, for tests in fake time.
 func fakeFleet(status func() *musterv1.GetStatusResponse) *fleet {
 	return &fleet{
-		job:     &job{Config: ingestConfig(), CoordinatorPID: os.Getpid()},
+		job:     &job{Config: ingestConfig()},
 		cluster: fakeCluster{status: status},
 		watcher: &watcher{took: harness.NewHistogram(3), recent: harness.NewHistogram(3), synced: true},
 		send:    func(agentsMessage) error { return nil },
@@ -93,9 +93,10 @@ func TestResultHasTheRatesOfTheAgentsAndOfTheCoordinator(t *testing.T) {
 			seconds := int64(time.Since(began).Seconds())
 			return &musterv1.GetStatusResponse{Revision: 7 * seconds, ProbeResults: 90 * seconds}
 		})
-		a := &simulatedAgent{results: session.NewResults(), pods: &simulatedPods{ids: make([]spec.ProbeID, 12), version: 1}}
-		go a.feed(t.Context(), spec.ProbeID{PodUID: "other"}, 100*time.Millisecond, 1, func(n int) { f.offered.Add(int64(n)) })
-		time.Sleep(time.Second)
+		a := &simulatedAgent{results: session.NewResults(), pods: &simulatedPods{ids: make([]spec.ProbeID, 12)}}
+		f.changing = map[*simulatedAgent]spec.ProbeID{a: {PodUID: "other"}}
+		go func() { _ = f.feed(t.Context(), []*simulatedAgent{a}) }()
+		time.Sleep(time.Second + time.Millisecond) // not at the same moment as the feeder
 		m, err := f.measure(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -203,12 +204,13 @@ func TestRejectsInvalidConfig(t *testing.T) {
 			c.Pods = 501
 			c.Probes = 3
 		},
-		"1000000 prob": func(c *Config) { c.Agents, c.Pods = 10_000, 100 },
-		"period 99ms":  func(c *Config) { c.Period = 99 * time.Millisecond },
-		"duration 1ms": func(c *Config) { c.Duration = time.Millisecond },
-		"warm-up -1s":  func(c *Config) { c.Warmup = -time.Second },
-		"cores 4096":   func(c *Config) { c.Cores = 4096 },
-		"runs 101":     func(c *Config) { c.Runs = 101 },
+		"1000000 prob":    func(c *Config) { c.Agents, c.Pods = 10_000, 100 },
+		"period 99ms":     func(c *Config) { c.Period = 99 * time.Millisecond },
+		"duration 1ms":    func(c *Config) { c.Duration = time.Millisecond },
+		"warm-up -1s":     func(c *Config) { c.Warmup = -time.Second },
+		"cores 4096":      func(c *Config) { c.Cores = 4096 },
+		"throttle: needs": func(c *Config) { c.Throttle = time.Second },
+		"runs 101":        func(c *Config) { c.Runs = 101 },
 	} {
 		cfg := ingestConfig()
 		change(&cfg)

@@ -3,14 +3,16 @@ package fleet
 import (
 	"context"
 	"fmt"
-	"slices"
+	"math/rand/v2"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
@@ -32,14 +34,114 @@ const (
 	settleQuiet = 3
 	// backgroundWindow is the time spent measuring an external coordinator's existing load: the probe results from its real agents.
 	backgroundWindow = 3 * time.Second
+	// minFeedInterval and maxFeedInterval limit the interval at which the agents get results. It is normally a tenth of the probe period.
+	minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
+	// maxRecovery is the time after the throttle within which all agents must be back.
+	maxRecovery = time.Minute
 )
+
+// runPhases runs the phases from the warm-up on.
+func (f *fleet) runPhases(ctx context.Context) (err error) {
+	j := f.job
+	// phase runs a phase if it applies, and if all earlier ones have succeeded.
+	phase := func(name string, applies bool, length time.Duration, run func(context.Context) error) {
+		if applies && err == nil {
+			err = f.phase(ctx, name, length, run)
+		}
+	}
+	phase("warm-up", true, j.Warmup, f.warmUp)
+	for range j.Runs {
+		phase("verdict changes", !j.IngestOnly, maxChangeWindow, f.measureChanges)
+		phase("steady state", true, j.Duration, f.measureSteady)
+	}
+	phase("churn", !j.IngestOnly, j.Duration, f.churn)
+	phase("rollout", j.restarts(), time.Duration(f.rolloutPods())*timePerObject, f.rollOut)
+	phase("node loss", f.nodesToLose() > 0, j.LeaseTTL, f.loseNodes)
+	if err == nil && !j.IngestOnly {
+		err = f.send(agentsMessage{Churned: &f.churned})
+	}
+	if !j.restarts() {
+		return err
+	}
+	phase(throttlePhase, j.Throttle > 0, j.Throttle, func(ctx context.Context) error { return f.ask(ctx, agentsMessage{Throttle: true}) })
+	phase(recoveryPhase, j.Throttle > 0, 0, f.awaitRecovery)
+	phase("before the takeover", true, settleTimeout, f.prepareKill)
+	phase(takeoverPhase, true, j.LeaseTTL, f.killLeader)
+	phase(aftermathPhase, true, j.LeaseTTL+2*j.Period, f.awaitVerdicts)
+	if err != nil {
+		return err
+	}
+	err = f.send(agentsMessage{Restarted: f.leasesAfterKill()})
+	<-ctx.Done() // keep the nodes connected until the parent process has stopped watching them
+	return err
+}
+
+// prepare adds the followers, and waits for a steady state.
+func (f *fleet) prepare(ctx context.Context) error {
+	if !f.job.IngestOnly {
+		pauseGC()
+	}
+	if f.job.Coordinators > 1 {
+		if err := f.ask(ctx, agentsMessage{AddFollowers: true}); err != nil {
+			return err
+		}
+	}
+	if err := f.settle(ctx); err != nil {
+		return err
+	}
+	return f.measureBackground(ctx)
+}
+
+// feed generates the probe results of all agents until ctx ends.
+func (f *fleet) feed(ctx context.Context, agents []*simulatedAgent) error {
+	r := rand.New(rand.NewPCG(f.job.Seed, 0)) //nolint:gosec // must be reproducible
+	for _, a := range agents {
+		a.attempts = r.Float64() * float64(f.job.Pods*f.job.Probes)
+	}
+	for last := time.Now(); wake.Sleep(ctx, min(max(f.job.Period/10, minFeedInterval), maxFeedInterval)); {
+		elapsed := time.Since(last)
+		last = last.Add(elapsed)
+		for _, a := range agents {
+			f.offered.Add(a.feed(elapsed.Seconds()/f.job.Period.Seconds(), f.changing[a]))
+		}
+	}
+	return nil
+}
+
+// warmUp also waits for the standby connections, which keeps their handshakes out of the measurements.
+func (f *fleet) warmUp(ctx context.Context) error {
+	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
+		return err
+	}
+	return f.awaitStandby(ctx)
+}
+
+// awaitStandby waits until each agent of a large fleet has a connection to each follower.
+func (f *fleet) awaitStandby(ctx context.Context) error {
+	if len(f.agents) < locator.LargeFleet {
+		return nil
+	}
+	return f.waitFor(ctx, "agents without standby connections", func() (int, error) {
+		return f.count(func(a *simulatedAgent) bool { return a.locator.Standby() < f.job.Coordinators-1 }), nil
+	})
+}
+
+// count returns the number of agents that match.
+func (f *fleet) count(match func(*simulatedAgent) bool) (n int) {
+	for _, a := range f.agents {
+		if match(a) {
+			n++
+		}
+	}
+	return n
+}
 
 // pickChanging selects the probes whose verdicts the test will toggle, at most one per agent. It skips agents with only one
 // probe, and agents that loseNodes will disconnect.
 func (f *fleet) pickChanging() {
 	f.changing = map[*simulatedAgent]spec.ProbeID{}
 	for _, a := range f.agents[:len(f.agents)-f.nodesToLose()] {
-		if ids, _ := a.pods.probes(); len(ids) > 1 && len(f.order) < maxChanging {
+		if ids := a.pods.probes(); len(ids) > 1 && len(f.order) < maxChanging {
 			f.changing[a] = ids[0]
 			f.order = append(f.order, a)
 		}
@@ -70,6 +172,7 @@ func (f *fleet) toggleVerdicts(ctx context.Context) error {
 
 // stopChanges stops toggling probe verdicts and resets them to success. It then waits until the coordinator has stored them.
 func (f *fleet) stopChanges(ctx context.Context) error {
+	f.renewalGap() // the writes that follow an earlier gap end while the cluster settles
 	f.toggling.Lock()
 	f.changesStopped.Store(true)
 	f.toggling.Unlock()
@@ -90,28 +193,32 @@ func (f *fleet) renewalGap() (longest time.Duration) {
 	return longest
 }
 
-// maxChangeWindow limits how long measureSteady changes verdicts. It gives 100 samples of the watch latency.
+// maxChangeWindow limits how long measureChanges changes verdicts. It gives 100 samples of the watch latency.
 const maxChangeWindow = 10 * time.Second
 
-// measureSteady measures the watch latency, and then the coordinator while no verdict changes. The two are separate, because the
-// coordinator stores each change, and a steady cluster must write nothing.
-func (f *fleet) measureSteady(ctx context.Context) (*measurement, error) {
+// measureChanges measures the watch latency. That is separate from the steady state, because the coordinator stores each change, and a
+// steady cluster must write nothing.
+func (f *fleet) measureChanges(ctx context.Context) error {
 	f.changesStopped.Store(false)
 	f.watcher.reset()
 	if _, err := f.sampleFor(ctx, min(f.job.Duration, maxChangeWindow), true); err != nil {
-		return nil, err
+		return err
 	}
-	latency := f.watcher.times()
-	f.renewalGap() // the writes that follow an earlier gap end while the cluster settles
-	if err := f.stopChanges(ctx); err != nil {
-		return nil, err
-	}
+	f.latency = f.watcher.times()
+	return f.stopChanges(ctx)
+}
+
+// measureSteady measures one run, and sends it to the parent process.
+func (f *fleet) measureSteady(ctx context.Context) error {
 	r, err := f.measure(ctx)
-	if err == nil {
-		r.Watcher = latency
+	if err != nil {
+		return err
+	}
+	if !f.job.IngestOnly {
+		r.Watcher = f.latency
 		r.RenewalGap = f.renewalGap()
 	}
-	return r, err
+	return f.send(agentsMessage{Run: r})
 }
 
 // measureBackground measures how many probe results per second the coordinator receives without the simulated load. It does
@@ -170,12 +277,10 @@ func (f *fleet) settle(ctx context.Context) error {
 	return nil
 }
 
-// churn takes one measurement while it replaces pods and cuts connections. It then rolls out the Deployment and simulates the
-// loss of nodes.
+// churn takes one measurement while it replaces pods and cuts connections.
 func (f *fleet) churn(ctx context.Context) error {
-	f.progress("churn")
 	f.changesStopped.Store(false)
-	out := &ChurnResult{}
+	out := &f.churned
 	during, cancel := context.WithCancel(ctx)
 	defer cancel()
 	failed := make(chan error, 1)
@@ -193,25 +298,15 @@ func (f *fleet) churn(ctx context.Context) error {
 	out.RSS = r.rss()
 	out.ChangeToWatcher = latencyOf([]measurement{*r})
 	ended := time.Now()
-	if err := f.waitAssigned(ctx, settleTimeout, 20*time.Millisecond); err != nil {
-		return fmt.Errorf("after churn: %w", err)
-	}
+	err = f.waitAssigned(ctx)
 	out.Settled = msOf(time.Since(ended))
-	out.RolloutPods = f.rolloutPods()
-	if out.RolloutPods > 0 {
-		f.progress("rolling out %d pods", out.RolloutPods)
-		if out.RolloutTime, err = f.rollOut(ctx); err != nil {
-			return err
-		}
+	if err == nil && out.Cuts > 0 {
+		err = f.awaitRecovery(ctx)
 	}
-	out.Lost = f.nodesToLose()
-	if out.Lost > 0 {
-		f.progress("losing %d nodes", out.Lost)
-		if out.MovedPods, out.MoveTime, err = f.loseNodes(ctx); err != nil {
-			return err
-		}
+	for i := range out.Cuts {
+		f.monitor.excused.Delete(f.nodeName(i))
 	}
-	return f.send(agentsMessage{Churned: out})
+	return err
 }
 
 // generateChurn replaces pods and cuts connections once per second, and counts both in *out. It stops when the context "during" is
@@ -253,6 +348,7 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *ChurnResult) err
 		}
 		out.Replaced = int(replaced.Load())
 		for range cuts {
+			f.monitor.excused.Store(f.nodeName(out.Cuts%len(f.agents)), true)
 			f.agents[out.Cuts%len(f.agents)].cut()
 			out.Cuts++
 		}
@@ -268,6 +364,7 @@ func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]boo
 	if err != nil || kept[got.GetPod().GetMeta().GetUid()] {
 		return false, err
 	}
+	f.monitor.excused.Store(got.GetPod().GetMeta().GetUid(), true)
 	if _, err := f.pods.DeletePod(ctx,
 		&musterv1.DeletePodRequest{Namespace: testNamespace, Name: name, Grace: durationpb.New(0)}); err != nil {
 		return false, err
@@ -276,70 +373,87 @@ func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]boo
 	return err == nil, err
 }
 
-// restart asks the parent process to kill and restart the coordinator. It then measures how quickly the agents' leases are
-// acknowledged again.
-func (f *fleet) restart(ctx context.Context) error {
-	f.renewalGap() // as in measureSteady
+func (f *fleet) markOutage() {
+	for _, a := range f.agents {
+		a.lease.markOutage()
+	}
+}
+
+// awaitRecovery waits until each agent has a session and has renewed its lease, and all nodes are Ready.
+func (f *fleet) awaitRecovery(ctx context.Context) error {
+	f.markOutage()
+	return f.waitFor(ctx, "nodes that are not back", func() (int, error) {
+		away := f.count(func(a *simulatedAgent) bool {
+			renewed, _ := a.lease.back()
+			up, _ := a.session.Up()
+			return renewed.IsZero() || !up
+		})
+		if away > 0 {
+			return away, nil
+		}
+		status, err := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+		return len(f.agents) - int(status.GetNodes()["Ready"]), err
+	})
+}
+
+func (f *fleet) prepareKill(ctx context.Context) error {
 	if err := f.stopChanges(ctx); err != nil {
 		return err
 	}
-	f.progress("killing the coordinator")
-	for _, a := range f.agents {
-		a.lease.markRestart()
-	}
 	f.unwatch()
-	killed := time.Now()
-	next, err := f.ask(ctx, agentsMessage{Kill: true})
+	return f.awaitStandby(ctx)
+}
+
+// killLeader kills the leader, and waits until each agent has a full sync and a renewal from the next one.
+func (f *fleet) killLeader(ctx context.Context) error {
+	f.monitor.mu.Lock()
+	f.monitor.killed = f.monitor.term
+	f.monitor.mu.Unlock()
+	leader := f.monitor.leader()
+	pid := f.job.PIDs[leader]
+	if pid == 0 {
+		return fmt.Errorf("unknown leader %q", leader)
+	}
+	f.killed = time.Now()
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+		return fmt.Errorf("kill the leader: %w", err)
+	}
+	f.markOutage()
+	err := f.ask(ctx, agentsMessage{Killed: leader})
+	away := func(a *simulatedAgent) bool {
+		renewed, synced := a.lease.back()
+		return renewed.IsZero() || synced.IsZero()
+	}
+	for err == nil && f.count(away) > 0 {
+		_, err = f.sampleFor(ctx, harness.SampleInterval, false)
+	}
 	if err != nil {
-		return err
+		return fmt.Errorf("wait for %d agents: %w", f.count(away), err)
 	}
-	f.job.CoordinatorPID = next.CoordinatorPID
-	// Failures can appear late, so wait for at least the lease TTL and at least two probe periods. Wait longer if some agents
-	// have not reconnected or some verdicts are still missing.
-	minWait := max(2*f.job.Period, f.job.LeaseTTL+time.Second)
-	maxWait := minWait + settleTimeout
-	first := make([]time.Time, len(f.agents))
-	expired := 0
-	for seen := false; ; {
-		select {
-		case <-f.updates: // the parent process reports that the probe verdicts are correct again
-			seen = true
-		default:
-		}
-		expired = 0
-		for i, a := range f.agents {
-			var late bool
-			first[i], late = a.lease.firstAck()
-			if late {
-				expired++
-			}
-		}
-		if since := time.Since(killed); since > maxWait || since > minWait && seen && !slices.ContainsFunc(first, time.Time.IsZero) {
-			break
-		}
-		if _, err := f.sampleFor(ctx, harness.SampleInterval, false); err != nil {
-			return err
-		}
-	}
-	last, late := ackStats(first, killed, f.job.LeaseTTL)
-	leases := &RestartResult{LastAck: msOf(last), LateAcks: late, ExpiredLeases: expired, RenewalGap: msOf(f.renewalGap())}
-	if err := f.send(agentsMessage{Restarted: leases}); err != nil {
-		return err
-	}
-	<-ctx.Done() // keep the nodes connected until the parent process has stopped watching them
 	return nil
 }
 
-// ackStats summarizes how long the agents waited for a lease acknowledgement after the coordinator was killed. It returns the
-// longest wait, and the number of agents that got no acknowledgement within the limit.
-func ackStats(first []time.Time, killed time.Time, limit time.Duration) (last time.Duration, late int) {
-	for _, at := range first {
-		if at.IsZero() || at.Sub(killed) > limit {
-			late++
-		}
-		if !at.IsZero() {
-			last = max(last, at.Sub(killed))
+// awaitVerdicts waits until the parent process has seen all verdicts, which it reports in f.updates. Failures can appear late, so it also
+// waits until the lease TTL and two probe periods have passed since the kill.
+func (f *fleet) awaitVerdicts(ctx context.Context) (err error) {
+	earliest := f.killed.Add(max(2*f.job.Period, f.job.LeaseTTL+time.Second))
+	latest := time.Now().Add(settleTimeout)
+	for err == nil && (time.Now().Before(earliest) || len(f.updates) == 0 && time.Now().Before(latest)) {
+		_, err = f.sampleFor(ctx, harness.SampleInterval, false)
+	}
+	return err
+}
+
+// leasesAfterKill summarizes how long the agents needed for their return.
+func (f *fleet) leasesAfterKill() *RestartResult {
+	r := &RestartResult{RenewalGap: msOf(f.renewalGap())}
+	for _, a := range f.agents {
+		renewed, synced := a.lease.back()
+		r.LastAck = max(r.LastAck, msOf(renewed.Sub(f.killed)))
+		r.LastSync = max(r.LastSync, msOf(synced.Sub(f.killed)))
+		if renewed.Sub(f.killed) > f.job.LeaseTTL {
+			r.LateAcks++
 		}
 	}
-	return last, late
+	return r
 }

@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -41,26 +42,6 @@ func TestRecoveryTrackerCountsFlipsAndLateVerdicts(t *testing.T) {
 	}
 }
 
-func TestAckAfterLeaseTTLIsLate(t *testing.T) {
-	killed := time.Unix(1000, 0)
-	at := func(s int) time.Time { return killed.Add(time.Duration(s) * time.Second) }
-	for name, c := range map[string]struct {
-		first []time.Time
-		last  time.Duration
-		late  int
-	}{
-		"all in time":         {[]time.Time{at(1), at(10)}, 10 * time.Second, 0},
-		"one late":            {[]time.Time{at(1), at(11)}, 11 * time.Second, 1},
-		"one never":           {[]time.Time{at(3), {}}, 3 * time.Second, 1},
-		"none at all":         {[]time.Time{{}}, 0, 1},
-		"there are no agents": {nil, 0, 0},
-	} {
-		if last, late := ackStats(c.first, killed, 10*time.Second); last != c.last || late != c.late {
-			t.Errorf("%s: last %v, late %d", name, last, late)
-		}
-	}
-}
-
 func TestChurnSizes(t *testing.T) {
 	given := &clientconfig.Context{}
 	for name, c := range map[string]struct {
@@ -79,41 +60,6 @@ func TestChurnSizes(t *testing.T) {
 		if f.rolloutPods() != c.rolling || f.nodesToLose() != c.losing || f.podCapacity() != c.room {
 			t.Errorf("%s: rolls out %d, loses %d, takes %d each", name, f.rolloutPods(), f.nodesToLose(), f.podCapacity())
 		}
-	}
-}
-
-func TestIgnoresAcksOfSessionsBeforeRestart(t *testing.T) {
-	l := &simulatedLease{}
-	_, _ = l.Hello()
-	l.markRestart()
-	l.Acked(1, 5, fence.DefaultTTL)
-	if at, _ := l.firstAck(); !at.IsZero() {
-		t.Error("the old session's acknowledgement was counted")
-	}
-	_, _ = l.Hello()
-	l.Acked(2, 0, fence.DefaultTTL)
-	if at, _ := l.firstAck(); at.IsZero() {
-		t.Error("the new session's acknowledgement was ignored")
-	}
-}
-
-func TestLeaseCountsAsExpiredOnceFencedPodsGetTheirStopSignal(t *testing.T) {
-	for outage, want := range map[time.Duration]bool{8900 * time.Millisecond: false, 9100 * time.Millisecond: true} {
-		synctest.Test(t, func(t *testing.T) {
-			l := &simulatedLease{}
-			_, _ = l.Hello()
-			l.Sent(1, 1)
-			time.Sleep(time.Second) // the deadline counts from the renewal, not from its acknowledgement
-			l.Acked(1, 1, fence.DefaultTTL)
-			l.markRestart()
-			time.Sleep(outage - time.Second)
-			_, _ = l.Hello()
-			l.Sent(2, 1)
-			l.Acked(2, 1, fence.DefaultTTL)
-			if _, expired := l.firstAck(); expired != want {
-				t.Errorf("after %v: expired %v", outage, expired)
-			}
-		})
 	}
 }
 
@@ -156,6 +102,7 @@ func TestSimulatedPodStopsWhenDeletedOrStopped(t *testing.T) {
 		"stopped": {func(a *runner.Assignment) { a.Stop = true }, true},
 	} {
 		p := &simulatedPods{statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), setState: func(spec.ProbeState) {}}
+		p.left = func(string) {}
 		assign := func(end func(*runner.Assignment)) {
 			a := runner.Assignment{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}}, Epoch: 1}
 			end(&a)
@@ -169,12 +116,12 @@ func TestSimulatedPodStopsWhenDeletedOrStopped(t *testing.T) {
 	}
 }
 
-// measureFleet runs a fleet test and fails t on error.
+// measureFleet runs a fleet test and fails t on error. It leaves violations to the caller.
 func measureFleet(t *testing.T, cfg Config) *Result {
 	t.Helper()
 	cfg.IngestOnly = false
 	r, err := start(t.Context(), cfg, func(Progress) {})
-	if err != nil {
+	if err != nil && (r == nil || r.Interrupted || !errors.Is(err, ErrFailed)) {
 		t.Fatal(err)
 	}
 	return r
@@ -205,6 +152,9 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	if s.Flips != 0 || s.Missing != 0 || s.LastAck <= 0 || s.LastVerdict <= 0 || (s.LateAcks > 0) != (s.LastAck > msOf(fence.DefaultTTL)) {
 		t.Errorf("restart: %+v", s)
 	}
+	if r.MovedPods != 0 && r.ExpiredLeases == 0 {
+		t.Errorf("%d pods count as moved, although no lease expired", r.MovedPods)
+	}
 	// A busy machine can delay an agent. The coordinator must then store that the node is Unreachable, and otherwise it must not.
 	const reconnectWait = 5 * time.Second // as in package failover
 	if r.Writes != 0 && r.RenewalGap < msOf(failover.MaxRenewalAge) {
@@ -213,36 +163,6 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	if s.NodeFlips != 0 && s.RenewalGap < msOf(failover.MaxRenewalAge) && s.LastAck < msOf(reconnectWait) {
 		t.Errorf("nodes were not Ready after the restart, although no agent was late: %+v", s)
 	}
-}
-
-func TestRenewalGapIsTheLongestSinceTheLastReadingWithoutTheRestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l := &simulatedLease{}
-		f := &fleet{agents: []*simulatedAgent{{lease: l}}}
-		renewAfter := func(seconds ...time.Duration) {
-			session, _ := l.Hello()
-			for _, pause := range seconds {
-				time.Sleep(pause * time.Second)
-				l.Sent(session, 1)
-				l.Acked(session, 1, fence.DefaultTTL)
-			}
-		}
-		want := func(seconds time.Duration) {
-			t.Helper()
-			if got := f.renewalGap(); got != seconds*time.Second {
-				t.Errorf("got %v, want %d s", got, seconds)
-			}
-		}
-		renewAfter(0)
-		f.renewalGap()
-		renewAfter(1, 3, 1)
-		want(3)
-		l.markRestart()
-		renewAfter(8, 1)
-		want(1)
-		time.Sleep(2 * time.Second)
-		want(2)
-	})
 }
 
 func TestSteadyStateBeginsAfterTheLastFailingVerdictIsReplacedAndStored(t *testing.T) {
@@ -257,7 +177,14 @@ func TestSteadyStateBeginsAfterTheLastFailingVerdictIsReplacedAndStored(t *testi
 			}
 			return &musterv1.GetStatusResponse{Revision: 2}
 		})
-		r, err := f.measureSteady(t.Context())
+		var r measurement
+		f.send = func(m agentsMessage) error {
+			if m.Run != nil {
+				r = *m.Run
+			}
+			return nil
+		}
+		err := errors.Join(f.measureChanges(t.Context()), f.measureSteady(t.Context()))
 		if took := time.Since(began); err != nil || r.Writes != 0 || took != 15*time.Second+f.job.Duration {
 			t.Errorf("%+v, %v after %v; want a measurement that begins 3 s after the last write", r, err, took)
 		}
@@ -265,7 +192,7 @@ func TestSteadyStateBeginsAfterTheLastFailingVerdictIsReplacedAndStored(t *testi
 }
 
 func TestRestartViolationsAreListedAsFailures(t *testing.T) {
-	seen := &observers{stop: func() {}, tracker: newRecoveryTracker(time.Second, 3), result: RestartResult{NodeFlips: 4}}
+	seen := &observers{stop: func() {}, tracker: newRecoveryTracker(time.Second, 3)}
 	seen.polled = pollResult{CorrectAfter: 1500 * time.Millisecond, Wrong: 2}
 	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_SUCCESS, 2*time.Second)
 	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_FAILURE, 3*time.Second)
@@ -275,7 +202,7 @@ func TestRestartViolationsAreListedAsFailures(t *testing.T) {
 	})
 	want := []string{
 		"5 agents had no acknowledgement within 10s of the kill", "verdicts took 1.5s to recover after the kill, longer than the period of 1s",
-		"2 verdicts never reached the watcher", "2 verdicts flipped", "4 node verdicts were not Ready", "1 verdicts were wrong at the end",
+		"2 verdicts never reached the watcher", "2 verdicts flipped", "1 verdicts were wrong at the end",
 	}
 	if !slices.Equal(r.Failures, want) || *r.LastAck != 11_000 || r.Restart.LastVerdict != 2000 || r.Restart.LateVerdicts != 1 {
 		t.Errorf("failures %q, restart %+v; want %q", r.Failures, r.Restart, want)

@@ -14,9 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// observers are three API clients that measure how the coordinator recovers after it is killed. The first client polls the
-// cluster status, the second watches all probes, and the third watches all nodes. They run in the load test's main process. The
-// child process that simulates the agents is busy reconnecting, and may have a low priority.
+// observers are two API clients that measure how the coordinator recovers after it is killed. One polls the cluster status, and one
+// watches all probes. They run in the load test's main process, because the agents' process is busy reconnecting.
 type observers struct {
 	target clientconfig.Context
 	killed time.Time
@@ -30,15 +29,12 @@ type observers struct {
 	result  RestartResult
 }
 
-// maxCauses limits the keys of RestartResult.NodeCauses, which have the form "VERDICT: CAUSE".
-const maxCauses = 20
-
 // startObservers starts the API clients that measure the coordinator's recovery. They expect the given number of probes, all with
 // the verdict "success".
 func startObservers(target clientconfig.Context, period time.Duration, probes int, killed time.Time) *observers {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := &observers{target: target, killed: killed, stop: cancel, tracker: newRecoveryTracker(period, probes)}
-	for _, see := range []func(context.Context) error{o.pollStatus, o.watchProbes, o.watchNodes} {
+	for _, see := range []func(context.Context) error{o.pollStatus, o.watchProbes} {
 		o.running.Go(func() { _ = see(ctx) }) // can't fail, because the client config is known to be valid
 	}
 	return o
@@ -54,7 +50,7 @@ func (o *observers) close() {
 func (o *observers) finish(acks *RestartResult) *RestartResult {
 	o.close()
 	r, t := &o.result, o.tracker
-	r.LastAck, r.LateAcks, r.ExpiredLeases = acks.LastAck, acks.LateAcks, acks.ExpiredLeases
+	r.LastAck, r.LateAcks, r.LastSync = acks.LastAck, acks.LateAcks, acks.LastSync
 	r.RenewalGap = acks.RenewalGap
 	r.LastVerdict = msOf(t.last)
 	r.LateVerdicts = t.late
@@ -102,28 +98,6 @@ func (o *observers) watchProbes(ctx context.Context) error {
 		o.mu.Lock()
 		defer o.mu.Unlock()
 		o.tracker.observe(keyOf(m.GetProbe()), verdict, time.Since(o.killed))
-	})
-}
-
-func (o *observers) watchNodes(ctx context.Context) error {
-	open := func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchNodesResponse], error) {
-		return musterv1.NewNodeServiceClient(conn).WatchNodes(ctx, &musterv1.WatchNodesRequest{})
-	}
-	return follow(ctx, o.target, open, func(m *musterv1.WatchNodesResponse) {
-		s := m.GetNode().GetStatus()
-		if m.GetNode() == nil || s.GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY {
-			return
-		}
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		o.result.NodeFlips++
-		if o.result.NodeCauses == nil {
-			o.result.NodeCauses = map[string]int{}
-		}
-		cause := s.GetVerdict().String() + ": " + s.GetCause()
-		if _, known := o.result.NodeCauses[cause]; known || len(o.result.NodeCauses) < maxCauses {
-			o.result.NodeCauses[cause]++
-		}
 	})
 }
 

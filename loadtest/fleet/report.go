@@ -109,8 +109,8 @@ func (r *Result) resilienceRows() [][]string {
 		if r.Coordinators > 1 {
 			what = "takeover"
 		}
-		add(what, "serving after %.0fms, verdicts %s, watcher up to date after %.0fms, last acknowledgement after %.0fms",
-			s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck)
+		add(what, "serving after %.0fms, verdicts %s, watcher up to date after %.0fms, leases renewed after %.0fms, synced after %.0fms",
+			s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck, s.LastSync)
 		extra = append(extra,
 			[]string{"flips", fmt.Sprintf("%d probes, %d nodes; %d late acknowledgements, %d late verdicts, %d missing verdicts",
 				s.Flips, s.NodeFlips, s.LateAcks, s.LateVerdicts, s.Missing), strconv.Itoa(s.Watches) + " watches"})
@@ -118,10 +118,14 @@ func (r *Result) resilienceRows() [][]string {
 	if r.External != nil {
 		add("skipped", "connection cuts, rollout, node loss and restart, because the coordinator is external")
 	}
+	for _, p := range r.Phases {
+		add("phase "+p.Name, "%s", p.text())
+	}
+	add("healthy nodes", "%s", r.Harm.text())
 	for _, f := range r.Failures {
 		add("failed", "%s", f)
 	}
-	add("note", "simulated agents don't gossip or run containers")
+	add("note", "simulated agents don't gossip, vote on checks, report usage or run containers")
 	return extra
 }
 
@@ -130,4 +134,17 @@ func correctText(after *float64) string {
 		return "never all correct"
 	}
 	return fmt.Sprintf("correct after %.0fms", *after)
+}
+
+func (h *Harm) text() string {
+	return fmt.Sprintf("%d expired leases, %d verdicts other than Ready, %d moved pods", h.ExpiredLeases, h.NodeFlips, h.MovedPods)
+}
+
+func (p *Phase) text() string {
+	text := fmt.Sprintf("%.1fs; CPU time of the leader %.2fs, of the simulator %.2fs; lag %.0fms",
+		p.Seconds, p.LeaderCPU, p.SimulatorCPU, p.Lag)
+	if p.Elections+p.ExpiredLeases+p.NodeFlips+p.MovedPods > 0 {
+		text += fmt.Sprintf("; %d unplanned elections, %s", p.Elections, p.Harm.text())
+	}
+	return text
 }

@@ -117,6 +117,51 @@ type Resilience struct {
 	Restart *RestartResult `json:"restart"`
 	// Failures describes each requirement that the coordinator did not meet.
 	Failures []string `json:"failures"`
+	// Invalid means that the simulator was starved, so the run proves nothing about the coordinator. Failures has the reason.
+	Invalid bool `json:"invalid"`
+	// Harm is the sum of all phases. Of the throttle and the recovery from it, only the moved pods count.
+	Harm
+	Phases []Phase `json:"phases"`
+}
+
+// Harm counts what must not happen to healthy nodes.
+type Harm struct {
+	// ExpiredLeases counts how often an agent would have stopped its fenced pods. That happens a second before the lease's TTL ends.
+	ExpiredLeases int `json:"expired_leases"`
+	// NodeFlips counts the node updates with a verdict other than Ready.
+	NodeFlips int `json:"node_flips"`
+	// NodeCauses counts the same node updates as NodeFlips, by "VERDICT: CAUSE". It is nil if NodeFlips is 0.
+	NodeCauses map[string]int `json:"node_causes"`
+	// MovedPods counts the pods that left a node although the test had not deleted them.
+	MovedPods int `json:"moved_pods"`
+}
+
+func (h *Harm) add(more Harm) {
+	h.ExpiredLeases += more.ExpiredLeases
+	h.NodeFlips += more.NodeFlips
+	h.MovedPods += more.MovedPods
+	for cause, n := range more.NodeCauses {
+		if h.NodeCauses == nil {
+			h.NodeCauses = map[string]int{}
+		}
+		if h.NodeCauses[cause] > 0 || len(h.NodeCauses) < maxCauses {
+			h.NodeCauses[cause] += n
+		}
+	}
+}
+
+// Phase has the figures of one phase of the test.
+type Phase struct {
+	Name    string  `json:"name"`
+	Seconds float64 `json:"seconds"`
+	// SimulatorCPU is the CPU time of the agents' process. LeaderCPU is that of the coordinator that led, or 0 for an external one.
+	SimulatorCPU float64 `json:"simulator_cpu_seconds"`
+	LeaderCPU    float64 `json:"leader_cpu_seconds"`
+	// Lag is the longest time that the simulator waited for a CPU.
+	Lag float64 `json:"simulator_lag_ms"`
+	// Elections counts the new terms, except the one that follows the kill.
+	Elections int `json:"elections"`
+	Harm
 }
 
 // ChurnResult is the result of the phase that replaces pods and cuts agent connections.
@@ -146,14 +191,16 @@ type ChurnResult struct {
 type RestartResult struct {
 	ServingAfter float64 `json:"serves_after_ms"`
 	LastAck      float64 `json:"last_ack_after_ms"`
+	// LastSync is the time until all agents had a new session with its full sync. A lease can be renewed before that.
+	LastSync float64 `json:"last_sync_after_ms"`
 	// CorrectAfter is the time until GetStatus reported all probe verdicts correctly, or nil if that never happened.
 	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
 	// LastVerdict is the time until the last probe verdict arrived on the WatchProbes stream.
 	LastVerdict float64 `json:"last_verdict_after_ms"`
 	// LateAcks counts the agents that could not renew their lease within the lease TTL.
 	LateAcks int `json:"late_acks"`
-	// ExpiredLeases counts the agents that would have stopped their fenced pods. That happens up to 2 s before an acknowledgement is late.
-	ExpiredLeases int `json:"expired_leases"`
+	// Harm covers the time from the kill on.
+	Harm
 	// RenewalGap is like that of Resilience, for the time before the kill and after each agent's return. A long one explains NodeFlips.
 	RenewalGap float64 `json:"longest_renewal_gap_ms"`
 	// LateVerdicts counts the probe verdicts that were delivered late: more than one probe period after the coordinator was killed.
@@ -162,10 +209,6 @@ type RestartResult struct {
 	Missing int `json:"missing_verdicts"`
 	// Flips counts how often the API watch showed a false probe failure, or replaced a correct verdict with an unknown one.
 	Flips int `json:"verdict_flips"`
-	// NodeFlips counts the node updates with a verdict other than Ready.
-	NodeFlips int `json:"node_flips"`
-	// NodeCauses counts the same node updates as NodeFlips, grouped by verdict and cause. It is nil if NodeFlips is 0.
-	NodeCauses map[string]int `json:"node_causes"`
 	// Watches is the number of times that the probe watch was opened.
 	Watches int `json:"watches"`
 	// wrong counts the probe verdicts that are incorrect or missing when the test ends.
@@ -243,7 +286,10 @@ func (r *measurement) writes() float64 { return float64(r.Writes) / r.Seconds }
 
 // addResilience adds the figures and the violations of all phases.
 func (t *Test) addResilience(r *Result, o *outcome) {
-	r.Resilience = &Resilience{Churn: o.churned, Restart: o.restarted, Failures: []string{}}
+	r.Resilience = &Resilience{Churn: o.churned, Restart: o.restarted, Failures: []string{}, Phases: o.phases}
+	for _, p := range o.phases {
+		r.addPhase(p)
+	}
 	r.CPUCores = r.Busy
 	r.Writes = harness.Median(o.runs, (*measurement).writes)
 	r.Spread["etcd_writes_per_second"] = new(harness.SpreadOf(o.runs, (*measurement).writes))
@@ -253,7 +299,10 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 			r.Failures = append(r.Failures, fmt.Sprintf("%d %s", n, what))
 		}
 	}
+	fail(r.ExpiredLeases, "leases of healthy nodes expired")
+	fail(r.MovedPods, "pods left healthy nodes")
 	if r.External == nil {
+		fail(r.NodeFlips, "node verdicts were not Ready") // an external cluster can't reach the simulated guards
 		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
 		r.Coordinators = t.cfg.Coordinators
 		for i := range o.runs {
@@ -263,7 +312,6 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 	if s := r.Restart; s != nil {
 		r.LastAck = &s.LastAck
 		fail(s.LateAcks, fmt.Sprintf("agents had no acknowledgement within %v of the kill", t.cfg.LeaseTTL))
-		fail(s.ExpiredLeases, "agents would have stopped their fenced pods")
 		if s.CorrectAfter == nil {
 			r.Failures = append(r.Failures, "some verdicts never recovered after the kill")
 		} else if took := time.Duration(*s.CorrectAfter * float64(time.Millisecond)); took > t.cfg.Period {
@@ -272,7 +320,24 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 		}
 		fail(s.Missing, "verdicts never reached the watcher")
 		fail(s.Flips, "verdicts flipped")
-		fail(s.NodeFlips, "node verdicts were not Ready")
 		fail(s.wrong-s.Missing, "verdicts were wrong at the end")
+	}
+}
+
+// addPhase adds a phase's harm to the sums, and checks its lag and its length.
+func (r *Resilience) addPhase(p Phase) {
+	if p.Lag > msOf(maxLag) {
+		r.Invalid = true
+		r.Failures = append(r.Failures, fmt.Sprintf("the run is invalid: the simulator was starved for %.0fms in phase %q", p.Lag, p.Name))
+	}
+	if p.Name == recoveryPhase && p.Seconds > maxRecovery.Seconds() {
+		r.Failures = append(r.Failures, fmt.Sprintf("the agents were not all back within %v after the throttle", maxRecovery))
+	}
+	if p.Name == throttlePhase || p.Name == recoveryPhase {
+		p.Harm = Harm{MovedPods: p.MovedPods}
+	}
+	r.add(p.Harm)
+	if r.Restart != nil && (p.Name == takeoverPhase || p.Name == aftermathPhase) {
+		r.Restart.add(p.Harm)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/spec"
@@ -16,7 +17,7 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// This file implements the last two steps of the churn phase: a Deployment rollout and the loss of nodes. Both steps are skipped
+// This file implements two phases: a Deployment rollout and the loss of nodes. Both are skipped
 // if the coordinator is external, because its cluster contains real nodes and pods.
 
 const (
@@ -30,8 +31,6 @@ const (
 	spareDivisor = 10
 	// deployment is the name of the test's Deployment. It is also the label key in the Deployment's selector.
 	deployment = "rolled"
-	// rolloutTimeout limits the wait for a rollout, and for pods to move off lost nodes.
-	rolloutTimeout = 5 * time.Minute
 )
 
 // serveFakeGuard starts a server that imitates a guard and always reports that the agent is running. The nodes that loseNodes
@@ -107,73 +106,67 @@ func (f *fleet) deploy(ctx context.Context, version string) error {
 	})
 }
 
-// rollOut replaces the Deployment's pods and returns the time until all new pods were ready, in ms.
-func (f *fleet) rollOut(ctx context.Context) (*float64, error) {
+// rollOut replaces the Deployment's pods, and waits until all new pods are ready.
+func (f *fleet) rollOut(ctx context.Context) error {
+	old := &musterv1.ListPodsRequest{Filter: &musterv1.PodFilter{Namespace: testNamespace, LabelSelector: deployment}}
+	for p, err := range client.List[*musterv1.Pod](ctx, f.conn, old) {
+		if err != nil {
+			return fmt.Errorf("list pods: %w", err)
+		}
+		f.monitor.excused.Store(p.GetMeta().GetUid(), true)
+	}
 	began := time.Now()
 	if err := f.deploy(ctx, "2"); err != nil {
-		return nil, fmt.Errorf("update the Deployment: %w", err)
+		return fmt.Errorf("update the Deployment: %w", err)
 	}
 	n := int32(f.rolloutPods())
-	err := f.waitFor(ctx, "the Deployment's rollout", func() (string, error) {
+	err := f.waitFor(ctx, "pods to be replaced", func() (int, error) {
 		r, err := f.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: testNamespace, Name: deployment})
 		s := r.GetDeployment().GetStatus()
-		if err != nil || s.GetObservedGeneration() == r.GetDeployment().GetMeta().GetGeneration() &&
-			s.GetUpdatedReplicas() == n && s.GetReadyReplicas() == n && s.GetReplicas() == n {
-			return "", err
+		if s.GetObservedGeneration() != r.GetDeployment().GetMeta().GetGeneration() {
+			return int(n), nil
 		}
-		return fmt.Sprintf("%d of %d are up to date, %d ready", s.GetUpdatedReplicas(), n, s.GetReadyReplicas()), nil
+		return int(max(n, s.GetReplicas()) - min(s.GetUpdatedReplicas(), s.GetReadyReplicas())), err
 	})
-	return new(msOf(time.Since(began))), err
+	f.churned.RolloutPods = int(n)
+	f.churned.RolloutTime = new(msOf(time.Since(began)))
+	return err
 }
 
 // loseNodes abruptly disconnects the last f.nodesToLose() agents. It waits until their pods are reassigned, and then deletes
-// their nodes. It returns the number of moved pods and the duration of the move in ms.
-func (f *fleet) loseNodes(ctx context.Context) (pods int, took *float64, err error) {
-	all := f.job.Agents * f.job.Pods
+// their nodes.
+func (f *fleet) loseNodes(ctx context.Context) error {
 	first := len(f.agents) - f.nodesToLose()
 	gone := f.agents[first:]
-	f.agents = f.agents[:first:first]
-	f.lost = gone
+	f.agents = f.agents[:first]
 	f.guardToLose.Close()
 	began := time.Now()
-	for _, a := range gone {
-		pods += a.pods.count()
+	for i, a := range gone {
+		f.monitor.excused.Store(f.nodeName(first+i), true)
+		f.churned.MovedPods += a.pods.count()
 		a.lose()
 	}
-	err = f.waitFor(ctx, "the pods of lost nodes to be placed again", func() (string, error) {
-		if assigned := f.assigned(); assigned != all {
-			return fmt.Sprintf("%d of %d are assigned", assigned, all), nil
-		}
-		return "", nil
-	})
-	took = new(msOf(time.Since(began)))
+	err := f.waitAssigned(ctx)
+	f.churned.Lost = len(gone)
+	f.churned.MoveTime = new(msOf(time.Since(began)))
 	for i := range gone {
 		if err == nil {
 			err = f.deleteNode(ctx, f.nodeName(first+i))
 		}
 	}
-	return pods, took, err
+	return err
 }
 
-// waitFor polls the callback until the result is an empty string. Any other result describes what is still missing, and is shown
-// as a progress message.
-func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string, error)) error {
-	limit := rolloutTimeout + f.job.LeaseTTL
-	reported := time.Now()
-	for end := reported.Add(limit); ; {
-		left, err := missing()
-		switch {
-		case err != nil:
-			return fmt.Errorf("wait for %s: %w", what, err)
-		case left == "":
-			return nil
-		case time.Now().After(end):
-			return fmt.Errorf("wait for %s: %s after %v", what, left, limit)
-		case time.Since(reported) >= harness.SampleInterval:
-			reported = time.Now()
-			f.progress("waiting for %s: %s", what, left)
-		case !wake.Sleep(ctx, 50*time.Millisecond):
-			return ctx.Err()
+// waitFor polls the callback until it returns 0. It shows any other number in the progress line, followed by the given words.
+func (f *fleet) waitFor(ctx context.Context, what string, missing func() (int, error)) error {
+	for {
+		n, err := missing()
+		if n == 0 || err != nil {
+			return err
+		}
+		f.progress("waiting for %d %s", n, what)
+		if !wake.Sleep(ctx, pollInterval) {
+			return fmt.Errorf("wait for %d %s: %w", n, what, ctx.Err())
 		}
 	}
 }

@@ -7,8 +7,9 @@ import (
 	"io"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
+	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -25,6 +26,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/loadtest/fleet/leanrpc"
 )
 
 // simulatedAgent has a real session with the coordinator but runs no containers. It reports every assigned pod as running and
@@ -35,6 +37,9 @@ type simulatedAgent struct {
 	results *session.Results
 	pods    *simulatedPods
 	lease   *simulatedLease
+	locator *locator.Locator
+	// attempts is the number of attempts that have become due, with a fraction. Only feed changes it.
+	attempts float64
 
 	// stop cancels the session. It is nil until the agent is started.
 	stop  context.CancelFunc
@@ -91,7 +96,7 @@ func (a *simulatedAgent) cut() {
 
 // States returns the current state of all the agent's probes.
 func (a *simulatedAgent) States() []spec.ProbeState {
-	ids, _ := a.pods.probes()
+	ids := a.pods.probes()
 	out := make([]spec.ProbeState, len(ids))
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -124,32 +129,50 @@ func (a *simulatedAgent) setState(s spec.ProbeState) {
 	a.results.SetState(s)
 }
 
-// newSimulatedAgent returns an agent for a node that has joined the cluster. Its arguments include:
-//   - testLabel: the label value that marks the node as part of this test (see simulatedLabel).
-//   - admitted: whether the agent accepts pods from the start, without a call to its admit method.
-//   - guard: the address of the node's guard. It may be empty.
-func newSimulatedAgent(
-	node, testLabel string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials,
-) *simulatedAgent {
+// fullClients is the number of agents that use grpc-go, as real agents do. It is at most a tenth of the fleet. All others use leanrpc.
+const fullClients = 100
+
+// dialer returns the function with which the i-th agent connects to a coordinator.
+func (f *fleet) dialer(i int, creds *identity.Credentials) func(string) (locator.Conn, error) {
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
-	tls := credentials.NewTLS(identity.AgentTLS(holder, creds.CA))
+	conf := identity.AgentTLS(holder, creds.CA)
+	conf.NextProtos = []string{"h2"}
+	return func(to string) (locator.Conn, error) {
+		if i < min(fullClients, f.job.Agents/10) {
+			return grpc.NewClient("passthrough:///"+to, append(session.DialOptions(), grpc.WithTransportCredentials(credentials.NewTLS(conf)))...)
+		}
+		var dialer net.Dialer
+		if strings.HasPrefix(to, "127.") { // with one source address, the kernel's search for a free port is slow
+			dialer.LocalAddr = &net.TCPAddr{IP: net.IPv4(127, 1, byte(i>>8), byte(i))} //nolint:gosec // the two bytes of i
+		}
+		return leanrpc.Dial(&dialer, to, conf), nil
+	}
+}
+
+// newAgent returns the i-th agent, whose node has joined the cluster. In an external cluster, it accepts no pods until admit is called.
+func (f *fleet) newAgent(i int, creds *identity.Credentials) *simulatedAgent {
+	node := f.nodeName(i)
+	guard := f.job.Guard
+	if i >= f.job.Agents-f.nodesToLose() {
+		guard = f.guardToLose.Addr().String()
+	}
 	a := &simulatedAgent{
-		maxPods: int32(maxPods), changed: map[spec.ProbeID]spec.ProbeState{}, results: session.NewResults(),
-		pods:  &simulatedPods{statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), since: time.Now()},
-		lease: &simulatedLease{sessions: time.Now().UnixMilli()},
+		maxPods: int32(f.podCapacity()), changed: map[spec.ProbeID]spec.ProbeState{}, results: session.NewResults(), lease: newSimulatedLease(),
+		locator: locator.New(locator.Config{Given: []string{f.target.Server}, LeaderOnly: true, Dial: f.dialer(i, creds)}),
+	}
+	a.pods = &simulatedPods{
+		statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), since: time.Now(),
+		lease: a.lease, setState: a.results.SetState, left: f.monitor.podLeft,
 	}
 	info := spec.NodeInfo{
 		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50},
 		Isolation: "full", Images: "ignore", BootID: node, DataDirID: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
-		Labels: map[string]string{simulatedLabel: testLabel},
+		Labels: map[string]string{simulatedLabel: f.label},
 	}
-	if admitted {
+	if f.job.External == nil {
 		a.capacity = a.maxPods
 	}
-	coordinators := locator.New(locator.Config{Given: []string{server}, LeaderOnly: true, Dial: func(to string) (locator.Conn, error) {
-		return grpc.NewClient("passthrough:///"+to, append(session.DialOptions(), grpc.WithTransportCredentials(tls))...)
-	}})
 	a.session = session.New(session.Config{
 		Node: node, Incarnation: fence.Incarnation{DataDirID: node, Boot: node}, Version: version.Version, NodeInfo: func() spec.NodeInfo {
 			a.mu.Lock()
@@ -157,9 +180,9 @@ func newSimulatedAgent(
 			info.MaxPods = a.capacity
 			return info
 		},
-		Locator: coordinators,
+		Locator: a.locator,
 		Dial: func(ctx context.Context, lastErr error) (locator.Conn, error) {
-			conn, err := session.Connect(ctx, coordinators, lastErr)
+			conn, err := session.Connect(ctx, a.locator, lastErr)
 			if err != nil {
 				return nil, err
 			}
@@ -170,121 +193,24 @@ func newSimulatedAgent(
 		Lease: a.lease, Pods: a.pods, Access: a.pods, Probes: a, Results: a.results,
 		Events: simulatedEvents{}, Log: slog.New(slog.DiscardHandler),
 	})
-	a.pods.setState = a.results.SetState
 	return a
 }
 
-// feed generates one fake, successful attempt per probe and period until ctx is canceled. It skips the probe with the given ID.
-// The attempts are spread evenly over the period, in an order that depends on the seed. The callback receives the size of each
-// batch of attempts.
-func (a *simulatedAgent) feed(ctx context.Context, skip spec.ProbeID, period time.Duration, seed uint64, count func(int)) {
-	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // must be reproducible
-	every := min(max(period/10, minFeedInterval), maxFeedInterval)
-	wake.Sleep(ctx, time.Duration(r.Int64N(int64(every)))) // start each agent at a different time
-	var ids []spec.ProbeID
-	known := 0
-	start := time.Now()
-	done := 0
-	for wake.Sleep(ctx, every) {
-		if a.pods.changed(known) {
-			fresh, version := a.pods.probes()
-			ids = slices.DeleteFunc(fresh, func(id spec.ProbeID) bool { return id == skip })
-			known = version
-			r.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
-			start = time.Now()
-			done = 0
-		}
-		due := int(time.Since(start).Seconds() / period.Seconds() * float64(len(ids)))
-		count(due - done)
-		for ; done < due; done++ {
-			a.results.AddAttempt(ids[done%len(ids)], success(time.Now()))
+// feed generates the successful attempts that are due in the given number of periods, and returns their number. The probes take turns,
+// and the one with the given ID is skipped.
+func (a *simulatedAgent) feed(periods float64, skip spec.ProbeID) (n int64) {
+	a.pods.mu.Lock()
+	defer a.pods.mu.Unlock()
+	ids := a.pods.ids
+	done := int(a.attempts)
+	a.attempts += periods * float64(len(ids))
+	for ; done < int(a.attempts); done++ {
+		if id := ids[done%len(ids)]; id != skip {
+			a.results.AddAttempt(id, success(time.Now()))
+			n++
 		}
 	}
-}
-
-// These constants limit the interval at which a simulated agent generates results. The interval is normally a tenth of the probe
-// period. A shorter interval would not help, because results are sent only once per second.
-const minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
-
-// stopLead is how long before their deadline fenced pods get the stop signal.
-const stopLead = fence.KillLead + fence.MaxTermLead
-
-// simulatedLease is a fake lease that never kills pods. It numbers the sessions, and records when the lease is first acknowledged
-// after a coordinator restart.
-type simulatedLease struct {
-	mu sync.Mutex
-	// sessions is the latest session number. It is initialized from the current time, so that it is higher than the numbers that
-	// earlier tests used for this node.
-	sessions int64
-	// mark is the number of the last session before the coordinator was killed.
-	mark int64
-	// first is the time of the first lease acknowledgement from the restarted coordinator.
-	first time.Time
-	// sent has the times of the session's unacknowledged renewals, by number.
-	sent map[uint64]time.Time
-	// stopAt is when fenced pods would get their stop signal, if the lease is not renewed.
-	stopAt time.Time
-	// expired is true if the first acknowledgement from the restarted coordinator came after stopAt.
-	expired bool
-	// renewed is when the latest acknowledged renewal was sent. gap is its highest age at an acknowledgement, except at the first one
-	// from the restarted coordinator.
-	renewed time.Time
-	gap     time.Duration
-}
-
-func (l *simulatedLease) Hello() (int64, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.sessions++
-	l.sent = map[uint64]time.Time{}
-	return l.sessions, nil
-}
-
-func (l *simulatedLease) Sent(_ int64, n uint64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.sent[n] = time.Now()
-}
-
-func (l *simulatedLease) Acked(session int64, n uint64, ttl time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if session > l.mark && l.mark > 0 && l.first.IsZero() {
-		l.first, l.expired = time.Now(), time.Now().After(l.stopAt)
-	} else {
-		l.gap = max(l.gap, time.Since(l.renewed))
-	}
-	l.renewed = l.sent[n]
-	l.stopAt = l.renewed.Add(ttl - stopLead)
-	delete(l.sent, n)
-}
-
-// takeGap returns and resets l.gap. It includes a gap that has not ended.
-func (l *simulatedLease) takeGap() time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	gap := max(l.gap, time.Since(l.renewed))
-	l.gap = 0
-	return gap
-}
-
-func (l *simulatedLease) Longest() time.Duration { return 0 }
-
-// markRestart is called before the test restarts the coordinator. After this call, firstAck considers only new sessions.
-func (l *simulatedLease) markRestart() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.mark = l.sessions
-	l.first = time.Time{}
-	l.gap = max(l.gap, time.Since(l.renewed))
-}
-
-// firstAck returns the time of the first acknowledgement after markRestart, or zero if there is none yet. It also reports whether that
-// is too late for fenced pods.
-func (l *simulatedLease) firstAck() (at time.Time, expired bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.first, l.expired || l.first.IsZero()
+	return n
 }
 
 // simulatedPods is a fake for the part of the agent that runs pods. It reports pods as running as soon as they are assigned.
@@ -293,11 +219,12 @@ type simulatedPods struct {
 	statuses map[string]spec.ReportedStatus
 	// ids lists the probes of all pods.
 	ids []spec.ProbeID
-	// version increases with each call of Assign.
-	version int
 	// since is the timestamp of each probe's initial verdict.
 	since    time.Time
 	setState func(spec.ProbeState)
+	lease    *simulatedLease
+	// left is called when a running pod is stopped, removed or bound again.
+	left func(uid string)
 	// unsent contains the statuses that Next has not returned yet.
 	unsent []spec.ReportedStatus
 	notify chan struct{}
@@ -308,6 +235,7 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 	defer p.mu.Unlock()
 	now := time.Now()
 	if a.Full {
+		p.lease.fullSync(a.Session)
 		wanted := map[string]bool{}
 		for _, at := range a.Assigned {
 			wanted[at.Pod.UID] = true
@@ -320,11 +248,15 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 	}
 	for _, at := range a.Assigned {
 		stop := at.Stop || at.Pod.Deleting()
-		if was, known := p.statuses[at.Pod.UID]; known && was.Epoch == at.Epoch && was.Stopped == stop {
+		was, known := p.statuses[at.Pod.UID]
+		if known && was.Epoch == at.Epoch && was.Stopped == stop {
 			continue // the assignment has not changed
 		}
+		if known && !was.Stopped {
+			p.left(at.Pod.UID)
+		}
 		status := spec.ReportedStatus{UID: at.Pod.UID, Epoch: at.Epoch, Stopped: stop, Status: runningStatus(at.Pod, now)}
-		if _, known := p.statuses[at.Pod.UID]; !known {
+		if !known {
 			for _, c := range at.Pod.Spec.AllContainers() {
 				for _, kind := range spec.ProbeKinds {
 					if c.Probe(kind) != nil {
@@ -341,11 +273,13 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 	for _, gone := range a.Removed {
 		p.dropLocked(gone.UID)
 	}
-	p.version++
 	wake.Notify(p.notify)
 }
 
 func (p *simulatedPods) dropLocked(uid string) {
+	if was, known := p.statuses[uid]; known && !was.Stopped {
+		p.left(uid)
+	}
 	delete(p.statuses, uid)
 	p.ids = slices.DeleteFunc(p.ids, func(id spec.ProbeID) bool { return id.PodUID == uid })
 }
@@ -400,18 +334,11 @@ func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.ReportedStatus,
 	}
 }
 
-// changed reports whether the list of probes may have changed since p.probes returned the given version.
-func (p *simulatedPods) changed(version int) bool {
+// probes returns a copy of the list of probes.
+func (p *simulatedPods) probes() []spec.ProbeID {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.version != version
-}
-
-// probes returns a copy of the list of probes, and its version.
-func (p *simulatedPods) probes() (ids []spec.ProbeID, version int) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return slices.Clone(p.ids), p.version
+	return slices.Clone(p.ids)
 }
 
 // count returns the number of pods that are not stopped.
@@ -475,6 +402,7 @@ func (a *simulatedAgent) lose() {
 	a.lost = true
 	a.mu.Unlock()
 	a.cut()
+	a.stop()
 }
 
 // setConn records the agent's new connection. If the test has simulated the loss of the node, setConn closes conn and returns errLost.

@@ -80,15 +80,6 @@ func (p *Child) PID() int { return p.cmd.Process.Pid }
 // Kill sends SIGKILL to the child. The caller must still call Stop.
 func (p *Child) Kill() { _ = p.cmd.Process.Kill() }
 
-// LowerPriority lowers the child's scheduling priority. It sets the priority of the whole process group, so that all threads are
-// affected.
-func (p *Child) LowerPriority() error {
-	return os.NewSyscallError("setpriority", unix.Setpriority(unix.PRIO_PGRP, p.cmd.Process.Pid, lowPriorityNice))
-}
-
-// lowPriorityNice is the niceness (see nice(2)) of a low-priority child. It results in about a tenth of the normal CPU weight.
-const lowPriorityNice = 10
-
 // StartOn starts cmd on the given CPUs. A new process inherits the CPU affinity of the thread that starts it, so StartOn
 // temporarily pins the calling thread to those CPUs.
 func StartOn(cpus []int, cmd *exec.Cmd) error {

@@ -146,7 +146,7 @@ func TestNoLeaseOfASimulatedFleetExpiresInATakeover(t *testing.T) {
 	if os.Getenv("MUSTER_ROUNDS") == "" {
 		t.Skip(`takes 2 minutes: run "make soak"`)
 	}
-	flags := "loadtest fleet --coordinators 3 --agents 500 --pods 5 --duration 3s --warmup 1m" // the warm-up is for the standby connections
+	flags := "loadtest fleet --coordinators 3 --agents 500 --pods 5 --duration 3s --throttle 10s"
 	out, err := exec.Command(Binary(t), strings.Fields(flags)...).CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil || !strings.Contains(string(out), "takeover") {

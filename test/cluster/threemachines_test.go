@@ -342,7 +342,7 @@ func (m *machines) simulate(agents, podsEach int, period time.Duration, guard st
 	}()
 	m.noError(json.NewEncoder(job).Encode(map[string]any{
 		"Agents": agents, "Pods": podsEach, "Probes": 1, "Period": period, "Warmup": day, "IngestOnly": true, "Guard": guard,
-		"ClientConfig": filepath.Join(m.dataDir(m.clientAt), "client.yaml"), "CoordinatorPID": 1, // any process will do for the samples
+		"ClientConfig": filepath.Join(m.dataDir(m.clientAt), "client.yaml"),
 	}))
 	m.Eventually(5*time.Minute, "the simulated agents have their pods", func() bool {
 		if p.exited() {

@@ -1,10 +1,8 @@
 package load
 
 import (
-	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -22,10 +20,13 @@ agents in another process. They have real certificates, sessions and leases, but
   1. Verdicts change for up to 10s. Then comes a steady state of --duration, which must not write to the store.
   2. Churn for --duration: each second, 0.1% of the pods are replaced and 0.1% of the agents lose their connection.
   3. A Deployment rolls out. Then 1% of the nodes are lost, and their pods are rescheduled after the leases expire.
-  4. The leader is killed, and restarted if it is the only coordinator. Every agent must renew before its fenced pods
-     would stop. The API must show all correct probe verdicts within one period, and no verdict may flip.
+  4. With --throttle, the coordinators are starved. Leases may expire, but all agents must be back within 60s after it.
+  5. The leader is killed, and restarted if it is the only coordinator. The API must show all correct probe verdicts
+     within one period, and no verdict may flip.
 
-Violations are reported with exit status 1. Vary --lease-ttl to find the value that your fleet needs.
+Healthy nodes must keep their leases, their pods and the verdict Ready. Each phase has a time limit. A run is invalid
+if the simulator waits more than 600ms for a CPU. A failed or invalid run exits with status 1, and keeps the logs of
+the coordinators. Vary --lease-ttl to find the value that your fleet needs.
 With --ingest-only, there is one phase instead: results arrive and verdicts change for --duration.
 
 results_per_second is the coordinator's own count. Results arrive once per second, so short runs are imprecise.
@@ -43,12 +44,13 @@ Do not use a production cluster. The simulated nodes do not gossip, so they coun
 Killing the test can therefore freeze failover. The next run then explains how to remove the leftovers.`
 
 func fleetCommand(o *Options) *cobra.Command {
-	cfg := fleet.Config{Agents: 5000, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
+	cfg := fleet.Config{Agents: 300, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
 		Warmup: 10 * time.Second, Runs: 1, Seed: 1}
 	cmd := &cobra.Command{
 		Use: "fleet", Args: cobra.NoArgs, Short: "Measure how a coordinator ingests results and recovers, with simulated agents",
 		Long: fleetHelp,
 		Example: `  muster loadtest fleet --agents 1000 --report fleet.html
+  muster loadtest fleet --agents 2000 --pods 2 --coordinators 3 --throttle 30s
   muster loadtest fleet --ingest-only --agents 50 --pods 100 --period 100ms --cores 1
   muster loadtest fleet --agents 100 --context staging`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return runFleet(cmd, o, cfg) },
@@ -66,6 +68,7 @@ func fleetCommand(o *Options) *cobra.Command {
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
 	f.DurationVar(&cfg.LeaseTTL, "lease-ttl", fence.DefaultTTL, "the coordinator's --lease-ttl, 3s to 10m")
 	f.IntVar(&cfg.Coordinators, "coordinators", 1, "number of coordinators: 1, 3 or 5")
+	f.DurationVar(&cfg.Throttle, "throttle", 0, "give all coordinators together a tenth of a core for this time, 0 to 24h")
 	f.BoolVar(&cfg.IngestOnly, "ingest-only", false, "measure only the cost of probe results, without churn, rollout, node loss and restart")
 	o.ReportFlag(cmd)
 	o.clusterFlags(cmd)
@@ -86,10 +89,7 @@ func runFleet(cmd *cobra.Command, o *Options, cfg fleet.Config) error {
 	if err != nil {
 		return cli.Usage(err)
 	}
-	result, err := Measure(cmd, o, test.Run, func(p fleet.Progress) string { return fleetProgress(&cfg, p) })
-	if !cfg.IngestOnly && result != nil && len(result.Failures) > 0 {
-		err = errors.Join(err, fmt.Errorf("loadtest fleet: %s", strings.Join(result.Failures, "; ")))
-	}
+	_, err = Measure(cmd, o, test.Run, func(p fleet.Progress) string { return fleetProgress(&cfg, p) })
 	return err
 }
 

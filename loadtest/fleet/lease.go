@@ -1,0 +1,123 @@
+package fleet
+
+import (
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/internal/fence"
+)
+
+// stopLead is how long before their deadline fenced pods get the stop signal.
+const stopLead = fence.KillLead + fence.MaxTermLead
+
+// simulatedLease is the lease of a node that always has one fenced pod. A real fence.Holder decides which acknowledgements count. The
+// lease counts as expired when that pod would get its stop signal.
+type simulatedLease struct {
+	// origin is the zero of the holder's clock.
+	origin time.Time
+
+	mu     sync.Mutex
+	holder *fence.Holder
+	// sessions is the latest session number. It is initialized from the current time, so that it is higher than the numbers that
+	// earlier tests used for this node.
+	sessions int64
+	// expiries counts how often expired has become true.
+	expired  bool
+	expiries int
+	// renewed is when the latest acknowledged renewal was sent. gap is its highest age at an acknowledgement, except at the one that
+	// ends an outage.
+	renewed time.Time
+	gap     time.Duration
+	// outage is the time of markOutage. first is when a later renewal first counted, and synced is when a later full sync arrived.
+	outage, first, synced time.Time
+}
+
+func newSimulatedLease() *simulatedLease {
+	return &simulatedLease{origin: time.Now(), holder: fence.NewHolder(), sessions: time.Now().UnixMilli()}
+}
+
+func (l *simulatedLease) Hello() (int64, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.sessions++
+	l.holder.Begin(l.sessions)
+	return l.sessions, nil
+}
+
+// fullSync notes that all assignments of a session have arrived.
+func (l *simulatedLease) fullSync(session int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.holder.Assign(session, true, []fence.Binding{{}})
+	l.synced = time.Now()
+}
+
+func (l *simulatedLease) Sent(session int64, n uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.holder.Sent(session, n, time.Since(l.origin))
+}
+
+func (l *simulatedLease) Acked(session int64, n uint64, ttl time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.checkLocked()
+	if len(l.holder.Acked(session, n, ttl, time.Since(l.origin))) == 0 {
+		return
+	}
+	sent := l.origin.Add(l.checkLocked() - ttl)
+	if l.first.IsZero() && sent.After(l.outage) {
+		l.first = time.Now()
+	} else {
+		l.gap = max(l.gap, time.Since(l.renewed))
+	}
+	l.renewed = sent
+}
+
+func (l *simulatedLease) Longest() time.Duration { return 0 }
+
+// checkLocked counts a new expiry, and returns the pod's deadline.
+func (l *simulatedLease) checkLocked() time.Duration {
+	deadline, started := l.holder.Deadline(fence.Binding{})
+	expired := started && time.Since(l.origin) > deadline-stopLead
+	if expired && !l.expired {
+		l.expiries++
+	}
+	l.expired = expired
+	return deadline
+}
+
+// takeExpiries returns how often the lease has expired since the previous call.
+func (l *simulatedLease) takeExpiries() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.checkLocked()
+	n := l.expiries
+	l.expiries = 0
+	return n
+}
+
+// takeGap returns and resets l.gap. It includes a gap that has not ended.
+func (l *simulatedLease) takeGap() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	gap := max(l.gap, time.Since(l.renewed))
+	l.gap = 0
+	return gap
+}
+
+// markOutage makes back ignore all earlier renewals and syncs.
+func (l *simulatedLease) markOutage() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.outage = time.Now()
+	l.first, l.synced = time.Time{}, time.Time{}
+	l.gap = max(l.gap, time.Since(l.renewed))
+}
+
+// back returns when the lease was first renewed after markOutage, and when a full sync arrived. Each is zero until then.
+func (l *simulatedLease) back() (renewed, synced time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.first, l.synced
+}

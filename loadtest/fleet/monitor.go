@@ -1,0 +1,159 @@
+package fleet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"runtime"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/loadtest/harness"
+)
+
+// The names of the phases that have rules of their own.
+const (
+	throttlePhase, recoveryPhase  = "throttle", "recovery"
+	takeoverPhase, aftermathPhase = "takeover", "after the takeover"
+)
+
+const (
+	// maxLag is the longest delay of the simulator in a valid run. Agents renew every second, and a node may become Unreachable after
+	// 1.6 s. So a longer delay can change a verdict without any fault of the coordinator.
+	maxLag = 600 * time.Millisecond
+	// pollInterval is how often the simulator measures its lag, and tests a condition that it waits for.
+	pollInterval = 100 * time.Millisecond
+	// phaseSlack is how much longer than planned a phase may take.
+	phaseSlack = 2 * time.Minute
+	// timePerObject is the planned time to add a node or a pod. It is several times what two cores need.
+	timePerObject = 20 * time.Millisecond
+	// maxCauses limits the keys of Harm.NodeCauses.
+	maxCauses = 20
+)
+
+// monitor collects the figures of the current phase. It is safe for concurrent use.
+type monitor struct {
+	// excused has the UIDs of the pods that the test deletes, and the names of the nodes that it disconnects.
+	excused sync.Map
+
+	mu    sync.Mutex
+	phase Phase
+	// term is the latest term, as "COORDINATOR/ID". killed is the term that the test has ended.
+	term, killed string
+}
+
+// phase runs one phase of the test, and sends its figures to the parent process, also after an error. The time limit is phaseSlack
+// more than the given length.
+func (f *fleet) phase(ctx context.Context, name string, length time.Duration, run func(context.Context) error) error {
+	f.progress("%s", name)
+	began := time.Now()
+	own, leader := ownCPU(), f.leaderUsage().CPU
+	limit := length + phaseSlack
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	err := run(ctx)
+	f.monitor.mu.Lock()
+	p := f.monitor.phase
+	f.monitor.phase = Phase{}
+	f.monitor.mu.Unlock()
+	p.Name = name
+	p.Seconds = time.Since(began).Seconds()
+	p.SimulatorCPU = (ownCPU() - own).Seconds()
+	p.LeaderCPU = (f.leaderUsage().CPU - leader).Seconds()
+	for _, a := range f.agents {
+		p.ExpiredLeases += a.lease.takeExpiries()
+	}
+	if err != nil {
+		err = fmt.Errorf("phase %q, with a time limit of %v: %w (%s)", name, limit, err, p.text())
+	}
+	return errors.Join(err, f.send(agentsMessage{Phase: &p}))
+}
+
+func ownCPU() time.Duration {
+	u, _ := harness.ProcessUsage(os.Getpid()) // this process exists
+	return u.CPU
+}
+
+// leaderUsage returns the memory of the coordinator that leads, and the CPU time that all coordinators have used while they led.
+func (f *fleet) leaderUsage() (usage harness.Usage) {
+	cpu := map[int]time.Duration{}
+	for name, pid := range f.job.PIDs {
+		u, err := harness.ProcessUsage(pid)
+		if err == nil && name == f.monitor.leader() {
+			usage = u
+			f.leaderCPU += u.CPU - f.lastCPU[pid]
+		}
+		cpu[pid] = u.CPU
+	}
+	f.lastCPU = cpu
+	usage.CPU = f.leaderCPU
+	return usage
+}
+
+// leader returns the name of the latest leader.
+func (m *monitor) leader() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	name, _, _ := strings.Cut(m.term, "/")
+	return name
+}
+
+// podLeft counts a pod that a healthy node had to give up, unless the test has deleted it.
+func (m *monitor) podLeft(uid string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if _, excused := m.excused.Load(uid); !excused {
+		m.phase.MovedPods++
+	}
+}
+
+// measureLag measures how long a goroutine that is due waits for a CPU, until ctx ends.
+func (m *monitor) measureLag(ctx context.Context) error {
+	for last := time.Now(); wake.Sleep(ctx, pollInterval); last = time.Now() {
+		runtime.Gosched() // a timer puts its goroutine at the head of the queue
+		m.mu.Lock()
+		m.phase.Lag = max(m.phase.Lag, msOf(time.Since(last)-pollInterval))
+		m.mu.Unlock()
+	}
+	return nil
+}
+
+// followTerms counts elections until ctx ends.
+func (m *monitor) followTerms(ctx context.Context, client musterv1.CoordinatorServiceClient) error {
+	var state *musterv1.GetLeaderResponse
+	for wake.Sleep(ctx, pollInterval) {
+		state, _ = client.GetLeader(ctx, &musterv1.GetLeaderRequest{Previous: state}) // an error is like an empty term
+		m.mu.Lock()
+		if term := state.GetTerm(); term != "" && term != m.term {
+			if m.term != m.killed { // both are empty before the first term
+				m.phase.Elections++
+			}
+			m.term = term
+		}
+		m.mu.Unlock()
+	}
+	return nil
+}
+
+func watchNodes(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchNodesResponse], error) {
+	return musterv1.NewNodeServiceClient(conn).WatchNodes(ctx, &musterv1.WatchNodesRequest{LabelSelector: simulatedLabel})
+}
+
+// observeNode counts an update of a healthy node whose verdict is not Ready.
+func (m *monitor) observeNode(r *musterv1.WatchNodesResponse) {
+	s := r.GetNode().GetStatus()
+	_, excused := m.excused.Load(r.GetNode().GetMeta().GetName())
+	undecided := s.GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_UNSPECIFIED // a new node, or a message without a node
+	if undecided || excused || s.GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.phase.add(Harm{NodeFlips: 1, NodeCauses: map[string]int{s.GetVerdict().String() + ": " + s.GetCause(): 1}})
+}
