@@ -134,11 +134,14 @@ func (t *term) buildLeases() (err error) {
 	if t.restore, err = restore.New(t.cache.View(), t.settings.LeaseTTL, t.now); err != nil {
 		return err
 	}
+	cfg := lease.Config{
+		Grantor: t.elected.ID, Wait: t.elected.Wait, Certain: t.elected.Certain, Claim: t.elected.Revision,
+		Generation: t.generation, TTL: t.settings.LeaseTTL, Now: t.now,
+	}
 	if notice := t.restoreNotice(); notice != "" {
 		t.log.Warn("the store was restored from a snapshot", "generation", t.generation, "waits", notice)
-	}
-	cfg := lease.Config{
-		Grantor: t.elected.ID, Wait: t.elected.Wait, Certain: t.elected.Certain, Generation: t.generation, TTL: t.settings.LeaseTTL, Now: t.now,
+		// Resume no lease of an earlier term. The recovery ends unconfirmed bindings without a seal, so their deadlines must run out.
+		cfg.Claim = 0
 	}
 	t.leases, err = lease.New(cfg, t.store, t.cache, t.log)
 	return err

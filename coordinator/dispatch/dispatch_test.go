@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"net"
 	"strings"
 	"sync"
@@ -98,7 +99,7 @@ func serve(t *testing.T) *world {
 	w.endpoints = endpoints.New(w.cache)
 	wg.Go(func() { _ = w.endpoints.Run(ctx) })
 	start := time.Now()
-	leases, err := lease.New(lease.Config{Grantor: "me", TTL: 5 * time.Second,
+	leases, err := lease.New(lease.Config{Grantor: "me", Claim: math.MaxInt64, TTL: 5 * time.Second,
 		Now: func() time.Duration { return time.Since(start) + time.Second }}, w.store, w.cache, log)
 	if err != nil {
 		t.Fatal(err)

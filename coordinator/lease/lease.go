@@ -36,8 +36,8 @@ type Config struct {
 	Grantor string
 	// Wait is how long earlier leaders may still acknowledge renewals.
 	Wait time.Duration
-	// Generation identifies the last restore from a snapshot. See fence.Grantor.Resume.
-	Generation int64
+	// Generation identifies the last restore from a snapshot, and Claim is the revision at which the term began. See fence.Grantor.Resume.
+	Generation, Claim int64
 	// TTL is how long an acknowledged renewal is valid, from 3 s to 10 min.
 	TTL time.Duration
 	// Now reads a monotonic clock.
@@ -317,7 +317,7 @@ func (l *Leases) Resume(h Hello) (Ack, error) {
 	s := l.slot(h.Node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.grantor.Resume(h.Hello, l.cfg.Generation); err != nil {
+	if err := s.grantor.Resume(h.Hello, l.cfg.Generation, l.cfg.Claim); err != nil {
 		return Ack{}, err
 	}
 	now := l.cfg.Now()

@@ -245,3 +245,17 @@ func TestQuarantinedNodeStaysLastChoiceAfterItRejoins(t *testing.T) {
 		}
 	}
 }
+
+// Two agents ask for an expired lease. The watch shows the first one's write before the store's response arrives.
+func TestLateResponseDoesNotOpenAReplacedSession(t *testing.T) {
+	g := opened(t)
+	first, _ := g.Admit(time.Hour, newHello(2, "i", "b"))
+	g.Observe(time.Hour, first, 6)
+	rival, err := g.Admit(time.Hour, newHello(1, "rival", "b"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if g.Opened(time.Hour, first, 6) || !g.Opened(time.Hour, rival, 7) {
+		t.Error("want only the rival's session to open")
+	}
+}

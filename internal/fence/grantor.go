@@ -25,10 +25,12 @@ type Grantor struct {
 	missing bool
 	// open is true while this coordinator acknowledges lease renewals from the session that rec names.
 	open bool
-	// inherited is true while rec is the open lease of an earlier term, and nothing has begun to seal or replace it. See Resume.
+	// inherited is true while rec is the open lease of another term, and nothing has begun to seal or replace it. See Resume.
 	inherited bool
 	// own is true once this term has opened a session. From then on, the agent ignores the acknowledgements of earlier leaders.
 	own bool
+	// replaced is the revision of the last lease that Admit has given to another incarnation.
+	replaced int64
 	// received is when the agent's last request to open or renew the lease arrived.
 	received time.Duration
 	// seen is the monotonic time at which this process first saw the current revision of the lease.
@@ -112,6 +114,7 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 		next.TTL = max(next.TTL, g.rec.TTL)
 	} else {
 		g.open = false // the previous session must not renew while the new lease record is being written
+		g.replaced = g.revision
 	}
 	return next, nil
 }
@@ -122,10 +125,14 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 // A sealed lease reopens only for a new session. So a lease that is still Open for this session was never sealed, and no pod has
 // been taken from the node. A restore from a snapshot breaks that rule, because it writes every lease as Open. The argument
 // generation is the revision of those writes, or 1 if the store was never restored.
-func (g *Grantor) Resume(h Hello, generation int64) error {
+//
+// The argument claim is the revision at which this term began. A deposed leader may see the leases of its successor. It must not resume
+// them, because the successor does not wait for earlier leaders in its own sessions.
+func (g *Grantor) Resume(h Hello, generation, claim int64) error {
+	renewable := g.open || g.inherited && g.revision < claim
 	sameSession := h.Session == g.rec.Session && g.rec.Same(h.Incarnation)
 	restored := h.Generation != generation || generation > 1 && g.revision <= generation
-	if !sameSession || restored || g.missing || !g.open && !g.inherited {
+	if !sameSession || restored || g.missing || !renewable {
 		return ErrNotOpen
 	}
 	g.open = true
@@ -140,10 +147,10 @@ func (g *Grantor) rebooted(now time.Duration, next Incarnation) bool {
 }
 
 // Opened marks a session as open. Call it after storing the lease record that Admit returned, and pass the revision of that
-// write. The first argument is when the agent's session request arrived. If g has already seen a newer lease record, Opened
-// returns false and the session stays closed.
+// write. The first argument is when the agent's session request arrived. If g has already seen a newer lease record, or has
+// admitted another incarnation in place of this one, Opened returns false and the session stays closed.
 func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) bool {
-	if revision < g.revision {
+	if revision < g.revision || revision == g.replaced {
 		return false
 	}
 	g.missing = false
@@ -243,9 +250,12 @@ func (g *Grantor) ExtensionAcked() bool { return g.extensionAcked }
 
 // CancelExtension undoes Extend. It closes the session and returns the lease record with its previous TTL.
 //
-// It does nothing and returns false in two cases: the TTL is not extended, or a renewal has already granted the longer TTL.
+// It does nothing and returns false if:
+//   - the TTL is not extended;
+//   - a renewal has already granted the longer TTL;
+//   - an earlier leader has opened the session. Its TTL may be below the configured one, which Renew grants once it sees the extension.
 func (g *Grantor) CancelExtension() (Record, bool) {
-	if !g.extended || g.extensionAcked && !g.cancelAckedExtension {
+	if !g.extended || !g.own || g.extensionAcked && !g.cancelAckedExtension {
 		return Record{}, false
 	}
 	g.open = false

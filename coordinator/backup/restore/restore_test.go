@@ -16,11 +16,13 @@ import (
 
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -383,6 +385,12 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 		case *spec.NodeLease:
 			if v.State != spec.LeaseOpen || v.TTL != 5*time.Minute || v.Quarantined || v.Session != 3 || r.Revision != revision {
 				t.Errorf("the lease is %+v at %d", v, r.Revision)
+			}
+			g := fence.NewGrantor("restored", fence.DefaultTTL, lease.Record(v), r.Revision, 0, 0)
+			for _, seen := range []int64{sum.Generation, state.Generation} {
+				if g.Resume(fence.Hello{Session: v.Session, Generation: seen}, state.Generation, revision+1) == nil {
+					t.Errorf("an agent of generation %d resumed a lease that was sealed in the snapshot", seen)
+				}
 			}
 		case *spec.Secret:
 			if string(v.Data["a"]) != "b" {
