@@ -83,6 +83,9 @@ func (d *Dispatch) Resume(stream agentv1.AgentService_ResumeServer) error {
 		if err != nil || resp.GetTurn() || stream.Context().Err() != nil {
 			return stream.Context().Err()
 		}
+		if _, err := d.deps.Authority.Caller(stream.Context()); err != nil { // the node may have been deleted while it waited
+			return err
+		}
 	}
 	return fmt.Errorf("resume session %d of node %s: %w", hello.Session, hello.Node, err)
 }

@@ -102,3 +102,20 @@ func TestWhileACrowdArrivesOnlyNodesWithWorkGetATurn(t *testing.T) {
 		}
 	})
 }
+
+func TestNodeThatIsRevokedWhileItWaitsGetsNoMoreRenewals(t *testing.T) {
+	afterTakeover(t, locator.LargeFleet, func(w *world) {
+		w.countTurns(w.t.Context(), maxTurns, false)
+		stream, err := w.client.Resume(w.t.Context())
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		for _, revoked := range []bool{false, true} {
+			w.authority.revoked.Store(revoked)
+			_ = stream.Send(&agentv1.ResumeRequest{Hello: &agentv1.Hello{Node: "node-1", DataDirId: "i", BootId: "b", Session: 7}})
+			if resp, err := stream.Recv(); (err != nil) != revoked || resp.GetTurn() {
+				t.Errorf("revoked=%t: %v, %v", revoked, resp, err)
+			}
+		}
+	})
+}
