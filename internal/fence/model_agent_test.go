@@ -26,6 +26,13 @@ type modelNode struct {
 	sups        []*sup
 	inflight    []*launch
 	cutUntil    [modelCoordinators]time.Duration // the node cannot reach each coordinator until this time
+
+	// Only scripted histories set the remaining fields.
+	muted    bool // the agent's messages are lost
+	holdAcks bool // acknowledgements wait in heldAcks
+	heldAcks []func()
+	grace    time.Duration // how long a pod takes to stop on request
+	syncFrom time.Duration // no leader has time for a full sync before this time
 }
 
 // launch is a supervisor that is being started. The supervisor finishes starting even if the agent dies.
@@ -65,6 +72,11 @@ type agent struct {
 
 	coordinator int           // index of the coordinator that has the session
 	answeredAt  time.Duration // time of the last Hello or acknowledgement
+
+	generation int64
+	resuming   bool // the session's connection has ended, and the agent waits for its turn
+	turnAt     time.Duration
+	newestTerm int // the newest term that has acknowledged a renewal of this session
 }
 
 func (n *modelNode) startAgent() {
@@ -127,7 +139,7 @@ func (n *modelNode) deadline(slot int, epoch int64) time.Duration {
 // send delivers a message to the agent's coordinator, subject to loss and latency.
 func (a *agent) send(do func(t *term)) {
 	w := a.n.w
-	if w.chance(w.f.loss) {
+	if a.n.muted || w.chance(w.f.loss) {
 		return
 	}
 	t := w.lone
@@ -171,14 +183,15 @@ func (a *agent) closeSession(session int64) {
 func (a *agent) tick() {
 	n, w := a.n, a.n.w
 	w.step(&a.process, time.Duration(float64(RenewInterval(w.ttl))/n.rate), a.tick)
-	switched := (!a.open || n.clock()-a.answeredAt > 1500*ms) && a.switchCoordinator()
-	if switched || !a.open || a.broken || !a.full && n.clock()-a.helloAt > 5*second {
-		a.hello()
+	restless := w.resumes && a.full && w.chance(w.ef.wander)
+	switched := (restless || !a.open || n.clock()-a.answeredAt > 1500*ms) && a.switchCoordinator()
+	if switched || a.resuming || !a.open || a.broken || !a.full && n.clock()-a.helloAt > 5*second {
+		a.reconnect()
 	} else {
 		a.renew()
 	}
 	a.syncPods()
-	if a.full && a.want.epoch != 0 && n.stopped[a.want.epoch] {
+	if a.full && !a.resuming && a.want.epoch != 0 && n.stopped[a.want.epoch] {
 		session, epoch := n.session, a.want.epoch
 		a.send(func(t *term) { t.status(n, session, epoch) })
 	}
@@ -202,11 +215,18 @@ func (a *agent) hello() {
 	n.session++
 	a.open, a.full, a.broken, a.number, a.helloAt = true, false, false, 0, n.clock()
 	a.answeredAt = a.helloAt
+	a.resuming = false
+	a.newestTerm = 0
 	a.holder.Begin(n.session)
 	a.holder.Sent(n.session, 0, n.clock())
-	h := Hello{Session: n.session, Incarnation: n.incarnation}
-	h.Boot = strconv.Itoa(n.boot)
+	h := a.identify()
 	a.send(func(t *term) { t.hello(n, h) })
+}
+
+func (a *agent) identify() Hello {
+	h := Hello{Session: a.n.session, Generation: a.generation, Incarnation: a.n.incarnation}
+	h.Boot = strconv.Itoa(a.n.boot)
+	return h
 }
 
 func (a *agent) longest() time.Duration {
@@ -220,9 +240,11 @@ func (a *agent) longest() time.Duration {
 	return max(0, longest)
 }
 
-func (a *agent) ack(session int64, number uint64, ttl time.Duration) {
+func (a *agent) ack(from *term, session int64, number uint64, ttl time.Duration) {
 	if session == a.n.session {
 		a.answeredAt = a.n.clock()
+		a.n.w.note(lateAck, from.number < a.newestTerm)
+		a.newestTerm = max(a.newestTerm, from.number)
 	}
 	for _, b := range a.holder.Acked(session, number, ttl, a.n.clock()) {
 		if slot, ok := a.slots[b.Epoch]; ok {
@@ -230,13 +252,15 @@ func (a *agent) ack(session int64, number uint64, ttl time.Duration) {
 			a.n.page[slot].deadline = at
 		}
 	}
+	a.n.w.checkDeadlines(a)
 	a.syncPods()
 }
 
-func (a *agent) assign(session int64, full bool, is assigned) {
-	if session != a.n.session && a.n.w.bug != bugOldSessionSet {
+func (a *agent) assign(session, generation int64, full bool, is assigned) {
+	if a.resuming || session != a.n.session && a.n.w.bug != bugOldSessionSet {
 		return
 	}
+	a.generation = generation
 	a.n.w.logf("node %d session %d is assigned %+v", a.n.id, session, is)
 	var bs []Binding
 	if is.epoch != 0 {
@@ -274,7 +298,7 @@ func (a *agent) syncPods() {
 	if a.full || w.bug == bugOldSessionSet {
 		for _, s := range n.sups {
 			if s.epoch != a.want.epoch || a.want.stop {
-				w.at(w.now+w.between(ms, 50*ms), s.die) // SIGKILL also works on a suspended supervisor
+				w.at(w.now+n.grace+w.between(ms, 50*ms), s.die) // SIGKILL also works on a suspended supervisor
 			}
 		}
 		if e := a.want.epoch; e != 0 && a.want.stop && !lives(e) && (!starts(e) || w.bug == bugStartInFlight) {
@@ -419,6 +443,6 @@ func (s *sup) die() {
 		}
 		// The lease expired, so the agent must open a new session before it may restart the pod.
 		a.fenced[s.epoch] = n.session
-		a.hello()
+		a.reconnect()
 	})
 }

@@ -24,6 +24,7 @@ type conn struct {
 	session int64
 	opened  int64
 	full    bool // the complete list of assignments has been sent
+	asking  bool // the agent has not yet listed its pods after a restore
 	sent    assigned
 	stream  []func() // messages in flight
 }
@@ -34,6 +35,8 @@ type term struct {
 	process     // dead once the term has ended
 	w           *world
 	id          string
+	number      int
+	claim       int64 // see Grantor.Resume
 	view        *snap
 	feedAt      time.Duration
 	grantors    [modelNodes]*Grantor
@@ -43,7 +46,9 @@ type term struct {
 	lostAt      [modelNodes]time.Duration
 	began       time.Duration
 	stopping    bool
-	early       bool // injected bug: grant a longer lease (ShutdownTTL) before storing it
+	early       bool             // injected bug: grant a longer lease (ShutdownTTL) before storing it
+	unloaded    [modelNodes]bool // see loadLate
+	recovery
 
 	// The remaining fields are zero for a lone coordinator.
 	of           *coordinator
@@ -60,9 +65,16 @@ func (w *world) startLone(after time.Duration) {
 // startTerm starts a term on machine m. The leases of earlier terms count from start.
 func (w *world) startTerm(m *machine, view *snap, start time.Duration) *term {
 	w.terms++
-	t := &term{w: w, id: "term " + strconv.Itoa(w.terms), view: view, began: m.clock()}
+	t := &term{w: w, id: "term " + strconv.Itoa(w.terms), number: w.terms, claim: view.rev + 1, view: view, began: m.clock()}
 	t.on = m
-	w.logf("%s starts", t.id)
+	t.recoveryEnd = start + w.longestTTL() + Margin(w.longestTTL())
+	if view.recovering && w.bug != bugResumeInRecovery {
+		t.claim = 0
+	}
+	if len(w.ttls) > 1 && w.chance(0.5) {
+		w.ttl = w.ttls[w.rng.IntN(len(w.ttls))]
+	}
+	w.logf("%s starts with TTL %v", t.id, w.ttl)
 	for i := range t.grantors {
 		t.grantors[i] = NewGrantor(t.id, w.ttl, view.leases[i], view.leaseAt[i], start, t.began)
 		t.grantors[i].grantorFaults = grantorFaults{
@@ -126,10 +138,13 @@ func (t *term) onWatch() {
 
 // completeSeal changes the stored state of node i's lease from Sealing to Sealed.
 func (t *term) completeSeal(i int) {
+	t.w.breakExpiry(t.grantors[i])
 	rec, ok := t.grantors[i].Seal(t.on.clock())
 	if !ok {
 		return
 	}
+	t.unloaded[i] = false
+	t.w.note(sealedAfterResume, adopted(t.grantors[i]))
 	_, revision := t.grantors[i].Record()
 	t.writeLease(i, rec, revision, func(rev int64, err error) {
 		switch {
@@ -155,9 +170,10 @@ func (t *term) writeLease(i int, rec Record, revision int64, done func(int64, er
 
 // hello handles a node's request to open a session.
 func (t *term) hello(n *modelNode, h Hello) {
-	if t.stopping {
+	if t.stopping || t.w.now < n.syncFrom {
 		return
 	}
+	t.unloaded[n.id] = false
 	t.open(n, h, t.on.clock())
 }
 
@@ -170,6 +186,8 @@ func (t *term) open(n *modelNode, h Hello, receivedAt time.Duration) {
 	t.w.step(&t.process, t.w.between(ms/10, ms), func() {
 		o := t.grantors[n.id]
 		o.Observe(t.on.clock(), stored, storedAt)
+		t.w.note(rebootAfterResume, adopted(o) && o.rec.EndedBy(h.Incarnation))
+		t.w.note(copyAfterResume, adopted(o) && o.rec.UsesOtherDataDir(h.Incarnation))
 		rec, err := o.Admit(t.on.clock(), h)
 		if err != nil {
 			t.w.logf("node %d session %d: %v", n.id, h.Session, err)
@@ -191,6 +209,9 @@ func (t *term) open(n *modelNode, h Hello, receivedAt time.Duration) {
 				if t.w.bug == bugOldSet {
 					t.sendAssignment(n.id, c, true, before)
 				}
+				if t.view.recovering {
+					t.askLocalPods(c)
+				}
 				t.push(n.id)
 			}
 		})
@@ -201,7 +222,7 @@ func (t *term) open(n *modelNode, h Hello, receivedAt time.Duration) {
 // until t.view has reached the revision at which the node's session was opened.
 func (t *term) push(i int) {
 	c := t.conns[i]
-	if c == nil || t.view.rev < c.opened {
+	if c == nil || c.asking || t.view.rev < c.opened {
 		return
 	}
 	if !c.full || c.sent != t.assigned(i, t.view) {
@@ -210,7 +231,7 @@ func (t *term) push(i int) {
 }
 
 func (t *term) assigned(i int, s *snap) assigned {
-	if s.epoch == 0 || s.node != i || s.stopped == s.epoch {
+	if s.epoch == 0 || s.node != i || s.stopped == s.epoch || t.unconfirmed(s) {
 		return assigned{}
 	}
 	return assigned{s.epoch, s.stop == s.epoch}
@@ -225,7 +246,7 @@ func (t *term) sendAssignment(i int, c *conn, full bool, s *snap) {
 		return
 	}
 	agent := n.agent
-	c.stream = append(c.stream, func() { agent.assign(session, full, a) })
+	c.stream = append(c.stream, func() { agent.assign(session, s.generation, full, a) })
 	t.w.step(&agent.process, t.latency(n), func() { // deliver messages in order, regardless of their latency
 		next := c.stream[0]
 		c.stream = c.stream[1:]
@@ -252,17 +273,53 @@ func (t *term) renew(n *modelNode, session int64, number uint64, longest time.Du
 	if t.early {
 		ttl = ShutdownTTL
 	}
-	if !t.w.chance(t.w.f.loss) {
-		agent := n.agent
-		t.w.step(&agent.process, t.latency(n), func() { agent.ack(session, number, ttl) })
+	agent := n.agent
+	t.sendAck(agent, func() { agent.ack(t, session, number, ttl) })
+	t.lowerTTL(n.id, longest)
+}
+
+func (t *term) sendAck(a *agent, deliver func()) {
+	switch n := a.n; {
+	case n.holdAcks:
+		n.heldAcks = append(n.heldAcks, deliver)
+	case !t.w.chance(t.w.f.loss):
+		t.w.step(&a.process, t.latency(n), deliver)
 	}
-	if rec, ok := o.LowerTTL(longest); ok {
-		_, revision := o.Record()
-		t.writeLease(n.id, rec, revision, func(rev int64, err error) {
-			if err == nil {
-				o.Written(t.on.clock(), rec, rev)
-			}
-		})
+}
+
+// update writes the lease of node i, and tells its Grantor.
+func (t *term) update(i int, rec Record) {
+	g := t.grantors[i]
+	_, revision := g.Record()
+	t.writeLease(i, rec, revision, func(rev int64, err error) {
+		if err == nil {
+			g.Written(t.on.clock(), rec, rev)
+		}
+	})
+}
+
+func (t *term) lowerTTL(i int, longest time.Duration) {
+	g := t.grantors[i]
+	g.own = g.own || t.w.bug == bugLowerInherited
+	if rec, ok := g.LowerTTL(longest); ok {
+		t.w.note(lowered, true)
+		t.update(i, rec)
+	}
+}
+
+func (t *term) extend(i int) {
+	if rec, ok := t.grantors[i].Extend(); ok {
+		t.w.note(extendedAfterResume, adopted(t.grantors[i]))
+		t.update(i, rec)
+	}
+}
+
+func (t *term) cancelExtension(i int) {
+	g := t.grantors[i]
+	g.own = g.own || t.w.bug == bugCancelInherited
+	if rec, ok := g.CancelExtension(); ok {
+		_, revision := g.Record()
+		t.writeLease(i, rec, revision, func(int64, error) {})
 	}
 }
 
@@ -324,6 +381,9 @@ func (t *term) lead() {
 			to = (to + 1) % modelNodes
 		}
 		t.commit(cond, func(s *snap, rev int64) {
+			if s.epoch != 0 {
+				w.take(s)
+			}
 			s.node = to
 			s.epoch = rev
 			s.stop = 0
@@ -338,6 +398,9 @@ func (t *term) lead() {
 	same := func(s *snap) bool { return s.epoch == v.epoch }
 	end := func(s *snap, _ int64) { s.epoch, s.stop, s.stopped = 0, 0, 0 }
 	switch {
+	case v.recovering:
+		t.endRecovery()
+		return
 	case v.epoch == 0:
 		bind(same)
 		return
@@ -358,7 +421,7 @@ func (t *term) lead() {
 		return
 	}
 	i := v.node
-	if !lost[i] {
+	if !lost[i] || w.frozen {
 		return
 	}
 	if w.bug == bugNoSeal {
@@ -392,26 +455,13 @@ func (t *term) shutDown() {
 	w.logf("%s shuts down gracefully", t.id)
 	t.stopping = true
 	t.early = w.bug == bugEarlyExtension
-	for i, o := range t.grantors {
-		rec, ok := o.Extend()
-		if !ok {
-			continue
-		}
-		_, revision := o.Record()
-		t.writeLease(i, rec, revision, func(rev int64, err error) {
-			if err == nil {
-				o.Written(t.on.clock(), rec, rev)
-			}
-		})
+	for i := range t.grantors {
+		t.extend(i)
 	}
 	w.step(&t.process, w.between(10*ms, 3*second), func() { // some sessions close before the coordinator exits
-		for i, o := range t.grantors {
-			if w.rng.IntN(2) == 0 {
-				continue
-			}
-			if rec, ok := o.CancelExtension(); ok {
-				_, revision := o.Record()
-				t.writeLease(i, rec, revision, func(int64, error) {})
+		for i := range t.grantors {
+			if w.rng.IntN(2) != 0 {
+				t.cancelExtension(i)
 			}
 		}
 	})

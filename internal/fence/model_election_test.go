@@ -21,6 +21,8 @@ type leaderKey struct {
 // electionFaults lists the faults of several coordinators. The values are chosen randomly for each simulation.
 type electionFaults struct {
 	usurp, cut, stall, ambush, lateClaim, slowStore, slowClaim, slowProof float64
+	// wander is the probability that an agent tries another coordinator without a reason.
+	wander float64
 	// pauseCoordinators moves the hypervisor pauses from the nodes to the coordinators. The protocol limits their sum.
 	pauseCoordinators bool
 }
@@ -52,6 +54,9 @@ func (w *world) planGrowth(seed uint64) {
 	ef := electionFaults{
 		usurp: 0.02 + w.some(0.2), cut: w.some(0.2), stall: w.some(0.1), ambush: w.rng.Float64(), lateClaim: w.some(0.7),
 		slowStore: w.some(0.3), slowClaim: w.some(1), slowProof: w.some(1), pauseCoordinators: w.rng.IntN(2) == 0,
+	}
+	if w.resumes {
+		ef.wander = w.some(0.5)
 	}
 	if onlyTakeovers(seed) {
 		w.f = modelFaults{pause: w.f.pause, lag: w.f.lag}
@@ -194,6 +199,9 @@ func (c *coordinator) begin(view *snap, sent, start time.Duration) {
 	t := w.startTerm(c.on, view, start)
 	if w.bug == bugOldGrantors && c.term != nil {
 		t.grantors = c.term.grantors
+	}
+	for i := range t.unloaded {
+		t.unloaded[i] = w.resumes && w.chance(0.3)
 	}
 	c.hold(t, view.rev, sent)
 	t.feed(w.snapshot())

@@ -33,12 +33,11 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 			t.Parallel()
 			played, steps := 0, 0
 			for seed := part; seed < n; seed += parts {
-				verdict, _, s := play(seed, noBug, false)
-				played = played + 1
-				steps = steps + s
-				if verdict != "" {
-					_, trace, _ := play(seed, noBug, true)
-					t.Fatalf("seed %d: %s\n%s", seed, verdict, lastLines(trace, 60))
+				w := play(seed, noBug, false)
+				played++
+				steps += w.steps
+				if w.failed != "" {
+					t.Fatalf("seed %d: %s\n%s", seed, w.failed, lastLines(play(seed, noBug, true).trace, 60))
 				}
 			}
 			t.Logf("%d histories, %d steps", played, steps)
@@ -46,12 +45,29 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 	}
 }
 
+func TestRandomHistoriesReachEverySituation(t *testing.T) {
+	const want, limit = 2, 5000
+	var counts [situations]int
+	for seed := uint64(0); slices.Min(counts[:]) < want; seed++ {
+		if seed == limit {
+			t.Fatalf("%d histories reach the situations %v times, want at least %d each", limit, counts, want)
+		}
+		for s, reached := range play(seed, noBug, false).reached {
+			if reached {
+				counts[s]++
+			}
+		}
+	}
+	t.Log(counts)
+}
+
 // knownSeeds maps each injected bug that is hard to trigger to a random seed that triggers it. If a seed stops working, the test
 // searches for another one.
 var knownSeeds = map[bug]uint64{
-	bugSealByState: 6015, bugMoveUnchecked: 7418, bugPublishLate: 209611, bugEarlyExtension: 671, bugLostExtension: 2017,
-	bugLeftUnarmed: 1602, bugStartUnarmed: 834, bugEpochUnchecked: 597, bugStoppedForgot: 561, bugOldSessionSet: 534,
-	bugWaitFromRequest: 753, bugCertainFromReply: 2650, bugCertainInSuspend: 214, bugLateClaim: 2853, bugUncertain: 130,
+	bugSealByState: 15911, bugMoveUnchecked: 352, bugEarlyExtension: 671, bugLostExtension: 499, bugStartInFlight: 1095,
+	bugLeftUnarmed: 1602, bugStartUnarmed: 310, bugEpochUnchecked: 4682, bugStoppedForgot: 561, bugOldSessionSet: 667,
+	bugWaitFromRequest: 1691, bugCertainFromReply: 354, bugCertainInSuspend: 1222, bugLateClaim: 697, bugUncertain: 130,
+	bugMargin: 227, bugAckTime: 491, bugNoTermCondition: 333,
 }
 
 func TestEverySeededBugIsCaught(t *testing.T) {
@@ -62,7 +78,7 @@ func TestEverySeededBugIsCaught(t *testing.T) {
 	for _, b := range append([]bug{
 		bugMargin, bugAckTime, bugNoSeal, bugAckAfterSeal, bugMoveUnchecked, bugOldSet, bugAckBeforeSet, bugInherited,
 		bugNoRestartWait, bugMonotonic, bugLocalRestart, bugStartUnarmed, bugEpochUnchecked, bugRebound, bugStoppedForgot,
-		bugStartInFlight, bugSealByState, bugLeftUnarmed, bugPublishLate, bugOldSessionSet, bugEarlyExtension,
+		bugStartInFlight, bugSealByState, bugLeftUnarmed, bugOldSessionSet, bugEarlyExtension,
 		bugLostExtension, bugCopy, bugCopiedBoot,
 	}, ofSeveral...) {
 		t.Run(string(b), func(t *testing.T) {
@@ -70,7 +86,7 @@ func TestEverySeededBugIsCaught(t *testing.T) {
 			// A bug counts as detected only if two instances of the pod run at the same time. Other failures of the simulation do
 			// not count.
 			caught := func(seed uint64) bool {
-				verdict, _, _ := play(seed, b, false)
+				verdict := play(seed, b, false).failed
 				if !strings.HasSuffix(verdict, "execute") {
 					return false
 				}
@@ -92,10 +108,9 @@ func TestEverySeededBugIsCaught(t *testing.T) {
 
 func TestAHistoryIsRepeatable(t *testing.T) {
 	for seed := range uint64(20) {
-		_, first, n := play(seed, noBug, true)
-		_, second, m := play(seed, noBug, true)
-		if n != m || fmt.Sprint(first) != fmt.Sprint(second) {
-			t.Fatalf("seed %d: %d steps, then %d", seed, n, m)
+		first, second := play(seed, noBug, true), play(seed, noBug, true)
+		if first.steps != second.steps || !slices.Equal(first.trace, second.trace) {
+			t.Fatalf("seed %d: %d steps, then %d", seed, first.steps, second.steps)
 		}
 	}
 }

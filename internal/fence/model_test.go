@@ -4,13 +4,14 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 )
 
 // This file simulates a cluster with an unreliable store, three nodes and one fenced pod. One simulation, called a history, is
 // single-threaded and determined by its seed. Each history starts with a lone coordinator. Some grow to three coordinators
-// (model_election_test.go).
+// (model_election_test.go). In most, agents resume their sessions (model_resume_test.go). Some restore a snapshot (model_restore_test.go).
 //
 // Messages and watch events are delayed, lost, and reordered between sessions. Processes can be suspended at any step. Machines
 // are suspended, paused and rebooted. Their clocks differ in offset and rate. When a lease expires, the pod may be killed as late
@@ -165,6 +166,9 @@ type snap struct {
 	epoch   int64
 	stop    int64 // the epoch of the instance that must stop
 	stopped int64 // the epoch of the instance that a node reported as stopped
+
+	generation int64
+	recovering bool
 }
 
 type world struct {
@@ -174,7 +178,12 @@ type world struct {
 	seq          uint64
 	bug          bug
 	f            modelFaults
-	ttl          time.Duration
+	ttl          time.Duration   // the current setting
+	ttls         []time.Duration // all values that the setting may have
+	resumes      bool            // false for agents of a version that never resumes
+	frozen       bool            // failover is frozen, so no lease is sealed
+	taken        []int64         // the epochs that ended without a report from their node
+	reached      [situations]bool
 	end          time.Duration // no faults are injected after this time
 	calm         bool
 	db           snap
@@ -182,9 +191,9 @@ type world struct {
 	lone         *term          // nil while the lone coordinator is down, and after the cluster has grown
 	coordinators []*coordinator // empty until the cluster has grown
 	ef           electionFaults
-	terms        int
+	terms, steps int
 	nodes        []*modelNode // one node per lease, and possibly one extra node added by copyNode
-	failed       string
+	failed       string       // describes the property that was violated
 	trace        []string
 	keep         bool
 }
@@ -326,43 +335,72 @@ func (w *world) checkSafety() {
 	}
 }
 
-func (w *world) running() bool {
+// take records that the binding ends because its lease has expired.
+func (w *world) take(s *snap) {
+	w.taken = append(w.taken, s.epoch)
+	w.checkDeadlines(w.nodes[s.node].agent)
+}
+
+// checkDeadlines fails the simulation if an agent may still run a pod that has moved. That needs less bad luck than two instances do.
+// Injected bugs are exempt, because they must show real harm.
+func (w *world) checkDeadlines(a *agent) {
+	if w.bug != noBug || a.dead || a.n.pausedUntil >= w.now {
+		return
+	}
+	for _, epoch := range w.taken {
+		if at, ok := a.holder.Deadline(Binding{"u", epoch}); ok && at > a.n.clock() {
+			w.failed = fmt.Sprintf("at %v: epoch %d has moved, but has %v left on node %d", w.now, epoch, at-a.n.clock(), a.n.id)
+		}
+	}
+}
+
+// instance returns the running instance of the current binding, or nil.
+func (w *world) instance() *sup {
 	for _, n := range w.nodes {
 		for _, s := range n.sups {
 			if s.executing && s.epoch == w.db.epoch {
-				return true
+				return s
 			}
 		}
 	}
-	return false
+	return nil
 }
 
-// play runs one simulation with the given seed. The first result describes the property that was violated. It is empty on success.
-func play(seed uint64, b bug, keep bool) (verdict string, trace []string, steps int) {
+func (w *world) running() bool { return w.instance() != nil }
+
+// advance performs the next event.
+func (w *world) advance() {
+	e := w.q.pop()
+	w.now = e.at
+	w.perform(e)
+	w.steps++
+}
+
+// play runs one simulation with the given seed. It returns the final state.
+func play(seed uint64, b bug, keep bool) *world {
 	w := newWorld(seed, b, keep)
 	for len(w.q) > 0 && w.failed == "" {
-		e := w.q.pop()
-		w.now = e.at
-		w.perform(e)
-		steps++
+		w.advance()
 		if !w.calm && w.now >= w.end {
 			w.heal()
 		}
 		if w.calm {
 			if w.running() && w.now > w.end+2*second {
-				return "", nil, steps
+				break
 			}
 			if w.now > w.end+ShutdownTTL+Margin(ShutdownTTL)+4*w.ttl+30*second {
 				w.failed = fmt.Sprintf("no progress: nothing runs %v after the last fault", w.now-w.end)
 			}
 		}
 	}
-	return w.failed, w.trace, steps
+	return w
 }
 
 func newWorld(seed uint64, b bug, keep bool) *world {
 	w := &world{rng: rand.New(rand.NewPCG(seed, 0x6d7573746572)), bug: b, keep: keep}
 	w.ttl = []time.Duration{3 * second, 3 * second, 5 * second, 10 * second}[w.rng.IntN(4)]
+	w.ttls = []time.Duration{w.ttl}
+	w.resumes = seed%5 != 1
 	some := w.some
 	w.f = modelFaults{
 		freeze: some(0.01), suspend: some(0.2), pause: some(0.2), reboot: some(0.1), kill: some(0.2), loss: some(0.2),
@@ -376,15 +414,7 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 	if w.f.shutdown > 0 {
 		w.end += 60 * second
 	}
-	w.coord = w.newMachine()
-	w.db.rev = 10
-	for i := range modelNodes {
-		n := &modelNode{machine: w.newMachine(), id: i, stopped: map[int64]bool{}}
-		n.incarnation = Incarnation{DataDirID: fmt.Sprint("i", i), Directory: fmt.Sprint("d", i), Machine: fmt.Sprint("m", i)}
-		w.nodes = append(w.nodes, n)
-		n.startAgent()
-	}
-	w.startLone(0)
+	w.populate()
 	w.at(0, w.chaos)
 	if seed%4 == 3 {
 		w.at(w.between(0, w.end), w.copyNode)
@@ -392,7 +422,26 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 	if grows(seed) {
 		w.planGrowth(seed)
 	}
+	if w.resumes && w.chance(0.2) {
+		w.ttls = append(w.ttls, MinTTL, DefaultTTL)
+	}
+	if w.resumes && w.chance(0.1) {
+		w.planRestore()
+	}
 	return w
+}
+
+// populate starts the nodes and a lone coordinator.
+func (w *world) populate() {
+	w.coord = w.newMachine()
+	w.db = snap{rev: 10, generation: 1}
+	for i := range modelNodes {
+		n := &modelNode{machine: w.newMachine(), id: i, stopped: map[int64]bool{}}
+		n.incarnation = Incarnation{DataDirID: fmt.Sprint("i", i), Directory: fmt.Sprint("d", i), Machine: fmt.Sprint("m", i)}
+		w.nodes = append(w.nodes, n)
+		n.startAgent()
+	}
+	w.startLone(0)
 }
 
 // some returns 0 in half of the calls, and otherwise a random value below limit.
@@ -444,7 +493,7 @@ func (m *machine) suspend(d time.Duration, counted bool) {
 func (m *machine) pause() {
 	if !m.paused {
 		m.paused = true
-		m.suspend(m.w.between(0, Margin(m.w.ttl)/3), false)
+		m.suspend(m.w.between(0, Margin(slices.Min(m.w.ttls))/3), false)
 	}
 }
 
