@@ -59,6 +59,7 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 			watch.answered(ttl)
 		}
 		if resp.GetTurn() {
+			s.deps.Log.Info("lease resumed", "session", p.session)
 			return nil
 		}
 		wake.Sleep(ctx, min(time.Until(next), pause)) // if ctx ends, Recv fails

@@ -295,6 +295,11 @@ func TestQuickCoordinatorRestartDoesNotDisruptPods(t *testing.T) {
 	if epochs := c.mustHaveOneWriter(w); len(epochs) != 1 {
 		t.Errorf("epochs = %v, want the first only", epochs)
 	}
+	for i := range 2 {
+		if len(c.logged(nodeName(i), "lease resumed")) == 0 {
+			t.Errorf("%s did not resume its lease", nodeName(i))
+		}
+	}
 }
 
 func TestGracefulCoordinatorShutdownKeepsFencedPodsRunning(t *testing.T) {
