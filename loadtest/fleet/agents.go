@@ -239,7 +239,7 @@ func (f *fleet) run(ctx context.Context) (err error) {
 		if err := f.phase(ctx, "join", time.Duration(f.job.Agents)*timePerObject, f.join); err != nil {
 			return err
 		}
-		g.Go(func() error { return follow(ctx, f.target, watchNodes, f.monitor.observeNode) })
+		g.Go(func() error { return f.monitor.watchNodes(ctx, f.nodes) })
 		if err := f.phase(ctx, "placement", time.Duration(f.job.Agents*f.job.Pods)*timePerObject, f.place); err != nil {
 			return err
 		}

@@ -125,13 +125,17 @@ func (c *coordinators) addFollowers(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
-	for i := 2; i <= c.test.cfg.Coordinators; i++ {
+	var tokens []string // all come first, because an election can break the connection once a follower has joined
+	for range c.test.cfg.Coordinators - 1 {
 		made, err := musterv1.NewClusterServiceClient(conn).CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR})
 		if err != nil {
 			return fmt.Errorf("create a token: %w", err)
 		}
-		name := fmt.Sprintf("%s-coordinator-%d", firstCoordinator, i)
-		if err := c.start(ctx, coordinatorJob{Name: name, Listen: anyPort, Join: []string{target.Server}, Token: made.GetToken()}); err != nil {
+		tokens = append(tokens, made.GetToken())
+	}
+	for i, token := range tokens {
+		name := fmt.Sprintf("%s-coordinator-%d", firstCoordinator, i+2)
+		if err := c.start(ctx, coordinatorJob{Name: name, Listen: anyPort, Join: []string{target.Server}, Token: token}); err != nil {
 			return err
 		}
 	}

@@ -10,8 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc"
-
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
@@ -141,19 +139,34 @@ func (m *monitor) followTerms(ctx context.Context, client musterv1.CoordinatorSe
 	return nil
 }
 
-func watchNodes(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchNodesResponse], error) {
-	return musterv1.NewNodeServiceClient(conn).WatchNodes(ctx, &musterv1.WatchNodesRequest{LabelSelector: simulatedLabel})
+// watchNodes counts the verdicts of healthy nodes until ctx ends.
+func (m *monitor) watchNodes(ctx context.Context, client musterv1.NodeServiceClient) error {
+	last := map[string]*musterv1.NodeStatus{}
+	for wake.Sleep(ctx, pollInterval) {
+		stream, err := client.WatchNodes(ctx, &musterv1.WatchNodesRequest{LabelSelector: simulatedLabel})
+		_ = harness.Follow(stream, err, func(r *musterv1.WatchNodesResponse) { // each takeover ends the watch
+			name, status := r.GetNode().GetMeta().GetName(), r.GetNode().GetStatus()
+			cause := flip(last[name], status)
+			last[name] = status
+			if _, excused := m.excused.Load(name); cause != "" && !excused {
+				m.mu.Lock()
+				defer m.mu.Unlock()
+				m.phase.add(Harm{NodeFlips: 1, NodeCauses: map[string]int{cause: 1}})
+			}
+		})
+	}
+	return nil
 }
 
-// observeNode counts an update of a healthy node whose verdict is not Ready.
-func (m *monitor) observeNode(r *musterv1.WatchNodesResponse) {
-	s := r.GetNode().GetStatus()
-	_, excused := m.excused.Load(r.GetNode().GetMeta().GetName())
-	undecided := s.GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_UNSPECIFIED // a new node, or a message without a node
-	if undecided || excused || s.GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY {
-		return
+// flip describes the verdict other than Ready that an update of a node shows or implies. It returns "" if there is none.
+func flip(was, is *musterv1.NodeStatus) string {
+	const ready = musterv1.NodeVerdict_NODE_VERDICT_READY
+	switch {
+	case is.GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_UNSPECIFIED: // a new node
+	case is.GetVerdict() != ready:
+		return is.GetVerdict().String() + ": " + is.GetCause()
+	case was.GetVerdict() == ready && !was.GetSince().AsTime().Equal(is.GetSince().AsTime()):
+		return "unknown: Ready again before the watch saw it"
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.phase.add(Harm{NodeFlips: 1, NodeCauses: map[string]int{s.GetVerdict().String() + ": " + s.GetCause(): 1}})
+	return ""
 }

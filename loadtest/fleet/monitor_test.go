@@ -11,8 +11,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/runner"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/loadtest/harness/harnesstest"
 )
@@ -111,5 +114,17 @@ func TestFailedRunKeepsOnlyTheLogsAndNamesThem(t *testing.T) {
 	}
 	if log, err := os.ReadFile(left[0]); len(log) == 0 {
 		t.Errorf("the log is empty: %v", err)
+	}
+}
+
+func TestVerdictThatTheWatchMissedCountsAsAFlip(t *testing.T) {
+	ready := func(since int64) *musterv1.NodeStatus {
+		return &musterv1.NodeStatus{Verdict: musterv1.NodeVerdict_NODE_VERDICT_READY, Since: &timestamppb.Timestamp{Seconds: since}}
+	}
+	history := []*musterv1.NodeStatus{nil, {}, ready(1), ready(1), {Verdict: musterv1.NodeVerdict_NODE_VERDICT_LOST}, ready(2), ready(3)}
+	for i, want := range []bool{false, false, false, true, false, true} {
+		if got := flip(history[i], history[i+1]); (got != "") != want {
+			t.Errorf("from %v to %v: %q, want a flip: %v", history[i], history[i+1], got, want)
+		}
 	}
 }

@@ -391,8 +391,8 @@ func (f *fleet) awaitRecovery(ctx context.Context) error {
 		if away > 0 {
 			return away, nil
 		}
-		status, err := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
-		return len(f.agents) - int(status.GetNodes()["Ready"]), err
+		status, _ := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{}) // after an error, no node counts
+		return len(f.agents) - int(status.GetNodes()[string(spec.VerdictReady)]), nil
 	})
 }
 

@@ -6,8 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc"
-
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/spec"
@@ -78,16 +76,8 @@ func (o *observers) recovered() bool {
 }
 
 func (o *observers) watchProbes(ctx context.Context) error {
-	open := func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchProbesResponse], error) {
-		stream, err := watchAllProbes(ctx, conn)
-		if err == nil {
-			o.mu.Lock()
-			o.result.Watches++
-			o.mu.Unlock()
-		}
-		return stream, err
-	}
-	return follow(ctx, o.target, open, func(m *musterv1.WatchProbesResponse) {
+	opened := func() { o.result.Watches++ } // finish reads it after this goroutine has ended
+	return followProbes(ctx, o.target, opened, func(m *musterv1.WatchProbesResponse) {
 		verdict := m.GetProbe().GetVerdict()
 		switch m.GetType() {
 		case musterv1.ChangeType_CHANGE_TYPE_SYNCED:

@@ -47,7 +47,7 @@ type sentChange struct {
 
 // run watches until ctx is canceled.
 func (w *watcher) run(ctx context.Context) error {
-	return follow(ctx, w.target, watchAllProbes, func(m *musterv1.WatchProbesResponse) {
+	return followProbes(ctx, w.target, func() {}, func(m *musterv1.WatchProbesResponse) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if m.GetType() == musterv1.ChangeType_CHANGE_TYPE_SYNCED {
@@ -64,17 +64,20 @@ func (w *watcher) run(ctx context.Context) error {
 	})
 }
 
-type openWatch[M any] func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[M], error)
-
-// follow passes each message of a watch to a callback until ctx is canceled. It reopens the watch after any error.
-func follow[M any](ctx context.Context, target clientconfig.Context, open openWatch[M], take func(*M)) error {
+// followProbes watches all probes in the test's namespace until ctx is canceled. It reopens the watch after any error.
+func followProbes(ctx context.Context, target clientconfig.Context, opened func(), take func(*musterv1.WatchProbesResponse)) error {
 	conn, err := dialEagerly(target)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	for {
-		stream, err := open(ctx, conn)
+		stream, err := musterv1.NewProbeServiceClient(conn).WatchProbes(ctx, &musterv1.WatchProbesRequest{
+			Filter: &musterv1.ProbeFilter{Namespace: testNamespace},
+		})
+		if err == nil {
+			opened()
+		}
 		_ = harness.Follow(stream, err, take) // errors are expected, because the test kills the coordinator
 		if !wake.Sleep(ctx, 50*time.Millisecond) {
 			return nil
@@ -96,13 +99,6 @@ func dialEagerly(target clientconfig.Context) (*grpc.ClientConn, error) {
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: time.Hour}),
 	)
-}
-
-// watchAllProbes starts to watch all probes in the test's namespace.
-func watchAllProbes(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchProbesResponse], error) {
-	return musterv1.NewProbeServiceClient(conn).WatchProbes(ctx, &musterv1.WatchProbesRequest{
-		Filter: &musterv1.ProbeFilter{Namespace: testNamespace},
-	})
 }
 
 // change makes the agent report a new verdict for a probe, and starts timing its delivery.

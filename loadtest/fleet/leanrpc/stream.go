@@ -98,7 +98,7 @@ func (s *stream) SendMsg(m any) error {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
 	for len(data) > 0 {
-		if s.err != nil {
+		if s.err != nil || s.conn.alive.Err() != nil {
 			return io.EOF
 		}
 		n := min(len(data), s.window, maxFrame)
