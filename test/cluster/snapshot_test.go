@@ -104,8 +104,16 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 		}
 		return ok
 	}
+	p = c.Process("coordinator")
+	c.noError(p.cmd.Process.Kill()) // the next term must confirm the bindings again
+	p.Wait(t, 5*time.Second)
+	resumed := len(c.logged("node-1", "lease resumed"))
+	c.StartCoordinator()
 	// Wait longer than the lease TTL. This proves that the restored coordinator accepts lease renewals.
 	c.Throughout(20*time.Second, "unchanged pods keep running", unharmed)
+	if now := c.logged("node-1", "lease resumed"); len(now) > resumed {
+		t.Errorf("a lease of an earlier term was resumed during the recovery: %q", now)
+	}
 	written := bytesWritten(t, kept)
 	c.Eventually(10*time.Second, "the fenced pod keeps writing", func() bool { return bytesWritten(t, kept) > written })
 
