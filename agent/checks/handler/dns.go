@@ -132,7 +132,7 @@ func (a *attempt) query(query *dns.Msg) (*dns.Msg, error) {
 	})
 }
 
-// datagrams is a net.PacketConn, by which package dns recognizes UDP. The package calls only Read and Write.
+// datagrams is a net.PacketConn, by which package dns recognizes UDP. The package transfers data with Read and Write.
 type datagrams struct{ net.Conn }
 
 func (d datagrams) Read(p []byte) (int, error) {
@@ -143,6 +143,7 @@ func (d datagrams) Read(p []byte) (int, error) {
 	return n, err
 }
 
+func (datagrams) LocalAddr() net.Addr                    { return nil } // the package only tests its type, which needs no system call
 func (datagrams) ReadFrom([]byte) (int, net.Addr, error) { return 0, nil, errors.ErrUnsupported }
 func (datagrams) WriteTo([]byte, net.Addr) (int, error)  { return 0, errors.ErrUnsupported }
 

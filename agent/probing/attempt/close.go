@@ -1,7 +1,6 @@
 package attempt
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -36,7 +35,7 @@ const (
 type socketPool struct {
 	// dialed is the number of connections from dial that are still in use. net/http closes them after the attempt has returned.
 	dialed atomic.Int32
-	// limit replaces maxLingering unless it is 0.
+	// limit is the maximum number of lingering sockets, and also of spare ones if it is below maxSpare.
 	limit int
 
 	mu sync.Mutex
@@ -86,7 +85,7 @@ func (p *socketPool) put(s socket, reusable, peerClosed bool) {
 		p.releaseLocked(s, true) // unlike close, disconnect sends no reset for unread data
 		return
 	}
-	if len(p.lingering) == cmp.Or(p.limit, maxLingering) {
+	if len(p.lingering) == p.limit {
 		p.drainLocked(&p.lingering[0], true)
 		p.lingering = p.lingering[1:]
 	}
@@ -140,7 +139,7 @@ func (p *socketPool) drainLocked(s *lingeringSocket, expired bool) bool {
 		}
 		s.discarded += n
 		if n <= 0 || s.discarded > lingerBytes {
-			p.releaseLocked(s.socket, n == 0 && s.reusable)
+			p.releaseLocked(s.socket, n == 0 && s.reusable && hasEnded(s.fd)) // a reused socket could not repeat a lost FIN
 			s.fd = -1
 			return true
 		}
@@ -149,7 +148,7 @@ func (p *socketPool) drainLocked(s *lingeringSocket, expired bool) bool {
 
 // releaseLocked closes a socket, or keeps it as a spare. Pass reuse=true only after both sides have sent FIN.
 func (p *socketPool) releaseLocked(s socket, reuse bool) {
-	if reuse && disconnect(s.fd) == nil && len(p.spare) < maxSpare {
+	if reuse && disconnect(s.fd) == nil && len(p.spare) < min(maxSpare, p.limit) {
 		p.spare = append(p.spare, s)
 	} else {
 		closeSocket(s.fd)

@@ -102,7 +102,7 @@ type Attempter struct {
 
 // New returns an Attempter that runs exec probes with e.
 func New(e Execer) *Attempter {
-	client := newHTTPClient(&socketPool{})
+	client := newHTTPClient(&socketPool{limit: maxLingering})
 	return &Attempter{exec: e, http: client, sockets: client.sockets, poller: poller{client: client, interval: sweepInterval}}
 }
 

@@ -53,6 +53,15 @@ func disconnect(fd int) error {
 	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
 
+// hasEnded reports whether both sides have sent FIN, and the peer has acknowledged ours.
+func hasEnded(fd int) bool {
+	var state uint8 // the first field of tcp_info
+	size := uint32(1)
+	_, _, _ = unix.RawSyscall6(unix.SYS_GETSOCKOPT,
+		uintptr(fd), unix.IPPROTO_TCP, unix.TCP_INFO, uintptr(unsafe.Pointer(&state)), uintptr(unsafe.Pointer(&size)), 0)
+	return state == unix.BPF_TCP_CLOSE
+}
+
 func read(fd int, b []byte) (int, error) {
 	n, _, err := unix.RawSyscall(unix.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
 	return int(n), errnoErr(0, 0, err)
@@ -94,12 +103,12 @@ func errnoErr(_, _ uintptr, err syscall.Errno) error {
 	return nil
 }
 
-// localAddr returns the local address of a socket, or the zero value on error.
+// localAddr returns the local address of a socket, or the zero value on error. unix.Getsockname would make a second system call.
 func localAddr(fd int) netip.AddrPort {
-	switch at, _ := unix.Getsockname(fd); at := at.(type) {
-	case *unix.SockaddrInet4:
+	switch at, _ := syscall.Getsockname(fd); at := at.(type) {
+	case *syscall.SockaddrInet4:
 		return netip.AddrPortFrom(netip.AddrFrom4(at.Addr), uint16(at.Port))
-	case *unix.SockaddrInet6:
+	case *syscall.SockaddrInet6:
 		return netip.AddrPortFrom(netip.AddrFrom16(at.Addr), uint16(at.Port))
 	}
 	return netip.AddrPort{}

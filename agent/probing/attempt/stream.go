@@ -21,12 +21,12 @@ type Dialer struct {
 	poller  poller
 }
 
-// NewDialer returns a Dialer. Its lingering sockets take at most a sixteenth of the descriptors of the process.
+// NewDialer returns a Dialer. Its lingering and spare sockets take at most an eighth of the descriptors of the process.
 func NewDialer() *Dialer {
 	var files unix.Rlimit
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // never fails
 	return &Dialer{
-		sockets: socketPool{limit: int(min(maxLingering, files.Cur/16))},
+		sockets: socketPool{limit: int(min(maxLingering, 1+files.Cur/16))},
 		poller:  poller{interval: time.Hour}, // a Stream reports the end of its context itself
 	}
 }
@@ -149,8 +149,7 @@ func (s *Stream) Close() error {
 
 // Linger closes a TCP connection without a reset, and does not wait for the server; see close.go.
 func (s *Stream) Linger() {
-	// After a request, the server may close first. A reused socket could not repeat its last FIN then, which a distant server may need.
-	s.dialer.sockets.put(s.socket, s.to.Addr().Is4() && s.sent == 0, false)
+	s.dialer.sockets.put(s.socket, s.to.Addr().Is4(), false)
 	s.fd = -1
 }
 
