@@ -2,6 +2,7 @@ package checks
 
 import (
 	"context"
+	"runtime"
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -71,8 +72,11 @@ func (v *Voter) Run(ctx context.Context) error {
 		due = v.wheel.Take(time.Since(v.start), due[:0])
 		next, queued := v.wheel.Next()
 		v.mu.Unlock()
-		for _, target := range due {
+		for i, target := range due {
 			v.begin(target)
+			if (i+1)%maxIdle == 0 { // after a stall, thousands are due, and would each get a new worker
+				runtime.Gosched()
+			}
 		}
 		pause = time.Hour
 		if queued {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -176,23 +177,26 @@ func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 		check = v.newCheckLocked(key, assignment)
 		v.checks[uid] = check
 	}
-	removed := maps.Clone(check.targets)
+	byURL := map[string]*target{} // a lasting map would be almost as large as a check's only target
+	for _, target := range check.targets {
+		byURL[target.url] = target
+	}
+	removed := maps.Clone(byURL)
 	for _, assigned := range assignment.GetTargets() {
 		url := assigned.GetUrl()
 		delete(removed, url)
-		if check.targets[url] == nil {
-			parsed, _ := spec.ParseTarget(url) // the coordinator has validated it
-			check.targets[url] = v.newTargetLocked(check, parsed)
+		if byURL[url] == nil {
+			byURL[url] = v.newTargetLocked(check, url)
 			if assigned.GetUrgent() {
-				v.hurryLocked(check.targets[url])
+				v.hurryLocked(byURL[url])
 			}
 		}
-		v.setHandleLocked(check.targets[url], assigned.GetHandle())
+		v.setHandleLocked(byURL[url], assigned.GetHandle())
 	}
-	for url, target := range removed {
+	for _, target := range removed {
 		v.removeTargetLocked(target)
-		delete(check.targets, url)
 	}
+	check.targets = slices.DeleteFunc(check.targets, func(t *target) bool { return t.settings == nil })
 }
 
 // setHandleLocked resends a target's vote with its evidence if the handle is new.
@@ -219,7 +223,7 @@ func (v *Voter) newCheckLocked(key settingsKey, assignment *agentv1.CheckAssignm
 		v.compiled[key] = shared
 	}
 	shared.users++
-	return &check{shared, map[string]*target{}}
+	return &check{settings: shared}
 }
 
 func keyOf(assignment *agentv1.CheckAssignment) settingsKey {

@@ -72,7 +72,7 @@ type Voter struct {
 
 type check struct {
 	*settings
-	targets map[string]*target // by URL
+	targets []*target
 }
 
 // settings is the compiled form of a probe and its Secrets. Checks with the same key share it, because it is larger than a target.
@@ -92,6 +92,7 @@ type settingsKey struct {
 type target struct {
 	// settings is nil after the target's removal. The wheel keeps the target until it is due, and must not keep its Secrets.
 	settings *settings
+	url      string
 	parsed   spec.Target
 	// handle is 0 until the open stream has assigned the target.
 	handle uint64
@@ -140,10 +141,12 @@ func (v *Voter) removeTargetLocked(target *target) {
 	delete(v.handles, target.handle)
 }
 
-func (v *Voter) newTargetLocked(check *check, parsed spec.Target) *target {
+func (v *Voter) newTargetLocked(check *check, url string) *target {
+	parsed, _ := spec.ParseTarget(url) // the coordinator has validated it
 	random := rand.NewPCG(cmp.Or(v.cfg.Seed, rand.Uint64()), uint64(crc32.ChecksumIEEE([]byte(parsed.Host))))
 	phase := time.Duration(random.Uint64() % uint64(check.probe.Period))
-	target := &target{settings: check.settings, parsed: parsed, phase: phase, tally: tally{vote: spec.VoteMissing}}
+	target := &target{settings: check.settings, url: url, parsed: parsed, phase: phase, tally: tally{vote: spec.VoteMissing}}
+	check.targets = append(check.targets, target)
 	v.load += target.load()
 	v.scheduleLocked(target, time.Since(v.start))
 	return target

@@ -220,6 +220,44 @@ func TestTargetsAreProbedOncePerPeriodAndSpreadOverIt(t *testing.T) {
 	})
 }
 
+func TestAttemptsShareWakeUpsInBatchesOfLimitedCost(t *testing.T) {
+	for scheme, cost := range map[string]time.Duration{"http": plainCost, "https": otherCost} {
+		synctest.Test(t, func(t *testing.T) {
+			const targets = 3000
+			f := start(t, MaxInFlight)
+			check := assignment("t", targets, 1, false)
+			for _, target := range check.Targets {
+				target.Url = strings.Replace(target.Url, "http", scheme, 1)
+			}
+			f.assignAll(check)
+			f.after(time.Minute + maxTick)
+			batches := map[time.Time]bool{}
+			f.locked(func() {
+				for _, times := range f.attempts {
+					batches[times[1]] = true
+				}
+			})
+			if mean := targets * cost / time.Duration(len(batches)); mean < batchCost/2 || mean > batchCost {
+				t.Errorf("%s: %d batches take %v each", scheme, len(batches), mean)
+			}
+		})
+	}
+}
+
+func TestChecksShareEqualSettingsUntilTheLastOneIsRemoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, MaxInFlight)
+		checks := []*agentv1.CheckAssignment{assignment("a", 1, 1, false), assignment("b", 1, 2, false), assignment("c", 1, 3, false)}
+		checks[2].Secrets = map[string][]byte{"a/b": {1}}
+		for removed, want := range []int{2, 2, 1, 0} {
+			f.assignAll(checks[removed:]...)
+			if got := len(f.voter.compiled); got != want {
+				t.Errorf("without %d checks: %d compiled settings, want %d", removed, got, want)
+			}
+		}
+	})
+}
+
 func TestTriggerAndRetriesDecideWithinSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, MaxInFlight)

@@ -26,7 +26,10 @@ const maxRedirects = 20
 // oddInURL matches percent signs with their digits, and the characters that browsers escape in a URL.
 var oddInURL = regexp.MustCompile(`%[[:xdigit:]]{0,2}|[^!-~]`)
 
-var buffers = sync.Pool{New: func() any { return bufio.NewReadWriter(bufio.NewReader(nil), bufio.NewWriter(nil)) }}
+var (
+	readers = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
+	writers = sync.Pool{New: func() any { return bufio.NewWriter(nil) }}
+)
 
 // defaultHeader has the headers of every request, unless the check replaces them.
 var defaultHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
@@ -147,10 +150,9 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 			go c.finish() //nolint:errcheck // it ends within closeWait, which must not count against the next request
 		}
 	}()
-	buffer := buffers.Get().(*bufio.ReadWriter)
-	defer buffers.Put(buffer)
-	defer buffer.Reader.Reset(nil)
-	defer buffer.Writer.Reset(nil)
+	reader := readers.Get().(*bufio.Reader)
+	defer readers.Put(reader)
+	defer reader.Reset(nil)
 	var resp *http.Response
 	if at.TLS {
 		err = a.handshakeHTTP(c, req, at.own, h.protocol)
@@ -160,12 +162,10 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	case at.TLS && h.protocol == "h2":
 		resp, err = a.roundTripHTTP2(c, req)
 	default:
-		buffer.Writer.Reset(c)
-		_ = send(buffer.Writer)
-		_ = buffer.Flush() // after a failed write, the read explains more: the target may have sent a TLS alert or an early response
+		_ = sendBuffered(c, send) // after a failed write, the read explains more: the target may have sent a TLS alert or an early response
 		wire := &meter{Reader: c}
-		buffer.Reader.Reset(wire)
-		resp, err = a.readResponse(req, buffer.Reader, wire)
+		reader.Reset(wire)
+		resp, err = a.readResponse(req, reader, wire)
 	}
 	if err != nil {
 		return nil, h.suggestVersion(a, c, err)
@@ -178,6 +178,15 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 		return a.redirect(at, resp)
 	}
 	return nil, h.judge(a, c, resp)
+}
+
+// sendBuffered lends send a buffer. net/http would allocate one for each request.
+func sendBuffered(c *conn, send func(io.Writer) error) error {
+	writer := writers.Get().(*bufio.Writer)
+	defer writers.Put(writer)
+	defer writer.Reset(nil)
+	writer.Reset(c)
+	return cmp.Or(send(writer), writer.Flush())
 }
 
 // suggestVersion adds a hint if the target refuses the protocol in the handshake, or ignores the offer and closes without a response.
