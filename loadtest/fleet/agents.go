@@ -11,6 +11,7 @@ import (
 	"os/signal"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -313,21 +314,29 @@ func (f *fleet) nodeName(i int) string { return fmt.Sprintf("loadtest-%d", i) }
 
 // join uses join tokens to obtain a certificate for each agent, as real agents do. It then connects the agents.
 func (f *fleet) join(ctx context.Context) error {
-	for from := 0; from < f.job.Agents; from += maxTokenUses {
-		if err := f.joinBatch(ctx, from, min(f.job.Agents, from+maxTokenUses)); err != nil {
-			return err
-		}
+	agents := make([]*simulatedAgent, f.job.Agents)
+	tokens := make([]string, (len(agents)+tokenUses-1)/tokenUses)
+	err := harness.Parallel(ctx, maxConcurrentCalls, len(tokens), func(ctx context.Context, i int) error {
+		return f.joinBatch(ctx, agents, i*tokenUses, &tokens[i])
+	})
+	f.agents = slices.DeleteFunc(agents, func(a *simulatedAgent) bool { return a == nil })
+	f.tokens = slices.DeleteFunc(tokens, func(id string) bool { return id == "" })
+	if err != nil {
+		return err
 	}
-	if err := harness.Parallel(ctx, maxConcurrentCalls, len(f.agents), f.connect); err != nil || f.job.External == nil {
+	f.progress("connecting %d agents", len(f.agents))
+	if err := harness.Parallel(ctx, maxConnecting, len(f.agents), f.connect); err != nil || f.job.External == nil {
 		return err
 	}
 	return f.taintNodes(ctx)
 }
 
-// maxTokenUses is the API's limit on the uses of one token.
-const maxTokenUses = 1000
+// tokenUses is the number of agents that share a token, and so join one after another. maxConnecting agents connect at a time.
+const tokenUses, maxConnecting = 100, 48
 
-func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
+// joinBatch creates a token, and up to tokenUses of the agents.
+func (f *fleet) joinBatch(ctx context.Context, agents []*simulatedAgent, from int, tokenID *string) error {
+	to := min(len(agents), from+tokenUses)
 	var made *musterv1.CreateTokenResponse
 	err := harness.Uninterrupted(ctx, func(ctx context.Context) (err error) {
 		made, err = f.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{
@@ -342,16 +351,13 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 	if err != nil {
 		return err
 	}
-	f.tokens = append(f.tokens, token.ID)
+	*tokenID = token.ID
 	conn, err := grpc.NewClient("passthrough:///"+f.target.Server, grpc.WithTransportCredentials(credentials.NewTLS(identity.JoinTLS(token))))
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	for i := from; i < to; i++ {
-		if i > 0 && i%100 == 0 {
-			f.progress("joining %d agents: %d done", f.job.Agents, i)
-		}
 		node := f.nodeName(i)
 		key, err := identity.NewKey()
 		if err != nil {
@@ -371,7 +377,7 @@ func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 		if err != nil {
 			return fmt.Errorf("join as %s: %w", node, err)
 		}
-		f.agents = append(f.agents, f.newAgent(i, creds))
+		agents[i] = f.newAgent(i, creds)
 	}
 	return nil
 }

@@ -133,7 +133,7 @@ func (f *fleet) cleanUp(ctx context.Context) error {
 	var left []error
 	_ = harness.Parallel(ctx, maxConcurrentCalls, len(f.agents), func(ctx context.Context, i int) error {
 		f.agents[i].close()
-		if err := f.deleteNode(ctx, f.nodeName(i)); err != nil {
+		if err := f.deleteNode(ctx, f.agents[i].node); err != nil {
 			mu.Lock()
 			defer mu.Unlock()
 			left = append(left, err)

@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/loadtest/fleet"
+	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/probes"
 )
 
@@ -26,7 +27,11 @@ func Command(env cli.Env) *cobra.Command {
 		agentChildCommand(o.Env, "engine", probes.RunEngine),
 		ChildCommand(o.Env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
 			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.Env})
-		}), ChildCommand(o.Env, "agents", fleet.RunAgents))
+		}), ChildCommand(o.Env, "agents", func(ctx context.Context, in io.Reader, out io.Writer) error {
+			// Each renewal touches the memory of another agent. With small pages, the CPU would spend much of its time on their tables.
+			new(tuning.Heap).RequestHugePages(int(harness.ThisMachine().MemoryBytes / 6))
+			return fleet.RunAgents(ctx, in, out)
+		}))
 }
 
 // Bar returns a progress bar that shows the fraction done/steps.

@@ -79,10 +79,17 @@ func (h *Heap) BeginStartup(storeBytes int64) {
 		h.mu.Unlock()
 		h.adaptGCPercent(struct{}{})
 	}
-	if storeBytes < minHugePageStore || debug.SetMemoryLimit(-1) != math.MaxInt64 || !hugePagesOnRequest() {
+	if storeBytes >= minHugePageStore {
+		h.RequestHugePages(int(storeBytes) * heapPerStoreByte)
+	}
+}
+
+// RequestHugePages asks the kernel for huge pages for the next bytes of the heap. It touches no memory, and does nothing if there is a
+// memory limit or if that much memory is not available.
+func (h *Heap) RequestHugePages(size int) {
+	if debug.SetMemoryLimit(-1) != math.MaxInt64 || !hugePagesOnRequest() {
 		return
 	}
-	size := int(storeBytes) * heapPerStoreByte
 	// Check that the memory is available, because a failed Go allocation is fatal.
 	probe, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil || unix.Munmap(probe) != nil {

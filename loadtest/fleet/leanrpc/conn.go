@@ -23,6 +23,7 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"golang.org/x/net/proxy"
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
@@ -59,6 +60,10 @@ type Conn struct {
 	window int
 }
 
+// dials limits new connections per second to what one core can handle. Otherwise the handshakes of some agents would delay the renewals of
+// the others, which can't happen on real machines.
+var dials = rate.NewLimiter(500, 100)
+
 // Dial returns at once, and connects in the background. conf must offer the protocol "h2".
 func Dial(dialer proxy.ContextDialer, address string, conf *tls.Config) *Conn {
 	c := &Conn{streams: map[uint32]*stream{}, nextID: 1, window: defaultWindow}
@@ -67,6 +72,7 @@ func Dial(dialer proxy.ContextDialer, address string, conf *tls.Config) *Conn {
 	c.awaited.Store(true)
 	c.silence = time.AfterFunc(handshakeTimeout, c.onSilence)
 	go func() { // Close ends it
+		_ = dials.Wait(c.alive) // after Close, the next call fails too
 		socket, err := dialer.DialContext(c.alive, "tcp", address)
 		if err == nil {
 			context.AfterFunc(c.alive, func() { socket.Close() })
