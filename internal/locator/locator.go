@@ -203,8 +203,12 @@ func (r *reply) failure() error {
 
 // search asks all coordinators but one, and returns the connection to the first that works. It also asks those that they name.
 func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error) {
+	resting := map[string]time.Time{}
 	l.mu.Lock()
 	standby := l.standby != nil
+	if len(l.standby) > 0 && l.standby[l.current] == nil { // its connection has broken, so ask the others first
+		resting[l.current] = time.Now().Add(retryPause)
+	}
 	l.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
@@ -219,7 +223,6 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 		}
 	}()
 	last := errors.New("no answer")
-	resting := map[string]time.Time{}
 	ask := func(addresses []string) {
 		for _, address := range addresses {
 			if conns[address] != nil || address == skip || time.Now().Before(resting[address]) {

@@ -14,8 +14,8 @@ import (
 
 const (
 	// standbyPerNode is what each node adds to the time over which agents spread their standby connections. A follower then gets about
-	// 200 TLS handshakes per second.
-	standbyPerNode = 8 * time.Millisecond
+	// 80 TLS handshakes per second.
+	standbyPerNode = 12 * time.Millisecond
 	// minStandbyInterval is the least value of that time. It keeps the agents of a small fleet from waking often.
 	minStandbyInterval = 10 * time.Second
 	// standbyTimeout is how long KeepStandby waits for one connection. A slower handshake continues in the background.
@@ -40,7 +40,13 @@ func (l *Locator) KeepStandby(ctx context.Context, nodes func() int) {
 		l.closeStandbyLocked(nil)
 		l.standby = nil
 	}()
-	for wake.Sleep(ctx, rand.N(max(minStandbyInterval, time.Duration(nodes())*standbyPerNode))) {
+	// Each agent has a fixed place in the interval. With a random sleep for each round, twice as many would come early as on average.
+	offset := rand.N(time.Hour)
+	for {
+		interval := max(minStandbyInterval, time.Duration(nodes())*standbyPerNode)
+		if !wake.Sleep(ctx, interval-time.Duration(time.Now().Add(offset).UnixNano())%interval) {
+			return
+		}
 		large := nodes() >= LargeFleet
 		addresses := l.Addresses()
 		l.mu.Lock()
