@@ -154,8 +154,6 @@ type Dispatch struct {
 	// opening limits how many sessions are being opened concurrently.
 	opening slots
 	turns   *turns
-	// rebuilt is true once Run has built the indexes.
-	rebuilt atomic.Bool
 }
 
 // New returns a Dispatch. Sessions make progress only while Run is running.
@@ -199,7 +197,7 @@ func (d *Dispatch) rebuild(v *store.View) {
 	declaring.Go(func() { d.declareAllProbes(v) })
 	d.index(v)
 	declaring.Wait()
-	d.rebuilt.Store(true)
+	d.turns.indexed.Store(true)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.indexedLocked(v.Revision())

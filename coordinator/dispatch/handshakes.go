@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
@@ -63,11 +64,13 @@ type Handshakes struct {
 	// knownSlots limits the concurrent handshakes of agents that have connected before.
 	knownSlots slots
 	// unknownSlots limits the concurrent handshakes of agents that are new to this server. A handshake that has waited for
-	// maxWait proceeds without a slot.
+	// maxWait proceeds without a slot, unless many nodes have connected in that time.
 	unknownSlots           slots
 	maxWait                time.Duration
 	unauth, outposts, raft *connListener
 	raftTLS                *tls.Config
+	// completed counts the successful handshakes of nodes.
+	completed atomic.Int64
 	// Stop aborts all handshakes and closes their connections. Without it, a silent peer could delay the shutdown of
 	// the gRPC server by ConnectionTimeout.
 	Stop context.CancelFunc
@@ -80,8 +83,8 @@ type Handshakes struct {
 
 // NewHandshakes returns gRPC server credentials that use the given TLS config.
 //
-// The number of concurrent TLS handshakes is limited, so agents may have to wait. An agent that is new to this server waits at
-// most maxWait. An attacker can make every new agent wait this long, so maxWait must be much shorter than the lease TTL.
+// The number of concurrent TLS handshakes is limited, so agents may have to wait. An attacker can make every agent that is new
+// to this server wait for maxWait, so maxWait must be much shorter than the lease TTL.
 func NewHandshakes(cfg *tls.Config, maxWait time.Duration, checkRevoked func(identity.Principal) error) *Handshakes {
 	agents, _ := lru.New[string, struct{}](maxAgents) // fails only for an invalid size
 	life, stop := context.WithCancel(context.Background())
@@ -135,6 +138,7 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	h.track(peer)
 	if peer.principal.Role != identity.RoleOutpost {
 		if peer.principal.Kind == identity.KindNode {
+			h.completed.Add(1)
 			h.agents.Add(identity.FindAgentName([]byte(info.State.ServerName)), struct{}{})
 		}
 		return peer, info, nil
@@ -157,10 +161,10 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 			conn.Release()
 			turns, maxWait = h.knownSlots, ConnectionTimeout
 		}
-		ctx, cancel := context.WithTimeout(h.life, maxWait)
+		ctx, cancel := context.WithTimeout(h.life, ConnectionTimeout)
 		defer cancel()
 		resume := conn.Pause(cancel)
-		release, err := turns.acquire(ctx, handshakeSlotTimeout)
+		release, err := h.awaitSlot(ctx, turns, maxWait)
 		resume()
 		if err == nil {
 			defer release()
@@ -184,6 +188,20 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 		return nil, credentials.TLSInfo{}, err
 	}
 	return secure, info.(credentials.TLSInfo), nil
+}
+
+// awaitSlot waits for maxWait, and again as long as the queue moves. A queue of real agents means that the CPUs are busy, and more
+// handshakes at once would only delay the renewals.
+func (h *Handshakes) awaitSlot(ctx context.Context, queue slots, maxWait time.Duration) (release func(), err error) {
+	for {
+		before := h.completed.Load()
+		round, cancel := context.WithTimeout(ctx, maxWait)
+		release, err = queue.acquire(round, handshakeSlotTimeout)
+		cancel()
+		if err == nil || ctx.Err() != nil || h.completed.Load()-before < maxHandshakes {
+			return release, err
+		}
+	}
 }
 
 // peekedConn is a connection whose first bytes were already read. Its Read method returns these bytes again before any new data.

@@ -192,3 +192,12 @@ func TestWaitingPeersDoNotExhaustMemoryForKnownAgent(t *testing.T) {
 		server.checkDuration(t, "the known agent", agent, 0)
 	})
 }
+
+func TestNewAgentStaysInTheQueueWhileOtherNodesGetThrough(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server, node, release := busyHandshakes(t)
+		defer release()
+		time.AfterFunc(testMaxWait/2, func() { server.completed.Add(maxHandshakes) })
+		server.checkDuration(t, "a new agent", agentTLS(node.CA, node.TLS()), 2*testMaxWait)
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -31,27 +32,34 @@ type turns struct {
 	arrivals         *rate.Limiter
 	// awaited has the names of the nodes that must start or stop a pod.
 	awaited sync.Map
+	// indexed is true once Dispatch.Run has built the indexes that a full sync needs.
+	indexed atomic.Bool
 }
 
 func newTurns() *turns {
 	return &turns{ordinary: make(slots, maxTurns), urgent: make(slots, maxTurns), arrivals: rate.NewLimiter(crowdRate, crowdRate)}
 }
 
-// takeTurn returns a function that ends the node's turn, or nil if the node must wait. It takes no lock that indexing needs.
-func (d *Dispatch) takeTurn(node string, urgent bool, waited time.Duration) (end func()) {
-	if d.deps.Cache.View().Len(store.NodeLeases) < locator.LargeFleet {
+// take returns a function that ends the node's turn, or nil if the node must wait.
+func (t *turns) take(v *store.View, node string, urgent bool, waited time.Duration) (end func()) {
+	if v.Len(store.NodeLeases) < locator.LargeFleet {
 		return func() {}
 	}
-	if !d.rebuilt.Load() {
+	if !t.indexed.Load() {
 		return nil
 	}
-	if _, awaited := d.turns.awaited.Load(node); awaited || urgent {
-		return d.turns.urgent.tryAcquire(openSlotTimeout)
+	if _, awaited := t.awaited.Load(node); awaited || urgent {
+		return t.urgent.tryAcquire(openSlotTimeout)
 	}
-	if crowded := d.turns.arrivals.Tokens() < crowdRate/2; crowded && waited < maxTurnPause {
+	if crowded := t.arrivals.Tokens() < crowdRate/2; crowded && waited < maxTurnPause {
 		return nil
 	}
-	return d.turns.ordinary.tryAcquire(openSlotTimeout)
+	return t.ordinary.tryAcquire(openSlotTimeout)
+}
+
+// reconnectSpread returns the time over which agents must spread their return to a leader.
+func reconnectSpread(v *store.View) time.Duration {
+	return time.Duration(v.Len(store.NodeInfo)) * locator.SpreadPerNode
 }
 
 // Resume implements AgentService. It works before Run has built the indexes, and writes nothing.
@@ -71,7 +79,7 @@ func (d *Dispatch) Resume(stream agentv1.AgentService_ResumeServer) error {
 		resp := &agentv1.ResumeResponse{}
 		if err == nil {
 			resp.Ttl = durationpb.New(ack.TTL)
-			if end := d.takeTurn(hello.Node, req.GetUrgent(), time.Since(arrived)); end != nil {
+			if end := d.turns.take(d.deps.Cache.View(), hello.Node, req.GetUrgent(), time.Since(arrived)); end != nil {
 				defer end()
 				resp.Turn = true
 			}

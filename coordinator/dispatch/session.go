@@ -24,7 +24,6 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
@@ -184,7 +183,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		AskLocalPods: ask, Grantor: d.cfg.Owner, LeaseTtl: durationpb.New(opened.TTL), RenewEvery: durationpb.New(opened.RenewEvery),
 		ClusterId: d.cfg.ClusterID, Generation: d.cfg.Generation, Version: d.cfg.Version,
 		GossipKey: d.cfg.GossipKey, NextGossipKey: d.cfg.NextGossipKey, GossipSeeds: d.cfg.GossipSeeds(),
-		MaxReconnectDelay: durationpb.New(d.spread()),
+		MaxReconnectDelay: durationpb.New(reconnectSpread(d.deps.Cache.View())),
 	}
 	if err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err
@@ -220,11 +219,6 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	err = d.sendLoop(stream, s, services, received)
 	log.Info("session ended", "err", err)
 	return err
-}
-
-// spread returns the time over which agents must spread their return to a leader.
-func (d *Dispatch) spread() time.Duration {
-	return time.Duration(d.deps.Cache.View().Len(store.NodeInfo)) * locator.SpreadPerNode
 }
 
 func leaseHello(h *agentv1.Hello) lease.Hello {
@@ -536,7 +530,7 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 				told = d.cfg.Coordinators()
 				resp.Coordinators = told
 			}
-			if spread := d.spread(); spread != toldSpread {
+			if spread := reconnectSpread(d.deps.Cache.View()); spread != toldSpread {
 				toldSpread = spread
 				resp.MaxReconnectDelay = durationpb.New(spread)
 			}

@@ -390,14 +390,16 @@ const arrivalPerNode = 5 * time.Millisecond
 // Renewing counts the nodes that have renewed their leases within the given time. It also reports whether a session has opened in
 // that time. A node's first session of the term counts longer: by arrivalPerNode for each node, up to a third of the TTL.
 func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
-	for node := range l.allSlots() {
-		if a := l.Activity(node); a.Connected && a.Ago <= within {
+	now := l.cfg.Now()
+	for _, s := range l.allSlots() {
+		s.mu.Lock()
+		if s.session != 0 && now-s.lastSeen <= within {
 			nodes++
 		}
+		s.mu.Unlock()
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	now := l.cfg.Now()
 	longer := min(time.Duration(len(l.slots))*arrivalPerNode, l.cfg.TTL/3)
 	return nodes, now-l.lastOpen <= within || now-l.arrival <= within+longer
 }
