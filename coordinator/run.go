@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/cluster/router"
+	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -92,6 +93,7 @@ type run struct {
 	fleet   *fleet.SharedIndex
 	peers   *peers.Peers
 	router  *router.Router
+	gate    *dispatch.Gate
 	gossip  *membership.Membership
 
 	// hasPeers is true once peers is set. alertConfig has the receivers of NoLeader, whose sender starts before that.
@@ -117,6 +119,7 @@ type run struct {
 // as soon as it can. The others need it for a quorum, and clients must learn that there is none.
 func (r *run) startAndServe(ctx context.Context) error {
 	defer r.cleanUp()
+	r.spawn(r.gate.Run)
 	err := runSteps(r.loadCluster, r.listen, r.chooseAddresses, r.loadCredentials, r.joinAndOpenStore, r.buildPeers)
 	if err == nil && r.several {
 		err = runSteps(r.serve, r.loadAuthority, r.buildGossip, r.buildTelemetry, r.startWorkers, r.announce, r.register, r.campaign)
@@ -142,7 +145,7 @@ func runSteps(steps ...func() error) error {
 }
 
 func newRun(ctx context.Context, cfg *Config, dir *datadir.Dir) *run {
-	r := &run{cfg: cfg, log: cfg.Log, dir: dir, start: time.Now(), firstTerm: make(chan struct{}, 1)}
+	r := &run{cfg: cfg, log: cfg.Log, dir: dir, start: time.Now(), gate: dispatch.NewGate(), firstTerm: make(chan struct{}, 1)}
 	r.work, r.stop = context.WithCancel(context.WithoutCancel(ctx))
 	r.group, r.work = errgroup.WithContext(r.work)
 	starting, cancel := context.WithCancel(ctx)

@@ -111,6 +111,7 @@ func (r *run) serve() error {
 		healthv1.RegisterHealthServer(s, health.NewServer())
 		reflection.Register(s)
 	})
+	s.handshakes.Gate = r.gate
 	members := http.NotFoundHandler()
 	if raft := r.db.Member(); raft != nil {
 		members = raft.Handler()

@@ -164,7 +164,11 @@ func (t *term) buildFollowers() {
 		return slices.ContainsFunc(t.peers.Members(), func(m peers.Member) bool { return m.Name == name })
 	})
 	t.followers = t.peers.Followers(t.elected, peers.TermDeps{
-		Admit: t.admit, Nodes: func() (int, bool) { return t.leases.Renewing(failover.MaxRenewalAge) },
+		Admit: t.admit, Nodes: func() (int, bool) {
+			queued := time.Now()
+			t.gate.Wait() // renewals that wait for this coordinator are on time
+			return t.leases.Renewing(failover.MaxRenewalAge + time.Since(queued))
+		},
 	})
 }
 
@@ -256,7 +260,8 @@ func (t *term) buildLeader() {
 		cfg.LastLeader = t.now() - time.Since(t.lastLeader)
 	}
 	t.leader = leader.New(cfg, leader.Deps{
-		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
+		QueueBehindAgents: t.gate.Wait,
+		Store:             t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
 		FenceStorage: storageFence(t.cfg.StorageFenceCommand),
 		AskGuard:     askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Rejoin: t.gossip.Rejoin,
 		Member: func(node string) string { return string(t.gossip.State(node)) }, Certain: t.elected.Certain,

@@ -6,7 +6,7 @@
 // verdicts.go stores the verdicts of their probes. requests.go relays logs, exec and port-forward. handshakes.go keeps TLS handshakes
 // from overloading the server, and accounts.go limits outposts and revoked certificates. oldbindings.go records that a pod's earlier
 // instance has stopped, which allows a waiting fenced pod to start. resume.go renews the leases of returning agents, and paces their
-// full syncs.
+// full syncs. gate.go lets other traffic overtake that of agents.
 //
 // [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling Answer, or Interact if data flows
 // in both directions. Join and RotateCertificate give agents their certificates.

@@ -57,6 +57,8 @@ const (
 // therefore cannot block them.
 type Handshakes struct {
 	credentials.TransportCredentials
+	// Gate delays each read from an agent. It may be nil.
+	Gate  *Gate
 	limit connlimit.Limit
 	// agents contains the SNI names of agents that have connected before. SNI is sent in plain text, so an attacker could copy a
 	// name. Each use therefore removes the name from this cache. A successful handshake with a node certificate adds it again.
@@ -155,7 +157,9 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 	if err != nil {
 		return nil, credentials.TLSInfo{}, err
 	}
+	peeked := &peekedConn{Conn: conn, first: first[:n]}
 	if name := identity.FindAgentName(first[:n]); name != "" {
+		peeked.gate = h.Gate
 		turns, maxWait := h.unknownSlots, h.maxWait
 		if name != identity.AgentServerName && h.agents.Remove(name) {
 			conn.Release()
@@ -174,7 +178,6 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 		}
 	}
 	conn.Charge(handshakeCost)
-	peeked := &peekedConn{Conn: conn, first: first[:n]}
 	if bytes.Contains(first[:n], []byte(identity.PeerServerName)) {
 		secure := tls.Server(peeked, h.raftTLS)
 		if err = secure.Handshake(); err == nil {
@@ -208,10 +211,12 @@ func (h *Handshakes) awaitSlot(ctx context.Context, queue slots, maxWait time.Du
 type peekedConn struct {
 	net.Conn
 	first []byte
+	gate  *Gate
 }
 
 func (b *peekedConn) Read(p []byte) (int, error) {
 	if b.first == nil {
+		defer b.gate.Wait()
 		return b.Conn.Read(p)
 	}
 	n := copy(p, b.first)

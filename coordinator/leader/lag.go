@@ -2,10 +2,10 @@ package leader
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"sync"
 	"time"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -44,23 +44,14 @@ func (m *lagMeter) beat() {
 	m.lastBeat, m.total = m.readLocked()
 }
 
-// MeasureLag measures the coordinator's own delay until ctx ends. It sends bytes through a pipe, so that they wait in Go's network
-// poller like the messages of agents. A timer alone would not show that queue.
+// MeasureLag measures the coordinator's own delay until ctx ends.
 func (l *Leader) MeasureLag(ctx context.Context) error {
-	r, w, err := os.Pipe()
-	if err != nil {
-		return fmt.Errorf("measure the leader's lag: %w", err)
-	}
-	defer r.Close()
-	context.AfterFunc(ctx, func() { w.Close() })
 	l.lag.beat()
-	send := time.AfterFunc(beatInterval, func() { _, _ = w.WriteString(".") })
-	for buffer := make([]byte, 1); ; send.Reset(beatInterval) {
-		if _, err := r.Read(buffer); err != nil {
-			return nil //nolint:nilerr // the pipe is closed when ctx ends
-		}
+	for wake.Sleep(ctx, beatInterval) {
+		l.deps.QueueBehindAgents()
 		if l.deps.Certain() {
 			l.lag.beat()
 		}
 	}
+	return nil
 }

@@ -31,7 +31,7 @@ func TestUncertaintyCountsAsLag(t *testing.T) {
 	defer cancel()
 	var beats atomic.Int64
 	now := func() time.Duration { return time.Hour + time.Duration(beats.Load())*maxBeatGap }
-	l := New(Config{Now: now}, Deps{Certain: func() bool {
+	l := New(Config{Now: now}, Deps{QueueBehindAgents: func() {}, Certain: func() bool {
 		beat := beats.Add(1)
 		if beat == 3 {
 			cancel()

@@ -121,6 +121,8 @@ type Deps struct {
 	Member func(node string) string
 	// Certain reports whether the coordinator may acknowledge renewals now. MeasureLag counts all other time as lag.
 	Certain func() bool
+	// QueueBehindAgents waits for as long as a message of an agent would.
+	QueueBehindAgents func()
 	// Rejoin contacts the known gossip members again. It is called after an outage of the coordinator's network.
 	Rejoin func()
 	// IsLocal reports whether HOST:PORT is on this machine.

@@ -27,6 +27,8 @@ const (
 	maxLag = 600 * time.Millisecond
 	// pollInterval is how often the simulator measures its lag, and tests a condition that it waits for.
 	pollInterval = 100 * time.Millisecond
+	// pollPerAgent makes the tests of a large fleet rarer, because most of them visit all agents.
+	pollPerAgent = 200 * time.Microsecond
 	// phaseSlack is how much longer than planned a phase may take.
 	phaseSlack = 2 * time.Minute
 	// timePerObject is the planned time to add a node or a pod. It is several times what two cores need.

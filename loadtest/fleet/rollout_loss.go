@@ -165,7 +165,7 @@ func (f *fleet) waitFor(ctx context.Context, what string, missing func() (int, e
 			return err
 		}
 		f.progress("waiting for %d %s", n, what)
-		if !wake.Sleep(ctx, pollInterval) {
+		if !wake.Sleep(ctx, max(pollInterval, time.Duration(len(f.agents))*pollPerAgent)) {
 			return fmt.Errorf("wait for %d %s: %w", n, what, ctx.Err())
 		}
 	}
