@@ -184,6 +184,7 @@ func (c *Checks) syncLocked(now time.Time) {
 	for name := range c.staleNodes {
 		c.syncNode(view, name, now)
 	}
+	nodesChanged := len(c.staleNodes) > 0
 	clear(c.staleNodes)
 	checks := c.takeChanged(view, store.Checks)
 	if secrets := c.takeChanged(view, store.Secrets); len(secrets) > 0 {
@@ -198,7 +199,9 @@ func (c *Checks) syncLocked(now time.Time) {
 	for name := range checks {
 		c.syncCheck(view, name, now)
 	}
-	c.table.Reassign(now)
+	if nodesChanged || len(checks) > 0 { // Reassign visits all nodes
+		c.table.Reassign(now)
+	}
 }
 
 // takeChanged returns the names of the records that have changed since the last call for their family.
