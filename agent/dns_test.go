@@ -25,7 +25,7 @@ func TestDNSDefaultUsesResolversReachableFromPod(t *testing.T) {
 		"a node without a pod network": {nil, false, "nameserver 127.0.0.53\noptions edns0\n"},
 	} {
 		p := &spec.Pod{
-			Spec: spec.PodSpec{
+			Spec: &spec.PodSpec{
 				HostNetwork: c.hostNetwork, DNSPolicy: spec.DNSDefault, DNS: &spec.DNSConfig{Options: []spec.DNSOption{{Name: "edns0"}}},
 			},
 		}

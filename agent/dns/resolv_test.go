@@ -12,7 +12,7 @@ import (
 // systemd-resolved 252 writes "search ." if the machine has no domain. With that entry after others, musl 1.2.3 finds no outside name.
 // The kubelet drops it too (Kubernetes issue 112135).
 func TestResolvConfDropsTheRootFromTheNodesSearchList(t *testing.T) {
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "shop"}, Spec: spec.PodSpec{DNSPolicy: spec.DNSClusterFirst}}
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "shop"}, Spec: &spec.PodSpec{DNSPolicy: spec.DNSClusterFirst}}
 	got, _ := ResolvConf(p, "10.77.0.1", "nameserver 127.0.0.53\nsearch . example.com\n")
 	const want = "search shop.svc.cluster.local svc.cluster.local cluster.local example.com\nnameserver 10.77.0.1\noptions ndots:5\n"
 	if got != want {
@@ -51,7 +51,7 @@ func TestResolvConfFollowsThePodsPolicy(t *testing.T) {
 		},
 		"ClusterFirst with dnsConfig": {spec.PodSpec{DNS: own}, "10.77.1.1", search + " a.b\n" + ownServers + "options ndots:2 edns0\n"},
 	} {
-		p := &spec.Pod{Meta: spec.Meta{Namespace: "shop", Name: "p"}, Spec: c.spec}
+		p := &spec.Pod{Meta: spec.Meta{Namespace: "shop", Name: "p"}, Spec: new(c.spec)}
 		if got, omitted := ResolvConf(p, c.server, node); got != c.want || len(omitted) > 0 {
 			t.Errorf("%s omits %q:\n%s\nwant:\n%s", name, omitted, got, c.want)
 		}
@@ -71,7 +71,7 @@ func TestResolvConfHasTheKubeletsLimits(t *testing.T) {
 		"2048 characters": {append(domains(8, 253), domains(1, 16)...), []string{"a"}},
 	} {
 		node := "search " + strings.Join(slices.Concat(c.kept, c.omitted), " ") + "\nnameserver ::1\nnameserver ::2\nnameserver ::3\n"
-		got, omitted := ResolvConf(&spec.Pod{Spec: spec.PodSpec{DNS: &spec.DNSConfig{Nameservers: []string{"::2", "::4"}}}}, "", node)
+		got, omitted := ResolvConf(&spec.Pod{Spec: &spec.PodSpec{DNS: &spec.DNSConfig{Nameservers: []string{"::2", "::4"}}}}, "", node)
 		want := "search " + strings.Join(c.kept, " ") + "\nnameserver ::1\nnameserver ::2\nnameserver ::3\n"
 		if got != want || !slices.Equal(omitted, append([]string{"::4"}, c.omitted...)) {
 			t.Errorf("%s: got %q, and omitted %q", name, got, omitted)

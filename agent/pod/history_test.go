@@ -11,7 +11,7 @@ import (
 // runningMachine returns the Machine of a pod with one running container that has a liveness probe.
 func runningMachine(t *testing.T) (*Machine, Desired, *Observed, time.Time) {
 	t.Helper()
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u"}, Spec: spec.PodSpec{TerminationGrace: 30 * time.Second,
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u"}, Spec: &spec.PodSpec{TerminationGrace: 30 * time.Second,
 		Containers: []spec.Container{{Name: "c", Liveness: &spec.Probe{Period: time.Second, FailureThreshold: 3}}}}}
 	now := time.Unix(1000, 0)
 	s := &Observed{Known: true, Exists: true, CreatedAt: now, Instances: []Instance{{ID: "i0", Name: "c", Running: true, StartedAt: now}}}

@@ -57,7 +57,7 @@ func newWorld(t fataler, p *spec.Pod) *world {
 // onePod returns a pod with the container "web", modified by each function in fs.
 func onePod(fs ...func(*spec.Pod, *spec.Container)) *spec.Pod {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u1"}}
-	p.Spec = spec.PodSpec{RestartPolicy: spec.RestartAlways, TerminationGrace: 30 * time.Second,
+	p.Spec = &spec.PodSpec{RestartPolicy: spec.RestartAlways, TerminationGrace: 30 * time.Second,
 		Containers: []spec.Container{{Name: "web", Command: []string{"x"}}}}
 	for _, f := range fs {
 		f(p, &p.Spec.Containers[0])

@@ -40,7 +40,7 @@ func TestHostNameAndHostsFileAreTheKubelets(t *testing.T) {
 			machine, "# Kubernetes-managed hosts file (host network).\n192.0.2.7 nas" + added,
 		},
 	} {
-		p := &spec.Pod{Meta: spec.Meta{Namespace: "shop", Name: c.pod}, Spec: c.spec}
+		p := &spec.Pod{Meta: spec.Meta{Namespace: "shop", Name: c.pod}, Spec: new(c.spec)}
 		if got, err := hosts(Pod{Pod: p, IP: "10.77.0.2"}, nodeFile); err != nil || got != c.hosts || hostname(p) != c.name {
 			t.Errorf("%s %+v: got %q, %q, %v; want %q, %q", c.pod, c.spec, hostname(p), got, err, c.name, c.hosts)
 		}

@@ -92,7 +92,7 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 				tt.image.Cmd = list{"cmd"}
 			}
 			tt.c.Image = "app"
-			p := &spec.Pod{Meta: spec.Meta{Name: "web-0"}, Spec: spec.PodSpec{
+			p := &spec.Pod{Meta: spec.Meta{Name: "web-0"}, Spec: &spec.PodSpec{
 				Security: tt.pod, Containers: []spec.Container{tt.c}, Volumes: []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}},
 			}}
 			b := &Builder{Node: Node{Path: "/agent", Isolation: container.IsolationFull}, RunsImages: true}
@@ -121,7 +121,7 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 
 func TestRootOfAnImageIsRefusedOnceImagesAreIgnored(t *testing.T) {
 	c := spec.Container{Image: "app", Command: []string{"id"}, Security: spec.ContainerSecurity{RunAsUser: new(int64(0))}}
-	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{c}}}
+	p := &spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{c}}}
 	b := &Builder{Node: Node{Isolation: container.IsolationFull}}
 	_, _, err := b.Container(Pod{Pod: p}, &c, nil)
 	if err == nil || !strings.Contains(err.Error(), "--allow-privileged-pods") {
@@ -144,7 +144,7 @@ func TestFailureHintNamesWhatTheNodeLacks(t *testing.T) {
 		{Node{Isolation: full, PodNetwork: true}, 0, 80, ""},
 		{Node{Isolation: full, AllowPrivileged: true}, 0, 80, ""},
 	} {
-		p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Ports: []spec.Port{{Number: tt.port}}}}}}
+		p := &spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{Image: "app", Ports: []spec.Port{{Number: tt.port}}}}}}
 		b := &Builder{Node: tt.node, RunsImages: true}
 		if got := b.FailureHint(p, &container.ContainerConfig{UID: tt.uid}); !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 			t.Errorf("isolation %s, user %d, port %d: got %q, want %q", tt.node.Isolation, tt.uid, tt.port, got, tt.want)
@@ -176,7 +176,7 @@ func TestHomeComesOnlyFromAPublicPasswdFileInsideTheVolume(t *testing.T) {
 	} {
 		for _, v := range []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}, {Name: "v", HostPath: dir}} {
 			c := spec.Container{Image: "app", Command: []string{"id"}, Mounts: tt.mounts}
-			p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{c}, Volumes: []spec.Volume{v}}}
+			p := &spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{c}, Volumes: []spec.Volume{v}}}
 			b := &Builder{Node: Node{Isolation: container.IsolationFull, HostPathAllow: []string{dir}}, RunsImages: true}
 			img := &container.Image{Config: container.ImageConfig{Passwd: "root:x:0:0::/image:/bin/sh\n"}}
 			cfg, _, err := b.Container(Pod{Pod: p, Dirs: container.Dirs{Volumes: volumes}}, &c, img)

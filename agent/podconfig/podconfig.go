@@ -87,7 +87,7 @@ func (b *Builder) Sandbox(p *spec.Pod, ref container.PodRef) (container.PodConfi
 	if err := b.refusePrivileges(p); err != nil {
 		return container.PodConfig{}, err
 	}
-	s := &p.Spec
+	s := p.Spec
 	cfg := container.PodConfig{
 		PodRef: ref, Namespace: p.Namespace, Name: p.Name, Hostname: hostname(p), Grace: s.TerminationGrace, IP: b.HostIP(),
 		OwnNetwork: b.Node.PodNetwork && !s.HostNetwork,
@@ -139,7 +139,7 @@ func (b *Builder) Container(pod Pod, sc *spec.Container, img *container.Image) (
 	limits, requests := sc.Resources.Limits, sc.Resources.Requests
 	cfg = container.ContainerConfig{
 		Stdin: sc.Stdin, TTY: sc.TTY,
-		Name: sc.Name, WorkingDir: sc.WorkingDir, OOMScoreAdj: oomScoreAdj(&p.Spec, sc, b.Node.Capacity.MemoryBytes),
+		Name: sc.Name, WorkingDir: sc.WorkingDir, OOMScoreAdj: oomScoreAdj(p.Spec, sc, b.Node.Capacity.MemoryBytes),
 		Limits:                 container.Limits{MilliCPU: limits.MilliCPU, CPURequest: requests.MilliCPU, MemoryBytes: limits.MemoryBytes},
 		TerminationMessagePath: path.Join("/", cmp.Or(sc.TerminationMessagePath, spec.DefaultTerminationMessagePath)),
 		FallbackToLogs:         sc.TerminationMessagePolicy == spec.TerminationMessageFallbackToLogs,

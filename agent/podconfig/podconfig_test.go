@@ -13,7 +13,7 @@ import (
 func pod(uid string) *spec.Pod {
 	return &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: "pod-" + uid, UID: uid},
-		Spec: spec.PodSpec{RestartPolicy: spec.RestartAlways, Containers: []spec.Container{{Name: "web", Command: []string{"serve"}}}},
+		Spec: &spec.PodSpec{RestartPolicy: spec.RestartAlways, Containers: []spec.Container{{Name: "web", Command: []string{"serve"}}}},
 	}
 }
 

@@ -40,7 +40,7 @@ func (b *Builder) volumes(p *spec.Pod) (all []container.PodVolume) {
 		size := v.EmptyDir.SizeLimit
 		// The pages from an earlier sandbox don't count towards the memory limit, so the size must enforce it. The kubelet also caps
 		// the size at the pod's limit. Without one, full volumes must leave memory for other pods: no kill frees their pages.
-		limit := cmp.Or(podLimits(&p.Spec, 0).MemoryBytes, b.Node.Allocatable.MemoryBytes/2/max(1, inMemory))
+		limit := cmp.Or(podLimits(p.Spec, 0).MemoryBytes, b.Node.Allocatable.MemoryBytes/2/max(1, inMemory))
 		if v.EmptyDir.Memory && limit > 0 && (size == 0 || size > limit) {
 			size = limit
 		}

@@ -23,7 +23,7 @@ func TestAMemoryVolumeIsNoLargerThanThePodsMemoryLimit(t *testing.T) {
 		{spec.EmptyDir{}, 100, 0},
 		{spec.EmptyDir{Memory: true}, 0, 500}, // half of the node
 	} {
-		p := &spec.Pod{Spec: spec.PodSpec{Volumes: []spec.Volume{{Name: "v", EmptyDir: &c.dir}}, Containers: []spec.Container{{Name: "c"}}}}
+		p := &spec.Pod{Spec: &spec.PodSpec{Volumes: []spec.Volume{{Name: "v", EmptyDir: &c.dir}}, Containers: []spec.Container{{Name: "c"}}}}
 		p.Spec.Containers[0].Resources.Limits.MemoryBytes = c.limit
 		if got := (&Builder{Node: Node{Allocatable: spec.ResourceList{MemoryBytes: 1000}}}).volumes(p)[0].SizeLimit; got != c.want {
 			t.Errorf("%+v with the memory limit %d: size %d, want %d", c.dir, c.limit, got, c.want)
@@ -33,7 +33,7 @@ func TestAMemoryVolumeIsNoLargerThanThePodsMemoryLimit(t *testing.T) {
 
 func TestMemoryVolumesOfAPodWithoutALimitShareHalfOfTheNode(t *testing.T) {
 	memory := &spec.EmptyDir{Memory: true}
-	p := &spec.Pod{Spec: spec.PodSpec{Volumes: []spec.Volume{{Name: "a", EmptyDir: memory}, {Name: "b", EmptyDir: memory}}}}
+	p := &spec.Pod{Spec: &spec.PodSpec{Volumes: []spec.Volume{{Name: "a", EmptyDir: memory}, {Name: "b", EmptyDir: memory}}}}
 	got := (&Builder{Node: Node{Allocatable: spec.ResourceList{MemoryBytes: 1000}}}).volumes(p)
 	if got[0].SizeLimit != 250 || got[1].SizeLimit != 250 {
 		t.Errorf("got %+v, want 250 bytes each", got)
@@ -84,7 +84,7 @@ func TestCreatedHostPathBelongsToTheImagesRoot(t *testing.T) {
 }
 
 func TestVolumesThatTheKubeletKeepsInMemoryAreSticky(t *testing.T) {
-	p := &spec.Pod{Spec: spec.PodSpec{Volumes: []spec.Volume{
+	p := &spec.Pod{Spec: &spec.PodSpec{Volumes: []spec.Volume{
 		{Name: "disk", EmptyDir: &spec.EmptyDir{}}, {Name: "config", Files: &spec.Files{Kind: spec.FilesConfigMap}},
 		{Name: "memory", EmptyDir: &spec.EmptyDir{Memory: true}}, {Name: "secret", Files: &spec.Files{Kind: spec.FilesSecret}},
 		{Name: "downward", Files: &spec.Files{Kind: spec.FilesDownwardAPI}}, {Name: "projected", Files: &spec.Files{Kind: spec.FilesProjected}},

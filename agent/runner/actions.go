@@ -168,7 +168,7 @@ func (s startSlots) do(ctx context.Context, f func() error) error {
 func (a *action) ensureSandbox(ctx context.Context) (container.Pod, error) {
 	r := a.r
 	pe := a.entry
-	s := &a.want.Pod.Spec
+	s := a.want.Pod.Spec
 	cfg, err := r.builder.Sandbox(a.want.Pod, pe.ref)
 	if err != nil {
 		return container.Pod{}, misconfigured{err}

@@ -295,7 +295,8 @@ func (b *fixture) settle(d time.Duration) {
 }
 
 func pod(uid string) *spec.Pod {
-	return &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "pod-" + uid, UID: uid}, Spec: spec.PodSpec{RestartPolicy: spec.RestartAlways,
+	return &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "pod-" + uid, UID: uid}, Spec: &spec.PodSpec{
+		RestartPolicy:    spec.RestartAlways,
 		TerminationGrace: 30 * time.Second, Containers: []spec.Container{{Name: "web", Command: []string{"serve"}}}}}
 }
 

@@ -42,7 +42,7 @@ func TestProbesOfAPodWithItsOwnNetworkStayOffTheNodesLoopbackAndMetadata(t *test
 		cfg:  &Config{Node: podconfig.Node{PodNetwork: true}},
 		deps: &Deps{Runtime: podSide{server: pod.Listener.Addr().String()}, AllowsProbeHost: func(netip.Addr) bool { return false }},
 	}
-	dial, attempter := r.dialer(&podEntry{pod: &spec.Pod{}}), attempt.New(nil)
+	dial, attempter := r.dialer(&podEntry{pod: &spec.Pod{Spec: &spec.PodSpec{}}}), attempt.New(nil)
 	const inPod, metadata = "dialed in the pod", "--allow-cloud-metadata"
 	for _, x := range []struct {
 		host string
@@ -73,7 +73,7 @@ func TestProbesOfAPodWithItsOwnNetworkStayOffTheNodesLoopbackAndMetadata(t *test
 			}
 		}
 	}
-	if r.dialer(&podEntry{pod: &spec.Pod{Spec: spec.PodSpec{HostNetwork: true}}}) != nil {
+	if r.dialer(&podEntry{pod: &spec.Pod{Spec: &spec.PodSpec{HostNetwork: true}}}) != nil {
 		t.Error("a pod in the node's network is restricted")
 	}
 }

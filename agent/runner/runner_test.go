@@ -618,7 +618,7 @@ func TestFinishedPodDoesNotRerunAfterStateLoss(t *testing.T) {
 func TestBadAssignmentsAreRefused(t *testing.T) {
 	withFixture(t, func(t *testing.T, b *fixture) {
 		for _, a := range []runner.Assignment{
-			fast(pod("../x"), 1), fast(pod(""), 1), fast(pod("a"), 0), fast(&spec.Pod{Meta: spec.Meta{UID: "a"}}, 1),
+			fast(pod("../x"), 1), fast(pod(""), 1), fast(pod("a"), 0), fast(&spec.Pod{Meta: spec.Meta{UID: "a"}, Spec: &spec.PodSpec{}}, 1),
 		} {
 			b.fullSync(1, a)
 		}

@@ -71,7 +71,7 @@ func (r *Runner) storageUsers() (all []storageUser) {
 	defer r.mu.Unlock()
 	for ref, pe := range r.pods {
 		if pe.machine != nil {
-			u := storageUser{ref: ref, spec: &pe.pod.Spec, class: pe.class}
+			u := storageUser{ref: ref, spec: pe.pod.Spec, class: pe.class}
 			if pe.active() {
 				u.limits, u.claims = &pe.storage, pe.claims
 			}

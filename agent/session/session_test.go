@@ -500,7 +500,7 @@ func (w *world) received(l *link) (messages []*agentv1.ConnectRequest) {
 func pod(name string) *spec.Pod {
 	return &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: "u-" + name},
-		Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c"}}},
+		Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "c"}}},
 	}
 }
 

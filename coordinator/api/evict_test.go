@@ -57,6 +57,7 @@ func (w *fixture) running(n int, bare bool) {
 		name := spec.ObjectName{Namespace: "default", Name: fmt.Sprint("web-", i)}
 		p := &spec.Pod{
 			Meta: spec.Meta{Namespace: name.Namespace, Name: name.Name, UID: name.Name, Labels: map[string]string{"app": "web"}, Owner: owner},
+			Spec: &spec.PodSpec{},
 		}
 		p.Spec.Containers = []spec.Container{{Name: "c"}}
 		p.Spec.TerminationGrace = 30 * time.Second

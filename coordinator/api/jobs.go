@@ -40,7 +40,7 @@ func survivesFence(s *spec.JobSpec) bool {
 
 // hasFencedPods reports whether the pods of a Job get the class Fenced. A missing claim counts as local, which is the default.
 func (a *API) hasFencedPods(job *spec.Job) bool {
-	pod := spec.Pod{Meta: spec.Meta{Annotations: job.Template().Annotations}, Spec: job.Template().Spec}
+	pod := spec.Pod{Meta: spec.Meta{Annotations: job.Template().Annotations}, Spec: new(job.Template().Spec)}
 	local := slices.ContainsFunc(pod.Spec.Claims(), func(name string) bool {
 		key := store.Key{Family: store.Claims, Namespace: job.Namespace, Name: name}
 		claim, _, exists := store.Get[*spec.PersistentVolumeClaim](a.deps.Cache.View(), key)

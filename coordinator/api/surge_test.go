@@ -43,7 +43,7 @@ func TestOnlyAnUpdateThatCanNeverFinishGetsAWarning(t *testing.T) {
 		"port on the node of a claim":  {workload: deploy(1, ""), port: 80, claim: "node", want: "hostPort"},
 		"port and a claim that is new": {workload: deploy(1, ""), port: 80, claim: "missing"},
 	} {
-		pod := &spec.Pod{Meta: spec.Meta{Namespace: "default", Labels: map[string]string{"app": "web"}}}
+		pod := &spec.Pod{Meta: spec.Meta{Namespace: "default", Labels: map[string]string{"app": "web"}}, Spec: &spec.PodSpec{}}
 		pod.Spec.NodeName = tt.node
 		pod.Spec.Containers = []spec.Container{{Ports: []spec.Port{{HostPort: tt.port}}}}
 		pod.Spec.Volumes = []spec.Volume{{Claim: &spec.ClaimVolume{ClaimName: tt.claim}}}

@@ -60,7 +60,7 @@ func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, 
 		keepUnappliedFields(req, old, w)
 		was = &old.Template().Spec
 	}
-	pod := &spec.Pod{Meta: spec.Meta{Namespace: w.ObjectMeta().Namespace, Labels: w.Template().Labels}, Spec: w.Template().Spec}
+	pod := &spec.Pod{Meta: spec.Meta{Namespace: w.ObjectMeta().Namespace, Labels: w.Template().Labels}, Spec: new(w.Template().Spec)}
 	if !req.ValidateOnly && pod.Spec.ServiceAccount() != was.ServiceAccount() {
 		a.warnOfMissingAccount(pod, resp)
 	}

@@ -28,7 +28,7 @@ func BenchmarkTakeUsage(b *testing.B) {
 	d.sessions["node-1"] = s
 	var containers []wire.HandleUsage
 	for i := range uint32(30) {
-		p := &spec.Pod{Meta: spec.Meta{UID: fmt.Sprintf("uid-%d", i)}, Spec: spec.PodSpec{Containers: []spec.Container{{Name: "main"}}}}
+		p := &spec.Pod{Meta: spec.Meta{UID: fmt.Sprintf("uid-%d", i)}, Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "main"}}}}
 		number := s.handles.declare(&fleet.Pod{Pod: p, Epoch: int64(i)}, probes.New())
 		containers = append(containers, wire.HandleUsage{Handle: number, Usage: spec.Usage{MicroCPU: 12_345, MemoryBytes: 150 << 20}})
 	}
@@ -52,7 +52,7 @@ func podWithProbes(i, j int) *spec.Pod {
 	tcp := &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{}}}
 	return &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: fmt.Sprintf("pod-%d-%d", i, j), UID: fmt.Sprintf("%08d-0000-0000-0000-%012d", i, j)},
-		Spec: spec.PodSpec{Containers: []spec.Container{{Name: "main", Liveness: tcp, Readiness: tcp, Startup: tcp}}},
+		Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "main", Liveness: tcp, Readiness: tcp, Startup: tcp}}},
 	}
 }
 

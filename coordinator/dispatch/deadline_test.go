@@ -10,7 +10,7 @@ import (
 
 func TestAssignmentCarriesTheStartOfTheDeadlineToTheNextNode(t *testing.T) {
 	start := time.Unix(1000, 0)
-	p := &fleet.Pod{Pod: &spec.Pod{Meta: spec.Meta{UID: "u"}}, Epoch: 2, Binding: &spec.Binding{}}
+	p := &fleet.Pod{Pod: &spec.Pod{Meta: spec.Meta{UID: "u"}, Spec: &spec.PodSpec{}}, Epoch: 2, Binding: &spec.Binding{}}
 	p.Reported = &spec.ReportedStatus{UID: "u", Epoch: 1, Status: spec.PodStatus{StartTime: start}}
 	if got := assignment(p, 0).GetStartTime(); got != nil {
 		t.Errorf("a pod without a deadline keeps the start time %v", got)

@@ -64,7 +64,7 @@ func TestReturningAgentGetsOnlyThePartsThatHaveChanged(t *testing.T) {
 	settings := store.Key{Family: store.ConfigMaps, Namespace: "default", Name: "settings"}
 	w.bind("web", "node-1")
 	stored, _, _ := store.Get[*spec.Pod](w.cache.View(), store.PodKey(name))
-	pod := *stored
+	pod := *stored.Clone()
 	pod.Spec.Containers = []spec.Container{{Name: "c", EnvFrom: []spec.EnvFrom{{Kind: spec.KindConfigMap, Name: "settings"}}}}
 	w.put(store.PodKey(name), &pod)
 	w.put(settings, &spec.ConfigMap{})

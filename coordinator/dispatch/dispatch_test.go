@@ -158,7 +158,7 @@ func (w *world) bind(name, node string) int64 {
 	n := spec.ObjectName{Namespace: "default", Name: name}
 	w.put(store.PodKey(n), &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name},
-		Spec: spec.PodSpec{
+		Spec: &spec.PodSpec{
 			Containers: []spec.Container{{Name: "c", Liveness: &spec.Probe{Period: time.Second, Handler: spec.Handler{TCP: &spec.TCPAction{}}}}},
 		},
 	})
@@ -302,7 +302,7 @@ func TestLargeFullSyncIsSplitIntoChunks(t *testing.T) {
 		name := fmt.Sprintf("large-%d", i)
 		w.put(store.PodKey(spec.ObjectName{Namespace: "default", Name: name}), &spec.Pod{
 			Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Annotations: map[string]string{"a": strings.Repeat("x", 900<<10)}},
-			Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c"}}},
+			Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "c"}}},
 		})
 		w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: name}), &spec.Binding{
 			UID: "uid-" + name, Node: "node-1", Class: spec.Fast,

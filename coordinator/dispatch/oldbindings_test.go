@@ -75,7 +75,7 @@ func TestAssignmentReportsThatANeverPodMayHaveStarted(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := serve(t)
 			w.d.cfg.Generation = c.generation
-			p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "job", UID: "u"}, Spec: spec.PodSpec{RestartPolicy: spec.RestartNever}}
+			p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "job", UID: "u"}, Spec: &spec.PodSpec{RestartPolicy: spec.RestartNever}}
 			w.put(store.PodKey(p.Key()), p)
 			epoch := w.put(store.BindingKey(p.Key()), &spec.Binding{UID: "u", Node: "node-1", Class: c.class, DataDirID: c.instance})
 			status := spec.PodStatus{Phase: spec.PhasePending, InitContainers: []spec.ContainerStatus{{Name: "c", ID: c.id}}}

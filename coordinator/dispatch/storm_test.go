@@ -86,7 +86,10 @@ func BenchmarkStorm(b *testing.B) {
 		}
 		for j := range pods {
 			n := spec.ObjectName{Namespace: "default", Name: fmt.Sprintf("web-%d-%d", i, j)}
-			p := &spec.Pod{Meta: spec.Meta{Namespace: n.Namespace, Name: n.Name, UID: fmt.Sprintf("%08d-0000-0000-0000-%012d", i, j)}}
+			p := &spec.Pod{
+				Meta: spec.Meta{Namespace: n.Namespace, Name: n.Name, UID: fmt.Sprintf("%08d-0000-0000-0000-%012d", i, j)},
+				Spec: &spec.PodSpec{},
+			}
 			p.Spec.Containers = []spec.Container{{Name: "main", Command: []string{"sleep", "1000000"}}}
 			writes = append(writes, store.Write{Key: store.PodKey(n), Value: p}, store.Write{
 				Key: store.BindingKey(n), Value: &spec.Binding{UID: p.UID, Node: node, Class: spec.Fast},

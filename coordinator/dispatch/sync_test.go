@@ -32,7 +32,7 @@ func (w *world) pod(name, app, ip string, ready bool) {
 	n := spec.ObjectName{Namespace: "default", Name: name}
 	w.put(store.PodKey(n), &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Labels: map[string]string{"app": app}},
-		Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c", Command: []string{"true"}}}},
+		Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "c", Command: []string{"true"}}}},
 	})
 	epoch := w.put(store.BindingKey(n), &spec.Binding{UID: "uid-" + name, Node: "node-2", Class: spec.Fast})
 	st := spec.ConditionFalse
@@ -109,7 +109,7 @@ func TestNodeReceivesOnlyItsConfigsAndBeforeItsPods(t *testing.T) {
 			c.EnvFrom = append(c.EnvFrom, spec.EnvFrom{Kind: kind, Name: name})
 		}
 		w.put(store.PodKey(n), &spec.Pod{
-			Meta: spec.Meta{Namespace: "default", Name: pod, UID: "uid-" + pod}, Spec: spec.PodSpec{Containers: []spec.Container{c}},
+			Meta: spec.Meta{Namespace: "default", Name: pod, UID: "uid-" + pod}, Spec: &spec.PodSpec{Containers: []spec.Container{c}},
 		})
 		w.put(store.BindingKey(n), &spec.Binding{UID: "uid-" + pod, Node: node, Class: spec.Fast})
 	}
@@ -156,7 +156,8 @@ func TestNodeReceivesOnlyItsConfigsAndBeforeItsPods(t *testing.T) {
 
 func TestAssignmentMarksAPodThatHasMoved(t *testing.T) {
 	for cause, want := range map[string]bool{spec.CauseScheduled: false, "web-node-1-7": true} {
-		if got := assignment(&fleet.Pod{Pod: &spec.Pod{}, Binding: &spec.Binding{Cause: cause}}, 0).GetFailover(); got != want {
+		p := &fleet.Pod{Pod: &spec.Pod{Spec: &spec.PodSpec{}}, Binding: &spec.Binding{Cause: cause}}
+		if got := assignment(p, 0).GetFailover(); got != want {
 			t.Errorf("cause %s: failover is %v", cause, got)
 		}
 	}
@@ -204,7 +205,7 @@ func TestPodWithoutPullSecretsIsSentWithThoseOfItsServiceAccount(t *testing.T) {
 	pods := map[string]spec.PodSpec{"plain": {}, "named": {ServiceAccountName: "app"}, "own": {ImagePullSecrets: []string{"own"}}}
 	for name, s := range pods {
 		s.Containers = []spec.Container{{Name: "c", Image: "app"}}
-		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name}, Spec: s}
+		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name}, Spec: new(s)}
 		w.put(store.PodKey(p.Key()), p)
 		w.put(store.BindingKey(p.Key()), &spec.Binding{UID: p.UID, Node: "node-1", Class: spec.Fast})
 	}

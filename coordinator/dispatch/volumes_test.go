@@ -18,7 +18,7 @@ func TestAnAgentLearnsOfAClaimsNewSizeAtOnce(t *testing.T) {
 			}
 			resize(1 << 20)
 			w.put(store.VolumeKey("data"), volume)
-			p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "db"}}
+			p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "db"}, Spec: &spec.PodSpec{}}
 			p.Spec.Volumes = []spec.Volume{{Name: "v", Claim: &spec.ClaimVolume{ClaimName: "data"}}}
 			w.put(store.KeyOf(p), p)
 			w.put(store.BindingKey(p.Key()), &spec.Binding{UID: "db", Node: "node-1", Class: spec.Stay})

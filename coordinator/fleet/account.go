@@ -15,7 +15,7 @@ func (p *Pod) InheritPullSecrets(v *store.View) {
 	if !ok || len(account.ImagePullSecrets) == 0 || len(p.Spec.ImagePullSecrets) > 0 {
 		return
 	}
-	pod := *p.Pod
+	pod := spec.Pod{Meta: p.Meta, Spec: new(*p.Spec)}
 	pod.Spec.ImagePullSecrets = account.ImagePullSecrets
 	p.Pod, p.AccountRevision = &pod, revision
 }

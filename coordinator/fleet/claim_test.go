@@ -39,7 +39,7 @@ func TestOnlyBoundPodsOfItsNamespaceUseAClaim(t *testing.T) {
 				t.Errorf("namespace %s: %d users, want %d", namespace, len(got), want)
 			}
 		}
-		p := &spec.Pod{Meta: spec.Meta{Namespace: namespace, Name: "p", UID: namespace}}
+		p := &spec.Pod{Meta: spec.Meta{Namespace: namespace, Name: "p", UID: namespace}, Spec: &spec.PodSpec{}}
 		p.Spec.Volumes = []spec.Volume{{Claim: &spec.ClaimVolume{ClaimName: "first"}}, {Claim: &spec.ClaimVolume{ClaimName: "data"}}}
 		w.put(store.KeyOf(p), p)
 		expect(0)

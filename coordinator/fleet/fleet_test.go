@@ -63,7 +63,7 @@ func TestLookupPodJoinsItsRecords(t *testing.T) {
 	if _, ok := LookupPod(w.cache.View(), name); ok {
 		t.Error("found a pod that was never created")
 	}
-	rev := w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
+	rev := w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}, Spec: &spec.PodSpec{}})
 	if p := w.pod(); p.PodRevision != rev || p.Revision != rev || p.Node() != "" || p.Stopped() || p.Epoch != 0 {
 		t.Errorf("unbound pod: %+v", p)
 	}
@@ -81,7 +81,7 @@ func TestLookupPodJoinsItsRecords(t *testing.T) {
 
 func TestIgnoresRecordsOfOtherBindingsAndPods(t *testing.T) {
 	w := newFixture(t)
-	w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
+	w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}, Spec: &spec.PodSpec{}})
 	w.put(store.BindingKey(name), &spec.Binding{UID: "older", Node: "n1"})
 	if p := w.pod(); p.Binding != nil || p.Epoch != 0 {
 		t.Errorf("bound by an older pod's binding: %+v", p)
@@ -102,7 +102,7 @@ func TestIgnoresRecordsOfOtherBindingsAndPods(t *testing.T) {
 func TestPodsAreSortedByNamespaceAndName(t *testing.T) {
 	w := newFixture(t)
 	for _, n := range []spec.ObjectName{{Namespace: "b", Name: "a"}, {Namespace: "a", Name: "z"}, {Namespace: "a", Name: "b"}} {
-		w.put(store.PodKey(n), &spec.Pod{Meta: spec.Meta{Namespace: n.Namespace, Name: n.Name}})
+		w.put(store.PodKey(n), &spec.Pod{Meta: spec.Meta{Namespace: n.Namespace, Name: n.Name}, Spec: &spec.PodSpec{}})
 	}
 	var got string
 	for _, p := range Pods(w.cache.View()) {
@@ -115,7 +115,7 @@ func TestPodsAreSortedByNamespaceAndName(t *testing.T) {
 
 func TestPodStatusReflectsNodeVerdict(t *testing.T) {
 	w := newFixture(t)
-	w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
+	w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}, Spec: &spec.PodSpec{}})
 	epoch := w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n1"})
 	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: epoch, Status: spec.PodStatus{
 		Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}},
@@ -189,5 +189,17 @@ func TestEveryRecordOfPodAndNodeHasAListedFamily(t *testing.T) {
 		if len(records) != len(families) {
 			t.Errorf("%s has the records %v, but the listed families are %v", object, records, families)
 		}
+	}
+}
+
+func TestInheritedPullSecretsLeaveTheSharedSpecUnchanged(t *testing.T) {
+	w := newFixture(t)
+	account := store.Key{Family: store.ServiceAccounts, Namespace: "default", Name: "default"}
+	w.put(account, &spec.ServiceAccount{ImagePullSecrets: []string{"registry"}})
+	shared := &spec.PodSpec{}
+	p := Pod{Pod: &spec.Pod{Meta: spec.Meta{Namespace: "default"}, Spec: shared}}
+	p.InheritPullSecrets(w.cache.View())
+	if len(p.Spec.ImagePullSecrets) != 1 || len(shared.ImagePullSecrets) != 0 {
+		t.Errorf("the pod has %v, and the shared spec has %v", p.Spec.ImagePullSecrets, shared.ImagePullSecrets)
 	}
 }

@@ -26,7 +26,7 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 			other := spec.Meta{
 				Namespace: []string{"a", "b", "c"}[i%3], Name: fmt.Sprint("w", i), UID: fmt.Sprint(i), Owner: &spec.OwnerRef{UID: "d1"},
 			}
-			w.put(store.PodKey(other.Key()), &spec.Pod{Meta: other})
+			w.put(store.PodKey(other.Key()), &spec.Pod{Meta: other, Spec: &spec.PodSpec{}})
 		}
 		names := rapid.SampledFrom([]spec.ObjectName{{Namespace: "a", Name: "x"}, {Namespace: "a", Name: "y"}, {Namespace: "b", Name: "x"}})
 		nodes, owners := rapid.SampledFrom([]string{"n1", "n2", "n3"}), rapid.SampledFrom([]string{"d1", "d2"})
@@ -38,6 +38,7 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				_, epoch, _ := store.Get[*spec.Binding](w.cache.View(), store.BindingKey(name))
 				pod := &spec.Pod{
 					Meta: spec.Meta{Namespace: name.Namespace, Name: name.Name, UID: uid, Owner: &spec.OwnerRef{UID: owners.Draw(r, "owner")}},
+					Spec: &spec.PodSpec{},
 				}
 				if rapid.Bool().Draw(r, "deleted") {
 					pod.DeleteTime = time.Unix(1, 0)
@@ -183,7 +184,10 @@ func BenchmarkUpdate(b *testing.B) {
 	name := func(i int) spec.ObjectName { return spec.ObjectName{Namespace: "default", Name: fmt.Sprint(i)} }
 	for i := range 150_000 {
 		txn.Then = append(txn.Then, store.Write{
-			Key: store.PodKey(name(i)), Value: &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: fmt.Sprint(i), UID: fmt.Sprint(i)}},
+			Key: store.PodKey(name(i)), Value: &spec.Pod{
+				Meta: spec.Meta{Namespace: "default", Name: fmt.Sprint(i), UID: fmt.Sprint(i)},
+				Spec: &spec.PodSpec{},
+			},
 		},
 			store.Write{Key: store.BindingKey(name(i)), Value: &spec.Binding{UID: fmt.Sprint(i), Node: fmt.Sprint(i % 5000)}})
 		if len(txn.Then) == 100 {
@@ -197,7 +201,7 @@ func BenchmarkUpdate(b *testing.B) {
 	before := w.cache.View()
 	w.put(store.StatusKey(name(1)), &spec.ReportedStatus{UID: "1"})
 	after := w.cache.View()
-	w.put(store.PodKey(name(-1)), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "-1", UID: "-1"}})
+	w.put(store.PodKey(name(-1)), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "-1", UID: "-1"}, Spec: &spec.PodSpec{}})
 	more := w.cache.View()
 	w.put(store.PodKey(name(-1)), nil)
 	less := w.cache.View()

@@ -11,7 +11,7 @@ var wall = time.Unix(1_800_000_000, 0)
 
 // readyPod returns the records of a ready pod with one container, bound at epoch 7.
 func readyPod() (*spec.Pod, *spec.Binding, *spec.ReportedStatus) {
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u", CreateTime: wall}}
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u", CreateTime: wall}, Spec: &spec.PodSpec{}}
 	p.Spec.Containers = []spec.Container{{Name: "c", Image: "img"}}
 	condition := func(kind string) spec.Condition {
 		return spec.Condition{Type: kind, Status: spec.ConditionTrue, TransitionTime: wall}

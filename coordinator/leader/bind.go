@@ -180,7 +180,7 @@ func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 	kind := spec.EventNormal
 	left := ""
 	if move != nil || p.Reported != nil { // a new leader has no record of the moves that its predecessor began
-		left = dataLeftBehind(&p.Spec)
+		left = dataLeftBehind(p.Spec)
 		if left != "" {
 			kind = spec.EventWarning
 		}

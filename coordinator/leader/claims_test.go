@@ -22,7 +22,7 @@ func (w *world) putClaim(name string, mode spec.AccessMode, deleted time.Time) {
 }
 
 func (w *world) putClaimUser(name string, claims ...string) {
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: fleet.NewUID()}}
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: fleet.NewUID()}, Spec: &spec.PodSpec{}}
 	for _, claim := range claims {
 		p.Spec.Volumes = append(p.Spec.Volumes, spec.Volume{Name: claim, Claim: &spec.ClaimVolume{ClaimName: claim}})
 	}

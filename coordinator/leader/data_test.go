@@ -18,7 +18,7 @@ func (w *world) database() *fleet.Pod {
 	for _, n := range []string{"n0", "n1"} {
 		w.put(infoKey(n), &spec.NodeInfo{GuardAddress: n, MaxPods: 10, Images: "ignore", Isolation: "full", PrivilegedPods: true})
 	}
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "db"}}
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "db"}, Spec: &spec.PodSpec{}}
 	p.Spec.Volumes = []spec.Volume{{Name: "cache", EmptyDir: &spec.EmptyDir{}}, {Name: "data", HostPath: "/srv/db"}}
 	p.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}, Mounts: []spec.Mount{{Volume: "data", Path: "/data"}}}}
 	w.put(store.PodKey(p.Key()), p)

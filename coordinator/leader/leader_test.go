@@ -239,6 +239,7 @@ func (w *world) put(k store.Key, v store.Value) int64 {
 func (w *world) pod(name string, class spec.FailoverClass) {
 	p := &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: name, Annotations: map[string]string{spec.AnnotationFailover: string(class)}},
+		Spec: &spec.PodSpec{},
 	}
 	p.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
 	w.put(store.PodKey(p.Key()), p)
@@ -624,7 +625,7 @@ func TestRecreatedPodDoesNotInheritMove(t *testing.T) {
 func TestNoPodIsBoundToConcurrentlyDeletedNode(t *testing.T) {
 	const lag = 300 * time.Millisecond
 	leadWithLag(t, 1, lag, func(w *world) {
-		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "web"}}
+		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "web"}, Spec: &spec.PodSpec{}}
 		p.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
 		w.put(store.PodKey(p.Key()), p)
 		time.Sleep(lag / 2)
@@ -733,7 +734,7 @@ func TestUnschedulablePodsDoNotConsumeMoveRate(t *testing.T) {
 			p := &spec.Pod{Meta: spec.Meta{
 				Namespace: "default", Name: fmt.Sprint("a", i), UID: fmt.Sprint("a", i),
 				Annotations: map[string]string{spec.AnnotationFailover: "fast"},
-			}}
+			}, Spec: &spec.PodSpec{}}
 			p.Spec.Containers, p.Spec.NodeSelector = []spec.Container{{Name: "c", Command: []string{"x"}}}, map[string]string{"disk": "big"}
 			w.put(store.PodKey(p.Key()), p)
 		}

@@ -40,8 +40,8 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 				owner := spec.Meta{Namespace: pod.Namespace, Name: pod.Name, UID: "uid", Owner: &spec.OwnerRef{UID: "owner"}}
 				info := store.Key{Family: store.NodeInfo, Name: node}
 				write := rapid.SampledFrom([]store.Write{
-					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: meta}},
-					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: owner}}, {Key: store.PodKey(pod)},
+					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: meta, Spec: &spec.PodSpec{}}},
+					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: owner, Spec: &spec.PodSpec{}}}, {Key: store.PodKey(pod)},
 					{Key: store.BindingKey(pod), Value: &spec.Binding{UID: "uid", Node: node}}, {Key: store.BindingKey(pod)},
 					{Key: store.StatusKey(pod), Value: &spec.ReportedStatus{UID: "uid", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}},
 					{Key: store.StatusKey(pod), Value: &spec.ReportedStatus{UID: "uid", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}},

@@ -11,7 +11,7 @@ import (
 )
 
 func (w *world) pinned(node string, class spec.FailoverClass) *fleet.Pod {
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "p", UID: "p"}}
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "p", UID: "p"}, Spec: &spec.PodSpec{}}
 	p.Annotations = map[string]string{spec.AnnotationFailover: string(class)}
 	p.Spec.NodeName, p.Spec.Containers = node, []spec.Container{{Name: "c", Command: []string{"x"}}}
 	w.put(store.PodKey(p.Key()), p)

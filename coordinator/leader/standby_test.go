@@ -29,7 +29,7 @@ func TestStandbyNodeIsChosenAndReplacedAfterLoss(t *testing.T) {
 			}
 			return found
 		}
-		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "web"}}
+		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "web"}, Spec: &spec.PodSpec{}}
 		p.Spec.Containers = []spec.Container{{Name: "a", Image: "app"}, {Name: "b", Image: "local:1", ImagePullPolicy: spec.PullNever}}
 		p.Spec.ImagePullSecrets = []string{"login"}
 		w.put(store.PodKey(p.Key()), p)

@@ -17,7 +17,7 @@ func (w *world) taint(node string, taints ...spec.Taint) {
 }
 
 func (w *world) podWithTolerations(name string, tolerations ...spec.Toleration) {
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: name}}
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: name}, Spec: &spec.PodSpec{}}
 	p.Spec.Containers, p.Spec.Tolerations = []spec.Container{{Name: "c", Command: []string{"x"}}}, tolerations
 	w.put(store.PodKey(p.Key()), p)
 	time.Sleep(time.Second)
@@ -138,6 +138,7 @@ func TestMovingPodDoesNotConflictWithItsOwnAntiAffinity(t *testing.T) {
 			Meta: spec.Meta{
 				Namespace: "default", Name: "web", UID: "web", Labels: labels, Annotations: map[string]string{spec.AnnotationFailover: "fast"},
 			},
+			Spec: &spec.PodSpec{},
 		}
 		p.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
 		p.Spec.Affinity.PodAnti.Required = []spec.PodTerm{{TopologyKey: "zone", Selector: &spec.Selector{Labels: labels}}}

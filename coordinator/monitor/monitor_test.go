@@ -52,7 +52,7 @@ func (c cluster) addNode(name string, verdict spec.Verdict) {
 
 // addPod adds a pod that requests a quarter of a core. node may be empty, and status may be nil.
 func (c cluster) addPod(name, node string, status *spec.PodStatus) {
-	p := &spec.Pod{Meta: spec.Meta{Namespace: "shop", Name: name, UID: name}, Spec: spec.PodSpec{Containers: make([]spec.Container, 1)}}
+	p := &spec.Pod{Meta: spec.Meta{Namespace: "shop", Name: name, UID: name}, Spec: &spec.PodSpec{Containers: make([]spec.Container, 1)}}
 	p.Spec.Containers[0].Resources.Requests = spec.ResourceList{MilliCPU: 250, MemoryBytes: 256 << 20}
 	c.put(store.Pods, "shop", name, p)
 	if node == "" {

@@ -80,6 +80,7 @@ func (w *world) deployment(replicas int32, annotation string) {
 func (w *world) bind(name string) {
 	p := &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Owner: &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}},
+		Spec: &spec.PodSpec{},
 	}
 	w.put(store.PodKey(p.Key()), p)
 	epoch := w.put(store.BindingKey(p.Key()), &spec.Binding{UID: p.UID, Node: "node-" + name, Class: spec.Fast})
@@ -247,7 +248,7 @@ func TestSmallOrOptedOutDeploymentsAndBarePodsAreNotLimited(t *testing.T) {
 		if _, on := w.permit("a"); !on {
 			t.Error("a Deployment of three pods is not limited")
 		}
-		bare := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "bare", UID: "uid-bare"}}
+		bare := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "bare", UID: "uid-bare"}, Spec: &spec.PodSpec{}}
 		w.put(store.PodKey(bare.Key()), bare)
 		w.put(store.BindingKey(bare.Key()), &spec.Binding{UID: bare.UID, Node: "n", Class: spec.Fast})
 		if _, on := w.permit("bare"); on {

@@ -10,7 +10,7 @@ import (
 )
 
 func TestADeletionThatWaitsNamesTheRemedy(t *testing.T) {
-	pod := &spec.Pod{Meta: spec.Meta{DeleteTime: time.Now()}}
+	pod := &spec.Pod{Meta: spec.Meta{DeleteTime: time.Now()}, Spec: &spec.PodSpec{}}
 	for node, want := range map[string]bool{"n": true, "": false} {
 		if d := Diagnose(&Input{Node: node, Pod: pod, Refusal: "remedy"}); strings.Contains(d.Summary, "remedy") != want {
 			t.Errorf("node %q: %s", node, d.Summary)
@@ -20,7 +20,7 @@ func TestADeletionThatWaitsNamesTheRemedy(t *testing.T) {
 
 func TestAReadyPodWithoutItsDataIsExplained(t *testing.T) {
 	for reason, want := range map[string]string{spec.ReasonDataLeftBehind: "without its earlier data", spec.ReasonClaimDenied: "permission"} {
-		d := Diagnose(&Input{Node: "n", Pod: &spec.Pod{}, Events: []spec.Event{{Reason: reason, Message: "directory"}}})
+		d := Diagnose(&Input{Node: "n", Pod: &spec.Pod{Spec: &spec.PodSpec{}}, Events: []spec.Event{{Reason: reason, Message: "directory"}}})
 		if !strings.Contains(d.Summary, want) || !slices.ContainsFunc(d.Steps, func(s Step) bool { return s.Text == "directory" }) {
 			t.Errorf("%s: got %+v", reason, d)
 		}
@@ -31,7 +31,7 @@ func TestAPodThatARolloutHoldsOnALostNodeNamesTheRemedy(t *testing.T) {
 	node := &spec.NodeStatus{Verdict: spec.VerdictLost, PodsNotReady: true, Since: time.Now()}
 	for afterLoss, want := range map[time.Duration]bool{time.Second: true, -time.Minute: false} {
 		wait := spec.Event{Reason: "FailoverWaits", Message: "remedy", LastTime: node.Since.Add(afterLoss)}
-		d := Diagnose(&Input{Node: "n", NodeStatus: node, Pod: &spec.Pod{}, Events: []spec.Event{wait}})
+		d := Diagnose(&Input{Node: "n", NodeStatus: node, Pod: &spec.Pod{Spec: &spec.PodSpec{}}, Events: []spec.Event{wait}})
 		if slices.ContainsFunc(d.Steps, func(s Step) bool { return s.Text == "remedy" }) != want {
 			t.Errorf("an event %v after the loss: got %+v", afterLoss, d)
 		}

@@ -23,7 +23,7 @@ func TestAnyInputGivesAValidDiagnosis(t *testing.T) {
 			sc.Readiness, sc.Startup = sc.Liveness, sc.Liveness
 		}
 		f := &Input{Now: now, Pod: &spec.Pod{
-			Meta: spec.Meta{Namespace: "n", Name: "p", UID: "u"}, Spec: spec.PodSpec{Containers: []spec.Container{sc}},
+			Meta: spec.Meta{Namespace: "n", Name: "p", UID: "u"}, Spec: &spec.PodSpec{Containers: []spec.Container{sc}},
 		},
 			Node: rapid.SampledFrom([]string{"", "a", "b"}).Draw(t, "node"), FromAgent: rapid.Bool().Draw(t, "asked")}
 		if rapid.Bool().Draw(t, "deleting") {

@@ -14,7 +14,7 @@ func TestReadyPodShowsTheLimitsThatItHasHit(t *testing.T) {
 		return spec.ContainerStatus{Name: name, Ready: true, State: spec.ContainerState{Running: &spec.Running{StartedAt: at(0)}}}
 	}
 	in := Input{
-		Now: at(9), Node: "n", FromAgent: true, Pod: &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Name: "a"}, {Name: "b"}}}},
+		Now: at(9), Node: "n", FromAgent: true, Pod: &spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "a"}, {Name: "b"}}}},
 		Status: spec.PodStatus{StartTime: at(0), Containers: []spec.ContainerStatus{running("a"), running("b")}},
 		Events: []spec.Event{
 			{Reason: spec.ReasonOOMKilled, Message: "memory", LastTime: at(5), Involved: spec.ObjectRef{FieldPath: "spec.containers{a}"}},
@@ -39,7 +39,8 @@ func TestReadyPodShowsTheLimitsThatItHasHit(t *testing.T) {
 
 func TestReadyPodShowsWhatItsNodeDenies(t *testing.T) {
 	d := Diagnose(&Input{
-		Node: "n", Pod: &spec.Pod{}, Events: []spec.Event{{Reason: spec.ReasonHostPathDenied, Message: "remedy"}, {Reason: "Pulled"}},
+		Node: "n", Pod: &spec.Pod{Spec: &spec.PodSpec{}},
+		Events: []spec.Event{{Reason: spec.ReasonHostPathDenied, Message: "remedy"}, {Reason: "Pulled"}},
 	})
 	hasRemedy := slices.ContainsFunc(d.Steps, func(s Step) bool { return s.Text == "remedy" })
 	if want := "the pod is ready, but it lacked a permission when it started (HostPathDenied)"; d.Summary != want || !hasRemedy {

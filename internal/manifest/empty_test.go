@@ -130,7 +130,7 @@ func TestOutputOfKubectlIsAccepted(t *testing.T) {
 	if diff := cmp.Diff(want, messages); diff != "" {
 		t.Fatalf("(-want +got):\n%s", diff)
 	}
-	if s := objects[0].Value.(*spec.Pod).Spec; len(s.Volumes) != 1 || len(s.Containers[0].Mounts) != 1 {
+	if s := *objects[0].Value.(*spec.Pod).Spec; len(s.Volumes) != 1 || len(s.Containers[0].Mounts) != 1 {
 		t.Errorf("volumes %+v, mounts %+v", s.Volumes, s.Containers[0].Mounts)
 	}
 }

@@ -153,7 +153,7 @@ spec:
 		Meta: spec.Meta{
 			Name: "web", Namespace: "shop", Labels: map[string]string{"app": "web"}, Annotations: map[string]string{"muster.dev/failover": "stay"},
 		},
-		Spec: spec.PodSpec{
+		Spec: &spec.PodSpec{
 			Hostname: "front", RestartPolicy: spec.RestartOnFailure, NodeSelector: map[string]string{"disk": "ssd"},
 			Security:       spec.PodSecurity{Seccomp: "RuntimeDefault"},
 			ReadinessGates: []string{"example.org/warm"},
@@ -460,10 +460,10 @@ func TestPodUpdateErrorsUseKubernetesPaths(t *testing.T) {
 	seen := 0
 	leaves(reflect.TypeFor[spec.PodSpec](), "", 0, func(path string, fill func(reflect.Value)) {
 		seen++
-		var old, pod spec.Pod
-		fill(reflect.ValueOf(&pod.Spec).Elem())
-		fill(reflect.ValueOf(&old.Spec).Elem())
-		zeroLeaves(reflect.ValueOf(&old.Spec).Elem())
+		old, pod := spec.Pod{Spec: &spec.PodSpec{}}, spec.Pod{Spec: &spec.PodSpec{}}
+		fill(reflect.ValueOf(pod.Spec).Elem())
+		fill(reflect.ValueOf(old.Spec).Elem())
+		zeroLeaves(reflect.ValueOf(old.Spec).Elem())
 		old.Spec.Volumes, pod.Spec.Volumes = withValidFileKinds(old.Spec.Volumes), withValidFileKinds(pod.Spec.Volumes)
 		found := spec.ValidatePodUpdate(&old, &pod)
 		if len(found) == 0 { // an update may set some fields but must not clear them, so try the reverse update

@@ -81,7 +81,7 @@ spec:
 			{MaxSkew: 1, TopologyKey: "zone", WhenUnsatisfiable: spec.ScheduleAnyway},
 		},
 	}
-	if diff := cmp.Diff(want, o.Value.(*spec.Pod).Spec); diff != "" {
+	if diff := cmp.Diff(want, *o.Value.(*spec.Pod).Spec); diff != "" {
 		t.Error(diff)
 	}
 }

@@ -3,7 +3,10 @@ package manifest
 import "github.com/musterhq/muster/internal/spec"
 
 func mapPod(m *Mapper, p *spec.Pod) {
-	mapPodSpec(m.Object("spec"), &p.Spec)
+	if p.Spec == nil { // decoding begins with the zero value
+		p.Spec = &spec.PodSpec{}
+	}
+	mapPodSpec(m.Object("spec"), p.Spec)
 	m.Ignore("status")
 }
 

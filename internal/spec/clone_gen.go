@@ -185,6 +185,14 @@ func (c *generatedCopier) pSpecOwnerRefToPSpecOwnerRef(source *OwnerRef) *OwnerR
 	}
 	return pSpecOwnerRef
 }
+func (c *generatedCopier) pSpecPodSpecToPSpecPodSpec(source *PodSpec) *PodSpec {
+	var pSpecPodSpec *PodSpec
+	if source != nil {
+		specPodSpec := c.podSpec((*source))
+		pSpecPodSpec = &specPodSpec
+	}
+	return pSpecPodSpec
+}
 func (c *generatedCopier) pSpecProbeToPSpecProbe(source *Probe) *Probe {
 	var pSpecProbe *Probe
 	if source != nil {
@@ -246,7 +254,7 @@ func (c *generatedCopier) pod(source *Pod) *Pod {
 	if source != nil {
 		var specPod Pod
 		specPod.Meta = c.specMetaToSpecMeta((*source).Meta)
-		specPod.Spec = c.podSpec((*source).Spec)
+		specPod.Spec = c.pSpecPodSpecToPSpecPodSpec((*source).Spec)
 		pSpecPod = &specPod
 	}
 	return pSpecPod

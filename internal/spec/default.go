@@ -29,8 +29,8 @@ const (
 // DefaultPod sets the defaults of unset fields and applies AnnotationProbeOverride. It returns the errors in that annotation.
 func DefaultPod(p *Pod) []FieldError {
 	p.Namespace = cmp.Or(p.Namespace, "default")
-	defaultPodSpec(&p.Spec)
-	return applyOverrides("metadata.annotations", p.Annotations, &p.Spec)
+	defaultPodSpec(p.Spec)
+	return applyOverrides("metadata.annotations", p.Annotations, p.Spec)
 }
 
 // DefaultDeployment is like DefaultPod, for a Deployment and its template.

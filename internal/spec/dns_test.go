@@ -8,7 +8,7 @@ func TestSearchDomainMayHaveUnderscores(t *testing.T) {
 		"_sub.example": true, "a._b.example.": true, "a_b.example": true, ".": true,
 		"__a.example": false, "a_.example": false, "_.example": false, ".example": false, "": false,
 	} {
-		p := &Pod{Spec: PodSpec{DNS: &DNSConfig{Searches: []string{domain}}}}
+		p := &Pod{Spec: &PodSpec{DNS: &DNSConfig{Searches: []string{domain}}}}
 		got := true
 		for _, e := range ValidatePod(p, Options{}) {
 			got = got && e.Path != "spec.dnsConfig.searches[0]"

@@ -13,7 +13,8 @@ func TestUpdateMayOnlySetOrShortenTheDeadline(t *testing.T) {
 		from, to time.Duration
 		allowed  bool
 	}{{0, time.Hour, true}, {time.Hour, time.Second, true}, {time.Second, time.Hour, false}, {time.Second, 0, false}} {
-		errs := spec.ValidatePodUpdate(&spec.Pod{Spec: spec.PodSpec{ActiveDeadline: c.from}}, &spec.Pod{Spec: spec.PodSpec{ActiveDeadline: c.to}})
+		old := &spec.Pod{Spec: &spec.PodSpec{ActiveDeadline: c.from}}
+		errs := spec.ValidatePodUpdate(old, &spec.Pod{Spec: &spec.PodSpec{ActiveDeadline: c.to}})
 		if (len(errs) == 0) != c.allowed || !c.allowed && !strings.Contains(errs[0].String(), "DeadlineSeconds: Forbidden: may be lowered") {
 			t.Errorf("from %v to %v: %v", c.from, c.to, errs)
 		}

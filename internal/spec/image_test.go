@@ -14,14 +14,14 @@ func TestDefaultPullPolicyFollowsTheTag(t *testing.T) {
 }
 
 func TestExplicitDefaultsChangeNeitherTheTemplateHashNorAPod(t *testing.T) {
-	stored := &Pod{Spec: PodSpec{RestartPolicy: RestartAlways, Containers: []Container{{Image: "nginx"}}}}
+	stored := &Pod{Spec: &PodSpec{RestartPolicy: RestartAlways, Containers: []Container{{Image: "nginx"}}}}
 	p := stored.Clone()
 	c := &p.Spec.Containers[0]
 	c.ImagePullPolicy = PullAlways
 	c.TerminationMessagePath = "/dev/termination-log"
 	c.TerminationMessagePolicy = "File"
 	DefaultPod(p)
-	if got, want := TemplateHash(&PodTemplate{Spec: p.Spec}), "740tqzj7z"; got != want {
+	if got, want := TemplateHash(&PodTemplate{Spec: *p.Spec}), "740tqzj7z"; got != want {
 		t.Errorf("template hash %s, was %s: Deployments would roll", got, want)
 	}
 	if found := ValidatePodUpdate(stored, p); len(found) != 0 {

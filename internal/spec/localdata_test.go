@@ -26,7 +26,7 @@ func TestWritableHostPathMakesABarePodStay(t *testing.T) {
 		"annotated stay":   {change: annotate("stay"), class: Stay, local: true},
 		"of a Deployment":  {change: func(p *Pod) { p.Owner = &OwnerRef{Kind: "Deployment"} }, class: Fast},
 	} {
-		p := &Pod{Meta: Meta{Namespace: "default", Name: "db"}, Spec: PodSpec{
+		p := &Pod{Meta: Meta{Namespace: "default", Name: "db"}, Spec: &PodSpec{
 			Volumes:    []Volume{{Name: "v", HostPath: "/srv/db"}},
 			Containers: []Container{{Name: "c", Image: "db", Mounts: []Mount{{Volume: "v", Path: "/data"}}}},
 		}}
@@ -42,7 +42,7 @@ func TestWritableHostPathMakesABarePodStay(t *testing.T) {
 
 func TestAnEmptyDirIsLocalDataOnlyOfAPodThatStays(t *testing.T) {
 	for class, want := range map[string][]string{"stay": {`the emptyDir "v"`}, "fenced": nil} {
-		p := &Pod{Spec: PodSpec{Volumes: []Volume{{Name: "v", EmptyDir: &EmptyDir{}}}}}
+		p := &Pod{Spec: &PodSpec{Volumes: []Volume{{Name: "v", EmptyDir: &EmptyDir{}}}}}
 		p.Annotations = map[string]string{AnnotationFailover: class}
 		if got := p.LocalData(); !slices.Equal(got, want) {
 			t.Errorf("%s: local data %q, want %q", class, got, want)

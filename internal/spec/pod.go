@@ -21,7 +21,8 @@ const (
 // Pod is a group of containers that are placed, run and moved together.
 type Pod struct {
 	Meta
-	Spec PodSpec
+	// Spec is never nil. Stored pods with equal specs share one, so call Clone before you change it.
+	Spec *PodSpec
 }
 
 // PodSpec is the desired state of a pod.

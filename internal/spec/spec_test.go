@@ -23,7 +23,7 @@ func TestDefaultsAreThoseOfKubernetes(t *testing.T) {
 	if f := spec.DefaultPod(p); f != nil {
 		t.Error(f)
 	}
-	want := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web"}, Spec: spec.PodSpec{
+	want := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web"}, Spec: &spec.PodSpec{
 		RestartPolicy: spec.RestartAlways, TerminationGrace: 30 * time.Second,
 		Containers: []spec.Container{{
 			Name: "c", Command: []string{"serve"}, Ports: []spec.Port{{Number: 80, Protocol: "TCP"}, {Number: 53, Protocol: "UDP"}},

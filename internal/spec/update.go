@@ -15,7 +15,7 @@ const maxUpdateErrors = 10
 // ValidatePodUpdate rejects changes to the spec of an existing pod and reports the first ten fields that differ. Lists are
 // compared by position, and an empty list equals a nil list. As in Kubernetes, an update may set or shorten ActiveDeadline.
 func ValidatePodUpdate(old, pod *Pod) []FieldError {
-	was := old.Spec
+	was := *old.Spec
 	if limit := pod.Spec.ActiveDeadline; limit != 0 && (was.ActiveDeadline == 0 || limit < was.ActiveDeadline) {
 		was.ActiveDeadline = limit
 	}
@@ -24,7 +24,7 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 		was.ServiceAccountName = pod.Spec.ServiceAccountName
 	}
 	var d changes
-	d.compare("spec", reflect.ValueOf(was), reflect.ValueOf(pod.Spec))
+	d.compare("spec", reflect.ValueOf(was), reflect.ValueOf(*pod.Spec))
 	var errs []FieldError
 	for _, path := range d.paths {
 		why := "a pod's spec cannot change while it exists"

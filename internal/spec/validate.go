@@ -189,7 +189,7 @@ func ValidatePod(p *Pod, opts Options) []FieldError {
 	if p.Owner == nil {
 		c.noRestartLimit("metadata.annotations", p.Annotations)
 	}
-	c.podSpec("spec", &p.Spec)
+	c.podSpec("spec", p.Spec)
 	if _, bad := SplitWarnings(c.errs); len(bad) > 0 {
 		return c.errs // the failover class depends on the volumes and mounts, which may be invalid or too many
 	}

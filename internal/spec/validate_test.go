@@ -23,7 +23,7 @@ const (
 
 // web returns a pod that is valid after defaulting.
 func web() *spec.Pod {
-	return &spec.Pod{Meta: spec.Meta{Name: "web"}, Spec: spec.PodSpec{
+	return &spec.Pod{Meta: spec.Meta{Name: "web"}, Spec: &spec.PodSpec{
 		TerminationGrace: spec.UnsetGrace, Containers: []spec.Container{{Name: "c", Command: []string{"serve"}}},
 	}}
 }
@@ -469,7 +469,7 @@ func TestListsAreBounded(t *testing.T) {
 func deployment() *spec.Deployment {
 	labels := map[string]string{"app": "web"}
 	return &spec.Deployment{Meta: spec.Meta{Name: "web"}, Spec: spec.DeploymentSpec{
-		Replicas: 1, Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: web().Spec},
+		Replicas: 1, Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: *web().Spec},
 	}}
 }
 

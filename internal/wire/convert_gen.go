@@ -1741,7 +1741,7 @@ func (c *decoding) pod(context *parser, source *v11.Pod) *spec.Pod {
 	if source != nil {
 		var specPod spec.Pod
 		specPod.Meta = c.meta(context, (*source).Meta)
-		specPod.Spec = c.podSpec(context, (*source).Spec)
+		specPod.Spec = decodePodSpec(context, (*source).Spec)
 		pSpecPod = &specPod
 	}
 	return pSpecPod
@@ -3185,67 +3185,71 @@ func (c *encoding) podSecurity(source *spec.PodSecurity) *v11.PodSecurity {
 	}
 	return pMusterv1PodSecurity
 }
-func (c *encoding) podSpec(source spec.PodSpec) *v11.PodSpec {
-	var musterv1PodSpec v11.PodSpec
-	if source.Containers != nil {
-		musterv1PodSpec.Containers = make([]*v11.Container, len(source.Containers))
-		for i := 0; i < len(source.Containers); i++ {
-			musterv1PodSpec.Containers[i] = c.container(source.Containers[i])
+func (c *encoding) podSpec(source *spec.PodSpec) *v11.PodSpec {
+	var pMusterv1PodSpec *v11.PodSpec
+	if source != nil {
+		var musterv1PodSpec v11.PodSpec
+		if (*source).Containers != nil {
+			musterv1PodSpec.Containers = make([]*v11.Container, len((*source).Containers))
+			for i := 0; i < len((*source).Containers); i++ {
+				musterv1PodSpec.Containers[i] = c.container((*source).Containers[i])
+			}
 		}
-	}
-	if source.Volumes != nil {
-		musterv1PodSpec.Volumes = make([]*v11.Volume, len(source.Volumes))
-		for j := 0; j < len(source.Volumes); j++ {
-			musterv1PodSpec.Volumes[j] = c.specVolumeToPMusterv1Volume(source.Volumes[j])
+		if (*source).Volumes != nil {
+			musterv1PodSpec.Volumes = make([]*v11.Volume, len((*source).Volumes))
+			for j := 0; j < len((*source).Volumes); j++ {
+				musterv1PodSpec.Volumes[j] = c.specVolumeToPMusterv1Volume((*source).Volumes[j])
+			}
 		}
-	}
-	musterv1PodSpec.RestartPolicy = encodeRestartPolicy(source.RestartPolicy)
-	musterv1PodSpec.TerminationGrace = durationpb.New(source.TerminationGrace)
-	musterv1PodSpec.NodeSelector = source.NodeSelector
-	musterv1PodSpec.ReadinessGates = source.ReadinessGates
-	musterv1PodSpec.Hostname = source.Hostname
-	musterv1PodSpec.Subdomain = source.Subdomain
-	if source.HostAliases != nil {
-		musterv1PodSpec.HostAliases = make([]*v11.HostAlias, len(source.HostAliases))
-		for k := 0; k < len(source.HostAliases); k++ {
-			musterv1PodSpec.HostAliases[k] = c.specHostAliasToPMusterv1HostAlias(source.HostAliases[k])
+		musterv1PodSpec.RestartPolicy = encodeRestartPolicy((*source).RestartPolicy)
+		musterv1PodSpec.TerminationGrace = durationpb.New((*source).TerminationGrace)
+		musterv1PodSpec.NodeSelector = (*source).NodeSelector
+		musterv1PodSpec.ReadinessGates = (*source).ReadinessGates
+		musterv1PodSpec.Hostname = (*source).Hostname
+		musterv1PodSpec.Subdomain = (*source).Subdomain
+		if (*source).HostAliases != nil {
+			musterv1PodSpec.HostAliases = make([]*v11.HostAlias, len((*source).HostAliases))
+			for k := 0; k < len((*source).HostAliases); k++ {
+				musterv1PodSpec.HostAliases[k] = c.specHostAliasToPMusterv1HostAlias((*source).HostAliases[k])
+			}
 		}
-	}
-	if source.InitContainers != nil {
-		musterv1PodSpec.InitContainers = make([]*v11.Container, len(source.InitContainers))
-		for l := 0; l < len(source.InitContainers); l++ {
-			musterv1PodSpec.InitContainers[l] = c.container(source.InitContainers[l])
+		if (*source).InitContainers != nil {
+			musterv1PodSpec.InitContainers = make([]*v11.Container, len((*source).InitContainers))
+			for l := 0; l < len((*source).InitContainers); l++ {
+				musterv1PodSpec.InitContainers[l] = c.container((*source).InitContainers[l])
+			}
 		}
-	}
-	musterv1PodSpec.ShareProcessNamespace = source.ShareProcessNamespace
-	musterv1PodSpec.HostNetwork = source.HostNetwork
-	musterv1PodSpec.HostPid = source.HostPID
-	musterv1PodSpec.HostIpc = source.HostIPC
-	musterv1PodSpec.Security = encodePodSecurity(source.Security)
-	musterv1PodSpec.DnsPolicy = encodeDNSPolicy(source.DNSPolicy)
-	musterv1PodSpec.DnsConfig = c.pSpecDNSConfigToPMusterv1DnsConfig(source.DNS)
-	musterv1PodSpec.Affinity = encodeAffinity(source.Affinity)
-	if source.Tolerations != nil {
-		musterv1PodSpec.Tolerations = make([]*v11.Toleration, len(source.Tolerations))
-		for m := 0; m < len(source.Tolerations); m++ {
-			musterv1PodSpec.Tolerations[m] = c.toleration(source.Tolerations[m])
+		musterv1PodSpec.ShareProcessNamespace = (*source).ShareProcessNamespace
+		musterv1PodSpec.HostNetwork = (*source).HostNetwork
+		musterv1PodSpec.HostPid = (*source).HostPID
+		musterv1PodSpec.HostIpc = (*source).HostIPC
+		musterv1PodSpec.Security = encodePodSecurity((*source).Security)
+		musterv1PodSpec.DnsPolicy = encodeDNSPolicy((*source).DNSPolicy)
+		musterv1PodSpec.DnsConfig = c.pSpecDNSConfigToPMusterv1DnsConfig((*source).DNS)
+		musterv1PodSpec.Affinity = encodeAffinity((*source).Affinity)
+		if (*source).Tolerations != nil {
+			musterv1PodSpec.Tolerations = make([]*v11.Toleration, len((*source).Tolerations))
+			for m := 0; m < len((*source).Tolerations); m++ {
+				musterv1PodSpec.Tolerations[m] = c.toleration((*source).Tolerations[m])
+			}
 		}
-	}
-	if source.TopologySpreadConstraints != nil {
-		musterv1PodSpec.TopologySpreadConstraints = make([]*v11.TopologySpreadConstraint, len(source.TopologySpreadConstraints))
-		for n := 0; n < len(source.TopologySpreadConstraints); n++ {
-			musterv1PodSpec.TopologySpreadConstraints[n] = c.spreadConstraint(source.TopologySpreadConstraints[n])
+		if (*source).TopologySpreadConstraints != nil {
+			musterv1PodSpec.TopologySpreadConstraints = make([]*v11.TopologySpreadConstraint, len((*source).TopologySpreadConstraints))
+			for n := 0; n < len((*source).TopologySpreadConstraints); n++ {
+				musterv1PodSpec.TopologySpreadConstraints[n] = c.spreadConstraint((*source).TopologySpreadConstraints[n])
+			}
 		}
+		musterv1PodSpec.ImagePullSecrets = (*source).ImagePullSecrets
+		musterv1PodSpec.ServiceAccountName = (*source).ServiceAccountName
+		musterv1PodSpec.DisableServiceLinks = (*source).DisableServiceLinks
+		musterv1PodSpec.HostnameOverride = (*source).HostnameOverride
+		musterv1PodSpec.NodeName = (*source).NodeName
+		musterv1PodSpec.ActiveDeadline = unsetIfZero((*source).ActiveDeadline)
+		musterv1PodSpec.HostUsers = (*source).HostUsers
+		musterv1PodSpec.SetHostnameAsFqdn = (*source).SetHostnameAsFQDN
+		pMusterv1PodSpec = &musterv1PodSpec
 	}
-	musterv1PodSpec.ImagePullSecrets = source.ImagePullSecrets
-	musterv1PodSpec.ServiceAccountName = source.ServiceAccountName
-	musterv1PodSpec.DisableServiceLinks = source.DisableServiceLinks
-	musterv1PodSpec.HostnameOverride = source.HostnameOverride
-	musterv1PodSpec.NodeName = source.NodeName
-	musterv1PodSpec.ActiveDeadline = unsetIfZero(source.ActiveDeadline)
-	musterv1PodSpec.HostUsers = source.HostUsers
-	musterv1PodSpec.SetHostnameAsFqdn = source.SetHostnameAsFQDN
-	return &musterv1PodSpec
+	return pMusterv1PodSpec
 }
 func (c *encoding) podStatus(source spec.PodStatus) *v11.PodStatus {
 	var musterv1PodStatus v11.PodStatus
@@ -3831,7 +3835,7 @@ func (c *encoding) specPodTemplateToPMusterv1PodTemplate(source spec.PodTemplate
 	var musterv1PodTemplate v11.PodTemplate
 	musterv1PodTemplate.Labels = source.Labels
 	musterv1PodTemplate.Annotations = source.Annotations
-	musterv1PodTemplate.Spec = c.podSpec(source.Spec)
+	musterv1PodTemplate.Spec = encodePodSpec(source.Spec)
 	return &musterv1PodTemplate
 }
 func (c *encoding) specPortToPMusterv1ContainerPort(source spec.Port) *v11.ContainerPort {

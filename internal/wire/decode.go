@@ -164,6 +164,9 @@ var _ decoder = dec
 
 func unsetPodSpec() spec.PodSpec { return spec.PodSpec{TerminationGrace: spec.UnsetGrace} }
 
+// decodePodSpec never returns nil, even if a client has sent a pod without a spec.
+func decodePodSpec(p *parser, pb *musterv1.PodSpec) *spec.PodSpec { return new(dec.podSpec(p, pb)) }
+
 func unsetTemplate() spec.PodTemplate { return spec.PodTemplate{Spec: unsetPodSpec()} }
 
 func unsetDeploymentSpec() spec.DeploymentSpec {

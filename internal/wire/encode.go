@@ -38,7 +38,7 @@ type encoder interface {
 	pod(*spec.Pod) *musterv1.Pod
 	// goverter:map DNS DnsConfig
 	// goverter:map ActiveDeadline | unsetIfZero
-	podSpec(spec.PodSpec) *musterv1.PodSpec
+	podSpec(*spec.PodSpec) *musterv1.PodSpec
 	// goverter:autoMap Resources
 	// goverter:map Resources.EphemeralStorageLimit EphemeralStorageLimitBytes
 	// goverter:map . Lifecycle | lifecycle
@@ -216,6 +216,8 @@ func encodeContainerSecurity(s spec.ContainerSecurity) *musterv1.ContainerSecuri
 func encodeSharedStorage(s spec.SharedStorage) *musterv1.SharedStorage {
 	return enc.sharedStorage(nonZero(&s))
 }
+
+func encodePodSpec(s spec.PodSpec) *musterv1.PodSpec { return enc.podSpec(&s) }
 
 func encodeAffinity(a spec.Affinity) *musterv1.Affinity { return enc.affinity(nonZero(&a)) }
 

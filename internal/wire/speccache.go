@@ -22,7 +22,7 @@ const (
 type SpecCache struct {
 	mu sync.Mutex
 	// specs is keyed by the encoded spec.
-	specs map[string]spec.PodSpec
+	specs map[string]*spec.PodSpec
 	// size is the total length of the keys.
 	size int
 }
@@ -50,7 +50,7 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 	defer s.mu.Unlock()
 	s.size += len(encoded)
 	if s.specs == nil || s.size > maxSpecBytes {
-		s.specs = map[string]spec.PodSpec{}
+		s.specs = map[string]*spec.PodSpec{}
 		s.size = len(encoded)
 	}
 	s.specs[string(encoded)] = v.(*spec.Pod).Spec

@@ -6,14 +6,21 @@ import (
 	"strings"
 	"testing"
 
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 )
+
+func TestDecodedPodAlwaysHasASpec(t *testing.T) {
+	if p, err := PodFromProto(&musterv1.Pod{}); err != nil || p.Spec == nil || p.Spec.TerminationGrace != spec.UnsetGrace {
+		t.Errorf("got %+v, %v", p, err)
+	}
+}
 
 func TestPodsWithEqualSpecsShareMemory(t *testing.T) {
 	pod := func(name, image string) *spec.Pod {
 		return &spec.Pod{
 			Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Labels: map[string]string{"app": name}},
-			Spec: spec.PodSpec{
+			Spec: &spec.PodSpec{
 				RestartPolicy: spec.RestartAlways, Containers: []spec.Container{{Name: "main", Image: image, Command: []string{"run"}}},
 			},
 		}
@@ -36,7 +43,7 @@ func TestPodsWithEqualSpecsShareMemory(t *testing.T) {
 		return got.(*spec.Pod)
 	}
 	a, b, other := decoded(pod("a", "web:1")), decoded(pod("b", "web:1")), decoded(pod("c", "web:2"))
-	if &a.Spec.Containers[0] != &b.Spec.Containers[0] {
+	if a.Spec != b.Spec {
 		t.Error("equal specs do not share memory")
 	}
 	if &a.Spec.Containers[0] == &other.Spec.Containers[0] {

@@ -159,7 +159,7 @@ func TestCodecRejectsUnknownTypesAndBadInput(t *testing.T) {
 
 func TestDecodeErrorsNameTheField(t *testing.T) {
 	pod := func(change func(*musterv1.Pod)) error {
-		pb := PodToProto(&spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Liveness: &spec.Probe{}}}}})
+		pb := PodToProto(&spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{Liveness: &spec.Probe{}}}}})
 		change(pb)
 		_, err := PodFromProto(pb)
 		return err
@@ -400,7 +400,7 @@ func FuzzDecode(f *testing.F) {
 // By default, goverter encodes a zero struct as an empty message instead of omitting it. Adding a struct field would then change
 // the encoding of all existing records.
 func TestZeroStructsAreLeftOutOfRecords(t *testing.T) {
-	pod := PodToProto(&spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{}}}})
+	pod := PodToProto(&spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{}}}})
 	service := ServiceToProto(&spec.Service{Spec: spec.ServiceSpec{Ports: []spec.ServicePort{{}}}})
 	status := PodStatusToProto(&spec.PodStatus{Containers: []spec.ContainerStatus{{}}})
 	for got, want := range map[proto.Message]proto.Message{

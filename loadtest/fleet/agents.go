@@ -407,7 +407,7 @@ func (f *fleet) pod(i int) *spec.Pod {
 	}
 	p := &spec.Pod{
 		Meta: spec.Meta{Namespace: testNamespace, Name: fmt.Sprintf("pod-%d", i), Labels: map[string]string{simulatedLabel: f.label}},
-		Spec: spec.PodSpec{Containers: []spec.Container{c}},
+		Spec: &spec.PodSpec{Containers: []spec.Container{c}},
 	}
 	if f.job.External != nil { // keep the pod off the cluster's real nodes
 		p.Spec.NodeSelector = map[string]string{simulatedLabel: f.label}

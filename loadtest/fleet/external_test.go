@@ -52,7 +52,7 @@ func startExternal(t *testing.T) *externalFixture {
 	t.Cleanup(func() { conn.Close() })
 	s.pods, s.nodes, s.tokens = musterv1.NewPodServiceClient(conn), musterv1.NewNodeServiceClient(conn), musterv1.NewClusterServiceClient(conn)
 	other := &spec.Pod{
-		Meta: spec.Meta{Namespace: "default", Name: "other"}, Spec: spec.PodSpec{
+		Meta: spec.Meta{Namespace: "default", Name: "other"}, Spec: &spec.PodSpec{
 			Containers: []spec.Container{{Name: "main", Command: []string{"true"}}},
 		},
 	}

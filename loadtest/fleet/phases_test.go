@@ -104,7 +104,7 @@ func TestSimulatedPodStopsWhenDeletedOrStopped(t *testing.T) {
 		p := &simulatedPods{statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), setState: func(spec.ProbeState) {}}
 		p.left = func(string) {}
 		assign := func(end func(*runner.Assignment)) {
-			a := runner.Assignment{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}}, Epoch: 1}
+			a := runner.Assignment{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}, Spec: &spec.PodSpec{}}, Epoch: 1}
 			end(&a)
 			p.Assign(runner.Assignments{Assigned: []runner.Assignment{a}})
 		}

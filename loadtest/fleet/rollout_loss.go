@@ -93,7 +93,7 @@ func (f *fleet) deploy(ctx context.Context, version string) error {
 	p.Spec.Containers[0].Env = []spec.EnvVar{{Name: "VERSION", Value: version}}
 	d := &spec.Deployment{Meta: spec.Meta{Namespace: testNamespace, Name: deployment}, Spec: spec.DeploymentSpec{
 		Replicas: int32(n), Selector: spec.Selector{Labels: map[string]string{deployment: "yes"}},
-		Template: spec.PodTemplate{Labels: p.Labels, Spec: p.Spec},
+		Template: spec.PodTemplate{Labels: p.Labels, Spec: *p.Spec},
 		Strategy: spec.Strategy{
 			Type: spec.RollingUpdate, MaxSurge: &spec.IntOrPercent{}, MaxUnavailable: &spec.IntOrPercent{Value: 25, Percent: true},
 		},

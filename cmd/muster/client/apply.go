@@ -357,7 +357,7 @@ func withClaims(pb *musterv1.StatefulSet, meta *musterv1.ObjectMeta) (*musterv1.
 	if err != nil {
 		return nil, err
 	}
-	pod := &spec.Pod{Spec: set.Template().Spec}
+	pod := &spec.Pod{Spec: new(set.Template().Spec)}
 	pod.Spec.Volumes = set.Spec.Volumes(meta.GetName(), pod.Spec.Volumes)
 	return &musterv1.Pod{Meta: meta, Spec: wire.PodToProto(pod).GetSpec()}, nil
 }

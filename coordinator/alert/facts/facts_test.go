@@ -165,7 +165,7 @@ func TestPlannedWorkAndMutedObjectsAreQuiet(t *testing.T) {
 		})
 	}
 	inCluster(t, "pod", func(f *fixture) {
-		pod := spec.Pod{Meta: meta("bare"), Spec: spec.PodSpec{RestartPolicy: spec.RestartAlways}}
+		pod := spec.Pod{Meta: meta("bare"), Spec: &spec.PodSpec{RestartPolicy: spec.RestartAlways}}
 		f.put(store.Pods, "bare", new(pod))
 		f.expect(someMinutes, "+WorkloadUnavailable", "pod:bare")
 		pod.Annotations = off

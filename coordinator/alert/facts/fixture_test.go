@@ -121,7 +121,7 @@ var (
 
 // setPod writes a pod of web. The Deployment counts only this pod.
 func (f *fixture) setPod(name, node string, status spec.PodStatus) {
-	pod := &spec.Pod{Meta: meta(name), Spec: spec.PodSpec{RestartPolicy: spec.RestartAlways}}
+	pod := &spec.Pod{Meta: meta(name), Spec: &spec.PodSpec{RestartPolicy: spec.RestartAlways}}
 	pod.Owner = &spec.OwnerRef{Kind: spec.KindDeployment, Name: "web", UID: "web"}
 	f.put(store.Pods, name, pod)
 	epoch := f.put(store.Bindings, name, &spec.Binding{UID: name, Node: node})

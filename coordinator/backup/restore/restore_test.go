@@ -62,7 +62,7 @@ func restoredStore(t *testing.T, status *spec.ReportedStatus) (*store.Cache, *me
 		return rev
 	}
 	name := spec.ObjectName{Namespace: "default", Name: "web"}
-	put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u"}})
+	put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u"}, Spec: &spec.PodSpec{}})
 	epoch := put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n1", Class: spec.Fenced})
 	if status != nil {
 		status.UID, status.Epoch = "u", epoch
@@ -262,7 +262,7 @@ func TestRestoredPodIsNotReadyUntilReported(t *testing.T) {
 	}}
 	got := markUnreported(was, time.Now())
 	if got.Status.Ready() || got.Status.Containers[0].Ready || !Unreported(&fleet.Pod{
-		Pod: &spec.Pod{}, Binding: &spec.Binding{}, Reported: got,
+		Pod: &spec.Pod{Spec: &spec.PodSpec{}}, Binding: &spec.Binding{}, Reported: got,
 	}) {
 		t.Errorf("got %+v", got.Status)
 	}

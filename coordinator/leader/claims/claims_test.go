@@ -42,7 +42,7 @@ func sharing(ids ...string) (nodes []Node) {
 
 // input names the claims c0, c1 and so on, and gives them to a pod. A nil claim does not exist.
 func input(nodes []Node, all ...*Claim) Input {
-	in := Input{Pod: &spec.Pod{}, Claims: map[string]*Claim{}, Nodes: slices.Values(nodes)}
+	in := Input{Pod: &spec.Pod{Spec: &spec.PodSpec{}}, Claims: map[string]*Claim{}, Nodes: slices.Values(nodes)}
 	for i, c := range all {
 		name := fmt.Sprint("c", i)
 		in.Pod.Spec.Volumes = append(in.Pod.Spec.Volumes, spec.Volume{Claim: &spec.ClaimVolume{ClaimName: name}})

@@ -69,7 +69,7 @@ func TestStuckPodLeavesOnlyIfAMoveLosesAndRepeatsNothing(t *testing.T) {
 			p.Spec.Volumes = []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}}
 		}},
 	} {
-		p := &spec.Pod{Spec: spec.PodSpec{
+		p := &spec.Pod{Spec: &spec.PodSpec{
 			RestartPolicy: spec.RestartAlways, Containers: []spec.Container{{Name: "a", Image: "small"}, {Name: "b", Image: "big"}},
 		}}
 		if tt.change != nil {

@@ -44,7 +44,7 @@ func TestNodeGetsNoPodThatItWouldRefuse(t *testing.T) {
 			HostPolicy:    spec.HostPolicy{RequireImage: x.requireImage, Users: []int64{*own}, Groups: []int64{*own}},
 			ReservedPorts: spec.ReservedPorts{Muster: []int32{7702}, TCP: []int32{22}, UDP: []int32{123}},
 		}
-		p := &spec.Pod{Spec: spec.PodSpec{InitContainers: []spec.Container{x.container}, Security: x.security}}
+		p := &spec.Pod{Spec: &spec.PodSpec{InitContainers: []spec.Container{x.container}, Security: x.security}}
 		if got := Place([]Node{n}, []Pod{PodOf(p)})[0].Why; (got == "") != (x.want == "") || !strings.Contains(got, x.want) {
 			t.Errorf("%s: got %q, want %q", name, got, x.want)
 		}

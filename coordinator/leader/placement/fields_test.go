@@ -56,10 +56,10 @@ func TestNodeNameHostUsersAndSysctlsBypassNoFilter(t *testing.T) {
 		{sysctl("kernel.shm_rmid_forced", noNetwork), ""},
 		{sysctl("kernel.shm_rmid_forced", notRoot), "not root"},
 	} {
-		p := &spec.Pod{Spec: spec.PodSpec{NodeName: "b", Containers: []spec.Container{{Image: "i", Command: []string{"x"}}}}}
+		p := &spec.Pod{Spec: &spec.PodSpec{NodeName: "b", Containers: []spec.Container{{Image: "i", Command: []string{"x"}}}}}
 		info := &spec.NodeInfo{Images: spec.ImagesRun, Isolation: "full", Network: spec.NetworkHostGW}
 		named := Node{Name: "b", Ready: true, MaxPods: 1}
-		c.change(&p.Spec, info, &named)
+		c.change(p.Spec, info, &named)
 		named.Lacks, named.Rights = MissingFeatures(info), info.Rights()
 		r := Place([]Node{{Name: "a", Ready: true, MaxPods: 1, AnyHostPath: true}, named}, []Pod{PodOf(p)})[0]
 		if r.Node == "a" || (r.Node == "b") != (c.why == "") || !strings.Contains(r.Why, c.why) {

@@ -60,7 +60,7 @@ func TestPlacementPrefersNodesWithTheImages(t *testing.T) {
 }
 
 func TestPlacementExplainsWhyAnImageFitsNowhere(t *testing.T) {
-	p := PodOf(&spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app"}}}})
+	p := PodOf(&spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{Image: "app"}}}})
 	got := Place([]Node{
 		with(ready("a"), func(n *Node) { n.Lacks, n.NoImages = Images|RunImages, "no overlayfs" }),
 		with(ready("b"), func(n *Node) { n.Lacks = RunImages }),
@@ -168,7 +168,7 @@ func BenchmarkImages(b *testing.B) {
 
 func TestRootInAnImageNeedsANodeThatRunsImagesOrIsPrivileged(t *testing.T) {
 	root := spec.ContainerSecurity{RunAsUser: new(int64)}
-	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Command: []string{"id"}, Security: root}}}}
+	p := &spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{Image: "app", Command: []string{"id"}, Security: root}}}}
 	for info, want := range map[*spec.NodeInfo]bool{
 		{Images: spec.ImagesRun}: true, {Images: spec.ImagesIgnore}: false, {Images: spec.ImagesIgnore, PrivilegedPods: true}: true,
 	} {

@@ -166,7 +166,7 @@ type Pod struct {
 
 // PodOf converts an unbound pod to the scheduler's Pod type. The result shares maps and slices with p.
 func PodOf(p *spec.Pod) Pod {
-	s := &p.Spec
+	s := p.Spec
 	out := Pod{
 		Name: p.Key(), Labels: p.Labels, Requests: s.Requests(), Selector: s.NodeSelector, HostNetwork: s.HostNetwork, HostPorts: s.HostPorts(),
 		Privilege: cmp.Or(s.Privilege(true), s.Privilege(false)), HostPaths: s.HostPaths(), Affinity: affinityOf(s), Tolerations: s.Tolerations,
@@ -194,7 +194,7 @@ func PodOf(p *spec.Pod) Pod {
 // BoundOf converts a bound pod to the scheduler's Bound type. The result shares maps and slices with p.
 func BoundOf(p *spec.Pod) Bound {
 	b := Bound{
-		Requests: p.Spec.Requests(), HostPorts: p.Spec.HostPorts(), Namespace: p.Namespace, Labels: p.Labels, Affinity: affinityOf(&p.Spec),
+		Requests: p.Spec.Requests(), HostPorts: p.Spec.HostPorts(), Namespace: p.Namespace, Labels: p.Labels, Affinity: affinityOf(p.Spec),
 		Terminating: p.Deleting(),
 	}
 	if p.Owner != nil {

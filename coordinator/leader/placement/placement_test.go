@@ -280,7 +280,7 @@ func TestExcludeNodeAffectsOnlyOnePod(t *testing.T) {
 func TestPodOfTakesWhatPlacementNeeds(t *testing.T) {
 	got := PodOf(&spec.Pod{
 		Meta: spec.Meta{Namespace: "n", Name: "p", Owner: &spec.OwnerRef{UID: "o"}},
-		Spec: spec.PodSpec{HostNetwork: true, ShareProcessNamespace: true, Volumes: []spec.Volume{{Name: "v", HostPath: "/srv/"}},
+		Spec: &spec.PodSpec{HostNetwork: true, ShareProcessNamespace: true, Volumes: []spec.Volume{{Name: "v", HostPath: "/srv/"}},
 			NodeSelector: map[string]string{"a": "b"}, Containers: []spec.Container{
 				{Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: 1, MemoryBytes: 2}}},
 				{Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: 3, MemoryBytes: 4}}, Image: "x"},

@@ -80,7 +80,7 @@ func TestPodFitsOnlyOnNodesThatGiveItsRights(t *testing.T) {
 				{Security: r.pod, InitContainers: []spec.Container{c}, Containers: []spec.Container{plain}},
 			} {
 				var fit []string
-				for _, result := range Explain(nodes, PodOf(&spec.Pod{Spec: s})) {
+				for _, result := range Explain(nodes, PodOf(&spec.Pod{Spec: new(s)})) {
 					if result.Why == "" {
 						fit = append(fit, result.Node)
 					} else if !strings.Contains(result.Why, field) {
@@ -97,7 +97,7 @@ func TestPodFitsOnlyOnNodesThatGiveItsRights(t *testing.T) {
 
 func TestRefusalOfARightNamesTheContainerAndTheRemedy(t *testing.T) {
 	c := spec.Container{Image: "app", Security: spec.ContainerSecurity{AddCapabilities: []string{"CHOWN", "NET_RAW"}}}
-	p := PodOf(&spec.Pod{Spec: spec.PodSpec{InitContainers: []spec.Container{{Image: "app"}}, Containers: []spec.Container{c}}})
+	p := PodOf(&spec.Pod{Spec: &spec.PodSpec{InitContainers: []spec.Container{{Image: "app"}}, Containers: []spec.Container{c}}})
 	nodes := slices.DeleteFunc(kindsOfNodes(), func(n Node) bool { return n.Name != "default" && n.Name != "user" })
 	const want = "0/2 nodes fit: 1 without --allow-privileged-pods for spec.containers[0].securityContext.capabilities.add: NET_RAW, " +
 		"1 without a root agent for spec.containers[0].securityContext.capabilities.add: CHOWN"

@@ -325,7 +325,7 @@ func TestAPodIsMadeFromTheTemplateAndSharesNothingWithIt(t *testing.T) {
 	if diff := cmp.Diff(want, p.Meta); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff(w.d.Spec.Template.Spec, p.Spec); diff != "" {
+	if diff := cmp.Diff(w.d.Spec.Template.Spec, *p.Spec); diff != "" {
 		t.Error(diff)
 	}
 	p.Labels["app"] = "x"
@@ -346,7 +346,7 @@ func TestTheOrderOfThePodsDoesNotMatter(t *testing.T) {
 				Pod: &spec.Pod{Meta: spec.Meta{Name: fmt.Sprint(i), CreateTime: now.Add(time.Duration(rapid.IntRange(0, 2).Draw(t, "made"))),
 					Labels: map[string]string{
 						spec.LabelTemplateHash: rapid.SampledFrom([]string{hash, "old"}).Draw(t, "hash"),
-					}}},
+					}}, Spec: &spec.PodSpec{}},
 				Ready: rapid.Bool().Draw(t, "ready"), Node: rapid.SampledFrom([]string{"", "a"}).Draw(t, "node"),
 				Phase: rapid.SampledFrom([]spec.Phase{spec.PhasePending, spec.PhaseRunning, spec.PhaseFailed}).Draw(t, "phase"),
 			}

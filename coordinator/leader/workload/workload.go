@@ -315,7 +315,7 @@ func (c *controller) newPod(name string, t *spec.PodTemplate) *spec.Pod {
 			Namespace: c.owner.Namespace, Name: name, Labels: map[string]string{}, Annotations: maps.Clone(t.Annotations),
 			Owner: c.ownerRef(), Generation: 1, Quantities: c.owner.Quantities,
 		},
-		Spec: t.Spec.Clone(),
+		Spec: new(t.Spec.Clone()),
 	}
 	maps.Copy(p.Labels, t.Labels)
 	return p

@@ -172,7 +172,7 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	if !ok || p.Binding == nil {
 		return nil
 	}
-	m := &member{labels: p.Labels, spec: &p.Spec, node: p.Node(), revision: p.Revision}
+	m := &member{labels: p.Labels, spec: p.Spec, node: p.Node(), revision: p.Revision}
 	st := p.LastStatus()
 	if st.PodIP == "" || st.Phase.Final() {
 		return m

@@ -105,7 +105,7 @@ func (w *world) waitForEndpoints(service, want string) {
 
 func (w *world) pod(n string, labels map[string]string, ports ...spec.Port) *spec.Pod {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: n, UID: "uid-" + n, Labels: labels},
-		Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c", Ports: ports}}}}
+		Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "c", Ports: ports}}}}
 	w.put(store.PodKey(name(n)), p)
 	return p
 }

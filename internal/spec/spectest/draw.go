@@ -90,7 +90,7 @@ func fill(t *rapid.T, v reflect.Value) {
 		}
 		makeConsistent(t, v)
 	case reflect.Pointer:
-		if rapid.Bool().Draw(t, "set") {
+		if v.Type() == reflect.TypeFor[*spec.PodSpec]() || rapid.Bool().Draw(t, "set") {
 			v.Set(reflect.New(v.Type().Elem()))
 			fill(t, v.Elem())
 		}

@@ -244,7 +244,7 @@ func (f *failover) createPods(ctx context.Context, first, n int) error {
 	fenced := map[string]string{spec.AnnotationFailover: string(spec.Fenced)} // the nodes share the hostPath
 	for i := first; i < n; i++ {
 		_, err := musterv1.NewPodServiceClient(f.conn).CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(&spec.Pod{
-			Meta: spec.Meta{Namespace: "default", Name: fmt.Sprintf("fenced-%d", i+1), Annotations: fenced}, Spec: f.podSpec(),
+			Meta: spec.Meta{Namespace: "default", Name: fmt.Sprintf("fenced-%d", i+1), Annotations: fenced}, Spec: new(f.podSpec()),
 		})})
 		if err != nil {
 			return fmt.Errorf("create a pod: %w", err)

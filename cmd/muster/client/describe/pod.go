@@ -214,7 +214,7 @@ func placementOf(s *musterv1.PodSpec) *spec.PodSpec {
 	if err != nil {
 		return &spec.PodSpec{} // a newer coordinator may send values that this client does not know
 	}
-	return &p.Spec
+	return p.Spec
 }
 
 // placement summarizes a pod's scheduling constraints.

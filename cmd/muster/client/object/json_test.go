@@ -143,7 +143,7 @@ func TestPodManifestRoundTrips(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(applied.Spec, decode(text).Spec); diff != "" {
+	if diff := cmp.Diff(*applied.Spec, *decode(text).Spec); diff != "" {
 		t.Errorf("printed and applied again (-first +again):\n%s\n%s", diff, text)
 	}
 }

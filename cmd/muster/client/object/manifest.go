@@ -32,7 +32,7 @@ func (x Manifest) Ref() string { return x.Kind.Singular() + "/" + x.Name }
 // the template. For other kinds, it returns an empty pod.
 func (x Manifest) PodWithDefaults() (*spec.Pod, error) {
 	if x.Kind != kind.Pod && !x.Kind.IsWorkload() {
-		return &spec.Pod{}, nil
+		return &spec.Pod{Spec: &spec.PodSpec{}}, nil
 	}
 	value, err := x.Kind.FromProto(x.Value)
 	if err != nil {
@@ -48,7 +48,7 @@ func (x Manifest) PodWithDefaults() (*spec.Pod, error) {
 	}
 	if w, ok := value.(spec.Workload); ok {
 		m, t := w.ObjectMeta(), w.Template()
-		return &spec.Pod{Meta: spec.Meta{Namespace: m.Namespace, Name: m.Name, Labels: t.Labels, Annotations: t.Annotations}, Spec: t.Spec}, nil
+		return &spec.Pod{Meta: spec.Meta{Namespace: m.Namespace, Name: m.Name, Labels: t.Labels, Annotations: t.Annotations}, Spec: &t.Spec}, nil
 	}
 	return value.(*spec.Pod), nil
 }
@@ -65,7 +65,7 @@ func (x Manifest) Lint() []probelint.Warning {
 	} else if x.Kind.IsWorkload() {
 		at = "spec.template.spec"
 	}
-	return probelint.Pod(at, &pod.Spec, nil)
+	return probelint.Pod(at, pod.Spec, nil)
 }
 
 // ReadFile returns the content of a file. It fails if the file is larger than [manifest.MaxFile].

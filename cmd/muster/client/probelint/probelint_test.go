@@ -102,12 +102,12 @@ func TestRules(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &spec.Pod{
-				Spec: spec.PodSpec{TerminationGrace: spec.UnsetGrace, Containers: []spec.Container{{Name: "c", Liveness: get("/healthz")}}},
+				Spec: &spec.PodSpec{TerminationGrace: spec.UnsetGrace, Containers: []spec.Container{{Name: "c", Liveness: get("/healthz")}}},
 			}
 			tc.change(p)
 			spec.DefaultPod(p)
 			var got []string
-			for _, f := range Pod("spec", &p.Spec, nil) {
+			for _, f := range Pod("spec", p.Spec, nil) {
 				got = append(got, f.Rule)
 				if f.Path == "" || f.Message == "" || f.Fix == "" || f.Container == "" {
 					t.Errorf("incomplete warning %+v", f)
@@ -121,10 +121,10 @@ func TestRules(t *testing.T) {
 }
 
 func TestRulesForRunningPods(t *testing.T) {
-	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c", Liveness: get("/admin"), Readiness: sh("true")}}}}
+	p := &spec.Pod{Spec: &spec.PodSpec{Containers: []spec.Container{{Name: "c", Liveness: get("/admin"), Readiness: sh("true")}}}}
 	spec.DefaultPod(p)
 	var got []string
-	for _, f := range Pod("spec", &p.Spec, func(_ string, kind spec.ProbeKind) Measured {
+	for _, f := range Pod("spec", p.Spec, func(_ string, kind spec.ProbeKind) Measured {
 		if kind == spec.Liveness {
 			return Measured{HTTPStatus: 403, LimitShare: -1}
 		}
@@ -140,6 +140,6 @@ func TestRulesForRunningPods(t *testing.T) {
 func TestLintNeverPanics(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := spectest.Draw[spec.Pod](t)
-		Pod("spec", &p.Spec, nil)
+		Pod("spec", p.Spec, nil)
 	})
 }

@@ -114,7 +114,7 @@ func lintPods(ctx context.Context, o *command.Options, c *object.Client, names [
 		if err != nil {
 			return err
 		}
-		warnings := probelint.Pod("spec", &p.Spec, func(container string, kind spec.ProbeKind) probelint.Measured {
+		warnings := probelint.Pod("spec", p.Spec, func(container string, kind spec.ProbeKind) probelint.Measured {
 			m := probelint.Measured{LimitShare: -1, HTTPStatus: states[container+"/"+kind.String()].GetLast().GetHttpStatus()}
 			for _, u := range usages {
 				if u.GetContainer() == container && display.ProbeKind(u.GetKind()) == kind.String() && u.LimitShare != nil {

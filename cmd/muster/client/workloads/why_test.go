@@ -29,7 +29,7 @@ func before(d time.Duration) time.Time { return diagnosedAt.Add(-d) }
 func diagnosisPod() *spec.Pod {
 	return &spec.Pod{
 		Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u1", CreateTime: before(time.Hour)},
-		Spec: spec.PodSpec{TerminationGrace: 30 * time.Second, Containers: []spec.Container{{
+		Spec: &spec.PodSpec{TerminationGrace: 30 * time.Second, Containers: []spec.Container{{
 			Name: "main",
 			Liveness: &spec.Probe{Handler: spec.Handler{HTTP: &spec.HTTPAction{}}, Period: 10 * time.Second, Timeout: time.Second,
 				SuccessThreshold: 1, FailureThreshold: 3},
