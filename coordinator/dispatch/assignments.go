@@ -57,10 +57,12 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 		is := sentPod{name: p.Key(), epoch: p.Epoch, revision: p.PodRevision, stop: p.Stop != nil, ending: p.Stop != nil || p.Deleting()}
 		was, known := s.sent[p.UID]
 		volumes, claimRevisions := d.volumesOf(v, s, p)
-		is.handle = was.handle
+		if known {
+			is.handle = was.handle
+		}
 		is.accountRevision = p.AccountRevision
 		is.claimRevisions = claimRevisions
-		if known && was == is || d.draining(s, p) {
+		if known && *was == is || d.draining(s, p) {
 			continue
 		}
 		if !known || was.epoch != is.epoch {
@@ -73,7 +75,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 			s.mu.Unlock()
 			fresh = append(fresh, *p)
 		}
-		s.sent[p.UID] = is
+		s.sent[p.UID] = new(is)
 		a := assignment(p, is.handle)
 		a.Volumes = wire.AssignedVolumesToProto(volumes)
 		a.PodDigest = wire.Digest(p.UID, p.PodRevision, p.AccountRevision, d.origin)

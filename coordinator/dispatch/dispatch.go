@@ -142,7 +142,7 @@ type Dispatch struct {
 	*Sessions
 	byNode map[string]map[spec.ObjectName]bool // names of the pods that are bound to each node
 	bound  map[spec.ObjectName]string          // node to which each pod is bound
-	names  map[string]spec.ObjectName          // name of each pod, by UID
+	pods   map[string]*spec.Pod                // by UID
 	uids   map[spec.ObjectName]string
 	// routes contains the address and pod network mode of each node, by node name.
 	routes map[string]routeInfo
@@ -164,7 +164,7 @@ func New(cfg Config, deps Deps) *Dispatch {
 		Sessions:      cmp.Or(deps.Sessions, NewSessions()),
 		byNode:        map[string]map[spec.ObjectName]bool{},
 		bound:         map[spec.ObjectName]string{},
-		names:         map[string]spec.ObjectName{},
+		pods:          map[string]*spec.Pod{},
 		uids:          map[spec.ObjectName]string{},
 		routes:        map[string]routeInfo{},
 		indexAdvanced: make(chan struct{}),
@@ -209,10 +209,10 @@ func (d *Dispatch) index(v *store.View) {
 	clear(d.byNode)
 	clear(d.routes)
 	d.bound = make(map[spec.ObjectName]string, v.Len(store.Bindings))
-	d.names = make(map[string]spec.ObjectName, v.Len(store.Pods))
+	d.pods = make(map[string]*spec.Pod, v.Len(store.Pods))
 	d.uids = make(map[spec.ObjectName]string, v.Len(store.Pods))
 	for pod := range store.AllOf[*spec.Pod](v, store.Pods) {
-		d.names[pod.UID], d.uids[pod.Key()] = pod.Key(), pod.UID
+		d.pods[pod.UID], d.uids[pod.Key()] = pod, pod.UID
 	}
 	d.released.Store(releasedIn(v))
 	for rec := range v.All(store.NodeInfo) {
@@ -358,11 +358,12 @@ func (d *Dispatch) apply(changes store.Changes) {
 		case store.Pods:
 			was := d.uids[name]
 			uid := ""
-			delete(d.names, was)
+			delete(d.pods, was)
 			delete(d.uids, name)
 			if c.Record != nil {
-				uid = c.Record.Value.(*spec.Pod).UID
-				d.names[uid] = name
+				pod := c.Record.Value.(*spec.Pod)
+				uid = pod.UID
+				d.pods[uid] = pod
 				d.uids[name] = uid
 			}
 			if uid != was {
@@ -418,13 +419,13 @@ func (d *Dispatch) apply(changes store.Changes) {
 	d.indexedLocked(changes.Revision)
 }
 
-// nameOf returns the name of the pod with the given UID. If the UID is not in d.names yet, it scans all pods in the store's cache.
+// nameOf returns the name of the pod with the given UID. If the UID is not in d.pods yet, it scans all pods in the store's cache.
 func (d *Dispatch) nameOf(uid string) (spec.ObjectName, bool) {
 	d.mu.Lock()
-	n, ok := d.names[uid]
+	known, ok := d.pods[uid]
 	d.mu.Unlock()
 	if ok {
-		return n, true
+		return known.Key(), true
 	}
 	for rec := range d.deps.Cache.View().All(store.Pods) {
 		if pod := rec.Value.(*spec.Pod); pod.UID == uid {

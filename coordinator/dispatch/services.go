@@ -28,7 +28,6 @@ func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	}
 	if sent.drainStart.IsZero() && d.deps.Endpoints.HasSubstitute(p.Key()) {
 		sent.drainStart = time.Now()
-		s.sent[p.UID] = sent
 		time.AfterFunc(delay, s.wake)
 	}
 	return time.Since(sent.drainStart) < delay

@@ -76,7 +76,7 @@ type session struct {
 	known *agentv1.Digests
 
 	// The fields whose names start with "sent" record the state that was sent to the agent. Only the sending goroutine uses them.
-	sent         map[string]sentPod
+	sent         map[string]*sentPod
 	sentRoutes   *routeTable
 	sentPodCIDR  netip.Prefix
 	sentServices map[spec.ObjectName]uint64 // the digests of the routes
@@ -104,12 +104,12 @@ type session struct {
 type sentPod struct {
 	name            spec.ObjectName
 	epoch, revision int64
-	stop            bool
-	handle          uint32
 	// accountRevision is fleet.Pod.AccountRevision.
 	accountRevision int64
 	// claimRevisions is the sum of the revisions of the pod's claims.
 	claimRevisions int64
+	handle         uint32
+	stop           bool
 	// ending is true once the agent has been asked to stop the pod.
 	ending bool
 	// drainStart is when the session began to wait for Services to stop sending traffic to the pod. It is zero if no such wait
@@ -157,7 +157,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		ctx: ctx, cancel: cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
 		inNetwork: wire.Text(hello.GetInfo().GetNetwork()) == spec.NetworkHostGW, known: hello.GetKnown(),
-		sent: map[string]sentPod{}, sentServices: map[spec.ObjectName]uint64{}, sentConfigs: map[spec.ConfigKey]int64{},
+		sent: map[string]*sentPod{}, sentServices: map[spec.ObjectName]uint64{}, sentConfigs: map[spec.ConfigKey]int64{},
 	}
 	d.admit(s)
 	defer d.dismiss(s)

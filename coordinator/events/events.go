@@ -30,7 +30,7 @@ const (
 type Writer struct {
 	store store.Store
 	log   *slog.Logger
-	in    chan spec.Event
+	in    chan *spec.Event
 
 	lease   store.LeaseID
 	granted time.Time
@@ -38,7 +38,7 @@ type Writer struct {
 
 // New returns a Writer. Events stay in its queue until Run is called.
 func New(s store.Store, log *slog.Logger) *Writer {
-	return &Writer{store: s, log: log, in: make(chan spec.Event, queueSize)}
+	return &Writer{store: s, log: log, in: make(chan *spec.Event, queueSize)}
 }
 
 // Write queues events without blocking. It reports how many were dropped because the queue was full or they were too large.
@@ -49,7 +49,7 @@ func (w *Writer) Write(events ...spec.Event) (dropped int) {
 			continue
 		}
 		select {
-		case w.in <- e:
+		case w.in <- &e:
 		default:
 			dropped++
 		}
@@ -63,16 +63,16 @@ func (w *Writer) Write(events ...spec.Event) (dropped int) {
 // Run writes queued events until ctx is canceled.
 func (w *Writer) Run(ctx context.Context) error {
 	for {
-		batch := make(map[store.Key]spec.Event, store.MaxOps)
+		batch := make(map[store.Key]*spec.Event, store.MaxOps)
 		select {
 		case <-ctx.Done():
 			return nil
 		case e := <-w.in:
-			batch[key(&e)] = e
+			batch[key(e)] = e
 		}
 		for len(batch) < store.MaxOps && len(w.in) > 0 { // receiving cannot block, because Run is the only receiver
 			e := <-w.in
-			batch[key(&e)] = e
+			batch[key(e)] = e
 		}
 		if err := w.put(ctx, batch); err != nil && ctx.Err() == nil {
 			w.log.Warn("events not written", "count", len(batch), "err", err)
@@ -86,7 +86,7 @@ func key(e *spec.Event) store.Key {
 
 // put writes a batch of events and attaches them to an etcd lease with a TTL of 2 × Retention. Leases are never renewed. Instead,
 // put creates a new lease when the current lease is older than Retention.
-func (w *Writer) put(ctx context.Context, batch map[store.Key]spec.Event) error {
+func (w *Writer) put(ctx context.Context, batch map[store.Key]*spec.Event) error {
 	for attempt := 0; ; attempt++ {
 		if w.lease == 0 || time.Since(w.granted) > Retention {
 			id, err := w.store.Grant(ctx, 2*Retention)
@@ -98,7 +98,7 @@ func (w *Writer) put(ctx context.Context, batch map[store.Key]spec.Event) error 
 		}
 		var t store.Txn
 		for k, e := range batch {
-			t.Then = append(t.Then, store.Write{Key: k, Value: &e, Lease: w.lease})
+			t.Then = append(t.Then, store.Write{Key: k, Value: e, Lease: w.lease})
 		}
 		_, err := w.store.Commit(ctx, t)
 		if errors.Is(err, store.ErrNotFound) && attempt == 0 {

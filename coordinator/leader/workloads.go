@@ -171,7 +171,9 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 		}
 		return nodes
 	}
-	for _, p := range t.index.ByOwner[w.ObjectMeta().UID] {
+	pods := t.index.ByOwner[w.ObjectMeta().UID]
+	in.Pods = make([]workload.Pod, 0, len(pods))
+	for _, p := range pods {
 		shown := fleet.PodStatus(v, p)
 		one := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Node: p.Node(), Phase: shown.Phase, Evicted: shown.Reason == "Evicted"}
 		if c := shown.Condition(spec.ConditionReady); c != nil {

@@ -50,6 +50,7 @@ func (r *rollout) want() int { return int(r.Spec.Replicas) }
 
 // collectLive fills r.live and deletes finished pods.
 func (r *rollout) collectLive() {
+	r.live = make([]Pod, 0, len(r.Pods))
 	for _, p := range r.Pods {
 		switch {
 		case p.Deleting():
@@ -83,6 +84,7 @@ func (r *rollout) remaining(which func(Pod) bool) int {
 // partition splits the live pods into two lists: pods with the current template and pods with an old template. Both lists are
 // sorted by deletionOrder.
 func (r *rollout) partition() (fresh, stale []Pod) {
+	fresh = make([]Pod, 0, len(r.live))
 	for _, p := range r.live {
 		if r.isCurrent(p) {
 			fresh = append(fresh, p)

@@ -37,7 +37,7 @@ func (t *Table) addUnstoredLocked(e *entry, s *spec.ProbeState) {
 		u = *old
 	}
 	u.changes = merge(u.changes, spec.VerdictChange{
-		Time: s.Since, Container: e.container, Kind: e.kind, Verdict: s.Verdict, Reason: s.Reason, Cause: e.cause,
+		Time: s.Since, Container: e.id().Container, Kind: e.kind, Verdict: s.Verdict, Reason: s.Reason, Cause: e.cause,
 		Node: e.pod.node, Epoch: e.epoch,
 	})
 	t.unstored[u.UID] = &u

@@ -35,7 +35,7 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	if e == nil || len(recent) == 0 {
 		return Cost{-1, -1}
 	}
-	return costOf(recent, e.period, now.Sub(t.created)-e.received)
+	return costOf(recent, e.details.Value().period, now.Sub(t.created)-e.received)
 }
 
 // costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The argument quiet is the time since the

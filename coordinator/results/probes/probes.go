@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unique"
 
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
@@ -110,29 +111,34 @@ type entry struct {
 	verdict spec.Result
 	// texts contains the output and container instance of each attempt in the ring buffer. It is allocated on first use, because
 	// agents send these strings only when a verdict changes.
-	texts              *[RingSize]text
-	ring               [RingSize]sample
-	pod                *pod
-	container, handler string
-	period             time.Duration
-	since              time.Time
-	errored            string
-	cause              *spec.Attempt
+	texts   *[RingSize]text
+	ring    [RingSize]sample
+	pod     *pod
+	details unique.Handle[details]
+	since   time.Time
+	cause   *spec.Attempt
+}
+
+// details contains the fields that are equal for many probes.
+type details struct {
+	container, handler, errored string
+	period                      time.Duration
 }
 
 // noEpoch is the epoch of a removed probe. It makes every Handle of that probe invalid.
 const noEpoch = -1
 
 func (e *entry) id() spec.ProbeID {
-	return spec.ProbeID{PodUID: e.pod.uid, Container: e.container, Kind: e.kind}
+	return spec.ProbeID{PodUID: e.pod.uid, Container: e.details.Value().container, Kind: e.kind}
 }
 
 // row returns the probe's state without its last attempt.
 func (e *entry) row() Row {
+	d := e.details.Value()
 	return Row{
 		ProbeState: spec.ProbeState{
-			ID: e.id(), Pod: e.pod.name, Handler: e.handler, Period: e.period, Verdict: e.verdict, Since: e.since, RunLength: e.run,
-			ErroredReason: e.errored, Cause: e.cause,
+			ID: e.id(), Pod: e.pod.name, Handler: d.handler, Period: d.period, Verdict: e.verdict, Since: e.since, RunLength: e.run,
+			ErroredReason: d.errored, Cause: e.cause,
 		},
 		Node: e.pod.node, Epoch: e.pod.epoch, Stale: e.pod.stale,
 	}
@@ -299,7 +305,7 @@ func (t *Table) updateStaleLocked(p *pod) {
 func (t *Table) find(id spec.ProbeID) *entry {
 	if p := t.pods[id.PodUID]; p != nil {
 		for i := range p.probes {
-			if e := &p.probes[i]; e.container == id.Container && e.kind == id.Kind {
+			if e := &p.probes[i]; e.id() == id {
 				return e
 			}
 		}
@@ -345,8 +351,8 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 		}
 		t.verdicts[state.Verdict]++
 		*e = entry{
-			epoch: epoch, pod: p, container: state.ID.Container, kind: state.ID.Kind, handler: state.Handler, period: state.Period,
-			verdict: state.Verdict, since: state.Since, run: state.RunLength, errored: state.ErroredReason, cause: state.Cause,
+			epoch: epoch, pod: p, kind: state.ID.Kind, verdict: state.Verdict, since: state.Since, run: state.RunLength, cause: state.Cause,
+			details: unique.Make(details{state.ID.Container, state.Handler, state.ErroredReason, state.Period}),
 		}
 		t.notify(e)
 	}
@@ -360,7 +366,8 @@ func (p *pod) has(probes []spec.ProbeState) bool {
 	for i := range probes {
 		state := &probes[i]
 		e := &p.probes[i]
-		if e.container != state.ID.Container || e.kind != state.ID.Kind || e.handler != state.Handler || e.period != state.Period {
+		d := e.details.Value()
+		if d.container != state.ID.Container || e.kind != state.ID.Kind || d.handler != state.Handler || d.period != state.Period {
 			return false
 		}
 	}
@@ -460,13 +467,14 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 		e.cause = s.Cause.AsCause()
 		t.addUnstoredLocked(e, s)
 	}
-	errored := clip(s.ErroredReason)
-	changed = changed || e.errored != errored
+	d := e.details.Value()
+	d.errored = clip(s.ErroredReason)
+	changed = changed || d != e.details.Value()
 	t.verdicts[e.verdict]--
 	t.verdicts[s.Verdict]++
 	e.verdict = s.Verdict
 	e.since = s.Since
-	e.errored = errored
+	e.details = unique.Make(d)
 	if last := e.newest(); s.Last != nil && (last == nil || last.start <= s.Last.Start.UnixNano()) {
 		if last == nil || last.start != s.Last.Start.UnixNano() {
 			e.n++
@@ -487,7 +495,7 @@ func (t *Table) Digests(probes []Handle) []uint64 {
 	digests := make([]uint64, len(probes))
 	for i, h := range probes {
 		if e := h.live(); e != nil {
-			digests[i] = wire.VerdictDigest(&spec.ProbeState{Verdict: e.verdict, Since: e.since, Cause: e.cause, ErroredReason: e.errored})
+			digests[i] = wire.VerdictDigest(new(e.row().ProbeState))
 		}
 	}
 	return digests
