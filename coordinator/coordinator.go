@@ -36,6 +36,8 @@ type Heap interface {
 	// EndStartup is called one minute after the coordinator begins to serve. If the cluster has no nodes, it is called without
 	// this delay.
 	EndStartup()
+	// BeginTakeover is called when the coordinator becomes the leader of a cluster that has nodes.
+	BeginTakeover()
 }
 
 // Config configures a coordinator. Addresses have the form HOST:PORT, and port 0 selects a free port.

@@ -86,6 +86,9 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if err := t.buildLeases(); err != nil {
 		return err
 	}
+	if r.cfg.Heap != nil && r.cache.View().Len(store.NodeLeases) > 0 {
+		r.cfg.Heap.BeginTakeover()
+	}
 	t.gossip.Rejoin() // a partition may have preceded this term
 	t.buildFollowers()
 	g, ctx := errgroup.WithContext(ctx)

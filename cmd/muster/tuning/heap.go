@@ -1,4 +1,4 @@
-// Package tuning adjusts a server's process for lower memory and CPU use: the garbage collector and huge pages (heap.go),
+// Package tuning adjusts a server's process for lower memory and CPU use: the garbage collector and huge pages (heap.go, pace.go),
 // and the kernel's timer slack (slack.go). These settings affect the whole process, so the agent and coordinator packages
 // must not change them. [RaiseTimerSlack] even re-executes the program.
 package tuning
@@ -12,6 +12,7 @@ import (
 	"runtime/metrics"
 	"strings"
 	"sync"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -19,7 +20,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
-// steadyGCPercent is the GOGC value of an agent, and of a coordinator after startup. It is half of Go's default, which saves
+// steadyGCPercent is the GOGC value of an agent, and of a small or busy coordinator. It is half of Go's default, which saves
 // memory. The CPU cost is very small, because the servers produce little garbage.
 const steadyGCPercent = 50
 
@@ -53,6 +54,9 @@ type Heap struct {
 	size uintptr
 	// adapting is true while adaptGCPercent runs after each garbage collection.
 	adapting bool
+	// pacing calls pace. It is nil during startup, and if GOGC is set.
+	pacing *time.Timer
+	pacer  pacer
 }
 
 // adaptGCPercent chooses GOGC during startup, and runs again after the next garbage collection. A collection costs time only for memory
@@ -117,10 +121,13 @@ func hugePagesOnRequest() bool {
 	return err == nil && bytes.Contains(b, []byte("[madvise]"))
 }
 
-// EndStartup tunes the heap for low memory use. It calls ReduceGCPercent and turns huge pages off, because they would keep freed
+// EndStartup tunes the heap for low memory use. It starts the pacer and turns huge pages off, because they would keep freed
 // heap memory in RAM.
 func (h *Heap) EndStartup() {
 	h.mu.Lock()
+	if h.adapting {
+		h.pacing = time.AfterFunc(paceInterval, h.pace)
+	}
 	h.adapting = false
 	if h.size > 0 {
 		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.addr, h.size, unix.MADV_NOHUGEPAGE) // on failure, the process just uses more memory

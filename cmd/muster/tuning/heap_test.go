@@ -79,6 +79,7 @@ func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	}
 	h.EndStartup()
 	h.EndStartup() // a second call is harmless
+	h.pacing.Stop()
 	if flags := vmFlags(t, address); strings.Contains(strings.Join(flags, " "), "hg") {
 		t.Errorf("after startup, with the flags %v", flags)
 	}
@@ -107,5 +108,6 @@ func TestStartupAllowsMuchGarbageOnlyForAHeapOfPointers(t *testing.T) {
 	await(make([]byte, 64<<20), steadyGCPercent)
 	await(make([]*int, 8<<20), startupGCPercent)
 	h.EndStartup()
+	h.pacing.Stop()
 	await(make([]*int, 8<<20), steadyGCPercent)
 }
