@@ -63,11 +63,12 @@ type session struct {
 	// dataDirID identifies the agent's data directory.
 	dataDirID string
 	// remote is the agent's address. All other streams of the session must come from the same connection.
-	remote string
-	ctx    context.Context
-	cancel context.CancelCauseFunc
-	woken  chan struct{}
-	out    chan *agentv1.ConnectResponse
+	remote   string
+	ctx      context.Context
+	cancel   context.CancelCauseFunc
+	woken    chan struct{}
+	out      chan *agentv1.ConnectResponse
+	services *endpoints.Watch
 
 	// inNetwork is true if the node is part of the pod network.
 	inNetwork bool
@@ -131,13 +132,43 @@ func (s *session) send(m *agentv1.ConnectResponse) {
 // Connect implements AgentService. It opens the node's lease, sends the agent its complete state, and then exchanges updates
 // until the session ends.
 func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
+	s := &session{}
+	s.ctx, s.cancel = context.WithCancelCause(stream.Context())
+	defer s.cancel(nil)
+	err := onOwnStack(func() error { return d.open(stream, s) })
+	if admitted := s.node != ""; admitted {
+		defer d.dismiss(s)
+		defer d.turns.awaited.Delete(s.node)
+	}
+	if s.services != nil {
+		defer s.services.Close()
+	}
+	if err != nil {
+		return err
+	}
+	received := make(chan error, 1)
+	go func() { received <- d.receive(stream, s) }() // exits when this handler returns
+	err = d.sendLoop(stream, s, received)
+	d.deps.Log.Info("session ended", "node", s.node, "session", s.number, "err", err)
+	return err
+}
+
+// onOwnStack calls f in a new goroutine and waits for it. Go shrinks a stack only if less than a quarter of it is in use. So after one
+// deep call, a stream's handler would keep 16 KiB instead of 8 for the whole session.
+func onOwnStack(f func() error) error {
+	done := make(chan error)
+	go func() { done <- f() }()
+	return <-done
+}
+
+// open fills in s, admits it, and sends the agent its complete state.
+func (d *Dispatch) open(stream connectStream, s *session) error {
 	first, err := receiveHello(d, stream)
 	if err != nil {
 		return err
 	}
 	hello := first.GetHello()
-	ctx, cancel := context.WithCancelCause(stream.Context())
-	defer cancel(nil)
+	ctx := s.ctx
 	log := d.deps.Log.With("node", hello.GetNode(), "session", hello.GetSession())
 	// Wait until fewer than maxOpening sessions are being opened. Do this before Leases.Open, or the wait would make the agent's
 	// first lease renewal late.
@@ -152,16 +183,14 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		log.Warn("session refused", "err", err)
 		return fmt.Errorf("open session of node %s: %w", hello.GetNode(), err)
 	}
-	s := &session{
+	*s = session{
 		node: hello.GetNode(), number: hello.GetSession(), dataDirID: hello.GetDataDirId(), remote: remote(ctx),
-		ctx: ctx, cancel: cancel,
+		ctx: ctx, cancel: s.cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
 		inNetwork: wire.Text(hello.GetInfo().GetNetwork()) == spec.NetworkHostGW, known: hello.GetKnown(),
 		sent: map[string]*sentPod{}, sentServices: map[spec.ObjectName]uint64{}, sentConfigs: map[spec.ConfigKey]int64{},
 	}
 	d.admit(s)
-	defer d.dismiss(s)
-	defer d.turns.awaited.Delete(s.node)
 	log.Info("session opened", "revision", opened.Revision)
 
 	// Wait until the cache contains this session's lease. With an older cache, the agent could be assigned a fenced pod that has
@@ -199,9 +228,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if err := d.deps.Endpoints.Wait(ctx); err != nil {
 		return err
 	}
-	services := d.deps.Endpoints.Watch()
-	defer services.Close()
-	if err := d.sendServices(stream, s, services, true); err != nil {
+	s.services = d.deps.Endpoints.Watch()
+	if err := d.sendServices(stream, s, s.services, true); err != nil {
 		return err
 	}
 	// Load the node's old bindings, so that handleStatuses can delete those that the agent does not report. This is safe because the
@@ -212,13 +240,8 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if err := d.sendPods(stream, s, true); err != nil {
 		return err
 	}
-	release()
 	s.known = nil
-	received := make(chan error, 1)
-	go func() { received <- d.receive(stream, s) }() // exits when this handler returns
-	err = d.sendLoop(stream, s, services, received)
-	log.Info("session ended", "err", err)
-	return err
+	return nil
 }
 
 func leaseHello(h *agentv1.Hello) lease.Hello {
@@ -380,7 +403,7 @@ func outpostLabels(ctx context.Context, authority Authority, node string, stored
 }
 
 // sendLoop sends updates to the agent after Connect has sent the initial state. No other goroutine may send on the stream.
-func (d *Dispatch) sendLoop(stream connectStream, s *session, services *endpoints.Watch, received <-chan error) error {
+func (d *Dispatch) sendLoop(stream connectStream, s *session, received <-chan error) error {
 	for {
 		var err error
 		select {
@@ -393,12 +416,15 @@ func (d *Dispatch) sendLoop(stream connectStream, s *session, services *endpoint
 			return err
 		case m := <-s.out:
 			err = stream.Send(m)
-		case <-services.C():
-			err = d.sendServices(stream, s, services, false)
+		case <-s.services.C():
+			err = onOwnStack(func() error { return d.sendServices(stream, s, s.services, false) })
 		case <-s.woken:
-			if err = d.sendNetwork(stream, s, false); err == nil {
-				err = d.sendPods(stream, s, false)
-			}
+			err = onOwnStack(func() error {
+				if err := d.sendNetwork(stream, s, false); err != nil {
+					return err
+				}
+				return d.sendPods(stream, s, false)
+			})
 		}
 		if err != nil {
 			return err
@@ -481,8 +507,9 @@ func (d *Dispatch) handleEvents(s *session, pb *agentv1.EventBatch) error {
 			return status.Errorf(codes.InvalidArgument, "events: %v", err)
 		}
 		event.Source, event.Node = "agent", s.node
+		v := d.deps.Cache.View()
 		// A node may report events only about itself and about its own pods.
-		if k := event.Involved.Kind; k == "Node" && event.Involved.Name != s.node || k != "Node" && !d.isBoundTo(s.node, event.Involved) {
+		if k := event.Involved.Kind; k == "Node" && event.Involved.Name != s.node || k != "Node" && !isBoundTo(v, s.node, event.Involved) {
 			continue
 		}
 		d.deps.Events.Write(*event)
@@ -490,9 +517,9 @@ func (d *Dispatch) handleEvents(s *session, pb *agentv1.EventBatch) error {
 	return nil
 }
 
-func (d *Dispatch) isBoundTo(node string, ref spec.ObjectRef) bool {
+func isBoundTo(v *store.View, node string, ref spec.ObjectRef) bool {
 	name := spec.ObjectName{Namespace: ref.Namespace, Name: ref.Name}
-	b, _, ok := store.Get[*spec.Binding](d.deps.Cache.View(), store.BindingKey(name))
+	b, _, ok := store.Get[*spec.Binding](v, store.BindingKey(name))
 	return ref.Kind == "Pod" && ok && b.Node == node
 }
 

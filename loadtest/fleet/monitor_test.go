@@ -21,7 +21,7 @@ import (
 )
 
 func TestPodThatLeavesCountsOnceUnlessTheTestDeletedIt(t *testing.T) {
-	pod := &spec.Pod{Meta: spec.Meta{UID: "a"}}
+	pod := &spec.Pod{Meta: spec.Meta{UID: "a"}, Spec: &spec.PodSpec{}}
 	running := runner.Assignments{Full: true, Assigned: []runner.Assignment{{Pod: pod, Epoch: 1}}}
 	removed := runner.Assignments{Removed: []container.PodRef{{UID: "a", Epoch: 1}}}
 	for name, history := range map[string][]runner.Assignments{

@@ -13,7 +13,8 @@ func TestOnlyALargeHeapThatGrowsOrRestsIsKeptLean(t *testing.T) {
 			live += growth << 20
 			allocated += (growth + garbage) << 20
 			var release bool
-			if percent, release = p.observe(live, allocated); release {
+			percent, release = p.observe(live, allocated)
+			if release {
 				releases++
 			}
 		}
