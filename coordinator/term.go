@@ -204,6 +204,10 @@ func (t *term) forwardEvents(ctx context.Context) error {
 func (t *term) buildChecks() {
 	deps := checks.Deps{
 		Store: t.store, Cache: t.cache, Changed: t.endpoints.ChecksChanged, Log: t.log,
+		Returning: func(node string) bool {
+			activity := t.leases.Activity(node)
+			return activity.Resumed && activity.Connected && !activity.Expired
+		},
 		Register: func(ctx context.Context, node string, info *spec.NodeInfo) error {
 			return t.dispatch.Register(ctx, node, info)
 		},

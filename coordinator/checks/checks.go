@@ -40,6 +40,8 @@ type Deps struct {
 	Register func(ctx context.Context, node string, info *spec.NodeInfo) error
 	// Changed is called with the checks in which a target was removed or has a new verdict. It may call the methods of Checks.
 	Changed func(checks map[spec.ObjectName]bool)
+	// Returning reports whether a node renews its lease, and waits for its turn to open a session. It may be nil.
+	Returning func(node string) bool
 	// LastRun is when the cluster last had a leader. If it is zero, the time before this term is not recorded as a gap.
 	LastRun time.Time
 	Log     *slog.Logger
@@ -82,6 +84,9 @@ type Checks struct {
 
 // New returns Checks with the stored verdicts. The cache must be filled.
 func New(deps Deps) *Checks {
+	if deps.Returning == nil {
+		deps.Returning = func(string) bool { return false }
+	}
 	c := &Checks{
 		deps:         deps,
 		woken:        make(chan struct{}, 1),
@@ -117,6 +122,7 @@ func (c *Checks) Run(ctx context.Context) error {
 		changed := c.deps.Cache.Changed()
 		c.Do(func(table *verdict.Table, now time.Time) {
 			if tickDue {
+				table.Await(c.deps.Returning, now)
 				table.Tick(now)
 			}
 		})

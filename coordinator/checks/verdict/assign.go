@@ -111,6 +111,16 @@ func (t *Table) Reassign(now time.Time) {
 	clear(t.unsettled)
 }
 
+// Await restarts the time until their replacement for the selected nodes. Call it before each Tick. After a takeover, the first nodes
+// that return would otherwise get the targets of the whole fleet.
+func (t *Table) Await(returning func(node string) bool, now time.Time) {
+	for name, node := range t.nodes {
+		if !node.Ready && !node.Outpost && node.available && returning(name) {
+			node.unready = now
+		}
+	}
+}
+
 func (t *Table) reassign(target *targetState, now time.Time) {
 	pool := target.check.pool
 	size := target.check.size()

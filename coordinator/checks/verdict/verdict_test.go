@@ -503,3 +503,23 @@ func TestHistoryShowsEachGapSinceTheFirstVerdict(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
+
+func TestNodesThatWaitForTheirTurnKeepTheirTargets(t *testing.T) {
+	w := newWorld(t, "", "", "", "", "", "")
+	w.apply("web", 1)
+	w.run(time.Minute)
+	before := w.nodesOf("web", 0)
+	for _, name := range before {
+		w.setReady(name, false)
+	}
+	dead := before[0]
+	w.eachStep = func() { w.table.Await(func(node string) bool { return node != dead }, w.now) }
+	w.run(6 * replaceAfter)
+	after := w.nodesOf("web", 0)
+	for _, name := range before {
+		if slices.Contains(after, name) == (name == dead) {
+			t.Errorf("the target moved from %v to %v, want only %s replaced", before, after, dead)
+		}
+	}
+	w.wantVerdicts("web", "[Up]")
+}
