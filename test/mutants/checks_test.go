@@ -10,6 +10,10 @@ var checkMutants = []mutant{
 	{"verdicts", "coordinator/checks/outposts.go", `[]store.Cond{{Key: info.Key, Revision: info.Revision}}`, `nil`},
 	// A late report on a replaced stream overwrites the node's newer vote.
 	{"verdicts", "coordinator/checks/votes.go", `if c.streams[stream.node] != stream {`, `if c.streams[stream.node] == nil {`},
+	// An idle target keeps the votes of silent nodes for too long.
+	{"verdicts", "coordinator/checks/verdict/idle.go", `earlier(check.idleUntil,`, `later(check.idleUntil,`},
+	// A node becomes suspect although it agrees about most targets.
+	{"verdicts", "coordinator/checks/verdict/suspect.go", `node.agreed += node.idleVotes`, ``},
 	// A failure counts as the first success toward successThreshold.
 	{"verdicts", "agent/checks/tally.go", `t.passed = 0`, `t.passed = 1`},
 

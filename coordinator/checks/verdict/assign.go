@@ -64,7 +64,10 @@ func (t *Table) newPool(check *spec.Check) *pool {
 func (c *checkState) size() int { return min(int(c.Spec.From.Nodes), len(c.pool.nodes)) }
 
 // move makes the next Reassign rank a node again for all targets.
-func (t *Table) move(node *nodeState) { node.moved, t.moved = true, true }
+func (t *Table) move(node *nodeState) {
+	node.moved, t.moved = true, true
+	node.expireChecks()
+}
 
 // Reassign gives each target its nodes. Call it after a series of changes to nodes and checks, and before any other method.
 //
@@ -223,6 +226,11 @@ func mix(x uint64) uint64 {
 
 // setNodes replaces the nodes of a target. The nodes that stay keep their votes.
 func (t *Table) setNodes(target *targetState, nodes []*nodeState, now time.Time) {
+	leaves := func(vote *voteState) bool { return !slices.Contains(nodes, vote.node) }
+	if len(nodes) == len(target.votes) && !target.has(leaves) {
+		return
+	}
+	t.setActive(target, true)
 	countTarget := func(node *nodeState, delta int) {
 		node.checks[target.check] += delta
 		if node.checks[target.check] == 0 {
@@ -234,13 +242,12 @@ func (t *Table) setNodes(target *targetState, nodes []*nodeState, now time.Time)
 		t.changes.Assignments[node.Name][target.check.UID] = target.check.Key()
 		t.publish(target)
 	}
-	target.votes = slices.DeleteFunc(target.votes, func(vote *voteState) bool {
-		leaves := !slices.Contains(nodes, vote.node)
-		if leaves {
+	for _, vote := range target.votes {
+		if leaves(vote) {
 			countTarget(vote.node, -1)
 		}
-		return leaves
-	})
+	}
+	target.votes = slices.DeleteFunc(target.votes, leaves)
 	for _, node := range nodes {
 		if target.voteOf(node.Name) == nil {
 			target.votes = append(target.votes, &voteState{node: node, assigned: now, reported: spec.VoteMissing, effective: spec.VoteMissing})

@@ -173,6 +173,7 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 	if next.verdict != was.Verdict || paused != was.Paused || otherDoubt {
 		t.transition(target, next.verdict, paused, now)
 	}
+	t.updateActive(target)
 }
 
 // decide applies the table in docs/checks.md. The first row that matches gives the verdict.

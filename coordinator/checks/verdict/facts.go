@@ -46,7 +46,7 @@ type Facts struct {
 // Unwell returns the targets that are not Up, or have no passing vote.
 func (t *Table) Unwell() iter.Seq[*Facts] {
 	return func(yield func(*Facts) bool) {
-		for _, target := range t.handles {
+		for target := range t.active {
 			well := target.current().Verdict == spec.CheckUp && target.has((*voteState).passes)
 			if !well && !yield(t.factsOf(target)) {
 				return

@@ -210,21 +210,20 @@ func (t *Table) uptime(target *targetState, now time.Time) *float64 {
 	return new(max(0, 1-down.Seconds()/measured.Seconds()))
 }
 
-// recentAttempt is a past attempt in 24 bytes. Attempts that differ only in their times share the rest.
+// recentAttempt is a past attempt in 24 bytes.
 type recentAttempt struct {
 	unixNano int64
 	duration time.Duration
-	rest     *spec.CheckAttempt
+	// rest is nil if the next attempt differs only in its times. The garbage collector then has fewer pointers to follow.
+	rest *spec.CheckAttempt
 }
 
 // remember adds an attempt to the recent ones.
 func (v *voteState) remember(attempt *spec.CheckAttempt) {
 	if count := len(v.recent); count == 0 {
 		v.recent = make([]recentAttempt, 0, maxRecent)
-	} else if previous := v.recent[count-1].rest; withoutTimes(*previous) == withoutTimes(*attempt) {
-		for i := count - 1; i >= 0 && v.recent[i].rest == previous; i-- {
-			v.recent[i].rest = attempt // the vote keeps the new attempt anyway, so the old one can be freed
-		}
+	} else if previous := &v.recent[count-1]; withoutTimes(*previous.rest) == withoutTimes(*attempt) {
+		previous.rest = nil
 	}
 	if len(v.recent) == maxRecent {
 		v.recent = slices.Delete(v.recent, 0, 1)

@@ -168,11 +168,14 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 			continue
 		}
 		for _, vote := range target.votes {
-			for _, recent := range vote.recent {
+			for i, recent := range vote.recent {
 				if recent.unixNano < oldest {
 					continue
 				}
-				attempt := withoutTimes(*recent.rest)
+				for vote.recent[i].rest == nil {
+					i++
+				}
+				attempt := withoutTimes(*vote.recent[i].rest)
 				attempt.Time = time.Unix(0, recent.unixNano)
 				attempt.Duration = recent.duration
 				results = append(results, spec.CheckResult{Target: target.url, Node: vote.node.Name, Attempt: &attempt})
@@ -234,7 +237,10 @@ func addVotes(status *spec.CheckStatus, votes []spec.NodeVote) {
 // Verdicts returns the number of targets with each verdict.
 func (t *Table) Verdicts() map[string]int32 {
 	counts := map[string]int32{}
-	for _, target := range t.handles {
+	if idle := t.Len() - len(t.active); idle > 0 {
+		counts[string(spec.CheckUp)] = int32(idle)
+	}
+	for target := range t.active {
 		counts[string(target.current().Verdict)]++
 	}
 	return counts

@@ -25,6 +25,8 @@ type suspicion struct {
 	// These fields count the node's votes for targets that a majority reaches. Other targets prove nothing about the node.
 	agreed, outvoted int
 	outvotedHosts    []string // at most suspectHosts
+	// idleVotes counts the node's votes for idle targets. They all agree, and tally does not see them.
+	idleVotes int
 }
 
 func (s *suspicion) suspect() bool { return !s.suspectSince.IsZero() }
@@ -60,6 +62,7 @@ func (v *voteState) contradictedBy(other *voteState) bool {
 
 // judge decides whether a node is suspect, and resets its counts.
 func (t *Table) judge(node *nodeState, now time.Time) {
+	node.agreed += node.idleVotes
 	if node.outvoted > 0 && 3*node.outvoted >= node.agreed {
 		node.lastDoubt = now
 	}

@@ -4,6 +4,7 @@
 //
 // The package has no clock, I/O or goroutines. Its caller feeds a [Table] with nodes, checks and reports, and acts on [Changes].
 // assign.go chooses the nodes, decide.go has the rules of the verdict, suspect.go finds broken nodes, and history.go counts uptime.
+// idle.go finds the targets that need no evaluation.
 package verdict
 
 import (
@@ -59,6 +60,11 @@ type Table struct {
 	gaps    []Gap
 	changes Changes
 
+	// active has the targets that are not idle; see updateActive.
+	active map[*targetState]bool
+	// ticked is the time of the last Tick on the wall clock, which pauses and stored records use.
+	ticked time.Time
+
 	lastHandle uint64
 	// moved and unsettled are the work for Reassign: whether a node has moved, and the checks with an unsettled target.
 	moved     bool
@@ -89,6 +95,8 @@ type checkState struct {
 	pool        *pool
 	// triggered is when all targets were last triggered for a check that depends on this one.
 	triggered time.Time
+	// idleUntil is a time up to which the votes of all idle targets count.
+	idleUntil time.Time
 }
 
 type targetState struct {
@@ -134,7 +142,7 @@ type voteState struct {
 func New(gaps []Gap) *Table {
 	return &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
-		unsettled: map[spec.ObjectName]*checkState{}, gaps: gaps, changes: newChanges(),
+		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, gaps: gaps, changes: newChanges(),
 	}
 }
 
@@ -169,6 +177,7 @@ func (t *Table) SetNode(update Node, now time.Time) {
 	}
 	if node.Ready && !update.Ready {
 		node.unready = now
+		node.expireChecks()
 	}
 	node.Node = update
 	node.zone = update.Labels[zoneLabel]
@@ -254,6 +263,7 @@ func (t *Table) drop(target *targetState) {
 	hadResult := target.has(func(vote *voteState) bool { return vote.effective != spec.VoteMissing })
 	t.setNodes(target, nil, time.Time{})
 	delete(t.handles, target.handle)
+	delete(t.active, target)
 	if hadResult { // otherwise a series of edits would hold the verdict without end
 		target.endWait()
 	}
@@ -291,7 +301,10 @@ func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (Tar
 	if vote.reportsFailure() != wasFailing && vote.spendTrigger(probe.Period, now) {
 		t.trigger(target, func(other *voteState) bool { return other.reportsFailure() != vote.reportsFailure() })
 	}
-	t.evaluate(target, now)
+	onlyRenewed := vote.reported == vote.effective && vote.missing(target.check, target.check.idleUntil) == ""
+	if !onlyRenewed || t.active[target] || t.due(target.check, now) {
+		t.evaluate(target, now)
+	}
 	return target.id(), true
 }
 
@@ -355,9 +368,10 @@ func (t *Table) trigger(target *targetState, selected func(*voteState) bool) {
 // Tick applies the passage of time: it replaces nodes, ends waits and updates the suspects. Call it about once per second.
 func (t *Table) Tick(now time.Time) {
 	t.Reassign(now)
-	for _, check := range t.checks {
-		for _, target := range check.targets {
-			t.evaluate(target, now)
+	t.activateDue(now)
+	for target := range t.active {
+		t.evaluate(target, now)
+		if t.active[target] {
 			target.tally()
 		}
 	}

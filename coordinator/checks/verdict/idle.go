@@ -1,0 +1,71 @@
+package verdict
+
+import (
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// updateActive follows each evaluation. A target is idle if it has been Up since a Tick and all its votes pass, and active otherwise.
+// Tick skips idle targets, because another evaluation would change nothing until one of these events:
+//
+//   - A report changes a vote, or the check is edited. Both evaluate the target at once.
+//   - The target gets other nodes (setNodes).
+//   - One of its nodes stops being Ready, or becomes suspect (expireChecks).
+//   - A vote expires, a pause ends, or the clock is set back (due).
+func (t *Table) updateActive(target *targetState) {
+	passing := target.count((*voteState).passes)
+	state := target.current()
+	idle := passing > 0 && passing == len(target.votes) && state.Verdict == spec.CheckUp && !state.Time.After(t.ticked)
+	t.setActive(target, !idle)
+	if idle {
+		check := target.check
+		for _, vote := range target.votes {
+			check.idleUntil = earlier(check.idleUntil, vote.counted.Time.Add(check.voteLifetime()))
+		}
+	}
+}
+
+// setActive updates Table.active and the idleVotes of the target's nodes. A target must be active while its nodes change.
+func (t *Table) setActive(target *targetState, active bool) {
+	if t.active[target] == active {
+		return
+	}
+	delta := 1
+	if active {
+		t.active[target] = true
+		delta = -1
+	} else {
+		delete(t.active, target)
+	}
+	for _, vote := range target.votes {
+		vote.node.idleVotes += delta
+	}
+}
+
+// expireChecks makes the next Tick evaluate all targets of the node's checks.
+func (n *nodeState) expireChecks() {
+	for check := range n.checks {
+		check.idleUntil = time.Time{}
+	}
+}
+
+// due reports whether time may have changed the idle targets of a check. While all votes arrive, that is about once per period.
+func (t *Table) due(check *checkState, now time.Time) bool {
+	clockSetBack := now.Before(t.ticked)
+	pauseEnded := t.ticked.Before(check.pausedUntil) && !now.Before(check.pausedUntil)
+	return now.After(check.idleUntil) || pauseEnded || clockSetBack
+}
+
+// activateDue activates the targets of all due checks.
+func (t *Table) activateDue(now time.Time) {
+	for _, check := range t.checks {
+		if t.due(check, now) {
+			check.idleUntil = now.Add(check.voteLifetime())
+			for _, target := range check.targets {
+				t.setActive(target, true)
+			}
+		}
+	}
+	t.ticked = now.Round(0)
+}
