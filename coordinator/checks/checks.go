@@ -147,12 +147,18 @@ func (c *Checks) Run(ctx context.Context) error {
 
 // Do calls f with the table, which then includes all writes that the store's cache has seen. f must be quick and must not keep
 // the table, because votes wait while it runs.
-func (c *Checks) Do(f func(table *verdict.Table, now time.Time)) {
+func (c *Checks) Do(f func(table *verdict.Table, now time.Time)) { c.doFor(nil, f) }
+
+// doFor is like Do. For a stream that the table already knows, it leaves the sync to Run. A sync can visit all nodes and targets, so
+// it must not follow each node that connects or leaves.
+func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Time)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.noteGapLocked(now)
-	c.syncLocked(now)
+	if stream == nil || c.staleNodes[stream.node] {
+		c.syncLocked(now)
+	}
 	f(c.table, now)
 	c.publishLocked()
 }

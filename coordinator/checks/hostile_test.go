@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -40,16 +41,21 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// rawCall is a call of Vote whose messages the test writes itself. It ignores the responses.
+// rawCall is a call of Vote whose messages the test writes itself. It only counts the responses.
 type rawCall struct {
 	grpc.ServerStream
-	ctx      context.Context
-	requests chan *agentv1.VoteRequest
-	ended    chan error
+	ctx       context.Context
+	requests  chan *agentv1.VoteRequest
+	ended     chan error
+	responses atomic.Int32
 }
 
-func (c *rawCall) Context() context.Context         { return c.ctx }
-func (c *rawCall) Send(*agentv1.VoteResponse) error { return nil }
+func (c *rawCall) Context() context.Context { return c.ctx }
+
+func (c *rawCall) Send(*agentv1.VoteResponse) error {
+	c.responses.Add(1)
+	return nil
+}
 
 func (c *rawCall) Recv() (*agentv1.VoteRequest, error) {
 	select {
@@ -261,7 +267,7 @@ func TestReportsOfAnOutpostHaveARate(t *testing.T) {
 			call := f.openAndGreet("outpost")
 			begun := time.Now()
 			request := wire.VoteRequestToProto(f.reports(make([]*agentv1.AssignedTarget, size)), nil, begun)
-			for range perSecond + 2 {
+			for range perSecond + 3 { // the first does not rest, one is resting, and one is in the channel
 				call.requests <- request
 			}
 			if took := time.Since(begun); took < time.Second || took > 2*time.Second {

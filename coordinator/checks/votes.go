@@ -71,10 +71,8 @@ func (c *Checks) Vote(call agentv1.VoterService_VoteServer) error {
 	defer stream.cancel(nil)
 	c.addStream(stream)
 	defer c.removeStream(stream)
-	// A goroutine sends, because Send can block for as long as the agent does not read. It ends when this handler returns.
-	go func() { stream.cancel(c.send(call, stream)) }()
 	go func() { stream.cancel(c.receive(call, stream, caller.Role)) }()
-	<-stream.ctx.Done()
+	c.keepSending(call, stream)
 	if err := context.Cause(stream.ctx); !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -104,34 +102,47 @@ func (c *Checks) removeStream(stream *stream) {
 	}
 }
 
-// send sends the node's checks, and then changes, triggers and trials.
-func (c *Checks) send(call agentv1.VoterService_VoteServer, stream *stream) error {
+// keepSending sends the node's checks, and then changes, triggers and trials. It returns as soon as the stream ends.
+func (c *Checks) keepSending(call agentv1.VoterService_VoteServer, stream *stream) {
 	wake.Sleep(stream.ctx, 2*syncPause) // let Run assign targets to all nodes that connect together
-	for full := true; full || wake.Wait(stream.ctx, stream.woken); full = false {
-		var changed []*agentv1.CheckAssignment
-		var removed []string
-		var requests []*agentv1.VoteResponse
-		c.Do(func(table *verdict.Table, _ time.Time) {
-			if full {
-				stream.checks = table.AssignedChecks(stream.node)
+	sent := make(chan struct{}, 1)
+	for full := true; stream.ctx.Err() == nil; full = false {
+		go func() { // if the agent does not read, Send blocks until the handler returns
+			if err := c.send(call, stream, full); err != nil {
+				stream.cancel(err)
 			}
-			changed, removed = c.takeAssignments(table, stream)
-			requests = stream.takeRequests()
-		})
-		if full || len(changed)+len(removed) > 0 {
-			same := func(assignment *agentv1.CheckAssignment) *agentv1.CheckAssignment { return assignment }
-			err := wire.SendChunks(changed, removed, same, func(chunk []*agentv1.CheckAssignment, removed []string, more bool) error {
-				message := &agentv1.CheckAssignments{Full: full, Checks: chunk, Removed: removed, More: more}
-				return call.Send(&agentv1.VoteResponse{Message: &agentv1.VoteResponse_Assignments{Assignments: message}})
-			})
-			if err != nil {
-				return err
-			}
+			wake.Notify(sent)
+		}()
+		wake.Wait(stream.ctx, sent)
+		wake.Wait(stream.ctx, stream.woken)
+	}
+}
+
+// send sends the stream's waiting work. If full is true, that includes all checks of the node.
+func (c *Checks) send(call agentv1.VoterService_VoteServer, stream *stream, full bool) error {
+	var changed []*agentv1.CheckAssignment
+	var removed []string
+	var requests []*agentv1.VoteResponse
+	c.doFor(stream, func(table *verdict.Table, _ time.Time) {
+		if full {
+			stream.checks = table.AssignedChecks(stream.node)
 		}
-		for _, message := range requests {
-			if err := call.Send(message); err != nil {
-				return err
-			}
+		changed, removed = c.takeAssignments(table, stream)
+		requests = stream.takeRequests()
+	})
+	if full || len(changed)+len(removed) > 0 {
+		same := func(assignment *agentv1.CheckAssignment) *agentv1.CheckAssignment { return assignment }
+		err := wire.SendChunks(changed, removed, same, func(chunk []*agentv1.CheckAssignment, removed []string, more bool) error {
+			message := &agentv1.CheckAssignments{Full: full, Checks: chunk, Removed: removed, More: more}
+			return call.Send(&agentv1.VoteResponse{Message: &agentv1.VoteResponse_Assignments{Assignments: message}})
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for _, message := range requests {
+		if err := call.Send(message); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -168,7 +179,7 @@ func (c *Checks) assignment(check *spec.Check, targets []verdict.AssignedTarget)
 	for _, target := range targets {
 		assignment.Targets = append(assignment.Targets, &agentv1.AssignedTarget{Handle: target.Handle, Url: target.URL, Urgent: target.Urgent})
 	}
-	view := c.deps.Cache.View()
+	view := c.synced[store.Secrets] // a newer value may be meant for other nodes or targets than the table has
 	size := 0
 	for _, ref := range check.Spec.Probe.SecretKeys() {
 		secret, _, ok := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: ref.Name})
@@ -185,6 +196,7 @@ func (c *Checks) assignment(check *spec.Check, targets []verdict.AssignedTarget)
 
 // receive applies the agent's reports until the stream ends.
 func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, role identity.Role) error {
+	var restUntil time.Time
 	for {
 		message, err := call.Recv()
 		if err != nil {
@@ -194,7 +206,10 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		if err != nil {
 			return status.Errorf(codes.InvalidArgument, "%v", err)
 		}
-		c.Do(func(table *verdict.Table, now time.Time) {
+		if rest := time.Until(restUntil); rest > 0 { // a timer after every message would double the wake-ups
+			wake.Sleep(stream.ctx, rest)
+		}
+		c.doFor(stream, func(table *verdict.Table, now time.Time) {
 			if c.streams[stream.node] != stream {
 				return
 			}
@@ -213,7 +228,7 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 			}
 		})
 		if role == identity.RoleOutpost {
-			wake.Sleep(stream.ctx, messagePause+time.Duration(len(reports))*reportPause)
+			restUntil = time.Now().Add(messagePause + time.Duration(len(reports))*reportPause)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -63,6 +64,53 @@ func TestVoteCountsOnlyWhileItsNodeIsConnectedAndReady(t *testing.T) {
 		votes := f.Targets(shop)[0].Votes
 		if len(votes) != 3 || slices.ContainsFunc(votes, func(v spec.NodeVote) bool { return v.Vote != spec.VoteMissing }) {
 			t.Errorf("got %+v", votes)
+		}
+	})
+}
+
+func TestReportsLeaveChangesOfOtherNodesToOneSync(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leaving := []string{"n1", "n2", "n3"}
+		f := start(t, leaving...)
+		call := f.open("n4")
+		f.sleep(time.Second / 2) // between two ticks
+		unsynced := func() int {
+			f.Checks.mu.Lock()
+			defer f.Checks.mu.Unlock()
+			return len(f.staleNodes)
+		}
+		for _, node := range leaving {
+			f.agents[node].disconnect()
+			synctest.Wait()
+			call.report(nil, nil)
+		}
+		if got := unsynced(); got != len(leaving) {
+			t.Errorf("%d nodes wait for the sync, want all", got)
+		}
+		f.sleep(syncPause)
+		if got := unsynced(); got != 0 {
+			t.Errorf("%d nodes still wait after the pause", got)
+		}
+	})
+}
+
+func TestStreamWithoutChecksHasTwoGoroutinesAndOneMessage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1")
+		f.sleep(time.Second)
+		const streams = 50
+		before := runtime.NumGoroutine()
+		var calls []*rawCall
+		for i := range streams {
+			node := fmt.Sprint("idle", i)
+			f.put(store.Key{Family: store.NodeInfo, Name: node}, &spec.NodeInfo{})
+			calls = append(calls, f.open(node))
+		}
+		if added := runtime.NumGoroutine() - before; added > 2*streams+streams/2 {
+			t.Errorf("%d streams have %d goroutines", streams, added)
+		}
+		if got := calls[0].responses.Load(); got != 1 {
+			t.Errorf("the first stream got %d messages", got)
 		}
 	})
 }
