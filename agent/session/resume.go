@@ -42,9 +42,10 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 	}
 	p := &s.previous
 	hello := s.hello(p.session)
-	// The first pause is random, because agents that arrive together would also renew together.
-	for pause := rand.N(p.renewEvery); ; pause = p.renewEvery {
-		next := time.Now().Add(pause).Truncate(renewalGrid)
+	// Each agent keeps a random place in the interval. Agents that got their responses together would otherwise stay together, and most
+	// turns would go unused.
+	offset := rand.N(time.Hour).Truncate(renewalGrid)
+	for {
 		p.renewals++
 		s.deps.Lease.Sent(p.session, p.renewals)
 		watch.expect("", s.patience())
@@ -62,6 +63,6 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 			s.deps.Log.Info("lease resumed", "session", p.session)
 			return nil
 		}
-		wake.Sleep(ctx, min(time.Until(next), pause)) // if ctx ends, Recv fails
+		wake.Sleep(ctx, p.renewEvery-time.Duration(time.Now().Add(offset).UnixNano())%p.renewEvery) // if ctx ends, Recv fails
 	}
 }
