@@ -1,6 +1,7 @@
 package tuning
 
 import (
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -13,6 +14,11 @@ const (
 	leanGCPercent = 15
 	// minLeanHeap is the size of a large heap, in bytes. A smaller one would save too little.
 	minLeanHeap = 64 << 20
+	// maxLeanGoroutines is the number of goroutines per CPU above which the heap is not kept lean. That is about 700 agents. With more,
+	// frequent collections delay the renewals.
+	maxLeanGoroutines = 5000
+	// takeoverGCPercent is the GOGC value during a takeover. It usually postpones the next collection until all leases are renewed.
+	takeoverGCPercent = 100
 	// takeoverIntervals is how long agents may take to return to a new leader.
 	takeoverIntervals = int(time.Minute / paceInterval)
 )
@@ -31,9 +37,9 @@ type pacer struct {
 	takeover int
 }
 
-// observe takes the live heap and the total of all allocations in bytes, once per paceInterval. It returns GOGC, and whether a burst
-// has ended whose memory is worth releasing.
-func (p *pacer) observe(live, allocated uint64) (percent int, release bool) {
+// observe takes the live heap and the total of all allocations in bytes, and the goroutines per CPU, once per paceInterval. It returns
+// GOGC, and whether a burst has ended whose memory is worth releasing.
+func (p *pacer) observe(live, allocated uint64, goroutines int) (percent int, release bool) {
 	recent := allocated - p.allocated
 	p.allocated = allocated
 	p.burst += recent
@@ -41,10 +47,11 @@ func (p *pacer) observe(live, allocated uint64) (percent int, release bool) {
 	if p.takeover > 0 {
 		p.takeover--
 		p.average = live
+		return takeoverGCPercent, false
 	}
 	resting := recent < live/8
 	growing := live > p.average+p.average/32
-	if live < minLeanHeap || p.takeover > 0 || !resting && !growing {
+	if live < minLeanHeap || goroutines > maxLeanGoroutines || !resting && !growing {
 		return steadyGCPercent, false
 	}
 	if resting {
@@ -59,7 +66,7 @@ func (h *Heap) pace() {
 	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/gogc:percent"}}
 	metrics.Read(heap)
 	h.mu.Lock()
-	percent, release := h.pacer.observe(heap[0].Value.Uint64(), heap[1].Value.Uint64())
+	percent, release := h.pacer.observe(heap[0].Value.Uint64(), heap[1].Value.Uint64(), runtime.NumGoroutine()/runtime.GOMAXPROCS(0))
 	if uint64(percent) != heap[2].Value.Uint64() { // each call stops the world
 		debug.SetGCPercent(percent)
 	}
@@ -76,6 +83,6 @@ func (h *Heap) BeginTakeover() {
 	defer h.mu.Unlock()
 	if h.pacing != nil {
 		h.pacer.takeover = takeoverIntervals
-		debug.SetGCPercent(steadyGCPercent)
+		debug.SetGCPercent(takeoverGCPercent)
 	}
 }

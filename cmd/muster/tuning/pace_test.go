@@ -4,6 +4,7 @@ import "testing"
 
 func TestOnlyALargeHeapThatGrowsOrRestsIsKeptLean(t *testing.T) {
 	var p pacer
+	goroutines := 100
 	var live, allocated uint64
 	// phase runs for some intervals. The growth and the garbage are in MiB per interval.
 	phase := func(name string, intervals int, growth, garbage uint64, wantPercent, wantReleases int) {
@@ -13,7 +14,7 @@ func TestOnlyALargeHeapThatGrowsOrRestsIsKeptLean(t *testing.T) {
 			live += growth << 20
 			allocated += (growth + garbage) << 20
 			var release bool
-			percent, release = p.observe(live, allocated)
+			percent, release = p.observe(live, allocated, goroutines)
 			if release {
 				releases++
 			}
@@ -29,7 +30,9 @@ func TestOnlyALargeHeapThatGrowsOrRestsIsKeptLean(t *testing.T) {
 	phase("a short load", 1, 0, 100, steadyGCPercent, 0)
 	phase("rest after the short load", 1, 0, 10, leanGCPercent, 0)
 	p.takeover = takeoverIntervals
-	phase("a takeover", takeoverIntervals-1, 10, 200, steadyGCPercent, 0)
+	phase("a takeover", takeoverIntervals-1, 10, 200, takeoverGCPercent, 0)
 	phase("load after the takeover", 2, 0, 200, steadyGCPercent, 0)
 	phase("rest after the takeover", 100, 0, 10, leanGCPercent, 1)
+	goroutines = maxLeanGoroutines + 1
+	phase("growth with many agents per CPU", 20, 10, 200, steadyGCPercent, 0)
 }
