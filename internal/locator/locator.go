@@ -234,7 +234,7 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 				continue
 			}
 			conns[address] = conn
-			asking.Go(func() { poll(ctx, address, conn, replies, !standby) })
+			asking.Go(func() { poll(ctx, address, conn, replies, standby) })
 		}
 	}
 	ask(l.Addresses())
@@ -276,12 +276,13 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 	return nil, status.Errorf(codes.Unavailable, "found no leader: %v", last)
 }
 
-// poll sends a coordinator's replies to a channel until ctx ends. Unless retry is true, it also stops after an error.
-func poll(ctx context.Context, address string, conn Conn, replies chan<- reply, retry bool) {
-	for r, pause := (reply{address: address}), time.Duration(0); (retry || r.err == nil) && wake.Sleep(ctx, pause); {
+// poll sends a coordinator's replies to a channel until ctx ends. In a large fleet, it also stops after an error. And it pauses
+// after each reply, because the leader's own reply usually ends the search first.
+func poll(ctx context.Context, address string, conn Conn, replies chan<- reply, largeFleet bool) {
+	for r, pause := (reply{address: address}), time.Duration(0); (!largeFleet || r.err == nil) && wake.Sleep(ctx, pause); {
 		r.state, r.err = musterv1.NewCoordinatorServiceClient(conn).GetLeader(ctx, &musterv1.GetLeaderRequest{Previous: r.state})
 		pause = 0
-		if r.err != nil {
+		if r.err != nil || largeFleet {
 			pause = retryPause
 		}
 		select {
