@@ -74,16 +74,16 @@ type entry struct {
 	dirty bool
 }
 
-// objectLimiter is the rate limiter for the events about one API object. All containers of a pod share one limiter.
+// objectLimiter is the rate limiter for the events of one type about one API object. All containers of a pod share one limiter.
 type objectLimiter struct {
 	tokens   float64
 	filled   time.Time
-	messages map[[2]string][]seen
+	messages []seen
 }
 
 type seen struct {
-	message string
-	last    time.Time
+	reason, message string
+	last            time.Time
 }
 
 // New returns a Recorder for the given source, which is "agent" or "coordinator". The coordinator passes an empty node name.
@@ -102,7 +102,7 @@ func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	defer r.mu.Unlock()
 	k := key{ref, kind, reason, message}
 	o := r.objectLocked(ref, kind, now)
-	if o.shouldCombine([2]string{kind, reason}, message, now) {
+	if o.shouldCombine(reason, message, now) {
 		k.message = combined
 		message = combined + message
 	}
@@ -229,7 +229,7 @@ func (r *Recorder) objectLocked(ref spec.ObjectRef, kind string, now time.Time) 
 		}
 		delete(r.objects, pick)
 	}
-	o = &objectLimiter{tokens: Burst, filled: now, messages: map[[2]string][]seen{}}
+	o = &objectLimiter{tokens: Burst, filled: now}
 	r.objects[ref] = o
 	return o
 }
@@ -251,18 +251,22 @@ func (o *objectLimiter) take(now time.Time) bool {
 // shouldCombine reports whether an event must be combined with similar events. This is the case if the object recently had
 // SimilarMax other messages with the same event type and reason. If the result is false, the message is remembered for later
 // calls.
-func (o *objectLimiter) shouldCombine(group [2]string, message string, now time.Time) bool {
-	ms := slices.DeleteFunc(o.messages[group], func(s seen) bool { return now.Sub(s.last) > SimilarWindow })
-	i := slices.IndexFunc(ms, func(s seen) bool { return s.message == message })
-	switch {
-	case i >= 0:
-		ms[i].last = now
-	case len(ms) < SimilarMax:
-		ms = append(ms, seen{message, now})
-	default:
-		o.messages[group] = ms
+func (o *objectLimiter) shouldCombine(reason, message string, now time.Time) bool {
+	o.messages = slices.DeleteFunc(o.messages, func(s seen) bool { return now.Sub(s.last) > SimilarWindow })
+	similar := 0
+	for i, s := range o.messages {
+		if s.reason != reason {
+			continue
+		}
+		if s.message == message {
+			o.messages[i].last = now
+			return false
+		}
+		similar++
+	}
+	if similar >= SimilarMax {
 		return true
 	}
-	o.messages[group] = ms
+	o.messages = append(o.messages, seen{reason, message, now})
 	return false
 }
