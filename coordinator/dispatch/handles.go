@@ -31,6 +31,7 @@ func (h *handles) declare(p *fleet.Pod, table *probes.Table) uint32 {
 	of := handleRange{first: h.last + 1, uid: p.UID, epoch: p.Epoch}
 	for _, c := range p.Spec.AllContainers() {
 		of.containers = append(of.containers, c.Name)
+		of.probes = slices.Grow(of.probes, len(spec.ProbeKinds))
 		for _, kind := range spec.ProbeKinds {
 			of.probes = append(of.probes,
 				table.Handle(probes.Key{ProbeID: spec.ProbeID{PodUID: p.UID, Container: c.Name, Kind: kind}, Epoch: p.Epoch}))
