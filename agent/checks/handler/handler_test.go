@@ -12,14 +12,11 @@ import (
 	"runtime"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 	"unicode/utf8"
-
-	"golang.org/x/sys/unix"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
@@ -125,18 +122,12 @@ func TestMessageIsOneShortLine(t *testing.T) {
 	}
 }
 
-// isSpareSocket reports whether a descriptor is a socket of the fast path that has been disconnected for reuse.
-func isSpareSocket(descriptor os.DirEntry) bool {
-	info, err := unix.GetsockoptTCPInfo(must(strconv.Atoi(descriptor.Name())), unix.IPPROTO_TCP, unix.TCP_INFO)
-	return err == nil && info.State == unix.BPF_TCP_CLOSE && info.Segs_out == 0
-}
-
 func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // finalizers would close leaked sockets
-	descriptors := func() int { return len(slices.DeleteFunc(must(os.ReadDir("/proc/self/fd")), isSpareSocket)) }
+	descriptors := func() int { return len(must(os.ReadDir("/proc/self/fd"))) }
 	goroutines, open := runtime.NumGoroutine(), descriptors()
 	body := spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"end"}}
 	// The race detector makes sync.Pool drop a quarter of its items, so package regexp allocates 32 KiB for every fourth line.

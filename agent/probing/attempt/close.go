@@ -35,7 +35,7 @@ const (
 type socketPool struct {
 	// dialed is the number of connections from dial that are still in use. net/http closes them after the attempt has returned.
 	dialed atomic.Int32
-	// limit is the maximum number of lingering sockets, and also of spare ones if it is below maxSpare.
+	// limit is the maximum number of lingering sockets.
 	limit int
 
 	mu sync.Mutex
@@ -148,7 +148,7 @@ func (p *socketPool) drainLocked(s *lingeringSocket, expired bool) bool {
 
 // releaseLocked closes a socket, or keeps it as a spare. Pass reuse=true only after both sides have sent FIN.
 func (p *socketPool) releaseLocked(s socket, reuse bool) {
-	if reuse && disconnect(s.fd) == nil && len(p.spare) < min(maxSpare, p.limit) {
+	if reuse && disconnect(s.fd) == nil && len(p.spare) < maxSpare {
 		p.spare = append(p.spare, s)
 	} else {
 		closeSocket(s.fd)

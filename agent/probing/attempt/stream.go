@@ -21,7 +21,7 @@ type Dialer struct {
 	poller  poller
 }
 
-// NewDialer returns a Dialer. Its lingering and spare sockets take at most an eighth of the descriptors of the process.
+// NewDialer returns a Dialer. Its lingering sockets take at most a sixteenth of the descriptors of the process.
 func NewDialer() *Dialer {
 	var files unix.Rlimit
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // never fails
@@ -59,10 +59,9 @@ func (d *Dialer) Dial(ctx context.Context, network string, to netip.AddrPort) (*
 	return s, nil
 }
 
+// connectTCP always opens a new socket. A reused one would continue the sequence numbers of its last connection. One target could
+// then predict those for the next, and a server without TCP timestamps would reject some SYNs as old.
 func (s *Stream) connectTCP() error {
-	if s.to.Addr().Is4() {
-		s.socket = s.dialer.sockets.take()
-	}
 	next := s.dial()
 	for ; next == wait; next = s.finishConnect() {
 		if err := s.await(unix.EPOLLOUT); err != nil {
@@ -149,7 +148,7 @@ func (s *Stream) Close() error {
 
 // Linger closes a TCP connection without a reset, and does not wait for the server; see close.go.
 func (s *Stream) Linger() {
-	s.dialer.sockets.put(s.socket, s.to.Addr().Is4(), false)
+	s.dialer.sockets.put(s.socket, false, false)
 	s.fd = -1
 }
 
