@@ -286,7 +286,7 @@ func TestServerNameFollowsCurrentCertificate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		conn.Connect()
+		conn.(*grpc.ClientConn).Connect()
 		server, err := l.Accept()
 		if err != nil {
 			t.Fatal(err)

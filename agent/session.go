@@ -107,7 +107,7 @@ func newLocator(cfg *Config, dir string, dial func(address string) (locator.Conn
 func (c *certificate) dial(address string) (locator.Conn, error) {
 	// Build a new TLS config each time. Its server name (SNI) is derived from the agent's certificate, which can change.
 	creds := credentials.NewTLS(c.noticeRotation(identity.AgentTLS(&c.holder, c.creds.Load().Roots()...)))
-	return grpc.NewClient("passthrough:///"+address, append(session.DialOptions(), grpc.WithTransportCredentials(creds))...)
+	return grpc.NewClient("passthrough:///"+address, append(session.DialOptions(c.cfg.Outpost), grpc.WithTransportCredentials(creds))...)
 }
 
 // dialCurrent connects to the session's coordinator, for a call outside the session.

@@ -4,8 +4,10 @@ import (
 	"context"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/keepalive"
@@ -20,6 +22,11 @@ const (
 	// handshakeTimeout limits the whole connection setup. It is long because TLS handshakes are slow while all agents reconnect, and a
 	// retry would only add load.
 	handshakeTimeout = time.Minute
+	// The agent sends a ping after pingAfter without data. The coordinator's kernel must acknowledge all data within ackTimeout.
+	pingAfter, ackTimeout = 10 * time.Second, 5 * time.Second
+	// nodePingTimeout is how long a node waits for the response to a ping. It is long, because a coordinator whose kernel answers is
+	// probably overloaded, and new connections would add a handshake for each node.
+	nodePingTimeout = 30 * time.Second
 	// searchTimeout limits one search for the leader.
 	searchTimeout = 20 * time.Second
 	// maxSilence is how long the agent waits for the leader's response before it asks the other coordinators who leads. The session
@@ -30,16 +37,33 @@ const (
 	window = 1 << 20
 )
 
-// DialOptions returns the options for a session's connection, except credentials.
-func DialOptions() []grpc.DialOption {
-	dialer := &net.Dialer{Timeout: connectTimeout}
+// dial opens a TCP connection that breaks after ackTimeout. It hides the type, or else gRPC would replace that time with its ping timeout.
+func dial(ctx context.Context, address string) (net.Conn, error) {
+	dialer := &net.Dialer{Timeout: connectTimeout, Control: func(_, _ string, socket syscall.RawConn) error {
+		return socket.Control(func(fd uintptr) {
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(ackTimeout.Milliseconds())) // pings are the fallback
+		})
+	}}
+	conn, err := dialer.DialContext(ctx, "tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	return struct{ net.Conn }{conn}, nil
+}
+
+// DialOptions returns the options for the connection of a node or an outpost, except credentials.
+func DialOptions(outpost bool) []grpc.DialOption {
+	pings := keepalive.ClientParameters{Time: pingAfter, Timeout: nodePingTimeout}
+	if outpost { // it often connects through a proxy, whose kernel answers even if the coordinator is gone
+		pings.Timeout = ackTimeout
+	}
 	return []grpc.DialOption{
-		grpc.WithContextDialer(func(ctx context.Context, to string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", to) }),
+		grpc.WithContextDialer(dial),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 2, Jitter: 0.2, MaxDelay: time.Second},
 			MinConnectTimeout: handshakeTimeout,
 		}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
+		grpc.WithKeepaliveParams(pings),
 		grpc.WithIdleTimeout(0), // a standby connection has no calls
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(8 << 20)),
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),

@@ -141,7 +141,8 @@ func (f *fleet) dialer(i int, creds *identity.Credentials) func(string) (locator
 	conf.NextProtos = []string{"h2"}
 	return func(to string) (locator.Conn, error) {
 		if i < min(fullClients, f.job.Agents/10) {
-			return grpc.NewClient("passthrough:///"+to, append(session.DialOptions(), grpc.WithTransportCredentials(credentials.NewTLS(conf)))...)
+			options := append(session.DialOptions(false), grpc.WithTransportCredentials(credentials.NewTLS(conf)))
+			return grpc.NewClient("passthrough:///"+to, options...)
 		}
 		var dialer net.Dialer
 		if strings.HasPrefix(to, "127.") { // with one source address, the kernel's search for a free port is slow

@@ -23,7 +23,6 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"golang.org/x/net/proxy"
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
@@ -33,7 +32,7 @@ import (
 
 const (
 	// These times are those of session.DialOptions.
-	handshakeTimeout, pingAfter, pingTimeout = time.Minute, 10 * time.Second, 5 * time.Second
+	handshakeTimeout, pingAfter, pingTimeout = time.Minute, 10 * time.Second, 30 * time.Second
 	// These sizes are the defaults of HTTP/2, in bytes.
 	defaultWindow, maxFrame, headerTable = 65535, 16384, 4096
 )
@@ -60,9 +59,33 @@ type Conn struct {
 	window int
 }
 
-// dials limits new connections per second to what one core can handle. Otherwise the handshakes of some agents would delay the renewals of
-// the others, which can't happen on real machines.
-var dials = rate.NewLimiter(500, 100)
+// computing is locked while a TLS handshake uses the CPU. Otherwise the handshakes of some agents would delay the renewals of the others,
+// which can't happen on real machines.
+var computing sync.Mutex
+
+// socket unlocks computing while its handshake waits for the server.
+type socket struct {
+	net.Conn
+	established bool
+}
+
+func (s *socket) Read(p []byte) (int, error) {
+	if !s.established {
+		computing.Unlock()
+		defer computing.Lock()
+	}
+	return s.Conn.Read(p)
+}
+
+func handshake(conn net.Conn, conf *tls.Config) *tls.Conn {
+	computing.Lock()
+	defer computing.Unlock()
+	s := &socket{Conn: conn}
+	secure := tls.Client(s, conf)
+	_ = secure.Handshake() // each read and write returns the error again
+	s.established = true
+	return secure
+}
 
 // Dial returns at once, and connects in the background. conf must offer the protocol "h2".
 func Dial(dialer proxy.ContextDialer, address string, conf *tls.Config) *Conn {
@@ -72,11 +95,10 @@ func Dial(dialer proxy.ContextDialer, address string, conf *tls.Config) *Conn {
 	c.awaited.Store(true)
 	c.silence = time.AfterFunc(handshakeTimeout, c.onSilence)
 	go func() { // Close ends it
-		_ = dials.Wait(c.alive) // after Close, the next call fails too
-		socket, err := dialer.DialContext(c.alive, "tcp", address)
+		conn, err := dialer.DialContext(c.alive, "tcp", address)
 		if err == nil {
-			context.AfterFunc(c.alive, func() { socket.Close() })
-			err = c.read(tls.Client(socket, conf))
+			context.AfterFunc(c.alive, func() { conn.Close() })
+			err = c.read(handshake(conn, conf))
 		}
 		c.fail(err)
 		c.silence.Stop()
@@ -144,11 +166,11 @@ func (c *Conn) flushLocked() {
 	}
 }
 
-// read makes the handshakes, and handles frames until the connection breaks.
-func (c *Conn) read(socket net.Conn) error {
-	c.out = bufio.NewWriter(socket)
+// read makes the handshake of HTTP/2, and handles frames until the connection breaks.
+func (c *Conn) read(conn net.Conn) error {
+	c.out = bufio.NewWriter(conn)
 	c.encoder = hpack.NewEncoder(&c.header)
-	c.framer = http2.NewFramer(c.out, socket)
+	c.framer = http2.NewFramer(c.out, conn)
 	c.framer.ReadMetaHeaders = hpack.NewDecoder(headerTable, nil)
 	_, _ = c.out.WriteString(http2.ClientPreface)
 	_ = c.framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: math.MaxInt32})

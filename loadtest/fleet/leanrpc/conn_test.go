@@ -59,7 +59,7 @@ func withServer(t *testing.T, handler grpc.StreamHandler, test func(*testing.T, 
 		server := grpc.NewServer(
 			grpc.Creds(credentials.NewServerTLSFromCert(&source.TLS.Certificates[0])), grpc.UnknownServiceHandler(handler),
 			grpc.StaticStreamWindowSize(100_000), grpc.StaticConnWindowSize(100_000),
-			grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
+			grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: time.Minute}),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second}),
 		)
 		defer server.Stop()
@@ -142,7 +142,7 @@ func TestDeadlineEndsTheCallOnBothSides(t *testing.T) {
 	})
 }
 
-func TestQuietConnectionLastsAndASilentOneBreaksAfter15Seconds(t *testing.T) {
+func TestQuietConnectionLastsAndASilentOneBreaksAfterAnUnansweredPing(t *testing.T) {
 	withServer(t, slowEcho, func(t *testing.T, c *Conn, l *link) {
 		time.Sleep(5 * time.Minute)
 		s := open(t, c)
@@ -156,7 +156,7 @@ func TestQuietConnectionLastsAndASilentOneBreaksAfter15Seconds(t *testing.T) {
 		close(l.cut)
 		began := time.Now()
 		err := s.RecvMsg(m)
-		if took := time.Since(began); status.Code(err) != codes.Unavailable || took != 15*time.Second {
+		if took := time.Since(began); status.Code(err) != codes.Unavailable || took != pingAfter+pingTimeout {
 			t.Errorf("got %v after %v", err, took)
 		}
 		err = c.Invoke(t.Context(), "/test/Unary", m, m)
