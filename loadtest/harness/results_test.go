@@ -134,7 +134,8 @@ func aFleetResult() *fleet.Result {
 	r.Resilience = &fleet.Resilience{
 		Churn: &fleet.ChurnResult{Replaced: 600, Cuts: 20, Settled: 300, CPUCores: r.Busy, ChangeToWatcher: r.ChangeToWatcher},
 		Restart: &fleet.RestartResult{
-			ServingAfter: 5200, LastAck: 7600, CorrectAfter: new(5900.0), LastVerdict: 21_700, LateVerdicts: 90_000, NodeFlips: 647, Watches: 2,
+			ServingAfter: 5200, LastAck: 7600, CorrectAfter: new(5900.0), LastVerdict: 21_700, LateVerdicts: 90_000, Watches: 2,
+			Harm: fleet.Harm{NodeFlips: 647},
 		},
 		Failures: []string{"647 node verdicts were not Ready"},
 	}

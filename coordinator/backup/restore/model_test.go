@@ -92,7 +92,7 @@ func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 		}
 		// The binding must get the same revision as in the snapshot. Advance the store to just before that revision by rewriting the pod.
 		name := spec.ObjectName{Namespace: "default", Name: "db"}
-		for put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "u"}}) < epoch-1 {
+		for put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "u"}, Spec: &spec.PodSpec{}}) < epoch-1 {
 		}
 		if got := put(store.BindingKey(name), &spec.Binding{UID: "u", Node: nodes[node], Class: spec.Fenced}); got != epoch {
 			t.Fatalf("the model's binding has epoch %d, want %d", got, epoch)
