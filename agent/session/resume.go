@@ -36,7 +36,7 @@ func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient,
 
 // awaitTurn sends a renewal only after the response to the last one, so a slow leader gets fewer of them.
 func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClient, watch *lookout, urgent bool) error {
-	stream, err := client.Resume(ctx)
+	stream, err := client.ResumeLease(ctx)
 	if err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 		p.renewals++
 		s.deps.Lease.Sent(p.session, p.renewals)
 		watch.expect("", s.patience())
-		_ = stream.Send(&agentv1.ResumeRequest{Hello: hello, Urgent: urgent || s.deps.Results.hasVerdicts()}) // Recv returns the cause
+		_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: hello, Urgent: urgent || s.deps.Results.hasVerdicts()}) // Recv returns the cause
 		hello = nil
 		resp, err := stream.Recv()
 		if err != nil {

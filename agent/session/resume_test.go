@@ -19,9 +19,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func (w *world) Resume(stream agentv1.AgentService_ResumeServer) error {
+func (w *world) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) error {
 	if w.resuming == nil {
-		return w.UnimplementedAgentServiceServer.Resume(stream)
+		return w.UnimplementedAgentServiceServer.ResumeLease(stream)
 	}
 	return w.resuming(stream)
 }
@@ -32,7 +32,7 @@ func TestLeaseIsRenewedThroughTwoTakeoversUntilTheAgentsTurn(t *testing.T) {
 	const ttl = 9 * time.Second
 	var leaders, turnsEnded atomic.Int32
 	withSession(t, func(w *world) {
-		w.resuming = func(stream agentv1.AgentService_ResumeServer) error {
+		w.resuming = func(stream agentv1.AgentService_ResumeLeaseServer) error {
 			leader := leaders.Add(1)
 			for n := 0; ; n++ {
 				req, err := stream.Recv()
@@ -46,7 +46,7 @@ func TestLeaseIsRenewedThroughTwoTakeoversUntilTheAgentsTurn(t *testing.T) {
 				if leader == 1 && n == 3 {
 					return errLeaderDied
 				}
-				resp := &agentv1.ResumeResponse{Ttl: durationpb.New(ttl), Turn: req.GetUrgent()}
+				resp := &agentv1.ResumeLeaseResponse{Ttl: durationpb.New(ttl), Turn: req.GetUrgent()}
 				if n == 1 {
 					resp.Ttl = nil
 				}
@@ -79,7 +79,7 @@ func TestRefusedResumptionOpensASessionAtOnce(t *testing.T) {
 	sealed, _ := status.New(codes.Unavailable, "sealed").WithDetails(&errdetails.ErrorInfo{Reason: reason.LeaseSealed, Domain: reason.Domain})
 	for _, refusal := range []error{nil, sealed.Err(), status.Error(codes.Unimplemented, ""), status.Error(codes.FailedPrecondition, "")} {
 		withSession(t, func(w *world) {
-			w.resuming = func(agentv1.AgentService_ResumeServer) error { return refusal }
+			w.resuming = func(agentv1.AgentService_ResumeLeaseServer) error { return refusal }
 		}, func(w *world) {
 			time.Sleep(stableAfter)
 			w.link(1).ended <- errLeaderDied
@@ -97,7 +97,7 @@ func TestSessionWithoutItsFullSyncIsNotResumed(t *testing.T) {
 			l.welcome()
 			return nil
 		}
-		w.resuming = func(agentv1.AgentService_ResumeServer) error {
+		w.resuming = func(agentv1.AgentService_ResumeLeaseServer) error {
 			t.Error("its acknowledgements would extend nothing")
 			return nil
 		}

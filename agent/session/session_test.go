@@ -59,8 +59,8 @@ type world struct {
 
 	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty list of assignments.
 	opening func(l *link) error
-	// resuming serves Resume. If it is nil, the coordinator is of a build without that call.
-	resuming func(agentv1.AgentService_ResumeServer) error
+	// resuming serves ResumeLease. If it is nil, the coordinator is of a build without that call.
+	resuming func(agentv1.AgentService_ResumeLeaseServer) error
 	// silent keeps the coordinator from acknowledging renewals. successor is the term that the coordinator "other" leads, or nil.
 	silent    atomic.Bool
 	successor atomic.Pointer[string]

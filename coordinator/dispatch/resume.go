@@ -62,8 +62,8 @@ func reconnectSpread(v *store.View) time.Duration {
 	return time.Duration(v.Len(store.NodeInfo)) * locator.SpreadPerNode
 }
 
-// Resume implements AgentService. It works before Run has built the indexes, and writes nothing.
-func (d *Dispatch) Resume(stream agentv1.AgentService_ResumeServer) error {
+// ResumeLease implements AgentService. It works before Run has built the indexes, and writes nothing.
+func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) error {
 	first, err := receiveHello(d, stream)
 	if err != nil {
 		return err
@@ -76,7 +76,7 @@ func (d *Dispatch) Resume(stream agentv1.AgentService_ResumeServer) error {
 		defer d.deps.Leases.Closed(hello.Node, hello.Session)
 	}
 	for req := first; !errors.Is(err, lease.ErrSealed); ack, err = d.deps.Leases.Resume(hello) {
-		resp := &agentv1.ResumeResponse{}
+		resp := &agentv1.ResumeLeaseResponse{}
 		if err == nil {
 			resp.Ttl = durationpb.New(ack.TTL)
 			if end := d.turns.take(d.deps.Cache.View(), hello.Node, req.GetUrgent(), time.Since(arrived)); end != nil {

@@ -27,12 +27,12 @@ func afterTakeover(t *testing.T, nodes int, test func(w *world)) {
 }
 
 // resume returns the first response to a resumption of node-1, or nil if it is refused.
-func (w *world) resume(ctx context.Context, session int64, urgent bool) *agentv1.ResumeResponse {
-	stream, err := w.client.Resume(ctx)
+func (w *world) resume(ctx context.Context, session int64, urgent bool) *agentv1.ResumeLeaseResponse {
+	stream, err := w.client.ResumeLease(ctx)
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	_ = stream.Send(&agentv1.ResumeRequest{Hello: &agentv1.Hello{Node: "node-1", DataDirId: "i", BootId: "b", Session: session}, Urgent: urgent})
+	_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: &agentv1.Hello{Node: "node-1", DataDirId: "i", BootId: "b", Session: session}, Urgent: urgent})
 	resp, _ := stream.Recv()
 	return resp
 }
@@ -106,13 +106,13 @@ func TestWhileACrowdArrivesOnlyNodesWithWorkGetATurn(t *testing.T) {
 func TestNodeThatIsRevokedWhileItWaitsGetsNoMoreRenewals(t *testing.T) {
 	afterTakeover(t, locator.LargeFleet, func(w *world) {
 		w.countTurns(w.t.Context(), maxTurns, false)
-		stream, err := w.client.Resume(w.t.Context())
+		stream, err := w.client.ResumeLease(w.t.Context())
 		if err != nil {
 			w.t.Fatal(err)
 		}
 		for _, revoked := range []bool{false, true} {
 			w.authority.revoked.Store(revoked)
-			_ = stream.Send(&agentv1.ResumeRequest{Hello: &agentv1.Hello{Node: "node-1", DataDirId: "i", BootId: "b", Session: 7}})
+			_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: &agentv1.Hello{Node: "node-1", DataDirId: "i", BootId: "b", Session: 7}})
 			if resp, err := stream.Recv(); (err != nil) != revoked || resp.GetTurn() {
 				t.Errorf("revoked=%t: %v, %v", revoked, resp, err)
 			}

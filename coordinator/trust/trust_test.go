@@ -514,7 +514,7 @@ func TestAllowByRole(t *testing.T) {
 		"/muster.agent.v1.AgentService/Join":                             "anonymous node outpost coordinator viewer editor admin",
 		"/muster.agent.v1.AgentService/Connect":                          "node",
 		"/muster.agent.v1.AgentService/RotateCertificate":                "node outpost",
-		"/muster.agent.v1.AgentService/Resume":                           "node",
+		"/muster.agent.v1.AgentService/ResumeLease":                      "node",
 		"/muster.agent.v1.AgentService/Renew":                            "node",
 		"/muster.agent.v1.VoterService/Vote":                             "node outpost",
 		"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo":      "node outpost coordinator viewer editor admin",

@@ -227,7 +227,7 @@ func until(ctx, other context.Context) (context.Context, func()) {
 func (t *term) serve(ctx context.Context, c call) error {
 	ctx, cancel := until(ctx, t.ctx)
 	defer cancel()
-	if c.method != agentv1.AgentService_Resume_FullMethodName && !wake.Wait(ctx, t.indexed) {
+	if c.method != agentv1.AgentService_ResumeLease_FullMethodName && !wake.Wait(ctx, t.indexed) {
 		return errNotBegun
 	}
 	if trust.Principal(ctx).Kind == identity.KindUser && t.confirm(ctx) != nil {

@@ -419,15 +419,15 @@ func TestOnlyLeasesAreResumedUntilTheTermHasItsIndexes(t *testing.T) {
 		indexed := make(chan struct{})
 		serving := &term{ctx: t.Context(), indexed: indexed}
 		ran := make(chan string, 2)
-		for _, method := range []string{"Connect", "Resume"} {
+		for _, method := range []string{"Connect", "ResumeLease"} {
 			go serving.serve(t.Context(), call{method: "/muster.agent.v1.AgentService/" + method, run: func(context.Context, handler) error {
 				ran <- method
 				return nil
 			}})
 		}
 		time.Sleep(time.Minute)
-		if len(ran) != 1 || <-ran != "Resume" {
-			t.Fatal("want only Resume to run without the indexes")
+		if len(ran) != 1 || <-ran != "ResumeLease" {
+			t.Fatal("want only ResumeLease to run without the indexes")
 		}
 		close(indexed)
 		<-ran

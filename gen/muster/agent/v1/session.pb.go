@@ -4953,8 +4953,8 @@ func (x *RenewResponse) GetRevokedUsers() map[string]int64 {
 	return nil
 }
 
-// ResumeRequest renews the lease of a session whose connection has ended.
-type ResumeRequest struct {
+// ResumeLeaseRequest renews the lease of a session whose connection has ended.
+type ResumeLeaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The session's Hello, with the generation of its Welcome and without info and digests. Only the first request has it.
 	Hello *Hello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
@@ -4964,20 +4964,20 @@ type ResumeRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ResumeRequest) Reset() {
-	*x = ResumeRequest{}
+func (x *ResumeLeaseRequest) Reset() {
+	*x = ResumeLeaseRequest{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ResumeRequest) String() string {
+func (x *ResumeLeaseRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ResumeRequest) ProtoMessage() {}
+func (*ResumeLeaseRequest) ProtoMessage() {}
 
-func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
+func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4989,27 +4989,27 @@ func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
-func (*ResumeRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use ResumeLeaseRequest.ProtoReflect.Descriptor instead.
+func (*ResumeLeaseRequest) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
-func (x *ResumeRequest) GetHello() *Hello {
+func (x *ResumeLeaseRequest) GetHello() *Hello {
 	if x != nil {
 		return x.Hello
 	}
 	return nil
 }
 
-func (x *ResumeRequest) GetUrgent() bool {
+func (x *ResumeLeaseRequest) GetUrgent() bool {
 	if x != nil {
 		return x.Urgent
 	}
 	return false
 }
 
-// ResumeResponse answers one ResumeRequest.
-type ResumeResponse struct {
+// ResumeLeaseResponse answers one ResumeLeaseRequest.
+type ResumeLeaseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// How long the lease stays valid, counted from the time at which the agent sent the request. It is not set if the coordinator is
 	// not sure that it still leads. The lease is then not renewed.
@@ -5020,20 +5020,20 @@ type ResumeResponse struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ResumeResponse) Reset() {
-	*x = ResumeResponse{}
+func (x *ResumeLeaseResponse) Reset() {
+	*x = ResumeLeaseResponse{}
 	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ResumeResponse) String() string {
+func (x *ResumeLeaseResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ResumeResponse) ProtoMessage() {}
+func (*ResumeLeaseResponse) ProtoMessage() {}
 
-func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
+func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5045,19 +5045,19 @@ func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
-func (*ResumeResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use ResumeLeaseResponse.ProtoReflect.Descriptor instead.
+func (*ResumeLeaseResponse) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
-func (x *ResumeResponse) GetTtl() *durationpb.Duration {
+func (x *ResumeLeaseResponse) GetTtl() *durationpb.Duration {
 	if x != nil {
 		return x.Ttl
 	}
 	return nil
 }
 
-func (x *ResumeResponse) GetTurn() bool {
+func (x *ResumeLeaseResponse) GetTurn() bool {
 	if x != nil {
 		return x.Turn
 	}
@@ -5524,23 +5524,23 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	" \x03(\v20.muster.agent.v1.RenewResponse.RevokedUsersEntryR\frevokedUsers\x1a?\n" +
 	"\x11RevokedUsersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"U\n" +
-	"\rResumeRequest\x12,\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"Z\n" +
+	"\x12ResumeLeaseRequest\x12,\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.muster.agent.v1.HelloR\x05hello\x12\x16\n" +
-	"\x06urgent\x18\x02 \x01(\bR\x06urgent\"Q\n" +
-	"\x0eResumeResponse\x12+\n" +
+	"\x06urgent\x18\x02 \x01(\bR\x06urgent\"V\n" +
+	"\x13ResumeLeaseResponse\x12+\n" +
 	"\x03ttl\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x12\n" +
 	"\x04turn\x18\x02 \x01(\bR\x04turn\"*\n" +
 	"\x12ReviewTokenRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\"\x15\n" +
-	"\x13ReviewTokenResponse2\xa8\x05\n" +
+	"\x13ReviewTokenResponse2\xb7\x05\n" +
 	"\fAgentService\x12C\n" +
 	"\x04Join\x12\x1c.muster.agent.v1.JoinRequest\x1a\x1d.muster.agent.v1.JoinResponse\x12j\n" +
 	"\x11RotateCertificate\x12).muster.agent.v1.RotateCertificateRequest\x1a*.muster.agent.v1.RotateCertificateResponse\x12X\n" +
 	"\vReviewToken\x12#.muster.agent.v1.ReviewTokenRequest\x1a$.muster.agent.v1.ReviewTokenResponse\x12P\n" +
 	"\aConnect\x12\x1f.muster.agent.v1.ConnectRequest\x1a .muster.agent.v1.ConnectResponse(\x010\x01\x12J\n" +
-	"\x05Renew\x12\x1d.muster.agent.v1.RenewRequest\x1a\x1e.muster.agent.v1.RenewResponse(\x010\x01\x12M\n" +
-	"\x06Resume\x12\x1e.muster.agent.v1.ResumeRequest\x1a\x1f.muster.agent.v1.ResumeResponse(\x010\x01\x12K\n" +
+	"\x05Renew\x12\x1d.muster.agent.v1.RenewRequest\x1a\x1e.muster.agent.v1.RenewResponse(\x010\x01\x12\\\n" +
+	"\vResumeLease\x12#.muster.agent.v1.ResumeLeaseRequest\x1a$.muster.agent.v1.ResumeLeaseResponse(\x010\x01\x12K\n" +
 	"\x06Answer\x12\x1e.muster.agent.v1.AnswerRequest\x1a\x1f.muster.agent.v1.AnswerResponse(\x01\x12S\n" +
 	"\bInteract\x12 .muster.agent.v1.InteractRequest\x1a!.muster.agent.v1.InteractResponse(\x010\x01B8Z6github.com/musterhq/muster/gen/muster/agent/v1;agentv1b\x06proto3"
 
@@ -5613,8 +5613,8 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*AnswerResponse)(nil),            // 52: muster.agent.v1.AnswerResponse
 	(*RenewRequest)(nil),              // 53: muster.agent.v1.RenewRequest
 	(*RenewResponse)(nil),             // 54: muster.agent.v1.RenewResponse
-	(*ResumeRequest)(nil),             // 55: muster.agent.v1.ResumeRequest
-	(*ResumeResponse)(nil),            // 56: muster.agent.v1.ResumeResponse
+	(*ResumeLeaseRequest)(nil),        // 55: muster.agent.v1.ResumeLeaseRequest
+	(*ResumeLeaseResponse)(nil),       // 56: muster.agent.v1.ResumeLeaseResponse
 	(*ReviewTokenRequest)(nil),        // 57: muster.agent.v1.ReviewTokenRequest
 	(*ReviewTokenResponse)(nil),       // 58: muster.agent.v1.ReviewTokenResponse
 	nil,                               // 59: muster.agent.v1.Assignment.RestartsEntry
@@ -5746,14 +5746,14 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	69,  // 100: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
 	69,  // 101: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
 	61,  // 102: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	7,   // 103: muster.agent.v1.ResumeRequest.hello:type_name -> muster.agent.v1.Hello
-	69,  // 104: muster.agent.v1.ResumeResponse.ttl:type_name -> google.protobuf.Duration
+	7,   // 103: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
+	69,  // 104: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
 	0,   // 105: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
 	2,   // 106: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
 	57,  // 107: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
 	4,   // 108: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
 	53,  // 109: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	55,  // 110: muster.agent.v1.AgentService.Resume:input_type -> muster.agent.v1.ResumeRequest
+	55,  // 110: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
 	46,  // 111: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
 	50,  // 112: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
 	1,   // 113: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
@@ -5761,7 +5761,7 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	58,  // 115: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
 	15,  // 116: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
 	54,  // 117: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	56,  // 118: muster.agent.v1.AgentService.Resume:output_type -> muster.agent.v1.ResumeResponse
+	56,  // 118: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
 	52,  // 119: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
 	51,  // 120: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
 	113, // [113:121] is the sub-list for method output_type

@@ -24,7 +24,7 @@ const (
 	AgentService_ReviewToken_FullMethodName       = "/muster.agent.v1.AgentService/ReviewToken"
 	AgentService_Connect_FullMethodName           = "/muster.agent.v1.AgentService/Connect"
 	AgentService_Renew_FullMethodName             = "/muster.agent.v1.AgentService/Renew"
-	AgentService_Resume_FullMethodName            = "/muster.agent.v1.AgentService/Resume"
+	AgentService_ResumeLease_FullMethodName       = "/muster.agent.v1.AgentService/ResumeLease"
 	AgentService_Answer_FullMethodName            = "/muster.agent.v1.AgentService/Answer"
 	AgentService_Interact_FullMethodName          = "/muster.agent.v1.AgentService/Interact"
 )
@@ -48,7 +48,7 @@ type AgentServiceClient interface {
 	Renew(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RenewRequest, RenewResponse], error)
 	// Renews the lease of the agent's previous session, until it is the agent's turn to open a new one. Each request gets one response.
 	// The turn lasts until the agent ends the stream.
-	Resume(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ResumeRequest, ResumeResponse], error)
+	ResumeLease(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ResumeLeaseRequest, ResumeLeaseResponse], error)
 	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[AnswerRequest, AnswerResponse], error)
 	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
@@ -120,18 +120,18 @@ func (c *agentServiceClient) Renew(ctx context.Context, opts ...grpc.CallOption)
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_RenewClient = grpc.BidiStreamingClient[RenewRequest, RenewResponse]
 
-func (c *agentServiceClient) Resume(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ResumeRequest, ResumeResponse], error) {
+func (c *agentServiceClient) ResumeLease(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ResumeLeaseRequest, ResumeLeaseResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[2], AgentService_Resume_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[2], AgentService_ResumeLease_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[ResumeRequest, ResumeResponse]{ClientStream: stream}
+	x := &grpc.GenericClientStream[ResumeLeaseRequest, ResumeLeaseResponse]{ClientStream: stream}
 	return x, nil
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type AgentService_ResumeClient = grpc.BidiStreamingClient[ResumeRequest, ResumeResponse]
+type AgentService_ResumeLeaseClient = grpc.BidiStreamingClient[ResumeLeaseRequest, ResumeLeaseResponse]
 
 func (c *agentServiceClient) Answer(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[AnswerRequest, AnswerResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -178,7 +178,7 @@ type AgentServiceServer interface {
 	Renew(grpc.BidiStreamingServer[RenewRequest, RenewResponse]) error
 	// Renews the lease of the agent's previous session, until it is the agent's turn to open a new one. Each request gets one response.
 	// The turn lasts until the agent ends the stream.
-	Resume(grpc.BidiStreamingServer[ResumeRequest, ResumeResponse]) error
+	ResumeLease(grpc.BidiStreamingServer[ResumeLeaseRequest, ResumeLeaseResponse]) error
 	// Streams the agent's response to an Ask message, which is a request from the coordinator.
 	Answer(grpc.ClientStreamingServer[AnswerRequest, AnswerResponse]) error
 	// Opens a two-way stream in response to an Ask message from the coordinator. It is used for exec, port forwarding and
@@ -209,8 +209,8 @@ func (UnimplementedAgentServiceServer) Connect(grpc.BidiStreamingServer[ConnectR
 func (UnimplementedAgentServiceServer) Renew(grpc.BidiStreamingServer[RenewRequest, RenewResponse]) error {
 	return status.Error(codes.Unimplemented, "method Renew not implemented")
 }
-func (UnimplementedAgentServiceServer) Resume(grpc.BidiStreamingServer[ResumeRequest, ResumeResponse]) error {
-	return status.Error(codes.Unimplemented, "method Resume not implemented")
+func (UnimplementedAgentServiceServer) ResumeLease(grpc.BidiStreamingServer[ResumeLeaseRequest, ResumeLeaseResponse]) error {
+	return status.Error(codes.Unimplemented, "method ResumeLease not implemented")
 }
 func (UnimplementedAgentServiceServer) Answer(grpc.ClientStreamingServer[AnswerRequest, AnswerResponse]) error {
 	return status.Error(codes.Unimplemented, "method Answer not implemented")
@@ -307,12 +307,12 @@ func _AgentService_Renew_Handler(srv interface{}, stream grpc.ServerStream) erro
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_RenewServer = grpc.BidiStreamingServer[RenewRequest, RenewResponse]
 
-func _AgentService_Resume_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(AgentServiceServer).Resume(&grpc.GenericServerStream[ResumeRequest, ResumeResponse]{ServerStream: stream})
+func _AgentService_ResumeLease_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(AgentServiceServer).ResumeLease(&grpc.GenericServerStream[ResumeLeaseRequest, ResumeLeaseResponse]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type AgentService_ResumeServer = grpc.BidiStreamingServer[ResumeRequest, ResumeResponse]
+type AgentService_ResumeLeaseServer = grpc.BidiStreamingServer[ResumeLeaseRequest, ResumeLeaseResponse]
 
 func _AgentService_Answer_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(AgentServiceServer).Answer(&grpc.GenericServerStream[AnswerRequest, AnswerResponse]{ServerStream: stream})
@@ -362,8 +362,8 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 			ClientStreams: true,
 		},
 		{
-			StreamName:    "Resume",
-			Handler:       _AgentService_Resume_Handler,
+			StreamName:    "ResumeLease",
+			Handler:       _AgentService_ResumeLease_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},
