@@ -49,7 +49,9 @@ func (t *turns) take(v *store.View, node string, urgent bool, waited time.Durati
 		return nil
 	}
 	if _, awaited := t.awaited.Load(node); awaited || urgent {
-		return t.urgent.tryAcquire(openSlotTimeout)
+		if end := t.urgent.tryAcquire(openSlotTimeout); end != nil {
+			return end
+		}
 	}
 	if crowded := t.arrivals.Tokens() < crowdRate/2; crowded && waited < maxTurnPause {
 		return nil

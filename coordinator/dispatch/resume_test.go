@@ -119,3 +119,11 @@ func TestNodeThatIsRevokedWhileItWaitsGetsNoMoreRenewals(t *testing.T) {
 		}
 	})
 }
+
+func TestUrgentNodeNeverWaitsWhileAnOrdinaryTurnIsFree(t *testing.T) {
+	afterTakeover(t, locator.LargeFleet, func(w *world) {
+		if got := w.countTurns(w.t.Context(), 2*maxTurns+1, true); got != 2*maxTurns {
+			t.Errorf("%d turns, want %d", got, 2*maxTurns)
+		}
+	})
+}
