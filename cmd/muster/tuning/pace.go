@@ -10,8 +10,8 @@ import (
 const (
 	// paceInterval is how often a coordinator chooses GOGC after its startup.
 	paceInterval = 5 * time.Second
-	// leanGCPercent is the GOGC value of a large heap that grows or rests.
-	leanGCPercent = 15
+	// These are the GOGC values of a large heap that grows, and of one that rests.
+	growthGCPercent, restGCPercent = 10, 15
 	// minLeanHeap is the size of a large heap, in bytes. A smaller one would save too little.
 	minLeanHeap = 64 << 20
 	// maxLeanGoroutines is the number of goroutines per CPU above which the heap is not kept lean. That is about 700 agents. With more,
@@ -49,16 +49,17 @@ func (p *pacer) observe(live, allocated uint64, goroutines int) (percent int, re
 		p.average = live
 		return takeoverGCPercent, false
 	}
-	resting := recent < live/8
+	resting := recent < live/16
 	growing := live > p.average+p.average/32
 	if live < minLeanHeap || goroutines > maxLeanGoroutines || !resting && !growing {
 		return steadyGCPercent, false
 	}
-	if resting {
-		release = p.burst > live
-		p.burst = 0
+	if !resting {
+		return growthGCPercent, false
 	}
-	return leanGCPercent, release
+	release = p.burst > live
+	p.burst = 0
+	return restGCPercent, release
 }
 
 // pace applies the pacer's decision, and runs again after paceInterval.
