@@ -18,15 +18,17 @@ type previous struct {
 	// renewals is the number of its last renewal.
 	renewals   uint64
 	renewEvery time.Duration
+	// fenced means that the session has ended because a pod needs a new one.
+	fenced bool
 }
 
 // resume renews the lease of the previous session until the agent may open a new one. That is at its turn, which lasts until ctx ends,
 // or at once if the coordinator refuses. resume fails if the coordinator is gone or too slow. The next call then resumes the same session.
-func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient, watch *lookout, urgent bool) error {
+func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient, watch *lookout) error {
 	if s.previous.session == 0 {
 		return nil
 	}
-	err := s.awaitTurn(ctx, client, watch, urgent)
+	err := s.awaitTurn(ctx, client, watch)
 	if code := status.Code(err); leaderGone(err) || code == codes.Canceled || code == codes.DeadlineExceeded {
 		return err
 	}
@@ -35,7 +37,7 @@ func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient,
 }
 
 // awaitTurn sends a renewal only after the response to the last one, so a slow leader gets fewer of them.
-func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClient, watch *lookout, urgent bool) error {
+func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClient, watch *lookout) error {
 	stream, err := client.ResumeLease(ctx)
 	if err != nil {
 		return err
@@ -49,7 +51,8 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 		p.renewals++
 		s.deps.Lease.Sent(p.session, p.renewals)
 		watch.expect("", s.patience())
-		_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: hello, Urgent: urgent || s.deps.Results.hasVerdicts()}) // Recv returns the cause
+		urgent := p.fenced || len(s.deps.Pods.Reopen()) > 0 || s.deps.Results.hasVerdicts()
+		_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: hello, Urgent: urgent}) // Recv returns the cause
 		hello = nil
 		resp, err := stream.Recv()
 		if err != nil {

@@ -129,3 +129,33 @@ func TestLeaderThatStaysSlowCausesOneSearch(t *testing.T) {
 		}
 	})
 }
+
+func TestAgentWithAStoppedFencedPodAsksForAnUrgentTurn(t *testing.T) {
+	for _, stoppedInSession := range []bool{true, false} {
+		var leaders atomic.Int32
+		withSession(t, func(w *world) {
+			w.resuming = func(stream agentv1.AgentService_ResumeLeaseServer) error {
+				if leaders.Add(1) == 1 {
+					return errLeaderDied
+				}
+				for {
+					req, err := stream.Recv()
+					if err != nil {
+						return err
+					}
+					_ = stream.Send(&agentv1.ResumeLeaseResponse{Turn: req.GetUrgent()})
+				}
+			}
+		}, func(w *world) {
+			if !stoppedInSession {
+				w.link(1).ended <- errLeaderDied
+				time.Sleep(time.Minute)
+			}
+			w.reopen <- struct{}{}
+			time.Sleep(2 * renewEvery)
+			if w.sessionCount() < 2 {
+				t.Errorf("stopped in its session: %t; the pod waits for an ordinary turn", stoppedInSession)
+			}
+		})
+	}
+}

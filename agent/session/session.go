@@ -232,6 +232,7 @@ func (s *Session) Run(ctx context.Context) error {
 		begun := time.Now()
 		opened, err := s.runOnce(ctx)
 		s.setUp(false, err)
+		s.previous.fenced = s.previous.fenced || errors.Is(err, errReopen)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -313,7 +314,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	defer stopOpening()
 	turn, endTurn := context.WithCancel(streamCtx)
 	defer endTurn()
-	if err := s.resume(turn, client, watch, errors.Is(lastErr, errReopen)); err != nil {
+	if err := s.resume(turn, client, watch); err != nil {
 		return false, err
 	}
 	watch.expect("", s.patience())
