@@ -163,7 +163,7 @@ linters:
             - pkg: github.com/musterhq/muster/loadtest
               desc: internal is the lowest layer
         cmd:
-          files: ["!${base-path}/cmd/**", "!${base-path}/test/bench/*.go"]
+          files: ["!${base-path}/cmd/**", "!${base-path}/test/bench/*.go", "!${base-path}/test/bench/peers/*_test.go"]
           deny:
             - pkg: github.com/musterhq/muster/cmd
               desc: the command line is the top layer

@@ -32,7 +32,8 @@ func (w *world) resume(ctx context.Context, session int64, urgent bool) *agentv1
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: &agentv1.Hello{Node: "node-1", DataDirId: "i", BootId: "b", Session: session}, Urgent: urgent})
+	hello := &agentv1.Hello{Node: "node-1", DataDirId: "i", BootId: "b", Session: session}
+	_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: hello, Urgent: urgent})
 	resp, _ := stream.Recv()
 	return resp
 }

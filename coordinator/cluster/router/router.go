@@ -24,7 +24,6 @@ import (
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
-	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -37,6 +36,9 @@ const (
 	// maxWait limits how long a call waits for a leader that is known, but can't be reached.
 	maxWait = 5 * time.Second
 )
+
+// agentService is the prefix of the methods for a node's session.
+const agentService = "/muster.agent.v1.AgentService/"
 
 // Services is a set of gRPC methods by their full names. It is a grpc.ServiceRegistrar.
 type Services map[string]handler
@@ -227,7 +229,7 @@ func until(ctx, other context.Context) (context.Context, func()) {
 func (t *term) serve(ctx context.Context, c call) error {
 	ctx, cancel := until(ctx, t.ctx)
 	defer cancel()
-	if c.method != agentv1.AgentService_ResumeLease_FullMethodName && !wake.Wait(ctx, t.indexed) {
+	if c.method != agentService+"ResumeLease" && !wake.Wait(ctx, t.indexed) {
 		return errNotBegun
 	}
 	if trust.Principal(ctx).Kind == identity.KindUser && t.confirm(ctx) != nil {
@@ -245,7 +247,7 @@ func (t *term) serve(ctx context.Context, c call) error {
 
 // session reports whether the call belongs to a node's session.
 func (c call) session() bool {
-	return c.stream && strings.HasPrefix(c.method, "/muster.agent.v1.AgentService/")
+	return c.stream && strings.HasPrefix(c.method, agentService)
 }
 
 // repeatable reports whether the caller may simply repeat an interrupted call.

@@ -419,14 +419,14 @@ func TestOnlyLeasesAreResumedUntilTheTermHasItsIndexes(t *testing.T) {
 		indexed := make(chan struct{})
 		serving := &term{ctx: t.Context(), indexed: indexed}
 		ran := make(chan string, 2)
-		for _, method := range []string{"Connect", "ResumeLease"} {
-			go serving.serve(t.Context(), call{method: "/muster.agent.v1.AgentService/" + method, run: func(context.Context, handler) error {
+		for _, method := range []string{agentv1.AgentService_Connect_FullMethodName, agentv1.AgentService_ResumeLease_FullMethodName} {
+			go serving.serve(t.Context(), call{method: method, run: func(context.Context, handler) error {
 				ran <- method
 				return nil
 			}})
 		}
 		time.Sleep(time.Minute)
-		if len(ran) != 1 || <-ran != "ResumeLease" {
+		if len(ran) != 1 || <-ran != agentv1.AgentService_ResumeLease_FullMethodName {
 			t.Fatal("want only ResumeLease to run without the indexes")
 		}
 		close(indexed)
