@@ -273,7 +273,7 @@ func TestServerNameFollowsCurrentCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	c := &certificate{}
+	c := &certificate{cfg: &Config{}}
 	c.creds.Store(&identity.Credentials{CA: &x509.Certificate{}})
 	holder := &c.holder
 	for i := range 2 {
