@@ -33,6 +33,7 @@ func TestARestartedStatefulSetReturnsToItsHostPathOrWarns(t *testing.T) {
 		t.Fatalf("the pod has left its data for %s", node)
 	}
 	c.Muster("cordon", "node-1")
+	time.Sleep(time.Second) // like kubectl, muster refuses two restarts within the same second
 	c.Muster("rollout", "restart", "sts/db")
 	c.eventuallyPrints(dir+" stays on node node-1", "get", "events")
 }
