@@ -3,9 +3,7 @@ package handler
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
 	"regexp"
@@ -17,7 +15,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
 
-	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -132,33 +129,15 @@ func (a *attempt) query(query *dns.Msg) (*dns.Msg, error) {
 	})
 }
 
-// datagrams is a net.PacketConn, by which package dns recognizes UDP. The package transfers data with Read and Write.
-type datagrams struct{ net.Conn }
-
-func (d datagrams) Read(p []byte) (int, error) {
-	n, err := d.Conn.Read(p)
-	if errors.Is(err, io.EOF) { // an empty packet
-		return 0, nil
-	}
-	return n, err
-}
-
-func (datagrams) LocalAddr() net.Addr                    { return nil } // the package only tests its type, which needs no system call
-func (datagrams) ReadFrom([]byte) (int, net.Addr, error) { return 0, nil, errors.ErrUnsupported }
-func (datagrams) WriteTo([]byte, net.Addr) (int, error)  { return 0, errors.ErrUnsupported }
-
 // exchangeDNS sends a query to one server. It repeats the query over TCP after a truncated response, and without EDNS after FORMERR.
 func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) (_ *dns.Msg, fault *problem) {
-	socket, fault := a.openSocket(ctx, network, server)
-	if fault != nil {
-		return nil, fault
+	// A socket of the fast path would not do, because other goroutines repeat the query and close the socket.
+	socket, dialErr := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, server.String())
+	if dialErr != nil {
+		return nil, a.explainConnect(server.Addr(), dialErr)
 	}
-	defer socket.Close()                          // the response has been read in full, so this sends no reset
-	if stream, ok := socket.(*fast.Stream); !ok { // a Stream ends with its context
-		defer context.AfterFunc(ctx, func() { socket.Close() })()
-	} else if network == "udp" {
-		socket = datagrams{stream}
-	}
+	defer socket.Close() // the response has been read in full, so this sends no reset
+	defer context.AfterFunc(ctx, func() { socket.Close() })()
 	defer func() {
 		if recover() != nil { // as in attempt.probe, which may be on another goroutine
 			fault = errored("the DNS parser has a bug")
