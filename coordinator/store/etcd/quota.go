@@ -17,6 +17,10 @@ import (
 // sizeTimeout limits how long a write waits for the size of an external etcd.
 const sizeTimeout = 500 * time.Millisecond
 
+// fullMargin is by how many bytes a full store must shrink to have room again. Its size includes the old pages of the last two
+// commits, so after large writes it falls by megabytes without any deletion.
+const fullMargin = 32 << 20
+
 // priority orders the writes. When the quota or the disk runs out, the lowest ones are refused first.
 type priority int64
 
@@ -71,10 +75,13 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 	}
 	limit := quota
 	if s.full.Load() {
-		limit -= quota / 64 // a margin, because the size varies with each commit
+		limit -= min(quota/4, fullMargin)
 	}
 	s.full.Store(used >= limit)
-	if used < limit+quota/8*int64(p) {
+	if p > userObjects {
+		limit = quota + quota/8*int64(p)
+	}
+	if used < limit {
 		return nil
 	}
 	return fmt.Errorf("%w: it has reached its quota of %d MiB", store.ErrFull, quota>>20)
