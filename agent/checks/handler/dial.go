@@ -33,9 +33,7 @@ type conn struct {
 // dial resolves a host and opens a TCP connection to the first of its addresses that accepts.
 func (a *attempt) dial(host string, port int) (*conn, error) {
 	a.result.TLS = false
-	socket, err := reach(a, host, port, func(ctx context.Context, to netip.AddrPort) (net.Conn, *problem) {
-		return a.openSocket(ctx, "tcp", to)
-	})
+	socket, err := reach(a, host, port, a.openSocket)
 	a.lap(&a.result.Phases.Connect)
 	if err != nil {
 		return nil, err
@@ -54,9 +52,9 @@ func (a *attempt) attach(socket net.Conn) *conn {
 	return &conn{socket, socket, context.AfterFunc(a.parent, func() { socket.Close() })}
 }
 
-// openSocket connects to one address. It does not apply the access rules.
-func (a *attempt) openSocket(ctx context.Context, network string, to netip.AddrPort) (net.Conn, *problem) {
-	socket, err := a.connect(ctx, network, to)
+// openSocket opens a TCP connection to one address. It does not apply the access rules.
+func (a *attempt) openSocket(ctx context.Context, to netip.AddrPort) (net.Conn, *problem) {
+	socket, err := a.connect(ctx, to)
 	if err != nil {
 		return nil, a.explainConnect(to.Addr(), err)
 	}
@@ -64,13 +62,13 @@ func (a *attempt) openSocket(ctx context.Context, network string, to netip.AddrP
 }
 
 // connect takes the fast path if it can. Both paths differ only in their sockets: the same code reads and judges the response.
-func (a *attempt) connect(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
+func (a *attempt) connect(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	if a.fastPath && a.dialer != nil {
-		if stream, err := a.dialer.Dial(ctx, network, to); !errors.Is(err, errors.ErrUnsupported) {
+		if stream, err := a.dialer.Dial(ctx, to); !errors.Is(err, errors.ErrUnsupported) {
 			return stream, err
 		}
 	}
-	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, to.String())
+	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp", to.String())
 }
 
 func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {

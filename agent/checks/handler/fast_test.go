@@ -140,7 +140,7 @@ func TestFastPathServesHTTP1AndTCPUnlessTheServerSpeaksFirst(t *testing.T) {
 	} {
 		a := &attempt{Probe: newNode(Config{}).Compile(spec.HandlerOf(tc.target+address), &tc.CheckProbe, nil)}
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		socket := must(a.connect(ctx, "tcp", netip.MustParseAddrPort(address)))
+		socket := must(a.connect(ctx, netip.MustParseAddrPort(address)))
 		if _, got := socket.(*fast.Stream); got != tc.want {
 			t.Errorf("%+v: got a %T", tc.check, socket)
 		}

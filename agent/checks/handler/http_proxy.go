@@ -63,7 +63,7 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 		return nil, errored("the proxy of --check-proxy: %v", fault)
 	}
 	best := race(a.ctx, addresses, headStart, func(ctx context.Context, ip netip.Addr) (net.Conn, *problem) {
-		return a.openSocket(ctx, "tcp", netip.AddrPortFrom(ip, uint16(port)))
+		return a.openSocket(ctx, netip.AddrPortFrom(ip, uint16(port)))
 	})
 	a.lap(&a.result.Phases.Connect)
 	if best.fault != nil {

@@ -271,7 +271,7 @@ func (c *conn) begin() stage {
 // dial connects, with a new socket unless c has a spare one.
 func (c *conn) dial() stage {
 	if c.fd < 0 {
-		if err := c.open(unix.SOCK_STREAM); err != nil {
+		if err := c.open(); err != nil {
 			return c.dialFailed(err)
 		}
 		deferACK(c.fd)
@@ -286,12 +286,12 @@ func (c *conn) dial() stage {
 	}
 }
 
-func (c *conn) open(socketType int) (err error) {
+func (c *conn) open() (err error) {
 	family := unix.AF_INET
 	if c.to.Addr().Is6() {
 		family = unix.AF_INET6
 	}
-	c.fd, err = unix.Socket(family, socketType|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	c.fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	return os.NewSyscallError("socket", err)
 }
 

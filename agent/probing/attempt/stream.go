@@ -38,30 +38,26 @@ type Stream struct {
 	dialer *Dialer
 }
 
-// Dial connects over "tcp" or "udp". ctx must have a deadline, and also limits the use of the Stream. The error is errors.ErrUnsupported
+// Dial connects over TCP. ctx must have a deadline, and also limits the use of the Stream. The error is errors.ErrUnsupported
 // if the caller must use package net.
 //
 // The caller must write or close first. Until then, a TCP server may not see the connection for 200 ms; see deferACK.
-func (d *Dialer) Dial(ctx context.Context, network string, to netip.AddrPort) (*Stream, error) {
+func (d *Dialer) Dial(ctx context.Context, to netip.AddrPort) (*Stream, error) {
 	if to.Addr().Zone() != "" || ctx.Err() != nil || d.poller.open() != nil {
 		return nil, errors.ErrUnsupported
 	}
 	s := &Stream{conn{to: to, ctx: ctx, socket: socket{fd: -1}, resume: make(chan struct{}, 1)}, d}
 	s.deadline, _ = ctx.Deadline()
-	connect := s.connectTCP
-	if network == "udp" {
-		connect = s.connectUDP
-	}
-	if err := connect(); err != nil {
+	if err := s.connect(); err != nil {
 		s.Close()
 		return nil, err
 	}
 	return s, nil
 }
 
-// connectTCP always opens a new socket. A reused one would continue the sequence numbers of its last connection. One target could
+// connect always opens a new socket. A reused one would continue the sequence numbers of its last connection. One target could
 // then predict those for the next, and a server without TCP timestamps would reject some SYNs as old.
-func (s *Stream) connectTCP() error {
+func (s *Stream) connect() error {
 	next := s.dial()
 	for ; next == wait; next = s.finishConnect() {
 		if err := s.await(unix.EPOLLOUT); err != nil {
@@ -72,13 +68,6 @@ func (s *Stream) connectTCP() error {
 		return errors.ErrUnsupported
 	}
 	return s.err
-}
-
-func (s *Stream) connectUDP() error {
-	if err := s.open(unix.SOCK_DGRAM); err != nil {
-		return err
-	}
-	return connect(s.fd, s.to)
 }
 
 // await blocks until the socket has one of the epoll events, or until the Stream's time is over.

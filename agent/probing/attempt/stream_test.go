@@ -27,7 +27,7 @@ func TestEachStreamHasANewSocket(t *testing.T) {
 	dialer := NewDialer()
 	seen := map[uint64]bool{}
 	for i := range 5 {
-		stream, err := dialer.Dial(ctx, "tcp", listener.Addr().(*net.TCPAddr).AddrPort())
+		stream, err := dialer.Dial(ctx, listener.Addr().(*net.TCPAddr).AddrPort())
 		check(err)
 		cookie, err := unix.GetsockoptUint64(stream.fd, unix.SOL_SOCKET, unix.SO_COOKIE)
 		check(err)
