@@ -66,6 +66,6 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 			s.deps.Log.Info("lease resumed", "session", p.session)
 			return nil
 		}
-		wake.Sleep(ctx, p.renewEvery-time.Duration(time.Now().Add(offset).UnixNano())%p.renewEvery) // if ctx ends, Recv fails
+		wake.SleepToPhase(ctx, p.renewEvery, offset) // if ctx ends, Recv fails
 	}
 }

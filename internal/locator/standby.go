@@ -44,7 +44,7 @@ func (l *Locator) KeepStandby(ctx context.Context, nodes func() int) {
 	offset := rand.N(time.Hour)
 	for {
 		interval := max(minStandbyInterval, time.Duration(nodes())*standbyPerNode)
-		if !wake.Sleep(ctx, interval-time.Duration(time.Now().Add(offset).UnixNano())%interval) {
+		if !wake.SleepToPhase(ctx, interval, offset) {
 			return
 		}
 		large := nodes() >= LargeFleet
