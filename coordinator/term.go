@@ -267,11 +267,10 @@ func (t *term) buildLeader() {
 		cfg.LastLeader = t.now() - time.Since(t.lastLeader)
 	}
 	t.leader = leader.New(cfg, leader.Deps{
-		QueueBehindAgents: t.gate.Wait,
-		Store:             t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
+		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
 		FenceStorage: storageFence(t.cfg.StorageFenceCommand),
 		AskGuard:     askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Rejoin: t.gossip.Rejoin,
-		Member: func(node string) string { return string(t.gossip.State(node)) }, Certain: t.elected.Certain,
+		Member: func(node string) string { return string(t.gossip.State(node)) }, Certain: t.elected.Certain, QueueBehindAgents: t.gate.Wait,
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
 		Coordinators: t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
 	})

@@ -70,7 +70,7 @@ type Config struct {
 // Leases grants node leases. See lease.Leases for the methods.
 type Leases interface {
 	Open(ctx context.Context, h lease.Hello) (lease.Opened, error)
-	Renew(node string, session int64, number uint64, synced bool, maxRemaining time.Duration) (lease.Ack, error)
+	Renew(node string, session int64, synced bool, maxRemaining time.Duration) (lease.Ack, error)
 	Resume(h lease.Hello) (lease.Ack, error)
 	Closed(node string, session int64)
 	Revision(node string, session int64) (int64, bool)

@@ -486,7 +486,7 @@ func TestRenewalsAreAcknowledgedInTheirSessionOnly(t *testing.T) {
 // refusingLeases rejects every renewal.
 type refusingLeases struct{ Leases }
 
-func (refusingLeases) Renew(string, int64, uint64, bool, time.Duration) (lease.Ack, error) {
+func (refusingLeases) Renew(string, int64, bool, time.Duration) (lease.Ack, error) {
 	return lease.Ack{}, lease.ErrSealed
 }
 

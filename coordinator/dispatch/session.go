@@ -545,7 +545,7 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 		if s == nil || s.remote != from {
 			return fmt.Errorf("renew session %d of node %s: %w", r.GetSession(), node, lease.ErrSessionStale)
 		}
-		ack, err := d.deps.Leases.Renew(node, r.GetSession(), r.GetNumber(), r.GetSynced(), r.GetLongest().AsDuration())
+		ack, err := d.deps.Leases.Renew(node, r.GetSession(), r.GetSynced(), r.GetLongest().AsDuration())
 		switch {
 		case errors.Is(err, lease.ErrUncertain): // either the term ends, or a later renewal gets a response
 		case err != nil:

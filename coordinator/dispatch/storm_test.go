@@ -28,7 +28,7 @@ func (leaseRecords) Open(context.Context, lease.Hello) (lease.Opened, error) {
 }
 func (leaseRecords) Resume(lease.Hello) (lease.Ack, error) { return lease.Ack{}, lease.ErrSealed }
 
-func (leaseRecords) Renew(string, int64, uint64, bool, time.Duration) (lease.Ack, error) {
+func (leaseRecords) Renew(string, int64, bool, time.Duration) (lease.Ack, error) {
 	return lease.Ack{}, nil
 }
 func (leaseRecords) Closed(string, int64) {}

@@ -286,7 +286,7 @@ func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revis
 //
 // Pass synced=true once the agent has received all its assignments. maxRemaining is the longest time for which any fenced pod on
 // the node may still run.
-func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRemaining time.Duration) (Ack, error) {
+func (l *Leases) Renew(node string, session int64, synced bool, maxRemaining time.Duration) (Ack, error) {
 	s := l.slot(node)
 	s.mu.Lock()
 	defer s.mu.Unlock()

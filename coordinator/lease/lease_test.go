@@ -141,7 +141,7 @@ func (b *bench) seal() {
 
 func (b *bench) renew(session int64, longest time.Duration) time.Duration {
 	b.t.Helper()
-	ack, err := b.Renew("n1", session, 1, true, longest)
+	ack, err := b.Renew("n1", session, true, longest)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -181,7 +181,7 @@ func TestSessionsAreRefusedByReason(t *testing.T) {
 				t.Errorf("%+v: %v, want %v", c.h, err, c.want)
 			}
 		}
-		if _, err := b.Renew("n1", 2, 1, true, 0); !errors.Is(err, ErrSealed) {
+		if _, err := b.Renew("n1", 2, true, 0); !errors.Is(err, ErrSealed) {
 			t.Errorf("an older session renewed: %v", err)
 		}
 		time.Sleep(ttl + fence.Margin(ttl))
@@ -199,7 +199,7 @@ func TestSealStopsAcknowledgements(t *testing.T) {
 		if want := ttl + fence.Margin(ttl) - 5*time.Second; l.State != spec.LeaseSealed || l.Remaining != want {
 			t.Errorf("stored %+v, want %v left", l, want)
 		}
-		if _, err := b.Renew("n1", 1, 2, true, 0); !errors.Is(err, ErrSealed) {
+		if _, err := b.Renew("n1", 1, true, 0); !errors.Is(err, ErrSealed) {
 			t.Errorf("renewed: %v", err)
 		}
 		if _, ok := b.Revision("n1", 1); ok {
@@ -212,7 +212,7 @@ func TestASealCountsFromTheLastRenewalThatWasAcknowledged(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		time.Sleep(3 * time.Second)
-		if _, err := b.Renew("n1", 1, 1, true, 0); err != nil {
+		if _, err := b.Renew("n1", 1, true, 0); err != nil {
 			t.Fatal(err)
 		}
 		b.seal()
@@ -299,7 +299,7 @@ func TestSealIsRetriedAfterStoreError(t *testing.T) {
 		if l, _ := b.stored(); l.State != spec.LeaseSealing {
 			t.Fatalf("stored %+v", l)
 		}
-		if _, err := b.Renew("n1", 1, 1, true, 0); !errors.Is(err, ErrSealed) {
+		if _, err := b.Renew("n1", 1, true, 0); !errors.Is(err, ErrSealed) {
 			t.Errorf("concurrent renewal: %v", err)
 		}
 		time.Sleep(time.Second)
@@ -436,7 +436,7 @@ func TestActivity(t *testing.T) {
 		if s := b.Activity("n1"); s != (Activity{Ago: 2 * time.Second, Seen: true, Connected: true}) {
 			t.Errorf("Hello must count as a renewal: %+v", s)
 		}
-		if _, err := b.Renew("n1", 1, 1, false, 0); err != nil {
+		if _, err := b.Renew("n1", 1, false, 0); err != nil {
 			t.Fatal(err)
 		}
 		if s := b.Activity("n1"); s.Ago != 2*time.Second {

@@ -45,7 +45,7 @@ func TestNodeCountsAsResumedUntilItsNextFullSync(t *testing.T) {
 		b.Closed("n1", 1)
 		b.resume(0, ErrSealed)
 		for _, synced := range []bool{false, true} {
-			_, err := b.Renew("n1", 2, 1, synced, 0)
+			_, err := b.Renew("n1", 2, synced, 0)
 			if a := b.Activity("n1"); err != nil || !a.Connected || a.Resumed == synced {
 				t.Errorf("synced=%t: %+v, %v", synced, a, err)
 			}
