@@ -206,14 +206,16 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 	resting := map[string]time.Time{}
 	l.mu.Lock()
 	standby := l.standby != nil
-	if len(l.standby) > 0 && l.standby[l.current] == nil { // its connection has broken, so ask the others first
-		resting[l.current] = time.Now().Add(retryPause)
+	current := l.current
+	if len(l.standby) > 0 && l.standby[current] == nil { // its connection has broken, so ask the others first
+		resting[current] = time.Now().Add(answerTime)
 	}
 	l.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
 	conns := map[string]Conn{}
 	failed := map[string]bool{}
+	following := map[string]bool{}
 	replies := make(chan reply)
 	defer func() {
 		cancel()
@@ -269,6 +271,12 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 			last = r.failure()
 		default:
 			delete(failed, r.address)
+			if r.state.GetTerm() != "" {
+				following[r.address] = true
+			}
+			if len(following) == len(conns) { // only the current one can be their leader
+				delete(resting, current)
+			}
 			last = fmt.Errorf("%s answers, but the leader does not", r.address)
 			ask(r.state.GetCoordinators())
 		}

@@ -337,3 +337,34 @@ func TestTakeoversAmongLiveCoordinatorsNeedNoHandshake(t *testing.T) {
 		}
 	})
 }
+
+func TestLostLeaderIsDialedOnlyIfNoOtherCoordinatorCanLead(t *testing.T) {
+	for _, test := range []struct {
+		name, leader, silent string
+		dials                int
+		within               time.Duration
+	}{
+		{name: "its successor is slow", leader: "b", silent: "b", dials: 0, within: answerTime},
+		{name: "it still leads", leader: "c", dials: 1},
+		{name: "it still leads, and a follower is silent", leader: "c", silent: "a", dials: 1, within: 2 * answerTime},
+	} {
+		withCluster(t, Config{Given: []string{"c", "a", "b"}, LeaderOnly: true}, func(t *testing.T, c *cluster, l *Locator) {
+			made := keepConnections(t, l)
+			l.connectStandby(t.Context(), "a")
+			l.connectStandby(t.Context(), "b")
+			c.set(func() { c.leader, c.silent = test.leader, test.silent })
+			if test.silent == test.leader {
+				time.AfterFunc(answerTime-retryPause, func() { c.set(func() { c.silent = "" }) })
+			}
+			before, began := len(*made), time.Now()
+			conn, err := l.Connect(t.Context(), true)
+			if err != nil {
+				t.Fatal(err)
+			}
+			conn.Close()
+			if dials, took := len(*made)-before, time.Since(began); dials != test.dials || took > test.within {
+				t.Errorf("%s: %d dials in %v, want %d within %v", test.name, dials, took, test.dials, test.within)
+			}
+		})
+	}
+}
