@@ -254,14 +254,14 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 }
 
-// stagger returns a random delay for the return to a leader, if all agents of a large fleet may have lost it at the same moment. No
-// agent returns in the first quarter of the time, because the coordinators need their CPUs for the election.
+// stagger returns a random delay for the return to a leader, if all agents of a large fleet may have lost it at the same moment. The
+// first agents wait too, because the coordinators need their CPUs for the election.
 func (s *Session) stagger(err error) time.Duration {
 	if !leaderGone(err) || s.nodes() < locator.LargeFleet {
 		return 0
 	}
-	spread := min(time.Duration(s.spread.Load()), maxRetry)
-	return spread - rand.N(spread*3/4)
+	spread := min(time.Duration(s.spread.Load()), maxRetry*4/5)
+	return spread/4 + rand.N(spread)
 }
 
 // leaderGone reports whether err means that the connection or the leader's term has ended. A sealed lease has the same code.

@@ -710,7 +710,7 @@ func (w *world) outage() (pauses []time.Duration) {
 }
 
 func TestPauseDuringAnOutageFollowsTheSizeOfTheCluster(t *testing.T) {
-	for told, want := range map[time.Duration]time.Duration{0: quickRetry, 2 * time.Second: 2 * time.Second, time.Hour: maxRetry} {
+	for told, want := range map[time.Duration]time.Duration{0: quickRetry, 2 * time.Second: 2500 * time.Millisecond, time.Hour: maxRetry} {
 		withSession(t, func(w *world) {
 			w.opening = func(l *link) error {
 				welcome := &agentv1.Welcome{RenewEvery: durationpb.New(renewEvery), MaxReconnectDelay: durationpb.New(told)}

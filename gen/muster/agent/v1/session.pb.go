@@ -1657,7 +1657,7 @@ type Welcome struct {
 	// If true, the agent must next send the list of its pods, in a LocalPods message. The coordinator sends no assignments
 	// until then.
 	AskLocalPods bool `protobuf:"varint,9,opt,name=ask_local_pods,json=askLocalPods,proto3" json:"ask_local_pods,omitempty"`
-	// The longest time that the agent sleeps while it cannot reach a coordinator. It grows with the number of nodes.
+	// The time over which agents spread their return to a leader. It grows with the number of nodes.
 	MaxReconnectDelay *durationpb.Duration `protobuf:"bytes,10,opt,name=max_reconnect_delay,json=maxReconnectDelay,proto3" json:"max_reconnect_delay,omitempty"`
 	// During a rotation, the key that will replace gossip_key. The agent must accept messages with either key.
 	NextGossipKey []byte `protobuf:"bytes,11,opt,name=next_gossip_key,json=nextGossipKey,proto3" json:"next_gossip_key,omitempty"`
