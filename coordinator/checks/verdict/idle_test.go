@@ -23,8 +23,8 @@ func tickAll(t *Table, now time.Time) {
 	}
 	for _, node := range t.nodes {
 		node.idleVotes = 0
-		t.judge(node, now)
 	}
+	t.judgeNodes(now)
 	t.Reassign(now)
 }
 

@@ -60,25 +60,31 @@ func (v *voteState) contradictedBy(other *voteState) bool {
 	return !other.cause.Time.Before(v.since) && !v.cause.Time.Before(later(other.since, other.node.Connected))
 }
 
-// judge decides whether a node is suspect, and resets its counts.
-func (t *Table) judge(node *nodeState, now time.Time) {
-	node.agreed += node.idleVotes
-	if node.outvoted > 0 && 3*node.outvoted >= node.agreed {
-		node.lastDoubt = now
+// judgeNodes decides which nodes are suspect, and resets their counts. It cancels outages last, so the order of the nodes has no effect.
+func (t *Table) judgeNodes(now time.Time) {
+	var newSuspects []*nodeState
+	for _, node := range t.nodes {
+		node.agreed += node.idleVotes
+		if node.outvoted > 0 && 3*node.outvoted >= node.agreed {
+			node.lastDoubt = now
+		}
+		switch {
+		case !node.suspect() && len(node.outvotedHosts) == suspectHosts && node.outvoted >= node.agreed:
+			node.suspectSince = now
+			t.move(node)
+			newSuspects = append(newSuspects, node)
+		case node.suspect() && now.Sub(node.lastDoubt) >= clearAfter:
+			node.suspectSince = time.Time{}
+			node.cleared = true
+			t.move(node)
+		}
+		node.agreed = 0
+		node.outvoted = 0
+		node.outvotedHosts = nil
 	}
-	switch {
-	case !node.suspect() && len(node.outvotedHosts) == suspectHosts && node.outvoted >= node.agreed:
-		node.suspectSince = now
-		t.move(node)
+	for _, node := range newSuspects {
 		t.cancelOutages(node, now)
-	case node.suspect() && now.Sub(node.lastDoubt) >= clearAfter:
-		node.suspectSince = time.Time{}
-		node.cleared = true
-		t.move(node)
 	}
-	node.agreed = 0
-	node.outvoted = 0
-	node.outvotedHosts = nil
 }
 
 // cancelOutages takes back the recent outages that needed the vote of a new suspect.

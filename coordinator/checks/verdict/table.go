@@ -375,8 +375,6 @@ func (t *Table) Tick(now time.Time) {
 			target.tally()
 		}
 	}
-	for _, node := range t.nodes {
-		t.judge(node, now)
-	}
+	t.judgeNodes(now)
 	t.Reassign(now)
 }
