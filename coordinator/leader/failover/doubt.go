@@ -54,7 +54,7 @@ func (in *Input) grace() time.Duration {
 // excused reports whether the node may be waiting for the coordinator. Its silence and the expiry of its lease then prove nothing.
 // Only a starved or isolated coordinator excuses a node for longer than maxReconnectWait.
 func (n *node) excused(s *Signals, in *Input) bool {
-	if n.verdict == spec.VerdictLost || in.Now-max(n.lastSeen, in.isolatedAt) >= maxReconnectWait {
+	if n.verdict == spec.VerdictLost || in.Now-max(n.lastSeen, in.impairedAt) >= maxReconnectWait {
 		return false
 	}
 	return in.doubt || s.Resumed && !s.LeaseExpired || n.othersReconnecting(in, in.grace())

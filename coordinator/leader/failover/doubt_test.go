@@ -154,6 +154,28 @@ func TestWitnessesConvinceAStarvedCoordinator(t *testing.T) {
 	})
 }
 
+// The agent cannot renew for a while, and then it stops. The coordinator is starved all the time.
+func TestStarvedCoordinatorCountsTheAgentGraceFromTheGuardsFirstReport(t *testing.T) {
+	f := newFleet(5, 3)
+	f.loopLag = 400 * ms
+	f.silent["n1"] = true
+	runFor := func(d time.Duration) {
+		for end := f.now + d; f.now < end; {
+			f.tick(500 * ms)
+		}
+	}
+	runFor(3 * grace)
+	f.node("n1").Connected, f.node("n1").Guard = false, GuardAgentDown
+	runFor(grace - sec)
+	if len(f.plan.Evacuate) > 0 {
+		t.Errorf("within the grace: %v", f.plan.Evacuate)
+	}
+	runFor(2 * sec)
+	if f.plan.Evacuate["n1"] == "" {
+		t.Errorf("after the grace: %s, and its pods stay", f.node("n1").Stored)
+	}
+}
+
 // Each agent resumes its session within 5 s of a takeover. Later, it stops renewing for up to 8 s during its full sync.
 func TestNodesStayReadyUntilAllHaveSynced(t *testing.T) {
 	forBusyFleets(t, func(f *busyFleet) {

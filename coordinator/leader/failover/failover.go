@@ -95,8 +95,9 @@ type Input struct {
 	// reachable counts the nodes that the coordinator can reach, except those on its own machine. A node counts if it renews its
 	// lease on time, or if its machine responds but the agent is down.
 	reachable int
-	// isolatedAt is a copy of Tracker.isolatedAt.
-	isolatedAt time.Duration
+	// isolatedAt is a copy of Tracker.isolatedAt. impairedAt is when the coordinator was last isolated or starved. In both cases, healthy
+	// nodes cannot renew their leases.
+	isolatedAt, impairedAt time.Duration
 	// lastReconnect is a copy of Tracker.lastReconnect.
 	lastReconnect time.Duration
 	// starved and doubt are the results of doubt.observeLag and doubt.update.
@@ -134,9 +135,11 @@ type Tracker struct {
 	nodes map[string]*node
 	// startedAt is the time of the first call of Decide.
 	startedAt time.Duration
-	// isolatedAt is when the coordinator was last starved or cut off from most nodes, on the monotonic clock. If a node was silent
+	// isolatedAt is when the coordinator was last cut off from most nodes, on the monotonic clock. If a node was silent
 	// before this time, the coordinator may be at fault. The first call of Decide also sets isolatedAt.
 	isolatedAt time.Duration
+	// starvedAt is when doubt.observeLag last reported true.
+	starvedAt time.Duration
 	// isolated is the latest result of isIsolated. It stays false until resumedUntil.
 	isolated bool
 	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage.

@@ -42,9 +42,11 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	// Another coordinator shows that the network works, even before the agent on its machine has found this leader.
 	in.reachable = max(in.reachable, min(in.Coordinators, in.machines))
 	t.isolated = in.Now >= t.resumedUntil && isIsolated(in)
-	// Treat starvation of the coordinator like a failure of its network. In both cases, healthy nodes cannot renew their leases.
-	if t.isolated || in.starved {
+	if t.isolated {
 		t.isolatedAt = in.Now
+	}
+	if in.starved {
+		t.starvedAt = in.Now
 	}
 	if reconnected && quiet {
 		t.lastReconnect = in.Now
@@ -56,6 +58,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	}
 	in.doubt = t.doubt.update(in, late, returned)
 	in.lastReconnect, in.isolatedAt = t.lastReconnect, t.isolatedAt
+	in.impairedAt = max(t.isolatedAt, t.starvedAt)
 	return reconnected
 }
 
@@ -91,6 +94,9 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	n.lastSeen, n.renewed = max(n.lastSeen, s.LastSeen), max(n.renewed, s.LastSeen)
 	if !in.starved && n.verdict == spec.VerdictReady { // lasting lag must not hide a dead node from the polls
 		n.lastSeen = min(in.Now, n.lastSeen+in.Lag)
+	}
+	if in.starved && n.verdict != spec.VerdictAgentDown && !n.graceExpired {
+		n.lastSeenRunning = in.Now
 	}
 	n.member = s.Member
 	return n

@@ -35,7 +35,8 @@ type node struct {
 	lostInOutage bool
 	// graceExpired is true if the node is Lost because its agent was down for longer than Input.AgentGrace.
 	graceExpired bool
-	// lastSeenRunning is the last monotonic time at which a poll found the agent running but not renewing its lease.
+	// lastSeenRunning is the last monotonic time at which a poll found the agent running but not renewing its lease. A starved
+	// coordinator assumes that the agent runs until the guard reports otherwise.
 	lastSeenRunning time.Duration
 	// lastSeenDown is the last monotonic time at which a poll found the agent down.
 	lastSeenDown time.Duration
@@ -131,7 +132,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		return spec.VerdictLost, why + ", the machine is up but muster is not running on it", true
 	case !cutOff && s.Guard == GuardSilent && witnessed && !sharesOverload:
 		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or its witnesses (%d)", why, silent), true
-	case s.LeaseExpired && !excused && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+reconnectWait:
+	case s.LeaseExpired && !excused && s.Guard != GuardUnknown && in.Now-in.impairedAt >= in.LeaseTTL+reconnectWait:
 		if cutOff && n.lastSeenDown > 0 && in.Now-n.lastSeenDown < reconnectWait && (n.verdict != spec.VerdictLost || n.graceExpired) {
 			return spec.VerdictAgentDown, why + ", the agent is starting", true // the lease has expired while it was down
 		}
