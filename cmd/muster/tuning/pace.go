@@ -10,8 +10,8 @@ import (
 const (
 	// paceInterval is how often a coordinator chooses GOGC after its startup.
 	paceInterval = 5 * time.Second
-	// These are the GOGC values of a large heap that grows, and of one that rests.
-	growthGCPercent, restGCPercent = 10, 15
+	// leanGCPercent is the GOGC value of a large heap that grows or rests. Lower values save little more, and double the CPU time.
+	leanGCPercent = 25
 	// minLeanHeap is the size of a large heap, in bytes. A smaller one would save too little.
 	minLeanHeap = 64 << 20
 	// maxLeanGoroutines is the number of goroutines per CPU above which the heap is not kept lean. That is about 700 agents. With more,
@@ -50,16 +50,15 @@ func (p *pacer) observe(live, allocated uint64, goroutines int) (percent int, re
 		return takeoverGCPercent, false
 	}
 	resting := recent < live/16
-	growing := live > p.average+p.average/32
+	growing := recent > live/4 && live > p.average+p.average/32
 	if live < minLeanHeap || goroutines > maxLeanGoroutines || !resting && !growing {
 		return steadyGCPercent, false
 	}
-	if !resting {
-		return growthGCPercent, false
+	if resting {
+		release = p.burst > live
+		p.burst = 0
 	}
-	release = p.burst > live
-	p.burst = 0
-	return restGCPercent, release
+	return leanGCPercent, release
 }
 
 // pace applies the pacer's decision, and runs again after paceInterval.

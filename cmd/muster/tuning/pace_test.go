@@ -25,14 +25,15 @@ func TestOnlyALargeHeapThatGrowsOrRestsIsKeptLean(t *testing.T) {
 	}
 	phase("a small heap grows", 3, 10, 200, steadyGCPercent, 0)
 	phase("a small heap rests", 100, 0, 1, steadyGCPercent, 0)
-	phase("a large heap grows", 20, 10, 200, growthGCPercent, 0)
-	phase("it rests", 100, 0, 10, restGCPercent, 1)
+	phase("a large heap grows", 20, 10, 200, leanGCPercent, 0)
+	phase("a light load right after the growth", 1, 0, 20, steadyGCPercent, 0)
+	phase("it rests", 100, 0, 10, leanGCPercent, 1)
 	phase("a short, light load", 1, 0, 20, steadyGCPercent, 0)
-	phase("rest after the short load", 1, 0, 10, restGCPercent, 0)
+	phase("rest after the short load", 1, 0, 10, leanGCPercent, 0)
 	p.takeover = takeoverIntervals
 	phase("a takeover", takeoverIntervals-1, 10, 200, takeoverGCPercent, 0)
 	phase("load after the takeover", 2, 0, 200, steadyGCPercent, 0)
-	phase("rest after the takeover", 100, 0, 10, restGCPercent, 1)
+	phase("rest after the takeover", 100, 0, 10, leanGCPercent, 1)
 	goroutines = maxLeanGoroutines + 1
 	phase("growth with many agents per CPU", 20, 10, 200, steadyGCPercent, 0)
 }
