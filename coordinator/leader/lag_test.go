@@ -3,6 +3,7 @@ package leader
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -71,6 +72,22 @@ func TestALateLeaderPollsLittleAndStillFindsADeadNode(t *testing.T) {
 			}
 		}
 		w.mustHaveEvent("CoordinatorLate")
+	})
+}
+
+func TestALeaderThatIsLateAgainAndAgainStoresOneEvent(t *testing.T) {
+	lead(t, 3, func(w *world) {
+		for range 4 {
+			w.leader.lag.beat()
+			time.Sleep(5 * time.Second)
+			for range time.Minute / maxBeatGap * 2 {
+				w.leader.lag.beat()
+				time.Sleep(maxBeatGap / 2)
+			}
+		}
+		if count := strings.Count(fmt.Sprint(w.events()), "CoordinatorLate"); count != 1 {
+			t.Errorf("%d events: %q", count, w.events())
+		}
 	})
 }
 

@@ -37,6 +37,8 @@ type loop struct {
 	totalLag time.Duration
 	// rest is the minimum pause after the last pass. See restFactor.
 	rest time.Duration
+	// nextLateEvent is the monotonic time from which the event CoordinatorLate may be recorded again.
+	nextLateEvent time.Duration
 	// reconciled lets the leader loop skip reconcile while the store is unchanged. It is the view of the store that the last
 	// call of reconcile used. It is nil if work remains, for example after a failed write.
 	reconciled *store.View

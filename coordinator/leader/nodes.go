@@ -42,6 +42,9 @@ func statusKey(node string) store.Key { return store.Key{Family: store.NodeStatu
 // clusterRef is the object of the events that concern all nodes.
 var clusterRef = spec.ObjectRef{Kind: "Node", Name: "cluster"}
 
+// lateEventInterval is the minimum time between two events CoordinatorLate. Each of them is more work for an overloaded leader.
+const lateEventInterval = 10 * time.Minute
+
 // scanNodes updates t.plan and starts the polls that it asks for.
 func (t *loop) scanNodes(now, lag time.Duration) {
 	began := t.cfg.Now()
@@ -68,7 +71,10 @@ func (t *loop) scanNodes(now, lag time.Duration) {
 	case t.plan.Overloaded && !was.Overloaded:
 		const message = "The coordinator or many nodes are late: a node is Lost only if its guard or other nodes confirm it"
 		t.deps.Log.Warn("the coordinator may be overloaded: silent nodes get extra time", "lag", lag)
-		t.deps.Events.Record(clusterRef, spec.EventWarning, "CoordinatorLate", message)
+		if now >= t.nextLateEvent {
+			t.nextLateEvent = now + lateEventInterval
+			t.deps.Events.Record(clusterRef, spec.EventWarning, "CoordinatorLate", message)
+		}
 	case was.Overloaded && !t.plan.Overloaded:
 		t.deps.Log.Info("silent nodes no longer get extra time")
 	}
