@@ -9,7 +9,6 @@ import (
 	"io"
 	"net"
 	"os/signal"
-	"runtime"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -114,19 +113,8 @@ type measurement struct {
 	RenewalGap time.Duration
 }
 
-// agentsGCPercent is GOGC for the simulated agents. Unlike real agents, they share CPUs with the coordinator. A high value makes
-// garbage collection rare, which leaves more CPU time for the coordinator.
-const agentsGCPercent = 400
-
-// pauseGC disables garbage collection for the rest of the test. With 5,000 agents, a collection delays lease renewals by a second.
-//
-// A collection still runs if the process reaches a memory limit. That limit is at least a third of the machine's memory.
-func pauseGC() {
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	debug.SetMemoryLimit(max(int64(m.Sys)*2, harness.ThisMachine().MemoryBytes/3)) //nolint:gosec // memory sizes fit in int64
-	debug.SetGCPercent(-1)
-}
+// ingestGCPercent is the simulator's GOGC with Config.IngestOnly. A high value leaves more CPU time for the coordinator.
+const ingestGCPercent = 400
 
 // RunAgents implements the child process that runs the simulated agents. Its input is a job, and its output is a stream of
 // measurements.
@@ -138,7 +126,11 @@ func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 		return err
 	}
 	defer cancel()
-	debug.SetGCPercent(agentsGCPercent)
+	debug.SetGCPercent(ingestGCPercent)
+	if !j.IngestOnly { // with 5,000 agents, a collection delays renewals by a second, so only a lack of memory may start one
+		debug.SetMemoryLimit(harness.ThisMachine().MemoryBytes / 3)
+		debug.SetGCPercent(-1)
+	}
 	enc := json.NewEncoder(out)
 	f := &fleet{job: &j, label: rand.Text(), updates: more, send: func(s agentsMessage) error { return enc.Encode(s) }}
 	err = f.run(ctx)

@@ -78,9 +78,6 @@ func (f *fleet) runPhases(ctx context.Context) (err error) {
 
 // prepare adds the followers, and waits for a steady state.
 func (f *fleet) prepare(ctx context.Context) error {
-	if !f.job.IngestOnly {
-		pauseGC()
-	}
 	if f.job.Coordinators > 1 {
 		if err := f.ask(ctx, agentsMessage{AddFollowers: true}); err != nil {
 			return err
