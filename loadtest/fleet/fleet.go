@@ -109,7 +109,8 @@ func New(cfg Config) (*Test, error) {
 		harness.CheckRange("probes", cfg.Probes, 1, maxProbesPerPod), harness.CheckRange("runs", cfg.Runs, 1, harness.MaxRuns),
 		harness.CheckRange("period", cfg.Period, harness.MinPeriod, harness.MaxPeriod),
 		harness.CheckRange("duration", cfg.Duration, time.Second, harness.MaxDuration),
-		harness.CheckRange("warm-up", cfg.Warmup, 0, harness.MaxDuration), harness.CheckRange("lease", cfg.LeaseTTL, fence.MinTTL, fence.MaxTTL))
+		harness.CheckRange("warm-up", cfg.Warmup, 0, harness.MaxDuration),
+		harness.CheckRange("lease-ttl", cfg.LeaseTTL, fence.MinTTL, fence.MaxTTL))
 	switch {
 	case err != nil:
 		return nil, err
@@ -123,7 +124,7 @@ func New(cfg Config) (*Test, error) {
 	case files.Cur < needFiles:
 		return nil, fmt.Errorf("%d agents need %d open files, and the limit is %d: raise it with \"ulimit -n\"", cfg.Agents, needFiles, files.Cur)
 	case cfg.Throttle > 0 && !cfg.restarts():
-		return nil, errors.New("throttle: needs all phases, and coordinators that the test starts")
+		return nil, errors.New("throttle: can't be used with --ingest-only or a running coordinator")
 	case cfg.Cores > 0 && cfg.External != nil:
 		return nil, errors.New("cores: can't pin a coordinator that is already running")
 	case cfg.External != nil:
@@ -290,7 +291,7 @@ func (o *outcome) phase(cfg *Config, warmUp bool) string {
 	case !cfg.IngestOnly && o.churned == nil:
 		return "churn"
 	}
-	return "restart"
+	return takeoverPhase
 }
 
 // restart follows the kill of the leader. If that was the only coordinator, restart starts a new one with the same data and address.

@@ -204,13 +204,13 @@ func TestRejectsInvalidConfig(t *testing.T) {
 			c.Pods = 501
 			c.Probes = 3
 		},
-		"1000000 prob":    func(c *Config) { c.Agents, c.Pods = 10_000, 100 },
-		"period 99ms":     func(c *Config) { c.Period = 99 * time.Millisecond },
-		"duration 1ms":    func(c *Config) { c.Duration = time.Millisecond },
-		"warm-up -1s":     func(c *Config) { c.Warmup = -time.Second },
-		"cores 4096":      func(c *Config) { c.Cores = 4096 },
-		"throttle: needs": func(c *Config) { c.Throttle = time.Second },
-		"runs 101":        func(c *Config) { c.Runs = 101 },
+		"1000000 prob":  func(c *Config) { c.Agents, c.Pods = 10_000, 100 },
+		"period 99ms":   func(c *Config) { c.Period = 99 * time.Millisecond },
+		"duration 1ms":  func(c *Config) { c.Duration = time.Millisecond },
+		"warm-up -1s":   func(c *Config) { c.Warmup = -time.Second },
+		"cores 4096":    func(c *Config) { c.Cores = 4096 },
+		"--ingest-only": func(c *Config) { c.Throttle = time.Second },
+		"runs 101":      func(c *Config) { c.Runs = 101 },
 	} {
 		cfg := ingestConfig()
 		change(&cfg)

@@ -64,7 +64,7 @@ func (r *Result) Table() [][]string {
 		rows = append(rows, []string{"note", "the coordinator did not ingest all offered results", ""})
 	}
 	if r.Interrupted {
-		rows = append(rows, []string{"note", "ended early", ""})
+		rows = append(rows, []string{"note", "ended early: the figures cover only the completed phases", ""})
 	}
 	if r.Resilience != nil {
 		rows = append(rows, r.resilienceRows()...)
@@ -95,8 +95,8 @@ func (r *Result) resilienceRows() [][]string {
 		if c.CPUCores != nil {
 			busy = fmt.Sprintf("%.2f CPUs", *c.CPUCores)
 		}
-		add("churn", "%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, watch latency %s, settled after %.0fms",
-			c.Replaced, c.Offered, c.Cuts, busy, c.Writes, c.ChangeToWatcher.text(), c.Settled)
+		add("churn", "%d of %d pods replaced, %d connections cut, settled after %.0fms", c.Replaced, c.Offered, c.Cuts, c.Settled)
+		add("  cost", "%s, %.0f writes/s, watch latency %s", busy, c.Writes, c.ChangeToWatcher.text())
 		if c.RolloutTime != nil {
 			add("rollout", "%d pods of a Deployment replaced in %.0fms", c.RolloutPods, *c.RolloutTime)
 		}
@@ -105,15 +105,11 @@ func (r *Result) resilienceRows() [][]string {
 		}
 	}
 	if s := r.Restart; s != nil {
-		what := "coordinator restart"
-		if r.Coordinators > 1 {
-			what = "takeover"
-		}
-		add(what, "serving after %.0fms, verdicts %s, watcher up to date after %.0fms, leases renewed after %.0fms, synced after %.0fms",
-			s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck, s.LastSync)
-		extra = append(extra,
-			[]string{"flips", fmt.Sprintf("%d probes, %d nodes; %d late acknowledgements, %d late verdicts, %d missing verdicts",
-				s.Flips, s.NodeFlips, s.LateAcks, s.LateVerdicts, s.Missing), strconv.Itoa(s.Watches) + " watches"})
+		add("takeover", "1 of %d coordinators killed, lease TTL %gs", r.Coordinators, r.LeaseTTL)
+		add("  agents", "leases renewed after %.0fms (%d late), new sessions after %.0fms", s.LastAck, s.LateAcks, s.LastSync)
+		add("  API", "serving after %.0fms, verdicts %s", s.ServingAfter, correctText(s.CorrectAfter))
+		add("  watcher", "up to date after %.0fms; %d flipped, %d late and %d missing verdicts",
+			s.LastVerdict, s.Flips, s.LateVerdicts, s.Missing)
 	}
 	if r.External != nil {
 		add("skipped", "connection cuts, rollout, node loss and restart, because the coordinator is external")
@@ -124,6 +120,9 @@ func (r *Result) resilienceRows() [][]string {
 	add("healthy nodes", "%s", r.Harm.text())
 	for _, f := range r.Failures {
 		add("failed", "%s", f)
+	}
+	if len(r.Failures) == 0 && !r.Interrupted {
+		add("passed", "all phases")
 	}
 	add("note", "simulated agents don't gossip, vote on checks, report usage or run containers")
 	return extra

@@ -26,7 +26,8 @@ agents in another process. They have real certificates, sessions and leases, but
 
 Healthy nodes must keep their leases, their pods and the verdict Ready. Each phase has a time limit. A run is invalid
 if the simulator waits more than 600ms for a CPU. A failed or invalid run exits with status 1, and keeps the logs of
-the coordinators. Vary --lease-ttl to find the value that your fleet needs.
+the coordinators. Vary --lease-ttl to find the value that your fleet needs. The default test takes about two minutes
+on two cores. docs/scale.md explains the result.
 With --ingest-only, there is one phase instead: results arrive and verdicts change for --duration.
 
 results_per_second is the coordinator's own count. Results arrive once per second, so short runs are imprecise.
@@ -49,7 +50,7 @@ func fleetCommand(o *Options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "fleet", Args: cobra.NoArgs, Short: "Measure how a coordinator ingests results and recovers, with simulated agents",
 		Long: fleetHelp,
-		Example: `  muster loadtest fleet --agents 1000 --report fleet.html
+		Example: `  muster loadtest fleet --agents 1000 --coordinators 3 --report fleet.html
   muster loadtest fleet --agents 2000 --pods 2 --coordinators 3 --throttle 30s
   muster loadtest fleet --ingest-only --agents 50 --pods 100 --period 100ms --cores 1
   muster loadtest fleet --agents 100 --context staging`,
