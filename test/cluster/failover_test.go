@@ -260,7 +260,7 @@ func (c *Cluster) instances(selector string) string {
 
 func TestAgentRestartDoesNotDisruptPods(t *testing.T) {
 	t.Parallel()
-	c := Start(t, 2)
+	c := Start(t, 2, WithLease(10*time.Second, 10*time.Second))
 	c.Apply(sleepers("calm", 4))
 	c.Eventually(30*time.Second, "4 pods are ready", func() bool { return c.running("app=calm", 4) })
 	before := c.instances("app=calm")
@@ -271,7 +271,7 @@ func TestAgentRestartDoesNotDisruptPods(t *testing.T) {
 		}
 		p.Wait(t, 10*time.Second)
 		c.StartAgent("node-1")
-		c.Throughout(8*time.Second, "pods are unchanged: "+before, func() bool { return c.instances("app=calm") == before })
+		c.Throughout(c.LeaseTTL+3*time.Second, "pods are unchanged: "+before, func() bool { return c.instances("app=calm") == before })
 	}
 }
 

@@ -109,7 +109,7 @@ func (m *mirror) equalsList(ctx context.Context) bool {
 
 func TestWatcherSurvivesCoordinatorKills(t *testing.T) {
 	t.Parallel()
-	c := Start(t, 2)
+	c := Start(t, 2, WithLease(time.Minute, time.Minute))
 	files, err := os.MkdirTemp("/var/tmp", "muster-verdicts-") // pods can't see the host's /tmp
 	if err != nil {
 		t.Fatal(err)

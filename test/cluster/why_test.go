@@ -29,7 +29,7 @@ func (s *diagnosis) has(kind, text string) bool {
 
 func TestWhyDiagnosesPodsAcrossAgentRestart(t *testing.T) {
 	t.Parallel()
-	c := Start(t, 1)
+	c := Start(t, 1, WithLease(time.Minute, time.Minute))
 	c.Apply(`apiVersion: v1
 kind: Pod
 metadata:
