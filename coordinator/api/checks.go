@@ -28,7 +28,7 @@ const defaultCheckResults, maxCheckResults = 50, 2000
 // checks returns the standard methods of Checks. Their status is computed from the votes in memory.
 func (a *API) checks() *resource {
 	return &resource{
-		API: a, kind: kind.Check, warn: a.checkProblems, keepsSpec: a.keepsCheckSpec, beforeWrite: keepPause,
+		API: a, kind: kind.Check, warn: a.checkProblems, keepsSpec: a.keepsCheckSpec, beforeWrite: keepPause, afterWrite: warnOfLostHistory,
 		withStatus: func(_ *store.View, object spec.Object) kind.Message {
 			c := object.(*spec.Check)
 			targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *spec.CheckTarget) bool { return g.CheckUID != c.UID })
@@ -54,6 +54,25 @@ func keepPause(req kind.Request, old, object spec.Object, _ *kind.Response) {
 		maps.Copy(annotations, m.Annotations)
 		m.Annotations = annotations
 	}
+}
+
+// warnOfLostHistory warns about an edit that deletes the history of targets; see verdict.Table.SetCheck.
+func warnOfLostHistory(_ kind.Request, old, object spec.Object, resp *kind.Response) {
+	if old == nil {
+		return
+	}
+	before, after := old.(*spec.Check).Spec.Targets, object.(*spec.Check).Spec.Targets
+	removed := slices.DeleteFunc(slices.Clone(before), func(url string) bool { return slices.Contains(after, url) })
+	replaced := len(removed) == 1 && len(before) == len(after)
+	if len(removed) == 0 || replaced {
+		return
+	}
+	what := removed[0]
+	if len(removed) > 1 {
+		what += fmt.Sprintf(" and %d more", len(removed)-1)
+	}
+	resp.Warnings = append(resp.Warnings,
+		"spec.targets: this edit deletes the history of "+what+"; an edit that replaces only one URL by another keeps it")
 }
 
 // checkProblems returns the errors and warnings about a check that depend on other objects.

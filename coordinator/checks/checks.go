@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -69,6 +70,8 @@ type Checks struct {
 	// synced has a view of each family at the last sync. The views contain nothing else, so they keep little memory alive.
 	synced  map[store.Family]*store.View
 	streams map[string]*stream
+	// recordedURLs is the result of the function of that name at the start, without the checks that the table has got since.
+	recordedURLs map[string][]string
 	// staleNodes has the nodes whose stream has opened or closed since the last sync.
 	staleNodes map[string]bool
 	// outposts has the last time at which each outpost had a stream, or else when this coordinator first saw it.
@@ -106,6 +109,7 @@ func New(deps Deps) *Checks {
 		Mutex: &c.mu, Record: c.recordLocked, Commit: deps.Store.Commit, Log: deps.Log.With("records", "verdicts of checks"),
 	})
 	c.loadGaps()
+	c.recordedURLs = recordedURLs(deps.Cache.View())
 	c.table = verdict.New(c.gaps)
 	return c
 }
@@ -276,10 +280,18 @@ func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time
 		_, revision, _ := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: name.Namespace, Name: secret})
 		secretRevisions = append(secretRevisions, revision)
 	}
-	c.table.SetCheck(check, fmt.Sprint(secretRevisions), func(url string) *spec.TargetRecord {
+	stored := func(url string) *spec.TargetRecord {
 		record, _, _ := store.Get[*spec.TargetRecord](view, recordKey(verdict.TargetID{Check: name, URL: url}))
 		return record
-	}, now)
+	}
+	// The previous leader may have stopped between an edit and the write of its records. Repeating the edit then keeps the history.
+	if urls := c.recordedURLs[check.UID]; urls != nil && !slices.Equal(slices.Sorted(slices.Values(check.Spec.Targets)), urls) {
+		before := *check
+		before.Spec.Targets = urls
+		c.table.SetCheck(&before, "", stored, now)
+	}
+	delete(c.recordedURLs, check.UID)
+	c.table.SetCheck(check, fmt.Sprint(secretRevisions), stored, now)
 }
 
 // publishLocked passes the table's changes to the streams, the watches and the writer of records.

@@ -45,6 +45,18 @@ func CheckOf(key store.Key) spec.ObjectName {
 	return key.ObjectName()
 }
 
+// recordedURLs returns the sorted URLs that have a stored record, by the UID of their check.
+func recordedURLs(view *store.View) map[string][]string {
+	urls := map[string][]string{}
+	for record := range store.AllOf[*spec.TargetRecord](view, store.CheckStates) {
+		urls[record.CheckUID] = append(urls[record.CheckUID], record.Target)
+	}
+	for _, list := range urls {
+		slices.Sort(list)
+	}
+	return urls
+}
+
 // writeRecords stores the changed records until ctx ends, and then makes a last attempt.
 func (c *Checks) writeRecords(ctx context.Context) {
 	c.Do(func(table *verdict.Table, _ time.Time) {
@@ -77,10 +89,10 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest
 }
 
-// fit drops the oldest votes of a record until it has at most maxRecordBytes.
+// fit drops the oldest votes and previous URLs of a record until it has at most maxRecordBytes.
 func fit(record *spec.TargetRecord) *spec.TargetRecord {
-	for i := range record.Transitions {
-		if record.Transitions[i].Votes == nil {
+	for i, transition := range record.Transitions {
+		if transition.Votes == nil && !transition.URLChanged {
 			continue
 		}
 		if wire.TargetRecordSize(record) <= maxRecordBytes {
@@ -88,6 +100,9 @@ func fit(record *spec.TargetRecord) *spec.TargetRecord {
 		}
 		record.Transitions = slices.Clone(record.Transitions)
 		record.Transitions[i].Votes = nil
+		if transition.URLChanged {
+			record.Transitions[i].Message = ""
+		}
 	}
 	return record
 }

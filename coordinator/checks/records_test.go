@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // inject applies a fault to all writes of the coordinator.
@@ -83,6 +85,47 @@ func TestFlushAndStopStoreAllTargetsEvenIfTheyFlap(t *testing.T) {
 		f.fail(false)
 		f.stop()
 		wantAll(spec.CheckUp)
+	})
+}
+
+func TestAChangedURLKeepsItsHistoryEvenIfTheLeaderStopsBeforeItsWrite(t *testing.T) {
+	for _, stops := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			f := start(t, "n1")
+			f.apply()
+			f.fail(true)
+			f.fail(false)
+			edited := newCheck(func(c *spec.Check) { c.Spec.Targets[0] += "health" })
+			if stops {
+				f.stop()
+			}
+			f.put(shopKey, edited)
+			if stops {
+				f.startCoordinator()
+			}
+			f.sleep(3 * time.Second)
+			records := slices.Collect(store.AllOf[*spec.TargetRecord](f.cache.View(), store.CheckStates))
+			if len(records) != 1 || records[0].Target != edited.Spec.Targets[0] || len(records[0].Transitions) < 4 {
+				t.Fatalf("stops is %t: stored %+v", stops, records)
+			}
+			if got := records[0].Transitions; got[1].Verdict != spec.CheckDown || !got[3].URLChanged {
+				t.Errorf("stops is %t: stored %+v", stops, got)
+			}
+		})
+	}
+}
+
+func TestARecordKeepsTheLatestPreviousURLsThatFit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1")
+		url := func(i int) string { return fmt.Sprintf("%s%0400d", shopURL, i) }
+		for i := range 40 {
+			f.apply(func(c *spec.Check) { c.Spec.Targets[0] = url(i) })
+		}
+		record := slices.Collect(store.AllOf[*spec.TargetRecord](f.cache.View(), store.CheckStates))[0]
+		if size := wire.TargetRecordSize(record); size > maxRecordBytes || !strings.Contains(fmt.Sprint(record), url(30)) {
+			t.Errorf("%d bytes: %+v", size, record)
+		}
 	})
 }
 

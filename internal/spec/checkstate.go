@@ -139,7 +139,7 @@ const (
 	CheckUnknown CheckVerdict = "Unknown"
 )
 
-// CheckTransition is a change of a target's verdict, or of whether it is paused.
+// CheckTransition is a change of a target's verdict, of its URL, or of whether it is paused.
 type CheckTransition struct {
 	// Time is when the verdict began to hold. For Down, that is the first failed attempt of the vote that completed the quorum.
 	Time    time.Time
@@ -151,6 +151,8 @@ type CheckTransition struct {
 	Votes []NodeVote
 	// NotifyTime is when the alert about the transition was first delivered, or zero.
 	NotifyTime time.Time
+	// URLChanged means that an edit has replaced the URL. Earlier transitions are those of the previous one.
+	URLChanged bool
 }
 
 // CheckDay has the counters of a target for one UTC day.

@@ -784,6 +784,7 @@ func (c *decoding) pMusterv1CheckTransitionToSpecCheckTransition(source *v11.Che
 			}
 		}
 		specCheckTransition.NotifyTime = decodeTime(context, (*source).NotifyTime)
+		specCheckTransition.URLChanged = (*source).UrlChanged
 	}
 	return specCheckTransition
 }
@@ -3538,6 +3539,7 @@ func (c *encoding) specCheckTransitionToPMusterv1CheckTransition(source spec.Che
 		}
 	}
 	musterv1CheckTransition.NotifyTime = encodeTime(source.NotifyTime)
+	musterv1CheckTransition.UrlChanged = source.URLChanged
 	return &musterv1CheckTransition
 }
 func (c *encoding) specClaimTemplateToPMusterv1ClaimTemplate(source spec.ClaimTemplate) *v11.ClaimTemplate {

@@ -110,6 +110,24 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	}
 }
 
+func TestAnEditSaysWhenItDeletesHistory(t *testing.T) {
+	t.Parallel()
+	s, url, _ := checkShell(t)
+	apply := func(paths ...string) result {
+		targets := `["` + url + strings.Join(paths, `", "`+url) + `"]`
+		return s.runWith(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: shop}, spec: {targets: `+targets+`}}`, "apply", "-f", "-")
+	}
+	for _, paths := range [][]string{{"a"}, {"a", "b", "c"}, {"a", "d", "c"}} {
+		if a := apply(paths...); a.status != 0 || a.stderr != "" {
+			t.Errorf("%v: %+v", paths, a)
+		}
+	}
+	s.shows("probe history check/shop --changes", `Unknown,URLChanged +\S+/d +.*the URL was changed from \S+/b\n`)
+	if a := apply("e", "f", "c"); a.status != 0 || !strings.Contains(a.stderr, "deletes the history of "+url+"a and 1 more;") {
+		t.Errorf("two replaced URLs: %+v", a)
+	}
+}
+
 func TestWaitSeesEachVerdictOfAFlappingTarget(t *testing.T) {
 	t.Parallel()
 	s, url, status := checkShell(t)

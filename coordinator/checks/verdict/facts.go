@@ -24,7 +24,7 @@ type Facts struct {
 	Check *spec.Check
 	// State is the last transition, with the current reason and message.
 	State spec.CheckTransition
-	// Transitions is never empty. It and UnsteadySince are from the target's record.
+	// Transitions is never empty. It and UnsteadySince are from the target's record, without those of a previous URL.
 	Transitions   []spec.CheckTransition
 	UnsteadySince time.Time
 	// Rewound is when the times of a wrong clock were replaced, or zero. The true age of that state is unknown.
@@ -66,11 +66,14 @@ func (t *Table) Facts(id TargetID) *Facts {
 func (t *Table) factsOf(target *targetState) *Facts {
 	facts := &Facts{
 		ID: target.id(), Check: target.check.Check, State: target.current(), Rewound: target.rewound, Undecided: target.undecided.total,
-		Transitions: target.record.Transitions, UnsteadySince: target.record.UnsteadySince, Nodes: len(target.votes),
+		Transitions: sinceURLChange(&target.record), Nodes: len(target.votes),
 		Passing: target.count((*voteState).passes), Warning: target.count((*voteState).warns), Failing: target.count((*voteState).fails),
 		Errored: target.has((*voteState).errored),
 	}
 	facts.State.Reason, facts.State.Message = target.reason, target.message
+	if len(facts.Transitions) == len(target.record.Transitions) {
+		facts.UnsteadySince = target.record.UnsteadySince
+	}
 	if len(facts.Transitions) == 0 {
 		facts.Transitions = []spec.CheckTransition{facts.State}
 	}

@@ -5,11 +5,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
 const (
-	// maxTransitions limits the transitions of a record. Only the last explainedTransitions keep their votes and message.
+	// maxTransitions limits the transitions of a record. Only the last explainedTransitions keep their votes and message. A
+	// change of the URL keeps its message, which names the previous one.
 	maxTransitions, explainedTransitions = 50, 5
 	// KeptDays limits the daily counters of a record.
 	KeptDays = 90
@@ -42,6 +44,7 @@ func (t *Table) WithGaps(transitions []spec.CheckTransition) []spec.CheckTransit
 		if next == len(transitions) || transitions[next].Time.After(gap.To) {
 			added = append(added, transitions[next-1])
 			added[1].Time = gap.To
+			added[1].URLChanged = false
 		}
 		transitions = slices.Concat(transitions[:next], added, transitions[next:])
 	}
@@ -50,8 +53,9 @@ func (t *Table) WithGaps(transitions []spec.CheckTransition) []spec.CheckTransit
 
 // Flapping reports whether a target has had six transitions in the last ten minutes.
 func Flapping(record *spec.TargetRecord, now time.Time) bool {
-	count := len(record.Transitions)
-	return count >= flapTransitions && now.Sub(record.Transitions[count-flapTransitions].Time) < flapWindow
+	transitions := sinceURLChange(record)
+	count := len(transitions)
+	return count >= flapTransitions && now.Sub(transitions[count-flapTransitions].Time) < flapWindow
 }
 
 // current returns the last transition. Before the first one, a target is Unknown.
@@ -81,12 +85,12 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 	if dropped > 0 {
 		oldest := record.Transitions[0]
 		record.UnsteadySince = cmp.Or(record.UnsteadySince, oldest.Time)
-		if oldest.Paused || record.Transitions[1].Time.Sub(oldest.Time) >= SteadyAfter {
+		if oldest.Paused || record.Transitions[1].URLChanged || record.Transitions[1].Time.Sub(oldest.Time) >= SteadyAfter {
 			record.UnsteadySince = time.Time{}
 		}
 	}
 	record.Transitions = slices.Concat(record.Transitions[dropped:], []spec.CheckTransition{next})
-	if old := len(record.Transitions) - 1 - explainedTransitions; old >= 0 {
+	if old := len(record.Transitions) - 1 - explainedTransitions; old >= 0 && !record.Transitions[old].URLChanged {
 		record.Transitions[old].Votes, record.Transitions[old].Message = nil, ""
 	}
 	if verdict != was.Verdict {
@@ -95,6 +99,26 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 		target.decided = time.Time{} // a change of the pause must not be undone
 	}
 	t.publishRecord(target)
+}
+
+// inheritHistory gives a new target the record of the one that it replaces. The verdict starts again as Unknown.
+func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
+	target.record = previous.record
+	target.record.Target = target.url
+	target.reason = spec.CheckNoNodes
+	target.message = excerpt.Head("the URL was changed from "+previous.url, spec.MaxCheckMessage)
+	t.transition(target, spec.CheckUnknown, now.Before(target.check.pausedUntil), now)
+	target.record.Transitions[len(target.record.Transitions)-1].URLChanged = true
+}
+
+// sinceURLChange returns the transitions of a record's current URL. Only these may influence its verdict and its alerts.
+func sinceURLChange(record *spec.TargetRecord) []spec.CheckTransition {
+	for i, transition := range slices.Backward(record.Transitions) {
+		if transition.URLChanged {
+			return record.Transitions[i:]
+		}
+	}
+	return record.Transitions
 }
 
 // rewind moves those times of a record back that are in the future, so that the last one is now. They come from a clock that was ahead,

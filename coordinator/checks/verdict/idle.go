@@ -51,16 +51,16 @@ func (n *nodeState) expireChecks() {
 }
 
 // due reports whether time may have changed the idle targets of a check. While all votes arrive, that is about once per period.
-func (t *Table) due(check *checkState, now time.Time) bool {
-	clockSetBack := now.Before(t.ticked)
-	pauseEnded := t.ticked.Before(check.pausedUntil) && !now.Before(check.pausedUntil)
-	return now.After(check.idleUntil) || pauseEnded || clockSetBack
+func (c *checkState) due(ticked, now time.Time) bool {
+	clockSetBack := now.Before(ticked)
+	pauseEnded := ticked.Before(c.pausedUntil) && !now.Before(c.pausedUntil)
+	return now.After(c.idleUntil) || pauseEnded || clockSetBack
 }
 
 // activateDue activates the targets of all due checks.
 func (t *Table) activateDue(now time.Time) {
 	for _, check := range t.checks {
-		if t.due(check, now) {
+		if check.due(t.ticked, now) {
 			check.idleUntil = now.Add(check.voteLifetime())
 			for _, target := range check.targets {
 				t.setActive(target, true)

@@ -75,7 +75,7 @@ func (t *targetState) failureRatio() (mean float64) {
 // verdictSince returns when the current verdict began. A pause does not change it.
 func (t *targetState) verdictSince() time.Time {
 	first := t.current()
-	for _, transition := range slices.Backward(t.record.Transitions) {
+	for _, transition := range slices.Backward(sinceURLChange(&t.record)) {
 		if transition.Verdict != first.Verdict {
 			break
 		}

@@ -9,7 +9,7 @@ import (
 
 // lastKnown returns the target's latest verdict other than Unknown, or Unknown.
 func (t *targetState) lastKnown() spec.CheckVerdict {
-	for _, transition := range slices.Backward(t.record.Transitions) {
+	for _, transition := range slices.Backward(sinceURLChange(&t.record)) {
 		if transition.Verdict != spec.CheckUnknown {
 			return transition.Verdict
 		}

@@ -193,7 +193,8 @@ func (t *Table) RemoveNode(name string) {
 }
 
 // SetCheck adds or updates a valid check. secrets must change whenever a Secret of the check does. stored returns the stored record
-// of a target that is new to the Table, or nil. New targets get their nodes from Reassign.
+// of a target that is new to the Table, or nil. New targets get their nodes from Reassign. If the update replaces exactly one URL by
+// another, the new target keeps the history of the old one.
 func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url string) *spec.TargetRecord, now time.Time) {
 	check := t.checks[update.Key()]
 	if check == nil || check.UID != update.UID {
@@ -213,10 +214,12 @@ func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url str
 		removed[target.url] = target
 	}
 	check.targets = nil
+	var added []*targetState
 	for _, url := range slices.Sorted(slices.Values(update.Spec.Targets)) {
 		target := removed[url]
 		if target == nil {
 			target = newTarget(check, url, stored(url), now)
+			added = append(added, target)
 		}
 		delete(removed, url)
 		if outdated || target.handle == 0 { // reports with the old handle are for the old spec
@@ -230,6 +233,9 @@ func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url str
 		t.publish(target) // the check's labels may have changed
 	}
 	for _, target := range removed {
+		if len(removed) == 1 && len(added) == 1 {
+			t.inheritHistory(added[0], target, now)
+		}
 		t.drop(target)
 		t.publishRecord(target)
 	}
@@ -302,7 +308,7 @@ func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (Tar
 		t.trigger(target, func(other *voteState) bool { return other.reportsFailure() != vote.reportsFailure() })
 	}
 	onlyRenewed := vote.reported == vote.effective && vote.missing(target.check, target.check.idleUntil) == ""
-	if !onlyRenewed || t.active[target] || t.due(target.check, now) {
+	if !onlyRenewed || t.active[target] || target.check.due(t.ticked, now) {
 		t.evaluate(target, now)
 	}
 	return target.id(), true

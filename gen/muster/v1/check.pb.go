@@ -450,7 +450,8 @@ func (Vote) EnumDescriptor() ([]byte, []int) {
 // Check probes services that muster does not run. Several nodes probe each target, and a quorum of them decides.
 type Check struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Standard object metadata. The annotation muster.dev/pause-until pauses alerts and uptime until a time in RFC 3339 format.
+	// Standard object metadata. The annotation muster.dev/pause-until pauses alerts and uptime until a time in RFC 3339 format,
+	// and muster.dev/pause-reason may say why.
 	// An update with allow_missing keeps a running pause.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// What to probe, and from where.
@@ -2598,7 +2599,7 @@ func (x *CheckTarget) GetFailureRatio() float64 {
 	return 0
 }
 
-// CheckTransition is a change of a target's verdict, or of whether it is paused.
+// CheckTransition is a change of a target's verdict, of its URL, or of whether it is paused.
 type CheckTransition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// When the verdict began to hold. An outage begins with the first failed attempt of the vote that completed the quorum.
@@ -2614,7 +2615,9 @@ type CheckTransition struct {
 	// The votes at that time. They are kept for the last five transitions.
 	Votes []*NodeVote `protobuf:"bytes,6,rep,name=votes,proto3" json:"votes,omitempty"`
 	// When the alert about this transition was first delivered. It is unset if none was, and for the verdict Up.
-	NotifyTime    *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=notify_time,json=notifyTime,proto3" json:"notify_time,omitempty"`
+	NotifyTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=notify_time,json=notifyTime,proto3" json:"notify_time,omitempty"`
+	// Whether an edit has replaced the target's URL at this time. Earlier transitions are those of the previous URL.
+	UrlChanged    bool `protobuf:"varint,8,opt,name=url_changed,json=urlChanged,proto3" json:"url_changed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2696,6 +2699,13 @@ func (x *CheckTransition) GetNotifyTime() *timestamppb.Timestamp {
 		return x.NotifyTime
 	}
 	return nil
+}
+
+func (x *CheckTransition) GetUrlChanged() bool {
+	if x != nil {
+		return x.UrlChanged
+	}
+	return false
 }
 
 // CheckDay has the counters of a target for one UTC day.
@@ -4652,7 +4662,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\ahistory\x18\x0e \x01(\v2\x17.muster.v1.TargetRecordR\ahistory\x12=\n" +
 	"\fhistory_time\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\vhistoryTime\x12#\n" +
 	"\rfailure_ratio\x18\x10 \x01(\x01R\ffailureRatioB\t\n" +
-	"\a_uptime\"\xbe\x02\n" +
+	"\a_uptime\"\xdf\x02\n" +
 	"\x0fCheckTransition\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x121\n" +
 	"\averdict\x18\x02 \x01(\x0e2\x17.muster.v1.CheckVerdictR\averdict\x12.\n" +
@@ -4661,7 +4671,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x06paused\x18\x05 \x01(\bR\x06paused\x12)\n" +
 	"\x05votes\x18\x06 \x03(\v2\x13.muster.v1.NodeVoteR\x05votes\x12;\n" +
 	"\vnotify_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"notifyTime\"\x89\x01\n" +
+	"notifyTime\x12\x1f\n" +
+	"\vurl_changed\x18\b \x01(\bR\n" +
+	"urlChanged\"\x89\x01\n" +
 	"\bCheckDay\x12\x10\n" +
 	"\x03day\x18\x01 \x01(\x05R\x03day\x12-\n" +
 	"\x04down\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04down\x12<\n" +

@@ -25,7 +25,7 @@ func CheckReason(reason musterv1.CheckReason, message string) string {
 	if reason == musterv1.CheckReason_CHECK_REASON_UNSPECIFIED {
 		return excerpt.OneLine(message)
 	}
-	return wire.Text(reason) + ": " + excerpt.OneLine(message)
+	return strings.TrimSuffix(wire.Text(reason)+": "+excerpt.OneLine(message), ": ")
 }
 
 // CountVotes returns how many of a target's nodes have one of the votes.

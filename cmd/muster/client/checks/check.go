@@ -168,6 +168,9 @@ func History(ctx context.Context, o *command.Options, c *object.Client, name str
 			if t.GetPaused() {
 				verdict += ",Paused"
 			}
+			if t.GetUrlChanged() {
+				verdict += ",URLChanged"
+			}
 			rows = append(rows, []string{
 				t.GetTime().AsTime().Local().Format(time.DateTime), verdict, target, display.CheckReason(t.GetReason(), t.GetMessage()),
 			})

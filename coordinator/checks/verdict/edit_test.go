@@ -1,0 +1,79 @@
+package verdict
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func withTargets(urls ...string) func(*spec.Check) {
+	return func(c *spec.Check) { c.Spec.Targets = urls }
+}
+
+// afterAnOutage returns a world in which the targets of the check "web" have been Down for a while, and are Up.
+func afterAnOutage(t *testing.T, urls ...string) *world {
+	w := newWorld(t, "a", "b", "c")
+	w.apply("web", 0, withTargets(urls...))
+	w.run(time.Minute)
+	w.failAll()
+	w.run(2 * time.Minute)
+	w.fail(nil)
+	w.run(time.Minute)
+	return w
+}
+
+func TestOnlyAnEditThatReplacesOneURLKeepsItsHistory(t *testing.T) {
+	const a, b, c, d = "http://a/", "http://b/", "http://c/", "http://d/"
+	for _, tc := range []struct {
+		before, after []string
+		keeps         bool
+	}{
+		{[]string{a}, []string{c}, true},
+		{[]string{a, b}, []string{c, b}, true},
+		{[]string{a}, []string{a, c}, false},
+		{[]string{a}, []string{c, d}, false},
+		{[]string{a, b}, []string{c}, false},
+		{[]string{a, b}, []string{c, d}, false},
+	} {
+		w := afterAnOutage(t, tc.before...)
+		name := w.checks["web"].Key()
+		uptime := *w.table.Target(TargetID{name, a}, w.now).Uptime
+		w.apply("web", 0, withTargets(tc.after...))
+		id := TargetID{name, c}
+		got := w.table.Target(id, w.now)
+		if kept := got.Uptime != nil && *got.Uptime == uptime && uptime < 1; kept != tc.keeps || got.Verdict != spec.CheckUnknown {
+			t.Errorf("%v to %v: got %+v", tc.before, tc.after, got)
+		}
+		w.run(time.Minute)
+		w.restart(time.Second)
+		marked := slices.ContainsFunc(w.table.Record(id).Transitions, func(s spec.CheckTransition) bool { return s.URLChanged })
+		if got := w.table.Target(id, w.now); marked != tc.keeps || (*got.Uptime < 1) != tc.keeps || got.Verdict != spec.CheckUp {
+			t.Errorf("%v to %v, after a restart: marked is %t, got %+v", tc.before, tc.after, marked, got)
+		}
+	}
+}
+
+func TestThePreviousURLDecidesNothingAboutTheNewOne(t *testing.T) {
+	w := afterAnOutage(t, "http://10.0.0.1/")
+	for range 3 {
+		w.failAll()
+		w.run(45 * time.Second)
+		w.fail(nil)
+		w.run(45 * time.Second)
+	}
+	name := w.checks["web"].Key()
+	if old := w.table.Targets(name, w.now)[0]; !old.Flapping || old.Verdict != spec.CheckUp {
+		t.Fatalf("before the edit: %+v", old)
+	}
+	w.apply("web", 0, withTargets("http://10.0.0.2/"))
+	if w.table.Serving(name)[netip.MustParseAddr("10.0.0.2")] {
+		t.Error("the new address gets traffic without a vote")
+	}
+	got := w.table.Targets(name, w.now)[0]
+	if facts := w.table.Facts(TargetID{name, got.Target}); len(facts.Transitions) != 1 || got.Flapping || !got.Since.Equal(w.now) {
+		t.Errorf("got %+v, and the alert rules see %+v", got, facts.Transitions)
+	}
+}
