@@ -391,8 +391,8 @@ func clientDryRun(ctx context.Context, x object.Manifest, c *object.Client) outc
 }
 
 // checkServerFields checks the manifest for fields that only the server may set, such as metadata.uid. If such a field differs from
-// the live object, it returns a warning. For metadata.ownerReferences it returns an error instead, unless x.lenient is set. Users
-// expect this field to take effect.
+// the live object, it returns a warning, except in an export. For metadata.ownerReferences it returns an error instead, unless x.Lenient
+// is set. Users expect this field to take effect.
 func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client) (warnings []string, err error) {
 	if len(x.ServerFields) == 0 || x.Name == "" {
 		return nil, nil
@@ -407,6 +407,8 @@ func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client)
 	case status.Code(err) != codes.NotFound:
 		return nil, err
 	}
+	// The output of "muster get" has these fields by itself, so their values express no wish of the user.
+	exported := slices.ContainsFunc(x.ServerFields, func(f manifest.ServerField) bool { return f.Path == "metadata.resourceVersion" })
 	var rejected error
 	for _, claim := range x.ServerFields {
 		is := manifest.Lookup(live, claim.Path)
@@ -418,6 +420,7 @@ func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client)
 			rejected = errors.New(f.String())
 		case isRequest:
 			warnings = append(warnings, claim.Path+": ignored: not built yet")
+		case exported:
 		case is == nil:
 			warnings = append(warnings, claim.Path+": ignored: the server sets this field")
 		default:

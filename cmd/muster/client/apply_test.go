@@ -137,8 +137,8 @@ func TestOutputOfGetAppliesWithoutWarnings(t *testing.T) {
 	}
 	text := s.ok("get", "pod", "web", "-o", "yaml")
 	a := s.runWith(strings.Replace(text, "phase: Running", "phase: Failed", 1), "apply", "-f", "-")
-	if a.status != 0 || a.stderr != "stdin:document 1: pod/web: warning: status: ignored: the live object has a different value\n" {
-		t.Errorf("with another status: %+v", a)
+	if a.status != 0 || a.stderr != "" {
+		t.Errorf("after a change of the status: %+v", a)
 	}
 	a = s.runWith(strings.Replace(text, "nodeName: n1", "nodeName: n2", 1), "apply", "-f", "-")
 	if a.status != 1 || a.stdout != "" || !strings.Contains(a.stderr, "--replace") {
