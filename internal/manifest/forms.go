@@ -115,6 +115,9 @@ func formOf(kind string) *Form {
 	return nil
 }
 
+// IsStoredKind reports whether Decode accepts a kind, such as "Pod".
+func IsStoredKind(kind string) bool { return formOf(kind) != nil }
+
 func supportedKinds() string {
 	var quoted []string
 	for _, form := range forms {

@@ -39,7 +39,7 @@ func applyCommand(o *command.Options) *cobra.Command {
 	var a applyFlags
 	cmd := &cobra.Command{
 		Use: "apply -f FILE|DIR|URL|-", Args: cobra.NoArgs, Short: "Create or update objects from manifests",
-		SuggestFor: []string{"edit", "patch", "replace", "run"},
+		SuggestFor: []string{"patch", "replace", "run"},
 		Long: `Create or update the objects in Kubernetes manifests (YAML or JSON). For a directory, the *.yaml, *.yml and *.json
 files are applied in name order. An invalid object is not stored, but the other objects are.
 

@@ -26,9 +26,9 @@ import (
 func Commands(env cli.Env) []*cobra.Command {
 	o := &command.Options{Env: env}
 	return slices.Concat(
-		cli.InGroup(cli.GroupObjects, createCommand(o), applyCommand(o), diffCommand(o), getCommand(o), describe.Command(o), deleteCommand(o),
-			waitCommand(env), workloads.ScaleCommand(o), workloads.RolloutCommand(o), metaCommand(o, labelsField), metaCommand(o, annotationsField),
-			convertCommand(env)),
+		cli.InGroup(cli.GroupObjects, createCommand(o), applyCommand(o), editCommand(o), diffCommand(o), getCommand(o), describe.Command(o),
+			deleteCommand(o), waitCommand(env), workloads.ScaleCommand(o), workloads.RolloutCommand(o), metaCommand(o, labelsField),
+			metaCommand(o, annotationsField), convertCommand(env)),
 		cli.InGroup(cli.GroupPods, workloads.PodCommands(o)...),
 		cli.InGroup(cli.GroupCluster, admin.Commands(o)...),
 	)

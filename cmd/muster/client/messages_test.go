@@ -27,6 +27,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/leader/placement"
+	"github.com/musterhq/muster/coordinator/network/endpoints"
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/results/usage"
 	"github.com/musterhq/muster/coordinator/store"
@@ -121,10 +122,13 @@ func startReal(t *testing.T, alerter fixedAlerter) clientconfig.Context {
 	})
 	agentv1.RegisterVoterServiceServer(server, checked)
 	wg.Go(func() { _ = checked.Run(ctx) })
+	table := endpoints.New(cache)
+	table.Serving = checked.Serving
+	wg.Go(func() { _ = table.Run(ctx) })
 	api.New(api.Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, api.Deps{
 		MemberState: func(string) membership.State { return "" },
 		Store:       kept, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Probes: probes.New(), Usage: usage.New(),
-		Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{}, Checks: checked, Alerter: alerter,
+		Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{}, Checks: checked, Alerter: alerter, Endpoints: table,
 		Members: func() []membership.Member { return nil }, Warnings: func() []string { return nil }, Log: log, Now: time.Now,
 	}).Register(server)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
