@@ -51,6 +51,9 @@ func keepPause(req kind.Request, old, object spec.Object, _ *kind.Response) {
 	m := object.ObjectMeta()
 	if was, _ := old.(*spec.Check); was != nil && req.AllowMissing && time.Now().Before(was.PausedUntil()) {
 		annotations := map[string]string{spec.AnnotationPauseUntil: was.Annotations[spec.AnnotationPauseUntil]}
+		if reason, ok := was.Annotations[spec.AnnotationPauseReason]; ok {
+			annotations[spec.AnnotationPauseReason] = reason
+		}
 		maps.Copy(annotations, m.Annotations)
 		m.Annotations = annotations
 	}

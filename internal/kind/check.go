@@ -64,7 +64,11 @@ func checkReason(c *checkProto) string {
 	}
 	until := (&spec.Check{Meta: spec.Meta{Annotations: c.GetMeta().GetAnnotations()}}).PausedUntil()
 	if left := time.Until(until); left > 0 {
-		return excerpt.OneLine("Paused for " + display.Duration(left) + ". " + text)
+		pause := "Paused for " + display.Duration(left)
+		if reason := c.GetMeta().GetAnnotations()[spec.AnnotationPauseReason]; reason != "" {
+			pause += " (" + excerpt.Truncate(reason, spec.MaxCheckMessage) + ")"
+		}
+		return excerpt.OneLine(pause + ". " + text)
 	}
 	return text
 }

@@ -26,6 +26,9 @@ const (
 // and its uptime is not measured.
 const AnnotationPauseUntil = "muster.dev/pause-until"
 
+// AnnotationPauseReason is a text for people that says why a check is paused.
+const AnnotationPauseReason = "muster.dev/pause-reason"
+
 // AnnotationAlert turns off the alerts about an object if its value is "false". Every kind may have it.
 const AnnotationAlert = "muster.dev/alert"
 
@@ -166,6 +169,19 @@ func (c *Check) RoutingLabels() map[string]string {
 		}
 	}
 	return labels
+}
+
+// WhyNoNode returns the explanation for a valid check that no node can probe.
+func (c *Check) WhyNoNode() string {
+	message := "no node "
+	if len(c.Spec.From.NodeSelector) > 0 {
+		message += "matches from.nodeSelector and "
+	}
+	message += "has the handler " + string(c.Handler())
+	if requirement := c.Handler().protocol().nodeRequirement; requirement != "" {
+		message += ", which needs " + requirement
+	}
+	return message
 }
 
 // PausedUntil returns the time of AnnotationPauseUntil, or zero.

@@ -89,9 +89,6 @@ func (h CheckHandler) UsesTLS() bool {
 	return slices.ContainsFunc(h.protocol().schemes, func(s scheme) bool { return s.tls })
 }
 
-// NodeRequirement describes what a node needs to run the handler, such as a flag. It is "" if every node can.
-func (h CheckHandler) NodeRequirement() string { return h.protocol().nodeRequirement }
-
 // SchemesWithoutSettings lists the schemes for which a URL alone makes a check, as in "http://, https:// or icmp://".
 func SchemesWithoutSettings() string {
 	return listSchemes(slices.DeleteFunc(slices.Clone(protocols), func(p *protocol) bool { return p.needsSettings }))

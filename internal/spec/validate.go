@@ -320,7 +320,7 @@ func (c *checker) labels(at string, labels map[string]string) {
 
 // knownAnnotations has the annotations that muster reads or writes.
 var knownAnnotations = []string{
-	AnnotationAlert, AnnotationCheck, AnnotationFailover, AnnotationPauseUntil,
+	AnnotationAlert, AnnotationCheck, AnnotationFailover, AnnotationPauseReason, AnnotationPauseUntil,
 	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationUnreadable,
 }
 

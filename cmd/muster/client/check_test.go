@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
@@ -148,13 +150,61 @@ func TestTryStoresNothingAndFailsIfANodeFailsOrNonePasses(t *testing.T) {
 	status.Store(http.StatusNotFound)
 	s.shows("create check shop --try "+url, `(?s)failure .*got 404.*exit 1`)
 	s.shows("create check shop --try http://127.0.0.2/", `(?s)errored .*--check-allow 127.0.0.2.*exit 1`)
-	s.shows("create check shop --try icmp://127.0.0.1", `(?s)no node can probe.*exit 1`)
+	s.shows("create check shop --try icmp://127.0.0.1", `(?s): no node has the handler icmp, which needs .*ping_group.*exit 1`)
 	s.shows("create check shop example.test", `(?s)spec.targets\[0\].*must be a valid URL.*exit 1`)
 	s.shows("create check shop --period 1500ms "+url, `(?s)spec.periodSeconds.*whole number.*exit 1`)
 	s.shows("create check shop --period 0 "+url, `(?s)--period.*exit 2`)
 	s.shows("get checks -o name", `^(No .*\n)?exit 0`)
 	s.shows("create check ping icmp://127.0.0.1", `(?s)created: Unknown \(NoNodes: .*ping_group_range.*exit 0`)
 	s.shows("create -f web.yaml", `(?s)muster apply -f.*exit 2`)
+}
+
+func TestProbeRunTriesTheAssertionsOfACheck(t *testing.T) {
+	t.Parallel()
+	s, url, _ := checkShell(t)
+	for flags, want := range map[string]string{
+		"--status 200,204":       `(?s)n3 +success.*exit 0$`,
+		"--status 204":           `(?s)failure .*got 200, want 204.*exit 1$`,
+		"--keyword (.*)":         `(?s)failure .*body.*exit 1$`,
+		"--insecure-skip-verify": `(?s)n3 +success.*exit 0$`,
+	} {
+		file := filepath.Join(t.TempDir(), "shop.yaml")
+		offline := &shell{t, map[string]string{"HOME": "/nowhere"}}
+		manifest := offline.ok(strings.Fields("create check shop --dry-run -o yaml " + url + " " + flags)...)
+		if err := os.WriteFile(file, []byte(manifest), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		s.shows("probe run -f "+file, want)
+	}
+	s.shows("create check shop --dry-run --status 301 -o yaml "+url, `followRedirects: false`)
+	s.shows("create check shop --dry-run --label a/b/c=d "+url, `(?s)metadata.labels.*exit 1`)
+	s.shows("create check shop --dry-run --status 200 tcp://db:5432", `(?s)spec.http.*exit 1`)
+	s.shows("get checks -o name", `^(No .*\n)?exit 0`)
+}
+
+func TestPauseAndResumeSelectChecksByNameOrLabel(t *testing.T) {
+	t.Parallel()
+	s, url, _ := checkShell(t)
+	for name, group := range map[string]string{"a": "apps", "b": "apps", "c": "network"} {
+		s.ok("create", "check", name, url, "--label", "group="+group, "-o", "json")
+	}
+	manifest := s.ok("get", "check", "a", "-o", "yaml")
+	s.shows("pause -l group=apps --for 10m --reason deploy", `^check/a paused until \S+\ncheck/b paused until \S+\nexit 0`)
+	if a := s.runWith(manifest, "apply", "-f", "-"); a.stdout != "check/a unchanged\n" {
+		t.Errorf("apply has changed the pause: %+v", a)
+	}
+	s.shows("get checks", `a .*Paused for \S+ \(deploy\).*\nb .*Paused for \S+ \(deploy\).*\nc [^P]*\n`)
+	s.shows("pause check/missing check/b --for 1h", `(?s)^check/b paused until .*"missing" not found.*exit 1`)
+	s.shows("get check b", `Paused for \S+\.`)
+	s.shows("pause -l group=typo --for 1h", `(?s)^no checks match "group=typo".*exit 1`)
+	s.shows("pause --for 1h", `(?s)want a name, -l SELECTOR or --all.*exit 2`)
+	s.shows("resume --all", `^check/a resumed\ncheck/b resumed\ncheck/c is not paused\nexit 0`)
+	if text := s.ok("get", "checks", "-o", "yaml"); strings.Contains(text, "muster.dev/pause") {
+		t.Errorf("after resume:\n%s", text)
+	}
+	for _, command := range []string{"resume -A", "resume -n other", "resume --selector="} { // they must not resume failover
+		s.shows(command, `(?s)want a name, -l SELECTOR or --all.*exit 2`)
+	}
 }
 
 func TestApplyChecksTheObjectsThatACheckNames(t *testing.T) {

@@ -385,10 +385,7 @@ func (t *targetState) whyUnconfirmed() string {
 }
 
 func (c *checkState) whyNoNodes() string {
-	message := "no node matches from.nodeSelector and has the handler " + string(c.Handler())
-	if requirement := c.Handler().NodeRequirement(); requirement != "" {
-		message += ", which needs " + requirement
-	}
+	message := c.WhyNoNode()
 	if c.pool.lacksUpgrade {
 		message += "; agents of an older build don't know the check's settings, so upgrade them"
 	}

@@ -17,14 +17,14 @@ import (
 
 func resumeCommand(o *command.Options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "resume [deployment/NAME|check/NAME]", Args: cobra.MaximumNArgs(1),
-		Short: "Resume frozen failover, deferred restarts or a paused check",
+		Use:   "resume [deployment/NAME… | check/NAME… | -l SELECTOR | --all]",
+		Short: "Resume frozen failover, deferred restarts or paused checks",
 		Long: `Without an argument, resume failover after it was frozen. "muster status" shows why it is frozen.
 
 With a Deployment, release the restarts that are deferred because too many of its pods fail liveness. The pods restart
 one at a time, each after the previous one is live or the restart window has passed.
 
-With a check, end its pause.`,
+With checks, -l or --all, end the pauses of these checks.`,
 		Example: `  muster resume
   muster resume deployment/site
   muster resume check/shop`,
@@ -41,7 +41,7 @@ With a check, end its pause.`,
 			})
 		},
 	}
-	checks.Accept(o, cmd, checks.Resume)
+	checks.AcceptResume(o, cmd)
 	o.ObjectFlags(cmd, command.CompleteObjects(o))
 	return cmd
 }

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/prometheus/common/model"
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -20,105 +19,18 @@ import (
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// firstVerdictWait limits how long "muster create check" waits for a verdict. It is enough for a target that refuses connections.
-const firstVerdictWait = 6 * time.Second
-
-// CreateCommand returns "muster create check".
-func CreateCommand(o *command.Options) *cobra.Command {
-	s := spec.CheckSpec{AlertAfter: new(time.Duration)}
-	try := false
-	cmd := &cobra.Command{
-		Use: "check NAME TARGET…", Args: cobra.MinimumNArgs(2), Short: "Probe services from several nodes",
-		Long: `Create a check, and print its first verdict. The exit status is 0 once the check is stored, whatever the verdict.
-
-A target is a URL with ` + spec.SchemesWithoutSettings() + `.
-For headers, assertions, dialogues, DNS queries and monitoring plugins, apply a manifest.`,
-		Example: `  muster create check shop https://shop.example.test/
-  muster create check db tcp://10.0.0.11:5432 tcp://10.0.0.12:5432 --period 10s
-  muster create check shop https://shop.example.test/ --try`,
-		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
-			s.Targets = args[1:]
-			if s.Probe.Period == 0 || s.From.Nodes == 0 { // the API would use its defaults
-				return cli.Usagef("--period and --nodes must not be 0")
-			}
-			if !slices.Contains([]spec.CheckAddresses{"", spec.AnyAddress, spec.AllAddresses}, s.Probe.Addresses) {
-				return cli.Usagef("--addresses must be Any or All")
-			}
-			x := object.Manifest{Kind: kind.Check, Namespace: o.Namespace, Name: args[0]}
-			x.Value = kind.Check.ToProto(&spec.Check{Meta: spec.Meta{Namespace: x.Namespace, Name: x.Name}, Spec: s})
-			if try {
-				return tryCheck(ctx, o, c, x.Value.(*musterv1.Check))
-			}
-			r, err := kind.Check.Call(ctx, c, kind.Create, kind.Request{Object: x.Value})
-			if err != nil {
-				return err
-			}
-			for _, w := range r.Warnings {
-				fmt.Fprintf(o.Env.Stderr, "%s: warning: %s\n", x.Ref(), w)
-			}
-			fmt.Fprintf(o.Env.Stdout, "%s created: %s\n", x.Ref(), verdictText(firstVerdict(ctx, c, r.Object.(*musterv1.Check))))
-			return nil
-		}),
-	}
-	f := cmd.Flags()
-	f.DurationVar(&s.Probe.Period, "period", 30*time.Second, "time between two attempts of a node, 1s to 24h")
-	f.DurationVar(&s.Probe.Timeout, "timeout", 0, "limit of an attempt, 1s to 60s (default: 5s, or a shorter period)")
-	f.DurationVar(s.AlertAfter, "alert-after", time.Minute, "time for which a target must be Down or Warning before an alert, up to 24h")
-	f.Int32Var(&s.From.Nodes, "nodes", 3, "number of nodes that probe each target, 1 to 9")
-	f.StringSliceVar(&s.Receivers, "receiver", nil, `name of a receiver for the alerts, instead of "default" (may be repeated)`)
-	f.StringVar((*string)(&s.Probe.Addresses), "addresses", "", "addresses of a name to probe: Any (the default) or All")
-	f.StringSliceVar(&s.Probe.Nameservers, "nameserver", nil, "`IP[:PORT]` of a name server to use instead of the node's (may be repeated)")
-	f.BoolVar(&try, "try", false, "only make one attempt from each of --nodes nodes; exit with 1 if one fails or none passes")
-	o.ConfigFlags(cmd)
-	o.NamespaceFlag(cmd)
-	return cmd
-}
-
-// firstVerdict polls a new check until all its nodes have voted, and returns its status. After an error or firstVerdictWait, it
-// returns the latest status.
-func firstVerdict(ctx context.Context, c *object.Client, check *musterv1.Check) *musterv1.CheckStatus {
-	ctx, cancel := context.WithTimeout(ctx, firstVerdictWait)
-	defer cancel()
-	s := check.GetStatus()
-	req := &musterv1.GetCheckRequest{Namespace: check.GetMeta().GetNamespace(), Name: check.GetMeta().GetName()}
-	settled := func() bool {
-		return s.GetUnknown() == 0 && (s.GetPassingVotes() == s.GetVotes() || s.GetDown() > 0) || s.GetVotes() == 0
-	}
-	for !settled() && wake.Sleep(ctx, 50*time.Millisecond) {
-		if r, err := c.Checks.GetCheck(ctx, req); err == nil {
-			s = r.GetCheck().GetStatus()
-		}
-	}
-	return s
-}
-
-func verdictText(s *musterv1.CheckStatus) string {
-	text := display.CheckVerdict(s.GetVerdict())
-	if s.GetVerdict() != musterv1.CheckVerdict_CHECK_VERDICT_UP {
-		return text + " (" + display.CheckReason(s.GetReason(), s.GetMessage()) + ")"
-	}
-	voters := "nodes"
-	if s.GetUp() > 1 {
-		voters = "votes"
-	}
-	text += fmt.Sprintf(" from %d of %d %s in %s", s.GetPassingVotes(), s.GetVotes(), voters, display.Latency(s.GetDuration()))
-	if s.GetCertificateExpiry() != nil {
-		text += ", certificate valid for " + display.DaysLeft(s.GetCertificateExpiry())
-	}
-	return text
-}
-
-func tryCheck(ctx context.Context, o *command.Options, c *object.Client, check *musterv1.Check) error {
+// Try makes one attempt at each target of a check from each of its nodes, and prints the results. It fails if one fails or none passes.
+func Try(ctx context.Context, o *command.Options, c *object.Client, check *musterv1.Check) error {
 	r, err := c.Checks.RunCheck(ctx, &musterv1.RunCheckRequest{Check: check})
 	if err != nil {
 		return err
 	}
 	if len(r.GetResults()) == 0 {
-		return fmt.Errorf(`no node can probe %s: "muster describe nodes" shows the handlers of each`, check.GetSpec().GetTargets()[0])
+		parsed, _ := kind.Check.FromProto(check) // the coordinator has accepted it
+		return fmt.Errorf("cannot probe %s: %s", check.GetSpec().GetTargets()[0], parsed.(*spec.Check).WhyNoNode())
 	}
 	outcomes := output.Map(r.GetResults(), func(r *musterv1.CheckResult) string { return wire.Text(r.GetAttempt().GetOutcome()) })
 	passed := slices.Contains(outcomes, "success") || slices.Contains(outcomes, "warning")
@@ -198,67 +110,6 @@ func Tail(ctx context.Context, o *command.Options, c *object.Client, name string
 		header = nil
 		return err
 	})
-}
-
-// PauseCommand returns "muster pause".
-func PauseCommand(o *command.Options) *cobra.Command {
-	var length time.Duration
-	cmd := &cobra.Command{
-		Use: "pause check/NAME --for DURATION", Args: cobra.RangeArgs(1, 2), Short: "Pause the alerts of a check",
-		Long:    `Pause a check, for example during maintenance. Probing continues, but sends no alerts and does not count for uptime.`,
-		Example: "  muster pause check/shop --for 2h\n  muster resume check/shop",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			name := checkName(args)
-			switch {
-			case name == "":
-				return cli.Usagef(`pause: want check/NAME; for a Deployment, use "muster rollout pause"`)
-			case length < time.Second:
-				return cli.Usagef("--for is required: the length of the pause, such as 2h")
-			}
-			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
-				return setPause(ctx, o, c, name, time.Now().Add(length).UTC().Format(time.RFC3339))
-			})
-		},
-	}
-	cmd.Flags().Func("for", "`duration` of the pause, such as 2h or 1d (required)", func(text string) (err error) {
-		if length, err = time.ParseDuration(text); err != nil {
-			withDays, err := model.ParseDuration(text)
-			length = time.Duration(withDays)
-			return err
-		}
-		return nil
-	})
-	o.ObjectFlags(cmd, command.CompleteObjects(o))
-	return cmd
-}
-
-// Resume ends the pause of a check.
-func Resume(ctx context.Context, o *command.Options, c *object.Client, name string) error {
-	return setPause(ctx, o, c, name, "")
-}
-
-// setPause pauses a check until a time in RFC 3339 format, or resumes it if until is empty.
-func setPause(ctx context.Context, o *command.Options, c *object.Client, name, until string) error {
-	changed, err := object.EditIfChanged(ctx, c, o.Ref(kind.Check, name), func(check *musterv1.Check) error {
-		if check.Meta.Annotations == nil {
-			check.Meta.Annotations = map[string]string{}
-		}
-		check.Meta.Annotations[spec.AnnotationPauseUntil] = until
-		if until == "" {
-			delete(check.Meta.Annotations, spec.AnnotationPauseUntil)
-		}
-		return nil
-	})
-	done := "paused until " + until
-	if until == "" && changed {
-		done = "resumed"
-	} else if until == "" {
-		done = "is not paused"
-	}
-	if err == nil {
-		fmt.Fprintf(o.Env.Stdout, "check/%s %s\n", name, done)
-	}
-	return err
 }
 
 // checkName returns NAME for the arguments "check/NAME" and "check NAME", and otherwise "".

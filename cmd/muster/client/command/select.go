@@ -83,6 +83,9 @@ func (o *Options) list(ctx context.Context, c *object.Client, k *kind.Kind) ([]o
 
 // PrintNone prints a message such as "no pods in namespace …" to stderr. what names the missing objects, which are of kind k.
 func (o *Options) PrintNone(k *kind.Kind, what string) error {
+	if o.Selector != "" {
+		what += fmt.Sprintf(" match %q", o.Selector)
+	}
 	if k.Namespaced && !o.AllNamespaces {
 		what += fmt.Sprintf(" in namespace %q (-A shows all)", o.Namespace)
 	}

@@ -15,9 +15,13 @@ import (
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/checks"
 	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/output"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -33,10 +37,13 @@ type probeRunFlags struct {
 func probeRunCommand(o *command.Options) *cobra.Command {
 	var r probeRunFlags
 	cmd := &cobra.Command{
-		Use: "run -f FILE|DIR|-", Args: cobra.NoArgs, Short: "Run the probes of a manifest once, without a cluster",
+		Use: "run -f FILE|DIR|-", Args: cobra.NoArgs, Short: "Run the probes or checks of a manifest once",
 		Long: `Run each probe of the pods and workloads in the manifests once, from this machine. httpGet, tcpSocket and grpc probes
 connect to --address, unless they specify a host. exec probes run directly on this machine, and only if --address is
-a loopback address. The exit status is 1 if a probe fails.`,
+a loopback address. These probes need no cluster.
+
+The nodes of the cluster try each check once, without storing it. The Secrets that it uses must exist.
+The exit status is 1 if a probe or a check fails.`,
 		Example: "  muster probe run -f web.yaml\n  muster probe run -f web.yaml --address 10.0.0.7 --kind readiness",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runProbes(cmd.Context(), o, r) },
 	}
@@ -46,6 +53,7 @@ a loopback address. The exit status is 1 if a probe fails.`,
 	command.ProbeFilterFlags(cmd, &r.container, &r.kind)
 	command.IgnoreUnsupportedFlag(cmd, &r.ignoreUnsupported)
 	o.OutputFlag(cmd, "table", "json")
+	o.ConfigFlags(cmd)
 	return cmd
 }
 
@@ -87,12 +95,18 @@ func runProbes(ctx context.Context, o *command.Options, r probeRunFlags) error {
 	if _, err := command.ParseProbeKind(r.kind); err != nil {
 		return err
 	}
-	objects, bad, err := o.ReadManifests(ctx, r.files, manifest.Options{IgnoreUnsupported: r.ignoreUnsupported})
+	objects, bad, err := o.ReadManifests(ctx, r.files, manifest.Options{IgnoreUnsupported: r.ignoreUnsupported, KeepServerFields: true})
 	if err != nil {
 		return err
 	}
 	var trials []trial
+	hasChecks := false
 	for _, x := range objects {
+		if x.Kind == kind.Check {
+			hasChecks = true
+			bad = !tryCheck(ctx, o, x) || bad
+			continue
+		}
 		pod, err := x.PodWithDefaults()
 		if err != nil {
 			bad = true
@@ -100,10 +114,10 @@ func runProbes(ctx context.Context, o *command.Options, r probeRunFlags) error {
 			continue
 		}
 		for _, c := range pod.Spec.AllContainers() {
-			for _, kind := range spec.ProbeKinds {
-				p := podconfig.ExpandProbe(c, kind)
-				if p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || strings.EqualFold(r.kind, kind.String())) {
-					trials = append(trials, trial{x.Ref(), pod, c, kind, p})
+			for _, probeKind := range spec.ProbeKinds {
+				p := podconfig.ExpandProbe(c, probeKind)
+				if p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || strings.EqualFold(r.kind, probeKind.String())) {
+					trials = append(trials, trial{x.Ref(), pod, c, probeKind, p})
 				}
 			}
 		}
@@ -116,10 +130,22 @@ func runProbes(ctx context.Context, o *command.Options, r probeRunFlags) error {
 		return fmt.Errorf("%d of %d probes failed", failed, tried)
 	case bad:
 		return cli.ErrReported
-	case tried == 0:
+	case tried == 0 && !hasChecks:
 		return errors.New("no probes to run")
 	}
 	return nil
+}
+
+// tryCheck lets the cluster try a check, prints the result, and reports whether the check has passed.
+func tryCheck(ctx context.Context, o *command.Options, x object.Manifest) bool {
+	err := o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		x.Value.GetMeta().Namespace = cmp.Or(x.Namespace, o.Namespace)
+		return checks.Try(ctx, o, c, x.Value.(*musterv1.Check))
+	})
+	if err != nil && !errors.Is(err, cli.ErrReported) {
+		o.Report(x, err)
+	}
+	return err == nil
 }
 
 // runTrials runs each probe once, in sequence, and prints the results.

@@ -1,0 +1,187 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// firstVerdictWait limits how long "muster create check" waits for a verdict. It is enough for a target that refuses connections.
+const firstVerdictWait = 6 * time.Second
+
+type createFlags struct {
+	check         spec.Check
+	statusCodes   []int32
+	keywords      []string
+	dryRun        string
+	try, insecure bool
+}
+
+// CreateCommand returns "muster create check".
+func CreateCommand(o *command.Options) *cobra.Command {
+	var r createFlags
+	s := &r.check.Spec
+	s.AlertAfter = new(time.Duration)
+	cmd := &cobra.Command{
+		Use: "check NAME TARGET…", Args: cobra.MinimumNArgs(2), Short: "Probe services from several nodes",
+		Long: `Create a check, and print its first verdict. The exit status is 0 once the check is stored, whatever the verdict.
+
+A target is a URL with ` + spec.SchemesWithoutSettings() + `.
+For headers, more assertions, dialogues, DNS queries and monitoring plugins, apply a manifest.`,
+		Example: `  muster create check shop https://shop.example.test/ --keyword 'Add to cart' --label group=apps
+  muster create check db tcp://10.0.0.11:5432 tcp://10.0.0.12:5432 --period 10s
+  muster create check shop https://shop.example.test/ --try
+  muster create check shop https://shop.example.test/ --dry-run -o yaml > shop.yaml`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := r.complete(o, args); err != nil {
+				return err
+			}
+			if r.dryRun == "client" {
+				return r.validate(o)
+			}
+			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error { return r.send(ctx, o, c) })
+		},
+	}
+	f := cmd.Flags()
+	f.DurationVar(&s.Probe.Period, "period", 30*time.Second, "time between two attempts of a node, 1s to 24h")
+	f.DurationVar(&s.Probe.Timeout, "timeout", 0, "limit of an attempt, 1s to 60s (default: 5s, or a shorter period)")
+	f.DurationVar(s.AlertAfter, "alert-after", time.Minute, "time for which a target must be Down or Warning before an alert, up to 24h")
+	f.Int32Var(&s.From.Nodes, "nodes", 3, "number of nodes that probe each target, 1 to 9")
+	f.StringSliceVar(&s.Receivers, "receiver", nil, `name of a receiver for the alerts, instead of "default" (may be repeated)`)
+	f.StringVar((*string)(&s.Probe.Addresses), "addresses", "", "addresses of a name to probe: Any (the default) or All")
+	f.StringSliceVar(&s.Probe.Nameservers, "nameserver", nil, "`IP[:PORT]` of a name server to use instead of the node's (may be repeated)")
+	f.StringToStringVar(&r.check.Labels, "label", nil, "label of the check, as `KEY=VALUE` (may be repeated)")
+	f.Int32SliceVar(&r.statusCodes, "status", nil, "HTTP status `codes` that pass, such as 200,401; a 3xx code turns off redirects")
+	f.StringArrayVar(&r.keywords, "keyword", nil, "`text` that the body of the HTTP response must contain (may be repeated)")
+	f.BoolVar(&r.insecure, "insecure-skip-verify", false, "accept any certificate, such as a self-signed one")
+	f.BoolVar(&r.try, "try", false, "only make one attempt from each of --nodes nodes; exit with 1 if one fails or none passes")
+	f.StringVar(&r.dryRun, "dry-run", "none", "none, or client (only validate, without a cluster)")
+	f.Lookup("dry-run").NoOptDefVal = "client"
+	o.OutputFlag(cmd, "json", "yaml")
+	o.ConfigFlags(cmd)
+	o.NamespaceFlag(cmd)
+	return cmd
+}
+
+// complete validates the flags, and adds the arguments and the remaining flags to r.check.
+func (r *createFlags) complete(o *command.Options, args []string) error {
+	s := &r.check.Spec
+	switch {
+	case s.Probe.Period == 0 || s.From.Nodes == 0: // the API would use its defaults
+		return cli.Usagef("--period and --nodes must not be 0")
+	case !slices.Contains([]spec.CheckAddresses{"", spec.AnyAddress, spec.AllAddresses}, s.Probe.Addresses):
+		return cli.Usagef("--addresses must be Any or All")
+	case r.dryRun != "none" && r.dryRun != "client":
+		return cli.Usagef("--dry-run=%s: want none or client; --try asks the cluster", r.dryRun)
+	case slices.Contains(r.keywords, ""):
+		return cli.Usagef("--keyword must not be empty")
+	case r.try && (r.dryRun != "none" || o.Output == "yaml"):
+		return cli.Usagef("--try cannot be used together with --dry-run or -o yaml")
+	}
+	r.check.Name, r.check.Namespace = args[0], o.Namespace
+	s.Targets = args[1:]
+	if len(r.statusCodes)+len(r.keywords) > 0 {
+		s.Probe.HTTP = &spec.HTTPCheck{
+			ValidStatusCodes: r.statusCodes, FailIfBodyNotMatchesRegexp: output.Map(r.keywords, regexp.QuoteMeta),
+			NoRedirects: slices.ContainsFunc(r.statusCodes, func(code int32) bool { return code/100 == 3 }),
+		}
+	}
+	if r.insecure {
+		s.Probe.TLS = &spec.CheckTLS{InsecureSkipVerify: true}
+	}
+	return nil
+}
+
+// validate implements --dry-run=client.
+func (r *createFlags) validate(o *command.Options) (err error) {
+	check := kind.Check.ToProto(&r.check) // without the defaults, which Admit adds
+	warnings, wrong := spec.SplitWarnings(kind.Check.Admit(&r.check, manifest.AnyHost))
+	for _, field := range wrong {
+		err = errors.Join(err, errors.New(field.String()))
+	}
+	if err != nil {
+		return err
+	}
+	return printCreated(o, kind.Response{Object: check, Warnings: warnings}, func() string { return " (dry run)" })
+}
+
+// send tries or creates the check in the cluster.
+func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Client) error {
+	r.check.Namespace = o.Namespace
+	check := kind.Check.ToProto(&r.check).(*musterv1.Check)
+	if r.try {
+		return Try(ctx, o, c, check)
+	}
+	created, err := kind.Check.Call(ctx, c, kind.Create, kind.Request{Object: check})
+	if err != nil {
+		return err
+	}
+	return printCreated(o, created, func() string { return ": " + verdictText(firstVerdict(ctx, c, created.Object.(*musterv1.Check))) })
+}
+
+// printCreated prints the warnings about a new check. It then prints its manifest with -o, and otherwise a line that ends with the result.
+func printCreated(o *command.Options, created kind.Response, result func() string) error {
+	item := object.NewItem(kind.Check, created.Object)
+	for _, warning := range created.Warnings {
+		fmt.Fprintf(o.Env.Stderr, "%s: warning: %s\n", item.Ref(), warning)
+	}
+	if o.Output == "" {
+		_, err := fmt.Fprintf(o.Env.Stdout, "%s created%s\n", item.Ref(), result())
+		return err
+	}
+	fields, err := object.UserFields(item.Value())
+	if err != nil {
+		return err
+	}
+	return o.Printer.Value(fields)
+}
+
+// firstVerdict polls a new check until all its nodes have voted, and returns its status. After an error or firstVerdictWait, it
+// returns the latest status.
+func firstVerdict(ctx context.Context, c *object.Client, check *musterv1.Check) *musterv1.CheckStatus {
+	ctx, cancel := context.WithTimeout(ctx, firstVerdictWait)
+	defer cancel()
+	s := check.GetStatus()
+	req := &musterv1.GetCheckRequest{Namespace: check.GetMeta().GetNamespace(), Name: check.GetMeta().GetName()}
+	settled := func() bool {
+		return s.GetUnknown() == 0 && (s.GetPassingVotes() == s.GetVotes() || s.GetDown() > 0) || s.GetVotes() == 0
+	}
+	for !settled() && wake.Sleep(ctx, 50*time.Millisecond) {
+		if r, err := c.Checks.GetCheck(ctx, req); err == nil {
+			s = r.GetCheck().GetStatus()
+		}
+	}
+	return s
+}
+
+func verdictText(s *musterv1.CheckStatus) string {
+	text := display.CheckVerdict(s.GetVerdict())
+	if s.GetVerdict() != musterv1.CheckVerdict_CHECK_VERDICT_UP {
+		return text + " (" + display.CheckReason(s.GetReason(), s.GetMessage()) + ")"
+	}
+	voters := "nodes"
+	if s.GetUp() > 1 {
+		voters = "votes"
+	}
+	text += fmt.Sprintf(" from %d of %d %s in %s", s.GetPassingVotes(), s.GetVotes(), voters, display.Latency(s.GetDuration()))
+	if s.GetCertificateExpiry() != nil {
+		text += ", certificate valid for " + display.DaysLeft(s.GetCertificateExpiry())
+	}
+	return text
+}

@@ -1,0 +1,133 @@
+package checks
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/prometheus/common/model"
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// PauseCommand returns "muster pause".
+func PauseCommand(o *command.Options) *cobra.Command {
+	var length time.Duration
+	var p pause
+	cmd := &cobra.Command{
+		Use: "pause check/NAME… | -l SELECTOR | --all  --for DURATION", Short: "Pause the alerts of checks",
+		Long: `Pause checks, for example during maintenance. Probing continues, but sends no alerts and does not count for uptime.`,
+		Example: `  muster pause check/shop --for 2h
+  muster pause -l group=apps --for 10m --reason 'deploying version 2'
+  muster resume -l group=apps`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if length < time.Second {
+				return cli.Usagef("--for: want the length of the pause, such as 2h")
+			}
+			p.until = time.Now().Add(length).UTC().Format(time.RFC3339)
+			return p.run(cmd, o, args)
+		},
+	}
+	cmd.Flags().Func("for", "`duration` of the pause, such as 2h or 1d (required)", func(text string) (err error) {
+		if length, err = time.ParseDuration(text); err != nil {
+			withDays, err := model.ParseDuration(text)
+			length = time.Duration(withDays)
+			return err
+		}
+		return nil
+	})
+	cmd.Flags().StringVar(&p.reason, "reason", "", `why the checks are paused; "muster get checks" shows it`)
+	p.selectionFlags(cmd, o)
+	o.ObjectFlags(cmd, command.CompleteObjects(o))
+	return cmd
+}
+
+// AcceptResume makes "muster resume" end pauses if its arguments or flags select checks.
+func AcceptResume(o *command.Options, cmd *cobra.Command) {
+	var p pause
+	p.selectionFlags(cmd, o)
+	resumeOthers := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		names, _ := object.ParseNames(args) // resumeOthers reports the error
+		selects := p.all || o.AllNamespaces || cmd.Flags().Changed("selector") || len(args) == 0 && o.Namespace != ""
+		if selects || len(names) > 0 && names[0].Kind == kind.Check {
+			return p.run(cmd, o, args)
+		}
+		return resumeOthers(cmd, args)
+	}
+}
+
+// pause is a change of the selected checks. until is a time in RFC 3339 format, or empty to resume them.
+type pause struct {
+	until, reason string
+	all           bool
+}
+
+func (p *pause) selectionFlags(cmd *cobra.Command, o *command.Options) {
+	cmd.Flags().BoolVar(&p.all, "all", false, "select all checks in the namespace")
+	o.ListFlags(cmd)
+}
+
+// run changes each selected check, also after an error. It fails if no check is selected.
+func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error {
+	if len(args) == 0 {
+		args = []string{kind.Check.Plural()}
+	}
+	names, err := object.ParseNames(args)
+	if err != nil || slices.ContainsFunc(names, func(n object.Name) bool { return n.Kind != kind.Check }) {
+		return cli.Usagef(`%s: want check/NAME; for a Deployment, use "muster rollout %[1]s"`, cmd.Name())
+	}
+	if err := o.CheckSelection(cmd.Name(), names, p.all); err != nil {
+		return err
+	}
+	return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
+		refs, _, err := o.Targets(ctx, c, names, nil, false)
+		if err != nil {
+			return err
+		}
+		failed := len(refs) == 0
+		for _, ref := range refs {
+			switch done, err := p.apply(ctx, c, ref); {
+			case err == nil:
+				fmt.Fprintln(o.Env.Stdout, ref, done)
+			case ctx.Err() != nil:
+				return err
+			default:
+				fmt.Fprintln(o.Env.Stderr, cli.Explain(err))
+				failed = true
+			}
+		}
+		return cli.ReportedIf(failed)
+	})
+}
+
+// apply changes one check, and describes the result.
+func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
+	changed, err := object.EditIfChanged(ctx, c, ref, func(check *musterv1.Check) error {
+		annotations := map[string]string{}
+		maps.Copy(annotations, check.Meta.Annotations)
+		for key, value := range map[string]string{spec.AnnotationPauseUntil: p.until, spec.AnnotationPauseReason: p.reason} {
+			annotations[key] = value
+			if value == "" {
+				delete(annotations, key)
+			}
+		}
+		check.Meta.Annotations = annotations
+		return nil
+	})
+	switch {
+	case p.until != "":
+		return "paused until " + p.until, err
+	case changed:
+		return "resumed", err
+	}
+	return "is not paused", err
+}
