@@ -57,6 +57,7 @@ linters:
             - "${base-path}/agent/pod/*.go"
             - "${base-path}/agent/probing/health/*.go"
             - "${base-path}/coordinator/alert/rules/*.go"
+            - "${base-path}/coordinator/checks/series/*.go"
             - "${base-path}/coordinator/checks/verdict/*.go"
             - "${base-path}/coordinator/leader/claims/*.go"
             - "${base-path}/coordinator/leader/failover/*.go"
@@ -75,6 +76,7 @@ linters:
             - $gostd
             - github.com/musterhq/muster/internal/spec
             - github.com/musterhq/muster/internal/excerpt
+            - github.com/musterhq/muster/coordinator/checks/series
             - github.com/musterhq/muster/coordinator/checks/verdict
             - github.com/dustin/go-humanize/english
             - github.com/robfig/cron/v3 # only its parser is used
@@ -220,7 +222,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/rules|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/rules|coordinator/checks/series|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -42,6 +42,8 @@ type Page[T proto.Message] struct {
 	Objects []T
 	// Revision is the store's revision at the time of the response. It is 0 for lists that have none, such as probes.
 	Revision int64
+	// Warnings should be shown to the user. Only lists of outages have them.
+	Warnings []string
 }
 
 // Pages is like [List], but returns whole pages.
@@ -55,6 +57,9 @@ func Pages[T proto.Message](ctx context.Context, conn grpc.ClientConnInterface, 
 				break
 			}
 			page := Page[T]{Revision: revisionOf(resp.Interface())}
+			if warned, ok := resp.Interface().(interface{ GetWarnings() []string }); ok {
+				page.Warnings = warned.GetWarnings()
+			}
 			list := resp.Get(m.objects).List()
 			for i := range list.Len() {
 				page.Objects = append(page.Objects, list.Get(i).Message().Interface().(T))

@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
+	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
@@ -44,6 +45,8 @@ type Settings struct {
 	Snapshots snapshot.Schedule
 	// Alerts configures alerts and their receivers.
 	Alerts alert.Config
+	// CheckHistory configures the series of latencies.
+	CheckHistory series.Config
 	// Given reports whether the user has set a flag. If it is nil, only values that differ from their defaults count as given.
 	Given func(flag string) bool
 }
@@ -53,6 +56,7 @@ func DefaultSettings() Settings {
 	return Settings{
 		LeaseTTL: fence.DefaultTTL, AgentGrace: 10 * time.Second, PodCIDR: netip.MustParsePrefix(podnet.Default),
 		Snapshots: snapshot.Schedule{Keep: 24}, Alerts: alert.Config{RepeatInterval: alert.DefaultRepeatInterval, ClusterAlerts: true},
+		CheckHistory: series.Defaults,
 	}
 }
 
@@ -62,7 +66,8 @@ func (s *Settings) check() error {
 		return fmt.Errorf("agent grace: %v, must be 0 to %v", s.AgentGrace, maxGrace)
 	}
 	serviceCIDR := cmp.Or(s.ServiceCIDR, netip.MustParsePrefix(servicenet.Default))
-	return cmp.Or(fence.CheckTTL(s.LeaseTTL), s.Snapshots.Check(), podnet.Check(s.PodCIDR), servicenet.Check(serviceCIDR, s.PodCIDR))
+	return cmp.Or(fence.CheckTTL(s.LeaseTTL), s.Snapshots.Check(), s.CheckHistory.Check(), podnet.Check(s.PodCIDR),
+		servicenet.Check(serviceCIDR, s.PodCIDR))
 }
 
 func (s *Settings) byFlag() map[string]any {
@@ -71,6 +76,7 @@ func (s *Settings) byFlag() map[string]any {
 		"allow-probe-host": &s.AllowProbeHosts, "snapshot-every": &s.Snapshots.Every, "snapshot-keep": &s.Snapshots.Keep,
 		"notify": &s.Alerts.Chats, "webhook": &s.Alerts.Webhooks, "alertmanager": &s.Alerts.Alertmanagers, "heartbeat": &s.Alerts.Heartbeats,
 		"external-url": &s.Alerts.ExternalURL, "repeat-interval": &s.Alerts.RepeatInterval, "cluster-alerts": &s.Alerts.ClusterAlerts,
+		"check-history-targets": &s.CheckHistory.Targets, "check-history-step": &s.CheckHistory.Step,
 	}
 }
 

@@ -203,7 +203,7 @@ func (t *term) forwardEvents(ctx context.Context) error {
 // buildChecks builds the table of checks.
 func (t *term) buildChecks() {
 	deps := checks.Deps{
-		Store: t.store, Cache: t.cache, Changed: t.endpoints.ChecksChanged, Log: t.log,
+		Store: t.store, Cache: t.cache, Changed: t.endpoints.ChecksChanged, History: t.settings.CheckHistory, Log: t.log,
 		Returning: func(node string) bool {
 			activity := t.leases.Activity(node)
 			return activity.Resumed && activity.Connected && !activity.Expired

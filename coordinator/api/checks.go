@@ -29,13 +29,21 @@ const defaultCheckResults, maxCheckResults = 50, 2000
 func (a *API) checks() *resource {
 	return &resource{
 		API: a, kind: kind.Check, warn: a.checkProblems, keepsSpec: a.keepsCheckSpec, beforeWrite: keepPause, afterWrite: warnOfLostHistory,
-		withStatus: func(_ *store.View, object spec.Object) kind.Message {
-			c := object.(*spec.Check)
-			targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *spec.CheckTarget) bool { return g.CheckUID != c.UID })
-			return wire.CheckToProto(c, new(verdict.Summarize(targets)))
-		},
+		withStatus: a.checkWithStatus(0), withStatusSince: a.checkWithStatus,
 		statusFamilies: []store.Family{store.CheckStates}, statusInMemory: true,
 		affected: func(_ *store.View, c store.Change) []spec.ObjectName { return []spec.ObjectName{checks.CheckOf(c.Key)} },
+	}
+}
+
+// checkWithStatus returns the hook withStatus for the uptime of the last time, or the usual one for 0.
+func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object) kind.Message {
+	return func(_ *store.View, object spec.Object) kind.Message {
+		c := object.(*spec.Check)
+		targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *spec.CheckTarget) bool { return g.CheckUID != c.UID })
+		for _, target := range targets {
+			a.setUptime(target, since)
+		}
+		return wire.CheckToProto(c, new(verdict.Summarize(targets)))
 	}
 }
 
@@ -150,11 +158,13 @@ type checkService struct {
 type targetFilter struct {
 	name   func(spec.ObjectName) bool
 	lookup func(verdict.TargetID) *spec.CheckTarget // returns nil unless the target exists and matches
+	since  time.Duration
 }
 
-func (s *checkService) filter(f *musterv1.CheckTargetFilter) (targetFilter, error) {
+func (s *checkService) filter(f *musterv1.CheckTargetFilter, maxSince time.Duration) (targetFilter, error) {
 	sel, err := selector(f.GetLabelSelector())
-	if err != nil {
+	since, sinceErr := parseDuration("filter.since", f.GetSince(), maxSince)
+	if err := cmp.Or(err, sinceErr); err != nil {
 		return targetFilter{}, err
 	}
 	want, err := wire.CheckVerdictFromProto(f.GetVerdict())
@@ -163,6 +173,7 @@ func (s *checkService) filter(f *musterv1.CheckTargetFilter) (targetFilter, erro
 	}
 	onNode := func(v spec.NodeVote) bool { return v.Node == f.GetNode() }
 	return targetFilter{
+		since: since,
 		name: func(n spec.ObjectName) bool {
 			return matchesName(kind.Request{Namespace: f.GetNamespace(), Name: f.GetName()}, n)
 		},
@@ -178,14 +189,23 @@ func (s *checkService) filter(f *musterv1.CheckTargetFilter) (targetFilter, erro
 
 func targetKey(id verdict.TargetID) string { return sortKey(id.Check.Namespace, id.Check.Name, id.URL) }
 
-func (s *checkService) encode(g *spec.CheckTarget, includeDays bool) *musterv1.CheckTarget {
+func (s *checkService) encode(g *spec.CheckTarget, since time.Duration, includeDays bool) *musterv1.CheckTarget {
+	s.setUptime(g, since)
 	pb := wire.CheckTargetToProto(g)
-	if includeDays {
-		s.deps.Checks.Do(func(t *verdict.Table, now time.Time) {
-			if r := t.History(verdict.TargetID{Check: g.Check, URL: g.Target}, now); r != nil {
-				pb.History, pb.HistoryTime = wire.TargetRecordToProto(&spec.TargetRecord{CreateTime: r.CreateTime, Days: r.Days}), timestamppb.New(now)
-			}
-		})
+	if !includeDays {
+		return pb
+	}
+	id := verdict.TargetID{Check: g.Check, URL: g.Target}
+	if r, now := s.history(id); r != nil {
+		pb.History, pb.HistoryTime = wire.TargetRecordToProto(&spec.TargetRecord{CreateTime: r.CreateTime, Days: r.Days}), timestamppb.New(now)
+	}
+	var results []spec.CheckResult
+	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { results = t.Results(id, verdict.RecentAttempts) })
+	for _, result := range results {
+		pb.RecentOutcomes = append(pb.RecentOutcomes, wire.OutcomeToProto(result.Attempt.Outcome))
+	}
+	if len(results) > 0 {
+		pb.RecentSince = timestamppb.New(results[0].Attempt.Time)
 	}
 	return pb
 }
@@ -193,7 +213,7 @@ func (s *checkService) encode(g *spec.CheckTarget, includeDays bool) *musterv1.C
 func (s *checkService) ListCheckTargets(
 	_ context.Context, req *musterv1.ListCheckTargetsRequest,
 ) (*musterv1.ListCheckTargetsResponse, error) {
-	filter, err := s.filter(req.GetFilter())
+	filter, err := s.filter(req.GetFilter(), maxUptimeRange)
 	n, after, pageErr := parsePage(req.GetPageSize(), req.GetPageToken())
 	if err := cmp.Or(err, pageErr); err != nil {
 		return nil, err
@@ -208,14 +228,16 @@ func (s *checkService) ListCheckTargets(
 	}
 	key := func(g *spec.CheckTarget) string { return targetKey(verdict.TargetID{Check: g.Check, URL: g.Target}) }
 	targets, next := truncatePage(targets, key, n)
-	page, next := convertPage(targets, key, next, func(i int) *musterv1.CheckTarget { return s.encode(&targets[i], req.GetIncludeDays()) })
+	page, next := convertPage(targets, key, next, func(i int) *musterv1.CheckTarget {
+		return s.encode(&targets[i], filter.since, req.GetIncludeDays())
+	})
 	return &musterv1.ListCheckTargetsResponse{Targets: page, NextPageToken: next}, nil
 }
 
 func (s *checkService) WatchCheckTargets(
 	req *musterv1.WatchCheckTargetsRequest, stream musterv1.CheckService_WatchCheckTargetsServer,
 ) error {
-	filter, err := s.filter(req.GetFilter())
+	filter, err := s.filter(req.GetFilter(), maxUptimeRange)
 	if err != nil {
 		return err
 	}
@@ -237,7 +259,8 @@ func (s *checkService) WatchCheckTargets(
 				change = musterv1.ChangeType_CHANGE_TYPE_ADDED
 				sent[id] = true
 			}
-			if err := stream.Send(&musterv1.WatchCheckTargetsResponse{Type: change, Target: s.encode(g, req.GetIncludeDays())}); err != nil {
+			target := s.encode(g, filter.since, req.GetIncludeDays())
+			if err := stream.Send(&musterv1.WatchCheckTargetsResponse{Type: change, Target: target}); err != nil {
 				return err
 			}
 		}
@@ -259,47 +282,26 @@ type targetRequest interface {
 }
 
 // lookupTarget checks that the check and the target of a request exist.
-func (s *checkService) lookupTarget(req targetRequest) (verdict.TargetID, error) {
+func (s *checkService) lookupTarget(req targetRequest) (verdict.TargetID, *spec.Check, error) {
 	name, err := objectName(req.GetNamespace(), req.GetName())
 	if err != nil {
-		return verdict.TargetID{}, err
+		return verdict.TargetID{}, nil, err
 	}
 	c, _, ok := store.Get[*spec.Check](s.deps.Cache.View(), s.checks().key(name))
 	switch id := (verdict.TargetID{Check: name, URL: req.GetTarget()}); {
 	case !ok:
-		return id, notFound("check", name)
+		return id, nil, notFound("check", name)
 	case id.URL != "" && !slices.Contains(c.Spec.Targets, id.URL):
-		return id, fmt.Errorf("target %q of check %s: %w", id.URL, name, store.ErrNotFound)
+		return id, nil, fmt.Errorf("target %q of check %s: %w", id.URL, name, store.ErrNotFound)
 	default:
-		return id, nil
+		return id, c, nil
 	}
-}
-
-func (s *checkService) GetCheckHistory(_ context.Context, req *musterv1.GetCheckHistoryRequest) (*musterv1.GetCheckHistoryResponse, error) {
-	id, err := s.lookupTarget(req)
-	if err != nil {
-		return nil, err
-	}
-	var history *spec.TargetRecord
-	s.deps.Checks.Do(func(t *verdict.Table, now time.Time) {
-		if c := t.Check(id.Check); id.URL == "" && c != nil && len(c.Spec.Targets) == 1 {
-			id.URL = c.Spec.Targets[0]
-		}
-		history = t.History(id, now)
-		if history != nil {
-			history.Transitions = t.WithGaps(history.Transitions)
-		}
-	})
-	if history == nil {
-		return nil, invalid("target", "required, because the check has several targets")
-	}
-	return &musterv1.GetCheckHistoryResponse{History: wire.TargetRecordToProto(history)}, nil
 }
 
 func (s *checkService) ListCheckResults(
 	_ context.Context, req *musterv1.ListCheckResultsRequest,
 ) (*musterv1.ListCheckResultsResponse, error) {
-	id, err := s.lookupTarget(req)
+	id, _, err := s.lookupTarget(req)
 	if err != nil {
 		return nil, err
 	}
@@ -315,7 +317,7 @@ func (s *checkService) ListCheckResults(
 func (s *checkService) WatchCheckResults(
 	req *musterv1.WatchCheckResultsRequest, stream musterv1.CheckService_WatchCheckResultsServer,
 ) error {
-	id, err := s.lookupTarget(req)
+	id, _, err := s.lookupTarget(req)
 	if err != nil {
 		return err
 	}

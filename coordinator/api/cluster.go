@@ -42,6 +42,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		resp.Coordinators, resp.FailuresTolerated = list.GetCoordinators(), list.GetFailuresTolerated()
 	}
 	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { resp.CheckTargets = t.Verdicts() })
+	resp.TargetsWithoutHistory, resp.Warnings = s.deps.Checks.HistoryStatus()
 	s.deps.Fleet.Read(func(f *fleet.Index) {
 		resp.Revision = f.View.Revision()
 		if l, _, ok := store.Get[*spec.Leadership](f.View, store.Key{Family: store.Leader, Name: "leader"}); ok {

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,6 +44,8 @@ type resource struct {
 	// withStatus converts an object to a proto message and adds its status. It replaces Kind.ToProto for kinds whose status is
 	// not stored in the object.
 	withStatus func(*store.View, spec.Object) kind.Message
+	// withStatusSince returns the replacement of withStatus for a list whose filter has the field "since".
+	withStatusSince func(time.Duration) func(*store.View, spec.Object) kind.Message
 	// statusFamilies lists the types of store records that withStatus reads.
 	statusFamilies []store.Family
 	// statusInMemory means that the status can change without a write to the store.
@@ -128,8 +131,13 @@ func (r *resource) names(v *store.View, match func(*spec.Meta) bool) (names []sp
 func (r *resource) list(_ context.Context, req kind.Request) (resp kind.Response, err error) {
 	req.Namespace = r.namespace(req.Namespace)
 	match, err := metaMatcher(req)
-	if err != nil {
+	since, sinceErr := parseDuration("filter.since", req.Since, maxUptimeRange)
+	if err := cmp.Or(err, sinceErr); err != nil {
 		return resp, err
+	}
+	if since > 0 {
+		r = new(*r)
+		r.withStatus = r.withStatusSince(since)
 	}
 	v := r.deps.Cache.View()
 	key := func(n *spec.ObjectName) string { return sortKey(n.Namespace, n.Name) }
@@ -147,6 +155,9 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 	match, err := metaMatcher(req)
 	if err != nil {
 		return err
+	}
+	if req.Since != nil {
+		return invalid("filter.since", "only a list has it")
 	}
 	w := watcher{
 		kind: r.kind, families: append([]store.Family{r.family()}, r.statusFamilies...),

@@ -2,7 +2,8 @@
 // collects the votes, and stores the changes of verdicts. Package verdict makes all decisions.
 //
 // votes.go serves the agents' streams, outposts.go registers outposts, records.go writes to the store, watch.go informs watchers, and
-// metrics.go serves Prometheus. Package alert sends notifications. Attempts and votes stay in memory, so a steady cluster writes nothing.
+// metrics.go serves Prometheus. Package alert sends notifications. Attempts and votes stay in memory, so a steady cluster writes only the
+// frames of latencies (frames.go).
 package checks
 
 import (
@@ -13,10 +14,12 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
 
+	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
@@ -45,6 +48,8 @@ type Deps struct {
 	Returning func(node string) bool
 	// LastRun is when the cluster last had a leader. If it is zero, the time before this term is not recorded as a gap.
 	LastRun time.Time
+	// History configures the series of latencies. The zero value deletes them.
+	History series.Config
 	Log     *slog.Logger
 }
 
@@ -61,6 +66,9 @@ type Checks struct {
 	live feed.Feed[verdict.TargetID, spec.CheckResult]
 	// backlog stores the records of targets, and the gaps.
 	backlog *backlog.Writer[verdict.TargetID]
+	// frames stores the frames of latencies. skipping is true while the store has no room for them.
+	frames   *backlog.Writer[int]
+	skipping atomic.Bool
 
 	mu    sync.Mutex
 	table *verdict.Table
@@ -111,13 +119,14 @@ func New(deps Deps) *Checks {
 	c.loadGaps()
 	c.recordedURLs = recordedURLs(deps.Cache.View())
 	c.table = verdict.New(c.gaps)
+	c.loadFrames()
 	return c
 }
 
 // Run keeps the assignments and verdicts current, and stores their changes. It returns when ctx ends.
 func (c *Checks) Run(ctx context.Context) error {
 	var workers sync.WaitGroup
-	for _, work := range []func(context.Context){c.writeRecords, c.judgeOutposts, c.reportChanges} {
+	for _, work := range []func(context.Context){c.writeRecords, c.writeFrames, c.judgeOutposts, c.reportChanges} {
 		workers.Go(func() { work(ctx) })
 	}
 	tick := time.Tick(time.Second)

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
@@ -87,6 +88,7 @@ func start(t *testing.T, nodes ...string) *fixture {
 func (f *fixture) startCoordinator() {
 	f.Checks = New(Deps{
 		Store: f.faults, Cache: f.cache, LastRun: f.lastLeader, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
+		History: series.Defaults,
 		Register: func(_ context.Context, node string, info *spec.NodeInfo) error {
 			f.put(store.Key{Family: store.NodeInfo, Name: node}, info)
 			return nil
@@ -235,15 +237,15 @@ func (f *fixture) want(want spec.CheckVerdict) *spec.CheckTarget {
 	return g
 }
 
-func TestOnlyChangesOfVerdictsAreStored(t *testing.T) {
+func TestOnlyChangesOfVerdictsAndFramesAreStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		f.apply()
 		f.want(spec.CheckUp)
 		before := f.cache.View().Revision()
 		f.sleep(10 * time.Minute)
-		if f.cache.View().Revision() != before {
-			t.Error("a steady check has written to the store")
+		if writes := f.cache.View().Revision() - before; writes != 2 || f.cache.View().Len(store.CheckSeries) != 2 {
+			t.Errorf("a steady check has made %d writes, want only two frames", writes)
 		}
 		f.locked(func() { f.changed = nil })
 		f.fail(true)

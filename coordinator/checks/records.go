@@ -18,7 +18,7 @@ import (
 const (
 	// flapPause is the shortest time between two writes of a flapping target.
 	flapPause = time.Minute
-	// maxRecordBytes limits a stored record. The oldest votes are left out to fit.
+	// maxRecordBytes limits a stored record without its outages, which have at most 10 KiB. The oldest votes are left out to fit.
 	maxRecordBytes = 8 << 10
 	// minGap is the shortest time without a leader that counts as a gap. A shorter one changes no verdict, because the agents keep probing.
 	minGap = verdict.Grace
@@ -95,7 +95,9 @@ func fit(record *spec.TargetRecord) *spec.TargetRecord {
 		if transition.Votes == nil && !transition.URLChanged {
 			continue
 		}
-		if wire.TargetRecordSize(record) <= maxRecordBytes {
+		withoutOutages := *record
+		withoutOutages.Outages = nil
+		if wire.TargetRecordSize(&withoutOutages) <= maxRecordBytes {
 			break
 		}
 		record.Transitions = slices.Clone(record.Transitions)
@@ -128,7 +130,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 		switch {
 		case old.To.After(gap.From): // they overlap, because the last term ended before its time was recorded
 			gap.From = slices.MinFunc([]time.Time{old.From, gap.From}, time.Time.Compare)
-		case now.Sub(old.To) <= verdict.KeptDays*24*time.Hour:
+		case now.Sub(old.To) <= spec.KeptDays*spec.Day:
 			kept = append(kept, old)
 		}
 	}

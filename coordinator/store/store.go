@@ -92,6 +92,7 @@ const (
 	Checks               Family = "checks"               // *spec.Check, written by the user
 	Alerts               Family = "alerts"               // *spec.Blob, written by package alert
 	CheckStates          Family = "checkstate"           // *spec.TargetRecord, written by package checks
+	CheckSeries          Family = "checkseries"          // *spec.Blob, a frame of latencies, written by package checks
 	Events               Family = "events"               // *spec.Event, written by agents and the coordinator; kept for 1 h
 	Failovers            Family = "failovers"            // *spec.Failover, written by the leader; the last 1,000 are kept
 	Leader               Family = "leader"               // *spec.Leadership, written by package election

@@ -78,6 +78,8 @@ var methods = map[string]class{
 	"/muster.v1.CheckService/ListCheckTargets":  read,
 	"/muster.v1.CheckService/WatchCheckTargets": read,
 	"/muster.v1.CheckService/GetCheckHistory":   read,
+	"/muster.v1.CheckService/GetCheckSeries":    read,
+	"/muster.v1.CheckService/ListOutages":       read,
 	"/muster.v1.CheckService/ListCheckResults":  read,
 	"/muster.v1.CheckService/WatchCheckResults": read,
 	"/muster.v1.CheckService/RunCheck":          write,

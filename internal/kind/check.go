@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -21,7 +22,11 @@ import (
 type (
 	checkProto  = musterv1.Check
 	targetProto = musterv1.CheckTarget
+	outageProto = musterv1.Outage
 )
+
+// UptimeColumn is the header of the uptime in the tables of checks and targets.
+const UptimeColumn = "30 DAYS"
 
 // Check probes services that muster does not run.
 var Check = declare(declaration[*spec.Check, *checkProto]{
@@ -47,8 +52,9 @@ var Check = declare(declaration[*spec.Check, *checkProto]{
 		}},
 		{"SINCE", always, func(c *checkProto) string { return display.Age(c.GetStatus().GetSince()) }},
 		{"TIME", always, func(c *checkProto) string { return display.Latency(c.GetStatus().GetDuration()) }},
-		{"30 DAYS", always, func(c *checkProto) string {
-			return display.Uptime(cmp.Or(c.GetStatus(), &musterv1.CheckStatus{}).Uptime) + display.Failing(c.GetStatus().GetFailureRatio())
+		{UptimeColumn, always, func(c *checkProto) string {
+			s := cmp.Or(c.GetStatus(), &musterv1.CheckStatus{})
+			return uptimeCell(s.Uptime, s.GetDowntime(), s.GetFailureRatio())
 		}},
 		{"CERTIFICATE", wide, func(c *checkProto) string { return display.DaysLeft(c.GetStatus().GetCertificateExpiry()) }},
 		{"PERIOD", wide, func(c *checkProto) string { return display.Duration(c.GetSpec().GetProbe().GetPeriod().AsDuration()) }},
@@ -88,9 +94,35 @@ var CheckTarget = declareReadOnly(readOnly[*targetProto]{
 		}},
 		{"SINCE", always, func(t *targetProto) string { return display.Age(t.GetSince()) }},
 		{"TIME", always, func(t *targetProto) string { return display.Latency(t.GetLast().GetDuration()) }},
-		{"30 DAYS", always, func(t *targetProto) string { return display.Uptime(t.Uptime) + display.Failing(t.GetFailureRatio()) }},
+		{UptimeColumn, always, func(t *targetProto) string { return uptimeCell(t.Uptime, t.GetDowntime(), t.GetFailureRatio()) }},
 		{"CERTIFICATE", wide, func(t *targetProto) string { return display.DaysLeft(t.GetLast().GetCertificateExpiry()) }},
 		{"REASON", always, func(t *targetProto) string { return display.CheckReason(t.GetReason(), t.GetMessage()) }},
+	},
+})
+
+func uptimeCell(uptime *float64, downtime *durationpb.Duration, failureRatio float64) string {
+	text := display.Uptime(uptime)
+	if downtime.AsDuration() > 0 {
+		text += " (down for " + display.Duration(downtime.AsDuration()) + ")"
+	}
+	return text + display.Failing(failureRatio)
+}
+
+// Outage is a time in which a target was Down. It has the name of its check.
+var Outage = declareReadOnly(readOnly[*outageProto]{
+	Info:    Info{Name: "Outage", PluralName: "Outages", Namespaced: true},
+	service: "CheckService",
+	id: func(o *outageProto) ID {
+		return ID{o.GetNamespace(), o.GetCheck(), o.GetTarget() + " " + o.GetStartTime().AsTime().String()}
+	},
+	encode: func(o *outageProto) any { return ProtoJSON(o) },
+	columns: []column[*outageProto]{
+		{"CHECK", always, (*outageProto).GetCheck},
+		{"START", always, func(o *outageProto) string { return display.LocalTime(o.GetStartTime()) }},
+		{"END", always, func(o *outageProto) string { return cmp.Or(display.LocalTime(o.GetEndTime()), "ongoing") }},
+		{"DURATION", always, func(o *outageProto) string { return display.Duration(o.GetDuration().AsDuration()) }},
+		{"TARGET", always, (*outageProto).GetTarget},
+		{"REASON", always, display.OutageReason},
 	},
 })
 

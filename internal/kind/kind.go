@@ -201,7 +201,7 @@ func newKind[M proto.Message](info Info, service string, columns []column[M]) *K
 
 // Listable returns every kind that users can list: first the kinds of All, and then the read-only kinds.
 func Listable() []*Kind {
-	return append(All(), Coordinator, Member, Probe, Failover, CheckTarget, Alert, Receiver)
+	return append(All(), Coordinator, Member, Probe, Failover, CheckTarget, Outage, Alert, Receiver)
 }
 
 // All returns the kinds that are not read-only, sorted by name.

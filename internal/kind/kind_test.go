@@ -88,7 +88,7 @@ func TestStandardMethodsCarryEveryField(t *testing.T) {
 				}
 				continue
 			}
-			check(m.Input(), &Request{"ns", "a", "uid", "k=v", "node", "Pod", 1, "token", 2, "c", 1, 1, object, true, true}, &Request{})
+			check(m.Input(), &Request{"ns", "a", "uid", "k=v", "node", "Pod", 1, "token", 2, nil, "c", 1, 1, object, true, true}, &Request{})
 			check(m.Output(), &Response{object, 1, []string{"w", "x"}, []Message{object, object}, "token", 2, 3}, &Response{})
 		}
 	}

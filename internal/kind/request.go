@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -22,12 +23,13 @@ type Request struct {
 	Name      string `proto:"name,pod"`
 	UID       string `proto:"uid"`
 
-	LabelSelector string `proto:"label_selector"`
-	Node          string `proto:"node"` // pods, events and probes only
-	InvolvedKind  string `proto:"kind"` // events only
-	PageSize      int32  `proto:"page_size"`
-	PageToken     string `proto:"page_token"`
-	Revision      int64  `proto:"revision"`
+	LabelSelector string               `proto:"label_selector"`
+	Node          string               `proto:"node"` // pods, events and probes only
+	InvolvedKind  string               `proto:"kind"` // events only
+	PageSize      int32                `proto:"page_size"`
+	PageToken     string               `proto:"page_token"`
+	Revision      int64                `proto:"revision"`
+	Since         *durationpb.Duration `proto:"since"` // checks, targets and outages only
 
 	// These fields filter probes.
 	Container string               `proto:"container"`

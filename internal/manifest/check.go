@@ -221,11 +221,16 @@ func validateCheck(c *spec.Check) []spec.FieldError {
 
 // EncodeCheck returns the manifest of a check with its status.
 func EncodeCheck(c *spec.Check, s *spec.CheckStatus) JSON {
+	var downtime *float64
+	if s.Downtime != nil {
+		downtime = new(s.Downtime.Seconds())
+	}
 	return WithOptional(CheckForm.Encode(c), JSON{"status": WithOptional(JSON{
 		"verdict": s.Verdict, "up": s.Up, "warning": s.Warning, "down": s.Down, "unknown": s.Unknown,
 		"passingVotes": s.PassingVotes, "votes": s.Votes,
 	}, JSON{
 		"reason": s.Reason, "message": s.Message, "target": s.Target, "since": timestamp(s.Since), "uptime": s.Uptime,
 		"durationSeconds": s.Duration.Seconds(), "certificateExpiry": timestamp(s.CertificateExpiry), "failureRatio": s.FailureRatio,
+		"downtimeSeconds": downtime,
 	})})
 }

@@ -147,7 +147,7 @@ type CheckTransition struct {
 	Reason  CheckReason
 	Message string
 	Paused  bool
-	// Votes are kept for the last five transitions.
+	// Votes are kept for the last five transitions, and the last five that a pause has not caused or covered.
 	Votes []NodeVote
 	// NotifyTime is when the alert about the transition was first delivered, or zero.
 	NotifyTime time.Time
@@ -155,25 +155,8 @@ type CheckTransition struct {
 	URLChanged bool
 }
 
-// CheckDay has the counters of a target for one UTC day.
-type CheckDay struct {
-	// Day counts from 1970-01-01.
-	Day               int32
-	Down, NotMeasured time.Duration
-}
-
-// TargetRecord is the stored state of one target. It is written only after a transition or a notification.
-type TargetRecord struct {
-	CheckUID, Target string
-	// CreateTime is when the target was added. Earlier time is not measured.
-	CreateTime time.Time
-	// Transitions has the last 50, oldest first. The last one is the current state.
-	Transitions []CheckTransition
-	// Days counts the time before the last transition, for at most 90 days. Days with two zeros are omitted.
-	Days []CheckDay
-	// UnsteadySince is when the series of quick transitions began that leads up to the oldest kept one, or zero.
-	UnsteadySince time.Time
-}
+// Measured reports whether the time after the transition counts for the uptime.
+func (t *CheckTransition) Measured() bool { return !t.Paused && t.Verdict != CheckUnknown }
 
 // CheckTarget is the current state of one target.
 type CheckTarget struct {
@@ -192,6 +175,8 @@ type CheckTarget struct {
 	Last *CheckAttempt
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
 	Uptime *float64
+	// Downtime is the time that was Down. It is nil unless Uptime was computed for a requested time.
+	Downtime *time.Duration
 	// FailureRatio is the mean of the nodes that find the target flaky. It is 0 without such nodes, and while the target is Up.
 	FailureRatio float64
 }
@@ -210,8 +195,9 @@ type CheckStatus struct {
 	PassingVotes, Votes int32
 	// Duration is the mean over the latest passing attempts, or 0.
 	Duration time.Duration
-	// Uptime is the mean over the targets, or nil.
-	Uptime *float64
+	// Uptime and Downtime are the means over the targets, or nil.
+	Uptime   *float64
+	Downtime *time.Duration
 	// FailureRatio is the highest of the targets.
 	FailureRatio float64
 	// CertificateExpiry is the earliest of the targets, or zero.

@@ -147,6 +147,7 @@ func (c *decoding) checkStatus(context *parser, source *v11.CheckStatus) *spec.C
 		specCheckStatus.Votes = (*source).Votes
 		specCheckStatus.Duration = decodeDuration(context, (*source).Duration)
 		specCheckStatus.Uptime = (*source).Uptime
+		specCheckStatus.Downtime = decodeOptionalDuration(context, (*source).Downtime)
 		specCheckStatus.FailureRatio = (*source).FailureRatio
 		specCheckStatus.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
 		pSpecCheckStatus = &specCheckStatus
@@ -1398,6 +1399,18 @@ func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v11.ObjectRef
 	}
 	return specObjectRef
 }
+func (c *decoding) pMusterv1OutageToSpecOutage(source *v11.Outage, context *parser) spec.Outage {
+	var specOutage spec.Outage
+	if source != nil {
+		specOutage.StartTime = decodeTime(context, (*source).StartTime)
+		specOutage.EndTime = decodeTime(context, (*source).EndTime)
+		specOutage.Duration = decodeDuration(context, (*source).Duration)
+		specOutage.Reason = decodeCheckReason(context, (*source).Reason)
+		specOutage.Message = (*source).Message
+		specOutage.Count = (*source).Count
+	}
+	return specOutage
+}
 func (c *decoding) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v11.OwnerReference) *spec.OwnerRef {
 	var pSpecOwnerRef *spec.OwnerRef
 	if source != nil {
@@ -2067,6 +2080,16 @@ func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *spec
 			}
 		}
 		specTargetRecord.UnsteadySince = decodeTime(context, (*source).UnsteadySince)
+		if (*source).Outages != nil {
+			specTargetRecord.Outages = make([]spec.Outage, len((*source).Outages))
+			for k := 0; k < len((*source).Outages); k++ {
+				specTargetRecord.Outages[k] = c.pMusterv1OutageToSpecOutage((*source).Outages[k], context)
+			}
+		}
+		specTargetRecord.OutagesSince = decodeTime(context, (*source).OutagesSince)
+		specTargetRecord.TransitionsSince = decodeTime(context, (*source).TransitionsSince)
+		specTargetRecord.Slot = (*source).Slot
+		specTargetRecord.SlotTime = decodeTime(context, (*source).SlotTime)
 		pSpecTargetRecord = &specTargetRecord
 	}
 	return pSpecTargetRecord
@@ -2257,6 +2280,26 @@ func (c *encoding) checkPhases(source spec.CheckPhases) *v11.CheckPhases {
 	musterv1CheckPhases.Transfer = unsetIfZero(source.Transfer)
 	return &musterv1CheckPhases
 }
+func (c *encoding) checkPoint(source spec.CheckPoint) *v11.CheckPoint {
+	var musterv1CheckPoint v11.CheckPoint
+	musterv1CheckPoint.Time = encodeTime(source.Time)
+	musterv1CheckPoint.Step = durationpb.New(source.Step)
+	musterv1CheckPoint.Attempts = source.Attempts
+	musterv1CheckPoint.FailedRatio = source.FailedRatio
+	musterv1CheckPoint.Mean = unsetIfZero(source.Mean)
+	musterv1CheckPoint.Max = unsetIfZero(source.Max)
+	return &musterv1CheckPoint
+}
+func (c *encoding) checkPoints(source []spec.CheckPoint) []*v11.CheckPoint {
+	var pMusterv1CheckPointList []*v11.CheckPoint
+	if source != nil {
+		pMusterv1CheckPointList = make([]*v11.CheckPoint, len(source))
+		for i := 0; i < len(source); i++ {
+			pMusterv1CheckPointList[i] = c.checkPoint(source[i])
+		}
+	}
+	return pMusterv1CheckPointList
+}
 func (c *encoding) checkProbe(source spec.CheckProbe) *v11.CheckProbe {
 	var musterv1CheckProbe v11.CheckProbe
 	musterv1CheckProbe.Period = durationpb.New(source.Period)
@@ -2309,6 +2352,7 @@ func (c *encoding) checkStatus(source *spec.CheckStatus) *v11.CheckStatus {
 		musterv1CheckStatus.Uptime = (*source).Uptime
 		musterv1CheckStatus.CertificateExpiry = encodeTime((*source).CertificateExpiry)
 		musterv1CheckStatus.FailureRatio = (*source).FailureRatio
+		musterv1CheckStatus.Downtime = encodeOptionalDuration((*source).Downtime)
 		pMusterv1CheckStatus = &musterv1CheckStatus
 	}
 	return pMusterv1CheckStatus
@@ -2336,6 +2380,7 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v11.CheckTarget {
 		musterv1CheckTarget.Last = c.checkAttempt((*source).Last)
 		musterv1CheckTarget.Uptime = (*source).Uptime
 		musterv1CheckTarget.FailureRatio = (*source).FailureRatio
+		musterv1CheckTarget.Downtime = encodeOptionalDuration((*source).Downtime)
 		pMusterv1CheckTarget = &musterv1CheckTarget
 	}
 	return pMusterv1CheckTarget
@@ -2901,6 +2946,16 @@ func (c *encoding) nodeTerm(source spec.NodeTerm) *v11.NodeTerm {
 		}
 	}
 	return &musterv1NodeTerm
+}
+func (c *encoding) outage(source spec.Outage) *v11.Outage {
+	var musterv1Outage v11.Outage
+	musterv1Outage.StartTime = encodeTime(source.StartTime)
+	musterv1Outage.EndTime = encodeTime(source.EndTime)
+	musterv1Outage.Duration = durationpb.New(source.Duration)
+	musterv1Outage.Reason = encodeCheckReason(source.Reason)
+	musterv1Outage.Message = source.Message
+	musterv1Outage.Count = source.Count
+	return &musterv1Outage
 }
 func (c *encoding) pSpecCheckTLSToPMusterv1CheckTls(source *spec.CheckTLS) *v11.CheckTls {
 	var pMusterv1CheckTls *v11.CheckTls
@@ -4071,6 +4126,16 @@ func (c *encoding) targetRecord(source *spec.TargetRecord) *v11.TargetRecord {
 			}
 		}
 		musterv1TargetRecord.UnsteadySince = encodeTime((*source).UnsteadySince)
+		if (*source).Outages != nil {
+			musterv1TargetRecord.Outages = make([]*v11.Outage, len((*source).Outages))
+			for k := 0; k < len((*source).Outages); k++ {
+				musterv1TargetRecord.Outages[k] = c.outage((*source).Outages[k])
+			}
+		}
+		musterv1TargetRecord.OutagesSince = encodeTime((*source).OutagesSince)
+		musterv1TargetRecord.TransitionsSince = encodeTime((*source).TransitionsSince)
+		musterv1TargetRecord.Slot = (*source).Slot
+		musterv1TargetRecord.SlotTime = encodeTime((*source).SlotTime)
 		pMusterv1TargetRecord = &musterv1TargetRecord
 	}
 	return pMusterv1TargetRecord

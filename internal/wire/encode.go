@@ -183,9 +183,15 @@ type encoder interface {
 	checkPhases(spec.CheckPhases) *musterv1.CheckPhases
 	// goverter:map Check.Namespace Namespace
 	// goverter:map Check.Name Check
-	// goverter:ignore History HistoryTime
+	// goverter:ignore History HistoryTime RecentOutcomes RecentSince
 	checkTarget(*spec.CheckTarget) *musterv1.CheckTarget
 	targetRecord(*spec.TargetRecord) *musterv1.TargetRecord
+	// goverter:ignore Namespace Check Target
+	outage(spec.Outage) *musterv1.Outage
+	checkPoints([]spec.CheckPoint) []*musterv1.CheckPoint
+	// goverter:map Mean | unsetIfZero
+	// goverter:map Max | unsetIfZero
+	checkPoint(spec.CheckPoint) *musterv1.CheckPoint
 	checkResults([]spec.CheckResult) []*musterv1.CheckResult
 	checkAttempt(*spec.CheckAttempt) *musterv1.CheckAttempt
 	voteReports([]spec.VoteReport) []*agentv1.VoteReport

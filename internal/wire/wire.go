@@ -22,6 +22,9 @@ import (
 // These generated functions convert a plain value to its message.
 var (
 	AssignedVolumesToProto    = enc.assignedVolumes
+	CheckPointsToProto        = enc.checkPoints
+	OutageToProto             = enc.outage
+	OutcomeToProto            = encodeOutcome
 	CheckResultsToProto       = enc.checkResults
 	CheckTargetToProto        = enc.checkTarget
 	ClaimToProto              = enc.claim
@@ -64,6 +67,7 @@ var (
 	EventFromProto               = parseWith(dec.event)
 	FailoverFromProto            = parseWith(dec.failover)
 	JobFromProto                 = parseWith(dec.job)
+	TargetRecordFromProto        = parseWith(dec.targetRecord)
 	NodeFromProto                = parseWith(dec.node)
 	NodeLeaseFromProto           = parseWith(dec.nodeLease)
 	NodeStatusFromProto          = parseWith(dec.nodeStatus)

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/command"
@@ -25,10 +27,12 @@ func getCommand(o *command.Options) *cobra.Command {
 		Use: "get TYPE [NAME…] | TYPE/NAME… | all", Short: "List or show objects",
 		Long: "List or show objects. TYPE is one of:\n  " + strings.Join(object.TypeNames(), ", ") + `
 
-"all" means pods, services and workloads. For probes and failovers, NAME is a pod. Alerts are always those of all namespaces.
+"all" means pods, services and workloads. For probes and failovers, NAME is a pod. For targets and outages, it is a check.
+Alerts are always those of all namespaces.
 
 --field-selector supports metadata.name and metadata.namespace, and for pods also spec.nodeName and status.phase.`,
 		Example: "  muster get pods -A -o wide\n  muster get probes --failing\n  muster get pod/web -o yaml\n" +
+			"  muster get checks --since 7d\n  muster get outages shop --since 24h\n" +
 			"  muster get pods -l app=web -o jsonpath='{.items[*].status.podIP}'\n" +
 			"  muster get pods --field-selector spec.nodeName=node-1 --sort-by .metadata.creationTimestamp\n" +
 			"  muster get pods -o custom-columns=NAME:.metadata.name,NODE:.spec.nodeName --no-headers",
@@ -46,6 +50,7 @@ func getCommand(o *command.Options) *cobra.Command {
 	f.BoolVar(&g.failing, "failing", false, "show only failing probes")
 	command.ProbeFilterFlags(cmd, &g.container, &g.kind)
 	f.StringVar(&g.involved, "for", "", "show only events of this object (TYPE/NAME)")
+	cli.DurationFlag(f, &g.since, "since", "show the outages, or the uptime of checks and targets, of this last `duration`, such as 12h or 7d")
 	o.ObjectFlags(cmd, command.CompleteObjects(o))
 	o.ListFlags(cmd)
 	o.OutputFlag(cmd, output.Formats...)
@@ -58,6 +63,7 @@ type getFlags struct {
 	labels                               []string
 	sortBy, fields                       string
 	container, kind, involved            string
+	since                                time.Duration
 	// terms is the parsed value of --field-selector.
 	terms []fieldTerm
 	// order is the parsed value of --sort-by.
@@ -76,6 +82,14 @@ func (g *getFlags) query(o *command.Options, k *kind.Kind) (object.Query, error)
 	}
 	if k != kind.Event && g.involved != "" {
 		return q, cli.Usagef("--for is for events, not for %s", k.Plural())
+	}
+	if g.since > 0 {
+		if k != kind.Check && k != kind.CheckTarget && k != kind.Outage || g.watch || g.watchOnly {
+			return q, cli.Usagef("--since is for lists of checks, targets and outages")
+		} else if k != kind.Outage && g.since > spec.KeptDays*spec.Day {
+			return q, cli.Usagef("--since: uptime is kept for %d days", spec.KeptDays)
+		}
+		q.Since = durationpb.New(g.since)
 	}
 	if err != nil {
 		return q, err
@@ -126,6 +140,9 @@ func runGet(ctx context.Context, o *command.Options, g getFlags, args []string) 
 // parse validates and parses the flags, and configures p with them.
 func (g *getFlags) parse(p *output.Printer) (err error) {
 	p.Options.NoHeaders, p.Options.ShowLabels, p.Options.ColumnLabels = g.noHeaders, g.showLabels, g.labels
+	if g.since > 0 {
+		p.Headers = map[string]string{kind.UptimeColumn: "UPTIME"}
+	}
 	if len(g.labels) > output.MaxColumns {
 		return cli.Usagef("-L: %d labels, at most %d", len(g.labels), output.MaxColumns)
 	}
@@ -198,8 +215,10 @@ func listObjects(ctx context.Context, o *command.Options, g getFlags, c *object.
 			if err != nil {
 				return err
 			}
-			ofKind = append(ofKind, i)
-			continue
+			if g.since == 0 { // only a list has it
+				ofKind = append(ofKind, i)
+				continue
+			}
 		}
 		some, at, err := c.List(ctx, obj.Kind, q)
 		if err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client"
 	"github.com/musterhq/muster/cmd/muster/server"
 	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/checks/series"
 )
 
 // leaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. It is short, so that a failover is quick to demonstrate.
@@ -55,6 +56,7 @@ func Command(env cli.Env) *cobra.Command {
 	agentFlags, coordinatorFlags := pflag.NewFlagSet("", pflag.ContinueOnError), pflag.NewFlagSet("", pflag.ContinueOnError)
 	server.CheckFlags(agentFlags, &handler.Config{})
 	server.AlertFlags(coordinatorFlags, &alert.Config{})
+	server.HistoryFlags(coordinatorFlags, &series.Config{})
 	noContext := false
 	ports := "default"
 	serviceCIDR := ""

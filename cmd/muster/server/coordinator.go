@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/coordinator"
 	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -64,6 +65,7 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.Lookup("planned-start").Hidden = true
 	ServiceCIDRFlag(f, &s.serviceCIDR)
 	AlertFlags(f, &s.settings.Alerts)
+	HistoryFlags(f, &s.settings.CheckHistory)
 	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "CIDR ranges that probes may reach in addition to the pod's address")
 	f.StringSliceVar(&s.etcd.Endpoints, "etcd-endpoints", nil, "URLs of an external etcd, http[s]://HOST:PORT (default: embedded etcd)")
 	f.StringVar(&s.etcd.CA, "etcd-ca", "", "PEM file with the CA certificates that verify --etcd-endpoints (default: the system's CAs)")
@@ -108,8 +110,8 @@ func CoordinatorCommand(env cli.Env) *cobra.Command {
 It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin client config to DIR/client.yaml.
 
 With three coordinators, any one may fail. They share these flags, so a coordinator that joins needs none of them: --lease-ttl,
---agent-grace, --pod-cidr, --service-cidr, --allow-probe-host, --snapshot-every, --snapshot-keep and the receivers of alerts.
-To change one for all, change it on any coordinator and restart that one.`,
+--agent-grace, --pod-cidr, --service-cidr, --allow-probe-host, --snapshot-every, --snapshot-keep, --check-history-* and the
+receivers of alerts. To change one for all, change it on any coordinator and restart that one.`,
 		Example: `  muster coordinator --data-dir /var/lib/muster/coordinator --advertise 10.0.0.1
   MUSTER_CONFIG=/var/lib/muster/coordinator/client.yaml muster status
   # On two more machines; the token is from "muster token create --role coordinator --uses 2"
@@ -150,6 +152,14 @@ To change one for all, change it on any coordinator and restart that one.`,
 		return err
 	})
 	return cmd
+}
+
+// HistoryFlags declares the settings about the latency of checks. Both "muster coordinator" and "muster dev" have these flags.
+func HistoryFlags(f *pflag.FlagSet, to *series.Config) {
+	f.IntVar(&to.Targets, "check-history-targets", series.Defaults.Targets,
+		"number of targets whose latency is kept for 30 days, at most 100000; 0 turns that off and deletes it")
+	f.DurationVar(&to.Step, "check-history-step", series.Defaults.Step,
+		"for tests: shortest interval of the kept latency, 1s to 5m; a change discards the kept latency")
 }
 
 // AlertFlags declares the settings about alerts. Both "muster coordinator" and "muster dev" have these flags.

@@ -10,18 +10,16 @@ import (
 )
 
 const (
-	// maxTransitions limits the transitions of a record. Only the last explainedTransitions keep their votes and message. A
-	// change of the URL keeps its message, which names the previous one.
+	// maxTransitions limits the transitions of a record, and explainedTransitions those with votes and a message; see dropExplanations.
 	maxTransitions, explainedTransitions = 50, 5
-	// KeptDays limits the daily counters of a record.
-	KeptDays = 90
+	// recentTransitions is the number of transitions from which no pause is dropped, because the rules for alerts read them.
+	recentTransitions = 10
 	// uptimeDays is the number of UTC days, including today, over which CheckTarget.Uptime is computed.
 	uptimeDays = 30
-	day        = 24 * time.Hour
 	// A target is flapping after flapTransitions within flapWindow.
 	flapTransitions, flapWindow = 6, 10 * time.Minute
-	// maxRecent limits the attempts that are kept for each vote.
-	maxRecent = 20
+	// maxRecent limits the attempts that are kept for each vote. The votes of a target together keep at least RecentAttempts.
+	maxRecent, RecentAttempts = 20, 50
 )
 
 // Gap is an interval in which no coordinator ran. It is not measured for any target.
@@ -31,9 +29,10 @@ type Gap struct {
 	Unreported bool `json:",omitempty"`
 }
 
-// WithGaps returns a target's transitions for people: it was Unknown during each of the latest gaps.
-func (t *Table) WithGaps(transitions []spec.CheckTransition) []spec.CheckTransition {
-	for _, gap := range t.gaps[max(0, len(t.gaps)-maxTransitions):] {
+// withGaps returns a target's transitions for people: it was Unknown during each of the latest gaps.
+func withGaps(transitions []spec.CheckTransition, gaps []Gap) []spec.CheckTransition {
+	transitions = slices.Clip(transitions) // so that Insert copies it
+	for _, gap := range gaps[max(0, len(gaps)-maxTransitions):] {
 		next, _ := slices.BinarySearchFunc(transitions, gap.From, func(state spec.CheckTransition, from time.Time) int {
 			return cmp.Or(state.Time.Compare(from), -1)
 		})
@@ -46,16 +45,25 @@ func (t *Table) WithGaps(transitions []spec.CheckTransition) []spec.CheckTransit
 			added[1].Time = gap.To
 			added[1].URLChanged = false
 		}
-		transitions = slices.Concat(transitions[:next], added, transitions[next:])
+		transitions = slices.Insert(transitions, next, added...)
 	}
 	return transitions
 }
 
-// Flapping reports whether a target has had six transitions in the last ten minutes.
+// Flapping reports whether a target has had six transitions in the last ten minutes. Changes of the pause don't count.
 func Flapping(record *spec.TargetRecord, now time.Time) bool {
 	transitions := sinceURLChange(record)
-	count := len(transitions)
-	return count >= flapTransitions && now.Sub(transitions[count-flapTransitions].Time) < flapWindow
+	count := 0
+	for i := len(transitions) - 1; i >= 0 && now.Sub(transitions[i].Time) < flapWindow; i-- {
+		if !changesOnlyPause(transitions, i) {
+			count++
+		}
+	}
+	return count >= flapTransitions
+}
+
+func changesOnlyPause(transitions []spec.CheckTransition, i int) bool {
+	return i > 0 && transitions[i].Paused != transitions[i-1].Paused && transitions[i].Verdict == transitions[i-1].Verdict
 }
 
 // current returns the last transition. Before the first one, a target is Unknown.
@@ -77,22 +85,16 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 		next.Time = target.outageStart(now)
 	}
 	next.Time = later(next.Time, was.Time)
-	if len(record.Transitions) > 0 || verdict != spec.CheckUp { // most targets never get a second transition, so this saves much memory
+	if verdict != spec.CheckUp || len(record.Transitions) > 0 && was.Verdict != verdict { // most targets stay Up, so this saves much memory
 		next.Votes = target.nodeVotes(now)
 	}
 	record.Days = t.countDays(record.Days, was, next.Time, 1)
-	dropped := max(0, len(record.Transitions)+1-maxTransitions)
-	if dropped > 0 {
-		oldest := record.Transitions[0]
-		record.UnsteadySince = cmp.Or(record.UnsteadySince, oldest.Time)
-		if oldest.Paused || record.Transitions[1].URLChanged || record.Transitions[1].Time.Sub(oldest.Time) >= SteadyAfter {
-			record.UnsteadySince = time.Time{}
-		}
+	addOutage(record, record.Transitions, next.Time, t.gaps)
+	record.Transitions = slices.Concat(record.Transitions, []spec.CheckTransition{next})
+	if len(record.Transitions) > maxTransitions {
+		dropTransitions(record)
 	}
-	record.Transitions = slices.Concat(record.Transitions[dropped:], []spec.CheckTransition{next})
-	if old := len(record.Transitions) - 1 - explainedTransitions; old >= 0 && !record.Transitions[old].URLChanged {
-		record.Transitions[old].Votes, record.Transitions[old].Message = nil, ""
-	}
+	dropExplanations(record.Transitions)
 	if verdict != was.Verdict {
 		target.decided = now
 	} else {
@@ -101,10 +103,52 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 	t.publishRecord(target)
 }
 
+// dropTransitions makes room in a record. Pauses go first, so that a nightly maintenance does not push out the outages.
+func dropTransitions(record *spec.TargetRecord) {
+	all := record.Transitions
+	drop := func(i, count int) {
+		record.TransitionsSince = later(record.TransitionsSince, all[i+1].Time)
+		record.Transitions = slices.Delete(all, i, i+count)
+	}
+	for i := 1; i < len(all)-recentTransitions; i++ {
+		switch before, after := all[i-1], all[i+1]; {
+		case !all[i].Paused || all[i].URLChanged:
+		case before.Paused:
+			drop(i, 1)
+			return
+		case !after.Paused && !after.URLChanged && after.Verdict == before.Verdict:
+			drop(i, 2)
+			return
+		}
+	}
+	record.UnsteadySince = cmp.Or(record.UnsteadySince, all[0].Time)
+	if all[0].Paused || all[1].URLChanged || all[1].Time.Sub(all[0].Time) >= SteadyAfter {
+		record.UnsteadySince = time.Time{}
+	}
+	drop(0, 1)
+}
+
+// dropExplanations leaves votes and a message to the last explainedTransitions, and to as many that a pause has not caused or covered.
+// A change of the URL keeps its message, which names the previous one.
+func dropExplanations(transitions []spec.CheckTransition) {
+	unrelated := 0
+	for i, transition := range slices.Backward(transitions) {
+		keep := transition.URLChanged || i >= len(transitions)-explainedTransitions
+		if !transition.Paused && !changesOnlyPause(transitions, i) {
+			unrelated++
+			keep = keep || unrelated <= explainedTransitions
+		}
+		if !keep {
+			transitions[i].Votes, transitions[i].Message = nil, ""
+		}
+	}
+}
+
 // inheritHistory gives a new target the record of the one that it replaces. The verdict starts again as Unknown.
 func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	target.record = previous.record
 	target.record.Target = target.url
+	t.Series.Claim(&target.record)
 	target.reason = spec.CheckNoNodes
 	target.message = excerpt.Head("the URL was changed from "+previous.url, spec.MaxCheckMessage)
 	t.transition(target, spec.CheckUnknown, now.Before(target.check.pausedUntil), now)
@@ -138,6 +182,15 @@ func (t *Table) rewind(target *targetState, now time.Time) {
 			transition.Time = later(previous, transition.Time.Add(offset))
 		}
 		previous = transition.Time
+	}
+	record.TransitionsSince = earlier(record.TransitionsSince, now)
+	record.OutagesSince = earlier(record.OutagesSince, now)
+	record.Outages = slices.Clone(record.Outages)
+	for i := range record.Outages {
+		if outage := &record.Outages[i]; outage.EndTime.After(now) {
+			outage.EndTime = outage.EndTime.Add(offset)
+			outage.StartTime = outage.StartTime.Add(offset)
+		}
 	}
 	target.rewound = now
 	t.publishRecord(target)
@@ -176,10 +229,10 @@ func (t *targetState) outageStart(now time.Time) time.Time {
 
 // countDays returns a copy of the daily counters, with the time from a transition until end added (sign 1) or taken away (sign -1).
 func (t *Table) countDays(days []spec.CheckDay, state spec.CheckTransition, end time.Time, sign time.Duration) []spec.CheckDay {
-	first := dayOf(end) - KeptDays + 1
+	first := dayOf(end) - spec.KeptDays + 1
 	days = slices.Clone(days)
 	for date := max(first, dayOf(state.Time)); date <= dayOf(end); date++ {
-		down, notMeasured := t.measure(state, later(state.Time, startOf(date)), earlier(end, startOf(date+1)))
+		down, notMeasured := measure(t.gaps, state, later(state.Time, startOf(date)), earlier(end, startOf(date+1)))
 		if down == 0 && notMeasured == 0 {
 			continue
 		}
@@ -197,13 +250,12 @@ func (t *Table) countDays(days []spec.CheckDay, state spec.CheckTransition, end 
 }
 
 // measure returns the counters for an interval that a target has spent in one state.
-func (t *Table) measure(state spec.CheckTransition, from, to time.Time) (down, notMeasured time.Duration) {
-	if state.Paused || state.Verdict == spec.CheckUnknown {
+func measure(gaps []Gap, state spec.CheckTransition, from, to time.Time) (down, notMeasured time.Duration) {
+	if !state.Measured() {
 		return 0, to.Sub(from)
 	}
-	for _, gap := range t.gaps {
-		overlap := earlier(to, gap.To).Sub(later(from, gap.From))
-		notMeasured += max(0, overlap)
+	for _, gap := range gaps {
+		notMeasured += spec.Overlap(from, to, gap.From, gap.To)
 	}
 	if state.Verdict == spec.CheckDown {
 		down = to.Sub(from) - notMeasured
@@ -211,28 +263,11 @@ func (t *Table) measure(state spec.CheckTransition, from, to time.Time) (down, n
 	return down, notMeasured
 }
 
-func dayOf(t time.Time) int32      { return int32(t.Unix() / int64(day/time.Second)) }
-func startOf(date int32) time.Time { return time.Unix(int64(date)*int64(day/time.Second), 0) }
+func dayOf(t time.Time) int32      { return int32(t.Unix() / int64(spec.Day/time.Second)) }
+func startOf(date int32) time.Time { return time.Unix(int64(date)*int64(spec.Day/time.Second), 0) }
 
 func earlier(a, b time.Time) time.Time { return slices.MinFunc([]time.Time{a, b}, time.Time.Compare) }
 func later(a, b time.Time) time.Time   { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }
-
-// uptime returns 1 − Down ÷ (window − not measured) for the last uptimeDays, or nil if nothing was measured.
-func (t *Table) uptime(target *targetState, now time.Time) *float64 {
-	first := dayOf(now) - uptimeDays + 1
-	measured := now.Sub(later(target.record.CreateTime, startOf(first)))
-	var down time.Duration
-	for _, counters := range t.countDays(target.record.Days, target.current(), now, 1) {
-		if counters.Day >= first {
-			measured -= counters.NotMeasured
-			down += counters.Down
-		}
-	}
-	if measured <= 0 {
-		return nil
-	}
-	return new(max(0, 1-down.Seconds()/measured.Seconds()))
-}
 
 // recentAttempt is a past attempt in 24 bytes.
 type recentAttempt struct {
@@ -242,16 +277,15 @@ type recentAttempt struct {
 	rest *spec.CheckAttempt
 }
 
-// remember adds an attempt to the recent ones.
-func (v *voteState) remember(attempt *spec.CheckAttempt) {
+// remember adds an attempt to the recent ones. nodes is the number of the target's nodes.
+func (v *voteState) remember(attempt *spec.CheckAttempt, nodes int) {
+	limit := max(maxRecent, RecentAttempts/nodes)
 	if count := len(v.recent); count == 0 {
-		v.recent = make([]recentAttempt, 0, maxRecent)
+		v.recent = make([]recentAttempt, 0, limit)
 	} else if previous := &v.recent[count-1]; withoutTimes(*previous.rest) == withoutTimes(*attempt) {
 		previous.rest = nil
 	}
-	if len(v.recent) == maxRecent {
-		v.recent = slices.Delete(v.recent, 0, 1)
-	}
+	v.recent = slices.Delete(v.recent, 0, max(0, len(v.recent)+1-limit))
 	v.recent = append(v.recent, recentAttempt{attempt.Time.UnixNano(), attempt.Duration, attempt})
 }
 

@@ -122,7 +122,7 @@ func liarWorld(t *testing.T, zones ...string) (w *world, lie func(outcome spec.O
 }
 
 func TestOutpostCannotBackdateAnOutage(t *testing.T) {
-	for _, age := range []time.Duration{0, 20 * time.Second, 5 * time.Minute, 1000 * day} {
+	for _, age := range []time.Duration{0, 20 * time.Second, 5 * time.Minute, 1000 * spec.Day} {
 		w, lie := liarWorld(t, "a")
 		lie(spec.OutcomeFailure, w.now.Add(-age))
 		lie(spec.OutcomeFailure, time.Time{})

@@ -54,11 +54,13 @@ func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
 		return nil
 	}
 	state := target.current()
+	counted := spec.TargetRecord{CreateTime: target.record.CreateTime, Days: t.countDays(target.record.Days, state, now, 1)}
+	uptime, _ := counted.Uptime(startOf(dayOf(now)-uptimeDays+1), now)
 	return &spec.CheckTarget{
 		Check: id.Check, CheckUID: target.check.UID, Target: target.url,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.verdictSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
-		Uptime: t.uptime(target, now), Flapping: Flapping(&target.record, now), FailureRatio: target.failureRatio(),
+		Uptime: uptime, Flapping: Flapping(&target.record, now), FailureRatio: target.failureRatio(),
 	}
 }
 
@@ -128,13 +130,29 @@ func (t *Table) Record(id TargetID) *spec.TargetRecord {
 	return nil
 }
 
-// History is like Record, but the days include the time since the last transition.
+// History is like Record, but includes the time since the last transition, and has the gaps as transitions.
 func (t *Table) History(id TargetID, now time.Time) *spec.TargetRecord {
 	record := t.Record(id)
-	if record != nil {
-		record.Days = t.countDays(record.Days, t.target(id).current(), now, 1)
+	if record == nil {
+		return nil
 	}
+	state := t.target(id).current()
+	record.Days = t.countDays(record.Days, state, now, 1)
+	addOutage(record, record.Transitions, now, t.gaps)
+	if isOutage(state) {
+		record.Outages[len(record.Outages)-1].EndTime = time.Time{}
+	}
+	record.Transitions = withGaps(record.Transitions, t.gaps)
 	return record
+}
+
+// Points is like series.Recorder.Points. kept is false if the target can't get a series.
+func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (points []spec.CheckPoint, kept bool) {
+	target := t.target(id)
+	if target == nil {
+		return nil, true
+	}
+	return t.Series.Points(&target.record, from, now, step), !t.Series.Lacks(&target.record)
 }
 
 // SetNotified records the first delivery of a notification about a target's current verdict. It ignores other verdicts.
@@ -192,6 +210,7 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 	counts := []*int32{&status.Up, &status.Unknown, &status.Warning, &status.Down}
 	var oldest time.Time
 	var uptimeSum, measured float64
+	var downtime time.Duration
 	for _, target := range targets {
 		rank := slices.Index(bestToWorst, target.Verdict)
 		*counts[rank]++
@@ -210,6 +229,10 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 			uptimeSum += *target.Uptime
 			measured++
 			status.Uptime = new(uptimeSum / measured)
+		}
+		if target.Downtime != nil {
+			downtime += *target.Downtime / time.Duration(len(targets))
+			status.Downtime = &downtime
 		}
 		status.FailureRatio = max(status.FailureRatio, target.FailureRatio)
 		addVotes(&status, target.Votes)

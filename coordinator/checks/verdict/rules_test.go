@@ -355,8 +355,8 @@ func TestUptimeForgetsAnOutageAfterThirtyDays(t *testing.T) {
 	w.skip(time.Minute)
 	w.cast(idOf("web", 0), "PPP")
 	after := func(d time.Duration) float64 { return *w.table.Target(idOf("web", 0), w.now.Add(d)).Uptime }
-	if after(29*day) == 1 || after(30*day) != 1 {
-		t.Errorf("got %v, and then %v", after(29*day), after(30*day))
+	if after(29*spec.Day) == 1 || after(30*spec.Day) != 1 {
+		t.Errorf("got %v, and then %v", after(29*spec.Day), after(30*spec.Day))
 	}
 }
 

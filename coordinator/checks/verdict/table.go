@@ -4,7 +4,7 @@
 //
 // The package has no clock, I/O or goroutines. Its caller feeds a [Table] with nodes, checks and reports, and acts on [Changes].
 // assign.go chooses the nodes, decide.go has the rules of the verdict, suspect.go finds broken nodes, and history.go counts uptime.
-// idle.go finds the targets that need no evaluation.
+// outages.go lists the outages, and idle.go finds the targets that need no evaluation.
 package verdict
 
 import (
@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -53,6 +54,9 @@ type Changes struct {
 
 // Table is the state of all checks. It is not safe for concurrent use. The times that its methods get must never decrease.
 type Table struct {
+	// Series gets the attempts. At first it keeps nothing. Replace it before the first SetCheck.
+	Series *series.Recorder
+
 	nodes   map[string]*nodeState
 	checks  map[spec.ObjectName]*checkState
 	handles map[uint64]*targetState
@@ -143,6 +147,7 @@ func New(gaps []Gap) *Table {
 	return &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
 		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, gaps: gaps, changes: newChanges(),
+		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
 }
 
@@ -219,6 +224,7 @@ func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url str
 		target := removed[url]
 		if target == nil {
 			target = newTarget(check, url, stored(url), now)
+			upgrade(&target.record, t.gaps)
 			added = append(added, target)
 		}
 		delete(removed, url)
@@ -237,7 +243,11 @@ func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url str
 			t.inheritHistory(added[0], target, now)
 		}
 		t.drop(target)
+		t.Series.Release(&target.record)
 		t.publishRecord(target)
+	}
+	for _, target := range check.targets {
+		t.Series.Claim(&target.record)
 	}
 }
 
@@ -257,6 +267,7 @@ func (t *Table) RemoveCheck(name spec.ObjectName) {
 	if check := t.checks[name]; check != nil {
 		for _, target := range check.targets {
 			t.drop(target)
+			t.Series.Release(&target.record)
 			t.publishRecord(target)
 		}
 		delete(t.checks, name)
@@ -299,7 +310,10 @@ func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (Tar
 	if vote.node.Outpost {
 		report.Since = later(report.Since, vote.earliestSince(report.Vote, probe, now))
 	}
-	vote.apply(report)
+	vote.apply(report, len(target.votes))
+	if vote.measures(report) && t.Series.Add(&target.record, report.Attempt, now) && len(target.record.Transitions) > 0 {
+		t.publishRecord(target) // otherwise the first transition stores the slot
+	}
 	if vote.errored() != wasErrored {
 		target.unsettled = true
 		t.unsettled[target.check.Key()] = target.check
@@ -334,7 +348,7 @@ func (v *voteState) spendTrigger(period time.Duration, now time.Time) bool {
 }
 
 // apply takes over the reported vote, and keeps the attempt as evidence.
-func (v *voteState) apply(report spec.VoteReport) {
+func (v *voteState) apply(report spec.VoteReport, nodes int) {
 	expired := v.errored() && v.effective == spec.VoteMissing // only an attempt that agrees may revive the vote
 	if v.reported != report.Vote || expired {
 		v.cause = nil
@@ -342,7 +356,7 @@ func (v *voteState) apply(report spec.VoteReport) {
 	v.reported, v.since = report.Vote, report.Since
 	v.last = report.Attempt
 	if !report.Resent || len(v.recent) == 0 {
-		v.remember(report.Attempt)
+		v.remember(report.Attempt, nodes)
 	}
 	implied := report.Attempt.Outcome.Vote()
 	if implied == spec.VoteMissing {
@@ -353,6 +367,13 @@ func (v *voteState) apply(report spec.VoteReport) {
 	if implied == report.Vote || passesWithWarning {
 		v.cause = report.Attempt
 	}
+}
+
+// measures reports whether a report has a new attempt that says something about the target, and not about the node.
+func (v *voteState) measures(report spec.VoteReport) bool {
+	attempt := report.Attempt
+	offline := attempt.Outcome == spec.OutcomeFailure && attempt.Time.Before(v.node.Connected)
+	return attempt.Outcome.Vote() != spec.VoteMissing && !report.Resent && !offline && !v.node.suspect()
 }
 
 // reportsFailure is like fails, but also true for a vote that does not count.
@@ -374,6 +395,7 @@ func (t *Table) trigger(target *targetState, selected func(*voteState) bool) {
 // Tick applies the passage of time: it replaces nodes, ends waits and updates the suspects. Call it about once per second.
 func (t *Table) Tick(now time.Time) {
 	t.Reassign(now)
+	t.Series.Tick(now)
 	t.activateDue(now)
 	for target := range t.active {
 		t.evaluate(target, now)

@@ -481,9 +481,9 @@ func TestHistoryIsBounded(t *testing.T) {
 	if !w.target("web", 0).Flapping {
 		t.Error("the target is not flapping")
 	}
-	history := w.table.History(idOf("web", 0), w.now.Add(200*day))
+	history := w.table.History(idOf("web", 0), w.now.Add(200*spec.Day))
 	explained := slices.IndexFunc(history.Transitions, func(t spec.CheckTransition) bool { return t.Votes != nil })
-	if len(history.Transitions) != maxTransitions || explained != maxTransitions-explainedTransitions || len(history.Days) != KeptDays {
+	if len(history.Transitions) != maxTransitions || explained != maxTransitions-explainedTransitions || len(history.Days) != spec.KeptDays {
 		t.Errorf("%d transitions, explained from %d, %d days", len(history.Transitions), explained, len(history.Days))
 	}
 	if results := w.table.Results(idOf("web", 0), 100); len(results) != maxRecent || !results[0].Attempt.Time.Before(results[1].Attempt.Time) {
@@ -496,7 +496,7 @@ func TestHistoryShowsEachGapSinceTheFirstVerdict(t *testing.T) {
 	table := New([]Gap{{From: at(1), To: at(5)}, {From: at(20), To: at(30)}, {From: at(40), To: at(50)}, {From: at(60), To: at(70)}})
 	got := ""
 	stored := []spec.CheckTransition{{Time: at(10), Verdict: spec.CheckUp}, {Time: at(45), Verdict: spec.CheckDown}}
-	for _, state := range table.WithGaps(stored) {
+	for _, state := range withGaps(stored, table.gaps) {
 		got += fmt.Sprintf("%d %s, ", state.Time.Unix(), state.Verdict)
 	}
 	if want := "10 Up, 20 Unknown, 30 Up, 40 Unknown, 45 Down, 60 Unknown, 70 Down, "; got != want {

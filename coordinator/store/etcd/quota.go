@@ -25,8 +25,10 @@ const fullMargin = 32 << 20
 type priority int64
 
 const (
+	// latencies are the frames of checks' series. They leave a fifth of the quota to all others.
+	latencies priority = iota - 1
 	// userObjects includes events.
-	userObjects priority = iota
+	userObjects
 	// ownObjects are nodes, and the objects that workloads create.
 	ownObjects
 	// clusterState is all other records, such as bindings, statuses, verdicts, alerts and the start of a deletion.
@@ -46,6 +48,8 @@ func priorityOf(txns []store.Txn) priority {
 			case w.Value == nil:
 			case w.Key.Family == store.Leader, w.Key.Family == store.NodeLeases:
 				lowest = min(lowest, leadership)
+			case w.Key.Family == store.CheckSeries:
+				return latencies
 			case !isObject, object.ObjectMeta().Deleting():
 				lowest = min(lowest, clusterState)
 			case w.Key.Family == store.Nodes, object.ObjectMeta().Owner != nil:
@@ -78,7 +82,9 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 		limit -= min(quota/4, fullMargin)
 	}
 	s.full.Store(used >= limit)
-	if p > userObjects {
+	if p == latencies {
+		limit = quota / 5 * 4
+	} else if p > userObjects {
 		limit = quota + quota/8*int64(p)
 	}
 	if used < limit {

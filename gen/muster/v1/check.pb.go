@@ -1942,7 +1942,9 @@ type CheckStatus struct {
 	// The earliest expiry of a certificate. It is unset if none was seen.
 	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
 	// The highest failure_ratio of the targets.
-	FailureRatio  float64 `protobuf:"fixed64,15,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
+	FailureRatio float64 `protobuf:"fixed64,15,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
+	// The mean time that the targets were Down. It is unset unless the request's filter has the field "since".
+	Downtime      *durationpb.Duration `protobuf:"bytes,18,opt,name=downtime,proto3" json:"downtime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2080,6 +2082,13 @@ func (x *CheckStatus) GetFailureRatio() float64 {
 		return x.FailureRatio
 	}
 	return 0
+}
+
+func (x *CheckStatus) GetDowntime() *durationpb.Duration {
+	if x != nil {
+		return x.Downtime
+	}
+	return nil
 }
 
 // CheckAttempt is one attempt of one node to probe a target.
@@ -2452,7 +2461,13 @@ type CheckTarget struct {
 	// The time up to which the days of the field "history" are counted, by the coordinator's clock.
 	HistoryTime *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=history_time,json=historyTime,proto3" json:"history_time,omitempty"`
 	// The mean failure_ratio of the nodes that find the target flaky. It is 0 without such nodes, and while the target is Up.
-	FailureRatio  float64 `protobuf:"fixed64,16,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
+	FailureRatio float64 `protobuf:"fixed64,16,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
+	// The time that the target was Down. It is unset unless the request's filter has the field "since".
+	Downtime *durationpb.Duration `protobuf:"bytes,19,opt,name=downtime,proto3" json:"downtime,omitempty"`
+	// The outcomes of the last 50 attempts of all nodes, oldest first. It is empty unless the request has include_days.
+	RecentOutcomes []ProbeOutcome `protobuf:"varint,20,rep,packed,name=recent_outcomes,json=recentOutcomes,proto3,enum=muster.v1.ProbeOutcome" json:"recent_outcomes,omitempty"`
+	// When the first of those attempts began.
+	RecentSince   *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=recent_since,json=recentSince,proto3" json:"recent_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2599,6 +2614,27 @@ func (x *CheckTarget) GetFailureRatio() float64 {
 	return 0
 }
 
+func (x *CheckTarget) GetDowntime() *durationpb.Duration {
+	if x != nil {
+		return x.Downtime
+	}
+	return nil
+}
+
+func (x *CheckTarget) GetRecentOutcomes() []ProbeOutcome {
+	if x != nil {
+		return x.RecentOutcomes
+	}
+	return nil
+}
+
+func (x *CheckTarget) GetRecentSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.RecentSince
+	}
+	return nil
+}
+
 // CheckTransition is a change of a target's verdict, of its URL, or of whether it is paused.
 type CheckTransition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2612,7 +2648,7 @@ type CheckTransition struct {
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	// Whether the check was paused.
 	Paused bool `protobuf:"varint,5,opt,name=paused,proto3" json:"paused,omitempty"`
-	// The votes at that time. They are kept for the last five transitions.
+	// The votes at that time. They are kept for the last five transitions, and the last five that a pause has not caused or covered.
 	Votes []*NodeVote `protobuf:"bytes,6,rep,name=votes,proto3" json:"votes,omitempty"`
 	// When the alert about this transition was first delivered. It is unset if none was, and for the verdict Up.
 	NotifyTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=notify_time,json=notifyTime,proto3" json:"notify_time,omitempty"`
@@ -2787,6 +2823,16 @@ type TargetRecord struct {
 	Days []*CheckDay `protobuf:"bytes,5,rep,name=days,proto3" json:"days,omitempty"`
 	// When the series of quick transitions began that leads up to the oldest kept one. It may be unset.
 	UnsteadySince *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=unsteady_since,json=unsteadySince,proto3" json:"unsteady_since,omitempty"`
+	// Up to 50 outages, oldest first. They have no namespace, check and target.
+	Outages []*Outage `protobuf:"bytes,7,rep,name=outages,proto3" json:"outages,omitempty"`
+	// Outages before this time are no longer stored. It is unset if all are.
+	OutagesSince *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=outages_since,json=outagesSince,proto3" json:"outages_since,omitempty"`
+	// Some transitions before this time are no longer stored. It is unset if all are.
+	TransitionsSince *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=transitions_since,json=transitionsSince,proto3" json:"transitions_since,omitempty"`
+	// The target's place in the stored latencies, counted from 1. It is 0 if the target has none.
+	Slot int32 `protobuf:"varint,10,opt,name=slot,proto3" json:"slot,omitempty"`
+	// When the target got its slot. Earlier latencies in the slot belong to another target.
+	SlotTime      *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=slot_time,json=slotTime,proto3" json:"slot_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2863,6 +2909,252 @@ func (x *TargetRecord) GetUnsteadySince() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *TargetRecord) GetOutages() []*Outage {
+	if x != nil {
+		return x.Outages
+	}
+	return nil
+}
+
+func (x *TargetRecord) GetOutagesSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.OutagesSince
+	}
+	return nil
+}
+
+func (x *TargetRecord) GetTransitionsSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.TransitionsSince
+	}
+	return nil
+}
+
+func (x *TargetRecord) GetSlot() int32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *TargetRecord) GetSlotTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SlotTime
+	}
+	return nil
+}
+
+// Outage is a time in which a target was Down, and not paused. It lasts until the target is Up or Warning, or gets another URL.
+// Three outages that begin within ten minutes become one, which ends after ten minutes without another.
+type Outage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The check's namespace.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The check's name.
+	Check string `protobuf:"bytes,2,opt,name=check,proto3" json:"check,omitempty"`
+	// The target's current URL.
+	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
+	// When the target went Down.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// When it was last Down. It is unset while it is Down.
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// The time that uptime counts as Down. It leaves out what was not measured, and the good times of a flapping target.
+	Duration *durationpb.Duration `protobuf:"bytes,6,opt,name=duration,proto3" json:"duration,omitempty"`
+	// The reason at the start.
+	Reason CheckReason `protobuf:"varint,7,opt,name=reason,proto3,enum=muster.v1.CheckReason" json:"reason,omitempty"`
+	// The reason as text for people, at most 160 bytes.
+	Message string `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"`
+	// How often the target went Down. It is 1 unless the target was flapping.
+	Count         int32 `protobuf:"varint,9,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Outage) Reset() {
+	*x = Outage{}
+	mi := &file_muster_v1_check_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Outage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Outage) ProtoMessage() {}
+
+func (x *Outage) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Outage.ProtoReflect.Descriptor instead.
+func (*Outage) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *Outage) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Outage) GetCheck() string {
+	if x != nil {
+		return x.Check
+	}
+	return ""
+}
+
+func (x *Outage) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *Outage) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *Outage) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+func (x *Outage) GetDuration() *durationpb.Duration {
+	if x != nil {
+		return x.Duration
+	}
+	return nil
+}
+
+func (x *Outage) GetReason() CheckReason {
+	if x != nil {
+		return x.Reason
+	}
+	return CheckReason_CHECK_REASON_UNSPECIFIED
+}
+
+func (x *Outage) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Outage) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+// CheckPoint sums up the attempts of all nodes at a target in one interval. Errored attempts, and those of suspect nodes, are left
+// out. The stored numbers have an error of 3%, and those of a whole hour 6%.
+type CheckPoint struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the interval began.
+	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
+	// The length of the interval. The last one may be unfinished.
+	Step *durationpb.Duration `protobuf:"bytes,2,opt,name=step,proto3" json:"step,omitempty"`
+	// The number of attempts, at least 1.
+	Attempts int32 `protobuf:"varint,3,opt,name=attempts,proto3" json:"attempts,omitempty"`
+	// The share of the attempts that failed, from 0 to 1, with an error of 0.004. It is 0 only if none failed, and 1 only if all did.
+	FailedRatio float64 `protobuf:"fixed64,4,opt,name=failed_ratio,json=failedRatio,proto3" json:"failed_ratio,omitempty"`
+	// The mean duration of the passing attempts, from 25us to 67s. It is unset if all failed.
+	Mean *durationpb.Duration `protobuf:"bytes,5,opt,name=mean,proto3" json:"mean,omitempty"`
+	// The longest of those durations. It is unset if all failed.
+	Max           *durationpb.Duration `protobuf:"bytes,6,opt,name=max,proto3" json:"max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckPoint) Reset() {
+	*x = CheckPoint{}
+	mi := &file_muster_v1_check_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckPoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckPoint) ProtoMessage() {}
+
+func (x *CheckPoint) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckPoint.ProtoReflect.Descriptor instead.
+func (*CheckPoint) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *CheckPoint) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *CheckPoint) GetStep() *durationpb.Duration {
+	if x != nil {
+		return x.Step
+	}
+	return nil
+}
+
+func (x *CheckPoint) GetAttempts() int32 {
+	if x != nil {
+		return x.Attempts
+	}
+	return 0
+}
+
+func (x *CheckPoint) GetFailedRatio() float64 {
+	if x != nil {
+		return x.FailedRatio
+	}
+	return 0
+}
+
+func (x *CheckPoint) GetMean() *durationpb.Duration {
+	if x != nil {
+		return x.Mean
+	}
+	return nil
+}
+
+func (x *CheckPoint) GetMax() *durationpb.Duration {
+	if x != nil {
+		return x.Max
+	}
+	return nil
+}
+
 // CheckResult is an attempt, with its target and node.
 type CheckResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2878,7 +3170,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +3182,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +3195,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CheckResult) GetTarget() string {
@@ -2927,6 +3219,79 @@ func (x *CheckResult) GetAttempt() *CheckAttempt {
 	return nil
 }
 
+// CheckFilter selects checks. Every field that is set must match.
+type CheckFilter struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. An empty string matches all namespaces.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// A label selector in kubectl's syntax, at most 4 KiB.
+	LabelSelector string `protobuf:"bytes,2,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
+	// The name of the check. An empty string matches all names.
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// If set, the status has the uptime and the downtime of this last time, at most 90 days. A watch refuses it.
+	Since         *durationpb.Duration `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckFilter) Reset() {
+	*x = CheckFilter{}
+	mi := &file_muster_v1_check_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckFilter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckFilter) ProtoMessage() {}
+
+func (x *CheckFilter) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckFilter.ProtoReflect.Descriptor instead.
+func (*CheckFilter) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *CheckFilter) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *CheckFilter) GetLabelSelector() string {
+	if x != nil {
+		return x.LabelSelector
+	}
+	return ""
+}
+
+func (x *CheckFilter) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CheckFilter) GetSince() *durationpb.Duration {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
 // CheckTargetFilter selects targets. A target must match all fields that are set.
 type CheckTargetFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2939,14 +3304,17 @@ type CheckTargetFilter struct {
 	// The target's verdict.
 	Verdict CheckVerdict `protobuf:"varint,4,opt,name=verdict,proto3,enum=muster.v1.CheckVerdict" json:"verdict,omitempty"`
 	// A node that probes the target.
-	Node          string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	// If set, a target has the uptime and the downtime of this last time, at most 90 days. For ListOutages it may be longer, and
+	// selects the outages that reach into that time.
+	Since         *durationpb.Duration `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckTargetFilter) Reset() {
 	*x = CheckTargetFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2958,7 +3326,7 @@ func (x *CheckTargetFilter) String() string {
 func (*CheckTargetFilter) ProtoMessage() {}
 
 func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2971,7 +3339,7 @@ func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTargetFilter.ProtoReflect.Descriptor instead.
 func (*CheckTargetFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CheckTargetFilter) GetNamespace() string {
@@ -3009,6 +3377,13 @@ func (x *CheckTargetFilter) GetNode() string {
 	return ""
 }
 
+func (x *CheckTargetFilter) GetSince() *durationpb.Duration {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
 // ListCheckTargetsRequest is the request of ListCheckTargets.
 type ListCheckTargetsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3018,7 +3393,7 @@ type ListCheckTargetsRequest struct {
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
 	PageToken string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// If true, each target has its daily counters in the field "history".
+	// If true, each target has its daily counters in the field "history", and its recent outcomes.
 	IncludeDays   bool `protobuf:"varint,4,opt,name=include_days,json=includeDays,proto3" json:"include_days,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3026,7 +3401,7 @@ type ListCheckTargetsRequest struct {
 
 func (x *ListCheckTargetsRequest) Reset() {
 	*x = ListCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3038,7 +3413,7 @@ func (x *ListCheckTargetsRequest) String() string {
 func (*ListCheckTargetsRequest) ProtoMessage() {}
 
 func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3051,7 +3426,7 @@ func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -3095,7 +3470,7 @@ type ListCheckTargetsResponse struct {
 
 func (x *ListCheckTargetsResponse) Reset() {
 	*x = ListCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3107,7 +3482,7 @@ func (x *ListCheckTargetsResponse) String() string {
 func (*ListCheckTargetsResponse) ProtoMessage() {}
 
 func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3120,7 +3495,7 @@ func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListCheckTargetsResponse) GetTargets() []*CheckTarget {
@@ -3150,7 +3525,7 @@ type WatchCheckTargetsRequest struct {
 
 func (x *WatchCheckTargetsRequest) Reset() {
 	*x = WatchCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3162,7 +3537,7 @@ func (x *WatchCheckTargetsRequest) String() string {
 func (*WatchCheckTargetsRequest) ProtoMessage() {}
 
 func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3175,7 +3550,7 @@ func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WatchCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -3205,7 +3580,7 @@ type WatchCheckTargetsResponse struct {
 
 func (x *WatchCheckTargetsResponse) Reset() {
 	*x = WatchCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3217,7 +3592,7 @@ func (x *WatchCheckTargetsResponse) String() string {
 func (*WatchCheckTargetsResponse) ProtoMessage() {}
 
 func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3230,7 +3605,7 @@ func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WatchCheckTargetsResponse) GetType() ChangeType {
@@ -3262,7 +3637,7 @@ type GetCheckHistoryRequest struct {
 
 func (x *GetCheckHistoryRequest) Reset() {
 	*x = GetCheckHistoryRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3274,7 +3649,7 @@ func (x *GetCheckHistoryRequest) String() string {
 func (*GetCheckHistoryRequest) ProtoMessage() {}
 
 func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3287,7 +3662,7 @@ func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetCheckHistoryRequest) GetNamespace() string {
@@ -3322,7 +3697,7 @@ type GetCheckHistoryResponse struct {
 
 func (x *GetCheckHistoryResponse) Reset() {
 	*x = GetCheckHistoryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3334,7 +3709,7 @@ func (x *GetCheckHistoryResponse) String() string {
 func (*GetCheckHistoryResponse) ProtoMessage() {}
 
 func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3347,12 +3722,278 @@ func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetCheckHistoryResponse) GetHistory() *TargetRecord {
 	if x != nil {
 		return x.History
+	}
+	return nil
+}
+
+// GetCheckSeriesRequest is the request of GetCheckSeries.
+type GetCheckSeriesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace, by default "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The check's name. Required.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The target's URL. It may be empty if the check has only one.
+	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
+	// How far the series goes back. The default is 24h.
+	Since *durationpb.Duration `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
+	// The length of a point's interval. The default is 5m if "since" is at most 24h, and otherwise 1h. Points are never finer than
+	// the stored ones: 5m for the last 24 hours, and 1h before.
+	Step          *durationpb.Duration `protobuf:"bytes,5,opt,name=step,proto3" json:"step,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCheckSeriesRequest) Reset() {
+	*x = GetCheckSeriesRequest{}
+	mi := &file_muster_v1_check_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCheckSeriesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCheckSeriesRequest) ProtoMessage() {}
+
+func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCheckSeriesRequest.ProtoReflect.Descriptor instead.
+func (*GetCheckSeriesRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *GetCheckSeriesRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *GetCheckSeriesRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GetCheckSeriesRequest) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *GetCheckSeriesRequest) GetSince() *durationpb.Duration {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *GetCheckSeriesRequest) GetStep() *durationpb.Duration {
+	if x != nil {
+		return x.Step
+	}
+	return nil
+}
+
+// GetCheckSeriesResponse is the response of GetCheckSeries.
+type GetCheckSeriesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The points, oldest first. An interval without attempts has none.
+	Points []*CheckPoint `protobuf:"bytes,1,rep,name=points,proto3" json:"points,omitempty"`
+	// Why the cluster keeps no latency of this target, if that is so.
+	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCheckSeriesResponse) Reset() {
+	*x = GetCheckSeriesResponse{}
+	mi := &file_muster_v1_check_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCheckSeriesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCheckSeriesResponse) ProtoMessage() {}
+
+func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCheckSeriesResponse.ProtoReflect.Descriptor instead.
+func (*GetCheckSeriesResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *GetCheckSeriesResponse) GetPoints() []*CheckPoint {
+	if x != nil {
+		return x.Points
+	}
+	return nil
+}
+
+func (x *GetCheckSeriesResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+// ListOutagesRequest is the request of ListOutages.
+type ListOutagesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Selects the targets. An unset filter selects all.
+	Filter *CheckTargetFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
+	// The number of outages per page: by default 500, at most 5000. A page also ends after about 2 MiB.
+	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous page.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListOutagesRequest) Reset() {
+	*x = ListOutagesRequest{}
+	mi := &file_muster_v1_check_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListOutagesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListOutagesRequest) ProtoMessage() {}
+
+func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListOutagesRequest.ProtoReflect.Descriptor instead.
+func (*ListOutagesRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *ListOutagesRequest) GetFilter() *CheckTargetFilter {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *ListOutagesRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListOutagesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// ListOutagesResponse is the response of ListOutages.
+type ListOutagesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One page of outages.
+	Outages []*Outage `protobuf:"bytes,1,rep,name=outages,proto3" json:"outages,omitempty"`
+	// The token of the next page, or empty after the last.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// The last page has a warning if older outages of the requested time are no longer stored.
+	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListOutagesResponse) Reset() {
+	*x = ListOutagesResponse{}
+	mi := &file_muster_v1_check_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListOutagesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListOutagesResponse) ProtoMessage() {}
+
+func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListOutagesResponse.ProtoReflect.Descriptor instead.
+func (*ListOutagesResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *ListOutagesResponse) GetOutages() []*Outage {
+	if x != nil {
+		return x.Outages
+	}
+	return nil
+}
+
+func (x *ListOutagesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+func (x *ListOutagesResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -3366,7 +4007,8 @@ type ListCheckResultsRequest struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, selects only this target.
 	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
-	// The number of attempts: by default 50, at most 2000. The coordinator keeps 20 for each target and node.
+	// The number of attempts: by default 50, at most 2000. The coordinator keeps 20 for each target and node, or 50 for a
+	// target with fewer than three nodes.
 	Limit         int32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3374,7 +4016,7 @@ type ListCheckResultsRequest struct {
 
 func (x *ListCheckResultsRequest) Reset() {
 	*x = ListCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3386,7 +4028,7 @@ func (x *ListCheckResultsRequest) String() string {
 func (*ListCheckResultsRequest) ProtoMessage() {}
 
 func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3399,7 +4041,7 @@ func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListCheckResultsRequest) GetNamespace() string {
@@ -3441,7 +4083,7 @@ type ListCheckResultsResponse struct {
 
 func (x *ListCheckResultsResponse) Reset() {
 	*x = ListCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +4095,7 @@ func (x *ListCheckResultsResponse) String() string {
 func (*ListCheckResultsResponse) ProtoMessage() {}
 
 func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +4108,7 @@ func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListCheckResultsResponse) GetResults() []*CheckResult {
@@ -3491,7 +4133,7 @@ type WatchCheckResultsRequest struct {
 
 func (x *WatchCheckResultsRequest) Reset() {
 	*x = WatchCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3503,7 +4145,7 @@ func (x *WatchCheckResultsRequest) String() string {
 func (*WatchCheckResultsRequest) ProtoMessage() {}
 
 func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3516,7 +4158,7 @@ func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *WatchCheckResultsRequest) GetNamespace() string {
@@ -3553,7 +4195,7 @@ type WatchCheckResultsResponse struct {
 
 func (x *WatchCheckResultsResponse) Reset() {
 	*x = WatchCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3565,7 +4207,7 @@ func (x *WatchCheckResultsResponse) String() string {
 func (*WatchCheckResultsResponse) ProtoMessage() {}
 
 func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3578,7 +4220,7 @@ func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WatchCheckResultsResponse) GetResults() []*CheckResult {
@@ -3606,7 +4248,7 @@ type RunCheckRequest struct {
 
 func (x *RunCheckRequest) Reset() {
 	*x = RunCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3618,7 +4260,7 @@ func (x *RunCheckRequest) String() string {
 func (*RunCheckRequest) ProtoMessage() {}
 
 func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3631,7 +4273,7 @@ func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckRequest.ProtoReflect.Descriptor instead.
 func (*RunCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RunCheckRequest) GetCheck() *Check {
@@ -3652,7 +4294,7 @@ type RunCheckResponse struct {
 
 func (x *RunCheckResponse) Reset() {
 	*x = RunCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3664,7 +4306,7 @@ func (x *RunCheckResponse) String() string {
 func (*RunCheckResponse) ProtoMessage() {}
 
 func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3677,7 +4319,7 @@ func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckResponse.ProtoReflect.Descriptor instead.
 func (*RunCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RunCheckResponse) GetResults() []*CheckResult {
@@ -3700,7 +4342,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3712,7 +4354,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3725,7 +4367,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetCheckRequest) GetNamespace() string {
@@ -3753,7 +4395,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3765,7 +4407,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3778,7 +4420,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetCheckResponse) GetCheck() *Check {
@@ -3803,7 +4445,7 @@ type ListChecksRequest struct {
 
 func (x *ListChecksRequest) Reset() {
 	*x = ListChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3815,7 +4457,7 @@ func (x *ListChecksRequest) String() string {
 func (*ListChecksRequest) ProtoMessage() {}
 
 func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3828,7 +4470,7 @@ func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksRequest.ProtoReflect.Descriptor instead.
 func (*ListChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListChecksRequest) GetFilter() *CheckFilter {
@@ -3867,7 +4509,7 @@ type ListChecksResponse struct {
 
 func (x *ListChecksResponse) Reset() {
 	*x = ListChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3879,7 +4521,7 @@ func (x *ListChecksResponse) String() string {
 func (*ListChecksResponse) ProtoMessage() {}
 
 func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3892,7 +4534,7 @@ func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksResponse.ProtoReflect.Descriptor instead.
 func (*ListChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListChecksResponse) GetChecks() []*Check {
@@ -3929,7 +4571,7 @@ type WatchChecksRequest struct {
 
 func (x *WatchChecksRequest) Reset() {
 	*x = WatchChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +4583,7 @@ func (x *WatchChecksRequest) String() string {
 func (*WatchChecksRequest) ProtoMessage() {}
 
 func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +4596,7 @@ func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksRequest.ProtoReflect.Descriptor instead.
 func (*WatchChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WatchChecksRequest) GetFilter() *CheckFilter {
@@ -3986,7 +4628,7 @@ type WatchChecksResponse struct {
 
 func (x *WatchChecksResponse) Reset() {
 	*x = WatchChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3998,7 +4640,7 @@ func (x *WatchChecksResponse) String() string {
 func (*WatchChecksResponse) ProtoMessage() {}
 
 func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4011,7 +4653,7 @@ func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksResponse.ProtoReflect.Descriptor instead.
 func (*WatchChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *WatchChecksResponse) GetType() ChangeType {
@@ -4048,7 +4690,7 @@ type CreateCheckRequest struct {
 
 func (x *CreateCheckRequest) Reset() {
 	*x = CreateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4060,7 +4702,7 @@ func (x *CreateCheckRequest) String() string {
 func (*CreateCheckRequest) ProtoMessage() {}
 
 func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4073,7 +4715,7 @@ func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckRequest.ProtoReflect.Descriptor instead.
 func (*CreateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CreateCheckRequest) GetCheck() *Check {
@@ -4103,7 +4745,7 @@ type CreateCheckResponse struct {
 
 func (x *CreateCheckResponse) Reset() {
 	*x = CreateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4115,7 +4757,7 @@ func (x *CreateCheckResponse) String() string {
 func (*CreateCheckResponse) ProtoMessage() {}
 
 func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4128,7 +4770,7 @@ func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckResponse.ProtoReflect.Descriptor instead.
 func (*CreateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CreateCheckResponse) GetCheck() *Check {
@@ -4160,7 +4802,7 @@ type UpdateCheckRequest struct {
 
 func (x *UpdateCheckRequest) Reset() {
 	*x = UpdateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4814,7 @@ func (x *UpdateCheckRequest) String() string {
 func (*UpdateCheckRequest) ProtoMessage() {}
 
 func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4827,7 @@ func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckRequest.ProtoReflect.Descriptor instead.
 func (*UpdateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *UpdateCheckRequest) GetCheck() *Check {
@@ -4224,7 +4866,7 @@ type UpdateCheckResponse struct {
 
 func (x *UpdateCheckResponse) Reset() {
 	*x = UpdateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4236,7 +4878,7 @@ func (x *UpdateCheckResponse) String() string {
 func (*UpdateCheckResponse) ProtoMessage() {}
 
 func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4249,7 +4891,7 @@ func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckResponse.ProtoReflect.Descriptor instead.
 func (*UpdateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UpdateCheckResponse) GetCheck() *Check {
@@ -4288,7 +4930,7 @@ type DeleteCheckRequest struct {
 
 func (x *DeleteCheckRequest) Reset() {
 	*x = DeleteCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4300,7 +4942,7 @@ func (x *DeleteCheckRequest) String() string {
 func (*DeleteCheckRequest) ProtoMessage() {}
 
 func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4313,7 +4955,7 @@ func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DeleteCheckRequest) GetNamespace() string {
@@ -4348,7 +4990,7 @@ type DeleteCheckResponse struct {
 
 func (x *DeleteCheckResponse) Reset() {
 	*x = DeleteCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4360,7 +5002,7 @@ func (x *DeleteCheckResponse) String() string {
 func (*DeleteCheckResponse) ProtoMessage() {}
 
 func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4373,7 +5015,7 @@ func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckResponse.ProtoReflect.Descriptor instead.
 func (*DeleteCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DeleteCheckResponse) GetCheck() *Check {
@@ -4381,70 +5023,6 @@ func (x *DeleteCheckResponse) GetCheck() *Check {
 		return x.Check
 	}
 	return nil
-}
-
-// CheckFilter selects objects. Every field that is set must match.
-type CheckFilter struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. An empty string matches all namespaces.
-	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// A label selector in kubectl's syntax, at most 4 KiB.
-	LabelSelector string `protobuf:"bytes,2,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The name of the object. An empty string matches all names.
-	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CheckFilter) Reset() {
-	*x = CheckFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[51]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CheckFilter) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CheckFilter) ProtoMessage() {}
-
-func (x *CheckFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[51]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CheckFilter.ProtoReflect.Descriptor instead.
-func (*CheckFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
-}
-
-func (x *CheckFilter) GetNamespace() string {
-	if x != nil {
-		return x.Namespace
-	}
-	return ""
-}
-
-func (x *CheckFilter) GetLabelSelector() string {
-	if x != nil {
-		return x.LabelSelector
-	}
-	return ""
-}
-
-func (x *CheckFilter) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
 }
 
 var File_muster_v1_check_proto protoreflect.FileDescriptor
@@ -4593,7 +5171,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x0equery_response\x18\x02 \x03(\v2\x18.muster.v1.WebSocketStepR\rqueryResponse\";\n" +
 	"\rWebSocketStep\x12\x16\n" +
 	"\x06expect\x18\x01 \x01(\tR\x06expect\x12\x12\n" +
-	"\x04send\x18\x02 \x01(\tR\x04send\"\xb6\x04\n" +
+	"\x04send\x18\x02 \x01(\tR\x04send\"\xed\x04\n" +
 	"\vCheckStatus\x121\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x17.muster.v1.CheckVerdictR\averdict\x12.\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x16.muster.v1.CheckReasonR\x06reason\x12\x18\n" +
@@ -4610,7 +5188,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bduration\x18\f \x01(\v2\x19.google.protobuf.DurationR\bduration\x12\x1b\n" +
 	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01\x12I\n" +
 	"\x12certificate_expiry\x18\x0e \x01(\v2\x1a.google.protobuf.TimestampR\x11certificateExpiry\x12#\n" +
-	"\rfailure_ratio\x18\x0f \x01(\x01R\ffailureRatioB\t\n" +
+	"\rfailure_ratio\x18\x0f \x01(\x01R\ffailureRatio\x125\n" +
+	"\bdowntime\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\bdowntimeB\t\n" +
 	"\a_uptime\"\xc3\x04\n" +
 	"\fCheckAttempt\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x125\n" +
@@ -4643,7 +5222,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04vote\x18\x03 \x01(\x0e2\x0f.muster.v1.VoteR\x04vote\x120\n" +
 	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
 	"\x05cause\x18\x05 \x01(\v2\x17.muster.v1.CheckAttemptR\x05cause\x12\x18\n" +
-	"\amissing\x18\x06 \x01(\tR\amissing\"\xf0\x04\n" +
+	"\amissing\x18\x06 \x01(\tR\amissing\"\xa8\x06\n" +
 	"\vCheckTarget\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x1b\n" +
@@ -4661,7 +5240,10 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01\x121\n" +
 	"\ahistory\x18\x0e \x01(\v2\x17.muster.v1.TargetRecordR\ahistory\x12=\n" +
 	"\fhistory_time\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\vhistoryTime\x12#\n" +
-	"\rfailure_ratio\x18\x10 \x01(\x01R\ffailureRatioB\t\n" +
+	"\rfailure_ratio\x18\x10 \x01(\x01R\ffailureRatio\x125\n" +
+	"\bdowntime\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\bdowntime\x12@\n" +
+	"\x0frecent_outcomes\x18\x14 \x03(\x0e2\x17.muster.v1.ProbeOutcomeR\x0erecentOutcomes\x12=\n" +
+	"\frecent_since\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\vrecentSinceB\t\n" +
 	"\a_uptime\"\xdf\x02\n" +
 	"\x0fCheckTransition\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x121\n" +
@@ -4677,7 +5259,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bCheckDay\x12\x10\n" +
 	"\x03day\x18\x01 \x01(\x05R\x03day\x12-\n" +
 	"\x04down\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04down\x12<\n" +
-	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xaa\x02\n" +
+	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xae\x04\n" +
 	"\fTargetRecord\x12\x1b\n" +
 	"\tcheck_uid\x18\x01 \x01(\tR\bcheckUid\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12;\n" +
@@ -4685,17 +5267,48 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"createTime\x12<\n" +
 	"\vtransitions\x18\x04 \x03(\v2\x1a.muster.v1.CheckTransitionR\vtransitions\x12'\n" +
 	"\x04days\x18\x05 \x03(\v2\x13.muster.v1.CheckDayR\x04days\x12A\n" +
-	"\x0eunsteady_since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\runsteadySince\"l\n" +
+	"\x0eunsteady_since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\runsteadySince\x12+\n" +
+	"\aoutages\x18\a \x03(\v2\x11.muster.v1.OutageR\aoutages\x12?\n" +
+	"\routages_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\foutagesSince\x12G\n" +
+	"\x11transitions_since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x10transitionsSince\x12\x12\n" +
+	"\x04slot\x18\n" +
+	" \x01(\x05R\x04slot\x127\n" +
+	"\tslot_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\bslotTime\"\xdd\x02\n" +
+	"\x06Outage\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05check\x18\x02 \x01(\tR\x05check\x12\x16\n" +
+	"\x06target\x18\x03 \x01(\tR\x06target\x129\n" +
+	"\n" +
+	"start_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
+	"\bend_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x125\n" +
+	"\bduration\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\bduration\x12.\n" +
+	"\x06reason\x18\a \x01(\x0e2\x16.muster.v1.CheckReasonR\x06reason\x12\x18\n" +
+	"\amessage\x18\b \x01(\tR\amessage\x12\x14\n" +
+	"\x05count\x18\t \x01(\x05R\x05count\"\x86\x02\n" +
+	"\n" +
+	"CheckPoint\x12.\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12-\n" +
+	"\x04step\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04step\x12\x1a\n" +
+	"\battempts\x18\x03 \x01(\x05R\battempts\x12!\n" +
+	"\ffailed_ratio\x18\x04 \x01(\x01R\vfailedRatio\x12-\n" +
+	"\x04mean\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04mean\x12+\n" +
+	"\x03max\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03max\"l\n" +
 	"\vCheckResult\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x121\n" +
-	"\aattempt\x18\x03 \x01(\v2\x17.muster.v1.CheckAttemptR\aattempt\"\xb3\x01\n" +
+	"\aattempt\x18\x03 \x01(\v2\x17.muster.v1.CheckAttemptR\aattempt\"\x97\x01\n" +
+	"\vCheckFilter\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
+	"\x0elabel_selector\x18\x02 \x01(\tR\rlabelSelector\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12/\n" +
+	"\x05since\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05since\"\xe4\x01\n" +
 	"\x11CheckTargetFilter\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
 	"\x0elabel_selector\x18\x03 \x01(\tR\rlabelSelector\x121\n" +
 	"\averdict\x18\x04 \x01(\x0e2\x17.muster.v1.CheckVerdictR\averdict\x12\x12\n" +
-	"\x04node\x18\x05 \x01(\tR\x04node\"\xae\x01\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\x12/\n" +
+	"\x05since\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x05since\"\xae\x01\n" +
 	"\x17ListCheckTargetsRequest\x124\n" +
 	"\x06filter\x18\x01 \x01(\v2\x1c.muster.v1.CheckTargetFilterR\x06filter\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
@@ -4716,7 +5329,25 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06target\x18\x03 \x01(\tR\x06target\"L\n" +
 	"\x17GetCheckHistoryResponse\x121\n" +
-	"\ahistory\x18\x01 \x01(\v2\x17.muster.v1.TargetRecordR\ahistory\"y\n" +
+	"\ahistory\x18\x01 \x01(\v2\x17.muster.v1.TargetRecordR\ahistory\"\xc1\x01\n" +
+	"\x15GetCheckSeriesRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
+	"\x06target\x18\x03 \x01(\tR\x06target\x12/\n" +
+	"\x05since\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05since\x12-\n" +
+	"\x04step\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04step\"c\n" +
+	"\x16GetCheckSeriesResponse\x12-\n" +
+	"\x06points\x18\x01 \x03(\v2\x15.muster.v1.CheckPointR\x06points\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x86\x01\n" +
+	"\x12ListOutagesRequest\x124\n" +
+	"\x06filter\x18\x01 \x01(\v2\x1c.muster.v1.CheckTargetFilterR\x06filter\x12\x1b\n" +
+	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\"\x86\x01\n" +
+	"\x13ListOutagesResponse\x12+\n" +
+	"\aoutages\x18\x01 \x03(\v2\x11.muster.v1.OutageR\aoutages\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"y\n" +
 	"\x17ListCheckResultsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -4775,11 +5406,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\"=\n" +
 	"\x13DeleteCheckResponse\x12&\n" +
-	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check\"f\n" +
-	"\vCheckFilter\x12\x1c\n" +
-	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
-	"\x0elabel_selector\x18\x02 \x01(\tR\rlabelSelector\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name*u\n" +
+	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check*u\n" +
 	"\x0eCheckAddresses\x12\x1f\n" +
 	"\x1bCHECK_ADDRESSES_UNSPECIFIED\x10\x00\x12 \n" +
 	"\x13CHECK_ADDRESSES_ANY\x10\x01\x1a\a\x82\xb5\x18\x03Any\x12 \n" +
@@ -4833,7 +5460,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\fVOTE_MISSING\x10\x01\x1a\v\x82\xb5\x18\aMissing\x12\x17\n" +
 	"\tVOTE_PASS\x10\x02\x1a\b\x82\xb5\x18\x04Pass\x12\x17\n" +
 	"\tVOTE_WARN\x10\x03\x1a\b\x82\xb5\x18\x04Warn\x12\x17\n" +
-	"\tVOTE_FAIL\x10\x04\x1a\b\x82\xb5\x18\x04Fail2\xf5\a\n" +
+	"\tVOTE_FAIL\x10\x04\x1a\b\x82\xb5\x18\x04Fail2\x9a\t\n" +
 	"\fCheckService\x12C\n" +
 	"\bGetCheck\x12\x1a.muster.v1.GetCheckRequest\x1a\x1b.muster.v1.GetCheckResponse\x12I\n" +
 	"\n" +
@@ -4844,7 +5471,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\vDeleteCheck\x12\x1d.muster.v1.DeleteCheckRequest\x1a\x1e.muster.v1.DeleteCheckResponse\x12[\n" +
 	"\x10ListCheckTargets\x12\".muster.v1.ListCheckTargetsRequest\x1a#.muster.v1.ListCheckTargetsResponse\x12`\n" +
 	"\x11WatchCheckTargets\x12#.muster.v1.WatchCheckTargetsRequest\x1a$.muster.v1.WatchCheckTargetsResponse0\x01\x12X\n" +
-	"\x0fGetCheckHistory\x12!.muster.v1.GetCheckHistoryRequest\x1a\".muster.v1.GetCheckHistoryResponse\x12[\n" +
+	"\x0fGetCheckHistory\x12!.muster.v1.GetCheckHistoryRequest\x1a\".muster.v1.GetCheckHistoryResponse\x12U\n" +
+	"\x0eGetCheckSeries\x12 .muster.v1.GetCheckSeriesRequest\x1a!.muster.v1.GetCheckSeriesResponse\x12L\n" +
+	"\vListOutages\x12\x1d.muster.v1.ListOutagesRequest\x1a\x1e.muster.v1.ListOutagesResponse\x12[\n" +
 	"\x10ListCheckResults\x12\".muster.v1.ListCheckResultsRequest\x1a#.muster.v1.ListCheckResultsResponse\x12`\n" +
 	"\x11WatchCheckResults\x12#.muster.v1.WatchCheckResultsRequest\x1a$.muster.v1.WatchCheckResultsResponse0\x01\x12C\n" +
 	"\bRunCheck\x12\x1a.muster.v1.RunCheckRequest\x1a\x1b.muster.v1.RunCheckResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
@@ -4862,7 +5491,7 @@ func file_muster_v1_check_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_muster_v1_check_proto_goTypes = []any{
 	(CheckAddresses)(0),               // 0: muster.v1.CheckAddresses
 	(CheckHandler)(0),                 // 1: muster.v1.CheckHandler
@@ -4895,63 +5524,69 @@ var file_muster_v1_check_proto_goTypes = []any{
 	(*CheckTransition)(nil),           // 28: muster.v1.CheckTransition
 	(*CheckDay)(nil),                  // 29: muster.v1.CheckDay
 	(*TargetRecord)(nil),              // 30: muster.v1.TargetRecord
-	(*CheckResult)(nil),               // 31: muster.v1.CheckResult
-	(*CheckTargetFilter)(nil),         // 32: muster.v1.CheckTargetFilter
-	(*ListCheckTargetsRequest)(nil),   // 33: muster.v1.ListCheckTargetsRequest
-	(*ListCheckTargetsResponse)(nil),  // 34: muster.v1.ListCheckTargetsResponse
-	(*WatchCheckTargetsRequest)(nil),  // 35: muster.v1.WatchCheckTargetsRequest
-	(*WatchCheckTargetsResponse)(nil), // 36: muster.v1.WatchCheckTargetsResponse
-	(*GetCheckHistoryRequest)(nil),    // 37: muster.v1.GetCheckHistoryRequest
-	(*GetCheckHistoryResponse)(nil),   // 38: muster.v1.GetCheckHistoryResponse
-	(*ListCheckResultsRequest)(nil),   // 39: muster.v1.ListCheckResultsRequest
-	(*ListCheckResultsResponse)(nil),  // 40: muster.v1.ListCheckResultsResponse
-	(*WatchCheckResultsRequest)(nil),  // 41: muster.v1.WatchCheckResultsRequest
-	(*WatchCheckResultsResponse)(nil), // 42: muster.v1.WatchCheckResultsResponse
-	(*RunCheckRequest)(nil),           // 43: muster.v1.RunCheckRequest
-	(*RunCheckResponse)(nil),          // 44: muster.v1.RunCheckResponse
-	(*GetCheckRequest)(nil),           // 45: muster.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),          // 46: muster.v1.GetCheckResponse
-	(*ListChecksRequest)(nil),         // 47: muster.v1.ListChecksRequest
-	(*ListChecksResponse)(nil),        // 48: muster.v1.ListChecksResponse
-	(*WatchChecksRequest)(nil),        // 49: muster.v1.WatchChecksRequest
-	(*WatchChecksResponse)(nil),       // 50: muster.v1.WatchChecksResponse
-	(*CreateCheckRequest)(nil),        // 51: muster.v1.CreateCheckRequest
-	(*CreateCheckResponse)(nil),       // 52: muster.v1.CreateCheckResponse
-	(*UpdateCheckRequest)(nil),        // 53: muster.v1.UpdateCheckRequest
-	(*UpdateCheckResponse)(nil),       // 54: muster.v1.UpdateCheckResponse
-	(*DeleteCheckRequest)(nil),        // 55: muster.v1.DeleteCheckRequest
-	(*DeleteCheckResponse)(nil),       // 56: muster.v1.DeleteCheckResponse
-	(*CheckFilter)(nil),               // 57: muster.v1.CheckFilter
-	nil,                               // 58: muster.v1.CheckFrom.NodeSelectorEntry
-	(*ObjectMeta)(nil),                // 59: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),       // 60: google.protobuf.Duration
-	(*ExecAction)(nil),                // 61: muster.v1.ExecAction
-	(*timestamppb.Timestamp)(nil),     // 62: google.protobuf.Timestamp
-	(ProbeOutcome)(0),                 // 63: muster.v1.ProbeOutcome
-	(ChangeType)(0),                   // 64: muster.v1.ChangeType
-	(WriteResult)(0),                  // 65: muster.v1.WriteResult
+	(*Outage)(nil),                    // 31: muster.v1.Outage
+	(*CheckPoint)(nil),                // 32: muster.v1.CheckPoint
+	(*CheckResult)(nil),               // 33: muster.v1.CheckResult
+	(*CheckFilter)(nil),               // 34: muster.v1.CheckFilter
+	(*CheckTargetFilter)(nil),         // 35: muster.v1.CheckTargetFilter
+	(*ListCheckTargetsRequest)(nil),   // 36: muster.v1.ListCheckTargetsRequest
+	(*ListCheckTargetsResponse)(nil),  // 37: muster.v1.ListCheckTargetsResponse
+	(*WatchCheckTargetsRequest)(nil),  // 38: muster.v1.WatchCheckTargetsRequest
+	(*WatchCheckTargetsResponse)(nil), // 39: muster.v1.WatchCheckTargetsResponse
+	(*GetCheckHistoryRequest)(nil),    // 40: muster.v1.GetCheckHistoryRequest
+	(*GetCheckHistoryResponse)(nil),   // 41: muster.v1.GetCheckHistoryResponse
+	(*GetCheckSeriesRequest)(nil),     // 42: muster.v1.GetCheckSeriesRequest
+	(*GetCheckSeriesResponse)(nil),    // 43: muster.v1.GetCheckSeriesResponse
+	(*ListOutagesRequest)(nil),        // 44: muster.v1.ListOutagesRequest
+	(*ListOutagesResponse)(nil),       // 45: muster.v1.ListOutagesResponse
+	(*ListCheckResultsRequest)(nil),   // 46: muster.v1.ListCheckResultsRequest
+	(*ListCheckResultsResponse)(nil),  // 47: muster.v1.ListCheckResultsResponse
+	(*WatchCheckResultsRequest)(nil),  // 48: muster.v1.WatchCheckResultsRequest
+	(*WatchCheckResultsResponse)(nil), // 49: muster.v1.WatchCheckResultsResponse
+	(*RunCheckRequest)(nil),           // 50: muster.v1.RunCheckRequest
+	(*RunCheckResponse)(nil),          // 51: muster.v1.RunCheckResponse
+	(*GetCheckRequest)(nil),           // 52: muster.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),          // 53: muster.v1.GetCheckResponse
+	(*ListChecksRequest)(nil),         // 54: muster.v1.ListChecksRequest
+	(*ListChecksResponse)(nil),        // 55: muster.v1.ListChecksResponse
+	(*WatchChecksRequest)(nil),        // 56: muster.v1.WatchChecksRequest
+	(*WatchChecksResponse)(nil),       // 57: muster.v1.WatchChecksResponse
+	(*CreateCheckRequest)(nil),        // 58: muster.v1.CreateCheckRequest
+	(*CreateCheckResponse)(nil),       // 59: muster.v1.CreateCheckResponse
+	(*UpdateCheckRequest)(nil),        // 60: muster.v1.UpdateCheckRequest
+	(*UpdateCheckResponse)(nil),       // 61: muster.v1.UpdateCheckResponse
+	(*DeleteCheckRequest)(nil),        // 62: muster.v1.DeleteCheckRequest
+	(*DeleteCheckResponse)(nil),       // 63: muster.v1.DeleteCheckResponse
+	nil,                               // 64: muster.v1.CheckFrom.NodeSelectorEntry
+	(*ObjectMeta)(nil),                // 65: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),       // 66: google.protobuf.Duration
+	(*ExecAction)(nil),                // 67: muster.v1.ExecAction
+	(*timestamppb.Timestamp)(nil),     // 68: google.protobuf.Timestamp
+	(ProbeOutcome)(0),                 // 69: muster.v1.ProbeOutcome
+	(ChangeType)(0),                   // 70: muster.v1.ChangeType
+	(WriteResult)(0),                  // 71: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
-	59,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
+	65,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
 	7,   // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
 	23,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
 	8,   // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
 	9,   // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
-	60,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
-	60,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
-	60,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
-	60,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
+	66,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
+	66,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
+	66,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
+	66,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
 	2,   // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
 	10,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
 	11,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
 	16,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
 	18,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
 	20,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
-	61,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
+	67,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
 	21,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
 	19,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
 	0,   // 18: muster.v1.CheckProbe.addresses:type_name -> muster.v1.CheckAddresses
-	58,  // 19: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	64,  // 19: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
 	13,  // 20: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
 	15,  // 21: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
 	12,  // 22: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
@@ -4962,94 +5597,121 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	22,  // 27: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
 	3,   // 28: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
 	4,   // 29: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	62,  // 30: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	60,  // 31: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	62,  // 32: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	62,  // 33: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	60,  // 34: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	63,  // 35: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	4,   // 36: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	62,  // 37: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
-	25,  // 38: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
-	60,  // 39: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	60,  // 40: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	60,  // 41: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	60,  // 42: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	60,  // 43: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
-	5,   // 44: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	62,  // 45: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
-	24,  // 46: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
-	3,   // 47: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 48: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	62,  // 49: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
-	26,  // 50: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
-	24,  // 51: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	30,  // 52: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	62,  // 53: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	62,  // 54: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	3,   // 55: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 56: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	26,  // 57: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	62,  // 58: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	60,  // 59: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	60,  // 60: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	62,  // 61: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	28,  // 62: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	29,  // 63: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	62,  // 64: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	24,  // 65: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	3,   // 66: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	32,  // 67: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	27,  // 68: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	32,  // 69: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	64,  // 70: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	27,  // 71: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	30,  // 72: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	31,  // 73: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	31,  // 74: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	6,   // 75: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	31,  // 76: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	6,   // 77: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	57,  // 78: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	6,   // 79: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	57,  // 80: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	64,  // 81: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	6,   // 82: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	6,   // 83: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	6,   // 84: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	6,   // 85: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	6,   // 86: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	65,  // 87: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	6,   // 88: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	45,  // 89: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	47,  // 90: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	49,  // 91: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	51,  // 92: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	53,  // 93: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	55,  // 94: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	33,  // 95: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	35,  // 96: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	37,  // 97: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	39,  // 98: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	41,  // 99: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	43,  // 100: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	46,  // 101: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	48,  // 102: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	50,  // 103: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	52,  // 104: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	54,  // 105: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	56,  // 106: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	34,  // 107: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	36,  // 108: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	38,  // 109: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	40,  // 110: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	42,  // 111: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	44,  // 112: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	101, // [101:113] is the sub-list for method output_type
-	89,  // [89:101] is the sub-list for method input_type
-	89,  // [89:89] is the sub-list for extension type_name
-	89,  // [89:89] is the sub-list for extension extendee
-	0,   // [0:89] is the sub-list for field type_name
+	68,  // 30: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	66,  // 31: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	68,  // 32: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	66,  // 33: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
+	68,  // 34: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	66,  // 35: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	69,  // 36: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	4,   // 37: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
+	68,  // 38: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	25,  // 39: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
+	66,  // 40: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	66,  // 41: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	66,  // 42: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	66,  // 43: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	66,  // 44: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	5,   // 45: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
+	68,  // 46: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	24,  // 47: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
+	3,   // 48: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 49: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
+	68,  // 50: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	26,  // 51: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
+	24,  // 52: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
+	30,  // 53: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	68,  // 54: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	66,  // 55: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	69,  // 56: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	68,  // 57: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	68,  // 58: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	3,   // 59: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 60: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	26,  // 61: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	68,  // 62: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	66,  // 63: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	66,  // 64: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	68,  // 65: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	28,  // 66: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	29,  // 67: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	68,  // 68: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	31,  // 69: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	68,  // 70: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	68,  // 71: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	68,  // 72: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	68,  // 73: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	68,  // 74: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	66,  // 75: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	4,   // 76: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	68,  // 77: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	66,  // 78: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	66,  // 79: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	66,  // 80: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	24,  // 81: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	66,  // 82: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	3,   // 83: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	66,  // 84: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	35,  // 85: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	27,  // 86: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	35,  // 87: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	70,  // 88: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	27,  // 89: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	30,  // 90: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	66,  // 91: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	66,  // 92: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	32,  // 93: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	35,  // 94: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	31,  // 95: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	33,  // 96: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	33,  // 97: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	6,   // 98: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	33,  // 99: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	6,   // 100: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	34,  // 101: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	6,   // 102: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	34,  // 103: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	70,  // 104: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	6,   // 105: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	6,   // 106: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	6,   // 107: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	6,   // 108: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	6,   // 109: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	71,  // 110: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	6,   // 111: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	52,  // 112: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	54,  // 113: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	56,  // 114: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	58,  // 115: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	60,  // 116: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	62,  // 117: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	36,  // 118: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	38,  // 119: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	40,  // 120: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	42,  // 121: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	44,  // 122: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	46,  // 123: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	48,  // 124: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	50,  // 125: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	53,  // 126: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	55,  // 127: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	57,  // 128: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	59,  // 129: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	61,  // 130: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	63,  // 131: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	37,  // 132: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	39,  // 133: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	41,  // 134: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	43,  // 135: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	45,  // 136: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	47,  // 137: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	49,  // 138: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	51,  // 139: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	126, // [126:140] is the sub-list for method output_type
+	112, // [112:126] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
@@ -5070,7 +5732,7 @@ func file_muster_v1_check_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_check_proto_rawDesc), len(file_muster_v1_check_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   53,
+			NumMessages:   59,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -30,6 +30,8 @@ const (
 	CheckService_ListCheckTargets_FullMethodName  = "/muster.v1.CheckService/ListCheckTargets"
 	CheckService_WatchCheckTargets_FullMethodName = "/muster.v1.CheckService/WatchCheckTargets"
 	CheckService_GetCheckHistory_FullMethodName   = "/muster.v1.CheckService/GetCheckHistory"
+	CheckService_GetCheckSeries_FullMethodName    = "/muster.v1.CheckService/GetCheckSeries"
+	CheckService_ListOutages_FullMethodName       = "/muster.v1.CheckService/ListOutages"
 	CheckService_ListCheckResults_FullMethodName  = "/muster.v1.CheckService/ListCheckResults"
 	CheckService_WatchCheckResults_FullMethodName = "/muster.v1.CheckService/WatchCheckResults"
 	CheckService_RunCheck_FullMethodName          = "/muster.v1.CheckService/RunCheck"
@@ -60,6 +62,11 @@ type CheckServiceClient interface {
 	WatchCheckTargets(ctx context.Context, in *WatchCheckTargetsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchCheckTargetsResponse], error)
 	// Returns the stored transitions and daily counters of one target, or fails with NotFound (NOT_FOUND).
 	GetCheckHistory(ctx context.Context, in *GetCheckHistoryRequest, opts ...grpc.CallOption) (*GetCheckHistoryResponse, error)
+	// Returns the latency of one target in the last 30 days, or fails with NotFound (NOT_FOUND).
+	GetCheckSeries(ctx context.Context, in *GetCheckSeriesRequest, opts ...grpc.CallOption) (*GetCheckSeriesResponse, error)
+	// Lists the outages of targets, newest first. It fails with NotFound (NOT_FOUND) if the filter has the namespace and the name
+	// of a missing check.
+	ListOutages(ctx context.Context, in *ListOutagesRequest, opts ...grpc.CallOption) (*ListOutagesResponse, error)
 	// Returns the latest attempts of a check's nodes, merged by time. They are lost when the coordinator restarts.
 	ListCheckResults(ctx context.Context, in *ListCheckResultsRequest, opts ...grpc.CallOption) (*ListCheckResultsResponse, error)
 	// Sends each new attempt of a check's nodes.
@@ -184,6 +191,26 @@ func (c *checkServiceClient) GetCheckHistory(ctx context.Context, in *GetCheckHi
 	return out, nil
 }
 
+func (c *checkServiceClient) GetCheckSeries(ctx context.Context, in *GetCheckSeriesRequest, opts ...grpc.CallOption) (*GetCheckSeriesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetCheckSeriesResponse)
+	err := c.cc.Invoke(ctx, CheckService_GetCheckSeries_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *checkServiceClient) ListOutages(ctx context.Context, in *ListOutagesRequest, opts ...grpc.CallOption) (*ListOutagesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListOutagesResponse)
+	err := c.cc.Invoke(ctx, CheckService_ListOutages_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *checkServiceClient) ListCheckResults(ctx context.Context, in *ListCheckResultsRequest, opts ...grpc.CallOption) (*ListCheckResultsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListCheckResultsResponse)
@@ -248,6 +275,11 @@ type CheckServiceServer interface {
 	WatchCheckTargets(*WatchCheckTargetsRequest, grpc.ServerStreamingServer[WatchCheckTargetsResponse]) error
 	// Returns the stored transitions and daily counters of one target, or fails with NotFound (NOT_FOUND).
 	GetCheckHistory(context.Context, *GetCheckHistoryRequest) (*GetCheckHistoryResponse, error)
+	// Returns the latency of one target in the last 30 days, or fails with NotFound (NOT_FOUND).
+	GetCheckSeries(context.Context, *GetCheckSeriesRequest) (*GetCheckSeriesResponse, error)
+	// Lists the outages of targets, newest first. It fails with NotFound (NOT_FOUND) if the filter has the namespace and the name
+	// of a missing check.
+	ListOutages(context.Context, *ListOutagesRequest) (*ListOutagesResponse, error)
 	// Returns the latest attempts of a check's nodes, merged by time. They are lost when the coordinator restarts.
 	ListCheckResults(context.Context, *ListCheckResultsRequest) (*ListCheckResultsResponse, error)
 	// Sends each new attempt of a check's nodes.
@@ -290,6 +322,12 @@ func (UnimplementedCheckServiceServer) WatchCheckTargets(*WatchCheckTargetsReque
 }
 func (UnimplementedCheckServiceServer) GetCheckHistory(context.Context, *GetCheckHistoryRequest) (*GetCheckHistoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetCheckHistory not implemented")
+}
+func (UnimplementedCheckServiceServer) GetCheckSeries(context.Context, *GetCheckSeriesRequest) (*GetCheckSeriesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetCheckSeries not implemented")
+}
+func (UnimplementedCheckServiceServer) ListOutages(context.Context, *ListOutagesRequest) (*ListOutagesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListOutages not implemented")
 }
 func (UnimplementedCheckServiceServer) ListCheckResults(context.Context, *ListCheckResultsRequest) (*ListCheckResultsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListCheckResults not implemented")
@@ -469,6 +507,42 @@ func _CheckService_GetCheckHistory_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
+func _CheckService_GetCheckSeries_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetCheckSeriesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CheckServiceServer).GetCheckSeries(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CheckService_GetCheckSeries_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CheckServiceServer).GetCheckSeries(ctx, req.(*GetCheckSeriesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _CheckService_ListOutages_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListOutagesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CheckServiceServer).ListOutages(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CheckService_ListOutages_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CheckServiceServer).ListOutages(ctx, req.(*ListOutagesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _CheckService_ListCheckResults_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListCheckResultsRequest)
 	if err := dec(in); err != nil {
@@ -550,6 +624,14 @@ var CheckService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetCheckHistory",
 			Handler:    _CheckService_GetCheckHistory_Handler,
+		},
+		{
+			MethodName: "GetCheckSeries",
+			Handler:    _CheckService_GetCheckSeries_Handler,
+		},
+		{
+			MethodName: "ListOutages",
+			Handler:    _CheckService_ListOutages_Handler,
 		},
 		{
 			MethodName: "ListCheckResults",

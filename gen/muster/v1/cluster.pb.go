@@ -224,9 +224,11 @@ type GetStatusResponse struct {
 	// How many more coordinators may fail, whichever they are, before the cluster stops.
 	FailuresTolerated int32 `protobuf:"varint,18,opt,name=failures_tolerated,json=failuresTolerated,proto3" json:"failures_tolerated,omitempty"`
 	// The receivers of notifications, including the heartbeats.
-	Receivers     []*Receiver `protobuf:"bytes,19,rep,name=receivers,proto3" json:"receivers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Receivers []*Receiver `protobuf:"bytes,19,rep,name=receivers,proto3" json:"receivers,omitempty"`
+	// The number of targets whose latency is not kept, because of the setting --check-history-targets.
+	TargetsWithoutHistory int32 `protobuf:"varint,20,opt,name=targets_without_history,json=targetsWithoutHistory,proto3" json:"targets_without_history,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *GetStatusResponse) Reset() {
@@ -390,6 +392,13 @@ func (x *GetStatusResponse) GetReceivers() []*Receiver {
 		return x.Receivers
 	}
 	return nil
+}
+
+func (x *GetStatusResponse) GetTargetsWithoutHistory() int32 {
+	if x != nil {
+		return x.TargetsWithoutHistory
+	}
+	return 0
 }
 
 // Member is an agent or coordinator that takes part in the gossip protocol.
@@ -1344,7 +1353,7 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/alert.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\x84\n" +
+	"\x10GetStatusRequest\"\xbc\n" +
 	"\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
@@ -1368,7 +1377,8 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\rcheck_targets\x18\x10 \x03(\v2..muster.v1.GetStatusResponse.CheckTargetsEntryR\fcheckTargets\x12:\n" +
 	"\fcoordinators\x18\x11 \x03(\v2\x16.muster.v1.CoordinatorR\fcoordinators\x12-\n" +
 	"\x12failures_tolerated\x18\x12 \x01(\x05R\x11failuresTolerated\x121\n" +
-	"\treceivers\x18\x13 \x03(\v2\x13.muster.v1.ReceiverR\treceivers\x1a8\n" +
+	"\treceivers\x18\x13 \x03(\v2\x13.muster.v1.ReceiverR\treceivers\x126\n" +
+	"\x17targets_without_history\x18\x14 \x01(\x05R\x15targetsWithoutHistory\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

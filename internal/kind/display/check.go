@@ -135,3 +135,20 @@ func CheckPhases(a *musterv1.CheckAttempt) []Phase {
 		{"dns", p.GetResolve()}, {"connect", p.GetConnect()}, {"tls", p.GetTls()}, {"response", p.GetProcessing()}, {"body", p.GetTransfer()},
 	}
 }
+
+// OutageReason returns the reason and the message of an outage, and says if the target was flapping.
+func OutageReason(o *musterv1.Outage) string {
+	text := CheckReason(o.GetReason(), o.GetMessage())
+	if o.GetCount() > 1 {
+		text += fmt.Sprintf(" (flapping: Down %d times)", o.GetCount())
+	}
+	return text
+}
+
+// LocalTime returns a date and a time in the local zone, or "" for nil.
+func LocalTime(t *timestamppb.Timestamp) string {
+	if t == nil {
+		return ""
+	}
+	return t.AsTime().Local().Format(time.DateTime)
+}

@@ -65,7 +65,11 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 		{"store", store},
 	}
 	if len(s.GetCheckTargets()) > 0 {
-		rows = slices.Insert(rows, 3, [2]string{"targets", counts(s.GetCheckTargets())})
+		targets := counts(s.GetCheckTargets())
+		if n := s.GetTargetsWithoutHistory(); n > 0 {
+			targets += fmt.Sprintf("; %d without history (see --check-history-targets)", n)
+		}
+		rows = slices.Insert(rows, 3, [2]string{"targets", targets})
 	}
 	if several {
 		rows = slices.Insert(rows, 2, [2]string{"others", otherCoordinators(s)}, [2]string{"quorum", display.Quorum(s.GetFailuresTolerated())})
@@ -141,6 +145,8 @@ type statusJSON struct {
 	Coordinators      []any `json:"coordinators"`
 	FailuresTolerated int32 `json:"failures_tolerated"`
 	Receivers         []any `json:"receivers"`
+
+	TargetsWithoutHistory int32 `json:"targets_without_history,omitempty"`
 }
 
 func statusValue(s *musterv1.GetStatusResponse) statusJSON {
@@ -151,5 +157,6 @@ func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 		append([]any{}, output.Map(s.GetCoordinators(), func(c *musterv1.Coordinator) any { return object.JSONValue(kind.Coordinator, c) })...),
 		s.GetFailuresTolerated(),
 		append([]any{}, output.Map(s.GetReceivers(), func(r *musterv1.Receiver) any { return kind.ProtoJSON(r) })...),
+		s.GetTargetsWithoutHistory(),
 	}
 }

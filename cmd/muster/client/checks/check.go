@@ -6,10 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/command"
@@ -83,15 +85,45 @@ func History(ctx context.Context, o *command.Options, c *object.Client, name str
 			if t.GetUrlChanged() {
 				verdict += ",URLChanged"
 			}
-			rows = append(rows, []string{
-				t.GetTime().AsTime().Local().Format(time.DateTime), verdict, target, display.CheckReason(t.GetReason(), t.GetMessage()),
-			})
+			rows = append(rows, []string{display.LocalTime(t.GetTime()), verdict, target, display.CheckReason(t.GetReason(), t.GetMessage())})
 		}
 	}
 	if o.Output == "json" {
 		return output.JSONLines(o.Env.Stdout, records)
 	}
 	return output.Table(o.Env.Stdout, []string{"TIME", "VERDICT", "TARGET", "REASON"}, rows)
+}
+
+// Series prints the latency of a check's targets in the last time. A step of 0 selects the default.
+func Series(ctx context.Context, o *command.Options, c *object.Client, name string, since, step time.Duration) error {
+	check, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: o.Namespace, Name: name})
+	if err != nil {
+		return err
+	}
+	var rows [][]string
+	var lines []any
+	for _, target := range check.GetCheck().GetSpec().GetTargets() {
+		r, err := c.Checks.GetCheckSeries(ctx, &musterv1.GetCheckSeriesRequest{
+			Namespace: o.Namespace, Name: name, Target: target, Since: durationpb.New(since), Step: durationpb.New(step),
+		})
+		if err != nil {
+			return err
+		}
+		c.Warnings = append(c.Warnings, r.GetWarnings()...)
+		for _, p := range r.GetPoints() {
+			line := kind.ProtoJSON(p)
+			maps.Copy(line, map[string]any{"target": target, "failedRatio": p.GetFailedRatio(), "mean": line["mean"], "max": line["max"]})
+			lines = append(lines, line)
+			rows = append(rows, []string{
+				display.LocalTime(p.GetTime()), target, fmt.Sprint(p.GetAttempts()), fmt.Sprintf("%.3g%%", 100*p.GetFailedRatio()),
+				display.Latency(p.GetMean()), display.Latency(p.GetMax()),
+			})
+		}
+	}
+	if o.Output == "json" {
+		return output.JSONLines(o.Env.Stdout, lines)
+	}
+	return output.Table(o.Env.Stdout, []string{"TIME", "TARGET", "ATTEMPTS", "FAILED", "MEAN", "MAX"}, rows)
 }
 
 // Tail prints each new attempt of a check until ctx is canceled.

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/prometheus/common/model"
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -36,14 +35,7 @@ func PauseCommand(o *command.Options) *cobra.Command {
 			return p.run(cmd, o, args)
 		},
 	}
-	cmd.Flags().Func("for", "`duration` of the pause, such as 2h or 1d (required)", func(text string) (err error) {
-		if length, err = time.ParseDuration(text); err != nil {
-			withDays, err := model.ParseDuration(text)
-			length = time.Duration(withDays)
-			return err
-		}
-		return nil
-	})
+	cli.DurationFlag(cmd.Flags(), &length, "for", "`duration` of the pause, such as 2h or 1d (required)")
 	cmd.Flags().StringVar(&p.reason, "reason", "", `why the checks are paused; "muster get checks" shows it`)
 	p.selectionFlags(cmd, o)
 	o.ObjectFlags(cmd, command.CompleteObjects(o))

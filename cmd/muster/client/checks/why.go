@@ -45,8 +45,8 @@ func Why(ctx context.Context, o *command.Options, c *object.Client, name string)
 		if i > 0 {
 			fmt.Fprintln(o.Env.Stdout)
 		}
-		transitions := r.GetHistory().GetTransitions()
-		explainTarget(o.Env.Stdout, t, append(targetNotes(t, transitions), deliveryNotes(ctx, c, t, transitions)...))
+		history := r.GetHistory()
+		explainTarget(o.Env.Stdout, t, append(targetNotes(t, history.GetOutages()), deliveryNotes(ctx, c, t, history.GetTransitions())...))
 	}
 	// deliveryNotes has reported it if the service fails.
 	if r, err := c.Alerts.ListReceivers(ctx, &musterv1.ListReceiversRequest{}); err == nil && display.ReceiverNames(r.GetReceivers()) == nil {
@@ -97,20 +97,15 @@ func phaseText(a *musterv1.CheckAttempt) string {
 	return " (" + strings.Join(parts, ", ") + ")"
 }
 
-func targetNotes(t *musterv1.CheckTarget, transitions []*musterv1.CheckTransition) []string {
+func targetNotes(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 	notes := display.TargetNotes(t)
 	if expiry := t.GetLast().GetCertificateExpiry(); expiry != nil {
 		notes = append(notes, fmt.Sprintf("The certificate is valid until %s (%s).", clockTime(expiry), display.DaysLeft(expiry)))
 	}
-	// A pause splits a verdict into several transitions.
-	transitions = slices.CompactFunc(slices.Clone(transitions), func(a, b *musterv1.CheckTransition) bool {
-		return a.GetVerdict() == b.GetVerdict()
-	})
-	for i := len(transitions) - 2; i >= 0; i-- {
-		if was := transitions[i]; was.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN {
-			length := display.Duration(transitions[i+1].GetTime().AsTime().Sub(was.GetTime().AsTime()))
-			return append(notes, fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetTime()), length,
-				display.CheckReason(was.GetReason(), was.GetMessage())))
+	for _, was := range slices.Backward(outages) {
+		if was.GetEndTime() != nil {
+			return append(notes, fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetStartTime()),
+				display.Duration(was.GetDuration().AsDuration()), display.OutageReason(was)))
 		}
 	}
 	return notes
@@ -139,5 +134,5 @@ func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarge
 
 // clockTime formats t as a time of day. It adds the date unless that is today.
 func clockTime(t *timestamppb.Timestamp) string {
-	return strings.TrimPrefix(t.AsTime().Local().Format(time.DateTime), time.Now().Format(time.DateOnly+" "))
+	return strings.TrimPrefix(display.LocalTime(t), time.Now().Format(time.DateOnly+" "))
 }

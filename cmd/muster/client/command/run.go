@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/internal/excerpt"
 )
 
 // connect returns a client for the selected context and sets the default namespace. It does not send a request.
@@ -37,7 +38,11 @@ func (o *Options) WithClient(ctx context.Context, f func(context.Context, *objec
 		ctx, cancel = context.WithTimeout(ctx, o.Timeout)
 		defer cancel()
 	}
-	return f(ctx, c)
+	err = f(ctx, c)
+	for _, warning := range c.Warnings {
+		fmt.Fprintln(o.Env.Stderr, "warning:", excerpt.OneLine(warning))
+	}
+	return err
 }
 
 // Run returns a cobra RunE function that calls f through WithClient.

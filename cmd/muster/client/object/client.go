@@ -23,6 +23,8 @@ const callTimeout = 30 * time.Second
 type Client struct {
 	*api.Client
 	Target clientconfig.Context
+	// Warnings collects the warnings of reads, for the end of the command.
+	Warnings []string
 }
 
 // Dial returns a client for the cluster of a context. It does not send a request.
@@ -36,7 +38,7 @@ func Dial(target clientconfig.Context) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("context %q: %w", target.Name, err)
 	}
-	return &Client{c, target}, nil
+	return &Client{Client: c, Target: target}, nil
 }
 
 // ReceiveAll passes each message of the stream to the callback, until the stream ends or the callback fails. It returns nil if

@@ -77,6 +77,9 @@ func ListPages[M proto.Message](ctx context.Context, c *Client, req proto.Messag
 		}
 		objects = append(objects, page.Objects...)
 		revision = max(revision, page.Revision)
+		if page.Warnings != nil { // other lists may run concurrently
+			c.Warnings = append(c.Warnings, page.Warnings...)
+		}
 	}
 	return objects, revision, nil
 }

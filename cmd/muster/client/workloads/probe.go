@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -33,14 +34,20 @@ func probeHistoryCommand(o *command.Options) *cobra.Command {
 	req := &musterv1.ListProbeResultsRequest{}
 	kindWord := ""
 	onlyChanges := false
+	var since, step time.Duration
 	cmd := &cobra.Command{
 		Use: "history POD|check/NAME", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts and verdicts of a pod or check",
 		Long: `Show the recent probe attempts, which the pod's agent keeps. If the pod has moved, first show how its verdicts changed on its
 earlier nodes. If the agent is away, show the last 10 changes of each verdict, which the coordinator stores.
 
-For a check, the coordinator keeps 20 attempts of each node and target, and stores 50 changes of each target.`,
-		Example: "  muster probe history web\n  muster probe history web --changes\n  muster probe history web -c main --kind liveness -o json",
+For a check, show the latest attempts, or the last 50 changes of each target. With --since, show its latency: the cluster keeps
+24 hours in steps of 5 minutes, and 30 days in steps of an hour. "muster get outages" lists when it was down.`,
+		Example: "  muster probe history web\n  muster probe history web --changes\n  muster probe history web -c main --kind liveness -o json\n" +
+			"  muster probe history check/shop --since 12h",
 		PreRunE: func(*cobra.Command, []string) (err error) {
+			if since+step > 0 && (since == 0 || onlyChanges || req.Limit != 0) {
+				return cli.Usagef("--since excludes --changes and --limit, and --step needs --since")
+			}
 			if req.Limit < 0 || req.Limit > 10000 {
 				return cli.Usagef("--limit %d: want 0 (the default of 100) to 10000", req.Limit)
 			}
@@ -48,16 +55,24 @@ For a check, the coordinator keeps 20 attempts of each node and target, and stor
 			return err
 		},
 		RunE: o.RunOnPod(func(ctx context.Context, c *object.Client, name string) error {
+			if since > 0 {
+				return cli.Usagef("--since is only for checks: write check/%s", name)
+			}
 			req.Namespace, req.Pod = o.Namespace, name
 			return o.Ref(kind.Pod, name).WrapNotFound(probeHistory(ctx, o, c, req, onlyChanges))
 		}),
 	}
 	checks.Accept(o, cmd, func(ctx context.Context, o *command.Options, c *object.Client, name string) error {
+		if since > 0 {
+			return checks.Series(ctx, o, c, name, since, step)
+		}
 		return checks.History(ctx, o, c, name, min(cmp.Or(req.Limit, 100), 2000), onlyChanges)
 	})
 	command.ProbeFilterFlags(cmd, &req.Container, &kindWord)
 	cmd.Flags().Int32Var(&req.Limit, "limit", 0, "number of recent attempts to show, at most 10000 (default 100)")
 	cmd.Flags().BoolVar(&onlyChanges, "changes", false, "show the stored changes of the verdicts instead of attempts")
+	cli.DurationFlag(cmd.Flags(), &since, "since", "show a check's latency in this last `duration`, such as 12h or 7d")
+	cli.DurationFlag(cmd.Flags(), &step, "step", "`duration` of a row with --since, such as 5m, 1h or 1d (default 5m, and 1h beyond 24h)")
 	o.ObjectFlags(cmd, command.CompletePod(o))
 	o.OutputFlag(cmd, "table", "json")
 	return cmd

@@ -1,0 +1,161 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// maxUptimeRange is the longest time for which uptime can be requested.
+const maxUptimeRange = spec.KeptDays * spec.Day
+
+// parseDuration returns the value of an optional field, or 0.
+func parseDuration(field string, d *durationpb.Duration, limit time.Duration) (time.Duration, error) {
+	switch {
+	case d.AsDuration() < 0:
+		return 0, invalid(field, "must not be negative")
+	case d.AsDuration() > limit:
+		return 0, invalid(field, fmt.Sprintf("must be at most %d days", limit/spec.Day))
+	}
+	return d.AsDuration(), nil
+}
+
+// history returns a target's history up to now, or nil if the target does not exist.
+func (a *API) history(id verdict.TargetID) (record *spec.TargetRecord, at time.Time) {
+	a.deps.Checks.Do(func(t *verdict.Table, now time.Time) { record, at = t.History(id, now), now })
+	return record, at
+}
+
+// setUptime gives a target the uptime and the downtime of the last time, unless since is 0.
+func (a *API) setUptime(target *spec.CheckTarget, since time.Duration) {
+	if since == 0 {
+		return
+	}
+	if record, now := a.history(verdict.TargetID{Check: target.Check, URL: target.Target}); record != nil {
+		uptime, down := record.Uptime(now.Add(-since), now)
+		target.Uptime, target.Downtime = uptime, &down
+	}
+}
+
+// lookupOneTarget is like lookupTarget, but the result has a URL.
+func (s *checkService) lookupOneTarget(req targetRequest) (verdict.TargetID, error) {
+	id, check, err := s.lookupTarget(req)
+	if err != nil || id.URL != "" {
+		return id, err
+	}
+	if len(check.Spec.Targets) > 1 {
+		return id, invalid("target", "required, because the check has several targets")
+	}
+	id.URL = check.Spec.Targets[0]
+	return id, nil
+}
+
+func (s *checkService) GetCheckHistory(_ context.Context, req *musterv1.GetCheckHistoryRequest) (*musterv1.GetCheckHistoryResponse, error) {
+	id, err := s.lookupOneTarget(req)
+	if err != nil {
+		return nil, err
+	}
+	record, _ := s.history(id)
+	if record == nil {
+		return nil, notFound("check", id.Check)
+	}
+	return &musterv1.GetCheckHistoryResponse{History: wire.TargetRecordToProto(record)}, nil
+}
+
+func (s *checkService) GetCheckSeries(_ context.Context, req *musterv1.GetCheckSeriesRequest) (*musterv1.GetCheckSeriesResponse, error) {
+	id, err := s.lookupOneTarget(req)
+	since, sinceErr := parseDuration("since", req.GetSince(), math.MaxInt64)
+	step, stepErr := parseDuration("step", req.GetStep(), 30*spec.Day)
+	if err := cmp.Or(err, sinceErr, stepErr); err != nil {
+		return nil, err
+	}
+	since = cmp.Or(since, spec.Day)
+	var points []spec.CheckPoint
+	kept := false
+	s.deps.Checks.Do(func(t *verdict.Table, now time.Time) {
+		points, kept = t.Points(id, now.Add(-since), now, cmp.Or(step, t.Series.Step(since)))
+	})
+	resp := &musterv1.GetCheckSeriesResponse{Points: wire.CheckPointsToProto(points)}
+	if !kept {
+		resp.Warnings = []string{"the latency of " + id.URL + " is not kept: raise the cluster's setting --check-history-targets"}
+	}
+	return resp, nil
+}
+
+// listedOutage is an outage with its target and its place in the list.
+type listedOutage struct {
+	spec.Outage
+	id  verdict.TargetID
+	key string
+}
+
+func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesRequest) (*musterv1.ListOutagesResponse, error) {
+	f := req.GetFilter()
+	filter, err := s.filter(f, math.MaxInt64)
+	size, after, pageErr := parsePage(req.GetPageSize(), req.GetPageToken())
+	if err := cmp.Or(err, pageErr); err != nil {
+		return nil, err
+	}
+	var ids []verdict.TargetID
+	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { ids = t.IDs(filter.name) })
+	if len(ids) == 0 && f.GetNamespace() != "" && f.GetName() != "" {
+		return nil, notFound("check", spec.ObjectName{Namespace: f.GetNamespace(), Name: f.GetName()})
+	}
+	var from time.Time
+	if filter.since > 0 {
+		from = time.Now().Add(-filter.since)
+	}
+	var outages []listedOutage
+	trim := func() {
+		slices.SortFunc(outages, func(a, b listedOutage) int { return strings.Compare(a.key, b.key) })
+		outages = outages[:min(len(outages), size+1)]
+	}
+	incomplete := map[string]bool{}
+	var completeSince time.Time
+	for _, id := range ids {
+		record, _ := s.history(id)
+		if record == nil || len(record.Outages) == 0 && record.OutagesSince.IsZero() || filter.lookup(id) == nil {
+			continue
+		}
+		if record.OutagesSince.After(from) {
+			incomplete[id.Check.Name] = true
+			completeSince = spec.Later(completeSince, record.OutagesSince)
+		}
+		for _, outage := range record.Outages {
+			key := sortKey(fmt.Sprintf("%016x", math.MaxInt64-outage.StartTime.UnixNano()), targetKey(id))
+			if key > after && (outage.EndTime.IsZero() || outage.EndTime.After(from)) {
+				outages = append(outages, listedOutage{outage, id, key})
+			}
+		}
+		if len(outages) > 4*size {
+			trim()
+		}
+	}
+	trim()
+	key := func(o *listedOutage) string { return o.key }
+	outages, next := truncatePage(outages, key, size)
+	resp := &musterv1.ListOutagesResponse{}
+	resp.Outages, resp.NextPageToken = convertPage(outages, key, next, func(i int) *musterv1.Outage {
+		pb, id := wire.OutageToProto(outages[i].Outage), outages[i].id
+		pb.Namespace, pb.Check, pb.Target = id.Check.Namespace, id.Check.Name, id.URL
+		return pb
+	})
+	if len(incomplete) > 0 && resp.GetNextPageToken() == "" {
+		resp.Warnings = []string{fmt.Sprintf("older outages of %s are no longer stored; the list is complete since %s",
+			display.Some(slices.Sorted(maps.Keys(incomplete))), completeSince.UTC().Format(time.RFC3339))}
+	}
+	return resp, nil
+}

@@ -1,0 +1,104 @@
+package series
+
+import (
+	"encoding/binary"
+	"math"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// headerBytes is the size of a frame's start, end and step, and slotBytes that of one target's sum.
+	headerBytes, slotBytes = 24, 4
+	// ratio is the quotient of two neighbours on the logarithmic scale. Its square root gives the error of 3%.
+	ratio = 1.06
+	// unit is the shortest duration on the scale. The longest is 67 s, which is above every timeout.
+	unit = 25 * time.Microsecond
+)
+
+// scale has the value of each code. The code 0 means none.
+var scale = func() (values [256]float64) {
+	for code := 1; code < len(values); code++ {
+		values[code] = math.Pow(ratio, float64(code-1))
+	}
+	return values
+}()
+
+func codeOf(value float64) byte {
+	return byte(min(255, 1+math.Round(math.Log(max(1, value))/math.Log(ratio))))
+}
+
+// sum counts attempts. total and longest are the durations of the passing ones, as multiples of unit.
+type sum struct{ attempts, failed, total, longest float64 }
+
+func (s *sum) add(other sum) {
+	s.attempts += other.attempts
+	s.failed += other.failed
+	s.total += other.total
+	s.longest = max(s.longest, other.longest)
+}
+
+func (s *sum) mean() float64 { return s.total / max(1, s.attempts-s.failed) }
+
+func (s *sum) point(start time.Time, step time.Duration) spec.CheckPoint {
+	return spec.CheckPoint{
+		Time: start, Step: step, Attempts: int32(s.attempts), FailedRatio: s.failed / s.attempts,
+		Mean: time.Duration(s.mean() * float64(unit)).Round(time.Microsecond),
+		Max:  time.Duration(s.longest * float64(unit)).Round(time.Microsecond),
+	}
+}
+
+func (s *sum) encode() [slotBytes]byte {
+	if s.attempts == 0 {
+		return [slotBytes]byte{}
+	}
+	share := math.Round(255 * s.failed / s.attempts)
+	if s.failed > 0 && s.failed < s.attempts {
+		share = min(max(share, 1), 254)
+	}
+	return [...]byte{codeOf(s.attempts), byte(share), codeOf(s.mean()), codeOf(s.longest)}
+}
+
+// frame has the sums of all slots in one interval. It is never modified. Its header has three numbers of nanoseconds: the interval's
+// start, the time up to which it is counted, and the Recorder's step. A slot has the attempts, their failed share, the mean and the maximum.
+type frame []byte
+
+func newFrame(start, end time.Time, step time.Duration, slots int) frame {
+	f := make(frame, 0, headerBytes+slots*slotBytes)
+	for _, number := range []int64{start.UnixNano(), end.UnixNano(), int64(step)} {
+		f = binary.BigEndian.AppendUint64(f, uint64(number))
+	}
+	return f
+}
+
+func (f frame) header(i int) int64 {
+	if len(f) < headerBytes {
+		return 0
+	}
+	return int64(binary.BigEndian.Uint64(f[8*i:]))
+}
+
+func (f frame) start() time.Time    { return time.Unix(0, f.header(0)) }
+func (f frame) end() time.Time      { return time.Unix(0, f.header(1)) }
+func (f frame) step() time.Duration { return time.Duration(f.header(2)) }
+
+// sumOf returns the sum of a target that has a slot. It is empty if the frame is older than that slot.
+func (f frame) sumOf(target *spec.TargetRecord) sum {
+	end := headerBytes + int(target.Slot)*slotBytes
+	if end > len(f) || !f.end().After(target.SlotTime) {
+		return sum{}
+	}
+	codes := f[end-slotBytes : end]
+	s := sum{attempts: math.Round(scale[codes[0]])}
+	if codes[1] == 255 {
+		s.failed = s.attempts
+		return s
+	}
+	if codes[1] > 0 {
+		s.failed = max(1, min(s.attempts-1, math.Round(s.attempts*float64(codes[1])/255)))
+	}
+	s.total = scale[codes[2]] * (s.attempts - s.failed)
+	s.longest = scale[codes[3]]
+	return s
+}

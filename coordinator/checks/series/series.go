@@ -1,0 +1,261 @@
+// Package series keeps the latency of targets for 30 days, in four bytes for each target and interval.
+//
+// A frame has all targets of one interval, so one write stores them all (decision 70). A target finds its bytes by its slot. The frames form
+// two rings: 288 steps of five minutes, and 720 hours, which are computed from those. The package has no clock, I/O or goroutines.
+package series
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// Frames is the number of frames in both rings. The steps come first.
+	Frames = keptSteps + keptHours
+
+	keptSteps, keptHours, stepsPerHour = 288, 720, 12
+)
+
+// Config has the cluster's settings.
+type Config struct {
+	// Targets is the number of slots, from 0 to spec.MaxClusterTargets. Further targets have no series.
+	Targets int
+	// Step is the length of the shortest interval, from 1 s to 5 min. What this package calls an hour is always twelve steps.
+	Step time.Duration
+}
+
+// Defaults has the defaults of the flags.
+var Defaults = Config{Targets: 10000, Step: 5 * time.Minute}
+
+// Check returns an error that names the flag of a wrong setting.
+func (c Config) Check() error {
+	if c.Targets < 0 || c.Targets > spec.MaxClusterTargets {
+		return fmt.Errorf("--check-history-targets: %d, must be 0 to %d", c.Targets, spec.MaxClusterTargets)
+	}
+	if c.Step < time.Second || c.Step > Defaults.Step {
+		return fmt.Errorf("--check-history-step: %v, must be 1s to 5m", c.Step)
+	}
+	return nil
+}
+
+// Recorder has the frames, and counts the attempts of the current step. It identifies a target by the address of its record, and writes
+// only Slot and SlotTime there. It is not safe for concurrent use.
+type Recorder struct {
+	cfg    Config
+	frames [Frames]frame
+	// changed is called with the index of a new frame.
+	changed func(index int)
+	slots   []slot
+	// free is the index of a slot below which none is free.
+	free int
+	// start is the start of the current step.
+	start time.Time
+}
+
+type slot struct {
+	owner *spec.TargetRecord
+	// sum has the attempts that are in no frame yet.
+	sum sum
+}
+
+// New returns a Recorder. stored returns the stored frame with an index, or nil. A frame of another step is ignored. changed is called
+// with the index of each frame that must be stored. With the zero Config, the Recorder keeps nothing.
+func New(cfg Config, stored func(index int) []byte, changed func(index int)) *Recorder {
+	cfg.Step = cmp.Or(cfg.Step, Defaults.Step)
+	r := &Recorder{cfg: cfg, changed: changed}
+	for i := range r.frames {
+		switch f := frame(stored(i)); {
+		case f != nil && cfg.Targets == 0:
+			changed(i)
+		case f.step() == cfg.Step:
+			r.frames[i] = f
+		}
+	}
+	return r
+}
+
+// Frame returns the bytes to store for an index, or nil if there are none. They must not be modified.
+func (r *Recorder) Frame(index int) []byte { return r.frames[index] }
+
+// Claim gives a target the slot in its record, unless another target has got that slot later.
+func (r *Recorder) Claim(target *spec.TargetRecord) {
+	if target.Slot < 1 || int(target.Slot) > r.cfg.Targets {
+		return
+	}
+	for len(r.slots) < int(target.Slot) {
+		r.slots = append(r.slots, slot{})
+	}
+	switch slot := &r.slots[target.Slot-1]; {
+	case slot.owner == nil || slot.owner.SlotTime.Before(target.SlotTime):
+		slot.owner, slot.sum = target, sum{}
+	case slot.owner.SlotTime.Equal(target.SlotTime): // the target has inherited the slot
+		slot.owner = target
+	}
+}
+
+// Release frees the slot of a deleted target.
+func (r *Recorder) Release(target *spec.TargetRecord) {
+	if r.owns(target) {
+		r.slots[target.Slot-1] = slot{}
+		r.free = min(r.free, int(target.Slot-1))
+	}
+}
+
+func (r *Recorder) owns(target *spec.TargetRecord) bool {
+	return target.Slot > 0 && int(target.Slot) <= len(r.slots) && r.slots[target.Slot-1].owner == target
+}
+
+// Add counts an attempt that has passed or failed. A target gets its slot with its first one, so all stored targets must have made their
+// Claim. Add reports whether it has changed the record.
+func (r *Recorder) Add(target *spec.TargetRecord, attempt *spec.CheckAttempt, now time.Time) (changed bool) {
+	r.Tick(now)
+	if !r.owns(target) {
+		for r.free < len(r.slots) && r.slots[r.free].owner != nil {
+			r.free++
+		}
+		if r.free == r.cfg.Targets {
+			return false
+		}
+		target.Slot, target.SlotTime = int32(r.free+1), now.Round(0)
+		r.Claim(target)
+		changed = true
+	} else if target.SlotTime.After(now) { // the clock was ahead
+		target.SlotTime = now.Round(0)
+		changed = true
+	}
+	one := sum{attempts: 1, failed: 1}
+	if attempt.Outcome != spec.OutcomeFailure {
+		units := min(max(1, float64(attempt.Duration)/float64(unit)), scale[255])
+		one = sum{attempts: 1, total: units, longest: units}
+	}
+	r.slots[target.Slot-1].sum.add(one)
+	return changed
+}
+
+// Tick makes the frames of the intervals that have ended, also of hours that an earlier leader has left.
+func (r *Recorder) Tick(now time.Time) {
+	if elapsed := now.Round(0).Sub(r.start); elapsed >= 0 && elapsed < r.cfg.Step {
+		return
+	}
+	r.Flush(r.start.Add(r.cfg.Step))
+	r.start = now.Truncate(r.cfg.Step)
+	for _, f := range r.frames[:keptSteps] {
+		hour := f.start().Truncate(r.hour())
+		made := r.frames[r.index(hour, r.hour())].start()
+		if f == nil || hour.Add(r.hour()).After(now) || !made.Before(hour) && made.Before(now) {
+			continue
+		}
+		r.makeFrame(hour, hour.Add(r.hour()), r.hour(), func(target *spec.TargetRecord) (total sum) {
+			for i := range time.Duration(stepsPerHour) {
+				total.add(r.frame(hour.Add(i*r.cfg.Step), r.cfg.Step).sumOf(target))
+			}
+			return total
+		})
+	}
+}
+
+// Flush makes a frame of the current step so far, for the next leader.
+func (r *Recorder) Flush(now time.Time) {
+	if !slices.ContainsFunc(r.slots, func(s slot) bool { return s.sum.attempts > 0 }) {
+		return
+	}
+	end := spec.Earlier(now, r.start.Add(r.cfg.Step))
+	r.makeFrame(r.start, end, r.cfg.Step, func(target *spec.TargetRecord) sum { return r.stepSum(r.start, target) })
+	for i := range r.slots {
+		r.slots[i].sum = sum{}
+	}
+}
+
+func (r *Recorder) makeFrame(start, end time.Time, length time.Duration, sumOf func(*spec.TargetRecord) sum) {
+	f := newFrame(start, end, r.cfg.Step, len(r.slots))
+	for _, slot := range r.slots {
+		var total sum
+		if slot.owner != nil {
+			total = sumOf(slot.owner)
+		}
+		codes := total.encode()
+		f = append(f, codes[:]...)
+	}
+	index := r.index(start, length)
+	r.frames[index] = f
+	r.changed(index)
+}
+
+func (r *Recorder) hour() time.Duration { return stepsPerHour * r.cfg.Step }
+
+// index returns the place in the rings of a step or an hour.
+func (r *Recorder) index(start time.Time, length time.Duration) int {
+	number := uint64(start.UnixNano() / int64(length))
+	if length == r.cfg.Step {
+		return int(number % keptSteps)
+	}
+	return keptSteps + int(number%keptHours)
+}
+
+// frame returns the frame of a step or an hour, or nil.
+func (r *Recorder) frame(start time.Time, length time.Duration) frame {
+	if f := r.frames[r.index(start, length)]; f.start().Equal(start) {
+		return f
+	}
+	return nil
+}
+
+// stepSum returns the attempts of one step. The current step may have a frame too, from the previous leader.
+func (r *Recorder) stepSum(start time.Time, target *spec.TargetRecord) sum {
+	total := r.frame(start, r.cfg.Step).sumOf(target)
+	if start.Equal(r.start) {
+		total.add(r.slots[target.Slot-1].sum)
+	}
+	return total
+}
+
+// Points returns a target's series since from, oldest first. A point has the stored intervals that begin in it. It is step long, but at
+// least as long as those. An interval without attempts has no point.
+func (r *Recorder) Points(target *spec.TargetRecord, from, now time.Time, step time.Duration) (points []spec.CheckPoint) {
+	if !r.owns(target) {
+		return nil
+	}
+	var total sum
+	add := func(start time.Time, length time.Duration, part sum) {
+		if part.attempts == 0 || !start.Add(length).After(from) {
+			return
+		}
+		length = max(length, step)
+		start = start.Truncate(length)
+		if len(points) == 0 || start.After(points[len(points)-1].Time) {
+			points = append(points, spec.CheckPoint{})
+			total = sum{}
+		}
+		total.add(part)
+		points[len(points)-1] = total.point(start, length)
+	}
+	oldestStep := now.Truncate(r.cfg.Step).Add(-keptSteps * r.cfg.Step)
+	from = spec.Later(from, now.Add(-keptHours*r.hour()))
+	for hour := from.Truncate(r.hour()); !hour.After(now); hour = hour.Add(r.hour()) {
+		if f := r.frame(hour, r.hour()); f != nil && (step >= r.hour() || spec.Later(hour, from).Before(oldestStep)) {
+			add(hour, r.hour(), f.sumOf(target))
+			continue
+		}
+		for start := hour; start.Before(hour.Add(r.hour())) && !start.After(now); start = start.Add(r.cfg.Step) {
+			add(start, r.cfg.Step, r.stepSum(start, target))
+		}
+	}
+	return points
+}
+
+// Step returns the default step for a series that goes back by since.
+func (r *Recorder) Step(since time.Duration) time.Duration {
+	if since > spec.Day {
+		return r.hour()
+	}
+	return r.cfg.Step
+}
+
+// Lacks reports whether a target has no slot, and none is free.
+func (r *Recorder) Lacks(target *spec.TargetRecord) bool {
+	return !r.owns(target) && r.free == r.cfg.Targets
+}

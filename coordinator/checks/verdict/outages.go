@@ -1,0 +1,76 @@
+package verdict
+
+import (
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// maxOutages limits the outages of a record, and maxOutageMessage the bytes of their messages.
+const maxOutages, maxOutageMessage = 50, 160
+
+// isOutage reports whether a transition begins or continues an outage.
+func isOutage(state spec.CheckTransition) bool {
+	return state.Verdict == spec.CheckDown && !state.Paused
+}
+
+// addOutage adds the time from the last of some transitions until end to a record's outages, if it is an outage. It replaces the record's
+// slice, because readers share it.
+func addOutage(record *spec.TargetRecord, transitions []spec.CheckTransition, end time.Time, gaps []Gap) {
+	if len(transitions) == 0 || !isOutage(transitions[len(transitions)-1]) {
+		return
+	}
+	state := transitions[len(transitions)-1]
+	down, _ := measure(gaps, state, state.Time, end)
+	outages := append(slices.Clip(record.Outages), spec.Outage{
+		StartTime: state.Time, EndTime: end, Duration: down, Count: 1,
+		Reason: state.Reason, Message: excerpt.Truncate(state.Message, maxOutageMessage),
+	})
+	last := len(outages) - 1
+	first := last
+	switch flapOutages := flapTransitions / 2; {
+	case last > 0 && continuesOutage(transitions):
+		outages[last].Count = 0
+		first--
+	case last > 0 && outages[last-1].Count > 1 && state.Time.Sub(outages[last-1].EndTime) < flapWindow:
+		first--
+	case len(outages) >= flapOutages && state.Time.Sub(outages[len(outages)-flapOutages].StartTime) < flapWindow:
+		first = len(outages) - flapOutages
+	}
+	for _, part := range outages[first+1:] {
+		outages[first].EndTime = part.EndTime
+		outages[first].Duration += part.Duration
+		outages[first].Count += part.Count
+	}
+	record.Outages = outages[:first+1]
+	if first == maxOutages {
+		record.OutagesSince = outages[0].EndTime
+		record.Outages = record.Outages[1:]
+	}
+}
+
+// continuesOutage reports whether only pauses and the verdict Unknown are between the last transition and an earlier outage.
+func continuesOutage(transitions []spec.CheckTransition) bool {
+	for _, earlier := range slices.Backward(transitions[:len(transitions)-1]) {
+		if isOutage(earlier) || up(earlier.Verdict) || earlier.URLChanged {
+			return isOutage(earlier)
+		}
+	}
+	return false
+}
+
+// upgrade completes a record of a build that kept no outages.
+func upgrade(record *spec.TargetRecord, gaps []Gap) {
+	if len(record.Outages) > 0 || !record.TransitionsSince.IsZero() {
+		return
+	}
+	if len(record.Transitions) == maxTransitions && record.Slot == 0 {
+		record.TransitionsSince = record.Transitions[0].Time
+		record.OutagesSince = record.TransitionsSince
+	}
+	for i, next := range record.Transitions {
+		addOutage(record, record.Transitions[:i], next.Time, gaps)
+	}
+}

@@ -1,0 +1,124 @@
+package spec
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+const (
+	// KeptDays limits the daily counters of a target.
+	KeptDays = 90
+	// Day is the length of a UTC day.
+	Day = 24 * time.Hour
+)
+
+// TargetRecord is the stored state of one target. It is written only after a transition, a notification or a new slot.
+type TargetRecord struct {
+	CheckUID, Target string
+	// CreateTime is when the target was added. Earlier time is not measured.
+	CreateTime time.Time
+	// Transitions has at most 50, oldest first. The last one is the current state.
+	Transitions []CheckTransition
+	// Days counts the time before the last transition, for at most KeptDays. Days with two zeros are omitted.
+	Days []CheckDay
+	// UnsteadySince is when the series of quick transitions began that leads up to the oldest kept one, or zero.
+	UnsteadySince time.Time
+	// Outages has the last 50 before the last transition, oldest first.
+	Outages []Outage
+	// Outages and Transitions are complete from these times on. Zero means that none was dropped.
+	OutagesSince, TransitionsSince time.Time
+	// Slot is the target's place in the frames of latencies, counted from 1, or 0. It was another target's before SlotTime.
+	Slot     int32
+	SlotTime time.Time
+}
+
+// CheckDay has the counters of a target for one UTC day.
+type CheckDay struct {
+	// Day counts from 1970-01-01.
+	Day               int32
+	Down, NotMeasured time.Duration
+}
+
+// Outage is a time in which a target was Down, and not paused. The API's message of the same name explains the fields.
+type Outage struct {
+	// EndTime is zero while the target is Down.
+	StartTime, EndTime time.Time
+	Duration           time.Duration
+	Reason             CheckReason
+	Message            string
+	Count              int32
+}
+
+// CheckPoint sums up the attempts at a target in one interval. The API's message of the same name explains the fields.
+type CheckPoint struct {
+	Time        time.Time
+	Step        time.Duration
+	Attempts    int32
+	FailedRatio float64
+	Mean, Max   time.Duration
+}
+
+// Uptime returns the share of the measured time since from that was not Down, and the time that was Down. The share is nil if nothing
+// was measured. The record must include the time up to now, like that of GetCheckHistory. Time before its KeptDays is left out.
+func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Duration) {
+	from = Later(from, r.CreateTime, now.Truncate(Day).Add(-(KeptDays-1)*Day))
+	measured := now.Sub(from)
+	for _, day := range r.Days {
+		start := time.Unix(int64(day.Day)*int64(Day/time.Second), 0)
+		end := Earlier(start.Add(Day), now)
+		start = Later(start, r.CreateTime)
+		if !end.After(from) {
+			continue
+		}
+		if start.Before(from) {
+			day = r.partOf(day, start, from, end, now)
+		}
+		measured -= day.NotMeasured
+		down += day.Down
+	}
+	if measured <= 0 {
+		return nil, 0
+	}
+	return new(max(0, 1-down.Seconds()/measured.Seconds())), down
+}
+
+// partOf returns the part after from of a day's counters, which cover the time from start to end. If the record lacks transitions of that
+// time, it uses the outages. What those don't explain counts as evenly spread over the day.
+func (r *TargetRecord) partOf(day CheckDay, start, from, end, now time.Time) (part CheckDay) {
+	within := func(total time.Duration, first, last time.Time) time.Duration {
+		return time.Duration(float64(total) * (float64(Overlap(first, last, from, end)) / float64(max(1, last.Sub(first)))))
+	}
+	if from.Before(r.TransitionsSince) {
+		part.NotMeasured = within(day.NotMeasured, start, end)
+		if from.Before(r.OutagesSince) {
+			part.Down = within(day.Down, start, end)
+			return part
+		}
+		for _, outage := range r.Outages {
+			part.Down += within(outage.Duration, outage.StartTime, cmp.Or(outage.EndTime, now))
+		}
+		return part
+	}
+	state := CheckTransition{Verdict: CheckUnknown}
+	for _, next := range append(slices.Clip(r.Transitions), CheckTransition{Time: end}) {
+		if length := Overlap(state.Time, next.Time, from, end); !state.Measured() {
+			part.NotMeasured += length
+		} else if state.Verdict == CheckDown {
+			part.Down += length
+		}
+		state = next
+	}
+	return part
+}
+
+// Overlap returns the time that two intervals have in common.
+func Overlap(start, end, otherStart, otherEnd time.Time) time.Duration {
+	return max(0, Earlier(end, otherEnd).Sub(Later(start, otherStart)))
+}
+
+// Earlier returns the earliest of one or more times.
+func Earlier(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }
+
+// Later returns the latest of one or more times.
+func Later(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
