@@ -39,6 +39,7 @@ type Client struct {
 	Events                 musterv1.EventServiceClient
 	Images                 musterv1.ImageServiceClient
 	Nodes                  musterv1.NodeServiceClient
+	Notices                musterv1.NoticeServiceClient
 	PersistentVolumeClaims musterv1.PersistentVolumeClaimServiceClient
 	Placement              musterv1.PlacementServiceClient
 	PodDisruptionBudgets   musterv1.PodDisruptionBudgetServiceClient
@@ -151,6 +152,7 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 		Events:                 musterv1.NewEventServiceClient(conn),
 		Images:                 musterv1.NewImageServiceClient(conn),
 		Nodes:                  musterv1.NewNodeServiceClient(conn),
+		Notices:                musterv1.NewNoticeServiceClient(conn),
 		PersistentVolumeClaims: musterv1.NewPersistentVolumeClaimServiceClient(conn),
 		Placement:              musterv1.NewPlacementServiceClient(conn),
 		PodDisruptionBudgets:   musterv1.NewPodDisruptionBudgetServiceClient(conn),

@@ -207,6 +207,8 @@ func (a *API) handlers(k *kind.Kind) kind.Handlers {
 		return a.budgets().handlers()
 	case kind.Check:
 		return a.checks().handlers()
+	case kind.Notice:
+		return a.notices().handlers()
 	case kind.Service:
 		return a.services().handlers()
 	}

@@ -90,6 +90,7 @@ const (
 	ServiceAccounts      Family = "serviceaccounts"      // *spec.ServiceAccount, written by the user
 	BudgetStates         Family = "budgetstate"          // *spec.BudgetState, written when pods are evicted
 	Checks               Family = "checks"               // *spec.Check, written by the user
+	Notices              Family = "notices"              // *spec.Notice, written by the user
 	Alerts               Family = "alerts"               // *spec.Blob, written by package alert
 	CheckStates          Family = "checkstate"           // *spec.TargetRecord, written by package checks
 	CheckSeries          Family = "checkseries"          // *spec.Blob, a frame of latencies, written by package checks

@@ -185,10 +185,7 @@ func (c *Check) WhyNoNode() string {
 }
 
 // PausedUntil returns the time of AnnotationPauseUntil, or zero.
-func (c *Check) PausedUntil() time.Time {
-	t, _ := time.Parse(time.RFC3339, c.Annotations[AnnotationPauseUntil]) // validation has refused other values
-	return t
-}
+func (c *Check) PausedUntil() time.Time { return c.annotatedTime(AnnotationPauseUntil) }
 
 // Handler returns the handler of the check's targets, or "" if it has none.
 func (c *Check) Handler() CheckHandler { return HandlerOf(cmp.Or(c.Spec.Targets...)) }

@@ -25,9 +25,7 @@ func ValidateCheck(check *Check) []FieldError {
 	c := checkChecker{&checker{}}
 	s := &check.Spec
 	c.meta(&check.Meta, true)
-	if until, ok := check.Annotations[AnnotationPauseUntil]; ok && check.PausedUntil().IsZero() {
-		c.add("metadata.annotations["+AnnotationPauseUntil+"]", Invalid, until, "must be a time such as 2006-01-02T15:04:05Z")
-	}
+	c.timeAnnotation(&check.Meta, AnnotationPauseUntil)
 	c.timing(s)
 	c.between("spec.from.nodes", int64(s.From.Nodes), 1, MaxCheckNodes)
 	c.between("spec.from.quorum", int64(s.From.Quorum), 0, int64(max(1, s.From.Nodes)))

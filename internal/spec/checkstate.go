@@ -168,6 +168,9 @@ type CheckTarget struct {
 	Message  string
 	Since    time.Time
 	Paused   bool
+	// PausedUntil is the end of the pause, or zero. PausedBy names the notice that pauses the check, if one does.
+	PausedUntil time.Time
+	PausedBy    string
 	// Flapping means at least six transitions in the last ten minutes.
 	Flapping bool
 	Votes    []NodeVote
@@ -202,4 +205,7 @@ type CheckStatus struct {
 	FailureRatio float64
 	// CertificateExpiry is the earliest of the targets, or zero.
 	CertificateExpiry time.Time
+	// PausedUntil and PausedBy are those of the targets.
+	PausedUntil time.Time
+	PausedBy    string
 }

@@ -201,16 +201,7 @@ func ValidateCronJob(j *CronJob, opts Options) []FieldError {
 	c.jobSpec("spec.jobTemplate.spec", &j.Meta, j.Name+"-30000000", &s.JobTemplate.Spec)
 	c.labels("spec.jobTemplate.metadata.labels", s.JobTemplate.Labels)
 	c.annotations("spec.jobTemplate.metadata.annotations", s.JobTemplate.Annotations)
-	if schedule, err := s.parse(); s.Schedule == "" {
-		c.add("spec.schedule", Required, nil, "")
-	} else if err != nil {
-		c.add("spec.schedule", Invalid, s.Schedule, err.Error())
-	} else if schedule.Next(time.Unix(0, 0).UTC()).IsZero() {
-		c.warn("spec.schedule", "this date does not exist, so no Job will run")
-	}
-	if _, err := time.LoadLocation(s.TimeZone); err != nil || strings.EqualFold(s.TimeZone, "Local") {
-		c.add("spec.timeZone", Invalid, s.TimeZone, `must be a name from the tz database, such as "Europe/Berlin"`)
-	}
+	c.schedule(s, "no Job will run")
 	c.oneOf("spec.concurrencyPolicy", string(s.ConcurrencyPolicy),
 		string(AllowConcurrent), string(ForbidConcurrent), string(ReplaceConcurrent))
 	c.optionalSeconds("spec.startingDeadlineSeconds", s.StartingDeadline)
@@ -230,6 +221,20 @@ func ValidateCronJob(j *CronJob, opts Options) []FieldError {
 		c.warn("spec.jobTemplate.spec.suspend", "each Job is created suspended, and starts no pod. To pause the schedule, use spec.suspend")
 	}
 	return c.errs
+}
+
+// schedule validates a schedule and its time zone. never is the consequence of a date that does not exist.
+func (c *checker) schedule(s *CronJobSpec, never string) {
+	if schedule, err := s.parse(); s.Schedule == "" {
+		c.add("spec.schedule", Required, nil, "")
+	} else if err != nil {
+		c.add("spec.schedule", Invalid, s.Schedule, err.Error())
+	} else if schedule.Next(time.Unix(0, 0).UTC()).IsZero() {
+		c.warn("spec.schedule", "this date does not exist, so "+never)
+	}
+	if _, err := time.LoadLocation(s.TimeZone); err != nil || strings.EqualFold(s.TimeZone, "Local") {
+		c.add("spec.timeZone", Invalid, s.TimeZone, `must be a name from the tz database, such as "Europe/Berlin"`)
+	}
 }
 
 func isZero[T int32 | time.Duration](n *T) bool { return n != nil && *n == 0 }

@@ -321,11 +321,25 @@ func (c *checker) labels(at string, labels map[string]string) {
 // knownAnnotations has the annotations that muster reads or writes.
 var knownAnnotations = []string{
 	AnnotationAlert, AnnotationCheck, AnnotationFailover, AnnotationPauseReason, AnnotationPauseUntil,
-	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationUnreadable,
+	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationResumed, AnnotationUnreadable,
 }
 
 // meantForMuster matches the keys in muster's domain, also if its ending is wrong or missing.
 var meantForMuster = regexp.MustCompile(`(?i)^(.*\.)?muster(\.\w+)?/`)
+
+// annotatedTime returns the time in an annotation. It is zero if the annotation is absent or invalid.
+func (m *Meta) annotatedTime(key string) (t time.Time) {
+	if text, ok := m.Annotations[key]; ok {
+		t, _ = time.Parse(time.RFC3339, text)
+	}
+	return t
+}
+
+func (c *checker) timeAnnotation(m *Meta, key string) {
+	if text, ok := m.Annotations[key]; ok && m.annotatedTime(key).IsZero() {
+		c.add("metadata.annotations["+key+"]", Invalid, text, "must be a time such as 2006-01-02T15:04:05Z")
+	}
+}
 
 func (c *checker) annotations(at string, annotations map[string]string) {
 	size := 0

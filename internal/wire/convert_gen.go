@@ -150,6 +150,8 @@ func (c *decoding) checkStatus(context *parser, source *v11.CheckStatus) *spec.C
 		specCheckStatus.Downtime = decodeOptionalDuration(context, (*source).Downtime)
 		specCheckStatus.FailureRatio = (*source).FailureRatio
 		specCheckStatus.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
+		specCheckStatus.PausedUntil = decodeTime(context, (*source).PausedUntil)
+		specCheckStatus.PausedBy = (*source).PausedBy
 		pSpecCheckStatus = &specCheckStatus
 	}
 	return pSpecCheckStatus
@@ -662,6 +664,28 @@ func (c *decoding) nodeTerm(context *parser, source *v11.NodeTerm) spec.NodeTerm
 		}
 	}
 	return specNodeTerm
+}
+func (c *decoding) notice(context *parser, source *v11.Notice) *spec.Notice {
+	var pSpecNotice *spec.Notice
+	if source != nil {
+		var specNotice spec.Notice
+		specNotice.Meta = c.meta(context, (*source).Meta)
+		specNotice.Spec = c.pMusterv1NoticeSpecToSpecNoticeSpec((*source).Spec, context)
+		pSpecNotice = &specNotice
+	}
+	return pSpecNotice
+}
+func (c *decoding) noticeStatus(context *parser, source *v11.NoticeStatus) *spec.NoticeStatus {
+	var pSpecNoticeStatus *spec.NoticeStatus
+	if source != nil {
+		var specNoticeStatus spec.NoticeStatus
+		specNoticeStatus.Active = (*source).Active
+		specNoticeStatus.StartTime = decodeTime(context, (*source).StartTime)
+		specNoticeStatus.EndTime = decodeTime(context, (*source).EndTime)
+		specNoticeStatus.Checks = (*source).Checks
+		pSpecNoticeStatus = &specNoticeStatus
+	}
+	return pSpecNoticeStatus
 }
 func (c *decoding) pAgentv1AssignedVolumeToSpecAssignedVolume(source *v1.AssignedVolume) spec.AssignedVolume {
 	var specAssignedVolume spec.AssignedVolume
@@ -1387,6 +1411,21 @@ func (c *decoding) pMusterv1NodeVoteToSpecNodeVote(source *v11.NodeVote, context
 		specNodeVote.Missing = (*source).Missing
 	}
 	return specNodeVote
+}
+func (c *decoding) pMusterv1NoticeSpecToSpecNoticeSpec(source *v11.NoticeSpec, context *parser) spec.NoticeSpec {
+	var specNoticeSpec spec.NoticeSpec
+	if source != nil {
+		specNoticeSpec.Type = decodeNoticeType(context, (*source).Type)
+		specNoticeSpec.Selector = c.selector(context, (*source).Selector)
+		specNoticeSpec.Message = (*source).Message
+		specNoticeSpec.Public = (*source).Public
+		specNoticeSpec.Schedule = (*source).Schedule
+		specNoticeSpec.TimeZone = (*source).TimeZone
+		specNoticeSpec.Duration = decodeDuration(context, (*source).Duration)
+		specNoticeSpec.StartTime = decodeTime(context, (*source).StartTime)
+		specNoticeSpec.EndTime = decodeTime(context, (*source).EndTime)
+	}
+	return specNoticeSpec
 }
 func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v11.ObjectReference) spec.ObjectRef {
 	var specObjectRef spec.ObjectRef
@@ -2352,6 +2391,8 @@ func (c *encoding) checkStatus(source *spec.CheckStatus) *v11.CheckStatus {
 		musterv1CheckStatus.Uptime = (*source).Uptime
 		musterv1CheckStatus.CertificateExpiry = encodeTime((*source).CertificateExpiry)
 		musterv1CheckStatus.FailureRatio = (*source).FailureRatio
+		musterv1CheckStatus.PausedBy = (*source).PausedBy
+		musterv1CheckStatus.PausedUntil = encodeTime((*source).PausedUntil)
 		musterv1CheckStatus.Downtime = encodeOptionalDuration((*source).Downtime)
 		pMusterv1CheckStatus = &musterv1CheckStatus
 	}
@@ -2380,6 +2421,8 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v11.CheckTarget {
 		musterv1CheckTarget.Last = c.checkAttempt((*source).Last)
 		musterv1CheckTarget.Uptime = (*source).Uptime
 		musterv1CheckTarget.FailureRatio = (*source).FailureRatio
+		musterv1CheckTarget.PausedBy = (*source).PausedBy
+		musterv1CheckTarget.PausedUntil = encodeTime((*source).PausedUntil)
 		musterv1CheckTarget.Downtime = encodeOptionalDuration((*source).Downtime)
 		pMusterv1CheckTarget = &musterv1CheckTarget
 	}
@@ -2946,6 +2989,41 @@ func (c *encoding) nodeTerm(source spec.NodeTerm) *v11.NodeTerm {
 		}
 	}
 	return &musterv1NodeTerm
+}
+func (c *encoding) notice(source *spec.Notice) *v11.Notice {
+	var pMusterv1Notice *v11.Notice
+	if source != nil {
+		var musterv1Notice v11.Notice
+		musterv1Notice.Meta = c.meta((*source).Meta)
+		musterv1Notice.Spec = c.noticeSpec((*source).Spec)
+		pMusterv1Notice = &musterv1Notice
+	}
+	return pMusterv1Notice
+}
+func (c *encoding) noticeSpec(source spec.NoticeSpec) *v11.NoticeSpec {
+	var musterv1NoticeSpec v11.NoticeSpec
+	musterv1NoticeSpec.Type = encodeNoticeType(source.Type)
+	musterv1NoticeSpec.Selector = encodeSelector(source.Selector)
+	musterv1NoticeSpec.Message = source.Message
+	musterv1NoticeSpec.Public = source.Public
+	musterv1NoticeSpec.Schedule = source.Schedule
+	musterv1NoticeSpec.TimeZone = source.TimeZone
+	musterv1NoticeSpec.Duration = unsetIfZero(source.Duration)
+	musterv1NoticeSpec.StartTime = encodeTime(source.StartTime)
+	musterv1NoticeSpec.EndTime = encodeTime(source.EndTime)
+	return &musterv1NoticeSpec
+}
+func (c *encoding) noticeStatus(source *spec.NoticeStatus) *v11.NoticeStatus {
+	var pMusterv1NoticeStatus *v11.NoticeStatus
+	if source != nil {
+		var musterv1NoticeStatus v11.NoticeStatus
+		musterv1NoticeStatus.Active = (*source).Active
+		musterv1NoticeStatus.StartTime = encodeTime((*source).StartTime)
+		musterv1NoticeStatus.EndTime = encodeTime((*source).EndTime)
+		musterv1NoticeStatus.Checks = (*source).Checks
+		pMusterv1NoticeStatus = &musterv1NoticeStatus
+	}
+	return pMusterv1NoticeStatus
 }
 func (c *encoding) outage(source spec.Outage) *v11.Outage {
 	var musterv1Outage v11.Outage

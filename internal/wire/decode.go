@@ -158,6 +158,9 @@ type decoder interface {
 	checkProbe(p *parser, pb *musterv1.CheckProbe) spec.CheckProbe
 	targetRecord(p *parser, pb *musterv1.TargetRecord) *spec.TargetRecord
 	voteReport(p *parser, pb *agentv1.VoteReport) spec.VoteReport
+
+	notice(p *parser, pb *musterv1.Notice) *spec.Notice
+	noticeStatus(p *parser, pb *musterv1.NoticeStatus) *spec.NoticeStatus
 }
 
 var _ decoder = dec

@@ -195,6 +195,12 @@ type encoder interface {
 	checkResults([]spec.CheckResult) []*musterv1.CheckResult
 	checkAttempt(*spec.CheckAttempt) *musterv1.CheckAttempt
 	voteReports([]spec.VoteReport) []*agentv1.VoteReport
+
+	// goverter:ignore Status
+	notice(*spec.Notice) *musterv1.Notice
+	// goverter:map Duration | unsetIfZero
+	noticeSpec(spec.NoticeSpec) *musterv1.NoticeSpec
+	noticeStatus(*spec.NoticeStatus) *musterv1.NoticeStatus
 }
 
 var _ encoder = enc

@@ -71,6 +71,7 @@ var (
 	encodeVote, decodeVote                 = byText[musterv1.Vote, spec.Vote](required)
 	encodeAddresses, decodeAddresses       = byText[musterv1.CheckAddresses, spec.CheckAddresses](optional)
 	encodeIPFamily, decodeIPFamily         = byText[musterv1.IpFamily, spec.IPFamily](optional)
+	encodeNoticeType, decodeNoticeType     = byText[musterv1.NoticeType, spec.NoticeType](optional)
 
 	encodeUnsatisfiable, decodeUnsatisfiable = byText[musterv1.TopologySpreadConstraint_WhenUnsatisfiable, spec.WhenUnsatisfiable](optional)
 )

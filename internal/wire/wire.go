@@ -42,6 +42,8 @@ var (
 	NodeLeaseToProto          = enc.nodeLease
 	NodeStatusToProto         = enc.nodeStatus
 	NodeToProto               = enc.node
+	NoticeStatusToProto       = enc.noticeStatus
+	NoticeToProto             = enc.notice
 	PodToProto                = enc.pod
 	ReportedStatusToProto     = enc.reportedStatus
 	ServiceAccountToProto     = enc.serviceAccount
@@ -71,6 +73,8 @@ var (
 	NodeFromProto                = parseWith(dec.node)
 	NodeLeaseFromProto           = parseWith(dec.nodeLease)
 	NodeStatusFromProto          = parseWith(dec.nodeStatus)
+	NoticeFromProto              = parseWith(dec.notice)
+	NoticeStatusFromProto        = parseWith(dec.noticeStatus)
 	PodDisruptionBudgetFromProto = parseWith(dec.budget)
 	PodFromProto                 = parseWith(dec.pod)
 	ReportedStatusFromProto      = parseWith(dec.reportedStatus)

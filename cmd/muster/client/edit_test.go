@@ -26,6 +26,7 @@ var editable = map[string][2]string{
 	"Deployment":            {"apps/v1", editedWorkload},
 	"Endpoints":             {"v1", `subsets: [{addresses: [{ip: 192.0.2.1}], ports: [{port: 80}]}]`},
 	"Job":                   {"batch/v1", `spec: {template: {spec: {restartPolicy: Never, containers: [{name: c, command: [x]}]}}}`},
+	"Notice":                {"muster.dev/v1", `spec: {selector: {matchLabels: {app: x}}, schedule: "0 2 * * 0", duration: 90m}`},
 	"PersistentVolumeClaim": {"v1", `spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}`},
 	"Pod":                   {"v1", `spec: ` + editedPod},
 	"PodDisruptionBudget":   {"policy/v1", `spec: {minAvailable: 1, selector: {matchLabels: {app: x}}}`},

@@ -1943,6 +1943,10 @@ type CheckStatus struct {
 	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
 	// The highest failure_ratio of the targets.
 	FailureRatio float64 `protobuf:"fixed64,15,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
+	// The paused_by of the targets.
+	PausedBy string `protobuf:"bytes,16,opt,name=paused_by,json=pausedBy,proto3" json:"paused_by,omitempty"`
+	// The paused_until of the targets.
+	PausedUntil *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=paused_until,json=pausedUntil,proto3" json:"paused_until,omitempty"`
 	// The mean time that the targets were Down. It is unset unless the request's filter has the field "since".
 	Downtime      *durationpb.Duration `protobuf:"bytes,18,opt,name=downtime,proto3" json:"downtime,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2082,6 +2086,20 @@ func (x *CheckStatus) GetFailureRatio() float64 {
 		return x.FailureRatio
 	}
 	return 0
+}
+
+func (x *CheckStatus) GetPausedBy() string {
+	if x != nil {
+		return x.PausedBy
+	}
+	return ""
+}
+
+func (x *CheckStatus) GetPausedUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PausedUntil
+	}
+	return nil
 }
 
 func (x *CheckStatus) GetDowntime() *durationpb.Duration {
@@ -2462,6 +2480,10 @@ type CheckTarget struct {
 	HistoryTime *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=history_time,json=historyTime,proto3" json:"history_time,omitempty"`
 	// The mean failure_ratio of the nodes that find the target flaky. It is 0 without such nodes, and while the target is Up.
 	FailureRatio float64 `protobuf:"fixed64,16,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
+	// The name of the notice that pauses the check. It is empty if no notice does.
+	PausedBy string `protobuf:"bytes,17,opt,name=paused_by,json=pausedBy,proto3" json:"paused_by,omitempty"`
+	// When the pause ends, whether it is manual or from a notice. It is unset unless the check is paused.
+	PausedUntil *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=paused_until,json=pausedUntil,proto3" json:"paused_until,omitempty"`
 	// The time that the target was Down. It is unset unless the request's filter has the field "since".
 	Downtime *durationpb.Duration `protobuf:"bytes,19,opt,name=downtime,proto3" json:"downtime,omitempty"`
 	// The outcomes of the last 50 attempts of all nodes, oldest first. It is empty unless the request has include_days.
@@ -2612,6 +2634,20 @@ func (x *CheckTarget) GetFailureRatio() float64 {
 		return x.FailureRatio
 	}
 	return 0
+}
+
+func (x *CheckTarget) GetPausedBy() string {
+	if x != nil {
+		return x.PausedBy
+	}
+	return ""
+}
+
+func (x *CheckTarget) GetPausedUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PausedUntil
+	}
+	return nil
 }
 
 func (x *CheckTarget) GetDowntime() *durationpb.Duration {
@@ -5171,7 +5207,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x0equery_response\x18\x02 \x03(\v2\x18.muster.v1.WebSocketStepR\rqueryResponse\";\n" +
 	"\rWebSocketStep\x12\x16\n" +
 	"\x06expect\x18\x01 \x01(\tR\x06expect\x12\x12\n" +
-	"\x04send\x18\x02 \x01(\tR\x04send\"\xed\x04\n" +
+	"\x04send\x18\x02 \x01(\tR\x04send\"\xc9\x05\n" +
 	"\vCheckStatus\x121\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x17.muster.v1.CheckVerdictR\averdict\x12.\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x16.muster.v1.CheckReasonR\x06reason\x12\x18\n" +
@@ -5188,7 +5224,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bduration\x18\f \x01(\v2\x19.google.protobuf.DurationR\bduration\x12\x1b\n" +
 	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01\x12I\n" +
 	"\x12certificate_expiry\x18\x0e \x01(\v2\x1a.google.protobuf.TimestampR\x11certificateExpiry\x12#\n" +
-	"\rfailure_ratio\x18\x0f \x01(\x01R\ffailureRatio\x125\n" +
+	"\rfailure_ratio\x18\x0f \x01(\x01R\ffailureRatio\x12\x1b\n" +
+	"\tpaused_by\x18\x10 \x01(\tR\bpausedBy\x12=\n" +
+	"\fpaused_until\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\vpausedUntil\x125\n" +
 	"\bdowntime\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\bdowntimeB\t\n" +
 	"\a_uptime\"\xc3\x04\n" +
 	"\fCheckAttempt\x12.\n" +
@@ -5222,7 +5260,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04vote\x18\x03 \x01(\x0e2\x0f.muster.v1.VoteR\x04vote\x120\n" +
 	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
 	"\x05cause\x18\x05 \x01(\v2\x17.muster.v1.CheckAttemptR\x05cause\x12\x18\n" +
-	"\amissing\x18\x06 \x01(\tR\amissing\"\xa8\x06\n" +
+	"\amissing\x18\x06 \x01(\tR\amissing\"\x84\a\n" +
 	"\vCheckTarget\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x1b\n" +
@@ -5240,7 +5278,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x06uptime\x18\r \x01(\x01H\x00R\x06uptime\x88\x01\x01\x121\n" +
 	"\ahistory\x18\x0e \x01(\v2\x17.muster.v1.TargetRecordR\ahistory\x12=\n" +
 	"\fhistory_time\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\vhistoryTime\x12#\n" +
-	"\rfailure_ratio\x18\x10 \x01(\x01R\ffailureRatio\x125\n" +
+	"\rfailure_ratio\x18\x10 \x01(\x01R\ffailureRatio\x12\x1b\n" +
+	"\tpaused_by\x18\x11 \x01(\tR\bpausedBy\x12=\n" +
+	"\fpaused_until\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\vpausedUntil\x125\n" +
 	"\bdowntime\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\bdowntime\x12@\n" +
 	"\x0frecent_outcomes\x18\x14 \x03(\x0e2\x17.muster.v1.ProbeOutcomeR\x0erecentOutcomes\x12=\n" +
 	"\frecent_since\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\vrecentSinceB\t\n" +
@@ -5600,118 +5640,120 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	68,  // 30: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
 	66,  // 31: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
 	68,  // 32: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	66,  // 33: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
-	68,  // 34: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	66,  // 35: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	69,  // 36: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	4,   // 37: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	68,  // 38: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
-	25,  // 39: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
-	66,  // 40: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	66,  // 41: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	66,  // 42: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	66,  // 43: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	66,  // 44: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
-	5,   // 45: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	68,  // 46: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
-	24,  // 47: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
-	3,   // 48: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 49: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	68,  // 50: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
-	26,  // 51: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
-	24,  // 52: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	30,  // 53: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	68,  // 54: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	66,  // 55: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
-	69,  // 56: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
-	68,  // 57: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
-	68,  // 58: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	3,   // 59: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 60: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	26,  // 61: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	68,  // 62: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	66,  // 63: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	66,  // 64: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	68,  // 65: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	28,  // 66: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	29,  // 67: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	68,  // 68: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	31,  // 69: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	68,  // 70: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	68,  // 71: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	68,  // 72: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	68,  // 73: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	68,  // 74: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	66,  // 75: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	4,   // 76: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	68,  // 77: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	66,  // 78: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	66,  // 79: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	66,  // 80: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	24,  // 81: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	66,  // 82: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	3,   // 83: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	66,  // 84: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	35,  // 85: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	27,  // 86: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	35,  // 87: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	70,  // 88: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	27,  // 89: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	30,  // 90: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	66,  // 91: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	66,  // 92: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	32,  // 93: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	35,  // 94: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	31,  // 95: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	33,  // 96: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	33,  // 97: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	6,   // 98: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	33,  // 99: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	6,   // 100: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	34,  // 101: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	6,   // 102: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	34,  // 103: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	70,  // 104: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	6,   // 105: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	6,   // 106: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	6,   // 107: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	6,   // 108: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	6,   // 109: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	71,  // 110: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	6,   // 111: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	52,  // 112: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	54,  // 113: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	56,  // 114: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	58,  // 115: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	60,  // 116: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	62,  // 117: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	36,  // 118: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	38,  // 119: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	40,  // 120: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	42,  // 121: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	44,  // 122: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	46,  // 123: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	48,  // 124: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	50,  // 125: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	53,  // 126: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	55,  // 127: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	57,  // 128: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	59,  // 129: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	61,  // 130: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	63,  // 131: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	37,  // 132: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	39,  // 133: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	41,  // 134: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	43,  // 135: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	45,  // 136: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	47,  // 137: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	49,  // 138: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	51,  // 139: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	126, // [126:140] is the sub-list for method output_type
-	112, // [112:126] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	68,  // 33: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
+	66,  // 34: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
+	68,  // 35: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	66,  // 36: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	69,  // 37: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	4,   // 38: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
+	68,  // 39: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	25,  // 40: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
+	66,  // 41: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	66,  // 42: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	66,  // 43: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	66,  // 44: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	66,  // 45: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	5,   // 46: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
+	68,  // 47: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	24,  // 48: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
+	3,   // 49: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 50: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
+	68,  // 51: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	26,  // 52: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
+	24,  // 53: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
+	30,  // 54: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	68,  // 55: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	68,  // 56: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
+	66,  // 57: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	69,  // 58: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	68,  // 59: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	68,  // 60: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	3,   // 61: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 62: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	26,  // 63: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	68,  // 64: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	66,  // 65: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	66,  // 66: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	68,  // 67: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	28,  // 68: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	29,  // 69: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	68,  // 70: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	31,  // 71: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	68,  // 72: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	68,  // 73: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	68,  // 74: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	68,  // 75: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	68,  // 76: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	66,  // 77: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	4,   // 78: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	68,  // 79: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	66,  // 80: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	66,  // 81: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	66,  // 82: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	24,  // 83: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	66,  // 84: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	3,   // 85: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	66,  // 86: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	35,  // 87: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	27,  // 88: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	35,  // 89: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	70,  // 90: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	27,  // 91: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	30,  // 92: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	66,  // 93: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	66,  // 94: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	32,  // 95: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	35,  // 96: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	31,  // 97: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	33,  // 98: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	33,  // 99: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	6,   // 100: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	33,  // 101: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	6,   // 102: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	34,  // 103: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	6,   // 104: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	34,  // 105: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	70,  // 106: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	6,   // 107: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	6,   // 108: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	6,   // 109: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	6,   // 110: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	6,   // 111: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	71,  // 112: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	6,   // 113: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	52,  // 114: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	54,  // 115: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	56,  // 116: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	58,  // 117: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	60,  // 118: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	62,  // 119: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	36,  // 120: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	38,  // 121: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	40,  // 122: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	42,  // 123: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	44,  // 124: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	46,  // 125: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	48,  // 126: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	50,  // 127: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	53,  // 128: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	55,  // 129: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	57,  // 130: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	59,  // 131: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	61,  // 132: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	63,  // 133: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	37,  // 134: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	39,  // 135: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	41,  // 136: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	43,  // 137: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	45,  // 138: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	47,  // 139: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	49,  // 140: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	51,  // 141: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	128, // [128:142] is the sub-list for method output_type
+	114, // [114:128] is the sub-list for method input_type
+	114, // [114:114] is the sub-list for extension type_name
+	114, // [114:114] is the sub-list for extension extendee
+	0,   // [0:114] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }

@@ -1,0 +1,137 @@
+package spec
+
+import (
+	"cmp"
+	"strings"
+	"time"
+)
+
+// Notice announces a maintenance or an incident for a set of checks; see docs/maintenance.md.
+type Notice struct {
+	Meta
+	Spec NoticeSpec
+}
+
+// NoticeType determines the effect of a notice.
+type NoticeType string
+
+// A Maintenance pauses its checks while a window is open. An Incident is only a text.
+const (
+	NoticeMaintenance NoticeType = "Maintenance"
+	NoticeIncident    NoticeType = "Incident"
+)
+
+// NoticeSpec is the desired state of a Notice. The API's message of the same name has the defaults and bounds.
+type NoticeSpec struct {
+	Type     NoticeType
+	Selector Selector
+	Message  string
+	Public   bool
+	// Schedule and TimeZone are like those of a CronJob. Each of their times opens a window for Duration.
+	Schedule, TimeZone string
+	Duration           time.Duration
+	// StartTime and EndTime are the only window of a notice without a schedule. Zero means the creation, and no end.
+	StartTime, EndTime time.Time
+}
+
+// NoticeStatus describes the result of Notice.Window, and counts the selected checks. It is computed on demand and never stored.
+type NoticeStatus struct {
+	Active             bool
+	StartTime, EndTime time.Time
+	Checks             int32
+}
+
+// MaxNotices limits the notices of a namespace.
+const MaxNotices = 200
+
+// AnnotationResumed has a time in RFC 3339 format. It closes the windows of a notice's schedule that have opened until then.
+const AnnotationResumed = "muster.dev/resumed-at"
+
+// maxJoinedWindows limits the work of Notice.Window for a schedule without gaps.
+const maxJoinedWindows = 1000
+
+// Selects reports whether the notice applies to a check.
+func (n *Notice) Selects(c *Check) bool {
+	return n.Namespace == c.Namespace && n.Spec.Selector.Matches(c.Labels)
+}
+
+// Window returns the window that is open at a time, or else the next one. It reports false if there is none within five years.
+// A window includes its start, but not its end. The end is zero for an Incident that has none.
+//
+// If later windows of a schedule overlap or touch the window, they extend it. At most 1,000 do so in one call.
+func (n *Notice) Window(at time.Time) (start, end time.Time, ok bool) {
+	s := &n.Spec
+	if s.Schedule == "" {
+		if !s.EndTime.IsZero() && !at.Before(s.EndTime) {
+			return start, end, false
+		}
+		return cmp.Or(s.StartTime, n.CreateTime), s.EndTime, true
+	}
+	after := at.Add(-s.Duration)
+	if resumed := n.annotatedTime(AnnotationResumed); resumed.After(after) {
+		after = resumed
+	}
+	next := s.cron().Timetable()
+	start = next(after)
+	for i, opens := 0, start; i < maxJoinedWindows && !opens.IsZero() && (i == 0 || !opens.After(end)); i++ {
+		end = opens.Add(s.Duration)
+		opens = next(opens)
+	}
+	return start, end, !start.IsZero()
+}
+
+func (s *NoticeSpec) cron() *CronJobSpec {
+	return &CronJobSpec{Schedule: s.Schedule, TimeZone: s.TimeZone}
+}
+
+// Status returns the status at a time, without the number of checks.
+func (n *Notice) Status(at time.Time) NoticeStatus {
+	start, end, ok := n.Window(at)
+	return NoticeStatus{Active: ok && !at.Before(start), StartTime: start, EndTime: end}
+}
+
+// DefaultNotice sets the defaults of unset fields.
+func DefaultNotice(n *Notice) {
+	n.Namespace = cmp.Or(n.Namespace, "default")
+	n.Spec.Type = cmp.Or(n.Spec.Type, NoticeMaintenance)
+}
+
+// ValidateNotice validates a notice whose defaults have been applied.
+func ValidateNotice(n *Notice) []FieldError {
+	c := &checker{}
+	s := &n.Spec
+	c.meta(&n.Meta, true)
+	c.timeAnnotation(&n.Meta, AnnotationResumed)
+	c.oneOf("spec.type", string(s.Type), string(NoticeIncident), string(NoticeMaintenance))
+	c.selector("spec.selector", &s.Selector)
+	if s.Selector.Empty() {
+		c.add("spec.selector", Required, nil, "at least one label or expression")
+	}
+	if len(s.Message) > 4<<10 {
+		c.add("spec.message", TooLong, nil, "at most 4096 bytes")
+	}
+	switch {
+	case s.Schedule != "":
+		c.noticeSchedule(s)
+	case s.Duration != 0 || s.TimeZone != "":
+		c.add("spec.schedule", Required, nil, "spec.duration and spec.timeZone apply only to a schedule")
+	case s.EndTime.IsZero() && s.Type == NoticeMaintenance:
+		c.add("spec.endTime", Required, nil, "a Maintenance needs an end, or a schedule with a duration")
+	case !s.EndTime.IsZero() && !s.EndTime.After(s.StartTime):
+		c.add("spec.endTime", Invalid, s.EndTime.Format(time.RFC3339), "must be after spec.startTime")
+	}
+	return c.errs
+}
+
+func (c *checker) noticeSchedule(s *NoticeSpec) {
+	c.schedule(s.cron(), "no window will open")
+	if strings.HasPrefix(s.Schedule, "@every") {
+		c.add("spec.schedule", Invalid, s.Schedule, `must have fixed times, such as "0 */6 * * *"`)
+	}
+	if s.Duration < time.Minute || s.Duration > 168*time.Hour {
+		c.add("spec.duration", Invalid, s.Duration.String(), "must be 1m to 168h")
+	}
+	if !s.StartTime.IsZero() || !s.EndTime.IsZero() {
+		c.add("spec.schedule", Forbidden, nil, "may not be set together with spec.startTime or spec.endTime")
+	}
+}
