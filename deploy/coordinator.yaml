@@ -24,6 +24,13 @@ data-dir: /var/lib/muster/coordinator
 # CIDR ranges that probes may reach in addition to the pod's address
 #allow-probe-host: []
 
+# for tests: shortest interval of the kept latency, 1s to 5m; a change discards the kept latency
+#check-history-step: 5m0s
+
+# number of targets whose latency is kept for 30 days, at most 100000; 0 turns that off and deletes
+# it
+#check-history-targets: 10000
+
 # also send alerts about nodes, coordinators, the store, receivers, pods and Jobs
 #cluster-alerts: true
 

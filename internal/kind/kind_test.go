@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/manifest"
@@ -58,6 +59,7 @@ func TestEveryKindSurvivesTheStore(t *testing.T) {
 // The structs Request and Response must have every field of the protobuf messages of Get, List and the other standard methods. A
 // missing field would be dropped silently during conversion.
 func TestStandardMethodsCarryEveryField(t *testing.T) {
+	since := &durationpb.Duration{Seconds: 1}
 	typedOnly := []string{"DeletePodRequest.grace", "DeletePodRequest.allow_second_copy", "DeleteNodeRequest.force"}
 	var checkFilled func(m protoreflect.Message)
 	checkFilled = func(m protoreflect.Message) {
@@ -88,7 +90,7 @@ func TestStandardMethodsCarryEveryField(t *testing.T) {
 				}
 				continue
 			}
-			check(m.Input(), &Request{"ns", "a", "uid", "k=v", "node", "Pod", 1, "token", 2, nil, "c", 1, 1, object, true, true}, &Request{})
+			check(m.Input(), &Request{"ns", "a", "uid", "k=v", "node", "Pod", 1, "token", 2, since, "c", 1, 1, object, true, true}, &Request{})
 			check(m.Output(), &Response{object, 1, []string{"w", "x"}, []Message{object, object}, "token", 2, 3}, &Response{})
 		}
 	}

@@ -158,7 +158,8 @@ func testRenewedCertificate(t *testing.T, w *world) {
 func TestOnHostsCheckNotifiesOnceAlthoughTheCoordinatorRestarts(t *testing.T) {
 	w := startWorld(t, worldConfig{
 		nodes: 3, names: "192.0.2.100 shop.example.test blog.example.test\n",
-		coordinatorFlags: []string{"--alertmanager", alertmanagerURL, "--cluster-alerts=false"}, // without MonitoringGap
+		// The cluster sends no MonitoringGap, and stores no frames.
+		coordinatorFlags: []string{"--alertmanager", alertmanagerURL, "--cluster-alerts=false", "--check-history-targets=0"},
 	})
 	w.startAlertmanager(t)
 	w.certify("shop.example.test", 90*day)

@@ -84,6 +84,7 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	eventually(t, targets, `shop +Down +http\S+ +0/3 .* Status: got 503, want 2xx`)
 	s.shows("why check/shop", `is Down: 3 of 3 nodes fail: got 503, want 2xx \(since [\d: -]+, \d+s ago\)\n\n`+
 		`[\d: -]+ +n1 +fails: Status: got 503, want 2xx at 127.0.0.1 \(`)
+	s.shows("get outages", `^CHECK +START +END +DURATION +TARGET +REASON\nshop +[\d: -]+ongoing +\d+s +http\S+ +Status: got 503, want 2xx\n`)
 	s.shows("why check/shop -o json", `"statusCode": 503`)
 	s.shows("probe history check/shop", `(?s)success.*failure`)
 	s.shows("probe history check/shop --limit 1 -o json", `^\{.*"node":"n\d".*\}\nexit 0`)
@@ -105,11 +106,23 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	s.ok("wait", "--for=jsonpath={.status.verdict}=Up", "check/shop")
 	s.shows("why check/shop", `(?s)is Up: .*The last outage began at`)
 	s.shows("probe history check/shop --changes", `(?s)Up .*Down .*Down,Paused .*Down .*Up `)
+	s.shows("get outages shop --since 7d -o json", `(?s)"items": \[\s+\{[^{]*"duration": "[\d.]+s",\s+"endTime"[^{]*\]`)
+	s.shows("get checks --since 7d", `TIME +UPTIME +REASON\nshop .* \d\d?(\.\d+)?% \(down for \d+s\)`)
+	s.shows("get check shop --since 1h -o json", `"downtimeSeconds": \d`)
+	s.shows("probe history check/shop --since 1h --step 1d", `^TIME +TARGET +ATTEMPTS +FAILED +MEAN +MAX\n[\d: -]+http\S+ +\d+ +[\d.]+% `)
+	for command, message := range map[string]string{
+		"get pods --since 1h": "is for lists of checks", "get checks -w --since 1h": "is for lists of checks",
+		"get checks --since 91d": "kept for 90 days", "get outages --since yesterday": "want a positive duration",
+		"probe history check/shop --step 1h": "needs --since", "probe history shop --since 1h": "write check/shop",
+	} {
+		s.shows(command, `(?s)`+message+`.*exit 2`)
+	}
 	s.shows("describe check shop", `(?s)URLs: +http://.*Settings:.*failureThreshold: +3`)
 	s.ok("delete", "check", "shop")
-	for _, command := range []string{"why", "probe history", "probe tail", "resume", "pause --for 1h"} {
+	for _, command := range []string{"why", "probe history", "probe tail", "resume", "pause --for 1h", "probe history --since 1h", "get --since 1h"} {
 		s.shows(command+" check/shop", `(?s)"?shop"? not found.*exit 1`)
 	}
+	s.shows("get outages shop", `(?s)shop.*not found.*exit 1`)
 }
 
 func TestAnEditSaysWhenItDeletesHistory(t *testing.T) {

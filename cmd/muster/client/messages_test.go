@@ -24,6 +24,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/leader/placement"
@@ -111,7 +112,7 @@ func startReal(t *testing.T, alerter fixedAlerter) clientconfig.Context {
 		ClientCAs:    pool, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
 	})), grpc.UnaryInterceptor(api.UnaryErrors(log)), grpc.StreamInterceptor(api.StreamErrors(log)))
 	checked := checks.New(checks.Deps{
-		Store: kept, Cache: cache, Log: log, Changed: func(map[spec.ObjectName]bool) {},
+		Store: kept, Cache: cache, Log: log, Changed: func(map[spec.ObjectName]bool) {}, History: series.Defaults,
 		Caller: func(ctx context.Context) (identity.Principal, error) {
 			return identity.Principal{Name: outpostOf(ctx), Role: identity.RoleOutpost}, nil
 		},

@@ -486,7 +486,8 @@ func TestHistoryIsBounded(t *testing.T) {
 	if len(history.Transitions) != maxTransitions || explained != maxTransitions-explainedTransitions || len(history.Days) != spec.KeptDays {
 		t.Errorf("%d transitions, explained from %d, %d days", len(history.Transitions), explained, len(history.Days))
 	}
-	if results := w.table.Results(idOf("web", 0), 100); len(results) != maxRecent || !results[0].Attempt.Time.Before(results[1].Attempt.Time) {
+	if results := w.table.Results(idOf("web", 0), 100); len(results) != RecentAttempts ||
+		!results[0].Attempt.Time.Before(results[1].Attempt.Time) {
 		t.Errorf("%d results", len(results))
 	}
 }

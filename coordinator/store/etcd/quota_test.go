@@ -70,6 +70,20 @@ func TestNoWritesTakeTheRoomOfAHigherPriority(t *testing.T) {
 	}
 }
 
+func TestFramesOfLatenciesLeaveAFifthOfTheQuota(t *testing.T) {
+	s := open(t, t.TempDir(), minQuota)
+	var err error
+	for i := 0; err == nil; i++ {
+		frame := store.Write{Key: store.Key{Family: store.CheckSeries, Name: fmt.Sprint(i)}, Value: &spec.Blob{Data: make([]byte, 40000)}}
+		_, err = s.Commit(t.Context(), store.Txn{Then: []store.Write{frame}})
+		s.countFreePages()
+	}
+	_, objectErr := s.Commit(t.Context(), store.Txn{Then: samples()[userObjects]})
+	if used := s.UsedBytes(); !errors.Is(err, store.ErrFull) || objectErr != nil || used < minQuota/4*3 {
+		t.Errorf("at %d bytes, a frame gets %v, and a user's object %v", used, err, objectErr)
+	}
+}
+
 // The size in use of etcd 3.7.5 includes the old copies of the pages that the last two commits have changed, because bbolt frees them
 // later. A page has up to four values. So after large writes, the size falls by megabytes although nothing was deleted.
 func TestAFullStoreStaysFullUntilRecordsAreDeleted(t *testing.T) {

@@ -103,7 +103,7 @@ func targetNotes(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 		notes = append(notes, fmt.Sprintf("The certificate is valid until %s (%s).", clockTime(expiry), display.DaysLeft(expiry)))
 	}
 	for _, was := range slices.Backward(outages) {
-		if was.GetEndTime() != nil {
+		if was.GetEndTime() != nil && was.GetStartTime().AsTime().Before(t.GetSince().AsTime()) { // a pause does not end the current one
 			return append(notes, fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetStartTime()),
 				display.Duration(was.GetDuration().AsDuration()), display.OutageReason(was)))
 		}
