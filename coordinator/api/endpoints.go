@@ -30,10 +30,23 @@ func (a *API) selectorWarning(object spec.Object) []spec.FieldError {
 	return []spec.FieldError{{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector or a check"}}
 }
 
+// explainMissing returns err, unless it only means that the endpoints are computed and not stored.
+func (s *endpointsService) explainMissing(err error, namespace, name string) error {
+	if errors.Is(err, store.ErrNotFound) && s.computesEndpoints(namespace, name) {
+		return invalid("name", "these endpoints are computed from pods or a check: edit or delete the Service instead")
+	}
+	return err
+}
+
 func (s *endpointsService) delete(ctx context.Context, req kind.Request) (kind.Response, error) {
 	resp, err := s.resource.delete(ctx, req)
-	if errors.Is(err, store.ErrNotFound) && s.computesEndpoints(req.Namespace, req.Name) {
-		err = invalid("name", "these endpoints are computed from pods or a check: delete the Service, or remove its selector or check")
+	return resp, s.explainMissing(err, req.Namespace, req.Name)
+}
+
+func (s *endpointsService) update(ctx context.Context, req kind.Request) (kind.Response, error) {
+	resp, err := s.resource.update(ctx, req)
+	if req.Object != nil {
+		err = s.explainMissing(err, req.Object.GetMeta().GetNamespace(), req.Object.GetMeta().GetName())
 	}
 	return resp, err
 }

@@ -165,7 +165,7 @@ func TestTryStoresNothingAndFailsIfANodeFailsOrNonePasses(t *testing.T) {
 	s.shows("create check shop --try http://127.0.0.2/", `(?s)errored .*--check-allow 127.0.0.2.*exit 1`)
 	s.shows("create check shop --try icmp://127.0.0.1", `(?s): no node has the handler icmp, which needs .*ping_group.*exit 1`)
 	s.shows("create check shop example.test", `(?s)spec.targets\[0\].*must be a valid URL.*exit 1`)
-	s.shows("create check shop --period 1500ms "+url, `(?s)spec.periodSeconds.*whole number.*exit 1`)
+	s.shows("create check shop --period 1500ms "+url, `(?s)^--period: .*whole number.*exit 1`)
 	s.shows("create check shop --period 0 "+url, `(?s)--period.*exit 2`)
 	s.shows("get checks -o name", `^(No .*\n)?exit 0`)
 	s.shows("create check ping icmp://127.0.0.1", `(?s)created: Unknown \(NoNodes: .*ping_group_range.*exit 0`)
@@ -190,8 +190,8 @@ func TestProbeRunTriesTheAssertionsOfACheck(t *testing.T) {
 		s.shows("probe run -f "+file, want)
 	}
 	s.shows("create check shop --dry-run --status 301 -o yaml "+url, `followRedirects: false`)
-	s.shows("create check shop --dry-run --label a/b/c=d "+url, `(?s)metadata.labels.*exit 1`)
-	s.shows("create check shop --dry-run --status 200 tcp://db:5432", `(?s)spec.http.*exit 1`)
+	s.shows("create check shop --dry-run --label a/b/c=d "+url, `(?s)^--label: .*exit 1`)
+	s.shows("create check shop --dry-run --status 200 tcp://db:5432", `(?s)^--status or --keyword: .*exit 1`)
 	s.shows("get checks -o name", `^(No .*\n)?exit 0`)
 }
 
@@ -288,5 +288,50 @@ func TestReferencesWithinTheAppliedFilesGiveNoWarning(t *testing.T) {
 		if !strings.Contains(got, c.want) || strings.Count(got, "\n") != min(1, len(c.want)) {
 			t.Errorf("%s: got %q, want %q for:\n%s", c.command, got, c.want, c.file)
 		}
+	}
+}
+
+func TestCreateCheckNamesTheWrongFlag(t *testing.T) {
+	s := realShell(t)
+	for _, flag := range []string{
+		"--status 999", "--keyword " + strings.Repeat("x", 5000), "--timeout 50s", "--alert-after 99h", "--nodes 11", "--receiver a/b",
+		"--nameserver x", "--label a/b/c=d",
+	} {
+		for _, mode := range []string{"", "--dry-run", "--try"} {
+			s.shows("create check shop http://a/ "+flag+" "+mode, `^`+strings.Fields(flag)[0]+`(\[0\])?: .*\nexit 1$`)
+		}
+	}
+}
+
+func TestDiffOfAFreshExportIsSilent(t *testing.T) {
+	s := shellWithAlerter(t, fixedAlerter{}) // there is no receiver
+	s.ok("create", "check", "a", "https://a/", "-o", "json")
+	if a := s.runWith(s.ok("get", "checks", "-A", "-o", "yaml"), "diff", "-f", "-"); a != (result{}) {
+		t.Errorf("got %+v", a)
+	}
+}
+
+func TestPauseOfAllNamespacesNamesThem(t *testing.T) {
+	s := realShell(t)
+	for _, namespace := range []string{"one", "two"} {
+		s.ok("create", "check", "a", "https://a/", "-n", namespace, "-o", "json")
+	}
+	s.shows("pause -A --all --for 1h", `^check/a in namespace one paused until \S+\ncheck/a in namespace two paused until`)
+}
+
+func TestProbeRunUsesTheSecretsOfTheGivenNamespace(t *testing.T) {
+	t.Parallel()
+	s, url, _ := checkShell(t)
+	s.runWith(`{apiVersion: v1, kind: Secret, metadata: {name: login}, stringData: {token: x}}`, "apply", "-n", "shop", "-f", "-")
+	check := `{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {targets: ["` + url + `"],
+  from: {secretsOnOutposts: true}, http: {httpHeaders: [{name: X-Token, valueFrom: {secretKeyRef: {name: login, key: token}}}]}}}`
+	for namespace, want := range map[string]int{"shop": 0, "other": 1} {
+		if a := s.runWith(check, "probe", "run", "-n", namespace, "-f", "-"); a.status != want {
+			t.Errorf("-n %s: got %+v, want status %d", namespace, a, want)
+		}
+	}
+	a := s.runWith(strings.Replace(check, "name: a", "name: a, namespace: shop", 1), "probe", "run", "-n", "other", "-f", "-")
+	if a.status != 1 || !strings.Contains(a.stderr, "does not match -n") {
+		t.Errorf("two namespaces: got %+v", a)
 	}
 }

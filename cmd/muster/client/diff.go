@@ -116,6 +116,9 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace b
 	if _, pending := errors.AsType[*unschedulableError](r.err); pending {
 		r.err = nil // not an error, because "muster apply" stores a pod even if it fits no node
 	}
+	if r.done == "unchanged" { // the coordinator's warnings are about the live object then, not about a difference
+		r.warnings = nil
+	}
 	r.warnings = append(warnings, r.warnings...)
 	if r.err != nil {
 		return r

@@ -54,6 +54,11 @@ func runEdit(ctx context.Context, o *command.Options, c *object.Client, ref obje
 	if err != nil {
 		return err
 	}
+	if ref.Kind == kind.Endpoints { // computed ones can't be written, so fail before the user edits them
+		if _, err := ref.Kind.Call(ctx, c, kind.Update, kind.Request{Object: live.Object, ValidateOnly: true}); err != nil {
+			return err
+		}
+	}
 	original, err := manifestOf(live)
 	if err != nil {
 		return err

@@ -97,3 +97,10 @@ func TestARefusedEditStoresNothingAndKeepsTheText(t *testing.T) {
 		s.shows("get checks -o jsonpath={.items[*].metadata.labels.color}", `^redexit 0`)
 	}
 }
+
+func TestComputedEndpointsAreRefusedBeforeTheEditorStarts(t *testing.T) {
+	s := realShell(t)
+	s.runWith(`{apiVersion: v1, kind: Service, metadata: {name: x}, spec: {selector: {a: b}, ports: [{port: 80}]}}`, "apply", "-f", "-")
+	s.env["EDITOR"] = "echo started"
+	s.shows("edit endpoints/x", `^name: .*computed from pods or a check: edit or delete the Service instead\nexit 1`)
+}

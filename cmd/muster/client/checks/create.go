@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,6 +25,14 @@ import (
 
 // firstVerdictWait limits how long "muster create check" waits for a verdict. It is enough for a target that refuses connections.
 const firstVerdictWait = 6 * time.Second
+
+// flagNames replaces the fields in an error by the flags that set them.
+var flagNames = strings.NewReplacer(
+	"spec.http.validStatusCodes", "--status", "spec.http.failIfBodyNotMatchesRegexp", "--keyword", "spec.http:", "--status or --keyword:",
+	"spec.periodSeconds", "--period", "periodSeconds", "--period", "spec.timeoutSeconds", "--timeout",
+	"spec.alertAfterSeconds", "--alert-after", "spec.from.nodes", "--nodes", "spec.receivers", "--receiver", "metadata.labels", "--label",
+	"spec.dnsConfig.nameservers", "--nameserver", "spec.tlsConfig:", "--insecure-skip-verify:",
+)
 
 type createFlags struct {
 	check         spec.Check
@@ -55,7 +64,11 @@ For headers, more assertions, dialogues, DNS queries and monitoring plugins, app
 			if r.dryRun == "client" {
 				return r.validate(o)
 			}
-			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error { return r.send(ctx, o, c) })
+			err := o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error { return r.send(ctx, o, c) })
+			if len(cli.FieldViolations(err)) > 0 {
+				return errors.New(flagNames.Replace(cli.Explain(err)))
+			}
+			return err
 		},
 	}
 	f := cmd.Flags()
@@ -113,7 +126,7 @@ func (r *createFlags) validate(o *command.Options) (err error) {
 	check := kind.Check.ToProto(&r.check) // without the defaults, which Admit adds
 	warnings, wrong := spec.SplitWarnings(kind.Check.Admit(&r.check, manifest.AnyHost))
 	for _, field := range wrong {
-		err = errors.Join(err, errors.New(field.String()))
+		err = errors.Join(err, errors.New(flagNames.Replace(field.String())))
 	}
 	if err != nil {
 		return err

@@ -88,6 +88,8 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 		failed := len(refs) == 0
 		for _, ref := range refs {
 			switch done, err := p.apply(ctx, c, ref); {
+			case err == nil && o.AllNamespaces:
+				fmt.Fprintln(o.Env.Stdout, ref, "in namespace", ref.Namespace, done)
 			case err == nil:
 				fmt.Fprintln(o.Env.Stdout, ref, done)
 			case ctx.Err() != nil:

@@ -184,7 +184,7 @@ func (o *Options) namespaceOf(f *manifest.Object) (string, error) {
 	switch {
 	case own == "":
 		return o.Namespace, nil
-	case o.namespaceGiven && own != o.Namespace:
+	case o.Namespace != "" && !o.namespaceDefaulted && own != o.Namespace:
 		return "", fmt.Errorf("metadata.namespace: %q does not match -n %q: omit one of them", own, o.Namespace)
 	}
 	return own, nil

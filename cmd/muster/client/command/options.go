@@ -20,12 +20,12 @@ type Options struct {
 
 	Config    cli.ConfigFlags
 	Namespace string
-	// namespaceGiven is true if the user passed -n. It is valid only after a call to connect.
-	namespaceGiven bool
-	AllNamespaces  bool
-	Selector       string
-	Output         string
-	Timeout        time.Duration
+	// namespaceDefaulted is true if connect has set Namespace, because the user did not pass -n.
+	namespaceDefaulted bool
+	AllNamespaces      bool
+	Selector           string
+	Output             string
+	Timeout            time.Duration
 	// Printer prints in the format that -o selects. If a command has the -o flag, this field is set before the command runs.
 	Printer *output.Printer
 	// ReceiverWarnings has the warnings about receivers that the command has printed. Each is usually the same for many checks.

@@ -18,7 +18,7 @@ func (o *Options) connect() (*object.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.namespaceGiven = o.Namespace != ""
+	o.namespaceDefaulted = o.namespaceDefaulted || o.Namespace == ""
 	o.Namespace = cmp.Or(o.Namespace, target.Namespace, "default")
 	return object.Dial(target)
 }

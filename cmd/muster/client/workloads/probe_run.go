@@ -54,6 +54,7 @@ The exit status is 1 if a probe or a check fails.`,
 	command.IgnoreUnsupportedFlag(cmd, &r.ignoreUnsupported)
 	o.OutputFlag(cmd, "table", "json")
 	o.ConfigFlags(cmd)
+	o.NamespaceFlag(cmd)
 	return cmd
 }
 
