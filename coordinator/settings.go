@@ -210,6 +210,9 @@ func (r *run) decode(stored storedSettings) (Settings, error) {
 	return s, err
 }
 
+// ForgottenFlags is the log message about settings of the cluster that a restart has removed.
+const ForgottenFlags = "flags of the previous start are missing, so the cluster goes back to their defaults"
+
 // storeSettings checks this coordinator's changes of the settings against the stored objects, and stores them.
 func (r *run) storeSettings(ctx context.Context) error {
 	stored, err := r.readSettings()
@@ -247,7 +250,7 @@ func (r *run) storeSettings(ctx context.Context) error {
 		return fmt.Errorf("store the settings: %w", err)
 	}
 	if len(dropped) > 0 {
-		r.log.Warn("flags of the previous start are missing, so the cluster goes back to their defaults", "flags", dropped)
+		r.log.Warn(ForgottenFlags, "flags", dropped)
 	}
 	if len(changed) > 0 && r.othersListed() {
 		r.log.Info("set flags for all coordinators", "flags", changed)

@@ -25,7 +25,9 @@ now() {
 seconds() { printf '%d.%02d s' $(($1 / 100)) $(($1 % 100)); }
 fail() {
 	printf 'demo: %s\n' "$*" >&2
-	[ -s "$dir/log" ] && printf 'the last lines of the log:\n' >&2 && tail -n 30 "$dir/log" >&2
+	for log in "$dir/dev/servers.log" "$dir/log"; do
+		[ -s "$log" ] && printf 'the last lines of %s:\n' "$log" >&2 && tail -n 30 "$log" >&2
+	done
 	exit 1
 }
 

@@ -155,7 +155,12 @@ func (s *shell) startDev(line string) string {
 	if r, err := http.Get(link.FindStringSubmatch(output())[1]); err != nil || r.Body.Close() != nil || r.StatusCode != http.StatusOK {
 		s.t.Errorf("the page of muster dev: %v, %v", r, err)
 	}
-	return regexp.MustCompile(`listen=(\S+)`).FindStringSubmatch(output())[1]
+	log := regexp.MustCompile(`the log is in (\S+)`).FindStringSubmatch(output())[1]
+	addresses, err := datadir.ReadAddresses(filepath.Dir(log))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return addresses.Listen
 }
 
 // cleanUpLater runs "muster dev cleanup" on dir when the test ends. This stops the guard, which outlives its agent. The command

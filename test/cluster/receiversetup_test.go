@@ -57,7 +57,7 @@ func TestMistypedOrForgottenReceiverIsFoundBeforeAnyOutage(t *testing.T) {
 	})
 	t.Run("restart without the flags", func(t *testing.T) {
 		s, log := dev(t, "")
-		for _, pattern := range []string{`WARN.*--notify --webhook`, `WARN.*no receiver`, `warning: .*no receiver`} {
+		for _, pattern := range []string{`WARN.*--notify --webhook`, `warning: .*no receiver`} {
 			s.eventually(pattern, func() bool { return regexp.MustCompile(pattern).MatchString(log()) })
 		}
 		prints(s, "muster status", `receiver: none\n(?s:.*)warning: .*no receiver`)

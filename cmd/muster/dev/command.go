@@ -8,7 +8,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"golang.org/x/term"
 
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -64,6 +63,7 @@ func Command(env cli.Env) *cobra.Command {
 		Use: "dev", Args: cli.UnknownCommand, Short: "Run a whole cluster on this machine",
 		Long: `Run a coordinator and several agents (node-1, node-2, …) on loopback, each as a separate process.
 The command prints "muster is ready" once all nodes are Ready, and then the link of the cluster's page.
+The servers write to servers.log in the data directory. That file is rotated at 10 MiB, and one older file is kept.
 Ctrl-C or SIGTERM stops everything, including pods.
 Servers that exit are not restarted, so you can watch a failover with "muster dev kill NAME".
 With --coordinators 3, the cluster also survives the loss of one of coordinator, coordinator-2 and coordinator-3.
@@ -98,8 +98,6 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 			if cfg.Program, err = os.Executable(); err != nil {
 				return err
 			}
-			stderr, ok := env.Stderr.(*os.File)
-			cfg.Color = env.Getenv("NO_COLOR") == "" && ok && term.IsTerminal(int(stderr.Fd()))
 			apply := func(ctx context.Context, config string, files []string) error {
 				return client.Apply(ctx, env, config, files)
 			}

@@ -28,6 +28,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"gopkg.in/natefinch/lumberjack.v2"
 
 	"github.com/musterhq/muster/cmd/muster/teardown"
 	"github.com/musterhq/muster/cmd/muster/ui"
@@ -43,6 +44,10 @@ const ContextName = "dev"
 
 // tokenFile is the file in the cluster's directory that has the token of the page.
 const tokenFile = "page.token"
+
+// logFile is the file in the cluster's directory that has the output of all servers. It is rotated at maxLogMiB, and one older file is
+// kept. logFiles matches both.
+const logFile, logFiles, maxLogMiB = "servers.log", "servers*.log", 10
 
 // MaxNodes limits the number of nodes. Each node needs a subnet of 127.77.0.0/16.
 const MaxNodes = 100
@@ -67,8 +72,6 @@ type Config struct {
 	ContextFile string
 	// Files are manifests to apply once the cluster is ready.
 	Files []string
-	// Color gives each server's log prefix a different color.
-	Color bool
 }
 
 // Apply applies manifest files to a cluster. clientConfig is the path of the client config for that cluster.
@@ -79,6 +82,8 @@ type Cluster struct {
 	cfg            Config
 	apply          Apply
 	stdout, stderr *prefixWriter
+	// log gets the output of the servers.
+	log io.Writer
 	// exited receives each server process after it has exited.
 	exited chan *child
 	// children starts with the coordinators. The agents follow.
@@ -105,13 +110,14 @@ func (loopback) Start(_ string, cmd *exec.Cmd) error { return cmd.Start() }
 type child struct {
 	name string
 	cmd  *exec.Cmd
+	log  *prefixWriter
 	// err is the result of cmd.Wait. It is valid after the done channel is closed.
 	err  error
 	done chan struct{}
 }
 
 // New validates cfg and returns a cluster. The cluster writes "muster is ready" and the link of its page to stdout, and
-// all other output to stderr.
+// its other messages to stderr. Run writes the output of the servers to a file.
 func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	if cfg.Nodes < 1 || cfg.Nodes > MaxNodes {
 		return nil, fmt.Errorf("--nodes %d: want 1 to %d", cfg.Nodes, MaxNodes)
@@ -138,7 +144,8 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	return &Cluster{
 		cfg: cfg, apply: apply, hosts: loopback{}, exited: make(chan *child, cfg.Nodes+cfg.Coordinators),
 		stdout: &prefixWriter{mu: mu, out: stdout},
-		stderr: &prefixWriter{mu: mu, out: stderr, width: len(coordinatorName(cfg.Coordinators - 1))},
+		stderr: &prefixWriter{mu: mu, out: stderr},
+		log:    stderr,
 	}, nil
 }
 
@@ -150,6 +157,13 @@ func (d *Cluster) Run(ctx context.Context) error {
 		return err
 	}
 	defer lock.Close()
+	log := &lumberjack.Logger{Filename: d.dir(logFile), MaxSize: maxLogMiB, MaxBackups: 1}
+	defer log.Close()
+	d.log = log
+	if _, err := fmt.Fprintln(log, "muster dev is starting"); err != nil {
+		return fmt.Errorf("write the log: %w", err)
+	}
+	d.logf("starting; the log is in %s", log.Filename)
 	ctx, force, release := d.signals(ctx)
 	defer release()
 	if err := d.killLeftovers(ctx); err != nil {
@@ -270,7 +284,7 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	if d.cfg.ContextFile == "" {
 		d.logf("use it with MUSTER_CONFIG=%s", d.clientConfig())
 	}
-	// Repeat the warnings below the servers' logs, such as the one about a forgotten --notify. "muster status" reports an error.
+	// Print the cluster's warnings, such as the one about a forgotten --notify. "muster status" reports an error.
 	state, _ := musterv1.NewClusterServiceClient(conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
 	for _, warning := range state.GetWarnings() {
 		d.logf("warning: %s", warning)
@@ -356,14 +370,15 @@ func (d *Cluster) start(name string, env []string, args ...string) (*child, erro
 	// Each child gets a separate process group, so that Ctrl-C does not reach it. This lets Cluster.stop terminate the children
 	// in the right order.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	log := d.stderr.named(name, len(d.children), d.cfg.Color)
+	width := len(coordinatorName(d.cfg.Coordinators - 1))
+	log := &prefixWriter{mu: d.stderr.mu, out: d.log, terminal: d.stderr.out, prefix: fmt.Sprintf("%-*s | ", width, name)}
 	cmd.Stdout, cmd.Stderr = log, log
 	// Limit the wait for output after an agent exits, because its child processes may keep its stderr open.
 	cmd.WaitDelay = 200 * time.Millisecond
 	if err := d.hosts.Start(name, cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
-	p := &child{name: name, cmd: cmd, done: make(chan struct{})}
+	p := &child{name: name, cmd: cmd, log: log, done: make(chan struct{})}
 	d.children = append(d.children, p)
 	d.waiters.Go(func() {
 		p.err = cmd.Wait()
@@ -390,7 +405,7 @@ func (d *Cluster) poll(ctx context.Context, cond func() (bool, error), servers .
 		}
 		for _, p := range slices.Concat(d.coordinators, servers) {
 			if p.exited() {
-				return fmt.Errorf("%s did not start (%s): see its log above", p.name, p.exitStatus())
+				return fmt.Errorf("%s did not start (%s). Its log ends with:\n%s", p.name, p.exitStatus(), strings.Join(p.log.tail, "\n"))
 			}
 		}
 		if !wake.Sleep(ctx, 20*time.Millisecond) {
@@ -639,7 +654,9 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	if err != nil {
 		return processes, err
 	}
-	for _, name := range append(servers, sharedDir, "client.yaml", tokenFile, "muster.json", "pid", "addresses.json", "lock") {
+	logs, _ := fs.Glob(os.DirFS(dir), logFiles) // the pattern is valid
+	others := []string{sharedDir, "client.yaml", tokenFile, "muster.json", "pid", "addresses.json", "lock"}
+	for _, name := range slices.Concat(servers, logs, others) {
 		if err := dirtree.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return processes, err
 		}

@@ -60,6 +60,11 @@ func runFake(how string, args []string) error {
 		if how == "broken" {
 			return errors.New("the reason is here")
 		}
+		if how == "noisy" {
+			for range 3 * maxLogMiB << 10 {
+				fmt.Println(strings.Repeat("x", 1<<10))
+			}
+		}
 		return fakeCoordinator(args[2], stop)
 	case "agent":
 		if os.Getenv("MUSTER_AGENT_TOKEN") != "the-token" || slices.Contains(args, "the-token") {
@@ -330,8 +335,13 @@ func TestDevStartsAndStopsAllProcesses(t *testing.T) {
 	if err != nil || conf.CurrentContext != "dev" || len(conf.Contexts) != 1 {
 		t.Errorf("the user's config: %+v, %v", conf, err)
 	}
-	if log := c.stderr.String(); !strings.Contains(log, "coordinator | serving\n") {
-		t.Errorf("logs are not prefixed:\n%s", log)
+	path := filepath.Join(c.dir, logFile)
+	eventually(t, "the log has the output", func() bool {
+		log, _ := os.ReadFile(path)
+		return strings.Contains(string(log), "coordinator | serving\n")
+	})
+	if out := c.stderr.String(); strings.Contains(out, "serving") || !strings.Contains(out, path) {
+		t.Errorf("want the path of the log, and none of its lines:\n%s", out)
 	}
 	if _, err := Cleanup(t.Context(), c.dir, ""); err == nil || !strings.Contains(err.Error(), "a muster dev is running there") {
 		t.Errorf("Cleanup of a running dev: %v", err)
@@ -430,9 +440,27 @@ func TestFailedStartIsReportedAndCleanedUp(t *testing.T) {
 	c := newCluster(t, "broken")
 	c.start()
 	err := <-c.done
-	if err == nil || !strings.Contains(err.Error(), "coordinator did not start (exit status 1)") ||
-		!strings.Contains(c.stderr.String(), "coordinator | the reason is here\n") {
+	if err == nil || !strings.HasSuffix(err.Error(), "coordinator did not start (exit status 1). Its log ends with:\nthe reason is here") {
 		t.Errorf("Run = %v\n%s", err, c.stderr.String())
+	}
+}
+
+func TestLogIsBoundedAndCleanupRemovesIt(t *testing.T) {
+	c := newCluster(t, "noisy")
+	c.start()
+	c.untilReady()
+	eventually(t, "only one older file is left", func() bool {
+		files, _ := filepath.Glob(filepath.Join(c.dir, logFiles))
+		return len(files) == 2
+	})
+	if err := c.stop(); err != nil {
+		t.Error(err)
+	}
+	if info, err := os.Stat(filepath.Join(c.dir, logFile)); err != nil || info.Size() > maxLogMiB<<20 {
+		t.Errorf("the log is %v, %v", info, err)
+	}
+	if _, err := Cleanup(t.Context(), c.dir, ""); err != nil || exists(c.dir) {
+		t.Errorf("Cleanup has left the directory: %v", err)
 	}
 }
 
@@ -495,8 +523,8 @@ func TestDirectoryKeepsItsCoordinators(t *testing.T) {
 
 func TestLogLinesStayWholeAndBounded(t *testing.T) {
 	var out bytes.Buffer
-	root := &prefixWriter{mu: &sync.Mutex{}, out: &out, width: 11}
-	a, b := root.named("a", 0, false), root.named("b", 1, true)
+	mu := &sync.Mutex{}
+	a, b := &prefixWriter{mu: mu, out: &out, prefix: "a | "}, &prefixWriter{mu: mu, out: &out, prefix: "b | "}
 	for _, w := range []struct {
 		to   *prefixWriter
 		text string
@@ -506,7 +534,7 @@ func TestLogLinesStayWholeAndBounded(t *testing.T) {
 		}
 	}
 	a.flush()
-	want := "a           | one\n\x1b[33mb           | \x1b[0mx\na           | two\na           | rest\n"
+	want := "a | one\nb | x\na | two\na | rest\n"
 	if out.String() != want {
 		t.Errorf("got %q, want %q", out.String(), want)
 	}

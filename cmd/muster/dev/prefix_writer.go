@@ -2,36 +2,30 @@ package dev
 
 import (
 	"bytes"
-	"fmt"
 	"io"
 	"sync"
+
+	"github.com/musterhq/muster/coordinator"
 )
 
 // maxLine limits the bytes that are buffered for an incomplete line.
 const maxLine = 64 << 10
+
+// maxTail limits the lines that explain a failed start. They are enough for an error and the warnings before it.
+const maxTail = 10
 
 // prefixWriter adds a prefix to each line. It writes only whole lines, so that several writers can share an output.
 type prefixWriter struct {
 	mu     *sync.Mutex // shared by all writers that use the same output
 	out    io.Writer
 	prefix string
-	// width is the length to which prefixWriter.named pads names.
-	width int
+	// terminal also gets the warning about forgotten flags, unless it is nil.
+	terminal io.Writer
 
 	pendingMu sync.Mutex
 	pending   []byte
-}
-
-// colors are ANSI colors that are readable on dark and light backgrounds.
-var colors = []int{36, 33, 32, 35, 34, 31}
-
-// named returns a new writer that shares p's output and prefixes each line with the given name. The number n selects the color.
-func (p *prefixWriter) named(name string, n int, color bool) *prefixWriter {
-	prefix := fmt.Sprintf("%-*s | ", p.width, name)
-	if color {
-		prefix = fmt.Sprintf("\x1b[%dm%s\x1b[0m", colors[n%len(colors)], prefix)
-	}
-	return &prefixWriter{mu: p.mu, out: p.out, prefix: prefix}
+	// tail has the last lines, without the prefix.
+	tail []string
 }
 
 // Write never fails, because a closed log output must not stop the cluster.
@@ -56,10 +50,14 @@ func (p *prefixWriter) Write(b []byte) (int, error) {
 // emit writes the pending bytes as one line.
 func (p *prefixWriter) emit() {
 	line := append(append([]byte(p.prefix), p.pending...), '\n')
+	p.tail = append(p.tail[max(0, len(p.tail)+1-maxTail):], string(p.pending))
 	p.pending = p.pending[:0]
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, _ = p.out.Write(line) // a closed log output must not stop the cluster
+	if p.terminal != nil && bytes.Contains(line, []byte(coordinator.ForgottenFlags)) {
+		_, _ = p.terminal.Write(line)
+	}
 }
 
 // flush writes the last line if it did not end in a newline.
