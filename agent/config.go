@@ -29,6 +29,8 @@ type Config struct {
 	Token string
 	// Outpost makes the agent probe only the targets of checks. It then uses only DataDir, Node, Join, Token and Checks.
 	Outpost bool
+	// NoPods keeps new pods away from the node, and changes the default of Network to "none".
+	NoPods bool
 	// NoChecks keeps checks away from the node.
 	NoChecks bool
 	Checks   handler.Config
@@ -123,6 +125,9 @@ func New(cfg Config) (*Agent, error) {
 		if _, _, err := net.SplitHostPort(to); err != nil {
 			return nil, fmt.Errorf("join: %q, must be HOST:PORT of a coordinator's API", to)
 		}
+	}
+	if cfg.NoPods && cfg.Network == "" {
+		cfg.Network = spec.NetworkNone
 	}
 	cfg.Checks.DenyPrivate = cfg.Outpost
 	handlers, err := handler.New(cfg.Checks)

@@ -51,6 +51,9 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 			info.PodNet = fmt.Sprintf("127.77.%d.0", number)
 			info.MaxPods = network.MaxLoopbackPods
 		}
+		if a.cfg.NoPods {
+			info.MaxPods = 0
+		}
 		return info
 	}
 }

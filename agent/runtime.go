@@ -66,7 +66,7 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 			a.log.Info("a cgroup controller is not available", "controller", c.Name, "why", c.Reason)
 		}
 	}
-	if os.Geteuid() == 0 && !groups.Usable() {
+	if os.Geteuid() == 0 && !groups.Usable() && !a.cfg.NoPods {
 		a.log.Warn("no cgroups are available: pods run without CPU, memory and process limits")
 	}
 	cfg := process.Config{

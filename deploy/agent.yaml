@@ -88,6 +88,9 @@ data-dir: /var/lib/muster/agent
 # addresses if possible) (default: host-gw if the agent runs as root on a non-loopback address)
 #network: ""
 
+# accept no pods, and create no pod network; for a machine that only probes the targets of checks
+#no-pods: false
+
 # name of the node, a DNS-1123 subdomain (required)
 #node: ""
 

@@ -67,7 +67,7 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 		LacksNetwork: n.InNetwork() && n.Network == nil, SharesNetwork: !n.InNetwork(),
 		NetworkUnavailable: n.Info.NetworkUnavailable != "", ShuttingDown: n.Info.ShuttingDown,
 		Allocatable: n.Info.Allocatable, MaxPods: int(n.Info.MaxPods), Bound: boundPods(pods, nil),
-		Volumes: len(n.Info.Volumes), SharedID: n.Info.Shared.ID,
+		Volumes: len(n.Info.Volumes), SharedID: n.Info.Shared.ID, NoPods: n.Info.MaxPods == 0,
 	}
 	if n.User != nil {
 		node.Cordoned, node.Taints = n.User.Unschedulable, n.User.Taints

@@ -157,7 +157,7 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 	in.Nodes = func() (nodes []workload.Node) {
 		w.nodes = max(1, t.index.NodesRevision)
 		for _, n := range t.index.Nodes {
-			if n.Info == nil {
+			if n.Info == nil || n.Info.MaxPods == 0 {
 				continue
 			}
 			one := workload.Node{Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady && !n.Info.ShuttingDown}

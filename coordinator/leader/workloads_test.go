@@ -121,6 +121,8 @@ func TestADaemonSetFollowsTheNodesAtOnce(t *testing.T) {
 		w.mustCount(store.Pods, 2)
 		w.taint("n2")
 		w.mustCount(store.Pods, 3)
+		w.put(infoKey("n3"), &spec.NodeInfo{}) // as with --no-pods
+		w.mustCount(store.Pods, 3)
 	})
 }
 

@@ -121,7 +121,7 @@ func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Po
 		used := requested[n.Name]
 		reportEach("muster_node_allocatable", total, "node", n.Name)
 		reportEach("muster_node_requested", used, "node", n.Name)
-		if n.Info.ShuttingDown || n.Info.NetworkUnavailable != "" {
+		if total.pods == 0 || n.Info.ShuttingDown || n.Info.NetworkUnavailable != "" {
 			continue
 		}
 		if n.Verdict() == spec.VerdictReady && n.Info.CannotStart == "" && (n.User == nil || !n.User.Unschedulable) {

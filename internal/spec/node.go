@@ -25,7 +25,7 @@ type NodeInfo struct {
 	// Allocatable is Capacity without the system's reserve.
 	Allocatable ResourceList
 	Capacity    ResourceList `json:",omitzero"`
-	// MaxPods is at most 1000.
+	// MaxPods is at most 1000. It is 0 if the node only probes the targets of checks.
 	MaxPods int32
 	// Isolation is full, user or none.
 	Isolation string

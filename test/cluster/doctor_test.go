@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 )
 
 // Each fault is set up in new network and mount namespaces, which the command then sees as its machine.
@@ -24,6 +25,7 @@ func TestDoctorFindsEachFaultAndNothingOnAGoodMachine(t *testing.T) {
 		{"", chain + `input priority 0; policy drop; }"; nft add rule inet t c th dport 7700-7706 accept; muster doctor`},
 		{"kernel", "setarch --uname-2.6 muster doctor"},
 		{"cgroups", "umount -R /sys/fs/cgroup; muster doctor"},
+		{"", "umount -R /sys/fs/cgroup; muster doctor --no-pods"},
 		// The limit belongs to the user namespace, so the machine's stays unchanged.
 		{"user namespaces", `unshare -Ur sh -c 'echo 0 >/proc/sys/user/max_user_namespaces; muster doctor'`},
 		{"images", "mount -t tmpfs -o noexec none /var/lib; muster doctor"},
@@ -47,6 +49,32 @@ func TestDoctorFindsEachFaultAndNothingOnAGoodMachine(t *testing.T) {
 			t.Errorf("%s\ngot %v, want a fault in %q:\n%s", c.script, err, c.want, out)
 		}
 	}
+}
+
+func TestDoctorPassesWithoutRoot(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	t.Parallel()
+	s := newShell(t, "")
+	out := s.run("unshare --net setpriv --reuid=65534 --regid=65534 --clear-groups muster doctor")
+	if !strings.HasPrefix(out, "Checks need no") {
+		t.Errorf("got %q", out)
+	}
+}
+
+func TestNodeWithoutPodsRunsChecks(t *testing.T) {
+	t.Parallel()
+	c := Start(t, 0)
+	c.StartAgent("node-1", "--no-pods", "--check-allow=127.0.0.1")
+	c.Eventually(30*time.Second, "the node is Ready", func() bool { return len(c.ReadyNodes()) == 1 })
+	c.Apply(daemonSetOf("logs") + podOn("node-1", "web", "command: [sleep, infinity]"))
+	c.Muster("create", "check", "api", "tcp://"+c.join, "--period=1s")
+	c.Muster("wait", "--for=jsonpath={.status.verdict}=Up", "check/api")
+	c.Muster("rollout", "status", "daemonset/logs", "--timeout=30s")
+	c.Eventually(30*time.Second, "the pod waits", func() bool {
+		return strings.Contains(c.Muster("describe", "pod", "web"), "only for checks (--no-pods)")
+	})
 }
 
 func TestDoctorChecksTheCoordinatorAndTheToken(t *testing.T) {

@@ -52,15 +52,20 @@ func doctorCommand(env cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "doctor", Args: cobra.NoArgs, Short: "Check whether this machine can run muster",
 		Long: `Check the kernel, cgroups, user namespaces, the data directory, ports, the firewall and the clock. With --join, also check
-the way to that coordinator, and compare the clocks. Run the command as root. It uses the settings in /etc/muster.
+the way to that coordinator, and compare the clocks. It uses the settings in /etc/muster.
+Without root, or with --no-pods, it leaves out what only pods need: the kernel, cgroups, user namespaces and images.
 On a machine that has joined, it checks what that machine runs, and the way to its coordinators.
-Each failed check prints its cause and a remedy, and the exit status is then 1. In a script, success prints nothing.`,
+Each failed check prints its cause and a remedy, and the exit status is then 1. In a script that runs as root, success prints nothing.`,
 		Example: "  muster doctor\n  muster doctor --join 10.0.0.1:7700 --coordinator",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := m.load(); err != nil {
 				return err
 			}
 			m.assumeRole()
+			if m.runsPods() && os.Geteuid() != 0 {
+				m.noPods = true
+				fmt.Fprintln(env.Stdout, "Checks need no root, but pods with limits do. To check this machine for pods too, run this command as root.")
+			}
 			if !m.report(cmd.Context(), env.Stdout, verbose) {
 				return cli.ErrReported
 			}
@@ -73,6 +78,7 @@ Each failed check prints its cause and a remedy, and the exit status is then 1. 
 	cmd.Flags().StringVar(&m.join, "join", "", "API address of a coordinator, HOST:PORT")
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also print the checks that pass")
 	m.addJoinFlags(cmd)
+	m.addNoPodsFlag(cmd)
 	return cmd
 }
 
@@ -97,12 +103,18 @@ func fails(remedy, format string, args ...any) *problem {
 	return &problem{fmt.Sprintf(format, args...), remedy}
 }
 
-// report runs the checks that apply to the machine's servers, prints the failed ones, and reports whether all have passed.
+func (m *machine) runsPods() bool {
+	return !m.outpost && !m.noAgent && !m.noPods && m.settings[agent]["no-pods"] != "true"
+}
+
+// report runs the checks that apply to the machine's servers, prints the failed ones, and reports whether all have passed. With
+// m.podsOptional, a failed check that only pods need sets m.noPods instead.
 func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool {
-	pods := !m.outpost && !m.noAgent
+	const podChecks = 4 // they come first
+	pods := m.runsPods()
 	ok := true
 	var remote time.Time // the coordinator's time, if it is known
-	for _, c := range []struct {
+	for i, c := range []struct {
 		name    string
 		applies bool
 		run     func(context.Context) *problem
@@ -125,16 +137,23 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 		}},
 		{"clock", true, func(context.Context) *problem { return checkClock(time.Now(), remote) }},
 	} {
-		if !c.applies || c.name == "images" && !ok { // it needs all that comes before it
+		if !c.applies || c.name == "images" && (!ok || m.noPods) { // it needs all that comes before it
 			continue
 		}
 		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 		p := c.run(ctx)
 		cancel()
-		if p != nil {
+		switch {
+		case p != nil && i < podChecks && m.podsOptional:
+			m.noPods = true
+			fmt.Fprintf(out, "WARNING %s: %s\n  remedy for pods: %s\n", c.name, p.cause, p.remedy)
+		case p != nil:
 			ok = false
 			fmt.Fprintf(out, "FAILED %s: %s\n  remedy: %s\n", c.name, p.cause, p.remedy)
-		} else if verbose {
+			if i < podChecks {
+				fmt.Fprintln(out, "  Only pods need this. If you want only checks, pass --no-pods.")
+			}
+		case verbose:
 			fmt.Fprintln(out, "ok", c.name)
 		}
 	}
@@ -147,16 +166,13 @@ func checkKernel(context.Context) *problem {
 	release := unix.ByteSliceToString(name.Release[:])
 	var major, minor int
 	if n, _ := fmt.Sscanf(release, "%d.%d", &major, &minor); n == 2 && major*1000+minor < minKernel {
-		return fails("install Linux 5.19 or later, or join with --outpost", "Linux %s is too old to run images", release)
+		return fails("install Linux 5.19 or later", "Linux %s is too old to run images", release)
 	}
 	return nil
 }
 
 func checkCgroups(context.Context) *problem {
-	remedy := "mount cgroup v2 at /sys/fs/cgroup, writable, and remove cgroup_disable= from the kernel's command line"
-	if os.Geteuid() != 0 {
-		remedy = "run this command as root, like the agent"
-	}
+	const remedy = "mount cgroup v2 at /sys/fs/cgroup, writable, and remove cgroup_disable= from the kernel's command line"
 	groups, err := cgroup.New(cgroup.Config{DataDir: fmt.Sprint("/doctor-", os.Getpid())}) // the path only names the group
 	if err != nil {
 		return fails(remedy, "%v", err)

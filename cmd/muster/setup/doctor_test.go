@@ -92,3 +92,19 @@ func TestFirewallRulesThatBlockMusterAreFound(t *testing.T) {
 		}
 	}
 }
+
+func TestANewMachineThatCannotRunPodsPassesWithoutThem(t *testing.T) {
+	// No machine can mount an image below a file. If another check for pods fails first, the result is the same.
+	const anyPort = "127.0.0.1:0"
+	settings := map[string]map[string]string{
+		agent: {"data-dir": "/dev/null", "gossip-listen": anyPort, "http-listen": anyPort, "guard-listen": anyPort},
+	}
+	for _, optional := range []bool{true, false} {
+		var out strings.Builder
+		m := &machine{settings: settings, podsOptional: optional}
+		want := map[bool]string{true: "WARNING", false: "pass --no-pods"}[optional]
+		if ok := m.report(t.Context(), &out, false); ok != optional || m.noPods != optional || !strings.Contains(out.String(), want) {
+			t.Errorf("podsOptional=%t: passed=%t, noPods=%t, want %q in:\n%s", optional, ok, m.noPods, want, &out)
+		}
+	}
+}

@@ -61,6 +61,8 @@ type machine struct {
 	join, token                   string
 	coordinator, outpost, noAgent bool
 	node, advertise               string
+	// noPods is the agent's setting no-pods. podsOptional lets the checks of the machine turn it on.
+	noPods, podsOptional bool
 	// known has the coordinators of a machine that has joined. "muster doctor" uses it if join is empty.
 	known      []string
 	skipDoctor bool
@@ -76,6 +78,11 @@ func (m *machine) addFlags(cmd *cobra.Command) {
 	f.BoolVar(&m.noAgent, "no-agent", false, "start only the coordinator")
 	f.BoolVar(&m.skipDoctor, "skip-doctor", false, `continue without the checks of "muster doctor"`)
 	f.DurationVar(&m.timeout, "timeout", 2*time.Minute, "time that each server may take to start")
+	m.addNoPodsFlag(cmd)
+}
+
+func (m *machine) addNoPodsFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&m.noPods, "no-pods", false, "the machine is a node for checks only")
 }
 
 func initCommand(env cli.Env) *cobra.Command {
@@ -83,6 +90,7 @@ func initCommand(env cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "init", Args: cobra.NoArgs, Short: "Make this machine the first of a new cluster",
 		Long: `Check this machine, and start a coordinator and an agent as systemd services. They also start after a reboot.
+If the machine can't run pods, its agent only probes the targets of checks.
 The command needs root and muster's package. Put further settings into /etc/muster first.`,
 		Example: "  muster init\n  muster init --advertise 10.0.0.1",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return m.setUp(cmd.Context()) },
@@ -96,6 +104,7 @@ func joinCommand(env cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "join HOST:PORT --token TOKEN", Args: cobra.ExactArgs(1), Short: "Add this machine to a cluster",
 		Long: `Check this machine, and start an agent as a systemd service. It also starts after a reboot.
+If the machine can't run pods, the agent only probes the targets of checks.
 "muster token create --print-join-command" prints the whole command. An outpost gets the labels of its token.
 The command needs root and muster's package. Put further settings into /etc/muster first.`,
 		Example: "  muster join 10.0.0.1:7700 --token TOKEN\n  muster join 10.0.0.1:7700 --coordinator --token TOKEN",
@@ -189,6 +198,7 @@ func (m *machine) setUp(ctx context.Context) error {
 	if err := m.refuseSecondCluster(); err != nil {
 		return err
 	}
+	m.podsOptional = !m.joined(agent) // a node of a cluster may have pods
 	if !m.skipDoctor && !m.report(ctx, m.env.Stderr, false) {
 		return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
 	}
@@ -272,11 +282,14 @@ func (m *machine) startAgent(ctx context.Context) (err error) {
 	if m.joined(agent) {
 		fmt.Fprintln(m.env.Stdout, "this machine has joined before: restarting its agent")
 	}
-	settings := map[string]any{"node": m.node, "join": join, "advertise": m.advertise, "outpost": m.outpost}
+	settings := map[string]any{"node": m.node, "join": join, "advertise": m.advertise, "outpost": m.outpost, "no-pods": m.noPods}
 	if err := m.start(ctx, agent, token, settings); err != nil {
 		return err
 	}
 	fmt.Fprintf(m.env.Stdout, "the agent is running as node %s\n", m.node)
+	if !m.outpost && !m.runsPods() {
+		fmt.Fprintln(m.env.Stdout, `This node runs checks, but no pods. To change that, see "Nodes without pods" in docs/operations.md.`)
+	}
 	return nil
 }
 

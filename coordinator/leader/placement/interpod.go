@@ -364,7 +364,7 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 // eligibleForSpread reports whether a topology spread constraint of p takes the node into account. Only Ready nodes are eligible.
 // Otherwise a lost zone would count as a zone with too few pods, and maxSkew would block failover to the other zones.
 func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
-	if !n.Ready {
+	if !n.Ready || n.NoPods {
 		return false
 	}
 	if c.NodeAffinityPolicy != spec.PolicyIgnore && !(selected(n.Labels, p.Selector) && p.accepts(n)) {

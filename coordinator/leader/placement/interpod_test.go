@@ -217,6 +217,10 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 			pod:   func(p *Pod) { p.Spread = spreadOver(zone) },
 			why:   "0/2 nodes fit: 1 at the pod limit, 1 beyond maxSkew of topologySpreadConstraints",
 		},
+		"a node without pods is no domain": {
+			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.NoPods = true })},
+			pod:   func(p *Pod) { p.Spread = spreadOver(zone) }, node: "a",
+		},
 		"within a larger skew": {
 			nodes: []Node{in("1", "a", app("web")), with(in("2", "b"), func(n *Node) { n.MaxPods = 0 })},
 			pod:   func(p *Pod) { p.Spread = spreadOver(zone, func(c *spec.SpreadConstraint) { c.MaxSkew = 2 }) }, node: "a",

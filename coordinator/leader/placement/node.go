@@ -84,6 +84,8 @@ func (n *node) filterStatic(p *Pod) reason {
 	switch {
 	case p.NodeName != "" && p.NodeName != n.Name:
 		return notNamed
+	case n.NoPods:
+		return noPods
 	case p.VolumeNode != "" && p.VolumeNode != n.Name:
 		return noVolume
 	case p.Shared && n.SharedID == "":

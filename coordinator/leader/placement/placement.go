@@ -65,6 +65,8 @@ type Node struct {
 	Ready bool
 	// Cordoned has the same effect as the taint spec.TaintUnschedulable.
 	Cordoned bool
+	// NoPods means that the node never accepts a pod.
+	NoPods bool
 	// CannotStart explains why the node cannot start any pod. It is normally empty.
 	CannotStart string
 	Taints      []spec.Taint

@@ -16,6 +16,7 @@ type reason int
 const (
 	fits reason = iota
 	notNamed
+	noPods
 	noVolume
 	noSharedDir
 	otherSharedDir
@@ -57,6 +58,7 @@ const (
 )
 
 var texts = [reasons]string{
+	noPods:               "only for checks (--no-pods)",
 	notReady:             "not ready",
 	shuttingDown:         "shutting down",
 	networkUnavailable:   "whose pod network is unavailable",
