@@ -61,45 +61,47 @@ type CheckPoint struct {
 
 // Uptime returns the share of the measured time since from that was not Down, and the time that was Down. The share is nil if nothing
 // was measured. The record must include the time up to now, like that of GetCheckHistory. Time before its KeptDays is left out.
+//
+// The daily counters are exact, but from can be inside a day. That part comes from the transitions. If those are incomplete, the time
+// Down comes from the outages, and the rest counts as evenly spread over the day.
 func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Duration) {
 	from = Later(from, r.CreateTime, now.Truncate(Day).Add(-(KeptDays-1)*Day))
+	since := func(total time.Duration, start, end time.Time) time.Duration {
+		return time.Duration(float64(total) * (float64(Overlap(start, end, from, now)) / float64(max(1, end.Sub(start)))))
+	}
 	measured := now.Sub(from)
+	var estimate, most time.Duration // of the first day
 	for _, day := range r.Days {
 		start := time.Unix(int64(day.Day)*int64(Day/time.Second), 0)
 		end := Earlier(start.Add(Day), now)
 		start = Later(start, r.CreateTime)
-		if !end.After(from) {
+		switch {
+		case !end.After(from):
 			continue
-		}
-		if start.Before(from) {
-			day = r.partOf(day, start, from, end, now)
+		case start.Before(from) && from.Before(r.TransitionsSince):
+			estimate, most = since(day.Down, start, end), min(day.Down, end.Sub(from))
+			day = CheckDay{NotMeasured: since(day.NotMeasured, start, end)}
+		case start.Before(from):
+			day = r.count(from, end)
 		}
 		measured -= day.NotMeasured
 		down += day.Down
 	}
+	if most > 0 && !from.Before(r.OutagesSince) {
+		estimate = -down
+		for _, outage := range r.Outages {
+			estimate += since(outage.Duration, outage.StartTime, cmp.Or(outage.EndTime, now))
+		}
+	}
+	down += max(0, min(estimate, most))
 	if measured <= 0 {
 		return nil, 0
 	}
 	return new(max(0, 1-down.Seconds()/measured.Seconds())), down
 }
 
-// partOf returns the part after from of a day's counters, which cover the time from start to end. If the record lacks transitions of that
-// time, it uses the outages. What those don't explain counts as evenly spread over the day.
-func (r *TargetRecord) partOf(day CheckDay, start, from, end, now time.Time) (part CheckDay) {
-	within := func(total time.Duration, first, last time.Time) time.Duration {
-		return time.Duration(float64(total) * (float64(Overlap(first, last, from, end)) / float64(max(1, last.Sub(first)))))
-	}
-	if from.Before(r.TransitionsSince) {
-		part.NotMeasured = within(day.NotMeasured, start, end)
-		if from.Before(r.OutagesSince) {
-			part.Down = within(day.Down, start, end)
-			return part
-		}
-		for _, outage := range r.Outages {
-			part.Down += within(outage.Duration, outage.StartTime, cmp.Or(outage.EndTime, now))
-		}
-		return part
-	}
+// count returns the counters of an interval, according to the transitions.
+func (r *TargetRecord) count(from, end time.Time) (part CheckDay) {
 	state := CheckTransition{Verdict: CheckUnknown}
 	for _, next := range append(slices.Clip(r.Transitions), CheckTransition{Time: end}) {
 		if length := Overlap(state.Time, next.Time, from, end); !state.Measured() {
