@@ -109,8 +109,11 @@ func (s *CronJobSpec) Timetable() func(t time.Time) time.Time {
 	if err != nil || zoneErr != nil {
 		return func(time.Time) time.Time { return time.Time{} }
 	}
-	if intervalSchedule.MatchString(s.Schedule) {
+	if strings.HasPrefix(s.Schedule, "@every") {
 		return func(t time.Time) time.Time { return schedule.Next(t.In(zone)) }
+	}
+	if intervalSchedule.MatchString(s.Schedule) {
+		return func(t time.Time) time.Time { return nextReading(schedule, t.Add(time.Second).In(zone)) }
 	}
 	offset := func(t time.Time) time.Duration {
 		_, east := t.In(zone).Zone()
@@ -131,9 +134,25 @@ func (s *CronJobSpec) Timetable() func(t time.Time) time.Time {
 	}
 }
 
+// nextReading returns the first time, from the second of t on, at which the clock of t's zone matches the schedule. It searches each
+// period between two changes of the clock on its own, because the library errs after a change that is not by one hour.
+func nextReading(schedule cron.Schedule, t time.Time) time.Time {
+	for {
+		next := schedule.Next(t.Add(-time.Second).In(time.FixedZone(t.Zone())))
+		_, change := t.ZoneBounds()
+		if !change.IsZero() && !change.After(t) { // ZoneBounds does this on the last day of a leap year
+			change = t.Add(time.Hour)
+		}
+		if change.IsZero() || next.Before(change) { // also if next is zero
+			return next.In(t.Location())
+		}
+		t = change
+	}
+}
+
 var (
 	// intervalSchedule matches the schedules whose minute or hour is not fixed.
-	intervalSchedule = regexp.MustCompile(`^@hourly|^@every|^\s*(\S+\s+)?\S*[*?]`)
+	intervalSchedule = regexp.MustCompile(`^@hourly|^\s*(\S+\s+)?\S*[*?]`)
 	// untilSeven matches the weekday 7, or a range that ends with it. The groups are the first day and the step.
 	untilSeven = regexp.MustCompile(`^(?:0?(\w+)-)?0?7(?:/(\d\d?))?$`)
 )

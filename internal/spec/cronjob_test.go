@@ -56,7 +56,11 @@ func TestAFixedTimeRunsOnceWhenTheClocksChange(t *testing.T) {
 
 func TestOtherSchedulesKeepKubernetesTimesWhenTheClocksChange(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		at := drawClockChange(t).Add(time.Duration(rapid.IntRange(-120, 120).Draw(t, "minutes")) * time.Minute)
+		change := drawClockChange(t)
+		if zone := change.Location().String(); zone == "Australia/Lord_Howe" || zone == "Pacific/Chatham" || zone == "Antarctica/Troll" {
+			t.Skip("the library errs if the clock does not change at a full hour, or not by one hour")
+		}
+		at := change.Add(time.Duration(rapid.IntRange(-120, 120).Draw(t, "minutes")) * time.Minute)
 		for _, schedule := range []string{"* * * * *", "*/20 2 * * *", " 30  * * * *", "0 */2 * * *", "5 ? * * *", "@hourly", "@every 90m"} {
 			plain, _ := cron.ParseStandard(schedule)
 			if got := (&CronJobSpec{Schedule: schedule, TimeZone: at.Location().String()}).Timetable()(at); !got.Equal(plain.Next(at)) {
@@ -64,6 +68,19 @@ func TestOtherSchedulesKeepKubernetesTimesWhenTheClocksChange(t *testing.T) {
 			}
 		}
 	})
+}
+
+// robfig/cron v3.0.1 alone checks the hour again only at the minute 0, which Lord Howe skips.
+func TestAnIntervalStaysInItsHour(t *testing.T) {
+	for _, c := range []struct{ zone, schedule, after, want string }{
+		{"Australia/Lord_Howe", "*/20 1 * * *", "2027-10-02 15:10:00", "2027-10-03 14:00:00"},
+		{"Australia/Lord_Howe", "*/20 5 * * *", "2027-10-02 14:00:00", "2027-10-02 18:00:00"},
+		{"Europe/Berlin", "*/20 5 1 7 *", "2040-12-31 12:00:00", "2041-07-01 03:00:00"},
+	} {
+		if got := (&CronJobSpec{Schedule: c.schedule, TimeZone: c.zone}).Timetable()(utc(c.after)); !got.Equal(utc(c.want)) {
+			t.Errorf("%+v: got %v", c, got.UTC())
+		}
+	}
 }
 
 // robfig/cron v3.0.1 limits weekdays to 6 (dow in its spec.go), but crontab(5) allows 7.

@@ -134,4 +134,18 @@ func (c *checker) noticeSchedule(s *NoticeSpec) {
 	if !s.StartTime.IsZero() || !s.EndTime.IsZero() {
 		c.add("spec.schedule", Forbidden, nil, "may not be set together with spec.startTime or spec.endTime")
 	}
+	if _, errs := SplitWarnings(c.errs); len(errs) == 0 && s.neverCloses() {
+		c.warn("spec.duration", "each window lasts until the next one opens, so the notice never ends")
+	}
+}
+
+// neverCloses reports whether the windows of a schedule have no gap. It looks at more than a month, which has all days and weekdays.
+func (s *NoticeSpec) neverCloses() bool {
+	notice := Notice{Spec: *s}
+	first := time.Date(2030, 1, 31, 0, 0, 0, 0, time.UTC)
+	status := notice.Status(first)
+	for status.Active && status.EndTime.Before(first.AddDate(0, 0, 32)) {
+		status = notice.Status(status.EndTime)
+	}
+	return status.Active
 }

@@ -1,0 +1,139 @@
+package spec
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/robfig/cron/v3"
+	"pgregory.net/rapid"
+)
+
+func utc(text string) time.Time {
+	t, err := time.Parse(time.DateTime, text)
+	if err != nil {
+		panic(err)
+	}
+	return t
+}
+
+// The reference watches the clock in steps of five minutes. A new leader calls Window at any of these times, and knows nothing else.
+func TestWindowIsAFunctionOfTheTimeWhenTheClocksChange(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		change := drawClockChange(t)
+		hour := (change.Hour() + rapid.IntRange(22, 28).Draw(t, "hour")) % 24
+		minute := rapid.SampledFrom([]string{"0", "15", "30", "55", "10,40", "*/20"}).Draw(t, "minute")
+		weekday := rapid.SampledFrom([]string{"*", fmt.Sprint(int(change.Weekday()))}).Draw(t, "weekday")
+		n := Notice{Spec: NoticeSpec{
+			Schedule: fmt.Sprintf("%s %d * * %s", minute, hour, weekday), TimeZone: change.Location().String(),
+			Duration: time.Duration(rapid.IntRange(1, 36).Draw(t, "length")) * 5 * time.Minute,
+		}}
+		plain, _ := cron.ParseStandard(n.Spec.Schedule)
+		clock := func(at time.Time) time.Time {
+			return time.Date(at.Year(), at.Month(), at.Day(), at.Hour(), at.Minute(), 0, 0, time.UTC)
+		}
+		const step = 5 * time.Minute
+		first := change.Add(-8 * time.Hour).Truncate(step)
+		awaited := plain.Next(clock(first))
+		var closes time.Time
+		var before NoticeStatus
+		for at := first.Add(step); at.Before(change.Add(10 * time.Hour)); at = at.Add(step) {
+			opens := !clock(at).Before(awaited)
+			if minute == "*/20" { // such a schedule follows each reading of the clock
+				opens = plain.Next(clock(at).Add(-time.Second)).Equal(clock(at))
+			}
+			if opens {
+				closes, awaited = at.Add(n.Spec.Duration), plain.Next(clock(at))
+			}
+			got := n.Status(at)
+			if at.Sub(first) > n.Spec.Duration+step {
+				announced := before.Active && at.Before(before.EndTime) || at.Equal(before.StartTime)
+				if want := at.Before(closes); got.Active != want || announced != want {
+					t.Fatalf("at %v: %+v, a step before: %+v; want active: %t", at, got, before, want)
+				}
+				if !before.Active && !got.StartTime.Equal(before.StartTime) {
+					t.Fatalf("at %v, the start moves from %v to %v", at, before.StartTime, got.StartTime)
+				}
+			}
+			before = got
+		}
+	})
+}
+
+func TestWindowIsTheOpenOrTheNextOne(t *testing.T) {
+	created, now := utc("2027-05-01 09:00:00"), utc("2027-05-01 10:00:00")
+	for name, c := range map[string]struct {
+		spec          NoticeSpec
+		resumed, want string
+	}{
+		"no end":      {want: "01 09:00 to never"},
+		"future":      {spec: NoticeSpec{StartTime: now.Add(time.Hour), EndTime: now.Add(2 * time.Hour)}, want: "01 11:00 to 01 12:00"},
+		"just ended":  {spec: NoticeSpec{EndTime: now}},
+		"just opened": {spec: NoticeSpec{Schedule: "0 10 * * *", Duration: time.Hour}, want: "01 10:00 to 01 11:00"},
+		"just closed": {spec: NoticeSpec{Schedule: "0 9 * * *", Duration: time.Hour}, want: "02 09:00 to 02 10:00"},
+		"adjacent":    {spec: NoticeSpec{Schedule: "0 10-12 * * *", Duration: time.Hour}, want: "01 10:00 to 01 13:00"},
+		"resumed":     {NoticeSpec{Schedule: "0 10 * * *", Duration: time.Hour}, "2027-05-01T10:00:00Z", "02 10:00 to 02 11:00"},
+		"no gap":      {spec: NoticeSpec{Schedule: "* * * * *", Duration: time.Minute}, want: "01 10:00 to 02 02:40"},
+		"never":       {spec: NoticeSpec{Schedule: "0 0 30 2 *", TimeZone: "America/Havana", Duration: time.Hour}},
+		"never often": {spec: NoticeSpec{Schedule: "* * 31 4 *", TimeZone: "Australia/Lord_Howe", Duration: time.Hour}},
+	} {
+		n := Notice{Meta{CreateTime: created, Annotations: map[string]string{AnnotationResumed: c.resumed}}, c.spec}
+		got := ""
+		if start, end, ok := n.Window(now); ok && end.IsZero() {
+			got = start.Format("02 15:04") + " to never"
+		} else if ok {
+			got = start.Format("02 15:04") + " to " + end.Format("02 15:04")
+		}
+		if got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestNoticeValidationNamesTheField(t *testing.T) {
+	at := utc("2027-05-01 10:00:00")
+	once := func(n *Notice, start, end time.Time) {
+		n.Spec = NoticeSpec{Selector: n.Spec.Selector, StartTime: start, EndTime: end}
+	}
+	for i, c := range []struct {
+		want string
+		edit func(*Notice)
+	}{
+		{"", func(*Notice) {}},
+		{"", func(n *Notice) { n.Spec.Schedule, n.Spec.Duration = "* * * * 1-6", time.Minute }},
+		{"", func(n *Notice) { n.Spec = NoticeSpec{Type: NoticeIncident, Selector: n.Spec.Selector} }},
+		{"", func(n *Notice) { once(n, time.Time{}, at) }},
+		{"spec.endTime", func(n *Notice) { once(n, at, time.Time{}) }},
+		{"spec.endTime", func(n *Notice) { once(n, at, at) }},
+		{"spec.type", func(n *Notice) { n.Spec.Type = "Outage" }},
+		{"spec.selector", func(n *Notice) { n.Spec.Selector = Selector{} }},
+		{"spec.message", func(n *Notice) { n.Spec.Message = strings.Repeat("x", 4097) }},
+		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "" }},
+		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "nightly" }},
+		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "@every 6h" }},
+		{"spec.schedule", func(n *Notice) { n.Spec.EndTime = at }},
+		{"spec.timeZone", func(n *Notice) { n.Spec.TimeZone = "Local" }},
+		{"spec.duration", func(n *Notice) { n.Spec.Duration = 59 * time.Second }},
+		{"spec.duration", func(n *Notice) { n.Spec.Duration = 169 * time.Hour }},
+		{"metadata.annotations[muster.dev/resumed-at]", func(n *Notice) { n.Annotations = map[string]string{AnnotationResumed: "now"} }},
+		{"warning spec.schedule", func(n *Notice) { n.Spec.Schedule = "0 0 30 2 *" }},
+		{"warning spec.duration", func(n *Notice) { n.Spec.Duration = 168 * time.Hour }},
+		{"warning spec.duration", func(n *Notice) { n.Spec.Schedule, n.Spec.Duration = "* * * * *", time.Minute }},
+	} {
+		n := &Notice{Meta{Name: "n"}, NoticeSpec{Schedule: "0 2 * * 0", Duration: time.Hour}}
+		n.Spec.Selector.Labels = map[string]string{"a": "b"}
+		c.edit(n)
+		DefaultNotice(n)
+		got := ""
+		for _, e := range ValidateNotice(n) {
+			if e.Warning {
+				got += "warning "
+			}
+			got += e.Path
+		}
+		if got != c.want {
+			t.Errorf("case %d: got %q, want %q", i, got, c.want)
+		}
+	}
+}
