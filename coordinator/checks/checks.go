@@ -3,7 +3,7 @@
 //
 // votes.go serves the agents' streams, outposts.go registers outposts, records.go writes to the store, watch.go informs watchers, and
 // metrics.go serves Prometheus. Package alert sends notifications. Attempts and votes stay in memory, so a steady cluster writes only the
-// frames of latencies (frames.go).
+// frames of latencies (frames.go). notices.go turns maintenance windows into pauses.
 package checks
 
 import (
@@ -42,7 +42,7 @@ type Deps struct {
 	Caller func(context.Context) (identity.Principal, error)
 	// Register stores the description of an outpost, and adds its labels.
 	Register func(ctx context.Context, node string, info *spec.NodeInfo) error
-	// Changed is called with the checks in which a target was removed or has a new verdict. It may call the methods of Checks.
+	// Changed is called with the checks in which a target was removed or may have a new verdict. It may call the methods of Checks.
 	Changed func(checks map[spec.ObjectName]bool)
 	// Returning reports whether a node renews its lease, and waits for its turn to open a session. It may be nil.
 	Returning func(node string) bool
@@ -70,8 +70,9 @@ type Checks struct {
 	frames   *backlog.Writer[int]
 	skipping atomic.Bool
 
-	mu    sync.Mutex
-	table *verdict.Table
+	mu       sync.Mutex
+	table    *verdict.Table
+	calendar calendar
 	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which one did, or zero.
 	gaps    []verdict.Gap
 	lastRun time.Time
@@ -169,7 +170,7 @@ func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Tim
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.noteGapLocked(now)
-	if stream == nil || c.staleNodes[stream.node] {
+	if stream == nil || c.staleNodes[stream.node] || c.calendar.due(now) { // a vote must not see the end of a pause that goes on
 		c.syncLocked(now)
 	}
 	f(c.table, now)
@@ -197,10 +198,10 @@ func (c *Checks) Serving(name spec.ObjectName) (serving map[netip.Addr]bool) {
 	return serving
 }
 
-// syncLocked passes the changes of nodes, checks and Secrets to the table.
+// syncLocked passes the changes of nodes, checks, Secrets and maintenance windows to the table.
 func (c *Checks) syncLocked(now time.Time) {
 	view := c.deps.Cache.View()
-	if last := c.synced[store.Checks]; last != nil && last.Revision() == view.Revision() && len(c.staleNodes) == 0 {
+	if last := c.synced[store.Checks]; last != nil && last.Revision() == view.Revision() && len(c.staleNodes) == 0 && !c.calendar.due(now) {
 		return
 	}
 	for name := range c.takeChanged(view, store.Nodes, store.NodeInfo, store.NodeStatus) {
@@ -218,6 +219,16 @@ func (c *Checks) syncLocked(now time.Time) {
 				if secrets[spec.ObjectName{Namespace: check.Namespace, Name: name}] {
 					checks[check.Key()] = true
 				}
+			}
+		}
+	}
+	if len(c.takeChanged(view, store.Notices)) > 0 || c.calendar.due(now) {
+		notices := c.calendar.update(view, now)
+		for check := range store.AllOf[*spec.Check](view, store.Checks) {
+			if slices.ContainsFunc(notices, func(n *spec.Notice) bool { return n.Selects(check) }) {
+				checks[check.Key()] = true
+				c.unreported[check.Key()] = true // its status may change without a transition
+				wake.Notify(c.transitioned)
 			}
 		}
 	}
@@ -284,6 +295,7 @@ func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time
 		c.table.RemoveCheck(name)
 		return
 	}
+	check = c.calendar.pause(check)
 	var secretRevisions []int64
 	for _, secret := range check.Spec.Probe.Secrets() {
 		_, revision, _ := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: name.Namespace, Name: secret})

@@ -68,10 +68,11 @@ func checkReason(c *checkProto) string {
 	if text != "" && len(c.GetSpec().GetTargets()) > 1 {
 		text += " (" + s.GetTarget() + ")"
 	}
-	until := (&spec.Check{Meta: spec.Meta{Annotations: c.GetMeta().GetAnnotations()}}).PausedUntil()
-	if left := time.Until(until); left > 0 {
+	if left := time.Until(s.GetPausedUntil().AsTime()); left > 0 {
 		pause := "Paused for " + display.Duration(left)
-		if reason := c.GetMeta().GetAnnotations()[spec.AnnotationPauseReason]; reason != "" {
+		if s.GetPausedBy() != "" {
+			pause += " (notice/" + s.GetPausedBy() + ")"
+		} else if reason := c.GetMeta().GetAnnotations()[spec.AnnotationPauseReason]; reason != "" {
 			pause += " (" + excerpt.Truncate(reason, spec.MaxCheckMessage) + ")"
 		}
 		return excerpt.OneLine(pause + ". " + text)

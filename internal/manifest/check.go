@@ -231,6 +231,6 @@ func EncodeCheck(c *spec.Check, s *spec.CheckStatus) JSON {
 	}, JSON{
 		"reason": s.Reason, "message": s.Message, "target": s.Target, "since": timestamp(s.Since), "uptime": s.Uptime,
 		"durationSeconds": s.Duration.Seconds(), "certificateExpiry": timestamp(s.CertificateExpiry), "failureRatio": s.FailureRatio,
-		"downtimeSeconds": downtime,
+		"downtimeSeconds": downtime, "pausedUntil": timestamp(s.PausedUntil), "pausedBy": s.PausedBy,
 	})})
 }

@@ -187,5 +187,20 @@ func (c *Check) WhyNoNode() string {
 // PausedUntil returns the time of AnnotationPauseUntil, or zero.
 func (c *Check) PausedUntil() time.Time { return c.annotatedTime(AnnotationPauseUntil) }
 
+// annotationPausedBy exists only in the results of WithPause. It is not a valid key, so users can't set it.
+const annotationPausedBy = "paused by"
+
+// WithPause returns a copy of the check with another end of its pause. notice names the cause, or is empty. The copy must not be stored.
+func (c *Check) WithPause(until time.Time, notice string) *Check {
+	paused := *c
+	paused.Annotations = map[string]string{annotationPausedBy: notice}
+	maps.Copy(paused.Annotations, c.Annotations)
+	paused.Annotations[AnnotationPauseUntil] = until.UTC().Format(time.RFC3339Nano)
+	return &paused
+}
+
+// PausedBy returns the notice that was passed to WithPause.
+func (c *Check) PausedBy() string { return c.Annotations[annotationPausedBy] }
+
 // Handler returns the handler of the check's targets, or "" if it has none.
 func (c *Check) Handler() CheckHandler { return HandlerOf(cmp.Or(c.Spec.Targets...)) }

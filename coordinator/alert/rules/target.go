@@ -76,9 +76,7 @@ const (
 )
 
 func isMuted(check *spec.Check, now time.Time) bool {
-	_, hasPause := check.Annotations[spec.AnnotationPauseUntil]
-	paused := hasPause && now.Before(check.PausedUntil())
-	return paused || check.Spec.NoAlert || check.Annotations[spec.AnnotationAlert] == "false"
+	return now.Before(check.PausedUntil()) || check.Spec.NoAlert || check.Annotations[spec.AnnotationAlert] == "false"
 }
 
 // ruleFor returns the rule for a target that is not Up, or has no passing vote.

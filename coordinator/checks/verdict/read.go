@@ -56,12 +56,16 @@ func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
 	state := target.current()
 	counted := spec.TargetRecord{CreateTime: target.record.CreateTime, Days: t.countDays(target.record.Days, state, now, 1)}
 	uptime, _ := counted.Uptime(startOf(dayOf(now)-uptimeDays+1), now)
-	return &spec.CheckTarget{
+	result := &spec.CheckTarget{
 		Check: id.Check, CheckUID: target.check.UID, Target: target.url,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.verdictSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
 		Uptime: uptime, Flapping: Flapping(&target.record, now), FailureRatio: target.failureRatio(),
 	}
+	if state.Paused {
+		result.PausedUntil, result.PausedBy = target.check.pausedUntil, target.check.PausedBy()
+	}
+	return result
 }
 
 // failureRatio returns the mean share of failures of the nodes that find the target flaky. It is 0 while the target is Up.
@@ -235,6 +239,7 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 			status.Downtime = &downtime
 		}
 		status.FailureRatio = max(status.FailureRatio, target.FailureRatio)
+		status.PausedUntil, status.PausedBy = target.PausedUntil, target.PausedBy
 		addVotes(&status, target.Votes)
 	}
 	status.Duration /= time.Duration(max(1, status.PassingVotes))

@@ -113,7 +113,9 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
 		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
 	}
-	if t.GetPaused() {
+	if t.GetPausedBy() != "" {
+		notes = append(notes, "The check is paused by notice/"+t.GetPausedBy()+", so it sends no alerts.")
+	} else if t.GetPaused() {
 		notes = append(notes, "The check is paused, so it sends no alerts.")
 	}
 	if t.GetFlapping() {

@@ -1,0 +1,88 @@
+package checks
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// window is the open or the next window of a Maintenance.
+type window struct {
+	notice *spec.Notice
+	spec.NoticeStatus
+}
+
+// nextChange returns when the window opens or closes.
+func (w window) nextChange() time.Time {
+	if w.Active {
+		return w.EndTime
+	}
+	return w.StartTime
+}
+
+// calendar caches the windows of all Maintenances. Schedules and selectors are evaluated only when a window or a check changes.
+type calendar struct {
+	// windows is sorted by the start.
+	windows []window
+	// The windows are valid from the time updated until expires, on the wall clock.
+	updated, expires time.Time
+}
+
+// due reports whether a window may have opened or closed since the last update.
+func (c *calendar) due(now time.Time) bool { return now.Before(c.updated) || !now.Before(c.expires) }
+
+// update reads the notices, and returns those whose window has changed.
+func (c *calendar) update(view *store.View, now time.Time) (changed []*spec.Notice) {
+	old := map[*spec.Notice]window{}
+	for _, w := range c.windows {
+		old[w.notice] = w
+	}
+	next := calendar{updated: now.Round(0), expires: now.AddDate(1, 0, 0)} // Notice.Window looks only five years ahead
+	for notice := range store.AllOf[*spec.Notice](view, store.Notices) {
+		w := old[notice]
+		if now.Before(c.updated) || !now.Before(w.nextChange()) {
+			w = window{notice, notice.Status(now)}
+		}
+		if notice.Spec.Type != spec.NoticeMaintenance || w.EndTime.IsZero() {
+			continue
+		}
+		if w != old[notice] {
+			changed = append(changed, notice)
+		}
+		delete(old, notice)
+		next.windows = append(next.windows, w)
+		if w.nextChange().Before(next.expires) {
+			next.expires = w.nextChange()
+		}
+	}
+	slices.SortFunc(next.windows, func(a, b window) int {
+		return cmp.Or(a.StartTime.Compare(b.StartTime), cmp.Compare(a.notice.Name, b.notice.Name))
+	})
+	*c = next
+	return slices.AppendSeq(changed, maps.Keys(old))
+}
+
+// pause returns the check with the pause that results from its own pause and from the windows. A window that follows without a gap
+// extends the pause.
+func (c *calendar) pause(check *spec.Check) *spec.Check {
+	until, by := check.PausedUntil(), ""
+	for _, w := range c.windows {
+		if !w.Active && w.StartTime.After(until) || !w.notice.Selects(check) {
+			continue
+		}
+		if w.Active {
+			by = cmp.Or(by, w.notice.Name)
+		}
+		if w.EndTime.After(until) {
+			until = w.EndTime
+		}
+	}
+	if until.IsZero() {
+		return check
+	}
+	return check.WithPause(until, by)
+}
