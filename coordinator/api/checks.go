@@ -56,15 +56,21 @@ func (a *API) keepsCheckSpec(object spec.Object) bool {
 
 // keepPause keeps a running pause when a manifest is applied. Only an update of a check that the client has read ends it.
 func keepPause(req kind.Request, old, object spec.Object, _ *kind.Response) {
-	m := object.ObjectMeta()
 	if was, _ := old.(*spec.Check); was != nil && req.AllowMissing && time.Now().Before(was.PausedUntil()) {
-		annotations := map[string]string{spec.AnnotationPauseUntil: was.Annotations[spec.AnnotationPauseUntil]}
-		if reason, ok := was.Annotations[spec.AnnotationPauseReason]; ok {
-			annotations[spec.AnnotationPauseReason] = reason
-		}
-		maps.Copy(annotations, m.Annotations)
-		m.Annotations = annotations
+		keepAnnotations(old, object, spec.AnnotationPauseUntil, spec.AnnotationPauseReason)
 	}
+}
+
+// keepAnnotations copies annotations from the old object, unless the new one sets them.
+func keepAnnotations(old, object spec.Object, keys ...string) {
+	annotations := map[string]string{}
+	for _, key := range keys {
+		if value, ok := old.ObjectMeta().Annotations[key]; ok {
+			annotations[key] = value
+		}
+	}
+	maps.Copy(annotations, object.ObjectMeta().Annotations)
+	object.ObjectMeta().Annotations = annotations
 }
 
 // warnOfLostHistory warns about an edit that deletes the history of targets; see verdict.Table.SetCheck.

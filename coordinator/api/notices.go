@@ -13,6 +13,11 @@ import (
 func (a *API) notices() *resource {
 	return &resource{
 		API: a, kind: kind.Notice, warn: a.noticeProblems, statusInMemory: true,
+		beforeWrite: func(req kind.Request, old, object spec.Object, _ *kind.Response) {
+			if old != nil && req.AllowMissing { // applying a schedule again must not reopen its window
+				keepAnnotations(old, object, spec.AnnotationResumed)
+			}
+		},
 		withStatus: func(v *store.View, object spec.Object) kind.Message {
 			n := object.(*spec.Notice)
 			status := n.Status(a.deps.Now())
@@ -47,6 +52,9 @@ func (a *API) noticeProblems(object spec.Object) (problems []spec.FieldError) {
 	}
 	if countSelected(v, n) == 0 {
 		problems = append(problems, spec.FieldError{Path: "spec.selector", Warning: true, Message: "selects no check yet"})
+	}
+	if end := n.Spec.EndTime; n.Spec.Type == spec.NoticeMaintenance && !end.IsZero() && end.Before(a.deps.Now()) {
+		problems = append(problems, spec.FieldError{Path: "spec.endTime", Warning: true, Message: "has passed; past uptime does not change"})
 	}
 	return problems
 }

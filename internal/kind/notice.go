@@ -18,7 +18,9 @@ type noticeProto = musterv1.Notice
 
 // Notice announces a maintenance or an incident for a set of checks.
 var Notice = declare(declaration[*spec.Notice, *noticeProto]{
-	Info:      Info{Name: "Notice", PluralName: "Notices", Namespaced: true, Family: "notices", Form: manifest.NoticeForm, Roles: defaultRoles},
+	Info: Info{
+		Name: "Notice", PluralName: "Notices", Namespaced: true, Family: "notices", Form: manifest.NoticeForm, Roles: defaultRoles,
+	},
 	toProto:   wire.NoticeToProto,
 	fromProto: wire.NoticeFromProto,
 	encode: func(pb *noticeProto) (manifest.JSON, error) {

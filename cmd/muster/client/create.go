@@ -10,7 +10,8 @@ import (
 )
 
 func createCommand(o *command.Options) *cobra.Command {
-	create := cli.Parent("create", "Create a check, or a Job from a CronJob", checks.CreateCommand(o), workloads.CreateJobCommand(o))
+	create := cli.Parent("create", "Create a check, a notice, or a Job from a CronJob",
+		checks.CreateCommand(o), checks.CreateNoticeCommand(o), workloads.CreateJobCommand(o))
 	// Users of kubectl try "create -f FILE" and other kinds.
 	create.Args = cobra.ArbitraryArgs
 	create.FParseErrWhitelist.UnknownFlags = true

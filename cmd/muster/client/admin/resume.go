@@ -17,14 +17,16 @@ import (
 
 func resumeCommand(o *command.Options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "resume [deployment/NAME… | check/NAME… | -l SELECTOR | --all]",
+		Use:   "resume [deployment/NAME… | check/NAME… | notice/NAME… | -l SELECTOR | --all]",
 		Short: "Resume frozen failover, deferred restarts or paused checks",
 		Long: `Without an argument, resume failover after it was frozen. "muster status" shows why it is frozen.
 
 With a Deployment, release the restarts that are deferred because too many of its pods fail liveness. The pods restart
 one at a time, each after the previous one is live or the restart window has passed.
 
-With checks, -l or --all, end the pauses of these checks.`,
+With checks, -l or --all, end the pauses of these checks.
+
+With a notice, end it now. If it has a schedule, only the open window ends.`,
 		Example: `  muster resume
   muster resume deployment/site
   muster resume check/shop`,

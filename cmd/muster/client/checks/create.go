@@ -131,7 +131,7 @@ func (r *createFlags) validate(o *command.Options) (err error) {
 	if err != nil {
 		return err
 	}
-	return printCreated(o, kind.Response{Object: check, Warnings: warnings}, func() string { return " (dry run)" })
+	return printCreated(o, kind.Check, kind.Response{Object: check, Warnings: warnings}, func() string { return " (dry run)" })
 }
 
 // send tries or creates the check in the cluster.
@@ -145,12 +145,14 @@ func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Cl
 	if err != nil {
 		return err
 	}
-	return printCreated(o, created, func() string { return ": " + verdictText(firstVerdict(ctx, c, created.Object.(*musterv1.Check))) })
+	return printCreated(o, kind.Check, created, func() string {
+		return ": " + verdictText(firstVerdict(ctx, c, created.Object.(*musterv1.Check)))
+	})
 }
 
-// printCreated prints the warnings about a new check. It then prints its manifest with -o, and otherwise a line that ends with the result.
-func printCreated(o *command.Options, created kind.Response, result func() string) error {
-	item := object.NewItem(kind.Check, created.Object)
+// printCreated prints the warnings about a new object. It then prints its manifest with -o, or else a line that ends with the result.
+func printCreated(o *command.Options, k *kind.Kind, created kind.Response, result func() string) error {
+	item := object.NewItem(k, created.Object)
 	for _, warning := range created.Warnings {
 		fmt.Fprintf(o.Env.Stderr, "%s: warning: %s\n", item.Ref(), warning)
 	}

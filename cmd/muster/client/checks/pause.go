@@ -42,7 +42,7 @@ func PauseCommand(o *command.Options) *cobra.Command {
 	return cmd
 }
 
-// AcceptResume makes "muster resume" end pauses if its arguments or flags select checks.
+// AcceptResume makes "muster resume" end pauses if its arguments or flags select checks or notices.
 func AcceptResume(o *command.Options, cmd *cobra.Command) {
 	var p pause
 	p.selectionFlags(cmd, o)
@@ -50,7 +50,7 @@ func AcceptResume(o *command.Options, cmd *cobra.Command) {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		names, _ := object.ParseNames(args) // resumeOthers reports the error
 		selects := p.all || o.AllNamespaces || cmd.Flags().Changed("selector") || len(args) == 0 && o.Namespace != ""
-		if selects || len(names) > 0 && names[0].Kind == kind.Check {
+		if selects || len(names) > 0 && p.accepts(names[0]) {
 			return p.run(cmd, o, args)
 		}
 		return resumeOthers(cmd, args)
@@ -61,6 +61,11 @@ func AcceptResume(o *command.Options, cmd *cobra.Command) {
 type pause struct {
 	until, reason string
 	all           bool
+}
+
+// accepts reports whether the change applies to an object's kind. A notice can only be resumed.
+func (p *pause) accepts(n object.Name) bool {
+	return n.Kind == kind.Check || n.Kind == kind.Notice && p.until == ""
 }
 
 func (p *pause) selectionFlags(cmd *cobra.Command, o *command.Options) {
@@ -74,7 +79,7 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 		args = []string{kind.Check.Plural()}
 	}
 	names, err := object.ParseNames(args)
-	if err != nil || slices.ContainsFunc(names, func(n object.Name) bool { return n.Kind != kind.Check }) {
+	if err != nil || slices.ContainsFunc(names, func(n object.Name) bool { return !p.accepts(n) }) {
 		return cli.Usagef(`%s: want check/NAME; for a Deployment, use "muster rollout %[1]s"`, cmd.Name())
 	}
 	if err := o.CheckSelection(cmd.Name(), names, p.all); err != nil {
@@ -103,9 +108,14 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 	})
 }
 
-// apply changes one check, and describes the result.
+// apply changes one check or notice, and describes the result.
 func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
+	if ref.Kind == kind.Notice {
+		return endNotice(ctx, c, ref)
+	}
+	var notice string
 	changed, err := object.EditIfChanged(ctx, c, ref, func(check *musterv1.Check) error {
+		notice = check.GetStatus().GetPausedBy()
 		annotations := map[string]string{}
 		maps.Copy(annotations, check.Meta.Annotations)
 		for key, value := range map[string]string{spec.AnnotationPauseUntil: p.until, spec.AnnotationPauseReason: p.reason} {
@@ -120,6 +130,8 @@ func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (do
 	switch {
 	case p.until != "":
 		return "paused until " + p.until, err
+	case notice != "":
+		return fmt.Sprintf(`is still paused by notice/%s; "muster resume notice/%[1]s" ends that`, notice), err
 	case changed:
 		return "resumed", err
 	}

@@ -146,6 +146,9 @@ func describe(ctx context.Context, c *object.Client, t object.Ref) (string, erro
 	case *musterv1.Check:
 		d.columns(i)
 		d.check(x)
+	case *musterv1.Notice:
+		d.columns(i)
+		d.settings(kind.Notice, x)
 	default:
 		d.columns(i)
 	}

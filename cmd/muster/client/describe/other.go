@@ -300,7 +300,12 @@ const diskPressure = "DiskPressure"
 // check writes each setting as it is in a manifest.
 func (d *description) check(c *musterv1.Check) {
 	d.line(0, "URLs", c.GetSpec().GetTargets()...)
-	document, _ := kind.Check.Encode(c) // a check of a newer build is shown without its settings
+	d.settings(kind.Check, c)
+}
+
+// settings writes the fields of an object's spec, except for the targets.
+func (d *description) settings(k *kind.Kind, m kind.Message) {
+	document, _ := k.Encode(m) // an object of a newer build is shown without its settings
 	settings, _ := manifest.Lookup(document, "spec").(manifest.JSON)
 	delete(settings, "targets")
 	d.head(0, "Settings")

@@ -1,0 +1,85 @@
+package checks
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// CreateNoticeCommand returns "muster create notice".
+func CreateNoticeCommand(o *command.Options) *cobra.Command {
+	var notice spec.Notice
+	var length time.Duration
+	s := &notice.Spec
+	cmd := &cobra.Command{
+		Use: "notice NAME -l SELECTOR --message TEXT", Args: cobra.ExactArgs(1), Short: "Announce a maintenance or an incident",
+		Long: `Create a notice that begins now. A Maintenance pauses the selected checks, and an Incident is only a text.
+"muster resume notice/NAME" ends it. For a later start or a schedule, apply a manifest.`,
+		Example: `  muster create notice upgrade -l team=shop --message 'Database upgrade' --for 90m
+  muster create notice payments -l team=shop --message 'Card payments fail' --type Incident --public`,
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			s.Selector, err = spec.ParseSelector(o.Selector)
+			switch {
+			case err != nil:
+				return cli.Usagef("-l: %v", err)
+			case s.Selector.Empty():
+				return cli.Usagef("-l: want a selector for the checks, such as team=shop")
+			case s.Type != spec.NoticeMaintenance && s.Type != spec.NoticeIncident:
+				return cli.Usagef("--type must be Maintenance or Incident")
+			case length >= time.Second:
+				s.EndTime = time.Now().Add(length).Truncate(time.Second)
+			case s.Type == spec.NoticeMaintenance || cmd.Flags().Changed("for"):
+				return cli.Usagef("--for: want the length of the notice, such as 2h")
+			}
+			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
+				notice.Name, notice.Namespace = args[0], o.Namespace
+				created, err := kind.Notice.Call(ctx, c, kind.Create, kind.Request{Object: kind.Notice.ToProto(&notice)})
+				if err != nil {
+					return err
+				}
+				return printCreated(o, kind.Notice, created, func() string { return "" })
+			})
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&s.Message, "message", "", "plain `text` of at most 4 KiB")
+	f.StringVar((*string)(&s.Type), "type", string(spec.NoticeMaintenance), "Maintenance or Incident")
+	f.BoolVar(&s.Public, "public", false, "also show the notice on the public page")
+	cli.DurationFlag(f, &length, "for", "`duration` of the notice, such as 2h or 1d (required for a Maintenance)")
+	o.SelectorFlag(cmd)
+	o.OutputFlag(cmd, "json", "yaml")
+	o.ConfigFlags(cmd)
+	o.NamespaceFlag(cmd)
+	return cmd
+}
+
+// endNotice closes the open window of a notice, and describes the result. The later windows of a schedule remain.
+func endNotice(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
+	_, err = object.EditIfChanged(ctx, c, ref, func(notice *musterv1.Notice) error {
+		switch {
+		case !notice.GetStatus().GetActive():
+			done = "is not active"
+		case notice.Spec.Schedule == "":
+			notice.Spec.EndTime = timestamppb.Now()
+			done = "ended"
+		default:
+			annotations := map[string]string{}
+			maps.Copy(annotations, notice.Meta.Annotations)
+			annotations[spec.AnnotationResumed] = time.Now().UTC().Format(time.RFC3339)
+			notice.Meta.Annotations = annotations
+			done = "ended until its next window"
+		}
+		return nil
+	})
+	return done, err
+}

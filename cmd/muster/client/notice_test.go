@@ -1,0 +1,71 @@
+package client
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func noticeManifest(name, fields string) string {
+	return "---\n{apiVersion: muster.dev/v1, kind: Notice, metadata: {name: " + name + "}, " +
+		"spec: {selector: {matchLabels: {team: shop}}, " + fields + "}}\n"
+}
+
+func TestNoticePausesChecksUntilItIsResumed(t *testing.T) {
+	t.Parallel()
+	s, url, _ := checkShell(t)
+	s.shows("create notice work -l team=shop --message Upgrade --for 1d", `(?s)^notice/work created\n.*selects no check.*exit 0`)
+	s.ok("create", "check", "a", url, "--label", "team=shop", "-o", "json")
+	s.shows("get notices", `^NAME +TYPE +ACTIVE +NEXT +CHECKS +MESSAGE\nwork +Maintenance +true +ends in \S+ +1 +Upgrade\n`)
+	s.shows("get checks", `a .*Paused for \S+ \(notice/work\)`)
+	s.shows("get check a -o yaml", `pausedBy: work\n +pausedUntil: `)
+	s.shows("why check/a", `paused by notice/work`)
+	s.shows("describe notice work", `(?s)Active: +true.*endTime`)
+	s.shows("resume check/a", `^check/a is still paused by notice/work; .*\nexit 0`)
+	s.shows("pause notice/work --for 1h", `(?s)want check/NAME.*exit 2`)
+	s.shows("resume notice/work", `^notice/work ended\nexit 0`)
+	s.shows("resume notice/work check/a", `^notice/work is not active\ncheck/a is not paused\nexit 0`)
+
+	s.shows("create notice cards -l team --message Cards --type Incident --public", `^notice/cards created\nexit 0`)
+	s.shows("get notices", `cards +Incident +true +<none> +1 +Cards\nwork +Maintenance +false +<none>`)
+	s.shows("resume check/a notice/cards", `^check/a is not paused\nnotice/cards ended\nexit 0`)
+
+	for flags, want := range map[string]string{
+		"--for 1h": "-l", "-l a=b=c --for 1h": "-l", "-l a": "--for", "-l a --type Incident --for 0s": "--for", "-l a --type x": "--type",
+	} {
+		s.shows("create notice bad "+flags, `(?s)`+want+`\b.*exit 2`)
+	}
+}
+
+func TestResumeClosesOnlyTheOpenWindowOfASchedule(t *testing.T) {
+	t.Parallel()
+	s, url, _ := checkShell(t)
+	s.ok("create", "check", "a", url, "--label", "team=shop", "-o", "json")
+	manifest := noticeManifest("night", `duration: 3h, schedule: "`+time.Now().UTC().Add(-time.Hour).Format("4 15")+` * * *"`)
+	s.runWith(manifest, "apply", "-f", "-")
+	s.shows("get checks", `notice/night`)
+	s.shows("resume notice/night", `^notice/night ended until its next window\nexit 0`)
+	if a := s.runWith(manifest, "apply", "-f", "-"); a.stdout != "notice/night unchanged\n" {
+		t.Errorf("apply has opened the window again: %+v", a)
+	}
+	s.shows("get notices", `night +Maintenance +false +starts in 22h`)
+	s.shows("resume check/a", `is not paused`)
+}
+
+func TestNamespaceHasALimitOfNotices(t *testing.T) {
+	t.Parallel()
+	s, _, _ := checkShell(t)
+	var all strings.Builder
+	for i := range spec.MaxNotices {
+		all.WriteString(noticeManifest(fmt.Sprint("n", i), "endTime: 2020-01-01T00:00:00+01:00"))
+	}
+	if a := s.runWith(all.String(), "apply", "-f", "-"); a.status != 0 || !strings.Contains(a.stderr, "spec.endTime: has passed") {
+		t.Fatalf("status %d: %.500s", a.status, a.stderr)
+	}
+	s.shows("create notice more -l a --for 1h", `(?s)at most 200 notices.*exit 1`)
+	s.shows("create notice more -l a --for 1h -n other", `(?s)created.*exit 0`)
+	s.shows("label notice/n1 a=b", `exit 0`)
+}
