@@ -170,7 +170,7 @@ func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Tim
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.noteGapLocked(now)
-	if stream == nil || c.staleNodes[stream.node] || c.calendar.due(now) { // a vote must not see the end of a pause that goes on
+	if stream == nil || c.staleNodes[stream.node] || c.calendar.due(now) { // a vote may arrive before the next tick
 		c.syncLocked(now)
 	}
 	f(c.table, now)

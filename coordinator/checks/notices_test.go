@@ -181,3 +181,18 @@ func TestCalendarIsDueOnlyWhenAWindowChangesOrTheClockIsSetBack(t *testing.T) {
 		}
 	})
 }
+
+func TestVoteSeesAWindowThatOpensBetweenTwoTicks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1")
+		f.apply(inTeam)
+		opens := time.Now().Add(time.Minute + time.Second/2)
+		f.announce("work", spec.NoticeSpec{StartTime: opens, EndTime: opens.Add(time.Hour)})
+		f.sleep(time.Until(opens))
+		f.doFor(&stream{node: "n1"}, func(table *verdict.Table, now time.Time) {
+			if !table.Targets(shop, now)[0].Paused {
+				t.Error("the check is not paused")
+			}
+		})
+	})
+}

@@ -25,7 +25,7 @@ func ValidateCheck(check *Check) []FieldError {
 	c := checkChecker{&checker{}}
 	s := &check.Spec
 	c.meta(&check.Meta, true)
-	c.timeAnnotation(&check.Meta, AnnotationPauseUntil)
+	validateTimeAnnotation(c.checker, &check.Meta, AnnotationPauseUntil)
 	c.timing(s)
 	c.between("spec.from.nodes", int64(s.From.Nodes), 1, MaxCheckNodes)
 	c.between("spec.from.quorum", int64(s.From.Quorum), 0, int64(max(1, s.From.Nodes)))

@@ -220,7 +220,7 @@ func ValidateCronJob(j *CronJob, opts Options) []FieldError {
 	c.jobSpec("spec.jobTemplate.spec", &j.Meta, j.Name+"-30000000", &s.JobTemplate.Spec)
 	c.labels("spec.jobTemplate.metadata.labels", s.JobTemplate.Labels)
 	c.annotations("spec.jobTemplate.metadata.annotations", s.JobTemplate.Annotations)
-	c.schedule(s, "no Job will run")
+	validateSchedule(c.checker, s, "no Job will run")
 	c.oneOf("spec.concurrencyPolicy", string(s.ConcurrencyPolicy),
 		string(AllowConcurrent), string(ForbidConcurrent), string(ReplaceConcurrent))
 	c.optionalSeconds("spec.startingDeadlineSeconds", s.StartingDeadline)
@@ -242,8 +242,8 @@ func ValidateCronJob(j *CronJob, opts Options) []FieldError {
 	return c.errs
 }
 
-// schedule validates a schedule and its time zone. never is the consequence of a date that does not exist.
-func (c *checker) schedule(s *CronJobSpec, never string) {
+// validateSchedule validates a schedule and its time zone. never is the consequence of a date that does not exist.
+func validateSchedule(c *checker, s *CronJobSpec, never string) {
 	if schedule, err := s.parse(); s.Schedule == "" {
 		c.add("spec.schedule", Required, nil, "")
 	} else if err != nil {

@@ -101,7 +101,7 @@ func ValidateNotice(n *Notice) []FieldError {
 	c := &checker{}
 	s := &n.Spec
 	c.meta(&n.Meta, true)
-	c.timeAnnotation(&n.Meta, AnnotationResumed)
+	validateTimeAnnotation(c, &n.Meta, AnnotationResumed)
 	c.oneOf("spec.type", string(s.Type), string(NoticeIncident), string(NoticeMaintenance))
 	c.selector("spec.selector", &s.Selector)
 	if s.Selector.Empty() {
@@ -112,7 +112,7 @@ func ValidateNotice(n *Notice) []FieldError {
 	}
 	switch {
 	case s.Schedule != "":
-		c.noticeSchedule(s)
+		validateNoticeSchedule(c, s)
 	case s.Duration != 0 || s.TimeZone != "":
 		c.add("spec.schedule", Required, nil, "spec.duration and spec.timeZone apply only to a schedule")
 	case s.EndTime.IsZero() && s.Type == NoticeMaintenance:
@@ -123,8 +123,8 @@ func ValidateNotice(n *Notice) []FieldError {
 	return c.errs
 }
 
-func (c *checker) noticeSchedule(s *NoticeSpec) {
-	c.schedule(s.cron(), "no window will open")
+func validateNoticeSchedule(c *checker, s *NoticeSpec) {
+	validateSchedule(c, s.cron(), "no window will open")
 	if strings.HasPrefix(s.Schedule, "@every") {
 		c.add("spec.schedule", Invalid, s.Schedule, `must have fixed times, such as "0 */6 * * *"`)
 	}

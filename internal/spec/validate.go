@@ -335,7 +335,7 @@ func (m *Meta) annotatedTime(key string) (t time.Time) {
 	return t
 }
 
-func (c *checker) timeAnnotation(m *Meta, key string) {
+func validateTimeAnnotation(c *checker, m *Meta, key string) {
 	if text, ok := m.Annotations[key]; ok && m.annotatedTime(key).IsZero() {
 		c.add("metadata.annotations["+key+"]", Invalid, text, "must be a time such as 2006-01-02T15:04:05Z")
 	}
