@@ -50,8 +50,8 @@ func (t *Table) newPool(check *spec.Check) *pool {
 		}
 		eligible.nodes = append(eligible.nodes, node)
 		if !node.available {
-			since := earlier(node.unready, cmp.Or(node.UnreadySince, node.unready))
-			eligible.lost[node.zone] = later(eligible.lost[node.zone], since)
+			since := spec.Earlier(node.unready, cmp.Or(node.UnreadySince, node.unready))
+			eligible.lost[node.zone] = spec.Later(eligible.lost[node.zone], since)
 		}
 		if node.moved {
 			eligible.moved = append(eligible.moved, node)

@@ -50,7 +50,7 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 		if vote.node.zone != first.node.zone {
 			return true
 		}
-		since = earlier(since, vote.since)
+		since = spec.Earlier(since, vote.since)
 	}
 	return !t.otherZoneCounts(first.node.zone, since)
 }
@@ -61,10 +61,10 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
 	// An edit or a restart may have replaced the votes that failed first.
 	if t.current().Verdict == spec.CheckUnknown && t.lastKnown() != spec.CheckUnknown {
-		since = earlier(since, t.verdictSince().Add(-2*Grace))
+		since = spec.Earlier(since, t.verdictSince().Add(-2*Grace))
 	}
 	if t.undecided.running {
-		since = earlier(since, t.undecided.lastRun.Add(-t.undecided.total))
+		since = spec.Earlier(since, t.undecided.lastRun.Add(-t.undecided.total))
 	}
 	for other, lost := range t.check.pool.lost {
 		lostTogether := since.Sub(lost) < t.check.voteLifetime()

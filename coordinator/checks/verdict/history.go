@@ -84,7 +84,7 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 	if verdict == spec.CheckDown && up(was.Verdict) && paused == was.Paused {
 		next.Time = target.outageStart(now)
 	}
-	next.Time = later(next.Time, was.Time)
+	next.Time = spec.Later(next.Time, was.Time)
 	if verdict != spec.CheckUp || len(record.Transitions) > 0 && was.Verdict != verdict { // most targets stay Up, so this saves much memory
 		next.Votes = target.nodeVotes(now)
 	}
@@ -107,7 +107,7 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 func dropTransitions(record *spec.TargetRecord) {
 	all := record.Transitions
 	drop := func(i, count int) {
-		record.TransitionsSince = later(record.TransitionsSince, all[i+1].Time)
+		record.TransitionsSince = spec.Later(record.TransitionsSince, all[i+1].Time)
 		record.Transitions = slices.Delete(all, i, i+count)
 	}
 	for i := 1; i < len(all)-recentTransitions; i++ {
@@ -179,12 +179,12 @@ func (t *Table) rewind(target *targetState, now time.Time) {
 	for i := range record.Transitions {
 		transition := &record.Transitions[i]
 		if transition.Time.After(now) {
-			transition.Time = later(previous, transition.Time.Add(offset))
+			transition.Time = spec.Later(previous, transition.Time.Add(offset))
 		}
 		previous = transition.Time
 	}
-	record.TransitionsSince = earlier(record.TransitionsSince, now)
-	record.OutagesSince = earlier(record.OutagesSince, now)
+	record.TransitionsSince = spec.Earlier(record.TransitionsSince, now)
+	record.OutagesSince = spec.Earlier(record.OutagesSince, now)
 	record.Outages = slices.Clone(record.Outages)
 	for i := range record.Outages {
 		if outage := &record.Outages[i]; outage.EndTime.After(now) {
@@ -221,7 +221,7 @@ func (t *targetState) outageStart(now time.Time) time.Time {
 	for _, vote := range t.votes {
 		failedByThen := func(other *voteState) bool { return other.fails() && !other.since.After(vote.since) }
 		if vote.fails() && t.suffices(failedByThen) {
-			start = earlier(start, vote.since)
+			start = spec.Earlier(start, vote.since)
 		}
 	}
 	return start
@@ -232,7 +232,7 @@ func (t *Table) countDays(days []spec.CheckDay, state spec.CheckTransition, end 
 	first := dayOf(end) - spec.KeptDays + 1
 	days = slices.Clone(days)
 	for date := max(first, dayOf(state.Time)); date <= dayOf(end); date++ {
-		down, notMeasured := measure(t.gaps, state, later(state.Time, startOf(date)), earlier(end, startOf(date+1)))
+		down, notMeasured := measure(t.gaps, state, spec.Later(state.Time, startOf(date)), spec.Earlier(end, startOf(date+1)))
 		if down == 0 && notMeasured == 0 {
 			continue
 		}
@@ -265,9 +265,6 @@ func measure(gaps []Gap, state spec.CheckTransition, from, to time.Time) (down, 
 
 func dayOf(t time.Time) int32      { return int32(t.Unix() / int64(spec.Day/time.Second)) }
 func startOf(date int32) time.Time { return time.Unix(int64(date)*int64(spec.Day/time.Second), 0) }
-
-func earlier(a, b time.Time) time.Time { return slices.MinFunc([]time.Time{a, b}, time.Time.Compare) }
-func later(a, b time.Time) time.Time   { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }
 
 // recentAttempt is a past attempt in 24 bytes.
 type recentAttempt struct {

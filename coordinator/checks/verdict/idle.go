@@ -21,7 +21,7 @@ func (t *Table) updateActive(target *targetState) {
 	if idle {
 		check := target.check
 		for _, vote := range target.votes {
-			check.idleUntil = earlier(check.idleUntil, vote.counted.Time.Add(check.voteLifetime()))
+			check.idleUntil = spec.Earlier(check.idleUntil, vote.counted.Time.Add(check.voteLifetime()))
 		}
 	}
 }

@@ -174,7 +174,9 @@ func TestUptimeOfAnyRangeAgreesWithTheStates(t *testing.T) {
 		from := w.now.Add(-time.Duration(since) * time.Minute)
 		history := w.history()
 		share, gotDown := history.Uptime(from, w.now)
-		inOutage := func(o spec.Outage) bool { return o.StartTime.Before(from) && (o.EndTime.IsZero() || o.EndTime.After(from)) }
+		inOutage := func(o spec.Outage) bool {
+			return o.StartTime.Before(from) && (o.EndTime.IsZero() || o.EndTime.After(from))
+		}
 		switch {
 		case !from.Before(history.TransitionsSince):
 			if gotDown != down || (share == nil) != (measured == 0) || share != nil && math.Abs(1-*share-float64(down)/float64(measured)) > 1e-9 {

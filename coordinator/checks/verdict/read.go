@@ -223,7 +223,7 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 			oldest = target.Since
 		}
 		if target.Verdict == status.Verdict {
-			status.Since = later(status.Since, target.Since)
+			status.Since = spec.Later(status.Since, target.Since)
 			if !target.Since.After(oldest) {
 				status.Reason, status.Message, status.Target = target.Reason, target.Message, target.Target
 				oldest = target.Since
@@ -257,7 +257,7 @@ func addVotes(status *spec.CheckStatus, votes []spec.NodeVote) {
 			status.Duration += vote.Cause.Duration
 		}
 		if expiry := vote.Cause.CertificateExpiry; !expiry.IsZero() {
-			status.CertificateExpiry = earlier(cmp.Or(status.CertificateExpiry, expiry), expiry)
+			status.CertificateExpiry = spec.Earlier(cmp.Or(status.CertificateExpiry, expiry), expiry)
 		}
 	}
 }

@@ -134,7 +134,7 @@ func (s *simulation) checkVerdicts() {
 				s.t.Fatalf("%s became Down, but only %d nodes have failed at it", url, witnesses)
 			}
 		}
-		if since, dead := s.dead[url]; dead && s.now.Sub(later(since, s.disturbed)) == downWithin {
+		if since, dead := s.dead[url]; dead && s.now.Sub(spec.Later(since, s.disturbed)) == downWithin {
 			s.downs++
 			if !down {
 				s.t.Fatalf("%s has been dead for %v, but is %+v", url, s.now.Sub(since), s.target("web", i))

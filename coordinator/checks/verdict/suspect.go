@@ -57,7 +57,7 @@ func (v *voteState) contradictedBy(other *voteState) bool {
 	if !other.passes() || v.cause == nil {
 		return false
 	}
-	return !other.cause.Time.Before(v.since) && !v.cause.Time.Before(later(other.since, other.node.Connected))
+	return !other.cause.Time.Before(v.since) && !v.cause.Time.Before(spec.Later(other.since, other.node.Connected))
 }
 
 // judgeNodes decides which nodes are suspect, and resets their counts. It cancels outages last, so the order of the nodes has no effect.

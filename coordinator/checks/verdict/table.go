@@ -308,7 +308,7 @@ func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (Tar
 	wasErrored, wasFailing := vote.errored(), vote.reportsFailure()
 	probe := &target.check.Spec.Probe
 	if vote.node.Outpost {
-		report.Since = later(report.Since, vote.earliestSince(report.Vote, probe, now))
+		report.Since = spec.Later(report.Since, vote.earliestSince(report.Vote, probe, now))
 	}
 	vote.apply(report, len(target.votes))
 	if vote.measures(report) && t.Series.Add(&target.record, report.Attempt, now) && len(target.record.Transitions) > 0 {
@@ -343,7 +343,7 @@ func (v *voteState) spendTrigger(period time.Duration, now time.Time) bool {
 	if v.node.Outpost && v.triggersPaid.Sub(now) > period {
 		return false
 	}
-	v.triggersPaid = later(v.triggersPaid, now).Add(period / 2)
+	v.triggersPaid = spec.Later(v.triggersPaid, now).Add(period / 2)
 	return true
 }
 
