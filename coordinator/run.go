@@ -390,7 +390,11 @@ func (r *run) awaitShutdown(ctx context.Context) error {
 	case <-r.work.Done():
 	case <-ctx.Done():
 		extended := 0
-		if t := r.term.Load(); t != nil && !t.handOverForShutdown() {
+		t := r.term.Load()
+		if t != nil {
+			t.checks.Save(r.work)
+		}
+		if t != nil && !t.handOverForShutdown() {
 			extending, cancel := context.WithTimeout(r.work, extendTimeout)
 			extended = t.leases.ExtendForShutdown(extending)
 			cancel()

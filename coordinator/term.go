@@ -92,12 +92,15 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	t.gossip.Rejoin() // a partition may have preceded this term
 	t.buildFollowers()
 	g, ctx := errgroup.WithContext(ctx)
-	spawn(ctx, g, t.followers.Run, func(ctx context.Context) error {
-		elected.End(awaitChange(ctx))
-		return nil
-	})
+	spawn(ctx, g, t.followers.Run)
 	t.buildTables()
 	t.buildChecks()
+	g.Go(func() error {
+		cause := awaitChange(ctx)
+		t.checks.Save(ctx)
+		elected.End(cause)
+		return nil
+	})
 	t.buildLeader()
 	t.buildSessions()
 	t.buildAlerter()

@@ -127,7 +127,7 @@ func New(deps Deps) *Checks {
 // Run keeps the assignments and verdicts current, and stores their changes. It returns when ctx ends.
 func (c *Checks) Run(ctx context.Context) error {
 	var workers sync.WaitGroup
-	for _, work := range []func(context.Context){c.writeRecords, c.writeFrames, c.judgeOutposts, c.reportChanges} {
+	for _, work := range []func(context.Context){c.writeRecords, c.frames.Run, c.judgeOutposts, c.reportChanges} {
 		workers.Go(func() { work(ctx) })
 	}
 	tick := time.Tick(time.Second)

@@ -13,6 +13,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
+// saveTimeout limits how long Save delays a hand-over.
+const saveTimeout = time.Second
+
 func frameKey(index int) store.Key {
 	return store.Key{Family: store.CheckSeries, Name: strconv.Itoa(index)}
 }
@@ -46,14 +49,14 @@ func (c *Checks) loadFrames() {
 	}, c.frames.MarkLocked)
 }
 
-// writeFrames stores the frames until ctx ends, and then the unfinished one.
-func (c *Checks) writeFrames(ctx context.Context) {
-	writing, stop := context.WithCancel(context.WithoutCancel(ctx))
-	context.AfterFunc(ctx, func() {
-		defer stop()
-		c.Do(func(table *verdict.Table, now time.Time) { table.Series.Flush(now) })
-	})
-	c.frames.Run(writing)
+// Save stores what is only in memory: the waiting records and the unfinished frame. Call it before a planned end of the term, because
+// the store refuses later writes. It takes at most saveTimeout.
+func (c *Checks) Save(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
+	defer cancel()
+	c.Do(func(table *verdict.Table, now time.Time) { table.Series.Flush(now) })
+	c.frames.Flush(ctx)
+	c.backlog.Flush(ctx)
 }
 
 // HistoryStatus returns the number of targets beyond the limit of series, and a warning if frames are not being stored.

@@ -25,6 +25,7 @@ func TestAnOrderlyStopAndAnEditWithoutALeaderLoseNoLatency(t *testing.T) {
 		f.apply()
 		f.sleep(5*time.Minute + 10*time.Second)
 		want := f.points(shopURL)
+		f.Save(t.Context())
 		f.stop()
 		f.put(shopKey, newCheck(func(c *spec.Check) { c.Spec.Targets = []string{edited} }))
 		f.startCoordinator()

@@ -161,3 +161,25 @@ scrape_configs:
 		t.Errorf("the time without a leader has %+v", got)
 	}
 }
+
+func TestALeaderThatHandsOverStoresItsUnfinishedStep(t *testing.T) {
+	g := startLocalGroup(t)
+	g.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
+	g.StartAgent("prober")
+	g.Apply(checkManifest("shop", "periodSeconds: 1,", "tcp://127.0.0.1:1"))
+	leader := g.growToThree()
+	attempts := func() (total int) {
+		for _, point := range g.series(time.Time{}, time.Now()) {
+			total += point.Attempts
+		}
+		return total
+	}
+	g.await("the check has attempts", func() bool { return attempts() > 3 })
+	g.terminate("prober")
+	want := attempts()
+	g.terminate(coordinatorName(leader))
+	g.awaitLeader(slices.Delete([]int{0, 1, 2}, leader, leader+1)...)
+	if got := attempts(); got < want*9/10 {
+		t.Errorf("got %d attempts, want %d", got, want)
+	}
+}
