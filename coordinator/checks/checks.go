@@ -224,6 +224,9 @@ func (c *Checks) syncLocked(now time.Time) {
 	}
 	if len(c.takeChanged(view, store.Notices)) > 0 || c.calendar.due(now) {
 		notices := c.calendar.update(view, now)
+		for _, notice := range notices { // its status has changed
+			c.deps.Cache.Touch(store.Notices, slices.Values([]spec.ObjectName{notice.Key()}))
+		}
 		for check := range store.AllOf[*spec.Check](view, store.Checks) {
 			if slices.ContainsFunc(notices, func(n *spec.Notice) bool { return n.Selects(check) }) {
 				checks[check.Key()] = true

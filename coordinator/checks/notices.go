@@ -10,13 +10,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// window is the open or the next window of a Maintenance.
+// window is the open or the next window of a notice.
 type window struct {
 	notice *spec.Notice
 	spec.NoticeStatus
 }
 
-// nextChange returns when the window opens or closes.
+// nextChange returns when the window opens or closes, or zero if it stays open.
 func (w window) nextChange() time.Time {
 	if w.Active {
 		return w.EndTime
@@ -24,7 +24,7 @@ func (w window) nextChange() time.Time {
 	return w.StartTime
 }
 
-// calendar caches the windows of all Maintenances. Schedules and selectors are evaluated only when a window or a check changes.
+// calendar caches the windows of all notices. Schedules and selectors are evaluated only when a window or a check changes.
 type calendar struct {
 	// windows is sorted by the start.
 	windows []window
@@ -47,7 +47,7 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*spec.Noti
 		if now.Before(c.updated) || !now.Before(w.nextChange()) {
 			w = window{notice, notice.Status(now)}
 		}
-		if notice.Spec.Type != spec.NoticeMaintenance || w.EndTime.IsZero() {
+		if w.StartTime.IsZero() {
 			continue
 		}
 		if w != old[notice] {
@@ -55,9 +55,7 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*spec.Noti
 		}
 		delete(old, notice)
 		next.windows = append(next.windows, w)
-		if w.nextChange().Before(next.expires) {
-			next.expires = w.nextChange()
-		}
+		next.expires = spec.Earlier(next.expires, cmp.Or(w.nextChange(), next.expires))
 	}
 	slices.SortFunc(next.windows, func(a, b window) int {
 		return cmp.Or(a.StartTime.Compare(b.StartTime), cmp.Compare(a.notice.Name, b.notice.Name))
@@ -71,7 +69,7 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*spec.Noti
 func (c *calendar) pause(check *spec.Check) *spec.Check {
 	until, by := check.PausedUntil(), ""
 	for _, w := range c.windows {
-		if !w.Active && w.StartTime.After(until) || !w.notice.Selects(check) {
+		if w.notice.Spec.Type != spec.NoticeMaintenance || !w.Active && w.StartTime.After(until) || !w.notice.Selects(check) {
 			continue
 		}
 		if w.Active {

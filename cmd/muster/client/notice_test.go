@@ -33,6 +33,9 @@ func TestNoticePausesChecksUntilItIsResumed(t *testing.T) {
 	s.shows("get notices", `cards +Incident +true +<none> +1 +Cards\nwork +Maintenance +false +<none>`)
 	s.shows("resume check/a notice/cards", `^check/a is not paused\nnotice/cards ended\nexit 0`)
 
+	s.ok("create", "notice", "short", "-l", "team", "--type", "Incident", "--for", "3s")
+	s.ok("wait", "--for=jsonpath={.status.active}=false", "notice/short", "--timeout", "1m")
+
 	for flags, want := range map[string]string{
 		"--for 1h": "-l", "-l a=b=c --for 1h": "-l", "-l a": "--for", "-l a --type Incident --for 0s": "--for", "-l a --type x": "--type",
 	} {
