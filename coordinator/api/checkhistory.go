@@ -118,29 +118,42 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 	if filter.since > 0 {
 		from = time.Now().Add(-filter.since)
 	}
+	// The page lies between the starts oldest and newest. Most outages are outside, and need no key.
 	var outages []listedOutage
+	var oldest, rank int64
+	_, _ = fmt.Sscanf(after, "%016x", &rank) // the first page has none
+	newest := math.MaxInt64 - rank
 	trim := func() {
 		slices.SortFunc(outages, func(a, b listedOutage) int { return strings.Compare(a.key, b.key) })
-		outages = outages[:min(len(outages), size+1)]
+		if len(outages) > size {
+			outages = outages[:size+1]
+			oldest = outages[size].StartTime.UnixNano()
+		}
 	}
+	byState := f.GetLabelSelector() != "" || f.GetVerdict() != 0 || f.GetNode() != ""
 	incomplete := map[string]bool{}
 	var completeSince time.Time
 	for _, id := range ids {
-		record, _ := s.history(id)
-		if record == nil || len(record.Outages) == 0 && record.OutagesSince.IsZero() || filter.lookup(id) == nil {
+		var all []spec.Outage
+		var since time.Time
+		s.deps.Checks.Do(func(t *verdict.Table, now time.Time) { all, since = t.Outages(id, now) })
+		if byState && filter.lookup(id) == nil {
 			continue
 		}
-		if record.OutagesSince.After(from) {
+		if since.After(from) {
 			incomplete[id.Check.Name] = true
-			completeSince = spec.Later(completeSince, record.OutagesSince)
+			completeSince = spec.Later(completeSince, since)
 		}
-		for _, outage := range record.Outages {
-			key := sortKey(fmt.Sprintf("%016x", math.MaxInt64-outage.StartTime.UnixNano()), targetKey(id))
-			if key > after && (outage.EndTime.IsZero() || outage.EndTime.After(from)) {
+		for _, outage := range all {
+			start := outage.StartTime.UnixNano()
+			if start < oldest || start > newest || !outage.EndTime.IsZero() && !outage.EndTime.After(from) {
+				continue
+			}
+			if key := sortKey(fmt.Sprintf("%016x", math.MaxInt64-start), targetKey(id)); key > after {
 				outages = append(outages, listedOutage{outage, id, key})
 			}
 		}
-		if len(outages) > 4*size {
+		if len(outages) > 2*size {
 			trim()
 		}
 	}

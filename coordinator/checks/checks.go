@@ -304,7 +304,11 @@ func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time
 		_, revision, _ := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: name.Namespace, Name: secret})
 		secretRevisions = append(secretRevisions, revision)
 	}
+	known := c.table.Check(name) != nil
 	stored := func(url string) *spec.TargetRecord {
+		if known { // a record of a new URL is from before its removal
+			return nil
+		}
 		record, _, _ := store.Get[*spec.TargetRecord](view, recordKey(verdict.TargetID{Check: name, URL: url}))
 		return record
 	}

@@ -35,6 +35,24 @@ func TestAnOrderlyStopAndAnEditWithoutALeaderLoseNoLatency(t *testing.T) {
 	})
 }
 
+func TestAURLThatIsAddedAgainStartsWithoutHistory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const edited = "http://10.0.0.1/health"
+		f := start(t, "n1")
+		f.apply()
+		for range 4 { // the record of a flapping target is deleted late
+			f.fail(true)
+			f.fail(false)
+		}
+		before := f.points(shopURL)[0].Attempts
+		f.apply(func(c *spec.Check) { c.Spec.Targets = []string{edited} })
+		f.apply(func(c *spec.Check) { c.Spec.Targets = []string{edited, shopURL} })
+		if again := f.Targets(shop)[0]; f.points(edited)[0].Attempts < before || f.points(shopURL)[0].FailedRatio > 0 || *again.Uptime < 1 {
+			t.Errorf("got %+v, and for the URL that is back %+v and %+v", f.points(edited), f.points(shopURL), again)
+		}
+	})
+}
+
 // noRoomForFrames is a store that is more than 80% full.
 type noRoomForFrames struct {
 	store.Store

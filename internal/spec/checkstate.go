@@ -198,7 +198,7 @@ type CheckStatus struct {
 	PassingVotes, Votes int32
 	// Duration is the mean over the latest passing attempts, or 0.
 	Duration time.Duration
-	// Uptime and Downtime are the means over the targets, or nil.
+	// Uptime is the mean over the targets, and Downtime the longest of theirs. Both may be nil.
 	Uptime   *float64
 	Downtime *time.Duration
 	// FailureRatio is the highest of the targets.

@@ -109,7 +109,8 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	s.shows("get outages shop --since 7d -o json", `(?s)"items": \[\s+\{[^{]*"duration": "[\d.]+s",\s+"endTime"[^{]*\]`)
 	s.shows("get checks --since 7d", `TIME +UPTIME +REASON\nshop .* \d\d?(\.\d+)?% \(down for \d+s\)`)
 	s.shows("get check shop --since 1h -o json", `"downtimeSeconds": \d`)
-	s.shows("probe history check/shop --since 1h --step 1d", `^TIME +TARGET +ATTEMPTS +FAILED +MEAN +MAX\n[\d: -]+http\S+ +\d+ +[\d.]+% `)
+	s.shows("probe history check/shop --since 1h --step 1d",
+		`^TIME +TARGET +ATTEMPTS +FAILED +MEAN +MAX\n[\d: -]+http\S+ +\d+ +[\d.]+% `)
 	for command, message := range map[string]string{
 		"get pods --since 1h": "is for lists of checks", "get checks -w --since 1h": "is for lists of checks",
 		"get checks --since 91d": "kept for 90 days", "get outages --since yesterday": "want a positive duration",
@@ -119,7 +120,9 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	}
 	s.shows("describe check shop", `(?s)URLs: +http://.*Settings:.*failureThreshold: +3`)
 	s.ok("delete", "check", "shop")
-	for _, command := range []string{"why", "probe history", "probe tail", "resume", "pause --for 1h", "probe history --since 1h", "get --since 1h"} {
+	for _, command := range []string{
+		"why", "probe history", "probe tail", "resume", "pause --for 1h", "probe history --since 1h", "get --since 1h",
+	} {
 		s.shows(command+" check/shop", `(?s)"?shop"? not found.*exit 1`)
 	}
 	s.shows("get outages shop", `(?s)shop.*not found.*exit 1`)

@@ -61,7 +61,8 @@ func (s *sum) encode() [slotBytes]byte {
 }
 
 // frame has the sums of all slots in one interval. It is never modified. Its header has three numbers of nanoseconds: the interval's
-// start, the time up to which it is counted, and the Recorder's step. A slot has the attempts, their failed share, the mean and the maximum.
+// start, the time up to which it is counted, and the Recorder's step. A slot has the attempts, their failed share, their mean duration
+// and the longest one.
 type frame []byte
 
 func newFrame(start, end time.Time, step time.Duration, slots int) frame {

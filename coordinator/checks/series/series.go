@@ -1,7 +1,7 @@
 // Package series keeps the latency of targets for 30 days, in four bytes for each target and interval.
 //
-// A frame has all targets of one interval, so one write stores them all (decision 70). A target finds its bytes by its slot. The frames form
-// two rings: 288 steps of five minutes, and 720 hours, which are computed from those. The package has no clock, I/O or goroutines.
+// A frame has all targets of one interval, so one write stores them all (decision 70). A target finds its bytes by its slot. The frames
+// form two rings: 288 steps of five minutes, and 720 hours, which are computed from those. The package has no clock, I/O or goroutines.
 package series
 
 import (
@@ -233,10 +233,11 @@ func (r *Recorder) Points(target *spec.TargetRecord, from, now time.Time, step t
 		total.add(part)
 		points[len(points)-1] = total.point(start, length)
 	}
+	wholeHours := step > 0 && step%r.hour() == 0
 	oldestStep := now.Truncate(r.cfg.Step).Add(-keptSteps * r.cfg.Step)
 	from = spec.Later(from, now.Add(-keptHours*r.hour()))
 	for hour := from.Truncate(r.hour()); !hour.After(now); hour = hour.Add(r.hour()) {
-		if f := r.frame(hour, r.hour()); f != nil && (step >= r.hour() || spec.Later(hour, from).Before(oldestStep)) {
+		if f := r.frame(hour, r.hour()); f != nil && (wholeHours || spec.Later(hour, from).Before(oldestStep)) {
 			add(hour, r.hour(), f.sumOf(target))
 			continue
 		}

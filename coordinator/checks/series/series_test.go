@@ -101,7 +101,7 @@ func TestPointsAgreeWithTheAttempts(t *testing.T) {
 			c.Add(c.targets[i], a, c.now)
 			attempts[i] = append(attempts[i], attempt{a, c.now})
 		}
-		step := rapid.SampledFrom([]time.Duration{5 * time.Minute, 20 * time.Minute, time.Hour, spec.Day}).Draw(t, "step")
+		step := rapid.SampledFrom([]time.Duration{5 * time.Minute, 20 * time.Minute, time.Hour, 90 * time.Minute, spec.Day}).Draw(t, "step")
 		for i := range c.targets {
 			groups := map[time.Time][]attempt{}
 			for _, a := range attempts[i] {

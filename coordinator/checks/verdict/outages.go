@@ -34,12 +34,16 @@ func addOutage(record *spec.TargetRecord, transitions []spec.CheckTransition, en
 	case last > 0 && continuesOutage(transitions):
 		outages[last].Count = 0
 		first--
+	case down >= flapWindow: // a long outage is no flapping
 	case last > 0 && outages[last-1].Count > 1 && state.Time.Sub(outages[last-1].EndTime) < flapWindow:
 		first--
 	case len(outages) >= flapOutages && state.Time.Sub(outages[len(outages)-flapOutages].StartTime) < flapWindow:
 		first = len(outages) - flapOutages
 	}
 	for _, part := range outages[first+1:] {
+		if part.Count > 0 && part.Duration > outages[first].Duration {
+			outages[first].Reason, outages[first].Message = part.Reason, part.Message
+		}
 		outages[first].EndTime = part.EndTime
 		outages[first].Duration += part.Duration
 		outages[first].Count += part.Count

@@ -75,6 +75,31 @@ func TestATimeOfFlappingIsOneOutage(t *testing.T) {
 	}
 }
 
+func TestFlappingDoesNotHideALongerOutage(t *testing.T) {
+	w := healthyWeb(t)
+	for range 3 {
+		w.outage(time.Minute, time.Minute)
+	}
+	target := w.table.target(idOf("web", 0))
+	target.reason, target.message = spec.CheckStatusCode, "got 401"
+	w.table.transition(target, spec.CheckDown, false, w.now)
+	for after, want := range map[time.Duration]int{flapWindow / 2: 1, flapWindow: 2} {
+		if got, _ := w.table.Outages(idOf("web", 0), w.now.Add(after)); len(got) != want || got[want-1].Message != "got 401" {
+			t.Errorf("after %v: got %+v", after, got)
+		}
+	}
+}
+
+func TestTheDowntimeOfACheckIsThatOfItsWorstTarget(t *testing.T) {
+	var targets []*spec.CheckTarget
+	for _, down := range []time.Duration{0, time.Minute, time.Second} {
+		targets = append(targets, &spec.CheckTarget{Verdict: spec.CheckUp, Downtime: &down})
+	}
+	if got := Summarize(targets).Downtime; *got != time.Minute {
+		t.Errorf("got %v", got)
+	}
+}
+
 func TestOnlyARecoveryOrANewURLEndsAnOutage(t *testing.T) {
 	w := healthyWeb(t)
 	w.apply("web", 1, pausedUntil(w.now.Add(10*time.Minute)))

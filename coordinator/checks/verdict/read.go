@@ -137,17 +137,26 @@ func (t *Table) Record(id TargetID) *spec.TargetRecord {
 // History is like Record, but includes the time since the last transition, and has the gaps as transitions.
 func (t *Table) History(id TargetID, now time.Time) *spec.TargetRecord {
 	record := t.Record(id)
-	if record == nil {
-		return nil
+	if record != nil {
+		record.Days = t.countDays(record.Days, t.target(id).current(), now, 1)
+		record.Outages, record.OutagesSince = t.Outages(id, now)
+		record.Transitions = withGaps(record.Transitions, t.gaps)
 	}
-	state := t.target(id).current()
-	record.Days = t.countDays(record.Days, state, now, 1)
-	addOutage(record, record.Transitions, now, t.gaps)
-	if isOutage(state) {
+	return record
+}
+
+// Outages returns the fields Outages and OutagesSince of History. The slice must not be modified.
+func (t *Table) Outages(id TargetID, now time.Time) (outages []spec.Outage, since time.Time) {
+	target := t.target(id)
+	if target == nil {
+		return nil, since
+	}
+	record := target.record
+	if isOutage(target.current()) {
+		addOutage(&record, record.Transitions, now, t.gaps)
 		record.Outages[len(record.Outages)-1].EndTime = time.Time{}
 	}
-	record.Transitions = withGaps(record.Transitions, t.gaps)
-	return record
+	return record.Outages, record.OutagesSince
 }
 
 // Points is like series.Recorder.Points. kept is false if the target can't get a series.
@@ -214,7 +223,6 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 	counts := []*int32{&status.Up, &status.Unknown, &status.Warning, &status.Down}
 	var oldest time.Time
 	var uptimeSum, measured float64
-	var downtime time.Duration
 	for _, target := range targets {
 		rank := slices.Index(bestToWorst, target.Verdict)
 		*counts[rank]++
@@ -234,9 +242,8 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 			measured++
 			status.Uptime = new(uptimeSum / measured)
 		}
-		if target.Downtime != nil {
-			downtime += *target.Downtime / time.Duration(len(targets))
-			status.Downtime = &downtime
+		if status.Downtime == nil || target.Downtime != nil && *target.Downtime > *status.Downtime {
+			status.Downtime = target.Downtime
 		}
 		status.FailureRatio = max(status.FailureRatio, target.FailureRatio)
 		status.PausedUntil, status.PausedBy = target.PausedUntil, target.PausedBy

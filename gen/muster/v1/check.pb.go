@@ -1947,7 +1947,7 @@ type CheckStatus struct {
 	PausedBy string `protobuf:"bytes,16,opt,name=paused_by,json=pausedBy,proto3" json:"paused_by,omitempty"`
 	// The paused_until of the targets.
 	PausedUntil *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=paused_until,json=pausedUntil,proto3" json:"paused_until,omitempty"`
-	// The mean time that the targets were Down. It is unset unless the request's filter has the field "since".
+	// The longest downtime of the targets. It is unset unless the request's filter has the field "since".
 	Downtime      *durationpb.Duration `protobuf:"bytes,18,opt,name=downtime,proto3" json:"downtime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2981,7 +2981,7 @@ func (x *TargetRecord) GetSlotTime() *timestamppb.Timestamp {
 }
 
 // Outage is a time in which a target was Down, and not paused. It lasts until the target is Up or Warning, or gets another URL.
-// Three outages that begin within ten minutes become one, which ends after ten minutes without another.
+// Three outages that begin within ten minutes become one, which ends after ten minutes without another, or before one of that length.
 type Outage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The check's namespace.
@@ -2996,7 +2996,7 @@ type Outage struct {
 	EndTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	// The time that uptime counts as Down. It leaves out what was not measured, and the good times of a flapping target.
 	Duration *durationpb.Duration `protobuf:"bytes,6,opt,name=duration,proto3" json:"duration,omitempty"`
-	// The reason at the start.
+	// The reason at the start. For a flapping target, a Down that is longer than all before it together replaces it.
 	Reason CheckReason `protobuf:"varint,7,opt,name=reason,proto3,enum=muster.v1.CheckReason" json:"reason,omitempty"`
 	// The reason as text for people, at most 160 bytes.
 	Message string `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"`

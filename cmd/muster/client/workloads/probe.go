@@ -42,7 +42,8 @@ earlier nodes. If the agent is away, show the last 10 changes of each verdict, w
 
 For a check, show the latest attempts, or the last 50 changes of each target. With --since, show its latency: the cluster keeps
 24 hours in steps of 5 minutes, and 30 days in steps of an hour. "muster get outages" lists when it was down.`,
-		Example: "  muster probe history web\n  muster probe history web --changes\n  muster probe history web -c main --kind liveness -o json\n" +
+		Example: "  muster probe history web\n  muster probe history web --changes\n" +
+			"  muster probe history web -c main --kind liveness -o json\n" +
 			"  muster probe history check/shop --since 12h",
 		PreRunE: func(*cobra.Command, []string) (err error) {
 			if since+step > 0 && (since == 0 || onlyChanges || req.Limit != 0) {
