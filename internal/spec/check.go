@@ -29,6 +29,15 @@ const AnnotationPauseUntil = "muster.dev/pause-until"
 // AnnotationPauseReason is a text for people that says why a check is paused.
 const AnnotationPauseReason = "muster.dev/pause-reason"
 
+// AnnotationDisplayName is the name of a check on the page, such as "My Shop". It has at most MaxDisplayName bytes.
+const AnnotationDisplayName = "muster.dev/display-name"
+
+// MaxDisplayName limits a display name, in bytes. That is about one line of the page in any alphabet.
+const MaxDisplayName = 200
+
+// LabelGroup is the label by which the page groups checks.
+const LabelGroup = "group"
+
 // AnnotationAlert turns off the alerts about an object if its value is "false". Every kind may have it.
 const AnnotationAlert = "muster.dev/alert"
 

@@ -320,7 +320,7 @@ func (c *checker) labels(at string, labels map[string]string) {
 
 // knownAnnotations has the annotations that muster reads or writes.
 var knownAnnotations = []string{
-	AnnotationAlert, AnnotationCheck, AnnotationFailover, AnnotationPauseReason, AnnotationPauseUntil,
+	AnnotationAlert, AnnotationCheck, AnnotationDisplayName, AnnotationFailover, AnnotationPauseReason, AnnotationPauseUntil,
 	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationResumed, AnnotationUnreadable,
 }
 
@@ -353,6 +353,9 @@ func (c *checker) annotations(at string, annotations map[string]string) {
 	}
 	if v, ok := annotations[AnnotationAlert]; ok {
 		c.oneOf(at+"["+AnnotationAlert+"]", v, "true", "false")
+	}
+	if len(annotations[AnnotationDisplayName]) > MaxDisplayName {
+		c.add(at+"["+AnnotationDisplayName+"]", TooLong, nil, fmt.Sprintf("at most %d bytes", MaxDisplayName))
 	}
 	if size > maxAnnotations {
 		c.add(at, TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))

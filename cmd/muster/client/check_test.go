@@ -195,6 +195,8 @@ func TestProbeRunTriesTheAssertionsOfACheck(t *testing.T) {
 	s.shows("create check shop --dry-run --status 301 -o yaml "+url, `followRedirects: false`)
 	s.shows("create check shop --dry-run --label a/b/c=d "+url, `(?s)^--label: .*exit 1`)
 	s.shows("create check shop --dry-run --status 200 tcp://db:5432", `(?s)^--status or --keyword: .*exit 1`)
+	s.shows("create check shop --dry-run --display-name Shop! -o yaml "+url, `muster.dev/display-name: Shop!`)
+	s.shows("create check shop --dry-run --display-name "+strings.Repeat("a", 201)+" "+url, `(?s)^--display-name: .*200 bytes.*exit 1`)
 	s.shows("get checks -o name", `^(No .*\n)?exit 0`)
 }
 

@@ -5,10 +5,12 @@ package display
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"golang.org/x/net/idna"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -86,6 +88,15 @@ func Labels(labels map[string]string) []string {
 	}
 	slices.Sort(terms)
 	return terms
+}
+
+var notInLabels = regexp.MustCompile(`[^\pL\pN_.-]+`)
+
+// LabelText returns a text that is valid in a label. Punycode keeps the texts of other alphabets apart.
+func LabelText(text string) string {
+	text = strings.Trim(notInLabels.ReplaceAllString(text, "-"), "-")
+	text, _ = idna.ToASCII(text) // it fails only for a text that looks like Punycode, and returns that unchanged
+	return strings.Trim(fmt.Sprintf("%.63s", text), "-_.")
 }
 
 // RestartLimiter returns the state of a Deployment's restart limiter: "on", "off", or "deferring" while it defers restarts.

@@ -32,12 +32,14 @@ var flagNames = strings.NewReplacer(
 	"spec.periodSeconds", "--period", "periodSeconds", "--period", "spec.timeoutSeconds", "--timeout",
 	"spec.alertAfterSeconds", "--alert-after", "spec.from.nodes", "--nodes", "spec.receivers", "--receiver", "metadata.labels", "--label",
 	"spec.dnsConfig.nameservers", "--nameserver", "spec.tlsConfig:", "--insecure-skip-verify:",
+	"metadata.annotations["+spec.AnnotationDisplayName+"]", "--display-name",
 )
 
 type createFlags struct {
 	check         spec.Check
 	statusCodes   []int32
 	keywords      []string
+	displayName   string
 	dryRun        string
 	try, insecure bool
 }
@@ -53,7 +55,7 @@ func CreateCommand(o *command.Options) *cobra.Command {
 
 A target is a URL with ` + spec.SchemesWithoutSettings() + `.
 For headers, more assertions, dialogues, DNS queries and monitoring plugins, apply a manifest.`,
-		Example: `  muster create check shop https://shop.example.test/ --keyword 'Add to cart' --label group=apps
+		Example: `  muster create check shop https://shop.example.test/ --keyword 'Add to cart' --label group=apps --display-name 'My Shop'
   muster create check db tcp://10.0.0.11:5432 tcp://10.0.0.12:5432 --period 10s
   muster create check shop https://shop.example.test/ --try
   muster create check shop https://shop.example.test/ --dry-run -o yaml > shop.yaml`,
@@ -80,6 +82,7 @@ For headers, more assertions, dialogues, DNS queries and monitoring plugins, app
 	f.StringVar((*string)(&s.Probe.Addresses), "addresses", "", "addresses of a name to probe: Any (the default) or All")
 	f.StringSliceVar(&s.Probe.Nameservers, "nameserver", nil, "`IP[:PORT]` of a name server to use instead of the node's (may be repeated)")
 	f.StringToStringVar(&r.check.Labels, "label", nil, "label of the check, as `KEY=VALUE` (may be repeated)")
+	f.StringVar(&r.displayName, "display-name", "", "`text` that the page shows instead of the name, such as \"My Shop\"")
 	f.Int32SliceVar(&r.statusCodes, "status", nil, "HTTP status `codes` that pass, such as 200,401; a 3xx code turns off redirects")
 	f.StringArrayVar(&r.keywords, "keyword", nil, "`text` that the body of the HTTP response must contain (may be repeated)")
 	f.BoolVar(&r.insecure, "insecure-skip-verify", false, "accept any certificate, such as a self-signed one")
@@ -114,6 +117,9 @@ func (r *createFlags) complete(o *command.Options, args []string) error {
 			ValidStatusCodes: r.statusCodes, FailIfBodyNotMatchesRegexp: output.Map(r.keywords, regexp.QuoteMeta),
 			NoRedirects: slices.ContainsFunc(r.statusCodes, func(code int32) bool { return code/100 == 3 }),
 		}
+	}
+	if r.displayName != "" {
+		r.check.Annotations = map[string]string{spec.AnnotationDisplayName: r.displayName}
 	}
 	if r.insecure {
 		s.Probe.TLS = &spec.CheckTLS{InsecureSkipVerify: true}

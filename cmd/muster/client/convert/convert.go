@@ -21,9 +21,10 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
-	"golang.org/x/net/idna"
 	kyaml "sigs.k8s.io/yaml"
 
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -59,6 +60,8 @@ type draft struct {
 	tls       spec.CheckTLS
 	headers   map[string]string
 	labels    map[string]string
+	// displayName is the name for the page, or "".
+	displayName string
 	// dir is the start of relative paths.
 	dir string
 	// secretHeaders names the headers that the input marks as confidential.
@@ -214,8 +217,6 @@ var credentialField = regexp.MustCompile(credentialName.String() + `(=|"\s*:)`)
 
 var notInNames = regexp.MustCompile(`[^a-z0-9]+`)
 
-var notInLabels = regexp.MustCompile(`[^\pL\pN_.-]+`)
-
 // emit appends a check of the targets to the output, after its Secret. A target with a password must be the only one. emit completes
 // its own copy of the draft, so it can be called again for other targets.
 func (d draft) emit(path, title string, targets ...string) {
@@ -274,24 +275,20 @@ func (d *draft) freeName(title string) (name string) {
 // meta returns the metadata of a check. If the value of a label must change, an annotation with the same key has the original.
 func (d *draft) meta(name string) spec.Meta {
 	meta := spec.Meta{Name: name, Labels: map[string]string{}, Annotations: map[string]string{}}
+	if d.displayName != "" && d.displayName != name {
+		meta.Annotations[spec.AnnotationDisplayName] = excerpt.Truncate(d.displayName, spec.MaxDisplayName)
+	}
 	for _, original := range slices.Sorted(maps.Keys(d.labels)) {
-		key, value := labelText(original), d.labels[original]
+		key, value := display.LabelText(original), d.labels[original]
 		if key == "" || value == "" || strings.HasPrefix(original, "__") {
 			continue
 		}
-		meta.Labels[key] = labelText(value)
+		meta.Labels[key] = display.LabelText(value)
 		if meta.Labels[key] != value {
 			meta.Annotations[key] = value
 		}
 	}
 	return meta
-}
-
-// labelText returns a text that is valid in a label. Punycode keeps the texts of other alphabets apart.
-func labelText(text string) string {
-	text = strings.Trim(notInLabels.ReplaceAllString(text, "-"), "-")
-	text, _ = idna.ToASCII(text) // it fails only for a text that looks like Punycode, and returns that unchanged
-	return strings.Trim(fmt.Sprintf("%.63s", text), "-_.")
 }
 
 // addHeaders appends the request's headers to a list. Credentials move into the Secret, so it returns the target without its user

@@ -421,6 +421,16 @@ func TestHTTPVersionsAreKeptOrTheirTargetsAreLeftOut(t *testing.T) {
 	}
 }
 
+func TestNameOfAnEndpointBecomesTheDisplayName(t *testing.T) {
+	long := strings.Repeat("a", spec.MaxDisplayName)
+	for name, want := range map[string]string{"shop": "", "My Shop": "My Shop", "shop, group: apps": "shop", long + "a": long[3:] + "…"} {
+		r := translate(t, "gatus", `endpoints: [{name: `+name+`, url: "icmp://a.test", conditions: ["[CONNECTED] == true"]}]`)
+		if got := r.checks[0].Annotations[spec.AnnotationDisplayName]; got != want {
+			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
+
 func TestGroupsAndExtraLabelsBecomeValidLabels(t *testing.T) {
 	long := strings.Repeat("a", 62)
 	for group, want := range map[string]string{

@@ -52,7 +52,8 @@ func (d *draft) endpoint(n node) {
 		return
 	}
 	e := endpoint{draft: *d}
-	e.labels = map[string]string{"group": head["group"]}
+	e.labels = map[string]string{spec.LabelGroup: head["group"]}
+	e.displayName = head["name"]
 	title := strings.TrimPrefix(head["group"]+"/"+head["name"], "/")
 	n.path += "(" + title + ")"
 	// "alerts" is ignored because its thresholds change no verdict of Gatus, and every check notifies the coordinator's receivers.
