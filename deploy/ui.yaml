@@ -23,6 +23,9 @@ token-file: /var/lib/muster/ui/token
 # minimum log level: debug, info, warn or error
 #log-level: "info"
 
+# picture at the top of the page: an SVG, PNG, JPEG, GIF or WebP file of at most 256 KiB
+#logo: ""
+
 # with --public: show only the checks of this namespace (default: all namespaces)
 #namespace: ""
 

@@ -118,7 +118,7 @@ func (b *browser) newTab(url string) *tab {
 	p.session = ids.SessionID
 	p.call("Runtime.enable", nil, nil)
 	p.call("Log.enable", nil, nil)
-	p.resize(1440, "light")
+	p.resize(1366, "light")
 	p.open(url)
 	return p
 }
@@ -183,7 +183,7 @@ func (p *tab) open(url string) time.Duration {
 
 func (p *tab) resize(width int, scheme string) {
 	p.t.Helper()
-	p.call("Emulation.setDeviceMetricsOverride", object{"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false}, nil)
+	p.call("Emulation.setDeviceMetricsOverride", object{"width": width, "height": 768, "deviceScaleFactor": 1, "mobile": false}, nil)
 	p.call("Emulation.setEmulatedMedia", object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}}}, nil)
 	eval[any](p, `new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))`)
 }

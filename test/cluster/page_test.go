@@ -4,6 +4,7 @@ import (
 	"crypto/ed25519"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"fmt"
 	"io"
 	"log"
@@ -36,6 +37,7 @@ type watchedCluster struct {
 	link, base string
 	site       string
 	broken     *atomic.Bool
+	inbox      *inbox
 }
 
 // startPage runs "muster ui" with a viewer's credentials, and returns the link that it prints.
@@ -60,10 +62,20 @@ func TestPageSaysWhatIsWrongAndWhy(t *testing.T) {
 	g := newLocalGroup(t)
 	g.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
 	b := startBrowser(t)
-	g.startFirst()
-	w := &watchedCluster{localGroup: g, broken: &atomic.Bool{}}
+	w := &watchedCluster{localGroup: g, broken: &atomic.Bool{}, inbox: &inbox{}}
+	var inner atomic.Pointer[url.URL]
+	outside := http.NewServeMux() // a receiver, and the page's address in alerts
+	outside.Handle("/hook", w.inbox)
+	outside.Handle("/muster/", http.StripPrefix("/muster", &httputil.ReverseProxy{
+		Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(inner.Load()) }, ErrorLog: log.New(io.Discard, "", 0),
+	}))
+	server := httptest.NewServer(outside)
+	defer server.Close()
+	g.startFirst("--check-history-step", "2s", "--webhook", server.URL+"/hook", "--external-url", server.URL+"/muster/")
 	w.link = g.startPage("page", "--title", "production", "--token-file", filepath.Join(g.Dir, "token"))
 	w.base, _, _ = strings.Cut(w.link, "?")
+	address, _ := url.Parse(w.base)
+	inner.Store(address)
 	w.tab = b.newTab(w.link)
 	site := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 		switch {
@@ -84,10 +96,13 @@ func TestPageSaysWhatIsWrongAndWhy(t *testing.T) {
 		{"a healthy cluster has no problems", testHealthyPage},
 		{"the keyboard reaches the filter and a pod, and an update keeps the focus", testPageWithKeyboard},
 		{"it works behind a proxy below a path", testPageBehindProxy},
+		{"the first screen has every problem and group of thirty checks", testGroupsOnPage},
+		{"an alert's link shows the outage, also after an edit of the URL", testAlertLink},
 		{"faults show without a reload", testLivePage},
+		{"the plot still shows the outage after the takeover", testPlotAfterTakeover},
 		{"ten kinds of trouble are explained", testTroubledPage},
 		{"markup appears as text", testMarkupOnPage},
-		{"the public page reveals only names and verdicts", testPublicPage},
+		{"the public page reveals only names, verdicts and public notices", testPublicPage},
 		{"old data is marked, and the page recovers", testStalePage},
 	} {
 		completed := false
@@ -113,8 +128,8 @@ func (w *watchedCluster) inspect(state string, views ...string) {
 		for j, look := range []struct {
 			width  int
 			scheme string
-		}{{1440, "light"}, {360, "dark"}, {1440, "dark"}, {360, "light"}} {
-			if dir == "" && !soak(w.t) && (state != "trouble" || j != i%2) { // axe-core needs much CPU time
+		}{{1366, "light"}, {360, "dark"}, {1366, "dark"}, {360, "light"}} {
+			if dir == "" && !soak(w.t) && (state != "trouble" && state != "groups" || j != i%2) { // axe-core needs much CPU time
 				continue
 			}
 			w.tab.resize(look.width, look.scheme)
@@ -130,12 +145,13 @@ func (w *watchedCluster) inspect(state string, views ...string) {
 			}
 		}
 	}
-	w.tab.resize(1440, "light")
+	w.tab.resize(1366, "light")
 }
 
 func (w *watchedCluster) lists() []string {
 	return []string{
 		"overview", w.base, "checks", w.base + "checks", "nodes", w.base + "nodes", "pods", w.base + "pods", "failovers", w.base + "failovers",
+		"outages", w.base + "outages", "alerts", w.base + "alerts",
 	}
 }
 
@@ -144,7 +160,7 @@ func (w *watchedCluster) targetURL(check, target string) string {
 }
 
 func testEmptyPage(t *testing.T, w *watchedCluster) {
-	w.tab.await("There are no checks or pods yet", "muster create check", "No node has joined", "coordinator-1")
+	w.tab.await("There are no checks or pods yet", "muster create check", "No node has joined", "coordinator-1", "!Pods", "!Failovers")
 	if address := eval[string](w.tab, "location.href"); address != w.base {
 		t.Errorf("the address bar has %s, want no token", address)
 	}
@@ -203,7 +219,7 @@ spec:
 	w.tab.open(w.base + "pods")
 	w.tab.await("7 Ready")
 	w.tab.open(w.targetURL("api", secure))
-	w.tab.await("3 of 3 nodes pass", "valid for 79 more days", "tls ", "public=true")
+	w.tab.await("3 of 3 nodes pass", "Certificate 79 days", "tls ", "public=true", "The status is 2xx", "never down")
 	w.tab.awaitTrue(`document.querySelectorAll(".lane svg:has(rect.ok)").length === 3`)
 	w.tab.open(w.base + "pod?name=db")
 	w.tab.await("readiness of main", "ready to accept connections", "Started")
@@ -243,9 +259,82 @@ func testPageBehindProxy(_ *testing.T, w *watchedCluster) {
 	w.tab.open("about:blank")
 	w.tab.call("Network.clearBrowserCookies", nil, nil)
 	w.tab.open(strings.Replace(w.link, w.base, proxy.URL+"/ops/muster/", 1))
-	w.tab.open(eval[string](w.tab, `document.querySelector(".targets a").href`))
+	w.tab.open(eval[string](w.tab, `document.querySelector(".cells a").href`))
 	w.tab.awaitTrue(`document.querySelector("#plot canvas") !== null`)
 	w.tab.open(w.link)
+}
+
+func testGroupsOnPage(t *testing.T, w *watchedCluster) {
+	w.Muster("label", "check", "shop", "api", "cdn", "group=Shop")
+	groups := []string{"Databases", "Network", "Office", "Tools", "Databases", "Databases", "Shop"} // their sizes differ
+	manifests := ""
+	for i := range 27 {
+		meta := fmt.Sprintf("many-%d, labels: {many: x, group: %s}, annotations: {muster.dev/display-name: Service %[1]d}", i, groups[i%7])
+		manifests += checkManifest(meta, often+"alert: false,", w.site+[]string{"/broken", "/"}[min(i/3, 1)])
+	}
+	w.Apply(manifests)
+	w.tab.open(w.base)
+	w.tab.await("3 of 31 targets are down", "Service 2 3 of 3 nodes fail: got 503", "Databases 1 of 12 Down", "Shop 7 Up",
+		"!Unknown", "!Warning")
+	visible := eval[[2]int](w.tab, `[".problems tbody tr", ".chips a"].map(selector =>
+		[...document.querySelectorAll(selector)].filter(e => e.getBoundingClientRect().bottom <= innerHeight).length)`)
+	if reasons := strings.Count(w.tab.text(), "got 503"); visible != [2]int{3, 5} || reasons != 3 {
+		t.Errorf("the first screen has %d problems and %d groups, and the page has %d reasons", visible[0], visible[1], reasons)
+	}
+	w.inspect("groups", "overview", w.base, "checks", w.base+"checks")
+
+	w.tab.open(w.base)
+	eval[any](w.tab, `document.querySelector("#group-Tools summary").click()`)
+	w.Muster("delete", "check", "many-3")
+	w.tab.await("3 of 30 targets are down", "Service 4", "!Service 10")
+	w.tab.open(w.base)
+	w.tab.await("Service 4", "!Service 10")
+	w.Muster("delete", "checks", "-l", "many")
+}
+
+func testAlertLink(_ *testing.T, w *watchedCluster) {
+	w.Apply(checkManifest("mail", often+"alertAfterSeconds: 0,", w.site+"/broken"))
+	w.await("an alert has a link", func() bool { return w.alertLink() != "" })
+	w.tab.open(w.alertLink())
+	w.tab.await("Down · mail", "got 503", "so far")
+	w.tab.awaitTrue(`document.querySelector("link[rel=icon]").href.endsWith("failing.svg")`)
+	w.tab.awaitTrue(`JSON.parse(plot.dataset.plot).Points?.length > 1`) // one interval is finished, and has only failures
+	w.Apply(checkManifest("mail", often, w.site+"/health"))
+	w.tab.await("Up · mail", "/health", "the URL was changed", "highest mean")
+	w.tab.awaitTrue(`JSON.parse(plot.dataset.plot).Points.filter(([, , mean]) => mean).length > 2`) // so the failures are stored
+}
+
+// alertLink returns the link of the first alert about the check "mail", or "".
+func (w *watchedCluster) alertLink() string {
+	for _, body := range w.inbox.bodies("") {
+		var message struct {
+			Alerts []struct{ GeneratorURL string }
+		}
+		w.noError(json.Unmarshal([]byte(body), &message))
+		for _, a := range message.Alerts {
+			if strings.Contains(a.GeneratorURL, "name=mail") {
+				return a.GeneratorURL
+			}
+		}
+	}
+	return ""
+}
+
+func testPlotAfterTakeover(_ *testing.T, w *watchedCluster) {
+	w.tab.open(w.alertLink())
+	w.tab.await("Up · mail", "/health", "down for", "got 503")
+	w.tab.awaitTrue(`(({Points, Outages, Edits}) => Outages?.length === 1 && Edits?.length === 1 &&
+		Points?.some(([start, , mean, , failed]) => start < Edits[0] && !mean && failed === 1))(JSON.parse(plot.dataset.plot))`)
+	// Only an outage is red at half the height.
+	w.tab.awaitTrue(`(canvas => canvas?.getContext("2d").getImageData(0, canvas.height / 2 | 0, canvas.width, 1).data
+		.some((red, i, pixels) => i % 4 === 0 && red > pixels[i + 2] + 20))(document.querySelector("#plot canvas"))`)
+	middle := eval[[2]float64](w.tab, `(r => [r.x + r.width / 2, r.y + r.height / 2])(plot.getBoundingClientRect())`)
+	w.tab.call("Input.dispatchMouseEvent", object{"type": "mouseMoved", "x": middle[0], "y": middle[1]}, nil)
+	w.tab.awaitTrue(`/mean|failed|no data/.test(document.querySelector(".tip").textContent)`)
+	w.inspect("edited", "target", w.alertLink())
+	w.tab.open(w.base + "outages?range=7d")
+	w.tab.await("mail " + w.site + "/health got 503")
+	w.Muster("delete", "check", "mail")
 }
 
 func testLivePage(t *testing.T, w *watchedCluster) {
@@ -267,7 +356,7 @@ func testLivePage(t *testing.T, w *watchedCluster) {
 	w.broken.Store(true)
 	shows("a target fails", func() bool {
 		return pollCall(w.api.Checks.GetCheck, &musterv1.GetCheckRequest{Name: "shop"}).GetCheck().GetStatus().GetDown() == 1
-	}, "1 of 4 targets is down", "got 503")
+	}, "1 of 5 targets is down", "got 503")
 
 	w.KillMachine("node-4")
 	shows("a node dies", func() bool {
@@ -293,7 +382,7 @@ func testLivePage(t *testing.T, w *watchedCluster) {
 	}
 }
 
-func testTroubledPage(t *testing.T, w *watchedCluster) {
+func testTroubledPage(_ *testing.T, w *watchedCluster) {
 	w.Apply(checkManifest("search", often+"warnAfter: 100ms,", w.site+"/slow") +
 		checkManifest("login", often+anyCertificate, w.serveTLS(5*day)) +
 		checkManifest("replicas", often, "tcp://127.0.0.1:1", "tcp://127.0.0.2:1", "tcp://127.0.0.3:1") +
@@ -305,13 +394,12 @@ func testTroubledPage(t *testing.T, w *watchedCluster) {
 		shellPod("migration", "echo column exists already; exit 1", "", "restartPolicy: Never,"))
 	w.tab.open(w.base)
 	w.tab.await("coordinators is unreachable", "nodes is lost", "4 of 10 targets are down", "got 503", "and 2 more of check replicas",
-		"connection refused", "check search", "certificate expires", "check office", "CrashLoopBackOff", "code 3", "still warming up",
+		"connection refused", "search took", "certificate expires", "office", "CrashLoopBackOff", "code 3", "still warming up",
 		"Unschedulable", "nodeSelector", "pod migration")
-	bars := eval[[]string](w.tab, `["shop", "office", "api"].map(name => [...document.querySelectorAll(".targets tr")]
-		.find(row => row.querySelector("a")?.textContent === name).querySelector(".days rect:last-child").className.baseVal)`)
-	if want := []string{"failing", "unknown", "ok"}; !slices.Equal(bars, want) && time.Since(time.Now().Truncate(day)) > 5*time.Minute {
-		t.Errorf("today's marks are %q, want %q", bars, want)
-	}
+	w.tab.awaitTrue(`["shop", "office", "api", "search"].map(name => document.querySelector(".cells [href*='name=" + name + "&'] .recent")
+		.lastChild?.className).join() === "failing,,ok,warning"`)
+	w.tab.open(w.base + "nodes")
+	w.tab.await("failing vote")
 	w.tab.open(w.base + "failovers")
 	w.tab.await("db from node-4", "class fenced fence detect ")
 	w.inspect("trouble", append(w.lists(), "target", w.targetURL("shop", w.site+"/shop"), "pod", w.base+"pod?name=cache",
@@ -330,18 +418,36 @@ func testMarkupOnPage(t *testing.T, w *watchedCluster) {
 }
 
 func testPublicPage(t *testing.T, w *watchedCluster) {
-	link := w.startPage("public", "--public", "-l", "public=true", "--title", "Example Shop")
+	notice := func(name, selector, fields string) string {
+		return fmt.Sprintf("---\napiVersion: muster.dev/v1\nkind: Notice\nmetadata: {name: %s}\n"+
+			"spec: {type: Incident, selector: {matchLabels: {%s}}, %s}\n", name, selector, fields)
+	}
+	w.Muster("label", "check", "cdn", "team=cdn")
+	w.Apply(notice("internal-a", "public: 'true'", "public: true, message: '"+markup+"'") +
+		notice("internal-b", "public: 'true'", "message: internal text") + notice("internal-c", "team: cdn", "public: true, message: internal"))
+	w.tab.open(w.base)
+	w.tab.await(markup, "internal text", "notice/internal-c")
+	logo := filepath.Join(w.Dir, "logo.svg")
+	w.noError(os.WriteFile(logo, []byte(`<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9"><circle r="9"/></svg>`), 0o600))
+	link := w.startPage("public", "--public", "-l", "public=true", "--title", "Example Shop", "--logo", logo)
+	w.Muster("pause", "check/api", "--for", "1h", "--reason", "internal")
 	w.tab.open(link)
-	w.tab.await("1 of 2 services is down", "shop", "api", "!cdn")
-	page := eval[string](w.tab, "document.documentElement.outerHTML")
-	for _, secret := range []string{"127.0.0.1", "node-", "503", "coordinator", "public=true"} {
-		if strings.Contains(page, secret) {
-			t.Errorf("the page has %q", secret)
+	w.tab.await("1 of 2 services is down", "shop", "api Maintenance until", "Incident since", markup, "so far")
+	w.tab.awaitTrue(`document.querySelectorAll(".notice").length === 1 && !document.getElementById("injected") &&
+		document.querySelector(".site img").naturalWidth === 9`)
+	for _, path := range []string{"", "status.json", "feed.atom"} {
+		body := eval[string](w.tab, fmt.Sprintf("fetch(%q).then(r => r.text())", link+path))
+		for _, secret := range []string{"127.0.0.1", "node-", "got 503", "coordinator", "public=true", "cdn", "internal", markup} {
+			if strings.Contains(body, secret) || !strings.Contains(body, "injected") {
+				t.Errorf("%q has %q, or lacks the incident:\n%s", path, secret, body)
+			}
 		}
 	}
-	w.inspect("trouble", "public", link)
+	w.inspect("trouble", "public", link, "public-again", link) // the second view is checked on a phone
 	w.Muster("label", "check", "shop", "public-")
-	w.tab.await("All services are up", "!shop")
+	w.Muster("resume", "check/api")
+	w.Muster("delete", "notice", "internal-a", "internal-b", "internal-c")
+	w.tab.await("All services are up", "!shop", "!Incident")
 	w.inspect("healthy", "public", link)
 	w.tab.mustHaveCleanConsole()
 	w.tab.open(link + "badge/api.svg")
@@ -361,7 +467,7 @@ func testStalePage(_ *testing.T, w *watchedCluster) {
 		}
 	}
 	w.signal(syscall.SIGSTOP, running...)
-	w.tab.await("The coordinator can't be reached", "The data below is old", "check shop")
+	w.tab.await("The coordinator can't be reached", "The data below is old", "got 503")
 	w.inspect("stale", "overview", w.base)
 	w.signal(syscall.SIGCONT, running...)
 	w.tab.await("targets are down", "!The data below is old")

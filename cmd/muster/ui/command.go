@@ -25,6 +25,7 @@ type flags struct {
 	Config
 	cluster                                   cli.ConfigFlags
 	externalURL, tokenFile, certFile, keyFile string
+	logoFile                                  string
 	log                                       telemetry.LogConfig
 }
 
@@ -36,11 +37,12 @@ func Command(env cli.Env) *cobra.Command {
 		Long: `Serve a read-only page about checks, nodes and pods, and print its link. The link has a token, which every visitor needs.
 The page follows the cluster until you press Ctrl-C, also through a restart or a takeover of the coordinator.
 
-With --public, serve a status page that needs no token. It shows only the names, verdicts and uptime of the selected checks.`,
+With --public, serve a status page that needs no token. It shows only the names, groups, verdicts, uptime and outages
+of the selected checks, and their public notices. The same is at status.json, and feed.atom has the notices and outages.`,
 		Example: `  muster ui
   muster ui --listen :7707 --token-file token --tls-cert-file cert.pem --tls-key-file key.pem
   muster ui --token-file token --external-url https://ops.example.com/muster/   # behind a reverse proxy
-  muster ui --public --listen :8080 -l public=true`,
+  muster ui --public --listen :8080 -l public=true --title "Example Shop" --logo logo.svg`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&s.cluster.File, "config", "", "client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)")
@@ -51,6 +53,7 @@ With --public, serve a status page that needs no token. It shows only the names,
 	f.StringVar(&s.certFile, "tls-cert-file", "", "serve HTTPS with this PEM certificate chain; a renewal needs no restart")
 	f.StringVar(&s.keyFile, "tls-key-file", "", "PEM key of --tls-cert-file")
 	f.StringVar(&s.Site, "title", "", `name at the top of the page (default: the context's name, or "Status" with --public)`)
+	f.StringVar(&s.logoFile, "logo", "", "picture at the top of the page: an SVG, PNG, JPEG, GIF or WebP file of at most 256 KiB")
 	f.BoolVar(&s.Public, "public", false, "serve the public status page; needs -l")
 	f.StringVarP(&s.Selector, "selector", "l", "", "with --public: label selector for the checks to show")
 	f.StringVarP(&s.Namespace, "namespace", "n", "", "with --public: show only the checks of this namespace (default: all namespaces)")
@@ -113,6 +116,11 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 	if s.certFile != "" {
 		if s.TLS, err = loadTLS(s.certFile, s.keyFile, log); err != nil {
 			return cli.Usagef("--tls-cert-file and --tls-key-file: %w", err)
+		}
+	}
+	if s.logoFile != "" {
+		if s.logo, err = loadLogo(s.logoFile); err != nil {
+			return cli.Usagef("--logo: %w", err)
 		}
 	}
 	if s.Public {

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/wake"
@@ -34,7 +36,9 @@ type details struct {
 	// Errors has the error of each part that could not be read, by the name of its field.
 	Errors map[string]error
 
-	Changes   []*musterv1.CheckTransition // newest first
+	Record    *musterv1.TargetRecord
+	Tiles     []tile
+	Series    *musterv1.GetCheckSeriesResponse
 	Results   []*musterv1.CheckResult
 	Diagnosis *musterv1.PodDiagnosis
 	Probes    []*musterv1.ProbeState
@@ -135,13 +139,22 @@ func (c *detailCache) read(needs parts) *details {
 	return d
 }
 
-func targetParts(t *target) parts {
+func targetParts(t *target, since time.Duration) parts {
 	namespace, name, url := t.GetNamespace(), t.GetCheck(), t.GetTarget()
 	return parts{
-		"Changes": func(ctx context.Context, c *client.Client, d *details) error {
+		"Series": func(ctx context.Context, c *client.Client, d *details) (err error) {
+			req := &musterv1.GetCheckSeriesRequest{Namespace: namespace, Name: name, Target: url, Since: durationpb.New(since)}
+			d.Series, err = c.Checks.GetCheckSeries(ctx, req)
+			return err
+		},
+		"Record": func(ctx context.Context, c *client.Client, d *details) error {
+			now := time.Now() // the time after the response would count as measured
 			r, err := c.Checks.GetCheckHistory(ctx, &musterv1.GetCheckHistoryRequest{Namespace: namespace, Name: name, Target: url})
-			d.Changes = r.GetHistory().GetTransitions()
-			slices.Reverse(d.Changes)
+			if err != nil {
+				return err
+			}
+			d.Record = r.GetHistory()
+			d.Tiles, err = newTiles(d.Record, now)
 			return err
 		},
 		"Results": func(ctx context.Context, c *client.Client, d *details) error {

@@ -217,8 +217,11 @@ func TestPublicPageAsksOnlyForItsSelection(t *testing.T) {
 		handle(f, "ListCheckTargets", func(ctx context.Context, r *musterv1.ListCheckTargetsRequest, _ func(any) error) {
 			note(ctx, r.Filter.GetNamespace(), r.Filter.GetLabelSelector())
 		})
+		handle(f, "ListOutages", func(ctx context.Context, r *musterv1.ListOutagesRequest, _ func(any) error) {
+			note(ctx, r.Filter.GetNamespace(), r.Filter.GetLabelSelector())
+		})
 		f.start(t, Config{Public: true, Namespace: "shop", Selector: "public=true"})
-		for range 3 {
+		for range 4 {
 			if got := <-filters; got != "shop public=true" {
 				t.Errorf("a call has the filter %q", got)
 			}
@@ -227,7 +230,8 @@ func TestPublicPageAsksOnlyForItsSelection(t *testing.T) {
 }
 
 func TestPageIsStaleWhileAnyOfItsSourcesFails(t *testing.T) {
-	for method := range strings.FieldsSeq("WatchPods WatchCheckTargets ListCheckTargets GetStatus ListFailovers ListCoordinators") {
+	for method := range strings.FieldsSeq("WatchPods WatchCheckTargets ListCheckTargets GetStatus ListFailovers ListCoordinators " +
+		"ListNotices ListOutages") {
 		synctest.Test(t, func(t *testing.T) {
 			f := newCluster(1, "x")
 			f.handlers[method] = func(grpc.ServerStream) {} // it ends without a response

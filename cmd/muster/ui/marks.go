@@ -1,9 +1,10 @@
 package ui
 
 import (
-	"encoding/json"
 	"fmt"
+	"html/template"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -12,6 +13,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 const (
@@ -22,13 +24,16 @@ const (
 	minorOutage = 0.01
 	// lanePeriods is the length of a lane, in periods. The coordinator keeps as many attempts of a node.
 	lanePeriods = 20
+	// markWidth is the width of a mark in a lane, in percent. The style sheet has the same value.
+	markWidth = 2
 )
 
-// mark is a rectangle in a bar or a lane. X and Width are percentages. Its height shows its level too.
+// mark is a rectangle in a bar or a lane. Its height shows its level too.
 type mark struct {
-	Level    level
-	X, Width float64
-	Title    string
+	Level level
+	// X is its place in a lane, in percent.
+	X     float64
+	Title string
 }
 
 // strip is a row of marks, with a description for screen readers.
@@ -37,9 +42,38 @@ type strip struct {
 	Label string
 }
 
-// dayBar draws the last 90 days of one or more targets. Neighbouring days without an outage become one mark.
-func dayBar(now time.Time, targets ...*musterv1.CheckTarget) strip {
-	start := now.Truncate(day).Add(-(barDays - 1) * day)
+// HTML returns the marks of a bar. A page has thousands of them, and a template is several times slower.
+func (s strip) HTML() template.HTML {
+	var b strings.Builder
+	for _, m := range s.Marks {
+		b.WriteString(`<i class="` + m.Level.String())
+		if m.Title != "" {
+			b.WriteString(`" title="` + template.HTMLEscapeString(m.Title))
+		}
+		b.WriteString(`"></i>`)
+	}
+	return template.HTML(b.String())
+}
+
+// firstAdded returns when the oldest target was added, or now if there is none.
+func firstAdded(now time.Time, targets ...*musterv1.CheckTarget) time.Time {
+	oldest := now
+	for _, t := range targets {
+		if created := t.GetHistory().GetCreateTime(); created != nil {
+			oldest = spec.Earlier(oldest, created.AsTime())
+		}
+	}
+	return oldest
+}
+
+// barLength returns the number of days since the oldest target was added, from 1 to barDays. So a new cluster has no empty bars.
+func barLength(now time.Time, targets ...*musterv1.CheckTarget) int {
+	return min(barDays, int(now.Sub(firstAdded(now, targets...).Truncate(day))/day)+1)
+}
+
+// dayBar draws the last days of one or more targets, at most barDays.
+func dayBar(now time.Time, days int, targets ...*musterv1.CheckTarget) (bar strip) {
+	start := now.Truncate(day).Add(-time.Duration(days-1) * day)
 	var measured, down [barDays]time.Duration
 	for _, t := range targets {
 		r := t.GetHistory()
@@ -55,31 +89,44 @@ func dayBar(now time.Time, targets ...*musterv1.CheckTarget) strip {
 			}
 		}
 	}
-	var bar strip
-	outages, days := 0, 0
-	for i := range barDays {
-		m := mark{Level: ok, X: float64(i) * 100 / barDays, Width: 100.0 / barDays, Title: "no outage"}
+	marks := map[level]int{}
+	for i := range days {
+		m := mark{Level: ok, Title: "no outage"}
 		if down[i] > 0 {
 			share := down[i].Seconds() / max(measured[i], down[i]).Seconds()
-			m.Level, m.Title = failing, start.Add(time.Duration(i)*day).UTC().Format(time.DateOnly)+": "+display.Uptime(new(1-share))+" up"
-			outages++
+			m.Level, m.Title = failing, display.Uptime(new(1-share))+" up"
 			if share < minorOutage {
 				m.Level = warning
 			}
 		} else if measured[i] < time.Millisecond { // the coordinator subtracts monotonic times, which differ a little
 			m.Level, m.Title = unknown, "not measured"
 		}
-		if m.Level != unknown {
-			days++
-		}
-		if n := len(bar.Marks); n > 0 && bar.Marks[n-1].Title == m.Title {
-			bar.Marks[n-1].Width += m.Width
-		} else {
-			bar.Marks = append(bar.Marks, m)
+		m.Title = start.Add(time.Duration(i)*day).UTC().Format("Jan 2: ") + m.Title
+		marks[m.Level]++
+		bar.Marks = append(bar.Marks, m)
+	}
+	bar.Label = fmt.Sprintf("outages on %d of %d measured days", marks[warning]+marks[failing], days-marks[unknown])
+	return bar
+}
+
+// recentBar draws the last attempts of all nodes at a target.
+func recentBar(t *musterv1.CheckTarget) (bar strip) {
+	for _, outcome := range t.GetRecentOutcomes() {
+		bar.Marks = append(bar.Marks, mark{Level: outcomeLevel(outcome)})
+	}
+	return bar.ofAttempts()
+}
+
+// ofAttempts returns the strip with a label that counts the failed attempts.
+func (s strip) ofAttempts() strip {
+	failed := 0
+	for _, m := range s.Marks {
+		if m.Level == failing {
+			failed++
 		}
 	}
-	bar.Label = fmt.Sprintf("outages on %d of %d measured days", outages, days)
-	return bar
+	s.Label = fmt.Sprintf("%d of %d recent attempts failed", failed, len(s.Marks))
+	return s
 }
 
 // attempt is an attempt of a check or of a probe.
@@ -88,21 +135,19 @@ type attempt interface {
 	GetOutcome() musterv1.ProbeOutcome
 }
 
-// lane draws the attempts of the last 20 periods on a time axis that ends at end.
+// lane draws the attempts of the last 20 periods on a time axis that ends at end. If a retry follows closely, the mark before it
+// moves to the left, so that both are visible.
 func lane[A attempt](attempts []A, end time.Time, period *durationpb.Duration, describe func(A) string) (s strip) {
-	const width = 60.0 / lanePeriods
-	failed := 0
-	for _, a := range attempts {
-		age := max(0, end.Sub(a.GetTime().AsTime())).Seconds() / max(lanePeriods*period.AsDuration(), 1).Seconds()
-		if level := outcomeLevel(a.GetOutcome()); age <= 1 {
-			s.Marks = append(s.Marks, mark{level, (1 - age) * (100 - width), width, describe(a)})
-			if level == failing {
-				failed++
-			}
+	x := 100.0
+	newestFirst := func(a, b A) int { return b.GetTime().AsTime().Compare(a.GetTime().AsTime()) }
+	for _, a := range slices.SortedFunc(slices.Values(attempts), newestFirst) {
+		age := end.Sub(a.GetTime().AsTime()).Seconds() / max(lanePeriods*period.AsDuration(), 1).Seconds()
+		x = min(x-markWidth, (1-age)*(100-markWidth))
+		if x >= 0 {
+			s.Marks = append(s.Marks, mark{outcomeLevel(a.GetOutcome()), x, describe(a)})
 		}
 	}
-	s.Label = fmt.Sprintf("%d of %d recent attempts failed", failed, len(s.Marks))
-	return s
+	return s.ofAttempts()
 }
 
 // laneStart returns where the time axis of a lane begins.
@@ -163,17 +208,4 @@ func longest[T any](list []T, duration func(T) *durationpb.Duration) (scale time
 		scale = max(scale, duration(item).AsDuration())
 	}
 	return scale
-}
-
-// durationSeries returns the data of the plot in page.js: for each node, the Unix times and the milliseconds of its attempts.
-func durationSeries(d *details) string {
-	series := map[string][2][]float64{}
-	for _, r := range d.Results {
-		s := series[r.GetNode()]
-		a := r.GetAttempt()
-		s[0], s[1] = append(s[0], float64(a.GetTime().AsTime().UnixMilli())/1000), append(s[1], a.GetDuration().AsDuration().Seconds()*1000)
-		series[r.GetNode()] = s
-	}
-	text, _ := json.Marshal(series) // never fails
-	return string(text)
 }

@@ -10,7 +10,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -28,6 +31,8 @@ const (
 	buildInterval = 100 * time.Millisecond
 	// maxExplained limits the problems with pods for which the mirror keeps a diagnosis. Each is renewed after diagnosisAge.
 	maxExplained, diagnosisAge = 50, 10 * time.Second
+	// The mirror keeps the newest maxOutages outages of the last outageAge.
+	maxOutages, outageAge = 2000, 30 * day
 	// contactSource is the name of the source whose failure means that the cluster can't be reached.
 	contactSource = "coordinators"
 )
@@ -61,6 +66,8 @@ type copied struct {
 	status       *musterv1.GetStatusResponse
 	failovers    *musterv1.ListFailoversResponse
 	alerts       alertList
+	notices      []*musterv1.Notice
+	outages      outageList
 
 	// behind has the sources that are out of date, with the cause. contact is when all sources were last current, or zero.
 	behind  map[string]error
@@ -71,6 +78,13 @@ type copied struct {
 type alertList struct {
 	Alerts      []*musterv1.Alert
 	AlertsError error
+}
+
+// outageList has the newest outages of the last 30 days.
+type outageList struct {
+	outages []*musterv1.Outage
+	// Omitted has a sentence for each reason why outages are missing.
+	Omitted []string
 }
 
 // diagnosis is the summary of "muster why" for a pod whose status was word.
@@ -107,6 +121,8 @@ func (m *mirror) run(ctx context.Context) {
 	start("checks", follow(m, &m.checks, &musterv1.WatchChecksRequest{Filter: checks}, objectKey))
 	start("targets", follow(m, &m.targets, &musterv1.WatchCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true}, targetKey))
 	start("uptime", m.pollUptime)
+	start("outages", m.pollOutages)
+	start("notices", m.pollNotices)
 	if !m.cfg.Public {
 		start("nodes", follow(m, &m.nodes, &musterv1.WatchNodesRequest{}, objectKey))
 		start("pods", follow(m, &m.pods, &musterv1.WatchPodsRequest{}, objectKey))
@@ -263,6 +279,45 @@ func (m *mirror) pollAlerts(ctx context.Context, _ string) (time.Duration, error
 	}
 	m.update(func() { m.alerts = list })
 	return 2*time.Second + time.Duration(len(list.Alerts))*3*time.Millisecond, nil
+}
+
+// pollNotices reads the notices with their current windows. The coordinator counts the checks of each, so the pause grows with them.
+func (m *mirror) pollNotices(ctx context.Context, _ string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	var list []*musterv1.Notice
+	req := &musterv1.ListNoticesRequest{Filter: &musterv1.NoticeFilter{Namespace: m.cfg.Namespace}}
+	for page, err := range client.Pages[*musterv1.Notice](ctx, m.client, req) {
+		if err != nil && status.Code(err) != codes.Unimplemented { // an older leader has no notices
+			return 0, err
+		}
+		list = append(list, page.Objects...)
+	}
+	m.update(func() { m.notices = list })
+	return 2*time.Second + time.Duration(len(list))*20*time.Millisecond, nil
+}
+
+// pollOutages reads the newest outages. The coordinator visits all targets for it, so the pause grows with their number.
+func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	req := &musterv1.ListOutagesRequest{Filter: m.targetFilter(), PageSize: maxOutages}
+	req.Filter.Since = durationpb.New(outageAge)
+	r, err := m.client.Checks.ListOutages(ctx, req)
+	list := outageList{r.GetOutages(), r.GetWarnings()}
+	switch {
+	case status.Code(err) == codes.Unimplemented:
+		list.Omitted = []string{"the leader runs an older version, which lists no outages"}
+	case err != nil:
+		return 0, err
+	case r.GetNextPageToken() != "":
+		list.Omitted = []string{`the page has only the newest outages, and "muster get outages" lists all`}
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.outages = list
+	wake.Notify(m.changed)
+	return 3*time.Second + time.Duration(len(m.targets))*time.Millisecond, nil
 }
 
 // pollUptime renews what changes without an event of the watch: the latest attempts, the uptime and the daily counters.

@@ -2,7 +2,8 @@
 //
 // One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots, which say what is wrong
 // (snapshot.go, state.go). A request renders a part of the latest snapshot (views.go, marks.go and the templates in assets). The view
-// of one object adds shared details (details.go). An open page asks for itself again twice a second, and merges what has changed.
+// of one object adds shared details (details.go, history.go). The public page has its own rows (public.go).
+// An open page asks for itself again twice a second, and merges what has changed.
 //
 // This file serves HTTP, and access.go decides who gets a response. docs/page.md describes the page for users.
 package ui
@@ -12,6 +13,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
+	"encoding/json"
+	"encoding/xml"
 	"errors"
 	"fmt"
 	"html/template"
@@ -21,6 +24,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -44,6 +48,8 @@ const (
 	// contentPolicy lets a page load only its own files, and forbids inline scripts and styles.
 	contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; " +
 		"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+	// logoPolicy lets an SVG logo have styles. It runs no script, even if a visitor opens it as a document.
+	logoPolicy = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; sandbox"
 )
 
 // Config describes a page.
@@ -61,6 +67,8 @@ type Config struct {
 	// Public selects the status page. It shows the checks that match Selector, in Namespace if that is set.
 	Public              bool
 	Selector, Namespace string
+
+	logo *response
 }
 
 // Server serves a page.
@@ -98,6 +106,7 @@ func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *s
 
 func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Logger) *Server {
 	s := &Server{cfg: cfg, log: log, listener: listener, templates: parseTemplates(), assets: assets()}
+	s.assets["logo"] = cfg.logo
 	s.mirror = newMirror(c, &s.cfg, log)
 	s.details.client = c
 	s.details.views = map[string]*cachedView{}
@@ -160,6 +169,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		path = strings.TrimPrefix(path, u.Path) // a proxy may have removed it already
 	}
 	resp, err := s.respond(r.Context(), strings.TrimPrefix(path, "/"), r.URL.Query())
+	if resp != nil && resp == s.cfg.logo {
+		h.Set("Content-Security-Policy", logoPolicy)
+	}
 	switch has := r.Header.Get("If-None-Match"); {
 	case err != nil:
 		s.log.Error("cannot render a view", "path", path, "err", err)
@@ -185,13 +197,14 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 		return asset, nil
 	}
 	wake.WaitAtMost(ctx, s.mirror.loaded, loadWait)
-	v := &view{snapshot: s.mirror.current.Load(), Name: path, Site: s.cfg.Site, Public: s.cfg.Public, Details: &details{}}
+	all := s.mirror.current.Load()
+	v := &view{snapshot: all, All: all, Name: path, Site: s.cfg.Site, Public: s.cfg.Public, HasLogo: s.cfg.logo != nil, Details: &details{}}
+	query.Del("token") // the links of a view repeat its query
 	name, isBadge := strings.CutPrefix(path, "badge/")
-	contentType := "text/html"
 	switch {
 	case v.Public && isBadge:
 		name, svg := strings.CutSuffix(strings.TrimPrefix(name, "default/"), ".svg")
-		if i := slices.IndexFunc(v.Checks, func(c *check) bool { return c.Title == name }); svg && i >= 0 {
+		if i := slices.IndexFunc(v.Checks, func(c *check) bool { return c.name == name }); svg && i >= 0 {
 			v.Object = v.Checks[i]
 		} else if svg && v.Contact.IsZero() { // the check may exist
 			v.Object = &check{row: row{Title: "status"}}
@@ -200,11 +213,11 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 			return nil, nil
 		}
 		v.Name = "badge"
-		contentType = "image/svg+xml"
 		query = nil
-	case v.Public && path == "":
-		v.Name = "status"
-		query = url.Values{"page": query["page"]}
+	case v.Public && (path == "" || path == jsonPath || path == feedPath):
+		v.Name = cmp.Or(path, "status")
+		page, _ := strconv.Atoi(query.Get("page")) // other values must not let strangers avoid the cache
+		query = url.Values{"page": {strconv.Itoa(min(max(page, 1), len(v.Checks)/pageRows+1))}}
 	case !v.Public && (path == "" || slices.Contains(views, path)):
 		v.Name = cmp.Or(path, "overview")
 		v.selectObject(ctx, &s.details, query)
@@ -216,12 +229,29 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 		return resp, nil
 	}
 	v.selectRows(query)
+	resp, err := s.render(v)
+	if err == nil {
+		v.rendered.Add(id, resp)
+	}
+	return resp, err
+}
+
+func (s *Server) render(v *view) (*response, error) {
 	var body strings.Builder
-	if err := s.templates.ExecuteTemplate(&body, v.Name, v); err != nil {
-		return nil, err
+	var err error
+	contentType := "text/html"
+	switch v.Name {
+	case jsonPath:
+		contentType, err = "application/json", json.NewEncoder(&body).Encode(publicJSON(v))
+	case feedPath:
+		contentType, err = "application/atom+xml", xml.NewEncoder(&body).Encode(publicFeed(v, s.cfg.ExternalURL))
+	case "badge":
+		contentType = "image/svg+xml"
+		fallthrough
+	default:
+		err = s.templates.ExecuteTemplate(&body, v.Name, v)
 	}
 	resp := newResponse(contentType, body.String())
 	resp.missing = v.Name == "missing"
-	v.rendered.Add(id, resp)
-	return resp, nil
+	return resp, err
 }

@@ -35,7 +35,7 @@ type snapshot struct {
 	Contact     time.Time
 
 	Problems     []*problem
-	Checks       []*check // only on the public page
+	Notices      []*notice
 	Targets      []*target
 	Nodes        []*node
 	Pods         []*pod
@@ -48,7 +48,10 @@ type snapshot struct {
 	NoReceiver bool
 	// Counts has the number of targets, nodes and pods with each status.
 	Counts map[string][]count
+	outageList
+	publicLists
 
+	checks  map[string]*musterv1.Check
 	targets map[string]*target
 	nodes   map[string]*node
 	pods    map[string]*pod
@@ -60,10 +63,21 @@ type snapshot struct {
 // row has what all kinds of rows have in common.
 type row struct {
 	State state
-	// Title is the object's name, after its namespace unless that is "default".
-	Title  string
-	Labels map[string]string
-	key    string
+	// Title is a check's display name, or else the object's name, after its namespace unless that is "default".
+	Title string
+	meta  *musterv1.ObjectMeta
+	// order sorts the rows of one level.
+	order string
+}
+
+func newRow(meta *musterv1.ObjectMeta, s state) row {
+	return row{State: s, Title: title(meta.GetNamespace(), meta.GetName()), meta: meta}
+}
+
+// checkRow returns a row about a check. Its metadata is nil if the check's watch is behind.
+func checkRow(namespace, name string, meta *musterv1.ObjectMeta, s state) row {
+	text := cmp.Or(strings.TrimSpace(meta.GetAnnotations()[spec.AnnotationDisplayName]), title(namespace, name))
+	return row{State: s, Title: text, meta: meta, order: strings.ToLower(text) + " "}
 }
 
 type (
@@ -76,26 +90,27 @@ type (
 		*musterv1.Node
 		row
 		Bound []*pod
+		// Failing and Others are the targets that the node probes, by its vote.
+		Failing, Others []nodeTarget
+	}
+	nodeTarget struct {
+		*target
+		Vote *musterv1.NodeVote
 	}
 	pod struct {
 		*musterv1.Pod
 		row
-	}
-	// check is a row of the public page. A template finds no target, node or reason in it.
-	check struct {
-		row
-		Uptime       *float64
-		FailureRatio float64
-		targets      []*musterv1.CheckTarget
 	}
 )
 
 // problem is one line of the overview. Objects with the same owner and the same trouble share one.
 type problem struct {
 	State state
-	// Kind and Title name the first object. Of names what the objects belong to, such as "check shop", and Count is their number.
-	Kind, Title, Of string
-	Count           int
+	// Kind and Title name the first object, and URL is set if that is a target.
+	Kind, Title, URL string
+	// Of names what the objects belong to, such as "check shop", and Count is their number.
+	Of    string
+	Count int
 	// Link leads to the first object, and Others to all.
 	Link, Others string
 }
@@ -130,15 +145,21 @@ func title(namespace, name string) string {
 	return namespace + "/" + name
 }
 
+// hasRow is a type that embeds a row.
+type hasRow interface{ base() *row }
+
 func (r *row) base() *row { return r }
 
+// Labels returns the object's labels as KEY=VALUE.
+func (r *row) Labels() []string { return display.Labels(r.meta.GetLabels()) }
+
 // rows converts objects, and returns them by key and in the order of the page.
-func rows[M any, R interface{ base() *row }](objects map[string]M, convert func(M) R) (map[string]R, []R) {
+func rows[M any, R hasRow](objects map[string]M, convert func(M) R) (map[string]R, []R) {
 	byKey := make(map[string]R, len(objects))
 	list := make([]R, 0, len(objects))
 	for key, object := range objects {
 		r := convert(object)
-		r.base().key = key
+		r.base().order += key
 		byKey[key] = r
 		list = append(list, r)
 	}
@@ -147,7 +168,7 @@ func rows[M any, R interface{ base() *row }](objects map[string]M, convert func(
 		if order := max(b.State.Level, neutral) - max(a.State.Level, neutral); order != 0 {
 			return int(order)
 		}
-		return strings.Compare(a.key, b.key)
+		return strings.Compare(a.order, b.order)
 	})
 	return byKey, list
 }
@@ -164,24 +185,22 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 		if now.Sub(c.contact) < publicGrace {
 			s.Stale, s.Unreachable = nil, false
 		}
-		s.addChecks(c)
+		s.addPublic(c)
 		return s
 	}
 	s.targets, s.Targets = rows(c.targets, func(t *musterv1.CheckTarget) *target {
 		check := c.checks[key(t.GetNamespace(), t.GetCheck(), "")]
-		name := title(t.GetNamespace(), t.GetCheck())
-		return &target{t, row{State: targetState(t), Title: name, Labels: check.GetMeta().GetLabels()}, check.GetSpec()}
+		return &target{t, checkRow(t.GetNamespace(), t.GetCheck(), check.GetMeta(), targetState(t)), check.GetSpec()}
 	})
 	s.nodes, s.Nodes = rows(c.nodes, func(n *musterv1.Node) *node {
-		return &node{Node: n, row: row{State: nodeState(n), Title: n.GetMeta().GetName(), Labels: n.GetMeta().GetLabels()}}
+		return &node{Node: n, row: newRow(n.GetMeta(), nodeState(n))}
 	})
 	s.pods, s.Pods = rows(c.pods, func(p *musterv1.Pod) *pod {
-		m := p.GetMeta()
 		state := podState(p, now)
-		if d := c.diagnoses[m.GetUid()]; d.word == state.Word && d.summary != "" {
+		if d := c.diagnoses[p.GetMeta().GetUid()]; d.word == state.Word && d.summary != "" {
 			state.Reason = d.summary
 		}
-		return &pod{p, row{State: state, Title: title(m.GetNamespace(), m.GetName()), Labels: m.GetLabels()}}
+		return &pod{p, newRow(p.GetMeta(), state)}
 	})
 	for _, p := range s.Pods {
 		if n := s.nodes[key("", p.GetNode(), "")]; n != nil {
@@ -190,6 +209,9 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 			s.Unbound = append(s.Unbound, p)
 		}
 	}
+	s.addVotes()
+	s.checks, s.outageList = c.checks, c.outages
+	s.Notices = currentNotices(c.notices, now, describeForTeam)
 	s.alertList, s.Receivers = c.alerts, c.status.GetReceivers()
 	s.Failovers = slices.Clone(c.failovers.GetFailovers())
 	slices.Reverse(s.Failovers)
@@ -198,7 +220,22 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	return s
 }
 
-func counts[R interface{ base() *row }](list []R) (all []count) {
+// addVotes gives each node its targets.
+func (s *snapshot) addVotes() {
+	for _, t := range s.Targets {
+		for _, v := range t.GetVotes() {
+			switch n := s.nodes[key("", v.GetNode(), "")]; {
+			case n == nil:
+			case v.GetVote() == musterv1.Vote_VOTE_FAIL:
+				n.Failing = append(n.Failing, nodeTarget{t, v})
+			default:
+				n.Others = append(n.Others, nodeTarget{t, v})
+			}
+		}
+	}
+}
+
+func counts[R hasRow](list []R) (all []count) {
 	for _, r := range list {
 		s := r.base().State
 		i := slices.IndexFunc(all, func(c count) bool { return c.State.Word == s.Word && c.State.Level == s.Level })
@@ -211,47 +248,12 @@ func counts[R interface{ base() *row }](list []R) (all []count) {
 	return all
 }
 
-// addChecks builds the public page.
-func (s *snapshot) addChecks(c *copied) {
-	targets := map[string][]*musterv1.CheckTarget{}
-	for _, t := range c.targets {
-		k := key(t.GetNamespace(), t.GetCheck(), "")
-		targets[k] = append(targets[k], t)
-	}
-	var h headline
-	_, s.Checks = rows(c.checks, func(pb *musterv1.Check) *check {
-		ch := &check{targets: targets[objectKey(pb)]}
-		paused := false
-		sum := 0.0
-		measured := 0.0
-		for _, t := range ch.targets {
-			paused = t.GetPaused()
-			ch.FailureRatio = max(ch.FailureRatio, t.GetFailureRatio())
-			if t.Uptime != nil {
-				sum += t.GetUptime()
-				measured++
-				ch.Uptime = new(sum / measured)
-			}
-		}
-		ch.Title, ch.State = title(pb.GetMeta().GetNamespace(), pb.GetMeta().GetName()), verdictState(pb.GetStatus().GetVerdict(), paused)
-		ch.State.Since = pb.GetStatus().GetSince()
-		return ch
-	})
-	for _, ch := range s.Checks {
-		h.add("service", len(s.Checks), ch.State)
-	}
-	s.Headline = h.sentence("All services are up")
-	if len(s.Checks) == 0 {
-		s.Headline = state{Level: neutral, Word: "No services are listed"}
-	}
-}
-
 // addProblems builds the overview's list and its headline. Causes come before their effects: the cluster, nodes, targets and pods.
 func (s *snapshot) addProblems(c *copied) {
 	var h headline
 	groups := map[string]*problem{}
 	add := func(total int, p problem) (first bool) {
-		if p.State.Level < unknown {
+		if !p.State.IsProblem() {
 			return false
 		}
 		h.add(p.Kind, total, p.State)
@@ -293,8 +295,10 @@ func (s *snapshot) addProblems(c *copied) {
 		add(len(s.Nodes), problem{Kind: "node", Title: n.Title, State: n.State, Link: n.Link()})
 	}
 	for _, t := range problemsOf(s.Targets) {
+		name := title(t.GetNamespace(), t.GetCheck())
 		add(len(s.Targets), problem{
-			Kind: "target", Title: t.GetTarget(), Of: "check " + t.Title, State: t.State, Link: t.Link(), Others: link("checks", "q", t.Title),
+			Kind: "target", Title: t.Title, URL: t.GetTarget(), Of: "check " + name, State: t.State,
+			Link: t.Link(), Others: link("checks", "q", "check="+name),
 		})
 	}
 	for _, p := range problemsOf(s.Pods) {
@@ -326,8 +330,8 @@ func (s *snapshot) addProblems(c *copied) {
 }
 
 // problemsOf returns the start of a sorted list, up to the first row that is no problem.
-func problemsOf[R interface{ base() *row }](list []R) []R {
-	if i := slices.IndexFunc(list, func(r R) bool { return r.base().State.Level < unknown }); i >= 0 {
+func problemsOf[R hasRow](list []R) []R {
+	if i := slices.IndexFunc(list, func(r R) bool { return !r.base().State.IsProblem() }); i >= 0 {
 		return list[:i]
 	}
 	return list
@@ -343,7 +347,7 @@ type clause struct {
 }
 
 func (h *headline) add(noun string, total int, s state) {
-	if s.Level < unknown {
+	if s.Level < paused {
 		return
 	}
 	i := slices.IndexFunc(*h, func(c clause) bool { return c.noun == noun && c.claim == s.claim })

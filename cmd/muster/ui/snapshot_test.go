@@ -1,12 +1,14 @@
 package ui
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -56,7 +58,7 @@ func TestOverviewListsEachKindOfTroubleOnceForEachOwner(t *testing.T) {
 	}
 	var got []string
 	for _, p := range newSnapshot(cluster, false, time.Now()).Problems {
-		got = append(got, fmt.Sprint(p.State.Level, " ", p.Title, " ", p.Count))
+		got = append(got, fmt.Sprint(p.State.Level, " ", cmp.Or(p.URL, p.Title), " ", p.Count))
 	}
 	want := []string{
 		"failing Failover 1", "failing Store 1", "failing c1 1", "failing c 1", "failing d 1", "failing t2 2", "failing t5 1",
@@ -88,7 +90,7 @@ func TestPublicUptimeIsTheMeanOfTheMeasuredTargetsOfOneCheck(t *testing.T) {
 		targets: parseAll(targetKey, `namespace: "a" check: "shop" target: "1" uptime: 1`, `namespace: "a" check: "shop" target: "2" uptime: 0`,
 			`namespace: "a" check: "shop" target: "3"`, `namespace: "b" check: "shop" target: "1" paused: true`),
 	}, true, time.Now())
-	if a, b := s.Checks[0], s.Checks[1]; *a.Uptime != 0.5 || b.Uptime != nil || b.State.Word != "Unknown, paused" {
+	if a, b := s.Checks[0], s.Checks[1]; *a.Uptime != 0.5 || b.Uptime != nil || b.State.Word != "Maintenance" {
 		t.Errorf("got %+v and %+v", a, b)
 	}
 }
@@ -107,5 +109,20 @@ func TestLaneHasOnlyTheRecentAttemptsOfItsNodeOrProbe(t *testing.T) {
 		if lane.Label != "1 of 2 recent attempts failed" {
 			t.Error(lane.Label)
 		}
+	}
+}
+
+func TestMarksOfRetriesDoNotOverlap(t *testing.T) {
+	d := &details{Time: time.Unix(1000, 0)}
+	for _, second := range []int{900, 930, 931, 932, 1000, 1001} {
+		d.Results = append(d.Results, parse[musterv1.CheckResult](`attempt {time {seconds: %d}}`, second))
+	}
+	marks := nodeLane(d, "", durationpb.New(30*time.Second)).Marks
+	right := 100.0
+	for _, m := range marks {
+		if m.X+markWidth > right || len(marks) != 6 {
+			t.Fatalf("got %v", marks)
+		}
+		right = m.X
 	}
 }

@@ -30,13 +30,14 @@ type level int
 const (
 	ok      level = iota
 	neutral       // on its way in or out, such as a pod that starts
+	paused        // a maintenance on the public page
 	unknown       // this level and the next two are problems
 	warning
 	failing
 )
 
 func (l level) String() string {
-	return [...]string{"ok", "neutral", "unknown", "warning", "failing"}[l]
+	return [...]string{"ok", "neutral", "paused", "unknown", "warning", "failing"}[l]
 }
 
 // state is what the page says about a target, a node, a pod or a coordinator.
@@ -44,12 +45,16 @@ type state struct {
 	Level level
 	// Word is the status in the words of the command line, and Reason the evidence for it.
 	Word, Reason string
-	Since        *timestamppb.Timestamp
+	// Until is the end of a pause.
+	Since, Until *timestamppb.Timestamp
 	// claim describes a problem in the headline, such as "is down".
 	claim string
 }
 
-func verdictState(v musterv1.CheckVerdict, paused bool) state {
+// IsProblem reports whether the state needs attention.
+func (s state) IsProblem() bool { return s.Level >= unknown }
+
+func verdictState(v musterv1.CheckVerdict, isPaused bool) state {
 	s := state{Level: unknown, Word: display.CheckVerdict(v), claim: "has no verdict"}
 	switch v {
 	case musterv1.CheckVerdict_CHECK_VERDICT_UP:
@@ -59,7 +64,7 @@ func verdictState(v musterv1.CheckVerdict, paused bool) state {
 	case musterv1.CheckVerdict_CHECK_VERDICT_DOWN:
 		s.Level, s.claim = failing, "is down"
 	}
-	if paused {
+	if isPaused {
 		s.Level = min(s.Level, unknown)
 		s.Word += ", paused"
 		s.claim = "is paused"
@@ -69,7 +74,7 @@ func verdictState(v musterv1.CheckVerdict, paused bool) state {
 
 func targetState(t *musterv1.CheckTarget) state {
 	s := verdictState(t.GetVerdict(), t.GetPaused())
-	s.Since = t.GetSince()
+	s.Since, s.Until = t.GetSince(), t.GetPausedUntil()
 	if s.Level != ok {
 		s.Reason = display.TargetSummary(t)
 	}

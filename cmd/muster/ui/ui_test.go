@@ -60,6 +60,8 @@ type fakeCluster struct {
 	responses map[string][]proto.Message // by method
 	calls     map[string]int
 	down      bool
+	// unknown has the methods that an older coordinator lacks.
+	unknown []string
 	// handlers replace methods, and watches has the latest call of each method.
 	handlers map[string]func(grpc.ServerStream)
 	watches  map[string]grpc.ServerStream
@@ -79,6 +81,9 @@ func (f *fakeCluster) serve(_ any, stream grpc.ServerStream) error {
 		return nil
 	}
 	stream.RecvMsg(&emptypb.Empty{})
+	if slices.Contains(f.unknown, method) {
+		return status.Error(codes.Unimplemented, "unknown method")
+	}
 	if down {
 		return status.Error(codes.Unavailable, "dial 10.9.0.1: connection refused")
 	}
@@ -126,6 +131,9 @@ func newCluster(n int, text string) *fakeCluster {
 		"GetPodDiagnosis":  {parse[musterv1.GetPodDiagnosisResponse](`diagnosis {summary: %q notes: %[1]q steps {text: %[1]q}}`, text)},
 		"GetCheckHistory":  {parse[musterv1.GetCheckHistoryResponse](`history {transitions {message: %q votes {missing: %[1]q}}}`, text)},
 		"ListCheckResults": {parse[musterv1.ListCheckResultsResponse](`results {node: %q attempt {message: %[1]q}}`, text)},
+		"ListNotices":      {parse[musterv1.ListNoticesResponse](`notices {spec {message: %q} status {active: true}}`, text)},
+		"ListOutages": {parse[musterv1.ListOutagesResponse](`warnings: %q outages {namespace: "default" check: "n000" target: %[1]q
+			message: %[1]q}`, text)},
 		"ListFailovers":    {parse[musterv1.ListFailoversResponse](`failovers {pod: %q from: %[1]q}`, text)},
 		"ListCoordinators": {parse[musterv1.ListCoordinatorsResponse](`coordinators {name: "secret" reachable: true version: %q}`, text)},
 	}}
@@ -202,7 +210,7 @@ func get(s *Server, view string, headers ...string) *httptest.ResponseRecorder {
 
 func allViews(target string) []string {
 	return []string{
-		"", "checks", "nodes", "pods", "failovers", "alerts",
+		"", "checks", "nodes", "pods", "failovers", "alerts", "outages",
 		"node?name=n000", "pod?name=n000", "target?name=n000&target=" + url.QueryEscape(target),
 	}
 }
@@ -210,7 +218,7 @@ func allViews(target string) []string {
 func TestEveryPathNeedsTheTokenAndAKnownHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newCluster(1, "x").start(t, Config{})
-		for _, view := range append(allViews("x"), "page.css", "page.js", "uplot.js", "nothing", "badge/n000.svg") {
+		for _, view := range append(allViews("x"), "page.css", "page.js", "uplot.js", "nothing", "badge/n000.svg", "status.json", "logo") {
 			for _, headers := range [][]string{nil, {"Authorization", "Bearer "}, {"Authorization", token}, {"Cookie", "muster_7707=" + token[1:]}} {
 				w := request(s, "GET http://localhost/"+view, headers...)
 				if w.Code != http.StatusUnauthorized || strings.Contains(w.Body.String(), "n000") {
@@ -325,12 +333,14 @@ func TestPublicPageReadsAndShowsNothingButChecks(t *testing.T) {
 			}
 		}
 		shows("?q=secret&name=secret", "1 of 2 services is down")
+		shows("status.json", `"summary":"1 of 2 services is down"`)
+		shows("feed.atom", "<title>n000 is down</title>")
 		shows("badge/n000.svg", "n000: Down 50%")
 		shows("badge/default/n001.svg", "n001: Up 50%")
 		f.mu.Lock()
 		methods := strings.Join(slices.Sorted(maps.Keys(f.calls)), " ")
 		f.mu.Unlock()
-		if methods != "ListCheckTargets ListCoordinators WatchCheckTargets WatchChecks" {
+		if methods != "ListCheckTargets ListCoordinators ListNotices ListOutages WatchCheckTargets WatchChecks" {
 			t.Errorf("it has called %s", methods)
 		}
 
@@ -340,6 +350,7 @@ func TestPublicPageReadsAndShowsNothingButChecks(t *testing.T) {
 		time.Sleep(publicGrace)
 		shows("", "The current status is not known")
 		shows("badge/n001.svg", "n001: Unknown")
+		shows("status.json", `"displayName":"n001","status":"Unknown"`)
 		s = f.start(t, Config{Public: true})
 		shows("badge/n001.svg", "status: Unknown")
 	})
@@ -350,10 +361,11 @@ func TestManyOpenPagesCauseNoMoreCallsThanOne(t *testing.T) {
 		"the same pod":   func(int) string { return "pod?name=n001" },
 		"different pods": func(i int) string { return fmt.Sprintf("pod?name=n%03d", i) },
 		"different rows": func(i int) string { return fmt.Sprintf("checks?q=n%03d", i) },
+		"public":         func(i int) string { return fmt.Sprint([]string{"", jsonPath, feedPath}[i%3], "?page=", i) },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newCluster(50, "x")
-			s := f.start(t, Config{})
+			s := f.start(t, Config{Public: name == "public"})
 			calls := func(pages int) int {
 				for round := range 21 * 2 * 5 { // 5 s to open the pages, and 100 s to count
 					if round == 10 {
@@ -525,14 +537,18 @@ func TestDayBarTellsOutagesFromUnmeasuredDays(t *testing.T) {
 	history := &musterv1.TargetRecord{CreateTime: timestamppb.New(now.Add(-9 * day)), Days: []*musterv1.CheckDay{
 		on(200, day, 0), on(5, 0, day), on(4, time.Minute, 0), on(3, time.Hour, 22*time.Hour), on(0, 11*time.Hour, 0), on(-1, day, 0),
 	}}
-	bar := dayBar(now, nil, &musterv1.CheckTarget{HistoryTime: timestamppb.New(now), History: history})
+	target := &musterv1.CheckTarget{HistoryTime: timestamppb.New(now), History: history}
+	bar := dayBar(now, barLength(now, nil, target), nil, target)
 	var got []string
 	for _, m := range bar.Marks {
-		got = append(got, fmt.Sprintf("%.0f %v %s", m.Width*barDays/100, m.Level, m.Title))
+		got = append(got, fmt.Sprint(m.Level, " ", m.Title))
 	}
 	want := []string{
-		"80 unknown not measured", "4 ok no outage", "1 unknown not measured", "1 warning 2026-06-26: 99.93% up",
-		"1 failing 2026-06-27: 50% up", "2 ok no outage", "1 failing 2026-06-30: 0% up",
+		"ok Jun 21: no outage", "ok Jun 22: no outage", "ok Jun 23: no outage", "ok Jun 24: no outage", "unknown Jun 25: not measured",
+		"warning Jun 26: 99.93% up", "failing Jun 27: 50% up", "ok Jun 28: no outage", "ok Jun 29: no outage", "failing Jun 30: 0% up",
+	}
+	if old, young := barLength(now.Add(100*day), target), barLength(now); old != barDays || young != 1 {
+		t.Errorf("the bars of an old target and of none have %d and %d days", old, young)
 	}
 	if !slices.Equal(got, want) || bar.Label != "outages on 3 of 9 measured days" {
 		t.Errorf("%s: %q\nwant %q", bar.Label, got, want)
@@ -541,7 +557,7 @@ func TestDayBarTellsOutagesFromUnmeasuredDays(t *testing.T) {
 
 func TestDayBarCountsNoTimeAfterTheHistoryWasRead(t *testing.T) {
 	read := time.Date(2026, 6, 30, 6, 0, 0, 0, time.UTC)
-	bar := dayBar(read.Add(time.Minute), &musterv1.CheckTarget{HistoryTime: timestamppb.New(read), History: &musterv1.TargetRecord{
+	bar := dayBar(read.Add(time.Minute), 1, &musterv1.CheckTarget{HistoryTime: timestamppb.New(read), History: &musterv1.TargetRecord{
 		CreateTime: timestamppb.New(read.Add(-time.Hour)),
 		Days:       []*musterv1.CheckDay{{Day: int32(read.Unix() / 86400), NotMeasured: durationpb.New(time.Hour)}},
 	}})

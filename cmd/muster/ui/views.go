@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"html/template"
+	"maps"
 	"net/url"
 	"slices"
 	"strconv"
@@ -21,8 +22,10 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/uplot"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -49,19 +52,23 @@ func file(name string) string {
 
 // assets returns the responses for the files that a page loads, by path.
 func assets() map[string]*response {
-	return map[string]*response{
+	all := map[string]*response{
 		"page.css": newResponse("text/css", uplot.Style+"\n"+file("page.css")),
 		"page.js":  newResponse("text/javascript", file("idiomorph-0.8.0.min.js")+";\n"+file("page.js")),
 		"uplot.js": newResponse("text/javascript", "/*\n"+uplot.License+"*/\n"+uplot.Script),
 	}
+	for l := range failing + 1 {
+		all[l.String()+".svg"] = newResponse("image/svg+xml", file(l.String()+".svg"))
+	}
+	return all
 }
 
 // parseTemplates returns the templates. Each view is the template of its name.
 func parseTemplates() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
 		"voteState": voteState, "probeState": probeState, "coordinatorState": coordinatorState, "verdictState": verdictState,
-		"dayBar": dayBar, "historyBar": func(now time.Time, c *check) strip { return dayBar(now, c.targets...) },
-		"nodeLane": nodeLane, "probeLane": probeLane, "laneStart": laneStart, "stack": stack, "durationSeries": durationSeries,
+		"dayBar": dayBar, "barLength": barLength, "recentBar": recentBar, "history": newHistory,
+		"nodeLane": nodeLane, "probeLane": probeLane, "laneStart": laneStart, "stack": stack,
 		"attemptScale": func(votes []*musterv1.NodeVote) time.Duration {
 			return longest(votes, func(v *musterv1.NodeVote) *durationpb.Duration { return v.GetCause().GetDuration() })
 		},
@@ -70,11 +77,14 @@ func parseTemplates() *template.Template {
 		"checkPhases": display.CheckPhases, "failoverPhases": display.FailoverPhases, "failoverTotal": display.FailoverTotal,
 		"latency": display.Latency, "uptime": display.Uptime, "failing": display.Failing,
 		"summary": display.TargetSummary, "notes": display.TargetNotes,
-		"certificate": certificate, "labels": display.Labels, "restarts": restarts, "quorum": display.Quorum, "text": wire.Text,
+		"certificate": certificate, "restarts": restarts, "quorum": display.Quorum, "text": wire.Text,
 
 		"link": link, "title": title, "containers": containers, "badge": newBadge, "message": message, "explanation": explanation,
 		"clauses":  func(sentence string) []string { return strings.SplitAfter(sentence, ";") },
-		"minusOne": func(n int) int { return n - 1 },
+		"add":      func(a, b int) int { return a + b },
+		"ranges":   func() []timeRange { return timeRanges },
+		"isHTTP":   func(url string) bool { return spec.HandlerOf(url) == spec.HandlerHTTP },
+		"duration": display.Duration,
 		"squares":  func(pods []*pod) []*pod { return first(pods, nodeSquares) },
 		"percent":  func(x float64) string { return fmt.Sprintf("%.2f%%", x) },
 		"expired":  func(t *timestamppb.Timestamp) bool { return time.Until(t.AsTime()) < 0 },
@@ -89,7 +99,7 @@ func parseTemplates() *template.Template {
 }
 
 // views has the paths of the views other than the overview.
-var views = []string{"checks", "target", "nodes", "node", "pods", "pod", "failovers", "alerts"}
+var views = []string{"checks", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts"}
 
 // message returns the cause of a failed call.
 func message(err error) string {
@@ -107,18 +117,46 @@ func message(err error) string {
 
 // view is the data of a template.
 type view struct {
+	// The lists of the snapshot have only the rows that the view shows. All has the whole lists.
 	*snapshot
+	All *snapshot
 	// Name selects the template, and Site is the name of the cluster or of the public page.
-	Name, Site string
-	Public     bool
-	Filter     string
-	Pager      pager
-	// Totals has the lengths of the lists that the overview shortens.
-	Totals map[string]int
+	Name, Site      string
+	Public, HasLogo bool
+	query           url.Values
+	Filter          string
+	Range           timeRange
+	Pager           pager
+
+	// Groups has groups of targets, or of the checks of the public page.
+	Groups  any
+	Outages []*outage
+	Votes   []nodeTarget
 	// Object is the row that the view is about, if any.
 	Object    any
 	Container string
 	Details   *details
+}
+
+// Top returns the headline, or what replaces it while the data is old.
+func (v *view) Top() state {
+	switch {
+	case v.Stale == nil:
+		return v.Headline
+	case v.Public:
+		return state{Level: unknown, Word: "The current status is not known"}
+	case v.Unreachable:
+		return state{Level: failing, Word: "The coordinator can't be reached"}
+	}
+	return state{Level: unknown, Word: "Reading the state of the cluster"}
+}
+
+// With returns a link to the same view with another value of one parameter, on its first page unless that is the parameter.
+func (v *view) With(name, value string) string {
+	query := maps.Clone(v.query)
+	query.Del("page")
+	query.Set(name, value)
+	return "?" + query.Encode()
 }
 
 // pager describes which part of a list a view shows. The links are empty at the ends.
@@ -128,31 +166,46 @@ type pager struct {
 }
 
 // paged returns the part of a list that the query's "page" selects. A number beyond the end selects the last page.
-func paged[T any](v *view, list []T, size int, query url.Values) []T {
+func paged[T any](v *view, list []T, size int) []T {
 	last := max(1, (len(list)+size-1)/size)
-	n, _ := strconv.Atoi(query.Get("page")) // anything else selects the first page
+	n, _ := strconv.Atoi(v.query.Get("page")) // anything else selects the first page
 	n = min(max(n, 1), last)
 	to := func(n int) string {
 		if n < 1 || n > last {
 			return ""
 		}
-		return strings.TrimPrefix(link("", "name", query.Get("name"), "q", v.Filter, "page", strconv.Itoa(n)), "./")
+		return v.With("page", strconv.Itoa(n))
 	}
 	v.Pager = pager{First: (n-1)*size + 1, Last: min(n*size, len(list)), Total: len(list), Previous: to(n - 1), Next: to(n + 1)}
 	return list[v.Pager.First-1 : v.Pager.Last]
 }
 
 // filtered returns the rows that contain every word of the filter, in any case. It searches names, states, labels and more.
-func filtered[R interface{ base() *row }](list []R, filter string, more func(R) string) []R {
+// A word such as "group=web" must match a whole word, so it does not find "group=webmail".
+func filtered[R hasRow](list []R, filter string, more func(R) string) []R {
 	words := strings.Fields(strings.ToLower(filter))
 	if len(words) == 0 {
 		return list
 	}
+	for i, word := range words {
+		if strings.Contains(word, "=") {
+			words[i] = " " + word + " "
+		}
+	}
 	return slices.DeleteFunc(slices.Clone(list), func(item R) bool {
 		r := item.base()
-		text := strings.ToLower(strings.Join(append(display.Labels(r.Labels), r.Title, r.State.Word, r.State.Reason, more(item)), " "))
+		text := " " + strings.ToLower(strings.Join(append(r.Labels(), r.Title, r.State.Word, r.State.Reason, more(item)), " ")) + " "
 		return slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) })
 	})
+}
+
+// targetWords returns what the filter finds in a target, in addition to its row. "group=" finds the targets without a group.
+func targetWords(t *target) string {
+	text := fmt.Sprintf("%s check=%s group=%s", t.GetTarget(), title(t.GetNamespace(), t.GetCheck()), t.group())
+	for _, v := range t.GetVotes() {
+		text += " node=" + v.GetNode()
+	}
+	return text
 }
 
 func first[T any](list []T, n int) []T { return list[:min(n, len(list))] }
@@ -160,29 +213,36 @@ func first[T any](list []T, n int) []T { return list[:min(n, len(list))] }
 // selectRows narrows the view's lists to the rows that it shows.
 func (v *view) selectRows(query url.Values) {
 	v.snapshot = new(*v.snapshot)
-	v.Filter = strings.ToValidUTF8(string(first([]byte(query.Get("q")), maxFilter)), "")
+	v.query = query
+	v.Filter = excerpt.Head(query.Get("q"), maxFilter)
 	nodesPerPage := min(max(pageSquares*len(v.Nodes)/max(len(v.Pods), 1), 5), pageRows/2)
 	switch v.Name {
 	case "status":
-		v.Checks = paged(v, v.Checks, pageRows, query)
+		v.Groups = pagedGroups(v, v.Checks)
+		v.PastOutages = first(v.PastOutages, publicOutages)
 	case "overview":
-		v.Problems = paged(v, v.Problems, pageRows/2, query)
-		v.Totals = map[string]int{"checks": len(v.Targets), "nodes": len(v.Nodes), "alerts": len(v.Alerts)}
+		v.Problems = paged(v, v.Problems, pageRows/2)
+		v.Groups = overviewGroups(v.Targets)
 		v.Alerts = first(v.Alerts, 3)
-		v.Targets, v.Nodes, v.Failovers = first(v.Targets, 8), first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
+		v.Nodes, v.Failovers = first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
 	case "checks":
-		v.Targets = paged(v, filtered(v.Targets, v.Filter, (*target).GetTarget), pageRows, query)
+		v.Groups = pagedGroups(v, filtered(v.Targets, v.Filter, targetWords))
+	case "outages":
+		v.Range = selectRange(query, "30d")
+		v.Outages = paged(v, filtered(v.outagesSince(v.Time.Add(-v.Range.Length)), v.Filter, outageWords), pageRows/2)
 	case "nodes":
-		v.Nodes = paged(v, filtered(v.Nodes, v.Filter, func(n *node) string { return n.GetInfo().GetAddress() }), nodesPerPage, query)
+		v.Nodes = paged(v, filtered(v.Nodes, v.Filter, func(n *node) string { return n.GetInfo().GetAddress() }), nodesPerPage)
 	case "pods":
-		v.Pods = paged(v, filtered(v.Pods, v.Filter, (*pod).GetNode), pageRows, query)
+		v.Pods = paged(v, filtered(v.Pods, v.Filter, (*pod).GetNode), pageRows)
 	case "alerts":
-		v.Alerts = paged(v, v.Alerts, pageRows/2, query)
+		v.Alerts = paged(v, v.Alerts, pageRows/2)
 	case "failovers":
-		v.Failovers = paged(v, v.Failovers, pageRows/4, query)
+		v.Failovers = paged(v, v.Failovers, pageRows/4)
 	case "node":
-		v.Pods = paged(v, v.Object.(*node).Bound, pageRows, query)
-		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetFrom() == v.Object.(*node).Title })
+		n := v.Object.(*node)
+		v.Pods = paged(v, n.Bound, pageRows)
+		v.Votes = first(slices.Concat(n.Failing, n.Others), pageRows/2)
+		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetFrom() == n.Title })
 	case "pod":
 		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetUid() == v.Object.(*pod).GetMeta().GetUid() })
 	}
@@ -194,9 +254,13 @@ func (v *view) selectFailovers(match func(*musterv1.Failover) bool) {
 
 // selectObject finds the object of a view, and its details. If the object does not exist, the view becomes "missing".
 func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.Values) {
-	name := query.Get("name")
-	id := key(cmp.Or(query.Get("namespace"), "default"), query.Get("name"), query.Get("target"))
+	namespace, name := cmp.Or(query.Get("namespace"), "default"), query.Get("name")
+	id := key(namespace, name, query.Get("target"))
 	t := v.targets[id]
+	urls := v.checks[key(namespace, name, "")].GetSpec().GetTargets()
+	if t == nil && len(urls) == 1 { // the link of an alert outlives an edit of the URL
+		t = v.targets[key(namespace, name, urls[0])]
+	}
 	n := v.nodes[key("", name, "")]
 	p := v.pods[id]
 	get := func(view string, s state, needs parts) *details {
@@ -207,7 +271,11 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 	}
 	switch {
 	case v.Name == "target" && t != nil:
-		v.Object, v.Details = t, get("target "+id, t.State, targetParts(t))
+		v.Range = selectRange(query, "24h")
+		v.Object, v.Details = t, get("target "+v.Range.Name+targetKey(t.CheckTarget), t.State, targetParts(t, v.Range.Length))
+	case v.Name == "target" && len(urls) > 1:
+		v.Name = "checks"
+		query.Set("q", cmp.Or(query.Get("q"), "check="+title(namespace, name)))
 	case v.Name == "node" && n != nil:
 		needs := parts{"Events": eventsOf(&musterv1.EventFilter{Kind: "Node", Name: name})}
 		v.Object, v.Details = n, get("node "+name, n.State, needs)
@@ -255,27 +323,4 @@ func restarts(p *pod) (n int32) {
 		n += c.GetRestarts()
 	}
 	return n
-}
-
-// badge is the data of a check's picture. The widths are in pixels.
-type badge struct {
-	Name, Value, Colour    string
-	NameWidth, ValueWidth  int
-	Width, NameAt, ValueAt int
-}
-
-func newBadge(c *check, stale error) badge {
-	level := c.State.Level
-	value := strings.TrimSuffix(c.State.Word+" "+display.Uptime(c.Uptime), " -")
-	if stale != nil {
-		level, value = unknown, "Unknown"
-	}
-	colours := [...]string{ok: "#2c7347", unknown: "#6b737d", warning: "#8a5700", failing: "#c01c28"}
-	b := badge{Name: c.Title, Value: value, Colour: colours[level]}
-	b.NameWidth = 7*len(b.Name) + 14
-	b.ValueWidth = 7*len(b.Value) + 14
-	b.Width = b.NameWidth + b.ValueWidth
-	b.NameAt = b.NameWidth / 2
-	b.ValueAt = b.NameWidth + b.ValueWidth/2
-	return b
 }

@@ -1,0 +1,88 @@
+package ui
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// The overview shows at most maxGroups groups. They share pageRows rows, but each gets minGroupRows.
+const maxGroups, minGroupRows = 24, 6
+
+// group has the rows whose checks have the same label "group".
+type group[R hasRow] struct {
+	// Label and Title are empty for the rows without a group.
+	Label, Title string
+	// Counts and Total describe the whole group. Rows may be only a part of it.
+	Counts []count
+	Total  int
+	Rows   []R
+}
+
+func (r *row) group() string { return r.meta.GetLabels()[spec.LabelGroup] }
+
+// groupTitle returns the name of a row's group. A label can't have spaces, so an annotation with the same key may spell it for people.
+// The annotation has no effect after the label has changed.
+func (r *row) groupTitle() string {
+	if text := r.meta.GetAnnotations()[spec.LabelGroup]; text != "" && r.group() != "" && display.LabelText(text) == r.group() {
+		return excerpt.Truncate(text, spec.MaxDisplayName)
+	}
+	return r.group()
+}
+
+// grouped splits a sorted list into groups. Groups with problems come first, and the rows without a group come last among their equals.
+func grouped[R hasRow](list []R) (groups []*group[R]) {
+	byLabel := map[string]*group[R]{}
+	for _, r := range list {
+		label := r.base().group()
+		g := byLabel[label]
+		if g == nil {
+			g = &group[R]{Label: label, Title: label}
+			byLabel[label] = g
+			groups = append(groups, g)
+		}
+		if g.Title == label {
+			g.Title = r.base().groupTitle()
+		}
+		g.Rows = append(g.Rows, r)
+	}
+	for _, g := range groups {
+		g.Counts, g.Total = counts(g.Rows), len(g.Rows)
+	}
+	slices.SortFunc(groups, func(a, b *group[R]) int {
+		order := func(g *group[R]) string { return cmp.Or(strings.ToLower(g.Label), "~") + " " + g.Label }
+		return cmp.Or(int(b.Counts[0].State.Level-a.Counts[0].State.Level), strings.Compare(order(a), order(b)))
+	})
+	return groups
+}
+
+// overviewGroups returns the first groups with their first rows.
+func overviewGroups(list []*target) []*group[*target] {
+	groups := first(grouped(list), maxGroups)
+	for _, g := range groups {
+		if len(list) > pageRows {
+			g.Rows = first(g.Rows, max(minGroupRows, pageRows/len(groups)))
+		}
+	}
+	return groups
+}
+
+// pagedGroups returns the groups with their rows on the view's page. A group may continue on the next page.
+func pagedGroups[R hasRow](v *view, list []R) (shown []*group[R]) {
+	room := len(paged(v, list, pageRows))
+	skip := v.Pager.First - 1
+	for _, g := range grouped(list) {
+		skipped := min(skip, g.Total)
+		g.Rows = first(g.Rows[skipped:], room)
+		skip -= skipped
+		room -= len(g.Rows)
+		if len(g.Rows) > 0 {
+			shown = append(shown, g)
+		}
+	}
+	return shown
+}

@@ -1,0 +1,180 @@
+package ui
+
+import (
+	"cmp"
+	"encoding/json"
+	"net/url"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// timeRange is a time that ends now. Name is its value in a URL.
+type timeRange struct {
+	Name, Text string
+	Length     time.Duration
+}
+
+var timeRanges = []timeRange{{"1h", "1 hour", time.Hour}, {"24h", "24 hours", day}, {"7d", "7 days", 7 * day}, {"30d", "30 days", 30 * day}}
+
+// selectRange returns the range of the query, or the one with the given name if the query has no valid one.
+func selectRange(query url.Values, otherwise string) timeRange {
+	index := func(name string) int {
+		return slices.IndexFunc(timeRanges, func(r timeRange) bool { return r.Name == name })
+	}
+	if i := index(query.Get("range")); i >= 0 {
+		return timeRanges[i]
+	}
+	return timeRanges[index(otherwise)]
+}
+
+// plainTime returns a time in UTC and whole seconds, or zero for nil.
+func plainTime(t *timestamppb.Timestamp) time.Time {
+	if t == nil {
+		return time.Time{}
+	}
+	return t.AsTime().Truncate(time.Second)
+}
+
+// outage is a row of a list of outages. On a target's page, it has no row and no link.
+type outage struct {
+	*musterv1.Outage
+	row
+	Link string
+}
+
+// outagesSince returns the outages that reach into the time after from, newest first.
+func (s *snapshot) outagesSince(from time.Time) (list []*outage) {
+	for _, o := range s.outages {
+		if t := s.targets[key(o.GetNamespace(), o.GetCheck(), o.GetTarget())]; t != nil && endOf(o, s.Time).After(from) {
+			list = append(list, &outage{o, row{Title: t.Title, meta: t.meta}, t.Link()})
+		}
+	}
+	return list
+}
+
+func outageWords(o *outage) string {
+	return o.GetTarget() + " " + display.CheckReason(o.GetReason(), o.GetMessage()) + " check=" + title(o.GetNamespace(), o.GetCheck())
+}
+
+// endOf returns the end of an outage, or now while it lasts.
+func endOf(o *musterv1.Outage, now time.Time) time.Time {
+	return cmp.Or(o.GetEndTime(), timestamppb.New(now)).AsTime()
+}
+
+// history is the past of a target, as its page shows it.
+type history struct {
+	// From is the start of the selected range, or of a younger target. Mean describes the time after it, and Peak is the highest
+	// mean of one interval. Both are nil if no attempt has passed.
+	From, PeakTime time.Time
+	Mean, Peak     *durationpb.Duration
+	// HasAttempts means that the plot is short enough to show single attempts.
+	HasAttempts bool
+	// Plot is the data for page.js, in JSON.
+	Plot string
+	// Outages and Changes have all that are stored, newest first.
+	Outages []*outage
+	Changes []change
+}
+
+// tile has the uptime of a range, or nil if nothing was measured, and the time that was Down.
+type tile struct {
+	timeRange
+	Uptime *float64
+	Down   time.Duration
+}
+
+// newTiles returns a tile for each of timeRanges.
+func newTiles(pb *musterv1.TargetRecord, now time.Time) (tiles []tile, err error) {
+	record, err := wire.TargetRecordFromProto(cmp.Or(pb, &musterv1.TargetRecord{}))
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range timeRanges {
+		share, down := record.Uptime(now.Add(-r.Length), now)
+		tiles = append(tiles, tile{r, share, down})
+	}
+	return tiles, nil
+}
+
+// change is a transition, with the time until the next one. That time is zero for the current state.
+type change struct {
+	*musterv1.CheckTransition
+	Lasted time.Duration
+}
+
+// plot has its times in Unix seconds, and its durations in milliseconds.
+type plot struct {
+	From, To float64
+	// A point has the start and the end of its interval, the mean and the longest duration, and the share of failed attempts.
+	// The durations are 0 if all attempts failed.
+	Points [][5]float64
+	// An attempt has its time and its duration. Only passing ones are listed.
+	Attempts [][2]float64
+	Outages  [][2]float64
+	// Edits has the times at which the URL was replaced.
+	Edits []float64
+}
+
+func unix(t time.Time) float64              { return float64(t.UnixMilli()) / 1000 }
+func millis(d *durationpb.Duration) float64 { return float64(d.AsDuration().Microseconds()) / 1000 }
+
+// newHistory returns nil until the target's record has been read.
+func newHistory(d *details, selected timeRange) (*history, error) {
+	if d.Record == nil {
+		return nil, nil
+	}
+	h := &history{From: spec.Later(d.Time.Add(-selected.Length), d.Record.GetCreateTime().AsTime())}
+	p := &plot{From: unix(h.From), To: unix(d.Time)}
+	for _, o := range slices.Backward(d.Record.GetOutages()) {
+		h.Outages = append(h.Outages, &outage{Outage: o})
+		p.Outages = append(p.Outages, [2]float64{unix(o.GetStartTime().AsTime()), unix(endOf(o, d.Time))})
+	}
+	var next time.Time
+	for _, t := range slices.Backward(d.Record.GetTransitions()) {
+		at := t.GetTime().AsTime()
+		h.Changes = append(h.Changes, change{t, max(0, next.Sub(at))})
+		next = at
+		if t.GetUrlChanged() {
+			p.Edits = append(p.Edits, unix(at))
+		}
+	}
+	h.HasAttempts = d.Time.Sub(h.From) <= time.Hour
+	for _, r := range d.Results {
+		if a := r.GetAttempt(); h.HasAttempts && slices.Contains([]level{ok, warning}, outcomeLevel(a.GetOutcome())) {
+			p.Attempts = append(p.Attempts, [2]float64{unix(a.GetTime().AsTime()), millis(a.GetDuration())})
+		}
+	}
+	h.addPoints(p, d.Series.GetPoints())
+	text, err := json.Marshal(p)
+	h.Plot = string(text)
+	return h, err
+}
+
+// addPoints adds the points to the plot, and sets Mean and Peak.
+func (h *history) addPoints(p *plot, points []*musterv1.CheckPoint) {
+	var sum, passed float64
+	for _, point := range points {
+		start := unix(point.GetTime().AsTime())
+		end := start + point.GetStep().AsDuration().Seconds()
+		p.Points = append(p.Points, [5]float64{start, end, millis(point.GetMean()), millis(point.GetMax()), point.GetFailedRatio()})
+		if mean := point.GetMean().AsDuration(); mean > 0 {
+			n := float64(point.GetAttempts()) * (1 - point.GetFailedRatio())
+			sum += n * float64(mean)
+			passed += n
+			if mean > h.Peak.AsDuration() {
+				h.Peak, h.PeakTime = point.GetMean(), spec.Later(point.GetTime().AsTime(), h.From)
+			}
+		}
+	}
+	if passed > 0 {
+		h.Mean = durationpb.New(time.Duration(sum / passed))
+	}
+}

@@ -1,0 +1,71 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// A page shows a notice from noticeLead before its start, and an Incident until incidentAge after its end. It shows at most maxNotices.
+const noticeLead, incidentAge, maxNotices = 7 * day, 14 * day, 50
+
+// notice is a window of a Notice. The public JSON has its tagged fields.
+type notice struct {
+	Type string `json:"type"`
+	// Phase is "Active", "Planned" or "Resolved". In that order, a page shows them.
+	Phase   string    `json:"phase"`
+	Message string    `json:"message"`
+	Start   time.Time `json:"startTime"`
+	End     time.Time `json:"endTime,omitzero"`
+	// About names the checks on the public page, and the notice and its selector for the team.
+	About []string `json:"checks"`
+	uid   string
+	// updated is when the phase began.
+	updated time.Time
+}
+
+// currentNotices returns the notices to show. In each phase, the one that begins nearest to now comes first.
+// about returns the field About, or nil to leave a notice out.
+func currentNotices(all []*musterv1.Notice, now time.Time, about func(*musterv1.Notice) []string) (list []*notice) {
+	for _, pb := range all {
+		s := pb.GetSpec()
+		n := &notice{Type: wire.Text(s.GetType()), Message: s.GetMessage(), uid: pb.GetMeta().GetUid()}
+		start, end := pb.GetStatus().GetStartTime(), pb.GetStatus().GetEndTime()
+		switch {
+		case pb.GetStatus().GetActive():
+			n.Phase, n.updated = "Active", start.AsTime()
+		case start != nil && start.AsTime().Sub(now) <= noticeLead:
+			n.Phase, n.updated = "Planned", spec.Later(start.AsTime().Add(-noticeLead), pb.GetMeta().GetCreateTime().AsTime())
+		case start == nil && s.GetType() == musterv1.NoticeType_NOTICE_TYPE_INCIDENT && now.Sub(s.GetEndTime().AsTime()) <= incidentAge:
+			n.Phase, n.updated = "Resolved", s.GetEndTime().AsTime()
+			start, end = cmp.Or(s.GetStartTime(), pb.GetMeta().GetCreateTime()), s.GetEndTime()
+		default:
+			continue
+		}
+		n.Start, n.End, n.About = plainTime(start), plainTime(end), about(pb)
+		if n.About != nil {
+			list = append(list, n)
+		}
+	}
+	slices.SortStableFunc(list, func(a, b *notice) int {
+		return cmp.Or(cmp.Compare(a.Phase, b.Phase), cmp.Compare(now.Sub(a.Start).Abs(), now.Sub(b.Start).Abs()))
+	})
+	return first(list, maxNotices)
+}
+
+func describeForTeam(n *musterv1.Notice) []string {
+	about := []string{
+		"notice/" + title(n.GetMeta().GetNamespace(), n.GetMeta().GetName()),
+		fmt.Sprintf("%s (%d selected)", display.Selector(n.GetSpec().GetSelector()), n.GetStatus().GetChecks()),
+	}
+	if n.GetSpec().GetPublic() {
+		about = append(about, "public")
+	}
+	return about
+}

@@ -1,0 +1,298 @@
+package ui
+
+import (
+	"cmp"
+	"encoding/xml"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+const (
+	jsonPath, feedPath = "status.json", "feed.atom"
+	// The public page lists publicOutages outages. Its JSON and its feed have up to feedOutages.
+	publicOutages, feedOutages = 10, 100
+	// youngDays is the age up to which the bars are finer than days.
+	youngDays = 7
+	// maxLogo limits the file of a logo, in bytes.
+	maxLogo = 256 << 10
+)
+
+// publicLists is what the public page shows in addition to its notices. A template finds no target, node or reason in it.
+type publicLists struct {
+	Checks []*check
+	// Days is the length of the bars. In the first week they show the time since Young instead, which is otherwise zero.
+	Days  int
+	Young time.Time
+	// PastOutages is sorted newest first. OutagesOmitted means that there were more.
+	PastOutages    []*publicOutage
+	OutagesOmitted bool
+}
+
+// check is a row of the public page.
+type check struct {
+	row
+	Uptime       *float64
+	FailureRatio float64
+	// name is the name in the URL of its badge.
+	name    string
+	targets []*musterv1.CheckTarget
+	outages []*publicOutage
+}
+
+// Bar draws the past of a public check. In the first week it has equal parts instead of days, or else a short outage would fill it.
+func (s *snapshot) Bar(c *check) strip {
+	if s.Young.IsZero() {
+		return dayBar(s.Time, s.Days, c.targets...)
+	}
+	bar := strip{Label: fmt.Sprint("outages: ", len(c.outages))}
+	added, step := firstAdded(s.Time, c.targets...), s.Time.Sub(s.Young)/barDays
+	for i := range time.Duration(barDays) {
+		start, end := s.Young.Add(i*step), s.Young.Add((i+1)*step)
+		m := mark{Level: ok}
+		if slices.ContainsFunc(c.outages, func(o *publicOutage) bool { return spec.Overlap(start, end, o.Start, o.end) > 0 }) {
+			m.Level = failing
+		} else if c.Uptime == nil || end.Before(added) {
+			m.Level = unknown
+		}
+		bar.Marks = append(bar.Marks, m)
+	}
+	return bar
+}
+
+// publicOutage is a time in which a check had a target that was Down. The public JSON has its tagged fields.
+type publicOutage struct {
+	Title    string        `json:"check"`
+	Start    time.Time     `json:"startTime"`
+	Seconds  int64         `json:"durationSeconds"`
+	Ongoing  bool          `json:"ongoing"`
+	Duration time.Duration `json:"-"`
+	name     string
+	end      time.Time
+}
+
+// addPublic builds the public page.
+func (s *snapshot) addPublic(c *copied) {
+	targets := map[string][]*musterv1.CheckTarget{}
+	for _, t := range c.targets {
+		k := key(t.GetNamespace(), t.GetCheck(), "")
+		targets[k] = append(targets[k], t)
+	}
+	byKey, checks := rows(c.checks, func(pb *musterv1.Check) *check { return newCheck(pb, targets[objectKey(pb)]) })
+	all := slices.Collect(maps.Values(c.targets))
+	s.Checks, s.Days = checks, barLength(s.Time, all...)
+	if s.Days <= youngDays && len(c.outages.Omitted) == 0 {
+		s.Young = firstAdded(s.Time, all...)
+	}
+	s.Notices = currentNotices(c.notices, s.Time, s.selectedBy)
+	outages := mergeOutages(c.outages.outages, byKey, s.Time)
+	s.PastOutages = first(outages, feedOutages)
+	s.OutagesOmitted = len(c.outages.Omitted) > 0 || len(outages) > feedOutages
+
+	var h headline
+	for _, ch := range checks {
+		h.add("service", len(checks), ch.State)
+	}
+	// An Incident may be about a fault that no check detects. The headline must not deny it.
+	if slices.ContainsFunc(s.Notices, func(n *notice) bool { return n.Phase == "Active" && n.Type == string(spec.NoticeIncident) }) {
+		h.add("", 0, state{Level: warning, claim: "there is an incident"})
+	}
+	s.Headline = h.sentence("All services are up")
+	if len(checks) == 0 {
+		s.Headline = state{Level: neutral, Word: "No services are listed"}
+	}
+}
+
+func newCheck(pb *musterv1.Check, targets []*musterv1.CheckTarget) *check {
+	meta := pb.GetMeta()
+	ch := &check{name: title(meta.GetNamespace(), meta.GetName()), targets: targets}
+	ch.row = checkRow(meta.GetNamespace(), meta.GetName(), meta, verdictState(pb.GetStatus().GetVerdict(), false))
+	ch.State.Since = pb.GetStatus().GetSince()
+	var sum, measured float64
+	for _, t := range targets {
+		if t.GetPaused() {
+			ch.State = state{Level: paused, Word: "Maintenance", Until: t.GetPausedUntil(), claim: "is under maintenance"}
+		}
+		ch.FailureRatio = max(ch.FailureRatio, t.GetFailureRatio())
+		if t.Uptime != nil {
+			sum += t.GetUptime()
+			measured++
+			ch.Uptime = new(sum / measured)
+		}
+	}
+	return ch
+}
+
+// selectedBy returns the titles of the public checks that a notice selects, or nil if the notice is private.
+func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {
+	n, err := wire.NoticeFromProto(pb)
+	if err != nil || !n.Spec.Public { // a newer coordinator may send a notice whose selector is not understood
+		return nil
+	}
+	for _, c := range s.Checks {
+		if c.meta.GetNamespace() == n.Namespace && n.Spec.Selector.Matches(c.meta.GetLabels()) {
+			titles = append(titles, c.Title)
+		}
+	}
+	slices.Sort(titles)
+	return titles
+}
+
+// mergeOutages gives the checks their outages, and returns those of all. Overlapping outages of a check become one, so that its targets
+// can't be counted. The argument and the result are sorted newest first.
+func mergeOutages(all []*musterv1.Outage, checks map[string]*check, now time.Time) (list []*publicOutage) {
+	for _, o := range slices.Backward(all) {
+		c := checks[key(o.GetNamespace(), o.GetCheck(), "")]
+		if c == nil {
+			continue
+		}
+		start, end := o.GetStartTime().AsTime(), endOf(o, now)
+		if len(c.outages) == 0 || start.After(c.outages[len(c.outages)-1].end) {
+			next := &publicOutage{Title: c.Title, Start: plainTime(o.GetStartTime()), name: c.name, end: start}
+			c.outages, list = append(c.outages, next), append(list, next)
+		}
+		merged := c.outages[len(c.outages)-1]
+		merged.Duration += max(0, min(o.GetDuration().AsDuration(), end.Sub(merged.end)))
+		merged.Seconds = int64(merged.Duration.Seconds())
+		merged.Ongoing = merged.Ongoing || o.GetEndTime() == nil
+		merged.end = spec.Later(merged.end, end)
+	}
+	slices.Reverse(list)
+	return list
+}
+
+// publicJSON returns the value of status.json; see docs/page.md.
+func publicJSON(v *view) any {
+	type jsonCheck struct {
+		Name   string    `json:"name"`
+		Title  string    `json:"displayName"`
+		Group  string    `json:"group,omitempty"`
+		Status string    `json:"status"`
+		Since  time.Time `json:"since,omitzero"`
+		Until  time.Time `json:"until,omitzero"`
+		Uptime *float64  `json:"uptime"`
+	}
+	checks := []jsonCheck{}
+	for _, c := range v.Checks {
+		s := c.State
+		if v.Stale != nil {
+			s = state{Word: "Unknown"}
+		}
+		checks = append(checks, jsonCheck{c.name, c.Title, c.groupTitle(), s.Word, plainTime(s.Since), plainTime(s.Until), c.Uptime})
+	}
+	top := v.Top()
+	return map[string]any{
+		"title": v.Site, "level": top.Level.String(), "summary": top.Word, "checks": checks, "notices": append([]*notice{}, v.Notices...),
+		"outages": append([]*publicOutage{}, v.PastOutages...), "outagesOmitted": v.OutagesOmitted,
+	}
+}
+
+// feed is an Atom feed (RFC 4287).
+type feed struct {
+	XMLName xml.Name    `xml:"http://www.w3.org/2005/Atom feed"`
+	ID      string      `xml:"id"`
+	Title   string      `xml:"title"`
+	Author  string      `xml:"author>name"`
+	Updated time.Time   `xml:"updated"`
+	Link    feedLink    `xml:"link"`
+	Entries []feedEntry `xml:"entry"`
+}
+
+type feedEntry struct {
+	ID      string    `xml:"id"`
+	Title   string    `xml:"title"`
+	Content string    `xml:"content"`
+	Updated time.Time `xml:"updated"`
+	Link    feedLink  `xml:"link"`
+}
+
+type feedLink struct {
+	Href string `xml:"href,attr"`
+}
+
+// publicFeed returns the notices and the outages, newest first. An entry keeps its ID when it ends. external may be nil.
+func publicFeed(v *view, external *url.URL) *feed {
+	page := feedLink{cmp.Or(external, &url.URL{Path: "./"}).String()}
+	f := &feed{ID: "urn:muster:" + url.QueryEscape(v.Site), Title: v.Site, Author: v.Site, Updated: time.Unix(0, 0).UTC(), Link: page}
+	add := func(subject, title, text string, start, end, updated time.Time) {
+		const layout = "2006-01-02 15:04 UTC."
+		text += "\nStart: " + start.Format(layout)
+		if !end.IsZero() {
+			text += " End: " + end.Format(layout)
+		}
+		id := fmt.Sprintf("%s:%s:%d", f.ID, subject, start.Unix())
+		f.Entries = append(f.Entries, feedEntry{id, title, strings.TrimSpace(text), updated, page})
+		f.Updated = spec.Later(f.Updated, updated)
+	}
+	for _, n := range v.Notices {
+		title := fmt.Sprintf("%s %s: %s", n.Phase, strings.ToLower(n.Type), strings.Join(n.About, ", "))
+		add(n.uid, title, n.Message, n.Start, n.End, n.updated)
+	}
+	for _, o := range v.PastOutages {
+		if o.Ongoing {
+			add(o.name, o.Title+" is down", "", o.Start, time.Time{}, o.Start)
+		} else {
+			add(o.name, o.Title+" was down for "+display.Duration(o.Duration), "", o.Start, time.Time{}, o.end)
+		}
+	}
+	slices.SortStableFunc(f.Entries, func(a, b feedEntry) int { return b.Updated.Compare(a.Updated) })
+	return f
+}
+
+// loadLogo reads a picture. It returns an error if the file is too large, or of another type.
+func loadLogo(path string) (*response, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	data, err := io.ReadAll(io.LimitReader(f, maxLogo+1))
+	contentType := http.DetectContentType(data)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(data) > maxLogo:
+		return nil, fmt.Errorf("%s is larger than %d KiB", path, maxLogo>>10)
+	case strings.HasPrefix(contentType, "image/"):
+	case strings.Contains(string(data), "http://www.w3.org/2000/svg"):
+		contentType = "image/svg+xml"
+	default:
+		return nil, fmt.Errorf("%s is not an SVG, PNG, JPEG, GIF or WebP picture", path)
+	}
+	return newResponse(contentType, string(data)), nil
+}
+
+// badge is the data of a check's picture. The widths are in pixels.
+type badge struct {
+	Name, Value, Colour    string
+	NameWidth, ValueWidth  int
+	Width, NameAt, ValueAt int
+}
+
+func newBadge(c *check, stale error) badge {
+	level := c.State.Level
+	value := strings.TrimSuffix(c.State.Word+" "+display.Uptime(c.Uptime), " -")
+	if stale != nil {
+		level, value = unknown, "Unknown"
+	}
+	colours := [...]string{ok: "#2c7347", paused: "#1a56b0", unknown: "#6b737d", warning: "#8a5700", failing: "#c01c28"}
+	b := badge{Name: c.Title, Value: value, Colour: colours[level]}
+	b.NameWidth = 7*utf8.RuneCountInString(b.Name) + 14
+	b.ValueWidth = 7*len(b.Value) + 14
+	b.Width = b.NameWidth + b.ValueWidth
+	b.NameAt = b.NameWidth / 2
+	b.ValueAt = b.NameWidth + b.ValueWidth/2
+	return b
+}

@@ -1,0 +1,123 @@
+package ui
+
+import (
+	"encoding/xml"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+)
+
+func TestPagesShowTheNoticesOfTheirTimeAndThePublicPageOnlyItsOwn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(0, "x")
+		f.addCheck("shop", pair("labels", "team", "hidden"), "hidden")
+		list := &musterv1.ListNoticesResponse{}
+		add := func(namespace, team, spec, status string) {
+			list.Notices = append(list.Notices, parse[musterv1.Notice](`meta {namespace: %q name: "hidden" uid: "%d" create_time %s}
+				spec {selector {match_labels {key: "team" value: %q}} %s} status {%s}`, namespace, len(list.Notices), ago(20*day), team, spec, status))
+		}
+		active := "active: true start_time " + ago(time.Hour)
+		add("default", "hidden", `type: 2 public: true message: "resolved." end_time `+ago(13*day), "")
+		add("default", "hidden", `type: 1 public: true message: "planned."`, "start_time "+ago(-6*day))
+		add("default", "hidden", `type: 2 public: true message: "active.\x01"`, active)
+		add("default", "hidden", `type: 2 public: true message: "never: too old" end_time `+ago(15*day), "")
+		add("default", "hidden", `type: 1 public: true message: "never: too early"`, "start_time "+ago(-8*day))
+		add("default", "hidden", `type: 1 public: true message: "never: a past maintenance" end_time `+ago(day), "")
+		add("default", "hidden", `type: 2 message: "hidden: private"`, active)
+		add("default", "other", `type: 2 public: true message: "hidden: other checks"`, active)
+		add("other", "hidden", `type: 2 public: true message: "hidden: other namespace"`, active)
+		f.responses["ListNotices"] = []proto.Message{list}
+		shown := []string{"active.", "planned.", "resolved.", "!never:"}
+		wantWords(t, f.start(t, Config{}), "", append(shown, "hidden: private", "hidden: other checks", "hidden: other namespace")...)
+		s := f.start(t, Config{Public: true})
+		for _, view := range []string{"", jsonPath, feedPath} {
+			wantWords(t, s, view, shown...)
+			if body := get(s, view).Body.String(); strings.Contains(body, "hidden") {
+				t.Errorf("%q leaks:\n%s", view, body)
+			}
+		}
+		wantWords(t, s, "", "There is an incident", "!All services are up")
+		var got feed
+		if err := xml.Unmarshal(get(s, feedPath).Body.Bytes(), &got); err != nil || got.Entries[0].Title != "Active incident: shop" {
+			t.Errorf("the feed is %+v: %v", got, err)
+		}
+
+		list.Notices = list.Notices[3:]
+		wantWords(t, f.start(t, Config{Public: true}), "", "All services are up")
+	})
+}
+
+func TestPausedCheckIsUnderMaintenanceOnThePublicPage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(2, "x")
+		proto.Merge(f.responses["WatchCheckTargets"][0],
+			parse[musterv1.WatchCheckTargetsResponse](`target {paused: true paused_by: "hidden" paused_until %s}`, ago(-14*time.Hour)))
+		s := f.start(t, Config{Public: true})
+		wantWords(t, s, "", "1 of 2 services is under maintenance", "n000 Maintenance until 2000-01-01T14:00:00Z", "!hidden")
+		wantWords(t, s, jsonPath, `"status":"Maintenance","until":"2000-01-01T14:00:00Z"`, "!hidden")
+		wantWords(t, f.start(t, Config{}), "checks", "Down, paused until 2000-01-01T14:00:00Z")
+	})
+}
+
+func TestPublicOutagesOfOneCheckAreMergedAndThoseOfOthersLeftOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(0, "x")
+		f.addCheck("shop", pair("annotations", "muster.dev/display-name", "My Shop"), "a", "b")
+		list := &musterv1.ListOutagesResponse{}
+		add := func(check string, start, end, down time.Duration) {
+			list.Outages = append(list.Outages, parse[musterv1.Outage](`namespace: "default" check: %q start_time %s end_time %s
+				duration {seconds: %d}`, check, ago(start*time.Minute), ago(end*time.Minute), down*60))
+		}
+		add("unselected", 10, 5, 5)
+		add("shop", 50, 20, 3) // flapping
+		add("shop", 95, 80, 15)
+		add("shop", 99, 98, 1)
+		add("shop", 100, 90, 10)
+		f.responses["ListOutages"] = []proto.Message{list}
+		s := f.start(t, Config{Public: true})
+		wantWords(t, s, jsonPath, `"outages":[{"check":"My Shop","startTime":"1999-12-31T23:10:00Z","durationSeconds":180,"ongoing":false},`+
+			`{"check":"My Shop","startTime":"1999-12-31T22:20:00Z","durationSeconds":1200,"ongoing":false}]`)
+		wantWords(t, s, feedPath, "My Shop was down for 20m", "!unselected")
+
+		now := s.mirror.current.Load()
+		marks := fmt.Sprint(slices.Compact(now.Bar(now.Checks[0]).Marks))
+		if want := "[{ok 0 } {failing 0 } {ok 0 } {failing 0 } {ok 0 }]"; marks != want {
+			t.Errorf("the bar of a new page has %s, want %s", marks, want)
+		}
+	})
+}
+
+func TestLogoMustBeASmallPictureAndRunsNoScript(t *testing.T) {
+	const svg = `<svg xmlns="http://www.w3.org/2000/svg"><script>alert(1)</script></svg>`
+	file := filepath.Join(t.TempDir(), "logo")
+	for content, want := range map[string]string{
+		svg: "image/svg+xml", "\x89PNG\r\n\x1a\n": "image/png", "<html>": "is not an SVG", "": "is not an SVG",
+		svg + strings.Repeat(" ", maxLogo): "larger than 256 KiB",
+	} {
+		os.WriteFile(file, []byte(content), 0o600)
+		logo, err := loadLogo(file)
+		if err != nil {
+			if !strings.Contains(err.Error(), want) {
+				t.Errorf("%.20q: %v, want %s", content, err, want)
+			}
+			continue
+		}
+		synctest.Test(t, func(t *testing.T) {
+			s := newCluster(1, "x").start(t, Config{Public: true, logo: logo})
+			wantText(t, s, "", `<img src="./logo"`)
+			h := get(s, "logo").Header()
+			if !strings.HasPrefix(h.Get("Content-Type"), want) || !strings.HasSuffix(h.Get("Content-Security-Policy"), "sandbox") {
+				t.Errorf("%.20q has the headers %v", content, h)
+			}
+		})
+	}
+}
