@@ -11,7 +11,7 @@ var checkMutants = []mutant{
 	// A late report on a replaced stream overwrites the node's newer vote.
 	{"verdicts", "coordinator/checks/votes.go", `if c.streams[stream.node] != stream {`, `if c.streams[stream.node] == nil {`},
 	// An idle target keeps the votes of silent nodes for too long.
-	{"verdicts", "coordinator/checks/verdict/idle.go", `earlier(check.idleUntil,`, `later(check.idleUntil,`},
+	{"verdicts", "coordinator/checks/verdict/idle.go", `Earlier(check.idleUntil,`, `Later(check.idleUntil,`},
 	// A node becomes suspect although it agrees about most targets.
 	{"verdicts", "coordinator/checks/verdict/suspect.go", `node.agreed += node.idleVotes`, ``},
 	// A failure counts as the first success toward successThreshold.
@@ -49,7 +49,7 @@ var checkMutants = []mutant{
 	// An outpost backdates its vote with a second report.
 	{"outposts", "coordinator/checks/verdict/table.go", `return v.since`, `return time.Time{}`},
 	// Each flip of an outpost's vote triggers the other nodes.
-	{"outposts", "coordinator/checks/verdict/table.go", `later(v.triggersPaid, now).Add(period / 2)`, `now.Add(period)`},
+	{"outposts", "coordinator/checks/verdict/table.go", `spec.Later(v.triggersPaid, now).Add(period / 2)`, `now.Add(period)`},
 	// The neighbors of an address from DHCPv6 are open.
 	{"outposts", "agent/checks/handler/access.go", `min(p.Bits(), 64)`, `p.Bits()`},
 
