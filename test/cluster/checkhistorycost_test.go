@@ -78,14 +78,14 @@ func (g *localGroup) withFrames(from, to string, frames [series.Frames][]byte) {
 	g.noError(w.Close())
 }
 
-// historyCost has the measurements of one store, with one entry for each start.
+// historyCost has the measurements of one store, with one entry for each round.
 type historyCost struct{ startMS, pageMS, residentMiB, storeMiB []float64 }
 
 func medianOf(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
 
 func TestFullRingsOfTenThousandTargetsCostLittle(t *testing.T) {
 	onlyInSoak(t)
-	const targets, rounds = 10000, 7
+	const targets, rounds, pageRounds = 10000, 31, 5
 	g := newLocalGroup(t)
 	g.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
 	g.startFirst()
@@ -122,7 +122,7 @@ func TestFullRingsOfTenThousandTargetsCostLittle(t *testing.T) {
 
 	request := &musterv1.GetCheckSeriesRequest{Name: "many-0", Target: site.URL + "/0", Since: durationpb.New(30 * day)}
 	tab := startBrowser(t).newTab("about:blank")
-	for round := range 1 + rounds { // the first start completes the restore
+	for round := range 1 + pageRounds + rounds { // the first start completes the restore
 		for _, name := range []string{"empty", "full"} {
 			g.noError(os.Rename(dir+name, dir))
 			start := time.Now()
@@ -136,9 +136,10 @@ func TestFullRingsOfTenThousandTargetsCostLittle(t *testing.T) {
 			if points := len(resp.GetPoints()); name == "full" && points < 719 || name == "empty" && points > 0 {
 				t.Fatalf("%s rings have %d points", name, points)
 			}
-			if cost := costs[name]; round > 0 {
-				cost.startMS = append(cost.startMS, took.Seconds()*1000)
-				g.measureHistory(cost, tab, "target?name=many-0&range=30d&target="+url.QueryEscape(request.GetTarget()))
+			if round > pageRounds {
+				costs[name].startMS = append(costs[name].startMS, took.Seconds()*1000)
+			} else if round > 0 {
+				g.measureHistory(costs[name], tab, "target?name=many-0&range=30d&target="+url.QueryEscape(request.GetTarget()))
 			}
 			g.terminate(coordinatorName(0))
 			g.noError(os.Rename(dir, dir+name))
