@@ -18,7 +18,7 @@ import (
 const (
 	// flapPause is the shortest time between two writes of a flapping target.
 	flapPause = time.Minute
-	// maxRecordBytes limits a stored record without its outages, which have at most 10 KiB. The oldest votes are left out to fit.
+	// maxRecordBytes limits a stored record without its outages, which have at most 20 KiB. The oldest votes are left out to fit.
 	maxRecordBytes = 8 << 10
 	// minGap is the shortest time without a leader that counts as a gap. A shorter one changes no verdict, because the agents keep probing.
 	minGap = verdict.Grace

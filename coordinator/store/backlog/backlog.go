@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 const (
@@ -20,8 +21,8 @@ const (
 	batchPause = 50 * time.Millisecond
 	// retryPause is the time until failed and resting keys are tried again.
 	retryPause = 250 * time.Millisecond
-	// maxBlobBytes ends a batch early. It leaves room for a last blob of any size. The owner limits the size of other values.
-	maxBlobBytes = store.MaxRoundBytes - store.MaxValueBytes
+	// maxBatchBytes ends a batch early. It leaves room for a last value of any size.
+	maxBatchBytes = store.MaxRoundBytes - store.MaxValueBytes
 )
 
 // Owner is the component whose state a Writer stores.
@@ -117,7 +118,7 @@ func (w *Writer[K]) takeBatch(resting map[K]time.Time) (batch map[K]store.Write,
 	w.owner.Mutex.Lock()
 	defer w.owner.Mutex.Unlock()
 	batch = map[K]store.Write{}
-	blobBytes := 0
+	size := 0
 	for key := range w.marked {
 		if _, rests := resting[key]; rests {
 			continue
@@ -129,10 +130,13 @@ func (w *Writer[K]) takeBatch(resting map[K]time.Time) (batch map[K]store.Write,
 		}
 		batch[key] = *write
 		resting[key] = time.Now().Add(rest)
-		if blob, ok := write.Value.(*spec.Blob); ok {
-			blobBytes += len(blob.Data)
+		switch value := write.Value.(type) {
+		case *spec.Blob:
+			size += len(value.Data)
+		case *spec.TargetRecord:
+			size += wire.TargetRecordSize(value)
 		}
-		if len(batch) == store.MaxOps || blobBytes > maxBlobBytes {
+		if len(batch) == store.MaxOps || size > maxBatchBytes {
 			return batch, true
 		}
 	}

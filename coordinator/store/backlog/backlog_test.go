@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -16,6 +18,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // fixture has a version of each key in memory, and in a fake store. It needs a synctest bubble.
@@ -131,5 +134,30 @@ func TestBusyKeyIsWrittenOncePerPause(t *testing.T) {
 				t.Errorf("%+v: %d commits in ten pauses", c, f.commits)
 			}
 		})
+	}
+}
+
+func TestRecordsWithAFullHistoryFitIntoCommits(t *testing.T) {
+	record := &spec.TargetRecord{Outages: slices.Repeat([]spec.Outage{{Message: strings.Repeat("x", 400)}}, 50)}
+	written := 0
+	w := New(Owner[int]{
+		Mutex: &sync.Mutex{},
+		Record: func(key int) (*store.Write, time.Duration) {
+			return &store.Write{Key: store.Key{Family: store.CheckStates, Name: fmt.Sprint(key)}, Value: record}, 0
+		},
+		Commit: func(_ context.Context, txn store.Txn) (int64, error) {
+			written += len(txn.Then)
+			if size := len(txn.Then) * wire.TargetRecordSize(record); size > store.MaxRoundBytes {
+				t.Errorf("a commit has %d bytes", size)
+			}
+			return 0, nil
+		},
+	})
+	for key := range store.MaxOps {
+		w.MarkLocked(key)
+	}
+	w.Flush(t.Context())
+	if written != store.MaxOps {
+		t.Errorf("%d records were written", written)
 	}
 }
