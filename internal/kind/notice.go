@@ -37,6 +37,7 @@ var Notice = declare(declaration[*spec.Notice, *noticeProto]{
 		{"ACTIVE", always, func(n *noticeProto) string { return fmt.Sprint(n.GetStatus().GetActive()) }},
 		{"NEXT", always, noticeNext},
 		{"CHECKS", always, func(n *noticeProto) string { return fmt.Sprint(n.GetStatus().GetChecks()) }},
+		{"START", wide, func(n *noticeProto) string { return display.OrNone(display.LocalTime(n.GetStatus().GetStartTime())) }},
 		{"SELECTOR", wide, func(n *noticeProto) string { return display.Selector(n.GetSpec().GetSelector()) }},
 		{"MESSAGE", always, func(n *noticeProto) string { return excerpt.OneLine(excerpt.Truncate(n.GetSpec().GetMessage(), 200)) }},
 	},

@@ -33,6 +33,10 @@ func TestNoticePausesChecksUntilItIsResumed(t *testing.T) {
 	s.shows("get notices", `cards +Incident +true +<none> +1 +Cards\nwork +Maintenance +false +<none>`)
 	s.shows("resume check/a notice/cards", `^check/a is not paused\nnotice/cards ended\nexit 0`)
 
+	weekly := []string{"create", "notice", "weekly", "-l", "team", "--schedule", "30 2 * * 0", "--time-zone", "Europe/Berlin", "--for", "1h"}
+	s.ok(append(weekly, "--dry-run")...)
+	s.ok(weekly...)
+	s.shows("describe notice weekly", `(?s)Start: +\d{4}-.*duration: +1h.*timeZone: +Europe/Berlin`)
 	s.ok("create", "notice", "short", "-l", "team", "--type", "Incident", "--for", "3s")
 	s.ok("wait", "--for=jsonpath={.status.active}=false", "notice/short", "--timeout", "1m")
 

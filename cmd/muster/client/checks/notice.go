@@ -20,12 +20,15 @@ import (
 func CreateNoticeCommand(o *command.Options) *cobra.Command {
 	var notice spec.Notice
 	var length time.Duration
+	var dryRun bool
 	s := &notice.Spec
 	cmd := &cobra.Command{
 		Use: "notice NAME -l SELECTOR --message TEXT", Args: cobra.ExactArgs(1), Short: "Announce a maintenance or an incident",
-		Long: `Create a notice that begins now. A Maintenance pauses the selected checks, and an Incident is only a text.
-"muster resume notice/NAME" ends it. For a later start or a schedule, apply a manifest.`,
+		Long: `Create a notice that begins now, or at each time of --schedule. A Maintenance pauses the selected checks, and an Incident is
+only a text. "muster edit notice/NAME" changes the text, and "muster resume notice/NAME" ends the notice.
+For one window in the future, apply a manifest with spec.startTime and spec.endTime.`,
 		Example: `  muster create notice upgrade -l team=shop --message 'Database upgrade' --for 90m
+  muster create notice weekly -l team=shop --message 'Updates' --schedule '30 2 * * 0' --time-zone Europe/Berlin --for 1h
   muster create notice payments -l team=shop --message 'Card payments fail' --type Incident --public`,
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			s.Selector, err = spec.ParseSelector(o.Selector)
@@ -36,18 +39,25 @@ func CreateNoticeCommand(o *command.Options) *cobra.Command {
 				return cli.Usagef("-l: want a selector for the checks, such as team=shop")
 			case s.Type != spec.NoticeMaintenance && s.Type != spec.NoticeIncident:
 				return cli.Usagef("--type must be Maintenance or Incident")
+			case s.Schedule != "" && length > 0:
+				s.Duration = length
 			case length >= time.Second:
 				s.EndTime = time.Now().Add(length).Truncate(time.Second)
-			case s.Type == spec.NoticeMaintenance || cmd.Flags().Changed("for"):
+			case s.Type == spec.NoticeMaintenance || s.Schedule != "" || cmd.Flags().Changed("for"):
 				return cli.Usagef("--for: want the length of the notice, such as 2h")
 			}
 			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
 				notice.Name, notice.Namespace = args[0], o.Namespace
-				created, err := kind.Notice.Call(ctx, c, kind.Create, kind.Request{Object: kind.Notice.ToProto(&notice)})
+				created, err := kind.Notice.Call(ctx, c, kind.Create, kind.Request{Object: kind.Notice.ToProto(&notice), ValidateOnly: dryRun})
 				if err != nil {
 					return err
 				}
-				return printCreated(o, kind.Notice, created, func() string { return "" })
+				return printCreated(o, kind.Notice, created, func() string {
+					if dryRun {
+						return " (dry run)"
+					}
+					return ""
+				})
 			})
 		},
 	}
@@ -55,7 +65,10 @@ func CreateNoticeCommand(o *command.Options) *cobra.Command {
 	f.StringVar(&s.Message, "message", "", "plain `text` of at most 4 KiB")
 	f.StringVar((*string)(&s.Type), "type", string(spec.NoticeMaintenance), "Maintenance or Incident")
 	f.BoolVar(&s.Public, "public", false, "also show the notice on the public page")
-	cli.DurationFlag(f, &length, "for", "`duration` of the notice, such as 2h or 1d (required for a Maintenance)")
+	cli.DurationFlag(f, &length, "for", "`duration` of the notice or of each window, such as 2h or 1d (required for a Maintenance)")
+	f.StringVar(&s.Schedule, "schedule", "", "when the windows open, in cron format")
+	f.StringVar(&s.TimeZone, "time-zone", "", "time zone of --schedule, such as Europe/Berlin (default UTC)")
+	f.BoolVar(&dryRun, "dry-run", false, "only validate the notice in the cluster")
 	o.SelectorFlag(cmd)
 	o.OutputFlag(cmd, "json", "yaml")
 	o.ConfigFlags(cmd)
