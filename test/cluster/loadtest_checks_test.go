@@ -140,7 +140,7 @@ func TestThirtyThousandTargetsCostTheCoordinatorLittle(t *testing.T) {
 	r := l.result(t)
 	t.Log(&l.stdout)
 	if r.Loaded.Attempts < 2900 || r.Loaded.Coordinator-r.Idle.Coordinator > 0.25 ||
-		r.Loaded.RSS-r.Idle.RSS > 300<<20 || r.Loaded.Writes != 0 {
-		t.Error("want 3,000 attempts per second for at most 0.25 cores and 300 MiB, without a write to the store")
+		r.Loaded.RSS-r.Idle.RSS > 300<<20 || r.Loaded.Writes > 2 {
+		t.Error("want 3,000 attempts per second for at most 0.25 cores and 300 MiB, and no writes except for frames of latencies")
 	}
 }
