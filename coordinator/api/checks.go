@@ -203,7 +203,11 @@ func (s *checkService) encode(g *spec.CheckTarget, since time.Duration, includeD
 	}
 	id := verdict.TargetID{Check: g.Check, URL: g.Target}
 	if r, now := s.history(id); r != nil {
-		pb.History, pb.HistoryTime = wire.TargetRecordToProto(&spec.TargetRecord{CreateTime: r.CreateTime, Days: r.Days}), timestamppb.New(now)
+		brief := &spec.TargetRecord{CreateTime: r.CreateTime, Days: r.Days, TransitionsSince: r.TransitionsSince}
+		for _, state := range r.Transitions {
+			brief.Transitions = append(brief.Transitions, spec.CheckTransition{Time: state.Time, Verdict: state.Verdict, Paused: state.Paused})
+		}
+		pb.History, pb.HistoryTime = wire.TargetRecordToProto(brief), timestamppb.New(now)
 	}
 	var results []spec.CheckResult
 	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { results = t.Results(id, verdict.RecentAttempts) })

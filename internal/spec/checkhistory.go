@@ -82,7 +82,7 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 			estimate, most = since(day.Down, start, end), min(day.Down, end.Sub(from))
 			day = CheckDay{NotMeasured: since(day.NotMeasured, start, end)}
 		case start.Before(from):
-			day = r.count(from, end)
+			day = r.Count(from, end)
 		}
 		measured -= day.NotMeasured
 		down += day.Down
@@ -100,8 +100,8 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 	return new(max(0, 1-down.Seconds()/measured.Seconds())), down
 }
 
-// count returns the counters of an interval, according to the transitions.
-func (r *TargetRecord) count(from, end time.Time) (part CheckDay) {
+// Count returns the time Down and the time not measured in an interval that begins at TransitionsSince or later.
+func (r *TargetRecord) Count(from, end time.Time) (part CheckDay) {
 	state := CheckTransition{Verdict: CheckUnknown}
 	for _, next := range append(slices.Clip(r.Transitions), CheckTransition{Time: end}) {
 		if length := Overlap(state.Time, next.Time, from, end); !state.Measured() {

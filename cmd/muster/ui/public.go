@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/xml"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"maps"
 	"net/http"
@@ -58,29 +59,33 @@ func (s *snapshot) Bar(c *check) strip {
 		return dayBar(s.Time, s.Days, c.targets...)
 	}
 	bar := strip{Label: fmt.Sprint("outages: ", len(c.outages))}
-	added, step := firstAdded(s.Time, c.targets...), s.Time.Sub(s.Young)/barDays
-	for i := range time.Duration(barDays) {
-		start, end := s.Young.Add(i*step), s.Young.Add((i+1)*step)
-		m := mark{Level: ok}
-		if slices.ContainsFunc(c.outages, func(o *publicOutage) bool { return spec.Overlap(start, end, o.Start, o.end) > 0 }) {
-			m.Level = failing
-		} else if c.Uptime == nil || end.Before(added) {
-			m.Level = unknown
+	bar.Marks = slices.Repeat([]mark{{Level: unknown}}, barDays)
+	step := s.Time.Sub(s.Young) / barDays
+	for _, t := range c.targets {
+		record, err := wire.TargetRecordFromProto(cmp.Or(t.GetHistory(), &musterv1.TargetRecord{}))
+		for i := 0; err == nil && i < barDays; i++ {
+			start := s.Young.Add(time.Duration(i) * step)
+			switch part := record.Count(start, start.Add(step)); {
+			case s.Stale != nil && start.After(s.Contact):
+			case part.Down > 0:
+				bar.Marks[i].Level = failing
+			case part.NotMeasured < step/2 && bar.Marks[i].Level == unknown:
+				bar.Marks[i].Level = ok
+			}
 		}
-		bar.Marks = append(bar.Marks, m)
 	}
 	return bar
 }
 
 // publicOutage is a time in which a check had a target that was Down. The public JSON has its tagged fields.
 type publicOutage struct {
-	Title    string        `json:"check"`
-	Start    time.Time     `json:"startTime"`
-	Seconds  int64         `json:"durationSeconds"`
-	Ongoing  bool          `json:"ongoing"`
-	Duration time.Duration `json:"-"`
-	name     string
-	end      time.Time
+	Title      string        `json:"check"`
+	Name       string        `json:"name"`
+	Start      time.Time     `json:"startTime"`
+	Seconds    int64         `json:"durationSeconds"`
+	Ongoing    bool          `json:"ongoing"`
+	Duration   time.Duration `json:"-"`
+	start, end time.Time
 }
 
 // addPublic builds the public page.
@@ -93,7 +98,8 @@ func (s *snapshot) addPublic(c *copied) {
 	byKey, checks := rows(c.checks, func(pb *musterv1.Check) *check { return newCheck(pb, targets[objectKey(pb)]) })
 	all := slices.Collect(maps.Values(c.targets))
 	s.Checks, s.Days = checks, barLength(s.Time, all...)
-	if s.Days <= youngDays && len(c.outages.Omitted) == 0 {
+	incomplete := func(t *musterv1.CheckTarget) bool { return t.GetHistory().GetTransitionsSince() != nil }
+	if s.Days <= youngDays && !slices.ContainsFunc(all, incomplete) {
 		s.Young = firstAdded(s.Time, all...)
 	}
 	s.Notices = currentNotices(c.notices, s.Time, s.selectedBy)
@@ -160,11 +166,16 @@ func mergeOutages(all []*musterv1.Outage, checks map[string]*check, now time.Tim
 		}
 		start, end := o.GetStartTime().AsTime(), endOf(o, now)
 		if len(c.outages) == 0 || start.After(c.outages[len(c.outages)-1].end) {
-			next := &publicOutage{Title: c.Title, Start: plainTime(o.GetStartTime()), name: c.name, end: start}
+			next := &publicOutage{Title: c.Title, Start: plainTime(o.GetStartTime()), Name: c.name, start: start, end: start}
 			c.outages, list = append(c.outages, next), append(list, next)
 		}
 		merged := c.outages[len(c.outages)-1]
-		merged.Duration += max(0, min(o.GetDuration().AsDuration(), end.Sub(merged.end)))
+		down := o.GetDuration().AsDuration()
+		room := end.Sub(merged.end) // two flapping targets were probably Down at the same times
+		if o.GetCount() <= 1 {
+			room = spec.Later(merged.end, end).Sub(merged.start) - merged.Duration
+		}
+		merged.Duration = max(down, merged.Duration+max(0, min(down, room)))
 		merged.Seconds = int64(merged.Duration.Seconds())
 		merged.Ongoing = merged.Ongoing || o.GetEndTime() == nil
 		merged.end = spec.Later(merged.end, end)
@@ -222,7 +233,8 @@ type feedLink struct {
 	Href string `xml:"href,attr"`
 }
 
-// publicFeed returns the notices and the outages, newest first. An entry keeps its ID when it ends. external may be nil.
+// publicFeed returns the notices and the outages, newest first. An entry keeps its ID when it ends, but a new text gets a new
+// one, so that subscribers see it. external may be nil.
 func publicFeed(v *view, external *url.URL) *feed {
 	page := feedLink{cmp.Or(external, &url.URL{Path: "./"}).String()}
 	f := &feed{ID: "urn:muster:" + url.QueryEscape(v.Site), Title: v.Site, Author: v.Site, Updated: time.Unix(0, 0).UTC(), Link: page}
@@ -238,13 +250,13 @@ func publicFeed(v *view, external *url.URL) *feed {
 	}
 	for _, n := range v.Notices {
 		title := fmt.Sprintf("%s %s: %s", n.Phase, strings.ToLower(n.Type), strings.Join(n.About, ", "))
-		add(n.uid, title, n.Message, n.Start, n.End, n.updated)
+		add(fmt.Sprintf("%s:%x", n.uid, crc32.ChecksumIEEE([]byte(n.Message))), title, n.Message, n.Start, n.End, n.updated)
 	}
 	for _, o := range v.PastOutages {
 		if o.Ongoing {
-			add(o.name, o.Title+" is down", "", o.Start, time.Time{}, o.Start)
+			add(o.Name, o.Title+" is down", "", o.Start, time.Time{}, o.Start)
 		} else {
-			add(o.name, o.Title+" was down for "+display.Duration(o.Duration), "", o.Start, time.Time{}, o.end)
+			add(o.Name, o.Title+" was down for "+display.Duration(o.Duration), "", o.Start, time.Time{}, o.end)
 		}
 	}
 	slices.SortStableFunc(f.Entries, func(a, b feedEntry) int { return b.Updated.Compare(a.Updated) })

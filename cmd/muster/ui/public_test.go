@@ -2,6 +2,7 @@ package ui
 
 import (
 	"encoding/xml"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -78,22 +79,46 @@ func TestPublicOutagesOfOneCheckAreMergedAndThoseOfOthersLeftOut(t *testing.T) {
 				duration {seconds: %d}`, check, ago(start*time.Minute), ago(end*time.Minute), down*60))
 		}
 		add("unselected", 10, 5, 5)
+		add("shop", 40, 30, 10)
 		add("shop", 50, 20, 3) // flapping
 		add("shop", 95, 80, 15)
 		add("shop", 99, 98, 1)
 		add("shop", 100, 90, 10)
 		f.responses["ListOutages"] = []proto.Message{list}
 		s := f.start(t, Config{Public: true})
-		wantWords(t, s, jsonPath, `"outages":[{"check":"My Shop","startTime":"1999-12-31T23:10:00Z","durationSeconds":180,"ongoing":false},`+
-			`{"check":"My Shop","startTime":"1999-12-31T22:20:00Z","durationSeconds":1200,"ongoing":false}]`)
+		wantWords(t, s, jsonPath, `"outages":[`+
+			`{"check":"My Shop","name":"shop","startTime":"1999-12-31T23:10:00Z","durationSeconds":780,"ongoing":false},`+
+			`{"check":"My Shop","name":"shop","startTime":"1999-12-31T22:20:00Z","durationSeconds":1200,"ongoing":false}]`)
 		wantWords(t, s, feedPath, "My Shop was down for 20m", "!unselected")
+	})
+}
 
-		now := s.mirror.current.Load()
-		marks := fmt.Sprint(slices.Compact(now.Bar(now.Checks[0]).Marks))
-		if want := "[{ok 0 } {failing 0 } {ok 0 } {failing 0 } {ok 0 }]"; marks != want {
-			t.Errorf("the bar of a new page has %s, want %s", marks, want)
+func TestTheBarOfTheFirstWeekIsGreenOnlyWhereItWasMeasured(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		history := ""
+		for i, state := range []string{"verdict: 1", "verdict: 3", "verdict: 3 paused: true", "verdict: 1", "verdict: 4", "verdict: 1"} {
+			history += fmt.Sprintf("transitions {time %s %s} ", ago(time.Duration(80-10*i)*time.Minute), state)
+		}
+		s := &snapshot{Time: time.Now(), Stale: errors.New("unreachable"), Contact: time.Now().Add(-10 * time.Minute)}
+		s.Young = s.Time.Add(-90 * time.Minute)
+		var got []string
+		target := parse[musterv1.CheckTarget]("history {%s}", history)
+		for _, m := range slices.Compact(s.Bar(&check{targets: []*musterv1.CheckTarget{target}}).Marks) {
+			got = append(got, m.Level.String())
+		}
+		if want := "[unknown ok failing unknown ok unknown ok unknown]"; fmt.Sprint(got) != want {
+			t.Errorf("got %v, want %s", got, want)
 		}
 	})
+}
+
+func TestANewTextOfANoticeIsANewEntryOfTheFeed(t *testing.T) {
+	id := func(message string) string {
+		return publicFeed(&view{snapshot: &snapshot{Notices: []*notice{{Message: message}}}}, nil).Entries[0].ID
+	}
+	if id("We are looking into it") == id("We have found the cause") {
+		t.Error("both texts have the same ID")
+	}
 }
 
 func TestLogoMustBeASmallPictureAndRunsNoScript(t *testing.T) {

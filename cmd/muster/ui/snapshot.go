@@ -190,7 +190,9 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	}
 	s.targets, s.Targets = rows(c.targets, func(t *musterv1.CheckTarget) *target {
 		check := c.checks[key(t.GetNamespace(), t.GetCheck(), "")]
-		return &target{t, checkRow(t.GetNamespace(), t.GetCheck(), check.GetMeta(), targetState(t)), check.GetSpec()}
+		r := checkRow(t.GetNamespace(), t.GetCheck(), check.GetMeta(), targetState(t))
+		r.Title = title(t.GetNamespace(), strings.TrimPrefix(r.Title, t.GetNamespace()+"/")) // also for a display name
+		return &target{t, r, check.GetSpec()}
 	})
 	s.nodes, s.Nodes = rows(c.nodes, func(n *musterv1.Node) *node {
 		return &node{Node: n, row: newRow(n.GetMeta(), nodeState(n))}

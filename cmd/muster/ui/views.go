@@ -201,11 +201,11 @@ func filtered[R hasRow](list []R, filter string, more func(R) string) []R {
 
 // targetWords returns what the filter finds in a target, in addition to its row. "group=" finds the targets without a group.
 func targetWords(t *target) string {
-	text := fmt.Sprintf("%s check=%s group=%s", t.GetTarget(), title(t.GetNamespace(), t.GetCheck()), t.group())
+	words := []string{t.GetTarget(), "check=" + title(t.GetNamespace(), t.GetCheck()), "group=" + t.group()}
 	for _, v := range t.GetVotes() {
-		text += " node=" + v.GetNode()
+		words = append(words, "node="+v.GetNode())
 	}
-	return text
+	return strings.Join(words, " ")
 }
 
 func first[T any](list []T, n int) []T { return list[:min(n, len(list))] }
