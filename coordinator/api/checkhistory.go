@@ -72,6 +72,14 @@ func (s *checkService) GetCheckHistory(_ context.Context, req *musterv1.GetCheck
 	if record == nil {
 		return nil, notFound("check", id.Check)
 	}
+	record.Transitions = slices.Clone(record.Transitions)
+	for i, state := range record.Transitions { // an outage keeps its message longer than its transition does
+		for _, outage := range record.Outages {
+			if state.Message == "" && outage.StartTime.Equal(state.Time) && outage.Reason == state.Reason {
+				record.Transitions[i].Message = outage.Message
+			}
+		}
+	}
 	return &musterv1.GetCheckHistoryResponse{History: wire.TargetRecordToProto(record)}, nil
 }
 

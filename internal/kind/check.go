@@ -122,7 +122,7 @@ var Outage = declareReadOnly(readOnly[*outageProto]{
 		{"START", always, func(o *outageProto) string { return display.LocalTime(o.GetStartTime()) }},
 		{"END", always, func(o *outageProto) string { return cmp.Or(display.LocalTime(o.GetEndTime()), "ongoing") }},
 		{"DURATION", always, func(o *outageProto) string { return display.Duration(o.GetDuration().AsDuration()) }},
-		{"TARGET", always, (*outageProto).GetTarget},
+		{"TARGET", always, func(o *outageProto) string { return cmp.Or(o.GetPreviousTarget(), o.GetTarget()) }},
 		{"REASON", always, display.OutageReason},
 	},
 })

@@ -48,6 +48,7 @@ type Outage struct {
 	Reason             CheckReason
 	Message            string
 	Count              int32
+	PreviousTarget     string
 }
 
 // CheckPoint sums up the attempts at a target in one interval. The API's message of the same name explains the fields.

@@ -1447,6 +1447,7 @@ func (c *decoding) pMusterv1OutageToSpecOutage(source *v11.Outage, context *pars
 		specOutage.Reason = decodeCheckReason(context, (*source).Reason)
 		specOutage.Message = (*source).Message
 		specOutage.Count = (*source).Count
+		specOutage.PreviousTarget = (*source).PreviousTarget
 	}
 	return specOutage
 }
@@ -3033,6 +3034,7 @@ func (c *encoding) outage(source spec.Outage) *v11.Outage {
 	musterv1Outage.Reason = encodeCheckReason(source.Reason)
 	musterv1Outage.Message = source.Message
 	musterv1Outage.Count = source.Count
+	musterv1Outage.PreviousTarget = source.PreviousTarget
 	return &musterv1Outage
 }
 func (c *encoding) pSpecCheckTLSToPMusterv1CheckTls(source *spec.CheckTLS) *v11.CheckTls {

@@ -118,6 +118,7 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	} {
 		s.shows(command, `(?s)`+message+`.*exit 2`)
 	}
+	s.shows("probe history check/shop --since 1h", `\nthe highest mean was \S+ at [\d: -]+\nexit 0`)
 	s.shows("describe check shop", `(?s)URLs: +http://.*Settings:.*failureThreshold: +3`)
 	s.ok("delete", "check", "shop")
 	for _, command := range []string{

@@ -153,6 +153,10 @@ func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	target.message = excerpt.Head("the URL was changed from "+previous.url, spec.MaxCheckMessage)
 	t.transition(target, spec.CheckUnknown, now.Before(target.check.pausedUntil), now)
 	target.record.Transitions[len(target.record.Transitions)-1].URLChanged = true
+	target.record.Outages = slices.Clone(target.record.Outages)
+	for i, outage := range target.record.Outages {
+		target.record.Outages[i].PreviousTarget = cmp.Or(outage.PreviousTarget, excerpt.Truncate(previous.url, maxOutageText))
+	}
 }
 
 // sinceURLChange returns the transitions of a record's current URL. Only these may influence its verdict and its alerts.

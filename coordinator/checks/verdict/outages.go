@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxOutages limits the outages of a record, and maxOutageMessage the bytes of their messages.
-const maxOutages, maxOutageMessage = 50, 160
+// maxOutages limits the outages of a record, and maxOutageText the bytes of their messages and URLs.
+const maxOutages, maxOutageText = 50, 160
 
 // isOutage reports whether a transition begins or continues an outage.
 func isOutage(state spec.CheckTransition) bool {
@@ -26,19 +26,19 @@ func addOutage(record *spec.TargetRecord, transitions []spec.CheckTransition, en
 	down, _ := measure(gaps, state, state.Time, end)
 	outages := append(slices.Clip(record.Outages), spec.Outage{
 		StartTime: state.Time, EndTime: end, Duration: down, Count: 1,
-		Reason: state.Reason, Message: excerpt.Truncate(state.Message, maxOutageMessage),
+		Reason: state.Reason, Message: excerpt.Truncate(state.Message, maxOutageText),
 	})
 	last := len(outages) - 1
 	first := last
-	switch flapOutages := flapTransitions / 2; {
+	switch {
 	case last > 0 && continuesOutage(transitions):
 		outages[last].Count = 0
 		first--
-	case down >= flapWindow: // a long outage is no flapping
+	case down >= flapWindow || last > 0 && outages[last-1].PreviousTarget != "": // neither is flapping
 	case last > 0 && outages[last-1].Count > 1 && state.Time.Sub(outages[last-1].EndTime) < flapWindow:
 		first--
-	case len(outages) >= flapOutages && state.Time.Sub(outages[len(outages)-flapOutages].StartTime) < flapWindow:
-		first = len(outages) - flapOutages
+	case last >= 2 && outages[last-2].PreviousTarget == "" && state.Time.Sub(outages[last-2].StartTime) < flapWindow:
+		first -= 2
 	}
 	for _, part := range outages[first+1:] {
 		if part.Count > 0 && part.Duration > outages[first].Duration {

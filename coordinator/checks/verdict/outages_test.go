@@ -115,7 +115,8 @@ func TestOnlyARecoveryOrANewURLEndsAnOutage(t *testing.T) {
 	}
 	w.apply("web", 0, withTargets("http://other.test/"))
 	w.run(time.Minute)
-	if got := w.table.History(TargetID{idOf("web", 0).Check, "http://other.test/"}, w.now).Outages; len(got) != 2 {
+	got := w.table.History(TargetID{idOf("web", 0).Check, "http://other.test/"}, w.now).Outages
+	if len(got) != 2 || got[0].PreviousTarget != urlOf("web", 0) || got[1].PreviousTarget != "" {
 		t.Errorf("after an edit: got %+v", got)
 	}
 }

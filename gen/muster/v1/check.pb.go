@@ -2474,7 +2474,8 @@ type CheckTarget struct {
 	Last *CheckAttempt `protobuf:"bytes,12,opt,name=last,proto3" json:"last,omitempty"`
 	// The share of the measured time of the last 30 days that was not Down, from 0 to 1. It is unset if nothing was measured.
 	Uptime *float64 `protobuf:"fixed64,13,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
-	// The fields create_time and days of the target's history. It is unset unless the request has include_days.
+	// The target's history, with only create_time, days, transitions_since, and the time, verdict and pause of its transitions.
+	// It is unset unless the request has include_days.
 	History *TargetRecord `protobuf:"bytes,14,opt,name=history,proto3" json:"history,omitempty"`
 	// The time up to which the days of the field "history" are counted, by the coordinator's clock.
 	HistoryTime *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=history_time,json=historyTime,proto3" json:"history_time,omitempty"`
@@ -3001,9 +3002,11 @@ type Outage struct {
 	// The reason as text for people, at most 160 bytes.
 	Message string `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"`
 	// How often the target went Down. It is 1 unless the target was flapping.
-	Count         int32 `protobuf:"varint,9,opt,name=count,proto3" json:"count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Count int32 `protobuf:"varint,9,opt,name=count,proto3" json:"count,omitempty"`
+	// The URL that was Down, if an edit has replaced it since. It has at most 160 bytes.
+	PreviousTarget string `protobuf:"bytes,10,opt,name=previous_target,json=previousTarget,proto3" json:"previous_target,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Outage) Reset() {
@@ -3097,6 +3100,13 @@ func (x *Outage) GetCount() int32 {
 		return x.Count
 	}
 	return 0
+}
+
+func (x *Outage) GetPreviousTarget() string {
+	if x != nil {
+		return x.PreviousTarget
+	}
+	return ""
 }
 
 // CheckPoint sums up the attempts of all nodes at a target in one interval. Errored attempts, and those of suspect nodes, are left
@@ -5313,7 +5323,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x11transitions_since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x10transitionsSince\x12\x12\n" +
 	"\x04slot\x18\n" +
 	" \x01(\x05R\x04slot\x127\n" +
-	"\tslot_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\bslotTime\"\xdd\x02\n" +
+	"\tslot_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\bslotTime\"\x86\x03\n" +
 	"\x06Outage\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x16\n" +
@@ -5324,7 +5334,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bduration\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\bduration\x12.\n" +
 	"\x06reason\x18\a \x01(\x0e2\x16.muster.v1.CheckReasonR\x06reason\x12\x18\n" +
 	"\amessage\x18\b \x01(\tR\amessage\x12\x14\n" +
-	"\x05count\x18\t \x01(\x05R\x05count\"\x86\x02\n" +
+	"\x05count\x18\t \x01(\x05R\x05count\x12'\n" +
+	"\x0fprevious_target\x18\n" +
+	" \x01(\tR\x0epreviousTarget\"\x86\x02\n" +
 	"\n" +
 	"CheckPoint\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12-\n" +

@@ -77,6 +77,7 @@ func History(ctx context.Context, o *command.Options, c *object.Client, name str
 			return err
 		}
 		records = append(records, kind.ProtoJSON(r.GetHistory()))
+		first := len(rows)
 		for _, t := range r.GetHistory().GetTransitions() {
 			verdict := display.CheckVerdict(t.GetVerdict())
 			if t.GetPaused() {
@@ -84,6 +85,9 @@ func History(ctx context.Context, o *command.Options, c *object.Client, name str
 			}
 			if t.GetUrlChanged() {
 				verdict += ",URLChanged"
+				for _, row := range rows[first:] {
+					row[2] = "(earlier URL)"
+				}
 			}
 			rows = append(rows, []string{display.LocalTime(t.GetTime()), verdict, target, display.CheckReason(t.GetReason(), t.GetMessage())})
 		}
@@ -102,6 +106,7 @@ func Series(ctx context.Context, o *command.Options, c *object.Client, name stri
 	}
 	var rows [][]string
 	var lines []any
+	var peak *musterv1.CheckPoint
 	for _, target := range check.GetCheck().GetSpec().GetTargets() {
 		r, err := c.Checks.GetCheckSeries(ctx, &musterv1.GetCheckSeriesRequest{
 			Namespace: o.Namespace, Name: name, Target: target, Since: durationpb.New(since), Step: durationpb.New(step),
@@ -111,6 +116,9 @@ func Series(ctx context.Context, o *command.Options, c *object.Client, name stri
 		}
 		c.Warnings = append(c.Warnings, r.GetWarnings()...)
 		for _, p := range r.GetPoints() {
+			if p.GetMean().AsDuration() > peak.GetMean().AsDuration() {
+				peak = p
+			}
 			line := kind.ProtoJSON(p)
 			maps.Copy(line, map[string]any{"target": target, "failedRatio": p.GetFailedRatio(), "mean": line["mean"], "max": line["max"]})
 			lines = append(lines, line)
@@ -122,6 +130,9 @@ func Series(ctx context.Context, o *command.Options, c *object.Client, name stri
 	}
 	if o.Output == "json" {
 		return output.JSONLines(o.Env.Stdout, lines)
+	}
+	if peak != nil { // after the table, where people see it
+		defer fmt.Fprintf(o.Env.Stderr, "the highest mean was %s at %s\n", display.Latency(peak.GetMean()), display.LocalTime(peak.GetTime()))
 	}
 	return output.Table(o.Env.Stdout, []string{"TIME", "TARGET", "ATTEMPTS", "FAILED", "MEAN", "MAX"}, rows)
 }
