@@ -14,7 +14,8 @@ import (
 func convertCommand(env cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "convert (--from gatus FILE | --from blackbox MODULES TARGETS)", Short: "Translate Gatus or blackbox_exporter files to checks",
-		Long: `Print Checks, and Secrets with their credentials. TARGETS is a Prometheus configuration, or Probe objects of its operator.
+		Long: `Print Checks, Secrets with their credentials, and Notices for maintenance windows.
+TARGETS is a Prometheus configuration, or Probe objects of its operator.
 If something can't be translated, the command names it on stderr and exits with status 1. A check whose verdict could
 change is left out, and the others are printed.`,
 		Example: "  muster convert --from gatus config.yaml | muster apply -f -\n  muster convert --from blackbox blackbox.yml prometheus.yml",

@@ -108,9 +108,9 @@ type fields map[string]any
 // only is the destination of a setting without a counterpart. It lists the values that change no verdict.
 type only []any
 
-// outsideChecks matches the paths of untranslated keys that change no verdict of a printed check: the keys of a whole file, other
-// sources of targets, and times without alerts.
-var outsideChecks = regexp.MustCompile(`^\.?[^.]*$|^global\.|(_sd_configs|\.targets\.ingress|\.maintenance-windows)$`)
+// outsideChecks matches the paths of untranslated keys that change no verdict of a printed check: the keys of a whole file, and other
+// sources of targets.
+var outsideChecks = regexp.MustCompile(`^\.?[^.]*$|^global\.|(_sd_configs|\.targets\.ingress)$`)
 
 // ignoring adds keys that change no verdict to the table, unless it has them already. Spaces separate the keys.
 func (f fields) ignoring(keys string) fields {

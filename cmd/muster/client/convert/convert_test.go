@@ -21,6 +21,7 @@ import (
 type result struct {
 	text, problems string
 	checks         []*spec.Check
+	notices        []*spec.Notice
 	// secrets has the values of Secrets by "NAME/KEY".
 	secrets map[string][]byte
 }
@@ -55,6 +56,8 @@ func translate(t *testing.T, tool string, texts ...string) result {
 		switch v := o.Value.(type) {
 		case *spec.Check:
 			r.checks = append(r.checks, v)
+		case *spec.Notice:
+			r.notices = append(r.notices, v)
 		case *spec.Secret:
 			for key, value := range v.Data {
 				r.secrets[v.Name+"/"+key] = value
@@ -163,8 +166,8 @@ func TestGatusEndpoints(t *testing.T) {
 		{name: "a check alerts although its endpoint did not", in: web + ok, want: `alert: null`},
 		{name: "harmless values", in: web + ok + `, client: {store-cookies: false, proxy-url: ""}, extra-labels: null`, want: `dns: null`},
 		{name: "cookies of earlier attempts", in: web + ok + `, client: {store-cookies: true}`, problems: []string{"(e).client.store-cookies"}},
-		{name: "maintenance stops only alerts", in: web + ok + `, maintenance-windows: [{start: "23:00", duration: 1h}]`, want: `dns: null`,
-			problems: []string{"(e).maintenance-windows"}},
+		{name: "a wrong maintenance keeps the check", in: web + ok + `, maintenance-windows: [{start: noon, duration: 1h}]`, want: `dns: null`,
+			problems: []string{"(e).maintenance-windows[0].start"}},
 		{name: "a family for ICMP", in: up + `, url: "icmp://a.test", client: {network: ip6}`, want: `ipFamily: IPv6, ipFamilyFallback: null`},
 		{name: "Gatus ignores the family for HTTP", in: web + ok + `, client: {network: ip4}`, want: `ipFamily: null`},
 		{name: "a resolver", in: web + ok + `, client: {dns-resolver: "tcp://192.0.2.53:53"}`,
@@ -588,5 +591,32 @@ func TestExampleFiles(t *testing.T) {
 	r = translate(t, "blackbox", read("blackbox.yaml"), read("prometheus.yaml"))
 	if want := []string{"web", "ssh", "dns", "ping"}; !slices.Equal(names(r), want) || r.problems != "" {
 		t.Errorf("got the checks %v and the problems %q, want %v", names(r), r.problems, want)
+	}
+}
+
+func TestMaintenanceWindowsOfGatusPauseTheSameEndpoints(t *testing.T) {
+	r := translate(t, "gatus", `
+maintenance: {start: "23:00", duration: 2h, timezone: Europe/Berlin, every: [Monday, Thursday]}
+endpoints:
+  - {name: a, url: "tcp://a.test:1", conditions: ["[CONNECTED] == true"], maintenance-windows: [&night {start: "04:05", duration: 10m}]}
+  - {name: b, url: "tcp://b.test:1", conditions: ["[CONNECTED] == true"], maintenance-windows: [*night]}
+  - name: c
+    url: tcp://c.test:1
+    conditions: ["[CONNECTED] == true"]
+    maintenance-windows: [{enabled: false, start: "05:00", duration: 1h}]
+`)
+	var got []string
+	for _, notice := range r.notices {
+		start, end, _ := notice.Window(time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC))
+		text := start.UTC().Format("Mon 15:04 ") + end.Sub(start).String()
+		for _, check := range r.checks {
+			if notice.Selects(check) {
+				text += " " + check.Name
+			}
+		}
+		got = append(got, text)
+	}
+	if want := []string{"Wed 04:05 10m0s a b", "Thu 22:00 2h0m0s a b c"}; !slices.Equal(got, want) || r.problems != "" {
+		t.Errorf("got %q and the problems %q, want %q", got, r.problems, want)
 	}
 }

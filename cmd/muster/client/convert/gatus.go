@@ -30,7 +30,8 @@ func (d *draft) gatus(file string, getenv func(string) string) {
 		}
 		return cmp.Or(getenv(name), "UNSET_"+name)
 	}
-	d.load(file, func(text string) string { return os.Expand(text, variable) }, fields{"endpoints": d.endpoint}.ignoring(
+	table := fields{"endpoints": d.endpoint, "maintenance": d.maintenance(nil)}
+	d.load(file, func(text string) string { return os.Expand(text, variable) }, table.ignoring(
 		"alerting announcements concurrency debug disable-monitoring-lock metrics security skip-invalid-config-update storage ui web"))
 }
 
@@ -60,7 +61,8 @@ func (d *draft) endpoint(n node) {
 	e.read(n, fields{
 		"url": &e.url, "enabled": new(bool), "interval": &e.Period, "conditions": &e.conditions, "extra-labels": e.labels,
 		"method": &e.http.Method, "headers": &e.headers, "body": &e.http.Body, "graphql": &e.graphQL,
-		"dns": fields{"query-name": &e.query.QueryName, "query-type": &e.query.QueryType},
+		"maintenance-windows": d.maintenance(e.labels),
+		"dns":                 fields{"query-name": &e.query.QueryName, "query-type": &e.query.QueryType},
 		"client": fields{"timeout": &e.Timeout, "insecure": &e.tls.InsecureSkipVerify, "ignore-redirect": &e.http.NoRedirects,
 			"network": &e.network, "dns-resolver": &e.resolver, "store-cookies": only{false},
 			"tls": fields{"certificate-file": e.file(&e.cert), "private-key-file": e.file(&e.key)}.ignoring("renegotiation")},
