@@ -333,7 +333,7 @@ func testPlotAfterTakeover(_ *testing.T, w *watchedCluster) {
 	w.tab.awaitTrue(`/mean|failed|no data/.test(document.querySelector(".tip").textContent)`)
 	w.inspect("edited", "target", w.alertLink())
 	w.tab.open(w.base + "outages?range=7d")
-	w.tab.await("mail " + w.site + "/health got 503")
+	w.tab.await("mail " + w.site + "/broken got 503")
 	w.Muster("delete", "check", "mail")
 }
 
