@@ -41,6 +41,7 @@ type fixture struct {
 	store      *memory.Store
 	faults     *storetest.Faults
 	cache      *store.Cache
+	quota      *frameQuota
 	lastLeader time.Time
 	conn       *grpc.ClientConn
 	stop       func()
@@ -68,6 +69,7 @@ const shopURL = `http://10.0.0.1/?q="a\b"`
 func start(t *testing.T, nodes ...string) *fixture {
 	f := &fixture{t: t, store: memory.New(), agents: map[string]*agent{}, changed: map[spec.ObjectName]bool{}}
 	f.faults = storetest.NewFaults(f.store)
+	f.quota = &frameQuota{Store: f.faults}
 	f.cache = store.NewCache(f.store, slog.New(slog.DiscardHandler))
 	var wg sync.WaitGroup
 	wg.Go(func() { f.cache.Run(t.Context()) })
@@ -87,7 +89,7 @@ func start(t *testing.T, nodes ...string) *fixture {
 
 func (f *fixture) startCoordinator() {
 	f.Checks = New(Deps{
-		Store: f.faults, Cache: f.cache, LastRun: f.lastLeader, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
+		Store: f.quota, Cache: f.cache, LastRun: f.lastLeader, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
 		History: series.Defaults,
 		Register: func(_ context.Context, node string, info *spec.NodeInfo) error {
 			f.put(store.Key{Family: store.NodeInfo, Name: node}, info)

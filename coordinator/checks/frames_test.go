@@ -2,6 +2,7 @@ package checks
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,16 +54,17 @@ func TestAURLThatIsAddedAgainStartsWithoutHistory(t *testing.T) {
 	})
 }
 
-// noRoomForFrames is a store that is more than 80% full.
-type noRoomForFrames struct {
+// frameQuota is a store that can be more than 80% full.
+type frameQuota struct {
 	store.Store
-	refused int
+	full    atomic.Bool
+	refused atomic.Int32
 }
 
-func (s *noRoomForFrames) Commit(ctx context.Context, txn store.Txn) (int64, error) {
+func (s *frameQuota) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 	for _, write := range txn.Then {
-		if write.Key.Family == store.CheckSeries {
-			s.refused++
+		if write.Key.Family == store.CheckSeries && s.full.Load() {
+			s.refused.Add(1)
 			return 0, store.ErrFull
 		}
 	}
@@ -73,15 +75,14 @@ func TestAFullStoreSkipsFramesAndStillGetsVerdicts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1")
 		f.apply()
-		full := &noRoomForFrames{Store: f.deps.Store}
-		f.deps.Store = full
+		f.quota.full.Store(true)
 		f.sleep(5 * time.Minute)
 		f.fail(true)
 		f.want(spec.CheckDown)
-		if _, warnings := f.HistoryStatus(); len(warnings) != 1 || full.refused != 1 {
-			t.Errorf("got the warnings %q after %d refused writes", warnings, full.refused)
+		if _, warnings := f.HistoryStatus(); len(warnings) != 1 || f.quota.refused.Load() != 1 {
+			t.Errorf("got the warnings %q after %d refused writes", warnings, f.quota.refused.Load())
 		}
-		f.deps.Store = full.Store
+		f.quota.full.Store(false)
 		f.sleep(5 * time.Minute)
 		if _, warnings := f.HistoryStatus(); warnings != nil || f.cache.View().Len(store.CheckSeries) != 1 {
 			t.Errorf("with room again: got the warnings %q", warnings)
