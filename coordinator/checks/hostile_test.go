@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -228,8 +229,10 @@ func (f *fixture) readEverything() {
 		f.t.Fatalf("the target is shown as %q: %v", texts, err)
 	}
 	stored, _ := proto.Marshal(wire.TargetRecordToProto(f.stored()))
-	if _, err := (wire.Codec{}).Decode(string(store.CheckStates), stored); err != nil || len(stored) > maxRecordBytes {
-		f.t.Fatalf("the next leader gets a record of %d bytes: %v", len(stored), err)
+	outages := wire.TargetRecordSize(&spec.TargetRecord{Outages: cmp.Or(f.stored(), &spec.TargetRecord{}).Outages})
+	if _, err := (wire.Codec{}).Decode(string(store.CheckStates), stored); err != nil ||
+		len(stored)-outages > maxRecordBytes || outages > 20<<10 {
+		f.t.Fatalf("the next leader gets a record of %d bytes, with %d of outages: %v", len(stored), outages, err)
 	}
 	response := httptest.NewRecorder()
 	f.ServeHTTP(response, httptest.NewRequest("GET", "/metrics/checks", nil))
