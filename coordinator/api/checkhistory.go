@@ -39,7 +39,7 @@ func (a *API) history(id verdict.TargetID) (record *spec.TargetRecord, at time.T
 	return record, at
 }
 
-// setUptime gives a target the uptime and the downtime of the last time, unless since is 0.
+// setUptime sets a target's uptime and downtime for the range that begins since ago. It does nothing if since is 0.
 func (a *API) setUptime(target *spec.CheckTarget, since time.Duration) {
 	if since == 0 {
 		return
@@ -126,10 +126,10 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 	if filter.since > 0 {
 		from = time.Now().Add(-filter.since)
 	}
-	// The page lies between the starts oldest and newest. Most outages are outside, and need no key.
+	// The outages of this page start between oldest and newest, in Unix nanoseconds. The others are skipped without building a key.
 	var outages []listedOutage
 	var oldest, rank int64
-	_, _ = fmt.Sscanf(after, "%016x", &rank) // the first page has none
+	_, _ = fmt.Sscanf(after, "%016x", &rank) // the token of the first page is empty, and rank stays 0
 	newest := math.MaxInt64 - rank
 	trim := func() {
 		slices.SortFunc(outages, func(a, b listedOutage) int { return strings.Compare(a.key, b.key) })

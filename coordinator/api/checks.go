@@ -35,7 +35,7 @@ func (a *API) checks() *resource {
 	}
 }
 
-// checkWithStatus returns the hook withStatus for the uptime of the last time, or the usual one for 0.
+// checkWithStatus returns the hook withStatus whose uptime goes back by since. 0 selects the usual 30 days.
 func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object) kind.Message {
 	return func(_ *store.View, object spec.Object) kind.Message {
 		c := object.(*spec.Check)

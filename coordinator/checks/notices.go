@@ -75,9 +75,7 @@ func (c *calendar) pause(check *spec.Check) *spec.Check {
 		if w.Active {
 			by = cmp.Or(by, w.notice.Name)
 		}
-		if w.EndTime.After(until) {
-			until = w.EndTime
-		}
+		until = spec.Later(until, w.EndTime)
 	}
 	if until.IsZero() {
 		return check

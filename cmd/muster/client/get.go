@@ -215,7 +215,7 @@ func listObjects(ctx context.Context, o *command.Options, g getFlags, c *object.
 			if err != nil {
 				return err
 			}
-			if g.since == 0 { // only a list has it
+			if g.since == 0 { // otherwise list it below, because Get has no field "since"
 				ofKind = append(ofKind, i)
 				continue
 			}

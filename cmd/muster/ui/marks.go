@@ -19,7 +19,7 @@ import (
 const (
 	// barDays is the number of UTC days in a bar. The coordinator keeps as many.
 	barDays = 90
-	day     = 24 * time.Hour
+	day     = spec.Day
 	// minorOutage is the share of a day's measured time below which an outage is drawn as a warning.
 	minorOutage = 0.01
 	// lanePeriods is the length of a lane, in periods. The coordinator keeps as many attempts of a node.

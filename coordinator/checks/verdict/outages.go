@@ -16,8 +16,8 @@ func isOutage(state spec.CheckTransition) bool {
 	return state.Verdict == spec.CheckDown && !state.Paused
 }
 
-// addOutage adds the time from the last of some transitions until end to a record's outages, if it is an outage. It replaces the record's
-// slice, because readers share it.
+// addOutage adds an outage that lasts from the last transition until end. It does nothing if that transition is no outage. It merges
+// the outages of a flapping target. It replaces the record's slice, because readers share it.
 func addOutage(record *spec.TargetRecord, transitions []spec.CheckTransition, end time.Time, gaps []Gap) {
 	if len(transitions) == 0 || !isOutage(transitions[len(transitions)-1]) {
 		return
@@ -34,7 +34,8 @@ func addOutage(record *spec.TargetRecord, transitions []spec.CheckTransition, en
 	case last > 0 && continuesOutage(transitions):
 		outages[last].Count = 0
 		first--
-	case down >= flapWindow || last > 0 && outages[last-1].PreviousTarget != "": // neither is flapping
+	case down >= flapWindow || last > 0 && outages[last-1].PreviousTarget != "":
+		// A long outage gets its own row, and so does the first one of a new URL.
 	case last > 0 && outages[last-1].Count > 1 && state.Time.Sub(outages[last-1].EndTime) < flapWindow:
 		first--
 	case last >= 2 && outages[last-2].PreviousTarget == "" && state.Time.Sub(outages[last-2].StartTime) < flapWindow:
@@ -70,7 +71,7 @@ func upgrade(record *spec.TargetRecord, gaps []Gap) {
 	if len(record.Outages) > 0 || !record.TransitionsSince.IsZero() {
 		return
 	}
-	if len(record.Transitions) == maxTransitions && record.Slot == 0 {
+	if len(record.Transitions) == maxTransitions && record.Slot == 0 { // that build may have dropped transitions
 		record.TransitionsSince = record.Transitions[0].Time
 		record.OutagesSince = record.TransitionsSince
 	}

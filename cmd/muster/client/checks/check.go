@@ -98,7 +98,7 @@ func History(ctx context.Context, o *command.Options, c *object.Client, name str
 	return output.Table(o.Env.Stdout, []string{"TIME", "VERDICT", "TARGET", "REASON"}, rows)
 }
 
-// Series prints the latency of a check's targets in the last time. A step of 0 selects the default.
+// Series prints the latency of a check's targets, going back by since. A step of 0 selects the default.
 func Series(ctx context.Context, o *command.Options, c *object.Client, name string, since, step time.Duration) error {
 	check, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: o.Namespace, Name: name})
 	if err != nil {
@@ -119,7 +119,7 @@ func Series(ctx context.Context, o *command.Options, c *object.Client, name stri
 			if p.GetMean().AsDuration() > peak.GetMean().AsDuration() {
 				peak = p
 			}
-			line := kind.ProtoJSON(p)
+			line := kind.ProtoJSON(p) // it omits zeros, but each line must have all keys
 			maps.Copy(line, map[string]any{"target": target, "failedRatio": p.GetFailedRatio(), "mean": line["mean"], "max": line["max"]})
 			lines = append(lines, line)
 			rows = append(rows, []string{

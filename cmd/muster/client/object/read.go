@@ -77,7 +77,7 @@ func ListPages[M proto.Message](ctx context.Context, c *Client, req proto.Messag
 		}
 		objects = append(objects, page.Objects...)
 		revision = max(revision, page.Revision)
-		if page.Warnings != nil { // other lists may run concurrently
+		if page.Warnings != nil { // lists without warnings may run concurrently, so they must not write the field
 			c.Warnings = append(c.Warnings, page.Warnings...)
 		}
 	}
