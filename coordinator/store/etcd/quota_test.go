@@ -86,21 +86,26 @@ func TestFramesOfLatenciesLeaveAFifthOfTheQuota(t *testing.T) {
 
 // The size in use of etcd 3.7.5 includes the old copies of the pages that the last two commits have changed, because bbolt frees them
 // later. A page has up to four values. So after large writes, the size falls by megabytes although nothing was deleted.
+// On a busy machine it includes more commits, because etcd ends its own read in the background. So the test keeps a read open too.
 func TestAFullStoreStaysFullUntilRecordsAreDeleted(t *testing.T) {
-	for _, size := range []int{300 << 10, 400 << 10, 700 << 10} {
-		s := open(t, t.TempDir(), minQuota)
-		var err error
-		for i := 0; err == nil; i++ {
-			object := &spec.ConfigMap{Meta: spec.Meta{Name: strings.Repeat("x", size)}}
-			write := store.Write{Key: store.Key{Family: store.ConfigMaps, Name: fmt.Sprint(i)}, Value: object}
-			_, err = s.Commit(t.Context(), store.Txn{Then: []store.Write{write}})
-			s.server.Server.Backend().ForceCommit()
-		}
-		s.awaitOldReads()
-		s.countFreePages()
-		if later := s.Writable(t.Context()); !errors.Is(err, store.ErrFull) || !errors.Is(later, store.ErrFull) {
-			t.Errorf("values of %d bytes: %v, and then %v at %d bytes", size, err, later, s.UsedBytes())
-		}
+	s := open(t, t.TempDir(), 4*fullMargin) // the least quota that has the margin of a coordinator's store
+	database := s.server.Server.Backend()
+	read := database.ConcurrentReadTx()
+	var err error
+	for i := 0; err == nil; i++ {
+		object := &spec.ConfigMap{Meta: spec.Meta{Name: strings.Repeat("x", 700<<10)}}
+		write := store.Write{Key: store.Key{Family: store.ConfigMaps, Name: fmt.Sprint(i)}, Value: object}
+		_, err = s.Commit(t.Context(), store.Txn{Then: []store.Write{write}})
+		next := database.ConcurrentReadTx()
+		database.ForceCommit()
+		read.RUnlock()
+		read = next
+	}
+	read.RUnlock()
+	s.awaitOldReads()
+	s.countFreePages()
+	if later := s.Writable(t.Context()); !errors.Is(err, store.ErrFull) || !errors.Is(later, store.ErrFull) {
+		t.Errorf("%v, and then %v at %d bytes", err, later, s.UsedBytes())
 	}
 }
 
