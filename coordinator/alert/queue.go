@@ -156,11 +156,11 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		}
 		if d.Waiting {
 			changes = append(changes, notification{*r, d, r})
-			firstChange = earlier(firstChange, d.Since)
-			lastChange = later(lastChange, r.changed)
+			firstChange = spec.Earlier(firstChange, d.Since)
+			lastChange = spec.Later(lastChange, r.changed)
 		} else if interval := a.reminderInterval(q, r, d); interval > 0 {
 			reminders = append(reminders, notification{*r, d, r})
-			remindAt = earlier(remindAt, later(d.Since, q.reminded).Add(interval))
+			remindAt = spec.Earlier(remindAt, spec.Later(d.Since, q.reminded).Add(interval))
 		}
 	}
 	if remindAt.Before(a.started) && q.Kind != receiver.Alertmanager { // an earlier leader has sent that reminder: keep its schedule
@@ -178,7 +178,7 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 	if q.Collects && sendAt.After(now) {
 		changes = nil
 	}
-	return changes, reminders, earlier(sendAt, remindAt)
+	return changes, reminders, spec.Earlier(sendAt, remindAt)
 }
 
 // collectUntil returns when a chat gets the changes of a time span. If that is now, it prepares the wait for the next ones.
@@ -187,7 +187,7 @@ func (q *queue) collectUntil(first, last, now time.Time) time.Time {
 		q.doublings = 0
 	}
 	calmAt := last.Add(collectQuiet << q.doublings)
-	end := earlier(calmAt, first.Add(maxCollect<<q.doublings))
+	end := spec.Earlier(calmAt, first.Add(maxCollect<<q.doublings))
 	if !end.After(now) {
 		q.calmAt = calmAt
 		q.doublings = min(q.doublings+1, maxDoublings)
@@ -226,18 +226,4 @@ func (a *Alerter) reminderInterval(q *queue, r *record, d delivery) time.Duratio
 		return a.cfg.RepeatInterval
 	}
 	return 0
-}
-
-func earlier(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return a
-	}
-	return b
-}
-
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
 }

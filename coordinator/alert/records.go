@@ -212,7 +212,7 @@ func (a *Alerter) loadAlert(s *stored) {
 }
 
 // notAfterNow corrects a time from a leader whose clock was ahead.
-func notAfterNow(t time.Time) time.Time { return earlier(t, time.Now()) }
+func notAfterNow(t time.Time) time.Time { return spec.Earlier(t, time.Now()) }
 
 // writeLocked implements backlog.Owner.Record.
 func (a *Alerter) writeLocked(key rules.Key) (write *store.Write, rest time.Duration) {

@@ -67,7 +67,8 @@ type CheckPoint struct {
 // Down comes from the outages, and the rest counts as evenly spread over the day.
 func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Duration) {
 	from = Later(from, r.CreateTime, now.Truncate(Day).Add(-(KeptDays-1)*Day))
-	since := func(total time.Duration, start, end time.Time) time.Duration {
+	// prorate returns the part of a total from start to end that falls into the range, if it is evenly spread.
+	prorate := func(total time.Duration, start, end time.Time) time.Duration {
 		return time.Duration(float64(total) * (float64(Overlap(start, end, from, now)) / float64(max(1, end.Sub(start)))))
 	}
 	measured := now.Sub(from)
@@ -80,8 +81,8 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 		case !end.After(from):
 			continue
 		case start.Before(from) && from.Before(r.TransitionsSince):
-			estimate, most = since(day.Down, start, end), min(day.Down, end.Sub(from))
-			day = CheckDay{NotMeasured: since(day.NotMeasured, start, end)}
+			estimate, most = prorate(day.Down, start, end), min(day.Down, end.Sub(from))
+			day = CheckDay{NotMeasured: prorate(day.NotMeasured, start, end)}
 		case start.Before(from):
 			day = r.Count(from, end)
 		}
@@ -91,7 +92,7 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 	if most > 0 && !from.Before(r.OutagesSince) {
 		estimate = -down
 		for _, outage := range r.Outages {
-			estimate += since(outage.Duration, outage.StartTime, cmp.Or(outage.EndTime, now))
+			estimate += prorate(outage.Duration, outage.StartTime, cmp.Or(outage.EndTime, now))
 		}
 	}
 	down += max(0, min(estimate, most))

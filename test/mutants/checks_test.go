@@ -28,7 +28,7 @@ var checkMutants = []mutant{
 	// An alert with new labels overwrites the end of the old one.
 	{"alerts", "coordinator/alert/records.go", `maps.Equal(r.Alert.Labels, state.Labels)`, `true`},
 	// A stored time in the future delays the heartbeat's stop.
-	{"alerts", "coordinator/alert/records.go", `return earlier(t, time.Now())`, `return t`},
+	{"alerts", "coordinator/alert/records.go", `return spec.Earlier(t, time.Now())`, `return t`},
 	// The same refused alert is tried first each time.
 	{"alerts", "coordinator/alert/send.go", `q.refusals[batch[0].Alert]++`, ``},
 	// A receiver that refuses everything gets a storm of requests.

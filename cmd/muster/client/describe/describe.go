@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -264,7 +263,7 @@ func timeAndAge(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return "<none>"
 	}
-	return fmt.Sprintf("%s (%s ago)", t.AsTime().Local().Format(time.DateTime), display.Age(t))
+	return fmt.Sprintf("%s (%s ago)", display.LocalTime(t), display.Age(t))
 }
 
 func quoteArgs(args []string) string {
