@@ -99,6 +99,9 @@ func TestGarbageCollectionDeletesLeastRecentlyUsedFirst(t *testing.T) {
 }
 
 func TestFullDiskCollectsGarbageThenFailsCleanly(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	onSmallDisk(t, func(s *Store, reg *imagetest.Registry) {
 		fillTo(s, 70)
 		uncompressed := imagetest.Tar(t, file{Name: "f", Content: strings.Repeat("x", 29*smallDiskPercent)})
@@ -131,6 +134,9 @@ func noise(percent int) string {
 func filling(percent int) string { return strings.Repeat("x", percent*smallDiskPercent) }
 
 func TestImageThatCanNeverFitDeletesNoOtherImage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	onSmallDisk(t, func(s *Store, reg *imagetest.Registry) {
 		check(t, unix.Mount("", s.cfg.Dir, "", unix.MS_REMOUNT, "nr_inodes=200"))
 		s.Acquire(pullImage(t, s, reg.Push(t, "running:1", imageOf(t, filling(20)))).ID)
@@ -193,6 +199,9 @@ func TestImageWithAMissingFileIsDroppedAtStart(t *testing.T) {
 }
 
 func TestKillAtAnyMomentLeavesNoPartialImage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	t.Parallel()
 	s, reg := newStore(t), imagetest.NewRegistry(t)
 	var layers []v1.Layer

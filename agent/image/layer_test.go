@@ -158,6 +158,9 @@ func TestTimesAndHardLinksAreKept(t *testing.T) {
 }
 
 func TestDockerImagesWithNoOrManyLayersMount(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	t.Parallel()
 	s, reg := newStore(t), imagetest.NewRegistry(t)
 	for _, n := range []int{0, 141} {

@@ -35,6 +35,9 @@ func putBlob(t *testing.T, s *Store, name string, size int) int64 {
 
 // etcd 3.7 keeps 5,000 Raft entries in memory by default, and loads up to 10,000 at a start (etcdserver/server.go).
 func TestOldVersionsAreNotKeptInMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	const writes, size, limitMiB = 640, 128 << 10, 40 // 80 MiB are written
 	dir, before := t.TempDir(), liveMiB()
 	s := open(t, dir, 0)

@@ -88,6 +88,9 @@ func TestFramesOfLatenciesLeaveAFifthOfTheQuota(t *testing.T) {
 // later. A page has up to four values. So after large writes, the size falls by megabytes although nothing was deleted.
 // On a busy machine it includes more commits, because etcd ends its own read in the background. So the test keeps a read open too.
 func TestAFullStoreStaysFullUntilRecordsAreDeleted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	s := open(t, t.TempDir(), 4*fullMargin) // the least quota that has the margin of a coordinator's store
 	database := s.server.Server.Backend()
 	read := database.ConcurrentReadTx()

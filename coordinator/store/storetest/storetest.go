@@ -418,7 +418,11 @@ func wholeRevisions(t *testing.T, h Harness) {
 
 func unread(t *testing.T, h Harness) {
 	w := h.Store.Watch(t.Context(), 0)
-	for i := range 2000 {
+	writes := 2000
+	if testing.Short() {
+		writes = 200
+	}
+	for i := range writes {
 		commit(t, h.Store, nil, put("a", fmt.Sprint(i)))
 	}
 	if err := h.Store.Close(); err != nil {
