@@ -205,11 +205,12 @@ linters:
             - "!${base-path}/internal/kind/*.go"
             - "!${base-path}/internal/jsonassert/*.go"
             - "!${base-path}/cmd/muster/client/output/*.go"
+            - "!${base-path}/cmd/muster/kube/*.go"
           deny:
             - pkg: k8s.io
-              desc: only manifests, kinds and printers may import Kubernetes types
+              desc: only manifests, kinds, printers and the package kube may import Kubernetes types
             - pkg: sigs.k8s.io/json
-              desc: only manifests, kinds and printers may import Kubernetes types
+              desc: only manifests, kinds, printers and the package kube may import Kubernetes types
         gossip:
           files: ["!${base-path}/internal/membership/*.go", "!${base-path}/internal/membership/simnet/*.go"]
           deny:
