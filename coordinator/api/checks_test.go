@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
@@ -35,6 +37,22 @@ func TestStoredCheckThatIsNoLongerValidCanBePaused(t *testing.T) {
 		t.Errorf("with an invalid time: got %v, want only that error", err)
 	}
 	if err := pause(until, "http://a.test/"); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestDeleteWithARevisionSparesACheckThatHasChanged(t *testing.T) {
+	client := musterv1.NewCheckServiceClient(serve(t).conn)
+	check := &musterv1.Check{Meta: &musterv1.ObjectMeta{Name: "a"}, Spec: &musterv1.CheckSpec{Targets: []string{"http://a.test/"}}}
+	created, err := client.CreateCheck(t.Context(), &musterv1.CreateCheckRequest{Check: check})
+	check.Meta.Labels = map[string]string{"owner": "me"}
+	updated, updateErr := client.UpdateCheck(t.Context(), &musterv1.UpdateCheckRequest{Check: check})
+	if err != nil || updateErr != nil {
+		t.Fatal(err, updateErr)
+	}
+	_, err = client.DeleteCheck(t.Context(), &musterv1.DeleteCheckRequest{Name: "a", Revision: created.Check.Meta.Revision})
+	wantStatus(t, "with the old revision", err, codes.Aborted, "REVISION_CONFLICT")
+	if _, err := client.DeleteCheck(t.Context(), &musterv1.DeleteCheckRequest{Name: "a", Revision: updated.Check.Meta.Revision}); err != nil {
 		t.Error(err)
 	}
 }

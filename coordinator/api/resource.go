@@ -360,7 +360,7 @@ func (r *resource) delete(ctx context.Context, req kind.Request) (kind.Response,
 	}
 	return retryOnConflict(func() (resp kind.Response, err error) {
 		object, revision, err := r.read(ctx, name, req.UID)
-		if err != nil {
+		if err := cmp.Or(err, checkRevision(r.key(name), req.Revision, revision)); err != nil {
 			return resp, err
 		}
 		writes := []store.Write{{Key: r.key(name)}}

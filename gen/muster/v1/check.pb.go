@@ -4969,7 +4969,9 @@ type DeleteCheckRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5023,6 +5025,13 @@ func (x *DeleteCheckRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeleteCheckRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeleteCheckResponse is the response of DeleteCheck.
@@ -5452,11 +5461,12 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x13UpdateCheckResponse\x12&\n" +
 	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"X\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"t\n" +
 	"\x12DeleteCheckRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"=\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"=\n" +
 	"\x13DeleteCheckResponse\x12&\n" +
 	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check*u\n" +
 	"\x0eCheckAddresses\x12\x1f\n" +

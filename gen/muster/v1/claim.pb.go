@@ -998,7 +998,9 @@ type DeletePersistentVolumeClaimRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1052,6 +1054,13 @@ func (x *DeletePersistentVolumeClaimRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeletePersistentVolumeClaimRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeletePersistentVolumeClaimResponse is the response of DeletePersistentVolumeClaim.
@@ -1220,11 +1229,12 @@ const file_muster_v1_claim_proto_rawDesc = "" +
 	"#UpdatePersistentVolumeClaimResponse\x12X\n" +
 	"\x17persistent_volume_claim\x18\x01 \x01(\v2 .muster.v1.PersistentVolumeClaimR\x15persistentVolumeClaim\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"h\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\x84\x01\n" +
 	"\"DeletePersistentVolumeClaimRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"\x7f\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"\x7f\n" +
 	"#DeletePersistentVolumeClaimResponse\x12X\n" +
 	"\x17persistent_volume_claim\x18\x01 \x01(\v2 .muster.v1.PersistentVolumeClaimR\x15persistentVolumeClaim\"v\n" +
 	"\x1bPersistentVolumeClaimFilter\x12\x1c\n" +

@@ -838,7 +838,9 @@ type DeleteConfigMapRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -892,6 +894,13 @@ func (x *DeleteConfigMapRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeleteConfigMapRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeleteConfigMapResponse is the response of DeleteConfigMap.
@@ -1598,7 +1607,9 @@ type DeleteSecretRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1652,6 +1663,13 @@ func (x *DeleteSecretRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeleteSecretRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeleteSecretResponse is the response of DeleteSecret.
@@ -1771,11 +1789,12 @@ const file_muster_v1_config_proto_rawDesc = "" +
 	"\n" +
 	"config_map\x18\x01 \x01(\v2\x14.muster.v1.ConfigMapR\tconfigMap\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\\\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"x\n" +
 	"\x16DeleteConfigMapRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"N\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"N\n" +
 	"\x17DeleteConfigMapResponse\x123\n" +
 	"\n" +
 	"config_map\x18\x01 \x01(\v2\x14.muster.v1.ConfigMapR\tconfigMap\"g\n" +
@@ -1817,11 +1836,12 @@ const file_muster_v1_config_proto_rawDesc = "" +
 	"\x14UpdateSecretResponse\x12)\n" +
 	"\x06secret\x18\x01 \x01(\v2\x11.muster.v1.SecretR\x06secret\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"Y\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"u\n" +
 	"\x13DeleteSecretRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"A\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"A\n" +
 	"\x14DeleteSecretResponse\x12)\n" +
 	"\x06secret\x18\x01 \x01(\v2\x11.muster.v1.SecretR\x06secret2\xa4\x04\n" +
 	"\x10ConfigMapService\x12O\n" +

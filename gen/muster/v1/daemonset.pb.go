@@ -1138,7 +1138,9 @@ type DeleteDaemonSetRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1192,6 +1194,13 @@ func (x *DeleteDaemonSetRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeleteDaemonSetRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeleteDaemonSetResponse is the response of DeleteDaemonSet.
@@ -1390,11 +1399,12 @@ const file_muster_v1_daemonset_proto_rawDesc = "" +
 	"\n" +
 	"daemon_set\x18\x01 \x01(\v2\x14.muster.v1.DaemonSetR\tdaemonSet\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\\\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"x\n" +
 	"\x16DeleteDaemonSetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"N\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"N\n" +
 	"\x17DeleteDaemonSetResponse\x123\n" +
 	"\n" +
 	"daemon_set\x18\x01 \x01(\v2\x14.muster.v1.DaemonSetR\tdaemonSet\"j\n" +

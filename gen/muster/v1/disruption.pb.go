@@ -937,7 +937,9 @@ type DeletePodDisruptionBudgetRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -991,6 +993,13 @@ func (x *DeletePodDisruptionBudgetRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeletePodDisruptionBudgetRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeletePodDisruptionBudgetResponse is the response of DeletePodDisruptionBudget.
@@ -1159,11 +1168,12 @@ const file_muster_v1_disruption_proto_rawDesc = "" +
 	"!UpdatePodDisruptionBudgetResponse\x12R\n" +
 	"\x15pod_disruption_budget\x18\x01 \x01(\v2\x1e.muster.v1.PodDisruptionBudgetR\x13podDisruptionBudget\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"f\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\x82\x01\n" +
 	" DeletePodDisruptionBudgetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"w\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"w\n" +
 	"!DeletePodDisruptionBudgetResponse\x12R\n" +
 	"\x15pod_disruption_budget\x18\x01 \x01(\v2\x1e.muster.v1.PodDisruptionBudgetR\x13podDisruptionBudget\"t\n" +
 	"\x19PodDisruptionBudgetFilter\x12\x1c\n" +

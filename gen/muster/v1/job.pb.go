@@ -1377,7 +1377,9 @@ type DeleteJobRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1431,6 +1433,13 @@ func (x *DeleteJobRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeleteJobRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeleteJobResponse is the response of DeleteJob.
@@ -2137,7 +2146,9 @@ type DeleteCronJobRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2191,6 +2202,13 @@ func (x *DeleteCronJobRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeleteCronJobRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeleteCronJobResponse is the response of DeleteCronJob.
@@ -2414,11 +2432,12 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\x11UpdateJobResponse\x12 \n" +
 	"\x03job\x18\x01 \x01(\v2\x0e.muster.v1.JobR\x03job\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"V\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"r\n" +
 	"\x10DeleteJobRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"5\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"5\n" +
 	"\x11DeleteJobResponse\x12 \n" +
 	"\x03job\x18\x01 \x01(\v2\x0e.muster.v1.JobR\x03job\"d\n" +
 	"\tJobFilter\x12\x1c\n" +
@@ -2459,11 +2478,12 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\x15UpdateCronJobResponse\x12-\n" +
 	"\bcron_job\x18\x01 \x01(\v2\x12.muster.v1.CronJobR\acronJob\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"Z\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"v\n" +
 	"\x14DeleteCronJobRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"F\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"F\n" +
 	"\x15DeleteCronJobResponse\x12-\n" +
 	"\bcron_job\x18\x01 \x01(\v2\x12.muster.v1.CronJobR\acronJob\"h\n" +
 	"\rCronJobFilter\x12\x1c\n" +

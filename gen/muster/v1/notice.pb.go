@@ -927,7 +927,9 @@ type DeleteNoticeRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -981,6 +983,13 @@ func (x *DeleteNoticeRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeleteNoticeRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeleteNoticeResponse is the response of DeleteNotice.
@@ -1154,11 +1163,12 @@ const file_muster_v1_notice_proto_rawDesc = "" +
 	"\x14UpdateNoticeResponse\x12)\n" +
 	"\x06notice\x18\x01 \x01(\v2\x11.muster.v1.NoticeR\x06notice\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"Y\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"u\n" +
 	"\x13DeleteNoticeRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"A\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"A\n" +
 	"\x14DeleteNoticeResponse\x12)\n" +
 	"\x06notice\x18\x01 \x01(\v2\x11.muster.v1.NoticeR\x06notice\"g\n" +
 	"\fNoticeFilter\x12\x1c\n" +

@@ -673,7 +673,9 @@ type DeleteServiceAccountRequest struct {
 	// The name of the object. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the object is deleted only if it has this UID.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// If set, the object is deleted only if it has not changed after this revision.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -727,6 +729,13 @@ func (x *DeleteServiceAccountRequest) GetUid() string {
 		return x.Uid
 	}
 	return ""
+}
+
+func (x *DeleteServiceAccountRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DeleteServiceAccountResponse is the response of DeleteServiceAccount.
@@ -881,11 +890,12 @@ const file_muster_v1_serviceaccount_proto_rawDesc = "" +
 	"\x1cUpdateServiceAccountResponse\x12B\n" +
 	"\x0fservice_account\x18\x01 \x01(\v2\x19.muster.v1.ServiceAccountR\x0eserviceAccount\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"a\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"}\n" +
 	"\x1bDeleteServiceAccountRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"b\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"b\n" +
 	"\x1cDeleteServiceAccountResponse\x12B\n" +
 	"\x0fservice_account\x18\x01 \x01(\v2\x19.muster.v1.ServiceAccountR\x0eserviceAccount\"o\n" +
 	"\x14ServiceAccountFilter\x12\x1c\n" +
