@@ -9,8 +9,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -74,7 +72,8 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 		all := objects
 		for len(objects) > 0 && ctx.Err() == nil {
 			n := batchSize(objects)
-			inOrder(n, maxConcurrentWrites, func(i int) outcome { return applyObject(ctx, objects[i], c, a) }, func(i int, r outcome) bool {
+			apply := func(i int) outcome { return applyObject(ctx, objects[i], c, a) }
+			object.InOrder(n, object.MaxConcurrentWrites, apply, func(i int, r outcome) bool {
 				r.dropWarningsAbout(all, objects[i].Namespace)
 				failed = printOutcome(o, &objects[i], a, r) || failed
 				return ctx.Err() == nil
@@ -150,10 +149,6 @@ func printProblems(o *command.Options, x *object.Manifest, r outcome) bool {
 	return r.err != nil
 }
 
-// maxConcurrentWrites limits the number of objects that are written in parallel. The limit is high because the store commits
-// parallel writes with a single disk sync.
-const maxConcurrentWrites = 256
-
 // batchSize returns how many objects at the start of the list can be written concurrently. These objects have the same kind and
 // different names. An object of another kind ends the batch, because that object may depend on the earlier objects.
 func batchSize(objects []object.Manifest) int {
@@ -166,32 +161,6 @@ func batchSize(objects []object.Manifest) int {
 		seen[name] = true
 	}
 	return len(objects)
-}
-
-// inOrder calls do(i) concurrently for each i from 0 to n-1, with the given limit on concurrent calls. It passes each result to
-// take, in ascending order of i. If take returns false, no further calls start. inOrder returns after all started calls have
-// finished.
-func inOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
-	results := make([]chan T, n)
-	for i := range results {
-		results[i] = make(chan T, 1)
-	}
-	var next atomic.Int64
-	var working sync.WaitGroup
-	defer working.Wait()
-	defer next.Store(int64(n)) // start no further calls
-	for range min(n, limit) {
-		working.Go(func() {
-			for i := next.Add(1) - 1; i < int64(n); i = next.Add(1) - 1 {
-				results[i] <- do(int(i))
-			}
-		})
-	}
-	for i := range results {
-		if !take(i, <-results[i]) {
-			return
-		}
-	}
 }
 
 // applyObject stores the object, or performs the requested dry run.

@@ -84,7 +84,7 @@ func TestInOrderKeepsOrderAndStopsEarly(t *testing.T) {
 		stop := rapid.IntRange(0, 60).Draw(t, "stop")
 		var under, worst, begun atomic.Int64
 		taken := 0
-		inOrder(n, most, func(i int) int {
+		object.InOrder(n, most, func(i int) int {
 			worst.Store(max(worst.Load(), under.Add(1)))
 			begun.Add(1)
 			runtime.Gosched()

@@ -121,7 +121,7 @@ func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d dele
 		err error
 	}
 	var waiting []deletion
-	inOrder(len(targets), maxConcurrentDeletes, func(i int) deletion {
+	object.InOrder(len(targets), maxConcurrentDeletes, func(i int) deletion {
 		uid, err := deleteOne(ctx, o, c, d, targets[i])
 		return deletion{targets[i], uid, err}
 	}, func(_ int, r deletion) bool {

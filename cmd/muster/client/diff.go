@@ -80,7 +80,7 @@ func runDiff(ctx context.Context, o *command.Options, d applyFlags) error {
 			return err
 		}
 		all := make([]comparison, len(objects))
-		inOrder(len(objects), maxConcurrentWrites, func(i int) outcome {
+		object.InOrder(len(objects), object.MaxConcurrentWrites, func(i int) outcome {
 			return compare(ctx, objects[i], c, d.replace, &all[i])
 		}, func(i int, r outcome) bool {
 			r.dropWarningsAbout(objects, objects[i].Namespace)
