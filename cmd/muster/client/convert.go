@@ -15,7 +15,8 @@ func convertCommand(env cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "convert (--from gatus FILE | --from blackbox MODULES TARGETS)", Short: "Translate Gatus or blackbox_exporter files to checks",
 		Long: `Print Checks, Secrets with their credentials, and Notices for maintenance windows.
-TARGETS is a Prometheus configuration, or Probe objects of its operator.
+TARGETS is a Prometheus configuration, or Probe objects of its operator. The files of file_sd_configs are read once;
+"muster discover file" follows them.
 If something can't be translated, the command names it on stderr and exits with status 1. A check whose verdict could
 change is left out, and the others are printed.`,
 		Example: "  muster convert --from gatus config.yaml | muster apply -f -\n  muster convert --from blackbox blackbox.yml prometheus.yml",
@@ -25,9 +26,9 @@ change is left out, and the others are printed.`,
 		if (*from != "gatus" || len(files) != 1) && (*from != "blackbox" || len(files) != 2) {
 			return cli.Usagef("want --from gatus FILE, or --from blackbox MODULES TARGETS")
 		}
-		manifests, problems := convert.Files(*from, files, object.ReadFile, env.Getenv)
+		manifests, problems, hint := convert.Files(*from, files, object.ReadFile, env.Getenv)
 		_, err := fmt.Fprint(env.Stdout, manifests)
-		fmt.Fprint(env.Stderr, problems)
+		fmt.Fprint(env.Stderr, problems, hint)
 		return cmp.Or(err, cli.ReportedIf(problems != ""))
 	}
 	return cmd

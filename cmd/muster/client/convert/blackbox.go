@@ -11,6 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/musterhq/muster/cmd/muster/client/targetlist"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -206,9 +207,9 @@ func (m *module) target(address string) string {
 		return address
 	}
 	if m.useTLS {
-		return targetURL(tlsSchemes[m.prober], address)
+		return targetlist.URL(tlsSchemes[m.prober], address)
 	}
-	return targetURL(m.prober, address)
+	return targetlist.URL(m.prober, address)
 }
 
 // keepsVersions reports whether a check of the target can judge valid_http_versions. The exporter lets a server with TLS choose HTTP/2,

@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net/netip"
 	"net/url"
 	"path/filepath"
 	"reflect"
@@ -30,8 +29,10 @@ import (
 )
 
 // Files translates the one file of the tool "gatus", or the modules and targets of "blackbox". It returns valid manifests in YAML, and
-// one line for each part of the input that they lack. readFile must limit the size of a file.
-func Files(tool string, files []string, readFile func(string) ([]byte, error), getenv func(string) string) (manifests, problems string) {
+// one line for each part of the input that they lack. The hint is advice for the user, or "". readFile must limit the size of a file.
+func Files(
+	tool string, files []string, readFile func(string) ([]byte, error), getenv func(string) string,
+) (manifests, problems, hint string) {
 	d := draft{shared: &shared{readFile: readFile, problems: map[string]bool{}, names: map[string]int{}}}
 	if tool == "gatus" {
 		d.gatus(files[0], getenv)
@@ -39,7 +40,7 @@ func Files(tool string, files []string, readFile func(string) ([]byte, error), g
 		d.blackbox(files[0], files[1])
 	}
 	d.reportIf(d.output.Len() == 0 && len(d.problems) == 0, files[len(files)-1], "the file has no targets to probe")
-	return strings.TrimPrefix(d.output.String(), "---\n"), strings.Join(slices.Sorted(maps.Keys(d.problems)), "")
+	return strings.TrimPrefix(d.output.String(), "---\n"), strings.Join(slices.Sorted(maps.Keys(d.problems)), ""), d.hint
 }
 
 // shared is the state of a whole translation.
@@ -47,6 +48,7 @@ type shared struct {
 	readFile func(string) ([]byte, error)
 	output   strings.Builder
 	problems map[string]bool
+	hint     string
 	names    map[string]int // how often a check has wanted each name
 }
 
@@ -251,7 +253,7 @@ func (d draft) emit(path, title string, targets ...string) {
 	for _, e := range append(errs, manifest.SecretForm.Check(new(secret), manifest.AnyHost)...) {
 		d.refuseIf(!e.Warning, path, "left out: "+e.String())
 	}
-	text := checkYAML(&check)
+	text := CheckYAML(&check)
 	if len(secret.Data) > 0 {
 		text = secretYAML(&secret) + text
 	}
@@ -341,8 +343,8 @@ func (d *draft) fitTimes(path string) {
 	}
 }
 
-// checkYAML returns a short manifest: it has no defaults, and up to 400 status codes share one line.
-func checkYAML(check *spec.Check) string {
+// CheckYAML returns a short manifest: it has no defaults, and up to 400 status codes share one line.
+func CheckYAML(check *spec.Check) string {
 	var empty spec.Check
 	spec.DefaultCheck(&empty)
 	defaults := manifest.CheckForm.Encode(&empty)["spec"].(manifest.JSON)
@@ -367,14 +369,6 @@ func secretYAML(secret *spec.Secret) string {
 	delete(document, "type")           // it is empty
 	text, _ := kyaml.Marshal(document) // unlike yaml, it writes bytes in base64
 	return "---\n" + string(text)
-}
-
-// targetURL returns the URL for an address, which may be an IPv6 address without brackets.
-func targetURL(scheme, address string) string {
-	if ip, err := netip.ParseAddr(address); err == nil && ip.Is6() {
-		address = "[" + address + "]"
-	}
-	return scheme + "://" + address
 }
 
 // shorter returns the shorter of two limits. The first one is zero if it is not set.

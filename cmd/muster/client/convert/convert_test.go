@@ -44,7 +44,7 @@ func translate(t *testing.T, tool string, texts ...string) result {
 		return nil, &os.PathError{Op: "open", Path: name, Err: os.ErrNotExist}
 	}
 	getenv := func(name string) string { return map[string]string{"HOST": "a.test", "TOKEN": "t0ken"}[name] }
-	r.text, r.problems = Files(tool, names, read, getenv)
+	r.text, r.problems, _ = Files(tool, names, read, getenv)
 	if r.text == "" {
 		return r
 	}
@@ -532,7 +532,8 @@ func TestBlackboxTargets(t *testing.T) {
 			want: `periodSeconds: 120, timeoutSeconds: 3`},
 		{name: "a host name", in: job(`static_configs: [{targets: [192.0.2.1], labels: {__param_hostname: a.test}}]`),
 			want: `http: {httpHeaders: [{name: Host, value: a.test}]}`},
-		{name: "discovery", in: job(static + `, file_sd_configs: [{files: [a]}]`), want: `dns: null`, problems: []string{"(j).file_sd_configs"}},
+		{name: "discovery", in: job(static + `, dns_sd_configs: [{names: [a]}]`), want: `dns: null`, problems: []string{"(j).dns_sd_configs"}},
+		{name: "a missing list", in: job(static + `, file_sd_configs: [{files: [a]}]`), want: `dns: null`, problems: []string{"a: no such file"}},
 		{name: "a missing module", in: job(static + `, params: {module: [x]}`), problems: []string{"there is no module x"}},
 		{name: "only other jobs", in: `scrape_configs: [{job_name: node, ` + static + `}]`, problems: []string{"second.yaml: the file has no"}},
 		{name: "a Probe", in: "---\n" + probe + "\n---\n", want: `targets: ["icmp://a.test"], periodSeconds: 20, timeoutSeconds: 7`},
@@ -540,6 +541,33 @@ func TestBlackboxTargets(t *testing.T) {
 		{name: "ingresses", in: `{metadata: {name: p}, spec: {targets: {ingress: {}}}}`, problems: []string{"spec(p).targets.ingress"}},
 	} {
 		t.Run(r.name, func(t *testing.T) { r.compare(t, translate(t, "blackbox", modules, r.in)) })
+	}
+}
+
+func TestFilesOfTargetsAreTranslatedWithAHint(t *testing.T) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"blackbox.yml": `modules: {web: {prober: http}, ping: {prober: icmp}}`,
+		"web.json":     `[{"targets": ["a.test", "b.test"], "labels": {"team": "shop"}}]`,
+		"ping.yml":     "- targets: [c.test]\n",
+		"prometheus.yml": `scrape_configs: [{job_name: j, metrics_path: /probe,
+			file_sd_configs: [{files: ["*.json", ping.yml], refresh_interval: 1m}],
+			relabel_configs: [{source_labels: [__meta_filepath], regex: '.*/(\w+)\.\w+', target_label: __param_module}]}]`,
+	} {
+		if err := os.WriteFile(dir+"/"+name, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	text, problems, hint := Files("blackbox", []string{dir + "/blackbox.yml", dir + "/prometheus.yml"}, os.ReadFile, os.Getenv)
+	objects, _ := manifest.Decode([]byte(text), "output", manifest.Options{})
+	var got string
+	for _, o := range objects {
+		check := o.Value.(*spec.Check)
+		got += fmt.Sprintln(check.Name, check.Labels, check.Spec.Targets)
+	}
+	want := "j map[team:shop] [http://a.test http://b.test]\nj-2 map[] [icmp://c.test]\n"
+	if got != want || problems != "" || !strings.Contains(hint, "muster discover file") {
+		t.Errorf("got %q, the problems %q and the hint %q", got, problems, hint)
 	}
 }
 

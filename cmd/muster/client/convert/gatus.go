@@ -13,6 +13,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/musterhq/muster/cmd/muster/client/targetlist"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -93,7 +94,7 @@ func (e *endpoint) setProtocol() (target string) {
 			e.query.QueryName = reversed
 		}
 		e.Timeout = 2 * time.Second // Gatus ignores client.timeout here
-		return targetURL("dns", e.url)
+		return targetlist.URL("dns", e.url)
 	}
 	e.scheme, target, _ = strings.Cut(e.url, "://")
 	switch e.scheme {
@@ -108,9 +109,9 @@ func (e *endpoint) setProtocol() (target string) {
 		e.CertificateWarningDays = new(int32(0))
 		e.TCP = &spec.TCPCheck{QueryResponse: []spec.QueryResponse{
 			{Expect: "^220 ", Send: "EHLO localhost\r"}, {Expect: "^250 ", Send: "STARTTLS\r"}, {Expect: "^220", StartTLS: true}}}
-		return targetURL("tcp", target)
+		return targetlist.URL("tcp", target)
 	}
-	return targetURL(e.scheme, target)
+	return targetlist.URL(e.scheme, target)
 }
 
 // setClient translates the settings that Gatus applies only to some protocols.

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/musterhq/muster/cmd/muster/client/targetlist"
 )
 
 // job is a scrape configuration of Prometheus, or the spec of a Probe of its operator.
@@ -20,6 +22,8 @@ type job struct {
 	modules map[string]yaml.Node
 	params  map[string][]string
 	rules   []relabelRule
+	// listDir is the start of relative paths in file_sd_configs.
+	listDir string
 }
 
 // address is a target of Prometheus after relabeling.
@@ -31,7 +35,7 @@ type address struct {
 // blackbox translates the modules that the jobs of a Prometheus configuration use, or the Probe objects of its operator.
 func (d *draft) blackbox(modulesFile, targetsFile string) {
 	d.dir = filepath.Dir(modulesFile)
-	j := job{draft: *d}
+	j := job{draft: *d, listDir: filepath.Dir(targetsFile)}
 	j.load(modulesFile, strings.Clone, fields{"modules": &j.modules})
 	readJob := func(n node) { j.translate(n) } // it copies j after "global" and "metadata" have been read
 	times := fields{"scrape_interval": &j.Period, "scrape_timeout": &j.Timeout}.ignoring("evaluation_interval external_labels query_log_file")
@@ -47,12 +51,12 @@ func (j job) translate(n node) {
 		return // it scrapes something else
 	}
 	j.name = cmp.Or(head["job_name"], j.name)
-	var configs []node
+	var configs, fileConfigs []node
 	addConfig := func(n node) { configs = append(configs, n) }
 	// The ignored keys are about the way from Prometheus to the exporter.
 	j.read(node{n.Node, n.path + "(" + j.name + ")"}, fields{
 		"scrape_interval": &j.Period, "scrape_timeout": &j.Timeout, "params": &j.params,
-		"relabel_configs": j.addRule, "static_configs": addConfig,
+		"relabel_configs": j.addRule, "static_configs": addConfig, "file_sd_configs": func(n node) { fileConfigs = append(fileConfigs, n) },
 		// the keys of a Probe
 		"interval": &j.Period, "scrapeTimeout": &j.Timeout, "targets": fields{"staticConfig": addConfig},
 	}.ignoring(`job_name metrics_path scheme tls_config basic_auth authorization bearer_token bearer_token_file oauth2 http_headers
@@ -65,21 +69,51 @@ func (j job) translate(n node) {
 	for _, config := range configs {
 		j.staticConfig(config, head["module"])
 	}
+	for _, config := range fileConfigs {
+		j.fileConfig(config)
+	}
 }
 
-// staticConfig translates a list of targets in a copy of the job. The targets with the same labels share a check.
+// fileConfig translates the targets that the files of an item of file_sd_configs have now, in a copy of the job.
+func (j job) fileConfig(n node) {
+	var patterns []string
+	j.read(n, fields{"files": &patterns}.ignoring("refresh_interval"))
+	for _, pattern := range patterns {
+		if !filepath.IsAbs(pattern) {
+			pattern = filepath.Join(j.listDir, pattern)
+		}
+		lists, err := targetlist.ReadFiles(pattern)
+		j.reportIf(err != nil, n.path, fmt.Sprint("left out: ", err))
+		for _, list := range lists {
+			j.hint = "The targets of Prometheus' files were copied once. To follow the files instead, save one of their checks without its " +
+				"targets as a template, and run: muster discover file FILE… --name NAME --scheme SCHEME --template TEMPLATE\n"
+			for i, group := range list.Groups {
+				j.labels = map[string]string{"__meta_filepath": list.Name}
+				maps.Copy(j.labels, group.Labels)
+				j.emitTargets(fmt.Sprintf("%s(%s)[%d]", n.path, list.Name, i), "", group.Targets)
+			}
+		}
+	}
+}
+
+// staticConfig translates an item of static_configs in a copy of the job.
 func (j job) staticConfig(n node, moduleName string) {
 	var texts []string
 	j.read(n, fields{"targets": &texts, "static": &texts, "labels": &j.labels, "relabelingConfigs": j.addRule})
+	j.emitTargets(n.path, moduleName, texts)
+}
+
+// emitTargets relabels a list of targets. The targets with the same labels then share a check.
+func (j *job) emitTargets(path, moduleName string, texts []string) {
 	groups := map[string][]address{}
 	for i, text := range texts {
 		if target, labels := j.relabel(text); target != "" {
 			key := fmt.Sprintf("%q", labels)
-			groups[key] = append(groups[key], address{fmt.Sprintf("%s.targets[%d]", n.path, i), target, labels})
+			groups[key] = append(groups[key], address{fmt.Sprintf("%s.targets[%d]", path, i), target, labels})
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(groups)) {
-		j.emitGroup(n.path, moduleName, groups[key])
+		j.emitGroup(path, moduleName, groups[key])
 	}
 }
 
