@@ -7,6 +7,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client"
+	"github.com/musterhq/muster/cmd/muster/client/discover"
 	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/cmd/muster/load"
 	"github.com/musterhq/muster/cmd/muster/server"
@@ -18,7 +19,7 @@ func newRoot(env cli.Env) *cobra.Command {
 	return cli.NewRoot(slices.Concat(
 		cli.InGroup(cli.GroupSetup, setup.Commands(env)...),
 		cli.InGroup(cli.GroupServers, dev.Command(env), server.CoordinatorCommand(env), server.AgentCommand(env), ui.Command(env),
-			server.SupervisorCommand(), server.DNSCommand()),
+			discover.Command(env), server.SupervisorCommand(), server.DNSCommand()),
 		client.Commands(env),
 		cli.InGroup(cli.GroupCluster, load.Command(env)),
 	)...)

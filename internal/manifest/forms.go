@@ -90,7 +90,9 @@ func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 		return
 	}
 	d.reportUnsupported(typed, f.fields())
-	d.addValidationErrors(f.Check(f.read(fields, &pass{decoder: d, validating: true}), AnyHost))
+	if value := f.read(fields, &pass{decoder: d, validating: true}); !d.opts.SkipValidation {
+		d.addValidationErrors(f.Check(value, AnyHost))
+	}
 	if !d.object.Failed() {
 		// Decode the object again to get it without defaults. f.Check has added defaults to the copy above.
 		d.object.Value = f.read(fields, &pass{decoder: discardErrors()})

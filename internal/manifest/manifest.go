@@ -51,6 +51,8 @@ type Options struct {
 	// with the live object. Without this option, most of these fields cause warnings, but metadata.ownerReferences
 	// causes an error.
 	KeepServerFields bool
+	// SkipValidation accepts an incomplete object, such as a template. Unknown fields and wrong types are still errors.
+	SkipValidation bool
 }
 
 // Object is the result of decoding one document or one item of a List.

@@ -1,0 +1,45 @@
+package discover
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/targetlist"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func nodesCommand(env cli.Env) *cobra.Command {
+	return withSource(env, &cobra.Command{
+		Use: "nodes --name NAME", Args: cobra.NoArgs, Short: "Let muster's nodes ping each other",
+		Long:    "Keep a check for each node that is no outpost. Five other nodes send it five echo requests in each attempt.",
+		Example: "  muster discover nodes --name mesh",
+	}, func([]string) (source, error) { return readNodes, nil })
+}
+
+func readNodes(ctx context.Context, r *round) error {
+	return r.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+		nodes, _, err := object.ListAll[*musterv1.Node](ctx, c, kind.Node, kind.Request{})
+		r.listed("nodes", len(nodes))
+		mesh := r.template.Spec
+		mesh.From.Nodes = cmp.Or(mesh.From.Nodes, 5)
+		mesh.Probe.ICMP = cmp.Or(mesh.Probe.ICMP, &spec.ICMPCheck{Count: 5})
+		for _, node := range nodes {
+			address := node.GetInfo().GetAddress()
+			o := origin{r.checkName(node.Meta.Name), "node/" + node.Meta.Name, node.Meta.Labels, []string{targetlist.URL("icmp", address)}, mesh}
+			switch {
+			case node.GetInfo().GetOutpost():
+			case address == "":
+				r.keep(o, "it has not reported its address")
+			default:
+				r.add(o)
+			}
+		}
+		return err
+	})
+}

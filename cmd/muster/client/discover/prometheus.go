@@ -1,0 +1,149 @@
+package discover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/targetlist"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func fileCommand(env cli.Env) *cobra.Command {
+	return withLists(env, &cobra.Command{
+		Use: "file FILE… --name NAME", Args: cobra.MinimumNArgs(1), Short: "Follow files in the format of Prometheus' file_sd",
+		Long:    "Keep a check for each set of labels and handler in the files, which are JSON or YAML. A FILE may be a pattern.",
+		Example: "  muster discover file 'targets/*.yml' --name sites --scheme https --template site.yaml",
+	}, func(_ context.Context, _ *round, patterns []string) ([]targetlist.List, error) {
+		return targetlist.ReadFiles(patterns...)
+	})
+}
+
+func httpCommand(env cli.Env) *cobra.Command {
+	isURL := func(_ *cobra.Command, args []string) error {
+		if len(args) != 1 || !isWebURL(args[0]) {
+			return errors.New("want one URL with http:// or https://")
+		}
+		return nil
+	}
+	return withLists(env, &cobra.Command{
+		Use: "http URL --name NAME", Args: isURL, Short: "Follow a URL in the format of Prometheus' http_sd",
+		Long:    "Keep a check for each set of labels and handler in the response. The URL may have a user and a password.",
+		Example: "  muster discover http https://inventory.example.com/targets --name hosts --scheme icmp",
+	}, download)
+}
+
+// withLists is like withSource, for a source that reads lists of targets.
+func withLists(env cli.Env, cmd *cobra.Command, read func(context.Context, *round, []string) ([]targetlist.List, error)) *cobra.Command {
+	scheme := cmd.Flags().String("scheme", "tcp", "scheme for targets without one, such as https or icmp")
+	return withSource(env, cmd, func(args []string) (source, error) {
+		if spec.HandlerOf(*scheme) == "" || strings.Contains(*scheme, ":") {
+			return nil, fmt.Errorf("--scheme %q: want a scheme of checks, such as tcp, https or icmp", *scheme)
+		}
+		return func(ctx context.Context, r *round) error {
+			lists, err := read(ctx, r, args)
+			r.addSets(r.groupTargets(lists, *scheme))
+			return err
+		}, nil
+	})
+}
+
+// jsonType matches the content types that Prometheus accepts.
+var jsonType = regexp.MustCompile(`(?i)^application/json(;\s*charset="?utf-8"?)?$`)
+
+func download(ctx context.Context, r *round, args []string) (lists []targetlist.List, err error) {
+	header := http.Header{"Accept": {"application/json"}, "X-Prometheus-Refresh-Interval-Seconds": {fmt.Sprint(r.interval.Seconds())}}
+	err = get(ctx, args[0], header, func(resp *http.Response) error {
+		host, contentType := resp.Request.URL.Host, resp.Header.Get("Content-Type")
+		if resp.StatusCode != http.StatusOK || !jsonType.MatchString(contentType) {
+			return fmt.Errorf("%s: got %d with the Content-Type %.100q, want 200 with application/json", host, resp.StatusCode, contentType)
+		}
+		list, err := targetlist.Read(host, resp.Body)
+		lists = append(lists, list)
+		return err
+	})
+	return lists, err
+}
+
+// targetSet has the targets with the same labels and handler.
+type targetSet struct {
+	labels  map[string]string
+	targets map[string]bool
+}
+
+// credentials matches the parts of a target that the log must not have.
+var credentials = regexp.MustCompile(`(?s)^.*@|\?.*`)
+
+// groupTargets returns the valid targets, by the name of their set's first check.
+func (r *round) groupTargets(lists []targetlist.List, scheme string) map[string]targetSet {
+	sets := map[string]targetSet{}
+	for _, list := range lists {
+		count := 0
+		for _, group := range list.Groups {
+			// Prometheus drops these labels too. They often change, and would rename the check.
+			maps.DeleteFunc(group.Labels, func(key, value string) bool { return strings.HasPrefix(key, "__") || value == "" })
+			labels := hash(fmt.Sprintf("%+q", group.Labels))
+			count += len(group.Targets)
+			for _, target := range group.Targets {
+				if !hasScheme.MatchString(target) {
+					target = targetlist.URL(scheme, target)
+				}
+				name := r.checkName(hash(labels + string(spec.HandlerOf(target))))
+				if _, err := spec.ParseTarget(target); err != nil {
+					r.reject(origin{name: name, title: list.Name}, fmt.Sprintf("the target %.200q %v", credentials.ReplaceAllString(target, "…"), err))
+					continue
+				}
+				if sets[name].targets == nil {
+					sets[name] = targetSet{group.Labels, map[string]bool{}}
+				}
+				sets[name].targets[target] = true
+			}
+		}
+		r.listed(list.Name, count)
+		if list.Unfinished {
+			r.doubt = note{list.Name, "the file may be half-written, so nothing is removed until it ends with a newline"}
+		}
+	}
+	return sets
+}
+
+var hasScheme = regexp.MustCompile(`^\w+://`)
+
+// addSets adds a check for each set, and the checks NAME-2, NAME-3, … if it is too large for one.
+//
+// A target loses its history when it leaves a check. So it stays in the check that has it, and only the second round without it
+// removes it: the first may have read a file during a write.
+func (r *round) addSets(sets map[string]targetSet) {
+	setOf := func(name string) targetSet { return sets[name[:min(len(name), len(r.name)+1+hashDigits)]] }
+	checks := map[string][]string{}
+	for name, stored := range r.stored {
+		unplaced := setOf(name).targets
+		for _, target := range stored.Spec.GetTargets() {
+			if unplaced[target] || unplaced != nil && !r.isGone(name+" "+target, min(r.pruneAfter, r.interval)) {
+				checks[name] = append(checks[name], target)
+			}
+			delete(unplaced, target)
+		}
+	}
+	for first, set := range sets {
+		name, n := first, 1
+		for _, target := range slices.Sorted(maps.Keys(set.targets)) {
+			for len(checks[name]) == spec.MaxCheckTargets {
+				n++
+				name = fmt.Sprint(first, "-", n)
+			}
+			checks[name] = append(checks[name], target)
+		}
+	}
+	for name, targets := range checks {
+		r.add(origin{name, "check/" + name, setOf(name).labels, targets, r.template.Spec})
+	}
+}
