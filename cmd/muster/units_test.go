@@ -19,6 +19,8 @@ import (
 
 const installed = "/usr/local/bin/muster"
 
+var units = []string{"coordinator", "agent", "ui", "discover@"}
+
 func unitPath(command string) string {
 	return filepath.Join("..", "..", "deploy", "systemd", "muster-"+command+".service")
 }
@@ -60,18 +62,18 @@ func analyze(t *testing.T, args ...string) (string, error) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	for _, f := range configFiles {
-		text, err := os.ReadFile(unitPath(f.command))
+	for _, command := range units {
+		text, err := os.ReadFile(unitPath(command))
 		if err != nil {
 			t.Fatal(err)
 		}
 		text = bytes.ReplaceAll(text, []byte(installed), []byte(self))
-		path := filepath.Join(dir, filepath.Base(unitPath(f.command)))
+		path := filepath.Join(dir, strings.Replace(filepath.Base(unitPath(command)), "@", "@test", 1))
 		if err := os.WriteFile(path, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		for i, a := range args {
-			if a == f.command {
+			if a == command {
 				args[i] = path
 			}
 		}
@@ -81,16 +83,16 @@ func analyze(t *testing.T, args ...string) (string, error) {
 }
 
 func TestSystemdUnderstandsTheUnits(t *testing.T) {
-	for _, f := range configFiles {
+	for _, command := range units {
 		// systemd-analyze only warns about a misspelled setting, so check its output too.
-		if out, err := analyze(t, "verify", "--man=no", f.command); err != nil || strings.Contains(out, ".service:") {
-			t.Errorf("%s: %v\n%s", f.command, err, out)
+		if out, err := analyze(t, "verify", "--man=no", command); err != nil || strings.Contains(out, ".service:") {
+			t.Errorf("%s: %v\n%s", command, err, out)
 		}
 	}
 }
 
-func TestUnitsOfCoordinatorAndPageAreHardened(t *testing.T) {
-	for _, command := range []string{"coordinator", "ui"} {
+func TestUnitsWithoutPodsAreHardened(t *testing.T) {
+	for _, command := range []string{"coordinator", "ui", "discover@"} {
 		// The exposure score ranges from 0 (fully confined) to 100 (unconfined).
 		if out, err := analyze(t, "security", "--offline=true", "--threshold=25", "--no-pager", command); err != nil {
 			t.Errorf("%s: %v\n%s", command, err, out)
@@ -143,6 +145,17 @@ func TestSystemdRestartsAfterPanicButNotAfterConfigError(t *testing.T) {
 			!slices.Equal(u["Service.Restart"], []string{"always"}) {
 			t.Errorf("%s: Restart=%v except for status %v, want always except for %s", f.command, u["Service.Restart"], got, want)
 		}
+	}
+}
+
+func TestAnInstanceOfDiscoveryIsNotRestartedAfterAConfigError(t *testing.T) {
+	u := unit(t, "discover@")
+	line := strings.NewReplacer("$ARGS", "nodes", "%i", "Not_valid").Replace(u["Service.ExecStart"][0])
+	s := newShell(t)
+	s.env["NOTIFY_SOCKET"] = "/run/systemd/notify"
+	a := s.run(strings.Fields(line)[1:]...)
+	if strconv.Itoa(a.status) != u["Service.RestartPreventExitStatus"][0] || !strings.Contains(a.stderr, `--name "Not_valid"`) {
+		t.Errorf("%+v", a)
 	}
 }
 

@@ -20,6 +20,7 @@ contents:
   - {src: units/, dst: /usr/lib/systemd/system/, packager: rpm}
   - {src: muster/deploy/systemd/sysusers.conf, dst: /usr/lib/sysusers.d/muster.conf}
   - {dst: /etc/muster, type: dir}
+  - {dst: /etc/muster/discover, type: dir}
   - {src: muster/deploy/agent.yaml, dst: /etc/muster/agent.yaml, type: config|noreplace}
   - {src: muster/deploy/coordinator.yaml, dst: /etc/muster/coordinator.yaml, type: config|noreplace}
   - {src: muster/deploy/ui.yaml, dst: /etc/muster/ui.yaml, type: config|noreplace}

@@ -5,6 +5,6 @@ systemd-sysusers muster.conf
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload
 # The coordinator comes first, because it accepts older agents. Pods outlive their agent.
-for server in coordinator agent ui; do
-	systemctl try-restart muster-$server.service || echo "muster-$server has not restarted: see journalctl -u muster-$server" >&2
+for server in coordinator agent ui 'discover@*'; do
+	systemctl try-restart "muster-$server.service" || echo "muster-$server has not restarted: see journalctl -u muster-$server" >&2
 done

@@ -76,7 +76,7 @@ func TestFilesPassTheirCheckers(t *testing.T) {
 	for _, list := range []string{"dpkg-deb -c " + dist(t, "old", "*.deb"), "rpm -qlp " + dist(t, "old", "*.rpm")} {
 		files := sh(t, list)
 		for name := range strings.FieldsSeq("/usr/bin/muster /etc/muster/agent.yaml system/muster-agent.service man1/muster-join.1.gz " +
-			"bash-completion/completions/muster /_muster muster.fish licenses.txt") {
+			"bash-completion/completions/muster /_muster muster.fish licenses.txt system/muster-discover@.service") {
 			if !strings.Contains(files, name) {
 				t.Errorf("%s lacks %s", list, name)
 			}

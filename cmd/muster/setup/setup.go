@@ -415,11 +415,13 @@ The cluster treats the machine as dead, so run "muster drain" first.`,
 				return errors.New("this command needs root: run it with sudo")
 			}
 			wasCoordinator := systemctl(ctx, "is-enabled", unit(coordinator)) == nil
-			for _, name := range []string{agent, coordinator, page} {
+			for _, name := range []string{agent, coordinator, page, "discover@"} {
 				if systemctl(ctx, "cat", unit(name)) != nil {
 					continue
 				}
-				if err := systemctl(ctx, "disable", "--now", unit(name)); err != nil {
+				// Disabling a template disables its instances, but only a pattern stops them.
+				running := unit(strings.Replace(name, "@", "@*", 1))
+				if err := cmp.Or(systemctl(ctx, "disable", unit(name)), systemctl(ctx, "stop", running)); err != nil {
 					return err
 				}
 			}
