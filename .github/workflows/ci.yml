@@ -26,6 +26,6 @@ jobs:
             ~/.cache/go-build
           key: go-${{ hashFiles('**/go.sum') }}
           restore-keys: go-
-      - uses: mamba-org/setup-micromamba@v2 # for ntfy
+      - uses: mamba-org/setup-micromamba@v2 # for ntfy and kube-apiserver
       - run: git config --global --add safe.directory "$PWD"
       - run: make ci

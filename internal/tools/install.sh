@@ -49,6 +49,11 @@ if ! command -v ntfy >/dev/null 2>&1 && command -v micromamba >/dev/null 2>&1; t
 	install_conda ntfy 2.21.0
 fi
 need ntfy ntfy
+# The tests of discovery need kube-apiserver, which Debian 12 lacks too.
+if ! command -v kube-apiserver >/dev/null 2>&1 && command -v micromamba >/dev/null 2>&1; then
+	micromamba create -q -y -p /usr/local/lib/kubernetes-server -c conda-forge kubernetes-server=1.34.3
+	ln -sf /usr/local/lib/kubernetes-server/bin/kube-apiserver /usr/local/bin/kube-apiserver
+fi
 # install_go NAME VERSION PACKAGE installs a Go program that Debian lacks. conda-forge's build saves the time to compile it.
 install_go() {
 	if command -v "$1" >/dev/null 2>&1; then
