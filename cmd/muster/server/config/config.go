@@ -16,6 +16,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -34,6 +35,10 @@ const (
 )
 
 const secretAnnotation = "muster_secret"
+
+// serviceLink matches the ends of the variables that Kubernetes sets for each Service, such as one called muster-agent or
+// muster-agent-metrics. No flag may have such a name.
+var serviceLink = regexp.MustCompile(`(^|_)(SERVICE_HOST|SERVICE_PORT_\w+|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_ADDR)?)?)$`)
 
 // Settings tracks the flags of one command and the source of each value.
 type Settings struct {
@@ -114,7 +119,7 @@ func (s *Settings) environment(environ []string) (map[string]string, error) {
 	for _, e := range environ {
 		variable, value, _ := strings.Cut(e, "=")
 		rest, ok := strings.CutPrefix(variable, s.prefix())
-		if !ok {
+		if !ok || serviceLink.MatchString(rest) {
 			continue
 		}
 		name := strings.ToLower(strings.ReplaceAll(rest, "_", "-"))

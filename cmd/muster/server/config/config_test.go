@@ -192,3 +192,20 @@ func TestDropInsOverrideTheFileInOrderButNotTheEnvironment(t *testing.T) {
 		t.Errorf("the source is %s", got)
 	}
 }
+
+// The kubelet (1.34) sets these variables in each pod, for the Services "muster-agent" and "muster-agent-metrics" of its namespace.
+func TestIgnoresServiceLinksOfKubernetes(t *testing.T) {
+	s := newServer(t, "")
+	for name := range strings.FieldsSeq("PORT SERVICE_HOST SERVICE_PORT SERVICE_PORT_API_V1 PORT_7703_TCP PORT_7703_UDP_PROTO " +
+		"PORT_7703_TCP_PORT PORT_7703_SCTP_ADDR METRICS_PORT METRICS_SERVICE_HOST") {
+		s.environ = append(s.environ, "MUSTER_AGENT_"+name+"=tcp://10.96.0.2:7703")
+	}
+	if err := s.resolve(t); err != nil {
+		t.Error(err)
+	}
+	s = newServer(t, "")
+	s.environ = []string{"MUSTER_AGENT_HOST_PORT_ALOW=80"}
+	if err := s.resolve(t); err == nil {
+		t.Error("a misspelled variable is accepted")
+	}
+}
