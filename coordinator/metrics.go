@@ -31,6 +31,12 @@ func (r *run) buildTelemetry() (err error) {
 		return err
 	}
 	r.health.Check("store", r.db.Writable)
+	r.health.Check("leader", func(context.Context) error {
+		if state, _ := r.peers.State(); state.GetTerm() == "" {
+			return errors.New("this coordinator has no contact with a leader")
+		}
+		return nil
+	})
 	cfg := telemetry.HTTPSConfig{Listener: r.httpListener, TLS: r.serverTLS(), Open: r.cfg.OpenMetrics, Bearer: r.checkBearer}
 	cfg.Verify = r.authority.VerifyConnection
 	checks := http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
