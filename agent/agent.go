@@ -6,6 +6,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -237,7 +238,7 @@ func (a *Agent) exportLogs(context.Context) error {
 
 // openTelemetry binds the port for metrics and health, and creates the metrics registry.
 func (a *Agent) openTelemetry(context.Context) (err error) {
-	if a.listener, err = net.Listen("tcp", a.cfg.HTTPListen); err != nil {
+	if a.listener, err = net.Listen("tcp", cmp.Or(a.cfg.OutpostListen, a.cfg.HTTPListen)); err != nil {
 		return fmt.Errorf("listen for HTTPS: %w", err)
 	}
 	a.onStop(func() { a.listener.Close() })

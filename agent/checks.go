@@ -43,8 +43,17 @@ func (a *Agent) buildVoter(context.Context) error {
 	return nil
 }
 
-// serveOutpost runs an agent that only probes the targets of checks. It opens no port and starts no process but plugins.
-func (a *Agent) serveOutpost(ctx context.Context) error {
+// serveOutpost runs an agent that only probes the targets of checks. It starts no process but plugins.
+func (a *Agent) serveOutpost(ctx context.Context) (err error) {
+	if a.cfg.OutpostListen != "" {
+		if err := a.openTelemetry(ctx); err != nil {
+			return err
+		}
+		cfg := telemetry.HTTPSConfig{Listener: a.listener, TLS: a.cert.serverTLS(), Open: true}
+		if a.https, err = telemetry.NewHTTPS(cfg, telemetry.HTTPSDeps{Metrics: a.metrics, Health: &a.health, Log: a.log}); err != nil {
+			return err
+		}
+	}
 	a.log.Info("outpost is running", "node", a.cfg.Node, "handlers", a.checkHandlers)
 	if len(a.cfg.Labels) > 0 {
 		a.log.Warn(`--labels is ignored on an outpost: an admin sets its labels with "muster token create --labels" or "muster label node"`)
@@ -56,6 +65,9 @@ func (a *Agent) serveOutpost(ctx context.Context) error {
 	state.Store(new(errors.New("no session with a coordinator yet")))
 	a.health.Check("session", func(context.Context) error { return *state.Load() })
 	g.Go(func() error { return a.notifySystemd(ctx) })
+	if a.https != nil {
+		g.Go(func() error { return a.https.Run(ctx) })
+	}
 	var repeats telemetry.Repeats
 	for err := error(nil); ctx.Err() == nil; {
 		begun := time.Now()

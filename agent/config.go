@@ -27,8 +27,10 @@ type Config struct {
 	Join []string
 	// Token is a join token. It is required if DataDir has no certificate yet.
 	Token string
-	// Outpost makes the agent probe only the targets of checks. It then uses only DataDir, Node, Join, Token and Checks.
+	// Outpost makes the agent probe only the targets of checks. It then uses only DataDir, Node, Join, Token, Checks and OutpostListen.
 	Outpost bool
+	// OutpostListen is the address at which an outpost serves health checks and metrics without authentication, or "".
+	OutpostListen string
 	// NoPods keeps new pods away from the node, and changes the default of Network to "none".
 	NoPods bool
 	// NoChecks keeps checks away from the node.
@@ -105,6 +107,8 @@ func New(cfg Config) (*Agent, error) {
 		return nil, errors.New("--node is required: this node's name")
 	case cfg.Outpost && cfg.NoChecks:
 		return nil, errors.New("--outpost: an outpost has no work with --checks=false")
+	case cfg.OutpostListen != "" && !cfg.Outpost:
+		return nil, errors.New("--outpost-listen needs --outpost: other agents have --http-listen")
 	case cfg.PodPIDs < 0:
 		return nil, fmt.Errorf("--pod-pids-limit %d: must not be negative", cfg.PodPIDs)
 	case cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > MaxProbeCPUWarningPercent:

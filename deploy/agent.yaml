@@ -97,6 +97,10 @@ data-dir: /var/lib/muster/agent
 # only probe the targets of checks: needs no root, runs no pods and opens no port
 #outpost: false
 
+# HOST:PORT at which an outpost serves health checks and metrics (HTTPS, without authentication);
+# off by default
+#outpost-listen: ""
+
 # maximum processes and threads per pod (needs cgroups), up to half of what all pods may have; 0
 # means no limit
 #pod-pids-limit: 8192

@@ -111,6 +111,8 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.DurationVar(&cfg.ShutdownGracePeriod, "shutdown-grace-period", time.Minute,
 		"longest grace period of a pod when systemd shuts the machine down, up to 20m; 0 leaves the pods to systemd")
 	f.BoolVar(&cfg.Outpost, "outpost", false, "only probe the targets of checks: needs no root, runs no pods and opens no port")
+	f.StringVar(&cfg.OutpostListen, "outpost-listen", "",
+		"HOST:PORT at which an outpost serves health checks and metrics (HTTPS, without authentication); off by default")
 	f.BoolVar(&cfg.NoPods, "no-pods", false, "accept no pods, and create no pod network; for a machine that only probes the targets of checks")
 	f.BoolVar(&s.checks, "checks", true, "probe the targets of checks")
 	CheckFlags(f, &cfg.Checks)
