@@ -67,6 +67,9 @@ type Config struct {
 	CA []byte
 	// Certificate and Key are the client's PEM-encoded certificate and private key.
 	Certificate, Key []byte
+	// File and Context name the client config that has these credentials. They are optional. If the cluster refuses the credentials,
+	// the client reads them again from there, so a renewal needs no restart.
+	File, Context string
 }
 
 // FromConfig is like [New], but reads a context of a client config, such as the client.yaml in a coordinator's data directory.
@@ -88,7 +91,7 @@ func FromConfig(path, context string, opts ...grpc.DialOption) (*Client, error) 
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	target.Learned = clientconfig.SaveCoordinators(path, target.Name)
+	target.File, target.Learned = path, clientconfig.SaveCoordinators(path, target.Name)
 	c, err := dial(target, opts)
 	if err != nil {
 		return nil, fmt.Errorf("%s: context %q: %w", path, target.Name, err)
@@ -122,7 +125,7 @@ func New(cfg Config, opts ...grpc.DialOption) (*Client, error) {
 		return nil, errors.New("server: required")
 	}
 	return dial(clientconfig.Context{
-		Server: cfg.Server, Coordinators: cfg.Coordinators, Learned: cfg.Learned,
+		Server: cfg.Server, Coordinators: cfg.Coordinators, Learned: cfg.Learned, File: cfg.File, Name: cfg.Context,
 		CA: string(cfg.CA), Certificate: string(cfg.Certificate), Key: string(cfg.Key),
 	}, opts)
 }

@@ -56,6 +56,9 @@ type Context struct {
 	Coordinators []string `yaml:"coordinators,omitempty"`
 	// Learned is called when a connection has learned other addresses than Coordinators. It may be nil.
 	Learned func(coordinators []string) `json:"-" yaml:"-"`
+	// File is the client config from which the context was read, or "". If the cluster refuses the credentials, a connection reads
+	// them again from there.
+	File string `json:"-" yaml:"-"`
 	// Namespace is the default namespace of commands. Empty means "default".
 	Namespace string `yaml:"namespace,omitempty"`
 	// CA is the PEM-encoded certificate of the cluster's CA, which verifies the server.
@@ -168,14 +171,19 @@ func (c *Config) Remove(name string) {
 	}
 }
 
+// ParseCA returns the first certificate in c.CA.
+func (c *Context) ParseCA() (*x509.Certificate, error) {
+	block, _ := pem.Decode([]byte(c.CA))
+	if block == nil || block.Type != "CERTIFICATE" {
+		return nil, errors.New("no certificate found")
+	}
+	return x509.ParseCertificate(block.Bytes)
+}
+
 // TLS returns the mutual TLS 1.3 configuration for connecting to c.Server. It accepts any coordinator certificate signed by c.CA,
 // regardless of the server's address.
 func (c *Context) TLS() (*tls.Config, error) {
-	block, _ := pem.Decode([]byte(c.CA))
-	if block == nil || block.Type != "CERTIFICATE" {
-		return nil, errors.New("ca: no certificate found")
-	}
-	ca, err := x509.ParseCertificate(block.Bytes)
+	ca, err := c.ParseCA()
 	if err != nil {
 		return nil, fmt.Errorf("ca: %w", err)
 	}
@@ -200,7 +208,8 @@ func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	creds := &observedTLS{TransportCredentials: credentials.NewTLS(conf)}
+	renewable := &renewable{context: *c, conf: conf}
+	creds := &observedTLS{TransportCredentials: credentials.NewTLS(renewable.tls()), renewable: renewable}
 	s := &switcher{creds: creds, locator: locator.New(locator.Config{
 		Given: []string{c.Server}, Learned: c.Coordinators, Save: c.Learned,
 		LastRead: func() time.Time { return *cmp.Or(creds.lastRead.Load(), &time.Time{}) },

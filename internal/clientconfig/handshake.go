@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 // ErrCertificate means that the server is unavailable, and that one side rejected the other's certificate in the latest handshake.
@@ -21,9 +22,10 @@ var ErrCertificate = errors.New("certificate rejected")
 // observedTLS records the outcome of each handshake, because gRPC passes on the cause of a failed connection only as text.
 type observedTLS struct {
 	credentials.TransportCredentials
-	rejected atomic.Bool
-	latest   atomic.Pointer[net.Conn] // the TCP connection of the latest successful handshake
-	lastRead atomic.Pointer[time.Time]
+	renewable *renewable
+	rejected  atomic.Bool
+	latest    atomic.Pointer[net.Conn] // the TCP connection of the latest successful handshake
+	lastRead  atomic.Pointer[time.Time]
 }
 
 func (o *observedTLS) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
@@ -69,7 +71,13 @@ func (o *observedTLS) interceptors() []grpc.DialOption {
 }
 
 func (o *observedTLS) annotate(err error) error {
-	if o.rejected.Load() && status.Code(err) == codes.Unavailable {
+	rejected := o.rejected.Load() && status.Code(err) == codes.Unavailable
+	if (rejected || reason.Of(err) == reason.Revoked) && o.renewable.reload() {
+		if old := o.latest.Load(); old != nil {
+			(*old).Close() // gRPC connects again
+		}
+	}
+	if rejected {
 		return certificateError{err}
 	}
 	return err

@@ -47,6 +47,6 @@ func (f ConfigFlags) Target(env Env) (clientconfig.Context, error) {
 	if err != nil {
 		return target, fmt.Errorf("%s: %w", path, err)
 	}
-	target.Learned = clientconfig.SaveCoordinators(path, target.Name)
+	target.File, target.Learned = path, clientconfig.SaveCoordinators(path, target.Name)
 	return target, nil
 }

@@ -94,7 +94,7 @@ func Listen(address string) (net.Listener, error) {
 // New returns a page for the result of Listen. The cluster need not be reachable.
 func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *slog.Logger) (*Server, error) {
 	c, err := client.New(client.Config{
-		Server: cluster.Server, Coordinators: cluster.Coordinators, Learned: cluster.Learned,
+		Server: cluster.Server, Coordinators: cluster.Coordinators, Learned: cluster.Learned, File: cluster.File, Context: cluster.Name,
 		CA: []byte(cluster.CA), Certificate: []byte(cluster.Certificate), Key: []byte(cluster.Key),
 	})
 	if err != nil {

@@ -31,7 +31,7 @@ type Client struct {
 func Dial(target clientconfig.Context) (*Client, error) {
 	c, err := api.New(
 		api.Config{
-			Server: target.Server, Coordinators: target.Coordinators, Learned: target.Learned,
+			Server: target.Server, Coordinators: target.Coordinators, Learned: target.Learned, File: target.File, Context: target.Name,
 			CA: []byte(target.CA), Certificate: []byte(target.Certificate), Key: []byte(target.Key),
 		},
 		grpc.WithChainUnaryInterceptor(unaryInterceptor(target)), grpc.WithChainStreamInterceptor(streamInterceptor(target)))
