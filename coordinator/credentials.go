@@ -151,8 +151,11 @@ func (r *run) writeClientConfig(coordinators []string) error {
 type tokenAdapter struct{ *trust.Authority }
 
 func (t tokenAdapter) Create(
-	ctx context.Context, role musterv1.Role, ttl time.Duration, uses int, labels map[string]string,
+	ctx context.Context, role musterv1.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool,
 ) (string, error) {
+	if ephemeral {
+		return t.CreateEphemeral(ctx, identity.Role(wire.Text(role)), ttl, uses, labels)
+	}
 	return t.Authority.Create(ctx, identity.Role(wire.Text(role)), ttl, uses, labels)
 }
 
@@ -165,7 +168,7 @@ func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {
 	for _, k := range all {
 		out = append(out, &musterv1.Token{
 			Id: k.ID, ExpireTime: timestamppb.New(k.ExpireTime), CreateTime: timestamppb.New(k.CreateTime), UsesLeft: int32(k.UsesLeft),
-			Role: wire.Enum[musterv1.Role](k.Role), Labels: k.Labels,
+			Role: wire.Enum[musterv1.Role](k.Role), Labels: k.Labels, Ephemeral: k.Ephemeral,
 		})
 	}
 	return out, nil

@@ -94,7 +94,7 @@ type Leader interface {
 
 // Tokens manages join and login tokens. It is backed by trust.Authority.
 type Tokens interface {
-	Create(ctx context.Context, role musterv1.Role, ttl time.Duration, uses int, labels map[string]string) (token string, err error)
+	Create(ctx context.Context, role musterv1.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool) (string, error)
 	List(ctx context.Context) ([]*musterv1.Token, error)
 	Revoke(ctx context.Context, id string) error
 	// Login exchanges a user's token for a certificate. cert and ca are DER-encoded.

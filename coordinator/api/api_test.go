@@ -160,7 +160,7 @@ func (w *fixture) DryRun(*spec.Pod) (node, why string) {
 
 type tokens struct{ *fixture }
 
-func (k tokens) Create(_ context.Context, role musterv1.Role, ttl time.Duration, uses int, _ map[string]string) (string, error) {
+func (k tokens) Create(_ context.Context, role musterv1.Role, ttl time.Duration, uses int, _ map[string]string, _ bool) (string, error) {
 	k.created = append(k.created, fmt.Sprintf("%v %v %d", role, ttl, uses))
 	return "id.secret", nil
 }

@@ -146,7 +146,7 @@ func (s *clusterService) CreateToken(ctx context.Context, req *musterv1.CreateTo
 	if req.GetTtl() != nil {
 		ttl = req.GetTtl().AsDuration()
 	}
-	token, err := s.deps.Tokens.Create(ctx, role, ttl, uses, req.GetLabels())
+	token, err := s.deps.Tokens.Create(ctx, role, ttl, uses, req.GetLabels(), req.GetEphemeral())
 	return &musterv1.CreateTokenResponse{Token: token}, err
 }
 

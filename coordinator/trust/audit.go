@@ -36,7 +36,7 @@ func Audit(ctx context.Context, log *slog.Logger, method string, req any, err er
 
 // auditedFields are the request fields that Audit logs if they are set.
 var auditedFields = []protoreflect.Name{
-	"namespace", "name", "node", "target", "container", "id", "token_id", "role", "allow_second_copy", "accept_risk", "force",
+	"namespace", "name", "node", "target", "container", "id", "token_id", "role", "allow_second_copy", "accept_risk", "force", "ephemeral",
 }
 
 // requestAttrs returns log attributes that identify the target of a request. The kind comes from the service name. The other

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"time"
 
@@ -25,6 +26,9 @@ var (
 )
 
 const nodePrefix = "node."
+
+// rejoinPause is the least time between two joins of one name with ephemeral tokens. The first outpost can connect in that time.
+const rejoinPause = 10 * time.Second
 
 func nodeKey(node string) store.Key { return store.Key{Family: store.Config, Name: nodePrefix + node} }
 
@@ -50,6 +54,8 @@ type nodeRecord struct {
 	Deleted int64 `json:"deleted,omitempty"`
 	// Labels are those of the token with which an outpost has joined.
 	Labels map[string]string `json:"labels,omitempty"`
+	// Ephemeral is true if that token was ephemeral.
+	Ephemeral bool `json:"ephemeral,omitempty"`
 }
 
 // nextSeries returns a higher series number. Storing it revokes the existing certificates of a node or user. The value is based on the
@@ -151,18 +157,30 @@ func nodeObjects(name string) []store.Key {
 // startSeries adds a write to t that increases the series number of the node's certificates. This revokes all older certificates
 // of the node. startSeries returns the new number, or ErrNodeExists if the node name is in use. A node that has missed a
 // rotation of the CA has no valid certificate, so its name is not in use.
-func (a *Authority) startSeries(ctx context.Context, node string, labels map[string]string, t *store.Txn) (series int64, err error) {
+func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRecord, t *store.Txn) (series int64, err error) {
 	r, revision, exists, err := a.readNode(ctx, node)
 	if err != nil {
 		return 0, err
 	}
-	if missed := !a.Rotating() && r.CA != a.generation(); exists && !missed {
+	// A token with other labels would gain those of the outpost that it replaces.
+	replaces := token.Ephemeral && r.Ephemeral && maps.Equal(token.Labels, r.Labels)
+	missed := !a.Rotating() && r.CA != a.generation()
+	switch {
+	case replaces && a.now().Sub(time.UnixMilli(r.Series)).Abs() < rejoinPause:
+		return 0, fmt.Errorf("%w: it has just joined", ErrNodeExists)
+	case replaces && exists:
+		if err := a.requireUnreachable(ctx, node, t); err != nil {
+			return 0, err
+		}
+	case exists && (!missed || token.Ephemeral):
 		return 0, fmt.Errorf("%w: to replace it, run \"muster delete node %s\"; otherwise choose another name", ErrNodeExists, node)
 	}
 	// With the old CA, the node can repeat a join whose response is lost.
-	next := nodeRecord{Series: nextSeries(r.Series, a.now()), CA: r.CA, Deleted: r.Deleted, Labels: labels}
-	if !exists {
+	next := nodeRecord{Series: nextSeries(r.Series, a.now()), CA: r.CA, Deleted: r.Deleted, Labels: token.Labels, Ephemeral: token.Ephemeral}
+	if !exists || replaces {
 		next.CA = a.generation()
+	}
+	if !exists {
 		for _, k := range nodeObjects(node) {
 			t.If = append(t.If, store.Cond{Key: k})
 		}
@@ -171,6 +189,20 @@ func (a *Authority) startSeries(ctx context.Context, node string, labels map[str
 	t.If = append(t.If, store.Cond{Key: w.Key, Revision: revision})
 	t.Then = append(t.Then, w)
 	return next.Series, err
+}
+
+// requireUnreachable returns ErrNodeExists unless an outpost is Unreachable, and makes that a condition of t. It uses the stored
+// verdict, because a new leader has no streams yet.
+func (a *Authority) requireUnreachable(ctx context.Context, node string, t *store.Txn) error {
+	rec, err := a.store.Get(ctx, store.Key{Family: store.NodeStatus, Name: node})
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	if status, ok := rec.Value.(*spec.NodeStatus); !ok || status.Verdict != spec.VerdictUnreachable {
+		return fmt.Errorf("%w: this outpost can replace it when it is Unreachable", ErrNodeExists)
+	}
+	t.If = append(t.If, store.Cond{Key: rec.Key, Revision: rec.Revision})
+	return nil
 }
 
 // Readmit replaces a node's expired certificate without a token. csr must be signed with the key of the old certificate. The node

@@ -25,6 +25,8 @@ import (
 const (
 	MinTTL, MaxTTL, DefaultTTL = time.Minute, 30 * 24 * time.Hour, time.Hour
 	MaxUses, DefaultUses       = 1000, 1
+	// MaxEphemeralTTL is longer, because an outpost without a lasting disk needs its token at each start.
+	MaxEphemeralTTL = caLife
 	// MaxTokens limits the number of unexpired tokens.
 	MaxTokens = 1000
 	// maxLabels limits the labels of a token, because each check of its outpost's certificate decodes them.
@@ -62,6 +64,7 @@ type Token struct {
 	ExpireTime time.Time
 	UsesLeft   int
 	Labels     map[string]string
+	Ephemeral  bool
 }
 
 // tokenRecord is the stored form of a token. Its name in the store is "token." followed by the token's ID.
@@ -82,6 +85,8 @@ type tokenRecord struct {
 	Joins int `json:"joins,omitempty"`
 	// Labels are given to each outpost that joins with the token.
 	Labels map[string]string `json:"labels,omitempty"`
+	// Ephemeral is described at CreateEphemeral. The entries of Users then depend only on the name.
+	Ephemeral bool `json:"ephemeral,omitempty"`
 }
 
 func (r *tokenRecord) usesLeft() int { return r.Uses - len(r.Users) }
@@ -93,17 +98,37 @@ func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name
 // Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL or the number of uses is
 // zero, the default applies. Create also deletes expired tokens.
 func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string) (string, error) {
+	return a.create(ctx, role, ttl, uses, labels, false)
+}
+
+// CreateEphemeral is like Create, for outposts without a lasting disk. The token may replace an Unreachable outpost that has joined
+// with an ephemeral token and the same labels. Each name counts as one use, however often it joins. The role must be RoleOutpost.
+func (a *Authority) CreateEphemeral(
+	ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string,
+) (string, error) {
+	return a.create(ctx, role, ttl, uses, labels, true)
+}
+
+func (a *Authority) create(
+	ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool,
+) (string, error) {
 	ttl = cmp.Or(ttl, DefaultTTL)
 	uses = cmp.Or(uses, DefaultUses)
+	maxTTL := MaxTTL
+	if ephemeral {
+		maxTTL = MaxEphemeralTTL
+	}
 	switch {
 	case !role.Valid():
 		return "", fmt.Errorf("%w: role %q: want node, outpost, coordinator, viewer, editor or admin", ErrTokenBounds, role)
-	case ttl < MinTTL || ttl > MaxTTL:
-		return "", fmt.Errorf("%w: ttl %v: want %v to %v", ErrTokenBounds, ttl, MinTTL, MaxTTL)
+	case ttl < MinTTL || ttl > maxTTL:
+		return "", fmt.Errorf("%w: ttl %v: want %v to %v", ErrTokenBounds, ttl, MinTTL, maxTTL)
 	case uses < 1 || uses > MaxUses:
 		return "", fmt.Errorf("%w: uses %d: want 1 to %d", ErrTokenBounds, uses, MaxUses)
 	case len(labels) > 0 && role != identity.RoleOutpost:
 		return "", fmt.Errorf("%w: labels: only for the role outpost", ErrTokenBounds)
+	case ephemeral && role != identity.RoleOutpost:
+		return "", fmt.Errorf("%w: ephemeral: only for the role outpost", ErrTokenBounds)
 	case len(labels) > maxLabels:
 		return "", fmt.Errorf("%w: labels: at most %d", ErrTokenBounds, maxLabels)
 	}
@@ -128,7 +153,10 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 	}
 	now := a.now()
 	hash := sha256.Sum256([]byte(t.Secret))
-	r := &tokenRecord{Role: role, Created: now, Expires: now.Add(ttl), Uses: uses, SecretHash: hash[:], CA: a.generation(), Labels: labels}
+	r := &tokenRecord{
+		Role: role, Created: now, Expires: now.Add(ttl), Uses: uses, SecretHash: hash[:], CA: a.generation(), Labels: labels,
+		Ephemeral: ephemeral,
+	}
 	if err := a.putToken(ctx, t.ID, 0, r, store.Txn{}); err != nil {
 		return "", fmt.Errorf("create token: %w", err)
 	}
@@ -144,9 +172,9 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	var tokens []Token
 	for _, rec := range recs {
 		id, r, err := parseToken(rec)
-		if err == nil && r != nil && !a.tokenRevoked(r) && r.usesLeft() > 0 && a.now().Before(r.Expires) {
+		if err == nil && r != nil && !a.tokenRevoked(r) && (r.usesLeft() > 0 || r.Ephemeral) && a.now().Before(r.Expires) {
 			tokens = append(tokens, Token{
-				ID: id, Role: r.Role, CreateTime: r.Created, ExpireTime: r.Expires, UsesLeft: r.usesLeft(), Labels: r.Labels,
+				ID: id, Role: r.Role, CreateTime: r.Created, ExpireTime: r.Expires, UsesLeft: r.usesLeft(), Labels: r.Labels, Ephemeral: r.Ephemeral,
 			})
 		}
 	}
@@ -189,10 +217,10 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: role}
 	begin := func(token *tokenRecord, t *store.Txn) (err error) {
 		token.Joins++
-		if token.Joins > maxJoinsPerUse*token.Uses {
+		if token.Joins > maxJoinsPerUse*token.Uses && !token.Ephemeral { // rejoinPause limits those
 			return ErrTokenUsed
 		}
-		p.Series, err = a.startSeries(ctx, node, token.Labels, t)
+		p.Series, err = a.startSeries(ctx, node, token, t)
 		return err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == role }
@@ -341,8 +369,6 @@ func (a *Authority) redeem(
 	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool,
 	extend func(*tokenRecord, *store.Txn) error,
 ) error {
-	sum := sha256.Sum256(append([]byte(who+"\x00"), csr.RawSubjectPublicKeyInfo...))
-	user := base64.RawURLEncoding.EncodeToString(sum[:16])
 	return a.updateToken(ctx, id, func(r *tokenRecord, t *store.Txn) (bool, error) {
 		if err := a.checkToken(r, secret); err != nil {
 			return false, err
@@ -350,7 +376,12 @@ func (a *Authority) redeem(
 		if !fits(r.Role) {
 			return false, fmt.Errorf("%w: it is for the role %s", ErrTokenRole, r.Role)
 		}
-		if !slices.Contains(r.Users, user) {
+		client := []byte(who + "\x00")
+		if !r.Ephemeral {
+			client = append(client, csr.RawSubjectPublicKeyInfo...)
+		}
+		sum := sha256.Sum256(client)
+		if user := base64.RawURLEncoding.EncodeToString(sum[:16]); !slices.Contains(r.Users, user) {
 			if r.usesLeft() <= 0 {
 				return false, ErrTokenUsed
 			}

@@ -78,7 +78,7 @@ func (r apiStubs) DryRun(p *spec.Pod) (node, why string) {
 	}
 	return "n1", ""
 }
-func (apiStubs) Create(context.Context, musterv1.Role, time.Duration, int, map[string]string) (string, error) {
+func (apiStubs) Create(context.Context, musterv1.Role, time.Duration, int, map[string]string, bool) (string, error) {
 	return "id.secret", nil
 }
 func (apiStubs) List(context.Context) ([]*musterv1.Token, error) { return nil, nil }

@@ -24,7 +24,7 @@ func tokenCommand(o *command.Options) *cobra.Command {
 	role := "node"
 	ttl := time.Hour
 	uses := int32(1)
-	command := false
+	command, ephemeral := false, false
 	var labelPairs []string
 	create := &cobra.Command{
 		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
@@ -57,7 +57,9 @@ func tokenCommand(o *command.Options) *cobra.Command {
 						return err
 					}
 				}
-				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: n, Ttl: durationpb.New(ttl), Uses: uses, Labels: labels})
+				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{
+					Role: n, Ttl: durationpb.New(ttl), Uses: uses, Labels: labels, Ephemeral: ephemeral,
+				})
 				if err != nil {
 					return err
 				}
@@ -67,9 +69,11 @@ func tokenCommand(o *command.Options) *cobra.Command {
 		},
 	}
 	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, outpost, coordinator, viewer, editor or admin")
-	create.Flags().DurationVar(&ttl, "ttl", ttl, "time until the token expires, 1m to 720h")
+	create.Flags().DurationVar(&ttl, "ttl", ttl, "time until the token expires, 1m to 720h, or to 87600h with --ephemeral")
 	create.Flags().Int32Var(&uses, "uses", uses, "number of times that the token can be used, 1 to 1000")
 	create.Flags().StringSliceVar(&labelPairs, "labels", nil, "labels (KEY=VALUE) of each outpost that joins with the token")
+	create.Flags().BoolVar(&ephemeral, "ephemeral", false, "for outposts without a lasting disk: the token may replace an Unreachable "+
+		"outpost that has joined with such a token and the same labels; each name is one use")
 	create.Flags().BoolVar(&command, "print-join-command", false, "print the whole command for the new machine, and not only the token")
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
@@ -137,9 +141,10 @@ type tokenJSON struct {
 	CreateTime *string           `json:"create_time"`
 	UsesLeft   int32             `json:"uses_left"`
 	Labels     map[string]string `json:"labels,omitempty"`
+	Ephemeral  bool              `json:"ephemeral,omitempty"`
 }
 
 func tokenValue(t *musterv1.Token) tokenJSON {
 	return tokenJSON{t.GetId(), wire.Text(t.GetRole()), display.Timestamp(t.GetExpireTime()),
-		display.Timestamp(t.GetCreateTime()), t.GetUsesLeft(), t.GetLabels()}
+		display.Timestamp(t.GetCreateTime()), t.GetUsesLeft(), t.GetLabels(), t.GetEphemeral()}
 }
