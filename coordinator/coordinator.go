@@ -58,6 +58,9 @@ type Config struct {
 	// Join has the API addresses of an existing cluster, and Token a token with the role "coordinator". Both are used only once.
 	Join  []string
 	Token string
+	// Replace is for coordinators that a program starts, all with the same flags. A join then replaces an unreachable coordinator with the
+	// same name and address, and its Settings replace those of the cluster.
+	Replace bool
 	// Settings should begin as the result of DefaultSettings.
 	Settings
 	// Etcd selects an external etcd cluster. If it is nil, the coordinator runs an embedded etcd.

@@ -118,7 +118,10 @@ func (r *run) join(ctx context.Context) error {
 	}
 	req := &peerv1.JoinRequest{
 		TokenId: token.ID, Secret: token.Secret, Csr: csr, Name: r.cfg.Name, Address: r.addresses.Listen, Directory: r.directory,
-		ExternalEtcd: r.cfg.Etcd != nil, Settings: hashes(r.cfg.Settings.changed()),
+		ExternalEtcd: r.cfg.Etcd != nil, Replace: r.cfg.Replace,
+	}
+	if !r.cfg.Replace {
+		req.Settings = hashes(r.cfg.Settings.changed())
 	}
 	var repeats telemetry.Repeats
 	for try := 0; ; try++ {

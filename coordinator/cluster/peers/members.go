@@ -49,6 +49,15 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 			f.changing.Lock()
 			locked = true
 		}
+		lost := func(s status) bool {
+			return s.Name == req.GetName() && s.Address == req.GetAddress() && s.Directory != req.GetDirectory() && !s.reachable
+		}
+		if req.GetReplace() && slices.ContainsFunc(f.settled(), lost) {
+			if err := f.remove(ctx, req.GetName(), false); err != nil {
+				return err
+			}
+			f.deps.Log.Warn("replacing a coordinator that has lost its data directory", "name", req.GetName())
+		}
 		m, err = f.newMember(req)
 		return err
 	})

@@ -41,7 +41,9 @@ type JoinRequest struct {
 	// Whether it has the flag --etcd-endpoints.
 	ExternalEtcd bool `protobuf:"varint,7,opt,name=external_etcd,json=externalEtcd,proto3" json:"external_etcd,omitempty"`
 	// A hash of each setting of the cluster for which it has another value than the default, by the name of the flag.
-	Settings      map[string]string `protobuf:"bytes,8,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Settings map[string]string `protobuf:"bytes,8,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whether it replaces an unreachable coordinator that has the same name and address.
+	Replace       bool `protobuf:"varint,9,opt,name=replace,proto3" json:"replace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -130,6 +132,13 @@ func (x *JoinRequest) GetSettings() map[string]string {
 		return x.Settings
 	}
 	return nil
+}
+
+func (x *JoinRequest) GetReplace() bool {
+	if x != nil {
+		return x.Replace
+	}
+	return false
 }
 
 // JoinResponse is the response of Join.
@@ -492,7 +501,7 @@ var File_muster_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc7\x02\n" +
+	"\x19muster/peer/v1/peer.proto\x12\x0emuster.peer.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe1\x02\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x10\n" +
@@ -501,7 +510,8 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12\x1c\n" +
 	"\tdirectory\x18\x06 \x01(\tR\tdirectory\x12#\n" +
 	"\rexternal_etcd\x18\a \x01(\bR\fexternalEtcd\x12E\n" +
-	"\bsettings\x18\b \x03(\v2).muster.peer.v1.JoinRequest.SettingsEntryR\bsettings\x1a;\n" +
+	"\bsettings\x18\b \x03(\v2).muster.peer.v1.JoinRequest.SettingsEntryR\bsettings\x12\x18\n" +
+	"\areplace\x18\t \x01(\bR\areplace\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x01\n" +
