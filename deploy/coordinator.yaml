@@ -67,6 +67,10 @@ data-dir: /var/lib/muster/coordinator
 # API addresses of the coordinators to join, HOST:PORT; needed only for the first start
 #join: []
 
+# Secret of Kubernetes in which "muster operator" keeps the join token; --join must then list all
+# coordinators, including this one
+#kubernetes-secret: ""
+
 # time for which a node's lease is valid after each renewal, 3s to 10m
 #lease-ttl: 10s
 

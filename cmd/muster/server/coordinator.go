@@ -5,14 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/netip"
 	"os/exec"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/kube"
+	"github.com/musterhq/muster/cmd/muster/operator"
 	"github.com/musterhq/muster/cmd/muster/server/config"
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/coordinator"
@@ -28,7 +32,7 @@ type coordinatorFlags struct {
 	serverFlags
 	listen, advertise, name string
 	join                    []string
-	token                   string
+	token, kubernetesSecret string
 	settings                coordinator.Settings
 	plannedStart            time.Time
 	storageFence            string
@@ -48,6 +52,8 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.StringSliceVar(&s.join, "join", nil, "API addresses of the coordinators to join, HOST:PORT; needed only for the first start")
 	f.StringVar(&s.token, "token", "", `join token from "muster token create --role coordinator"; needed only for the first start`)
 	config.Secret(f, "token")
+	f.StringVar(&s.kubernetesSecret, "kubernetes-secret", "",
+		`Secret of Kubernetes in which "muster operator" keeps the join token; --join must then list all coordinators, including this one`)
 	f.DurationVar(&s.settings.LeaseTTL, "lease-ttl", s.settings.LeaseTTL,
 		"time for which a node's lease is valid after each renewal, 3s to 10m")
 	f.DurationVar(&s.settings.AgentGrace, "agent-grace", s.settings.AgentGrace,
@@ -101,6 +107,24 @@ func (s *coordinatorFlags) probeHosts() ([]netip.Prefix, error) {
 	return hosts, nil
 }
 
+// awaitJoin sets the token if this coordinator must join, and otherwise removes the addresses to join.
+func (s *coordinatorFlags) awaitJoin(ctx context.Context, log *slog.Logger) error {
+	_, port, _ := net.SplitHostPort(s.listen)
+	start := operator.Start{DataDir: s.dataDir, Secret: s.kubernetesSecret, Address: net.JoinHostPort(s.advertise, port), All: s.join}
+	if !slices.Contains(s.join, start.Address) {
+		return cli.Usagef("--kubernetes-secret: --join must include this coordinator's --advertise and port, which are %q", start.Address)
+	}
+	api, err := kube.New("")
+	if err != nil {
+		return fmt.Errorf("--kubernetes-secret: %w", err)
+	}
+	s.token = start.AwaitToken(ctx, api, log)
+	if s.token == "" {
+		s.join = nil
+	}
+	return nil
+}
+
 // CoordinatorCommand returns "muster coordinator".
 func CoordinatorCommand(env cli.Env) *cobra.Command {
 	var s coordinatorFlags
@@ -135,10 +159,15 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 		if _, err := exec.LookPath(s.storageFence); err != nil && s.storageFence != "" {
 			return cli.Usagef("--storage-fence-command: %w", err)
 		}
+		if s.kubernetesSecret != "" {
+			if err := s.awaitJoin(ctx, log); err != nil || ctx.Err() != nil {
+				return err
+			}
+		}
 		c, err := coordinator.New(coordinator.Config{
 			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
 			Name: s.name, Join: s.join, Token: s.token, Settings: s.settings, Etcd: external, OpenMetrics: s.metricsAuth == "none",
-			PlannedStart:        s.plannedStart,
+			PlannedStart: s.plannedStart, Replace: s.kubernetesSecret != "",
 			StorageFenceCommand: s.storageFence, Heap: &tuning.Heap{Env: env}, Log: log,
 		})
 		if err != nil {

@@ -9,20 +9,15 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v2"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/output"
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/wire"
 )
 
 func configCommand(o *command.Options) *cobra.Command {
@@ -96,7 +91,10 @@ A colleague copies client.yaml to ~/.config/muster/config.yaml. Other programs u
 			}
 			target, err := o.Config.Target(o.Env)
 			if err == nil && role != "" {
-				target, err = issueContext(cmd.Context(), o, target, role, cmp.Or(user, strings.ToLower(role)))
+				err = o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) (err error) {
+					target, err = c.IssueContext(ctx, role, cmp.Or(user, strings.ToLower(role)))
+					return err
+				})
 			}
 			if err == nil {
 				err = exportContext(o, target, args[0])
@@ -123,45 +121,6 @@ func loadConfig(o *command.Options) (*clientconfig.Config, string, error) {
 		return nil, path, fmt.Errorf(`no client config %s: start a cluster with "muster dev", or pass --config FILE`, path)
 	}
 	return conf, path, err
-}
-
-// issueContext returns a copy of the client context, with a new key and a certificate for the given role. The user must have the
-// admin role.
-func issueContext(ctx context.Context, o *command.Options, target clientconfig.Context, role, user string) (clientconfig.Context, error) {
-	n := wire.Enum[musterv1.Role](strings.ToLower(role))
-	if !identity.Role(strings.ToLower(role)).ForUsers() {
-		return target, cli.Usagef("--role %s: want viewer, editor or admin", role)
-	}
-	key, err := identity.NewKey()
-	if err != nil {
-		return target, err
-	}
-	csr, err := identity.Request(key, user)
-	if err != nil {
-		return target, err
-	}
-	err = o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
-		r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: n, Ttl: durationpb.New(time.Minute), Uses: 1})
-		if err != nil {
-			return err
-		}
-		token, err := identity.ParseToken(r.GetToken())
-		if err != nil {
-			return err
-		}
-		login, err := c.Cluster.Login(ctx, &musterv1.LoginRequest{TokenId: token.ID, Secret: token.Secret, Csr: csr})
-		if err != nil {
-			return err
-		}
-		creds, err := identity.NewCredentials(key, login.GetCertificate(), login.GetCa())
-		if err != nil {
-			return err
-		}
-		ca, cert, private, err := creds.PEM()
-		target.CA, target.Certificate, target.Key = string(ca), string(cert), string(private)
-		return err
-	})
-	return target, err
 }
 
 func exportContext(o *command.Options, target clientconfig.Context, dir string) error {

@@ -1,0 +1,106 @@
+// Package operator does the work on Kubernetes that an admin does elsewhere. "muster operator" keeps tokens and client configs in Secrets
+// (secrets.go), and keeps the outposts in step with the Nodes (outposts.go). start.go decides whether a coordinator creates or joins.
+package operator
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/kube"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// interval is the pause after a round. An outpost must be removed within 48 s after its end, or it raises NodeLost.
+	interval = 10 * time.Second
+	// retryPause is the pause while a coordinator or a Secret is not ready.
+	retryPause = 2 * time.Second
+)
+
+// operator has the flags and the clients.
+type operator struct {
+	name, coordinator, server string
+	// clients has the role for each client config.
+	clients map[string]string
+
+	kube   *kube.Client
+	muster *object.Client
+	log    *slog.Logger
+	// created has the latest token for each Secret. Without it, a Secret that keeps no token would use up trust.MaxTokens.
+	created map[string]string
+	// tokens has the tokens that were valid at the time listed.
+	tokens []*musterv1.Token
+	listed time.Time
+}
+
+// Command returns "muster operator".
+func Command(env cli.Env) *cobra.Command {
+	op := operator{created: map[string]string{}}
+	var logConfig telemetry.LogConfig
+	o := &command.Options{Env: env}
+	cmd := &cobra.Command{
+		Use: "operator --name NAME --coordinator NAME --server HOST:PORT", Args: cobra.NoArgs,
+		Short: "Manage the credentials and outposts on Kubernetes",
+		Long: `Keep join tokens in the Secrets NAME-coordinator and NAME-outpost of Kubernetes, and a client config in NAME-CLIENT.
+Give outposts the zone of their Node, and remove those whose Node was deleted.
+The Helm chart runs this command in each coordinator's pod, with an admin's client config.`,
+		Example: "  muster operator --name muster --coordinator muster-0 --server muster:7700 --clients page=viewer",
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if op.log, err = telemetry.NewLogger(env.Stderr, logConfig); err != nil {
+				return cli.Usage(err)
+			}
+			if op.name == "" || op.coordinator == "" || op.server == "" {
+				return cli.Usagef("--name, --coordinator and --server are required")
+			}
+			if op.kube, err = kube.New(""); err == nil {
+				op.run(cmd.Context(), o)
+			}
+			return err
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&op.name, "name", "", "beginning of the Secrets' names, and value of the outposts' label "+ownerLabel)
+	f.StringVar(&op.coordinator, "coordinator", "", "work only while this coordinator leads")
+	f.StringVar(&op.server, "server", "", "HOST:PORT of the API, for the client configs")
+	f.StringToStringVar(&op.clients, "clients", nil, "client configs to keep, as CLIENT=ROLE")
+	o.ConfigFlags(cmd)
+	logConfig.AddFlags(f)
+	return cmd
+}
+
+// run works until ctx ends. Each round reads the client config again, because the coordinator writes it at each start.
+func (op *operator) run(ctx context.Context, o *command.Options) {
+	var repeats telemetry.Repeats
+	for pause := time.Duration(0); wake.Sleep(ctx, pause); {
+		pause = retryPause
+		err := o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
+			list, err := c.Coordinators.ListCoordinators(ctx, &musterv1.ListCoordinatorsRequest{})
+			if err != nil {
+				return err
+			}
+			pause = interval
+			if !slices.ContainsFunc(list.GetCoordinators(), op.leads) {
+				return nil
+			}
+			op.muster = c
+			return errors.Join(op.renewSecrets(ctx), op.followNodes(ctx))
+		})
+		if err != nil && ctx.Err() == nil && repeats.Due(err.Error()) {
+			op.log.Warn("the round has failed, and will be repeated", "err", err)
+		}
+	}
+}
+
+func (op *operator) leads(c *musterv1.Coordinator) bool {
+	return c.GetName() == op.coordinator && c.GetRole() == musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER
+}

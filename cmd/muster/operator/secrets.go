@@ -1,0 +1,139 @@
+package operator
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	"go.yaml.in/yaml/v2"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/kube"
+	"github.com/musterhq/muster/coordinator/trust"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/identity"
+)
+
+// The keys in the Secrets.
+const tokenKey, configKey = "token", "client.yaml"
+
+// listInterval is how long the list of tokens is cached, because each ListTokens is a line in the audit log.
+const listInterval = 10 * time.Minute
+
+// secretData is the content of a Secret. In a patch, a nil value removes its key.
+type secretData = map[string][]byte
+
+// editSecret reads a Secret of the pod's namespace, and stores the keys that the callback returns. It fails if the Secret is missing,
+// or has changed since it was read.
+func editSecret(ctx context.Context, api *kube.Client, name string, edit func(secretData) (secretData, error)) (err error) {
+	var secret struct {
+		Metadata struct {
+			ResourceVersion string `json:"resourceVersion"`
+		} `json:"metadata"`
+		Data secretData `json:"data"`
+	}
+	path := "/api/v1/namespaces/" + api.Namespace + "/secrets/" + name
+	if err := api.Do(ctx, http.MethodGet, path, nil, nil, &secret); err != nil {
+		return err
+	}
+	if secret.Data, err = edit(secret.Data); err != nil || len(secret.Data) == 0 {
+		return err
+	}
+	return api.Do(ctx, http.MethodPatch, path, nil, secret, nil)
+}
+
+// renewSecrets replaces the tokens and client configs that are missing, invalid or old. The previous ones stay valid, because pods
+// get a changed Secret late.
+func (op *operator) renewSecrets(ctx context.Context) error {
+	err := errors.Join(
+		op.renewToken(ctx, "coordinator", &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR}),
+		op.renewToken(ctx, "outpost", &musterv1.CreateTokenRequest{
+			Role: musterv1.Role_ROLE_OUTPOST, Ephemeral: true, Labels: map[string]string{ownerLabel: op.name},
+		}))
+	for client, role := range op.clients {
+		err = errors.Join(err, op.renewConfig(ctx, op.name+"-"+client, role))
+	}
+	return err
+}
+
+// renewToken replaces a token that is no longer fresh.
+func (op *operator) renewToken(ctx context.Context, suffix string, req *musterv1.CreateTokenRequest) error {
+	name := op.name + "-" + suffix
+	return editSecret(ctx, op.kube, name, func(data secretData) (secretData, error) {
+		stored := string(data[tokenKey])
+		if !op.isFreshToken(stored) || time.Since(op.listed) > listInterval {
+			list, err := op.muster.Cluster.ListTokens(ctx, &musterv1.ListTokensRequest{})
+			if err != nil {
+				return nil, err
+			}
+			op.tokens, op.listed = list.GetTokens(), time.Now()
+		}
+		if op.isFreshToken(stored) {
+			return nil, nil
+		}
+		op.log.Info("renewing a token", "secret", name)
+		if !op.isFreshToken(op.created[name]) {
+			req.Ttl, req.Uses = durationpb.New(trust.MaxTTL), trust.MaxUses
+			resp, err := op.muster.Cluster.CreateToken(ctx, req)
+			if err != nil {
+				return nil, err
+			}
+			op.created[name] = resp.GetToken()
+		}
+		return secretData{tokenKey: []byte(op.created[name])}, nil
+	})
+}
+
+// isFreshToken reports whether a token is in op.tokens, is from the current CA, and has half of its lifetime and of its uses left.
+func (op *operator) isFreshToken(text string) bool {
+	token, _ := identity.ParseToken(text) // after an error, it has no hash
+	ca, _ := op.muster.Target.ParseCA()   // the client has parsed it before
+	return token.CAHash == identity.CAHash(ca) && slices.ContainsFunc(op.tokens, func(t *musterv1.Token) bool {
+		return t.GetId() == token.ID && t.GetUsesLeft() > trust.MaxUses/2 && time.Until(t.GetExpireTime().AsTime()) > trust.MaxTTL/2
+	})
+}
+
+// renewConfig keeps a client config. A viewer also gets a lasting token for "muster ui --token-file".
+func (op *operator) renewConfig(ctx context.Context, name, role string) error {
+	return editSecret(ctx, op.kube, name, func(data secretData) (secretData, error) {
+		changes := secretData{}
+		if role == string(identity.RoleViewer) && data[tokenKey] == nil {
+			changes[tokenKey] = []byte(rand.Text())
+		}
+		if op.isFreshConfig(ctx, data[configKey]) {
+			return changes, nil
+		}
+		op.log.Info("renewing a client config", "secret", name)
+		issued, err := op.muster.IssueContext(ctx, role, name)
+		issued.Server, issued.Coordinators = op.server, nil
+		changes[configKey], _ = yaml.Marshal(clientconfig.Config{Contexts: []clientconfig.Context{issued}}) // never fails
+		return changes, err
+	})
+}
+
+// isFreshConfig reports whether a client config is from the current CA, has a third of its lifetime left, and works.
+func (op *operator) isFreshConfig(ctx context.Context, text []byte) bool {
+	var conf clientconfig.Config
+	_ = yaml.Unmarshal(text, &conf) // without a context, TLS fails
+	target, _ := conf.Context("")
+	tlsConfig, err := target.TLS()
+	if err != nil || target.CA != op.muster.Target.CA || target.Server != op.server {
+		return false
+	}
+	if cert, _ := tlsConfig.GetClientCertificate(nil); time.Now().After(identity.RenewAt(cert)) {
+		return false
+	}
+	target.Server = op.muster.Target.Server
+	c, err := object.Dial(target)
+	if err != nil {
+		return false
+	}
+	defer c.Close()
+	_, err = c.Coordinators.ListCoordinators(ctx, &musterv1.ListCoordinatorsRequest{})
+	return err == nil
+}
