@@ -282,12 +282,13 @@ gen: ## generate gen/ and docs/api-reference.md from proto/, then the deep copie
 	$(buf) generate --template proto/buf.gen.yaml
 	$(buf) generate --template internal/tools/apidoc/buf.gen.yaml
 	$(goverter) gen ./internal/spec ./internal/wire
+	cp deploy/prometheus/muster-alerts.yml deploy/helm/muster/files/
 
 .PHONY: gen-check
 gen-check: ## fail if generated code is out of date
-	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && cp -R Makefile go.mod go.sum buf.yaml internal proto "$$dir" && mkdir "$$dir/docs" && \
+	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && cp -R Makefile go.mod go.sum buf.yaml deploy internal proto "$$dir" && mkdir "$$dir/docs" && \
 		$(MAKE) -s -C "$$dir" gen && diff -r "$$dir/gen" gen && diff -r "$$dir/internal" internal && diff -r "$$dir/proto" proto && \
-		diff "$$dir/docs/api-reference.md" docs/api-reference.md || \
+		diff -r "$$dir/deploy" deploy && diff "$$dir/docs/api-reference.md" docs/api-reference.md || \
 		{ echo 'generated code is out of date: run "make gen"' >&2; exit 1; }
 
 .PHONY: proto-check

@@ -6,7 +6,7 @@
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
 # nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, ntfy, iproute2, OpenSSL and curl for checks and alerts,
 # Chromium and axe-core for the page and for load tests' reports, grpcurl, Python and protoc for the examples of the API,
-# and actionlint for the workflows.
+# actionlint for the workflows, and Helm for the chart.
 set -eu
 packages=
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
@@ -41,7 +41,7 @@ need grpc_python_plugin protobuf-compiler-grpc
 [ -e /usr/include/google/protobuf/timestamp.proto ] || packages="$packages libprotobuf-dev"
 /usr/bin/python3 -c 'import grpc, google.protobuf' 2>/dev/null || packages="$packages python3-grpcio python3-protobuf"
 install_conda() {
-	micromamba create -q -y -p "/usr/local/lib/$1" -c conda-forge "$1=$2"
+	micromamba create -q -y -p "/usr/local/lib/$1" -c conda-forge "${3:-$1}=$2"
 	ln -sf "/usr/local/lib/$1/bin/$1" "/usr/local/bin/$1"
 }
 # Debian 12 has no ntfy, so it needs micromamba.
@@ -54,18 +54,19 @@ if ! command -v kube-apiserver >/dev/null 2>&1 && command -v micromamba >/dev/nu
 	micromamba create -q -y -p /usr/local/lib/kubernetes-server -c conda-forge kubernetes-server=1.34.3
 	ln -sf /usr/local/lib/kubernetes-server/bin/kube-apiserver /usr/local/bin/kube-apiserver
 fi
-# install_go NAME VERSION PACKAGE installs a Go program that Debian lacks. conda-forge's build saves the time to compile it.
+# install_go NAME VERSION PACKAGE [CONDA_NAME] installs a Go program that Debian lacks. conda-forge's build saves the time to compile it.
 install_go() {
 	if command -v "$1" >/dev/null 2>&1; then
 		return
 	elif command -v micromamba >/dev/null 2>&1; then
-		install_conda "$1" "$2"
+		install_conda "$1" "$2" "${4:-}"
 	else
 		GOBIN=/usr/local/bin go install "$3@v$2"
 	fi
 }
 install_go grpcurl 1.9.3 github.com/fullstorydev/grpcurl/cmd/grpcurl
 install_go actionlint 1.7.12 github.com/rhysd/actionlint/cmd/actionlint
+install_go helm 4.2.0 helm.sh/helm/v4/cmd/helm kubernetes-helm
 # Debian has no axe-core.
 install_axe() {
 	[ -e /usr/local/lib/axe-core/node_modules/axe-core ] || npm install --silent --ignore-scripts --prefix /usr/local/lib/axe-core axe-core@4.14.1

@@ -5,5 +5,4 @@ type: application
 # "make release" sets both versions.
 version: 0.1.0
 appVersion: "0.1.0"
-kubeVersion: ">=1.30.0-0"
 home: https://github.com/musterhq/muster
