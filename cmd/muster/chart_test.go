@@ -1,0 +1,158 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	policyv1 "k8s.io/api/policy/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
+	"sigs.k8s.io/yaml"
+)
+
+const chartDir = "../../deploy/helm/muster"
+
+const (
+	remoteValues = "remote.join={muster.example.test:7700},remote.name=home,remote.tokenSecretName=token"
+	allValues    = "receivers.secretName=receivers,page.externalURL=https://example.test/,operator.roles={admin},image.pullSecrets={a}," +
+		"externalEtcd.endpoints={https://etcd:2379},externalEtcd.caSecretName=ca,externalEtcd.certSecretName=cert,externalEtcd.user=u," +
+		"externalEtcd.passwordSecretName=password,serviceMonitor.enabled=true,serviceMonitor.labels.a=b,prometheusRule.enabled=true," +
+		"discovery.kinds={ingress,service},discovery.namespace=shop,discovery.selector=a,discovery.template.spec.periodSeconds=5," +
+		"outpost.tolerations[0].key=a,outpost.nodeSelector.a=b,coordinator.podAnnotations.a=b,coordinator.affinity.nodeAffinity=null," +
+		"coordinator.extraArgs={--repeat-interval=1h},outpost.extraVolumes[0].name=ca,outpost.extraVolumeMounts[0].name=ca"
+)
+
+func helm(t *testing.T, args ...string) (string, error) {
+	t.Helper()
+	if _, err := exec.LookPath("helm"); err != nil && os.Getenv("CI") != "true" {
+		t.Skip(err)
+	}
+	out, err := exec.CommandContext(t.Context(), "helm", args...).CombinedOutput()
+	return string(out), err
+}
+
+// renderChart returns the text of each object by KIND/NAME.
+func renderChart(t *testing.T, values string) map[string]string {
+	t.Helper()
+	out, err := helm(t, "template", "muster", chartDir, "--kube-version=1.34.0", "--set="+values)
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	objects := map[string]string{}
+	for text := range strings.SplitSeq(out, "\n---\n") {
+		var head struct {
+			Kind     string
+			Metadata struct{ Name string }
+		}
+		if err := yaml.Unmarshal([]byte(text), &head); err != nil {
+			t.Fatal(err)
+		}
+		objects[head.Kind+"/"+head.Metadata.Name] = text
+	}
+	return objects
+}
+
+func decodeStrictly[T any](t *testing.T, text string) (object T) {
+	t.Helper()
+	if err := yaml.UnmarshalStrict([]byte(text), &object); err != nil {
+		t.Fatalf("%v in:\n%s", err, text)
+	}
+	return object
+}
+
+func TestChartHasValidObjectsInEachMode(t *testing.T) {
+	t.Parallel()
+	const least = "coordinator.replicas=1,page.enabled=false,discovery.enabled=false"
+	for _, values := range []string{"image.tag=1", least, allValues, remoteValues} {
+		if out, err := helm(t, "lint", "--strict", chartDir, "--set="+values); err != nil {
+			t.Errorf("helm lint with %s: %s", values, out)
+		}
+		for name, text := range renderChart(t, values) {
+			switch kind, _, _ := strings.Cut(name, "/"); kind {
+			case "StatefulSet":
+				checkChartPod(t, name, decodeStrictly[appsv1.StatefulSet](t, text).Spec.Template.Spec)
+			case "DaemonSet":
+				checkChartPod(t, name, decodeStrictly[appsv1.DaemonSet](t, text).Spec.Template.Spec)
+			case "Deployment":
+				checkChartPod(t, name, decodeStrictly[appsv1.Deployment](t, text).Spec.Template.Spec)
+			case "Service":
+				decodeStrictly[corev1.Service](t, text)
+			case "PodDisruptionBudget":
+				decodeStrictly[policyv1.PodDisruptionBudget](t, text)
+			case "Secret":
+				if secret := decodeStrictly[corev1.Secret](t, text); secret.Data != nil || secret.StringData != nil {
+					t.Errorf("%s has data, so an upgrade would overwrite the operator's", name)
+				}
+			case "Role", "ClusterRole":
+				for _, rule := range decodeStrictly[rbacv1.Role](t, text).Rules {
+					if !slices.Equal(rule.Verbs, []string{"list"}) && len(rule.ResourceNames) == 0 {
+						t.Errorf("%s allows more than lists and its own Secrets: %v", name, rule)
+					}
+				}
+			}
+		}
+	}
+}
+
+// checkChartPod checks the rules of the pod security level "restricted".
+func checkChartPod(t *testing.T, name string, pod corev1.PodSpec) {
+	t.Helper()
+	if s := pod.SecurityContext; !*s.RunAsNonRoot || s.SeccompProfile.Type != "RuntimeDefault" || *pod.EnableServiceLinks {
+		t.Errorf("%s: got %v", name, s)
+	}
+	for _, c := range pod.Containers {
+		s := c.SecurityContext
+		dropsAll := fmt.Sprint(*s.Capabilities) == "{[] [ALL]}"
+		if *s.AllowPrivilegeEscalation || !*s.ReadOnlyRootFilesystem || !dropsAll || c.Resources.Limits == nil {
+			t.Errorf("%s: container %s has privileges, or no limit", name, c.Name)
+		}
+	}
+}
+
+func TestChartInstallsOnlyAnOutpostForARemoteCluster(t *testing.T) {
+	t.Parallel()
+	objects := renderChart(t, remoteValues+",serviceMonitor.enabled=true,prometheusRule.enabled=true")
+	if len(objects) != 1 || !strings.Contains(objects["Deployment/muster-outpost"], "--node=home\n") {
+		t.Errorf("got %v", objects)
+	}
+}
+
+func TestChartRefusesBadValues(t *testing.T) {
+	t.Parallel()
+	for values, field := range map[string]string{
+		"coordinator.replicas=2":                          "replicas",
+		"coordinator.replicas=5":                          "replicas",
+		"replicas=3":                                      "replicas",
+		"outpost.alow={10.0.0.0/8}":                       "alow",
+		"discovery.kinds={pod}":                           "kinds",
+		"remote.join={a:7700},remote.tokenSecretName=t":   "name",
+		"remote.join={a:7700},remote.name=home":           "tokenSecretName",
+		"remote.name=home":                                "name",
+		"receivers.notify={ntfy://example.test/a}":        "notify",
+		"coordinator.extraArgs={--webhook=http://a.test}": "receivers.secretName",
+	} {
+		if out, err := helm(t, "template", chartDir, "--set="+values); err == nil || !strings.Contains(out, field) {
+			t.Errorf("%s: got %v and %.300s, want an error that names %s", values, err, out, field)
+		}
+	}
+}
+
+func TestChartHasTheRulesForPrometheus(t *testing.T) {
+	t.Parallel()
+	type groups struct {
+		Groups []struct{ Rules []map[string]any }
+	}
+	var got struct{ Spec groups }
+	var want groups
+	text, _ := os.ReadFile("../../deploy/prometheus/muster-alerts.yml")
+	_ = yaml.Unmarshal(text, &want)
+	_ = yaml.Unmarshal([]byte(renderChart(t, "prometheusRule.enabled=true,prometheusRule.exclude={none}")["PrometheusRule/muster"]), &got)
+	if len(want.Groups) == 0 || fmt.Sprint(got.Spec) != fmt.Sprint(want) {
+		t.Error(`the chart has other rules than deploy/prometheus: run "make gen"`)
+	}
+}
