@@ -79,6 +79,12 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 	Optional(m, "icmp", &p.ICMP, func(m *Mapper, i *spec.ICMPCheck) { m.Field("count", &i.Count) })
 	Optional(m, "grpc", &p.GRPC, func(m *Mapper, g *spec.GRPCCheck) { m.Field("service", &g.Service) })
 	Optional(m, "exec", &p.Exec, func(m *Mapper, e *spec.ExecAction) { m.Field("command", &e.Command) })
+	Optional(m, "push", &p.Push, func(m *Mapper, push *spec.PushCheck) {
+		m.Field("schedule", &push.Schedule)
+		m.Field("timeZone", &push.TimeZone)
+		m.optionalSeconds("graceSeconds", &push.Grace)
+		m.Field("secretName", &push.SecretName)
+	})
 }
 
 func mapHTTPCheck(m *Mapper, h *spec.HTTPCheck) {

@@ -115,9 +115,15 @@ func (r SecretKeyRef) String() string { return r.Name + "/" + r.Key }
 // DefaultCheck sets the defaults of unset fields.
 func DefaultCheck(c *Check) {
 	c.Namespace = cmp.Or(c.Namespace, "default")
-	c.Spec.From.Nodes = cmp.Or(c.Spec.From.Nodes, 3)
 	c.Spec.AlertAfter = cmp.Or(c.Spec.AlertAfter, new(time.Minute))
 	p := &c.Spec.Probe
+	if p.Push != nil {
+		defaultPush(p)
+	}
+	if c.Handler() == HandlerPush {
+		return
+	}
+	c.Spec.From.Nodes = cmp.Or(c.Spec.From.Nodes, 3)
 	p.Period = cmp.Or(p.Period, 30*time.Second)
 	p.Timeout = cmp.Or(p.Timeout, min(5*time.Second, p.Period))
 	p.FailureThreshold = cmp.Or(p.FailureThreshold, 3)

@@ -13,7 +13,7 @@ const (
 	Day = 24 * time.Hour
 )
 
-// TargetRecord is the stored state of one target. It is written only after a transition, a notification or a new slot.
+// TargetRecord is the stored state of one target. It is written only after a transition, a notification, a new slot or a ping.
 type TargetRecord struct {
 	CheckUID, Target string
 	// CreateTime is when the target was added. Earlier time is not measured.
@@ -31,6 +31,8 @@ type TargetRecord struct {
 	// Slot is the target's place in the frames of latencies, counted from 1, or 0. It was another target's before SlotTime.
 	Slot     int32
 	SlotTime time.Time
+	// LastPing is nil unless the target is that of a push check.
+	LastPing *PingRecord
 }
 
 // CheckDay has the counters of a target for one UTC day.

@@ -39,6 +39,7 @@ type CheckProbe struct {
 	GRPC      *GRPCCheck
 	ICMP      *ICMPCheck
 	Exec      *ExecAction
+	Push      *PushCheck
 }
 
 // CheckHandler names the code that probes a target. Nodes report which handlers they have.
@@ -56,7 +57,9 @@ const (
 )
 
 // protocols is in the order of help texts and errors.
-var protocols = []*protocol{&httpProtocol, &webSocketProtocol, &tcpProtocol, &grpcProtocol, &dnsProtocol, &icmpProtocol, &execProtocol}
+var protocols = []*protocol{
+	&httpProtocol, &webSocketProtocol, &tcpProtocol, &grpcProtocol, &dnsProtocol, &icmpProtocol, &execProtocol, &pushProtocol,
+}
 
 // HTTP
 

@@ -26,8 +26,13 @@ func ValidateCheck(check *Check) []FieldError {
 	s := &check.Spec
 	c.meta(&check.Meta, true)
 	validateTimeAnnotation(c.checker, &check.Meta, AnnotationPauseUntil)
-	c.timing(s)
-	c.between("spec.from.nodes", int64(s.From.Nodes), 1, MaxCheckNodes)
+	if check.Handler() == HandlerPush {
+		c.withoutNodes(s)
+	} else {
+		c.timing(s)
+		c.between("spec.from.nodes", int64(s.From.Nodes), 1, MaxCheckNodes)
+	}
+	c.wholeSeconds("spec.alertAfterSeconds", *s.AlertAfter, 0, 24*time.Hour)
 	c.between("spec.from.quorum", int64(s.From.Quorum), 0, int64(max(1, s.From.Nodes)))
 	c.labels("spec.from.nodeSelector", s.From.NodeSelector)
 	if s.DependsOn != "" {
@@ -58,22 +63,22 @@ func (c checkChecker) between(at string, n, least, most int64) {
 	}
 }
 
-func (c checkChecker) timing(s *CheckSpec) {
-	seconds := func(at string, d, least, most time.Duration) {
-		if d%time.Second != 0 {
-			c.add(at, Invalid, d, "must be a whole number of seconds")
-		} else {
-			c.between(at, int64(d/time.Second), int64(least/time.Second), int64(most/time.Second))
-		}
+func (c checkChecker) wholeSeconds(at string, d, least, most time.Duration) {
+	if d%time.Second != 0 {
+		c.add(at, Invalid, d, "must be a whole number of seconds")
+	} else {
+		c.between(at, int64(d/time.Second), int64(least/time.Second), int64(most/time.Second))
 	}
+}
+
+func (c checkChecker) timing(s *CheckSpec) {
 	p := &s.Probe
-	seconds("spec.periodSeconds", p.Period, time.Second, 24*time.Hour)
+	c.wholeSeconds("spec.periodSeconds", p.Period, time.Second, 24*time.Hour)
 	if p.Period > 0 && p.Timeout > p.Period {
 		c.add("spec.timeoutSeconds", Invalid, p.Timeout.Seconds(), "must not be longer than periodSeconds")
 	} else if p.Period > 0 {
-		seconds("spec.timeoutSeconds", p.Timeout, time.Second, time.Minute)
+		c.wholeSeconds("spec.timeoutSeconds", p.Timeout, time.Second, time.Minute)
 	}
-	seconds("spec.alertAfterSeconds", *s.AlertAfter, 0, 24*time.Hour)
 	warnsTooLate := p.WarnAfter > 0 && p.WarnAfter >= p.Timeout
 	if p.WarnAfter < 0 || warnsTooLate {
 		c.add("spec.warnAfter", Invalid, p.WarnAfter, "must be positive and shorter than timeoutSeconds")

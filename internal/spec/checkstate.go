@@ -38,6 +38,13 @@ const (
 	CheckUnconfirmed CheckReason = "Unconfirmed"
 )
 
+// The reasons of push checks, besides CheckExit. CheckLate is Down, and the others are Unknown.
+const (
+	CheckLate   CheckReason = "Late"
+	CheckNoPing CheckReason = "NoPing"
+	CheckGap    CheckReason = "Gap"
+)
+
 // CheckAttempt is one attempt of one node to probe a target.
 type CheckAttempt struct {
 	Time     time.Time
@@ -174,8 +181,10 @@ type CheckTarget struct {
 	// Flapping means at least six transitions in the last ten minutes.
 	Flapping bool
 	Votes    []NodeVote
-	// Last is the newest attempt that agrees with the verdict, or nil.
+	// Last is the newest attempt that agrees with the verdict, or nil. For a push check it is the last ping that ended a run.
 	Last *CheckAttempt
+	// PingDeadline is when a push check becomes Down without another ping. It is zero for other checks, and without a deadline.
+	PingDeadline time.Time
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
 	Uptime *float64
 	// Downtime is the time that was Down. It is nil unless Uptime was computed for a requested time.

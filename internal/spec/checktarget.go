@@ -66,10 +66,12 @@ func HandlerOf(target string) CheckHandler {
 	return ""
 }
 
-// CheckHandlers returns all handlers of this build.
+// CheckHandlers returns all handlers that a node of this build can have.
 func CheckHandlers() (handlers []CheckHandler) {
 	for _, p := range protocols {
-		handlers = append(handlers, p.handler)
+		if p.handler != HandlerPush {
+			handlers = append(handlers, p.handler)
+		}
 	}
 	return handlers
 }
@@ -116,7 +118,7 @@ type Target struct {
 	TLS bool
 	// Host is a name in ASCII, or an IP address without brackets.
 	Host string
-	// Port is 0 for icmp:// and exec://.
+	// Port is 0 for icmp://, exec:// and push://.
 	Port int
 }
 

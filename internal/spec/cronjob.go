@@ -115,23 +115,30 @@ func (s *CronJobSpec) Timetable() func(t time.Time) time.Time {
 	if intervalSchedule.MatchString(s.Schedule) {
 		return func(t time.Time) time.Time { return nextReading(schedule, t.Add(time.Second).In(zone)) }
 	}
-	offset := func(t time.Time) time.Duration {
-		_, east := t.In(zone).Zone()
-		return time.Duration(east) * time.Second
-	}
 	return func(t time.Time) time.Time {
-		// clock is a reading of the zone's clock. It is written as UTC, in which each reading exists once.
-		for clock := schedule.Next(t.UTC().Add(offset(t))); !clock.IsZero(); clock = schedule.Next(clock) {
-			at := clock.Add(-max(offset(clock.AddDate(0, 0, -1)), offset(clock.AddDate(0, 0, 1))))
-			for at.Add(offset(at)).Before(clock) {
-				at = at.Add(time.Minute)
-			}
-			if at.After(t) {
+		for clock := schedule.Next(readClock(t, zone)); !clock.IsZero(); clock = schedule.Next(clock) {
+			if at := firstReach(clock, zone); at.After(t) {
 				return at.In(zone)
 			}
 		}
 		return time.Time{}
 	}
+}
+
+// readClock returns what the clock of a zone shows at t. The reading is written as UTC, in which each one exists once.
+func readClock(t time.Time, zone *time.Location) time.Time {
+	_, east := t.In(zone).Zone()
+	return t.UTC().Add(time.Duration(east) * time.Second)
+}
+
+// firstReach returns when the clock of a zone first reaches or passes a reading.
+func firstReach(clock time.Time, zone *time.Location) time.Time {
+	offset := func(t time.Time) time.Duration { return readClock(t, zone).Sub(t) }
+	at := clock.Add(-max(offset(clock.Add(-Day)), offset(clock.Add(Day))))
+	for readClock(at, zone).Before(clock) {
+		at = at.Add(time.Minute)
+	}
+	return at
 }
 
 // nextReading returns the first time, from the second of t on, at which the clock of t's zone matches the schedule. It searches each
@@ -251,9 +258,15 @@ func validateSchedule(c *checker, s *CronJobSpec, never string) {
 	} else if schedule.Next(time.Unix(0, 0).UTC()).IsZero() {
 		c.warn("spec.schedule", "this date does not exist, so "+never)
 	}
-	if _, err := time.LoadLocation(s.TimeZone); err != nil || strings.EqualFold(s.TimeZone, "Local") {
-		c.add("spec.timeZone", Invalid, s.TimeZone, `must be a name from the tz database, such as "Europe/Berlin"`)
+	validateTimeZone(c, "spec.timeZone", s.TimeZone)
+}
+
+func validateTimeZone(c *checker, at, name string) (valid bool) {
+	if _, err := time.LoadLocation(name); err != nil || strings.EqualFold(name, "Local") {
+		c.add(at, Invalid, name, `must be a name from the tz database, such as "Europe/Berlin"`)
+		return false
 	}
+	return true
 }
 
 func isZero[T int32 | time.Duration](n *T) bool { return n != nil && *n == 0 }

@@ -121,7 +121,8 @@ func explains(reason spec.CheckReason, outcome spec.Outcome) bool {
 		return outcome == spec.OutcomeSuccess || outcome == spec.OutcomeErrored
 	case spec.CheckDenied:
 		return outcome == spec.OutcomeErrored
-	case spec.CheckPartial, spec.CheckDependency, spec.CheckErrored, spec.CheckNoNodes, spec.CheckUnconfirmed:
+	case spec.CheckPartial, spec.CheckDependency, spec.CheckErrored, spec.CheckNoNodes, spec.CheckUnconfirmed,
+		spec.CheckLate, spec.CheckNoPing, spec.CheckGap:
 		return false // only a verdict has these reasons
 	}
 	return outcome == spec.OutcomeWarning || outcome == spec.OutcomeFailure

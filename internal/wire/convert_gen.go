@@ -127,6 +127,7 @@ func (c *decoding) checkProbe(context *parser, source *v11.CheckProbe) spec.Chec
 		specCheckProbe.GRPC = c.pMusterv1GrpcCheckToPSpecGRPCCheck((*source).Grpc)
 		specCheckProbe.ICMP = c.pMusterv1IcmpCheckToPSpecICMPCheck((*source).Icmp)
 		specCheckProbe.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).Exec)
+		specCheckProbe.Push = c.pMusterv1PushCheckToPSpecPushCheck((*source).Push, context)
 	}
 	return specCheckProbe
 }
@@ -1485,6 +1486,20 @@ func (c *decoding) pMusterv1PersistentVolumeClaimStatusToSpecPersistentVolumeCla
 	}
 	return specPersistentVolumeClaimStatus
 }
+func (c *decoding) pMusterv1PingRecordToPSpecPingRecord(source *v11.PingRecord, context *parser) *spec.PingRecord {
+	var pSpecPingRecord *spec.PingRecord
+	if source != nil {
+		var specPingRecord spec.PingRecord
+		specPingRecord.Since = decodeTime(context, (*source).Since)
+		specPingRecord.Attempt = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Attempt, context)
+		specPingRecord.StartTime = decodeTime(context, (*source).StartTime)
+		specPingRecord.Missed = (*source).Missed
+		specPingRecord.GapTime = decodeTime(context, (*source).GapTime)
+		specPingRecord.Gaps = (*source).Gaps
+		pSpecPingRecord = &specPingRecord
+	}
+	return pSpecPingRecord
+}
 func (c *decoding) pMusterv1PodAffinityToSpecPodAffinity(source *v11.PodAffinity, context *parser) spec.PodAffinity {
 	var specPodAffinity spec.PodAffinity
 	if source != nil {
@@ -1560,6 +1575,18 @@ func (c *decoding) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v11
 		specPreferredNodeTerm.Term = c.nodeTerm(context, (*source).Term)
 	}
 	return specPreferredNodeTerm
+}
+func (c *decoding) pMusterv1PushCheckToPSpecPushCheck(source *v11.PushCheck, context *parser) *spec.PushCheck {
+	var pSpecPushCheck *spec.PushCheck
+	if source != nil {
+		var specPushCheck spec.PushCheck
+		specPushCheck.Schedule = (*source).Schedule
+		specPushCheck.TimeZone = (*source).TimeZone
+		specPushCheck.Grace = decodeOptionalDuration(context, (*source).Grace)
+		specPushCheck.SecretName = (*source).SecretName
+		pSpecPushCheck = &specPushCheck
+	}
+	return pSpecPushCheck
 }
 func (c *decoding) pMusterv1QueryResponseToSpecQueryResponse(source *v11.QueryResponse) spec.QueryResponse {
 	var specQueryResponse spec.QueryResponse
@@ -2130,6 +2157,7 @@ func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *spec
 		specTargetRecord.TransitionsSince = decodeTime(context, (*source).TransitionsSince)
 		specTargetRecord.Slot = (*source).Slot
 		specTargetRecord.SlotTime = decodeTime(context, (*source).SlotTime)
+		specTargetRecord.LastPing = c.pMusterv1PingRecordToPSpecPingRecord((*source).LastPing, context)
 		pSpecTargetRecord = &specTargetRecord
 	}
 	return pSpecTargetRecord
@@ -2361,6 +2389,7 @@ func (c *encoding) checkProbe(source spec.CheckProbe) *v11.CheckProbe {
 	musterv1CheckProbe.Addresses = encodeAddresses(source.Addresses)
 	musterv1CheckProbe.Nameservers = source.Nameservers
 	musterv1CheckProbe.IpFamilyFallback = source.IPFamilyFallback
+	musterv1CheckProbe.Push = c.pSpecPushCheckToPMusterv1PushCheck(source.Push)
 	return &musterv1CheckProbe
 }
 func (c *encoding) checkResults(source []spec.CheckResult) []*v11.CheckResult {
@@ -2425,6 +2454,7 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v11.CheckTarget {
 		musterv1CheckTarget.PausedBy = (*source).PausedBy
 		musterv1CheckTarget.PausedUntil = encodeTime((*source).PausedUntil)
 		musterv1CheckTarget.Downtime = encodeOptionalDuration((*source).Downtime)
+		musterv1CheckTarget.PingDeadline = encodeTime((*source).PingDeadline)
 		pMusterv1CheckTarget = &musterv1CheckTarget
 	}
 	return pMusterv1CheckTarget
@@ -3202,6 +3232,32 @@ func (c *encoding) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef)
 		pMusterv1OwnerReference = &musterv1OwnerReference
 	}
 	return pMusterv1OwnerReference
+}
+func (c *encoding) pSpecPingRecordToPMusterv1PingRecord(source *spec.PingRecord) *v11.PingRecord {
+	var pMusterv1PingRecord *v11.PingRecord
+	if source != nil {
+		var musterv1PingRecord v11.PingRecord
+		musterv1PingRecord.Since = encodeTime((*source).Since)
+		musterv1PingRecord.Attempt = c.checkAttempt((*source).Attempt)
+		musterv1PingRecord.StartTime = encodeTime((*source).StartTime)
+		musterv1PingRecord.Missed = (*source).Missed
+		musterv1PingRecord.GapTime = encodeTime((*source).GapTime)
+		musterv1PingRecord.Gaps = (*source).Gaps
+		pMusterv1PingRecord = &musterv1PingRecord
+	}
+	return pMusterv1PingRecord
+}
+func (c *encoding) pSpecPushCheckToPMusterv1PushCheck(source *spec.PushCheck) *v11.PushCheck {
+	var pMusterv1PushCheck *v11.PushCheck
+	if source != nil {
+		var musterv1PushCheck v11.PushCheck
+		musterv1PushCheck.Schedule = (*source).Schedule
+		musterv1PushCheck.TimeZone = (*source).TimeZone
+		musterv1PushCheck.Grace = encodeOptionalDuration((*source).Grace)
+		musterv1PushCheck.SecretName = (*source).SecretName
+		pMusterv1PushCheck = &musterv1PushCheck
+	}
+	return pMusterv1PushCheck
 }
 func (c *encoding) pSpecResourceRefToPMusterv1ResourceReference(source *spec.ResourceRef) *v11.ResourceReference {
 	var pMusterv1ResourceReference *v11.ResourceReference
@@ -4216,6 +4272,7 @@ func (c *encoding) targetRecord(source *spec.TargetRecord) *v11.TargetRecord {
 		musterv1TargetRecord.TransitionsSince = encodeTime((*source).TransitionsSince)
 		musterv1TargetRecord.Slot = (*source).Slot
 		musterv1TargetRecord.SlotTime = encodeTime((*source).SlotTime)
+		musterv1TargetRecord.LastPing = c.pSpecPingRecordToPMusterv1PingRecord((*source).LastPing)
 		pMusterv1TargetRecord = &musterv1TargetRecord
 	}
 	return pMusterv1TargetRecord

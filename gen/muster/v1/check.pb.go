@@ -287,7 +287,7 @@ const (
 	CheckReason_CHECK_REASON_STATUS CheckReason = 7
 	// The response is malformed or fails an assertion.
 	CheckReason_CHECK_REASON_CONTENT CheckReason = 8
-	// A plugin exited with 1 (a warning) or 2 (a failure).
+	// A plugin exited with 1 (a warning) or 2 (a failure), or the job of a push check reported a failure.
 	CheckReason_CHECK_REASON_EXIT CheckReason = 9
 	// A warning: the attempt took longer than warn_after.
 	CheckReason_CHECK_REASON_SLOW CheckReason = 10
@@ -309,6 +309,12 @@ const (
 	CheckReason_CHECK_REASON_FLAKY CheckReason = 18
 	// A warning: some addresses of the name fail.
 	CheckReason_CHECK_REASON_ADDRESS CheckReason = 19
+	// The job of a push check has missed its deadline.
+	CheckReason_CHECK_REASON_LATE CheckReason = 20
+	// Unknown: a push check waits for its first ping.
+	CheckReason_CHECK_REASON_NO_PING CheckReason = 21
+	// Unknown: a ping is missing, and may have been lost in a takeover or a restart of a coordinator.
+	CheckReason_CHECK_REASON_GAP CheckReason = 22
 )
 
 // Enum value maps for CheckReason.
@@ -334,6 +340,9 @@ var (
 		17: "CHECK_REASON_ERRORED",
 		18: "CHECK_REASON_FLAKY",
 		19: "CHECK_REASON_ADDRESS",
+		20: "CHECK_REASON_LATE",
+		21: "CHECK_REASON_NO_PING",
+		22: "CHECK_REASON_GAP",
 	}
 	CheckReason_value = map[string]int32{
 		"CHECK_REASON_UNSPECIFIED":         0,
@@ -356,6 +365,9 @@ var (
 		"CHECK_REASON_ERRORED":             17,
 		"CHECK_REASON_FLAKY":               18,
 		"CHECK_REASON_ADDRESS":             19,
+		"CHECK_REASON_LATE":                20,
+		"CHECK_REASON_NO_PING":             21,
+		"CHECK_REASON_GAP":                 22,
 	}
 )
 
@@ -445,6 +457,71 @@ func (x Vote) Number() protoreflect.EnumNumber {
 // Deprecated: Use Vote.Descriptor instead.
 func (Vote) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_check_proto_rawDescGZIP(), []int{5}
+}
+
+// PingSignal is what a ping reports.
+type PingSignal int32
+
+const (
+	// The server refuses this value.
+	PingSignal_PING_SIGNAL_UNSPECIFIED PingSignal = 0
+	// A run has ended. It has failed if exit_code is not 0.
+	PingSignal_PING_SIGNAL_SUCCESS PingSignal = 1
+	// A run has failed.
+	PingSignal_PING_SIGNAL_FAIL PingSignal = 2
+	// A run has begun.
+	PingSignal_PING_SIGNAL_START PingSignal = 3
+	// Nothing has changed.
+	PingSignal_PING_SIGNAL_LOG PingSignal = 4
+	// The caller may have lost pings of any check, from "age" ago until now. It needs no token.
+	PingSignal_PING_SIGNAL_GAP PingSignal = 5
+)
+
+// Enum value maps for PingSignal.
+var (
+	PingSignal_name = map[int32]string{
+		0: "PING_SIGNAL_UNSPECIFIED",
+		1: "PING_SIGNAL_SUCCESS",
+		2: "PING_SIGNAL_FAIL",
+		3: "PING_SIGNAL_START",
+		4: "PING_SIGNAL_LOG",
+		5: "PING_SIGNAL_GAP",
+	}
+	PingSignal_value = map[string]int32{
+		"PING_SIGNAL_UNSPECIFIED": 0,
+		"PING_SIGNAL_SUCCESS":     1,
+		"PING_SIGNAL_FAIL":        2,
+		"PING_SIGNAL_START":       3,
+		"PING_SIGNAL_LOG":         4,
+		"PING_SIGNAL_GAP":         5,
+	}
+)
+
+func (x PingSignal) Enum() *PingSignal {
+	p := new(PingSignal)
+	*p = x
+	return p
+}
+
+func (x PingSignal) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PingSignal) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_check_proto_enumTypes[6].Descriptor()
+}
+
+func (PingSignal) Type() protoreflect.EnumType {
+	return &file_muster_v1_check_proto_enumTypes[6]
+}
+
+func (x PingSignal) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PingSignal.Descriptor instead.
+func (PingSignal) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{6}
 }
 
 // Check probes services that muster does not run. Several nodes probe each target, and a quorum of them decides.
@@ -618,6 +695,7 @@ func (x *CheckSpec) GetReceivers() []string {
 type CheckProbe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The time between two attempts, in whole seconds from 1s to 24h. The default is 30s.
+	// For a push check without a schedule, it is the time between two pings, up to 366 days. The default is 24h.
 	Period *durationpb.Duration `protobuf:"bytes,1,opt,name=period,proto3" json:"period,omitempty"`
 	// The limit of an attempt, in whole seconds. It is at most 60s and the period. The default is 5s, or a shorter period.
 	Timeout *durationpb.Duration `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
@@ -656,8 +734,10 @@ type CheckProbe struct {
 	Nameservers []string `protobuf:"bytes,18,rep,name=nameservers,proto3" json:"nameservers,omitempty"`
 	// If true, a name without an address of ip_family is probed at its other addresses.
 	IpFamilyFallback bool `protobuf:"varint,19,opt,name=ip_family_fallback,json=ipFamilyFallback,proto3" json:"ip_family_fallback,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The settings for push://. Required for it. Such a check has one target, no field "from", and here only a period.
+	Push          *PushCheck `protobuf:"bytes,20,opt,name=push,proto3" json:"push,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckProbe) Reset() {
@@ -823,6 +903,86 @@ func (x *CheckProbe) GetIpFamilyFallback() bool {
 	return false
 }
 
+func (x *CheckProbe) GetPush() *PushCheck {
+	if x != nil {
+		return x.Push
+	}
+	return nil
+}
+
+// PushCheck says when a job must send a ping.
+type PushCheck struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The five fields of a crontab, or a macro such as "@daily", as Debian's cron reads them. It replaces the period.
+	Schedule string `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	// The zone of the schedule, such as "Europe/Berlin". The default is "UTC".
+	TimeZone string `protobuf:"bytes,2,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
+	// How long after the due time a ping may arrive, in whole seconds from 1s to 7 days. The default is 1h.
+	Grace *durationpb.Duration `protobuf:"bytes,3,opt,name=grace,proto3" json:"grace,omitempty"`
+	// A Secret whose key "token" has 22 to 64 characters of A-Za-z0-9_-. Required.
+	SecretName    string `protobuf:"bytes,4,opt,name=secret_name,json=secretName,proto3" json:"secret_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PushCheck) Reset() {
+	*x = PushCheck{}
+	mi := &file_muster_v1_check_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PushCheck) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PushCheck) ProtoMessage() {}
+
+func (x *PushCheck) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PushCheck.ProtoReflect.Descriptor instead.
+func (*PushCheck) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *PushCheck) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
+func (x *PushCheck) GetTimeZone() string {
+	if x != nil {
+		return x.TimeZone
+	}
+	return ""
+}
+
+func (x *PushCheck) GetGrace() *durationpb.Duration {
+	if x != nil {
+		return x.Grace
+	}
+	return nil
+}
+
+func (x *PushCheck) GetSecretName() string {
+	if x != nil {
+		return x.SecretName
+	}
+	return ""
+}
+
 // CheckFrom selects the nodes that probe a target. Cordons and taints are ignored.
 type CheckFrom struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -841,7 +1001,7 @@ type CheckFrom struct {
 
 func (x *CheckFrom) Reset() {
 	*x = CheckFrom{}
-	mi := &file_muster_v1_check_proto_msgTypes[3]
+	mi := &file_muster_v1_check_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +1013,7 @@ func (x *CheckFrom) String() string {
 func (*CheckFrom) ProtoMessage() {}
 
 func (x *CheckFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[3]
+	mi := &file_muster_v1_check_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +1026,7 @@ func (x *CheckFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFrom.ProtoReflect.Descriptor instead.
 func (*CheckFrom) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CheckFrom) GetNodes() int32 {
@@ -917,7 +1077,7 @@ type CheckTls struct {
 
 func (x *CheckTls) Reset() {
 	*x = CheckTls{}
-	mi := &file_muster_v1_check_proto_msgTypes[4]
+	mi := &file_muster_v1_check_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -929,7 +1089,7 @@ func (x *CheckTls) String() string {
 func (*CheckTls) ProtoMessage() {}
 
 func (x *CheckTls) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[4]
+	mi := &file_muster_v1_check_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -942,7 +1102,7 @@ func (x *CheckTls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTls.ProtoReflect.Descriptor instead.
 func (*CheckTls) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CheckTls) GetSecretName() string {
@@ -1013,7 +1173,7 @@ type HttpCheck struct {
 
 func (x *HttpCheck) Reset() {
 	*x = HttpCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[5]
+	mi := &file_muster_v1_check_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1185,7 @@ func (x *HttpCheck) String() string {
 func (*HttpCheck) ProtoMessage() {}
 
 func (x *HttpCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[5]
+	mi := &file_muster_v1_check_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1198,7 @@ func (x *HttpCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HttpCheck.ProtoReflect.Descriptor instead.
 func (*HttpCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HttpCheck) GetMethod() string {
@@ -1140,7 +1300,7 @@ type HeaderMatch struct {
 
 func (x *HeaderMatch) Reset() {
 	*x = HeaderMatch{}
-	mi := &file_muster_v1_check_proto_msgTypes[6]
+	mi := &file_muster_v1_check_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1312,7 @@ func (x *HeaderMatch) String() string {
 func (*HeaderMatch) ProtoMessage() {}
 
 func (x *HeaderMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[6]
+	mi := &file_muster_v1_check_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1325,7 @@ func (x *HeaderMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderMatch.ProtoReflect.Descriptor instead.
 func (*HeaderMatch) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *HeaderMatch) GetHeader() string {
@@ -1204,7 +1364,7 @@ type CheckHeader struct {
 
 func (x *CheckHeader) Reset() {
 	*x = CheckHeader{}
-	mi := &file_muster_v1_check_proto_msgTypes[7]
+	mi := &file_muster_v1_check_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1376,7 @@ func (x *CheckHeader) String() string {
 func (*CheckHeader) ProtoMessage() {}
 
 func (x *CheckHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[7]
+	mi := &file_muster_v1_check_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1389,7 @@ func (x *CheckHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckHeader.ProtoReflect.Descriptor instead.
 func (*CheckHeader) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CheckHeader) GetName() string {
@@ -1266,7 +1426,7 @@ type SecretKeyRef struct {
 
 func (x *SecretKeyRef) Reset() {
 	*x = SecretKeyRef{}
-	mi := &file_muster_v1_check_proto_msgTypes[8]
+	mi := &file_muster_v1_check_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1438,7 @@ func (x *SecretKeyRef) String() string {
 func (*SecretKeyRef) ProtoMessage() {}
 
 func (x *SecretKeyRef) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[8]
+	mi := &file_muster_v1_check_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1451,7 @@ func (x *SecretKeyRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretKeyRef.ProtoReflect.Descriptor instead.
 func (*SecretKeyRef) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SecretKeyRef) GetName() string {
@@ -1345,7 +1505,7 @@ type JsonAssertion struct {
 
 func (x *JsonAssertion) Reset() {
 	*x = JsonAssertion{}
-	mi := &file_muster_v1_check_proto_msgTypes[9]
+	mi := &file_muster_v1_check_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1357,7 +1517,7 @@ func (x *JsonAssertion) String() string {
 func (*JsonAssertion) ProtoMessage() {}
 
 func (x *JsonAssertion) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[9]
+	mi := &file_muster_v1_check_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1370,7 +1530,7 @@ func (x *JsonAssertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JsonAssertion.ProtoReflect.Descriptor instead.
 func (*JsonAssertion) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *JsonAssertion) GetPath() string {
@@ -1482,7 +1642,7 @@ type TcpCheck struct {
 
 func (x *TcpCheck) Reset() {
 	*x = TcpCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[10]
+	mi := &file_muster_v1_check_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1654,7 @@ func (x *TcpCheck) String() string {
 func (*TcpCheck) ProtoMessage() {}
 
 func (x *TcpCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[10]
+	mi := &file_muster_v1_check_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1667,7 @@ func (x *TcpCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TcpCheck.ProtoReflect.Descriptor instead.
 func (*TcpCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TcpCheck) GetQueryResponse() []*QueryResponse {
@@ -1538,7 +1698,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[11]
+	mi := &file_muster_v1_check_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1550,7 +1710,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[11]
+	mi := &file_muster_v1_check_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1563,7 +1723,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *QueryResponse) GetExpect() string {
@@ -1631,7 +1791,7 @@ type DnsCheck struct {
 
 func (x *DnsCheck) Reset() {
 	*x = DnsCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[12]
+	mi := &file_muster_v1_check_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +1803,7 @@ func (x *DnsCheck) String() string {
 func (*DnsCheck) ProtoMessage() {}
 
 func (x *DnsCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[12]
+	mi := &file_muster_v1_check_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +1816,7 @@ func (x *DnsCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsCheck.ProtoReflect.Descriptor instead.
 func (*DnsCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DnsCheck) GetQueryName() string {
@@ -1719,7 +1879,7 @@ type IcmpCheck struct {
 
 func (x *IcmpCheck) Reset() {
 	*x = IcmpCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[13]
+	mi := &file_muster_v1_check_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1731,7 +1891,7 @@ func (x *IcmpCheck) String() string {
 func (*IcmpCheck) ProtoMessage() {}
 
 func (x *IcmpCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[13]
+	mi := &file_muster_v1_check_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1744,7 +1904,7 @@ func (x *IcmpCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IcmpCheck.ProtoReflect.Descriptor instead.
 func (*IcmpCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *IcmpCheck) GetCount() int32 {
@@ -1765,7 +1925,7 @@ type GrpcCheck struct {
 
 func (x *GrpcCheck) Reset() {
 	*x = GrpcCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[14]
+	mi := &file_muster_v1_check_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1777,7 +1937,7 @@ func (x *GrpcCheck) String() string {
 func (*GrpcCheck) ProtoMessage() {}
 
 func (x *GrpcCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[14]
+	mi := &file_muster_v1_check_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1790,7 +1950,7 @@ func (x *GrpcCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrpcCheck.ProtoReflect.Descriptor instead.
 func (*GrpcCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GrpcCheck) GetService() string {
@@ -1813,7 +1973,7 @@ type WebSocketCheck struct {
 
 func (x *WebSocketCheck) Reset() {
 	*x = WebSocketCheck{}
-	mi := &file_muster_v1_check_proto_msgTypes[15]
+	mi := &file_muster_v1_check_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1825,7 +1985,7 @@ func (x *WebSocketCheck) String() string {
 func (*WebSocketCheck) ProtoMessage() {}
 
 func (x *WebSocketCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[15]
+	mi := &file_muster_v1_check_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1838,7 +1998,7 @@ func (x *WebSocketCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebSocketCheck.ProtoReflect.Descriptor instead.
 func (*WebSocketCheck) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WebSocketCheck) GetHeaders() []*CheckHeader {
@@ -1868,7 +2028,7 @@ type WebSocketStep struct {
 
 func (x *WebSocketStep) Reset() {
 	*x = WebSocketStep{}
-	mi := &file_muster_v1_check_proto_msgTypes[16]
+	mi := &file_muster_v1_check_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1880,7 +2040,7 @@ func (x *WebSocketStep) String() string {
 func (*WebSocketStep) ProtoMessage() {}
 
 func (x *WebSocketStep) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[16]
+	mi := &file_muster_v1_check_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1893,7 +2053,7 @@ func (x *WebSocketStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebSocketStep.ProtoReflect.Descriptor instead.
 func (*WebSocketStep) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WebSocketStep) GetExpect() string {
@@ -1955,7 +2115,7 @@ type CheckStatus struct {
 
 func (x *CheckStatus) Reset() {
 	*x = CheckStatus{}
-	mi := &file_muster_v1_check_proto_msgTypes[17]
+	mi := &file_muster_v1_check_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +2127,7 @@ func (x *CheckStatus) String() string {
 func (*CheckStatus) ProtoMessage() {}
 
 func (x *CheckStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[17]
+	mi := &file_muster_v1_check_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +2140,7 @@ func (x *CheckStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStatus.ProtoReflect.Descriptor instead.
 func (*CheckStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CheckStatus) GetVerdict() CheckVerdict {
@@ -2146,7 +2306,7 @@ type CheckAttempt struct {
 
 func (x *CheckAttempt) Reset() {
 	*x = CheckAttempt{}
-	mi := &file_muster_v1_check_proto_msgTypes[18]
+	mi := &file_muster_v1_check_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2158,7 +2318,7 @@ func (x *CheckAttempt) String() string {
 func (*CheckAttempt) ProtoMessage() {}
 
 func (x *CheckAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[18]
+	mi := &file_muster_v1_check_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2171,7 +2331,7 @@ func (x *CheckAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAttempt.ProtoReflect.Descriptor instead.
 func (*CheckAttempt) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{18}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CheckAttempt) GetTime() *timestamppb.Timestamp {
@@ -2291,7 +2451,7 @@ type CheckPhases struct {
 
 func (x *CheckPhases) Reset() {
 	*x = CheckPhases{}
-	mi := &file_muster_v1_check_proto_msgTypes[19]
+	mi := &file_muster_v1_check_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2303,7 +2463,7 @@ func (x *CheckPhases) String() string {
 func (*CheckPhases) ProtoMessage() {}
 
 func (x *CheckPhases) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[19]
+	mi := &file_muster_v1_check_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2316,7 +2476,7 @@ func (x *CheckPhases) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPhases.ProtoReflect.Descriptor instead.
 func (*CheckPhases) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{19}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CheckPhases) GetResolve() *durationpb.Duration {
@@ -2375,7 +2535,7 @@ type NodeVote struct {
 
 func (x *NodeVote) Reset() {
 	*x = NodeVote{}
-	mi := &file_muster_v1_check_proto_msgTypes[20]
+	mi := &file_muster_v1_check_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2547,7 @@ func (x *NodeVote) String() string {
 func (*NodeVote) ProtoMessage() {}
 
 func (x *NodeVote) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[20]
+	mi := &file_muster_v1_check_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2560,7 @@ func (x *NodeVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeVote.ProtoReflect.Descriptor instead.
 func (*NodeVote) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{20}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *NodeVote) GetNode() string {
@@ -2470,7 +2630,7 @@ type CheckTarget struct {
 	Flapping bool `protobuf:"varint,10,opt,name=flapping,proto3" json:"flapping,omitempty"`
 	// One entry for each node that probes the target.
 	Votes []*NodeVote `protobuf:"bytes,11,rep,name=votes,proto3" json:"votes,omitempty"`
-	// The newest attempt that agrees with the verdict. It may be unset.
+	// The newest attempt that agrees with the verdict. It may be unset. For a push check, it is the last ping that ended a run.
 	Last *CheckAttempt `protobuf:"bytes,12,opt,name=last,proto3" json:"last,omitempty"`
 	// The share of the measured time of the last 30 days that was not Down, from 0 to 1. It is unset if nothing was measured.
 	Uptime *float64 `protobuf:"fixed64,13,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
@@ -2490,14 +2650,16 @@ type CheckTarget struct {
 	// The outcomes of the last 50 attempts of all nodes, oldest first. It is empty unless the request has include_days.
 	RecentOutcomes []ProbeOutcome `protobuf:"varint,20,rep,packed,name=recent_outcomes,json=recentOutcomes,proto3,enum=muster.v1.ProbeOutcome" json:"recent_outcomes,omitempty"`
 	// When the first of those attempts began.
-	RecentSince   *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=recent_since,json=recentSince,proto3" json:"recent_since,omitempty"`
+	RecentSince *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=recent_since,json=recentSince,proto3" json:"recent_since,omitempty"`
+	// When a push check becomes Down without another ping. It is unset for other checks, and while there is no deadline.
+	PingDeadline  *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=ping_deadline,json=pingDeadline,proto3" json:"ping_deadline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckTarget) Reset() {
 	*x = CheckTarget{}
-	mi := &file_muster_v1_check_proto_msgTypes[21]
+	mi := &file_muster_v1_check_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2509,7 +2671,7 @@ func (x *CheckTarget) String() string {
 func (*CheckTarget) ProtoMessage() {}
 
 func (x *CheckTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[21]
+	mi := &file_muster_v1_check_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2522,7 +2684,7 @@ func (x *CheckTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTarget.ProtoReflect.Descriptor instead.
 func (*CheckTarget) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{21}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CheckTarget) GetNamespace() string {
@@ -2672,6 +2834,13 @@ func (x *CheckTarget) GetRecentSince() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *CheckTarget) GetPingDeadline() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PingDeadline
+	}
+	return nil
+}
+
 // CheckTransition is a change of a target's verdict, of its URL, or of whether it is paused.
 type CheckTransition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2697,7 +2866,7 @@ type CheckTransition struct {
 
 func (x *CheckTransition) Reset() {
 	*x = CheckTransition{}
-	mi := &file_muster_v1_check_proto_msgTypes[22]
+	mi := &file_muster_v1_check_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2709,7 +2878,7 @@ func (x *CheckTransition) String() string {
 func (*CheckTransition) ProtoMessage() {}
 
 func (x *CheckTransition) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[22]
+	mi := &file_muster_v1_check_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2722,7 +2891,7 @@ func (x *CheckTransition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransition.ProtoReflect.Descriptor instead.
 func (*CheckTransition) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{22}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CheckTransition) GetTime() *timestamppb.Timestamp {
@@ -2796,7 +2965,7 @@ type CheckDay struct {
 
 func (x *CheckDay) Reset() {
 	*x = CheckDay{}
-	mi := &file_muster_v1_check_proto_msgTypes[23]
+	mi := &file_muster_v1_check_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2808,7 +2977,7 @@ func (x *CheckDay) String() string {
 func (*CheckDay) ProtoMessage() {}
 
 func (x *CheckDay) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[23]
+	mi := &file_muster_v1_check_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2821,7 +2990,7 @@ func (x *CheckDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckDay.ProtoReflect.Descriptor instead.
 func (*CheckDay) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{23}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CheckDay) GetDay() int32 {
@@ -2869,14 +3038,16 @@ type TargetRecord struct {
 	// The target's place in the stored latencies, counted from 1. It is 0 if the target has none.
 	Slot int32 `protobuf:"varint,10,opt,name=slot,proto3" json:"slot,omitempty"`
 	// When the target got its slot. Earlier latencies in the slot belong to another target.
-	SlotTime      *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=slot_time,json=slotTime,proto3" json:"slot_time,omitempty"`
+	SlotTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=slot_time,json=slotTime,proto3" json:"slot_time,omitempty"`
+	// It is set for a push check. It may lack the pings of the last 60s.
+	LastPing      *PingRecord `protobuf:"bytes,12,opt,name=last_ping,json=lastPing,proto3" json:"last_ping,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TargetRecord) Reset() {
 	*x = TargetRecord{}
-	mi := &file_muster_v1_check_proto_msgTypes[24]
+	mi := &file_muster_v1_check_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2888,7 +3059,7 @@ func (x *TargetRecord) String() string {
 func (*TargetRecord) ProtoMessage() {}
 
 func (x *TargetRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[24]
+	mi := &file_muster_v1_check_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2901,7 +3072,7 @@ func (x *TargetRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetRecord.ProtoReflect.Descriptor instead.
 func (*TargetRecord) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{24}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TargetRecord) GetCheckUid() string {
@@ -2981,6 +3152,104 @@ func (x *TargetRecord) GetSlotTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *TargetRecord) GetLastPing() *PingRecord {
+	if x != nil {
+		return x.LastPing
+	}
+	return nil
+}
+
+// PingRecord is what a push check knows about its job.
+type PingRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The time from which the next ping is due: the last end of a run, the check's creation, or the end of a gap.
+	Since *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=since,proto3" json:"since,omitempty"`
+	// The last ping that ended a run, with the time of its arrival. It is unset before the first one.
+	Attempt *CheckAttempt `protobuf:"bytes,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// When the unfinished run began. It is unset without one.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// Whether a deadline has passed since the last end of a run.
+	Missed bool `protobuf:"varint,4,opt,name=missed,proto3" json:"missed,omitempty"`
+	// The deadline of a ping that may have been lost. It is unset without one.
+	GapTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=gap_time,json=gapTime,proto3" json:"gap_time,omitempty"`
+	// The number of gaps that have moved the deadline since the last end of a run.
+	Gaps          int32 `protobuf:"varint,6,opt,name=gaps,proto3" json:"gaps,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PingRecord) Reset() {
+	*x = PingRecord{}
+	mi := &file_muster_v1_check_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PingRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PingRecord) ProtoMessage() {}
+
+func (x *PingRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PingRecord.ProtoReflect.Descriptor instead.
+func (*PingRecord) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *PingRecord) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *PingRecord) GetAttempt() *CheckAttempt {
+	if x != nil {
+		return x.Attempt
+	}
+	return nil
+}
+
+func (x *PingRecord) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *PingRecord) GetMissed() bool {
+	if x != nil {
+		return x.Missed
+	}
+	return false
+}
+
+func (x *PingRecord) GetGapTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.GapTime
+	}
+	return nil
+}
+
+func (x *PingRecord) GetGaps() int32 {
+	if x != nil {
+		return x.Gaps
+	}
+	return 0
+}
+
 // Outage is a time in which a target was Down, and not paused. It lasts until the target is Up or Warning, or gets another URL.
 // Three outages that begin within ten minutes become one, which ends after ten minutes without another, or before one of that length.
 type Outage struct {
@@ -3011,7 +3280,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3023,7 +3292,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3036,7 +3305,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Outage) GetNamespace() string {
@@ -3131,7 +3400,7 @@ type CheckPoint struct {
 
 func (x *CheckPoint) Reset() {
 	*x = CheckPoint{}
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3143,7 +3412,7 @@ func (x *CheckPoint) String() string {
 func (*CheckPoint) ProtoMessage() {}
 
 func (x *CheckPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3156,7 +3425,7 @@ func (x *CheckPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPoint.ProtoReflect.Descriptor instead.
 func (*CheckPoint) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CheckPoint) GetTime() *timestamppb.Timestamp {
@@ -3216,7 +3485,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3497,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3510,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CheckResult) GetTarget() string {
@@ -3282,7 +3551,7 @@ type CheckFilter struct {
 
 func (x *CheckFilter) Reset() {
 	*x = CheckFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3563,7 @@ func (x *CheckFilter) String() string {
 func (*CheckFilter) ProtoMessage() {}
 
 func (x *CheckFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3576,7 @@ func (x *CheckFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFilter.ProtoReflect.Descriptor instead.
 func (*CheckFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CheckFilter) GetNamespace() string {
@@ -3360,7 +3629,7 @@ type CheckTargetFilter struct {
 
 func (x *CheckTargetFilter) Reset() {
 	*x = CheckTargetFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3372,7 +3641,7 @@ func (x *CheckTargetFilter) String() string {
 func (*CheckTargetFilter) ProtoMessage() {}
 
 func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3385,7 +3654,7 @@ func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTargetFilter.ProtoReflect.Descriptor instead.
 func (*CheckTargetFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CheckTargetFilter) GetNamespace() string {
@@ -3447,7 +3716,7 @@ type ListCheckTargetsRequest struct {
 
 func (x *ListCheckTargetsRequest) Reset() {
 	*x = ListCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3728,7 @@ func (x *ListCheckTargetsRequest) String() string {
 func (*ListCheckTargetsRequest) ProtoMessage() {}
 
 func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3741,7 @@ func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -3516,7 +3785,7 @@ type ListCheckTargetsResponse struct {
 
 func (x *ListCheckTargetsResponse) Reset() {
 	*x = ListCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3528,7 +3797,7 @@ func (x *ListCheckTargetsResponse) String() string {
 func (*ListCheckTargetsResponse) ProtoMessage() {}
 
 func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3541,7 +3810,7 @@ func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListCheckTargetsResponse) GetTargets() []*CheckTarget {
@@ -3571,7 +3840,7 @@ type WatchCheckTargetsRequest struct {
 
 func (x *WatchCheckTargetsRequest) Reset() {
 	*x = WatchCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3583,7 +3852,7 @@ func (x *WatchCheckTargetsRequest) String() string {
 func (*WatchCheckTargetsRequest) ProtoMessage() {}
 
 func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3596,7 +3865,7 @@ func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *WatchCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -3626,7 +3895,7 @@ type WatchCheckTargetsResponse struct {
 
 func (x *WatchCheckTargetsResponse) Reset() {
 	*x = WatchCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3638,7 +3907,7 @@ func (x *WatchCheckTargetsResponse) String() string {
 func (*WatchCheckTargetsResponse) ProtoMessage() {}
 
 func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3651,7 +3920,7 @@ func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WatchCheckTargetsResponse) GetType() ChangeType {
@@ -3683,7 +3952,7 @@ type GetCheckHistoryRequest struct {
 
 func (x *GetCheckHistoryRequest) Reset() {
 	*x = GetCheckHistoryRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3695,7 +3964,7 @@ func (x *GetCheckHistoryRequest) String() string {
 func (*GetCheckHistoryRequest) ProtoMessage() {}
 
 func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3708,7 +3977,7 @@ func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetCheckHistoryRequest) GetNamespace() string {
@@ -3743,7 +4012,7 @@ type GetCheckHistoryResponse struct {
 
 func (x *GetCheckHistoryResponse) Reset() {
 	*x = GetCheckHistoryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3755,7 +4024,7 @@ func (x *GetCheckHistoryResponse) String() string {
 func (*GetCheckHistoryResponse) ProtoMessage() {}
 
 func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3768,7 +4037,7 @@ func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetCheckHistoryResponse) GetHistory() *TargetRecord {
@@ -3798,7 +4067,7 @@ type GetCheckSeriesRequest struct {
 
 func (x *GetCheckSeriesRequest) Reset() {
 	*x = GetCheckSeriesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3810,7 +4079,7 @@ func (x *GetCheckSeriesRequest) String() string {
 func (*GetCheckSeriesRequest) ProtoMessage() {}
 
 func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3823,7 +4092,7 @@ func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetCheckSeriesRequest) GetNamespace() string {
@@ -3874,7 +4143,7 @@ type GetCheckSeriesResponse struct {
 
 func (x *GetCheckSeriesResponse) Reset() {
 	*x = GetCheckSeriesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3886,7 +4155,7 @@ func (x *GetCheckSeriesResponse) String() string {
 func (*GetCheckSeriesResponse) ProtoMessage() {}
 
 func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3899,7 +4168,7 @@ func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetCheckSeriesResponse) GetPoints() []*CheckPoint {
@@ -3931,7 +4200,7 @@ type ListOutagesRequest struct {
 
 func (x *ListOutagesRequest) Reset() {
 	*x = ListOutagesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3943,7 +4212,7 @@ func (x *ListOutagesRequest) String() string {
 func (*ListOutagesRequest) ProtoMessage() {}
 
 func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3956,7 +4225,7 @@ func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesRequest.ProtoReflect.Descriptor instead.
 func (*ListOutagesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListOutagesRequest) GetFilter() *CheckTargetFilter {
@@ -3995,7 +4264,7 @@ type ListOutagesResponse struct {
 
 func (x *ListOutagesResponse) Reset() {
 	*x = ListOutagesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4007,7 +4276,7 @@ func (x *ListOutagesResponse) String() string {
 func (*ListOutagesResponse) ProtoMessage() {}
 
 func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4020,7 +4289,7 @@ func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesResponse.ProtoReflect.Descriptor instead.
 func (*ListOutagesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListOutagesResponse) GetOutages() []*Outage {
@@ -4062,7 +4331,7 @@ type ListCheckResultsRequest struct {
 
 func (x *ListCheckResultsRequest) Reset() {
 	*x = ListCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4074,7 +4343,7 @@ func (x *ListCheckResultsRequest) String() string {
 func (*ListCheckResultsRequest) ProtoMessage() {}
 
 func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4087,7 +4356,7 @@ func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListCheckResultsRequest) GetNamespace() string {
@@ -4129,7 +4398,7 @@ type ListCheckResultsResponse struct {
 
 func (x *ListCheckResultsResponse) Reset() {
 	*x = ListCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4141,7 +4410,7 @@ func (x *ListCheckResultsResponse) String() string {
 func (*ListCheckResultsResponse) ProtoMessage() {}
 
 func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4154,7 +4423,7 @@ func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListCheckResultsResponse) GetResults() []*CheckResult {
@@ -4179,7 +4448,7 @@ type WatchCheckResultsRequest struct {
 
 func (x *WatchCheckResultsRequest) Reset() {
 	*x = WatchCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4191,7 +4460,7 @@ func (x *WatchCheckResultsRequest) String() string {
 func (*WatchCheckResultsRequest) ProtoMessage() {}
 
 func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4204,7 +4473,7 @@ func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *WatchCheckResultsRequest) GetNamespace() string {
@@ -4241,7 +4510,7 @@ type WatchCheckResultsResponse struct {
 
 func (x *WatchCheckResultsResponse) Reset() {
 	*x = WatchCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4253,7 +4522,7 @@ func (x *WatchCheckResultsResponse) String() string {
 func (*WatchCheckResultsResponse) ProtoMessage() {}
 
 func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4266,7 +4535,7 @@ func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *WatchCheckResultsResponse) GetResults() []*CheckResult {
@@ -4294,7 +4563,7 @@ type RunCheckRequest struct {
 
 func (x *RunCheckRequest) Reset() {
 	*x = RunCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4306,7 +4575,7 @@ func (x *RunCheckRequest) String() string {
 func (*RunCheckRequest) ProtoMessage() {}
 
 func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4319,7 +4588,7 @@ func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckRequest.ProtoReflect.Descriptor instead.
 func (*RunCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RunCheckRequest) GetCheck() *Check {
@@ -4340,7 +4609,7 @@ type RunCheckResponse struct {
 
 func (x *RunCheckResponse) Reset() {
 	*x = RunCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4352,7 +4621,7 @@ func (x *RunCheckResponse) String() string {
 func (*RunCheckResponse) ProtoMessage() {}
 
 func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4365,7 +4634,7 @@ func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckResponse.ProtoReflect.Descriptor instead.
 func (*RunCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RunCheckResponse) GetResults() []*CheckResult {
@@ -4373,6 +4642,125 @@ func (x *RunCheckResponse) GetResults() []*CheckResult {
 		return x.Results
 	}
 	return nil
+}
+
+// PingCheckRequest is the request of PingCheck.
+type PingCheckRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The token in the check's Secret.
+	Token string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	// What the ping reports. Required.
+	Signal PingSignal `protobuf:"varint,2,opt,name=signal,proto3,enum=muster.v1.PingSignal" json:"signal,omitempty"`
+	// The job's exit status, from 0 to 255.
+	ExitCode int32 `protobuf:"varint,3,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
+	// The job's output. Viewers see the last 256 bytes.
+	Body []byte `protobuf:"bytes,4,opt,name=body,proto3" json:"body,omitempty"`
+	// How long ago the ping arrived, if it has waited for a leader.
+	Age           *durationpb.Duration `protobuf:"bytes,5,opt,name=age,proto3" json:"age,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PingCheckRequest) Reset() {
+	*x = PingCheckRequest{}
+	mi := &file_muster_v1_check_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PingCheckRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PingCheckRequest) ProtoMessage() {}
+
+func (x *PingCheckRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PingCheckRequest.ProtoReflect.Descriptor instead.
+func (*PingCheckRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *PingCheckRequest) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *PingCheckRequest) GetSignal() PingSignal {
+	if x != nil {
+		return x.Signal
+	}
+	return PingSignal_PING_SIGNAL_UNSPECIFIED
+}
+
+func (x *PingCheckRequest) GetExitCode() int32 {
+	if x != nil {
+		return x.ExitCode
+	}
+	return 0
+}
+
+func (x *PingCheckRequest) GetBody() []byte {
+	if x != nil {
+		return x.Body
+	}
+	return nil
+}
+
+func (x *PingCheckRequest) GetAge() *durationpb.Duration {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
+// PingCheckResponse is the response of PingCheck.
+type PingCheckResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PingCheckResponse) Reset() {
+	*x = PingCheckResponse{}
+	mi := &file_muster_v1_check_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PingCheckResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PingCheckResponse) ProtoMessage() {}
+
+func (x *PingCheckResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PingCheckResponse.ProtoReflect.Descriptor instead.
+func (*PingCheckResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
 }
 
 // GetCheckRequest is the request of GetCheck.
@@ -4388,7 +4776,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4788,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4801,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetCheckRequest) GetNamespace() string {
@@ -4441,7 +4829,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4453,7 +4841,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4466,7 +4854,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetCheckResponse) GetCheck() *Check {
@@ -4491,7 +4879,7 @@ type ListChecksRequest struct {
 
 func (x *ListChecksRequest) Reset() {
 	*x = ListChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4503,7 +4891,7 @@ func (x *ListChecksRequest) String() string {
 func (*ListChecksRequest) ProtoMessage() {}
 
 func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4516,7 +4904,7 @@ func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksRequest.ProtoReflect.Descriptor instead.
 func (*ListChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListChecksRequest) GetFilter() *CheckFilter {
@@ -4555,7 +4943,7 @@ type ListChecksResponse struct {
 
 func (x *ListChecksResponse) Reset() {
 	*x = ListChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4567,7 +4955,7 @@ func (x *ListChecksResponse) String() string {
 func (*ListChecksResponse) ProtoMessage() {}
 
 func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4580,7 +4968,7 @@ func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksResponse.ProtoReflect.Descriptor instead.
 func (*ListChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListChecksResponse) GetChecks() []*Check {
@@ -4617,7 +5005,7 @@ type WatchChecksRequest struct {
 
 func (x *WatchChecksRequest) Reset() {
 	*x = WatchChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4629,7 +5017,7 @@ func (x *WatchChecksRequest) String() string {
 func (*WatchChecksRequest) ProtoMessage() {}
 
 func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4642,7 +5030,7 @@ func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksRequest.ProtoReflect.Descriptor instead.
 func (*WatchChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WatchChecksRequest) GetFilter() *CheckFilter {
@@ -4674,7 +5062,7 @@ type WatchChecksResponse struct {
 
 func (x *WatchChecksResponse) Reset() {
 	*x = WatchChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4686,7 +5074,7 @@ func (x *WatchChecksResponse) String() string {
 func (*WatchChecksResponse) ProtoMessage() {}
 
 func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4699,7 +5087,7 @@ func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksResponse.ProtoReflect.Descriptor instead.
 func (*WatchChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *WatchChecksResponse) GetType() ChangeType {
@@ -4736,7 +5124,7 @@ type CreateCheckRequest struct {
 
 func (x *CreateCheckRequest) Reset() {
 	*x = CreateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4748,7 +5136,7 @@ func (x *CreateCheckRequest) String() string {
 func (*CreateCheckRequest) ProtoMessage() {}
 
 func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4761,7 +5149,7 @@ func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckRequest.ProtoReflect.Descriptor instead.
 func (*CreateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CreateCheckRequest) GetCheck() *Check {
@@ -4791,7 +5179,7 @@ type CreateCheckResponse struct {
 
 func (x *CreateCheckResponse) Reset() {
 	*x = CreateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4803,7 +5191,7 @@ func (x *CreateCheckResponse) String() string {
 func (*CreateCheckResponse) ProtoMessage() {}
 
 func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4816,7 +5204,7 @@ func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckResponse.ProtoReflect.Descriptor instead.
 func (*CreateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CreateCheckResponse) GetCheck() *Check {
@@ -4848,7 +5236,7 @@ type UpdateCheckRequest struct {
 
 func (x *UpdateCheckRequest) Reset() {
 	*x = UpdateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4860,7 +5248,7 @@ func (x *UpdateCheckRequest) String() string {
 func (*UpdateCheckRequest) ProtoMessage() {}
 
 func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4873,7 +5261,7 @@ func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckRequest.ProtoReflect.Descriptor instead.
 func (*UpdateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *UpdateCheckRequest) GetCheck() *Check {
@@ -4912,7 +5300,7 @@ type UpdateCheckResponse struct {
 
 func (x *UpdateCheckResponse) Reset() {
 	*x = UpdateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4924,7 +5312,7 @@ func (x *UpdateCheckResponse) String() string {
 func (*UpdateCheckResponse) ProtoMessage() {}
 
 func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4937,7 +5325,7 @@ func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckResponse.ProtoReflect.Descriptor instead.
 func (*UpdateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *UpdateCheckResponse) GetCheck() *Check {
@@ -4978,7 +5366,7 @@ type DeleteCheckRequest struct {
 
 func (x *DeleteCheckRequest) Reset() {
 	*x = DeleteCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4990,7 +5378,7 @@ func (x *DeleteCheckRequest) String() string {
 func (*DeleteCheckRequest) ProtoMessage() {}
 
 func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5003,7 +5391,7 @@ func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DeleteCheckRequest) GetNamespace() string {
@@ -5045,7 +5433,7 @@ type DeleteCheckResponse struct {
 
 func (x *DeleteCheckResponse) Reset() {
 	*x = DeleteCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5057,7 +5445,7 @@ func (x *DeleteCheckResponse) String() string {
 func (*DeleteCheckResponse) ProtoMessage() {}
 
 func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5070,7 +5458,7 @@ func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckResponse.ProtoReflect.Descriptor instead.
 func (*DeleteCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DeleteCheckResponse) GetCheck() *Check {
@@ -5098,7 +5486,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bno_alert\x18\x05 \x01(\bR\anoAlert\x12:\n" +
 	"\valert_after\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"alertAfter\x12\x1c\n" +
-	"\treceivers\x18\a \x03(\tR\treceivers\"\xc6\a\n" +
+	"\treceivers\x18\a \x03(\tR\treceivers\"\xf0\a\n" +
 	"\n" +
 	"CheckProbe\x121\n" +
 	"\x06period\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06period\x123\n" +
@@ -5121,9 +5509,16 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x14warn_failure_percent\x18\x10 \x01(\x05H\x01R\x12warnFailurePercent\x88\x01\x01\x127\n" +
 	"\taddresses\x18\x11 \x01(\x0e2\x19.muster.v1.CheckAddressesR\taddresses\x12 \n" +
 	"\vnameservers\x18\x12 \x03(\tR\vnameservers\x12,\n" +
-	"\x12ip_family_fallback\x18\x13 \x01(\bR\x10ipFamilyFallbackB\x1b\n" +
+	"\x12ip_family_fallback\x18\x13 \x01(\bR\x10ipFamilyFallback\x12(\n" +
+	"\x04push\x18\x14 \x01(\v2\x14.muster.v1.PushCheckR\x04pushB\x1b\n" +
 	"\x19_certificate_warning_daysB\x17\n" +
-	"\x15_warn_failure_percent\"\xf7\x01\n" +
+	"\x15_warn_failure_percent\"\x96\x01\n" +
+	"\tPushCheck\x12\x1a\n" +
+	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x1b\n" +
+	"\ttime_zone\x18\x02 \x01(\tR\btimeZone\x12/\n" +
+	"\x05grace\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12\x1f\n" +
+	"\vsecret_name\x18\x04 \x01(\tR\n" +
+	"secretName\"\xf7\x01\n" +
 	"\tCheckFrom\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\x05R\x05nodes\x12\x16\n" +
 	"\x06quorum\x18\x02 \x01(\x05R\x06quorum\x12K\n" +
@@ -5279,7 +5674,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x04vote\x18\x03 \x01(\x0e2\x0f.muster.v1.VoteR\x04vote\x120\n" +
 	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
 	"\x05cause\x18\x05 \x01(\v2\x17.muster.v1.CheckAttemptR\x05cause\x12\x18\n" +
-	"\amissing\x18\x06 \x01(\tR\amissing\"\x84\a\n" +
+	"\amissing\x18\x06 \x01(\tR\amissing\"\xc5\a\n" +
 	"\vCheckTarget\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x1b\n" +
@@ -5302,7 +5697,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\fpaused_until\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\vpausedUntil\x125\n" +
 	"\bdowntime\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\bdowntime\x12@\n" +
 	"\x0frecent_outcomes\x18\x14 \x03(\x0e2\x17.muster.v1.ProbeOutcomeR\x0erecentOutcomes\x12=\n" +
-	"\frecent_since\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\vrecentSinceB\t\n" +
+	"\frecent_since\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\vrecentSince\x12?\n" +
+	"\rping_deadline\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\fpingDeadlineB\t\n" +
 	"\a_uptime\"\xdf\x02\n" +
 	"\x0fCheckTransition\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x121\n" +
@@ -5318,7 +5714,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bCheckDay\x12\x10\n" +
 	"\x03day\x18\x01 \x01(\x05R\x03day\x12-\n" +
 	"\x04down\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04down\x12<\n" +
-	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xae\x04\n" +
+	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xe2\x04\n" +
 	"\fTargetRecord\x12\x1b\n" +
 	"\tcheck_uid\x18\x01 \x01(\tR\bcheckUid\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12;\n" +
@@ -5332,7 +5728,17 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x11transitions_since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x10transitionsSince\x12\x12\n" +
 	"\x04slot\x18\n" +
 	" \x01(\x05R\x04slot\x127\n" +
-	"\tslot_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\bslotTime\"\x86\x03\n" +
+	"\tslot_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\bslotTime\x122\n" +
+	"\tlast_ping\x18\f \x01(\v2\x15.muster.v1.PingRecordR\blastPing\"\x8f\x02\n" +
+	"\n" +
+	"PingRecord\x120\n" +
+	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x121\n" +
+	"\aattempt\x18\x02 \x01(\v2\x17.muster.v1.CheckAttemptR\aattempt\x129\n" +
+	"\n" +
+	"start_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x16\n" +
+	"\x06missed\x18\x04 \x01(\bR\x06missed\x125\n" +
+	"\bgap_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\agapTime\x12\x12\n" +
+	"\x04gaps\x18\x06 \x01(\x05R\x04gaps\"\x86\x03\n" +
 	"\x06Outage\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x16\n" +
@@ -5426,7 +5832,14 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x0fRunCheckRequest\x12&\n" +
 	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check\"D\n" +
 	"\x10RunCheckResponse\x120\n" +
-	"\aresults\x18\x01 \x03(\v2\x16.muster.v1.CheckResultR\aresults\"C\n" +
+	"\aresults\x18\x01 \x03(\v2\x16.muster.v1.CheckResultR\aresults\"\xb5\x01\n" +
+	"\x10PingCheckRequest\x12\x14\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\x12-\n" +
+	"\x06signal\x18\x02 \x01(\x0e2\x15.muster.v1.PingSignalR\x06signal\x12\x1b\n" +
+	"\texit_code\x18\x03 \x01(\x05R\bexitCode\x12\x12\n" +
+	"\x04body\x18\x04 \x01(\fR\x04body\x12+\n" +
+	"\x03age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03age\"\x13\n" +
+	"\x11PingCheckResponse\"C\n" +
 	"\x0fGetCheckRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\":\n" +
@@ -5491,7 +5904,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x10CHECK_VERDICT_UP\x10\x01\x1a\x06\x82\xb5\x18\x02Up\x12&\n" +
 	"\x15CHECK_VERDICT_WARNING\x10\x02\x1a\v\x82\xb5\x18\aWarning\x12 \n" +
 	"\x12CHECK_VERDICT_DOWN\x10\x03\x1a\b\x82\xb5\x18\x04Down\x12&\n" +
-	"\x15CHECK_VERDICT_UNKNOWN\x10\x04\x1a\v\x82\xb5\x18\aUnknown*\xa2\x06\n" +
+	"\x15CHECK_VERDICT_UNKNOWN\x10\x04\x1a\v\x82\xb5\x18\aUnknown*\x88\a\n" +
 	"\vCheckReason\x12\x1c\n" +
 	"\x18CHECK_REASON_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x10CHECK_REASON_DNS\x10\x01\x1a\a\x82\xb5\x18\x03DNS\x12%\n" +
@@ -5516,13 +5929,25 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x82\xb5\x18\x06Denied\x12%\n" +
 	"\x14CHECK_REASON_ERRORED\x10\x11\x1a\v\x82\xb5\x18\aErrored\x12!\n" +
 	"\x12CHECK_REASON_FLAKY\x10\x12\x1a\t\x82\xb5\x18\x05Flaky\x12%\n" +
-	"\x14CHECK_REASON_ADDRESS\x10\x13\x1a\v\x82\xb5\x18\aAddress*\x86\x01\n" +
+	"\x14CHECK_REASON_ADDRESS\x10\x13\x1a\v\x82\xb5\x18\aAddress\x12\x1f\n" +
+	"\x11CHECK_REASON_LATE\x10\x14\x1a\b\x82\xb5\x18\x04Late\x12$\n" +
+	"\x14CHECK_REASON_NO_PING\x10\x15\x1a\n" +
+	"\x82\xb5\x18\x06NoPing\x12\x1d\n" +
+	"\x10CHECK_REASON_GAP\x10\x16\x1a\a\x82\xb5\x18\x03Gap*\x86\x01\n" +
 	"\x04Vote\x12\x14\n" +
 	"\x10VOTE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\fVOTE_MISSING\x10\x01\x1a\v\x82\xb5\x18\aMissing\x12\x17\n" +
 	"\tVOTE_PASS\x10\x02\x1a\b\x82\xb5\x18\x04Pass\x12\x17\n" +
 	"\tVOTE_WARN\x10\x03\x1a\b\x82\xb5\x18\x04Warn\x12\x17\n" +
-	"\tVOTE_FAIL\x10\x04\x1a\b\x82\xb5\x18\x04Fail2\x9a\t\n" +
+	"\tVOTE_FAIL\x10\x04\x1a\b\x82\xb5\x18\x04Fail*\x99\x01\n" +
+	"\n" +
+	"PingSignal\x12\x1b\n" +
+	"\x17PING_SIGNAL_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13PING_SIGNAL_SUCCESS\x10\x01\x12\x14\n" +
+	"\x10PING_SIGNAL_FAIL\x10\x02\x12\x15\n" +
+	"\x11PING_SIGNAL_START\x10\x03\x12\x13\n" +
+	"\x0fPING_SIGNAL_LOG\x10\x04\x12\x13\n" +
+	"\x0fPING_SIGNAL_GAP\x10\x052\xe2\t\n" +
 	"\fCheckService\x12C\n" +
 	"\bGetCheck\x12\x1a.muster.v1.GetCheckRequest\x1a\x1b.muster.v1.GetCheckResponse\x12I\n" +
 	"\n" +
@@ -5538,7 +5963,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\vListOutages\x12\x1d.muster.v1.ListOutagesRequest\x1a\x1e.muster.v1.ListOutagesResponse\x12[\n" +
 	"\x10ListCheckResults\x12\".muster.v1.ListCheckResultsRequest\x1a#.muster.v1.ListCheckResultsResponse\x12`\n" +
 	"\x11WatchCheckResults\x12#.muster.v1.WatchCheckResultsRequest\x1a$.muster.v1.WatchCheckResultsResponse0\x01\x12C\n" +
-	"\bRunCheck\x12\x1a.muster.v1.RunCheckRequest\x1a\x1b.muster.v1.RunCheckResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
+	"\bRunCheck\x12\x1a.muster.v1.RunCheckRequest\x1a\x1b.muster.v1.RunCheckResponse\x12F\n" +
+	"\tPingCheck\x12\x1b.muster.v1.PingCheckRequest\x1a\x1c.muster.v1.PingCheckResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
 	file_muster_v1_check_proto_rawDescOnce sync.Once
@@ -5552,8 +5978,8 @@ func file_muster_v1_check_proto_rawDescGZIP() []byte {
 	return file_muster_v1_check_proto_rawDescData
 }
 
-var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_muster_v1_check_proto_goTypes = []any{
 	(CheckAddresses)(0),               // 0: muster.v1.CheckAddresses
 	(CheckHandler)(0),                 // 1: muster.v1.CheckHandler
@@ -5561,221 +5987,238 @@ var file_muster_v1_check_proto_goTypes = []any{
 	(CheckVerdict)(0),                 // 3: muster.v1.CheckVerdict
 	(CheckReason)(0),                  // 4: muster.v1.CheckReason
 	(Vote)(0),                         // 5: muster.v1.Vote
-	(*Check)(nil),                     // 6: muster.v1.Check
-	(*CheckSpec)(nil),                 // 7: muster.v1.CheckSpec
-	(*CheckProbe)(nil),                // 8: muster.v1.CheckProbe
-	(*CheckFrom)(nil),                 // 9: muster.v1.CheckFrom
-	(*CheckTls)(nil),                  // 10: muster.v1.CheckTls
-	(*HttpCheck)(nil),                 // 11: muster.v1.HttpCheck
-	(*HeaderMatch)(nil),               // 12: muster.v1.HeaderMatch
-	(*CheckHeader)(nil),               // 13: muster.v1.CheckHeader
-	(*SecretKeyRef)(nil),              // 14: muster.v1.SecretKeyRef
-	(*JsonAssertion)(nil),             // 15: muster.v1.JsonAssertion
-	(*TcpCheck)(nil),                  // 16: muster.v1.TcpCheck
-	(*QueryResponse)(nil),             // 17: muster.v1.QueryResponse
-	(*DnsCheck)(nil),                  // 18: muster.v1.DnsCheck
-	(*IcmpCheck)(nil),                 // 19: muster.v1.IcmpCheck
-	(*GrpcCheck)(nil),                 // 20: muster.v1.GrpcCheck
-	(*WebSocketCheck)(nil),            // 21: muster.v1.WebSocketCheck
-	(*WebSocketStep)(nil),             // 22: muster.v1.WebSocketStep
-	(*CheckStatus)(nil),               // 23: muster.v1.CheckStatus
-	(*CheckAttempt)(nil),              // 24: muster.v1.CheckAttempt
-	(*CheckPhases)(nil),               // 25: muster.v1.CheckPhases
-	(*NodeVote)(nil),                  // 26: muster.v1.NodeVote
-	(*CheckTarget)(nil),               // 27: muster.v1.CheckTarget
-	(*CheckTransition)(nil),           // 28: muster.v1.CheckTransition
-	(*CheckDay)(nil),                  // 29: muster.v1.CheckDay
-	(*TargetRecord)(nil),              // 30: muster.v1.TargetRecord
-	(*Outage)(nil),                    // 31: muster.v1.Outage
-	(*CheckPoint)(nil),                // 32: muster.v1.CheckPoint
-	(*CheckResult)(nil),               // 33: muster.v1.CheckResult
-	(*CheckFilter)(nil),               // 34: muster.v1.CheckFilter
-	(*CheckTargetFilter)(nil),         // 35: muster.v1.CheckTargetFilter
-	(*ListCheckTargetsRequest)(nil),   // 36: muster.v1.ListCheckTargetsRequest
-	(*ListCheckTargetsResponse)(nil),  // 37: muster.v1.ListCheckTargetsResponse
-	(*WatchCheckTargetsRequest)(nil),  // 38: muster.v1.WatchCheckTargetsRequest
-	(*WatchCheckTargetsResponse)(nil), // 39: muster.v1.WatchCheckTargetsResponse
-	(*GetCheckHistoryRequest)(nil),    // 40: muster.v1.GetCheckHistoryRequest
-	(*GetCheckHistoryResponse)(nil),   // 41: muster.v1.GetCheckHistoryResponse
-	(*GetCheckSeriesRequest)(nil),     // 42: muster.v1.GetCheckSeriesRequest
-	(*GetCheckSeriesResponse)(nil),    // 43: muster.v1.GetCheckSeriesResponse
-	(*ListOutagesRequest)(nil),        // 44: muster.v1.ListOutagesRequest
-	(*ListOutagesResponse)(nil),       // 45: muster.v1.ListOutagesResponse
-	(*ListCheckResultsRequest)(nil),   // 46: muster.v1.ListCheckResultsRequest
-	(*ListCheckResultsResponse)(nil),  // 47: muster.v1.ListCheckResultsResponse
-	(*WatchCheckResultsRequest)(nil),  // 48: muster.v1.WatchCheckResultsRequest
-	(*WatchCheckResultsResponse)(nil), // 49: muster.v1.WatchCheckResultsResponse
-	(*RunCheckRequest)(nil),           // 50: muster.v1.RunCheckRequest
-	(*RunCheckResponse)(nil),          // 51: muster.v1.RunCheckResponse
-	(*GetCheckRequest)(nil),           // 52: muster.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),          // 53: muster.v1.GetCheckResponse
-	(*ListChecksRequest)(nil),         // 54: muster.v1.ListChecksRequest
-	(*ListChecksResponse)(nil),        // 55: muster.v1.ListChecksResponse
-	(*WatchChecksRequest)(nil),        // 56: muster.v1.WatchChecksRequest
-	(*WatchChecksResponse)(nil),       // 57: muster.v1.WatchChecksResponse
-	(*CreateCheckRequest)(nil),        // 58: muster.v1.CreateCheckRequest
-	(*CreateCheckResponse)(nil),       // 59: muster.v1.CreateCheckResponse
-	(*UpdateCheckRequest)(nil),        // 60: muster.v1.UpdateCheckRequest
-	(*UpdateCheckResponse)(nil),       // 61: muster.v1.UpdateCheckResponse
-	(*DeleteCheckRequest)(nil),        // 62: muster.v1.DeleteCheckRequest
-	(*DeleteCheckResponse)(nil),       // 63: muster.v1.DeleteCheckResponse
-	nil,                               // 64: muster.v1.CheckFrom.NodeSelectorEntry
-	(*ObjectMeta)(nil),                // 65: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),       // 66: google.protobuf.Duration
-	(*ExecAction)(nil),                // 67: muster.v1.ExecAction
-	(*timestamppb.Timestamp)(nil),     // 68: google.protobuf.Timestamp
-	(ProbeOutcome)(0),                 // 69: muster.v1.ProbeOutcome
-	(ChangeType)(0),                   // 70: muster.v1.ChangeType
-	(WriteResult)(0),                  // 71: muster.v1.WriteResult
+	(PingSignal)(0),                   // 6: muster.v1.PingSignal
+	(*Check)(nil),                     // 7: muster.v1.Check
+	(*CheckSpec)(nil),                 // 8: muster.v1.CheckSpec
+	(*CheckProbe)(nil),                // 9: muster.v1.CheckProbe
+	(*PushCheck)(nil),                 // 10: muster.v1.PushCheck
+	(*CheckFrom)(nil),                 // 11: muster.v1.CheckFrom
+	(*CheckTls)(nil),                  // 12: muster.v1.CheckTls
+	(*HttpCheck)(nil),                 // 13: muster.v1.HttpCheck
+	(*HeaderMatch)(nil),               // 14: muster.v1.HeaderMatch
+	(*CheckHeader)(nil),               // 15: muster.v1.CheckHeader
+	(*SecretKeyRef)(nil),              // 16: muster.v1.SecretKeyRef
+	(*JsonAssertion)(nil),             // 17: muster.v1.JsonAssertion
+	(*TcpCheck)(nil),                  // 18: muster.v1.TcpCheck
+	(*QueryResponse)(nil),             // 19: muster.v1.QueryResponse
+	(*DnsCheck)(nil),                  // 20: muster.v1.DnsCheck
+	(*IcmpCheck)(nil),                 // 21: muster.v1.IcmpCheck
+	(*GrpcCheck)(nil),                 // 22: muster.v1.GrpcCheck
+	(*WebSocketCheck)(nil),            // 23: muster.v1.WebSocketCheck
+	(*WebSocketStep)(nil),             // 24: muster.v1.WebSocketStep
+	(*CheckStatus)(nil),               // 25: muster.v1.CheckStatus
+	(*CheckAttempt)(nil),              // 26: muster.v1.CheckAttempt
+	(*CheckPhases)(nil),               // 27: muster.v1.CheckPhases
+	(*NodeVote)(nil),                  // 28: muster.v1.NodeVote
+	(*CheckTarget)(nil),               // 29: muster.v1.CheckTarget
+	(*CheckTransition)(nil),           // 30: muster.v1.CheckTransition
+	(*CheckDay)(nil),                  // 31: muster.v1.CheckDay
+	(*TargetRecord)(nil),              // 32: muster.v1.TargetRecord
+	(*PingRecord)(nil),                // 33: muster.v1.PingRecord
+	(*Outage)(nil),                    // 34: muster.v1.Outage
+	(*CheckPoint)(nil),                // 35: muster.v1.CheckPoint
+	(*CheckResult)(nil),               // 36: muster.v1.CheckResult
+	(*CheckFilter)(nil),               // 37: muster.v1.CheckFilter
+	(*CheckTargetFilter)(nil),         // 38: muster.v1.CheckTargetFilter
+	(*ListCheckTargetsRequest)(nil),   // 39: muster.v1.ListCheckTargetsRequest
+	(*ListCheckTargetsResponse)(nil),  // 40: muster.v1.ListCheckTargetsResponse
+	(*WatchCheckTargetsRequest)(nil),  // 41: muster.v1.WatchCheckTargetsRequest
+	(*WatchCheckTargetsResponse)(nil), // 42: muster.v1.WatchCheckTargetsResponse
+	(*GetCheckHistoryRequest)(nil),    // 43: muster.v1.GetCheckHistoryRequest
+	(*GetCheckHistoryResponse)(nil),   // 44: muster.v1.GetCheckHistoryResponse
+	(*GetCheckSeriesRequest)(nil),     // 45: muster.v1.GetCheckSeriesRequest
+	(*GetCheckSeriesResponse)(nil),    // 46: muster.v1.GetCheckSeriesResponse
+	(*ListOutagesRequest)(nil),        // 47: muster.v1.ListOutagesRequest
+	(*ListOutagesResponse)(nil),       // 48: muster.v1.ListOutagesResponse
+	(*ListCheckResultsRequest)(nil),   // 49: muster.v1.ListCheckResultsRequest
+	(*ListCheckResultsResponse)(nil),  // 50: muster.v1.ListCheckResultsResponse
+	(*WatchCheckResultsRequest)(nil),  // 51: muster.v1.WatchCheckResultsRequest
+	(*WatchCheckResultsResponse)(nil), // 52: muster.v1.WatchCheckResultsResponse
+	(*RunCheckRequest)(nil),           // 53: muster.v1.RunCheckRequest
+	(*RunCheckResponse)(nil),          // 54: muster.v1.RunCheckResponse
+	(*PingCheckRequest)(nil),          // 55: muster.v1.PingCheckRequest
+	(*PingCheckResponse)(nil),         // 56: muster.v1.PingCheckResponse
+	(*GetCheckRequest)(nil),           // 57: muster.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),          // 58: muster.v1.GetCheckResponse
+	(*ListChecksRequest)(nil),         // 59: muster.v1.ListChecksRequest
+	(*ListChecksResponse)(nil),        // 60: muster.v1.ListChecksResponse
+	(*WatchChecksRequest)(nil),        // 61: muster.v1.WatchChecksRequest
+	(*WatchChecksResponse)(nil),       // 62: muster.v1.WatchChecksResponse
+	(*CreateCheckRequest)(nil),        // 63: muster.v1.CreateCheckRequest
+	(*CreateCheckResponse)(nil),       // 64: muster.v1.CreateCheckResponse
+	(*UpdateCheckRequest)(nil),        // 65: muster.v1.UpdateCheckRequest
+	(*UpdateCheckResponse)(nil),       // 66: muster.v1.UpdateCheckResponse
+	(*DeleteCheckRequest)(nil),        // 67: muster.v1.DeleteCheckRequest
+	(*DeleteCheckResponse)(nil),       // 68: muster.v1.DeleteCheckResponse
+	nil,                               // 69: muster.v1.CheckFrom.NodeSelectorEntry
+	(*ObjectMeta)(nil),                // 70: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),       // 71: google.protobuf.Duration
+	(*ExecAction)(nil),                // 72: muster.v1.ExecAction
+	(*timestamppb.Timestamp)(nil),     // 73: google.protobuf.Timestamp
+	(ProbeOutcome)(0),                 // 74: muster.v1.ProbeOutcome
+	(ChangeType)(0),                   // 75: muster.v1.ChangeType
+	(WriteResult)(0),                  // 76: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
-	65,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
-	7,   // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
-	23,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
-	8,   // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
-	9,   // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
-	66,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
-	66,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
-	66,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
-	66,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
+	70,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
+	8,   // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
+	25,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
+	9,   // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
+	11,  // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
+	71,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
+	71,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
+	71,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
+	71,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
 	2,   // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
-	10,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
-	11,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
-	16,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
-	18,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
-	20,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
-	67,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
-	21,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
-	19,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
+	12,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
+	13,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
+	18,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
+	20,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
+	22,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
+	72,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
+	23,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
+	21,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
 	0,   // 18: muster.v1.CheckProbe.addresses:type_name -> muster.v1.CheckAddresses
-	64,  // 19: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
-	13,  // 20: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
-	15,  // 21: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
-	12,  // 22: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
-	12,  // 23: muster.v1.HttpCheck.fail_if_header_not_matches:type_name -> muster.v1.HeaderMatch
-	14,  // 24: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
-	17,  // 25: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
-	13,  // 26: muster.v1.WebSocketCheck.headers:type_name -> muster.v1.CheckHeader
-	22,  // 27: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
-	3,   // 28: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 29: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	68,  // 30: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	66,  // 31: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	68,  // 32: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	68,  // 33: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
-	66,  // 34: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
-	68,  // 35: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	66,  // 36: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	69,  // 37: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	4,   // 38: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	68,  // 39: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
-	25,  // 40: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
-	66,  // 41: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	66,  // 42: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	66,  // 43: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	66,  // 44: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	66,  // 45: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
-	5,   // 46: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	68,  // 47: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
-	24,  // 48: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
-	3,   // 49: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 50: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	68,  // 51: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
-	26,  // 52: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
-	24,  // 53: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	30,  // 54: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	68,  // 55: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	68,  // 56: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
-	66,  // 57: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
-	69,  // 58: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
-	68,  // 59: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
-	68,  // 60: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	3,   // 61: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 62: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	26,  // 63: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	68,  // 64: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	66,  // 65: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	66,  // 66: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	68,  // 67: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	28,  // 68: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	29,  // 69: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	68,  // 70: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	31,  // 71: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	68,  // 72: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	68,  // 73: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	68,  // 74: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	68,  // 75: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	68,  // 76: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	66,  // 77: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	4,   // 78: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	68,  // 79: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	66,  // 80: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	66,  // 81: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	66,  // 82: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	24,  // 83: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	66,  // 84: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	3,   // 85: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	66,  // 86: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	35,  // 87: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	27,  // 88: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	35,  // 89: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	70,  // 90: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	27,  // 91: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	30,  // 92: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	66,  // 93: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	66,  // 94: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	32,  // 95: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	35,  // 96: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	31,  // 97: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	33,  // 98: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	33,  // 99: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	6,   // 100: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	33,  // 101: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	6,   // 102: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	34,  // 103: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	6,   // 104: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	34,  // 105: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	70,  // 106: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	6,   // 107: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	6,   // 108: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	6,   // 109: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	6,   // 110: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	6,   // 111: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	71,  // 112: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	6,   // 113: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	52,  // 114: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	54,  // 115: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	56,  // 116: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	58,  // 117: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	60,  // 118: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	62,  // 119: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	36,  // 120: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	38,  // 121: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	40,  // 122: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	42,  // 123: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	44,  // 124: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	46,  // 125: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	48,  // 126: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	50,  // 127: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	53,  // 128: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	55,  // 129: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	57,  // 130: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	59,  // 131: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	61,  // 132: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	63,  // 133: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	37,  // 134: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	39,  // 135: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	41,  // 136: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	43,  // 137: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	45,  // 138: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	47,  // 139: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	49,  // 140: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	51,  // 141: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	128, // [128:142] is the sub-list for method output_type
-	114, // [114:128] is the sub-list for method input_type
-	114, // [114:114] is the sub-list for extension type_name
-	114, // [114:114] is the sub-list for extension extendee
-	0,   // [0:114] is the sub-list for field type_name
+	10,  // 19: muster.v1.CheckProbe.push:type_name -> muster.v1.PushCheck
+	71,  // 20: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
+	69,  // 21: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	15,  // 22: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
+	17,  // 23: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
+	14,  // 24: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
+	14,  // 25: muster.v1.HttpCheck.fail_if_header_not_matches:type_name -> muster.v1.HeaderMatch
+	16,  // 26: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
+	19,  // 27: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
+	15,  // 28: muster.v1.WebSocketCheck.headers:type_name -> muster.v1.CheckHeader
+	24,  // 29: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
+	3,   // 30: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 31: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
+	73,  // 32: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	71,  // 33: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	73,  // 34: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	73,  // 35: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
+	71,  // 36: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
+	73,  // 37: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	71,  // 38: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	74,  // 39: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	4,   // 40: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
+	73,  // 41: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	27,  // 42: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
+	71,  // 43: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	71,  // 44: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	71,  // 45: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	71,  // 46: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	71,  // 47: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	5,   // 48: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
+	73,  // 49: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	26,  // 50: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
+	3,   // 51: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 52: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
+	73,  // 53: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	28,  // 54: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
+	26,  // 55: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
+	32,  // 56: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	73,  // 57: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	73,  // 58: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
+	71,  // 59: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	74,  // 60: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	73,  // 61: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	73,  // 62: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
+	73,  // 63: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	3,   // 64: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 65: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	28,  // 66: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	73,  // 67: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	71,  // 68: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	71,  // 69: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	73,  // 70: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	30,  // 71: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	31,  // 72: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	73,  // 73: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	34,  // 74: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	73,  // 75: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	73,  // 76: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	73,  // 77: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	33,  // 78: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
+	73,  // 79: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	26,  // 80: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
+	73,  // 81: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	73,  // 82: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	73,  // 83: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	73,  // 84: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	71,  // 85: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	4,   // 86: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	73,  // 87: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	71,  // 88: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	71,  // 89: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	71,  // 90: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	26,  // 91: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	71,  // 92: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	3,   // 93: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	71,  // 94: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	38,  // 95: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	29,  // 96: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	38,  // 97: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	75,  // 98: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	29,  // 99: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	32,  // 100: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	71,  // 101: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	71,  // 102: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	35,  // 103: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	38,  // 104: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	34,  // 105: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	36,  // 106: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	36,  // 107: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	7,   // 108: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	36,  // 109: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	6,   // 110: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	71,  // 111: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	7,   // 112: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	37,  // 113: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	7,   // 114: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	37,  // 115: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	75,  // 116: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	7,   // 117: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	7,   // 118: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	7,   // 119: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	7,   // 120: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	7,   // 121: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	76,  // 122: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	7,   // 123: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	57,  // 124: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	59,  // 125: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	61,  // 126: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	63,  // 127: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	65,  // 128: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	67,  // 129: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	39,  // 130: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	41,  // 131: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	43,  // 132: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	45,  // 133: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	47,  // 134: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	49,  // 135: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	51,  // 136: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	53,  // 137: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	55,  // 138: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	58,  // 139: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	60,  // 140: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	62,  // 141: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	64,  // 142: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	66,  // 143: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	68,  // 144: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	40,  // 145: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	42,  // 146: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	44,  // 147: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	46,  // 148: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	48,  // 149: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	50,  // 150: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	52,  // 151: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	54,  // 152: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	56,  // 153: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	139, // [139:154] is the sub-list for method output_type
+	124, // [124:139] is the sub-list for method input_type
+	124, // [124:124] is the sub-list for extension type_name
+	124, // [124:124] is the sub-list for extension extendee
+	0,   // [0:124] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
@@ -5786,17 +6229,17 @@ func file_muster_v1_check_proto_init() {
 	file_muster_v1_meta_proto_init()
 	file_muster_v1_probe_proto_init()
 	file_muster_v1_check_proto_msgTypes[2].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[4].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[9].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[17].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[21].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[5].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[10].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[18].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_check_proto_rawDesc), len(file_muster_v1_check_proto_rawDesc)),
-			NumEnums:      6,
-			NumMessages:   59,
+			NumEnums:      7,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

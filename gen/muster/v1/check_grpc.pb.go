@@ -35,6 +35,7 @@ const (
 	CheckService_ListCheckResults_FullMethodName  = "/muster.v1.CheckService/ListCheckResults"
 	CheckService_WatchCheckResults_FullMethodName = "/muster.v1.CheckService/WatchCheckResults"
 	CheckService_RunCheck_FullMethodName          = "/muster.v1.CheckService/RunCheck"
+	CheckService_PingCheck_FullMethodName         = "/muster.v1.CheckService/PingCheck"
 )
 
 // CheckServiceClient is the client API for CheckService service.
@@ -73,6 +74,9 @@ type CheckServiceClient interface {
 	WatchCheckResults(ctx context.Context, in *WatchCheckResultsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchCheckResultsResponse], error)
 	// Makes one attempt at each target from each node that would probe it, and stores nothing. It needs the role editor.
 	RunCheck(ctx context.Context, in *RunCheckRequest, opts ...grpc.CallOption) (*RunCheckResponse, error)
+	// Passes on a ping of a push check, and responds after its write. It fails with NotFound (NOT_FOUND) for an unknown token.
+	// A repeated call does no harm. It needs the certificate of a coordinator, or the role editor.
+	PingCheck(ctx context.Context, in *PingCheckRequest, opts ...grpc.CallOption) (*PingCheckResponse, error)
 }
 
 type checkServiceClient struct {
@@ -250,6 +254,16 @@ func (c *checkServiceClient) RunCheck(ctx context.Context, in *RunCheckRequest, 
 	return out, nil
 }
 
+func (c *checkServiceClient) PingCheck(ctx context.Context, in *PingCheckRequest, opts ...grpc.CallOption) (*PingCheckResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PingCheckResponse)
+	err := c.cc.Invoke(ctx, CheckService_PingCheck_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // CheckServiceServer is the server API for CheckService service.
 // All implementations must embed UnimplementedCheckServiceServer
 // for forward compatibility.
@@ -286,6 +300,9 @@ type CheckServiceServer interface {
 	WatchCheckResults(*WatchCheckResultsRequest, grpc.ServerStreamingServer[WatchCheckResultsResponse]) error
 	// Makes one attempt at each target from each node that would probe it, and stores nothing. It needs the role editor.
 	RunCheck(context.Context, *RunCheckRequest) (*RunCheckResponse, error)
+	// Passes on a ping of a push check, and responds after its write. It fails with NotFound (NOT_FOUND) for an unknown token.
+	// A repeated call does no harm. It needs the certificate of a coordinator, or the role editor.
+	PingCheck(context.Context, *PingCheckRequest) (*PingCheckResponse, error)
 	mustEmbedUnimplementedCheckServiceServer()
 }
 
@@ -337,6 +354,9 @@ func (UnimplementedCheckServiceServer) WatchCheckResults(*WatchCheckResultsReque
 }
 func (UnimplementedCheckServiceServer) RunCheck(context.Context, *RunCheckRequest) (*RunCheckResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RunCheck not implemented")
+}
+func (UnimplementedCheckServiceServer) PingCheck(context.Context, *PingCheckRequest) (*PingCheckResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PingCheck not implemented")
 }
 func (UnimplementedCheckServiceServer) mustEmbedUnimplementedCheckServiceServer() {}
 func (UnimplementedCheckServiceServer) testEmbeddedByValue()                      {}
@@ -590,6 +610,24 @@ func _CheckService_RunCheck_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _CheckService_PingCheck_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PingCheckRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CheckServiceServer).PingCheck(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CheckService_PingCheck_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CheckServiceServer).PingCheck(ctx, req.(*PingCheckRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // CheckService_ServiceDesc is the grpc.ServiceDesc for CheckService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -640,6 +678,10 @@ var CheckService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RunCheck",
 			Handler:    _CheckService_RunCheck_Handler,
+		},
+		{
+			MethodName: "PingCheck",
+			Handler:    _CheckService_PingCheck_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

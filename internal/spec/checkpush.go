@@ -1,0 +1,159 @@
+package spec
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"maps"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/robfig/cron/v3"
+)
+
+// HandlerPush is for jobs that report to a coordinator. No node has it. docs/push.md has the rules for users.
+const HandlerPush CheckHandler = "push"
+
+const (
+	// MaxPushChecks limits the push checks of a cluster, because each may write once a minute.
+	MaxPushChecks = 5000
+	// MaxPushPeriod limits the period of a push check.
+	MaxPushPeriod = 366 * Day
+	// SecretKeyToken is the key of the Secret in PushCheck.SecretName.
+	SecretKeyToken = "token"
+)
+
+var pushProtocol = protocol{
+	handler:       HandlerPush,
+	schemes:       []scheme{{name: "push"}},
+	needsSettings: true,
+	hasSettings:   func(p *CheckProbe) bool { return p.Push != nil },
+	validate:      checkChecker.push,
+	secretKeys:    func(p *CheckProbe) []SecretKeyRef { return []SecretKeyRef{{p.Push.SecretName, SecretKeyToken}} },
+}
+
+// PushCheck says when a job must send a ping. The API's message of the same name has the defaults and bounds.
+type PushCheck struct {
+	// Schedule is a line of a crontab. If it is empty, a ping is due CheckProbe.Period after the last one.
+	Schedule, TimeZone string
+	// Grace is how long after the due time a ping may arrive. It is nil only before defaulting.
+	Grace      *time.Duration
+	SecretName string
+}
+
+// PingRecord is what a push check knows about its job. The API's message of the same name explains the fields.
+type PingRecord struct {
+	Since     time.Time
+	Attempt   *CheckAttempt
+	StartTime time.Time
+	Missed    bool
+	GapTime   time.Time
+	Gaps      int32
+}
+
+var pushToken = regexp.MustCompile(`^[\w-]{22,64}$`)
+
+// HashToken returns the key by which the token of a push check is looked up, or "" if the token is not valid.
+func HashToken(token string) string {
+	if !pushToken.MatchString(token) {
+		return ""
+	}
+	sum := sha256.Sum256([]byte(token))
+	return string(sum[:])
+}
+
+// WhyNoToken returns the explanation for a check whose Secret is missing, or has no valid token.
+func (p *PushCheck) WhyNoToken() string {
+	return "the Secret " + p.SecretName + ` needs the key "token", with 22 to 64 characters of A-Za-z0-9_- and no newline`
+}
+
+func defaultPush(p *CheckProbe) {
+	push := *p.Push // a copy of the check may share it
+	push.TimeZone = cmp.Or(push.TimeZone, "UTC")
+	push.Grace = cmp.Or(push.Grace, new(time.Hour))
+	p.Push = &push
+	if push.Schedule == "" {
+		p.Period = cmp.Or(p.Period, Day)
+	}
+}
+
+// withoutNodes validates the fields of a push check that are outside of spec.push.
+func (c checkChecker) withoutNodes(s *CheckSpec) {
+	c.atMost("spec.targets", len(s.Targets), 1)
+	p := &s.Probe
+	unused := map[string]any{
+		"from": s.From, "timeoutSeconds": p.Timeout, "failureThreshold": p.FailureThreshold, "successThreshold": p.SuccessThreshold,
+		"warnAfter": p.WarnAfter, "certificateWarningDays": p.CertificateWarningDays, "warnFailurePercent": p.WarnFailurePercent,
+		"ipFamily": p.IPFamily, "ipFamilyFallback": p.IPFamilyFallback, "addresses": p.Addresses, "dnsConfig.nameservers": p.Nameservers,
+	}
+	for _, field := range slices.Sorted(maps.Keys(unused)) {
+		if !reflect.ValueOf(unused[field]).IsZero() {
+			c.add("spec."+field, Forbidden, nil, "no node probes a push:// target")
+		}
+	}
+}
+
+func (c checkChecker) push(at string, p *CheckProbe) {
+	push := p.Push
+	c.requiredSyntax(at+".secretName", push.SecretName, checkSubdomain)
+	c.wholeSeconds(at+".graceSeconds", *push.Grace, time.Second, 7*Day)
+	validZone := validateTimeZone(c.checker, at+".timeZone", push.TimeZone)
+	if push.Schedule == "" {
+		c.wholeSeconds("spec.periodSeconds", p.Period, time.Second, MaxPushPeriod)
+		return
+	}
+	if p.Period != 0 {
+		c.add("spec.periodSeconds", Forbidden, nil, "a push check has either a period or a schedule")
+	}
+	recent := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC) // it has today's changes of the clocks
+	switch _, err := push.parse(); {
+	case err != nil:
+		c.add(at+".schedule", Invalid, push.Schedule, err.Error())
+	case validZone && !p.Timetable()(recent).Before(recent.Add(searchLimit)):
+		c.add(at+".schedule", Invalid, push.Schedule, "this time does not occur in five years, so no ping would be due")
+	}
+}
+
+// parse reads the schedule as Debian's cron does. There a day must match both day fields if one of them begins with a star, and
+// otherwise either. The library looks for a star in the whole field, and does not count "*/2".
+func (p *PushCheck) parse() (cron.Schedule, error) {
+	parsed, err := (&CronJobSpec{Schedule: p.Schedule}).parse()
+	schedule, isCron := parsed.(*cron.SpecSchedule)
+	if err != nil || !isCron || strings.Contains(p.Schedule, "?") {
+		return nil, cmp.Or(err, errors.New("cron knows neither @every nor ?: use a period, or *"))
+	}
+	if fields := strings.Fields(p.Schedule); len(fields) == 5 {
+		const star = 1 << 63 // the library's mark
+		schedule.Dom &^= star
+		schedule.Dow &^= star
+		if fields[2][0] == '*' || fields[4][0] == '*' {
+			schedule.Dom |= star
+		}
+	}
+	return schedule, nil
+}
+
+// searchLimit is how far the library looks for the next time of a schedule.
+const searchLimit = 5 * 366 * Day
+
+// Timetable returns a function that finds when the next ping of a valid push check is due, after a ping at t. That is at most five
+// years later. A local time that occurs twice is due the first time, and one that the clocks skip is not due.
+func (p *CheckProbe) Timetable() func(t time.Time) time.Time {
+	schedule, err := p.Push.parse()
+	zone, zoneErr := time.LoadLocation(p.Push.TimeZone)
+	if err != nil || zoneErr != nil { // the schedule is empty, or this machine lacks the zone
+		return func(t time.Time) time.Time { return t.Add(cmp.Or(p.Period, searchLimit)) }
+	}
+	return func(t time.Time) time.Time {
+		limit := t.Add(searchLimit)
+		for clock := schedule.Next(readClock(t, zone)); !clock.IsZero() && clock.Before(limit); clock = schedule.Next(clock) {
+			if at := firstReach(clock, zone); at.After(t) && readClock(at, zone).Equal(clock) {
+				return at
+			}
+		}
+		return limit
+	}
+}
