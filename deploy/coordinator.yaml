@@ -93,6 +93,15 @@ data-dir: /var/lib/muster/coordinator
 # repeated)
 #notify: []
 
+# HOST:PORT at which jobs send the pings of push checks, such as :7705 (default: off)
+#ping-listen: ""
+
+# serve pings over HTTPS with this PEM certificate chain; a renewal needs no restart
+#ping-tls-cert-file: ""
+
+# PEM key of --ping-tls-cert-file
+#ping-tls-key-file: ""
+
 # IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs
 #pod-cidr: "10.77.0.0/16"
 

@@ -98,14 +98,23 @@ func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
 	warn := func(path, message string) {
 		problems = append(problems, spec.FieldError{Path: path, Warning: true, Message: message})
 	}
+	push := c.Spec.Probe.Push
+	if push != nil && a.cfg.Addresses["ping"] == "" {
+		warn("spec.push", "the leading coordinator receives no pings: start the coordinators with --ping-listen")
+	}
 	a.deps.Checks.Do(func(t *verdict.Table, _ time.Time) {
 		total := t.Len() + len(c.Spec.Targets)
-		if old := t.Check(c.Key()); old != nil {
+		old := t.Check(c.Key())
+		if old != nil {
 			total -= len(old.Spec.Targets)
 		}
 		if total > spec.MaxClusterTargets && total > t.Len() {
 			message := fmt.Sprintf("the cluster would have %d targets, at most %d", total, spec.MaxClusterTargets)
 			problems = append(problems, spec.FieldError{Path: "spec.targets", Kind: spec.Forbidden, Message: message})
+		}
+		if push != nil && t.Pushes.Len() >= spec.MaxPushChecks && (old == nil || old.Spec.Probe.Push == nil) {
+			message := fmt.Sprintf("a cluster has at most %d push checks", spec.MaxPushChecks)
+			problems = append(problems, spec.FieldError{Path: "spec.push", Kind: spec.Forbidden, Message: message})
 		}
 		for name, seen := c.Spec.DependsOn, map[string]bool{}; name != "" && !seen[name]; {
 			next := t.Check(spec.ObjectName{Namespace: c.Namespace, Name: name})
@@ -127,6 +136,8 @@ func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
 	for _, name := range c.Spec.Probe.Secrets() {
 		if a.deps.Cache.View().Lookup(store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: name}) == nil {
 			warn("spec", fmt.Sprintf("the Secret %s does not exist, so the check stays Unknown until it does", name))
+		} else if push != nil && checks.TokenOf(a.deps.Cache.View(), c) == "" {
+			warn("spec.push.secretName", push.WhyNoToken())
 		}
 	}
 	return problems
@@ -344,9 +355,24 @@ func (s *checkService) RunCheck(ctx context.Context, req *musterv1.RunCheckReque
 	if err != nil {
 		return nil, err
 	}
+	if object.(*spec.Check).Spec.Probe.Push != nil {
+		return nil, invalid("check.spec.targets", "no node probes a push:// target, so it can't be tried")
+	}
 	if n := len(object.(*spec.Check).Spec.Targets); n > checks.MaxTrialTargets {
 		return nil, invalid("check.spec.targets", fmt.Sprintf("%d, at most %d can be tried", n, checks.MaxTrialTargets))
 	}
 	results, err := s.deps.Checks.Try(ctx, object.(*spec.Check))
 	return &musterv1.RunCheckResponse{Results: wire.CheckResultsToProto(results)}, err
+}
+
+func (s *checkService) PingCheck(ctx context.Context, req *musterv1.PingCheckRequest) (*musterv1.PingCheckResponse, error) {
+	switch {
+	case req.GetSignal() < musterv1.PingSignal_PING_SIGNAL_SUCCESS || req.GetSignal() > musterv1.PingSignal_PING_SIGNAL_GAP:
+		return nil, invalid("signal", "required")
+	case req.GetExitCode() < 0 || req.GetExitCode() > 255:
+		return nil, invalid("exit_code", "must be 0 to 255")
+	case req.GetAge().AsDuration() < 0:
+		return nil, invalid("age", "must not be negative")
+	}
+	return &musterv1.PingCheckResponse{}, s.deps.Checks.Ping(ctx, req)
 }

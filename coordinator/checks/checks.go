@@ -3,7 +3,7 @@
 //
 // votes.go serves the agents' streams, outposts.go registers outposts, records.go writes to the store, watch.go informs watchers, and
 // metrics.go serves Prometheus. Package alert sends notifications. Attempts and votes stay in memory, so a steady cluster writes only the
-// frames of latencies (frames.go). notices.go turns maintenance windows into pauses.
+// frames of latencies (frames.go). notices.go turns maintenance windows into pauses, and pings.go applies the pings of push checks.
 package checks
 
 import (
@@ -304,6 +304,10 @@ func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time
 		_, revision, _ := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: name.Namespace, Name: secret})
 		secretRevisions = append(secretRevisions, revision)
 	}
+	secrets := fmt.Sprint(secretRevisions)
+	if check.Spec.Probe.Push != nil {
+		secrets = TokenOf(view, check)
+	}
 	known := c.table.Check(name) != nil
 	stored := func(url string) *spec.TargetRecord {
 		if known { // a record of a new URL is from before its removal
@@ -319,7 +323,7 @@ func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time
 		c.table.SetCheck(&before, "", stored, now)
 	}
 	delete(c.recordedURLs, check.UID)
-	c.table.SetCheck(check, fmt.Sprint(secretRevisions), stored, now)
+	c.table.SetCheck(check, secrets, stored, now)
 }
 
 // publishLocked passes the table's changes to the streams, the watches and the writer of records.

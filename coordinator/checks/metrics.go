@@ -84,6 +84,8 @@ var families = []family{
 		}},
 	{"muster_check_paused", "1 while the check is paused.",
 		func(target *spec.CheckTarget, report sample) { report(telemetry.Bool(target.Paused)) }},
+	{"muster_check_last_ping_timestamp_seconds", "Unix time of the last ping that ended a run of a push check's job.",
+		ofLast(spec.HandlerPush, func(attempt *spec.CheckAttempt, report sample) { report(float64(attempt.Time.Unix())) })},
 	{"muster_check_vote", "1 if the node's vote passes, 0 if it fails. Absent while it is missing.",
 		ofVotes(func(vote *spec.NodeVote) float64 { return telemetry.Bool(vote.Vote != spec.VoteFail) })},
 	{"muster_check_duration_seconds", "Duration of the latest attempt that agrees with the node's vote.",

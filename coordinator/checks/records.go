@@ -22,6 +22,8 @@ const (
 	maxRecordBytes = 8 << 10
 	// minGap is the shortest time without a leader that counts as a gap. A shorter one changes no verdict, because the agents keep probing.
 	minGap = verdict.Grace
+	// minPingGap is the shortest standstill of a leader in which a ping may be lost. runitor waits that long for a response.
+	minPingGap = 5 * time.Second
 	// maxGaps limits the stored gaps.
 	maxGaps = 1000
 )
@@ -122,6 +124,9 @@ func (c *Checks) loadGaps() {
 func (c *Checks) noteGapLocked(now time.Time) {
 	gap := verdict.Gap{From: c.lastRun, To: now.Round(0), Unreported: true} // the monotonic clock stands still during a suspend
 	c.lastRun = gap.To
+	if gap.To.Sub(gap.From) >= minPingGap || len(c.synced) == 0 { // the time before a term counts, however short
+		c.table.Pushes.NoteGap(gap)
+	}
 	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap {
 		return
 	}

@@ -566,6 +566,7 @@ func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 			UpdatePodDisruptionBudget DeletePodDisruptionBudget UpdateNode PullImage CreateCheck UpdateCheck DeleteCheck RunCheck`,
 		administer: `DeleteNode ImportImages RemoveImage Resume CreateToken ListTokens RevokeToken SaveSnapshot ListUsers RevokeUser
 			GetRotation StartRotation FinishRotation`,
+		pings:    `PingCheck`,
 		harmless: `GetTime`,
 		public:   `Login`,
 	} {
@@ -705,4 +706,15 @@ func load(ctx context.Context, s Store, now func() time.Time) (*Authority, error
 		err = a.Load(ctx, s)
 	}
 	return a, err
+}
+
+func TestOnlyCoordinatorsAndEditorsMayPassOnPings(t *testing.T) {
+	for p, want := range map[*identity.Principal]bool{
+		{Kind: identity.KindCoordinator}: true, {Kind: identity.KindUser, Role: identity.RoleEditor}: true,
+		{Kind: identity.KindUser, Role: identity.RoleViewer}: false, {Kind: identity.KindNode}: false, {Role: identity.RoleAdmin}: false,
+	} {
+		if err := Allow(*p, "/muster.v1.CheckService/PingCheck"); (err == nil) != want {
+			t.Errorf("%+v: %v", p, err)
+		}
+	}
 }

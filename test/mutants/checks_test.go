@@ -4,6 +4,16 @@ var checkMutants = []mutant{
 	// A check with a Secret shares its pool of nodes with a check that outposts may probe.
 	{"verdicts", "coordinator/checks/verdict/assign.go", `check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
 		`check.NeededVersion(), true, check.Spec.From.NodeSelector)`},
+	// A new leader blames a job for the pings that only the previous one knew.
+	{"verdicts", "coordinator/checks/verdict/push.go", `push.slack = *stored, writePause`, `push.slack = *stored, 0`},
+	// A short restart excuses no ping.
+	{"verdicts", "coordinator/checks/records.go", ` || len(c.synced) == 0`, ``},
+	// Restarts hide a dead job for ever.
+	{"verdicts", "coordinator/checks/verdict/push.go", ` || s.Gaps >= maxExcuses`, ``},
+	// The end of a stored start stays in memory.
+	{"verdicts", "coordinator/checks/verdict/push.go", `if changed || runEnded {`, `if changed || runEnded && false {`},
+	// The ping that meets the schedule stays in memory.
+	{"verdicts", "coordinator/checks/verdict/push.go", `if metSchedule || `, `if metSchedule && false || `},
 	// A record is forgotten if its write fails.
 	{"verdicts", "coordinator/store/backlog/backlog.go", `w.MarkLocked(key)`, `_ = key`},
 	// An outpost that was just deleted gets a status.

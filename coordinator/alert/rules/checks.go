@@ -243,7 +243,9 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 	alert.Receivers = rule.receivers(targets...)
 	if !rule.grouped {
 		alert.Annotations["reason"] = string(first.State.Reason)
-		alert.Annotations["votes"] = describeVotes(first)
+		if first.Check.Spec.Probe.Push == nil {
+			alert.Annotations["votes"] = describeVotes(first)
+		}
 		return alert
 	}
 	var lines []string

@@ -15,6 +15,8 @@ const (
 	dependencyWait = 2 * time.Minute
 	// knownTime is how long a target must have a verdict before ChecksUnknown ends. The end then shares a message with that of NodeLost.
 	knownTime = 25 * time.Second
+	// gapWait is how long the reason Gap waits for the pings in the queues of other coordinators. It may not last for verdict.Grace.
+	gapWait = 10 * time.Second
 )
 
 // targetRule describes one of the alerts about targets.
@@ -131,7 +133,7 @@ func (c *checkEvaluation) reachesReceivers(dependency, check *spec.Check) bool {
 func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) bool {
 	switch {
 	case rule == unknownRule:
-		return c.Now.Sub(c.TermStart) >= reconnectTime
+		return c.Now.Sub(c.TermStart) >= reconnectTime || target.State.Reason == spec.CheckGap
 	case rule.name == CheckWarning:
 		return target.Warning+target.Failing > 0
 	case target.State.Reason == spec.CheckDependency:
@@ -149,6 +151,9 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	wait := *target.Check.Spec.AlertAfter
 	if rule == unknownRule {
 		wait = max(wait, verdict.Grace)
+	}
+	if target.State.Reason == spec.CheckGap {
+		return c.Now.Sub(target.State.Time) >= gapWait+extra
 	}
 	if target.State.Reason == spec.CheckUnconfirmed { // unlike Down, this state begins only after a wait for more votes
 		waited := target.Undecided - c.Now.Sub(target.State.Time)
@@ -171,6 +176,9 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 func (r *targetRule) groupWait(target *verdict.Facts) time.Duration {
 	if !r.grouped {
 		return 0
+	}
+	if target.Check.Spec.Probe.Push != nil {
+		return 5 * time.Second
 	}
 	return min(target.Check.Spec.Probe.Period, 30*time.Second) + 5*time.Second
 }
@@ -216,7 +224,11 @@ func (r *targetRule) keepFiringFor(target *verdict.Facts, past history) time.Dur
 		keep = knownTime
 	}
 	limit := max(verdict.SteadyAfter, wait)
-	if recent := past.series(limit); recent.count > 1 {
+	recent := past.series(limit)
+	if target.Check.Spec.Probe.Push != nil && recent.count < flapIntervals { // the next run may be a day away
+		return 0
+	}
+	if recent.count > 1 {
 		keep = min(keep+3*recent.longestBreak+2*target.Check.Spec.Probe.Period, limit)
 	}
 	if r.name == CheckDown && isFlaky(target) {

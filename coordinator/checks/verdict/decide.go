@@ -169,7 +169,7 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 	target.reason, target.message = next.reason, next.message
 	paused := now.Before(target.check.pausedUntil)
 	was := target.current()
-	otherDoubt := next.reason != was.Reason && (MayBeDown(next.reason) || MayBeDown(was.Reason))
+	otherDoubt := next.reason != was.Reason && (MayBeDown(next.reason) || MayBeDown(was.Reason) || target.push != nil)
 	if next.verdict != was.Verdict || paused != was.Paused || otherDoubt {
 		t.transition(target, next.verdict, paused, now)
 	}
@@ -178,6 +178,9 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 
 // decide applies the table in docs/checks.md. The first row that matches gives the verdict.
 func (t *Table) decide(target *targetState, now time.Time) conclusion {
+	if target.push != nil {
+		return t.Pushes.decide(target, now)
+	}
 	unchanged := conclusion{target.current().Verdict, target.reason, target.message}
 	failuresSuffice := target.suffices((*voteState).fails)
 	passing := target.count((*voteState).passes)

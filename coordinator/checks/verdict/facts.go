@@ -13,9 +13,9 @@ func MayBeDown(reason spec.CheckReason) bool {
 	return reason == spec.CheckUnconfirmed || reason == spec.CheckDependency
 }
 
-// Unjudged reports whether a target is Unknown without any evidence.
+// Unjudged reports whether a target is Unknown without any evidence. A job that is not due yet lacks none.
 func Unjudged(state spec.CheckTransition) bool {
-	return state.Verdict == spec.CheckUnknown && !MayBeDown(state.Reason)
+	return state.Verdict == spec.CheckUnknown && !MayBeDown(state.Reason) && state.Reason != spec.CheckNoPing
 }
 
 // Facts is what the alert rules know about a target. Its slices must not be modified.
@@ -31,7 +31,8 @@ type Facts struct {
 	Rewound time.Time
 	// Undecided is how long votes have failed without giving a verdict, in this term.
 	Undecided time.Duration
-	// Nodes counts the target's nodes, and the other fields their valid votes. Passing includes Warning.
+	// Nodes counts the target's nodes, and the other fields their valid votes. Passing includes Warning. The pings of a push check
+	// count as one vote without a node.
 	Nodes, Passing, Warning, Failing int
 	// AttemptFailed means that the latest attempt of a sound node has failed. Its vote may follow.
 	AttemptFailed bool
@@ -47,7 +48,8 @@ type Facts struct {
 func (t *Table) Unwell() iter.Seq[*Facts] {
 	return func(yield func(*Facts) bool) {
 		for target := range t.active {
-			well := target.current().Verdict == spec.CheckUp && target.has((*voteState).passes)
+			well := target.current().Verdict == spec.CheckUp && (target.has((*voteState).passes) || target.push != nil) ||
+				target.reason == spec.CheckNoPing
 			if !well && !yield(t.factsOf(target)) {
 				return
 			}
@@ -71,6 +73,11 @@ func (t *Table) factsOf(target *targetState) *Facts {
 		Errored: target.has((*voteState).errored),
 	}
 	facts.State.Reason, facts.State.Message = target.reason, target.message
+	if target.push != nil && target.push.down() {
+		facts.Failing = 1
+	} else if target.push != nil {
+		facts.Passing = 1
+	}
 	if len(facts.Transitions) == len(target.record.Transitions) {
 		facts.UnsteadySince = target.record.UnsteadySince
 	}

@@ -13,10 +13,15 @@ import (
 //   - The target gets other nodes (setNodes).
 //   - One of its nodes stops being Ready, or becomes suspect (expireChecks).
 //   - A vote expires, a pause ends, or the clock is set back (due).
+//   - A push check gets a ping, or reaches a deadline (due).
 func (t *Table) updateActive(target *targetState) {
 	passing := target.count((*voteState).passes)
 	state := target.current()
 	idle := passing > 0 && passing == len(target.votes) && state.Verdict == spec.CheckUp && !state.Time.After(t.ticked)
+	if target.push != nil && state.Verdict == spec.CheckUp && !state.Time.After(t.ticked) {
+		idle = true
+		target.check.idleUntil = target.push.idleUntil(target.record.LastPing)
+	}
 	t.setActive(target, !idle)
 	if idle {
 		check := target.check

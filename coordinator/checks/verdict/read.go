@@ -62,6 +62,12 @@ func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
 		Uptime: uptime, Flapping: Flapping(&target.record, now), FailureRatio: target.failureRatio(),
 	}
+	if push := target.push; push != nil {
+		result.Last = push.Attempt
+		if !push.down() && target.reason != spec.CheckErrored {
+			_, result.PingDeadline = push.window()
+		}
+	}
 	if state.Paused {
 		result.PausedUntil, result.PausedBy = target.check.pausedUntil, target.check.PausedBy()
 	}
@@ -198,7 +204,11 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 		if id.URL != "" && id.URL != target.url {
 			continue
 		}
-		for _, vote := range target.votes {
+		votes := target.votes
+		if target.push != nil {
+			votes = []*voteState{&target.push.history}
+		}
+		for _, vote := range votes {
 			for i, recent := range vote.recent {
 				if recent.unixNano < oldest {
 					continue
@@ -248,6 +258,9 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 		status.FailureRatio = max(status.FailureRatio, target.FailureRatio)
 		status.PausedUntil, status.PausedBy = target.PausedUntil, target.PausedBy
 		addVotes(&status, target.Votes)
+		if len(target.Votes) == 0 && target.Last != nil { // a push check
+			status.Duration = target.Last.Duration
+		}
 	}
 	status.Duration /= time.Duration(max(1, status.PassingVotes))
 	return status

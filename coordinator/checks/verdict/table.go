@@ -4,7 +4,7 @@
 //
 // The package has no clock, I/O or goroutines. Its caller feeds a [Table] with nodes, checks and reports, and acts on [Changes].
 // assign.go chooses the nodes, decide.go has the rules of the verdict, suspect.go finds broken nodes, and history.go counts uptime.
-// outages.go lists the outages, and idle.go finds the targets that need no evaluation.
+// outages.go lists the outages, idle.go finds the targets that need no evaluation, and push.go judges push checks.
 package verdict
 
 import (
@@ -56,6 +56,7 @@ type Changes struct {
 type Table struct {
 	// Series gets the attempts. At first it keeps nothing. Replace it before the first SetCheck.
 	Series *series.Recorder
+	Pushes Pushes
 
 	nodes   map[string]*nodeState
 	checks  map[spec.ObjectName]*checkState
@@ -109,6 +110,8 @@ type targetState struct {
 	hash      uint64
 	handle    uint64
 	votes     []*voteState
+	// push is nil unless the check is a push check.
+	push *pushState
 	// unsettled means that the target's nodes must be chosen again.
 	unsettled bool
 
@@ -144,11 +147,13 @@ type voteState struct {
 
 // New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first.
 func New(gaps []Gap) *Table {
-	return &Table{
+	t := &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
 		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, gaps: gaps, changes: newChanges(),
 		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
+	t.Pushes = Pushes{table: t, byToken: map[string][]*targetState{}}
+	return t
 }
 
 func newChanges() Changes {
@@ -197,9 +202,9 @@ func (t *Table) RemoveNode(name string) {
 	}
 }
 
-// SetCheck adds or updates a valid check. secrets must change whenever a Secret of the check does. stored returns the stored record
-// of a target that is new to the Table, or nil. New targets get their nodes from Reassign. If the update replaces exactly one URL by
-// another, the new target keeps the history of the old one.
+// SetCheck adds or updates a valid check. secrets must change whenever a Secret of the check does. For a push check, it is
+// spec.HashToken of the token. stored returns the stored record of a target that is new to the Table, or nil. New targets get their nodes
+// from Reassign. If the update replaces exactly one URL by another, the new target keeps the history of the old one.
 func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url string) *spec.TargetRecord, now time.Time) {
 	check := t.checks[update.Key()]
 	if check == nil || check.UID != update.UID {
@@ -215,8 +220,11 @@ func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url str
 	t.unsettled[check.Key()] = check
 
 	removed := map[string]*targetState{}
+	var push *pushState
 	for _, target := range check.targets {
 		removed[target.url] = target
+		push = target.push
+		t.Pushes.remove(target)
 	}
 	check.targets = nil
 	var added []*targetState
@@ -248,6 +256,7 @@ func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url str
 	}
 	for _, target := range check.targets {
 		t.Series.Claim(&target.record)
+		t.Pushes.add(target, push, now)
 	}
 }
 
@@ -266,6 +275,7 @@ func newTarget(check *checkState, url string, stored *spec.TargetRecord, now tim
 func (t *Table) RemoveCheck(name spec.ObjectName) {
 	if check := t.checks[name]; check != nil {
 		for _, target := range check.targets {
+			t.Pushes.remove(target)
 			t.drop(target)
 			t.Series.Release(&target.record)
 			t.publishRecord(target)

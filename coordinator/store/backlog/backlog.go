@@ -62,7 +62,7 @@ func (w *Writer[K]) Run(ctx context.Context) {
 	failed := false
 	for ctx.Err() == nil {
 		maps.DeleteFunc(resting, func(_ K, until time.Time) bool { return time.Until(until) <= 0 })
-		full, err := w.writeBatch(ctx, resting)
+		full, err := w.writeBatch(ctx, resting, nil)
 		if err != nil && !failed && ctx.Err() == nil {
 			w.owner.Log.Warn("cannot store records: keeping them in memory", "err", err)
 		}
@@ -83,23 +83,26 @@ func (w *Writer[K]) Run(ctx context.Context) {
 }
 
 // Flush writes all marked keys now, including those that rest. It gives up at an error or when ctx ends, and Run retries.
-func (w *Writer[K]) Flush(ctx context.Context) {
+func (w *Writer[K]) Flush(ctx context.Context) { _ = w.FlushSome(ctx, nil) }
+
+// FlushSome is like Flush for the selected keys, or for all if selected is nil. Without an error, their earlier changes are stored.
+func (w *Writer[K]) FlushSome(ctx context.Context, selected func(K) bool) error {
 	for {
-		if full, err := w.writeBatch(ctx, map[K]time.Time{}); err != nil || !full {
-			return
+		if full, err := w.writeBatch(ctx, map[K]time.Time{}, selected); err != nil || !full {
+			return err
 		}
 	}
 }
 
 // writeBatch makes at most one commit. full means that more keys may be waiting. resting has the end of each key's rest.
-func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time) (full bool, err error) {
+func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time, selected func(K) bool) (full bool, err error) {
 	select {
 	case w.writing <- struct{}{}:
 	case <-ctx.Done(): // another commit may hang
 		return false, ctx.Err()
 	}
 	defer func() { <-w.writing }()
-	batch, full := w.takeBatch(resting)
+	batch, full := w.takeBatch(resting, selected)
 	if len(batch) == 0 {
 		return false, nil
 	}
@@ -114,13 +117,13 @@ func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time) (fu
 }
 
 // takeBatch removes the marks before the commit, so that a change during the commit causes another write.
-func (w *Writer[K]) takeBatch(resting map[K]time.Time) (batch map[K]store.Write, full bool) {
+func (w *Writer[K]) takeBatch(resting map[K]time.Time, selected func(K) bool) (batch map[K]store.Write, full bool) {
 	w.owner.Mutex.Lock()
 	defer w.owner.Mutex.Unlock()
 	batch = map[K]store.Write{}
 	size := 0
 	for key := range w.marked {
-		if _, rests := resting[key]; rests {
+		if _, rests := resting[key]; rests || selected != nil && !selected(key) {
 			continue
 		}
 		delete(w.marked, key)

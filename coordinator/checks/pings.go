@@ -1,0 +1,70 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// maxEvidence limits the end of a ping's body that is kept, in bytes.
+const maxEvidence = 256
+
+// Evidence returns the part of a ping's body that viewers may see. A job's log often has the URL with the token.
+func Evidence(body []byte, token string) string {
+	text := strings.ReplaceAll(string(body), token, "TOKEN")
+	return strings.Clone(excerpt.OneLine(strings.ToValidUTF8(text[max(0, len(text)-maxEvidence):], "")))
+}
+
+// TokenOf returns spec.HashToken of a check's token. It is empty if the check has no valid one.
+func TokenOf(view *store.View, check *spec.Check) string {
+	if push := check.Spec.Probe.Push; push != nil {
+		key := store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: push.SecretName}
+		if secret, _, ok := store.Get[*spec.Secret](view, key); ok {
+			return spec.HashToken(string(secret.Data[spec.SecretKeyToken]))
+		}
+	}
+	return ""
+}
+
+// Ping applies a valid request, and waits until its effect is stored. It fails with store.ErrNotFound for an unknown token.
+func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err error) {
+	ping := verdict.Ping{Start: req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_START, Message: Evidence(req.GetBody(), req.GetToken())}
+	failure := "the job reported a failure"
+	if req.GetExitCode() != 0 {
+		failure = fmt.Sprint("exit status ", req.GetExitCode())
+	}
+	if req.GetExitCode() != 0 || req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_FAIL {
+		ping.Failed = true
+		ping.Message = strings.TrimSuffix(failure+": "+ping.Message, ": ")
+	}
+	ping.Time = time.Now().Add(-req.GetAge().AsDuration())
+	c.Do(func(table *verdict.Table, now time.Time) {
+		switch id, found := table.Pushes.Target(spec.HashToken(req.GetToken())); {
+		case req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_GAP:
+			table.Pushes.NoteGap(verdict.Gap{From: ping.Time, To: now.Round(0)})
+		case !found:
+			err = fmt.Errorf("the token of a push check: %w", store.ErrNotFound)
+		case req.GetSignal() != musterv1.PingSignal_PING_SIGNAL_LOG:
+			if attempt := table.Pushes.Observe(id, ping, now); attempt != nil {
+				c.live.Publish(id, spec.CheckResult{Target: id.URL, Attempt: attempt})
+			}
+		}
+	})
+	if err != nil {
+		return err
+	}
+	// Pings that arrive together share a commit.
+	err = c.backlog.FlushSome(ctx, func(id verdict.TargetID) bool { return spec.HandlerOf(id.URL) == spec.HandlerPush })
+	if errors.Is(err, store.ErrFull) { // the ping counts from memory, as votes do
+		return nil
+	}
+	return err
+}

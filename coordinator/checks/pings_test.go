@@ -1,0 +1,405 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	jobToken = "5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278"
+
+	succeeded = musterv1.PingSignal_PING_SIGNAL_SUCCESS
+	failed    = musterv1.PingSignal_PING_SIGNAL_FAIL
+	started   = musterv1.PingSignal_PING_SIGNAL_START
+)
+
+var jobID = verdict.TargetID{Check: shop, URL: "push://job"}
+
+// jobFixture has one push check, and runs the rules for alerts each second. A bubble begins at midnight in UTC.
+type jobFixture struct {
+	*fixture
+	evaluation rules.Evaluation
+	// sent has texts such as "CheckDown" and "CheckDown ended".
+	sent []string
+}
+
+func pushing(period, grace time.Duration, schedule string) func(*spec.Check) {
+	return func(c *spec.Check) {
+		c.Spec.Targets = []string{jobID.URL}
+		c.Spec.Probe = spec.CheckProbe{Period: period, Push: &spec.PushCheck{Schedule: schedule, Grace: &grace, SecretName: "job"}}
+	}
+}
+
+func testJob(t *testing.T, settings func(*spec.Check), test func(*testing.T, *jobFixture)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := &jobFixture{fixture: start(t)}
+		f.evaluation = rules.Evaluation{Firing: map[rules.Key]*rules.Alert{}, Route: func([]string) []string { return nil }}
+		f.setToken(jobToken)
+		f.put(shopKey, newCheck(settings))
+		f.wait(time.Second)
+		test(t, f)
+	})
+}
+
+func (f *jobFixture) setToken(token string) {
+	f.put(store.Key{Family: store.Secrets, Namespace: "default", Name: "job"}, &spec.Secret{Data: map[string][]byte{"token": []byte(token)}})
+}
+
+func (f *jobFixture) send(req *musterv1.PingCheckRequest) {
+	f.t.Helper()
+	req.Token = jobToken
+	if err := f.Ping(f.t.Context(), req); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+func (f *jobFixture) ping(signal musterv1.PingSignal) {
+	f.t.Helper()
+	f.send(&musterv1.PingCheckRequest{Signal: signal})
+}
+
+func (f *jobFixture) wait(d time.Duration) {
+	for e := &f.evaluation; d > 0; d -= time.Second {
+		f.sleep(time.Second)
+		e.Now, e.Changed = time.Now(), map[rules.Key]*rules.Alert{}
+		f.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
+		for key, alert := range e.Changed {
+			f.sent = append(f.sent, key.Name+map[bool]string{false: " ended"}[alert.Firing()])
+		}
+	}
+}
+
+// restart loses what is only in memory.
+func (f *jobFixture) restart(downtime time.Duration) {
+	f.stop()
+	f.lastLeader = time.Now()
+	f.sleep(downtime)
+	f.startCoordinator()
+	f.evaluation.TermStart = time.Now()
+}
+
+// expect compares the verdict with its reason, and the notifications since the last call.
+func (f *jobFixture) expect(state string, sent ...string) *spec.CheckTarget {
+	f.t.Helper()
+	target, _ := f.Target(jobID)
+	got := strings.TrimSpace(string(target.Verdict) + " " + string(target.Reason))
+	if got != state || strings.Join(f.sent, ", ") != strings.Join(sent, ", ") {
+		f.t.Fatalf("at %s: got %s (%s) and %q, want %s and %q", time.Now().Format(time.TimeOnly), got, target.Message, f.sent, state, sent)
+	}
+	f.sent = nil
+	return target
+}
+
+func TestSilenceIsAnOutageAndTheNextPingEndsItsAlert(t *testing.T) {
+	testJob(t, pushing(5*time.Second, 5*time.Second, ""), func(t *testing.T, f *jobFixture) {
+		for range 30 {
+			f.ping(succeeded)
+			f.wait(5 * time.Second)
+			f.expect("Up")
+		}
+		f.wait(4 * time.Second)
+		f.expect("Up")
+		f.wait(3 * time.Second)
+		f.expect("Down Late")
+		f.ping(started)
+		f.wait(time.Minute)
+		f.expect("Down Late", "CheckDown")
+		f.ping(succeeded)
+		f.wait(time.Second)
+		if uptime := *f.expect("Up", "CheckDown ended").Uptime; uptime < 0.7 || uptime > 0.73 {
+			t.Errorf("the uptime is %v", uptime)
+		}
+	})
+}
+
+func TestFirstDeadlineCountsFromTheCreationAndNoPingRaisesNoAlert(t *testing.T) {
+	testJob(t, pushing(20*time.Minute, time.Minute, ""), func(_ *testing.T, f *jobFixture) {
+		f.wait(10 * time.Minute)
+		f.restart(time.Second)
+		f.wait(11 * time.Minute)
+		f.expect("Unknown NoPing")
+		f.wait(time.Minute)
+		f.expect("Down Late")
+	})
+}
+
+func TestFailedRunIsDownWithItsOutputUntilOneSucceeds(t *testing.T) {
+	testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
+		f.ping(started)
+		f.wait(7 * time.Second)
+		body := strings.Repeat("ä", 200) + "\x1b\xff\nPOST /ping/" + jobToken + "\ndisk full\n"
+		f.send(&musterv1.PingCheckRequest{Signal: succeeded, ExitCode: 3, Body: []byte(body)})
+		f.restart(time.Second)
+		f.wait(5 * time.Minute)
+		target := f.expect("Down Exit", "CheckDown")
+		if m := target.Message; !strings.HasPrefix(m, "exit status 3: ää") || !strings.HasSuffix(m, "ä POST /ping/TOKEN disk full") ||
+			len(m) > 280 || target.Last.Duration != 7*time.Second {
+			t.Errorf("got %q after %v", m, target.Last.Duration)
+		}
+		f.ping(succeeded)
+		f.expect("Up")
+	})
+}
+
+func TestStartedRunMustEndWithinTheGrace(t *testing.T) {
+	testJob(t, pushing(spec.Day, 5*time.Minute, ""), func(_ *testing.T, f *jobFixture) {
+		f.ping(succeeded)
+		f.wait(10 * time.Second)
+		f.ping(started)
+		f.wait(4 * time.Minute)
+		f.expect("Up")
+		f.wait(62 * time.Second)
+		f.expect("Down Late")
+	})
+}
+
+func TestNewLeaderKnowsWhetherARunHasEnded(t *testing.T) {
+	testJob(t, pushing(spec.Day, 5*time.Minute, ""), func(_ *testing.T, f *jobFixture) {
+		f.ping(succeeded)
+		f.wait(2 * time.Minute)
+		f.ping(started)
+		f.ping(succeeded)
+		f.restart(time.Second)
+		f.wait(10 * time.Minute)
+		f.expect("Up")
+
+		f.ping(succeeded)
+		f.wait(time.Second)
+		f.ping(started) // it is stored a minute later
+		f.wait(2 * time.Minute)
+		f.restart(time.Second)
+		f.wait(5 * time.Minute)
+		f.expect("Unknown Gap", "ChecksUnknown")
+	})
+}
+
+func TestPingIsStoredBeforeItsResponseAndRepeatsWriteOnceAMinute(t *testing.T) {
+	testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
+		before := f.cache.View().Revision()
+		f.ping(succeeded)
+		synctest.Wait()
+		if f.cache.View().Revision() != before+1 {
+			t.Error("the first ping is not stored")
+		}
+		for range 1000 {
+			f.sleep(61 * time.Millisecond)
+			f.ping(succeeded)
+			wrong := &musterv1.PingCheckRequest{Token: strings.ToUpper(jobToken), Signal: failed}
+			if err := f.Ping(t.Context(), wrong); !errors.Is(err, store.ErrNotFound) {
+				t.Fatal(err)
+			}
+		}
+		if writes := f.cache.View().Revision() - before; writes != 2 {
+			t.Errorf("got %d writes, want 2", writes)
+		}
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		if f.Ping(ended, &musterv1.PingCheckRequest{Token: jobToken, Signal: failed}) == nil {
+			t.Error("a ping is confirmed without its write")
+		}
+	})
+}
+
+func TestPingsThatWereOnlyInMemoryAreNotMissedAfterATakeover(t *testing.T) {
+	testJob(t, pushing(5*time.Second, 5*time.Second, ""), func(_ *testing.T, f *jobFixture) {
+		for i := range 14 {
+			f.ping(succeeded)
+			if i == 11 {
+				f.restart(3 * time.Second)
+			}
+			f.wait(5 * time.Second)
+			f.expect("Up")
+		}
+		f.wait(7 * time.Second)
+		f.expect("Down Late")
+		f.restart(time.Second)
+		f.expect("Down Late")
+	})
+}
+
+func TestPingThatMeetsTheScheduleIsStoredAtOnce(t *testing.T) {
+	testJob(t, pushing(0, 10*time.Minute, "1 0 * * *"), func(_ *testing.T, f *jobFixture) {
+		f.wait(30 * time.Second)
+		f.ping(succeeded) // by hand
+		f.wait(30 * time.Second)
+		f.ping(succeeded)
+		f.restart(time.Second)
+		f.wait(15 * time.Minute)
+		f.expect("Up")
+	})
+}
+
+func TestStopAcrossADeadlineIsUnknownAndGetsOneMessage(t *testing.T) {
+	testJob(t, pushing(time.Minute, 30*time.Second, ""), func(_ *testing.T, f *jobFixture) {
+		f.ping(succeeded)
+		f.restart(2 * time.Minute)
+		f.expect("Unknown Gap")
+		f.wait(140 * time.Second)
+		f.expect("Unknown Gap", "ChecksUnknown")
+		f.wait(90 * time.Second)
+		f.expect("Down Late", "ChecksUnknown ended", "CheckDown")
+	})
+}
+
+func TestShortestRestartExcusesOnlyThePingThatItMayHaveLost(t *testing.T) {
+	for name, c := range map[string]struct {
+		restartAt time.Duration
+		want      []string
+	}{
+		"before the due time": {9 * time.Minute, []string{"Down Late", "CheckDown"}},
+		"within the grace":    {11 * time.Minute, []string{"Unknown Gap", "ChecksUnknown"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testJob(t, pushing(0, 2*time.Minute, "10,30 * * * *"), func(_ *testing.T, f *jobFixture) {
+				f.ping(succeeded)
+				f.wait(c.restartAt)
+				f.restart(time.Millisecond)
+				f.wait(20*time.Minute - c.restartAt)
+				f.restart(time.Millisecond) // the excuse is stored
+				f.wait(11 * time.Minute)
+				f.expect(c.want[0], c.want[1])
+				f.wait(3 * time.Minute)
+				f.sent = nil
+				f.expect("Down Late")
+			})
+		})
+	}
+}
+
+func TestJobThatIsALittleEarlyIsNotBlamedForARestart(t *testing.T) {
+	testJob(t, pushing(10*time.Minute, time.Minute, ""), func(_ *testing.T, f *jobFixture) {
+		f.ping(succeeded)
+		f.wait(10*time.Minute - 5*time.Second)
+		f.restart(2 * time.Second)
+		f.wait(10 * time.Minute)
+		f.ping(succeeded)
+		f.wait(time.Minute)
+		f.expect("Up", "ChecksUnknown", "ChecksUnknown ended")
+	})
+}
+
+func TestEndlessRestartsDoNotHideADeadJob(t *testing.T) {
+	testJob(t, pushing(5*time.Second, 5*time.Second, ""), func(_ *testing.T, f *jobFixture) {
+		f.ping(succeeded)
+		f.wait(5 * time.Second)
+		for range 12 {
+			f.restart(time.Second)
+			f.wait(20 * time.Second)
+		}
+		f.sent = nil
+		f.expect("Down Late")
+	})
+}
+
+func TestRestartOfAnotherCoordinatorIsAGapToo(t *testing.T) {
+	testJob(t, pushing(0, 2*time.Minute, "10 * * * *"), func(_ *testing.T, f *jobFixture) {
+		f.ping(succeeded)
+		f.wait(11 * time.Minute)
+		f.send(&musterv1.PingCheckRequest{Signal: musterv1.PingSignal_PING_SIGNAL_GAP, Age: durationpb.New(time.Second)})
+		f.wait(2 * time.Minute)
+		f.expect("Unknown Gap", "ChecksUnknown")
+	})
+}
+
+func TestQueuedPingsCountWithTheirTimeAndCauseNoMessage(t *testing.T) {
+	testJob(t, pushing(0, 2*time.Minute, "10 * * * *"), func(t *testing.T, f *jobFixture) {
+		f.ping(succeeded)
+		f.restart(20 * time.Minute)
+		f.wait(2 * time.Second)
+		f.send(&musterv1.PingCheckRequest{Signal: started, Age: durationpb.New(10 * time.Minute)})
+		f.send(&musterv1.PingCheckRequest{Signal: succeeded, Age: durationpb.New(9 * time.Minute)})
+		f.send(&musterv1.PingCheckRequest{Signal: failed, Age: durationpb.New(15 * time.Minute)}) // from a slower coordinator
+		f.wait(5 * time.Minute)
+		if last := f.expect("Up").Last; last.Duration != time.Minute || time.Since(last.Time) != 14*time.Minute {
+			t.Errorf("got %+v", last)
+		}
+	})
+}
+
+func TestTokenFollowsItsSecretAndBelongsToTheOlderCheck(t *testing.T) {
+	testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
+		copied := store.Key{Family: store.Checks, Namespace: "default", Name: "copy"}
+		f.put(copied, newCheck(pushing(time.Hour, time.Minute, ""), func(c *spec.Check) { c.Name, c.UID = "copy", "copy" }))
+		f.ping(succeeded)
+		f.expect("Up")
+		if target := f.Targets(copied.ObjectName())[0]; target.Reason != spec.CheckErrored || !strings.Contains(target.Message, "shop") {
+			t.Errorf("the newer check: %+v", target)
+		}
+		f.put(copied, nil)
+
+		f.setToken("short")
+		if err := f.Ping(t.Context(), &musterv1.PingCheckRequest{Token: jobToken, Signal: succeeded}); !errors.Is(err, store.ErrNotFound) {
+			t.Errorf("the old token: %v", err)
+		}
+		f.wait(5 * time.Minute)
+		f.expect("Unknown Errored", "ChecksUnknown")
+		f.setToken(jobToken)
+		f.wait(time.Minute)
+		f.expect("Up", "ChecksUnknown ended") // the job could send no ping
+
+		rotated := strings.ToUpper(jobToken)
+		f.setToken(rotated)
+		if err := f.Ping(t.Context(), &musterv1.PingCheckRequest{Token: rotated, Signal: failed}); err != nil {
+			t.Errorf("the new token: %v", err)
+		}
+		f.expect("Down Exit")
+	})
+}
+
+func TestEditKeepsThePingsAndANewScheduleAppliesOnlyToLaterTimes(t *testing.T) {
+	testJob(t, pushing(0, time.Minute, "30 * * * *"), func(t *testing.T, f *jobFixture) {
+		f.ping(succeeded)
+		f.wait(10 * time.Minute)
+		f.apply(pushing(0, time.Minute, "5,12 * * * *"))
+		f.expect("Up")
+		f.apply(pushing(0, time.Minute, "5,12 * * * *"), func(c *spec.Check) {
+			c.Annotations = map[string]string{spec.AnnotationPauseUntil: "2000-01-01T00:20:00Z"}
+		})
+		f.wait(9 * time.Minute)
+		f.expect("Down Late")
+		f.wait(3 * time.Minute)
+		f.expect("Down Late", "CheckDown")
+		f.apply()
+		f.Do(func(table *verdict.Table, _ time.Time) {
+			if record := table.Record(verdict.TargetID{Check: shop, URL: shopURL}); table.Pushes.Len() != 0 || record.LastPing != nil {
+				t.Errorf("an HTTP check keeps %+v", record.LastPing)
+			}
+		})
+	})
+}
+
+func TestAgentsGetNoPushTargetAndMetricsHaveItsLastPing(t *testing.T) {
+	testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
+		f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{CheckHandlers: spec.CheckHandlers()})
+		agent := f.connect("n1", nil)
+		f.ping(succeeded)
+		f.wait(5 * time.Second)
+		f.locked(func() {
+			if len(agent.checks) > 0 {
+				t.Errorf("the agent has %v", agent.checks)
+			}
+		})
+		response := httptest.NewRecorder()
+		f.ServeHTTP(response, httptest.NewRequest("GET", "/", nil))
+		const labels = `{check="shop",instance="push://job",namespace="default"} `
+		for _, want := range []string{"probe_success" + labels + "1", "muster_check_last_ping_timestamp_seconds" + labels + "9.46684801e+08"} {
+			if !strings.Contains(response.Body.String(), want) {
+				t.Errorf("%s is missing in:\n%s", want, response.Body)
+			}
+		}
+	})
+}

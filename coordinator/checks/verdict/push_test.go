@@ -1,0 +1,52 @@
+package verdict
+
+import (
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func addPushCheck(table *Table, name, dependsOn string, now time.Time) TargetID {
+	check := &spec.Check{Meta: spec.Meta{Name: name, UID: name}, Spec: spec.CheckSpec{Targets: []string{"push://job"}, DependsOn: dependsOn}}
+	check.Spec.Probe = spec.CheckProbe{Period: time.Hour, Push: &spec.PushCheck{}}
+	spec.DefaultCheck(check)
+	table.SetCheck(check, name, func(string) *spec.TargetRecord { return nil }, now)
+	table.Reassign(now)
+	id, _ := table.Pushes.Target(name)
+	return id
+}
+
+func TestPingsCountAfterTheClockIsSetBack(t *testing.T) {
+	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	wrong := now.AddDate(1, 0, 0)
+	id := addPushCheck(table, "job", "", wrong)
+	table.Pushes.Observe(id, Ping{Time: wrong}, wrong)
+	table.Tick(wrong)
+	table.Tick(now)
+	now = now.Add(2*time.Hour + time.Second)
+	table.Tick(now)
+	if table.Target(id, now).Reason != spec.CheckLate {
+		t.Errorf("after the deadline: %+v", table.Target(id, now))
+	}
+	table.Pushes.Observe(id, Ping{Time: now}, now)
+	if table.Target(id, now).Verdict != spec.CheckUp {
+		t.Errorf("after a ping: %+v", table.Target(id, now))
+	}
+}
+
+func TestLateJobIsUnknownWhileItsDependencyIsDown(t *testing.T) {
+	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	uplink, job := addPushCheck(table, "uplink", "", now), addPushCheck(table, "job", "uplink", now)
+	table.Pushes.Observe(uplink, Ping{Time: now, Failed: true}, now)
+	now = now.Add(3 * time.Hour)
+	table.Tick(now)
+	if table.Target(job, now).Reason != spec.CheckDependency {
+		t.Errorf("got %+v", table.Target(job, now))
+	}
+	table.Pushes.Observe(uplink, Ping{Time: now}, now)
+	table.Tick(now)
+	if table.Target(job, now).Reason != spec.CheckLate {
+		t.Errorf("got %+v", table.Target(job, now))
+	}
+}
