@@ -4,11 +4,13 @@
 // Start with run.go, which has the parts that live as long as the process, in start-up order. term.go has those that live for one term
 // of leadership. storage.go opens etcd, join.go joins other coordinators, and settings.go keeps the cluster's settings in the store.
 // witnesses.go lets the leader check unresponsive nodes through other gossip members. noleader.go reports that no leader is in reach.
+// pings.go opens the port for push checks.
 package coordinator
 
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -50,6 +52,9 @@ type Config struct {
 	HTTPListen string
 	// GossipListen is the TCP and UDP address for gossip.
 	GossipListen string
+	// PingListen is the address for the pings of push checks, or empty. PingTLS is nil for plain HTTP.
+	PingListen string
+	PingTLS    *tls.Config
 	// Advertise is the host that agents connect to. It defaults to the host in Listen. If Listen has no specific host, the source
 	// address of the default route is used. Without such a route, the machine's only address is used.
 	Advertise string

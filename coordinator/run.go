@@ -73,6 +73,7 @@ type run struct {
 
 	apiListener  *net.TCPListener
 	httpListener net.Listener
+	pingListener net.Listener // nil without Config.PingListen
 	onLoopback   bool
 	host         string     // the advertised host
 	detectedIP   netip.Addr // the advertised IP if it was detected; zero if it was configured
@@ -120,7 +121,8 @@ type run struct {
 func (r *run) startAndServe(ctx context.Context) error {
 	defer r.cleanUp()
 	r.spawn(r.gate.Run)
-	err := runSteps(r.loadCluster, r.listen, r.chooseAddresses, r.loadCredentials, r.joinAndOpenStore, r.buildPeers)
+	err := runSteps(r.loadCluster, r.listen, r.chooseAddresses, r.listenForPings, r.loadCredentials, r.joinAndOpenStore, r.buildPeers,
+		r.servePings)
 	if err == nil && r.several {
 		err = runSteps(r.serve, r.loadAuthority, r.buildGossip, r.buildTelemetry, r.startWorkers, r.announce, r.register, r.campaign)
 	} else if err == nil {

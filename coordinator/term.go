@@ -295,10 +295,13 @@ func (t *term) buildSessions() {
 
 // buildAPI builds the gRPC services for users, and collects all services of the term.
 func (t *term) buildAPI() *api.API {
+	addresses := map[string]string{"listen": t.addresses.Listen, "http": t.addresses.HTTP, "gossip": t.addresses.Gossip}
+	if t.addresses.Ping != "" {
+		addresses["ping"] = t.addresses.Ping
+	}
 	users := api.New(api.Config{
 		Version: version.Version, ClusterID: t.authority.ClusterID(), LeaseTTL: t.settings.LeaseTTL, ServiceCIDR: t.settings.ServiceCIDR,
-		Addresses:  map[string]string{"listen": t.addresses.Listen, "http": t.addresses.HTTP, "gossip": t.addresses.Gossip},
-		Validation: spec.Options{AllowProbeHosts: t.settings.AllowProbeHosts},
+		Addresses: addresses, Validation: spec.Options{AllowProbeHosts: t.settings.AllowProbeHosts},
 	}, api.Deps{
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Checks: t.checks,
 		Sessions: t.dispatch, Leader: t.leader, ResumeRestarts: t.restarts.Resume, Tokens: tokenAdapter{t.tokens},

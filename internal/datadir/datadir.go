@@ -63,6 +63,8 @@ type Addresses struct {
 	HTTP   string `json:"http,omitempty"`
 	Gossip string `json:"gossip,omitempty"`
 	Guard  string `json:"guard,omitempty"`
+	// Ping is where a coordinator receives the pings of push checks.
+	Ping string `json:"ping,omitempty"`
 }
 
 // marker is the content of markerFile.

@@ -117,7 +117,8 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 	f.AddFlagSet(coordinatorFlags)
 	server.ServiceCIDRFlag(f, &serviceCIDR)
 	f.BoolVar(&noContext, "no-context", false, "do not add the cluster to ~/.config/muster/config.yaml")
-	f.StringVar(&ports, "ports", ports, "ports of the first coordinator and the page: default (7700, 7701, 7706, 7707 if available) or free")
+	f.StringVar(&ports, "ports", ports,
+		"ports of the first coordinator and the page: default (7700, 7701, 7705, 7706, 7707 if available) or free")
 	cmd.PersistentFlags().StringVar(&cfg.Dir, "data-dir", cfg.Dir, "directory for the cluster's state")
 
 	kill := &cobra.Command{

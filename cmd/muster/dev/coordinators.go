@@ -102,7 +102,10 @@ func (d *Cluster) startCoordinator(name string, env []string) error {
 	for _, l := range []struct {
 		flag, what, port string
 		udp              bool
-	}{{"--listen", "the API", "7700", false}, {"--http-listen", "HTTPS", "7701", false}, {"--gossip-listen", "gossip", "7706", true}} {
+	}{
+		{"--listen", "the API", "7700", false}, {"--http-listen", "HTTPS", "7701", false}, {"--gossip-listen", "gossip", "7706", true},
+		{"--ping-listen", "the receiver of pings", "7705", false},
+	} {
 		port := l.port
 		if d.cfg.FreePorts || name != coordinatorName(0) {
 			port = "0"

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -33,6 +34,8 @@ type coordinatorFlags struct {
 	listen, advertise, name string
 	join                    []string
 	token, kubernetesSecret string
+	pingListen              string
+	pingCert, pingKey       string
 	settings                coordinator.Settings
 	plannedStart            time.Time
 	storageFence            string
@@ -48,6 +51,9 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&s.advertise, "advertise", "",
 		"host at which others reach the coordinator (default: the host of --listen, the default route's address, or the only address)")
 	f.StringVar(&s.listen, "listen", ":7700", "HOST:PORT of the API for clients, agents and other coordinators; port 0 picks a free port")
+	f.StringVar(&s.pingListen, "ping-listen", "", "HOST:PORT at which jobs send the pings of push checks, such as :7705 (default: off)")
+	f.StringVar(&s.pingCert, "ping-tls-cert-file", "", "serve pings over HTTPS with this PEM certificate chain; a renewal needs no restart")
+	f.StringVar(&s.pingKey, "ping-tls-key-file", "", "PEM key of --ping-tls-cert-file")
 	f.StringVar(&s.name, "name", "", "name of this coordinator, unique among coordinators and nodes (default: coordinator-HOSTNAME)")
 	f.StringSliceVar(&s.join, "join", nil, "API addresses of the coordinators to join, HOST:PORT; needed only for the first start")
 	f.StringVar(&s.token, "token", "", `join token from "muster token create --role coordinator"; needed only for the first start`)
@@ -93,6 +99,21 @@ func (s *coordinatorFlags) externalEtcd() (*etcd.ClientConfig, error) {
 		return nil, cli.Usage(err)
 	}
 	return &s.etcd, nil
+}
+
+// pingTLS validates the --ping-tls-* flags. It returns nil for plain HTTP.
+func (s *coordinatorFlags) pingTLS(log *slog.Logger) (*tls.Config, error) {
+	if s.pingCert+s.pingKey == "" {
+		return nil, nil
+	}
+	if s.pingListen == "" || s.pingCert == "" || s.pingKey == "" {
+		return nil, cli.Usagef("--ping-tls-cert-file and --ping-tls-key-file must be used together, and with --ping-listen")
+	}
+	cfg, err := cli.LoadTLS(s.pingCert, s.pingKey, log)
+	if err != nil {
+		return nil, cli.Usagef("--ping-tls-cert-file and --ping-tls-key-file: %w", err)
+	}
+	return cfg, nil
 }
 
 func (s *coordinatorFlags) probeHosts() ([]netip.Prefix, error) {
@@ -159,6 +180,10 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 		if _, err := exec.LookPath(s.storageFence); err != nil && s.storageFence != "" {
 			return cli.Usagef("--storage-fence-command: %w", err)
 		}
+		pingTLS, err := s.pingTLS(log)
+		if err != nil {
+			return err
+		}
 		if s.kubernetesSecret != "" {
 			if err := s.awaitJoin(ctx, log); err != nil || ctx.Err() != nil {
 				return err
@@ -167,7 +192,7 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 		c, err := coordinator.New(coordinator.Config{
 			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
 			Name: s.name, Join: s.join, Token: s.token, Settings: s.settings, Etcd: external, OpenMetrics: s.metricsAuth == "none",
-			PlannedStart: s.plannedStart, Replace: s.kubernetesSecret != "",
+			PlannedStart: s.plannedStart, Replace: s.kubernetesSecret != "", PingListen: s.pingListen, PingTLS: pingTLS,
 			StorageFenceCommand: s.storageFence, Heap: &tuning.Heap{Env: env}, Log: log,
 		})
 		if err != nil {

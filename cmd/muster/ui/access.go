@@ -3,11 +3,9 @@ package ui
 import (
 	"crypto/rand"
 	"crypto/subtle"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/netip"
@@ -16,8 +14,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/musterhq/muster/internal/atomicfile"
 )
@@ -114,24 +110,4 @@ func LoadToken(path string) (string, error) {
 		err = fmt.Errorf("%s: want 16 to 256 letters, digits and characters of ._~-", path)
 	}
 	return token, err
-}
-
-// loadTLS returns a configuration that reads the certificate again at most every 10 s, so that a renewal needs no restart.
-func loadTLS(certFile, keyFile string, log *slog.Logger) (*tls.Config, error) {
-	current, err := tls.LoadX509KeyPair(certFile, keyFile)
-	var mu sync.Mutex
-	loaded := time.Now()
-	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		if time.Since(loaded) > 10*time.Second {
-			loaded = time.Now()
-			if next, err := tls.LoadX509KeyPair(certFile, keyFile); err != nil {
-				log.Warn("cannot read the certificate again, so the old one stays in use", "err", err)
-			} else {
-				current = next
-			}
-		}
-		return new(current), nil
-	}}, err
 }

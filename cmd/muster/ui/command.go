@@ -114,7 +114,7 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 		}
 	}
 	if s.certFile != "" {
-		if s.TLS, err = loadTLS(s.certFile, s.keyFile, log); err != nil {
+		if s.TLS, err = cli.LoadTLS(s.certFile, s.keyFile, log); err != nil {
 			return cli.Usagef("--tls-cert-file and --tls-key-file: %w", err)
 		}
 	}

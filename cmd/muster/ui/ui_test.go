@@ -37,6 +37,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
 )
@@ -607,7 +608,7 @@ func TestRenewedCertificateIsServedWithoutARestart(t *testing.T) {
 				pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})), 0o600)
 		}
 		write(1)
-		cfg, err := loadTLS(file, file, slog.New(slog.DiscardHandler))
+		cfg, err := cli.LoadTLS(file, file, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

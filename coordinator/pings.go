@@ -1,0 +1,71 @@
+package coordinator
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"os"
+
+	"github.com/musterhq/muster/coordinator/api"
+	"github.com/musterhq/muster/coordinator/cluster/election"
+	"github.com/musterhq/muster/coordinator/ping"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/localaddr"
+)
+
+// listenForPings opens the port for the pings of push checks, if it is configured. Early pings wait in the kernel until servePings.
+func (r *run) listenForPings() (err error) {
+	if r.cfg.PingListen == "" {
+		return nil
+	}
+	if r.pingListener, err = net.Listen("tcp", r.cfg.PingListen); err != nil {
+		return fmt.Errorf("--ping-listen: %w", err)
+	}
+	r.onExit(func() { r.pingListener.Close() })
+	address := r.pingListener.Addr().(*net.TCPAddr)
+	r.cfg.PingListen = withPort(r.cfg.PingListen, address.String())
+	r.addresses.Ping = address.String()
+	if address.IP.IsUnspecified() {
+		r.addresses.Ping = withPort(r.addresses.Listen, address.String())
+	}
+	return localaddr.Announce(localaddr.Ports(address.String()), r.onExit)
+}
+
+// servePings does not wait for a quorum.
+func (r *run) servePings() error {
+	if r.pingListener == nil {
+		return nil
+	}
+	deps := ping.Deps{Cache: r.cache, Send: r.sendPing, Log: r.log}
+	if file, err := os.Stat(r.path(datadir.AliveFile)); err == nil && r.several { // for a lone coordinator, its term has that gap
+		deps.Stopped = file.ModTime()
+	}
+	l := (&connlimit.Limit{Total: ping.MaxConnections, PerConn: 1}).Listener(r.pingListener)
+	if r.cfg.PingTLS != nil {
+		l = tls.NewListener(l, r.cfg.PingTLS)
+	}
+	r.spawn(func(ctx context.Context) error { return ping.New(deps).Run(ctx, l) })
+	return nil
+}
+
+// sendPing implements ping.Deps.Send.
+func (r *run) sendPing(ctx context.Context, req *musterv1.PingCheckRequest) error {
+	if t := r.term.Load(); t != nil {
+		if err := t.checks.Ping(ctx, req); err != nil {
+			return api.Status(err).Err()
+		}
+		return nil
+	}
+	leader, _ := r.peers.Leader()
+	if leader == nil || leader.Self {
+		return election.ErrNotLeader
+	}
+	conn, err := r.peers.Conn(leader.Address)
+	if err == nil {
+		_, err = musterv1.NewCheckServiceClient(conn).PingCheck(ctx, req)
+	}
+	return err
+}
