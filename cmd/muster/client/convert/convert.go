@@ -237,6 +237,11 @@ func (d draft) emit(path, title string, targets ...string) {
 	case spec.HandlerWebSocket:
 		targets[0] = d.addHeaders(&d.webSocket.Headers, targets[0], &secret)
 		d.WebSocket = nilIfZero(d.webSocket)
+	case spec.HandlerPush:
+		targets[0] = "push://" + name
+		secret.Name = name + "-push"
+		d.Push.SecretName = secret.Name
+		secret.Data[spec.SecretKeyToken] = []byte(d.token)
 	}
 	if handler.UsesTLS() {
 		d.setTLS(&secret)
@@ -246,7 +251,9 @@ func (d draft) emit(path, title string, targets ...string) {
 		public = append(public, step.Send)
 	}
 	d.reportIf(slices.ContainsFunc(public, credentialField.MatchString), path, "a credential in a URL or body can't become a Secret")
-	d.fitTimes(path)
+	if d.Push == nil {
+		d.fitTimes(path)
+	}
 	check := spec.Check{Meta: d.meta(name), Spec: spec.CheckSpec{Targets: targets, Probe: d.CheckProbe}}
 	// Validation adds the defaults, so it gets copies.
 	errs := manifest.CheckForm.Check(new(check), manifest.AnyHost)
@@ -345,7 +352,7 @@ func (d *draft) fitTimes(path string) {
 
 // CheckYAML returns a short manifest: it has no defaults, and up to 400 status codes share one line.
 func CheckYAML(check *spec.Check) string {
-	var empty spec.Check
+	empty := spec.Check{Spec: spec.CheckSpec{Targets: []string{string(check.Handler()) + ":"}}} // the defaults depend on the handler
 	spec.DefaultCheck(&empty)
 	defaults := manifest.CheckForm.Encode(&empty)["spec"].(manifest.JSON)
 	document := manifest.CheckForm.Encode(check)

@@ -2,7 +2,9 @@ package convert
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"net/url"
 	"os"
@@ -31,7 +33,7 @@ func (d *draft) gatus(file string, getenv func(string) string) {
 		}
 		return cmp.Or(getenv(name), "UNSET_"+name)
 	}
-	table := fields{"endpoints": d.endpoint, "maintenance": d.maintenance(nil)}
+	table := fields{"endpoints": d.endpoint, "external-endpoints": d.externalEndpoint, "maintenance": d.maintenance(nil)}
 	d.load(file, func(text string) string { return os.Expand(text, variable) }, table.ignoring(
 		"alerting announcements concurrency debug disable-monitoring-lock metrics security skip-invalid-config-update storage ui web"))
 }
@@ -48,16 +50,49 @@ type endpoint struct {
 	query spec.DNSCheck
 }
 
-func (d *draft) endpoint(n node) {
+// newEndpoint reads the names of an endpoint, and adds them to the node's path. It returns nil for a disabled one.
+func (d *draft) newEndpoint(n *node) (e *endpoint, title string) {
 	head := n.scalars()
 	if slices.Contains([]string{"false", "no", "off"}, strings.ToLower(head["enabled"])) {
-		return
+		return nil, ""
 	}
-	e := endpoint{draft: *d}
+	e = &endpoint{draft: *d}
 	e.labels = map[string]string{spec.LabelGroup: head["group"]}
 	e.displayName = head["name"]
-	title := strings.TrimPrefix(head["group"]+"/"+head["name"], "/")
+	title = strings.TrimPrefix(head["group"]+"/"+head["name"], "/")
 	n.path += "(" + title + ")"
+	return e, title
+}
+
+// externalEndpoint translates an endpoint to which a job pushes its results.
+func (d *draft) externalEndpoint(n node) {
+	e, title := d.newEndpoint(&n)
+	if e == nil {
+		return
+	}
+	e.read(n, fields{
+		"token": &e.token, "enabled": new(bool), "heartbeat": fields{"interval": &e.Period}, "maintenance-windows": d.maintenance(e.labels),
+	}.ignoring("name group description alerts"))
+	e.refuseUnset(n.path, title, e.token)
+	e.refuseIf(e.token == "", n.path+".token", "required")
+	// In Gatus, endpoints may share a token, because the URL has the name. The derived one is the same in each conversion.
+	if spec.HashToken(e.token) == "" || d.names["token/"+e.token] > 0 {
+		e.token = fmt.Sprintf("%.16x", sha256.Sum256([]byte(title+" "+e.token)))
+	}
+	d.names["token/"+e.token]++
+	// Gatus looks once in each interval whether a result has arrived in the last one. So it may wait for a second interval.
+	e.Period = min(cmp.Or(e.Period.Round(time.Second), spec.MaxPushPeriod), spec.MaxPushPeriod)
+	e.Push = &spec.PushCheck{Grace: new(min(e.Period, time.Hour))}
+	e.reportIf(!e.refused, n.path, "Gatus' push URL can't carry over: make the job request /ping/TOKEN or /ping/TOKEN/fail, "+
+		"with the token in the check's Secret")
+	e.emit(n.path, title, "push:")
+}
+
+func (d *draft) endpoint(n node) {
+	e, title := d.newEndpoint(&n)
+	if e == nil {
+		return
+	}
 	// "alerts" is ignored because its thresholds change no verdict of Gatus, and every check notifies the coordinator's receivers.
 	e.read(n, fields{
 		"url": &e.url, "enabled": new(bool), "interval": &e.Period, "conditions": &e.conditions, "extra-labels": e.labels,
@@ -69,8 +104,7 @@ func (d *draft) endpoint(n node) {
 			"tls": fields{"certificate-file": e.file(&e.cert), "private-key-file": e.file(&e.key)}.ignoring("renegotiation")},
 	}.ignoring("name group description alerts ui"))
 	texts := slices.Concat([]string{title, e.url, e.http.Body, e.query.QueryName}, slices.Sorted(maps.Values(e.headers)), e.conditions)
-	unset := unsetVariable.FindString(strings.Join(texts, " "))
-	e.refuseIf(unset != "", n.path, "set the environment variable "+strings.TrimPrefix(unset, "UNSET_"))
+	e.refuseUnset(n.path, texts...)
 	target := e.setProtocol()
 	e.setClient()
 	e.setBody(n.path + ".body")
@@ -79,6 +113,11 @@ func (d *draft) endpoint(n node) {
 		e.setWebSocket()
 	}
 	e.emit(n.path, title, target)
+}
+
+func (e *endpoint) refuseUnset(path string, texts ...string) {
+	unset := unsetVariable.FindString(strings.Join(texts, " "))
+	e.refuseIf(unset != "", path, "set the environment variable "+strings.TrimPrefix(unset, "UNSET_"))
 }
 
 // setProtocol sets the defaults of Gatus for the endpoint's protocol, and returns the target. Unless a condition says otherwise,

@@ -1,0 +1,42 @@
+package convert
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func TestExternalEndpointsBecomePushChecksWithTokensOfTheirOwn(t *testing.T) {
+	const uuid = "5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278"
+	const file = `external-endpoints:
+- {name: backup, group: core, token: ` + uuid + `, heartbeat: {interval: 48h}, alerts: [{type: slack}]}
+- {name: Backup, group: core, token: ` + uuid + `, heartbeat: {interval: 30s}}
+- {name: deploy, token: $TOKEN}
+- {name: disabled, token: x, enabled: false}
+- {name: unset, token: $MISSING}`
+	r := translate(t, "gatus", file)
+	tokens := map[string]bool{}
+	for i, want := range []struct {
+		name          string
+		period, grace time.Duration
+	}{
+		{"core-backup", 48 * time.Hour, time.Hour}, {"core-backup-2", 30 * time.Second, 30 * time.Second}, {"deploy", 366 * spec.Day, time.Hour},
+	} {
+		check := r.checks[i]
+		p := check.Spec.Probe
+		token := string(r.secrets[p.Push.SecretName+"/token"])
+		tokens[token] = true
+		if check.Name != want.name || check.Spec.Targets[0] != "push://"+want.name || p.Period != want.period || *p.Push.Grace != want.grace ||
+			spec.HashToken(token) == "" || (token == uuid) != (i == 0) {
+			t.Errorf("%s is wrong in:\n%s", want.name, r.text)
+		}
+	}
+	if len(r.checks) != 3 || len(tokens) != 3 || translate(t, "gatus", file).text != r.text {
+		t.Errorf("got:\n%s", r.text)
+	}
+	if strings.Count(r.problems, "push URL") != 3 || !strings.Contains(r.problems, "MISSING") || strings.Contains(r.problems, uuid) {
+		t.Errorf("the problems are:\n%s", r.problems)
+	}
+}
