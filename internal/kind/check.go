@@ -48,7 +48,7 @@ var Check = declare(declaration[*spec.Check, *checkProto]{
 			return fmt.Sprintf("%d/%d", c.GetStatus().GetUp()+c.GetStatus().GetWarning(), len(c.GetSpec().GetTargets()))
 		}},
 		{"VOTES", always, func(c *checkProto) string {
-			return fmt.Sprintf("%d/%d", c.GetStatus().GetPassingVotes(), c.GetStatus().GetVotes())
+			return votesCell(c.GetStatus().GetTarget(), int(c.GetStatus().GetPassingVotes()), int(c.GetStatus().GetVotes()))
 		}},
 		{"SINCE", always, func(c *checkProto) string { return display.Age(c.GetStatus().GetSince()) }},
 		{"TIME", always, func(c *checkProto) string { return display.Latency(c.GetStatus().GetDuration()) }},
@@ -57,7 +57,10 @@ var Check = declare(declaration[*spec.Check, *checkProto]{
 			return uptimeCell(s.Uptime, s.GetDowntime(), s.GetFailureRatio())
 		}},
 		{"CERTIFICATE", wide, func(c *checkProto) string { return display.DaysLeft(c.GetStatus().GetCertificateExpiry()) }},
-		{"PERIOD", wide, func(c *checkProto) string { return display.Duration(c.GetSpec().GetProbe().GetPeriod().AsDuration()) }},
+		{"PERIOD", wide, func(c *checkProto) string {
+			probe := c.GetSpec().GetProbe()
+			return cmp.Or(excerpt.OneLine(probe.GetPush().GetSchedule()), display.Duration(probe.GetPeriod().AsDuration()))
+		}},
 		{"REASON", always, checkReason},
 	},
 })
@@ -91,7 +94,7 @@ var CheckTarget = declareReadOnly(readOnly[*targetProto]{
 		{"STATUS", always, func(t *targetProto) string { return display.CheckVerdict(t.GetVerdict()) }},
 		{"TARGET", always, (*targetProto).GetTarget},
 		{"VOTES", always, func(t *targetProto) string {
-			return fmt.Sprintf("%d/%d", display.CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN), len(t.GetVotes()))
+			return votesCell(t.GetTarget(), display.CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN), len(t.GetVotes()))
 		}},
 		{"SINCE", always, func(t *targetProto) string { return display.Age(t.GetSince()) }},
 		{"TIME", always, func(t *targetProto) string { return display.Latency(t.GetLast().GetDuration()) }},
@@ -100,6 +103,13 @@ var CheckTarget = declareReadOnly(readOnly[*targetProto]{
 		{"REASON", always, func(t *targetProto) string { return display.CheckReason(t.GetReason(), t.GetMessage()) }},
 	},
 })
+
+func votesCell(target string, passing, all int) string {
+	if spec.HandlerOf(target) == spec.HandlerPush {
+		return "-"
+	}
+	return fmt.Sprintf("%d/%d", passing, all)
+}
 
 func uptimeCell(uptime *float64, downtime *durationpb.Duration, failureRatio float64) string {
 	text := display.Uptime(uptime)

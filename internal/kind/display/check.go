@@ -14,6 +14,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -77,6 +78,9 @@ func DaysLeft(expiry *timestamppb.Timestamp) string {
 
 // TargetSummary returns the evidence for a verdict, such as "3 of 3 nodes fail: connection refused".
 func TargetSummary(t *musterv1.CheckTarget) string {
+	if spec.HandlerOf(t.GetTarget()) == spec.HandlerPush {
+		return cmp.Or(CheckReason(t.GetReason(), t.GetMessage()), "the last run has succeeded")
+	}
 	switch t.GetVerdict() {
 	case musterv1.CheckVerdict_CHECK_VERDICT_UP:
 		passing := CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN)
@@ -112,6 +116,17 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 	if len(failing) > 0 && len(passing) > 0 && !maps.Equal(failing, passing) {
 		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
 		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
+	}
+	const withZone = time.DateTime + " MST"                         // the page's reader may be in another zone
+	if last := t.GetLast(); last != nil && len(t.GetVotes()) == 0 { // a push check
+		note := "The last run ended at " + last.GetTime().AsTime().Local().Format(withZone)
+		if took := Latency(last.GetDuration()); took != "-" {
+			note += ", after " + took
+		}
+		notes = append(notes, strings.TrimSpace(note+". "+excerpt.OneLine(last.GetMessage())))
+	}
+	if t.GetPingDeadline() != nil {
+		notes = append(notes, "The next ping must arrive by "+t.GetPingDeadline().AsTime().Local().Format(withZone)+".")
 	}
 	if t.GetPausedBy() != "" {
 		notes = append(notes, "The check is paused by notice/"+t.GetPausedBy()+", so it sends no alerts.")

@@ -44,8 +44,8 @@ var resultHeader = []string{"TIME", "NODE", "OUTCOME", "DURATION", "TARGET", "ME
 func resultCells(r *musterv1.CheckResult) []string {
 	a := r.GetAttempt()
 	return []string{
-		a.GetTime().AsTime().Local().Format("15:04:05.000"), r.GetNode(), wire.Text(a.GetOutcome()), display.Latency(a.GetDuration()),
-		r.GetTarget(), display.CheckAttempt(a),
+		a.GetTime().AsTime().Local().Format("15:04:05.000"), cmp.Or(r.GetNode(), "-"), wire.Text(a.GetOutcome()),
+		display.Latency(a.GetDuration()), r.GetTarget(), display.CheckAttempt(a),
 	}
 }
 

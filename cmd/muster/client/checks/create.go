@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/command"
@@ -32,11 +34,15 @@ var flagNames = strings.NewReplacer(
 	"spec.periodSeconds", "--period", "periodSeconds", "--period", "spec.timeoutSeconds", "--timeout",
 	"spec.alertAfterSeconds", "--alert-after", "spec.from.nodes", "--nodes", "spec.receivers", "--receiver", "metadata.labels", "--label",
 	"spec.dnsConfig.nameservers", "--nameserver", "spec.tlsConfig:", "--insecure-skip-verify:",
+	"spec.push.schedule", "--schedule", "spec.push.timeZone", "--time-zone", "spec.push.graceSeconds", "--grace",
+	"spec.push:", "--schedule, --time-zone or --grace:", "spec.from:", "--nodes:", "spec.addresses", "--addresses",
 	"metadata.annotations["+spec.AnnotationDisplayName+"]", "--display-name",
 )
 
 type createFlags struct {
 	check         spec.Check
+	push          spec.PushCheck
+	grace         time.Duration
 	statusCodes   []int32
 	keywords      []string
 	displayName   string
@@ -54,13 +60,17 @@ func CreateCommand(o *command.Options) *cobra.Command {
 		Long: `Create a check, and print its first verdict. The exit status is 0 once the check is stored, whatever the verdict.
 
 A target is a URL with ` + spec.SchemesWithoutSettings() + `.
-For headers, more assertions, dialogues, DNS queries and monitoring plugins, apply a manifest.`,
+For headers, more assertions, dialogues, DNS queries and monitoring plugins, apply a manifest.
+
+With the target push://NAME, a job reports to muster, and its silence is an outage. The command then also creates the Secret NAME-push
+with a token, unless that exists. Its last line has the path that the job must request at a coordinator's --ping-listen.`,
 		Example: `  muster create check shop https://shop.example.test/ --keyword 'Add to cart' --label group=apps --display-name 'My Shop'
   muster create check db tcp://10.0.0.11:5432 tcp://10.0.0.12:5432 --period 10s
+  muster create check backup push://backup --schedule '30 2 * * *' --time-zone Europe/Berlin --grace 30m
   muster create check shop https://shop.example.test/ --try
   muster create check shop https://shop.example.test/ --dry-run -o yaml > shop.yaml`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := r.complete(o, args); err != nil {
+			if err := r.complete(o, cmd.Flags(), args); err != nil {
 				return err
 			}
 			if r.dryRun == "client" {
@@ -74,7 +84,11 @@ For headers, more assertions, dialogues, DNS queries and monitoring plugins, app
 		},
 	}
 	f := cmd.Flags()
-	f.DurationVar(&s.Probe.Period, "period", 30*time.Second, "time between two attempts of a node, 1s to 24h")
+	cli.DurationFlag(f, &s.Probe.Period, "period",
+		"`duration` between two attempts of a node, 1s to 24h (default 30s); for push://, between two pings, up to 366d (default 24h)")
+	f.StringVar(&r.push.Schedule, "schedule", "", "for push://, in place of --period: the five fields of the job's crontab line")
+	f.StringVar(&r.push.TimeZone, "time-zone", "", "zone of --schedule, such as Europe/Berlin (default UTC)")
+	cli.DurationFlag(f, &r.grace, "grace", "for push://: `duration` by which a ping may be late, 1s to 7d (default 1h)")
 	f.DurationVar(&s.Probe.Timeout, "timeout", 0, "limit of an attempt, 1s to 60s (default: 5s, or a shorter period)")
 	f.DurationVar(s.AlertAfter, "alert-after", time.Minute, "time for which a target must be Down or Warning before an alert, up to 24h")
 	f.Int32Var(&s.From.Nodes, "nodes", 3, "number of nodes that probe each target, 1 to 9")
@@ -96,11 +110,13 @@ For headers, more assertions, dialogues, DNS queries and monitoring plugins, app
 }
 
 // complete validates the flags, and adds the arguments and the remaining flags to r.check.
-func (r *createFlags) complete(o *command.Options, args []string) error {
+func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []string) error {
 	s := &r.check.Spec
 	switch {
-	case s.Probe.Period == 0 || s.From.Nodes == 0: // the API would use its defaults
-		return cli.Usagef("--period and --nodes must not be 0")
+	case s.From.Nodes == 0: // the API would use its default
+		return cli.Usagef("--nodes must not be 0")
+	case f.Changed("schedule") && (f.Changed("period") || r.push.Schedule == ""):
+		return cli.Usagef("--schedule must not be empty, and cannot be used together with --period")
 	case !slices.Contains([]spec.CheckAddresses{"", spec.AnyAddress, spec.AllAddresses}, s.Probe.Addresses):
 		return cli.Usagef("--addresses must be Any or All")
 	case r.dryRun != "none" && r.dryRun != "client":
@@ -112,6 +128,19 @@ func (r *createFlags) complete(o *command.Options, args []string) error {
 	}
 	r.check.Name, r.check.Namespace = args[0], o.Namespace
 	s.Targets = args[1:]
+	if r.grace > 0 {
+		r.push.Grace = &r.grace
+	}
+	isPush := r.check.Handler() == spec.HandlerPush
+	if isPush || r.push != (spec.PushCheck{}) {
+		r.push.SecretName = r.check.Name + "-push"
+		s.Probe.Push = &r.push
+	}
+	if !isPush {
+		s.Probe.Period = cmp.Or(s.Probe.Period, 30*time.Second)
+	} else if !f.Changed("nodes") {
+		s.From.Nodes = 0
+	}
 	if len(r.statusCodes)+len(r.keywords) > 0 {
 		s.Probe.HTTP = &spec.HTTPCheck{
 			ValidStatusCodes: r.statusCodes, FailIfBodyNotMatchesRegexp: output.Map(r.keywords, regexp.QuoteMeta),
@@ -137,23 +166,36 @@ func (r *createFlags) validate(o *command.Options) (err error) {
 	if err != nil {
 		return err
 	}
+	if r.check.Spec.Probe.Push != nil {
+		warnings = append(warnings, "a dry run creates no token: "+r.push.WhyNoToken())
+	}
 	return printCreated(o, kind.Check, kind.Response{Object: check, Warnings: warnings}, func() string { return " (dry run)" })
 }
 
 // send tries or creates the check in the cluster.
-func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Client) error {
+func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Client) (err error) {
 	r.check.Namespace = o.Namespace
 	check := kind.Check.ToProto(&r.check).(*musterv1.Check)
 	if r.try {
 		return Try(ctx, o, c, check)
 	}
+	token := ""
+	if r.check.Spec.Probe.Push != nil {
+		if token, err = ensureToken(ctx, c, &r.check); err != nil {
+			return err
+		}
+	}
 	created, err := kind.Check.Call(ctx, c, kind.Create, kind.Request{Object: check})
 	if err != nil {
 		return err
 	}
-	return printCreated(o, kind.Check, created, func() string {
+	err = printCreated(o, kind.Check, created, func() string {
 		return ": " + verdictText(firstVerdict(ctx, c, created.Object.(*musterv1.Check)))
 	})
+	if token != "" {
+		printPingPath(ctx, o, c, token)
+	}
+	return err
 }
 
 // printCreated prints the warnings about a new object. It then prints its manifest with -o, or else a line that ends with the result.

@@ -1,0 +1,58 @@
+package checks
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/cmd/muster/client/command"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// ensureToken returns the token for a new push check, and creates its Secret if that is missing. An existing one is kept, so that a
+// job's URL survives the deletion of its check.
+func ensureToken(ctx context.Context, c *object.Client, check *spec.Check) (string, error) {
+	// A check that is refused must leave no Secret behind. The caller's request reports a name that is taken.
+	if _, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: check.Namespace, Name: check.Name}); err == nil {
+		return "", nil
+	}
+	if _, err := kind.Check.Call(ctx, c, kind.Create, kind.Request{Object: kind.Check.ToProto(check), ValidateOnly: true}); err != nil {
+		return "", err
+	}
+	push := check.Spec.Probe.Push
+	secret := &spec.Secret{
+		Meta: spec.Meta{Namespace: check.Namespace, Name: push.SecretName}, Data: map[string][]byte{spec.SecretKeyToken: []byte(rand.Text())},
+	}
+	stored, err := kind.Secret.Call(ctx, c, kind.Get, kind.Request{Namespace: secret.Namespace, Name: secret.Name})
+	if status.Code(err) == codes.NotFound {
+		stored, err = kind.Secret.Call(ctx, c, kind.Create, kind.Request{Object: kind.Secret.ToProto(secret)})
+	}
+	if err != nil {
+		return "", err
+	}
+	token := string(stored.Object.(*musterv1.Secret).GetData()[spec.SecretKeyToken])
+	if spec.HashToken(token) == "" {
+		return "", errors.New(push.WhyNoToken())
+	}
+	return token, nil
+}
+
+// printPingPath says where the job must send its pings. With -o, stdout has only the manifest.
+func printPingPath(ctx context.Context, o *command.Options, c *object.Client, token string) {
+	out := o.Env.Stdout
+	if o.Output != "" {
+		out = o.Env.Stderr
+	}
+	cluster, _ := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{}) // the address is only a hint
+	if address := cluster.GetAddresses()["ping"]; address != "" {
+		fmt.Fprintln(out, "ping address:", address)
+	}
+	fmt.Fprintln(out, "ping path: /ping/"+token)
+}
