@@ -332,7 +332,7 @@ groups:
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercheckwarning
 
       - alert: MusterChecksUnknown
-        expr: count(muster_check_verdict{verdict="Unknown", reason!="Dependency"} unless on (namespace, check, instance) muster_check_paused == 1)
+        expr: count(muster_check_verdict{verdict="Unknown", reason!~"Dependency|NoPing"} unless on (namespace, check, instance) muster_check_paused == 1)
         for: 5m
         keep_firing_for: 30s
         labels:
