@@ -13,6 +13,8 @@ import (
 	policyv1 "k8s.io/api/policy/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	"sigs.k8s.io/yaml"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
 const chartDir = "../../deploy/helm/muster"
@@ -99,7 +101,7 @@ func TestChartHasValidObjectsInEachMode(t *testing.T) {
 	}
 }
 
-// checkChartPod checks the rules of the pod security level "restricted".
+// checkChartPod checks the rules of the pod security level "restricted", and that muster has the commands and flags.
 func checkChartPod(t *testing.T, name string, pod corev1.PodSpec) {
 	t.Helper()
 	if s := pod.SecurityContext; !*s.RunAsNonRoot || s.SeccompProfile.Type != "RuntimeDefault" || *pod.EnableServiceLinks {
@@ -110,6 +112,13 @@ func checkChartPod(t *testing.T, name string, pod corev1.PodSpec) {
 		dropsAll := fmt.Sprint(*s.Capabilities) == "{[] [ALL]}"
 		if *s.AllowPrivilegeEscalation || !*s.ReadOnlyRootFilesystem || !dropsAll || c.Resources.Limits == nil {
 			t.Errorf("%s: container %s has privileges, or no limit", name, c.Name)
+		}
+		cmd, flags, err := newRoot(cli.ProcessEnv()).Find(c.Args)
+		if err == nil {
+			err = cmd.ParseFlags(flags)
+		}
+		if err != nil {
+			t.Errorf("%s: muster %s: %v", name, strings.Join(c.Args, " "), err)
 		}
 	}
 }
