@@ -9,7 +9,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,6 +22,7 @@ import (
 
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/smallfile"
 )
 
 // maxSize limits the size of a client config, in bytes.
@@ -71,17 +71,9 @@ type Context struct {
 
 // Load reads and validates a client config. It rejects unknown fields, duplicate fields and files larger than 1 MiB.
 func Load(path string) (*Config, error) {
-	f, err := os.Open(path)
+	b, err := smallfile.Read(path, maxSize)
 	if err != nil {
 		return nil, err
-	}
-	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxSize+1))
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", path, err)
-	}
-	if len(b) > maxSize {
-		return nil, fmt.Errorf("%s has more than %d bytes, too many for a client config", path, maxSize)
 	}
 	c := &Config{}
 	if err := yaml.UnmarshalStrict(b, c); err != nil {

@@ -55,7 +55,7 @@ func TestLoadErrorsNameTheField(t *testing.T) {
 		"no server":       {"contexts: [{name: a}]", "contexts[0].server: required"},
 		"same name":       {"contexts: [{name: a, server: x}, {name: a, server: y}]", `contexts[1].name: duplicate name "a"`},
 		"not yaml":        {"{", "yaml"},
-		"too large":       {"# " + strings.Repeat("x", maxSize), "more than"},
+		"too large":       {"# " + strings.Repeat("x", maxSize), "larger than"},
 	} {
 		path := filepath.Join(t.TempDir(), "c.yaml")
 		if err := os.WriteFile(path, []byte(c.text), 0o600); err != nil {

@@ -7,10 +7,11 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
+
+	"github.com/musterhq/muster/internal/smallfile"
 )
 
 // maxFile limits the size of a credentials file, in bytes.
@@ -143,17 +144,9 @@ func WriteKeyFile(path string, data []byte) error {
 
 // Load reads a file written by Save. It returns fs.ErrNotExist if the file is missing.
 func Load(path string) (*Credentials, error) {
-	f, err := os.Open(path)
+	rest, err := smallfile.Read(path, maxFile)
 	if err != nil {
 		return nil, err
-	}
-	defer f.Close()
-	rest, err := io.ReadAll(io.LimitReader(f, maxFile+1))
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", path, err)
-	}
-	if len(rest) > maxFile {
-		return nil, fmt.Errorf("%s is not a credentials file: larger than %d bytes", path, maxFile)
 	}
 	var ders [3][]byte
 	for i, kind := range []string{"PRIVATE KEY", "CERTIFICATE", "CERTIFICATE"} {

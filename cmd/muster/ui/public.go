@@ -5,11 +5,9 @@ import (
 	"encoding/xml"
 	"fmt"
 	"hash/crc32"
-	"io"
 	"maps"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -17,6 +15,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/smallfile"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -265,18 +264,11 @@ func publicFeed(v *view, external *url.URL) *feed {
 
 // loadLogo reads a picture. It returns an error if the file is too large, or of another type.
 func loadLogo(path string) (*response, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxLogo+1))
+	data, err := smallfile.Read(path, maxLogo)
 	contentType := http.DetectContentType(data)
 	switch {
 	case err != nil:
 		return nil, err
-	case len(data) > maxLogo:
-		return nil, fmt.Errorf("%s is larger than %d KiB", path, maxLogo>>10)
 	case strings.HasPrefix(contentType, "image/"):
 	case strings.Contains(string(data), "http://www.w3.org/2000/svg"):
 		contentType = "image/svg+xml"

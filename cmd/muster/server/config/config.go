@@ -23,6 +23,8 @@ import (
 
 	"github.com/spf13/pflag"
 	"sigs.k8s.io/yaml"
+
+	"github.com/musterhq/muster/internal/smallfile"
 )
 
 // maxFileSize limits the size of a config file, in bytes.
@@ -134,17 +136,9 @@ func (s *Settings) environment(environ []string) (map[string]string, error) {
 // fromFile applies the settings in a config file. It skips settings that are overridden by the environment or the command line,
 // but still checks their names and types.
 func (s *Settings) fromFile(path string, env map[string]string) error {
-	f, err := os.Open(path)
+	b, err := smallfile.Read(path, maxFileSize)
 	if err != nil {
 		return fmt.Errorf("--%s: %w", fileFlag, err)
-	}
-	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
-	if err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	if len(b) > maxFileSize {
-		return fmt.Errorf("%s has more than %d bytes", path, maxFileSize)
 	}
 	values, err := decode(b)
 	if err != nil {

@@ -119,7 +119,7 @@ func TestErrorsNameTheSetting(t *testing.T) {
 		{"bad although overridden", "max-pods: [1]", "MUSTER_AGENT_MAX_PODS=2", "max-pods: a list"},
 		{"config-file in the file", "config-file: x", "", "config-file: no such setting"},
 		{"not YAML", "a: b: c", "", "agent.yaml"},
-		{"too large", "# " + strings.Repeat("x", maxFileSize), "", "more than"},
+		{"too large", "# " + strings.Repeat("x", maxFileSize), "", "larger than"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			s := newServer(t, row.file)
