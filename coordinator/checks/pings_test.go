@@ -3,6 +3,7 @@ package checks
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -402,4 +403,21 @@ func TestAgentsGetNoPushTargetAndMetricsHaveItsLastPing(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestBusyJobThatReportsItsStartsWritesOnceAMinute(t *testing.T) {
+	for _, first := range []int{0, 1} {
+		t.Run(fmt.Sprint(first), func(t *testing.T) {
+			testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
+				before := f.cache.View().Revision()
+				for i := range 1000 {
+					f.ping([]musterv1.PingSignal{started, succeeded}[(first+i)%2])
+					f.sleep(100 * time.Millisecond)
+				}
+				if writes := f.cache.View().Revision() - before; writes > 3 {
+					t.Errorf("got %d writes in 100 s", writes)
+				}
+			})
+		})
+	}
 }

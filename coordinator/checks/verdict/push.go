@@ -64,7 +64,7 @@ func (p *Pushes) add(target *targetState, previous *pushState, now time.Time) {
 	push := cmp.Or(previous, &pushState{PingRecord: spec.PingRecord{Since: now.Round(0)}, history: voteState{node: &nodeState{}}})
 	if previous != nil && (probe.Push.Schedule != push.probe.Push.Schedule || probe.Push.TimeZone != push.probe.Push.TimeZone) {
 		push.Since = now.Round(0) // the new schedule applies only to later times
-		p.store(target, push, push.written)
+		p.store(target, push)
 	}
 	push.token, push.probe, push.next = target.check.secrets, probe, probe.Timetable()
 	if stored := target.record.LastPing; previous == nil && stored != nil {
@@ -139,8 +139,13 @@ func (p *Pushes) Observe(id TargetID, ping Ping, now time.Time) (attempt *spec.C
 	}
 	// The slack of a new leader can't stand in for a ping that meets a time of the schedule.
 	metSchedule := push.probe.Period == 0 && !push.next(target.record.LastPing.Since).After(push.Since)
-	if metSchedule || ping.Time.Sub(push.written).Abs() >= writePause {
-		p.store(target, push, ping.Time)
+	last := push.written
+	if ping.Start && push.Attempt != nil { // a busy job stores only ends, because the end of a stored start needs a write too
+		last = spec.Later(last, push.Attempt.Time)
+	}
+	if metSchedule || ping.Time.Sub(last).Abs() >= writePause {
+		push.written = ping.Time
+		p.store(target, push)
 	}
 	p.table.publish(target)
 	p.table.evaluate(target, now)
@@ -219,17 +224,14 @@ func (p *Pushes) decide(target *targetState, now time.Time) conclusion {
 	stored := target.record.LastPing
 	changed := stored == nil || result.verdict != target.current().Verdict || result.reason != target.current().Reason ||
 		push.Missed != stored.Missed || push.Gaps != stored.Gaps
-	runEnded := !changed && !stored.StartTime.IsZero() && push.StartTime.IsZero()
-	if changed || runEnded {
-		p.store(target, push, push.written)
-	} else if !push.StartTime.Equal(stored.StartTime) && now.Sub(push.written) >= writePause {
-		p.store(target, push, now)
+	// A run is stored after writePause. The end of a stored one is stored at once, because StartTime is then zero.
+	if changed || !push.StartTime.Equal(stored.StartTime) && now.Sub(push.StartTime) >= writePause {
+		p.store(target, push)
 	}
 	return result
 }
 
-func (p *Pushes) store(target *targetState, push *pushState, written time.Time) {
-	push.written = written
+func (p *Pushes) store(target *targetState, push *pushState) {
 	target.record.LastPing = new(push.PingRecord)
 	p.table.publishRecord(target)
 }
@@ -278,7 +280,7 @@ func (s *pushState) silence() string {
 func (s *pushState) idleUntil(stored *spec.PingRecord) time.Time {
 	_, deadline := s.window()
 	if !s.StartTime.Equal(stored.StartTime) {
-		deadline = spec.Earlier(deadline, s.written.Add(writePause))
+		deadline = spec.Earlier(deadline, s.StartTime.Add(writePause))
 	}
 	return spec.Earlier(deadline, cmp.Or(s.GapTime, deadline))
 }
