@@ -421,3 +421,15 @@ func TestBusyJobThatReportsItsStartsWritesOnceAMinute(t *testing.T) {
 		})
 	}
 }
+
+func TestJobWithAClockThatIsASecondAheadMeetsItsSchedule(t *testing.T) {
+	testJob(t, pushing(0, time.Minute, "*/10 * * * *"), func(_ *testing.T, f *jobFixture) {
+		f.wait(10*time.Minute - 2*time.Second)
+		f.ping(succeeded)
+		f.wait(10 * time.Minute)
+		f.expect("Up")
+		f.restart(time.Millisecond) // it loses the next one
+		f.wait(5 * time.Minute)
+		f.expect("Unknown Gap", "ChecksUnknown")
+	})
+}

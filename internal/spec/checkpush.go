@@ -22,6 +22,8 @@ const (
 	MaxPushChecks = 5000
 	// MaxPushPeriod limits the period of a push check.
 	MaxPushPeriod = 366 * Day
+	// EarlyPing is how long before a time of the schedule a ping counts for it, because the job's clock may be ahead.
+	EarlyPing = 2 * time.Second
 	// SecretKeyToken is the key of the Secret in PushCheck.SecretName.
 	SecretKeyToken = "token"
 )
@@ -148,6 +150,7 @@ func (p *CheckProbe) Timetable() func(t time.Time) time.Time {
 		return func(t time.Time) time.Time { return t.Add(cmp.Or(p.Period, searchLimit)) }
 	}
 	return func(t time.Time) time.Time {
+		t = t.Add(EarlyPing)
 		limit := t.Add(searchLimit)
 		for clock := schedule.Next(readClock(t, zone)); !clock.IsZero() && clock.Before(limit); clock = schedule.Next(clock) {
 			if at := firstReach(clock, zone); at.After(t) && readClock(at, zone).Equal(clock) {

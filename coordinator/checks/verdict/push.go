@@ -189,10 +189,10 @@ func (s *pushState) failed() bool {
 	return s.Attempt != nil && s.Attempt.Outcome == spec.OutcomeFailure
 }
 
-// window returns the interval in which the next end of a run is expected. A job with a period may also be a little early.
+// window returns the interval in which the next end of a run is expected. A job may also be a little early.
 func (s *pushState) window() (from, deadline time.Time) {
 	due, grace := s.next(s.Since), *s.probe.Push.Grace
-	from = due.Add(-min(grace, s.probe.Period/4))
+	from = due.Add(-max(spec.EarlyPing, min(grace, s.probe.Period/4)))
 	if !s.StartTime.Before(s.Since) {
 		from, due = spec.Earlier(from, s.StartTime), spec.Earlier(due, s.StartTime)
 	}
