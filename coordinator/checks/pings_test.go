@@ -433,3 +433,17 @@ func TestJobWithAClockThatIsASecondAheadMeetsItsSchedule(t *testing.T) {
 		f.expect("Unknown Gap", "ChecksUnknown")
 	})
 }
+
+func TestRollingRestartIsOneExcuse(t *testing.T) {
+	testJob(t, pushing(0, 5*time.Minute, "*/10 * * * *"), func(_ *testing.T, f *jobFixture) {
+		f.ping(succeeded)
+		f.wait(10 * time.Minute)
+		for range 6 {
+			f.restart(time.Second)
+			f.wait(9 * time.Second)
+		}
+		f.restart(15 * time.Minute)
+		f.wait(time.Minute)
+		f.expect("Unknown Gap", "ChecksUnknown")
+	})
+}

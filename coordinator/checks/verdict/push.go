@@ -134,7 +134,7 @@ func (p *Pushes) Observe(id TargetID, ping Ping, now time.Time) (attempt *spec.C
 			p.table.publishRecord(target)
 		}
 	}
-	if ping.Time.Before(p.lastGap.To) { // it has waited in a queue, and a later ping may be lost
+	if ping.Time.Before(p.lastGap.To) && !now.Before(p.lastGap.To) { // it has waited in a queue, and a later ping may be lost
 		push.excuse(p.lastGap)
 	}
 	// The slack of a new leader can't stand in for a ping that meets a time of the schedule.
@@ -210,10 +210,12 @@ func (s *pushState) excuse(gap Gap) {
 	if gap.To.Sub(gap.From) >= writePause { // the pings of the slack would have been lost too
 		deadline = deadline.Add(-s.slack)
 	}
+	if gap.To.After(s.GapTime) { // the restarts of one upgrade concern the same ping
+		s.Gaps++
+	}
 	s.GapTime = cmp.Or(s.GapTime, deadline)
 	s.Since = spec.Later(s.Since, gap.To)
 	s.slack = writePause
-	s.Gaps++
 }
 
 // decide is like Table.decide. It also stores what a new leader could not do without.
@@ -223,7 +225,7 @@ func (p *Pushes) decide(target *targetState, now time.Time) conclusion {
 	result := p.conclude(target, now)
 	stored := target.record.LastPing
 	changed := stored == nil || result.verdict != target.current().Verdict || result.reason != target.current().Reason ||
-		push.Missed != stored.Missed || push.Gaps != stored.Gaps
+		push.Missed != stored.Missed || push.Gaps != stored.Gaps || push.Gaps > 0 && push.Since.After(stored.Since)
 	// A run is stored after writePause. The end of a stored one is stored at once, because StartTime is then zero.
 	if changed || !push.StartTime.Equal(stored.StartTime) && now.Sub(push.StartTime) >= writePause {
 		p.store(target, push)
