@@ -121,10 +121,9 @@ func (p *Pushes) Target(token string) (id TargetID, found bool) {
 func (p *Pushes) Observe(id TargetID, ping Ping, now time.Time) (attempt *spec.CheckAttempt) {
 	target := p.table.target(id)
 	push := target.push
-	push.rewind(now)
 	ping.Time = ping.Time.Round(0)
 	switch {
-	case push.Attempt != nil && ping.Time.Before(push.Attempt.Time):
+	case push.Attempt != nil && ping.Time.Before(push.Attempt.Time) && !now.Before(push.Attempt.Time):
 		return nil
 	case ping.Start:
 		push.StartTime = spec.Later(push.StartTime, ping.Time)
@@ -168,18 +167,15 @@ func (s *pushState) finish(ping Ping) *spec.CheckAttempt {
 	return attempt
 }
 
-// rewind replaces the times of a clock that was ahead. They would delay the deadline, and make new pings look old.
+// rewind replaces the times of a clock that was ahead. They would delay the deadline. After a small step it keeps Since,
+// or a time of the schedule that was just met would be due again.
 func (s *pushState) rewind(now time.Time) {
 	now = now.Round(0)
-	if s.Since.After(now) {
+	if s.Since.Sub(now) > time.Minute {
 		s.Since = now
 		s.GapTime = time.Time{}
 	}
 	s.StartTime = spec.Earlier(s.StartTime, now)
-	if s.Attempt != nil && s.Attempt.Time.After(now) {
-		s.Attempt = new(*s.Attempt) // readers share it
-		s.Attempt.Time = now
-	}
 }
 
 // down reports whether only a successful run can change the verdict.

@@ -50,3 +50,20 @@ func TestLateJobIsUnknownWhileItsDependencyIsDown(t *testing.T) {
 		t.Errorf("got %+v", table.Target(job, now))
 	}
 }
+
+func TestSmallStepBackOfTheClockAsksForNoSecondPing(t *testing.T) {
+	table, due := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	check := &spec.Check{Meta: spec.Meta{Name: "job", UID: "job"}, Spec: spec.CheckSpec{Targets: []string{"push://job"}}}
+	check.Spec.Probe.Push = &spec.PushCheck{Schedule: "@daily"}
+	spec.DefaultCheck(check)
+	table.SetCheck(check, "job", func(string) *spec.TargetRecord { return nil }, due.Add(-time.Hour))
+	table.Tick(due)
+	id, _ := table.Pushes.Target("job")
+	table.Pushes.Observe(id, Ping{Time: due}, due)
+	table.Tick(due.Add(-30 * time.Second))
+	now := due.Add(2 * time.Hour)
+	table.Tick(now)
+	if target := table.Target(id, now); target.Verdict != spec.CheckUp {
+		t.Errorf("got %+v", target)
+	}
+}
