@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -446,4 +448,41 @@ func TestRollingRestartIsOneExcuse(t *testing.T) {
 		f.wait(time.Minute)
 		f.expect("Unknown Gap", "ChecksUnknown")
 	})
+}
+
+// The model: a job runs on time until it dies, and a ping is lost if and only if no coordinator runs.
+func TestHealthyJobIsNeverDownAndADeadOneIsInTheEnd(t *testing.T) {
+	for seed := range uint64(60) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		pick := func(seconds ...int) int { return seconds[random.IntN(len(seconds))] }
+		every, grace, runTime := pick(5, 30, 120, 300), pick(5, 20, 200), pick(0, 0, 1, 3)
+		settings := pushing(time.Duration(every)*time.Second, time.Duration(grace)*time.Second, "")
+		if every >= 60 && seed%2 == 0 {
+			settings = pushing(0, time.Duration(grace)*time.Second, fmt.Sprintf("*/%d * * * *", every/60))
+		}
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			testJob(t, settings, func(t *testing.T, f *jobFixture) {
+				midnight := time.Now().Truncate(time.Hour)
+				clock := func() int { return int(time.Since(midnight).Seconds()) }
+				for restarts := 0; clock() < 1000; f.wait(time.Second) {
+					switch phase := (clock() + int(seed%3)/2) % every; { // some jobs are a second early
+					case restarts < 5 && random.IntN(200) == 0 || restarts < 5 && phase <= runTime && random.IntN(3) == 0:
+						restarts++
+						f.restart(time.Duration(pick(0, 0, 4, 50, 130)) * time.Second)
+					case phase == runTime:
+						f.ping(succeeded)
+					case phase == 0:
+						f.ping(started)
+					}
+					if target, _ := f.Target(jobID); target.Verdict == spec.CheckDown {
+						t.Fatalf("every %d s with a grace of %d s, at %d s: %s", every, grace, clock(), target.Message)
+					}
+				}
+				f.wait(time.Duration(every+grace+150) * time.Second)
+				if target, _ := f.Target(jobID); target.Reason != spec.CheckLate || !slices.Contains(f.sent, "CheckDown") {
+					t.Errorf("the dead job is %s (%s), after %q", target.Verdict, target.Reason, f.sent)
+				}
+			})
+		})
+	}
 }
