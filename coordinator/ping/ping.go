@@ -142,8 +142,13 @@ func (s *Server) receive(r *http.Request) int {
 	}
 	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // a ping counts even if its body breaks off
 	p.evidence = checks.Evidence(body, p.token)
-	switch err := s.queue.send(context.WithoutCancel(r.Context()), p); {
-	case err == nil:
+	sent := false
+	if !s.queue.has(p.token) {
+		err = s.queue.send(context.WithoutCancel(r.Context()), p)
+		sent = err == nil
+	}
+	switch {
+	case sent:
 	case unknown || status.Code(err) == codes.NotFound:
 		return http.StatusNotFound
 	case p.signal != musterv1.PingSignal_PING_SIGNAL_LOG && !s.queue.add(p):

@@ -38,6 +38,9 @@ type fixture struct {
 	// leader is "up", "gone" or "silent".
 	leader string
 	calls  int
+	// delay is how long the next call takes to reach the leader. times has when the leader thinks that each ping has arrived.
+	delay time.Duration
+	times []time.Time
 	// got has texts such as "SUCCESS 3 output 2s", with the exit code, the body and the age.
 	got []string
 }
@@ -95,6 +98,9 @@ func (f *fixture) lead(ctx context.Context, req *musterv1.PingCheckRequest) erro
 	case !slices.Contains([]string{token, otherToken, ""}, req.GetToken()):
 		return status.Error(codes.NotFound, "not found")
 	}
+	time.Sleep(f.delay)
+	f.delay = 0
+	f.times = append(f.times, time.Now().Add(-req.GetAge().AsDuration()))
 	f.got = append(f.got, fmt.Sprint(strings.TrimPrefix(req.GetSignal().String(), "PING_SIGNAL_"), " ", req.GetExitCode(), " ",
 		string(req.GetBody()), " ", req.GetAge().AsDuration().Truncate(time.Second)))
 	return nil
@@ -256,4 +262,25 @@ func TestSlowAndLargeRequestsAreCutOff(t *testing.T) {
 			t.Errorf("an unfinished body: %q", got)
 		}
 	})
+}
+
+// A start that seems to follow its end is a run that never ends.
+func TestEndOfAShortRunStaysBehindItsQueuedStart(t *testing.T) {
+	for _, leaderAtTheEnd := range []string{"gone", "up"} {
+		t.Run(leaderAtTheEnd, func(t *testing.T) {
+			test(t, true, 0, func(t *testing.T, f *fixture) {
+				f.setLeader("gone")
+				f.request("POST", "/ping/"+token+"/start", "", 200)
+				time.Sleep(10 * time.Millisecond)
+				f.setLeader(leaderAtTheEnd)
+				f.request("POST", "/ping/"+token, "", 200)
+				f.mu.Lock()
+				f.leader, f.delay = "up", 300*time.Millisecond // for a new connection
+				f.mu.Unlock()
+				if got := f.take(); len(got) != 2 || !strings.HasPrefix(got[0], "START") || f.times[1].Before(f.times[0]) {
+					t.Errorf("got %q at %v", got, f.times)
+				}
+			})
+		})
+	}
 }

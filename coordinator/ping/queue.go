@@ -33,6 +33,8 @@ type ping struct {
 	exitCode int32
 	evidence string
 	arrived  time.Time
+	// lag is the longest attempt. The leader may take the ping for that much younger than it is.
+	lag time.Duration
 }
 
 // queue has the pings that the leader has not confirmed. It has room for every check, so a busy job can't crowd out another.
@@ -54,9 +56,19 @@ func newQueue(call func(context.Context, *musterv1.PingCheckRequest) error) *que
 func (q *queue) send(ctx context.Context, p *ping) error {
 	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
-	return q.call(ctx, &musterv1.PingCheckRequest{
-		Token: p.token, Signal: p.signal, ExitCode: p.exitCode, Body: []byte(p.evidence), Age: durationpb.New(max(0, time.Since(p.arrived))),
+	age := time.Since(p.arrived)
+	err := q.call(ctx, &musterv1.PingCheckRequest{
+		Token: p.token, Signal: p.signal, ExitCode: p.exitCode, Body: []byte(p.evidence), Age: durationpb.New(max(0, age)),
 	})
+	p.lag = max(p.lag, time.Since(p.arrived)-age)
+	return err
+}
+
+// has reports whether pings of a token wait. A new one must not overtake them.
+func (q *queue) has(token string) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.waiting[token] != nil
 }
 
 // add reports false if the queue is full.
@@ -86,6 +98,8 @@ func (q *queue) remove(p *ping) {
 		q.waiting[p.token] = pings[1:]
 		if len(pings) == 1 {
 			delete(q.waiting, p.token)
+		} else { // the leader must not see the end of a short run before its start
+			pings[1].arrived = spec.Later(pings[1].arrived, p.arrived.Add(p.lag))
 		}
 	}
 }
