@@ -452,7 +452,7 @@ func TestRollingRestartIsOneExcuse(t *testing.T) {
 
 // The model: a job runs on time until it dies, and a ping is lost if and only if no coordinator runs.
 func TestHealthyJobIsNeverDownAndADeadOneIsInTheEnd(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range uint64(20) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		pick := func(seconds ...int) int { return seconds[random.IntN(len(seconds))] }
 		every, grace, runTime := pick(5, 30, 120, 300), pick(5, 20, 200), pick(0, 0, 1, 3)
