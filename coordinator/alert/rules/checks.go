@@ -225,7 +225,7 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 	summary := fmt.Sprintf("%s is %s (check/%s)", id.URL, rule.adjective, id.Check.Name)
 	description := explain(first)
 	page := "/target?" + url.Values{"namespace": {id.Check.Namespace}, "name": {id.Check.Name}, "target": {id.URL}}.Encode()
-	if historyOf(first, rule.begins, c.Now).series(verdict.SteadyAfter).count > 1 {
+	if historyOf(first, rule.begins, c.Now).series(verdict.SteadyAfter).count >= flapIntervals {
 		description += " (flapping)"
 	}
 	if len(targets) > 1 {
