@@ -20,7 +20,10 @@ const maxEvidence = 256
 // Evidence returns the part of a ping's body that viewers may see. A job's log often has the URL with the token.
 func Evidence(body []byte, token string) string {
 	text := strings.ReplaceAll(string(body), token, "TOKEN")
-	return strings.Clone(excerpt.OneLine(strings.ToValidUTF8(text[max(0, len(text)-maxEvidence):], "")))
+	if len(text) > maxEvidence {
+		text = "…" + text[len(text)-maxEvidence+len("…"):]
+	}
+	return strings.Clone(excerpt.OneLine(strings.ToValidUTF8(text, "")))
 }
 
 // TokenOf returns spec.HashToken of a check's token. It is empty if the check has no valid one.

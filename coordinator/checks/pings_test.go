@@ -140,6 +140,15 @@ func TestFirstDeadlineCountsFromTheCreationAndNoPingRaisesNoAlert(t *testing.T) 
 	})
 }
 
+func TestLateJobNamesTheTimeOfItsSchedule(t *testing.T) {
+	testJob(t, pushing(0, time.Minute, "5 0 * * *"), func(t *testing.T, f *jobFixture) {
+		f.wait(10 * time.Minute)
+		if message := f.expect("Down Late", "CheckDown").Message; !strings.HasSuffix(message, "due at 2000-01-01 00:05:00 UTC") {
+			t.Error(message)
+		}
+	})
+}
+
 func TestFailedRunIsDownWithItsOutputUntilOneSucceeds(t *testing.T) {
 	testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
 		f.ping(started)
@@ -149,7 +158,7 @@ func TestFailedRunIsDownWithItsOutputUntilOneSucceeds(t *testing.T) {
 		f.restart(time.Second)
 		f.wait(5 * time.Minute)
 		target := f.expect("Down Exit", "CheckDown")
-		if m := target.Message; !strings.HasPrefix(m, "exit status 3: ää") || !strings.HasSuffix(m, "ä POST /ping/TOKEN disk full") ||
+		if m := target.Message; !strings.HasPrefix(m, "exit status 3: …ää") || !strings.HasSuffix(m, "ä POST /ping/TOKEN disk full") ||
 			len(m) > 280 || target.Last.Duration != 7*time.Second {
 			t.Errorf("got %q after %v", m, target.Last.Duration)
 		}

@@ -69,7 +69,7 @@ func HashToken(token string) string {
 
 // WhyNoToken returns the explanation for a check whose Secret is missing, or has no valid token.
 func (p *PushCheck) WhyNoToken() string {
-	return "the Secret " + p.SecretName + ` needs the key "token", with 22 to 64 characters of A-Za-z0-9_- and no newline`
+	return "the Secret " + p.SecretName + ` must exist and have the key "token", with 22 to 64 characters of A-Za-z0-9_- and no newline`
 }
 
 func defaultPush(p *CheckProbe) {

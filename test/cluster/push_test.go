@@ -112,8 +112,23 @@ func TestJobsReportToAClusterWithoutAgents(t *testing.T) {
 		!strings.Contains(out+err.Error(), "--schedule") || strings.Contains(c.Muster("get", "secrets"), "never") {
 		t.Errorf("a schedule that never fires: %s, %v", out, err)
 	}
+	if out, err := c.Try("create", "check", "zoned", "push://zoned", "--period", "1d", "--time-zone", "Europe/Berlin"); err == nil {
+		t.Errorf("a zone without a schedule: %s", out)
+	}
 	if out, err := c.Try("create", "check", "tried", "push://tried", "--try"); err == nil {
 		t.Errorf("--try: %s", out)
+	}
+
+	// The line for a crontab in the docs sends the status and the output.
+	page, err := os.ReadFile("../../docs/push.md")
+	c.noError(err)
+	_, line, _ := strings.Cut(string(page), "\n30 2 * * * ")
+	line, _, _ = strings.Cut(line, "\n")
+	job := strings.NewReplacer("/usr/local/bin/backup", "sh -c 'echo disk full >&2; exit 3'", "http://127.0.0.1:7705/ping/TOKEN", base+path)
+	mustRun("sh", "-c", job.Replace(line))
+	awaitCheck(c, "cron", " Down ", "Exit: exit status 3: disk full")
+	if out := c.Muster("describe", "check/cron"); !strings.Contains(out, "/ping/$(muster get secret cron-push ") {
+		t.Errorf("describe does not lead to the token:\n%s", out)
 	}
 
 	// borgmatic reports a failed run with its log.

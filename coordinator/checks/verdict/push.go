@@ -268,6 +268,8 @@ func (s *pushState) silence() string {
 	switch {
 	case !s.StartTime.IsZero():
 		return "no end of the run that began at " + s.StartTime.UTC().Format(layout)
+	case s.Missed && s.probe.Period == 0: // this time shows a wrong schedule or zone
+		return "no ping for the run that was due at " + s.next(s.Since).UTC().Format(layout)
 	case s.Attempt != nil:
 		return "no ping since " + s.Attempt.Time.UTC().Format(layout)
 	}

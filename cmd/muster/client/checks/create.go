@@ -115,8 +115,10 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 	switch {
 	case s.From.Nodes == 0: // the API would use its default
 		return cli.Usagef("--nodes must not be 0")
-	case f.Changed("schedule") && (f.Changed("period") || r.push.Schedule == ""):
-		return cli.Usagef("--schedule must not be empty, and cannot be used together with --period")
+	case f.Changed("schedule") && f.Changed("period"):
+		return cli.Usagef("--schedule and --period cannot be used together")
+	case r.push.Schedule == "" && (f.Changed("schedule") || f.Changed("time-zone")):
+		return cli.Usagef("--schedule is empty, or --time-zone is used without it")
 	case !slices.Contains([]spec.CheckAddresses{"", spec.AnyAddress, spec.AllAddresses}, s.Probe.Addresses):
 		return cli.Usagef("--addresses must be Any or All")
 	case r.dryRun != "none" && r.dryRun != "client":

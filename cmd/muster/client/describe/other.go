@@ -300,6 +300,10 @@ const diskPressure = "DiskPressure"
 // check writes each setting as it is in a manifest.
 func (d *description) check(c *musterv1.Check) {
 	d.line(0, "URLs", c.GetSpec().GetTargets()...)
+	if push := c.GetSpec().GetProbe().GetPush(); push != nil {
+		d.line(0, "Ping path", fmt.Sprintf("/ping/$(muster get secret %s -n %s -o jsonpath='{.data.token}' | base64 -d)",
+			push.GetSecretName(), c.GetMeta().GetNamespace()))
+	}
 	d.settings(kind.Check, c)
 }
 

@@ -33,7 +33,7 @@ spec:
   selector:
     {{- include "muster.selector" $this | nindent 4 }}
     statefulset.kubernetes.io/pod-name: {{ include "muster.name" $ }}-{{ . }}
-  ports: [{name: api, port: 7700, targetPort: api}]
+  ports: [{name: api, port: 7700, targetPort: api}{{ if $.Values.ping.enabled }}, {name: ping, port: 7705, targetPort: ping}{{ end }}]
 {{- end }}
 {{- if .Values.ping.enabled }}
 ---
