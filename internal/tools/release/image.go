@@ -67,7 +67,11 @@ func writeImage(dir, arch, version, out string) error {
 	})
 	return errors.Join(files.WriteFile("manifest.json", docker, 0o644), files.AppendImage(image,
 		layout.WithPlatform(v1.Platform{OS: "linux", Architecture: arch}),
-		layout.WithAnnotations(map[string]string{"org.opencontainers.image.ref.name": name})))
+		layout.WithAnnotations(map[string]string{
+			"org.opencontainers.image.ref.name": name,
+			// "ctr images import" stores a name as it is, but the kubelet asks for the full form (containerd 1.6.20).
+			"io.containerd.image.name": "docker.io/library/" + name,
+		})))
 }
 
 // rootFS returns the image's only layer. Checks of HTTPS need the CAs, which are Mozilla's.

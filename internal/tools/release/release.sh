@@ -61,10 +61,15 @@ for arch; do
 	)
 done
 
+# A chart is an archive of its directory, so a release needs no Helm. Helm reads no links.
+cp -RL deploy/helm "$stage/"
+sed -i -E "s/^(version|appVersion):.*/\1: $version/" "$stage/helm/muster/Chart.yaml"
+archive -C "$stage/helm" -cf - muster | gzip -9n >"$stage/out/muster-$version.tgz"
+
 cd "$stage/out"
 sums=$(sha256sum -- *)
 echo "$sums" >SHA256SUMS
 mkdir -p "$dist"
-rm -f "$dist"/muster_*.deb "$dist"/muster-*.rpm "$dist"/muster_*.tar "$dist"/muster_*.tar.gz
+rm -f "$dist"/muster_*.deb "$dist"/muster-*.rpm "$dist"/muster_*.tar "$dist"/muster_*.tar.gz "$dist"/muster-*.tgz
 mv -- * "$dist/"
 ls "$dist"
