@@ -39,7 +39,7 @@ IMAGES ?= .cache/images
 # Where the disks of test-guest are cached, and its architectures.
 GUESTS ?= .cache/guests
 GUEST_ARCH ?= amd64 arm64
-# Where the programs of the reference node of compare are cached.
+# Where the programs of Kubernetes are cached, for compare and test-kubernetes.
 KUBELET ?= .cache/kubelet
 # Where the programs of compare-checks are cached.
 REFERENCES ?= .cache/references
@@ -74,7 +74,7 @@ build-bench: build ## build bin/muster and bin/bench, which has the benchmarks o
 # A release must be reproducible, so it ignores the flags in the environment.
 .PHONY: release
 release: override GOFLAGS := $(go_flags)
-release: ## write archives, deb and rpm packages, OCI images, licenses and checksums to dist/ (RELEASE_ARCH=amd64 selects)
+release: ## write archives, deb and rpm packages, OCI images, the Helm chart, licenses and checksums to dist/ (RELEASE_ARCH=amd64 selects)
 	MAKE='$(MAKE)' internal/tools/release/release.sh '$(DIST)' '$(VERSION)' $(RELEASE_ARCH)
 
 .PHONY: sample
@@ -137,7 +137,7 @@ model: ## check the fence's model with 300,000 seeded histories, the verdicts of
 soak: build-bench ## run the long versions of the tests, with 20 rounds of each failure
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
-	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare compare-checks soak-images soak-lockout test-package test-guest; else echo 'not root: skipping the tests that need it'; fi
+	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare compare-checks soak-images soak-lockout test-package test-kubernetes test-guest; else echo 'not root: skipping the tests that need it'; fi
 	$(MAKE) test-flaky
 	$(MAKE) mutants
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000 MUSTER_ALERT_HISTORIES=5000
@@ -194,6 +194,11 @@ $(KUBELET)/built: internal/tools/kubelet.sh
 .PHONY: compare
 compare: build $(KUBELET)/built ## as root: run generated pods under a real kubelet and under muster, and compare them (needs micromamba)
 	MUSTER_KUBELET=$(abspath $(KUBELET))/bin MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 1h ./test/compare
+
+.PHONY: test-kubernetes
+test-kubernetes: $(KUBELET)/built ## as root: install the release's Helm chart on a real Kubernetes, delete its pods and upgrade it (needs micromamba)
+	$(MAKE) release DIST=bin/dist-kubernetes RELEASE_ARCH=$$(go env GOHOSTARCH)
+	MUSTER_KUBELET=$(abspath $(KUBELET))/bin MUSTER_DIST=$(CURDIR)/bin/dist-kubernetes go test -count=1 -v -timeout 1h ./test/kubernetes
 
 # To save time in CI, the default leaves out the pairs, whose names contain "--".
 .PHONY: compare-recorded

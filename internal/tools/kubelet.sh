@@ -1,6 +1,6 @@
 #!/bin/sh
-# kubelet.sh DIR puts the programs of a Kubernetes node into DIR/bin, for "make compare". It installs nothing, so no server starts.
-# It needs Debian 12 and micromamba.
+# kubelet.sh DIR puts the programs of a Kubernetes cluster into DIR/bin, for "make compare" and "make test-kubernetes". It installs
+# nothing, so no server starts. It needs Debian 12 and micromamba.
 set -eu
 kubernetes=1.34.3
 mkdir -p "$1/bin"
@@ -11,6 +11,7 @@ for package in *.deb; do
 	dpkg -x "$package" debian
 	rm "$package"
 done
-micromamba create -q -y -p "$PWD/conda" --override-channels -c conda-forge kubernetes-node=$kubernetes kubernetes-server=$kubernetes
+micromamba create -q -y -p "$PWD/conda" --override-channels -c conda-forge kubernetes-node=$kubernetes kubernetes-server=$kubernetes \
+	kubernetes-client=$kubernetes kubernetes-helm=4.2.0 coredns=1.8.4
 cd bin
-ln -sf ../debian/usr/bin/* ../debian/usr/lib/cni/* ../conda/bin/kubelet ../conda/bin/kube-apiserver .
+ln -sf ../debian/usr/bin/* ../debian/usr/lib/cni/* ../conda/bin/kube* ../conda/bin/helm ../conda/bin/coredns .
