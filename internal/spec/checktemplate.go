@@ -1,6 +1,10 @@
 package spec
 
-import "slices"
+import (
+	"reflect"
+	"slices"
+	"strings"
+)
 
 // ValidateCheckTemplate validates a check without targets, from which "muster discover" makes others. It needs no name and no defaults.
 func ValidateCheckTemplate(check Check) []FieldError {
@@ -16,4 +20,16 @@ func ValidateCheckTemplate(check Check) []FieldError {
 		}
 	}
 	return c.errs
+}
+
+// KeepOnly removes the settings that the handler does not accept, so that one template serves all handlers.
+func (p *CheckProbe) KeepOnly(handler CheckHandler) {
+	for field, value := range reflect.ValueOf(p).Elem().Fields() {
+		if other := CheckHandler(strings.ToLower(field.Name)); other != handler && other.protocol().schemes != nil {
+			value.SetZero()
+		}
+	}
+	if !handler.UsesTLS() {
+		p.TLS = nil
+	}
 }

@@ -146,3 +146,15 @@ func TestNamesAreValidAndDistinct(t *testing.T) {
 		}
 	})
 }
+
+func TestOneTemplateServesAllHandlers(t *testing.T) {
+	list := file(t, "a.yml", `- targets: ["a:1", "https://b", "icmp://c", "ws://d", "grpc://e:1", "dns://f"]`)
+	dryRun(t, "file", list, template(t, `spec: {http: {method: HEAD}, icmp: {count: 2}, tlsConfig: {insecureSkipVerify: true},
+		tcp: {}, websocket: {}, grpc: {}, dns: {queryName: a.test}, exec: {command: [check_ping]}}`)).
+		want(t, 0, []string{"dns://f", "grpc://e:1", "https://b", "icmp://c", "tcp://a:1", "ws://d"})
+}
+
+func TestOnlyTheTemplateAllowsPluginsAndPushChecks(t *testing.T) {
+	list := file(t, "a.yml", `- targets: ["a:1", "exec://check_disk", "push://b"]`)
+	dryRun(t, "file", list).want(t, 1, []string{"tcp://a:1"}, "spec.exec", "spec.push")
+}

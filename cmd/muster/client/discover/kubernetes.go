@@ -199,7 +199,6 @@ func (r *round) addService(o origin, service kubeObject) {
 			}
 		}
 	}
-	o.spec.Probe.HTTP = nil // One template serves all kinds.
 	r.add(o)
 }
 
@@ -226,7 +225,6 @@ func (r *round) addSites(o origin, object kubeObject, sites []listener) {
 			o.targets = append(o.targets, base+page)
 		}
 	}
-	o.spec.Probe.TCP = nil
 	r.add(o)
 }
 

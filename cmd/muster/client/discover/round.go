@@ -145,6 +145,7 @@ func (r *round) add(o origin) {
 		r.warn(o.title, "skipped: it has no host to probe")
 		return
 	}
+	check.Spec.Probe.KeepOnly(check.Handler())
 	for key, value := range o.labels {
 		if !strings.HasPrefix(key, "muster.dev/") && spec.CheckLabelKey(key)+spec.CheckLabelValue(value) == "" {
 			check.Labels[key] = value
