@@ -167,15 +167,7 @@ func (k *kubernetes) add(ctx context.Context, r *round, kind string, object kube
 	case kind == "ingress":
 		r.addSites(o, object, ingressSites(object))
 	default:
-		listeners, hasGateway, err := k.listeners(ctx, object)
-		if err != nil {
-			return err
-		}
-		if hasGateway && listeners == nil {
-			r.keep(o, "spec.parentRefs selects no HTTP or HTTPS listener of an existing Gateway")
-		} else {
-			r.addSites(o, object, routeSites(object.Spec.Hostnames, listeners))
-		}
+		return k.addRoute(ctx, r, o, object)
 	}
 	return nil
 }
@@ -266,8 +258,10 @@ func ingressSites(ingress kubeObject) (sites []listener) {
 	return sites
 }
 
-// listeners returns the HTTP and HTTPS listeners that a route selects. hasGateway is false if its parents are of other kinds.
-func (k *kubernetes) listeners(ctx context.Context, route kubeObject) (listeners []listener, hasGateway bool, err error) {
+// addRoute adds the check of a route, with the HTTP and HTTPS listeners that it selects.
+func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kubeObject) error {
+	var listeners []listener
+	hasGateway := false
 	for _, ref := range route.Spec.ParentRefs {
 		if cmp.Or(ref.Group, gatewayGroup) != gatewayGroup || cmp.Or(ref.Kind, "Gateway") != "Gateway" {
 			continue
@@ -278,9 +272,15 @@ func (k *kubernetes) listeners(ctx context.Context, route kubeObject) (listeners
 			scope = namespace
 		}
 		if _, isListed := k.gateways[scope]; !isListed {
-			if k.gateways[scope], err = k.list(ctx, gatewayAPI, scope, "gateways", ""); err != nil {
-				return nil, false, err
+			gateways, err := k.list(ctx, gatewayAPI, scope, "gateways", "")
+			if kube.Code(err) == http.StatusForbidden && scope != k.namespace { // The route's owner has chosen that namespace.
+				r.reject(o, err.Error())
+				return nil
 			}
+			if err != nil {
+				return err
+			}
+			k.gateways[scope] = gateways
 		}
 		for _, gateway := range k.gateways[scope] {
 			for _, l := range gateway.Spec.Listeners {
@@ -291,7 +291,12 @@ func (k *kubernetes) listeners(ctx context.Context, route kubeObject) (listeners
 			}
 		}
 	}
-	return listeners, hasGateway, nil
+	if hasGateway && listeners == nil {
+		r.keep(o, "spec.parentRefs selects no HTTP or HTTPS listener of an existing Gateway")
+	} else {
+		r.addSites(o, route, routeSites(route.Spec.Hostnames, listeners))
+	}
+	return nil
 }
 
 // routeSites returns the best listener for each host of a route: one that serves the host, and among those the first with HTTPS.

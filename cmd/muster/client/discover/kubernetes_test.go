@@ -144,3 +144,16 @@ func TestOnlyAGatewayAPIThatWasNeverUsedMayBeMissing(t *testing.T) {
 	dryRunKubernetes(t, map[string]string{"ingresses": ingress}, "--kinds=ingress,httproute").want(t, 1, nil, "httproutes: 404")
 	dryRunKubernetes(t, map[string]string{"httproutes": ""}).want(t, 1, nil, "ingresses: 404")
 }
+
+// The owner of a route chooses the namespace of its parent.
+func TestARouteWithAForbiddenParentDoesNotStopTheOthers(t *testing.T) {
+	lists := map[string]string{
+		gatewayAPI + "/namespaces/shop/gateways": gateways, "gateways": "403", "ingresses": "",
+		"httproutes": kubeItem("bad", "", `spec: {hostnames: [a.test], parentRefs: [{name: own}, {namespace: secret, name: x}]}`) +
+			kubeItem("good", "", `spec: {hostnames: [b.test], parentRefs: [{name: own}]}`) +
+			kubeItem("worse", "", `spec: {hostnames: [c.test], parentRefs: [{name: own}, {namespace: secret, name: x}]}`),
+	}
+	dryRunKubernetes(t, lists, "--kube-namespace=shop").want(t, 1, []string{"http://b.test/"}, "shop/bad", "shop/worse", "403")
+	lists[gatewayAPI+"/namespaces/shop/gateways"] = "403"
+	dryRunKubernetes(t, lists, "--kube-namespace=shop").want(t, 1, nil, "403")
+}
