@@ -83,8 +83,7 @@ func (d *draft) externalEndpoint(n node) {
 	// Gatus looks once in each interval whether a result has arrived in the last one. So it may wait for a second interval.
 	e.Period = min(cmp.Or(e.Period.Round(time.Second), spec.MaxPushPeriod), spec.MaxPushPeriod)
 	e.Push = &spec.PushCheck{Grace: new(min(e.Period, time.Hour))}
-	e.reportIf(!e.refused, n.path, "Gatus' push URL can't carry over: make the job request /ping/TOKEN or /ping/TOKEN/fail, "+
-		"with the token in the check's Secret")
+	e.hint = "Gatus' push URL changes: make each job request /ping/TOKEN or /ping/TOKEN/fail, with the token in its check's Secret\n"
 	e.emit(n.path, title, "push:")
 }
 

@@ -36,7 +36,14 @@ func TestExternalEndpointsBecomePushChecksWithTokensOfTheirOwn(t *testing.T) {
 	if len(r.checks) != 3 || len(tokens) != 3 || translate(t, "gatus", file).text != r.text {
 		t.Errorf("got:\n%s", r.text)
 	}
-	if strings.Count(r.problems, "push URL") != 3 || !strings.Contains(r.problems, "MISSING") || strings.Contains(r.problems, uuid) {
+	if !strings.Contains(r.problems, "MISSING") || strings.Contains(r.problems, uuid) {
 		t.Errorf("the problems are:\n%s", r.problems)
+	}
+}
+
+func TestTheNewPushURLIsAdviceAndNoFailure(t *testing.T) {
+	read := func(string) ([]byte, error) { return []byte("external-endpoints: [{name: a, token: b}]"), nil }
+	if _, problems, hint := Files("gatus", []string{"config.yaml"}, read, nil); problems != "" || !strings.Contains(hint, "/ping/TOKEN") {
+		t.Errorf("got the problems %q and the hint %q", problems, hint)
 	}
 }
