@@ -131,11 +131,23 @@ func TestChartInstallsOnlyAnOutpostForARemoteCluster(t *testing.T) {
 	}
 }
 
+// Helm 4.2 reads a number in a file, and each one of "helm upgrade --reuse-values", as a float.
+func TestChartKeepsTheDigitsOfANumericTag(t *testing.T) {
+	t.Parallel()
+	for _, flag := range []string{"--set", "--set-string", "--set-json"} {
+		if out, err := helm(t, "template", chartDir, flag, "image.tag=20260101"); err != nil || !strings.Contains(out, `"muster:20260101"`) {
+			t.Errorf("%s: got %v, or another image", flag, err)
+		}
+	}
+}
+
 func TestChartRefusesBadValues(t *testing.T) {
 	t.Parallel()
 	for values, field := range map[string]string{
 		"coordinator.replicas=2":                          "replicas",
 		"coordinator.replicas=5":                          "replicas",
+		"discovery.interval=0s":                           "interval",
+		"discovery.namespace=a.b":                         "namespace",
 		"replicas=3":                                      "replicas",
 		"outpost.alow={10.0.0.0/8}":                       "alow",
 		"discovery.kinds={pod}":                           "kinds",

@@ -70,8 +70,10 @@ spec:
 {{/* The fields that all containers have. */}}
 {{- define "muster.container" -}}
 {{- $root := first . -}}
+{{- /* Without toJson, a large number would get an exponent. */ -}}
+{{- $tag := default $root.Chart.AppVersion $root.Values.image.tag | toJson | trimAll `"` -}}
 name: {{ last . }}
-image: {{ printf "%s:%v" $root.Values.image.repository (default $root.Chart.AppVersion $root.Values.image.tag) | quote }}
+image: {{ print $root.Values.image.repository ":" $tag | quote }}
 imagePullPolicy: {{ $root.Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
