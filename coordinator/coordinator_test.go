@@ -20,7 +20,9 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/trust"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/proc"
 )
@@ -133,6 +135,20 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 			}
 		}
 	})
+}
+
+// On Kubernetes, the operator renews all other credentials with client.yaml.
+func TestTheAdminsConfigIsRenewedWithoutARestart(t *testing.T) {
+	dir := must(datadir.Lock(t.TempDir(), datadir.Coordinator, ""))
+	defer dir.Close()
+	_, authority := serveTest(t)
+	r := &run{cfg: &Config{Name: "c"}, dir: dir, authority: authority, peers: &peers.Peers{}, host: "127.0.0.1"}
+	if err := r.renewCredentials(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(r.path(clientFile)); err != nil {
+		t.Error(err)
+	}
 }
 
 func TestCopiedDataDirectoryHasDifferentIdentity(t *testing.T) {

@@ -108,6 +108,12 @@ func (r *run) issueCertificate(by *trust.Authority) (*identity.Credentials, erro
 	return issued, issued.Save(r.path(identityFile))
 }
 
+// renewCredentials replaces the coordinator's certificate. It also renews client.yaml, because a coordinator may run for years.
+func (r *run) renewCredentials() error {
+	_, err := r.issueCertificate(r.authority)
+	return errors.Join(err, r.writeClientConfig(r.peers.Addresses()))
+}
+
 func (r *run) serverTLS() *tls.Config {
 	return identity.ServerTLS(&r.certificate, r.credentials.Roots()...)
 }

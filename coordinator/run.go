@@ -262,10 +262,7 @@ func (r *run) startWorkers() error {
 		r.lastAlive = file.ModTime()
 	}
 	r.spawn(r.cache.Run, r.peers.Run, r.keepAliveFile, r.followRotation, func(ctx context.Context) error {
-		return rotateCertificate(ctx, &r.certificate, r.log, func() error {
-			_, err := r.issueCertificate(r.authority)
-			return err
-		})
+		return rotateCertificate(ctx, &r.certificate, r.log, r.renewCredentials)
 	})
 	return nil
 }

@@ -78,7 +78,7 @@ The Helm chart runs this command in each coordinator's pod, with an admin's clie
 	return cmd
 }
 
-// run works until ctx ends. Each round reads the client config again, because the coordinator writes it at each start.
+// run works until ctx ends. Each round reads the client config again, because the coordinator renews it.
 func (op *operator) run(ctx context.Context, o *command.Options) {
 	var repeats telemetry.Repeats
 	for pause := time.Duration(0); wake.Sleep(ctx, pause); {
