@@ -141,6 +141,16 @@ func TestChartKeepsTheDigitsOfANumericTag(t *testing.T) {
 	}
 }
 
+// Only a new container gets the current token. The kubelet delays a restart if the container has run for less than 10 minutes.
+func TestChartRestartsAnOutpostThatStaysDisconnected(t *testing.T) {
+	t.Parallel()
+	outposts := decodeStrictly[appsv1.DaemonSet](t, renderChart(t, "image.tag=1")["DaemonSet/muster-outpost"])
+	probe := outposts.Spec.Template.Spec.Containers[0].LivenessProbe
+	if probe.HTTPGet.Path != "/readyz" || probe.PeriodSeconds*(probe.FailureThreshold-1) <= 600 {
+		t.Errorf("got %v", probe)
+	}
+}
+
 func TestChartRefusesBadValues(t *testing.T) {
 	t.Parallel()
 	for values, field := range map[string]string{

@@ -83,17 +83,20 @@ securityContext:
 resources: {{ toJson (get $root.Values (last .)).resources }}
 {{- end -}}
 
-{{/* The probes of a server's port "metrics". The port answers only after the join, which may wait for an admin. */}}
+{{/* The probes of a server's port "metrics". The port answers only after the join, which may wait for an admin.
+     A disconnected outpost is restarted after 11 minutes, because only a new container gets the current token. */}}
 {{- define "muster.liveness" -}}
 startupProbe:
   httpGet: {scheme: HTTPS, port: metrics, path: /healthz}
   periodSeconds: 2
   timeoutSeconds: 2
   failureThreshold: 43200
+{{- $isOutpost := eq (last .) "outpost" }}
 livenessProbe:
-  httpGet: {scheme: HTTPS, port: metrics, path: /healthz}
+  httpGet: {scheme: HTTPS, port: metrics, path: {{ ternary "/readyz" "/healthz" $isOutpost }}}
+  periodSeconds: 10
   timeoutSeconds: 5
-  failureThreshold: 6
+  failureThreshold: {{ ternary 66 6 $isOutpost }}
 {{- end -}}
 
 {{/* The client configs that the operator keeps, as a map from the end of a Secret's name to a role. */}}

@@ -98,7 +98,7 @@ spec:
             {{- if .Values.ping.enabled }}
             - {name: ping, containerPort: 7705}
             {{- end }}
-          {{- include "muster.liveness" . | nindent 10 }}
+          {{- include "muster.liveness" $this | nindent 10 }}
           # A takeover must not remove the pods from the Services, because they keep the pings until the next leader.
           readinessProbe:
             httpGet: {scheme: HTTPS, port: metrics, path: /readyz}

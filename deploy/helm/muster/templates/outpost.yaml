@@ -41,7 +41,7 @@ spec:
             - name: MUSTER_AGENT_TOKEN
               valueFrom: {secretKeyRef: {name: {{ default (print $name "-outpost") $remote.tokenSecretName | quote }}, key: token}}
           ports: [{name: metrics, containerPort: 7703}]
-          {{- include "muster.liveness" . | nindent 10 }}
+          {{- include "muster.liveness" $this | nindent 10 }}
           readinessProbe:
             httpGet: {scheme: HTTPS, port: metrics, path: /readyz}
             periodSeconds: 5
