@@ -2,10 +2,12 @@ package operator
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -15,6 +17,7 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 func (op *operator) mustRenew(t *testing.T) {
@@ -143,4 +146,39 @@ func TestOutpostsFollowTheirNodes(t *testing.T) {
 	if labels := op.outpost(t, "exists").GetMeta().GetLabels(); labels[zoneLabel] != "a" || labels[ownerLabel] != "m" {
 		t.Errorf("got the labels %v", labels)
 	}
+}
+
+// Kubernetes allows 253 characters in the name of a Node, and 63 in the value of a label.
+func TestAnOutpostWithALongNameGetsItsZone(t *testing.T) {
+	api, op := startOne(t)
+	name := strings.Repeat("node.", 50) + "abc"
+	op.startOutpost(t, name, api.get("m-outpost", tokenKey))
+	api.setNodes(`[{"metadata": {"name": "` + name + `", "labels": {"topology.kubernetes.io/zone": "a"}}}]`)
+	if err := op.followNodes(t.Context()); err != nil || op.outpost(t, name).GetMeta().GetLabels()[zoneLabel] != "a" {
+		t.Errorf("got %.500v, or no zone", err)
+	}
+}
+
+func TestAnOutpostRaisesNoAlertWhileItsNodeIsCordoned(t *testing.T) {
+	api, op := startOne(t)
+	op.startOutpost(t, "a", api.get("m-outpost", tokenKey))()
+	follow := func(cordoned bool, want string) *musterv1.Node {
+		t.Helper()
+		api.setNodes(fmt.Sprintf(`[{"metadata": {"name": "a"}, "spec": {"unschedulable": %t}}]`, cordoned))
+		err := op.followNodes(t.Context())
+		outpost := op.outpost(t, "a")
+		if got := outpost.GetMeta().GetAnnotations()[spec.AnnotationAlert]; err != nil || outpost == nil || got != want {
+			t.Fatalf("cordoned is %t: got %q and %v, want %q", cordoned, got, err, want)
+		}
+		return outpost
+	}
+	follow(true, "false")
+	outpost := follow(false, "")
+
+	t.Log("an admin's annotation stays")
+	outpost.Meta.Annotations = map[string]string{spec.AnnotationAlert: "false"}
+	must(op.muster.Nodes.UpdateNode(t.Context(), &musterv1.UpdateNodeRequest{Node: outpost}))
+	follow(false, "false")
+	follow(true, "false")
+	follow(false, "false")
 }

@@ -5,9 +5,13 @@ import (
 	"errors"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+	"k8s.io/apimachinery/pkg/labels"
+
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/kube"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 const (
@@ -22,7 +26,10 @@ type node struct {
 		Name, DeletionTimestamp string
 		Labels                  map[string]string
 	}
-	Spec struct{ Taints []taint }
+	Spec struct {
+		Unschedulable bool
+		Taints        []taint
+	}
 }
 
 type taint struct{ Key string }
@@ -32,7 +39,7 @@ func (n *node) leaving() bool {
 	return n.Metadata.DeletionTimestamp != "" || slices.Contains(n.Spec.Taints, taint{"ToBeDeletedByClusterAutoscaler"})
 }
 
-// followNodes gives each of the operator's outposts the zone of its Node, and deletes the disconnected ones that have no Node.
+// followNodes updates the operator's outposts from their Nodes, and deletes the disconnected ones that have no Node.
 func (op *operator) followNodes(ctx context.Context) error {
 	var outposts []*musterv1.Node
 	for n, err := range client.List[*musterv1.Node](ctx, op.muster, &musterv1.ListNodesRequest{LabelSelector: ownerLabel + "=" + op.name}) {
@@ -48,25 +55,42 @@ func (op *operator) followNodes(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	zones := map[string]string{}
+	staying := map[string]*node{}
 	for _, n := range nodes {
 		if !n.leaving() {
-			zones[n.Metadata.Name] = n.Metadata.Labels[zoneLabel]
+			staying[n.Metadata.Name] = &n
 		}
 	}
 	var errs error
 	for _, outpost := range outposts {
-		meta := outpost.GetMeta()
-		switch zone, exists := zones[meta.GetName()]; {
-		case !exists && !outpost.GetSessionUp(): // a connected one would join again
-			op.log.Info("removing an outpost whose Node was deleted", "node", meta.GetName())
-			_, err = op.muster.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: meta.GetName()})
+		name := outpost.Meta.Name
+		switch n := staying[name]; {
+		case n == nil && !outpost.SessionUp: // a connected one would join again
+			op.log.Info("removing an outpost whose Node was deleted", "node", name)
+			_, err = op.muster.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
 			errs = errors.Join(errs, err)
-		case zone != "" && zone != meta.GetLabels()[zoneLabel]:
-			meta.Labels[zoneLabel] = zone
+		case n != nil && n.copyTo(outpost):
 			_, err = op.muster.Nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: outpost})
 			errs = errors.Join(errs, err)
 		}
 	}
 	return errs
+}
+
+// copyTo gives an outpost the zone of its Node, and turns off its alerts while the Node is cordoned. It reports whether that is a change.
+func (n *node) copyTo(outpost *musterv1.Node) bool {
+	before, meta := proto.Clone(outpost), outpost.Meta
+	if zone := n.Metadata.Labels[zoneLabel]; zone != "" {
+		meta.Labels[zoneLabel] = zone
+	}
+	// A cordon has no effect on an outpost. Here it marks the annotation as the operator's, so that an admin's stays.
+	switch {
+	case n.Spec.Unschedulable && meta.Annotations[spec.AnnotationAlert] == "":
+		outpost.Unschedulable = true
+		meta.Annotations = labels.Merge(meta.Annotations, labels.Set{spec.AnnotationAlert: "false"})
+	case !n.Spec.Unschedulable && outpost.Unschedulable:
+		outpost.Unschedulable = false
+		delete(meta.Annotations, spec.AnnotationAlert)
+	}
+	return !proto.Equal(before, outpost)
 }
