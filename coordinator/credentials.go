@@ -159,10 +159,7 @@ type tokenAdapter struct{ *trust.Authority }
 func (t tokenAdapter) Create(
 	ctx context.Context, role musterv1.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool,
 ) (string, error) {
-	if ephemeral {
-		return t.CreateEphemeral(ctx, identity.Role(wire.Text(role)), ttl, uses, labels)
-	}
-	return t.Authority.Create(ctx, identity.Role(wire.Text(role)), ttl, uses, labels)
+	return t.Authority.Create(ctx, identity.Role(wire.Text(role)), ttl, uses, labels, ephemeral)
 }
 
 func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {

@@ -167,7 +167,7 @@ func serveOutposts(t *testing.T) (valid, revoked *grpc.ClientConn) {
 	cache := store.NewCache(kept, slog.New(slog.DiscardHandler))
 	address, authority := serveStore(t, kept, cache.View)
 	join := func() *grpc.ClientConn {
-		text, _ := authority.Create(t.Context(), identity.RoleOutpost, 0, 0, nil)
+		text, _ := authority.Create(t.Context(), identity.RoleOutpost, 0, 0, nil, false)
 		token, _ := identity.ParseToken(text)
 		key, _ := identity.NewKey()
 		csr, _ := identity.Request(key, "o")

@@ -101,7 +101,7 @@ func TestTermEndsInARunningProcessAndTheNextStartsFromNothing(t *testing.T) {
 	if status := must(r.api.Cluster.GetStatus(t.Context(), &musterv1.GetStatusRequest{})); status.GetLeader() == first.elected.ID {
 		t.Errorf("the old term %s has answered", status.GetLeader())
 	}
-	if _, err := first.tokens.Create(t.Context(), "viewer", 0, 0, nil); !errors.Is(err, election.ErrNotLeader) {
+	if _, err := first.tokens.Create(t.Context(), "viewer", 0, 0, nil, false); !errors.Is(err, election.ErrNotLeader) {
 		t.Errorf("a token of the old term: %v", err)
 	}
 	if _, err := first.store.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: settingsKey}}}); !errors.Is(err, election.ErrNotLeader) {

@@ -43,7 +43,7 @@ func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credential
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := authority.Create(t.Context(), identity.RoleNode, 0, 0, nil)
+	text, err := authority.Create(t.Context(), identity.RoleNode, 0, 0, nil, false)
 	if err != nil {
 		t.Fatal(err)
 	}

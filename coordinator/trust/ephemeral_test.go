@@ -14,7 +14,7 @@ import (
 
 func (c *cluster) ephemeralToken(uses int, labels map[string]string) identity.Token {
 	c.t.Helper()
-	text, err := c.CreateEphemeral(c.t.Context(), identity.RoleOutpost, MaxEphemeralTTL, uses, labels)
+	text, err := c.Create(c.t.Context(), identity.RoleOutpost, MaxEphemeralTTL, uses, labels, true)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -91,11 +91,11 @@ func TestEphemeralTokenAdmitsNoAgent(t *testing.T) {
 		t.Errorf("got %v, want ErrTokenRole", err)
 	}
 	for _, role := range []identity.Role{identity.RoleNode, identity.RoleCoordinator, identity.RoleAdmin} {
-		if _, err := c.CreateEphemeral(t.Context(), role, 0, 0, nil); err == nil || !strings.Contains(err.Error(), "ephemeral") {
+		if _, err := c.Create(t.Context(), role, 0, 0, nil, true); err == nil || !strings.Contains(err.Error(), "ephemeral") {
 			t.Errorf("role %s: got %v, want an error that names the field", role, err)
 		}
 	}
-	if _, err := c.CreateEphemeral(t.Context(), identity.RoleOutpost, MaxEphemeralTTL+time.Second, 0, nil); !errors.Is(err, ErrTokenBounds) {
+	if _, err := c.Create(t.Context(), identity.RoleOutpost, MaxEphemeralTTL+time.Second, 0, nil, true); !errors.Is(err, ErrTokenBounds) {
 		t.Errorf("a longer TTL: got %v, want ErrTokenBounds", err)
 	}
 }

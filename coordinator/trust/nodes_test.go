@@ -346,7 +346,8 @@ func TestOnlyTokensOfOutpostsHaveLabelsAndOnlyValidOnes(t *testing.T) {
 	c := newCluster(t)
 	refused := func(role identity.Role, labels map[string]string) {
 		t.Helper()
-		if _, err := c.Create(t.Context(), role, 0, 0, labels); !errors.Is(err, ErrTokenBounds) || !strings.Contains(err.Error(), "labels") {
+		_, err := c.Create(t.Context(), role, 0, 0, labels, false)
+		if !errors.Is(err, ErrTokenBounds) || !strings.Contains(err.Error(), "labels") {
 			t.Errorf("%s with %v: got %v", role, labels, err)
 		}
 	}

@@ -127,7 +127,7 @@ func TestACallFailsIfAnyOfItsReadsOrWritesFails(t *testing.T) {
 		role identity.Role
 		call func(*cluster, tok) error
 	}{
-		"Create":     {identity.RoleNode, func(c *cluster, _ tok) error { return second(c.Create(ctx, identity.RoleNode, 0, 0, nil)) }},
+		"Create":     {identity.RoleNode, func(c *cluster, _ tok) error { return second(c.Create(ctx, identity.RoleNode, 0, 0, nil, false)) }},
 		"Revoke":     {identity.RoleNode, func(c *cluster, k tok) error { return c.Revoke(ctx, k.ID) }},
 		"Join":       {identity.RoleNode, func(c *cluster, k tok) error { return second(c.join(k, "n")) }},
 		"Login":      {identity.RoleAdmin, func(c *cluster, k tok) error { return third(c.Login(ctx, k.ID, k.Secret, csr)) }},

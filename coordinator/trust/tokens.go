@@ -85,7 +85,7 @@ type tokenRecord struct {
 	Joins int `json:"joins,omitempty"`
 	// Labels are given to each outpost that joins with the token.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Ephemeral is described at CreateEphemeral. The entries of Users then depend only on the name.
+	// Ephemeral is described at Create. The entries of Users then depend only on the name.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 }
 
@@ -97,19 +97,10 @@ func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name
 
 // Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL or the number of uses is
 // zero, the default applies. Create also deletes expired tokens.
-func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string) (string, error) {
-	return a.create(ctx, role, ttl, uses, labels, false)
-}
-
-// CreateEphemeral is like Create, for outposts without a lasting disk. The token may replace an Unreachable outpost that has joined
-// with an ephemeral token and the same labels. Each name counts as one use, however often it joins. The role must be RoleOutpost.
-func (a *Authority) CreateEphemeral(
-	ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string,
-) (string, error) {
-	return a.create(ctx, role, ttl, uses, labels, true)
-}
-
-func (a *Authority) create(
+//
+// An ephemeral token is for outposts without a lasting disk. It may replace an Unreachable outpost that has joined with an ephemeral
+// token and the same labels. Each name counts as one use, however often it joins.
+func (a *Authority) Create(
 	ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool,
 ) (string, error) {
 	ttl = cmp.Or(ttl, DefaultTTL)

@@ -72,7 +72,7 @@ func newRequest(t testing.TB, name string) []byte {
 // token creates a token and parses it.
 func token(t testing.TB, a *Authority, role identity.Role, ttl time.Duration, uses int) identity.Token {
 	t.Helper()
-	text, err := a.Create(t.Context(), role, ttl, uses, nil)
+	text, err := a.Create(t.Context(), role, ttl, uses, nil, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -337,7 +337,7 @@ func TestTokensAreBounded(t *testing.T) {
 		{"king", time.Hour, 1, false},
 		{"", time.Hour, 1, false},
 	} {
-		_, err := a.Create(t.Context(), row.role, row.ttl, row.uses, nil)
+		_, err := a.Create(t.Context(), row.role, row.ttl, row.uses, nil, false)
 		if (err == nil) != row.ok || err != nil && !errors.Is(err, ErrTokenBounds) {
 			t.Errorf("%q %v %d: %v", row.role, row.ttl, row.uses, err)
 		}
@@ -353,7 +353,7 @@ func TestTheNumberOfTokensIsBoundedAndExpiredOnesMakeRoom(t *testing.T) {
 		}
 	}
 	token(t, a, identity.RoleNode, time.Hour, 1)
-	if _, err := a.Create(t.Context(), identity.RoleNode, time.Hour, 1, nil); !errors.Is(err, ErrTooManyTokens) {
+	if _, err := a.Create(t.Context(), identity.RoleNode, time.Hour, 1, nil, false); !errors.Is(err, ErrTooManyTokens) {
 		t.Errorf("error %v", err)
 	}
 	c.add(time.Hour)
