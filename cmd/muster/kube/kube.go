@@ -82,12 +82,11 @@ func Code(err error) int {
 	return 0
 }
 
-// Do sends one request to a path such as "/api/v1/nodes", and decodes the response's JSON into result. query, body and result may be
+// Do sends one request to a path such as "/api/v1/nodes", and decodes the response's JSON into result. body and result may be
 // nil. The body is sent as JSON, and with PATCH as a merge patch. The request has 30 s and 64 MiB, and is not retried.
 // A status other than 2xx gives a StatusError.
-func (c *Client) Do(ctx context.Context, method, path string, query url.Values, body, result any) error {
-	budget := int64(maxBytes)
-	if err := c.do(ctx, method, path, query, body, result, &budget); err != nil {
+func (c *Client) Do(ctx context.Context, method, path string, body, result any) error {
+	if err := c.do(ctx, method, path, nil, body, result, new(int64(maxBytes))); err != nil {
 		return fmt.Errorf("%s %s: %w", method, path, err)
 	}
 	return nil

@@ -39,7 +39,7 @@ func TestPatchSendsTheTokenAndAMergePatch(t *testing.T) {
 		fmt.Fprintf(w, "%q", fmt.Sprintln(r.URL, r.Header.Get("Authorization"), r.Header.Get("Content-Type"), string(body)))
 	})
 	var got string
-	err := c.Do(t.Context(), http.MethodPatch, "/api/v1/namespaces/"+c.Namespace+"/secrets/a", nil, []int{1}, &got)
+	err := c.Do(t.Context(), http.MethodPatch, "/api/v1/namespaces/"+c.Namespace+"/secrets/a", []int{1}, &got)
 	if want := "/prefix/api/v1/namespaces/shop/secrets/a Bearer secret application/merge-patch+json [1]\n"; err != nil || got != want {
 		t.Errorf("got %q, %v; want %q", got, err, want)
 	}

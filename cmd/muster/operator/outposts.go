@@ -61,20 +61,19 @@ func (op *operator) followNodes(ctx context.Context) error {
 			staying[n.Metadata.Name] = &n
 		}
 	}
-	var errs error
 	for _, outpost := range outposts {
+		var failed error
 		name := outpost.Meta.Name
 		switch n := staying[name]; {
 		case n == nil && !outpost.SessionUp: // a connected one would join again
 			op.log.Info("removing an outpost whose Node was deleted", "node", name)
-			_, err = op.muster.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
-			errs = errors.Join(errs, err)
+			_, failed = op.muster.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
 		case n != nil && n.copyTo(outpost):
-			_, err = op.muster.Nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: outpost})
-			errs = errors.Join(errs, err)
+			_, failed = op.muster.Nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: outpost})
 		}
+		err = errors.Join(err, failed)
 	}
-	return errs
+	return err
 }
 
 // copyTo gives an outpost the zone of its Node, and turns off its alerts while the Node is cordoned. It reports whether that is a change.

@@ -38,13 +38,13 @@ func editSecret(ctx context.Context, api *kube.Client, name string, edit func(se
 		Data secretData `json:"data"`
 	}
 	path := "/api/v1/namespaces/" + api.Namespace + "/secrets/" + name
-	if err := api.Do(ctx, http.MethodGet, path, nil, nil, &secret); err != nil {
+	if err := api.Do(ctx, http.MethodGet, path, nil, &secret); err != nil {
 		return err
 	}
 	if secret.Data, err = edit(secret.Data); err != nil || len(secret.Data) == 0 {
 		return err
 	}
-	return api.Do(ctx, http.MethodPatch, path, nil, secret, nil)
+	return api.Do(ctx, http.MethodPatch, path, secret, nil)
 }
 
 // renewSecrets replaces the tokens and client configs that are missing, invalid or old. The previous ones stay valid, because pods

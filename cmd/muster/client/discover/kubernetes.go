@@ -6,10 +6,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"net/http"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -118,7 +116,7 @@ func (k *kubernetes) list(ctx context.Context, api, namespace, plural, selector 
 	if namespace != "" {
 		api += "/namespaces/" + namespace
 	}
-	return kube.List[kubeObject](ctx, k.client, path.Join(api, plural), selector)
+	return kube.List[kubeObject](ctx, k.client, api+"/"+plural, selector)
 }
 
 func (k *kubernetes) read(ctx context.Context, r *round) error {
@@ -146,10 +144,14 @@ func (k *kubernetes) read(ctx context.Context, r *round) error {
 // mayLackRoutes reports whether a failed list of HTTPRoutes only means that the cluster has never had them.
 func (k *kubernetes) mayLackRoutes(ctx context.Context, r *round, err error) bool {
 	if kube.Code(err) == http.StatusForbidden { // The server checks the rights first, but every user may ask which APIs exist.
-		err = k.client.Do(ctx, http.MethodGet, gatewayAPI, nil, nil, nil)
+		err = k.client.Do(ctx, http.MethodGet, gatewayAPI, nil, nil)
 	}
-	isRoute := func(name string) bool { return strings.HasPrefix(name, r.checkName("httproute.")) }
-	return kube.Code(err) == http.StatusNotFound && len(k.kinds) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(r.stored)), isRoute)
+	for name := range r.stored {
+		if strings.HasPrefix(name, r.name+".httproute.") {
+			return false
+		}
+	}
+	return kube.Code(err) == http.StatusNotFound && len(k.kinds) == 0
 }
 
 // add adds the check of an object. It fails only if a request fails.
@@ -291,10 +293,13 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 			}
 		}
 	}
-	if hasGateway && listeners == nil {
-		r.keep(o, "spec.parentRefs selects no HTTP or HTTPS listener of an existing Gateway")
-	} else {
+	switch {
+	case listeners != nil:
 		r.addSites(o, route, routeSites(route.Spec.Hostnames, listeners))
+	case hasGateway:
+		r.keep(o, "spec.parentRefs selects no HTTP or HTTPS listener of an existing Gateway")
+	default:
+		r.add(o)
 	}
 	return nil
 }
@@ -309,12 +314,10 @@ func routeSites(hostnames []string, listeners []listener) (sites []listener) {
 		}
 	}
 	for _, host := range hosts {
-		if listeners != nil {
-			best := slices.IndexFunc(listeners, func(l listener) bool { return l.Hostname == "" || covers(l.Hostname, host) })
-			site := listeners[max(best, 0)]
-			site.Hostname = host
-			sites = append(sites, site)
-		}
+		best := slices.IndexFunc(listeners, func(l listener) bool { return l.Hostname == "" || covers(l.Hostname, host) })
+		site := listeners[max(best, 0)]
+		site.Hostname = host
+		sites = append(sites, site)
 	}
 	return sites
 }
