@@ -109,7 +109,7 @@ func (d *discovery) checkFlags() error {
 	}
 	switch {
 	case !isDNSLabel(d.name): // With a dot, the names of two sources could collide.
-		return fmt.Errorf("--name %q: want up to 63 lower-case letters, digits and '-', such as prod", d.name)
+		return fmt.Errorf("--name %q: required, with up to 63 lower-case letters, digits and '-', such as prod", d.name)
 	case d.interval <= 0 || d.maxChecks <= 0:
 		return errors.New("--interval and --max-checks must be positive")
 	case d.pruneAfter < 0:

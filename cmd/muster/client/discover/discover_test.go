@@ -111,10 +111,13 @@ func TestBadSettingsAreUsageErrorsThatNameTheSetting(t *testing.T) {
 
 func TestChecksGetTheTemplateAndTheValidLabelsOfTheirOrigin(t *testing.T) {
 	list := file(t, "a.yml", `- {targets: [a.test], labels: {team: a, public: "true", a.b/c: d, __meta_x: y, bad: "a b", muster.dev/x: y}}`)
-	check := dryRun(t, "file", list, "--scheme=https", template(t, `spec: {periodSeconds: 7, http: {method: HEAD}},
-		metadata: {namespace: shop, labels: {public: "false", muster.dev/source: other}, annotations: {note: x}}`)).only(t)
+	p := dryRun(t, "file", list, "--scheme=https", template(t, `spec: {periodSeconds: 7, http: {method: HEAD}},
+		metadata: {namespace: shop, labels: {public: "false", muster.dev/source: other}, annotations: {note: x}}`))
+	p.want(t, 0, []string{"https://a.test"}, "skipped the label", "bad")
+	check := p.only(t)
 	got := fmt.Sprint(check.Namespace, check.Labels, check.Annotations, check.Spec.Targets, check.Spec.Probe.Period, check.Spec.Probe.HTTP.Method)
-	if want := "shopmap[a.b/c:d muster.dev/source:s public:false team:a] map[note:x] [https://a.test] 7sHEAD"; got != want {
+	want := "shopmap[a.b/c:d muster.dev/source:s public:false team:a] map[muster.dev/display-name:a, d, false, s note:x] [https://a.test] 7sHEAD"
+	if got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/targetlist"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -145,5 +146,9 @@ func (r *round) addSets(sets map[string]targetSet) {
 	}
 	for name, targets := range checks {
 		r.add(origin{name, "check/" + name, setOf(name).labels, targets, r.template.Spec})
+		if check := r.wanted[name]; check != nil && check.Annotations[spec.AnnotationDisplayName] == "" { // A hash tells people nothing.
+			values := strings.Join(slices.Sorted(maps.Values(check.Labels)), ", ")
+			check.Annotations[spec.AnnotationDisplayName] = excerpt.Truncate(values, spec.MaxDisplayName)
+		}
 	}
 }

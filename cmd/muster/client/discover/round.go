@@ -147,7 +147,9 @@ func (r *round) add(o origin) {
 	}
 	check.Spec.Probe.KeepOnly(check.Handler())
 	for key, value := range o.labels {
-		if !strings.HasPrefix(key, "muster.dev/") && spec.CheckLabelKey(key)+spec.CheckLabelValue(value) == "" {
+		if problem := cmp.Or(spec.CheckLabelKey(key), spec.CheckLabelValue(value)); problem != "" {
+			r.warn("labels", fmt.Sprintf("skipped the label %.100q: %s", key, problem))
+		} else if !strings.HasPrefix(key, "muster.dev/") {
 			check.Labels[key] = value
 		}
 	}
