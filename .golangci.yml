@@ -193,6 +193,7 @@ linters:
             - "!${base-path}/coordinator/api/*.go"
             - "!${base-path}/coordinator/checks/*.go"
             - "!${base-path}/coordinator/dispatch/*.go"
+            - "!${base-path}/coordinator/ping/*.go"
             - "!${base-path}/coordinator/cluster/peers/*.go"
             - "!${base-path}/coordinator/store/etcd/*.go"
             - "!${base-path}/internal/locator/*.go"
@@ -206,6 +207,7 @@ linters:
             - "!${base-path}/internal/jsonassert/*.go"
             - "!${base-path}/cmd/muster/client/output/*.go"
             - "!${base-path}/cmd/muster/kube/*.go"
+            - "!${base-path}/cmd/muster/chart_test.go"
           deny:
             - pkg: k8s.io
               desc: only manifests, kinds, printers and the package kube may import Kubernetes types

@@ -209,7 +209,7 @@ func TestDiscoverIsNoSlowerThanApply(t *testing.T) {
 		t.Skip(`a benchmark, for "make soak"`)
 	}
 	times := map[string][]time.Duration{}
-	for _, verb := range strings.Fields("apply discover discover apply apply discover") {
+	for verb := range strings.FieldsSeq("apply discover discover apply apply discover") {
 		t.Run(verb, func(t *testing.T) {
 			c := Start(t, 0)
 			args := []string{"discover", "file", manyHosts(c, 5000), "--name=s", "--once"}

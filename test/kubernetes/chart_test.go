@@ -151,7 +151,7 @@ func (i *installation) checkRights() {
 	must(i.t, i.prints(`token=$(kubectl get secret muster-page -o 'jsonpath={.data.token}' | base64 -d)
 		curl -fsS -H "Host: localhost" -H "Authorization: Bearer $token" http://muster-page.default.svc.cluster.local/`, shop))
 	for _, call := range []string{"muster-page -- muster delete check service", "muster-discovery -- muster token create"} {
-		must(i.t, i.prints("kubectl exec deployment/"+call+" --config /etc/muster/client/client.yaml 2>&1 || true", "(?i)role"))
+		must(i.t, i.prints("kubectl exec deployment/"+call+" --config /etc/muster/client/client.yaml 2>&1 || true", "denied to user"))
 	}
 }
 

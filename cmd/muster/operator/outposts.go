@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
-	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/kube"
@@ -86,7 +85,7 @@ func (n *node) copyTo(outpost *musterv1.Node) bool {
 	switch {
 	case n.Spec.Unschedulable && meta.Annotations[spec.AnnotationAlert] == "":
 		outpost.Unschedulable = true
-		meta.Annotations = labels.Merge(meta.Annotations, labels.Set{spec.AnnotationAlert: "false"})
+		proto.Merge(meta, &musterv1.ObjectMeta{Annotations: map[string]string{spec.AnnotationAlert: "false"}})
 	case !n.Spec.Unschedulable && outpost.Unschedulable:
 		outpost.Unschedulable = false
 		delete(meta.Annotations, spec.AnnotationAlert)

@@ -88,7 +88,8 @@ func TestBadSettingsAreUsageErrorsThatNameTheSetting(t *testing.T) {
 	for flag, want := range map[string]string{
 		"--name=": "--name", "--name=a.b": "--name", "--name=A": "--name", "--name=" + strings.Repeat("a", 64): "--name",
 		"--interval=0": "--interval", "--max-checks=0": "--max-checks", "--prune-after=-1s": "--prune-after",
-		"--scheme=ftp": "--scheme", "--scheme=https://": "--scheme", "--host-suffix=.": "--host-suffix", "--host-suffix=a.test:1": "--host-suffix",
+		"--scheme=ftp": "--scheme", "--scheme=https://": "--scheme",
+		"--host-suffix=.": "--host-suffix", "--host-suffix=a.test:1": "--host-suffix",
 		"--heartbeat=me:hunter2@a.test": "--heartbeat", "--template=missing": "missing",
 		template(t, `spec: {targets: ["tcp://a:1"]}`):                       "spec.targets",
 		template(t, `spec: {periodSecond: 1}`):                              "periodSecond",
@@ -115,8 +116,8 @@ func TestChecksGetTheTemplateAndTheValidLabelsOfTheirOrigin(t *testing.T) {
 		metadata: {namespace: shop, labels: {public: "false", muster.dev/source: other}, annotations: {note: x}}`))
 	p.want(t, 0, []string{"https://a.test"}, "skipped the label", "bad")
 	check := p.only(t)
-	got := fmt.Sprint(check.Namespace, check.Labels, check.Annotations, check.Spec.Targets, check.Spec.Probe.Period, check.Spec.Probe.HTTP.Method)
-	want := "shopmap[a.b/c:d muster.dev/source:s public:false team:a] map[muster.dev/display-name:a, d, false, s note:x] [https://a.test] 7sHEAD"
+	got := fmt.Sprint(check.Namespace, check.Labels, check.Annotations, check.Spec.Probe.Period, check.Spec.Probe.HTTP.Method)
+	want := "shopmap[a.b/c:d muster.dev/source:s public:false team:a] map[muster.dev/display-name:a, d, false, s note:x] 7sHEAD"
 	if got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}

@@ -61,7 +61,8 @@ const gateways = `{metadata: {namespace: shop, name: own}, spec: {listeners: [{n
 func TestRoutesGetSchemeAndPortFromTheirListeners(t *testing.T) {
 	const main = "{namespace: infra, name: main"
 	for fields, want := range map[string]string{
-		`hostnames: [x.x.a.test, a.test, b.test], parentRefs: [` + main + `}]`:     "http://a.test:8080/ https://b.test:8443/ https://x.x.a.test/",
+		`hostnames: [x.x.a.test, a.test, b.test], parentRefs: [` + main + `}]`: "http://a.test:8080/ https://b.test:8443/ " +
+			"https://x.x.a.test/",
 		`hostnames: [b.test], parentRefs: [` + main + `, sectionName: plain}]`:     "http://b.test:8080/",
 		`hostnames: [b.test], parentRefs: [` + main + `, port: 8080}]`:             "http://b.test:8080/",
 		`hostnames: [b.test], parentRefs: [{name: own}, ` + main + `}]`:            "https://b.test:8443/",
@@ -75,7 +76,8 @@ func TestRoutesGetSchemeAndPortFromTheirListeners(t *testing.T) {
 		`hostnames: [b.test], parentRefs: [{group: "", kind: Service, name: own}]`: "",
 	} {
 		t.Run(fields, func(t *testing.T) {
-			p := dryRunKubernetes(t, map[string]string{"gateways": gateways, "httproutes": kubeItem("r", "", "spec: {"+fields+"}")}, "--kinds=httproute")
+			route := kubeItem("r", "", "spec: {"+fields+"}")
+			p := dryRunKubernetes(t, map[string]string{"gateways": gateways, "httproutes": route}, "--kinds=httproute")
 			if want == "" {
 				p.want(t, 0, nil, "httproute shop/r")
 			} else {

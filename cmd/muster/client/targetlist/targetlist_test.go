@@ -56,7 +56,8 @@ func TestFilesAreValidAsInPrometheus(t *testing.T) {
 
 func TestYAMLThatEndsInALineIsUnfinished(t *testing.T) {
 	for text, want := range map[string]bool{
-		"- targets:\n  - 127.0": true, "- targets:": true, "- targets:\n  - a:1\n": false, "- targets: [a]": false, `- targets:` + "\n  - 'a'": false,
+		"- targets:\n  - 127.0": true, "- targets:": true, "- targets:\n  - a:1\n": false,
+		"- targets: [a]": false, `- targets:` + "\n  - 'a'": false,
 	} {
 		if lists, err := ReadFiles(write(t, t.TempDir(), "a.yml", text)); err != nil || lists[0].Unfinished != want {
 			t.Errorf("%q: got %v, %v", text, lists, err)
