@@ -63,8 +63,9 @@ func TestComposeFileUsesThisVersionAndExistingFlags(t *testing.T) {
 	}
 }
 
-func TestREADMEHasAtMost150Lines(t *testing.T) {
-	if text, err := os.ReadFile("../../README.md"); err != nil || bytes.Count(text, []byte("\n")) > 150 {
-		t.Errorf("%d lines, %v", bytes.Count(text, []byte("\n")), err)
+func TestREADMEIsShort(t *testing.T) {
+	text, err := os.ReadFile("../../README.md")
+	if lines, words := bytes.Count(text, []byte("\n")), len(bytes.Fields(text)); err != nil || lines > 150 || words >= 1100 {
+		t.Errorf("%d lines and %d words, %v", lines, words, err)
 	}
 }
