@@ -143,7 +143,7 @@ func TestPathsAreThoseOfHealthchecks(t *testing.T) {
 			// borgmatic 1.7.7 appends "/start" to the URL as text.
 			{"POST", "//start", "", "START 0  0s"},
 			{"POST", "?create=1/start", "", "SUCCESS 0  0s"},
-			{"POST", "", strings.Repeat("a", maxBodyBytes-1) + "bc", "SUCCESS 0 " + strings.Repeat("a", 255) + "b 0s"},
+			{"POST", "", strings.Repeat("a", maxBodyBytes-1) + "bc", "SUCCESS 0 …" + strings.Repeat("a", 252) + "b 0s"},
 		} {
 			f.request(c.method, "/ping/"+token+c.path, c.body, 200)
 			if got := f.take(); !slices.Equal(got, []string{c.want}) {
